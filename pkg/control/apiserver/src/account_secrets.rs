@@ -125,7 +125,8 @@ impl TokenSecrets<'_> {
         };
 
         let uid = meta_text(&account, "uid");
-        if ![uid, ""].contains(&annotations.text(ACCOUNT_UID)) {
+        let expected_uid = annotations.text(ACCOUNT_UID);
+        if !expected_uid.is_empty() && expected_uid != uid {
             return;
         }
         let Some(token) = accounts::long_lived_token(self.server, &account, &secret) else {

@@ -1,5 +1,5 @@
-//! The objects that every cluster has: the default namespaces and PriorityClasses, and the Services of the API
-//! and of DNS. They are created at startup, and repaired while the server runs.
+//! The objects that every cluster has: the default namespaces and PriorityClasses, and the Services of the
+//! API and of DNS. They are created at startup, and repaired while the server runs.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -134,7 +134,10 @@ async fn delete_overdue_loop(registry: &Registry) {
 
         let released = registry.release_unused_storage().await;
         if !is_failing && let Err(error) = &released {
-            tracing::warn!(reason = %error, "cannot remove the finalizer of a deleted claim, volume or class");
+            tracing::warn!(
+                reason = %error,
+                "cannot remove the finalizer of a deleted claim, volume or class"
+            );
         }
         is_failing = released.is_err();
     }
@@ -310,9 +313,13 @@ fn api_service() -> Value {
 /// The DNS Service. It has no selector: DNS answers at the Service's address on each node, without a proxy.
 fn dns_service() -> Value {
     json!({
-        "metadata": {"labels": {
-            "k8s-app": "kube-dns", "kubernetes.io/cluster-service": "true", "kubernetes.io/name": "CoreDNS",
-        }},
+        "metadata": {
+            "labels": {
+                "k8s-app": "kube-dns",
+                "kubernetes.io/cluster-service": "true",
+                "kubernetes.io/name": "CoreDNS",
+            },
+        },
         "spec": {
             "type": "ClusterIP",
             "ports": [
@@ -497,7 +504,8 @@ mod tests {
     #[test]
     fn the_age_of_an_object_counts_from_the_last_write_of_the_server() {
         let mut event = json!({
-            "metadata": {"creationTimestamp": "2026-01-01T10:00:00Z"}, "lastTimestamp": "1970-01-01T00:00:00Z",
+            "metadata": {"creationTimestamp": "2026-01-01T10:00:00Z"},
+            "lastTimestamp": "1970-01-01T00:00:00Z",
             "eventTime": "2099-01-01T00:00:00.000000Z",
         });
         assert_eq!(last_written_text(&event), "2026-01-01T10:00:00Z");

@@ -148,8 +148,9 @@ pub(crate) fn check_complete(data_dir: &Path) -> Result<(), Error> {
     // The server's own certificate is created after the store.
     if !has_store(data_dir) && data_dir.join("pki/serving.crt").exists() {
         return Err(Error::Other(anyhow!(
-            "this server has run before, and {} is missing. Is its disk mounted, or is --datastore-endpoint not set? Restore a \
-             snapshot with `svcnet store restore`, or delete the server's data to begin a new cluster",
+            "this server has run before, and {} is missing. Is its disk mounted, or is --datastore-endpoint \
+             not set? Restore a snapshot with `svcnet store restore`, or delete the server's data to begin a \
+             new cluster",
             data_dir.join("store").display()
         )));
     }

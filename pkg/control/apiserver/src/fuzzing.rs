@@ -386,7 +386,9 @@ fn check_round_trip(info: &RequestInfo) {
     assert!(
         again.as_ref().is_some_and(|again| {
             std::ptr::eq(again.kind, *kind)
-                && (&again.namespace, &again.name, &again.subresource) == (namespace, name, subresource)
+                && again.namespace == *namespace
+                && again.name == *name
+                && again.subresource == *subresource
         }),
         "{path} leads to {again:?}, not to {info:?}"
     );
@@ -405,17 +407,11 @@ mod tests {
     fn seeds_satisfy_the_invariants() {
         let dir = tempfile::tempdir().unwrap();
         let bench = Bench::new(dir.path());
-        type Target<'a> = (&'a str, &'a dyn Fn(&[u8]));
-        let targets: [Target<'_>; 5] = [
-            ("patch", &patch),
-            ("manifest", &manifest),
-            ("protobuf", &protobuf),
-            ("url", &|data| bench.url(data)),
-            ("token", &|data| bench.token(data)),
-        ];
 
-        for (target, run) in targets {
-            over_seeds(target, run);
-        }
+        over_seeds("patch", patch);
+        over_seeds("manifest", manifest);
+        over_seeds("protobuf", protobuf);
+        over_seeds("url", |data| bench.url(data));
+        over_seeds("token", |data| bench.token(data));
     }
 }

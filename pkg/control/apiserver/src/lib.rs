@@ -316,8 +316,9 @@ impl ApiServer {
         self
     }
 
-    /// For a build without the volume controllers. New claims, volumes and attribute classes get no protection
-    /// finalizer, and the server itself removes it from existing ones once they are deleted and unused.
+    /// For a build without the volume controllers. New claims, volumes and attribute classes get no
+    /// protection finalizer, and the server itself removes it from existing ones once they are deleted and
+    /// unused.
     #[must_use]
     pub fn without_volume_controllers(self) -> Self {
         self.server.registry.disable_volume_controllers();
@@ -360,7 +361,8 @@ impl ApiServer {
         &self.kubeconfigs.admin
     }
 
-    /// A client for the controllers in this process, which needs no connection. Must be called in the runtime.
+    /// A client for the controllers in this process, which needs no connection. Must be called in the
+    /// runtime.
     pub fn controller_client(&self) -> kube::Client {
         let user = User::new(CONTROLLER_USER, [GROUP_CONTROLLERS.to_string()]);
         in_process::client(handlers::router(&self.server), user)

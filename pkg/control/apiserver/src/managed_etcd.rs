@@ -66,8 +66,9 @@ pub(crate) fn peer() -> TokenCheck {
     TokenCheck::Valid(Box::new(User::new(PEER_USER, Vec::new())))
 }
 
-/// The token with which a server asks the others whether it is still a member. It is derived from the CA's key,
-/// so it works after any absence, unlike certificates and the servers' token. `None` without a usable CA.
+/// The token with which a server asks the others whether it is still a member. It is derived from the CA's
+/// key, so it works after any absence, unlike certificates and the servers' token. `None` without a usable
+/// CA.
 pub fn peer_token(data_dir: &Path) -> Option<String> {
     let dir = data_dir.join("pki");
     if !Authority::exists(&dir).ok()? {
@@ -108,8 +109,8 @@ pub async fn recover_token(datastore: &EtcdConfig, data_dir: &Path) -> anyhow::R
     ClusterKeys::join(datastore, data_dir, None).await.map(drop)
 }
 
-/// Fills an empty etcd with a snapshot and the keys of the data directory, and reads it back as a server would.
-/// `token` replaces the servers' token. Returns the number of objects.
+/// Fills an empty etcd with a snapshot and the keys of the data directory, and reads it back as a server
+/// would. `token` replaces the servers' token. Returns the number of objects.
 pub async fn import_datastore(
     snapshot: &Path,
     datastore: &EtcdConfig,
@@ -137,8 +138,8 @@ async fn open(datastore: &EtcdConfig, data_dir: &Path) -> anyhow::Result<Store> 
     Ok(Store::open_etcd(datastore, &specs_with_leases(), existing_keyring(data_dir)?).await?)
 }
 
-/// Snapshots omit volatile collections. A cluster that only moves keeps its Leases, so that the holders of leader
-/// elections stay the same.
+/// Snapshots omit volatile collections. A cluster that only moves keeps its Leases, so that the holders of
+/// leader elections stay the same.
 fn specs_with_leases() -> Vec<CollectionSpec> {
     let mut specs = collection_specs();
     for spec in specs.iter_mut().filter(|spec| spec.name == LEASES) {

@@ -16,9 +16,9 @@ use crate::registry::service_account::DEFAULT;
 use crate::server::Server;
 
 const NAME: &str = "kube-root-ca.crt";
-const DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when using internal endpoints such as \
-                           the internal service IP or kubernetes.default.svc. No other usage is guaranteed across distributions of \
-                           Kubernetes clusters.";
+const DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when using \
+    internal endpoints such as the internal service IP or kubernetes.default.svc. No other usage is \
+    guaranteed across distributions of Kubernetes clusters.";
 /// Maximum delay before a changed or deleted object is repaired. New namespaces get theirs immediately.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -151,7 +151,10 @@ impl Publisher {
 
         let is_first_failure = self.failing.insert(id.clone());
         if is_first_failure {
-            tracing::warn!(object.ns = namespace, object.name = name, reason = %error, "cannot create a namespace's default object");
+            tracing::warn!(
+                object.ns = namespace, object.name = name, reason = %error,
+                "cannot create a namespace's default object"
+            );
         }
         false
     }

@@ -1,8 +1,8 @@
 //! Wakes a watch of one node's pods only for changes that may concern that node.
 //!
-//! Each kubelet has such a watch, so waking all of them would make the cost of a change grow with the cluster.
-//! One task searches each change for node names instead. It forwards no events: a watch still reads the
-//! store's history, and its subscription only reports how much of the history it can skip.
+//! Each kubelet has such a watch, so waking all of them would make the cost of a change grow with the
+//! cluster. One task searches each change for node names instead. It forwards no events: a watch still reads
+//! the store's history, and its subscription only reports how much of the history it can skip.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -104,7 +104,10 @@ impl Signer<'_> {
                 Err(error) => {
                     if !self.is_failing {
                         self.is_failing = true;
-                        tracing::warn!(object.name = name, reason = %error, "cannot write a CertificateSigningRequest");
+                        tracing::warn!(
+                            object.name = name, reason = %error,
+                            "cannot write a CertificateSigningRequest"
+                        );
                     }
                     Some(now + RETRY_DELAY)
                 }
@@ -156,13 +159,17 @@ impl Signer<'_> {
                 Ok(pem) => new["status"]["certificate"] = STANDARD.encode(pem).into(),
                 Err(error) => {
                     let failed = json!({
-                        "type": "Failed", "status": "True", "reason": "SignerValidationFailure",
+                        "type": "Failed",
+                        "status": "True",
+                        "reason": "SignerValidationFailure",
                         "message": format!("{error:#}"),
                     });
-                    new["status"]["conditions"] =
-                        [new["status"].list("conditions"), &[failed]].concat().into();
+                    let mut conditions = new["status"].list("conditions").to_vec();
+                    conditions.push(failed);
+                    new["status"]["conditions"] = conditions.into();
                 }
             }
+
             let request = WriteRequest {
                 subresource: Subresource::Status,
                 ..WriteRequest::internal(Verb::Update, self.kind, "", name)

@@ -59,10 +59,8 @@ fn an_undecodable_admission_configuration_fails_closed() {
             store(registry, &damaged).await;
 
             let error = create(registry, admin.clone(), "Namespace").await.unwrap_err();
-            assert!(
-                error.reason == Reason::Forbidden && error.message.contains("cannot decode"),
-                "{error}"
-            );
+            assert_eq!(error.reason, Reason::Forbidden, "{error}");
+            assert!(error.message.contains("cannot decode"), "{error}");
             assert!(!registry.interceptors.are_readable());
             assert_eq!(create(registry, node.clone(), "Node").await, Ok(()));
             assert_eq!(create(registry, User::apiserver(), "Namespace").await, Ok(()));
@@ -114,9 +112,14 @@ fn an_invalid_stored_object_can_lose_its_last_finalizer() {
     let registry = &bench.server.registry;
 
     bench.runtime.block_on(async {
-        for (kind, parent, subresource) in [("Node", "metadata", ""), ("Namespace", "spec", "finalize")] {
+        for (kind, parent, subresource) in [
+            ("Node", "metadata", Subresource::None),
+            ("Namespace", "spec", Subresource::Finalize),
+        ] {
             let metadata = json!({
-                "name": "a", "labels": {"not a key": ""}, "deletionTimestamp": "2020-01-01T00:00:00Z",
+                "name": "a",
+                "labels": {"not a key": ""},
+                "deletionTimestamp": "2020-01-01T00:00:00Z",
             });
             let mut invalid = json!({"apiVersion": "v1", "kind": kind, "metadata": metadata});
             invalid[parent]["finalizers"] = json!(["example.com/hold"]);
@@ -124,7 +127,7 @@ fn an_invalid_stored_object_can_lose_its_last_finalizer() {
 
             let kind = by_kind("v1", kind).unwrap();
             let request = WriteRequest {
-                subresource: Subresource::from_name(subresource),
+                subresource,
                 ..WriteRequest::internal(Verb::Update, kind, "", "a")
             };
             let released = registry.modify(request, |stored| {

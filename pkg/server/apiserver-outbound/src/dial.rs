@@ -17,12 +17,20 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_interval(Duration::from_secs(10))
     .with_retries(3);
 
-/// Connects to the first address that accepts. Fails with the last address that was tried and the reason, or
-/// with `None` if there is no address.
-pub async fn connect_any(
-    addresses: &[SocketAddr],
-) -> Result<(SocketAddr, TcpStream), Option<(SocketAddr, String)>> {
-    let mut last_failure = None;
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum DialError {
+    NoAddress,
+    /// The failure of the last address that was tried.
+    Failed {
+        address: SocketAddr,
+        reason: String,
+    },
+}
+
+/// Connects to the first address that accepts.
+pub async fn connect_any(addresses: &[SocketAddr]) -> Result<(SocketAddr, TcpStream), DialError> {
+    let mut last_failure = DialError::NoAddress;
     for &address in addresses.iter().take(ATTEMPTS_MAX) {
         let reason = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => {
@@ -33,7 +41,8 @@ pub async fn connect_any(
             Ok(Err(error)) => error.to_string(),
             Err(_) => "no answer".to_string(),
         };
-        last_failure = Some((address, reason));
+        last_failure = DialError::Failed { address, reason };
     }
+
     Err(last_failure)
 }

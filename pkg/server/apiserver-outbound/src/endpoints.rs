@@ -90,8 +90,8 @@ pub fn port_name(service: &Value, number: u16) -> Result<&str, Error> {
     )))
 }
 
-/// The ready endpoints of a Service's port, starting at a random one. `addresses` returns those of an endpoint
-/// that the caller trusts.
+/// The ready endpoints of a Service's port, starting at a random one. `addresses` returns those of an
+/// endpoint that the caller trusts.
 pub fn ready(
     service: &Value,
     port_name: &str,
@@ -146,13 +146,17 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_service_resolves_to_its_ready_remote_endpoints() {
-        let service = json!({"metadata": {"name": "hook"}, "spec": {"ports": [
-            {"name": "quic", "port": 443, "protocol": "UDP"},
-            {"name": "https", "port": 443, "protocol": "TCP"},
-            {"name": "metrics", "port": 80, "protocol": "TCP"},
-        ]}});
+    fn resolve(port: u16) -> Result<Route, Error> {
+        let service = json!({
+            "metadata": {"name": "hook"},
+            "spec": {
+                "ports": [
+                    {"name": "quic", "port": 443, "protocol": "UDP"},
+                    {"name": "https", "port": 443, "protocol": "TCP"},
+                    {"name": "metrics", "port": 80, "protocol": "TCP"},
+                ],
+            },
+        });
         let slice = json!({
             "ports": [{"name": "quic", "port": 1}, {"name": "https", "port": 8443}],
             "endpoints": [
@@ -161,8 +165,12 @@ mod tests {
                 {"addresses": ["127.0.0.1"]},
             ],
         });
-        let resolve = |port| of_service(&service, port, std::iter::once(slice.clone()));
 
+        of_service(&service, port, std::iter::once(slice))
+    }
+
+    #[test]
+    fn a_service_resolves_to_its_ready_remote_endpoints() {
         assert_eq!(
             resolve(443),
             Ok(Route::Endpoints(vec!["10.244.1.2:8443".parse().unwrap()]))

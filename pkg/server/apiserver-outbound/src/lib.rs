@@ -36,6 +36,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use self::dial::DialError;
 use self::endpoints::Route;
 pub use self::failures::Failure;
 use self::failures::Failures;
@@ -151,8 +152,9 @@ impl Outbound {
         let bytes_max = RESPONSE_BYTES_BASE.saturating_add(body.len().saturating_mul(2));
         let route = endpoints::route(&self.store, target)?;
 
-        // The server may have closed an idle connection. A webhook can have side effects, so only a request of
-        // which nothing was written moves to a new one (`shouldRetryRequest` in Go's net/http, for a POST).
+        // The server may have closed an idle connection. A webhook can have side effects, so only a request
+        // of which nothing was written moves to a new one (`shouldRetryRequest` in Go's net/http, for a
+        // POST).
         if let Some(mut idle) = self.pool.take(target, &route) {
             *is_connected = true;
             if idle.sender.ready().await.is_ok() {
@@ -214,10 +216,10 @@ impl Outbound {
         let (peer, stream) = dial::connect_any(&addresses)
             .await
             .map_err(|failure| match failure {
-                Some((address, message)) => {
-                    Error(self.with_hint(target, format!("dial tcp {address}: {message}")))
+                DialError::Failed { address, reason } => {
+                    Error(self.with_hint(target, format!("dial tcp {address}: {reason}")))
                 }
-                None => Error::new("dial tcp: the host has no address"),
+                DialError::NoAddress => Error::new("dial tcp: the host has no address"),
             })?;
 
         let tls_stream = TlsConnector::from(config)

@@ -6,6 +6,7 @@ use http::Uri;
 use serde_json::Value;
 use svcnet_api::Fields as _;
 
+use super::Error;
 use super::trust::Trust;
 
 const HTTPS_PORT: u16 = 443;
@@ -31,20 +32,24 @@ pub struct Target {
 
 impl Target {
     /// Parses a `WebhookClientConfig`. A bundle without certificates fails the calls, as in kube-apiserver.
-    pub fn parse(client_config: &Value) -> Result<Self, String> {
+    pub fn parse(client_config: &Value) -> Result<Self, Error> {
         let bundle = STANDARD
             .decode(client_config.text("caBundle"))
-            .map_err(|error| format!("caBundle is not Base64: {error}"))?;
+            .map_err(|error| Error(format!("caBundle is not Base64: {error}")))?;
         if client_config.has("url") {
             return Self::url(client_config.text("url"), &bundle);
         }
 
         let service = &client_config["service"];
         if !service.is_object() {
-            return Err("webhook configuration must have either service or URL".to_string());
+            return Err(Error::new(
+                "webhook configuration must have either service or URL",
+            ));
         }
         let port = match service["port"].as_i64() {
-            Some(port) => u16::try_from(port).map_err(|_| format!("{} is not a port", service["port"]))?,
+            Some(port) => {
+                u16::try_from(port).map_err(|_| Error(format!("{} is not a port", service["port"])))?
+            }
             None => HTTPS_PORT,
         };
 
@@ -80,23 +85,25 @@ impl Target {
         }
     }
 
-    fn url(url: &str, bundle: &[u8]) -> Result<Self, String> {
-        let uri: Uri = url.parse().map_err(|error| format!("unparsable URL: {error}"))?;
+    fn url(url: &str, bundle: &[u8]) -> Result<Self, Error> {
+        let uri: Uri = url
+            .parse()
+            .map_err(|error| Error(format!("unparsable URL: {error}")))?;
         let authority = match uri.authority() {
             Some(authority) if uri.scheme_str() == Some("https") => authority,
-            _ => return Err("the URL must have the form https://host[/path]".to_string()),
+            _ => return Err(Error::new("the URL must have the form https://host[/path]")),
         };
 
         let port = match authority.as_str().strip_prefix(authority.host()) {
             Some("" | ":") => Some(HTTPS_PORT),
             Some(_) => authority.port_u16(),
-            None => return Err("user information is not permitted in the URL".to_string()),
+            None => return Err(Error::new("user information is not permitted in the URL")),
         };
 
         Ok(Self {
             service: None,
             server_name: authority.host().trim_matches(['[', ']']).to_string(),
-            port: port.ok_or("the URL has an invalid port")?,
+            port: port.ok_or_else(|| Error::new("the URL has an invalid port"))?,
             authority: authority.to_string(),
             path: uri.path().to_string(),
             trust: Trust::of(bundle),
@@ -110,35 +117,52 @@ mod tests {
 
     use super::*;
 
-    fn parse_summary(config: &Value) -> Result<String, String> {
-        let target = Target::parse(config)?;
-        Ok(format!(
-            "{} {} {}{}",
-            target.server_name, target.port, target.authority, target.path
-        ))
+    struct Case {
+        config: Value,
+        server_name: &'static str,
+        port: u16,
+        authority: &'static str,
+        path: &'static str,
     }
 
     #[test]
     fn a_target_is_a_url_or_a_service() {
-        for (config, expected) in [
-            (
-                json!({"url": "https://example.com"}),
-                "example.com 443 example.com/",
-            ),
-            (
-                json!({"url": "https://[::1]:8443/a/b"}),
-                "::1 8443 [::1]:8443/a/b",
-            ),
-            (
-                json!({"service": {"namespace": "n", "name": "s"}}),
-                "s.n.svc 443 s.n.svc:443/",
-            ),
-            (
-                json!({"service": {"namespace": "n", "name": "s", "port": 1, "path": "/a/"}}),
-                "s.n.svc 1 s.n.svc:1/a/",
-            ),
+        for case in [
+            Case {
+                config: json!({"url": "https://example.com"}),
+                server_name: "example.com",
+                port: 443,
+                authority: "example.com",
+                path: "/",
+            },
+            Case {
+                config: json!({"url": "https://[::1]:8443/a/b"}),
+                server_name: "::1",
+                port: 8443,
+                authority: "[::1]:8443",
+                path: "/a/b",
+            },
+            Case {
+                config: json!({"service": {"namespace": "n", "name": "s"}}),
+                server_name: "s.n.svc",
+                port: 443,
+                authority: "s.n.svc:443",
+                path: "/",
+            },
+            Case {
+                config: json!({"service": {"namespace": "n", "name": "s", "port": 1, "path": "/a/"}}),
+                server_name: "s.n.svc",
+                port: 1,
+                authority: "s.n.svc:1",
+                path: "/a/",
+            },
         ] {
-            assert_eq!(parse_summary(&config).as_deref(), Ok(expected));
+            let target = Target::parse(&case.config).unwrap();
+
+            assert_eq!(target.server_name, case.server_name);
+            assert_eq!(target.port, case.port);
+            assert_eq!(target.authority, case.authority);
+            assert_eq!(target.path, case.path);
         }
 
         for config in [
@@ -149,7 +173,7 @@ mod tests {
             json!({"url": "https://example.com", "caBundle": "?"}),
             json!({"service": {"namespace": "n", "name": "s", "port": 1_i64 << 31}}),
         ] {
-            assert!(parse_summary(&config).is_err(), "{config}");
+            assert!(Target::parse(&config).is_err(), "{config}");
         }
     }
 }

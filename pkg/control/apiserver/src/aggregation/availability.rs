@@ -1,8 +1,8 @@
 //! Probes a remote APIService, and maintains its condition `Available` with the reasons of kube-aggregator
 //! (pkg/controllers/status/remote).
 //!
-//! Each server routes by its own probes. It writes the condition only after a probe, so servers that disagree do
-//! not overwrite each other in a loop.
+//! Each server routes by its own probes. It writes the condition only after a probe, so servers that disagree
+//! do not overwrite each other in a loop.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use svcnet_api::{ApiError, Fields as _, Kind};
 use svcnet_runtime::backoff::Backoff;
 use tokio::time::{sleep, timeout};
 
-use super::condition::{available, with_condition};
+use super::condition::{Reason, available, with_condition};
 use super::local::api_services;
 use super::remote::{Remote, set_identity};
 use super::resource::{Resource, VALUES_MAX};
@@ -49,12 +49,12 @@ const RESOURCES_MAX: usize = 1000;
 
 #[derive(Debug, PartialEq, Eq)]
 struct Unavailable {
-    reason: &'static str,
+    reason: Reason,
     message: String,
 }
 
 impl Unavailable {
-    fn new(reason: &'static str, message: String) -> Self {
+    fn new(reason: Reason, message: String) -> Self {
         Self { reason, message }
     }
 }
@@ -159,13 +159,13 @@ fn check_objects(registry: &Registry, remote: &Remote) -> Result<(), Unavailable
             "the API group {:?} is built in and cannot be delegated",
             remote.api.group
         );
-        return Err(Unavailable::new("BuiltInGroup", message));
+        return Err(Unavailable::new(Reason::BuiltInGroup, message));
     }
 
     let description = format!("service/{} in {:?}", remote.service, remote.namespace);
     let Some(service) = get(registry, services(), &remote.namespace, &remote.service) else {
         return Err(Unavailable::new(
-            "ServiceNotFound",
+            Reason::ServiceNotFound,
             format!("{description} is not present"),
         ));
     };
@@ -176,7 +176,7 @@ fn check_objects(registry: &Registry, remote: &Remote) -> Result<(), Unavailable
     let ports = service["spec"].list("ports");
     let Some(port) = ports.iter().find(|port| port["port"] == remote.port) else {
         let message = format!("{description} is not listening on port {}", remote.port);
-        return Err(Unavailable::new("ServicePortError", message));
+        return Err(Unavailable::new(Reason::ServicePortError, message));
     };
 
     let mut slices = registry
@@ -185,13 +185,13 @@ fn check_objects(registry: &Registry, remote: &Remote) -> Result<(), Unavailable
         .peekable();
     if slices.peek().is_none() {
         let message = format!("cannot find endpointslices for {description}");
-        return Err(Unavailable::new("EndpointsNotFound", message));
+        return Err(Unavailable::new(Reason::EndpointsNotFound, message));
     }
 
     let name = port.text("name");
     if !slices.any(|slice| has_ready_port(&slice, name)) {
         let message = format!("endpointslices for {description} have no addresses with port name {name:?}");
-        return Err(Unavailable::new("MissingEndpoints", message));
+        return Err(Unavailable::new(Reason::MissingEndpoints, message));
     }
 
     Ok(())
@@ -214,7 +214,7 @@ async fn probe(registry: &Registry, remote: &Remote) -> Result<(), Unavailable> 
     let path = format!("/{}", remote.api.path());
     let attempts = (0..ATTEMPTS).map(|number| attempt(registry, remote, &path, number).boxed());
     let (body, _) = select_ok(attempts).await.map_err(|why| Unavailable {
-        reason: "FailedDiscoveryCheck",
+        reason: Reason::FailedDiscoveryCheck,
         message: format!(
             "failing or missing response from https://{}{path}: {why}",
             remote.host()
@@ -287,9 +287,9 @@ async fn write_condition(
     let Some(kind) = api_services() else {
         return Ok(());
     };
-    let (status, reason, message) = match failure {
-        Some(failure) => ("False", failure.reason, failure.message.as_str()),
-        None => ("True", "Passed", "all checks passed"),
+    let (reason, message) = match failure {
+        Some(failure) => (failure.reason, failure.message.as_str()),
+        None => (Reason::Passed, "all checks passed"),
     };
 
     let request = WriteRequest {
@@ -302,7 +302,7 @@ async fn write_condition(
             if !remote.matches_spec(old) {
                 return Ok(old.clone());
             }
-            Ok(with_condition(old, status, reason, message))
+            Ok(with_condition(old, reason, message))
         })
         .await?;
     Ok(())

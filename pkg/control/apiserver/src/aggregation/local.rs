@@ -1,5 +1,5 @@
-//! The APIServices of the group versions that this server provides itself. They are informational: routing does
-//! not depend on them.
+//! The APIServices of the group versions that this server provides itself. They are informational: routing
+//! does not depend on them.
 //!
 //! The built-in resource metrics API has no APIService, because Helm would refuse to install that of
 //! metrics-server over it.
@@ -9,13 +9,14 @@ use serde_json::{Value, json};
 use svcnet_api::registry::by_resource;
 use svcnet_api::{ApiError, Fields as _, Kind};
 
-use super::condition::{available, with_condition};
+use super::condition::{Reason, available, with_condition};
 use super::priority::Api;
 use crate::object::{Subresource, Verb, meta_text};
 use crate::reconcile::first_failure;
 use crate::registry::{DeleteOptions, Registry, WriteRequest};
 
-/// Marks the APIServices that the server maintains: `onstart` for built-in ones, `true` for those of custom kinds.
+/// Marks the APIServices that the server maintains: `onstart` for built-in ones, `true` for those of custom
+/// kinds.
 const MANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,8 +53,8 @@ pub(crate) fn are_built_ins_registered(registry: &Registry) -> bool {
         .all(|api| registry.get(kind, "", &api.name()).is_some())
 }
 
-/// Attempts every write, and returns the first error. The writes are concurrent, so that they share one sync of
-/// the disk.
+/// Attempts every write, and returns the first error. The writes are concurrent, so that they share one sync
+/// of the disk.
 pub(super) async fn reconcile(registry: &Registry, pass: Pass) -> Result<(), ApiError> {
     let Some(kind) = api_services() else {
         return Ok(());
@@ -130,7 +131,8 @@ fn has_spec_of(stored: &Value, api: &Api) -> bool {
 fn object(api: &Api) -> Value {
     let managed = if api.is_built_in() { "onstart" } else { "true" };
     json!({
-        "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService",
+        "apiVersion": "apiregistration.k8s.io/v1",
+        "kind": "APIService",
         "metadata": {"name": api.name(), "labels": {MANAGED: managed}},
         "spec": spec(api),
     })
@@ -138,7 +140,9 @@ fn object(api: &Api) -> Value {
 
 fn spec(api: &Api) -> Value {
     let mut spec = json!({
-        "version": api.version, "groupPriorityMinimum": api.group_priority, "versionPriority": api.version_priority,
+        "version": api.version,
+        "groupPriorityMinimum": api.group_priority,
+        "versionPriority": api.version_priority,
     });
     if !api.group.is_empty() {
         spec["group"] = api.group.as_str().into();
@@ -191,5 +195,5 @@ fn with_available_condition(api: &Value) -> Value {
     if api["spec"].has("service") {
         return api.clone();
     }
-    with_condition(api, "True", "Local", "Local APIServices are always available")
+    with_condition(api, Reason::Local, "Local APIServices are always available")
 }

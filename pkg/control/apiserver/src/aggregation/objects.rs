@@ -1,7 +1,7 @@
 //! Lists and watches the metadata of the objects that extension API servers store.
 //!
-//! As in kube-controller-manager, this covers the resources with the verbs `list`, `watch` and `delete`, which
-//! leaves out metrics. While a backend is unavailable, its objects stay as they were last seen.
+//! As in kube-controller-manager, this covers the resources with the verbs `list`, `watch` and `delete`,
+//! which leaves out metrics. While a backend is unavailable, its objects stay as they were last seen.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -62,10 +62,15 @@ struct WatchedResource {
     kind: Arc<AggregatedKind>,
 }
 
+struct RunningWatch {
+    watched: WatchedResource,
+    task: JoinHandle<Option<()>>,
+}
+
 /// Runs a watch for each aggregated resource until shutdown.
 pub(crate) async fn run(registry: Arc<Registry>, aggregator: Arc<Aggregator>, shutdown: CancellationToken) {
     let deadline = Instant::now() + LOADING_TIMEOUT;
-    let mut running: BTreeMap<String, (WatchedResource, JoinHandle<Option<()>>)> = BTreeMap::new();
+    let mut running: BTreeMap<String, RunningWatch> = BTreeMap::new();
 
     let supervisor = async {
         loop {
@@ -77,14 +82,14 @@ pub(crate) async fn run(registry: Arc<Registry>, aggregator: Arc<Aggregator>, sh
                 .all(|observed| observed.is_current || !observed.is_available);
 
             let mut desired = desired(&aggregator);
-            for (resource, (watched, task)) in std::mem::take(&mut running) {
+            for (resource, RunningWatch { watched, task }) in std::mem::take(&mut running) {
                 let is_kept = match desired.get(&resource) {
                     Some(new) => new.is_same(&watched),
                     None => is_undiscovered(&aggregator, &watched.kind),
                 };
                 if is_kept {
                     desired.remove(&resource);
-                    running.insert(resource, (watched, task));
+                    running.insert(resource, RunningWatch { watched, task });
                     continue;
                 }
 
@@ -101,13 +106,13 @@ pub(crate) async fn run(registry: Arc<Registry>, aggregator: Arc<Aggregator>, sh
             for (resource, watched) in desired {
                 let list_and_watch = watched.clone().follow(registry.clone());
                 let task = spawn(shutdown.clone().run_until_cancelled_owned(list_and_watch));
-                running.insert(resource, (watched, task));
+                running.insert(resource, RunningWatch { watched, task });
             }
 
             if registry.aggregated.is_loading() {
                 let is_listed = running
                     .values()
-                    .all(|(watched, _)| registry.aggregated.is_listed(&watched.kind));
+                    .all(|watch| registry.aggregated.is_listed(&watch.watched.kind));
                 if !(is_probed && is_listed) && Instant::now() < deadline {
                     sleep(CHANGE_DELAY).await;
                     continue;
@@ -260,8 +265,8 @@ impl WatchedResource {
         prune(body, PAGE_BYTES_MAX).await
     }
 
-    /// Applies changes until the backend closes the watch. Returns the revision to continue from, or `None` if
-    /// that has expired.
+    /// Applies changes until the backend closes the watch. Returns the revision to continue from, or `None`
+    /// if that has expired.
     async fn watch(&self, registry: &Registry, mut revision: String) -> Result<Option<String>, ApiError> {
         let path = format!(
             "{}?watch=true&allowWatchBookmarks=true&timeoutSeconds={}&resourceVersion={}",

@@ -1,5 +1,5 @@
-//! The order of groups and versions in discovery. Clients resolve an ambiguous resource name to the first group
-//! that has it, and prefer a group's first version.
+//! The order of groups and versions in discovery. Clients resolve an ambiguous resource name to the first
+//! group that has it, and prefer a group's first version.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -187,13 +187,24 @@ mod tests {
 
     #[test]
     fn versions_are_ordered_as_in_kubernetes() {
-        let expected = "v10 v2 v1 v11beta2 v10beta3 v3beta1 v12alpha1 v11alpha2 foo1 foo10";
-        let versions = expected.split(' ').rev();
-        let mut apis: Vec<Api> = versions.map(|version| Api::new("a", version, 1, 1)).collect();
+        let expected = [
+            "v10",
+            "v2",
+            "v1",
+            "v11beta2",
+            "v10beta3",
+            "v3beta1",
+            "v12alpha1",
+            "v11alpha2",
+            "foo1",
+            "foo10",
+        ];
+        let mut apis = expected.map(|version| Api::new("a", version, 1, 1));
+        apis.reverse();
+
         sort(&mut apis);
 
-        let versions: Vec<&str> = apis.iter().map(|api| api.version.as_str()).collect();
-        assert_eq!(versions.join(" "), expected);
+        assert_eq!(apis.map(|api| api.version), expected);
     }
 
     #[test]

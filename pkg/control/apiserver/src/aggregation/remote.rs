@@ -187,6 +187,7 @@ mod tests {
     fn identities_are_sent_unchanged_or_not_at_all() {
         let mut headers = HeaderMap::new();
         let user = json!({"username": "zoë", "groups": ["a", "b"], "extra": {"example.com/k": ["v"]}});
+
         set_identity(&mut headers, &user).unwrap();
         assert_eq!(headers["x-remote-user"].as_bytes(), "zoë".as_bytes());
         assert_eq!(headers.get_all("x-remote-group").iter().count(), 2);

@@ -4,7 +4,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::outbound::document;
 
-/// Maximum number of fields and list elements in a discovery document or OpenAPI index. A resource has about 20.
+/// Maximum number of fields and list elements in a discovery document or OpenAPI index. A resource has about
+/// 20.
 pub(super) const VALUES_MAX: usize = 30_000;
 
 /// A resource or subresource (metav1.APIResource).

@@ -82,8 +82,11 @@ async fn configuration(State(server): State<Arc<Server>>) -> Response {
     let port = server.config.listen.first().map_or(0, std::net::SocketAddr::port);
     let host = std::net::SocketAddr::new(address, port);
     let configuration = json!({
-        "issuer": issuer(&server), "jwks_uri": format!("https://{host}{JWKS_PATH}"), "response_types_supported": ["id_token"],
-        "subject_types_supported": ["public"], "id_token_signing_alg_values_supported": ["ES256"],
+        "issuer": issuer(&server),
+        "jwks_uri": format!("https://{host}{JWKS_PATH}"),
+        "response_types_supported": ["id_token"],
+        "subject_types_supported": ["public"],
+        "id_token_signing_alg_values_supported": ["ES256"],
     });
     response::json(200, &configuration)
 }
@@ -310,8 +313,14 @@ pub(super) fn issue(
 
     let now = Timestamp::now().as_second();
     let mut claims = json!({
-        "iss": issuer(server), "sub": auth::account_user(namespace, name), "aud": audiences, "iat": now, "nbf": now, "exp": now + ttl_seconds,
-        "jti": uuid::Uuid::new_v4().to_string(), KUBERNETES_CLAIM: {"namespace": namespace, "serviceaccount": reference(&account)},
+        "iss": issuer(server),
+        "sub": auth::account_user(namespace, name),
+        "aud": audiences,
+        "iat": now,
+        "nbf": now,
+        "exp": now + ttl_seconds,
+        "jti": uuid::Uuid::new_v4().to_string(),
+        KUBERNETES_CLAIM: {"namespace": namespace, "serviceaccount": reference(&account)},
     });
     let bound = &spec["boundObjectRef"];
     if bound.is_object() {
@@ -345,8 +354,10 @@ pub(super) fn issue(
     request["metadata"] = json!({"name": name, "namespace": namespace, "creationTimestamp": object::now()});
     request["spec"]["audiences"] = json!(audiences);
     request["spec"]["expirationSeconds"] = ttl_seconds.into();
-    request["status"] =
-        json!({"token": token, "expirationTimestamp": expires_at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()});
+    request["status"] = json!({
+        "token": token,
+        "expirationTimestamp": expires_at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
+    });
     Ok(request)
 }
 
@@ -365,10 +376,16 @@ pub(crate) fn long_lived_token(server: &Server, account: &Value, secret: &Value)
     let name = meta_text(account, "name");
     let objects =
         json!({"namespace": namespace, "serviceaccount": reference(account), "secret": reference(secret)});
+
     let now = Timestamp::now().as_second();
     server.signing_key.sign(&json!({
-        "iss": issuer(server), "sub": auth::account_user(namespace, name), "aud": [issuer(server)], "iat": now, "nbf": now,
-        "jti": uuid::Uuid::new_v4().to_string(), KUBERNETES_CLAIM: objects,
+        "iss": issuer(server),
+        "sub": auth::account_user(namespace, name),
+        "aud": [issuer(server)],
+        "iat": now,
+        "nbf": now,
+        "jti": uuid::Uuid::new_v4().to_string(),
+        KUBERNETES_CLAIM: objects,
     }))
 }
 
@@ -392,7 +409,8 @@ fn bind(
         ("v1", "Node") => BoundKind::Node,
         (version, kind) => {
             let why = format!(
-                "cannot bind token to object of type {version}, Kind={kind}: it must be a Pod, Secret or Node of v1"
+                "cannot bind token to object of type {version}, Kind={kind}: it must be a Pod, Secret or \
+                 Node of v1"
             );
             return Err(ApiError::bad_request(why));
         }
@@ -404,8 +422,8 @@ fn bind(
     let actual_uid = meta_text(&object, "uid");
     if !uid.is_empty() && uid != actual_uid {
         let why = format!(
-            "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have been deleted and then \
-             recreated"
+            "the UID in the bound object reference ({uid}) does not match the UID in record. The object \
+             might have been deleted and then recreated"
         );
         return Err(ApiError::conflict(kind, name, &why));
     }
@@ -414,7 +432,8 @@ fn bind(
         && (object["spec"].text("serviceAccountName") != account || !has_identity(&object))
     {
         let why = format!(
-            "cannot bind token for serviceaccount {account:?} to pod running with different serviceaccount name."
+            "cannot bind token for serviceaccount {account:?} to pod running with different serviceaccount \
+             name."
         );
         return Err(ApiError::bad_request(why));
     }

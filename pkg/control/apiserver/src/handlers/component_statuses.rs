@@ -72,7 +72,10 @@ fn component(name: &str, failure: Option<String>) -> Value {
         Some(error) => json!({"type": "Healthy", "status": "False", "error": error}),
     };
     json!({
-        "apiVersion": "v1", "kind": COMPONENT_STATUS.kind, "metadata": {"name": name}, "conditions": [condition],
+        "apiVersion": "v1",
+        "kind": COMPONENT_STATUS.kind,
+        "metadata": {"name": name},
+        "conditions": [condition],
     })
 }
 

@@ -55,6 +55,7 @@ fn by_group(apis: &[Api]) -> impl Iterator<Item = (&str, &[Api])> {
 async fn paths(State(server): State<Arc<Server>>) -> Response {
     let mut paths = vec!["/api".to_string(), "/apis".to_string()];
     paths.extend(apis(&server).iter().map(|api| format!("/{}", api.path())));
+
     let others = [
         "/healthz",
         "/livez",
@@ -71,9 +72,17 @@ async fn paths(State(server): State<Arc<Server>>) -> Response {
 async fn version() -> Response {
     let minor = svcnet_api::kubernetes_version!().trim_start_matches("1.");
     let version = json!({
-        "major": "1", "minor": minor, "emulationMajor": "1", "emulationMinor": minor,
-        "gitVersion": VERSION, "gitCommit": "", "gitTreeState": "clean",
-        "buildDate": "1970-01-01T00:00:00Z", "goVersion": "", "compiler": "rustc", "platform": "linux/amd64",
+        "major": "1",
+        "minor": minor,
+        "emulationMajor": "1",
+        "emulationMinor": minor,
+        "gitVersion": VERSION,
+        "gitCommit": "",
+        "gitTreeState": "clean",
+        "buildDate": "1970-01-01T00:00:00Z",
+        "goVersion": "",
+        "compiler": "rustc",
+        "platform": "linux/amd64",
     });
     response::json(200, &version)
 }
@@ -128,6 +137,7 @@ async fn group(
     let (_, versions) = by_group(&apis)
         .find(|(group, _)| *group == name)
         .ok_or_else(not_found)?;
+
     let mut group = api_group(&name, versions);
     group["kind"] = "APIGroup".into();
     group["apiVersion"] = "v1".into();
@@ -159,7 +169,12 @@ fn resource_list(group_version: &str, resources: &[Resource]) -> Result<Response
     }
     Ok(response::json(
         200,
-        &json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": group_version, "resources": resources}),
+        &json!({
+            "kind": "APIResourceList",
+            "apiVersion": "v1",
+            "groupVersion": group_version,
+            "resources": resources,
+        }),
     ))
 }
 
@@ -266,7 +281,10 @@ fn aggregated(server: &Server, headers: &HeaderMap, is_selected: fn(&str) -> boo
         })
         .collect();
     let list = format!(
-        r#"{{"kind":"APIGroupDiscoveryList","apiVersion":"apidiscovery.k8s.io/v2","metadata":{{}},"items":[{}]}}"#,
+        concat!(
+            r#"{{"kind":"APIGroupDiscoveryList","apiVersion":"apidiscovery.k8s.io/v2","#,
+            r#""metadata":{{}},"items":[{}]}}"#
+        ),
         items.join(",")
     );
 
@@ -292,8 +310,11 @@ fn nest_subresources(api: &Api, resources: &[Resource]) -> Vec<Value> {
     let mut entries: Vec<Value> = Vec::new();
     for resource in resources.iter().filter(|resource| !resource.name.contains('/')) {
         let mut entry = json!({
-            "resource": resource.name, "responseKind": response_kind(api, resource), "scope": scope(resource),
-            "singularResource": resource.singular_name, "verbs": resource.verbs,
+            "resource": resource.name,
+            "responseKind": response_kind(api, resource),
+            "scope": scope(resource),
+            "singularResource": resource.singular_name,
+            "verbs": resource.verbs,
         });
         for (name, list) in [
             ("shortNames", &resource.short_names),
@@ -310,15 +331,18 @@ fn nest_subresources(api: &Api, resources: &[Resource]) -> Vec<Value> {
         let Some((parent, name)) = resource.name.split_once('/') else {
             continue;
         };
-        // Adapters for custom metrics list only subresources, such as `pods/requests_per_second`. Clients do not
-        // list a parent whose kind is empty.
+        // Adapters for custom metrics list only subresources, such as `pods/requests_per_second`. Clients do
+        // not list a parent whose kind is empty.
         let existing = entries.iter().position(|entry| entry["resource"] == parent);
         let index = match existing {
             Some(index) => index,
             None => {
                 entries.push(json!({
-                    "resource": parent, "responseKind": {"group": "", "version": "", "kind": ""},
-                    "scope": scope(resource), "singularResource": "", "verbs": [],
+                    "resource": parent,
+                    "responseKind": {"group": "", "version": "", "kind": ""},
+                    "scope": scope(resource),
+                    "singularResource": "",
+                    "verbs": [],
                 }));
                 entries.len() - 1
             }

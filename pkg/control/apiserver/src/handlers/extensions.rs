@@ -37,9 +37,11 @@ async fn failures(
 
     let mut failures = Vec::new();
     for failure in server.registry.outbound.failures() {
-        let since = failure.since.to_string();
-        failures
-            .push(json!({"caller": failure.caller.to_string(), "message": failure.message, "since": since}));
+        failures.push(json!({
+            "caller": failure.caller.to_string(),
+            "message": failure.message,
+            "since": failure.since.to_string(),
+        }));
     }
     let skipped = replaced::skipped_webhooks(&server.registry);
     let mut body = json!({"failures": failures, "skipped": skipped});

@@ -13,9 +13,10 @@ use crate::registry::Registry;
 
 /// The warning for a Pod that awaits scheduling. kube-apiserver has no such warning, because it expects a
 /// scheduler.
-const NO_KUBELET_WARNING: &str = "svcnet runs no containers: this Pod stays Pending. Containers are started by a kubelet (`install.sh server \
-                            --with-kubelet`), or by containerd, CRI-O or podman, whose Pods appear by themselves. To run a process as a pod: `svcnet pod run NAME`, in a \
-                            lab `svcnet lab pod run NAME --node n2`";
+const NO_KUBELET_WARNING: &str = "svcnet runs no containers: this Pod stays Pending. Containers are started \
+    by a kubelet (`install.sh server --with-kubelet`), or by containerd, CRI-O or podman, whose Pods appear \
+    by themselves. To run a process as a pod: `svcnet pod run NAME`, in a lab `svcnet lab pod run NAME \
+    --node n2`";
 
 static NODE_NAME: LazyLock<Projection> = LazyLock::new(|| Projection::of_paths(["spec.nodeName"]));
 static KUBELET_VERSION: LazyLock<Projection> =

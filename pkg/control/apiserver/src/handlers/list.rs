@@ -13,10 +13,11 @@ use crate::http::{Query, RequestInfo, yaml};
 use crate::registry::Registry;
 use crate::registry::catalog::CustomKind;
 
-const CONTINUE_EXPIRED: &str = "The provided continue parameter is too old to display a consistent list result. You can start a new list \
-    without the continue parameter, or use the continue token in this response to retrieve the remainder of the results. \
-    Continuing with the provided token results in an inconsistent list - objects that were created, modified, or deleted \
-    between the time the first chunk was returned and now may show up in the list.";
+const CONTINUE_EXPIRED: &str = "The provided continue parameter is too old to display a consistent list \
+    result. You can start a new list without the continue parameter, or use the continue token in this \
+    response to retrieve the remainder of the results. Continuing with the provided token results in an \
+    inconsistent list - objects that were created, modified, or deleted between the time the first chunk was \
+    returned and now may show up in the list.";
 
 /// The memory of a scan for each object: its references in the snapshot, and in the page.
 const SCANNED_BYTES: usize = 96;
@@ -51,7 +52,8 @@ pub(super) struct Window {
     limit: Option<usize>,
     after: Option<String>,
     revision: Option<u64>,
-    /// Whether an object may be newer than the revision of the list, which saves a scan if it is selected by name.
+    /// Whether an object may be newer than the revision of the list, which saves a scan if it is selected by
+    /// name.
     allows_lookup: bool,
 }
 

@@ -125,60 +125,66 @@ fn watch_errors(query: &Query) -> Vec<FieldError> {
 mod tests {
     use super::*;
 
+    fn query(text: &str) -> Query {
+        Query::parse(Some(text))
+    }
+
     #[test]
     fn conflicting_parameters_are_refused_in_kubernetes_words() {
         let prefix = "ListOptions.meta.k8s.io \"\" is invalid: ";
-        for (is_watch, query, detail) in [
-            (false, "resourceVersion=0", ""),
-            (false, "resourceVersion=5&resourceVersionMatch=Exact", ""),
+
+        for text in [
+            "resourceVersion=0",
+            "resourceVersion=5&resourceVersionMatch=Exact",
+        ] {
+            assert_eq!(check_list(&query(text)), Ok(()), "{text}");
+        }
+        for text in [
+            "resourceVersion=0",
+            "sendInitialEvents=true&resourceVersionMatch=NotOlderThan",
+        ] {
+            assert_eq!(check_watch(&query(text)), Ok(()), "{text}");
+        }
+
+        for (text, detail) in [
             (
-                true,
-                "sendInitialEvents=true&resourceVersionMatch=NotOlderThan",
-                "",
-            ),
-            (true, "resourceVersion=0", ""),
-            (
-                false,
                 "resourceVersionMatch=Exact",
-                "resourceVersionMatch: Forbidden: resourceVersionMatch is forbidden unless resourceVersion is provided",
+                "resourceVersionMatch: Forbidden: resourceVersionMatch is forbidden unless resourceVersion \
+                 is provided",
             ),
             (
-                false,
                 "resourceVersion=0&resourceVersionMatch=Exact",
-                "resourceVersionMatch: Forbidden: resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"",
+                "resourceVersionMatch: Forbidden: resourceVersionMatch \"exact\" is forbidden for \
+                 resourceVersion \"0\"",
             ),
             (
-                false,
                 "resourceVersion=1&resourceVersionMatch=About",
-                "resourceVersionMatch: Unsupported value: \"About\": supported values: \"Exact\", \"NotOlderThan\", \"\"",
+                "resourceVersionMatch: Unsupported value: \"About\": supported values: \"Exact\", \
+                 \"NotOlderThan\", \"\"",
             ),
             (
-                false,
                 "sendInitialEvents=true",
                 "sendInitialEvents: Forbidden: sendInitialEvents is forbidden for list",
             ),
+        ] {
+            let error = check_list(&query(text)).unwrap_err();
+            assert_eq!(error.message, format!("{prefix}{detail}"), "{text}");
+        }
+
+        for (text, detail) in [
             (
-                true,
                 "sendInitialEvents=true",
                 "resourceVersionMatch: Forbidden: sendInitialEvents requires setting resourceVersionMatch to \
                  NotOlderThan",
             ),
             (
-                true,
                 "resourceVersionMatch=NotOlderThan",
                 "resourceVersionMatch: Forbidden: resourceVersionMatch is forbidden for watch unless \
                  sendInitialEvents is provided",
             ),
         ] {
-            let check = if is_watch { check_watch } else { check_list };
-            let message = check(&Query::parse(Some(query))).err().map(|e| e.message);
-
-            let expected = if detail.is_empty() {
-                None
-            } else {
-                Some(format!("{prefix}{detail}"))
-            };
-            assert_eq!(message, expected, "{query}");
+            let error = check_watch(&query(text)).unwrap_err();
+            assert_eq!(error.message, format!("{prefix}{detail}"), "{text}");
         }
     }
 }

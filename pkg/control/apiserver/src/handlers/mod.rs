@@ -40,7 +40,7 @@ pub use self::discovery::VERSION;
 use self::list_options::VersionMatch;
 use self::proxy::aggregated::DelegatedRequest;
 use self::reviews::Review;
-use crate::auth::{self, Caller};
+use crate::auth::{self, Caller, TokenCheck};
 use crate::budget::Allowance;
 use crate::http::connections::Frontend;
 use crate::http::measurements::Labels;
@@ -254,19 +254,9 @@ fn caller(
     let peer = connection.user.clone();
     let authorizer = &server.registry.authorizer;
 
-    let authenticated =
-        auth::authenticate(
-            &server.tokens,
-            authorizer,
-            peer,
-            request.headers(),
-            |token| match server.managed_etcd.get() {
-                Some(routes) if path == cluster_api::ETCD_STANDING && routes.is_peer_token(token) => {
-                    managed_etcd::peer()
-                }
-                _ => accounts::check_token(server, token),
-            },
-        );
+    let authenticated = auth::authenticate(&server.tokens, authorizer, peer, request.headers(), |token| {
+        check_token(server, path, token)
+    });
 
     let caller = match authenticated {
         Ok(caller) => {
@@ -289,6 +279,16 @@ fn caller(
         Reason::Unauthorized if path == cluster_api::JOIN => cluster_api::invalid_token_error(),
         _ => error,
     })
+}
+
+fn check_token(server: &Server, path: &str, token: &str) -> TokenCheck {
+    if path == cluster_api::ETCD_STANDING
+        && let Some(routes) = server.managed_etcd.get()
+        && routes.is_peer_token(token)
+    {
+        return managed_etcd::peer();
+    }
+    accounts::check_token(server, token)
 }
 
 /// Counts a request against the limits of its client.

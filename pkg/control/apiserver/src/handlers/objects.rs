@@ -11,7 +11,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::extract::{Extension, FromRequestParts};
+use axum::extract::FromRequestParts;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use http::header::RETRY_AFTER;
@@ -61,43 +61,36 @@ pub(super) struct Call {
 }
 
 impl FromRequestParts<Arc<Server>> for Call {
-    type Rejection = Response;
+    type Rejection = ErrorResponse;
 
-    async fn from_request_parts(parts: &mut Parts, server: &Arc<Server>) -> Result<Self, Response> {
-        let info = RequestInfo::from_request_parts(parts, server).await;
-        type Extensions = (
-            Extension<Arc<Connection>>,
-            Extension<AuditTrail>,
-            Extension<Caller>,
-            Extension<Query>,
-            Extension<Allowance>,
-        );
-        let extensions = Extensions::from_request_parts(parts, server).await?;
-        let (
-            Extension(connection),
-            Extension(trail),
-            Extension(caller),
-            Extension(query),
-            Extension(allowance),
-        ) = extensions;
+    async fn from_request_parts(parts: &mut Parts, server: &Arc<Server>) -> Result<Self, ErrorResponse> {
+        let info = RequestInfo::from_request_parts(parts, server).await?;
+        let custom = server.registry.catalog.custom(info.kind)?;
+        let caller: Caller = extension(parts)?;
 
-        let info = info.map_err(ErrorResponse::into_response)?;
-        let custom = server.registry.catalog.custom(info.kind);
         Ok(Self {
             server: server.clone(),
-            connection,
-            trail,
+            connection: extension(parts)?,
+            trail: extension(parts)?,
             user: caller.user,
-            allowance,
+            allowance: extension(parts)?,
             info,
-            custom: custom.map_err(|error| ErrorResponse(error).into_response())?,
-            query,
+            custom,
+            query: extension(parts)?,
             headers: parts.headers.clone(),
             form: negotiate::form(&parts.headers),
             upgrade: parts.extensions.remove(),
             permit: parts.extensions.remove(),
             admission: AdmissionNotes::default(),
         })
+    }
+}
+
+/// A value that the middleware attaches to every request for objects.
+fn extension<T: Clone + Send + Sync + 'static>(parts: &Parts) -> Result<T, ApiError> {
+    match parts.extensions.get::<T>() {
+        Some(value) => Ok(value.clone()),
+        None => Err(ApiError::internal("the request has bypassed the middleware")),
     }
 }
 

@@ -1,5 +1,5 @@
-//! The OpenAPI documents. Those with custom kinds are built on request, one at a time, and are kept briefly in
-//! compressed form: the schemas of a large chart have several megabytes.
+//! The OpenAPI documents. Those with custom kinds are built on request, one at a time, and are kept briefly
+//! in compressed form: the schemas of a large chart have several megabytes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -53,6 +53,12 @@ struct SelectedObject {
     metadata: Value,
 }
 
+/// A NodeMetrics or PodMetrics.
+struct Metrics {
+    object: Value,
+    total: Usage,
+}
+
 pub(super) fn routes() -> Router<Arc<Server>> {
     Router::new()
         .route(&format!("{ROOT}{{*path}}"), get(handle))
@@ -246,14 +252,13 @@ impl Target {
         })
     }
 
-    /// The NodeMetrics or PodMetrics, and the total usage. A pod has no metrics until all its containers have
-    /// some.
-    fn metrics(&self, summary: &Summary, metadata: &Value) -> Option<(Value, Usage)> {
+    /// A pod has no metrics until all its containers have some.
+    fn metrics(&self, summary: &Summary, metadata: &Value) -> Option<Metrics> {
         if !self.kind.namespaced {
-            let usage = summary.node.usage()?;
-            let mut item = self.item(metadata, &usage);
-            item["usage"] = quantities(&usage);
-            return Some((item, usage));
+            let total = summary.node.usage()?;
+            let mut object = self.item(metadata, &total);
+            object["usage"] = quantities(&total);
+            return Some(Metrics { object, total });
         }
 
         let pod = summary.pods.iter().flatten().find(|pod| {
@@ -273,24 +278,27 @@ impl Target {
             bytes: a.bytes.saturating_add(b.bytes),
         })?;
 
-        let mut item = self.item(metadata, &total);
-        item["containers"] = containers
+        let mut object = self.item(metadata, &total);
+        object["containers"] = containers
             .iter()
             .map(|(name, usage)| json!({"name": name, "usage": quantities(usage)}))
             .collect();
-        Some((item, total))
+        Some(Metrics { object, total })
     }
 
     /// The fields that NodeMetrics and PodMetrics have in common.
     fn item(&self, metadata: &Value, total: &Usage) -> Value {
         json!({
-            "kind": format!("{}Metrics", self.kind.kind), "apiVersion": API_VERSION, "metadata": metadata,
-            "timestamp": format!("{:.0}", total.time), "window": WINDOW,
+            "kind": format!("{}Metrics", self.kind.kind),
+            "apiVersion": API_VERSION,
+            "metadata": metadata,
+            "timestamp": format!("{:.0}", total.time),
+            "window": WINDOW,
         })
     }
 
     /// The response's body. `None` if a single object has no metrics.
-    fn encode(&self, mut items: Vec<(Value, Usage)>, form: Form, include: IncludeObject) -> Option<Value> {
+    fn encode(&self, mut items: Vec<Metrics>, form: Form, include: IncludeObject) -> Option<Value> {
         let is_list = self.name.is_empty();
         if !is_list && items.is_empty() {
             return None;
@@ -299,19 +307,19 @@ impl Target {
         match form {
             Form::Table => return Some(as_table(items, include)),
             Form::Metadata => {
-                for (item, _) in &mut items {
-                    *item = table::metadata_only(item);
+                for item in &mut items {
+                    item.object = table::metadata_only(&item.object);
                 }
             }
             Form::Plain if is_list => {
-                for (item, _) in &mut items {
-                    read::remove_type(item);
+                for item in &mut items {
+                    read::remove_type(&mut item.object);
                 }
             }
             Form::Plain => {}
         }
 
-        let mut items = items.into_iter().map(|(item, _)| item);
+        let mut items = items.into_iter().map(|item| item.object);
         if !is_list {
             return items.next();
         }
@@ -339,29 +347,42 @@ impl Target {
     }
 }
 
-fn as_table(items: Vec<(Value, Usage)>, include: IncludeObject) -> Value {
+fn as_table(items: Vec<Metrics>, include: IncludeObject) -> Value {
     let columns = [
         ("Name", "name"),
         ("cpu", "quantity"),
         ("memory", "quantity"),
         ("Window", "duration"),
     ];
-    let columns = columns
-        .map(|(name, format)| json!({"name": name, "type": "string", "format": format, "description": "", "priority": 0}));
+    let columns = columns.map(|(name, format)| {
+        json!({
+            "name": name,
+            "type": "string",
+            "format": format,
+            "description": "",
+            "priority": 0,
+        })
+    });
 
     let mut rows = Vec::new();
-    for (item, total) in items {
+    for Metrics { object, total } in items {
         let total = quantities(&total);
-        let mut row = json!({"cells": [item["metadata"]["name"], total["cpu"], total["memory"], WINDOW]});
+        let mut row = json!({"cells": [object["metadata"]["name"], total["cpu"], total["memory"], WINDOW]});
         match include {
             IncludeObject::None => {}
-            IncludeObject::Metadata => row["object"] = table::metadata_only(&item),
-            IncludeObject::Object => row["object"] = item,
+            IncludeObject::Metadata => row["object"] = table::metadata_only(&object),
+            IncludeObject::Object => row["object"] = object,
         }
         rows.push(row);
     }
 
-    json!({"kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": {}, "columnDefinitions": columns, "rows": rows})
+    json!({
+        "kind": "Table",
+        "apiVersion": "meta.k8s.io/v1",
+        "metadata": {},
+        "columnDefinitions": columns,
+        "rows": rows,
+    })
 }
 
 fn quantities(usage: &Usage) -> Value {

@@ -223,7 +223,11 @@ impl Review {
                 let Kind { kind, group, .. } = self.kind;
                 let message = format!("{kind}.{group} \"\" is invalid: {field}: Invalid value: {why}");
                 let mut error = ApiError::new(Reason::Invalid, message);
-                let cause = json!({"reason": "FieldValueInvalid", "message": format!("Invalid value: {why}"), "field": field});
+                let cause = json!({
+                    "reason": "FieldValueInvalid",
+                    "message": format!("Invalid value: {why}"),
+                    "field": field,
+                });
                 error.details = Some(json!({"group": group, "kind": kind, "causes": [cause]}));
                 error
             }

@@ -56,8 +56,11 @@ pub(crate) fn definitions(kind: &Kind, custom: Option<&CustomKind>) -> Value {
     } else {
         all.extend(custom.version().columns.iter().map(|column| {
             json!({
-                "name": column.name, "type": column.type_, "format": column.format,
-                "description": column.description, "priority": column.priority,
+                "name": column.name,
+                "type": column.type_,
+                "format": column.format,
+                "description": column.description,
+                "priority": column.priority,
             })
         }));
     }
@@ -102,5 +105,9 @@ fn replicas_column(name: &str, adjective: &str) -> Value {
 
 /// The object as `PartialObjectMetadata`.
 pub(crate) fn metadata_only(object: &Value) -> Value {
-    json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": object.get("metadata")})
+    json!({
+        "kind": "PartialObjectMetadata",
+        "apiVersion": "meta.k8s.io/v1",
+        "metadata": object.get("metadata"),
+    })
 }

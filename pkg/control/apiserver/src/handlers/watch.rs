@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::list::{self, Lister, Output, Window};
 use super::selection::Selection;
-use super::watch_events::{Encoder, error_event};
+use super::watch_events::{Encoder, EventType, error_event};
 use super::{accounts, table};
 use crate::auth::User;
 use crate::budget::{Allowance, Download};
@@ -194,8 +194,9 @@ fn duration(query: &Query) -> Result<Duration, ApiError> {
     Ok(Duration::from_secs(seconds.min(24 * 60 * 60)))
 }
 
-/// The error of a watch that cannot continue from its revision. A revision that the store has not reached comes
-/// from another store, so it is reported as `Gone` too: the client then relists instead of retrying forever.
+/// The error of a watch that cannot continue from its revision. A revision that the store has not reached
+/// comes from another store, so it is reported as `Gone` too: the client then relists instead of retrying
+/// forever.
 fn expired_error(error: ListError) -> ApiError {
     let why = match error {
         ListError::Compacted(compacted) => compacted.to_string(),
@@ -279,7 +280,7 @@ impl Watch {
 
         let job = registry.budget.job();
         for entry in entries {
-            self.encoder.event(&job, "ADDED", &entry.value).await?;
+            self.encoder.event(&job, EventType::Added, &entry.value).await?;
         }
         Ok(())
     }
@@ -362,7 +363,9 @@ impl Watch {
             tokio::select! {
                 // A watch never gets 429. It retries until its changes are compacted out of the history.
                 _ = Box::pin(download.reserve(cost)) => {}
-                () = wait_for_close(&self.server, self.deadline, &self.sender) => return Err(Termination::Closed),
+                () = wait_for_close(&self.server, self.deadline, &self.sender) => {
+                    return Err(Termination::Closed);
+                }
             }
         }
     }
@@ -397,7 +400,8 @@ impl Watch {
 
     /// Converts the changed custom resources to the requested version.
     async fn convert(&self, events: &mut [Arc<Event>]) -> Result<(), ApiError> {
-        // The previous states matter only to selectors. A deleted object may be older than its revision suggests.
+        // The previous states matter only to selectors. A deleted object may be older than its revision
+        // suggests.
         let has_selectors = !self.selection.is_everything();
         let mut states = Vec::new();
         for event in events.iter() {

@@ -16,6 +16,24 @@ use crate::registry::catalog::CustomKind;
 /// Approximate size of a chunk in bytes. A longer object is sent as it is stored, without a copy.
 const CHUNK: usize = 64 << 10;
 
+/// The type of an event that has a changed object.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum EventType {
+    Added,
+    Modified,
+    Deleted,
+}
+
+impl EventType {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Added => "ADDED",
+            Self::Modified => "MODIFIED",
+            Self::Deleted => "DELETED",
+        }
+    }
+}
+
 /// Collects events until they are sent.
 pub(super) struct Encoder {
     kind: &'static Kind,
@@ -77,14 +95,14 @@ impl Encoder {
         }
 
         match (selected_before, is_selected) {
-            (None, true) => self.event(job, "ADDED", &event.value).await,
-            (Some(_), true) => self.event(job, "MODIFIED", &event.value).await,
-            (Some(_), false) if event.deleted => self.event(job, "DELETED", &event.value).await,
+            (None, true) => self.event(job, EventType::Added, &event.value).await,
+            (Some(_), true) => self.event(job, EventType::Modified, &event.value).await,
+            (Some(_), false) if event.deleted => self.event(job, EventType::Deleted, &event.value).await,
             (Some(previous), false) => {
                 // Send the previous state, at the revision of the change.
                 job.prepare_read(previous).await?;
                 let last = with_revision(previous, event.revision)?;
-                self.event(job, "DELETED", &last).await
+                self.event(job, EventType::Deleted, &last).await
             }
             (None, false) => Ok(()),
         }
@@ -93,7 +111,7 @@ impl Encoder {
     pub(super) async fn event(
         &mut self,
         job: &Job,
-        event_type: &str,
+        event_type: EventType,
         stored: &Bytes,
     ) -> Result<(), ApiError> {
         if self.is_rendered() {
@@ -112,7 +130,7 @@ impl Encoder {
             }
         };
 
-        self.write(format!("{{\"type\":\"{event_type}\",\"object\":").as_bytes());
+        self.write(format!("{{\"type\":\"{}\",\"object\":", event_type.as_str()).as_bytes());
         if object.len() < CHUNK {
             self.write(&object);
         } else {

@@ -155,15 +155,10 @@ fn code_point(character: char) -> String {
 mod tests {
     use super::*;
 
-    fn parse(verb: Verb, is_apply: bool, query: &str, agent: &str) -> Result<Options, String> {
+    fn parse(verb: Verb, mode: WriteMode, query: &str, agent: &str) -> Result<Options, ApiError> {
         let mut headers = HeaderMap::new();
         headers.insert(USER_AGENT, agent.parse().unwrap());
-        let mode = if is_apply {
-            WriteMode::ServerSideApply
-        } else {
-            WriteMode::Plain
-        };
-        Options::of(verb, mode, &Query::parse(Some(query)), &headers).map_err(|e| e.message)
+        Options::of(verb, mode, &Query::parse(Some(query)), &headers)
     }
 
     #[test]
@@ -174,58 +169,59 @@ mod tests {
             ("fieldManager=", "Go-http-client/1.1", "Go-http-client"),
             ("", "", ""),
         ] {
-            assert_eq!(parse(Verb::Update, false, query, agent).unwrap().manager, manager);
+            let options = parse(Verb::Update, WriteMode::Plain, query, agent).unwrap();
+            assert_eq!(options.manager, manager);
         }
 
         let long = "x".repeat(200);
-        assert_eq!(
-            parse(Verb::Update, false, "", &long).unwrap().manager.len(),
-            MANAGER_MAX
-        );
+        let options = parse(Verb::Update, WriteMode::Plain, "", &long).unwrap();
+        assert_eq!(options.manager.len(), MANAGER_MAX);
     }
 
     #[test]
     fn invalid_options_are_refused_in_kubernetes_words() {
-        for (verb, is_apply, query, message) in [
+        for (verb, mode, query, message) in [
             (
                 Verb::Patch,
-                true,
+                WriteMode::ServerSideApply,
                 "",
-                "PatchOptions.meta.k8s.io \"\" is invalid: fieldManager: Required value: is required for apply patch",
+                "PatchOptions.meta.k8s.io \"\" is invalid: fieldManager: Required value: is required for \
+                 apply patch",
             ),
             (
                 Verb::Patch,
-                false,
+                WriteMode::Plain,
                 "force=true",
-                "PatchOptions.meta.k8s.io \"\" is invalid: force: Forbidden: may not be specified for non-apply patch",
+                "PatchOptions.meta.k8s.io \"\" is invalid: force: Forbidden: may not be specified for \
+                 non-apply patch",
             ),
             (
                 Verb::Create,
-                false,
+                WriteMode::Plain,
                 "dryRun=Some",
-                "CreateOptions.meta.k8s.io \"\" is invalid: dryRun: Unsupported value: []string{\"Some\"}: supported values: \"All\"",
+                "CreateOptions.meta.k8s.io \"\" is invalid: dryRun: Unsupported value: []string{\"Some\"}: \
+                 supported values: \"All\"",
             ),
             (
                 Verb::Update,
-                false,
+                WriteMode::Plain,
                 "fieldValidation=Loose",
-                "UpdateOptions.meta.k8s.io \"\" is invalid: fieldValidation: Unsupported value: \"Loose\": supported values: \"\", \"Ignore\", \"Strict\", \"Warn\"",
+                "UpdateOptions.meta.k8s.io \"\" is invalid: fieldValidation: Unsupported value: \"Loose\": \
+                 supported values: \"\", \"Ignore\", \"Strict\", \"Warn\"",
             ),
             (
                 Verb::Create,
-                false,
+                WriteMode::Plain,
                 "fieldManager=a%0Ab",
-                "CreateOptions.meta.k8s.io \"\" is invalid: fieldManager: Invalid value: \"a\\nb\": invalid character U+000A (at position 1)",
+                "CreateOptions.meta.k8s.io \"\" is invalid: fieldManager: Invalid value: \"a\\nb\": invalid \
+                 character U+000A (at position 1)",
             ),
         ] {
-            assert_eq!(parse(verb, is_apply, query, "x").unwrap_err(), message);
+            assert_eq!(parse(verb, mode, query, "x").unwrap_err().message, message);
         }
 
         let long = format!("fieldManager={}", "x".repeat(129));
-        assert!(
-            parse(Verb::Create, false, &long, "x")
-                .unwrap_err()
-                .contains("fieldManager: Too long")
-        );
+        let error = parse(Verb::Create, WriteMode::Plain, &long, "x").unwrap_err();
+        assert!(error.message.contains("fieldManager: Too long"), "{error}");
     }
 }

@@ -111,7 +111,8 @@ pub(crate) fn tls_config(
         .with_client_cert_verifier(authority.client_verifier()?)
         .with_cert_resolver(serving);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    // Neither client-go nor svcnet resumes sessions, and stored ones would keep pages all over the heap resident.
+    // Neither client-go nor svcnet resumes sessions, and stored ones would keep pages all over the heap
+    // resident.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
@@ -215,7 +216,10 @@ async fn serve_connection(
     if let Ok(local_addr) = local_addr
         && let Err(error) = frontend.serving.cover(local_addr.ip())
     {
-        tracing::warn!(address = %local_addr.ip(), reason = %error, "the server's certificate lacks an address of this host");
+        tracing::warn!(
+            address = %local_addr.ip(), reason = %error,
+            "the server's certificate lacks an address of this host"
+        );
     }
 
     // Boxed, because the task would otherwise keep room for several copies of the TLS state.

@@ -92,67 +92,69 @@ mod tests {
 
     const SERVER_TIMEOUT: Duration = Duration::from_secs(60);
 
-    fn deadline(method: Method, path: &str, query: &str) -> Result<Deadline, String> {
+    fn deadline(method: Method, path: &str, query: &str) -> Result<Deadline, ApiError> {
         let mut query = Query::parse(Some(query));
         let info = parse(&method, path, &mut query).unwrap();
-        Deadline::of(&method, info.as_ref(), &query, SERVER_TIMEOUT).map_err(|e| e.message)
+        Deadline::of(&method, info.as_ref(), &query, SERVER_TIMEOUT)
     }
 
-    fn after(seconds: f64, is_write: bool) -> Result<Deadline, String> {
-        let time = Duration::from_secs_f64(seconds);
-        Ok(Deadline::After { time, is_write })
+    fn read_within(seconds: f64) -> Deadline {
+        Deadline::After {
+            time: Duration::from_secs_f64(seconds),
+            is_write: false,
+        }
+    }
+
+    fn write_within(seconds: f64) -> Deadline {
+        Deadline::After {
+            time: Duration::from_secs_f64(seconds),
+            is_write: true,
+        }
     }
 
     #[test]
     fn the_shorter_deadline_of_client_and_server_applies() {
         let services = "/api/v1/namespaces/default/services";
-        assert_eq!(deadline(Method::GET, services, ""), after(60.0, false));
-        assert_eq!(deadline(Method::GET, services, "timeout=34s"), after(34.0, false));
-        assert_eq!(deadline(Method::GET, services, "timeout=1h"), after(60.0, false));
-        assert_eq!(deadline(Method::GET, services, "timeout=0s"), after(60.0, false));
-        assert_eq!(deadline(Method::GET, services, "timeout=-5s"), after(60.0, false));
+        let service = "/api/v1/namespaces/default/services/a";
+        let pod_proxy = "/api/v1/namespaces/default/pods/web/proxy/x";
 
-        assert_eq!(deadline(Method::POST, services, ""), after(34.0, true));
-        assert_eq!(deadline(Method::POST, services, "timeout=1.5s"), after(1.5, true));
-        assert_eq!(deadline(Method::DELETE, services, ""), after(60.0, true));
-        assert_eq!(
-            deadline(Method::DELETE, &format!("{services}/a"), ""),
-            after(34.0, true)
-        );
-        assert_eq!(
-            deadline(Method::GET, services, "watch=1&timeout=1s"),
-            Ok(Deadline::Never)
-        );
-        assert_eq!(
-            deadline(Method::GET, "/version", "timeout=32s"),
-            after(32.0, false)
-        );
-
-        let pod = "/api/v1/namespaces/default/pods/web/proxy/x";
-        assert_eq!(deadline(Method::POST, pod, "timeout=x"), Ok(Deadline::Never));
+        for (method, path, query, expected) in [
+            (Method::GET, services, "", read_within(60.0)),
+            (Method::GET, services, "timeout=34s", read_within(34.0)),
+            (Method::GET, services, "timeout=1h", read_within(60.0)),
+            (Method::GET, services, "timeout=0s", read_within(60.0)),
+            (Method::GET, services, "timeout=-5s", read_within(60.0)),
+            (Method::POST, services, "", write_within(34.0)),
+            (Method::POST, services, "timeout=1.5s", write_within(1.5)),
+            (Method::DELETE, services, "", write_within(60.0)),
+            (Method::DELETE, service, "", write_within(34.0)),
+            (Method::GET, services, "watch=1&timeout=1s", Deadline::Never),
+            (Method::GET, "/version", "timeout=32s", read_within(32.0)),
+            (Method::POST, pod_proxy, "timeout=x", Deadline::Never),
+        ] {
+            let found = deadline(method.clone(), path, query);
+            assert_eq!(found, Ok(expected), "{method} {path}?{query}");
+        }
     }
 
     #[test]
     fn invalid_timeouts_are_refused_in_kubernetes_words() {
         assert_eq!(
-            deadline(Method::GET, "/api/v1/nodes", "timeout=x").unwrap_err(),
+            deadline(Method::GET, "/api/v1/nodes", "timeout=x")
+                .unwrap_err()
+                .message,
             "invalid timeout specified in the request URL - time: invalid duration \"x\""
         );
     }
 
-    async fn timeout_error(is_write: bool) -> ApiError {
-        let time = Duration::from_secs(1);
-        let never = std::future::pending::<()>();
-        Deadline::After { time, is_write }
-            .within(never)
-            .await
-            .unwrap_err()
+    async fn timeout_error(deadline: Deadline) -> ApiError {
+        deadline.within(std::future::pending::<()>()).await.unwrap_err()
     }
 
     #[tokio::test(start_paused = true)]
     async fn late_responses_are_refused_in_kubernetes_words() {
-        let read = timeout_error(false).await;
-        let write = timeout_error(true).await;
+        let read = timeout_error(read_within(1.0)).await;
+        let write = timeout_error(write_within(1.0)).await;
 
         assert_eq!(read.reason.code(), 504);
         assert_eq!(

@@ -1,7 +1,7 @@
 //! A client whose requests reach the routes without a connection.
 //!
-//! The controllers in the server's process send most of its requests, a hundred at a time during a rollout. TLS
-//! and sockets would take a tenth of the server's processor time, and 90 kB for each concurrent request.
+//! The controllers in the server's process send most of its requests, a hundred at a time during a rollout.
+//! TLS and sockets would take a tenth of the server's processor time, and 90 kB for each concurrent request.
 //! Authorization, admission, limits and the audit log apply as they do to any other client.
 
 use std::net::{Ipv4Addr, SocketAddr};

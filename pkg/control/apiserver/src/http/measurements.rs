@@ -197,7 +197,9 @@ impl Totals {
 
 /// The measurements of one server. Clones share them.
 #[derive(Debug, Clone)]
-pub(crate) struct Measurements(Arc<Mutex<Totals>>);
+pub(crate) struct Measurements {
+    totals: Arc<Mutex<Totals>>,
+}
 
 /// Counts a request as in flight, until dropped.
 #[derive(Debug)]
@@ -208,14 +210,17 @@ pub(crate) struct InFlightGuard {
 
 impl Measurements {
     pub(crate) fn new() -> Self {
-        Self(Arc::new(Mutex::new(Totals {
+        let totals = Totals {
             requests: BTreeMap::new(),
             long_running: BTreeMap::new(),
             reads_in_flight: 0,
             writes_in_flight: 0,
             certificate_lifetimes: Histogram::new(&EXPIRY_BOUNDS),
             watches: BTreeMap::new(),
-        })))
+        };
+        Self {
+            totals: Arc::new(Mutex::new(totals)),
+        }
     }
 
     /// The gauge of a kind's watches. The series of a custom kind is removed with its last watch.
@@ -223,13 +228,13 @@ impl Measurements {
         let labels = series::Labels::new(&[("resource", kind.plural)]);
         let gauge = Gauge::join("svcnet_apiserver_watches", &labels);
         if kind.defined.is_none() {
-            self.0.lock().watches.insert(kind.plural, gauge.clone());
+            self.totals.lock().watches.insert(kind.plural, gauge.clone());
         }
         gauge
     }
 
     pub(crate) fn begin(&self, labels: Labels) -> InFlightGuard {
-        *self.0.lock().in_flight(labels) += 1;
+        *self.totals.lock().in_flight(labels) += 1;
         InFlightGuard {
             measurements: self.clone(),
             labels,
@@ -237,7 +242,7 @@ impl Measurements {
     }
 
     pub(crate) fn record(&self, mut labels: Labels, sample: Sample) {
-        let mut totals = self.0.lock();
+        let mut totals = self.totals.lock();
         if let Some(seconds) = sample.certificate_lifetime {
             totals.certificate_lifetimes.record(seconds as f64);
         }
@@ -258,7 +263,7 @@ impl Measurements {
 
     /// Removes the series of custom resources that are no longer served, and returns a copy of the rest.
     pub(crate) fn collect(&self, is_served: impl Fn(&Labels) -> bool) -> Totals {
-        let mut totals = self.0.lock();
+        let mut totals = self.totals.lock();
         totals
             .requests
             .retain(|labels, _| !labels.is_custom || is_served(labels));
@@ -268,7 +273,7 @@ impl Measurements {
 
 impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        let mut totals = self.measurements.0.lock();
+        let mut totals = self.measurements.totals.lock();
         let count = totals.in_flight(self.labels);
         *count -= 1;
         if *count == 0 {
@@ -319,7 +324,8 @@ mod tests {
 
         for (histogram, seconds) in [(series.duration, 3.0), (series.sli_duration, 1.0)] {
             let bucket = histogram.counts.iter().position(|count| *count == 1).unwrap();
-            assert_eq!((histogram.bounds[bucket], histogram.sum), (seconds, seconds));
+            assert_eq!(histogram.bounds[bucket], seconds);
+            assert_eq!(histogram.sum, seconds);
         }
     }
 }

@@ -163,7 +163,8 @@ mod tests {
                 Form::Plain,
             ),
             (
-                "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1beta1;g=meta.k8s.io",
+                "application/json;as=Table;v=v1;g=meta.k8s.io,\
+                 application/json;as=Table;v=v1beta1;g=meta.k8s.io",
                 Form::Table,
             ),
             (

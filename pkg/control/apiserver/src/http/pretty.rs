@@ -123,9 +123,14 @@ mod tests {
 
     #[tokio::test]
     async fn the_result_is_that_of_serde_json_however_the_input_is_cut() {
-        let value =
-            json!({"a": [], "b": {}, "c": [[1, null], {"d": "{[\",:\\", "é": [{}]}], "e": vec![0; 20_000]});
+        let value = json!({
+            "a": [],
+            "b": {},
+            "c": [[1, null], {"d": "{[\",:\\", "é": [{}]}],
+            "e": vec![0; 20_000],
+        });
         let compact = Bytes::from(value.to_string());
+
         for size in [1, 7, compact.len()] {
             let chunks: Vec<Result<Bytes, Infallible>> =
                 compact.chunks(size).map(|c| Ok(compact.slice_ref(c))).collect();

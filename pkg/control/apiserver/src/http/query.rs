@@ -91,8 +91,10 @@ mod tests {
     #[test]
     fn empty_parameters_are_absent_and_values_are_decoded() {
         let query = Query::parse(Some("a=&labelSelector=app%3Dx%2Cb+c&watch=1"));
+
         assert_eq!(query.get("a"), None);
-        assert!(query.has("a") && query.flag("watch"));
+        assert!(query.has("a"));
+        assert!(query.flag("watch"));
         assert_eq!(query.get("labelSelector"), Some("app=x,b c"));
     }
 }

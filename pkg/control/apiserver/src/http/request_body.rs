@@ -101,11 +101,14 @@ pub(crate) fn media_type(headers: &HeaderMap) -> &str {
 /// closed while the client still sends (RFC 9112, section 9.6), and some clients, such as curl, would lose
 /// the response.
 #[derive(Debug)]
-pub(super) struct RequestBody(Option<Incoming>);
+pub(super) struct RequestBody {
+    /// `None` after the end or an error.
+    unread: Option<Incoming>,
+}
 
 impl RequestBody {
     pub(super) fn new(body: Incoming) -> Self {
-        Self(Some(body))
+        Self { unread: Some(body) }
     }
 }
 
@@ -117,23 +120,23 @@ impl HttpBody for RequestBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        let Some(body) = &mut self.0 else {
+        let Some(body) = &mut self.unread else {
             return Poll::Ready(None);
         };
 
         let frame = std::task::ready!(Pin::new(body).poll_frame(context));
         if !matches!(frame, Some(Ok(_))) {
-            self.0 = None;
+            self.unread = None;
         }
         Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0.as_ref().is_none_or(Incoming::is_end_stream)
+        self.unread.as_ref().is_none_or(Incoming::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
-        match &self.0 {
+        match &self.unread {
             Some(body) => body.size_hint(),
             None => SizeHint::with_exact(0),
         }
@@ -142,7 +145,7 @@ impl HttpBody for RequestBody {
 
 impl Drop for RequestBody {
     fn drop(&mut self) {
-        if let Some(rest) = self.0.take()
+        if let Some(rest) = self.unread.take()
             && !rest.is_end_stream()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {

@@ -197,89 +197,159 @@ fn resource(by_resource: Lookup<'_>, group: &str, version: &str, rest: &[&str]) 
 mod tests {
     use super::*;
 
-    fn describe(path: &str) -> String {
-        let mut query = Query::default();
-        let Some(info) = parse(&Method::GET, path, &mut query).unwrap() else {
-            return "none".to_string();
-        };
-        let RequestInfo {
-            verb,
-            kind,
-            namespace,
-            name,
-            subresource,
-            ..
-        } = info;
-        let selected = query.get("fieldSelector").unwrap_or_default();
-        let parts = [
-            verb.as_str(),
-            kind.plural,
-            &namespace,
-            &name,
-            subresource.as_str(),
-            selected,
-        ];
-        parts.join(" ").trim_end().to_string()
+    /// The attributes of a request, and the field selector that its path implies.
+    #[derive(Debug, PartialEq)]
+    struct Parsed {
+        verb: Verb,
+        plural: &'static str,
+        namespace: String,
+        name: String,
+        subresource: Subresource,
+        field_selector: Option<String>,
+    }
+
+    impl Parsed {
+        fn of(path: &str) -> Option<Self> {
+            let mut query = Query::default();
+            let info = parse(&Method::GET, path, &mut query).unwrap()?;
+            Some(Self {
+                verb: info.verb,
+                plural: info.kind.plural,
+                namespace: info.namespace,
+                name: info.name,
+                subresource: info.subresource,
+                field_selector: query.get("fieldSelector").map(str::to_string),
+            })
+        }
+
+        fn in_namespace(mut self, namespace: &str) -> Self {
+            self.namespace = namespace.to_string();
+            self
+        }
+
+        fn with_subresource(mut self, subresource: Subresource) -> Self {
+            self.subresource = subresource;
+            self
+        }
+
+        fn with_selector(mut self, selector: &str) -> Self {
+            self.field_selector = Some(selector.to_string());
+            self
+        }
+    }
+
+    fn list(plural: &'static str) -> Parsed {
+        Parsed {
+            verb: Verb::List,
+            plural,
+            namespace: String::new(),
+            name: String::new(),
+            subresource: Subresource::None,
+            field_selector: None,
+        }
+    }
+
+    fn get(plural: &'static str, name: &str) -> Parsed {
+        Parsed {
+            verb: Verb::Get,
+            name: name.to_string(),
+            ..list(plural)
+        }
+    }
+
+    fn watch(plural: &'static str) -> Parsed {
+        Parsed {
+            verb: Verb::Watch,
+            ..list(plural)
+        }
     }
 
     #[test]
     fn paths_lead_to_objects() {
         for (path, expected) in [
-            ("/", "none"),
-            ("/version", "none"),
-            ("/api", "none"),
-            ("/api/v1", "none"),
-            ("/apis/discovery.k8s.io/v1/", "none"),
-            ("/api/v1/services", "list services"),
-            ("/api/v1/namespaces/default/services", "list services default"),
+            ("/api/v1/services", list("services")),
+            (
+                "/api/v1/namespaces/default/services",
+                list("services").in_namespace("default"),
+            ),
             (
                 "/api/v1/namespaces/default/services/web/status",
-                "get services default web status",
+                get("services", "web")
+                    .in_namespace("default")
+                    .with_subresource(Subresource::Status),
             ),
-            ("/api/v1/namespaces", "list namespaces"),
-            ("/api/v1/namespaces/default", "get namespaces  default"),
+            ("/api/v1/namespaces", list("namespaces")),
+            ("/api/v1/namespaces/default", get("namespaces", "default")),
             (
                 "/api/v1/namespaces/default/finalize",
-                "get namespaces  default finalize",
+                get("namespaces", "default").with_subresource(Subresource::Finalize),
             ),
-            ("/api/v1/namespaces/services/services", "list services services"),
-            ("/api/v1/nodes/n1", "get nodes  n1"),
-            ("/api/v1/services/web", "none"),
-            ("/api/v1/watch", "none"),
-            ("/api/v1/watch/services", "watch services"),
-            ("/api/v1/watch/namespaces", "watch namespaces"),
+            (
+                "/api/v1/namespaces/services/services",
+                list("services").in_namespace("services"),
+            ),
+            ("/api/v1/nodes/n1", get("nodes", "n1")),
+            ("/api/v1/watch/services", watch("services")),
+            ("/api/v1/watch/namespaces", watch("namespaces")),
             (
                 "/api/v1/watch/namespaces/a",
-                "watch namespaces    metadata.name=a",
+                watch("namespaces").with_selector("metadata.name=a"),
             ),
-            ("/api/v1/watch/namespaces/a/services", "watch services a"),
+            (
+                "/api/v1/watch/namespaces/a/services",
+                watch("services").in_namespace("a"),
+            ),
             (
                 "/api/v1/watch/namespaces/a/services/web",
-                "watch services a   metadata.name=web",
+                watch("services")
+                    .in_namespace("a")
+                    .with_selector("metadata.name=web"),
             ),
-            ("/api/v1/watch/namespaces/a/services/web/status", "none"),
             (
                 "/apis/discovery.k8s.io/v1/watch/endpointslices",
-                "watch endpointslices",
+                watch("endpointslices"),
             ),
             (
                 "/api/v1/namespaces/default/gadgets",
-                "get namespaces  default gadgets",
+                get("namespaces", "default").with_subresource(Subresource::from_name("gadgets")),
             ),
-            ("/api/v1/gadgets", "none"),
-            ("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", "none"),
-            ("/api/v1/namespaces/a%2Fb/services/x", "none"),
             (
                 "/api/v1/namespaces/a/services/https%3Aweb:443/proxy/x//../%2F/",
-                "get services a https:web:443 proxy",
+                get("services", "https:web:443")
+                    .in_namespace("a")
+                    .with_subresource(Subresource::Proxy),
             ),
-            ("/api/v1/namespaces/a/pods/p/proxy", "get pods a p proxy"),
-            ("/api/v1/nodes/n1/proxy/stats//summary", "get nodes  n1 proxy"),
-            ("/api/v1/namespaces//services", "none"),
-            ("/api/v1/namespaces/default/services//status", "none"),
-            ("/api/v1/namespaces/a/services/%ff", "none"),
+            (
+                "/api/v1/namespaces/a/pods/p/proxy",
+                get("pods", "p")
+                    .in_namespace("a")
+                    .with_subresource(Subresource::Proxy),
+            ),
+            (
+                "/api/v1/nodes/n1/proxy/stats//summary",
+                get("nodes", "n1").with_subresource(Subresource::Proxy),
+            ),
         ] {
-            assert_eq!(describe(path), expected, "{path}");
+            assert_eq!(Parsed::of(path), Some(expected), "{path}");
+        }
+
+        for path in [
+            "/",
+            "/version",
+            "/api",
+            "/api/v1",
+            "/apis/discovery.k8s.io/v1/",
+            "/api/v1/services/web",
+            "/api/v1/watch",
+            "/api/v1/watch/namespaces/a/services/web/status",
+            "/api/v1/gadgets",
+            "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews",
+            "/api/v1/namespaces/a%2Fb/services/x",
+            "/api/v1/namespaces//services",
+            "/api/v1/namespaces/default/services//status",
+            "/api/v1/namespaces/a/services/%ff",
+        ] {
+            assert_eq!(Parsed::of(path), None, "{path}");
         }
     }
 

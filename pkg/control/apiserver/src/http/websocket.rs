@@ -268,11 +268,6 @@ mod tests {
         request.body(()).unwrap()
     }
 
-    fn error(headers: &[(&'static str, &str)]) -> (u16, String) {
-        let error = handshake(&mut upgrade_request(headers)).err().unwrap();
-        (error.reason.code(), error.message)
-    }
-
     #[test]
     fn a_subprotocol_may_be_the_token() {
         // base64url of "a.b"
@@ -292,8 +287,10 @@ mod tests {
             (format!("{token}, {token}, x"), "several subprotocols"),
             (format!("{BEARER}YS5i==, x"), "not base64url"),
         ] {
-            let (code, why) = error(&[("sec-websocket-protocol", &offered)]);
-            assert!(code == 401 && why.contains(expected), "{code} {why}");
+            let mut request = upgrade_request(&[("sec-websocket-protocol", &offered)]);
+            let error = handshake(&mut request).err().unwrap();
+            assert_eq!(error.reason, Reason::Unauthorized);
+            assert!(error.message.contains(expected), "{error}");
         }
     }
 

@@ -16,8 +16,8 @@ use crate::budget::Allowance;
 
 pub(crate) const MEDIA_TYPE: &str = "application/yaml";
 
-/// Indentation makes a deeply nested document up to a hundred times longer. Beyond this factor it is written in
-/// YAML's flow style, which is JSON.
+/// Indentation makes a deeply nested document up to a hundred times longer. Beyond this factor it is written
+/// in YAML's flow style, which is JSON.
 pub(crate) const GROWTH_MAX: usize = 4;
 /// Shorter documents that are not items of a list may grow by any factor.
 const SHORT_BYTES: usize = 64 << 10;

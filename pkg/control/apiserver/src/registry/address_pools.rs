@@ -68,7 +68,9 @@ pub(super) fn conflicts(registry: &Registry, new: &Value, old: Option<&Value>) -
 }
 
 /// The first address of each range in ascending order, with the highest last address up to that range.
-struct Coverage(Vec<(IpAddr, IpAddr)>);
+struct Coverage {
+    bounds: Vec<(IpAddr, IpAddr)>,
+}
 
 impl Coverage {
     fn of<'a>(ranges: impl Iterator<Item = &'a AddressRange>) -> Self {
@@ -80,13 +82,13 @@ impl Coverage {
             highest = highest.max(*last);
             *last = highest;
         }
-        Self(bounds)
+        Self { bounds }
     }
 
     fn overlaps(&self, range: AddressRange) -> bool {
-        let end = self.0.partition_point(|(first, _)| *first <= range.last());
+        let end = self.bounds.partition_point(|(first, _)| *first <= range.last());
 
-        self.0[..end]
+        self.bounds[..end]
             .last()
             .is_some_and(|(_, last)| *last >= range.first())
     }

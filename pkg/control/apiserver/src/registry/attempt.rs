@@ -1,7 +1,7 @@
 //! One attempt of a write, and its lock.
 //!
-//! A write normally holds its object's lock from reading it until the commit. A write that calls a webhook must
-//! not: a webhook that hangs would block all other writes of the object, and one that writes to it would
+//! A write normally holds its object's lock from reading it until the commit. A write that calls a webhook
+//! must not: a webhook that hangs would block all other writes of the object, and one that writes to it would
 //! deadlock. Such a write locks only between the calls, and starts over if the object has changed.
 
 use serde_json::Value;

@@ -148,7 +148,8 @@ fn check_new(request: &WriteRequest, spec: &Value) -> Result<(), ApiError> {
         }
     } else if signer.starts_with("kubernetes.io/") {
         request.notes.warn(format!(
-            "spec.signerName: svcnet signs only requests for {CLIENT_SIGNER}; nodes get their certificates when they join"
+            "spec.signerName: svcnet signs only requests for {CLIENT_SIGNER}; nodes get their certificates \
+             when they join"
         ));
     }
 

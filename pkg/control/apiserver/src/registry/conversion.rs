@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::anyhow;
 use serde_json::Value;
 use svcnet_api::{ApiError, Fields as _, Kind, Reason, registry};
 use svcnet_join::extensions::WebhookCaller;
@@ -151,16 +152,16 @@ impl Registry {
         };
 
         let converted = match call.await {
-            Ok((review, body)) => review.converted(originals, &body).map_err(|why| why.to_string()),
-            Err(CallError::Failed(why)) => Err(format!("failed: {why}")),
+            Ok((review, body)) => review.converted(originals, &body),
+            Err(CallError::Failed(why)) => Err(anyhow!("failed: {why}")),
             Err(_) => return Err(too_many_requests()),
         };
 
         let caller = WebhookCaller::Conversion {
             definition: to.installed.definition.name.clone(),
         };
-        self.outbound
-            .record(&caller, converted.as_ref().err().map(String::as_str));
+        let failure = converted.as_ref().err().map(ToString::to_string);
+        self.outbound.record(&caller, failure.as_deref());
 
         converted.map_err(|why| {
             let from = originals.first().map_or("", |object| object.text("apiVersion"));

@@ -153,7 +153,8 @@ fn grace_for_deletion(
             Some(0) => GracePeriod::Elapsed,
             Some(requested) if requested < current => {
                 match saturating_add(deadline, SignedDuration::from_secs(requested - current)) {
-                    // The shorter period has passed already, but only zero would skip the node's confirmation.
+                    // The shorter period has passed already, but only zero would skip the node's
+                    // confirmation.
                     shortened if shortened < now => GracePeriod::Until(now, 1),
                     shortened => GracePeriod::Until(shortened, requested),
                 }
@@ -375,19 +376,26 @@ mod tests {
     use super::*;
 
     fn pod(spec: Value) -> Value {
-        json!({"metadata": {"name": "p"}, "spec": spec, "status": {"phase": "Running", "startTime": "2026-11-27T00:00:00Z"}})
+        json!({
+            "metadata": {"name": "p"},
+            "spec": spec,
+            "status": {"phase": "Running", "startTime": "2026-11-27T00:00:00Z"},
+        })
+    }
+
+    fn period_from(start: Timestamp, seconds: i64) -> GracePeriod {
+        GracePeriod::Until(start + SignedDuration::from_secs(seconds), seconds)
     }
 
     #[test]
     fn pods_on_nodes_have_a_grace_period() {
         let pods = by_kind("v1", "Pod").unwrap();
         let now: Timestamp = "2026-11-27T00:00:00Z".parse().unwrap();
-        let until = |seconds: i64| GracePeriod::Until(now + SignedDuration::from_secs(seconds), seconds);
         let bound = pod(json!({"nodeName": "n1", "terminationGracePeriodSeconds": 30}));
 
         for (object, requested, expected) in [
-            (&bound, None, until(30)),
-            (&bound, Some(5), until(5)),
+            (&bound, None, period_from(now, 30)),
+            (&bound, Some(5), period_from(now, 5)),
             (&bound, Some(0), GracePeriod::Elapsed),
             (
                 &pod(json!({"terminationGracePeriodSeconds": 30})),
@@ -417,10 +425,14 @@ mod tests {
             GracePeriod::Elapsed
         );
 
-        let terminating = mark_for_deletion(bound.clone(), pods, &until(30), now);
+        let terminating = mark_for_deletion(bound.clone(), pods, &period_from(now, 30), now);
         assert_eq!(
             terminating["metadata"],
-            json!({"name": "p", "deletionTimestamp": "2026-11-27T00:00:30Z", "deletionGracePeriodSeconds": 30})
+            json!({
+                "name": "p",
+                "deletionTimestamp": "2026-11-27T00:00:30Z",
+                "deletionGracePeriodSeconds": 30,
+            })
         );
 
         let later = now + SignedDuration::from_secs(10);
@@ -438,7 +450,7 @@ mod tests {
         );
         assert_eq!(
             grace_for_deletion(pods, &terminating, None, Some(20), later),
-            until(20),
+            period_from(now, 20),
             "counted from the first deletion"
         );
         assert_eq!(
@@ -469,26 +481,44 @@ mod tests {
         json!({"metadata": metadata})
     }
 
+    /// When a terminating pod becomes overdue.
+    #[derive(PartialEq)]
+    enum Overdue {
+        AtOnce,
+        AfterTimeout,
+        Never,
+    }
+
     #[test]
     fn only_pods_without_a_kubelet_become_overdue() {
         let plain = terminating_pod(json!({}));
         let owned =
             terminating_pod(json!({"ownerReferences": [{"kind": "StatefulSet", "controller": true}]}));
         let process = terminating_pod(json!({"annotations": {ANNOTATION_NOT_FOR_KUBELETS: "true"}}));
-        let [soon, late] = ["2026-11-27T00:00:40Z", "2027-01-01T00:00:00Z"].map(|time| time.parse().unwrap());
+        let soon = "2026-11-27T00:00:40Z".parse().unwrap();
+        let late = "2027-01-01T00:00:00Z".parse().unwrap();
 
         for (pod, node, expected) in [
-            (&owned, node("v1.34.3", "Unknown"), [false, false]),
-            (&plain, node("v1.34.3", "True"), [false, false]),
-            (&plain, node("v1.33.0+svcnet.lab", "Unknown"), [false, false]),
-            (&owned, None, [true, true]),
-            (&process, node("v1.34.3", "Unknown"), [false, true]),
-            (&plain, node("v1.33.0+svcnet", "Unknown"), [false, true]),
-            (&owned, node("v1.33.0+svcnet", "True"), [false, true]),
-            (&owned, node("v1.33.0+svcnet", "Unknown"), [false, false]),
+            (&owned, node("v1.34.3", "Unknown"), Overdue::Never),
+            (&plain, node("v1.34.3", "True"), Overdue::Never),
+            (&plain, node("v1.33.0+svcnet.lab", "Unknown"), Overdue::Never),
+            (&owned, None, Overdue::AtOnce),
+            (&process, node("v1.34.3", "Unknown"), Overdue::AfterTimeout),
+            (&plain, node("v1.33.0+svcnet", "Unknown"), Overdue::AfterTimeout),
+            (&owned, node("v1.33.0+svcnet", "True"), Overdue::AfterTimeout),
+            (&owned, node("v1.33.0+svcnet", "Unknown"), Overdue::Never),
         ] {
-            let overdue = [soon, late].map(|now| is_overdue(pod, node.as_ref(), now));
-            assert_eq!(overdue, expected, "{pod} on {node:?}");
+            let node = node.as_ref();
+            assert_eq!(
+                is_overdue(pod, node, soon),
+                expected == Overdue::AtOnce,
+                "{pod} on {node:?}"
+            );
+            assert_eq!(
+                is_overdue(pod, node, late),
+                expected != Overdue::Never,
+                "{pod} on {node:?}"
+            );
         }
     }
 
@@ -505,8 +535,10 @@ mod tests {
         assert_eq!(
             terminating["metadata"],
             json!({
-                "name": "a", "finalizers": ["example.com/a", "example.com/b"],
-                "deletionTimestamp": "2026-11-27T00:00:00Z", "deletionGracePeriodSeconds": 0,
+                "name": "a",
+                "finalizers": ["example.com/a", "example.com/b"],
+                "deletionTimestamp": "2026-11-27T00:00:00Z",
+                "deletionGracePeriodSeconds": 0,
             })
         );
 
@@ -529,6 +561,7 @@ mod tests {
         let kind = by_kind("v1", "Namespace").unwrap();
         let now: Timestamp = "2026-11-27T00:00:00Z".parse().unwrap();
         let namespace = json!({"metadata": {"name": "a"}, "spec": {"finalizers": ["kubernetes"]}});
+
         let mut terminating = mark_for_deletion(namespace, kind, &GracePeriod::Elapsed, now);
         assert_eq!(terminating["status"]["phase"], "Terminating");
         assert!(!is_removable(&terminating, kind));

@@ -24,6 +24,14 @@ struct Amounts {
     limits: Usage,
 }
 
+/// The request or the limit of one resource.
+#[derive(Clone, Copy)]
+struct Amount {
+    /// `request` or `limit`, for messages.
+    label: &'static str,
+    total: Option<Total>,
+}
+
 /// Fills in the default requests and limits of a Pod's containers.
 pub(super) fn set(
     registry: &Registry,
@@ -170,14 +178,18 @@ fn subjects(kind: &str, spec: &Value, type_: &str) -> Vec<Amounts> {
 }
 
 impl Amounts {
-    /// The request of a resource, with its label for messages.
-    fn request(&self, name: &str) -> (&'static str, Option<Total>) {
-        ("request", self.requests.get(name).copied())
+    fn request(&self, name: &str) -> Amount {
+        Amount {
+            label: "request",
+            total: self.requests.get(name).copied(),
+        }
     }
 
-    /// The limit of a resource, with its label for messages.
-    fn limit(&self, name: &str) -> (&'static str, Option<Total>) {
-        ("limit", self.limits.get(name).copied())
+    fn limit(&self, name: &str) -> Amount {
+        Amount {
+            label: "limit",
+            total: self.limits.get(name).copied(),
+        }
     }
 
     fn violations(&self, limit: &Value) -> Vec<String> {
@@ -225,17 +237,13 @@ impl Amounts {
 
 /// The end of the message if the required amount is missing, or either amount is beyond a bound. Like
 /// kube-apiserver, this compares thousandths.
-fn bound_violation(
-    required: (&str, Option<Total>),
-    optional: (&str, Option<Total>),
-    violates: &dyn Fn(u128) -> bool,
-) -> Option<String> {
-    if let (label, None) = required {
-        return Some(format!(".  No {label} is specified"));
+fn bound_violation(required: Amount, optional: Amount, violates: &dyn Fn(u128) -> bool) -> Option<String> {
+    if required.total.is_none() {
+        return Some(format!(".  No {} is specified", required.label));
     }
 
-    for (label, amount) in [required, optional] {
-        if let Some(amount) = amount
+    for Amount { label, total } in [required, optional] {
+        if let Some(amount) = total
             && violates(amount.millis())
         {
             return Some(format!(", but {label} is {amount}"));

@@ -159,7 +159,8 @@ impl Registry {
                 let object = object::parse(&entry).map_err(|_| {
                     let resource = kind.resource();
                     anyhow!(
-                        "the stored object {resource} {path} is damaged; restore the data directory from a backup"
+                        "the stored object {resource} {path} is damaged; restore the data directory from a \
+                         backup"
                     )
                 })?;
                 for admission in &self.config.admissions {

@@ -52,7 +52,8 @@ pub(super) fn guard(registry: &Registry, request: &WriteRequest) -> Result<Vec<(
         let mut error = ApiError::forbidden(request.kind, &request.name, &why);
         if let Some(details) = &mut error.details {
             details["causes"] = json!([{
-                "reason": "NamespaceTerminating", "field": "metadata.namespace",
+                "reason": "NamespaceTerminating",
+                "field": "metadata.namespace",
                 "message": format!("namespace {namespace} is being terminated"),
             }]);
         }

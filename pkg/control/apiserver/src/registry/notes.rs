@@ -8,7 +8,9 @@ use svcnet_sync::Mutex;
 
 /// Clones share their content.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct AdmissionNotes(Arc<Mutex<Content>>);
+pub(crate) struct AdmissionNotes {
+    content: Arc<Mutex<Content>>,
+}
 
 #[derive(Debug, Default)]
 struct Content {
@@ -20,7 +22,7 @@ struct Content {
 impl AdmissionNotes {
     /// Adds a warning, unless an earlier attempt of the same write has added it.
     pub(crate) fn warn(&self, warning: String) {
-        let warnings = &mut self.0.lock().warnings;
+        let warnings = &mut self.content.lock().warnings;
         if !warnings.contains(&warning) {
             warnings.push(warning);
         }
@@ -28,7 +30,7 @@ impl AdmissionNotes {
 
     /// Adds an audit annotation, or replaces that of an earlier attempt of the same write.
     pub(crate) fn annotate(&self, key: String, value: String) {
-        let annotations = &mut self.0.lock().annotations;
+        let annotations = &mut self.content.lock().annotations;
         annotations.retain(|(known, _)| *known != key);
         annotations.push((key, value));
     }
@@ -44,19 +46,19 @@ impl AdmissionNotes {
     }
 
     pub(crate) fn take_warnings(&self) -> Vec<String> {
-        std::mem::take(&mut self.0.lock().warnings)
+        std::mem::take(&mut self.content.lock().warnings)
     }
 
     pub(crate) fn take_annotations(&self) -> Vec<(String, String)> {
-        std::mem::take(&mut self.0.lock().annotations)
+        std::mem::take(&mut self.content.lock().annotations)
     }
 
     /// Records a wait for webhooks, which the server's latency objective excludes.
     pub(super) fn record_webhook_wait(&self, since: Instant) {
-        self.0.lock().webhook_duration += since.elapsed();
+        self.content.lock().webhook_duration += since.elapsed();
     }
 
     pub(crate) fn webhook_duration(&self) -> Duration {
-        self.0.lock().webhook_duration
+        self.content.lock().webhook_duration
     }
 }

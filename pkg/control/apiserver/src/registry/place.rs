@@ -1,8 +1,8 @@
 //! Where the objects of a kind are in the store.
 //!
 //! Each built-in kind has a collection. The store's collections are fixed when it opens, so custom resources
-//! share [`SHARED_COLLECTIONS`] of them, under the paths `PLURAL.GROUP:NAMESPACE/NAME`. Snapshots, salvage and
-//! etcd therefore cover them without knowing their definitions.
+//! share [`SHARED_COLLECTIONS`] of them, under the paths `PLURAL.GROUP:NAMESPACE/NAME`. Snapshots, salvage
+//! and etcd therefore cover them without knowing their definitions.
 
 use svcnet_api::Kind;
 use svcnet_fnv::{BASIS_32, fnv1a_32};

@@ -100,22 +100,31 @@ fn default_class(registry: &Registry, kind: &Kind) -> Option<Value> {
 
 /// How a Pod's spec contradicts its class.
 fn conflict(spec: &Value, class: &Value) -> Option<String> {
-    let (field, given, computed) = if spec.has(PRIORITY) && spec.number(PRIORITY) != class.number("value") {
-        let computed = class.number("value").to_string();
-        ("integer value of priority", spec[PRIORITY].to_string(), computed)
-    } else if spec.has(POLICY) && spec.text(POLICY) != class.text(POLICY) {
-        let computed = class.text(POLICY).to_string();
-        (
-            "string value of PreemptionPolicy",
-            spec.text(POLICY).to_string(),
-            computed,
-        )
-    } else {
-        return None;
-    };
+    let priority = class.number("value");
+    if spec.has(PRIORITY) && spec.number(PRIORITY) != priority {
+        let given = spec[PRIORITY].to_string();
+        return Some(mismatch(
+            "integer value of priority",
+            &given,
+            &priority.to_string(),
+        ));
+    }
 
-    Some(format!(
+    let policy = class.text(POLICY);
+    if spec.has(POLICY) && spec.text(POLICY) != policy {
+        return Some(mismatch(
+            "string value of PreemptionPolicy",
+            spec.text(POLICY),
+            policy,
+        ));
+    }
+
+    None
+}
+
+fn mismatch(field: &str, given: &str, computed: &str) -> String {
+    format!(
         "the {field} ({given}) must not be provided in pod spec; priority admission controller computed \
          {computed} from the given PriorityClass name"
-    ))
+    )
 }

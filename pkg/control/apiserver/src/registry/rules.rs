@@ -138,7 +138,8 @@ impl Registry {
     ) -> Result<Vec<FieldError>, ApiError> {
         if old.is_none() && self.catalog.all_installed().len() >= DEFINITIONS_MAX {
             let why = format!(
-                "the cluster has {DEFINITIONS_MAX} CustomResourceDefinitions, which is the limit; delete unused ones"
+                "the cluster has {DEFINITIONS_MAX} CustomResourceDefinitions, which is the limit; delete \
+                 unused ones"
             );
             return Err(ApiError::forbidden(request.kind, &request.name, &why));
         }

@@ -99,7 +99,8 @@ fn set_scheduling(spec: &mut Value, scheduling: &Value) -> anyhow::Result<()> {
             && own != value
         {
             bail!(
-                "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {value}; pod.spec.nodeSelector[{key}] = {own}"
+                "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {value}; \
+                 pod.spec.nodeSelector[{key}] = {own}"
             );
         }
         spec["nodeSelector"][key] = value.into();

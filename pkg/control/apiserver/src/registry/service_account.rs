@@ -128,7 +128,10 @@ mod tests {
     #[test]
     fn containers_get_the_token_unless_they_have_another_volume_there() {
         let own = json!([{"name": "own", "mountPath": PATH}]);
-        let mut spec = json!({"containers": [{"name": "a"}, {"name": "b", "volumeMounts": own}], "initContainers": [{"name": "i"}]});
+        let mut spec = json!({
+            "containers": [{"name": "a"}, {"name": "b", "volumeMounts": own}],
+            "initContainers": [{"name": "i"}],
+        });
         mount(&mut spec);
 
         let volume = spec["volumes"][0]["name"].clone();

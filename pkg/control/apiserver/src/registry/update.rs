@@ -158,8 +158,8 @@ fn check_ephemeral_containers(old: &Value, new: &Value) -> Result<(), FieldError
     }
 
     let path = FieldPath::new("spec").child("ephemeralContainers");
-    let detail = "ephemeral containers can only be added through the subresource ephemeralcontainers, as `kubectl \
-         debug` does";
+    let detail = "ephemeral containers can only be added through the subresource ephemeralcontainers, as \
+        `kubectl debug` does";
     Err(FieldError::forbidden(path, detail.to_string()))
 }
 
@@ -170,8 +170,8 @@ pub(super) fn changes_generation(request: &WriteRequest, old: &Value, new: &Valu
         && request.subresource.is_none()
         && annotations_of(old) != annotations_of(new);
 
-    // Binding by a scheduler does not count as a change of the spec. A custom resource's status does, unless it
-    // has a subresource.
+    // Binding by a scheduler does not count as a change of the spec. A custom resource's status does, unless
+    // it has a subresource.
     let is_status_changed =
         request.kind.defined.is_some() && !request.kind.status && old["status"] != new["status"];
 
@@ -272,7 +272,8 @@ pub(super) fn check_preconditions(
     let actual = stored.entry.revision.to_string();
     if !desired.is_empty() && *desired != actual {
         let why = format!(
-            "Precondition failed: ResourceVersion in precondition: {desired}, ResourceVersion in object meta: {actual}"
+            "Precondition failed: ResourceVersion in precondition: {desired}, ResourceVersion in object \
+             meta: {actual}"
         );
         return Err(ApiError::conflict(request.kind, &request.name, &why));
     }

@@ -1,4 +1,5 @@
-//! `/svcnet/v1/install/`: passes requests for svcnet's binary and runtime to the [`Installer`](crate::Installer).
+//! `/svcnet/v1/install/`: passes requests for svcnet's binary and runtime to the
+//! [`Installer`](crate::Installer).
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -72,7 +72,8 @@ pub(super) async fn join(
         "clusterDomain": config.cluster_domain,
         // The token's scope, for an agent that retains it.
         "token": {
-            "node": token_node, "expires": caller.user.token.as_ref().and_then(|token| token.expires),
+            "node": token_node,
+            "expires": caller.user.token.as_ref().and_then(|token| token.expires),
         },
     });
 
@@ -92,8 +93,10 @@ pub(super) async fn renew(
         Role::Node(node) if caller.impersonator.is_none() => node,
         _ => return Err(forbidden(&caller, "post", "/svcnet/v1/renew").into()),
     };
+
     let parameters: RenewRequest = read_json(request, "request for a certificate").await?;
     let certificate = sign(&server, &caller, node, &parameters.csr)?;
+
     tracing::info!(node, "renewed a node's certificate");
     Ok(response::json(200, &json!({"certificate": certificate})))
 }

@@ -135,8 +135,10 @@ async fn create_token(
     request: Request,
 ) -> Result<Response, ErrorResponse> {
     audit(&trail, "create", "tokens", "");
+
     let parameters: NewToken = read_json(request, "request for a token").await?;
     let token = server.tokens.create(parameters, &server.authority).await?;
+
     trail.set_name(token["id"].as_str().unwrap_or_default());
     tracing::info!(token = %token["id"], role = %token["role"], by = caller.user.name, "created a token");
     Ok(response::json(201, &token))
@@ -207,6 +209,7 @@ async fn store_contents(State(server): State<Arc<Server>>) -> Response {
         .iter()
         .map(|(name, objects, bytes)| json!({"name": name, "objects": objects, "bytes": bytes}))
         .collect();
+
     let contents = json!({
         "datastore": if store.is_shared() { "etcd" } else { "sled" },
         "revision": revision,

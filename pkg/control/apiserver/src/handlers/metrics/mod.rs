@@ -56,8 +56,8 @@ fn write_build(text: &mut String) {
     _ = writeln!(
         text,
         "# TYPE kubernetes_build_info gauge\nkubernetes_build_info{{build_date=\"1970-01-01T00:00:00Z\",\
-         compiler=\"rustc\",git_commit=\"\",git_tree_state=\"clean\",git_version=\"{VERSION}\",go_version=\"\",\
-         major=\"1\",minor=\"{minor}\",platform=\"linux/amd64\"}} 1"
+         compiler=\"rustc\",git_commit=\"\",git_tree_state=\"clean\",git_version=\"{VERSION}\",\
+         go_version=\"\",major=\"1\",minor=\"{minor}\",platform=\"linux/amd64\"}} 1"
     );
 }
 

@@ -1,5 +1,5 @@
-//! Writes the measurements of requests in Prometheus' text format. Label values are validated names, which need
-//! no escaping.
+//! Writes the measurements of requests in Prometheus' text format. Label values are validated names, which
+//! need no escaping.
 
 use std::fmt::Write as _;
 use std::sync::Arc;

@@ -55,6 +55,7 @@ impl Call {
         warnings: Vec<String>,
     ) -> Result<Response, ApiError> {
         let binding = Binding::parse(object, &request.name)?;
+
         let kind = request.kind;
         let request = WriteRequest {
             is_admitted: true,

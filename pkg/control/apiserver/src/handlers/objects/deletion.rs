@@ -48,6 +48,7 @@ impl Call {
         let registry = &self.server.registry;
         let selection = Selection::of(&self.info, &self.query)?;
         let form = ListForm::plain(self.info.kind, &self.headers);
+
         let lister = Lister {
             registry,
             info: &self.info,

@@ -82,7 +82,10 @@ impl Call {
             ..WriteRequest::internal(Verb::Update, info.kind, &info.namespace, &info.name)
         };
         let condition = json!({
-            "type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI", "message": "Eviction API: evicting",
+            "type": "DisruptionTarget",
+            "status": "True",
+            "reason": "EvictionByEvictionAPI",
+            "message": "Eviction API: evicting",
         });
 
         // The deletion's preconditions apply to this write, which changes the revision.

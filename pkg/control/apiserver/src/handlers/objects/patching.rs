@@ -38,7 +38,11 @@ impl Call {
             .server
             .registry
             .modify(self.request(&options), |current| {
-                let served = kind.is_view().then(|| kind.to_served(current.clone()));
+                let served = if kind.is_view() {
+                    Some(kind.to_served(current.clone()))
+                } else {
+                    None
+                };
                 let mut new = patch::apply(kind, patch_kind, &patch, served.as_ref().unwrap_or(current))?;
                 warnings = decode::check_schema(kind, schema, &mut new, &strict_errors, options.validation)
                     .map_err(|why| patch::unreadable(patch_kind, &patch, &new, &why))?;

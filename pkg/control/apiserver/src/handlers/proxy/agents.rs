@@ -197,8 +197,10 @@ fn standby_client(
 }
 
 fn standby_headers() -> HeaderMap {
-    let headers = [(CONNECTION, "Upgrade"), (UPGRADE, STANDBY_PROTOCOL)];
-    HeaderMap::from_iter(headers.map(|(name, value)| (name, HeaderValue::from_static(value))))
+    let mut headers = HeaderMap::new();
+    headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+    headers.insert(UPGRADE, HeaderValue::from_static(STANDBY_PROTOCOL));
+    headers
 }
 
 pub(super) fn switching_protocols(headers: HeaderMap) -> Response {

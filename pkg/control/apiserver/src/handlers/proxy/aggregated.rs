@@ -33,7 +33,8 @@ use crate::object::{Subresource, Verb};
 use crate::outbound::forward::Reuse;
 use crate::server::Server;
 
-/// The buffers of a response whose client does not read: those of the backend's connection, and of the client's.
+/// The buffers of a response whose client does not read: those of the backend's connection, and of the
+/// client's.
 const STREAM_BYTES: usize = 512 << 10;
 const TEXT: &str = "text/plain; charset=utf-8";
 /// Maximum parameters of a request. A backend that ignored a longer query would not apply its selectors.
@@ -366,47 +367,91 @@ fn with_cutoff(
 mod tests {
     use super::*;
 
+    fn parse(method: &Method, target: &str) -> Result<Option<(Verb, ObjectRef)>, ApiError> {
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        resource(method, path, &Query::parse(Some(query)))
+    }
+
+    fn things(namespace: &str, name: &str) -> ObjectRef {
+        ObjectRef {
+            resource: "things".to_string(),
+            namespace: namespace.to_string(),
+            name: name.to_string(),
+            ..ObjectRef::default()
+        }
+    }
+
+    fn with_subresource(object: ObjectRef, subresource: &str) -> ObjectRef {
+        ObjectRef {
+            subresource: subresource.to_string(),
+            ..object
+        }
+    }
+
     #[test]
     fn paths_have_the_attributes_of_kubernetes() {
-        for (request, expected) in [
-            ("GET things", "list things///"),
-            ("GET things/?watch=1", "watch things///"),
-            ("GET things?fieldSelector=metadata.name%3Da", "list things//a/"),
-            (
-                "GET things?fieldSelector=color=red,metadata.name=a",
-                "list things//a/",
-            ),
-            ("GET things?fieldSelector=metadata.name=a,color", "list things///"),
-            ("GET things?fieldSelector=metadata.name=a/b", "list things///"),
-            (
-                "GET things?fieldSelector=metadata.name=a&limit=x",
-                "list things///",
-            ),
-            (
-                "GET things?fieldSelector=metadata.name=a&labelSelector=(",
-                "list things///",
-            ),
-            ("GET watch/namespaces/n/things/a", "watch things/n/a/"),
-            ("GET namespaces/n/things/a/proxy/x/y", "get things/n/a/proxy"),
-            ("GET namespaces/n/things%2Fa%2Flog", "get things/n/a/log"),
-            ("PUT namespaces/n/status", "update namespaces/n/n/status"),
-            ("DELETE namespaces/n/things", "deletecollection things/n//"),
-            ("GET namespaces/n/things/../../m/things", "refused"),
-            ("GET namespaces/n/things/%2e%2e", "refused"),
-            ("GET namespaces//things", "refused"),
+        for (target, name) in [
+            ("things", ""),
+            ("things?fieldSelector=metadata.name%3Da", "a"),
+            ("things?fieldSelector=color=red,metadata.name=a", "a"),
+            ("things?fieldSelector=metadata.name=a,color", ""),
+            ("things?fieldSelector=metadata.name=a/b", ""),
+            ("things?fieldSelector=metadata.name=a&limit=x", ""),
+            ("things?fieldSelector=metadata.name=a&labelSelector=(", ""),
         ] {
-            let (method, target) = request.split_once(' ').unwrap();
-            let (path, query) = target.split_once('?').unwrap_or((target, ""));
-            let found = match resource(&method.parse().unwrap(), path, &Query::parse(Some(query))) {
-                Ok(Some((verb, object))) => {
-                    format!(
-                        "{verb} {}/{}/{}/{}",
-                        object.resource, object.namespace, object.name, object.subresource
-                    )
-                }
-                _ => "refused".to_string(),
-            };
-            assert_eq!(found, expected, "{request}");
+            let parsed = parse(&Method::GET, target).unwrap();
+            assert_eq!(parsed, Some((Verb::List, things("", name))), "{target}");
+        }
+
+        let namespace = ObjectRef {
+            resource: "namespaces".to_string(),
+            namespace: "n".to_string(),
+            name: "n".to_string(),
+            ..ObjectRef::default()
+        };
+        for (method, target, verb, object) in [
+            (Method::GET, "things/?watch=1", Verb::Watch, things("", "")),
+            (
+                Method::GET,
+                "watch/namespaces/n/things/a",
+                Verb::Watch,
+                things("n", "a"),
+            ),
+            (
+                Method::GET,
+                "namespaces/n/things/a/proxy/x/y",
+                Verb::Get,
+                with_subresource(things("n", "a"), "proxy"),
+            ),
+            (
+                Method::GET,
+                "namespaces/n/things%2Fa%2Flog",
+                Verb::Get,
+                with_subresource(things("n", "a"), "log"),
+            ),
+            (
+                Method::PUT,
+                "namespaces/n/status",
+                Verb::Update,
+                with_subresource(namespace, "status"),
+            ),
+            (
+                Method::DELETE,
+                "namespaces/n/things",
+                Verb::DeleteCollection,
+                things("n", ""),
+            ),
+        ] {
+            let parsed = parse(&method, target).unwrap();
+            assert_eq!(parsed, Some((verb, object)), "{method} {target}");
+        }
+
+        for target in [
+            "namespaces/n/things/../../m/things",
+            "namespaces/n/things/%2e%2e",
+            "namespaces//things",
+        ] {
+            assert_eq!(parse(&Method::GET, target), Err(not_found()), "{target}");
         }
     }
 }

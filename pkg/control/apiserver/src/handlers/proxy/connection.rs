@@ -74,7 +74,8 @@ struct Batched {
     body: Incoming,
     /// The item that terminated the last batch, to be returned next.
     after_batch: Option<Next>,
-    /// Whether an error follows the last batch. On an error, hyper discards the data that it has not sent yet.
+    /// Whether an error follows the last batch. On an error, hyper discards the data that it has not sent
+    /// yet.
     must_flush: bool,
 }
 

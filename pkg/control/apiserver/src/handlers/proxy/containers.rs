@@ -1,7 +1,8 @@
 //! Forwards `kubectl exec`, `attach`, `cp`, `port-forward` and `logs` to the kubelet of a pod's node. Paths
 //! and parameters are those of kube-apiserver's requests to kubelets (pkg/registry/core/pod/strategy.go).
 //!
-//! kubectl's WebSocket protocols are translated. All others are relayed, and so is a kubelet's refusal of them.
+//! kubectl's WebSocket protocols are translated. All others are relayed, and so is a kubelet's refusal of
+//! them.
 
 use std::sync::Arc;
 
@@ -275,41 +276,43 @@ mod tests {
     use super::*;
     use crate::object::Verb;
 
-    fn kubelet_path(subresource: &str, query: &str, pod: &Value) -> Result<String, String> {
+    fn kubelet_path(subresource: Subresource, query: &str, pod: &Value) -> Result<String, ApiError> {
         let info = RequestInfo {
             verb: Verb::Get,
             kind: by_resource("", "v1", "pods").unwrap(),
             namespace: "d".to_string(),
             name: "web".to_string(),
-            subresource: Subresource::from_name(subresource),
+            subresource,
             is_from_kubelet: false,
         };
-        path(&info, pod, &Query::parse(Some(query))).map_err(|error| error.message)
+        path(&info, pod, &Query::parse(Some(query)))
     }
 
     #[test]
     fn kubelets_get_their_own_paths_and_parameters() {
         let pod = json!({"metadata": {"name": "web"}, "spec": {"containers": [{"name": "c"}]}});
+
         for (subresource, query, path) in [
             (
-                "exec",
-                "command=sh&command=-c&command=echo+%22a+b%22+%26&container=c&stdin=true&stdout=true&tty=false",
+                Subresource::Exec,
+                "command=sh&command=-c&command=echo+%22a+b%22+%26&\
+                 container=c&stdin=true&stdout=true&tty=false",
                 "/exec/d/web/c?input=1&output=1&command=sh&command=-c&command=echo+%22a+b%22+%26",
             ),
             (
-                "attach",
+                Subresource::Attach,
                 "stdout=1&stderr=1&tty=1",
                 "/attach/d/web/c?output=1&error=1&tty=1",
             ),
             (
-                "portforward",
+                Subresource::PortForward,
                 "ports=80&ports=81",
                 "/portForward/d/web?port=80&port=81",
             ),
-            ("portforward", "", "/portForward/d/web"),
-            ("log", "", "/containerLogs/d/web/c"),
+            (Subresource::PortForward, "", "/portForward/d/web"),
+            (Subresource::Log, "", "/containerLogs/d/web/c"),
             (
-                "log",
+                Subresource::Log,
                 "follow=true&tailLines=0&sinceTime=2026-01-01T00%3A00%3A00Z&previous=false",
                 "/containerLogs/d/web/c?follow=true&tailLines=0&sinceTime=2026-01-01T00%3A00%3A00Z",
             ),
@@ -317,9 +320,16 @@ mod tests {
             assert_eq!(kubelet_path(subresource, query, &pod).as_deref(), Ok(path));
         }
 
-        let error = kubelet_path("log", "tailLines=-1", &pod).unwrap_err();
-        assert!(error.contains("tailLines: Invalid value: -1"), "{error}");
-        assert!(kubelet_path("log", "sinceSeconds=5&sinceTime=2026-01-01T00%3A00%3A00Z", &pod).is_err());
+        let error = kubelet_path(Subresource::Log, "tailLines=-1", &pod).unwrap_err();
+        assert!(error.message.contains("tailLines: Invalid value: -1"), "{error}");
+        assert!(
+            kubelet_path(
+                Subresource::Log,
+                "sinceSeconds=5&sinceTime=2026-01-01T00%3A00%3A00Z",
+                &pod
+            )
+            .is_err()
+        );
     }
 
     #[tokio::test]
@@ -339,21 +349,28 @@ mod tests {
 
     #[test]
     fn a_pod_with_several_containers_needs_a_choice() {
-        let pod = json!({"metadata": {"name": "web"}, "spec": {
-            "containers": [{"name": "a"}, {"name": "b"}], "initContainers": [{"name": "i"}],
-            "ephemeralContainers": [{"name": "debugger-x"}],
-        }});
+        let pod = json!({
+            "metadata": {"name": "web"},
+            "spec": {
+                "containers": [{"name": "a"}, {"name": "b"}],
+                "initContainers": [{"name": "i"}],
+                "ephemeralContainers": [{"name": "debugger-x"}],
+            },
+        });
+
         assert_eq!(
-            kubelet_path("log", "", &pod).unwrap_err(),
-            "a container name must be specified for pod web, choose one of: [a b] or one of the init containers: [i] or one of the \
-             ephemeral containers: [debugger-x]"
+            kubelet_path(Subresource::Log, "", &pod).unwrap_err().message,
+            "a container name must be specified for pod web, choose one of: [a b] or one of the init \
+             containers: [i] or one of the ephemeral containers: [debugger-x]"
         );
         assert_eq!(
-            kubelet_path("attach", "container=debugger-x", &pod).as_deref(),
+            kubelet_path(Subresource::Attach, "container=debugger-x", &pod).as_deref(),
             Ok("/attach/d/web/debugger-x")
         );
         assert_eq!(
-            kubelet_path("exec", "container=..", &pod).unwrap_err(),
+            kubelet_path(Subresource::Exec, "container=..", &pod)
+                .unwrap_err()
+                .message,
             "container .. is not valid for pod web"
         );
     }

@@ -219,7 +219,8 @@ mod tests {
     fn links_get_the_prefix_and_nothing_else_changes() {
         for expected in [
             r#"<a href="/PROXY/rewriteme">test</a>"#,
-            "<!DOCTYPE html><A title='>' download HREF = '/PROXY/é' id=/b><img\nsrc=/PROXY/a usemap=/PROXY/b>",
+            "<!DOCTYPE html><A title='>' download HREF = '/PROXY/é' id=/b><img\nsrc=/PROXY/a \
+             usemap=/PROXY/b>",
             r#"<a data-href="/a" src="/a" href=""><div href="/a"> href="/a" 1 < 2 <a href="b/c">"#,
             r#"<!-- > <a href="/a"> --><!--><link href="/PROXY/a"/>"#,
             r#"<script src="/PROXY/a">'</scripts><a href="/a">'</SCRIPT ><a href="/PROXY/a">"#,

@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use super::tunnel::{self, Client};
 use super::{agents, kubelet};
 use crate::object::meta_text;
-use crate::outbound::dial;
+use crate::outbound::dial::{self, DialError};
 use crate::server::Server;
 
 /// The ports of the ingress. Users who can write Pods in its namespace must not reach other ports of the
@@ -73,11 +73,11 @@ fn allowed_ports(pod: &Value, node: &Value) -> Vec<u16> {
 }
 
 async fn connect(ports: &Ports, port: u16) -> Result<TcpStream, String> {
-    let addresses = ports.get(&port).map_or(&[][..], Vec::as_slice);
+    let addresses = ports.get(&port).map(Vec::as_slice).unwrap_or_default();
     match dial::connect_any(addresses).await {
         Ok((_, stream)) => Ok(stream),
-        Err(Some((address, why))) => Err(format!("{address}: {why}")),
-        Err(None) => Err(format!(
+        Err(DialError::Failed { address, reason }) => Err(format!("{address}: {reason}")),
+        Err(_) => Err(format!(
             "only the ports {:?} of this ingress are forwarded",
             ports.keys()
         )),

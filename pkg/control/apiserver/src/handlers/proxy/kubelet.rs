@@ -295,8 +295,8 @@ impl Trust for KubeletVerifier {
         }
 
         Err(rustls::Error::General(format!(
-            "its certificate is neither the one that the agent on node {} has reported, nor signed by the cluster's CA. Does `svcnet \
-             agent` run there? It reports a new certificate within a minute",
+            "its certificate is neither the one that the agent on node {} has reported, nor signed by the \
+             cluster's CA. Does `svcnet agent` run there? It reports a new certificate within a minute",
             self.node
         )))
     }
@@ -309,13 +309,18 @@ mod tests {
     use super::*;
 
     fn node(version: &str, port: i64) -> Value {
-        json!({"status": {
-            "nodeInfo": {"kubeletVersion": version}, "daemonEndpoints": {"kubeletEndpoint": {"Port": port}},
-            "addresses": [
-                {"type": "ExternalIP", "address": "192.0.2.1"}, {"type": "Hostname", "address": "n1"},
-                {"type": "InternalIP", "address": "172.30.0.11"}, {"type": "InternalIP", "address": "fd00::11"},
-            ],
-        }})
+        json!({
+            "status": {
+                "nodeInfo": {"kubeletVersion": version},
+                "daemonEndpoints": {"kubeletEndpoint": {"Port": port}},
+                "addresses": [
+                    {"type": "ExternalIP", "address": "192.0.2.1"},
+                    {"type": "Hostname", "address": "n1"},
+                    {"type": "InternalIP", "address": "172.30.0.11"},
+                    {"type": "InternalIP", "address": "fd00::11"},
+                ],
+            },
+        })
     }
 
     #[test]

@@ -136,7 +136,10 @@ mod tests {
 
     fn pod(ip: &str) -> Value {
         let ports = json!([{"name": "http", "containerPort": 8080}]);
-        json!({"spec": {"containers": [{}, {"ports": ports}]}, "status": {"podIP": ip, "podIPs": [{"ip": ip}]}})
+        json!({
+            "spec": {"containers": [{}, {"ports": ports}]},
+            "status": {"podIP": ip, "podIPs": [{"ip": ip}]},
+        })
     }
 
     #[test]
@@ -156,27 +159,28 @@ mod tests {
         }
     }
 
-    fn pod_target(name: &str, ip: &str) -> Result<String, String> {
-        let found = of_pod(&reference(name), &pod(ip)).map_err(|error| error.message)?;
-        Ok(found[0].to_string())
+    fn addresses_of(text: &str) -> Vec<SocketAddr> {
+        vec![text.parse().unwrap()]
+    }
+
+    fn pod_targets(name: &str, ip: &str) -> Result<Vec<SocketAddr>, ApiError> {
+        of_pod(&reference(name), &pod(ip))
     }
 
     #[test]
     fn pods_are_reached_at_their_own_address() {
-        assert_eq!(pod_target("a", "10.244.1.2"), Ok("10.244.1.2:8080".to_string()));
-        assert_eq!(
-            pod_target("a:http", "10.244.1.2"),
-            Ok("10.244.1.2:8080".to_string())
-        );
-        assert_eq!(pod_target("a:81", "fd00::2"), Ok("[fd00::2]:81".to_string()));
-        assert_eq!(
-            pod_target("a:x", "10.244.1.2"),
-            Err("pod \"a\" has no port \"x\"".to_string())
-        );
-        assert_eq!(
-            pod_target("a", ""),
-            Err("pod \"a\" has no address yet".to_string())
-        );
+        for (name, ip, expected) in [
+            ("a", "10.244.1.2", "10.244.1.2:8080"),
+            ("a:http", "10.244.1.2", "10.244.1.2:8080"),
+            ("a:81", "fd00::2", "[fd00::2]:81"),
+        ] {
+            assert_eq!(pod_targets(name, ip), Ok(addresses_of(expected)), "{name}");
+        }
+
+        let error = pod_targets("a:x", "10.244.1.2").unwrap_err();
+        assert_eq!(error.message, "pod \"a\" has no port \"x\"");
+        let error = pod_targets("a", "").unwrap_err();
+        assert_eq!(error.message, "pod \"a\" has no address yet");
 
         for ip in [
             "127.0.0.1",
@@ -187,11 +191,8 @@ mod tests {
             "0.0.0.0",
             "224.0.0.1",
         ] {
-            assert_eq!(
-                pod_target("a", ip),
-                Err("address not allowed".to_string()),
-                "{ip}"
-            );
+            let error = pod_targets("a", ip).unwrap_err();
+            assert_eq!(error.message, "address not allowed", "{ip}");
         }
     }
 
@@ -207,9 +208,11 @@ mod tests {
         }
     }
 
-    #[test]
-    fn services_are_reached_at_addresses_of_their_pods() {
-        let service = json!({"metadata": {"name": "web"}, "spec": {"ports": [{"name": "http", "port": 80}, {"name": "admin", "port": 81}]}});
+    fn service_targets(name: &str) -> Result<Vec<SocketAddr>, ApiError> {
+        let service = json!({
+            "metadata": {"name": "web"},
+            "spec": {"ports": [{"name": "http", "port": 80}, {"name": "admin", "port": 81}]},
+        });
         let slice = json!({
             "ports": [{"name": "http", "port": 8080}, {"name": "admin", "port": 8081}],
             "endpoints": [
@@ -221,22 +224,18 @@ mod tests {
                 {"addresses": ["192.0.2.2"]},
             ],
         });
-        let targets = |name: &str| {
-            let slices = std::iter::once(slice.clone());
-            let found =
-                of_service(&reference(name), &service, slices, find_pod).map_err(|error| error.message)?;
-            Ok::<Vec<String>, String>(found.iter().map(ToString::to_string).collect())
-        };
 
-        assert_eq!(targets("web:80"), Ok(vec!["10.244.1.2:8080".to_string()]));
-        assert_eq!(targets("web:admin"), Ok(vec!["10.244.1.2:8081".to_string()]));
-        assert_eq!(
-            targets("web"),
-            Err("no endpoints available for service \"web\"".to_string())
-        );
-        assert_eq!(
-            targets("web:82"),
-            Err("no service port 82 found for service \"web\"".to_string())
-        );
+        of_service(&reference(name), &service, std::iter::once(slice), find_pod)
+    }
+
+    #[test]
+    fn services_are_reached_at_addresses_of_their_pods() {
+        assert_eq!(service_targets("web:80"), Ok(addresses_of("10.244.1.2:8080")));
+        assert_eq!(service_targets("web:admin"), Ok(addresses_of("10.244.1.2:8081")));
+
+        let error = service_targets("web").unwrap_err();
+        assert_eq!(error.message, "no endpoints available for service \"web\"");
+        let error = service_targets("web:82").unwrap_err();
+        assert_eq!(error.message, "no service port 82 found for service \"web\"");
     }
 }

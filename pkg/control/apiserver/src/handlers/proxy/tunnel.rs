@@ -127,7 +127,8 @@ mod tests {
             let mut received = Vec::new();
             let (_, read) = tokio::join!(send, receiver.read_to_end(&mut received));
 
-            assert_eq!((read.unwrap(), received), (1000, vec![7; 1000]));
+            assert_eq!(read.unwrap(), 1000);
+            assert_eq!(received, [7; 1000]);
             tunnel.await.unwrap();
         }
     }

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use super::connection::{self, Connection};
 use super::tunnel::{self, Client};
-use crate::outbound::dial;
+use crate::outbound::dial::{self, DialError};
 use crate::server::Server;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -106,8 +106,8 @@ impl Upstream {
         dial::connect_any(&self.addresses)
             .await
             .map_err(|failure| match failure {
-                Some((address, why)) => self.unreachable(address, &why),
-                None => ApiError::internal("no address to forward to"),
+                DialError::Failed { address, reason } => self.unreachable(address, &reason),
+                _ => ApiError::internal("no address to forward to"),
             })
     }
 

@@ -1,5 +1,5 @@
-//! Reads CPU and memory usage from the kubelets' Summary API. Unlike `/metrics/resource`, it has CPU usage as a
-//! rate, so one request suffices and nothing is polled.
+//! Reads CPU and memory usage from the kubelets' Summary API. Unlike `/metrics/resource`, it has CPU usage as
+//! a rate, so one request suffices and nothing is polled.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ const SUMMARY_MAX: usize = 4 << 20;
 const SUMMARY_VALUES_MAX: usize = 100_000;
 
 /// A node's summary, `None` if it has no kubelet, or the reason for the failure.
-pub(in crate::handlers) type Outcome = Result<Option<Arc<Summary>>, String>;
+pub(in crate::handlers) type Outcome = Result<Option<Arc<Summary>>, ApiError>;
 type Pending = Shared<BoxFuture<'static, Outcome>>;
 
 #[derive(Debug, Deserialize)]
@@ -136,13 +136,16 @@ impl Kubelets {
     async fn request(self: Arc<Self>, server: Arc<Server>, node: String) -> Outcome {
         let _permit = timeout(QUEUE_TIMEOUT, self.permits.acquire())
             .await
-            .map_err(|_| "too many other kubelets are slow to respond".to_string())?;
+            .map_err(|_| failed("too many other kubelets are slow to respond".to_string()))?;
 
         match timeout(REQUEST_TIMEOUT, fetch(&server, &node)).await {
             Ok(Err(error)) if error.reason == Reason::MethodNotAllowed => Ok(None),
-            Ok(Err(error)) => Err(error.message),
+            Ok(Err(error)) => Err(error),
             Ok(Ok(summary)) => Ok(Some(Arc::new(summary))),
-            Err(_) => Err(format!("no response within {} s", REQUEST_TIMEOUT.as_secs())),
+            Err(_) => Err(failed(format!(
+                "no response within {} s",
+                REQUEST_TIMEOUT.as_secs()
+            ))),
         }
     }
 }

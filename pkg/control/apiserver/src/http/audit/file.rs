@@ -44,7 +44,10 @@ impl LogFile {
         let count = lines.bytes().filter(|b| *b == b'\n').count();
         match self.try_append(lines) {
             Ok(()) if self.lost > 0 => {
-                tracing::info!(path = %self.config.path.display(), lost = self.lost, "the audit log is writable again");
+                tracing::info!(
+                    path = %self.config.path.display(), lost = self.lost,
+                    "the audit log is writable again"
+                );
                 self.lost = 0;
             }
             Ok(()) => {}

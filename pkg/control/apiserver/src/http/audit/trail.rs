@@ -187,9 +187,15 @@ impl Record {
 
         let sources: Vec<String> = self.from.iter().map(|from| from.ip().to_string()).collect();
         let mut event = json!({
-            "kind": "Event", "apiVersion": "audit.k8s.io/v1", "level": "Metadata", "stage": "ResponseComplete",
-            "auditID": self.id, "requestURI": self.uri, "sourceIPs": sources,
-            "responseStatus": status, "requestReceivedTimestamp": micro_time(self.started),
+            "kind": "Event",
+            "apiVersion": "audit.k8s.io/v1",
+            "level": "Metadata",
+            "stage": "ResponseComplete",
+            "auditID": self.id,
+            "requestURI": self.uri,
+            "sourceIPs": sources,
+            "responseStatus": status,
+            "requestReceivedTimestamp": micro_time(self.started),
             "stageTimestamp": micro_time(Timestamp::now()),
         });
         if let Some(agent) = &self.agent {

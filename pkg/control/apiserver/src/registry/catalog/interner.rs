@@ -1,11 +1,12 @@
 //! Builds the [`Kind`] of a version of a definition.
 //!
-//! Requests, watches and indexes refer to kinds by static references, so a kind is never freed. Equal kinds are
-//! allocated once: reinstalling an operator costs nothing, and each new name about 550 bytes.
+//! Requests, watches and indexes refer to kinds by static references, so a kind is never freed. Equal kinds
+//! are allocated once: reinstalling an operator costs nothing, and each new name about 550 bytes.
 
 use std::collections::HashMap;
 use std::mem::MaybeUninit;
 
+use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use svcnet_api::Kind;
 use svcnet_api::kind::Defined;
@@ -100,18 +101,24 @@ impl Interner {
 }
 
 fn digest(definition: &Definition, version: &Version) -> Digest {
-    let properties = (
-        &definition.name,
-        definition.namespaced,
-        &definition.accepted,
-        &version.name,
-        version.status,
-        version.scale.is_some(),
-        &version.deprecation,
-        &version.selectable_fields,
-    );
+    let names = &definition.accepted;
+    let properties = json!({
+        "name": definition.name,
+        "namespaced": definition.namespaced,
+        "plural": names.plural,
+        "singular": names.singular,
+        "kind": names.kind,
+        "listKind": names.list_kind,
+        "shortNames": names.short_names,
+        "categories": names.categories,
+        "version": version.name,
+        "status": version.status,
+        "scale": version.scale.is_some(),
+        "deprecation": version.deprecation,
+        "selectableFields": version.selectable_fields,
+    });
 
-    let whole = Sha256::digest(format!("{properties:?}"));
+    let whole = Sha256::digest(properties.to_string());
     std::array::from_fn(|index| whole[index])
 }
 

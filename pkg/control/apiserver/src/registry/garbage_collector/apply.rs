@@ -110,7 +110,8 @@ async fn apply_aggregated(
     } = operation
     {
         let options = json!({
-            "apiVersion": "v1", "kind": "DeleteOptions",
+            "apiVersion": "v1",
+            "kind": "DeleteOptions",
             "propagationPolicy": if *in_foreground { "Foreground" } else { "Background" },
             "preconditions": {"uid": uid, "resourceVersion": revision},
         });

@@ -328,8 +328,14 @@ mod tests {
         json!({"metadata": {"name": name, "namespace": "default", "uid": name, "ownerReferences": owners}})
     }
 
-    fn meta(object: &Value) -> Meta {
-        Meta::of(object).unwrap()
+    /// Returns the objects to check.
+    fn write(index: &mut Index, object: &Value) -> Vec<Id> {
+        index.change(maps(), &Meta::of(object).unwrap(), false)
+    }
+
+    /// Returns the objects to check.
+    fn delete(index: &mut Index, object: &Value) -> Vec<Id> {
+        index.change(maps(), &Meta::of(object).unwrap(), true)
     }
 
     fn names(ids: &[Id]) -> Vec<&str> {
@@ -339,24 +345,19 @@ mod tests {
     #[test]
     fn a_deletion_touches_only_dependents() {
         let mut index = Index::default();
-        for (name, owners) in [("a", &[][..]), ("b", &["a"]), ("c", &["a", "b"])] {
-            index.change(maps(), &meta(&map(name, owners)), false);
-        }
-        assert_eq!(
-            names(&index.change(maps(), &meta(&map("a", &[])), true)),
-            ["b", "c"]
-        );
+        write(&mut index, &map("a", &[]));
+        write(&mut index, &map("b", &["a"]));
+        write(&mut index, &map("c", &["a", "b"]));
+        assert_eq!(names(&delete(&mut index, &map("a", &[]))), ["b", "c"]);
 
         // It no longer refers to this owner.
-        index.change(maps(), &meta(&map("c", &["b"])), false);
-        assert_eq!(names(&index.change(maps(), &meta(&map("a", &[])), true)), ["b"]);
+        write(&mut index, &map("c", &["b"]));
+        assert_eq!(names(&delete(&mut index, &map("a", &[]))), ["b"]);
 
-        index.change(maps(), &meta(&map("b", &["a"])), true);
-        index.change(maps(), &meta(&map("c", &[])), false);
-        assert!(
-            index.dependents.is_empty() && index.owners_by_dependent.is_empty(),
-            "nothing is left behind: {index:?}"
-        );
+        delete(&mut index, &map("b", &["a"]));
+        write(&mut index, &map("c", &[]));
+        assert!(index.dependents.is_empty(), "{index:?}");
+        assert!(index.owners_by_dependent.is_empty(), "{index:?}");
     }
 
     #[test]
@@ -365,19 +366,16 @@ mod tests {
         let mut owner = map("a", &[]);
         owner["metadata"]["finalizers"] = json!([FOREGROUND]);
         owner["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
-        index.change(maps(), &meta(&map("b", &["a"])), false);
+        write(&mut index, &map("b", &["a"]));
 
-        assert_eq!(names(&index.change(maps(), &meta(&owner), false)), ["b", "a"]);
-        assert_eq!(
-            names(&index.change(maps(), &meta(&map("b", &["a"])), true)),
-            ["a"]
-        );
+        assert_eq!(names(&write(&mut index, &owner)), ["b", "a"]);
+        assert_eq!(names(&delete(&mut index, &map("b", &["a"]))), ["a"]);
     }
 
     #[test]
     fn a_new_list_replaces_the_old_one() {
         let mut index = Index::default();
-        index.change(maps(), &meta(&map("b", &["a"])), false);
+        write(&mut index, &map("b", &["a"]));
 
         let meta = Meta::parse(map("c", &["a"]).to_string().as_bytes()).unwrap();
         index.replace(|_| true, [(maps(), meta)].into_iter());

@@ -190,7 +190,10 @@ impl Collector {
                     Some((Resource::Stored(kind), Meta::parse(&entry.value)?))
                 });
                 self.index.replace(
-                    |resource| matches!(resource, Resource::Stored(kind) if registry.collection(kind) == collection),
+                    |resource| match resource {
+                        Resource::Stored(kind) => registry.collection(kind) == collection,
+                        Resource::Aggregated(_) => false,
+                    },
                     objects,
                 );
 

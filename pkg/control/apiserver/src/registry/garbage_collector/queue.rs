@@ -88,7 +88,8 @@ mod tests {
 
         queue.push(id.clone());
         queue.push(id.clone());
-        assert_eq!([queue.pop(now), queue.pop(now)], [Some(id.clone()), None]);
+        assert_eq!(queue.pop(now), Some(id.clone()));
+        assert_eq!(queue.pop(now), None);
 
         assert!(queue.retry(&id, now));
         assert!(!queue.retry(&id, now), "only the first failure is logged");
@@ -101,6 +102,7 @@ mod tests {
         }
         assert_eq!(queue.next_retry(), Some(now + RETRY_DELAY_MAX));
         assert_eq!(queue.cancel_retry(&id), Some(RETRY_DELAY_MAX));
-        assert!(queue.failed.is_empty() && queue.deadlines.is_empty());
+        assert!(queue.failed.is_empty());
+        assert!(queue.deadlines.is_empty());
     }
 }

@@ -23,22 +23,45 @@ use svcnet_sync::Mutex;
 
 use super::denials::{Denial, Denials};
 use super::exemptions::Exemption;
-use crate::outbound::{Outbound, Target};
+use crate::outbound::{self, Outbound, Target};
 
-const MUTATING: &str = "mutatingwebhookconfigurations";
-const VALIDATING: &str = "validatingwebhookconfigurations";
-pub(super) const POLICIES: &str = "validatingadmissionpolicies";
-const BINDINGS: &str = "validatingadmissionpolicybindings";
-pub(super) const MUTATING_POLICIES: &str = "mutatingadmissionpolicies";
-const MUTATING_BINDINGS: &str = "mutatingadmissionpolicybindings";
-const RESOURCES: [&str; 6] = [
-    MUTATING,
-    VALIDATING,
-    POLICIES,
-    BINDINGS,
-    MUTATING_POLICIES,
-    MUTATING_BINDINGS,
-];
+/// The resources that configure admission.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Resource {
+    MutatingWebhooks,
+    ValidatingWebhooks,
+    ValidatingPolicies,
+    ValidatingBindings,
+    MutatingPolicies,
+    MutatingBindings,
+}
+
+impl Resource {
+    const ALL: [Self; 6] = [
+        Self::MutatingWebhooks,
+        Self::ValidatingWebhooks,
+        Self::ValidatingPolicies,
+        Self::ValidatingBindings,
+        Self::MutatingPolicies,
+        Self::MutatingBindings,
+    ];
+
+    pub(super) fn plural(self) -> &'static str {
+        match self {
+            Self::MutatingWebhooks => "mutatingwebhookconfigurations",
+            Self::ValidatingWebhooks => "validatingwebhookconfigurations",
+            Self::ValidatingPolicies => "validatingadmissionpolicies",
+            Self::ValidatingBindings => "validatingadmissionpolicybindings",
+            Self::MutatingPolicies => "mutatingadmissionpolicies",
+            Self::MutatingBindings => "mutatingadmissionpolicybindings",
+        }
+    }
+
+    /// The name of its collection in the store.
+    fn collection(self) -> String {
+        format!("{}.{GROUP}", self.plural())
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct Interceptors {
@@ -64,11 +87,15 @@ pub(super) struct Configuration {
 /// An object that cannot be decoded, or a resource that cannot be listed.
 #[derive(Debug, PartialEq, Eq)]
 struct LoadFailure {
-    resource: &'static str,
+    resource: Resource,
     message: String,
 }
 
-pub(super) type BoundPolicy = (Arc<Policy>, Vec<Arc<Binding>>);
+#[derive(Debug)]
+pub(super) struct BoundPolicy {
+    pub(super) policy: Arc<Policy>,
+    pub(super) bindings: Vec<Arc<Binding>>,
+}
 
 #[derive(Debug)]
 pub(super) struct Hook {
@@ -76,7 +103,7 @@ pub(super) struct Hook {
     pub(super) configuration: String,
     /// The name under which failures are reported.
     pub(super) caller: WebhookCaller,
-    pub(super) target: Result<Target, String>,
+    pub(super) target: Result<Target, outbound::Error>,
 }
 
 #[derive(Debug, Default)]
@@ -90,7 +117,7 @@ struct State {
 /// Identifies one revision of a stored object.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct CacheKey {
-    resource: &'static str,
+    resource: Resource,
     path: Arc<str>,
     revision: u64,
 }
@@ -141,10 +168,10 @@ impl Interceptors {
     /// Watches the resources from now on. `None` if the store's history has just been compacted.
     pub(super) fn watch(&self) -> Option<Vec<Watcher>> {
         let revision = self.store.revision();
-        RESOURCES
+        Resource::ALL
             .iter()
             .map(|resource| {
-                let collection = self.store.collection(&format!("{resource}.{GROUP}"))?;
+                let collection = self.store.collection(&resource.collection())?;
                 self.store.watch(collection, revision).ok()
             })
             .collect()
@@ -167,9 +194,10 @@ impl Interceptors {
         let mut configuration = Configuration::default();
         let mut validating = PoliciesAndBindings::default();
         let mut mutating = PoliciesAndBindings::default();
-        for resource in RESOURCES {
+        for resource in Resource::ALL {
+            let plural = resource.plural();
             let entries = self.list(resource).unwrap_or_else(|why| {
-                let message = format!("cannot list {resource}: {why}");
+                let message = format!("cannot list {plural}: {why}");
                 configuration.unreadable.push(LoadFailure { resource, message });
                 // No change may follow, so the next lookup tries again.
                 state.watchers = None;
@@ -177,7 +205,7 @@ impl Interceptors {
             });
 
             let collected = match resource {
-                MUTATING_POLICIES | MUTATING_BINDINGS => &mut mutating,
+                Resource::MutatingPolicies | Resource::MutatingBindings => &mut mutating,
                 _ => &mut validating,
             };
 
@@ -196,7 +224,7 @@ impl Interceptors {
                     Err(why) => {
                         let name = key.path.trim_start_matches('/');
                         let message = format!(
-                            "cannot decode {resource} {name:?}: {why}; delete it, or restore a snapshot"
+                            "cannot decode {plural} {name:?}: {why}; delete it, or restore a snapshot"
                         );
                         configuration.unreadable.push(LoadFailure { resource, message });
                         continue;
@@ -204,7 +232,7 @@ impl Interceptors {
                 };
 
                 match &parsed {
-                    ParsedObject::Hooks(hooks) if resource == MUTATING => {
+                    ParsedObject::Hooks(hooks) if resource == Resource::MutatingWebhooks => {
                         configuration.mutating.extend_from_slice(hooks)
                     }
                     ParsedObject::Hooks(hooks) => configuration.validating.extend_from_slice(hooks),
@@ -226,10 +254,10 @@ impl Interceptors {
         state.current = Arc::new(configuration);
     }
 
-    fn list(&self, resource: &str) -> anyhow::Result<Vec<(Arc<str>, Entry)>> {
+    fn list(&self, resource: Resource) -> anyhow::Result<Vec<(Arc<str>, Entry)>> {
         let collection = self
             .store
-            .collection(&format!("{resource}.{GROUP}"))
+            .collection(&resource.collection())
             .context("the store has no such collection")?;
         let snapshot = self.store.list(collection, &Range::default(), None)?;
         Ok(snapshot.entries)
@@ -243,7 +271,7 @@ impl PoliciesAndBindings {
             .filter_map(|policy| {
                 self.bindings
                     .remove(&policy.name)
-                    .map(|bindings| (policy, bindings))
+                    .map(|bindings| BoundPolicy { policy, bindings })
             })
             .collect()
     }
@@ -277,7 +305,7 @@ impl Configuration {
         self.unreadable
             .iter()
             .find(|unreadable| match unreadable.resource {
-                MUTATING | VALIDATING => exemption.calls_webhooks(),
+                Resource::MutatingWebhooks | Resource::ValidatingWebhooks => exemption.calls_webhooks(),
                 _ => exemption == Exemption::None,
             })
             .map(|unreadable| unreadable.message.as_str())
@@ -301,8 +329,8 @@ fn log_changes(before: &[LoadFailure], after: &[LoadFailure]) {
     }
 }
 
-fn parse(resource: &str, stored: &[u8]) -> anyhow::Result<ParsedObject> {
-    let kind = by_resource(GROUP, "v1", resource).context("unknown resource")?;
+fn parse(resource: Resource, stored: &[u8]) -> anyhow::Result<ParsedObject> {
+    let kind = by_resource(GROUP, "v1", resource.plural()).context("unknown resource")?;
     let object: Value = serde_json::from_slice(stored)?;
     if object["kind"] != kind.kind {
         bail!("it is not a {}", kind.kind);
@@ -314,14 +342,20 @@ fn parse(resource: &str, stored: &[u8]) -> anyhow::Result<ParsedObject> {
     }
 
     Ok(match resource {
-        POLICIES | MUTATING_POLICIES => ParsedObject::Policy(Arc::new(Policy::parse(&object))),
-        BINDINGS | MUTATING_BINDINGS => ParsedObject::Binding(Arc::new(Binding::parse(&object))),
-        _ => ParsedObject::Hooks(parse_hooks(resource, &object)),
+        Resource::ValidatingPolicies | Resource::MutatingPolicies => {
+            ParsedObject::Policy(Arc::new(Policy::parse(&object)))
+        }
+        Resource::ValidatingBindings | Resource::MutatingBindings => {
+            ParsedObject::Binding(Arc::new(Binding::parse(&object)))
+        }
+        Resource::MutatingWebhooks | Resource::ValidatingWebhooks => {
+            ParsedObject::Hooks(parse_hooks(resource, &object))
+        }
     })
 }
 
-fn parse_hooks(resource: &str, configuration: &Value) -> Vec<Arc<Hook>> {
-    let is_mutating = resource == MUTATING;
+fn parse_hooks(resource: Resource, configuration: &Value) -> Vec<Arc<Hook>> {
+    let is_mutating = resource == Resource::MutatingWebhooks;
     let kind = configuration.text("kind");
     let name = configuration["metadata"].text("name");
 
@@ -359,7 +393,10 @@ mod tests {
     /// Binds a policy that denies all Leases.
     async fn deny_leases(registry: &Registry) {
         let rule = json!({
-            "apiGroups": ["*"], "apiVersions": ["*"], "operations": ["*"], "resources": ["leases"],
+            "apiGroups": ["*"],
+            "apiVersions": ["*"],
+            "operations": ["*"],
+            "resources": ["leases"],
         });
         let policy = json!({
             "matchConstraints": {"resourceRules": [rule]},

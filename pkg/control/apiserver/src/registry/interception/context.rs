@@ -196,15 +196,19 @@ impl Authorizer for Context<'_> {
         let user = account.as_ref().unwrap_or(&self.write.user);
 
         let authorizer = &self.registry.authorizer;
+        if let Some(path) = &request.path {
+            return Decision {
+                allowed: authorizer.allows_path(user, path, &request.verb),
+                reason: String::new(),
+                error: None,
+            };
+        }
+
         let access = auth::Attributes::new(&request.verb, &request.group, &request.resource)
             .with_subresource(&request.subresource)
             .with_namespace(&request.namespace)
             .with_name(&request.name);
-        let decision = match &request.path {
-            Some(path) if authorizer.allows_path(user, path, &request.verb) => Ok(()),
-            Some(_) => Err(String::new()),
-            None => authorizer.decide(user, &access),
-        };
+        let decision = authorizer.decide(user, &access);
 
         Decision {
             allowed: decision.is_ok(),

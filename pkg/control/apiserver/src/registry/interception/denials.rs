@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use svcnet_sync::Mutex;
 
-use super::configuration::{MUTATING_POLICIES, POLICIES};
+use super::configuration::Resource;
 use crate::object::Subresource;
 use crate::registry::WriteRequest;
 
@@ -40,8 +40,13 @@ pub(crate) struct Denial {
 #[derive(Debug, Default)]
 pub(super) struct Denials(Mutex<ByPolicy>);
 
-/// Each denial with the time of the last attempt.
-type ByPolicy = BTreeMap<(PolicyKind, String), Vec<(Denial, Instant)>>;
+type ByPolicy = BTreeMap<(PolicyKind, String), Vec<Entry>>;
+
+#[derive(Debug)]
+struct Entry {
+    denial: Denial,
+    last_attempt: Instant,
+}
 
 impl Denial {
     pub(super) fn new(kind: PolicyKind, policy: &str, write: &WriteRequest, message: &str) -> Self {
@@ -66,8 +71,8 @@ impl Denial {
     /// The resource of the policy.
     pub(crate) fn policy_resource(&self) -> &'static str {
         match self.kind {
-            PolicyKind::Mutating => MUTATING_POLICIES,
-            PolicyKind::Validating => POLICIES,
+            PolicyKind::Mutating => Resource::MutatingPolicies.plural(),
+            PolicyKind::Validating => Resource::ValidatingPolicies.plural(),
         }
     }
 }
@@ -76,12 +81,15 @@ impl Denials {
     pub(super) fn record(&self, denial: Denial, now: Instant) {
         let mut all = self.0.lock();
         let recent = all.entry((denial.kind, denial.policy.clone())).or_default();
-        recent.retain(|(known, _)| known.resource != denial.resource || known.name != denial.name);
+        recent.retain(|entry| entry.denial.resource != denial.resource || entry.denial.name != denial.name);
         if recent.len() == PER_POLICY_MAX {
             recent.remove(0);
         }
 
-        recent.push((denial, now));
+        recent.push(Entry {
+            denial,
+            last_attempt: now,
+        });
     }
 
     /// The denials of each policy, oldest first.
@@ -90,8 +98,8 @@ impl Denials {
             .lock()
             .values()
             .flatten()
-            .filter(|(_, at)| now.saturating_duration_since(*at) < RETENTION)
-            .map(|(denial, _)| denial.clone())
+            .filter(|entry| now.saturating_duration_since(entry.last_attempt) < RETENTION)
+            .map(|entry| entry.denial.clone())
             .collect()
     }
 }

@@ -20,8 +20,8 @@ use svcnet_admission::GROUP;
 pub(crate) use svcnet_admission::Operation;
 use svcnet_api::ApiError;
 
-use self::configuration::Configuration;
 pub(crate) use self::configuration::Interceptors;
+use self::configuration::{BoundPolicy, Configuration};
 use self::context::Context;
 use self::exemptions::Exemption;
 pub(crate) use self::status::run;
@@ -70,7 +70,7 @@ impl Chain {
             .policies
             .iter()
             .chain(configuration.mutating_policies_for(operation))
-            .any(|(policy, _)| {
+            .any(|BoundPolicy { policy, .. }| {
                 !exemption.covers(policy, request) && policy.criteria.version(&attributes).is_some()
             });
         let has_unreadable = configuration.unreadable_for(exemption).is_some();

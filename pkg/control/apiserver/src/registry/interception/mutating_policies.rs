@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use svcnet_admission::{Binding, Objects, Policy};
 use svcnet_api::{ApiError, Kind};
 
-use super::configuration::Configuration;
+use super::configuration::{BoundPolicy, Configuration};
 use super::context::Context;
 use super::denials::{Denial, PolicyKind};
 use super::exemptions::Exemption;
@@ -110,7 +110,7 @@ impl<'a> Mutator<'a> {
     async fn select(&mut self, old: Option<&Value>, new: &Value) -> Vec<Invocation<'a>> {
         let context = self.context;
         let mut invocations = Vec::new();
-        for (policy, bindings) in &self.configuration.mutating_policies {
+        for BoundPolicy { policy, bindings } in &self.configuration.mutating_policies {
             if self.exemption.covers(policy, context.write) {
                 continue;
             }

@@ -8,7 +8,7 @@ use serde_json::Value;
 use svcnet_admission::{Binding, Policy, Verdict};
 use svcnet_api::ApiError;
 
-use super::configuration::Configuration;
+use super::configuration::{BoundPolicy, Configuration};
 use super::context::{Context, VersionedObjects};
 use super::denials::{Denial, PolicyKind};
 use super::exemptions::Exemption;
@@ -34,7 +34,7 @@ pub(super) async fn validate(
 ) -> Result<(), ApiError> {
     let mut verdict = Verdict::default();
     let mut first_denial = None;
-    for (policy, bindings) in &configuration.policies {
+    for BoundPolicy { policy, bindings } in &configuration.policies {
         if exemption.covers(policy, context.write) {
             continue;
         }

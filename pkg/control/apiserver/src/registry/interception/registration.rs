@@ -5,7 +5,7 @@ use svcnet_admission::{GROUP, Policy, Webhook};
 use svcnet_api::registry::by_resource;
 use svcnet_api::{ApiError, FieldError, FieldPath, Fields as _};
 
-use super::configuration::{MUTATING_POLICIES, POLICIES};
+use super::configuration::Resource;
 use super::exemptions::{INFRASTRUCTURE, LEASES_PLURAL};
 use crate::auth::Attributes;
 use crate::object;
@@ -81,7 +81,8 @@ fn authorize_kind(registry: &Registry, request: &WriteRequest, param_kind: &Valu
     }
 
     Some(format!(
-        "user {} must have \"get\" permission on all objects of the referenced paramKind (kind={}, apiVersion={})",
+        "user {} must have \"get\" permission on all objects of the referenced paramKind (kind={}, \
+         apiVersion={})",
         request.user.name,
         param_kind.text("kind"),
         param_kind.text("apiVersion")
@@ -94,10 +95,10 @@ fn authorize_reference(registry: &Registry, request: &WriteRequest, spec: &Value
     let reference = &spec["paramRef"];
 
     let resource = match request.kind.kind {
-        "MutatingAdmissionPolicyBinding" => MUTATING_POLICIES,
-        _ => POLICIES,
+        "MutatingAdmissionPolicyBinding" => Resource::MutatingPolicies,
+        _ => Resource::ValidatingPolicies,
     };
-    let policy = by_resource(GROUP, "v1", resource)
+    let policy = by_resource(GROUP, "v1", resource.plural())
         .and_then(|kind| registry.get(kind, "", name))
         .and_then(|entry| object::parse(&entry).ok())
         .unwrap_or_default();
@@ -122,7 +123,8 @@ fn authorize_reference(registry: &Registry, request: &WriteRequest, spec: &Value
     };
 
     Some(format!(
-        "unable to {failed_step} to determine minimum required permissions and {denied} for all groups, versions and resources"
+        "unable to {failed_step} to determine minimum required permissions and {denied} for all groups, \
+         versions and resources"
     ))
 }
 

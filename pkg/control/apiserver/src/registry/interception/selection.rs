@@ -43,8 +43,8 @@ impl<'a> Selection<'a> {
         }))
     }
 
-    /// The value of `params` for each evaluation of a binding: none if the binding does not match, and null if
-    /// it has no parameters. Fails if it is misconfigured.
+    /// The value of `params` for each evaluation of a binding: none if the binding does not match, and null
+    /// if it has no parameters. Fails if it is misconfigured.
     pub(super) async fn params(&self, binding: &Binding) -> anyhow::Result<Vec<Value>> {
         if self
             .context

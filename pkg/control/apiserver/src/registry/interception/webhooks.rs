@@ -83,7 +83,11 @@ impl<'a> Mutator<'a> {
                 Err(error) => Err(error),
             };
             let is_changed = matches!(&patched, Ok(Some(patched)) if Some(patched) != new.as_deref());
-            let record = json!({"configuration": hook.configuration, "webhook": hook.webhook.name, "mutated": is_changed});
+            let record = json!({
+                "configuration": hook.configuration,
+                "webhook": hook.webhook.name,
+                "mutated": is_changed,
+            });
             context.write.notes.annotate(key, record.to_string());
 
             if let Some(patched) = patched?
@@ -114,7 +118,8 @@ impl<'a> Mutator<'a> {
     }
 }
 
-/// Calls all matching webhooks at once. Fails with the error of the first, in the order of the configurations.
+/// Calls all matching webhooks at once. Fails with the error of the first, in the order of the
+/// configurations.
 pub(super) async fn validate(
     context: &Context<'_>,
     hooks: &[Arc<Hook>],
@@ -193,33 +198,27 @@ async fn call(
     let name = &hook.webhook.name;
 
     let response = match exchange(context, hook, versioned).await {
-        Ok(response) => Ok(response),
-        Err(CallError::Failed(why)) => Err(why),
-        // The failure policy must not apply: a client could overload the server to skip a webhook.
-        Err(_) => return Err(too_many_requests()),
-    };
-
-    registry
-        .outbound
-        .record(&hook.caller, response.as_ref().err().map(String::as_str));
-
-    match response {
-        Ok(response) => {
-            notes.extend(response.warnings, response.annotations);
-            match response.denial {
-                Some(error) => Err(error),
-                None => Ok(response.patch),
-            }
-        }
-        Err(why) => {
+        Ok(response) => response,
+        Err(CallError::Failed(why)) => {
+            registry.outbound.record(&hook.caller, Some(&why));
             // The configuration may have been deleted during the call.
             registry.interceptors.forget_failures(&registry.outbound);
+
             if !hook.webhook.fails_open {
                 return Err(internal(&format!("failed calling webhook {name:?}: {why}")));
             }
             notes.annotate(format!("failed-open.{key}"), name.clone());
-            Ok(Vec::new())
+            return Ok(Vec::new());
         }
+        // The failure policy must not apply: a client could overload the server to skip a webhook.
+        Err(_) => return Err(too_many_requests()),
+    };
+
+    registry.outbound.record(&hook.caller, None);
+    notes.extend(response.warnings, response.annotations);
+    match response.denial {
+        Some(error) => Err(error),
+        None => Ok(response.patch),
     }
 }
 

@@ -209,10 +209,15 @@ mod tests {
 
     use super::*;
 
-    fn format_totals(sum: &Sum) -> String {
-        let amounts =
-            ["count/pods", "pods", "cpu"].map(|name| sum.total.get(name).copied().unwrap_or_default());
-        amounts.map(|amount| amount.to_string()).join(" ")
+    fn total(sum: &Sum, name: &str) -> Total {
+        sum.total.get(name).copied().unwrap_or_default()
+    }
+
+    #[track_caller]
+    fn assert_usage(sum: &Sum, stored_pods: usize, active_pods: usize, cpu: &str) {
+        assert_eq!(total(sum, "count/pods"), Total::count(stored_pods));
+        assert_eq!(total(sum, "pods"), Total::count(active_pods));
+        assert_eq!(total(sum, "cpu"), Total::of(cpu));
     }
 
     #[test]
@@ -220,25 +225,31 @@ mod tests {
         let pods = by_kind("v1", "Pod").unwrap();
         let spec = json!({"containers": [{"resources": {"requests": {"cpu": "300m"}}}]});
         let running = json!({"metadata": {"name": "a"}, "spec": spec});
-        let stuck = json!({"spec": spec, "metadata": {
-            "name": "b", "deletionTimestamp": "2026-01-01T00:00:30Z", "deletionGracePeriodSeconds": 30,
-        }});
+        let stuck = json!({
+            "spec": spec,
+            "metadata": {
+                "name": "b",
+                "deletionTimestamp": "2026-01-01T00:00:30Z",
+                "deletionGracePeriodSeconds": 30,
+            },
+        });
         let mut sum = Sum::default();
         sum.add(pods, &running);
         sum.add(pods, &stuck);
 
         sum.expire("2026-01-01T00:01:00Z".parse().unwrap());
-        assert_eq!(format_totals(&sum), "2 2 600m");
+        assert_usage(&sum, 2, 2, "600m");
         sum.remove(pods, &stuck);
-        assert_eq!(format_totals(&sum), "1 1 300m");
+        assert_usage(&sum, 1, 1, "300m");
 
         sum.add(pods, &stuck);
         sum.expire("2026-01-01T00:01:01Z".parse().unwrap());
-        assert_eq!(format_totals(&sum), "2 1 300m");
+        assert_usage(&sum, 2, 1, "300m");
         sum.remove(pods, &stuck);
-        assert_eq!(format_totals(&sum), "1 1 300m");
+        assert_usage(&sum, 1, 1, "300m");
 
         sum.remove(pods, &running);
-        assert!(sum.total.is_empty() && sum.expiring.is_empty(), "{sum:?}");
+        assert!(sum.total.is_empty(), "{sum:?}");
+        assert!(sum.expiring.is_empty(), "{sum:?}");
     }
 }

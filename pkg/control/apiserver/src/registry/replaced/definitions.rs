@@ -146,14 +146,20 @@ fn describe(defined: &Kind, definition: &mut Value) {
 
 fn condition(type_: &str, reason: &str, message: &str, since: &str) -> Value {
     json!({
-        "type": type_, "status": "True", "reason": reason, "message": message, "lastTransitionTime": since,
+        "type": type_,
+        "status": "True",
+        "reason": reason,
+        "message": message,
+        "lastTransitionTime": since,
     })
 }
 
 fn names(defined: &Kind) -> Value {
     let mut names = json!({
-        "kind": defined.kind, "listKind": format!("{}List", defined.kind),
-        "plural": defined.plural, "singular": defined.singular,
+        "kind": defined.kind,
+        "listKind": format!("{}List", defined.kind),
+        "plural": defined.plural,
+        "singular": defined.singular,
     });
     for (field, values) in [
         ("shortNames", defined.short_names),
@@ -167,9 +173,7 @@ fn names(defined: &Kind) -> Value {
 }
 
 fn version(kind: &Kind) -> Value {
-    let mut version = json!({
-        "name": kind.version, "served": true, "storage": !kind.is_view(),
-    });
+    let mut version = json!({"name": kind.version, "served": true, "storage": !kind.is_view()});
     version["schema"]["openAPIV3Schema"] = structural_schema(kind).into();
     if kind.status {
         version["subresources"] = json!({"status": {}});

@@ -41,13 +41,12 @@ pub(crate) type Disabled = OnceLock<Vec<String>>;
 impl Registry {
     /// Whether svcnet's controller for a kind is disabled, so that warnings about its limits do not apply.
     pub(crate) fn is_left_to_upstream(&self, kind: &Kind) -> bool {
-        (kind.group, kind.plural) == ("autoscaling", "horizontalpodautoscalers")
+        let is_autoscaler = kind.group == "autoscaling" && kind.plural == "horizontalpodautoscalers";
+        is_autoscaler
             && self
                 .disabled
                 .get()
-                .into_iter()
-                .flatten()
-                .any(|name| name == "autoscaler")
+                .is_some_and(|disabled| disabled.iter().any(|name| name == "autoscaler"))
     }
 }
 
@@ -236,7 +235,8 @@ fn add_helm_ownership(object: &mut Value, release: &str, namespace: &str) {
 /// Sets an empty last applied configuration. `kubectl apply` warns about objects that have none.
 fn add_last_applied(object: &mut Value) {
     let applied = json!({
-        "apiVersion": object["apiVersion"], "kind": object["kind"],
+        "apiVersion": object["apiVersion"],
+        "kind": object["kind"],
         "metadata": {"name": meta_text(object, "name")},
     });
     annotate(
@@ -251,14 +251,18 @@ fn add_last_applied(object: &mut Value) {
 fn reset_managed_fields(object: &mut Value) {
     let fields = json!({"f:metadata": {"f:annotations": {format!("f:{ANNOTATION_REPLACED}"): {}}}});
     let entry = json!({
-        "manager": "svcnet", "operation": "Update", "apiVersion": object["apiVersion"],
-        "time": meta_text(object, "creationTimestamp"), "fieldsType": "FieldsV1", "fieldsV1": fields,
+        "manager": "svcnet",
+        "operation": "Update",
+        "apiVersion": object["apiVersion"],
+        "time": meta_text(object, "creationTimestamp"),
+        "fieldsType": "FieldsV1",
+        "fieldsV1": fields,
     });
     object::metadata(object).insert("managedFields".to_string(), json!([entry]));
 }
 
-/// Removes a field that svcnet overrides from all managers. Otherwise a server-side apply of the same manifest
-/// by another manager would conflict, because its value differs from the stored one.
+/// Removes a field that svcnet overrides from all managers. Otherwise a server-side apply of the same
+/// manifest by another manager would conflict, because its value differs from the stored one.
 fn release_field(object: &mut Value, path: &[&str]) {
     let entries = object.pointer_mut("/metadata/managedFields");
     if let Some(entries) = entries.and_then(Value::as_array_mut) {

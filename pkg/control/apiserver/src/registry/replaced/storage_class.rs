@@ -37,8 +37,8 @@ pub(super) fn admit(
     let is_active = COMPONENT.is_built_in(registry);
     if old.is_none() && is_built_in_class(new) {
         if !is_active {
-            let why = "this name is reserved for local-path-provisioner, because the server runs with --disable \
-                       local-storage";
+            let why = "this name is reserved for local-path-provisioner, because the server runs with \
+                --disable local-storage";
             return Err(ApiError::forbidden(request.kind, &request.name, why));
         }
         make_adoptable(new);
@@ -124,8 +124,12 @@ pub(crate) async fn recreate(registry: &Registry) -> Result<(), ApiError> {
     };
 
     let mut class = json!({
-        "apiVersion": kind.api_version(), "kind": kind.kind, "metadata": {"name": BUILT_IN_CLASS},
-        "provisioner": BUILT_IN_PROVISIONER, "reclaimPolicy": "Delete", "volumeBindingMode": "WaitForFirstConsumer",
+        "apiVersion": kind.api_version(),
+        "kind": kind.kind,
+        "metadata": {"name": BUILT_IN_CLASS},
+        "provisioner": BUILT_IN_PROVISIONER,
+        "reclaimPolicy": "Delete",
+        "volumeBindingMode": "WaitForFirstConsumer",
     });
 
     // The newest default class wins, so this one would displace the user's.

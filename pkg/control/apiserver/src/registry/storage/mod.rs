@@ -31,8 +31,8 @@ pub(super) fn set(registry: &Registry, request: &WriteRequest, old: Option<&Valu
     if registry.has_volume_controllers() {
         add_protection(kind, new);
     } else if kind.is_pod() && has_ephemeral_volume(new) {
-        let warning = "spec.volumes: this server creates no claims for generic ephemeral volumes, so the pod stays \
-                       Pending unless a server runs the full build of svcnet";
+        let warning = "spec.volumes: this server creates no claims for generic ephemeral volumes, so the pod \
+            stays Pending unless a server runs the full build of svcnet";
         request.notes.warn(warning.to_string());
     }
 }
@@ -54,8 +54,8 @@ pub(super) fn check(
         return Ok(());
     }
 
-    let why = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must \
-               support resize";
+    let why = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc \
+        must support resize";
     Err(ApiError::forbidden(request.kind, &request.name, why))
 }
 

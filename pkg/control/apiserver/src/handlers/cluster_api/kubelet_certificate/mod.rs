@@ -1,7 +1,7 @@
 //! Issues the serving certificates of kubelets.
 //!
-//! metrics-server verifies kubelets with the CA that verifies the API server, and a node chooses its own name and
-//! addresses. The certificate therefore omits the names and addresses that identify anything else
+//! metrics-server verifies kubelets with the CA that verifies the API server, and a node chooses its own name
+//! and addresses. The certificate therefore omits the names and addresses that identify anything else
 //! ([`reserved`]). An address may be reassigned later, so svcnet's own clients accept the certificate only
 //! from that node's kubelet.
 
@@ -59,6 +59,7 @@ pub(super) async fn issue(
         _ => return Err(forbidden(&caller, "post", PATH).into()),
     };
     audit(&trail, "create", "kubeletcertificates", node);
+
     let CertificateRequest { csr, addresses } = read_json(request, "request for a certificate").await?;
     // Parsing verifies the signature, which proves that the caller has the key.
     let request = CertificateSigningRequestParams::from_pem(&csr)

@@ -20,8 +20,8 @@ use crate::server::Server;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Requester<'a> {
     pub(super) node: &'a str,
-    /// Whether it runs on this server's host. It shares the server's name and addresses, and can read the CA's
-    /// key anyway.
+    /// Whether it runs on this server's host. It shares the server's name and addresses, and can read the
+    /// CA's key anyway.
     pub(super) is_this_host: bool,
 }
 
@@ -214,18 +214,23 @@ mod tests {
             reserved.add(name, Conflict::ApiServer);
         }
 
-        for (names, conflict) in [
-            ("n2 n2.example a.b.servers.example n2.cluster.local shop", None),
-            ("api.example a.servers.example", Some(Conflict::ApiServer)),
-            (
-                "web.shop db-0.db.shop web.new.svc web.new.svc.cluster.local",
-                Some(Conflict::Service),
-            ),
-            ("localhost a.localhost 192.0.2.1", Some(Conflict::NotUnique)),
+        for (name, conflict) in [
+            ("n2", None),
+            ("n2.example", None),
+            ("a.b.servers.example", None),
+            ("n2.cluster.local", None),
+            ("shop", None),
+            ("api.example", Some(Conflict::ApiServer)),
+            ("a.servers.example", Some(Conflict::ApiServer)),
+            ("web.shop", Some(Conflict::Service)),
+            ("db-0.db.shop", Some(Conflict::Service)),
+            ("web.new.svc", Some(Conflict::Service)),
+            ("web.new.svc.cluster.local", Some(Conflict::Service)),
+            ("localhost", Some(Conflict::NotUnique)),
+            ("a.localhost", Some(Conflict::NotUnique)),
+            ("192.0.2.1", Some(Conflict::NotUnique)),
         ] {
-            for name in names.split(' ') {
-                assert_eq!(reserved.name_conflict(name), conflict, "{name}");
-            }
+            assert_eq!(reserved.name_conflict(name), conflict, "{name}");
         }
     }
 }
