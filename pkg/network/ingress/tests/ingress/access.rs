@@ -1,21 +1,23 @@
 //! Access control, and which pods the ingress may reach.
 
-use crate::world::{A, AUTH, B, World, issue_certificate, pod, world};
+use std::path::Path;
+
+use crate::cluster::{prefix, ready};
+use crate::world::{A, AUTH, B, IssuedCertificate, World, issue_certificate, pod, world};
 
 const PASSWORD: &str = "Authorization: Basic dTpw\r\n";
 
 #[test]
 fn denied_endpoints_are_skipped() {
     world(|w| {
-        w.cluster.endpoints(
-            "a",
-            "http",
-            &[("10.244.0.1", true, true), ("10.244.0.2", true, true)],
-        );
+        w.cluster
+            .endpoints("a", "http", &[ready("10.244.0.1"), ready("10.244.0.2")]);
         w.serve(&[]);
         w.policy.deny(A);
-        let bodies: Vec<String> = (0..4).map(|_| w.get("/").body).collect();
-        assert!(bodies.iter().all(|body| body.starts_with("b\n")), "{bodies:?}");
+
+        for _ in 0..4 {
+            assert_eq!(w.get("/").pod_name(), "b");
+        }
 
         w.policy.deny(B);
         assert_eq!(w.get("/").status, 503);
@@ -26,20 +28,27 @@ fn denied_endpoints_are_skipped() {
 fn one_of_several_checks_can_be_enough() {
     world(|w| {
         w.cluster.secret("file", &[("auth", "u:{PLAIN}p\n")]);
-        let mut statuses = |satisfy: &str, networks: &str| {
+
+        for (satisfy, networks, without_password, with_password) in [
+            ("all", "127.0.0.0/8", 401, 200),
+            ("all", "192.0.2.0/24", 403, 403),
+            ("any", "127.0.0.0/8", 200, 200),
+            ("any", "192.0.2.0/24", 401, 200),
+        ] {
             w.serve(&[
                 ("satisfy", satisfy),
                 ("whitelist-source-range", networks),
                 ("auth-type", "basic"),
                 ("auth-secret", "file"),
             ]);
-            [w.get("/").status, w.send("GET /", PASSWORD).status]
-        };
 
-        assert_eq!(statuses("all", "127.0.0.0/8"), [401, 200]);
-        assert_eq!(statuses("all", "192.0.2.0/24"), [403, 403]);
-        assert_eq!(statuses("any", "127.0.0.0/8"), [200, 200]);
-        assert_eq!(statuses("any", "192.0.2.0/24"), [401, 200]);
+            assert_eq!(w.get("/").status, without_password, "{satisfy} {networks}");
+            assert_eq!(
+                w.send("GET /", PASSWORD).status,
+                with_password,
+                "{satisfy} {networks}"
+            );
+        }
     });
 }
 
@@ -62,10 +71,8 @@ fn the_config_map_can_ask_a_service_for_all_ingresses() {
 
         set_global_auth_url(w, &format!("http://{AUTH}/"));
         w.serve(&[]);
-        assert_eq!(
-            [w.get("/").status, w.send("GET /", "Cookie: in\r\n").status],
-            [401, 200]
-        );
+        assert_eq!(w.get("/").status, 401);
+        assert_eq!(w.send("GET /", "Cookie: in\r\n").status, 200);
 
         w.serve(&[("enable-global-auth", "false")]);
         assert_eq!(w.get("/").status, 200);
@@ -85,7 +92,7 @@ fn an_authentication_service_in_the_cluster_is_asked_at_its_pods() {
         pod(AUTH, |_| "HTTP/1.1 204 X\r\n\r\n".to_string());
         w.cluster
             .service("auth", serde_json::json!({"ports": [{"port": 80}]}));
-        w.cluster.endpoints("auth", "", &[("10.244.0.9", true, true)]);
+        w.cluster.endpoints("auth", "", &[ready("10.244.0.9")]);
         w.cluster.view.domain = "cluster.local".to_string();
 
         for host in ["auth.default.svc", "Auth.default.svc.cluster.local"] {
@@ -106,11 +113,28 @@ fn serve_with_client_auth(w: &mut World, extra: &[(&str, &str)]) {
     w.serve(&[&annotations, extra].concat());
 }
 
-/// Requests `w.test` with a forged header, and with these files of a certificate and its key.
-fn get_with_certificate(w: &World, pair: Option<&[String; 2]>) -> String {
+/// The paths of a client's certificate and key.
+struct CertificateFiles {
+    certificate: String,
+    key: String,
+}
+
+fn write_files(dir: &Path, name: &str, issued: &IssuedCertificate) -> CertificateFiles {
+    let files = CertificateFiles {
+        certificate: format!("{}/{name}.crt", dir.display()),
+        key: format!("{}/{name}.key", dir.display()),
+    };
+
+    std::fs::write(&files.certificate, &issued.certificate).unwrap();
+    std::fs::write(&files.key, &issued.key).unwrap();
+    files
+}
+
+/// Requests `w.test` with a forged header.
+fn get_with_certificate(w: &World, files: Option<&CertificateFiles>) -> String {
     let mut arguments = vec!["-i", "--http1.1", "-H", "ssl-client-verify: SUCCESS"];
-    if let Some([certificate, key]) = pair {
-        arguments.extend(["--cert", certificate, "--key", key]);
+    if let Some(files) = files {
+        arguments.extend(["--cert", files.certificate.as_str(), "--key", files.key.as_str()]);
     }
     arguments.push("https://w.test/");
     w.curl(&arguments)
@@ -120,25 +144,12 @@ fn get_with_certificate(w: &World, pair: Option<&[String; 2]>) -> String {
 fn clients_prove_who_they_are_by_a_certificate() {
     world(|w| {
         let dir = tempfile::tempdir().unwrap();
-        let write_file = |name: &str, text: &str| {
-            let path = dir.path().join(name).to_string_lossy().into_owned();
-            std::fs::write(&path, text).unwrap();
-            path
-        };
-
         let ann = issue_certificate("ann");
-        let trusted = [
-            write_file("known", &ann.certificate),
-            write_file("known-key", &ann.key),
-        ];
-        let impostor = issue_certificate("ann");
-        let untrusted = [
-            write_file("foreign", &impostor.certificate),
-            write_file("foreign-key", &impostor.key),
-        ];
+        let trusted = write_files(dir.path(), "known", &ann);
+        let untrusted = write_files(dir.path(), "impostor", &issue_certificate("ann"));
 
         w.cluster.secret("ca", &[("ca.crt", &ann.authority)]);
-        w.cluster.ingress("open", &[], &["v.test Prefix / a"]);
+        w.cluster.ingress("open", &[], &[prefix("v.test", "/", "a")]);
         serve_with_client_auth(w, &[]);
         assert!(get_with_certificate(w, None).starts_with("HTTP/1.1 400 "));
         assert!(get_with_certificate(w, Some(&untrusted)).starts_with("HTTP/1.1 400 "));

@@ -34,37 +34,44 @@ fn serve(w: &mut World, extra: &[(&str, &str)]) {
     w.serve(&[&annotations[..], extra].concat());
 }
 
+fn status_with_token(w: &World, token: &str) -> u16 {
+    w.send("GET /", &format!("Authorization: {token}\r\n")).status
+}
+
 #[test]
 fn the_service_is_asked_once_for_each_key() {
     world(|w| {
         let requests = auth_service();
         serve(w, &[]);
-        let get = |w: &World, token: &str, extra: &str| {
-            let response = w.send("GET /", &format!("Authorization: {token}\r\n{extra}"));
-            (response.status, requests.load(Ordering::SeqCst))
-        };
 
-        assert_eq!([get(w, "good", ""), get(w, "good", "")], [(200, 1); 2]);
-        assert_eq!([get(w, "bad", ""), get(w, "bad", "")], [(401, 2); 2]);
-        assert_eq!(get(w, "good", ""), (200, 2));
+        for (token, status, request_count) in [
+            ("good", 200, 1),
+            ("good", 200, 1),
+            ("bad", 401, 2),
+            ("bad", 401, 2),
+            ("good", 200, 2),
+        ] {
+            assert_eq!(status_with_token(w, token), status, "{token}");
+            assert_eq!(requests.load(Ordering::SeqCst), request_count, "{token}");
+        }
 
         let response = w.send("GET /", "Authorization: good\r\nX-User: me\r\n");
         assert!(response.body.contains("\nx-user: 0\n"), "{}", response.body);
 
         // The response's `Vary` header names a further header.
-        assert_eq!(get(w, "good", "Accept-Language: de\r\n"), (200, 3));
+        let german = "Authorization: good\r\nAccept-Language: de\r\n";
+        assert_eq!(w.send("GET /", german).status, 200);
+        assert_eq!(requests.load(Ordering::SeqCst), 3);
 
         // Another table with the same settings keeps the cached responses; other settings discard them.
         w.apply();
-        assert_eq!(get(w, "good", "Accept-Language: de\r\n"), (200, 3));
+        assert_eq!(w.send("GET /", german).status, 200);
+        assert_eq!(requests.load(Ordering::SeqCst), 3);
 
         serve(w, &[("auth-method", "POST")]);
-        assert_eq!(get(w, "good", "Accept-Language: de\r\n"), (200, 4));
+        assert_eq!(w.send("GET /", german).status, 200);
+        assert_eq!(requests.load(Ordering::SeqCst), 4);
     });
-}
-
-fn status_with_bad_token(w: &World) -> u16 {
-    w.send("GET /", "Authorization: bad\r\n").status
 }
 
 #[test]
@@ -72,13 +79,17 @@ fn responses_are_kept_as_long_as_the_ingress_says() {
     world(|w| {
         let requests = auth_service();
         serve(w, &[("auth-cache-duration", "200 1s")]);
-        assert_eq!([status_with_bad_token(w), status_with_bad_token(w)], [401; 2]);
+
+        for _ in 0..2 {
+            assert_eq!(status_with_token(w, "bad"), 401);
+        }
         assert_eq!(requests.load(Ordering::SeqCst), 2, "the status 401 is not listed");
 
         let deadline = Instant::now() + Duration::from_secs(60);
         while requests.load(Ordering::SeqCst) < 4 {
             assert!(Instant::now() < deadline, "the response did not expire");
-            assert_eq!(w.send("GET /", "Authorization: good\r\n").status, 200);
+            assert_eq!(status_with_token(w, "good"), 200);
+
             std::thread::sleep(Duration::from_millis(50));
         }
     });

@@ -10,7 +10,8 @@ fn is_routine_line(line: &str) -> bool {
 
 #[test]
 fn charts_are_served_in_full_or_with_the_line_that_differs() {
-    let mut counts = [0, 0];
+    let mut full = 0;
+    let mut differing = 0;
     let mut failures = Vec::new();
     for chart in CHARTS.split("\n#= ").skip(1) {
         let (title, manifest) = chart.split_once('\n').unwrap();
@@ -31,12 +32,16 @@ fn charts_are_served_in_full_or_with_the_line_that_differs() {
         if actual != expected || !is_parsed || !has_summary {
             failures.push(format!("{title}:\n{text}"));
         }
-        counts[expected.len()] += 1;
+
+        match expected.len() {
+            0 => full += 1,
+            1 => differing += 1,
+            _ => panic!("{title}: more than one line differs"),
+        }
     }
 
     assert!(failures.is_empty(), "{}", failures.concat());
 
-    let [full, differing] = counts;
     let sentence = format!(
         "Of {} charts, {full} are served in full, and {differing} with one line that differs",
         full + differing

@@ -3,6 +3,9 @@
 use std::sync::Arc;
 
 use http::{HeaderMap, Method};
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1 as core;
+use kube::api::ObjectMeta;
 use serde_json::{Value, json};
 use svcnet_ingress::desired::{Desired, desired_with_claims};
 use svcnet_ingress::gateway::EntryPoint;
@@ -15,6 +18,8 @@ use svcnet_ingress::routing::{Answer, RouteMatch};
 use svcnet_ingress::view::{Class, Ingress, Secret, Service, Slice, View};
 use svcnet_model::types::ObjectKey;
 use svcnet_names::ClaimOrder;
+
+use crate::outcome::Outcome;
 
 /// The client of all requests.
 pub(crate) const CLIENT: &str = "192.0.2.7";
@@ -37,21 +42,106 @@ pub(crate) struct Get<'c> {
     entry_point: EntryPoint,
 }
 
-fn endpoint(address: &str, ready: bool, serving: bool) -> Value {
-    json!({"addresses": [address], "conditions": {"ready": ready, "serving": serving, "terminating": !ready}})
+/// A request as its backend gets it.
+pub(crate) struct Forwarded {
+    pub(crate) uri: String,
+    pub(crate) headers: HeaderMap,
 }
 
-/// Parses `HOST KIND PATH SERVICE[:PORT]`.
-fn parse_rule(rule: &str) -> Value {
-    let words: Vec<&str> = rule.split(' ').collect();
-    let [host, kind, path, backend] = words[..] else {
-        panic!("{rule}")
-    };
-    let backend = backend_of(backend);
-    json!({
-        "host": host.trim_matches('-'),
-        "http": {"paths": [{"path": path, "pathType": kind, "backend": backend}]},
-    })
+/// An entry of an EndpointSlice.
+#[derive(Clone, Copy)]
+pub(crate) struct Endpoint<'a> {
+    address: &'a str,
+    ready: bool,
+    serving: bool,
+}
+
+/// A rule of an Ingress with one path.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Rule<'a> {
+    /// Empty for any host.
+    host: &'a str,
+    path_type: &'static str,
+    path: &'a str,
+    /// `SERVICE[:PORT]`; the default port is 80.
+    backend: &'a str,
+}
+
+pub(crate) fn ready(address: &str) -> Endpoint<'_> {
+    Endpoint {
+        address,
+        ready: true,
+        serving: true,
+    }
+}
+
+/// A terminating pod that still serves requests.
+pub(crate) fn terminating(address: &str) -> Endpoint<'_> {
+    Endpoint {
+        ready: false,
+        ..ready(address)
+    }
+}
+
+/// A terminating pod that no longer serves requests.
+pub(crate) fn not_serving(address: &str) -> Endpoint<'_> {
+    Endpoint {
+        serving: false,
+        ..terminating(address)
+    }
+}
+
+pub(crate) const fn prefix<'a>(host: &'a str, path: &'a str, backend: &'a str) -> Rule<'a> {
+    Rule {
+        host,
+        path_type: "Prefix",
+        path,
+        backend,
+    }
+}
+
+pub(crate) fn exact<'a>(host: &'a str, path: &'a str, backend: &'a str) -> Rule<'a> {
+    Rule {
+        path_type: "Exact",
+        ..prefix(host, path, backend)
+    }
+}
+
+pub(crate) fn implementation_specific<'a>(host: &'a str, path: &'a str, backend: &'a str) -> Rule<'a> {
+    Rule {
+        path_type: "ImplementationSpecific",
+        ..prefix(host, path, backend)
+    }
+}
+
+/// Routes all requests for `w.test` to the Service `a`.
+pub(crate) const ROOT: &[Rule<'static>] = &[prefix("w.test", "/", "a")];
+
+/// A cluster with one Ingress, `w`.
+pub(crate) fn with_ingress(annotations: &[(&str, &str)], rules: &[Rule<'_>]) -> Cluster {
+    let mut cluster = Cluster::new();
+    cluster.ingress("w", annotations, rules);
+    cluster
+}
+
+impl Endpoint<'_> {
+    fn json(&self) -> Value {
+        json!({
+            "addresses": [self.address],
+            "conditions": {"ready": self.ready, "serving": self.serving, "terminating": !self.ready},
+        })
+    }
+}
+
+impl Rule<'_> {
+    fn json(&self) -> Value {
+        let path = json!({
+            "path": self.path,
+            "pathType": self.path_type,
+            "backend": backend_of(self.backend),
+        });
+        json!({"host": self.host, "http": {"paths": [path]}})
+    }
 }
 
 impl Cluster {
@@ -80,8 +170,8 @@ impl Cluster {
             json!({"ports": [{"name": "http", "port": 80, "targetPort": 8080}]}),
         );
         cluster.service("b", json!({"ports": [{"port": 80}]}));
-        cluster.endpoints("a", "http", &[("10.244.0.1", true, true)]);
-        cluster.endpoints("b", "", &[("10.244.0.2", true, true)]);
+        cluster.endpoints("a", "http", &[ready("10.244.0.1")]);
+        cluster.endpoints("b", "", &[ready("10.244.0.2")]);
         cluster
     }
 
@@ -92,22 +182,13 @@ impl Cluster {
             .set(ObjectKey::new("default", name), Some(Service::of(&service)));
     }
 
-    /// Pods with address, ready and serving.
-    pub(crate) fn endpoints(&mut self, service: &str, port: &str, pods: &[(&str, bool, bool)]) {
+    /// The EndpointSlice of a Service, for the port with this name.
+    pub(crate) fn endpoints(&mut self, service: &str, port: &str, pods: &[Endpoint<'_>]) {
         self.endpoints_at(service, port, 8080, pods);
     }
 
-    pub(crate) fn endpoints_at(
-        &mut self,
-        service: &str,
-        port: &str,
-        number: u16,
-        pods: &[(&str, bool, bool)],
-    ) {
-        let endpoints: Vec<Value> = pods
-            .iter()
-            .map(|&(address, ready, serving)| endpoint(address, ready, serving))
-            .collect();
+    pub(crate) fn endpoints_at(&mut self, service: &str, port: &str, number: u16, pods: &[Endpoint<'_>]) {
+        let endpoints: Vec<Value> = pods.iter().map(Endpoint::json).collect();
         let slice = json!({
             "metadata": {
                 "name": service,
@@ -137,27 +218,27 @@ impl Cluster {
     }
 
     pub(crate) fn secret(&mut self, name: &str, data: &[(&str, &str)]) {
-        let data: serde_json::Map<String, Value> = data
+        let data = data
             .iter()
-            .map(|(key, value)| (key.to_string(), json!(value)))
-            .collect();
-        let secret = json!({"metadata": {"name": name, "resourceVersion": "1"}, "stringData": data});
-        let mut secret: k8s_openapi::api::core::v1::Secret = serde_json::from_value(secret).unwrap();
-        let texts = secret.string_data.take().unwrap_or_default();
-        secret.data = Some(
-            texts
-                .into_iter()
-                .map(|(key, text)| (key, k8s_openapi::ByteString(text.into_bytes())))
-                .collect(),
-        );
+            .map(|(key, text)| (key.to_string(), ByteString(text.as_bytes().to_vec())));
+        let secret = core::Secret {
+            metadata: ObjectMeta {
+                name: Some(name.to_string()),
+                resource_version: Some("1".to_string()),
+                ..ObjectMeta::default()
+            },
+            data: Some(data.collect()),
+            ..core::Secret::default()
+        };
+
         self.view
             .secrets
             .set(ObjectKey::new("default", name), Some(Secret::of(&secret)));
     }
 
-    /// An Ingress in the namespace `default`, younger than the previous ones. Rules read `HOST KIND PATH
-    /// SERVICE[:PORT]`; annotations go without their prefix.
-    pub(crate) fn ingress(&mut self, name: &str, annotations: &[(&str, &str)], rules: &[&str]) {
+    /// An Ingress in the namespace `default`, younger than the previous ones. Annotations of ingress-nginx
+    /// go without their prefix.
+    pub(crate) fn ingress(&mut self, name: &str, annotations: &[(&str, &str)], rules: &[Rule<'_>]) {
         self.ingress_with(name, annotations, rules, json!({}));
     }
 
@@ -165,10 +246,10 @@ impl Cluster {
         &mut self,
         name: &str,
         annotations: &[(&str, &str)],
-        rules: &[&str],
+        rules: &[Rule<'_>],
         mut spec: Value,
     ) {
-        spec["rules"] = rules.iter().map(|rule| parse_rule(rule)).collect();
+        spec["rules"] = rules.iter().map(Rule::json).collect();
 
         let (namespace, name) = name.split_once('/').unwrap_or(("default", name));
         self.created += 1;
@@ -203,11 +284,8 @@ impl Cluster {
         desired_with_claims(&self.view, self.order.clone())
     }
 
-    /// The outcome for each URL, separated by spaces.
-    pub(crate) fn get(&self, urls: &[&str]) -> String {
-        let desired = self.desired();
-        let all: Vec<String> = urls.iter().map(|url| Get::new(&desired, url).result()).collect();
-        all.join(" ")
+    pub(crate) fn get(&self, url: &str) -> Outcome {
+        Get::new(&self.desired(), url).outcome()
     }
 
     /// The problems of an Ingress, one a line.
@@ -305,25 +383,29 @@ impl<'c> Get<'c> {
         Ok((found, chosen.backend.service.name.clone()))
     }
 
-    /// The name of the Service, or status and location.
-    pub(crate) fn result(&self) -> String {
+    pub(crate) fn outcome(&self) -> Outcome {
         match self.route() {
-            Ok((_, service)) => service,
+            Ok((_, service)) => Outcome::Backend(service),
             Err(Answer {
                 status,
                 location: Some(location),
                 ..
-            }) => format!("{}:{location}", status.as_u16()),
-            Err(response) => response.status.as_u16().to_string(),
+            }) => Outcome::Redirect {
+                status: status.as_u16(),
+                location,
+            },
+            Err(response) => Outcome::Status(response.status.as_u16()),
         }
     }
 
-    /// Path and headers as the backend gets them.
-    pub(crate) fn forwarded(&self) -> (String, HeaderMap) {
+    pub(crate) fn forwarded(&self) -> Forwarded {
         let (found, _) = self.route().unwrap();
         let request = self.request();
-        let headers = headers::to_backend(&found, &request, &self.desired.table.defaults);
-        (found.uri(&request), headers)
+
+        Forwarded {
+            uri: found.uri(&request),
+            headers: headers::to_backend(&found, &request, &self.desired.table.defaults),
+        }
     }
 
     /// The headers that a response with this status gets.

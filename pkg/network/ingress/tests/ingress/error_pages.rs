@@ -3,6 +3,7 @@
 use serde_json::json;
 use svcnet_model::types::ObjectKey;
 
+use crate::cluster::ready;
 use crate::world::{C, World, pod, world};
 
 /// Service `pages` responds with status 418 and the headers that it got.
@@ -13,7 +14,7 @@ fn add_error_pages(w: &mut World) {
     });
 
     w.cluster.service("pages", json!({"ports": [{"port": 8080}]}));
-    w.cluster.endpoints("pages", "", &[("10.244.0.3", true, true)]);
+    w.cluster.endpoints("pages", "", &[ready("10.244.0.3")]);
 }
 
 #[test]
@@ -24,10 +25,11 @@ fn errors_are_replaced_by_the_default_backend() {
             "HTTP/1.1 404 X\r\nContent-Length: 0\r\n\r\n".to_string()
         });
 
-        w.cluster.endpoints("a", "http", &[("10.244.0.9", true, true)]);
+        w.cluster.endpoints("a", "http", &[ready("10.244.0.9")]);
         let annotations = [("custom-http-errors", "404,503"), ("default-backend", "pages")];
         w.serve(&annotations);
         let page = w.send("POST /x?y=1", "Accept: text/html\r\nContent-Length: 2\r\n\r\nhi");
+
         assert_eq!(page.status, 418);
 
         for line in [
@@ -62,22 +64,20 @@ fn a_default_backend_serves_requests_without_an_endpoint() {
         w.cluster.endpoints("a", "http", &[]);
         w.serve(&[("default-backend", "pages")]);
         let served = w.get("/x");
-        assert!(
-            served.status == 418 && served.body.starts_with("GET /x "),
-            "{served:?}"
-        );
+
+        assert_eq!(served.status, 418);
+        assert!(served.body.starts_with("GET /x "), "{served:?}");
 
         // The global default backend also serves unknown hosts.
         w.cluster.view.default_service = Some(ObjectKey::new("default", "pages"));
         w.cluster.view.defaults.custom_errors = vec![http::StatusCode::SERVICE_UNAVAILABLE];
         w.serve(&[]);
         let replaced = w.get("/x");
+
         assert!(replaced.body.contains("\nx-code: 503\n"), "{replaced:?}");
 
         let unknown = w.raw("GET /x HTTP/1.1\r\nHost: u.test\r\nConnection: close\r\n\r\n");
-        assert!(
-            unknown.status == 418 && unknown.body.starts_with("GET /x "),
-            "{unknown:?}"
-        );
+        assert_eq!(unknown.status, 418, "{unknown:?}");
+        assert!(unknown.body.starts_with("GET /x "), "{unknown:?}");
     });
 }

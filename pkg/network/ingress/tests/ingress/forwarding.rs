@@ -1,9 +1,23 @@
 //! Forwarding to backends: authentication, limits, retries, affinity.
 
+use std::collections::HashSet;
 use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::time::Duration;
 
+use crate::cluster::{prefix, ready};
+use crate::outcome::{Outcome, served_by};
 use crate::world::{AUTH, C, Response, World, echo, ok, pod, world};
+
+fn get_on(stream: &mut TcpStream) -> Response {
+    stream
+        .write_all(b"GET / HTTP/1.1\r\nHost: w.test\r\n\r\n")
+        .unwrap();
+
+    let mut buffer = [0; 4096];
+    let length = stream.read(&mut buffer).unwrap();
+    Response::parse(&String::from_utf8_lossy(&buffer[..length]))
+}
 
 #[test]
 fn a_request_reaches_the_pod_and_a_change_the_next_request() {
@@ -18,27 +32,16 @@ fn a_request_reaches_the_pod_and_a_change_the_next_request() {
             "{}",
             response.body
         );
-        assert!(
-            response.body.contains("\nx-forwarded-for: 127.0.0.1\n")
-                && response.body.contains("\nhost: w.test\n")
-        );
+        assert!(response.body.contains("\nx-forwarded-for: 127.0.0.1\n"));
+        assert!(response.body.contains("\nhost: w.test\n"));
 
         // On an open connection too.
         let mut stream = w.connect();
-        let mut request = || {
-            stream
-                .write_all(b"GET / HTTP/1.1\r\nHost: w.test\r\n\r\n")
-                .unwrap();
-            let mut buffer = [0; 4096];
-            let length = stream.read(&mut buffer).unwrap();
-            String::from_utf8_lossy(&buffer[..length]).into_owned()
-        };
+        assert_eq!(get_on(&mut stream).pod_name(), "a");
 
-        assert!(request().contains("\r\n\r\na\n"));
-
-        w.cluster.ingress("w", &[], &["w.test Prefix / b"]);
+        w.cluster.ingress("w", &[], &[prefix("w.test", "/", "b")]);
         w.apply();
-        assert!(request().contains("\r\n\r\nb\n"));
+        assert_eq!(get_on(&mut stream).pod_name(), "b");
     });
 }
 
@@ -62,12 +65,11 @@ fn passwords_are_asked_for_and_not_forwarded() {
         ] {
             w.serve(annotations);
             let refused = w.get("/");
-            assert_eq!(
-                (refused.status, refused.header("www-authenticate")),
-                (401, Some("basic realm=\"\""))
-            );
+            assert_eq!(refused.status, 401);
+            assert_eq!(refused.header("www-authenticate"), Some("basic realm=\"\""));
             assert_eq!(refused.header("access-control-allow-origin"), Some("*"));
             assert_eq!(w.send("OPTIONS /", "").status, 204);
+
             let allowed = w.send("GET /", "Authorization: Basic dTpw\r\n");
             assert_eq!(allowed.status, 200);
             assert!(!allowed.body.contains("authorization"), "{}", allowed.body);
@@ -100,17 +102,17 @@ fn another_service_decides_who_passes() {
                 "{}",
                 request.head
             );
-            assert!(request.head.contains("\nx-original-method: POST\n") && request.body.is_empty());
+            assert!(request.head.contains("\nx-original-method: POST\n"));
+            assert!(request.body.is_empty());
+
             format!("HTTP/1.1 {status} X\r\nX-User: u\r\nSet-Cookie: s=1\r\nContent-Length: 0\r\n\r\n")
         });
 
         let allowed = post_with_auth_status(w, "200", &[]);
-        assert_eq!((allowed.status, allowed.header("set-cookie")), (200, Some("s=1")));
-        assert!(
-            allowed.body.contains("\nx-user: u\n") && !allowed.body.contains("x-role"),
-            "{}",
-            allowed.body
-        );
+        assert_eq!(allowed.status, 200);
+        assert_eq!(allowed.header("set-cookie"), Some("s=1"));
+        assert!(allowed.body.contains("\nx-user: u\n"), "{}", allowed.body);
+        assert!(!allowed.body.contains("x-role"), "{}", allowed.body);
         assert!(allowed.body.ends_with("\nhi"));
 
         for (auth_status, status) in [("401", 401), ("403", 403), ("500", 500), ("404", 500)] {
@@ -144,10 +146,8 @@ fn rates_are_limited_per_client() {
     world(|w| {
         w.serve(&[("limit-rps", "1")]);
         let statuses: Vec<u16> = (0..8).map(|_| w.get("/").status).collect();
-        assert!(
-            statuses.starts_with(&[200; 6]) && statuses.contains(&503),
-            "{statuses:?}"
-        );
+        assert!(statuses.starts_with(&[200; 6]), "{statuses:?}");
+        assert!(statuses.contains(&503), "{statuses:?}");
     });
 }
 
@@ -166,7 +166,8 @@ fn bodies_over_the_limit_are_refused() {
         assert_eq!(w.send("POST /", &chunked).status, 413);
 
         let small = w.send("POST /", "Transfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n");
-        assert!(small.status == 200 && small.body.ends_with("\nhi"), "{small:?}");
+        assert_eq!(small.status, 200, "{small:?}");
+        assert!(small.body.ends_with("\nhi"), "{small:?}");
     });
 }
 
@@ -178,7 +179,7 @@ fn a_slow_backend_is_a_timeout() {
             ok("late")
         });
 
-        w.cluster.endpoints("a", "http", &[("10.244.0.3", true, true)]);
+        w.cluster.endpoints("a", "http", &[ready("10.244.0.3")]);
         w.serve(&[("proxy-read-timeout", "1")]);
         assert_eq!(w.get("/").status, 504);
 
@@ -191,11 +192,8 @@ fn a_slow_backend_is_a_timeout() {
 fn other_endpoints_are_tried() {
     world(|w| {
         // Nothing listens at the second one.
-        w.cluster.endpoints(
-            "a",
-            "http",
-            &[("10.244.0.1", true, true), ("10.244.0.3", true, true)],
-        );
+        w.cluster
+            .endpoints("a", "http", &[ready("10.244.0.1"), ready("10.244.0.3")]);
         w.serve(&[]);
         for _ in 0..20 {
             assert_eq!(w.get("/").status, 200);
@@ -203,22 +201,17 @@ fn other_endpoints_are_tried() {
 
         assert_eq!(w.send("POST /", "Content-Length: 2\r\n\r\nhi").status, 200);
 
-        w.cluster.endpoints(
-            "a",
-            "http",
-            &[("10.244.0.3", true, true), ("10.244.0.9", true, true)],
-        );
+        w.cluster
+            .endpoints("a", "http", &[ready("10.244.0.3"), ready("10.244.0.9")]);
         w.apply();
         assert_eq!(w.get("/").status, 502);
 
         // It accepts requests and closes the connection: a POST may have had an effect.
         pod(C, |_| String::new());
-        w.cluster.endpoints(
-            "a",
-            "http",
-            &[("10.244.0.1", true, true), ("10.244.0.3", true, true)],
-        );
+        w.cluster
+            .endpoints("a", "http", &[ready("10.244.0.1"), ready("10.244.0.3")]);
         w.apply();
+
         assert!((0..4).all(|_| w.get("/").status == 200));
 
         let posts: Vec<u16> = (0..4)
@@ -239,7 +232,7 @@ fn connections_that_the_backend_has_closed_do_not_count() {
             ok("c").replace("\r\n\r\n", "\r\nConnection: keep-alive\r\n\r\n")
         });
 
-        w.cluster.endpoints("a", "http", &[("10.244.0.3", true, true)]);
+        w.cluster.endpoints("a", "http", &[ready("10.244.0.3")]);
         w.serve(&[("proxy-next-upstream", "off")]);
         for _ in 0..50 {
             assert_eq!(w.get("/").body, "c");
@@ -250,10 +243,8 @@ fn connections_that_the_backend_has_closed_do_not_count() {
 /// The request header that returns the response's affinity cookie.
 fn affinity_cookie(response: &Response) -> String {
     let cookie = response.header("set-cookie").unwrap();
-    assert!(
-        cookie.starts_with("route=") && cookie.ends_with("; path=/; httponly"),
-        "{cookie}"
-    );
+    assert!(cookie.starts_with("route="), "{cookie}");
+    assert!(cookie.ends_with("; path=/; httponly"), "{cookie}");
 
     format!("Cookie: {}\r\n", cookie.split(';').next().unwrap())
 }
@@ -262,24 +253,18 @@ fn affinity_cookie(response: &Response) -> String {
 fn a_cookie_keeps_a_client_at_its_pod() {
     world(|w| {
         pod(C, echo("c"));
-        let pods = [
-            ("10.244.0.1", true, true),
-            ("10.244.0.2", true, true),
-            ("10.244.0.3", true, true),
-        ];
+        let pods = [ready("10.244.0.1"), ready("10.244.0.2"), ready("10.244.0.3")];
         w.cluster.endpoints("a", "http", &pods);
         w.serve(&[("affinity", "cookie"), ("session-cookie-name", "route")]);
 
         let first = w.get("/");
-        let name = first.body[..1].to_string();
+        let name = first.pod_name();
         let pinned = affinity_cookie(&first);
 
         for _ in 0..50 {
             let next = w.send("GET /", &pinned);
-            assert_eq!(
-                (&next.body[..1], next.header("set-cookie")),
-                (name.as_str(), None)
-            );
+            assert_eq!(next.pod_name(), name);
+            assert_eq!(next.header("set-cookie"), None);
         }
 
         let remaining: Vec<_> = pods
@@ -291,12 +276,12 @@ fn a_cookie_keeps_a_client_at_its_pod() {
         w.cluster.endpoints("a", "http", &remaining);
         w.apply();
         let moved = w.send("GET /", &pinned);
+
         assert_eq!(moved.status, 200);
         assert_ne!(affinity_cookie(&moved), pinned);
 
         w.serve(&[("upstream-hash-by", "$request_uri")]);
-        let pods: std::collections::HashSet<String> =
-            (0..20).map(|_| w.get("/1").body[..1].to_string()).collect();
+        let pods: HashSet<String> = (0..20).map(|_| w.get("/1").pod_name().to_string()).collect();
         assert_eq!(pods.len(), 1);
     });
 }
@@ -304,14 +289,16 @@ fn a_cookie_keeps_a_client_at_its_pod() {
 #[test]
 fn endpoints_take_turns() {
     world(|w| {
-        w.cluster.endpoints(
-            "a",
-            "http",
-            &[("10.244.0.1", true, true), ("10.244.0.2", true, true)],
-        );
+        w.cluster
+            .endpoints("a", "http", &[ready("10.244.0.1"), ready("10.244.0.2")]);
         w.serve(&[]);
-        let names: String = (0..10).map(|_| w.get("/").body[..1].to_string()).collect();
-        assert_eq!(names.matches('a').count(), 5, "{names}");
+
+        let outcomes: Vec<Outcome> = (0..10).map(|_| w.get("/").outcome()).collect();
+        let count = outcomes
+            .iter()
+            .filter(|outcome| **outcome == served_by("a"))
+            .count();
+        assert_eq!(count, 5, "{outcomes:?}");
     });
 }
 

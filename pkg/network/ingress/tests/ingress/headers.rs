@@ -2,7 +2,7 @@
 
 use svcnet_model::types::ObjectKey;
 
-use crate::cluster::{Cluster, Get};
+use crate::cluster::{Cluster, Get, ROOT, prefix};
 use crate::world::{AUTH, pod, world};
 
 const CONTROLLER: &str = "ingress-nginx/ingress-nginx-controller";
@@ -29,7 +29,9 @@ fn a_config_map_has_headers_for_responses() {
             .config_map(CONTROLLER, &[("global-allowed-response-headers", allowed)]);
         w.apply();
         let response = w.get("/");
-        assert_eq!((response.status, response.header("x-price")), (200, Some("$1")));
+
+        assert_eq!(response.status, 200);
+        assert_eq!(response.header("x-price"), Some("$1"));
         assert_eq!(response.header("x-frame-options"), Some("deny"));
 
         w.cluster.config_map("team/headers", &[("X-Price", "2")]);
@@ -54,19 +56,26 @@ fn a_config_map_has_headers_for_the_authentication_service() {
         });
 
         let url = format!("http://{AUTH}/");
-        let status = |w: &mut crate::world::World, map: &str| {
-            w.serve(&[("auth-url", url.as_str()), ("auth-proxy-set-headers", map)]);
-            w.send("GET /", "X-Key: made up\r\n").status
-        };
-
         w.cluster.config_map("default/key", &[("X-Key", "k-$host")]);
         w.cluster.config_map("team/key", &[("X-Key", "k-$host")]);
         w.cluster.config_map("default/other", &[("X-Key", "$unknown")]);
-        assert_eq!(status(w, "default/key"), 200);
-        assert_eq!(status(w, "key"), 200);
-        assert_eq!(status(w, "team/key"), 503, "it belongs to another namespace");
-        assert_eq!(status(w, "other"), 503);
-        assert_eq!(status(w, "none"), 503, "it has not been loaded yet");
+
+        for (config_map, status) in [
+            ("default/key", 200),
+            ("key", 200),
+            // It belongs to another namespace.
+            ("team/key", 503),
+            ("other", 503),
+            // It has not been loaded yet.
+            ("none", 503),
+        ] {
+            w.serve(&[("auth-url", url.as_str()), ("auth-proxy-set-headers", config_map)]);
+            assert_eq!(
+                w.send("GET /", "X-Key: made up\r\n").status,
+                status,
+                "{config_map}"
+            );
+        }
     });
 }
 
@@ -80,10 +89,25 @@ fn paths_inherit_the_response_headers_of_snippets() {
         ),
         ("configuration-snippet", "more_set_headers 'X-Level: path';"),
     ];
-    cluster.ingress("w", &annotations, &["w.test Prefix / a", "w.test Prefix /more a"]);
-    cluster.ingress("same", &[], &["w.test Prefix /same a", "v.test Prefix / a"]);
-    cluster.ingress("other/w", &[], &["w.test Prefix /foreign a"]);
-    let mut summary = |snippets: &str, url: &str| {
+    cluster.ingress(
+        "w",
+        &annotations,
+        &[prefix("w.test", "/", "a"), prefix("w.test", "/more", "a")],
+    );
+    cluster.ingress(
+        "same",
+        &[],
+        &[prefix("w.test", "/same", "a"), prefix("v.test", "/", "a")],
+    );
+    cluster.ingress("other/w", &[], &[prefix("w.test", "/foreign", "a")]);
+
+    for (snippets, url, level, host_headers) in [
+        ("true", "http://w.test/", "path", 1),
+        ("true", "http://w.test/same", "server", 1),
+        ("true", "http://w.test/foreign", "all", 0),
+        ("true", "http://v.test/", "all", 0),
+        ("false", "http://w.test/", "all", 0),
+    ] {
         let options = [
             ("server-snippet", "more_set_headers 'X-Level: all';"),
             ("location-snippet", "add_header X-Path 1;"),
@@ -93,20 +117,14 @@ fn paths_inherit_the_response_headers_of_snippets() {
         assert!(cluster.view.defaults.findings.is_empty());
 
         let headers = Get::new(&cluster.desired(), url).response_headers(200);
-        let count = |name| headers.get_all(name).iter().count();
-        let level = headers["x-level"].to_str().unwrap();
-        format!("{level} {} {}", count("x-host"), count("x-path"))
-    };
-
-    assert_eq!(summary("true", "http://w.test/"), "path 1 1");
-    assert_eq!(summary("true", "http://w.test/same"), "server 1 1");
-    assert_eq!(summary("true", "http://w.test/foreign"), "all 0 1");
-    assert_eq!(summary("true", "http://v.test/"), "all 0 1");
-    assert_eq!(summary("false", "http://w.test/"), "all 0 1");
+        assert_eq!(headers["x-level"], level, "{url}");
+        assert_eq!(headers.get_all("x-host").iter().count(), host_headers, "{url}");
+        assert_eq!(headers.get_all("x-path").iter().count(), 1, "{url}");
+    }
 
     cluster.config_map(CONTROLLER, &[]);
     let snippet = ("server-snippet", "location /x { add_header A b; return 403; }");
-    cluster.ingress("w", &[snippet], &["w.test Prefix / a"]);
+    cluster.ingress("w", &[snippet], ROOT);
     assert_eq!(
         cluster.problems("w"),
         "server-snippet: refused: changes to headers are not supported in a location"

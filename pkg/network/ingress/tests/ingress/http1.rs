@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use crate::world::{C, World, ok, world};
+use crate::cluster::ready;
+use crate::world::{C, World, ok, read_until, world};
 
 /// Serves `a` with one pod, which gets each connection.
 fn backend(w: &mut World, serve: impl Fn(TcpStream) + Clone + Send + 'static) {
@@ -17,20 +18,8 @@ fn backend(w: &mut World, serve: impl Fn(TcpStream) + Clone + Send + 'static) {
             std::thread::spawn(move || serve(stream.unwrap()));
         }
     });
-    w.cluster.endpoints("a", "http", &[("10.244.0.3", true, true)]);
+    w.cluster.endpoints("a", "http", &[ready("10.244.0.3")]);
     w.serve(&[]);
-}
-
-/// Reads until the text has arrived.
-fn read_until(stream: &mut impl Read, end: &str) -> String {
-    let mut read = Vec::new();
-    while !read.ends_with(end.as_bytes()) {
-        let mut byte = [0];
-        stream.read_exact(&mut byte).unwrap();
-        read.push(byte[0]);
-    }
-
-    String::from_utf8(read).unwrap()
 }
 
 #[test]
@@ -61,12 +50,9 @@ fn requests_share_a_connection_and_are_answered_in_order() {
         assert_eq!(paths, expected, "{text}");
         assert_eq!(text.matches("HTTP/1.1 200 OK\r\n").count(), 6, "{text}");
 
-        let options = ["connection: keep-alive\r\n", "connection: close\r\n"];
-        assert_eq!(
-            options.map(|option| text.matches(option).count()),
-            [1, 1],
-            "{text}"
-        );
+        for option in ["connection: keep-alive\r\n", "connection: close\r\n"] {
+            assert_eq!(text.matches(option).count(), 1, "{text}");
+        }
     });
 }
 
@@ -106,13 +92,12 @@ fn a_body_without_length_arrives_whole() {
 
         let body = w.get("/").body;
         let parts: String = body.lines().filter(|line| line.starts_with("part")).collect();
-        assert!(
-            parts == "partpartpart" && body.ends_with("\r\n0\r\n\r\n"),
-            "{body:?}"
-        );
+        assert_eq!(parts, "partpartpart", "{body:?}");
+        assert!(body.ends_with("\r\n0\r\n\r\n"), "{body:?}");
 
         let http_1_0 = w.raw("GET / HTTP/1.0\r\nHost: w.test\r\n\r\n");
-        assert_eq!((http_1_0.status, http_1_0.body.as_str()), (200, "partpartpart"));
+        assert_eq!(http_1_0.status, 200);
+        assert_eq!(http_1_0.body.as_str(), "partpartpart");
         assert!(
             http_1_0.head.starts_with("http/1.1 200 fine\r\n"),
             "{}",
@@ -159,6 +144,7 @@ fn clients_that_wait_for_100_get_it_when_the_body_is_wanted() {
         let head = "Host: w.test\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n";
         let mut stream = w.connect();
         write!(stream, "POST / HTTP/1.1\r\n{head}").unwrap();
+
         assert_eq!(
             read_until(&mut stream, "\r\n\r\n"),
             "HTTP/1.1 100 Continue\r\n\r\n"
@@ -172,10 +158,8 @@ fn clients_that_wait_for_100_get_it_when_the_body_is_wanted() {
             "POST / HTTP/1.1\r\n{}",
             head.replace("w.test", "x.test")
         ));
-        assert_eq!(
-            (refused.status, refused.header("connection")),
-            (404, Some("close"))
-        );
+        assert_eq!(refused.status, 404);
+        assert_eq!(refused.header("connection"), Some("close"));
     });
 }
 
@@ -189,9 +173,9 @@ fn what_a_backend_sends_beyond_its_response_reaches_no_client() {
             let mut reader = BufReader::new(stream.try_clone().unwrap());
             let mut line = String::new();
             while reader.read_line(&mut line).is_ok_and(|length| length > 2) {}
-            stream
-                .write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\naHTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\npoison")
-                .unwrap();
+
+            let responses = ok("a") + &ok("poison");
+            stream.write_all(responses.as_bytes()).unwrap();
             _ = stream.read(&mut [0]);
         });
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use svcnet_ingress::dataplane::Entry;
 
+use crate::cluster::prefix;
 use crate::world::{World, world};
 
 const CONTROLLER: &str = "ingress-nginx/ingress-nginx-controller";
@@ -25,10 +26,9 @@ fn lines_have_the_protocol_the_user_and_the_format_of_the_config_map() {
     world(|w| {
         w.serve(&[]);
         let entry = first_log_entry(w, &[&["--http2", "-u", "ann:secret", "https://w.test/x"]]);
-        assert_eq!(
-            (entry.user.as_str(), entry.protocol.as_str(), entry.status),
-            ("ann", "HTTP/2.0", 200)
-        );
+        assert_eq!(entry.user.as_str(), "ann");
+        assert_eq!(entry.protocol.as_str(), "HTTP/2.0");
+        assert_eq!(entry.status, 200);
 
         let format = (
             "log-format-upstream",
@@ -43,6 +43,7 @@ fn lines_have_the_protocol_the_user_and_the_format_of_the_config_map() {
             w.apply();
             let entry = first_log_entry(w, &[&["-A", "a\"b", "http://w.test/"]]);
             let expected = format!(r#"{{"agent": "{agent}", "status": 200, "by": "default-a-80"}}"#);
+
             assert_eq!(entry.formatted, Some(expected));
         }
     });
@@ -51,8 +52,11 @@ fn lines_have_the_protocol_the_user_and_the_format_of_the_config_map() {
 #[test]
 fn ingresses_urls_and_everything_can_be_left_out() {
     world(|w| {
-        w.cluster
-            .ingress("quiet", &[("enable-access-log", "false")], &["v.test Prefix / a"]);
+        w.cluster.ingress(
+            "quiet",
+            &[("enable-access-log", "false")],
+            &[prefix("v.test", "/", "a")],
+        );
         w.cluster
             .config_map(CONTROLLER, &[("skip-access-log-urls", "/ping")]);
         w.serve(&[]);
@@ -64,6 +68,7 @@ fn ingresses_urls_and_everything_can_be_left_out() {
                 &["http://w.test/last"],
             ],
         );
+
         assert_eq!(entry.uri, "/last");
 
         let mut log = w.server.access_log().subscribe();
@@ -82,20 +87,24 @@ fn ingresses_urls_and_everything_can_be_left_out() {
     });
 }
 
+/// The line that a request with curl adds to the in-memory log.
+fn next_line(w: &World, request: &[&str]) -> String {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build()
+        .unwrap();
+    let mut lines = Box::pin(w.server.access_log().recent().read(Some(0), true));
+
+    w.curl(request);
+
+    let next = async { tokio::time::timeout(Duration::from_secs(60), lines.next()).await };
+    let (_, line) = runtime.block_on(next).unwrap().unwrap().remove(0);
+    line
+}
+
 #[test]
 fn recent_lines_are_kept_without_a_subscriber() {
     world(|w| {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_time()
-            .build()
-            .unwrap();
-        let next_line = |w: &World, request: &[&str]| {
-            let mut lines = Box::pin(w.server.access_log().recent().read(Some(0), true));
-            w.curl(request);
-            let next = async { tokio::time::timeout(Duration::from_secs(60), lines.next()).await };
-            runtime.block_on(next).unwrap().unwrap().remove(0).1
-        };
-
         w.serve(&[]);
         let request = [
             "-u",

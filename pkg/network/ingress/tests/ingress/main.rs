@@ -4,6 +4,7 @@
 
 mod access;
 mod auth_cache;
+mod canaries;
 mod charts;
 mod cluster;
 mod error_pages;
@@ -17,7 +18,9 @@ mod manifests;
 mod metrics;
 mod mirroring;
 mod options;
+mod outcome;
 mod protocols;
+mod redirects;
 mod responses;
 mod restrictions;
 mod routes;

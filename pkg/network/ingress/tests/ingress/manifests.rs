@@ -6,6 +6,7 @@ use svcnet_ingress::inspect::report::Objects;
 use svcnet_ingress::view::{Service, Slice};
 use svcnet_model::types::ObjectKey;
 
+use crate::cluster::ready;
 use crate::world::{AUTH, World, pod, world};
 
 const MANIFESTS: &str = include_str!("manifests.yaml");
@@ -34,13 +35,12 @@ fn add_services(w: &mut World, manifest: &str) {
             } else {
                 "10.244.0.2"
             };
-            w.cluster
-                .endpoints(&service.name, &name, &[(address, true, true)]);
+            w.cluster.endpoints(&service.name, &name, &[ready(address)]);
         }
     }
 
     if !w.cluster.view.slices.iter().any(|(key, _)| key.name == "other") {
-        w.cluster.endpoints("other", "", &[("10.244.0.2", true, true)]);
+        w.cluster.endpoints("other", "", &[ready("10.244.0.2")]);
     }
 }
 

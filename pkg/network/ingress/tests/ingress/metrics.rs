@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use svcnet_model::types::ObjectKey;
 use svcnet_runtime::ops::series::render;
 
+use crate::cluster::{prefix, ready};
 use crate::world::{C, World, pod, world};
 
 fn get(w: &World, host: &str, path: &str) {
@@ -33,17 +34,28 @@ fn series(ingress: &str) -> Vec<String> {
         .collect()
 }
 
-/// The path, status and value of each request counter.
-fn requests(ingress: &str) -> Vec<String> {
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct RequestCounter {
+    path: String,
+    status: u16,
+    value: u64,
+}
+
+fn counter(path: &str, status: u16, value: u64) -> RequestCounter {
+    RequestCounter {
+        path: path.to_string(),
+        status,
+        value,
+    }
+}
+
+fn requests(ingress: &str) -> Vec<RequestCounter> {
     let mut counters = Vec::new();
     for line in series(ingress) {
         if line.starts_with("nginx_ingress_controller_requests{") {
-            let value = line.rsplit(' ').next().unwrap();
-            counters.push(format!(
-                "{} {} {value}",
-                label(&line, "path"),
-                label(&line, "status")
-            ));
+            let status = label(&line, "status").parse().unwrap();
+            let value = line.rsplit(' ').next().unwrap().parse().unwrap();
+            counters.push(counter(label(&line, "path"), status, value));
         }
     }
 
@@ -62,18 +74,21 @@ fn series_go_with_their_route_and_stay_while_it_is_idle() {
         w.serve(&[]);
         let mirror = [("mirror-target", "http://missing.default.svc/")];
         w.cluster
-            .ingress("preview", &mirror, &["preview.test Prefix / a"]);
+            .ingress("preview", &mirror, &[prefix("preview.test", "/", "a")]);
         w.cluster.ingress(
             "idle",
             &[],
-            &["idle.test Prefix /kept a", "idle.test Prefix /removed a"],
+            &[
+                prefix("idle.test", "/kept", "a"),
+                prefix("idle.test", "/removed", "a"),
+            ],
         );
         w.apply();
 
         get(w, "preview.test", "/");
         get(w, "idle.test", "/kept");
         get(w, "idle.test", "/removed");
-        wait_until(|| requests("idle") == ["/kept 200 1", "/removed 200 1"]);
+        wait_until(|| requests("idle") == [counter("/kept", 200, 1), counter("/removed", 200, 1)]);
         wait_until(|| {
             series("preview")
                 .iter()
@@ -84,10 +99,11 @@ fn series_go_with_their_route_and_stay_while_it_is_idle() {
             .view
             .ingresses
             .set(ObjectKey::new("default", "preview"), None);
-        w.cluster.ingress("idle", &[], &["idle.test Prefix /kept a"]);
+        w.cluster
+            .ingress("idle", &[], &[prefix("idle.test", "/kept", "a")]);
         w.apply();
         wait_until(|| series("preview").is_empty());
-        wait_until(|| requests("idle") == ["/kept 200 1"]);
+        wait_until(|| requests("idle") == [counter("/kept", 200, 1)]);
     });
 }
 
@@ -95,8 +111,8 @@ fn series_go_with_their_route_and_stay_while_it_is_idle() {
 fn arbitrary_status_codes_share_a_series() {
     world(|w| {
         w.serve(&[]);
-        w.cluster.endpoints("a", "http", &[("10.244.0.3", true, true)]);
-        w.cluster.ingress("codes", &[], &["codes.test Prefix / a"]);
+        w.cluster.endpoints("a", "http", &[ready("10.244.0.3")]);
+        w.cluster.ingress("codes", &[], &[prefix("codes.test", "/", "a")]);
         w.apply();
         let codes = std::sync::Mutex::new([460, 561, 701, 799].into_iter());
         pod(C, move |_| {
@@ -108,6 +124,8 @@ fn arbitrary_status_codes_share_a_series() {
             get(w, "codes.test", "/");
         }
 
-        wait_until(|| requests("codes") == ["/ 460 1", "/ 561 1", "/ 700 2"]);
+        wait_until(|| {
+            requests("codes") == [counter("/", 460, 1), counter("/", 561, 1), counter("/", 700, 2)]
+        });
     });
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::cluster::ready;
 use crate::gateway::{gateway, http, route, to};
 use crate::world::{B, C, ReceivedRequest, Response, World, ok, pod, world};
 
@@ -43,10 +44,9 @@ fn a_mirror_gets_a_copy_and_its_response_is_dropped() {
         let url = format!("http://{C}/copy$request_uri");
         w.serve(&[("mirror-target", &url)]);
         let response = post(w);
-        assert!(
-            response.status == 200 && response.body.ends_with("\nhi"),
-            "{response:?}"
-        );
+
+        assert_eq!(response.status, 200, "{response:?}");
+        assert!(response.body.ends_with("\nhi"), "{response:?}");
 
         let copy = next_copy(&copies);
         assert!(
@@ -54,7 +54,8 @@ fn a_mirror_gets_a_copy_and_its_response_is_dropped() {
             "{}",
             copy.head
         );
-        assert!(copy.head.contains("\nhost: 10.244.0.3\n") && copy.head.contains("\nx-a: b\n"));
+        assert!(copy.head.contains("\nhost: 10.244.0.3\n"));
+        assert!(copy.head.contains("\nx-a: b\n"));
         assert_eq!(copy.body, "hi");
 
         w.send(
@@ -72,7 +73,8 @@ fn a_mirror_gets_a_copy_and_its_response_is_dropped() {
         assert!(post(w).body.ends_with("\nhi"));
 
         let copy = next_copy(&copies);
-        assert!(copy.head.starts_with("POST /x?y=1 HTTP/1.1\n") && copy.head.contains("\nhost: m.test\n"));
+        assert!(copy.head.starts_with("POST /x?y=1 HTTP/1.1\n"));
+        assert!(copy.head.contains("\nhost: m.test\n"));
         assert_eq!(copy.body, "");
     });
 }
@@ -98,7 +100,7 @@ fn a_mirror_that_stops_reading_holds_up_nothing() {
     world(|w| {
         let listener = TcpListener::bind(C).unwrap();
         pod("10.244.0.9:8080", |request| ok(&request.body.len().to_string()));
-        w.cluster.endpoints("a", "http", &[("10.244.0.9", true, true)]);
+        w.cluster.endpoints("a", "http", &[ready("10.244.0.9")]);
         let url = format!("http://{C}/");
         w.serve(&[("mirror-target", &url)]);
 
@@ -113,6 +115,7 @@ fn a_mirror_that_stops_reading_holds_up_nothing() {
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut received = Vec::new();
         _ = stream.read_to_end(&mut received);
+
         assert!(received.len() < body.len(), "{}", received.len());
     });
 }
@@ -136,7 +139,7 @@ fn a_route_has_several_mirrors_with_a_share_each() {
 
         for (name, address) in [("c", "10.244.0.3"), ("d", "10.244.0.9")] {
             w.cluster.service(name, json!({"ports": [{"port": 80}]}));
-            w.cluster.endpoints(name, "", &[(address, true, true)]);
+            w.cluster.endpoints(name, "", &[ready(address)]);
         }
 
         let rule = json!({"filters": [mirror_filter("c", 4), mirror_filter("d", 0)], "backendRefs": to("a")});
@@ -147,7 +150,8 @@ fn a_route_has_several_mirrors_with_a_share_each() {
         assert!(response.body.starts_with("a\n"), "{response:?}");
 
         let copy = next_copy(&copies_to_c);
-        assert!(copy.head.starts_with("PUT /x HTTP/1.1\n") && copy.head.contains("\nhost: w.test\n"));
+        assert!(copy.head.starts_with("PUT /x HTTP/1.1\n"));
+        assert!(copy.head.contains("\nhost: w.test\n"));
         assert_eq!(copy.body, "hi");
         assert!(copies_to_d.try_recv().is_err());
     });

@@ -6,11 +6,12 @@ use serde_json::json;
 use svcnet_ingress::view::Class;
 use svcnet_model::types::ObjectKey;
 
-use crate::cluster::{Cluster, Get};
-use crate::world::{AUTH, C, ok, pod, world};
+use crate::cluster::{Cluster, Get, ROOT, prefix, ready};
+use crate::outcome::Outcome::Status;
+use crate::outcome::{redirect_to, served_by};
+use crate::world::{AUTH, C, Response, World, ok, pod, world};
 
 const CONTROLLER: &str = "ingress-nginx/ingress-nginx-controller";
-const ROOT: &[&str] = &["w.test Prefix / a"];
 
 fn cluster_with(options: &[(&str, &str)], annotations: &[(&str, &str)]) -> Cluster {
     let mut cluster = Cluster::new();
@@ -42,7 +43,7 @@ fn config_maps_have_headers_for_all_ingresses() {
     let get = Get::new(&desired, "http://w.test/x?y").header("x-forwarded-for", "1.1.1.1");
     assert_eq!(get.response_headers(404)["x-out"], "1");
 
-    let (_, headers) = get.forwarded();
+    let headers = get.forwarded().headers;
     for (name, expected) in [
         ("x-in", "w.test"),
         ("x-original-uri", "/x?y"),
@@ -54,24 +55,27 @@ fn config_maps_have_headers_for_all_ingresses() {
     }
 }
 
-fn get_with_annotations(annotations: &[(&str, &str)]) -> String {
-    cluster_with(&[], annotations).get(&["http://w.test/"])
-}
-
 #[test]
 fn redirects_have_the_status_and_the_exceptions_of_the_options() {
     let forced = ("force-ssl-redirect", "true");
-    let get = |option, value| cluster_with(&[forced, (option, value)], &[]).get(&["http://w.test/"]);
-    assert_eq!(get("http-redirect-code", "301"), "301:https://w.test/");
-    assert_eq!(get("http-redirect-code", "200"), "308:https://w.test/");
-    assert_eq!(get("no-tls-redirect-locations", "/"), "a");
+    for (option, expected) in [
+        (("http-redirect-code", "301"), redirect_to(301, "https://w.test/")),
+        (("http-redirect-code", "200"), redirect_to(308, "https://w.test/")),
+        (("no-tls-redirect-locations", "/"), served_by("a")),
+    ] {
+        let cluster = cluster_with(&[forced, option], &[]);
+        assert_eq!(cluster.get("http://w.test/"), expected, "{option:?}");
+    }
 
     let moved = ("permanent-redirect", "/new");
-    assert_eq!(get_with_annotations(&[moved]), "301:http://w.test/new");
+    let absolute = cluster_with(&[], &[moved]);
     assert_eq!(
-        get_with_annotations(&[moved, ("relative-redirects", "true")]),
-        "301:/new"
+        absolute.get("http://w.test/"),
+        redirect_to(301, "http://w.test/new")
     );
+
+    let relative = cluster_with(&[], &[moved, ("relative-redirects", "true")]);
+    assert_eq!(relative.get("http://w.test/"), redirect_to(301, "/new"));
 }
 
 #[test]
@@ -80,10 +84,10 @@ fn snippets_have_no_effect_where_they_are_not_allowed() {
         ("configuration-snippet", "deny all;"),
         ("server-snippet", "auth_basic x;"),
     ];
-    assert_eq!(cluster_with(&[], &snippet).get(&["http://w.test/"]), "503");
+    assert_eq!(cluster_with(&[], &snippet).get("http://w.test/"), Status(503));
 
     let cluster = cluster_with(&[("allow-snippet-annotations", "false")], &snippet);
-    assert_eq!(cluster.get(&["http://w.test/"]), "a");
+    assert_eq!(cluster.get("http://w.test/"), served_by("a"));
 
     let problems = cluster.problems("w");
     assert!(
@@ -102,16 +106,20 @@ fn a_canary_is_chosen_as_in_ingress_nginx() {
         ("canary-by-header-pattern", "[["),
         ("canary-by-cookie", "c"),
     ];
-    cluster.ingress("c", &canary, &["w.test Prefix / b"]);
+    cluster.ingress("c", &canary, &[prefix("w.test", "/", "b")]);
 
     let desired = cluster.desired();
-    let get = || Get::new(&desired, "http://w.test/").header("cookie", "c=always");
-    assert_eq!(
-        get().header("x-canary", "x").result(),
-        "a",
-        "the pattern is invalid"
-    );
-    assert_eq!(get().result(), "b");
+    let with_cookie = Get::new(&desired, "http://w.test/").header("cookie", "c=always");
+    assert_eq!(with_cookie.outcome(), served_by("b"));
+
+    let with_header = with_cookie.header("x-canary", "x");
+    assert_eq!(with_header.outcome(), served_by("a"), "the pattern is invalid");
+}
+
+/// Sends a request with a PROXY protocol header that reports this destination port.
+fn get_through_load_balancer(w: &World, port: u16) -> Response {
+    let request = "GET / HTTP/1.1\r\nHost: w.test\r\nConnection: close\r\n\r\n";
+    w.raw(&format!("PROXY TCP4 192.0.2.7 192.0.2.8 5 {port}\r\n{request}"))
 }
 
 #[test]
@@ -121,6 +129,7 @@ fn proxies_name_the_host_and_the_port_of_the_client() {
             .config_map(CONTROLLER, &[("use-forwarded-headers", "true")]);
         w.serve(&[("force-ssl-redirect", "true")]);
         let response = w.send("GET /", "X-Forwarded-Host: a.test, proxy.test\r\n");
+
         assert_eq!(response.header("location"), Some("https://a.test/"));
 
         let claims =
@@ -137,15 +146,10 @@ fn proxies_name_the_host_and_the_port_of_the_client() {
         w.cluster
             .config_map(CONTROLLER, &[("use-proxy-protocol", "true")]);
         w.serve(&[("force-ssl-redirect", "true")]);
-        let get = |port: u16| {
-            w.raw(&format!(
-                "PROXY TCP4 192.0.2.7 192.0.2.8 5 {port}\r\nGET / HTTP/1.1\r\nHost: w.test\r\nConnection: close\r\n\r\n"
-            ))
-        };
 
-        assert_eq!(get(80).status, 308);
+        assert_eq!(get_through_load_balancer(w, 80).status, 308);
         assert_lines(
-            &get(443).body,
+            &get_through_load_balancer(w, 443).body,
             &["a", "x-forwarded-proto: https", "x-forwarded-port: 443"],
         );
     });
@@ -160,6 +164,7 @@ fn the_full_forwarded_for_ends_with_the_peer() {
         ];
         w.cluster.config_map(CONTROLLER, &options);
         w.serve(&[]);
+
         assert_lines(&w.send("GET /", "").body, &["x-forwarded-for: 127.0.0.1"]);
 
         let two_lines = "X-Forwarded-For: 192.0.2.9\r\nX-Forwarded-For: 192.0.2.10\r\n";
@@ -183,6 +188,7 @@ fn the_real_address_comes_from_trusted_proxies_alone() {
             w.serve(&[]);
             let claims = "X-Forwarded-For: 192.0.2.9\r\nX-Forwarded-Host: a.test\r\n";
             let seen = w.send("GET /", claims).body;
+
             assert!(seen.contains(&format!("\nx-real-ip: {client}\n")), "{seen}");
             assert!(seen.contains("\nx-forwarded-host: w.test\n"), "{seen}");
         }
@@ -198,7 +204,7 @@ fn responses_are_compressed_and_paced() {
             "\r\nContent-Type: text/html\r\nServer: pod\r\nX-Hidden: 1\r\n\r\n",
         );
         pod(AUTH, move |_| body.clone());
-        w.cluster.endpoints("a", "http", &[("10.244.0.9", true, true)]);
+        w.cluster.endpoints("a", "http", &[ready("10.244.0.9")]);
         w.cluster
             .config_map(CONTROLLER, &[("use-gzip", "true"), ("hide-headers", "X-Hidden")]);
         w.serve(&[]);
@@ -206,14 +212,10 @@ fn responses_are_compressed_and_paced() {
         let output = w
             .curl(&["-i", "--compressed", "http://w.test/"])
             .to_ascii_lowercase();
-        assert!(
-            output.contains("content-encoding: gzip") && output.ends_with(&page),
-            "{output}"
-        );
-        assert!(
-            !output.contains("x-hidden") && !output.contains("server:"),
-            "{output}"
-        );
+        assert!(output.contains("content-encoding: gzip"), "{output}");
+        assert!(output.ends_with(&page), "{output}");
+        assert!(!output.contains("x-hidden"), "{output}");
+        assert!(!output.contains("server:"), "{output}");
 
         w.serve(&[("limit-rate", "2"), ("limit-rate-after", "1")]);
         let started = std::time::Instant::now();
@@ -245,7 +247,7 @@ fn brotli_is_preferred_by_clients_that_read_it() {
         let page: String = (0..20_000).map(|line| format!("line {line}\n")).collect();
         let body = ok(&page).replacen("\r\n\r\n", "\r\nContent-Type: application/json\r\n\r\n", 1);
         pod(AUTH, move |_| body.clone());
-        w.cluster.endpoints("a", "http", &[("10.244.0.9", true, true)]);
+        w.cluster.endpoints("a", "http", &[ready("10.244.0.9")]);
 
         for (option, accepted, expected) in [
             (("use-gzip", "true"), "gzip, br", "br"),
@@ -266,6 +268,7 @@ fn brotli_is_preferred_by_clients_that_read_it() {
                 "%header{content-encoding}",
                 "http://w.test/",
             ]);
+
             assert_eq!(
                 output.strip_prefix(&page),
                 Some(expected),
@@ -275,23 +278,29 @@ fn brotli_is_preferred_by_clients_that_read_it() {
     });
 }
 
+/// Serves `w.test` with TLS and one option of the ConfigMap, and runs curl.
+fn curl_with(w: &mut World, option: (&str, &str), arguments: &[&str]) -> String {
+    w.cluster.config_map(CONTROLLER, &[option]);
+    w.cluster
+        .ingress_with("w", &[], ROOT, json!({"tls": [{"hosts": ["w.test"]}]}));
+    w.apply();
+
+    w.curl(&[&["-i"], arguments].concat())
+}
+
 #[test]
 fn the_options_choose_versions_of_tls_and_http() {
     world(|w| {
-        let mut curl_with = |option: (&str, &str), arguments: &[&str]| {
-            w.cluster.config_map(CONTROLLER, &[option]);
-            w.cluster
-                .ingress_with("w", &[], ROOT, json!({"tls": [{"hosts": ["w.test"]}]}));
-            w.apply();
-            w.curl(&[&["-i"], arguments].concat())
-        };
-
         let tls_1_2 = ["--tls-max", "1.2", "https://w.test/"];
-        assert!(curl_with(("ssl-protocols", "TLSv1.2 TLSv1.3"), &tls_1_2).starts_with("HTTP/2 200"));
-        assert!(curl_with(("ssl-protocols", "TLSv1.3"), &tls_1_2).starts_with("curl: (35)"));
-        assert!(curl_with(("use-http2", "false"), &["https://w.test/"]).starts_with("HTTP/1.1 200"));
-        assert!(curl_with(("ssl-reject-handshake", "false"), &["https://v.test/"]).starts_with("HTTP/2 404"));
-        assert!(curl_with(("ssl-reject-handshake", "true"), &["https://v.test/"]).starts_with("curl: (35)"));
+        assert!(curl_with(w, ("ssl-protocols", "TLSv1.2 TLSv1.3"), &tls_1_2).starts_with("HTTP/2 200"));
+        assert!(curl_with(w, ("ssl-protocols", "TLSv1.3"), &tls_1_2).starts_with("curl: (35)"));
+        assert!(curl_with(w, ("use-http2", "false"), &["https://w.test/"]).starts_with("HTTP/1.1 200"));
+        assert!(
+            curl_with(w, ("ssl-reject-handshake", "false"), &["https://v.test/"]).starts_with("HTTP/2 404")
+        );
+        assert!(
+            curl_with(w, ("ssl-reject-handshake", "true"), &["https://v.test/"]).starts_with("curl: (35)")
+        );
 
         for (option, header) in [
             (("hsts-max-age", "60"), "max-age=60; includeSubDomains\r"),
@@ -302,15 +311,18 @@ fn the_options_choose_versions_of_tls_and_http() {
             ),
         ] {
             assert!(
-                curl_with(option, &["https://w.test/"]).contains(header),
+                curl_with(w, option, &["https://w.test/"]).contains(header),
                 "{option:?}"
             );
         }
 
         assert!(
-            curl_with(("keep-alive", "0"), &["--http1.1", "https://w.test/"]).contains("connection: close")
+            curl_with(w, ("keep-alive", "0"), &["--http1.1", "https://w.test/"])
+                .contains("connection: close")
         );
-        assert!(!curl_with(("generate-request-id", "false"), &["https://w.test/"]).contains("x-request-id"));
+        assert!(
+            !curl_with(w, ("generate-request-id", "false"), &["https://w.test/"]).contains("x-request-id")
+        );
     });
 }
 
@@ -326,11 +338,8 @@ fn the_options_are_the_defaults_for_timeouts_retries_and_limits() {
             "HTTP/1.1 500 X\r\nContent-Length: 0\r\n\r\n".to_string()
         });
 
-        w.cluster.endpoints(
-            "a",
-            "http",
-            &[("10.244.0.1", true, true), ("10.244.0.3", true, true)],
-        );
+        w.cluster
+            .endpoints("a", "http", &[ready("10.244.0.1"), ready("10.244.0.3")]);
         for (next, failures) in [("error timeout", 2), ("error http_500", 0)] {
             w.cluster.config_map(CONTROLLER, &[("proxy-next-upstream", next)]);
             w.serve(&[]);
@@ -342,7 +351,7 @@ fn the_options_are_the_defaults_for_timeouts_retries_and_limits() {
             );
         }
 
-        w.cluster.endpoints("a", "http", &[("10.244.0.3", true, true)]);
+        w.cluster.endpoints("a", "http", &[ready("10.244.0.3")]);
         w.cluster
             .config_map(CONTROLLER, &[("limit-conn-status-code", "429")]);
         w.serve(&[("limit-connections", "1")]);
@@ -351,6 +360,7 @@ fn the_options_are_the_defaults_for_timeouts_retries_and_limits() {
         open.write_all(b"GET /hang HTTP/1.1\r\nHost: w.test\r\n\r\n")
             .unwrap();
         arrivals.recv().unwrap();
+
         assert_eq!(w.get("/").status, 429);
 
         w.cluster.config_map(CONTROLLER, &[("proxy-read-timeout", "1")]);
@@ -364,20 +374,12 @@ fn the_options_are_the_defaults_for_timeouts_retries_and_limits() {
         ("limit-rate", "8"),
     ];
     let defaults = cluster_with(&options, &[]).view.defaults;
-    let found = (
-        defaults.connect_timeout.as_secs(),
-        defaults.send_timeout.as_secs(),
-        defaults.rate.kilobytes,
-    );
-    assert_eq!(found, (7, 60, Some(8)));
-    assert_eq!(
-        cluster_with(&[("proxy-send-timeout", "9")], &[])
-            .view
-            .defaults
-            .send_timeout
-            .as_secs(),
-        9
-    );
+    assert_eq!(defaults.connect_timeout.as_secs(), 7);
+    assert_eq!(defaults.send_timeout.as_secs(), 60);
+    assert_eq!(defaults.rate.kilobytes, Some(8));
+
+    let defaults = cluster_with(&[("proxy-send-timeout", "9")], &[]).view.defaults;
+    assert_eq!(defaults.send_timeout.as_secs(), 9);
 }
 
 #[test]
@@ -387,13 +389,16 @@ fn some_paths_need_no_password() {
             .config_map(CONTROLLER, &[("no-auth-locations", "/open")]);
         w.cluster.secret("users", &[("auth", "u:{PLAIN}p\n")]);
         let annotations = [("auth-type", "basic"), ("auth-secret", "users")];
-        w.cluster
-            .ingress("w", &annotations, &["w.test Prefix / a", "w.test Prefix /open b"]);
-        w.apply();
-        assert_eq!(
-            ["/", "/open/x", "/open/../x"].map(|path| w.get(path).status),
-            [401, 200, 401]
+        w.cluster.ingress(
+            "w",
+            &annotations,
+            &[prefix("w.test", "/", "a"), prefix("w.test", "/open", "b")],
         );
+        w.apply();
+
+        assert_eq!(w.get("/").status, 401);
+        assert_eq!(w.get("/open/x").status, 200);
+        assert_eq!(w.get("/open/../x").status, 401);
     });
 }
 
@@ -438,11 +443,8 @@ fn the_class_of_a_second_installation_is_served_only_on_request() {
         cluster.view.classes.set(ObjectKey::new("", name), Some(class));
         cluster.ingress_with("w", &[], ROOT, json!({"ingressClassName": name}));
 
-        assert_eq!(
-            cluster.get(&["http://w.test/"]),
-            if is_served { "a" } else { "404" },
-            "{object}"
-        );
+        let expected = if is_served { served_by("a") } else { Status(404) };
+        assert_eq!(cluster.get("http://w.test/"), expected, "{object}");
 
         let reason = cluster
             .view
@@ -458,8 +460,8 @@ fn redirects_to_https_keep_a_trailing_slash() {
         ("preserve-trailing-slash", "true"),
     ];
     assert_eq!(
-        cluster_with(&[], &annotations).get(&["http://w.test/x/"]),
-        "308:https://w.test/x/"
+        cluster_with(&[], &annotations).get("http://w.test/x/"),
+        redirect_to(308, "https://w.test/x/")
     );
 }
 
@@ -468,7 +470,8 @@ fn backends_that_are_no_services_are_skipped() {
     let mut cluster = cluster_with(&[], &[]);
     let bucket = json!({"resource": {"apiGroup": "a.test", "kind": "Bucket", "name": "b"}});
     cluster.ingress_with("bucket", &[], &[], json!({"defaultBackend": bucket}));
-    assert_eq!(cluster.get(&["http://w.test/", "http://v.test/"]), "a 404");
+    assert_eq!(cluster.get("http://w.test/"), served_by("a"));
+    assert_eq!(cluster.get("http://v.test/"), Status(404));
 }
 
 #[test]
@@ -483,7 +486,7 @@ fn ssl_passthrough_needs_its_option() {
 
     let cluster = cluster_with(&[], &[("ssl-passthrough", "true")]);
     assert!(cluster.desired().table.passthrough.is_empty());
-    assert_eq!(cluster.get(&["https://w.test/"]), "a");
+    assert_eq!(cluster.get("https://w.test/"), served_by("a"));
 }
 
 #[test]

@@ -12,7 +12,9 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::json;
 
-use crate::world::{C, World, issue_certificate, ok, pod, world};
+use crate::cluster::{ROOT, prefix, ready};
+use crate::outcome::{redirect_to, served_by};
+use crate::world::{C, World, issue_certificate, ok, pod, read_until, world};
 
 fn padded(name: &str, length: usize) -> String {
     format!("{name}{}", "a".repeat(length))
@@ -64,7 +66,8 @@ fn certificate_subject(w: &World) -> String {
     let output = w.curl(&["-v", "https://w.test/", "-o", "/dev/null"]);
     output
         .lines()
-        .find_map(|line| Some(line.split_once("subject: ")?.1.to_string()))
+        .find_map(|line| line.split_once("subject: "))
+        .map(|(_, subject)| subject.to_string())
         .unwrap_or(output)
 }
 
@@ -76,7 +79,7 @@ fn serve_with_certificate(w: &mut World, name: &str) {
     w.cluster
         .secret(name, &[("tls.crt", &pem), ("tls.key", &key.serialize_pem())]);
     let tls = json!({"tls": [{"hosts": ["w.test"], "secretName": name}]});
-    w.cluster.ingress_with("w", &[], &["w.test Prefix / a"], tls);
+    w.cluster.ingress_with("w", &[], ROOT, tls);
     w.apply();
 }
 
@@ -93,20 +96,14 @@ fn certificates_are_chosen_by_name_and_renewed_at_once() {
         assert_eq!(certificate_subject(w), "CN=two");
 
         let redirected = w.get("/x?y=1");
-        assert_eq!(
-            (redirected.status, redirected.header("location")),
-            (308, Some("https://w.test/x?y=1"))
-        );
+        assert_eq!(redirected.status, 308);
+        assert_eq!(redirected.header("location"), Some("https://w.test/x?y=1"));
 
         let body = w.curl(&["--http2", "-i", "https://w.test/x"]);
-        assert!(
-            body.starts_with("HTTP/2 200") && body.contains("max-age=31536000; includeSubDomains"),
-            "{body}"
-        );
-        assert!(
-            body.contains("\nx-forwarded-proto: https\n") && body.contains("\nhost: w.test\n"),
-            "{body}"
-        );
+        assert!(body.starts_with("HTTP/2 200"), "{body}");
+        assert!(body.contains("max-age=31536000; includeSubDomains"), "{body}");
+        assert!(body.contains("\nx-forwarded-proto: https\n"), "{body}");
+        assert!(body.contains("\nhost: w.test\n"), "{body}");
         assert!(
             w.curl(&["--http1.1", "https://w.test/x"])
                 .starts_with("a\nGET /x HTTP/1.1\n")
@@ -124,25 +121,28 @@ fn a_wildcard_ingress_gives_tls_to_the_hosts_of_other_ingresses() {
         );
         let tls = json!({"tls": [{"hosts": ["*.shops.test"], "secretName": "shops"}]});
         w.cluster
-            .ingress_with("all", &[], &["*.shops.test Prefix / a"], tls);
+            .ingress_with("all", &[], &[prefix("*.shops.test", "/", "a")], tls);
         w.cluster.ingress(
             "hats",
             &[],
-            &["hats.shops.test Prefix / a", "a.b.shops.test Prefix / a"],
+            &[
+                prefix("hats.shops.test", "/", "a"),
+                prefix("a.b.shops.test", "/", "a"),
+            ],
         );
         w.cluster.ingress(
             "plain",
             &[("ssl-redirect", "false")],
-            &["plain.shops.test Prefix / a"],
+            &[prefix("plain.shops.test", "/", "a")],
         );
         w.apply();
 
-        let urls = [
-            "http://hats.shops.test/",
-            "http://a.b.shops.test/",
-            "http://plain.shops.test/",
-        ];
-        assert_eq!(w.cluster.get(&urls), "308:https://hats.shops.test/ a a");
+        assert_eq!(
+            w.cluster.get("http://hats.shops.test/"),
+            redirect_to(308, "https://hats.shops.test/")
+        );
+        assert_eq!(w.cluster.get("http://a.b.shops.test/"), served_by("a"));
+        assert_eq!(w.cluster.get("http://plain.shops.test/"), served_by("a"));
         assert!(
             w.curl(&["-i", "https://hats.shops.test/"])
                 .contains("strict-transport-security")
@@ -169,24 +169,19 @@ fn http_2_needs_no_tls() {
     world(|w| {
         w.serve(&[]);
         let body = w.curl(&["--http2-prior-knowledge", "-i", "-d", "hello", "http://w.test/x"]);
-        assert!(
-            body.starts_with("HTTP/2 200") && body.ends_with("\nhello"),
-            "{body}"
-        );
+        assert!(body.starts_with("HTTP/2 200"), "{body}");
+        assert!(body.ends_with("\nhello"), "{body}");
     });
 }
 
 fn open_websocket(w: &World) -> TcpStream {
     let mut stream = w.connect();
-    stream.write_all(b"GET / HTTP/1.1\r\nHost: w.test\r\nConnection: keep-alive, Upgrade\r\nUpgrade: websocket\r\n\r\n").unwrap();
-    let mut head = Vec::new();
-    while !head.ends_with(b"\r\n\r\n") {
-        let mut byte = [0];
-        stream.read_exact(&mut byte).unwrap();
-        head.push(byte[0]);
-    }
+    let upgrade = "Connection: keep-alive, Upgrade\r\nUpgrade: websocket\r\n";
+    let request = format!("GET / HTTP/1.1\r\nHost: w.test\r\n{upgrade}\r\n");
+    stream.write_all(request.as_bytes()).unwrap();
 
-    assert!(head.starts_with(b"HTTP/1.1 101 "));
+    let head = read_until(&mut stream, "\r\n\r\n");
+    assert!(head.starts_with("HTTP/1.1 101 "), "{head}");
 
     stream
 }
@@ -200,11 +195,11 @@ fn upgraded_connections_are_relayed_and_outlive_their_ingress() {
                 std::thread::spawn(|| switch_and_echo(stream.unwrap()));
             }
         });
-        w.cluster.endpoints("a", "http", &[("10.244.0.3", true, true)]);
+        w.cluster.endpoints("a", "http", &[ready("10.244.0.3")]);
         w.serve(&[]);
         let mut stream = open_websocket(w);
         w.cluster
-            .ingress("w", &[("proxy-read-timeout", "1")], &["v.test Prefix / a"]);
+            .ingress("w", &[("proxy-read-timeout", "1")], &[prefix("v.test", "/", "a")]);
         w.apply();
 
         let mut echoed = [0; 5];
@@ -231,7 +226,7 @@ fn grpc_streams_arrive_with_their_trailers() {
     world(|w| {
         let listener = std::net::TcpListener::bind(C).unwrap();
         std::thread::spawn(move || serve_grpc(listener));
-        w.cluster.endpoints("a", "http", &[("10.244.0.3", true, true)]);
+        w.cluster.endpoints("a", "http", &[ready("10.244.0.3")]);
         w.serve(&[("backend-protocol", "GRPC")]);
         let arguments = ["-v", "-H", "TE: trailers", "-d", "message"];
 
@@ -298,6 +293,7 @@ fn the_proxy_protocol_names_the_client() {
         w.serve(&[("whitelist-source-range", "192.0.2.1")]);
         let get = "GET / HTTP/1.1\r\nHost: w.test\r\nConnection: close\r\n\r\n";
         let response = w.raw(&format!("PROXY TCP4 192.0.2.1 10.0.0.1 5 80\r\n{get}"));
+
         assert!(response.body.contains("\nx-real-ip: 192.0.2.1\n"), "{response:?}");
         assert_eq!(
             w.raw(&format!("PROXY TCP4 192.0.2.2 10.0.0.1 5 80\r\n{get}"))
@@ -314,17 +310,18 @@ fn backends_may_use_tls_with_any_certificate() {
         // The ingress itself is the backend, behind the name that it chooses by SNI and path.
         let port = w.https.port();
         w.cluster.service("tls", json!({"ports": [{"port": port}]}));
-        w.cluster
-            .endpoints_at("tls", "", port, &[("127.0.0.1", true, true)]);
-        let rule = format!("w.test Prefix / tls:{port}");
+        w.cluster.endpoints_at("tls", "", port, &[ready("127.0.0.1")]);
+        let backend = format!("tls:{port}");
         let annotations = [("backend-protocol", "HTTPS"), ("upstream-vhost", "inner.test")];
-        w.cluster.ingress("w", &annotations, &[&rule]);
-        w.cluster.ingress("inner", &[], &["inner.test Prefix / a"]);
+        w.cluster
+            .ingress("w", &annotations, &[prefix("w.test", "/", &backend)]);
+        w.cluster.ingress("inner", &[], &[prefix("inner.test", "/", "a")]);
         w.apply();
 
         let response = w.get("/");
+        assert!(response.body.starts_with("a\n"), "{response:?}");
         assert!(
-            response.body.starts_with("a\n") && response.body.contains("\nx-forwarded-proto: https\n"),
+            response.body.contains("\nx-forwarded-proto: https\n"),
             "{response:?}"
         );
     });
@@ -346,14 +343,20 @@ fn certificates_of_backends_are_verified_if_asked_for() {
         w.cluster.secret("empty", &[]);
 
         w.cluster.service("tls", json!({"ports": [{"port": port}]}));
-        w.cluster
-            .endpoints_at("tls", "", port, &[("127.0.0.1", true, true)]);
+        w.cluster.endpoints_at("tls", "", port, &[ready("127.0.0.1")]);
         let tls = json!({"tls": [{"hosts": ["inner.test"], "secretName": "inner"}]});
         w.cluster
-            .ingress_with("inner", &[], &["inner.test Prefix / a"], tls);
+            .ingress_with("inner", &[], &[prefix("inner.test", "/", "a")], tls);
 
-        let rule = format!("w.test Prefix / tls:{port}");
-        let mut status = |secret: &str| {
+        let backend = format!("tls:{port}");
+        for (secret, status) in [
+            ("good", 200),
+            ("default/good", 200),
+            ("bad", 502),
+            ("empty", 503),
+            ("absent", 503),
+            ("other/good", 503),
+        ] {
             let annotations = [
                 ("backend-protocol", "HTTPS"),
                 ("upstream-vhost", "inner.test"),
@@ -361,16 +364,12 @@ fn certificates_of_backends_are_verified_if_asked_for() {
                 ("proxy-ssl-verify", "on"),
                 ("proxy-ssl-secret", secret),
             ];
-            w.cluster.ingress("w", &annotations, &[&rule]);
+            w.cluster
+                .ingress("w", &annotations, &[prefix("w.test", "/", &backend)]);
             w.apply();
-            w.get("/").status
-        };
 
-        assert_eq!(["good", "default/good", "bad"].map(&mut status), [200, 200, 502]);
-        assert_eq!(
-            ["empty", "absent", "other/good"].map(&mut status),
-            [503, 503, 503]
-        );
+            assert_eq!(w.get("/").status, status, "{secret}");
+        }
     });
 }
 
@@ -382,7 +381,7 @@ fn requests_complete_after_shutdown() {
             ok("done")
         });
 
-        w.cluster.endpoints("a", "http", &[("10.244.0.3", true, true)]);
+        w.cluster.endpoints("a", "http", &[ready("10.244.0.3")]);
         w.serve(&[]);
 
         let mut stream = w.connect();
@@ -394,8 +393,9 @@ fn requests_complete_after_shutdown() {
         w.server.shutdown();
         let mut response = String::new();
         stream.read_to_string(&mut response).unwrap();
+        assert!(response.ends_with("done"), "{response}");
         assert!(
-            response.ends_with("done") && response.to_ascii_lowercase().contains("connection: close"),
+            response.to_ascii_lowercase().contains("connection: close"),
             "{response}"
         );
         assert!(std::net::TcpStream::connect(w.http).is_err());
@@ -406,10 +406,8 @@ pub(crate) fn switch_and_echo(mut stream: TcpStream) {
     let mut buffer = [0; 4096];
     let length = stream.read(&mut buffer).unwrap();
     let head = String::from_utf8_lossy(&buffer[..length]).to_ascii_lowercase();
-    assert!(
-        head.contains("\r\nconnection: upgrade\r\n") && head.contains("\r\nupgrade: websocket\r\n"),
-        "{head}"
-    );
+    assert!(head.contains("\r\nconnection: upgrade\r\n"), "{head}");
+    assert!(head.contains("\r\nupgrade: websocket\r\n"), "{head}");
 
     stream
         .write_all(b"HTTP/1.1 101 X\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n")
@@ -446,12 +444,12 @@ fn tls_connections_pass_through_to_their_backend() {
         });
 
         w.cluster.service("tls", json!({"ports": [{"port": 443}]}));
-        w.cluster.endpoints("tls", "", &[("10.244.0.3", true, true)]);
+        w.cluster.endpoints("tls", "", &[ready("10.244.0.3")]);
         w.cluster.view.defaults.ssl_passthrough = true;
         let passthrough = [("ssl-passthrough", "true")];
         w.cluster
-            .ingress("passing", &passthrough, &["w.test Prefix / tls:443"]);
-        w.cluster.ingress("other", &[], &["v.test Prefix / a"]);
+            .ingress("passing", &passthrough, &[prefix("w.test", "/", "tls:443")]);
+        w.cluster.ingress("other", &[], &[prefix("v.test", "/", "a")]);
         w.apply();
 
         let hello = client_hello("W.test");

@@ -1,63 +1,55 @@
 //! Requests that snippets and the ConfigMap block. The client is 192.0.2.7.
 
-use crate::cluster::{Cluster, Get};
+use crate::cluster::{Cluster, Get, ROOT, exact, implementation_specific, prefix, ready, with_ingress};
+use crate::outcome::Outcome::Status;
+use crate::outcome::{Outcome, redirect_to, served_by};
 
 const CONTROLLER: &str = "ingress-nginx/ingress-nginx-controller";
-const ROOT: &[&str] = &["w.test Prefix / a"];
 
-/// The outcome for paths of `w.test` with one annotation.
-fn get_with(annotation: &str, value: &str, paths: &[&str]) -> String {
-    let mut cluster = Cluster::new();
-    cluster.ingress("w", &[(annotation, value)], ROOT);
-    get(&cluster, paths)
+fn with_annotation(annotation: &str, value: &str) -> Cluster {
+    with_ingress(&[(annotation, value)], ROOT)
 }
 
-fn get(cluster: &Cluster, paths: &[&str]) -> String {
-    let urls: Vec<String> = paths.iter().map(|path| format!("http://w.test{path}")).collect();
-    cluster.get(&urls.iter().map(String::as_str).collect::<Vec<_>>())
-}
-
-fn get_with_server_snippet(snippet: &str, paths: &[&str]) -> String {
-    get_with("server-snippet", snippet, paths)
+/// The outcome for a path of `w.test`.
+fn get(cluster: &Cluster, path: &str) -> Outcome {
+    cluster.get(&format!("http://w.test{path}"))
 }
 
 #[test]
 fn locations_of_server_snippets_restrict_their_paths() {
-    assert_eq!(
-        get_with_server_snippet(
-            "location /metrics { deny all; }",
-            &["/metrics", "/metrics/x", "/metric", "/%6detrics"]
-        ),
-        "403 403 a 403"
+    let cluster = with_annotation("server-snippet", "location /metrics { deny all; }");
+    assert_eq!(get(&cluster, "/metrics"), Status(403));
+    assert_eq!(get(&cluster, "/metrics/x"), Status(403));
+    assert_eq!(get(&cluster, "/metric"), served_by("a"));
+    assert_eq!(get(&cluster, "/%6detrics"), Status(403));
+
+    let cluster = with_annotation("server-snippet", "location ~* ^/(config|data)/ { return 404; }");
+    assert_eq!(get(&cluster, "/Data/x"), Status(404));
+    assert_eq!(get(&cluster, "/x/data/"), served_by("a"));
+
+    let redirects = "location = /old { return 301 /new; } location /x { return 302 https://$host/y; }";
+    let cluster = with_annotation("server-snippet", redirects);
+    assert_eq!(get(&cluster, "/old"), redirect_to(301, "http://w.test/new"));
+    assert_eq!(get(&cluster, "/old/"), served_by("a"));
+    assert_eq!(get(&cluster, "/x"), redirect_to(302, "https://w.test/y"));
+
+    // Admitted clients get 404, because the locations have no files.
+    let ranges = "location /in { allow 192.0.2.0/24; deny all; } \
+                  location /out { allow 10.0.0.0/8; deny all; } \
+                  location /i { internal; }";
+    let cluster = with_annotation("server-snippet", ranges);
+    assert_eq!(get(&cluster, "/in"), Status(404));
+    assert_eq!(get(&cluster, "/out"), Status(403));
+    assert_eq!(get(&cluster, "/i"), Status(404));
+
+    let cluster = with_annotation(
+        "server-snippet",
+        "location /a { auth_basic x; proxy_pass http://y; }",
     );
+    assert_eq!(get(&cluster, "/a"), Status(503));
     assert_eq!(
-        get_with_server_snippet(
-            "location ~* ^/(config|data)/ { return 404; }",
-            &["/Data/x", "/x/data/"]
-        ),
-        "404 a"
-    );
-    assert_eq!(
-        get_with_server_snippet(
-            "location = /old { return 301 /new; } location /x { return 302 https://$host/y; }",
-            &["/old", "/old/", "/x"]
-        ),
-        "301:http://w.test/new a 302:https://w.test/y"
-    );
-    assert_eq!(
-        get_with_server_snippet(
-            "location /in { allow 192.0.2.0/24; deny all; } location /out { allow 10.0.0.0/8; deny all; } location /i { internal; }",
-            &["/in", "/out", "/i"]
-        ),
-        "404 403 404",
-        "no file is there"
-    );
-    assert_eq!(
-        get_with_server_snippet(
-            "location /a { auth_basic x; proxy_pass http://y; }",
-            &["/a", "/b"]
-        ),
-        "503 a",
+        get(&cluster, "/b"),
+        served_by("a"),
         "the rest of the host stays open"
     );
 }
@@ -69,64 +61,78 @@ fn longer_paths_of_the_ingress_take_precedence() {
     cluster.ingress(
         "w",
         &[snippet],
-        &["w.test Prefix / a", "w.test Prefix /api/open b"],
+        &[prefix("w.test", "/", "a"), prefix("w.test", "/api/open", "b")],
     );
-    cluster.ingress("same", &[], &["w.test Prefix /api/v2 b", "w.test Exact /api/e b"]);
-    assert_eq!(
-        get(&cluster, &["/api/x", "/api/open/x", "/api/v2", "/api/e"]),
-        "403 b b b"
+    cluster.ingress(
+        "same",
+        &[],
+        &[prefix("w.test", "/api/v2", "b"), exact("w.test", "/api/e", "b")],
     );
+
+    assert_eq!(get(&cluster, "/api/x"), Status(403));
+    assert_eq!(get(&cluster, "/api/open/x"), served_by("b"));
+    assert_eq!(get(&cluster, "/api/v2"), served_by("b"));
+    assert_eq!(get(&cluster, "/api/e"), served_by("b"));
 
     let mut cluster = Cluster::new();
     let regex = ("use-regex", "true");
-    cluster.ingress("w", &[snippet, regex], &["w.test ImplementationSpecific /(.*) a"]);
-    assert_eq!(get(&cluster, &["/api/x", "/x"]), "403 a");
+    cluster.ingress(
+        "w",
+        &[snippet, regex],
+        &[implementation_specific("w.test", "/(.*)", "a")],
+    );
+
+    assert_eq!(get(&cluster, "/api/x"), Status(403));
+    assert_eq!(get(&cluster, "/x"), served_by("a"));
 }
 
 #[test]
 fn a_server_snippet_concerns_the_paths_of_its_namespace() {
     let mut cluster = Cluster::new();
-    cluster.ingress("w", &[("server-snippet", "return 403;")], &["w.test Prefix /a a"]);
-    cluster.ingress("same", &[], &["w.test Prefix /b b"]);
-    cluster.ingress("other/w", &[], &["w.test Prefix /c a"]);
-    assert_eq!(
-        get(&cluster, &["/a", "/b", "/c"]),
-        "403 403 503",
-        "the Service is missing"
+    cluster.ingress(
+        "w",
+        &[("server-snippet", "return 403;")],
+        &[prefix("w.test", "/a", "a")],
     );
+    cluster.ingress("same", &[], &[prefix("w.test", "/b", "b")]);
+    cluster.ingress("other/w", &[], &[prefix("w.test", "/c", "a")]);
+
+    assert_eq!(get(&cluster, "/a"), Status(403));
+    assert_eq!(get(&cluster, "/b"), Status(403));
+    assert_eq!(get(&cluster, "/c"), Status(503), "the Service is missing");
 }
 
 #[test]
 fn snippets_deny_and_reply_as_in_nginx() {
     for annotation in ["server-snippet", "configuration-snippet"] {
         for (snippet, expected) in [
-            ("deny all;", "403"),
-            ("deny 192.0.2.7;", "403"),
-            ("deny 192.0.2.8;", "a"),
-            ("allow 192.0.2.0/24; deny all;", "a"),
-            ("allow 10.0.0.0/8; deny all;", "403"),
-            ("return 403;", "403"),
-            ("return 418 'no $unknown';", "418"),
-            ("return https://x.test$request_uri;", "302:https://x.test/x"),
-            ("if ($http_x != 'y') { return 403; }", "403"),
-            ("if ($http_x = 'y') { return 403; }", "a"),
-            ("if ($request_uri ~* \"^/X$\") { return 403; }", "403"),
-            ("if ($host !~ ^w\\.) { return 403; }", "a"),
-            ("if ($arg_none) { return 403; }", "a"),
-            ("if ($scheme) { return 403; }", "403"),
-            ("auth_request /auth;", "503"),
-            ("auth_basic x;", "503"),
+            ("deny all;", Status(403)),
+            ("deny 192.0.2.7;", Status(403)),
+            ("deny 192.0.2.8;", served_by("a")),
+            ("allow 192.0.2.0/24; deny all;", served_by("a")),
+            ("allow 10.0.0.0/8; deny all;", Status(403)),
+            ("return 403;", Status(403)),
+            ("return 418 'no $unknown';", Status(418)),
+            (
+                "return https://x.test$request_uri;",
+                redirect_to(302, "https://x.test/x"),
+            ),
+            ("if ($http_x != 'y') { return 403; }", Status(403)),
+            ("if ($http_x = 'y') { return 403; }", served_by("a")),
+            ("if ($request_uri ~* \"^/X$\") { return 403; }", Status(403)),
+            ("if ($host !~ ^w\\.) { return 403; }", served_by("a")),
+            ("if ($arg_none) { return 403; }", served_by("a")),
+            ("if ($scheme) { return 403; }", Status(403)),
+            ("auth_request /auth;", Status(503)),
+            ("auth_basic x;", Status(503)),
             (
                 "if ($request_method = 'OPTIONS') { add_header A b; return 204; }",
-                "a",
+                served_by("a"),
             ),
-            ("proxy_read_timeout 5s;", "a"),
+            ("proxy_read_timeout 5s;", served_by("a")),
         ] {
-            assert_eq!(
-                get_with(annotation, snippet, &["/x"]),
-                expected,
-                "{annotation}: {snippet}"
-            );
+            let cluster = with_annotation(annotation, snippet);
+            assert_eq!(get(&cluster, "/x"), expected, "{annotation}: {snippet}");
         }
     }
 }
@@ -140,17 +146,18 @@ fn source_ranges_of_annotations_precede_those_of_snippets() {
         ("server-snippet", "deny all;"),
     ];
     cluster.ingress("w", &annotations, ROOT);
-    assert_eq!(get(&cluster, &["/"]), "a");
+
+    assert_eq!(get(&cluster, "/"), served_by("a"));
 
     cluster.ingress("w", &annotations[1..], ROOT);
-    assert_eq!(get(&cluster, &["/"]), "403");
+    assert_eq!(get(&cluster, "/"), Status(403));
 
     let both = [
         ("whitelist-source-range", "0.0.0.0/0"),
         ("allowlist-source-range", "10.0.0.0/8"),
     ];
     cluster.ingress("w", &both, ROOT);
-    assert_eq!(get(&cluster, &["/"]), "403", "the newer name counts");
+    assert_eq!(get(&cluster, "/"), Status(403), "the newer name counts");
 }
 
 #[test]
@@ -163,7 +170,7 @@ fn empty_values_are_absent_but_for_source_ranges() {
         "proxy-ssl-secret",
         "server-snippet",
     ] {
-        assert_eq!(get_with(name, "", &["/"]), "a", "{name}");
+        assert_eq!(get(&with_annotation(name, ""), "/"), served_by("a"), "{name}");
     }
 
     for name in [
@@ -171,32 +178,33 @@ fn empty_values_are_absent_but_for_source_ranges() {
         "allowlist-source-range",
         "denylist-source-range",
     ] {
-        assert_eq!(get_with(name, "", &["/"]), "503", "{name}");
-        assert_eq!(get_with(name, " , ", &["/"]), "503", "{name}");
+        assert_eq!(get(&with_annotation(name, ""), "/"), Status(503), "{name}");
+        assert_eq!(get(&with_annotation(name, " , "), "/"), Status(503), "{name}");
     }
 
     assert_eq!(
-        get_with("limit-rate", "100", &["/"]),
-        "a",
+        get(&with_annotation("limit-rate", "100"), "/"),
+        served_by("a"),
         "it restricts no access"
     );
 }
 
-fn get_with_modsecurity(enabled: &str, rules: &str) -> String {
-    let mut cluster = Cluster::new();
+fn get_with_modsecurity(enabled: &str, rules: &str) -> Outcome {
     let annotations = [("enable-modsecurity", enabled), ("modsecurity-snippet", rules)];
-    cluster.ingress("w", &annotations, ROOT);
-    get(&cluster, &["/"])
+    get(&with_ingress(&annotations, ROOT), "/")
 }
 
 #[test]
 fn rules_of_a_firewall_close_paths_if_they_block() {
     assert_eq!(
         get_with_modsecurity("true", "SecRuleEngine On\nSecRule X Y"),
-        "503"
+        Status(503)
     );
-    assert_eq!(get_with_modsecurity("true", "SecRuleEngine DetectionOnly"), "a");
-    assert_eq!(get_with_modsecurity("false", "SecRuleEngine On"), "a");
+    assert_eq!(
+        get_with_modsecurity("true", "SecRuleEngine DetectionOnly"),
+        served_by("a")
+    );
+    assert_eq!(get_with_modsecurity("false", "SecRuleEngine On"), served_by("a"));
 }
 
 #[test]
@@ -206,45 +214,71 @@ fn the_config_map_restricts_all_ingresses() {
     cluster.ingress(
         "o",
         &[("whitelist-source-range", "192.0.2.7")],
-        &["w.test Prefix /o b"],
+        &[prefix("w.test", "/o", "b")],
     );
 
-    for (option, value, expected) in [
-        ("whitelist-source-range", "10.0.0.0/8", "403 b"),
-        ("whitelist-source-range", "10.0.0.0/8, 192.0.2.0/24", "a b"),
-        ("whitelist-source-range", "", "a b"),
-        ("denylist-source-range", "192.0.2.7", "403 403"),
-        ("block-cidrs", "192.0.2.0/24", "403 403"),
-        ("block-cidrs", "192.0.2.0/33", "503 503"),
-        ("block-user-agents", "curl,~*BOT/\\d", "403 403"),
-        ("block-user-agents", "bot,~bot", "a b"),
-        ("block-user-agents", "~^(?!curl)", "403 403"),
-        ("block-user-agents", "~(x", "503 503"),
-        ("block-referers", "http://evil.test/", "403 403"),
-        ("server-snippet", "location /o { deny all; }", "a 403"),
-        ("server-snippet", "auth_basic x;", "503 503"),
-        ("location-snippet", "return 403;", "403 403"),
-        ("location-snippet", "add_header A b;", "a b"),
-        ("http-snippet", "deny all;", "403 b"),
-        ("http-snippet", "map $a $b { default 0; }", "a b"),
-        ("enable-modsecurity", "true", "a b"),
+    for (option, value, at_root, at_own_range) in [
+        (
+            "whitelist-source-range",
+            "10.0.0.0/8",
+            Status(403),
+            served_by("b"),
+        ),
+        (
+            "whitelist-source-range",
+            "10.0.0.0/8, 192.0.2.0/24",
+            served_by("a"),
+            served_by("b"),
+        ),
+        ("whitelist-source-range", "", served_by("a"), served_by("b")),
+        ("denylist-source-range", "192.0.2.7", Status(403), Status(403)),
+        ("block-cidrs", "192.0.2.0/24", Status(403), Status(403)),
+        ("block-cidrs", "192.0.2.0/33", Status(503), Status(503)),
+        ("block-user-agents", "curl,~*BOT/\\d", Status(403), Status(403)),
+        ("block-user-agents", "bot,~bot", served_by("a"), served_by("b")),
+        ("block-user-agents", "~^(?!curl)", Status(403), Status(403)),
+        ("block-user-agents", "~(x", Status(503), Status(503)),
+        ("block-referers", "http://evil.test/", Status(403), Status(403)),
+        (
+            "server-snippet",
+            "location /o { deny all; }",
+            served_by("a"),
+            Status(403),
+        ),
+        ("server-snippet", "auth_basic x;", Status(503), Status(503)),
+        ("location-snippet", "return 403;", Status(403), Status(403)),
+        (
+            "location-snippet",
+            "add_header A b;",
+            served_by("a"),
+            served_by("b"),
+        ),
+        ("http-snippet", "deny all;", Status(403), served_by("b")),
+        (
+            "http-snippet",
+            "map $a $b { default 0; }",
+            served_by("a"),
+            served_by("b"),
+        ),
+        ("enable-modsecurity", "true", served_by("a"), served_by("b")),
     ] {
         cluster.config_map(CONTROLLER, &[(option, value)]);
         let desired = cluster.desired();
-        let status = |url| {
-            let request = Get::new(&desired, url).header("user-agent", "Bot/1");
-            request.header("referer", "http://EVIL.test/").result()
-        };
 
-        let found = [status("http://w.test/"), status("http://w.test/o")].join(" ");
-        assert_eq!(found, expected, "{option}: {value}");
+        for (url, expected) in [("http://w.test/", at_root), ("http://w.test/o", at_own_range)] {
+            let request = Get::new(&desired, url)
+                .header("user-agent", "Bot/1")
+                .header("referer", "http://EVIL.test/");
+            assert_eq!(request.outcome(), expected, "{option}: {value}: {url}");
+        }
     }
 
     cluster.config_map(
         CONTROLLER,
         &[("annotation-value-word-blocklist", "load_module,2.7")],
     );
-    assert_eq!(get(&cluster, &["/", "/o"]), "a 503");
+    assert_eq!(get(&cluster, "/"), served_by("a"));
+    assert_eq!(get(&cluster, "/o"), Status(503));
     assert_eq!(
         cluster.problems("o"),
         "whitelist-source-range: refused, so the paths return 503: annotation-value-word-blocklist of the \
@@ -291,7 +325,7 @@ fn options_that_restrict_access_in_vain_are_named() {
     }
 }
 
-fn allowed_origin(origins: &str, origin: &str) -> String {
+fn allowed_origin(origins: &str, origin: &str) -> Option<String> {
     let mut cluster = Cluster::new();
     cluster.ingress(
         "w",
@@ -302,15 +336,19 @@ fn allowed_origin(origins: &str, origin: &str) -> String {
     let headers = Get::new(&desired, "http://w.test/")
         .header("origin", origin)
         .response_headers(200);
-    let allowed = headers.get("access-control-allow-origin");
-    allowed.map_or("none".to_string(), |value| value.to_str().unwrap().to_string())
+
+    let allowed = headers.get("access-control-allow-origin")?;
+    Some(allowed.to_str().unwrap().to_string())
 }
 
 #[test]
 fn invalid_origins_open_responses_to_nobody() {
     let valid = "https://a.test";
     let evil = "https://evil.test";
-    assert_eq!(allowed_origin("https://a.test, b.test", valid), valid);
+    assert_eq!(
+        allowed_origin("https://a.test, b.test", valid).as_deref(),
+        Some(valid)
+    );
 
     for origins in [
         "https://a.test, b.test",
@@ -320,29 +358,36 @@ fn invalid_origins_open_responses_to_nobody() {
         "https://*.",
         "https://*",
     ] {
-        assert_eq!(allowed_origin(origins, evil), "none", "{origins}");
+        assert_eq!(allowed_origin(origins, evil), None, "{origins}");
     }
 
-    assert_eq!(allowed_origin("*, b.test", evil), "*");
+    assert_eq!(allowed_origin("*, b.test", evil).as_deref(), Some("*"));
 }
 
 #[test]
 fn tls_hosts_may_be_wildcards() {
     let mut cluster = Cluster::new();
     let tls = serde_json::json!({"tls": [{"hosts": ["*.a.test"]}]});
-    cluster.ingress_with("w", &[], &["x.a.test Prefix / a", "a.test Prefix / a"], tls);
-    assert_eq!(
-        cluster.get(&["http://x.a.test/", "http://a.test/"]),
-        "308:https://x.a.test/ a"
+    cluster.ingress_with(
+        "w",
+        &[],
+        &[prefix("x.a.test", "/", "a"), prefix("a.test", "/", "a")],
+        tls,
     );
+
+    assert_eq!(
+        cluster.get("http://x.a.test/"),
+        redirect_to(308, "https://x.a.test/")
+    );
+    assert_eq!(cluster.get("http://a.test/"), served_by("a"));
 }
 
 #[test]
 fn addresses_may_have_leading_zeros() {
     let mut cluster = Cluster::new();
     cluster.ingress("w", &[], ROOT);
-    cluster.endpoints("a", "http", &[("010.244.000.001", true, true)]);
-    assert_eq!(get(&cluster, &["/"]), "a");
+    cluster.endpoints("a", "http", &[ready("010.244.000.001")]);
+    assert_eq!(get(&cluster, "/"), served_by("a"));
 }
 
 #[test]
@@ -351,6 +396,7 @@ fn clients_name_no_proxy_for_the_backend() {
     cluster.ingress("w", &[], ROOT);
     let desired = cluster.desired();
     let request = Get::new(&desired, "http://w.test/").header("proxy", "http://evil.test");
-    let (_, headers) = request.forwarded();
+    let headers = request.forwarded().headers;
+
     assert!(!headers.contains_key("proxy"), "{headers:?}");
 }

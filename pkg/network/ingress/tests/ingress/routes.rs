@@ -2,100 +2,98 @@
 
 use http::Method;
 use serde_json::{Value, json};
+use svcnet_ingress::routing::table::Endpoints;
 
-use crate::cluster::{Cluster, Get, backend_of};
+use crate::cluster::{
+    Cluster, Get, ROOT, Rule, backend_of, exact, implementation_specific, not_serving, prefix, ready,
+    terminating, with_ingress,
+};
+use crate::outcome::Outcome::Status;
+use crate::outcome::{Outcome, redirect_to, served_by};
 
-/// The outcome for URLs with one Ingress `w`.
-fn get_with(annotations: &[(&str, &str)], rules: &[&str], urls: &[&str]) -> String {
-    let mut cluster = Cluster::new();
-    cluster.ingress("w", annotations, rules);
-    cluster.get(urls)
+/// The outcome for `http://w.test/`, with one Ingress that has these annotations.
+fn get_root_with(annotations: &[(&str, &str)]) -> Outcome {
+    with_ingress(annotations, ROOT).get("http://w.test/")
 }
-
-const ROOT: &[&str] = &["w.test Prefix / a"];
 
 #[test]
 fn nothing_is_served_without_an_ingress() {
-    assert_eq!(
-        Cluster::new().get(&["http://w.test/", "http://10.0.0.1/"]),
-        "404 404"
-    );
+    let cluster = Cluster::new();
+    assert_eq!(cluster.get("http://w.test/"), Status(404));
+    assert_eq!(cluster.get("http://10.0.0.1/"), Status(404));
 }
 
 #[test]
 fn exact_paths_match_as_they_are() {
-    let urls = ["http://w.test/e", "http://w.test/e/", "http://w.test/E"];
-    assert_eq!(get_with(&[], &["w.test Exact /e a"], &urls), "a 404 404");
+    let cluster = with_ingress(&[], &[exact("w.test", "/e", "a")]);
+    assert_eq!(cluster.get("http://w.test/e"), served_by("a"));
+    assert_eq!(cluster.get("http://w.test/e/"), Status(404));
+    assert_eq!(cluster.get("http://w.test/E"), Status(404));
 }
 
 #[test]
 fn prefixes_match_whole_elements() {
-    let urls = [
-        "http://w.test/p",
-        "http://w.test/p/",
-        "http://w.test/p/q",
-        "http://w.test/pq",
-    ];
-    assert_eq!(get_with(&[], &["w.test Prefix /p a"], &urls), "a a a 404");
-    assert_eq!(get_with(&[], &["w.test Prefix /p/ a"], &urls), "a a a 404");
-    assert_eq!(
-        get_with(&[], &["w.test ImplementationSpecific /p a"], &urls),
-        "a a a a"
-    );
-    assert_eq!(
-        get_with(&[], &["w.test ImplementationSpecific  a"], &urls),
-        "a a a a",
-        "no path"
-    );
+    for path in ["/p", "/p/"] {
+        let cluster = with_ingress(&[], &[prefix("w.test", path, "a")]);
+        assert_eq!(cluster.get("http://w.test/p"), served_by("a"), "{path}");
+        assert_eq!(cluster.get("http://w.test/p/"), served_by("a"), "{path}");
+        assert_eq!(cluster.get("http://w.test/p/q"), served_by("a"), "{path}");
+        assert_eq!(cluster.get("http://w.test/pq"), Status(404), "{path}");
+    }
+
+    for path in ["/p", ""] {
+        let cluster = with_ingress(&[], &[implementation_specific("w.test", path, "a")]);
+        for url in [
+            "http://w.test/p",
+            "http://w.test/p/",
+            "http://w.test/p/q",
+            "http://w.test/pq",
+        ] {
+            assert_eq!(cluster.get(url), served_by("a"), "{path}: {url}");
+        }
+    }
 
     let regex = [("use-regex", "true")];
-    assert_eq!(
-        get_with(&regex, &["w.test Prefix /p/?[q-z]{1}$ a"], &urls),
-        "404 404 a a"
-    );
+    let cluster = with_ingress(&regex, &[prefix("w.test", "/p/?[q-z]{1}$", "a")]);
+    assert_eq!(cluster.get("http://w.test/p"), Status(404));
+    assert_eq!(cluster.get("http://w.test/p/"), Status(404));
+    assert_eq!(cluster.get("http://w.test/p/q"), served_by("a"));
+    assert_eq!(cluster.get("http://w.test/pq"), served_by("a"));
 
-    let urls = [
-        "http://w.test/p/%2e%2e/x",
-        "http://w.test/x/..//p",
-        "http://w.test/..",
-        "http://w.test/%70",
-    ];
-    assert_eq!(get_with(&[], &["w.test Prefix /p a"], &urls), "404 a 400 a");
+    let cluster = with_ingress(&[], &[prefix("w.test", "/p", "a")]);
+    assert_eq!(cluster.get("http://w.test/p/%2e%2e/x"), Status(404));
+    assert_eq!(cluster.get("http://w.test/x/..//p"), served_by("a"));
+    assert_eq!(cluster.get("http://w.test/.."), Status(400));
+    assert_eq!(cluster.get("http://w.test/%70"), served_by("a"));
 }
 
 #[test]
 fn exact_and_long_paths_take_precedence() {
-    let rules = ["w.test Prefix /p a", "w.test Prefix /p/q b", "w.test Exact /p b"];
-    assert_eq!(
-        get_with(
-            &[],
-            &rules,
-            &["http://w.test/p/x", "http://w.test/p/q/r", "http://w.test/p"]
-        ),
-        "a b b"
-    );
+    let rules = [
+        prefix("w.test", "/p", "a"),
+        prefix("w.test", "/p/q", "b"),
+        exact("w.test", "/p", "b"),
+    ];
+    let cluster = with_ingress(&[], &rules);
+    assert_eq!(cluster.get("http://w.test/p/x"), served_by("a"));
+    assert_eq!(cluster.get("http://w.test/p/q/r"), served_by("b"));
+    assert_eq!(cluster.get("http://w.test/p"), served_by("b"));
 }
 
 #[test]
 fn exact_hosts_take_precedence_over_wildcards_for_one_label() {
-    let rules = ["*.w.test Prefix / a", "x.w.test Prefix / b"];
-    let urls = [
-        "http://y.w.test/",
-        "http://X.w.test.:80/",
-        "http://w.test/",
-        "http://y.y.w.test/",
-    ];
-    assert_eq!(get_with(&[], &rules, &urls), "a b 404 404");
+    let rules = [prefix("*.w.test", "/", "a"), prefix("x.w.test", "/", "b")];
+    let cluster = with_ingress(&[], &rules);
+    assert_eq!(cluster.get("http://y.w.test/"), served_by("a"));
+    assert_eq!(cluster.get("http://X.w.test.:80/"), served_by("b"));
+    assert_eq!(cluster.get("http://w.test/"), Status(404));
+    assert_eq!(cluster.get("http://y.y.w.test/"), Status(404));
 
-    let rules = ["x.test Prefix /x a", "- Prefix / b"];
-    assert_eq!(
-        get_with(
-            &[],
-            &rules,
-            &["http://x.test/", "http://x.test/x", "http://y.test/"]
-        ),
-        "404 a b"
-    );
+    let rules = [prefix("x.test", "/x", "a"), prefix("", "/", "b")];
+    let cluster = with_ingress(&[], &rules);
+    assert_eq!(cluster.get("http://x.test/"), Status(404));
+    assert_eq!(cluster.get("http://x.test/x"), served_by("a"));
+    assert_eq!(cluster.get("http://y.test/"), served_by("b"));
 }
 
 fn default_backend(name: &str) -> Value {
@@ -106,23 +104,26 @@ fn default_backend(name: &str) -> Value {
 fn default_backends_serve_what_no_rule_matches() {
     let mut cluster = Cluster::new();
     cluster.ingress_with("all", &[], &[], default_backend("a"));
-    cluster.ingress("w", &[], &["w.test Prefix /p b"]);
-    assert_eq!(
-        cluster.get(&["http://x.test/", "http://w.test/q", "http://w.test/p"]),
-        "a a b"
-    );
+    cluster.ingress("w", &[], &[prefix("w.test", "/p", "b")]);
+    assert_eq!(cluster.get("http://x.test/"), served_by("a"));
+    assert_eq!(cluster.get("http://w.test/q"), served_by("a"));
+    assert_eq!(cluster.get("http://w.test/p"), served_by("b"));
 
-    cluster.ingress_with("own", &[], &["o.test Prefix /p a"], default_backend("b"));
-    assert_eq!(
-        cluster.get(&["http://o.test/q", "http://o.test/p", "http://w.test/q"]),
-        "b a a"
-    );
+    cluster.ingress_with("own", &[], &[prefix("o.test", "/p", "a")], default_backend("b"));
+    assert_eq!(cluster.get("http://o.test/q"), served_by("b"));
+    assert_eq!(cluster.get("http://o.test/p"), served_by("a"));
+    assert_eq!(cluster.get("http://w.test/q"), served_by("a"));
 
     let moved = [("permanent-redirect", "https://n.test")];
-    cluster.ingress_with("own", &moved, &["o.test Prefix /p a"], default_backend("b"));
+    cluster.ingress_with(
+        "own",
+        &moved,
+        &[prefix("o.test", "/p", "a")],
+        default_backend("b"),
+    );
     assert_eq!(
-        cluster.get(&["http://o.test/q"]),
-        "301:https://n.test",
+        cluster.get("http://o.test/q"),
+        redirect_to(301, "https://n.test"),
         "annotations apply"
     );
 }
@@ -130,44 +131,53 @@ fn default_backends_serve_what_no_rule_matches() {
 #[test]
 fn backends_are_found_by_every_name_of_their_port() {
     for port in ["http", "80", "8080"] {
-        let rule = format!("w.test Prefix / a:{port}");
-        assert_eq!(get_with(&[], &[&rule], &["http://w.test/"]), "a", "{port}");
+        let cluster = with_ingress(&[], &[prefix("w.test", "/", &format!("a:{port}"))]);
+        assert_eq!(cluster.get("http://w.test/"), served_by("a"), "{port}");
     }
 
-    assert_eq!(
-        get_with(&[], &["w.test Prefix / a:81"], &["http://w.test/"]),
-        "503"
-    );
-    assert_eq!(
-        get_with(&[], &["w.test Prefix / missing"], &["http://w.test/"]),
-        "503"
-    );
+    for backend in ["a:81", "missing"] {
+        let cluster = with_ingress(&[], &[prefix("w.test", "/", backend)]);
+        assert_eq!(cluster.get("http://w.test/"), Status(503), "{backend}");
+    }
 }
 
-fn endpoints(cluster: &Cluster) -> String {
-    format!("{:?}", Get::new(&cluster.desired(), "http://w.test/").endpoints())
+fn endpoints(cluster: &Cluster, url: &str) -> Endpoints {
+    Get::new(&cluster.desired(), url).endpoints()
+}
+
+fn one_address(address: &str) -> Endpoints {
+    Endpoints::Addresses(vec![address.parse().unwrap()])
+}
+
+fn external_name(host: &str, port: u16) -> Endpoints {
+    Endpoints::Name {
+        host: host.to_string(),
+        port,
+    }
 }
 
 #[test]
 fn terminating_pods_serve_while_no_other_is_ready() {
     let mut cluster = Cluster::new();
     cluster.ingress("w", &[], ROOT);
-    cluster.endpoints(
-        "a",
-        "http",
-        &[("10.244.0.1", true, true), ("10.244.0.3", false, true)],
+    cluster.endpoints("a", "http", &[ready("10.244.0.1"), terminating("10.244.0.3")]);
+    assert_eq!(
+        endpoints(&cluster, "http://w.test/"),
+        one_address("10.244.0.1:8080")
     );
-    assert_eq!(endpoints(&cluster), "Addresses([10.244.0.1:8080])");
 
     cluster.endpoints(
         "a",
         "http",
-        &[("10.244.0.1", false, false), ("10.244.0.3", false, true)],
+        &[not_serving("10.244.0.1"), terminating("10.244.0.3")],
     );
-    assert_eq!(endpoints(&cluster), "Addresses([10.244.0.3:8080])");
+    assert_eq!(
+        endpoints(&cluster, "http://w.test/"),
+        one_address("10.244.0.3:8080")
+    );
 
-    cluster.endpoints("a", "http", &[("10.244.0.1", false, false)]);
-    assert_eq!(cluster.get(&["http://w.test/"]), "503");
+    cluster.endpoints("a", "http", &[not_serving("10.244.0.1")]);
+    assert_eq!(cluster.get("http://w.test/"), Status(503));
 }
 
 #[test]
@@ -175,31 +185,36 @@ fn external_names_are_backends_unless_they_lead_to_the_node() {
     let mut cluster = Cluster::new();
     cluster.ingress("w", &[], ROOT);
     cluster.service("a", json!({"type": "ExternalName", "externalName": "a.test"}));
-    let endpoints = format!("{:?}", Get::new(&cluster.desired(), "http://w.test/").endpoints());
-    assert_eq!(endpoints, "Name { host: \"a.test\", port: 80 }");
+    assert_eq!(endpoints(&cluster, "http://w.test/"), external_name("a.test", 80));
 
     let ports = json!([{"name": "web", "port": 81}]);
     cluster.service(
         "b",
         json!({"type": "ExternalName", "externalName": "b.test.", "ports": ports}),
     );
-    cluster.ingress("v", &[], &["v.test Prefix / b:web"]);
-    let endpoints = format!("{:?}", Get::new(&cluster.desired(), "http://v.test/").endpoints());
-    assert_eq!(endpoints, "Name { host: \"b.test\", port: 81 }");
+    cluster.ingress("v", &[], &[prefix("v.test", "/", "b:web")]);
+
+    assert_eq!(endpoints(&cluster, "http://v.test/"), external_name("b.test", 81));
 
     cluster.service(
         "a",
         json!({"type": "ExternalName", "externalName": "169.254.169.254"}),
     );
-    assert_eq!(cluster.get(&["http://w.test/"]), "503");
+    assert_eq!(cluster.get("http://w.test/"), Status(503));
 }
 
 #[test]
 fn the_older_ingress_keeps_a_path() {
     let mut cluster = Cluster::new();
-    cluster.ingress("z-old", &[], &["w.test Prefix /p a"]);
-    cluster.ingress("new", &[], &["w.test Prefix /p/ b", "w.test Prefix /q b"]);
-    assert_eq!(cluster.get(&["http://w.test/p", "http://w.test/q"]), "a b");
+    cluster.ingress("z-old", &[], &[prefix("w.test", "/p", "a")]);
+    cluster.ingress(
+        "new",
+        &[],
+        &[prefix("w.test", "/p/", "b"), prefix("w.test", "/q", "b")],
+    );
+
+    assert_eq!(cluster.get("http://w.test/p"), served_by("a"));
+    assert_eq!(cluster.get("http://w.test/q"), served_by("b"));
     assert_eq!(
         cluster.problems("new"),
         "w.test/p/ is served by the older Ingress default/z-old"
@@ -207,127 +222,29 @@ fn the_older_ingress_keeps_a_path() {
     assert_eq!(cluster.problems("z-old"), "");
 }
 
-fn get_with_class(annotations: &[(&str, &str)], spec: Value) -> String {
+fn get_with_class(annotations: &[(&str, &str)], spec: Value) -> Outcome {
     let mut cluster = Cluster::new();
     cluster.ingress_with("w", annotations, ROOT, spec);
-    cluster.get(&["http://w.test/"])
+    cluster.get("http://w.test/")
 }
 
 #[test]
 fn ingresses_of_other_controllers_are_left_alone() {
-    assert_eq!(get_with_class(&[], json!({"ingressClassName": "other"})), "404");
-    assert_eq!(get_with_class(&[], json!({"ingressClassName": "nginx"})), "a");
+    assert_eq!(
+        get_with_class(&[], json!({"ingressClassName": "other"})),
+        Status(404)
+    );
+    assert_eq!(
+        get_with_class(&[], json!({"ingressClassName": "nginx"})),
+        served_by("a")
+    );
     assert_eq!(
         get_with_class(&[("kubernetes.io/ingress.class", "nginx")], json!({})),
-        "a"
+        served_by("a")
     );
     assert_eq!(
         get_with_class(&[("kubernetes.io/ingress.class", "traefik")], json!({})),
-        "404"
-    );
-}
-
-#[test]
-fn hosts_with_tls_are_redirected_to_https() {
-    let tls = json!({"tls": [{"hosts": ["w.test"], "secretName": "missing"}]});
-    let urls = ["http://w.test/x?y=1", "https://w.test/x"];
-    let mut cluster = Cluster::new();
-    cluster.ingress_with("w", &[], ROOT, tls.clone());
-    assert_eq!(cluster.get(&urls), "308:https://w.test/x?y=1 a");
-    assert_eq!(
-        cluster.problems("w"),
-        "the default certificate is used: Secret missing: it does not exist"
-    );
-
-    cluster.ingress("acme", &[], &["w.test Exact /.well-known/acme-challenge/t b"]);
-    let urls = [
-        "http://w.test/.well-known/acme-challenge/t",
-        "http://w.test/.well-known/acme-challenge/u",
-    ];
-    assert_eq!(
-        cluster.get(&urls),
-        "b 308:https://w.test/.well-known/acme-challenge/u"
-    );
-
-    cluster.ingress_with("w", &[("ssl-redirect", "false")], ROOT, tls);
-    assert_eq!(cluster.get(&["http://w.test/x"]), "a");
-
-    let forced = get_with(
-        &[("force-ssl-redirect", "true")],
-        ROOT,
-        &["http://w.test:80/", "https://w.test/"],
-    );
-    assert_eq!(forced, "308:https://w.test/ a");
-}
-
-#[test]
-fn redirects_go_where_the_annotations_say() {
-    let root = get_with(
-        &[("app-root", "/app")],
-        ROOT,
-        &["http://w.test/", "http://w.test:8080", "http://w.test/x"],
-    );
-    assert_eq!(root, "302:http://w.test/app 302:http://w.test:8080/app a");
-
-    let permanent = ("permanent-redirect", "https://n.test");
-    let url = &["http://w.test/x"];
-    assert_eq!(get_with(&[permanent], ROOT, url), "301:https://n.test");
-
-    let code = ("permanent-redirect-code", "308");
-    assert_eq!(get_with(&[permanent, code], ROOT, url), "308:https://n.test");
-
-    let temporal = ("temporal-redirect", "https://t.test$request_uri");
-    assert_eq!(
-        get_with(&[permanent, code, temporal], ROOT, url),
-        "302:https://t.test/x"
-    );
-
-    let www = [("from-to-www-redirect", "true")];
-    let urls = [
-        "http://www.w.test/x",
-        "http://www.w.test:8080/x?y",
-        "http://w.test/x",
-    ];
-    assert_eq!(
-        get_with(&www, ROOT, &urls),
-        "308:http://w.test/x 308:http://w.test:8080/x?y a"
-    );
-
-    let urls = ["https://w.test/", "http://www.w.test/x"];
-    assert_eq!(
-        get_with(&www, &["www.w.test Prefix / a"], &urls),
-        "308:https://www.w.test/ a"
-    );
-}
-
-fn rewritten_uri(target: &str, rule: &str, url: &str) -> String {
-    let mut cluster = Cluster::new();
-    cluster.ingress("w", &[("rewrite-target", target)], &[rule]);
-    Get::new(&cluster.desired(), url).forwarded().0
-}
-
-#[test]
-fn rewriting_replaces_the_path_and_keeps_the_query() {
-    assert_eq!(
-        rewritten_uri("/new", "w.test Prefix /old a", "http://w.test/old/x?y=1"),
-        "/new?y=1"
-    );
-
-    let rule = "w.test ImplementationSpecific /old(/|$)(.*) a";
-    assert_eq!(
-        rewritten_uri("/$2", rule, "http://w.test/OLD/x%20y/z"),
-        "/x%20y/z"
-    );
-    assert_eq!(rewritten_uri("/$2$3", rule, "http://w.test/old?y"), "/?y");
-    assert_eq!(
-        rewritten_uri("/$2?a=1", rule, "http://w.test/old/b?y"),
-        "/b?a=1&y"
-    );
-
-    // Written before path types were checked.
-    assert_eq!(
-        rewritten_uri("/$1", "w.test Prefix /old/(.*) a", "http://w.test/old/x"),
-        "/x"
+        Status(404)
     );
 }
 
@@ -337,29 +254,25 @@ fn regexes_affect_only_their_own_ingress() {
     cluster.ingress(
         "w",
         &[("use-regex", "true")],
-        &["w.test ImplementationSpecific /v[0-9]+/.*x a"],
+        &[implementation_specific("w.test", "/v[0-9]+/.*x", "a")],
     );
-    cluster.ingress("e", &[], &["w.test Exact /e b"]);
-    let urls = [
-        "http://w.test/V12/ax/y",
-        "http://w.test/va/x",
-        "http://w.test/e",
-        "http://w.test/E",
-    ];
-    assert_eq!(cluster.get(&urls), "a 404 b 404");
+    cluster.ingress("e", &[], &[exact("w.test", "/e", "b")]);
+
+    assert_eq!(cluster.get("http://w.test/V12/ax/y"), served_by("a"));
+    assert_eq!(cluster.get("http://w.test/va/x"), Status(404));
+    assert_eq!(cluster.get("http://w.test/e"), served_by("b"));
+    assert_eq!(cluster.get("http://w.test/E"), Status(404));
 
     cluster.ingress(
         "w",
         &[("use-regex", "true")],
         &[
-            "w.test ImplementationSpecific /(?!admin) a",
-            r"w.test ImplementationSpecific /(a)\1 b",
+            implementation_specific("w.test", "/(?!admin)", "a"),
+            implementation_specific("w.test", r"/(a)\1", "b"),
         ],
     );
-    assert_eq!(
-        cluster.get(&["http://w.test/shop", "http://w.test/Admin/x"]),
-        "a 404"
-    );
+    assert_eq!(cluster.get("http://w.test/shop"), served_by("a"));
+    assert_eq!(cluster.get("http://w.test/Admin/x"), Status(404));
     assert!(
         cluster.problems("w").starts_with(r"/(a)\1 is not served: "),
         "{}",
@@ -369,16 +282,21 @@ fn regexes_affect_only_their_own_ingress() {
 
 #[test]
 fn patterns_beyond_the_budget_close_their_ingress() {
-    let rules: Vec<String> = (0..10)
-        .map(|number| format!("w.test ImplementationSpecific /p{number}/(?:(?:1{{1000}}){{20}})? a"))
+    let paths: Vec<String> = (0..10)
+        .map(|number| format!("/p{number}/(?:(?:1{{1000}}){{20}})?"))
         .collect();
-    let rules: Vec<&str> = rules.iter().map(String::as_str).collect();
+    let rules: Vec<Rule<'_>> = paths
+        .iter()
+        .map(|path| implementation_specific("w.test", path, "a"))
+        .collect();
+
     let mut cluster = Cluster::new();
     cluster.ingress("w", &[("use-regex", "true")], &rules);
-    cluster.ingress("open", &[], &["w.test Prefix / b"]);
+    cluster.ingress("open", &[], &[prefix("w.test", "/", "b")]);
 
-    let urls = ["http://w.test/p0/", "http://w.test/P9/", "http://w.test/other"];
-    assert_eq!(cluster.get(&urls), "503 503 b");
+    assert_eq!(cluster.get("http://w.test/p0/"), Status(503));
+    assert_eq!(cluster.get("http://w.test/P9/"), Status(503));
+    assert_eq!(cluster.get("http://w.test/other"), served_by("b"));
 
     let problems = cluster.problems("w");
     assert!(problems.contains("spec.rules.http.paths.path"), "{problems}");
@@ -387,20 +305,19 @@ fn patterns_beyond_the_budget_close_their_ingress() {
 
 #[test]
 fn a_restriction_that_cannot_be_served_closes_its_paths() {
-    let url = &["http://w.test/"];
     assert_eq!(
-        get_with(&[("auth-type", "digest"), ("auth-secret", "s")], ROOT, url),
-        "503"
+        get_root_with(&[("auth-type", "digest"), ("auth-secret", "s")]),
+        Status(503)
     );
     assert_eq!(
-        get_with(&[("auth-type", "basic"), ("auth-secret", "other/s")], ROOT, url),
-        "503"
+        get_root_with(&[("auth-type", "basic"), ("auth-secret", "other/s")]),
+        Status(503)
     );
     assert_eq!(
-        get_with(&[("auth-type", "basic"), ("auth-secret", "missing")], ROOT, url),
-        "503"
+        get_root_with(&[("auth-type", "basic"), ("auth-secret", "missing")]),
+        Status(503)
     );
-    assert_eq!(get_with(&[("auth-tls-secret", "default/ca")], ROOT, url), "503");
+    assert_eq!(get_root_with(&[("auth-tls-secret", "default/ca")]), Status(503));
 
     for invalid in [
         "http://169.254.169.254/",
@@ -409,156 +326,38 @@ fn a_restriction_that_cannot_be_served_closes_its_paths() {
         "http:///$uri",
         "http://a:b/",
     ] {
-        assert_eq!(get_with(&[("auth-url", invalid)], ROOT, url), "503", "{invalid}");
+        assert_eq!(get_root_with(&[("auth-url", invalid)]), Status(503), "{invalid}");
     }
 
     assert_eq!(
-        get_with(&[("whitelist-source-range", "10.0.0.0/8,x")], ROOT, url),
-        "503"
+        get_root_with(&[("whitelist-source-range", "10.0.0.0/8,x")]),
+        Status(503)
     );
     assert_eq!(
-        get_with(&[("server-snippet", "client_max_body_size 1m;")], ROOT, url),
-        "a"
+        get_root_with(&[("server-snippet", "client_max_body_size 1m;")]),
+        served_by("a")
     );
 
     let mut cluster = Cluster::new();
     cluster.secret("s", &[("auth", "u:$apr1$x$y")]);
     cluster.ingress("w", &[("auth-type", "basic"), ("auth-secret", "s")], ROOT);
-    assert_eq!(cluster.get(url), "a");
+    assert_eq!(cluster.get("http://w.test/"), served_by("a"));
 }
 
 #[test]
 fn source_ranges_refuse_clients() {
-    let url = &["http://w.test/"];
     assert_eq!(
-        get_with(&[("whitelist-source-range", "10.9.0.0/16")], ROOT, url),
-        "403"
-    );
-    assert_eq!(
-        get_with(&[("allowlist-source-range", "10.9.0.0/16, 192.0.2.7")], ROOT, url),
-        "a"
+        get_root_with(&[("whitelist-source-range", "10.9.0.0/16")]),
+        Status(403)
     );
     assert_eq!(
-        get_with(&[("denylist-source-range", "192.0.2.0/24")], ROOT, url),
-        "403"
+        get_root_with(&[("allowlist-source-range", "10.9.0.0/16, 192.0.2.7")]),
+        served_by("a")
     );
-}
-
-fn canary<'a>(extra: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
-    [&[("canary", "true")], extra].concat()
-}
-
-fn backends_by_header(cluster: &Cluster, name: &'static str, values: &[&str]) -> String {
-    let desired = cluster.desired();
-    values
-        .iter()
-        .map(|value| Get::new(&desired, "http://w.test/").header(name, value).result())
-        .collect()
-}
-
-#[test]
-fn canaries_get_their_share() {
-    let mut cluster = Cluster::new();
-    cluster.ingress("c", &canary(&[("canary-weight", "100")]), &["w.test Prefix / b"]);
-    assert_eq!(cluster.get(&["http://w.test/"]), "404");
     assert_eq!(
-        cluster.problems("c"),
-        "this canary receives no requests: no other Ingress in its namespace serves w.test/"
+        get_root_with(&[("denylist-source-range", "192.0.2.0/24")]),
+        Status(403)
     );
-
-    cluster.ingress("w", &[], ROOT);
-
-    cluster.ingress("c", &canary(&[("canary-by-header", "X")]), &["w.test Prefix / b"]);
-    assert_eq!(
-        backends_by_header(&cluster, "x", &["always", "never", "maybe"]),
-        "baa"
-    );
-
-    let pattern = [
-        ("canary-by-header", "X"),
-        ("canary-by-header-pattern", "^v[0-9]$"),
-    ];
-    cluster.ingress("c", &canary(&pattern), &["w.test Prefix / b"]);
-    assert_eq!(backends_by_header(&cluster, "x", &["v1", "V1", "always"]), "baa");
-
-    let value = [
-        ("canary-by-header", "X"),
-        ("canary-by-header-value", "v1"),
-        ("canary-weight", "100"),
-    ];
-    cluster.ingress("c", &canary(&value), &["w.test Prefix / b"]);
-    assert_eq!(
-        backends_by_header(&cluster, "x", &["v1", "never"]),
-        "bb",
-        "another value is ignored"
-    );
-
-    cluster.ingress("c", &canary(&[("canary-by-cookie", "c")]), &["w.test Prefix / b"]);
-    assert_eq!(
-        backends_by_header(&cluster, "cookie", &["c=always", "c=never", "d=1"]),
-        "baa"
-    );
-
-    for (weight, total, share) in [
-        ("0", "100", 0),
-        ("100", "100", 200),
-        ("50", "100", 100),
-        ("1", "4", 50),
-    ] {
-        let weights = [("canary-weight", weight), ("canary-weight-total", total)];
-        cluster.ingress("c", &canary(&weights), &["w.test Prefix / b"]);
-        let desired = cluster.desired();
-        let result = |n: u32| {
-            Get::new(&desired, "http://w.test/")
-                .random(f64::from(n) / 200.0)
-                .result()
-        };
-
-        assert_eq!(
-            (0..200).filter(|n| result(*n) == "b").count(),
-            share,
-            "{weight} of {total}"
-        );
-    }
-
-    cluster.endpoints("b", "", &[]);
-    cluster.ingress("c", &canary(&[("canary-weight", "100")]), &["w.test Prefix / b"]);
-    assert_eq!(
-        cluster.get(&["http://w.test/"]),
-        "a",
-        "the canary has no endpoint"
-    );
-}
-
-#[test]
-fn several_canaries_add_up_and_stay_at_their_host() {
-    let mut cluster = Cluster::new();
-    cluster.service("c", json!({"ports": [{"port": 80}]}));
-    cluster.endpoints("c", "", &[("10.244.0.3", true, true)]);
-    cluster.ingress("w", &[], ROOT);
-    cluster.ingress("other", &[], &["o.test Prefix / a"]);
-
-    cluster.ingress(
-        "one",
-        &[("canary", "true"), ("canary-weight", "30")],
-        &["w.test Prefix / b"],
-    );
-    let header = ("canary-by-header", "X");
-    cluster.ingress(
-        "two",
-        &[("canary", "true"), ("canary-weight", "30"), header],
-        &["w.test Prefix / c"],
-    );
-
-    let desired = cluster.desired();
-    let results = [0.0, 0.3, 0.6].map(|random| Get::new(&desired, "http://w.test/").random(random).result());
-    assert_eq!(results, ["b", "c", "a"]);
-
-    let chosen = Get::new(&desired, "http://w.test/")
-        .random(0.0)
-        .header("x", "always");
-    assert_eq!(chosen.result(), "c");
-    assert_eq!(Get::new(&desired, "http://o.test/").random(0.0).result(), "a");
 }
 
 #[test]
@@ -567,7 +366,8 @@ fn preflight_requests_are_answered_and_responses_allow_the_origin() {
     cluster.ingress("w", &[("enable-cors", "true")], ROOT);
     let desired = cluster.desired();
     let options = Get::new(&desired, "http://w.test/").method(Method::OPTIONS);
-    assert_eq!(options.result(), "204");
+
+    assert_eq!(options.outcome(), Status(204));
     assert_eq!(options.response_headers(401)["access-control-allow-origin"], "*");
 
     cluster.ingress(
@@ -579,24 +379,26 @@ fn preflight_requests_are_answered_and_responses_allow_the_origin() {
         ROOT,
     );
     let desired = cluster.desired();
-    for (origin, result) in [
-        ("https://X.a.b", "204"),
-        ("http://c.d:80", "204"),
-        ("https://x.y.a.b", "a"),
-        ("https://.a.b", "a"),
-        ("http://x.a.b", "a"),
-        ("https://a.b", "a"),
+    for (origin, is_allowed) in [
+        ("https://X.a.b", true),
+        ("http://c.d:80", true),
+        ("https://x.y.a.b", false),
+        ("https://.a.b", false),
+        ("http://x.a.b", false),
+        ("https://a.b", false),
     ] {
         let options = Get::new(&desired, "http://w.test/")
             .method(Method::OPTIONS)
             .header("origin", origin);
-        assert_eq!(options.result(), result, "{origin}");
+        let expected = if is_allowed { Status(204) } else { served_by("a") };
+        assert_eq!(options.outcome(), expected, "{origin}");
 
-        let allowed = options
-            .response_headers(200)
-            .get("access-control-allow-origin")
-            .cloned();
-        assert_eq!(allowed.is_some(), result == "204");
+        let headers = options.response_headers(200);
+        assert_eq!(
+            headers.contains_key("access-control-allow-origin"),
+            is_allowed,
+            "{origin}"
+        );
     }
 }
 
@@ -608,14 +410,16 @@ fn aliases_lead_to_the_same_host() {
         &[("server-alias", "v.test,x.test"), ("upstream-vhost", "u.test")],
         ROOT,
     );
-    cluster.ingress("x", &[], &["x.test Prefix / b"]);
-    assert_eq!(cluster.get(&["http://v.test/", "http://x.test/"]), "a b");
+    cluster.ingress("x", &[], &[prefix("x.test", "/", "b")]);
+
+    assert_eq!(cluster.get("http://v.test/"), served_by("a"));
+    assert_eq!(cluster.get("http://x.test/"), served_by("b"));
     assert_eq!(
         cluster.problems("w"),
         "server-alias x.test is not served: another rule already uses this host"
     );
     assert_eq!(
-        Get::new(&cluster.desired(), "http://v.test/").forwarded().1["host"],
+        Get::new(&cluster.desired(), "http://v.test/").forwarded().headers["host"],
         "u.test"
     );
 }
@@ -634,26 +438,26 @@ fn backends_see_the_client_and_not_what_it_claims() {
         .header("remote_user", "root")
         .header("te", "gzip, trailers");
 
-    let (_, headers) = request.forwarded();
-    let lines: Vec<String> = headers
+    let headers = request.forwarded().headers;
+    let mut fields: Vec<(&str, &str)> = headers
         .iter()
-        .map(|(name, value)| format!("{name}={}", value.to_str().unwrap()))
+        .map(|(name, value)| (name.as_str(), value.to_str().unwrap()))
         .collect();
-    let mut lines: Vec<&str> = lines.iter().map(String::as_str).collect();
-    lines.sort_unstable();
+    fields.sort_unstable();
+
     assert_eq!(
-        lines,
+        fields,
         [
-            "host=w.test:81",
-            "x-forwarded-for=192.0.2.7",
-            "x-forwarded-host=w.test:81",
-            "x-forwarded-port=80",
-            "x-forwarded-proto=http",
-            "x-forwarded-scheme=http",
-            "x-original-forwarded-for=1.2.3.4",
-            "x-real-ip=192.0.2.7",
-            "x-request-id=id",
-            "x-scheme=http",
+            ("host", "w.test:81"),
+            ("x-forwarded-for", "192.0.2.7"),
+            ("x-forwarded-host", "w.test:81"),
+            ("x-forwarded-port", "80"),
+            ("x-forwarded-proto", "http"),
+            ("x-forwarded-scheme", "http"),
+            ("x-original-forwarded-for", "1.2.3.4"),
+            ("x-real-ip", "192.0.2.7"),
+            ("x-request-id", "id"),
+            ("x-scheme", "http"),
         ]
     );
 }
@@ -678,7 +482,7 @@ fn snippets_change_headers_or_are_refused() {
         ROOT,
     );
     assert!(response_headers(&cluster).is_empty());
-    assert_eq!(cluster.get(&["http://w.test/"]), "a");
+    assert_eq!(cluster.get("http://w.test/"), served_by("a"));
     assert_eq!(
         cluster.problems("w"),
         "configuration-snippet: refused: only header changes and access restrictions are supported, not \
@@ -710,16 +514,10 @@ fn certificates_go_by_tls_hosts_then_by_their_names() {
     cluster.ingress_with("w", &[], ROOT, tls);
 
     let table = cluster.desired().table;
-    let names = |host| {
-        table
-            .certificate(host)
-            .map(|certificate| certificate.names.join(","))
-    };
-
-    assert_eq!(names("w.test").as_deref(), Some("w.test"));
-    assert_eq!(names("a.w.test").as_deref(), Some("*.w.test"));
-    assert_eq!(names("a.a.w.test"), None);
-    assert_eq!(names("v.test"), None);
+    assert_eq!(table.certificate("w.test").unwrap().names, ["w.test"]);
+    assert_eq!(table.certificate("a.w.test").unwrap().names, ["*.w.test"]);
+    assert!(table.certificate("a.a.w.test").is_none());
+    assert!(table.certificate("v.test").is_none());
     assert_eq!(
         cluster.problems("w"),
         "the default certificate is used: Secret other: it is for x.test, not for v.test"
@@ -733,28 +531,19 @@ fn certificates_go_by_tls_hosts_then_by_their_names() {
 }
 
 #[test]
-fn app_root_needs_no_rule_for_the_root() {
-    let urls = [
-        "http://w.test/",
-        "http://w.test/x",
-        "http://w.test/jenkins",
-        "http://v.test/",
-    ];
-    let rules = ["w.test Prefix /jenkins a"];
-    assert_eq!(
-        get_with(&[("app-root", "/jenkins")], &rules, &urls),
-        "302:http://w.test/jenkins 404 a 404"
-    );
-}
-
-#[test]
 fn load_balancers_may_ask_for_the_health_of_the_ingress() {
-    let urls = [
-        "http://192.0.2.1/healthz",
-        "http://w.test/healthz",
-        "http://192.0.2.1/healthz/x",
-    ];
-    assert_eq!(get_with(&[], ROOT, &urls), "200 a 404");
-    assert_eq!(get_with(&[], &["- Prefix / a"], &urls), "200 200 a");
-    assert_eq!(get_with(&[], &["- Prefix /healthz a"], &urls), "a a a");
+    let cluster = with_ingress(&[], ROOT);
+    assert_eq!(cluster.get("http://192.0.2.1/healthz"), Status(200));
+    assert_eq!(cluster.get("http://w.test/healthz"), served_by("a"));
+    assert_eq!(cluster.get("http://192.0.2.1/healthz/x"), Status(404));
+
+    let cluster = with_ingress(&[], &[prefix("", "/", "a")]);
+    assert_eq!(cluster.get("http://192.0.2.1/healthz"), Status(200));
+    assert_eq!(cluster.get("http://w.test/healthz"), Status(200));
+    assert_eq!(cluster.get("http://192.0.2.1/healthz/x"), served_by("a"));
+
+    let cluster = with_ingress(&[], &[prefix("", "/healthz", "a")]);
+    assert_eq!(cluster.get("http://192.0.2.1/healthz"), served_by("a"));
+    assert_eq!(cluster.get("http://w.test/healthz"), served_by("a"));
+    assert_eq!(cluster.get("http://192.0.2.1/healthz/x"), served_by("a"));
 }

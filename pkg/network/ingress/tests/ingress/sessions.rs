@@ -2,50 +2,52 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::Get;
-use crate::world::{AUTH, C, pod, world};
+use crate::cluster::{Cluster, Get, ROOT, prefix, ready};
+use crate::world::{AUTH, C, Response, World, pod, world};
+
+/// The request header that returns the affinity cookie of a response.
+fn cookie_header(response: &Response) -> String {
+    let cookie = response.header("set-cookie").unwrap();
+    let value = cookie.split([';', '=']).nth(1).unwrap();
+    format!("Cookie: INGRESSCOOKIE={value}\r\n")
+}
 
 #[test]
 fn a_hash_of_the_address_keeps_a_client_at_one_pod() {
     world(|w| {
-        w.cluster.endpoints(
-            "a",
-            "http",
-            &[("10.244.0.1", true, true), ("10.244.0.2", true, true)],
-        );
+        w.cluster
+            .endpoints("a", "http", &[ready("10.244.0.1"), ready("10.244.0.2")]);
         for value in ["$binary_remote_addr", "$remote_addr", "$request_uri"] {
             w.serve(&[("upstream-hash-by", value)]);
-            let pods: BTreeSet<String> = (0..12).map(|_| w.get("/").body[..1].to_string()).collect();
+            let pods: BTreeSet<String> = (0..12).map(|_| w.get("/").pod_name().to_string()).collect();
             assert_eq!(pods.len(), 1, "{value}");
         }
     });
+}
+
+fn serve_canary(w: &mut World, weight: &str, behavior: &str) {
+    let annotations = [
+        ("canary", "true"),
+        ("canary-weight", weight),
+        ("affinity-canary-behavior", behavior),
+    ];
+    w.cluster
+        .ingress("c", &annotations, &[prefix("w.test", "/", "b")]);
+    w.apply();
 }
 
 #[test]
 fn a_cookie_keeps_a_client_at_a_canary_unless_that_is_legacy() {
     world(|w| {
         w.serve(&[("affinity", "cookie")]);
-        let mut canary = |weight: &str, behavior: &str, cookie: &str| {
-            let annotations = [
-                ("canary", "true"),
-                ("canary-weight", weight),
-                ("affinity-canary-behavior", behavior),
-            ];
-            w.cluster.ingress("c", &annotations, &["w.test Prefix / b"]);
-            w.apply();
-            w.send("GET /", cookie)
-        };
+        serve_canary(w, "100", "sticky");
+        let cookie = cookie_header(&w.get("/"));
 
-        let first = canary("100", "sticky", "");
-        let value = first
-            .header("set-cookie")
-            .unwrap()
-            .split([';', '='])
-            .nth(1)
-            .unwrap();
-        let cookie = format!("Cookie: INGRESSCOOKIE={value}\r\n");
-        assert!(canary("0", "sticky", &cookie).body.starts_with("b\n"));
-        assert!(canary("0", "legacy", &cookie).body.starts_with("a\n"));
+        serve_canary(w, "0", "sticky");
+        assert_eq!(w.send("GET /", &cookie).pod_name(), "b");
+
+        serve_canary(w, "0", "legacy");
+        assert_eq!(w.send("GET /", &cookie).pod_name(), "a");
     });
 }
 
@@ -62,67 +64,73 @@ fn the_authentication_service_gets_the_id_and_may_set_cookies_with_errors() {
         });
 
         let url = format!("http://{AUTH}/");
-        let snippet = "auth_request_set $email $upstream_http_x_email; proxy_set_header X-User $email; proxy_ssl_server_name on;";
+        let snippet = "auth_request_set $email $upstream_http_x_email; proxy_set_header X-User $email; \
+                       proxy_ssl_server_name on;";
         w.serve(&[("auth-url", &url), ("configuration-snippet", snippet)]);
         let allowed = w.send("GET /", "X-Request-Id: 7\r\nX-User: root\r\n");
-        assert!(
-            allowed.body.contains("\nx-user: ann\n") && !allowed.body.contains("root"),
-            "{allowed:?}"
-        );
+
+        assert!(allowed.body.contains("\nx-user: ann\n"), "{allowed:?}");
+        assert!(!allowed.body.contains("root"), "{allowed:?}");
 
         pod(C, |_| "HTTP/1.1 503 X\r\nContent-Length: 0\r\n\r\n".to_string());
-        w.cluster.endpoints("a", "http", &[("10.244.0.3", true, true)]);
+        w.cluster.endpoints("a", "http", &[ready("10.244.0.3")]);
         for (always, cookie) in [("false", None), ("true", Some("s=1"))] {
             w.serve(&[("auth-url", &url), ("auth-always-set-cookie", always)]);
             let response = w.send("GET /", "X-Request-Id: 7\r\n");
-            assert_eq!((response.status, response.header("set-cookie")), (503, cookie));
+            assert_eq!(response.status, 503);
+            assert_eq!(response.header("set-cookie"), cookie);
         }
     });
 }
 
 #[test]
 fn snippets_and_prefixes_tell_the_backend_about_the_request() {
-    let mut cluster = crate::cluster::Cluster::new();
-    let snippet = r#"more_set_headers "Request-Id: $req_id"; proxy_set_header X-Seen "$request_id $server_name$uri$is_args$args";"#;
+    let mut cluster = Cluster::new();
+    let snippet = r#"more_set_headers "Request-Id: $req_id";
+        proxy_set_header X-Seen "$request_id $server_name$uri$is_args$args";"#;
     let annotations = [("configuration-snippet", snippet), ("x-forwarded-prefix", "/app")];
-    cluster.ingress("w", &annotations, &["w.test Prefix / a"]);
+    cluster.ingress("w", &annotations, ROOT);
     let desired = cluster.desired();
     let get = Get::new(&desired, "http://w.test/x?y").header("x-forwarded-host", "proxy.test");
+
     assert_eq!(get.response_headers(200)["request-id"], "id");
 
-    let (_, headers) = get.forwarded();
-    let found = ["x-seen", "x-forwarded-prefix", "x-original-forwarded-host"]
-        .map(|name| headers[name].to_str().unwrap());
-    assert_eq!(found, ["id w.test/x?y", "/app", "proxy.test"]);
+    let headers = get.forwarded().headers;
+    assert_eq!(headers["x-seen"], "id w.test/x?y");
+    assert_eq!(headers["x-forwarded-prefix"], "/app");
+    assert_eq!(headers["x-original-forwarded-host"], "proxy.test");
+}
+
+fn get_with_replacements(w: &mut World, [from, to, domain, path]: [&str; 4]) -> Response {
+    w.serve(&[
+        ("proxy-redirect-from", from),
+        ("proxy-redirect-to", to),
+        ("proxy-cookie-domain", domain),
+        ("proxy-cookie-path", path),
+    ]);
+    w.get("/")
 }
 
 #[test]
 fn redirects_and_cookies_of_a_backend_get_its_public_address() {
     world(|w| {
         pod(C, |_| {
-            "HTTP/1.1 302 X\r\nLocation: http://inner/x\r\nRefresh: 5; url=http://inner/y\r\nContent-Length: 0\r\n\
-             Set-Cookie: path=/; Domain=.Inner; Path=/x; HttpOnly\r\n\r\n"
+            "HTTP/1.1 302 X\r\nLocation: http://inner/x\r\nRefresh: 5; url=http://inner/y\r\n\
+             Content-Length: 0\r\nSet-Cookie: path=/; Domain=.Inner; Path=/x; HttpOnly\r\n\r\n"
                 .to_string()
         });
 
-        w.cluster.endpoints("a", "http", &[("10.244.0.3", true, true)]);
-        let mut headers = |values: [&str; 4]| {
-            let names = [
-                "proxy-redirect-from",
-                "proxy-redirect-to",
-                "proxy-cookie-domain",
-                "proxy-cookie-path",
-            ];
-            w.serve(&Vec::from_iter(names.into_iter().zip(values)));
-            let response = w.get("/");
-            ["location", "refresh", "set-cookie"]
-                .map(|name| response.header(name).unwrap().to_string())
-                .join(" | ")
-        };
+        w.cluster.endpoints("a", "http", &[ready("10.244.0.3")]);
 
+        let response = get_with_replacements(
+            w,
+            ["http://inner/", "https://$host/app/", "inner w.test", "/ /app/"],
+        );
+        assert_eq!(response.header("location"), Some("https://w.test/app/x"));
+        assert_eq!(response.header("refresh"), Some("5; url=https://w.test/app/y"));
         assert_eq!(
-            headers(["http://inner/", "https://$host/app/", "inner w.test", "/ /app/"]),
-            "https://w.test/app/x | 5; url=https://w.test/app/y | path=/; domain=w.test; path=/app/x; httponly"
+            response.header("set-cookie"),
+            Some("path=/; domain=w.test; path=/app/x; httponly")
         );
 
         for values in [
@@ -130,9 +138,12 @@ fn redirects_and_cookies_of_a_backend_get_its_public_address() {
             ["http://other/", "/", "other w.test", "/y /"],
             ["~.*", "/", "x", "~/ /"],
         ] {
+            let response = get_with_replacements(w, values);
+            assert_eq!(response.header("location"), Some("http://inner/x"));
+            assert_eq!(response.header("refresh"), Some("5; url=http://inner/y"));
             assert_eq!(
-                headers(values),
-                "http://inner/x | 5; url=http://inner/y | path=/; domain=.inner; path=/x; httponly"
+                response.header("set-cookie"),
+                Some("path=/; domain=.inner; path=/x; httponly")
             );
         }
     });
@@ -143,8 +154,11 @@ fn snippets_know_the_backend_and_the_host_in_every_version_of_http() {
     world(|w| {
         let snippet = r#"proxy_set_header X-Seen "$proxy_host $service_name $ingress_name $http_host";"#;
         let annotations = [("configuration-snippet", snippet), ("upstream-vhost", "u.test")];
-        w.cluster
-            .ingress("w", &annotations, &["w.test Prefix / a:http", "- Prefix / b"]);
+        w.cluster.ingress(
+            "w",
+            &annotations,
+            &[prefix("w.test", "/", "a:http"), prefix("", "/", "b")],
+        );
         w.apply();
 
         for version in ["--http1.1", "--http2-prior-knowledge"] {
@@ -165,11 +179,6 @@ fn snippets_know_the_backend_and_the_host_in_every_version_of_http() {
 #[test]
 fn annotations_set_the_attributes_of_the_cookie() {
     world(|w| {
-        let mut cookie = |annotation: (&str, &str), url: &str| {
-            w.serve(&[("affinity", "cookie"), annotation]);
-            w.curl(&["-o", "/dev/null", "-w", "%header{set-cookie}", url])
-        };
-
         let http = "http://w.test/";
         let https = "https://w.test/";
         for (annotation, url, ending) in [
@@ -196,7 +205,9 @@ fn annotations_set_the_attributes_of_the_cookie() {
                 "; Path=/; Secure; HttpOnly",
             ),
         ] {
-            let cookie = cookie(annotation, url);
+            w.serve(&[("affinity", "cookie"), annotation]);
+
+            let cookie = w.curl(&["-o", "/dev/null", "-w", "%header{set-cookie}", url]);
             assert!(cookie.ends_with(ending), "{annotation:?} {url}: {cookie}");
         }
     });
@@ -206,20 +217,14 @@ fn annotations_set_the_attributes_of_the_cookie() {
 fn a_client_keeps_its_pod_when_others_are_added() {
     world(|w| {
         w.serve(&[("affinity", "cookie"), ("affinity-mode", "persistent")]);
-        let first = w.get("/");
-        let value = first
-            .header("set-cookie")
-            .unwrap()
-            .split([';', '='])
-            .nth(1)
-            .unwrap();
-        let cookie = format!("Cookie: INGRESSCOOKIE={value}\r\n");
-        w.cluster.endpoints(
-            "a",
-            "http",
-            &[("10.244.0.1", true, true), ("10.244.0.2", true, true)],
-        );
+        let cookie = cookie_header(&w.get("/"));
+
+        w.cluster
+            .endpoints("a", "http", &[ready("10.244.0.1"), ready("10.244.0.2")]);
         w.apply();
-        assert!((0..4).all(|_| w.send("GET /", &cookie).body.starts_with("a\n")));
+
+        for _ in 0..4 {
+            assert_eq!(w.send("GET /", &cookie).pod_name(), "a");
+        }
     });
 }

@@ -1,18 +1,22 @@
 //! A table that is updated incrementally equals one that is built from the final objects.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use serde_json::json;
+use proptest::sample::{select, subsequence};
+use serde_json::{Value, json};
 use svcnet_ingress::desired::{Changes, Desired};
 use svcnet_ingress::routing::table::{Endpoints, Name};
 use svcnet_model::types::ObjectKey;
 use svcnet_runtime::Update;
 
-use crate::cluster::{Cluster, backend_of};
+use crate::cluster::{Cluster, Rule, backend_of, prefix, ready};
 
-const HOSTS: [&str; 5] = ["a.test", "b.test", "www.a.test", "*.test", "-"];
+const HOSTS: [&str; 5] = ["a.test", "b.test", "www.a.test", "*.test", ""];
+const SERVICES: [&str; 2] = ["a", "b"];
+const PODS: [&str; 3] = ["10.244.0.1", "10.244.0.2", "10.244.0.3"];
 const ANNOTATIONS: [&[(&str, &str)]; 13] = [
     &[],
     &[],
@@ -29,92 +33,108 @@ const ANNOTATIONS: [&[(&str, &str)]; 13] = [
     &[("server-snippet", "deny 10.0.0.1; location /0/x { deny all; }")],
 ];
 
-/// A change of one object. Each number is an arbitrary selector.
-#[derive(Debug)]
-struct Event {
-    /// Selects an Ingress, the endpoints of a Service, or the Secret.
-    kind: usize,
-    object: usize,
-    variant: usize,
-    /// One bit for each of [`HOSTS`].
-    hosts: usize,
+/// A change of one object. Ingresses are identified by a number.
+#[derive(Debug, Clone)]
+enum Event {
+    SetIngress {
+        number: usize,
+        hosts: Vec<&'static str>,
+        service: &'static str,
+        annotations: &'static [(&'static str, &'static str)],
+    },
+    DeleteIngress(usize),
+    SetEndpoints {
+        service: &'static str,
+        count: usize,
+    },
+    SetSecret,
+    DeleteSecret,
 }
 
 fn any_event() -> impl Strategy<Value = Event> {
-    (0..10usize, 0..12usize, 0..26usize, 0..32usize).prop_map(|(kind, object, variant, hosts)| Event {
-        kind,
-        object,
-        variant,
+    let ingress = (
+        0..6usize,
+        subsequence(HOSTS.to_vec(), 0..=HOSTS.len()),
+        select(SERVICES.to_vec()),
+        select(ANNOTATIONS.to_vec()),
+    );
+    let set_ingress = ingress.prop_map(|(number, hosts, service, annotations)| Event::SetIngress {
+        number,
         hosts,
-    })
+        service,
+        annotations,
+    });
+    let set_endpoints = (select(SERVICES.to_vec()), 0..=PODS.len())
+        .prop_map(|(service, count)| Event::SetEndpoints { service, count });
+
+    prop_oneof![
+        5 => set_ingress,
+        1 => (0..6usize).prop_map(Event::DeleteIngress),
+        2 => set_endpoints,
+        1 => Just(Event::SetSecret),
+        1 => Just(Event::DeleteSecret),
+    ]
+}
+
+fn ingress_key(number: usize) -> ObjectKey {
+    ObjectKey::new("default", format!("i{number}"))
+}
+
+/// The fields of an Ingress besides its rules.
+fn spec(number: usize) -> Value {
+    match number % 3 {
+        0 => json!({"defaultBackend": backend_of("a")}),
+        1 => json!({"tls": [{"hosts": ["a.test"], "secretName": "users"}]}),
+        _ => json!({}),
+    }
 }
 
 fn apply(cluster: &mut Cluster, event: Event) -> Changes {
-    let Event {
-        kind,
-        object,
-        variant,
-        hosts,
-    } = event;
-    match kind {
-        0..6 => {
-            let name = format!("i{}", object % 6);
-            let key = ObjectKey::new("default", &name);
+    let secret = ObjectKey::new("default", "users");
+    match event {
+        Event::SetIngress {
+            number,
+            hosts,
+            service,
+            annotations,
+        } => {
+            let key = ingress_key(number);
             let old = cluster.view.ingresses.get(&key).cloned();
-            if kind == 0 {
-                cluster.view.ingresses.set(key.clone(), None);
-            } else {
-                let rule =
-                    |n: usize| format!("{} Prefix /{} {}", HOSTS[n], object % 2, ["a", "b"][variant % 2]);
-                let rules: Vec<String> = (0..HOSTS.len())
-                    .filter(|n| hosts & 1 << n != 0)
-                    .map(rule)
-                    .collect();
-                let rules: Vec<&str> = rules.iter().map(String::as_str).collect();
+            let path = format!("/{}", number % 2);
+            let rules: Vec<Rule<'_>> = hosts.iter().map(|host| prefix(host, &path, service)).collect();
 
-                let spec = match object % 3 {
-                    0 => json!({"defaultBackend": backend_of("a")}),
-                    1 => json!({"tls": [{"hosts": ["a.test"], "secretName": "users"}]}),
-                    _ => json!({}),
-                };
-                cluster.ingress_with(&name, ANNOTATIONS[variant % ANNOTATIONS.len()], &rules, spec);
-            }
+            cluster.ingress_with(&key.name, annotations, &rules, spec(number));
             Changes::of_ingresses([Update { key, old }])
         }
-        6 | 7 => {
-            let name = ["a", "b"][object % 2];
-            let port = ["http", ""][object % 2];
-            let pods = ["10.244.0.1", "10.244.0.2", "10.244.0.3"].map(|pod| (pod, true, true));
-            cluster.endpoints(name, port, &pods[..variant % 4]);
-            Changes::of_services([ObjectKey::new("default", name)])
+        Event::DeleteIngress(number) => {
+            let key = ingress_key(number);
+            let old = cluster.view.ingresses.get(&key).cloned();
+
+            cluster.view.ingresses.set(key.clone(), None);
+            Changes::of_ingresses([Update { key, old }])
         }
-        _ => {
-            let key = ObjectKey::new("default", "users");
-            if variant % 2 == 0 {
-                cluster.secret("users", &[("auth", "u:{SHA}x")]);
-            } else {
-                cluster.view.secrets.set(key.clone(), None);
-            }
-            Changes::of_secret(key)
+        Event::SetEndpoints { service, count } => {
+            let port = if service == "a" { "http" } else { "" };
+            cluster.endpoints(service, port, &PODS.map(ready)[..count]);
+            Changes::of_services([ObjectKey::new("default", service)])
+        }
+        Event::SetSecret => {
+            cluster.secret("users", &[("auth", "u:{SHA}x")]);
+            Changes::of_secret(secret)
+        }
+        Event::DeleteSecret => {
+            cluster.view.secrets.set(secret.clone(), None);
+            Changes::of_secret(secret)
         }
     }
 }
 
-fn dump(desired: &Desired) -> Vec<String> {
-    let table = &desired.table;
-    let names = table
-        .names
-        .iter()
-        .map(|(name, entry)| format!("{name}: {entry:?}"));
-    let certificates = table
-        .certificates
-        .keys()
-        .map(|name| format!("certificate {name}"));
-    let mut lines: Vec<String> = names.chain(certificates).collect();
-    lines.sort_unstable();
-    lines.push(format!("{:?} {:?}", table.fallback, table.passthrough));
-    lines.push(format!("{:?}", desired.problems));
-    lines
+fn names(desired: &Desired) -> BTreeMap<&str, &Name> {
+    desired.table.names.iter().collect()
+}
+
+fn hosts_with_certificates(desired: &Desired) -> BTreeSet<&String> {
+    desired.table.certificates.keys().collect()
 }
 
 /// The endpoints that requests can reach.
@@ -148,7 +168,12 @@ proptest! {
             let changes = apply(&mut cluster, event);
             incremental.update(&cluster.view, &changes);
             let rebuilt = cluster.desired();
-            prop_assert_eq!(dump(&incremental), dump(&rebuilt));
+
+            prop_assert_eq!(names(&incremental), names(&rebuilt));
+            prop_assert_eq!(hosts_with_certificates(&incremental), hosts_with_certificates(&rebuilt));
+            prop_assert_eq!(&incremental.table.fallback, &rebuilt.table.fallback);
+            prop_assert_eq!(&incremental.table.passthrough, &rebuilt.table.passthrough);
+            prop_assert_eq!(&incremental.problems, &rebuilt.problems);
             for endpoint in reachable_endpoints(&rebuilt) {
                 prop_assert!(incremental.table.endpoints.contains(&endpoint), "{}", endpoint);
             }

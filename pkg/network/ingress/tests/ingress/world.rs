@@ -16,7 +16,8 @@ use svcnet_netlink::addr::Address;
 use svcnet_netlink::netns::OwnedNetNs;
 use tokio::sync::watch;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, ROOT};
+use crate::outcome::{Outcome, redirect_to, served_by};
 
 /// The pods of the Services `a` and `b`.
 pub(crate) const A: &str = "10.244.0.1:8080";
@@ -50,6 +51,7 @@ pub(crate) struct ReceivedRequest {
 
 #[derive(Debug)]
 pub(crate) struct Response {
+    /// 0 if the connection was closed without a response.
     pub(crate) status: u16,
     pub(crate) head: String,
     pub(crate) body: String,
@@ -159,6 +161,19 @@ pub(crate) fn pod(address: &str, respond: impl Fn(&ReceivedRequest) -> String + 
     });
 }
 
+/// Reads until the text has arrived.
+pub(crate) fn read_until(stream: &mut impl Read, end: &str) -> String {
+    let mut read = Vec::new();
+    while !read.ends_with(end.as_bytes()) {
+        let mut byte = [0];
+        stream.read_exact(&mut byte).unwrap();
+        read.push(byte[0]);
+    }
+
+    String::from_utf8(read).unwrap()
+}
+
+/// Reads a request. The names of its headers become lowercase.
 pub(crate) fn receive(reader: &mut impl BufRead) -> Option<ReceivedRequest> {
     let mut head = String::new();
     let mut length = 0;
@@ -178,13 +193,13 @@ pub(crate) fn receive(reader: &mut impl BufRead) -> Option<ReceivedRequest> {
             length = value.parse().unwrap();
         }
         chunked |= lower == "transfer-encoding: chunked";
-        head.push_str(
-            &lower
-                .split_once(": ")
-                .map_or(line.clone(), |(name, _)| format!("{name}{}", &line[name.len()..])),
-        );
-        head.push('\n');
+
+        match line.split_once(": ") {
+            Some((name, value)) => head.push_str(&format!("{}: {value}\n", name.to_ascii_lowercase())),
+            None => head.push_str(&format!("{line}\n")),
+        }
     }
+
     let mut body = vec![0; length];
     reader.read_exact(&mut body).ok()?;
     while chunked {
@@ -211,7 +226,7 @@ impl World {
 
     /// Replaces all Ingresses by one for `w.test`.
     pub(crate) fn serve(&mut self, annotations: &[(&str, &str)]) {
-        self.cluster.ingress("w", annotations, &["w.test Prefix / a"]);
+        self.cluster.ingress("w", annotations, ROOT);
         self.apply();
     }
 
@@ -271,6 +286,20 @@ impl Response {
             status: status.unwrap_or(0),
             head: head.to_ascii_lowercase(),
             body: body.to_string(),
+        }
+    }
+
+    /// The first line of the body, in which [`echo`] writes the name of its pod.
+    pub(crate) fn pod_name(&self) -> &str {
+        self.body.lines().next().unwrap_or_default()
+    }
+
+    pub(crate) fn outcome(&self) -> Outcome {
+        match (self.status, self.header("location")) {
+            (0, _) => Outcome::NoResponse,
+            (200, _) => served_by(self.pod_name()),
+            (status, Some(location)) => redirect_to(status, location),
+            (status, None) => Outcome::Status(status),
         }
     }
 

@@ -12,10 +12,16 @@ use svcnet_ingress::view::{Service, Slice};
 use svcnet_model::types::ObjectKey;
 use svcnet_runtime::Index;
 
-use super::{NOW, apply, route, to};
+use super::condition::ConditionType::Programmed;
+use super::condition::{Expected, conditions_at};
+use super::{NOW, OBJECT, apply, route, to};
 use crate::cluster::{Cluster, Get};
+use crate::outcome::Outcome::Status;
+use crate::outcome::{Outcome, served_by};
 
 const SHARED: &str = "192.0.2.1";
+const PROGRAMMED: Expected = Programmed.is_true().because("Programmed");
+const NOT_ASSIGNED: Expected = Programmed.is_false().because("AddressNotAssigned");
 
 fn nodes(ports: &[u16]) -> Vec<ServingNode> {
     vec![ServingNode {
@@ -46,7 +52,10 @@ fn add_gateway(cluster: &mut Cluster, name: &str, created: u8, spec: Value) {
 }
 
 fn http(port: u16) -> Value {
-    json!({"gatewayClassName": "svcnet", "listeners": [{"name": "http", "port": port, "protocol": "HTTP"}]})
+    json!({
+        "gatewayClassName": "svcnet",
+        "listeners": [{"name": "http", "port": port, "protocol": "HTTP"}],
+    })
 }
 
 /// Two Gateways with an HTTP listener at port 80, and a route for `/` at each.
@@ -96,32 +105,48 @@ fn store_services(cluster: &mut Cluster, shared: &[String], address: Option<&str
     }
 }
 
-fn get_at(cluster: &Cluster, entry_point: EntryPoint) -> String {
+fn get_at(cluster: &Cluster, entry_point: EntryPoint) -> Outcome {
     Get::new(&cluster.desired(), "http://w.test/")
         .at(entry_point)
-        .result()
+        .outcome()
 }
 
-/// `Programmed` and the addresses of a Gateway.
-fn status(cluster: &Cluster, name: &str, nodes: &[ServingNode]) -> String {
+fn planned_status(
+    cluster: &Cluster,
+    kind: &str,
+    name: &str,
+    shared: &[String],
+    nodes: &[ServingNode],
+) -> Value {
     let addresses = Addresses {
-        shared: &[SHARED.to_string()],
+        shared,
         nodes,
         refused: &Default::default(),
     };
-    let writes = plan(&cluster.view, addresses, NOW);
-    let write = writes
-        .iter()
-        .find(|write| (write.resource.kind, write.key.name.as_str()) == ("Gateway", name))
-        .unwrap();
 
-    let addresses = write.status["addresses"].as_array().unwrap();
-    let found: Vec<&str> = addresses
+    let mut writes = plan(&cluster.view, addresses, NOW).into_iter();
+    let write = writes.find(|write| write.resource.kind == kind && write.key.name == name);
+    write.unwrap().status
+}
+
+/// Asserts the `Programmed` condition and the addresses of a Gateway.
+#[track_caller]
+fn assert_status(
+    cluster: &Cluster,
+    name: &str,
+    nodes: &[ServingNode],
+    programmed: Expected,
+    addresses: &[&str],
+) {
+    let status = planned_status(cluster, "Gateway", name, &[SHARED.to_string()], nodes);
+    let entries = status["addresses"].as_array().unwrap();
+    let found: Vec<&str> = entries
         .iter()
-        .map(|address| address["value"].as_str().unwrap())
+        .map(|entry| entry["value"].as_str().unwrap())
         .collect();
-    let reason = write.status["conditions"][1]["reason"].as_str().unwrap();
-    format!("{reason} {}", found.join(","))
+
+    assert_eq!(conditions_at(&status, OBJECT)[1], programmed, "{nodes:?}");
+    assert_eq!(found, addresses, "{nodes:?}");
 }
 
 #[test]
@@ -129,22 +154,22 @@ fn routes_of_one_gateway_never_answer_at_another() {
     let mut cluster = two_gateways();
     assert_eq!(
         get_at(&cluster, EntryPoint::Ingress),
-        "404",
+        Status(404),
         "they have no address yet"
     );
 
     store_services(&mut cluster, &[], Some("203.0.113."));
-    assert_eq!(get_at(&cluster, EntryPoint::Ingress), "404");
-    assert_eq!(get_at(&cluster, EntryPoint::Gateway(11_000)), "a");
-    assert_eq!(get_at(&cluster, EntryPoint::Gateway(11_001)), "b");
-    assert_eq!(get_at(&cluster, EntryPoint::Gateway(11_002)), "404");
-    assert_eq!(status(&cluster, "g", &nodes(&[])), "Programmed 203.0.113.16");
+    assert_eq!(get_at(&cluster, EntryPoint::Ingress), Status(404));
+    assert_eq!(get_at(&cluster, EntryPoint::Gateway(11_000)), served_by("a"));
+    assert_eq!(get_at(&cluster, EntryPoint::Gateway(11_001)), served_by("b"));
+    assert_eq!(get_at(&cluster, EntryPoint::Gateway(11_002)), Status(404));
+    assert_status(&cluster, "g", &nodes(&[]), PROGRAMMED, &["203.0.113.16"]);
 
     // A further Gateway leaves them their ports.
     add_gateway(&mut cluster, "c", 0, http(8080));
     store_services(&mut cluster, &[], Some("203.0.113."));
-    assert_eq!(get_at(&cluster, EntryPoint::Gateway(11_000)), "a");
-    assert_eq!(get_at(&cluster, EntryPoint::Gateway(11_001)), "b");
+    assert_eq!(get_at(&cluster, EntryPoint::Gateway(11_000)), served_by("a"));
+    assert_eq!(get_at(&cluster, EntryPoint::Gateway(11_001)), served_by("b"));
 }
 
 #[test]
@@ -152,12 +177,12 @@ fn without_a_pool_the_nodes_serve_the_first_gateway() {
     let mut cluster = two_gateways();
     add_gateway(&mut cluster, "i", 9, http(8080));
     store_services(&mut cluster, &[], None);
-    assert_eq!(get_at(&cluster, EntryPoint::Ingress), "a");
+    assert_eq!(get_at(&cluster, EntryPoint::Ingress), served_by("a"));
 
     let nodes = nodes(&[80, 443, 8080]);
-    assert_eq!(status(&cluster, "g", &nodes), "Programmed 172.30.0.11");
-    assert_eq!(status(&cluster, "h", &nodes), "AddressNotAssigned ");
-    assert_eq!(status(&cluster, "i", &nodes), "Programmed 172.30.0.11");
+    assert_status(&cluster, "g", &nodes, PROGRAMMED, &["172.30.0.11"]);
+    assert_status(&cluster, "h", &nodes, NOT_ASSIGNED, &[]);
+    assert_status(&cluster, "i", &nodes, PROGRAMMED, &["172.30.0.11"]);
     assert!(cluster.desired().table.ports.contains_key(&8080));
 }
 
@@ -176,17 +201,6 @@ fn nodes_with_ports(ports: &[&[u16]]) -> Vec<ServingNode> {
     nodes
 }
 
-fn planned_status(cluster: &Cluster, kind: &str, shared: &[String], nodes: &[ServingNode]) -> Value {
-    let addresses = Addresses {
-        shared,
-        nodes,
-        refused: &Default::default(),
-    };
-    let mut writes = plan(&cluster.view, addresses, NOW).into_iter();
-    let write = writes.find(|write| write.resource.kind == kind && write.key.name == "g");
-    write.unwrap().status
-}
-
 #[test]
 fn nodes_without_the_port_of_a_listener_are_left_out_unless_none_would_remain() {
     let mut cluster = two_gateways();
@@ -199,26 +213,23 @@ fn nodes_without_the_port_of_a_listener_are_left_out_unless_none_would_remain() 
     add_gateway(&mut cluster, "g", 0, spec);
     store_services(&mut cluster, &[], None);
 
-    for (nodes, expected) in [
-        (
-            nodes_with_ports(&[&[8080, 8081], &[8080, 8081]]),
-            "Programmed 172.30.0.11,172.30.0.12",
-        ),
-        (
-            nodes_with_ports(&[&[8080], &[8080, 8081]]),
-            "Programmed 172.30.0.12",
-        ),
-        (
-            nodes_with_ports(&[&[8080], &[8081]]),
-            "AddressNotAssigned 172.30.0.11",
-        ),
-        (
-            nodes_with_ports(&[&[8080], &[8080]]),
-            "AddressNotAssigned 172.30.0.11,172.30.0.12",
-        ),
-    ] {
-        assert_eq!(status(&cluster, "g", &nodes), expected, "{nodes:?}");
-    }
+    let nodes = nodes_with_ports(&[&[8080, 8081], &[8080, 8081]]);
+    assert_status(&cluster, "g", &nodes, PROGRAMMED, &["172.30.0.11", "172.30.0.12"]);
+
+    let nodes = nodes_with_ports(&[&[8080], &[8080, 8081]]);
+    assert_status(&cluster, "g", &nodes, PROGRAMMED, &["172.30.0.12"]);
+
+    let nodes = nodes_with_ports(&[&[8080], &[8081]]);
+    assert_status(&cluster, "g", &nodes, NOT_ASSIGNED, &["172.30.0.11"]);
+
+    let nodes = nodes_with_ports(&[&[8080], &[8080]]);
+    assert_status(
+        &cluster,
+        "g",
+        &nodes,
+        NOT_ASSIGNED,
+        &["172.30.0.11", "172.30.0.12"],
+    );
 }
 
 #[test]
@@ -233,9 +244,9 @@ fn a_listener_set_without_its_port_at_the_gateways_addresses_is_not_programmed()
     store_services(&mut cluster, &[], None);
 
     let nodes = nodes_with_ports(&[&[22], &[8080]]);
-    assert_eq!(status(&cluster, "g", &nodes), "Programmed 172.30.0.12");
+    assert_status(&cluster, "g", &nodes, PROGRAMMED, &["172.30.0.12"]);
 
-    let programmed = &planned_status(&cluster, "ListenerSet", &[], &nodes)["conditions"][1];
+    let programmed = &planned_status(&cluster, "ListenerSet", "g", &[], &nodes)["conditions"][1];
     assert_eq!(programmed["reason"], "PortUnavailable");
     assert!(
         programmed["message"]
@@ -245,9 +256,9 @@ fn a_listener_set_without_its_port_at_the_gateways_addresses_is_not_programmed()
     );
 
     let nodes = nodes_with_ports(&[&[22, 8080], &[8080]]);
-    assert_eq!(status(&cluster, "g", &nodes), "Programmed 172.30.0.11");
+    assert_status(&cluster, "g", &nodes, PROGRAMMED, &["172.30.0.11"]);
     assert_eq!(
-        planned_status(&cluster, "ListenerSet", &[], &nodes)["conditions"][1]["status"],
+        planned_status(&cluster, "ListenerSet", "g", &[], &nodes)["conditions"][1]["status"],
         "True"
     );
 }
@@ -266,7 +277,7 @@ fn a_gateway_at_the_ingress_omits_nodes_without_port_443() {
     let mut nodes = nodes_with_ports(&[&[80], &[80, 443]]);
     nodes[0].addresses = vec![SHARED.parse().unwrap()];
 
-    let status = planned_status(&cluster, "Gateway", &shared, &nodes);
+    let status = planned_status(&cluster, "Gateway", "g", &shared, &nodes);
     assert_eq!(
         status["addresses"],
         json!([{"type": "IPAddress", "value": "172.30.0.12"}])
@@ -274,8 +285,14 @@ fn a_gateway_at_the_ingress_omits_nodes_without_port_443() {
     assert_eq!(status["conditions"][1]["status"], "True");
 
     nodes[1].ports = vec![80];
-    let status = planned_status(&cluster, "Gateway", &shared, &nodes);
+    let status = planned_status(&cluster, "Gateway", "g", &shared, &nodes);
     assert_eq!(status["conditions"][1]["reason"], "AddressNotAssigned");
+}
+
+fn object_keys(cluster: &Cluster, shared: &[String]) -> Vec<(Kind, ObjectKey)> {
+    objects(&cluster.view, shared, &[], &Index::default())
+        .into_keys()
+        .collect()
 }
 
 fn service_key(name: &str) -> (Kind, ObjectKey) {
@@ -289,17 +306,12 @@ fn gateways_of_earlier_releases_and_those_that_ask_keep_the_shared_address() {
     spec["addresses"] = json!([{"type": "IPAddress", "value": SHARED}]);
     add_gateway(&mut cluster, "h", 1, spec);
     let shared = [SHARED.to_string()];
-    let object_keys = |cluster: &Cluster| {
-        objects(&cluster.view, &shared, &[], &Index::default())
-            .into_keys()
-            .collect::<Vec<_>>()
-    };
 
-    assert_eq!(object_keys(&cluster), [service_key("svcnet-gateway-g")]);
+    assert_eq!(object_keys(&cluster, &shared), [service_key("svcnet-gateway-g")]);
 
     apply(&mut cluster, "Gateway", "g", http(80));
-    assert_eq!(object_keys(&cluster), [], "its status has the address");
-    assert_eq!(get_at(&cluster, EntryPoint::Ingress), "a");
+    assert_eq!(object_keys(&cluster, &shared), [], "its status has the address");
+    assert_eq!(get_at(&cluster, EntryPoint::Ingress), served_by("a"));
 }
 
 #[test]
@@ -315,6 +327,7 @@ fn a_service_has_the_metadata_and_addresses_that_its_gateway_names() {
     let key = ObjectKey::new("default", "svcnet-gateway-g");
     let service = &objects[&(Kind::Service, key.clone())];
     let metadata = &service["metadata"];
+
     assert_eq!(
         metadata["labels"],
         json!({"team": "web", "gateway.networking.k8s.io/gateway-name": "g"})
@@ -351,6 +364,7 @@ fn services_of_other_controllers_are_left_alone() {
         .services
         .set(ObjectKey::new("default", "mesh-istio"), Some(service));
     let desired = objects(&cluster.view, &[], &[], &Index::default());
+
     assert_eq!(obsolete(&cluster.view, &desired), []);
 }
 
@@ -386,12 +400,17 @@ fn connections_for_another_listener_are_misdirected() {
 
     let table = cluster.desired().table;
     let port = &table.ports[&11_000];
-    assert!(!port.is_misdirected("a.test", "a.test") && port.is_misdirected("a.test", "x.b.test"));
+    assert!(!port.is_misdirected("a.test", "a.test"));
+    assert!(port.is_misdirected("a.test", "x.b.test"));
     assert!(!port.is_misdirected("x.b.test", "y.b.test"));
 
-    let accepts = |name: &str| table.tls(EntryPoint::Gateway(11_000), Some(name)).is_some();
-    assert!(accepts("a.test") && accepts("x.b.test"));
-    assert!(!accepts("c.test"), "no listener has the name");
+    let entry_point = EntryPoint::Gateway(11_000);
+    assert!(table.tls(entry_point, Some("a.test")).is_some());
+    assert!(table.tls(entry_point, Some("x.b.test")).is_some());
+    assert!(
+        table.tls(entry_point, Some("c.test")).is_none(),
+        "no listener has the name"
+    );
 }
 
 fn dns_listener(name: &str, protocol: &str) -> Value {
@@ -437,14 +456,12 @@ fn the_kernel_forwards_tcp_and_udp_to_the_pods() {
     store_services(&mut cluster, &[], Some("203.0.113."));
 
     let objects = objects(&cluster.view, &[], &[], &pods);
-    let port = |protocol: &str| {
+    for (protocol, port) in [("tcp", 2053), ("udp", 1053)] {
         let name = format!("svcnet-gateway-g-{protocol}-53-default-dns-x");
         let slice = &objects[&(Kind::EndpointSlice, ObjectKey::new("default", name))];
         assert_eq!(slice["endpoints"][0]["nodeName"], "n2");
+        assert_eq!(slice["ports"][0]["port"], port);
+    }
 
-        slice["ports"][0]["port"].clone()
-    };
-
-    assert_eq!((port("tcp"), port("udp")), (json!(2053), json!(1053)));
-    assert_eq!(status(&cluster, "g", &[]), "Programmed 203.0.113.16");
+    assert_status(&cluster, "g", &[], PROGRAMMED, &["203.0.113.16"]);
 }

@@ -6,12 +6,18 @@ use kube::api::DynamicObject;
 use kube::client::Body;
 use serde_json::{Value, json};
 use svcnet_ingress::inspect::explain::explain;
-use svcnet_ingress::view::gateway::{RouteKind, View, labels};
+use svcnet_ingress::view::gateway::{CLASSES, GATEWAYS, RouteKind, View, labels};
 use svcnet_model::types::ObjectKey;
 use svcnet_runtime::{Change, Informers, Scope};
 use tokio_util::sync::CancellationToken;
 
-use super::{LISTENER, NOW, PARENT, apply, conditions, gateway, http, route, statuses, to};
+use super::condition::ConditionType::{Accepted, Conflicted, Programmed, ResolvedRefs};
+use super::{
+    LISTENER, NOW, OBJECT, PARENT, apply, conditions, gateway, http, route, statuses, to, written_status,
+};
+use crate::cluster::prefix;
+use crate::outcome::Outcome::Status;
+use crate::outcome::served_by;
 
 fn service_grant(kind: &str) -> Value {
     json!({
@@ -33,14 +39,18 @@ fn backends_of_other_namespaces_need_a_grant() {
         "rules": [{"backendRefs": [{"name": "a", "namespace": "default", "port": 80}]}],
     });
     apply(&mut cluster, "HTTPRoute", "team/r", spec);
-    assert_eq!(cluster.get(&["http://w.test/"]), "500");
+
+    assert_eq!(cluster.get("http://w.test/"), Status(500));
     assert_eq!(
         conditions(&cluster, "HTTPRoute", "r", PARENT),
-        "Accepted=True:Accepted ResolvedRefs=False:RefNotPermitted"
+        [
+            Accepted.is_true().because("Accepted"),
+            ResolvedRefs.is_false().because("RefNotPermitted")
+        ]
     );
 
     apply(&mut cluster, "ReferenceGrant", "grant", service_grant("TCPRoute"));
-    assert_eq!(cluster.get(&["http://w.test/"]), "500");
+    assert_eq!(cluster.get("http://w.test/"), Status(500));
 
     apply(
         &mut cluster,
@@ -48,7 +58,7 @@ fn backends_of_other_namespaces_need_a_grant() {
         "grant",
         service_grant("HTTPRoute"),
     );
-    assert_eq!(cluster.get(&["http://w.test/"]), "a");
+    assert_eq!(cluster.get("http://w.test/"), served_by("a"));
 }
 
 /// A reference to the Gateway `g` with extra fields.
@@ -79,51 +89,38 @@ fn routes_attach_only_where_a_listener_allows_them() {
             .set(ObjectKey::new("", namespace), Some(labels));
     }
 
-    let mut add = |name: &str, parent: Value| {
-        apply(
-            &mut cluster,
-            "HTTPRoute",
-            name,
-            json!({"parentRefs": [parent], "rules": [{"backendRefs": []}]}),
-        );
-    };
-
-    add("in/allowed", parent_ref(json!({})));
-    add("out/denied", parent_ref(json!({})));
-    add("in/section", parent_ref(json!({"sectionName": "none"})));
-    add("in/port", parent_ref(json!({"port": 81})));
-    add("in/foreign", json!({"name": "foreign", "namespace": "default"}));
-    add("in/mesh", json!({"group": "", "kind": "Service", "name": "a"}));
-
-    for (name, expected) in [
-        ("allowed", "Accepted=True:Accepted"),
-        ("denied", "Accepted=False:NotAllowedByListeners"),
-        ("section", "Accepted=False:NoMatchingParent"),
-        ("port", "Accepted=False:NoMatchingParent"),
+    for (name, parent) in [
+        ("in/allowed", parent_ref(json!({}))),
+        ("out/denied", parent_ref(json!({}))),
+        ("in/section", parent_ref(json!({"sectionName": "none"}))),
+        ("in/port", parent_ref(json!({"port": 81}))),
+        ("in/foreign", json!({"name": "foreign", "namespace": "default"})),
+        ("in/mesh", json!({"group": "", "kind": "Service", "name": "a"})),
     ] {
-        let found = conditions(&cluster, "HTTPRoute", name, PARENT);
-        assert!(found.starts_with(expected), "{name}: {found}");
+        let spec = json!({"parentRefs": [parent], "rules": [{"backendRefs": []}]});
+        apply(&mut cluster, "HTTPRoute", name, spec);
     }
 
-    for name in ["foreign", "mesh"] {
+    for (name, expected) in [
+        ("allowed", Accepted.is_true().because("Accepted")),
+        ("denied", Accepted.is_false().because("NotAllowedByListeners")),
+        ("section", Accepted.is_false().because("NoMatchingParent")),
+        ("port", Accepted.is_false().because("NoMatchingParent")),
+    ] {
         assert_eq!(
-            conditions(&cluster, "HTTPRoute", name, PARENT),
-            "untouched",
+            conditions(&cluster, "HTTPRoute", name, PARENT)[0],
+            expected,
             "{name}"
         );
     }
 
-    assert_eq!(
-        conditions(&cluster, "Gateway", "foreign", "/conditions"),
-        "untouched"
-    );
+    for name in ["foreign", "mesh"] {
+        assert_eq!(written_status(&cluster, "HTTPRoute", name), None, "{name}");
+    }
+    assert_eq!(written_status(&cluster, "Gateway", "foreign"), None);
 
-    let writes = statuses(&cluster, NOW);
-    let gateway = writes
-        .iter()
-        .find(|write| write.resource.kind == "Gateway")
-        .unwrap();
-    assert_eq!(gateway.status["listeners"][0]["attachedRoutes"], 1);
+    let status = written_status(&cluster, "Gateway", "g").unwrap();
+    assert_eq!(status["listeners"][0]["attachedRoutes"], 1);
 }
 
 fn https_listeners(tls: Value) -> Value {
@@ -135,47 +132,71 @@ fn tls_with_secret(name: &str) -> Value {
 }
 
 fn listeners_for_kind(kind: &str) -> Value {
-    json!([{"name": "http", "port": 80, "protocol": "HTTP", "allowedRoutes": {"kinds": [{"kind": kind}]}}])
+    json!([{
+        "name": "http",
+        "port": 80,
+        "protocol": "HTTP",
+        "allowedRoutes": {"kinds": [{"kind": kind}]},
+    }])
 }
 
 #[test]
 fn listeners_say_what_is_wrong() {
-    let healthy = "Accepted=True:Accepted Programmed=True:Programmed ResolvedRefs=True:ResolvedRefs Conflicted=False:NoConflicts";
-    for (listeners, expected) in [
-        (http(), healthy),
-        (listeners_for_kind("HTTPRoute"), healthy),
-        (
-            listeners_for_kind("TCPRoute"),
-            "Accepted=True:Accepted Programmed=False:Invalid ResolvedRefs=False:InvalidRouteKinds",
-        ),
-        (
-            https_listeners(tls_with_secret("none")),
-            "Accepted=True:Accepted Programmed=False:Invalid ResolvedRefs=False:InvalidCertificateRef",
-        ),
-        (
-            https_listeners(json!({"certificateRefs": [{"name": "s", "namespace": "other"}]})),
-            "Accepted=True:Accepted Programmed=False:Invalid ResolvedRefs=False:RefNotPermitted",
-        ),
-        (
-            json!([{"name": "http", "port": 8080, "protocol": "HTTP"}]),
-            "Accepted=False:PortUnavailable Programmed=False",
-        ),
-        (
-            json!([{"name": "udp", "port": 80, "protocol": "example.com/own"}]),
-            "Accepted=False:UnsupportedProtocol",
-        ),
-    ] {
-        let found = conditions(&gateway(listeners.clone()), "Gateway", "g", LISTENER);
-        assert!(found.starts_with(expected), "{listeners}: {found}");
+    for listeners in [http(), listeners_for_kind("HTTPRoute")] {
+        assert_eq!(
+            conditions(&gateway(listeners.clone()), "Gateway", "g", LISTENER),
+            [
+                Accepted.is_true().because("Accepted"),
+                Programmed.is_true().because("Programmed"),
+                ResolvedRefs.is_true().because("ResolvedRefs"),
+                Conflicted.is_false().because("NoConflicts")
+            ],
+            "{listeners}"
+        );
     }
 
+    let foreign_secret = json!({"certificateRefs": [{"name": "s", "namespace": "other"}]});
+    for (listeners, reason) in [
+        (listeners_for_kind("TCPRoute"), "InvalidRouteKinds"),
+        (https_listeners(tls_with_secret("none")), "InvalidCertificateRef"),
+        (https_listeners(foreign_secret), "RefNotPermitted"),
+    ] {
+        assert_eq!(
+            conditions(&gateway(listeners), "Gateway", "g", LISTENER)[..3],
+            [
+                Accepted.is_true().because("Accepted"),
+                Programmed.is_false().because("Invalid"),
+                ResolvedRefs.is_false().because(reason)
+            ]
+        );
+    }
+
+    let cluster = gateway(json!([{"name": "http", "port": 8080, "protocol": "HTTP"}]));
     assert_eq!(
-        conditions(&gateway(http()), "Gateway", "g", "/conditions"),
-        "Accepted=True:Accepted Programmed=True:Programmed ResolvedRefs=True:ResolvedRefs"
+        conditions(&cluster, "Gateway", "g", LISTENER)[..2],
+        [
+            Accepted.is_false().because("PortUnavailable"),
+            Programmed.is_false()
+        ]
+    );
+
+    let cluster = gateway(json!([{"name": "udp", "port": 80, "protocol": "example.com/own"}]));
+    assert_eq!(
+        conditions(&cluster, "Gateway", "g", LISTENER)[0],
+        Accepted.is_false().because("UnsupportedProtocol")
+    );
+
+    assert_eq!(
+        conditions(&gateway(http()), "Gateway", "g", OBJECT),
+        [
+            Accepted.is_true().because("Accepted"),
+            Programmed.is_true().because("Programmed"),
+            ResolvedRefs.is_true().because("ResolvedRefs")
+        ]
     );
     assert_eq!(
-        conditions(&gateway(http()), "GatewayClass", "svcnet", "/conditions"),
-        "Accepted=True:Accepted"
+        conditions(&gateway(http()), "GatewayClass", "svcnet", OBJECT),
+        [Accepted.is_true().because("Accepted")]
     );
 }
 
@@ -193,12 +214,14 @@ fn certificates_of_listeners_are_used() {
     );
     route(&mut cluster, "r", &["w.test"], json!([{"backendRefs": to("a")}]));
 
-    assert_eq!(cluster.get(&["https://w.test/", "http://w.test/"]), "a 404");
+    assert_eq!(cluster.get("https://w.test/"), served_by("a"));
+    assert_eq!(cluster.get("http://w.test/"), Status(404));
 
     let table = cluster.desired().table;
-    assert!(table.certificate("w.test").is_some() && table.certificate("else.test").is_some());
+    assert!(table.certificate("w.test").is_some());
+    assert!(table.certificate("else.test").is_some());
 
-    cluster.ingress("i", &[], &["else.test Prefix / a"]);
+    cluster.ingress("i", &[], &[prefix("else.test", "/", "a")]);
     let table = cluster.desired().table;
     assert!(
         table.certificate("else.test").is_none(),
@@ -218,17 +241,23 @@ fn a_missing_certificate_leaves_the_other_hosts_their_https() {
     cluster.secret("s", &data);
     route(&mut cluster, "r", &["w.test"], json!([{"backendRefs": to("a")}]));
 
-    assert_eq!(cluster.get(&["https://w.test/"]), "a");
+    assert_eq!(cluster.get("https://w.test/"), served_by("a"));
     assert!(cluster.desired().table.certificate("w.test").is_some());
     assert_eq!(
         conditions(&cluster, "Gateway", "g", LISTENER),
-        "Accepted=True:Accepted Programmed=True:Programmed ResolvedRefs=False:InvalidCertificateRef Conflicted=False:NoConflicts"
+        [
+            Accepted.is_true().because("Accepted"),
+            Programmed.is_true().because("Programmed"),
+            ResolvedRefs.is_false().because("InvalidCertificateRef"),
+            Conflicted.is_false().because("NoConflicts")
+        ]
     );
 
     let explanation = explain(&cluster.view, "https://w.test/", None, &|_| None).unwrap();
     assert_eq!(
         explanation.steps[2],
-        "  listener https: certificateRefs: Secret default/none: it does not exist; Secret default/gone: it does not exist"
+        "  listener https: certificateRefs: Secret default/none: it does not exist; \
+         Secret default/gone: it does not exist"
     );
 }
 
@@ -237,8 +266,11 @@ fn a_status_is_written_once_and_keeps_foreign_conditions() {
     let mut cluster = gateway(http());
     route(&mut cluster, "r", &[], json!([{"backendRefs": to("a")}]));
 
-    let foreign =
-        json!({"controllerName": "example.com/other", "parentRef": {"name": "foreign"}, "conditions": []});
+    let foreign = json!({
+        "controllerName": "example.com/other",
+        "parentRef": {"name": "foreign"},
+        "conditions": [],
+    });
     let key = ObjectKey::new("default", "r");
     let routes = cluster.view.gateway.routes_mut(RouteKind::Http);
     let mut route = routes.get(&key).unwrap().clone();
@@ -250,24 +282,21 @@ fn a_status_is_written_once_and_keeps_foreign_conditions() {
 
     for write in writes {
         let view = &mut cluster.view.gateway;
-        match write.resource.kind {
-            "GatewayClass" => {
-                let mut class = view.classes.get(&write.key).unwrap().clone();
-                class.status = write.status;
-                view.classes.set(write.key, Some(class));
-            }
-            "Gateway" => {
-                let mut gateway = view.gateways.get(&write.key).unwrap().clone();
-                gateway.status = write.status;
-                view.gateways.set(write.key, Some(gateway));
-            }
-            _ => {
-                assert_eq!(write.status["parents"][0], foreign);
-                let routes = view.routes_mut(RouteKind::Http);
-                let mut route = routes.get(&write.key).unwrap().clone();
-                route.status = write.status;
-                routes.set(write.key, Some(route));
-            }
+        if write.resource == CLASSES {
+            let mut class = view.classes.get(&write.key).unwrap().clone();
+            class.status = write.status;
+            view.classes.set(write.key, Some(class));
+        } else if write.resource == GATEWAYS {
+            let mut gateway = view.gateways.get(&write.key).unwrap().clone();
+            gateway.status = write.status;
+            view.gateways.set(write.key, Some(gateway));
+        } else {
+            assert_eq!(write.status["parents"][0], foreign);
+
+            let routes = view.routes_mut(RouteKind::Http);
+            let mut route = routes.get(&write.key).unwrap().clone();
+            route.status = write.status;
+            routes.set(write.key, Some(route));
         }
     }
 

@@ -1,6 +1,8 @@
 //! BackendTLSPolicies, and the certificate that a Gateway shows to backends.
 
-use super::site::{HTTP, Site, key, site, tls_pod};
+use super::condition::ConditionType::{Accepted, ResolvedRefs};
+use super::site::{HTTP, Site, key, served_over_tls, site, tls_pod};
+use crate::outcome::Outcome::Status;
 use crate::world::{C, issue_certificate, issue_certificate_with_uris};
 
 const CA: &str = "caCertificateRefs: [{group: '', kind: ConfigMap, name: ca}]";
@@ -13,7 +15,7 @@ fn serve(s: &mut Site<'_>, clients: Option<&str>) {
     s.service("c", C);
     s.w.cluster
         .config_map("default/ca", &[("ca.crt", &issued.authority)]);
-    s.apply("HTTPRoute r", "rules: [{->c}]");
+    s.apply("HTTPRoute r", "rules: [{backendRefs: [{name: c, port: 80}]}]");
 }
 
 fn policy(s: &mut Site<'_>, name: &str, section: &str, validation: &str) {
@@ -28,40 +30,57 @@ fn backends_are_verified_by_authority_and_hostname() {
     site(|s| {
         serve(s, None);
         for (validation, expected) in [
-            (format!("hostname: other.test, {CA}"), "502"),
+            (format!("hostname: other.test, {CA}"), Status(502)),
             (
                 "hostname: x.pod.test, caCertificateRefs: [{group: '', kind: ConfigMap, name: s}]"
                     .to_string(),
-                "502",
+                Status(502),
             ),
             (
                 "hostname: x.pod.test, wellKnownCACertificates: System".to_string(),
-                "502",
+                Status(502),
             ),
-            (format!("hostname: x.pod.test, {CA}"), "tls:x.pod.test"),
+            (
+                format!("hostname: x.pod.test, {CA}"),
+                served_over_tls("x.pod.test"),
+            ),
         ] {
             policy(s, "p", "", &validation);
             s.assert_conditions(
                 "BackendTLSPolicy p /ancestors/0",
-                "Accepted=True:Accepted ResolvedRefs=True",
+                &[Accepted.is_true().because("Accepted"), ResolvedRefs.is_true()],
             );
             assert_eq!(s.get("g:80", "/"), expected, "{validation}");
         }
 
         let tls = "port: 443, tls: {certificateRefs: [{name: s}]}";
-        s.apply("Gateway g", &format!("listeners: [{{name: web, hostname: w.test, protocol: HTTPS, {tls}}}, {{name: raw, protocol: TLS, {tls}}}]"));
-        s.apply("TLSRoute r", "hostnames: [v.test], rules: [{->c}]");
-        assert_eq!(
-            ["w.test", "v.test"].map(|name| s.https("g:443", name, &[])),
-            ["tls:x.pod.test"; 2]
+        s.apply(
+            "Gateway g",
+            &format!(
+                "listeners: [
+                    {{name: web, hostname: w.test, protocol: HTTPS, {tls}}},
+                    {{name: raw, protocol: TLS, {tls}}}
+                ]"
+            ),
         );
+        s.apply(
+            "TLSRoute r",
+            "hostnames: [v.test], rules: [{backendRefs: [{name: c, port: 80}]}]",
+        );
+        for name in ["w.test", "v.test"] {
+            assert_eq!(
+                s.https("g:443", name, &[]),
+                served_over_tls("x.pod.test"),
+                "{name}"
+            );
+        }
 
         s.w.cluster
             .config_map("default/ca", &[("ca.crt", &issue_certificate("x").authority)]);
         s.reconcile();
         assert_eq!(
             s.https("g:443", "w.test", &[]),
-            "502",
+            Status(502),
             "open connections do not outlive their authority"
         );
     });
@@ -75,16 +94,24 @@ fn alternative_names_take_the_place_of_the_hostname() {
             (
                 "sni.test",
                 "{type: Hostname, hostname: x.pod.test}",
-                "tls:sni.test",
+                served_over_tls("sni.test"),
             ),
-            ("sni.test", "{type: URI, uri: 'spiffe://test/c'}", "tls:sni.test"),
+            (
+                "sni.test",
+                "{type: URI, uri: 'spiffe://test/c'}",
+                served_over_tls("sni.test"),
+            ),
             (
                 "sni.test",
                 "{type: URI, uri: 'spiffe://test/d'}, {type: Hostname, hostname: '*.pod.test'}",
-                "tls:sni.test",
+                served_over_tls("sni.test"),
             ),
-            ("x.pod.test", "{type: Hostname, hostname: x.y.pod.test}", "502"),
-            ("x.pod.test", "{type: URI, uri: 'spiffe://test/d'}", "502"),
+            (
+                "x.pod.test",
+                "{type: Hostname, hostname: x.y.pod.test}",
+                Status(502),
+            ),
+            ("x.pod.test", "{type: URI, uri: 'spiffe://test/d'}", Status(502)),
         ] {
             policy(
                 s,
@@ -92,7 +119,7 @@ fn alternative_names_take_the_place_of_the_hostname() {
                 "",
                 &format!("hostname: {hostname}, subjectAltNames: [{names}], {CA}"),
             );
-            s.assert_conditions("BackendTLSPolicy p /ancestors/0", "Accepted=True");
+            s.assert_conditions("BackendTLSPolicy p /ancestors/0", &[Accepted.is_true()]);
             assert_eq!(s.get("g:80", "/"), expected, "{names}");
         }
     });
@@ -116,9 +143,12 @@ fn a_policy_with_an_invalid_authority_closes_its_backend() {
             );
             s.assert_conditions(
                 "BackendTLSPolicy p /ancestors/0",
-                &format!("Accepted=False:NoValidCACertificate ResolvedRefs=False:{reason}"),
+                &[
+                    Accepted.is_false().because("NoValidCACertificate"),
+                    ResolvedRefs.is_false().because(reason),
+                ],
             );
-            assert_eq!(s.get("g:80", "/"), "500");
+            assert_eq!(s.get("g:80", "/"), Status(500));
         }
     });
 }
@@ -131,13 +161,16 @@ fn the_policy_for_a_port_comes_first_and_then_the_oldest() {
             for name in [older, newer] {
                 policy(s, name, section, &format!("hostname: {name}.pod.test, {CA}"));
             }
-            s.assert_conditions("BackendTLSPolicy z /ancestors/0", "Accepted=True");
-            s.assert_conditions(&format!("BackendTLSPolicy {older} /ancestors/0"), "Accepted=True");
+            s.assert_conditions("BackendTLSPolicy z /ancestors/0", &[Accepted.is_true()]);
+            s.assert_conditions(
+                &format!("BackendTLSPolicy {older} /ancestors/0"),
+                &[Accepted.is_true()],
+            );
             s.assert_conditions(
                 &format!("BackendTLSPolicy {newer} /ancestors/0"),
-                "Accepted=False:Conflicted",
+                &[Accepted.is_false().because("Conflicted")],
             );
-            assert_eq!(s.get("g:80", "/"), format!("tls:{older}.pod.test"));
+            assert_eq!(s.get("g:80", "/"), served_over_tls(&format!("{older}.pod.test")));
         }
     });
 }
@@ -154,39 +187,37 @@ fn a_gateway_shows_its_certificate_to_backends() {
         serve(s, Some(&issued.authority));
         policy(s, "p", "", &format!("hostname: x.pod.test, {CA}"));
 
-        for (reference, resolved, expected) in [
-            ("name: own", "True", "tls:x.pod.test"),
-            ("name: s", "True", "502"),
-            ("name: none", "False:InvalidClientCertificateRef", "502"),
-            ("name: junk", "False:InvalidClientCertificateRef", "502"),
-            (
-                "name: own, kind: Vault",
-                "False:InvalidClientCertificateRef",
-                "502",
-            ),
-            (
-                "name: own, group: a.test",
-                "False:InvalidClientCertificateRef",
-                "502",
-            ),
-            ("name: own, namespace: team", "False:RefNotPermitted", "502"),
+        let valid = ResolvedRefs.is_true();
+        let invalid = ResolvedRefs.is_false().because("InvalidClientCertificateRef");
+        let not_permitted = ResolvedRefs.is_false().because("RefNotPermitted");
+        for (reference, resolved, is_own) in [
+            ("name: own", valid, true),
+            ("name: s", valid, false),
+            ("name: none", invalid, false),
+            ("name: junk", invalid, false),
+            ("name: own, kind: Vault", invalid, false),
+            ("name: own, group: a.test", invalid, false),
+            ("name: own, namespace: team", not_permitted, false),
         ] {
             s.apply(
                 "Gateway g",
                 &format!("{HTTP}, tls: {{backend: {{clientCertificateRef: {{{reference}}}}}}}"),
             );
-            s.assert_conditions(
-                "Gateway g",
-                &format!("Accepted=True:Accepted ResolvedRefs={resolved}"),
-            );
+
+            let expected = if is_own {
+                served_over_tls("x.pod.test")
+            } else {
+                Status(502)
+            };
+            s.assert_conditions("Gateway g", &[Accepted.is_true().because("Accepted"), resolved]);
             assert_eq!(s.get("g:80", "/"), expected, "{reference}");
-            assert_eq!(
+
+            let is_needed =
                 s.w.cluster
                     .view
                     .secrets_needed()
-                    .any(|needed| needed == key("own")),
-                reference == "name: own"
-            );
+                    .any(|needed| needed == key("own"));
+            assert_eq!(is_needed, is_own, "{reference}");
         }
     });
 }

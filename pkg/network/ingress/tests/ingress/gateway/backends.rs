@@ -1,16 +1,21 @@
 //! How routes talk to their backends: protocols, timeouts and retries.
 
-use std::io::{Read, Write};
+use std::collections::BTreeSet;
+use std::io::Write;
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use serde_json::json;
+use svcnet_ingress::dataplane::responses::{Origin, RouteId};
 
 use super::site::{Site, site};
+use crate::outcome::Outcome::Status;
+use crate::outcome::served_by;
 use crate::protocols::{serve_grpc, switch_and_echo};
-use crate::world::{C, ok, pod};
+use crate::responses::{Responses, recent_responses};
+use crate::world::{C, Response, ok, pod, read_until};
 
 /// The Service `c`, whose pod speaks HTTP/2 alone.
 fn http2_pod(s: &mut Site<'_>, port: serde_json::Value) {
@@ -20,8 +25,8 @@ fn http2_pod(s: &mut Site<'_>, port: serde_json::Value) {
     s.w.cluster.service("c", json!({"ports": [port]}));
 }
 
-/// The Service `c`, whose pod fails as the path `/MODE/TIMES` specifies, and then succeeds. Returns the number of its
-/// requests.
+/// The Service `c`, whose pod fails as the path `/MODE/TIMES` specifies, and then succeeds. Returns the
+/// number of its requests.
 fn failing_pod(s: &mut Site<'_>) -> Arc<AtomicUsize> {
     let count = Arc::new(AtomicUsize::new(0));
     let seen = count.clone();
@@ -53,41 +58,56 @@ fn failing_pod(s: &mut Site<'_>) -> Arc<AtomicUsize> {
 fn requests_are_retried_as_the_rule_says() {
     site(|s| {
         let count = failing_pod(s);
-        let run = |s: &Site<'_>, request: &str| {
-            format!("{} {}", s.get("g:80", request), count.swap(0, Ordering::SeqCst))
-        };
 
         s.apply(
             "HTTPRoute r",
-            "rules: [{retry: {codes: [500, 502], attempts: 3, backoff: 1ms}, ->c}]",
+            "rules: [{
+                retry: {codes: [500, 502], attempts: 3, backoff: 1ms},
+                backendRefs: [{name: c, port: 80}]
+            }]",
         );
-        for (request, expected) in [
-            ("/500/3", "c 4"),
-            ("/502/1", "c 2"),
-            ("/500/4", "500 4"),
-            ("/503/1", "503 1"),
-            ("/reset/2", "c 3"),
-            ("/reset/4", "502 4"),
-            ("POST /500/1", "500 1"),
+        for (request, expected, attempts) in [
+            ("/500/3", served_by("c"), 4),
+            ("/502/1", served_by("c"), 2),
+            ("/500/4", Status(500), 4),
+            ("/503/1", Status(503), 1),
+            ("/reset/2", served_by("c"), 3),
+            ("/reset/4", Status(502), 4),
+            ("POST /500/1", Status(500), 1),
         ] {
-            assert_eq!(run(s, request), expected, "{request}");
+            assert_eq!(s.get("g:80", request), expected, "{request}");
+            assert_eq!(count.swap(0, Ordering::SeqCst), attempts, "{request}");
         }
 
         s.apply(
             "HTTPRoute r",
-            "rules: [{retry: {codes: [500], backoff: 1h}, timeouts: {request: 10m}, ->c}]",
+            "rules: [{
+                retry: {codes: [500], backoff: 1h},
+                timeouts: {request: 10m},
+                backendRefs: [{name: c, port: 80}]
+            }]",
         );
-        assert_eq!(run(s, "/500/1"), "500 1", "no time is left after the pause");
+        assert_eq!(s.get("g:80", "/500/1"), Status(500));
+        assert_eq!(
+            count.swap(0, Ordering::SeqCst),
+            1,
+            "no time is left after the pause"
+        );
 
         s.apply(
             "HTTPRoute r",
-            "rules: [{retry: {attempts: 20}, timeouts: {backendRequest: 500ms}, ->c}]",
+            "rules: [{
+                retry: {attempts: 20},
+                timeouts: {backendRequest: 500ms},
+                backendRefs: [{name: c, port: 80}]
+            }]",
         );
-        assert_eq!(s.get("g:80", "/hang/1"), "c");
+        assert_eq!(s.get("g:80", "/hang/1"), served_by("c"));
 
         count.store(0, Ordering::SeqCst);
-        s.apply("HTTPRoute r", "rules: [{->c}]");
-        assert_eq!(run(s, "/500/1"), "500 1");
+        s.apply("HTTPRoute r", "rules: [{backendRefs: [{name: c, port: 80}]}]");
+        assert_eq!(s.get("g:80", "/500/1"), Status(500));
+        assert_eq!(count.load(Ordering::SeqCst), 1);
     });
 }
 
@@ -98,14 +118,15 @@ fn timeouts_end_a_request_unless_they_are_zero() {
         for name in ["request", "backendRequest"] {
             s.apply(
                 "HTTPRoute r",
-                &format!("rules: [{{timeouts: {{{name}: 100ms}}, ->c}}]"),
+                &format!("rules: [{{timeouts: {{{name}: 100ms}}, backendRefs: [{{name: c, port: 80}}]}}]"),
             );
-            assert_eq!(s.get("g:80", "/hang/9"), "504", "{name}");
+            assert_eq!(s.get("g:80", "/hang/9"), Status(504), "{name}");
+
             s.apply(
                 "HTTPRoute r",
-                &format!("rules: [{{timeouts: {{{name}: 0s}}, ->c}}]"),
+                &format!("rules: [{{timeouts: {{{name}: 0s}}, backendRefs: [{{name: c, port: 80}}]}}]"),
             );
-            assert_eq!(s.get("g:80", "/slow/9"), "slow", "{name}");
+            assert_eq!(s.get("g:80", "/slow/9"), served_by("slow"), "{name}");
         }
     });
 }
@@ -121,8 +142,10 @@ fn each_backend_speaks_the_protocol_of_its_port() {
             "HTTPRoute r",
             "rules: [{backendRefs: [{name: a, port: 80}, {name: c, port: 80}]}]",
         );
-        let mut seen = [false; 2];
-        while seen != [true; 2] {
+
+        let mut reached_http1 = false;
+        let mut reached_http2 = false;
+        while !(reached_http1 && reached_http2) {
             let output = s.curl(
                 "g:80",
                 &[
@@ -134,11 +157,14 @@ fn each_backend_speaks_the_protocol_of_its_port() {
                     "http://w.test/x",
                 ],
             );
-            assert!(
-                output.starts_with("a\n") || output.starts_with("POST /x trailers m;"),
-                "{output}"
-            );
-            seen[usize::from(output.starts_with("a\n"))] = true;
+
+            if output.starts_with("a\n") {
+                reached_http1 = true;
+            } else {
+                assert!(output.starts_with("POST /x trailers m;"), "{output}");
+
+                reached_http2 = true;
+            }
         }
     });
 }
@@ -149,31 +175,23 @@ fn websockets_are_relayed() {
         let listener = TcpListener::bind(C).unwrap();
         std::thread::spawn(move || switch_and_echo(listener.accept().unwrap().0));
         s.service("c", C);
-        s.apply("HTTPRoute r", "rules: [{->c}]");
+        s.apply("HTTPRoute r", "rules: [{backendRefs: [{name: c, port: 80}]}]");
+
         let mut stream = s.connect("g:80").unwrap();
         stream
             .write_all(b"GET / HTTP/1.1\r\nHost: w.test\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
             .unwrap();
-        let mut read_until = |end: &[u8], reply: &[u8]| {
-            let mut read = Vec::new();
-            let mut byte = [0];
-            while !read.ends_with(end) {
-                stream.read_exact(&mut byte).unwrap();
-                read.push(byte[0]);
-            }
-            stream.write_all(reply).unwrap();
-            read
-        };
+        assert!(read_until(&mut stream, "\r\n\r\n").starts_with("HTTP/1.1 101 "));
 
-        assert!(read_until(b"\r\n\r\n", b"hello").starts_with(b"HTTP/1.1 101 "));
-        assert_eq!(read_until(b"hello", b""), b"hello");
+        stream.write_all(b"hello").unwrap();
+        assert_eq!(read_until(&mut stream, "hello"), "hello");
     });
 }
 
 #[test]
 fn services_need_neither_a_selector_nor_a_cluster_ip() {
     site(|s| {
-        s.apply("HTTPRoute r", "rules: [{->b}]");
+        s.apply("HTTPRoute r", "rules: [{backendRefs: [{name: b, port: 80}]}]");
         for mut spec in [
             json!({"clusterIP": "None", "selector": {"app": "b"}}),
             json!({"clusterIP": "None"}),
@@ -182,58 +200,68 @@ fn services_need_neither_a_selector_nor_a_cluster_ip() {
             spec["ports"] = json!([{"port": 80}]);
             s.w.cluster.service("b", spec);
             s.reconcile();
-            assert_eq!(s.get("g:80", "/"), "b");
+            assert_eq!(s.get("g:80", "/"), served_by("b"));
         }
     });
+}
+
+/// The HTTP status of a gRPC call with one additional header.
+fn call_status(s: &Site<'_>, url: &str, header: &str) -> u16 {
+    let grpc = ["--http2-prior-knowledge", "-X", "POST", "-H", "TE: trailers"];
+    let output = s.curl("g:80", &[&grpc[..], &["-i", "-H", header, url]].concat());
+    Response::parse(&output).status
 }
 
 #[test]
 fn grpc_calls_are_routed_by_host_method_headers_and_weight() {
     site(|s| {
         http2_pod(s, json!({"name": "web", "port": 80}));
-        s.apply("Gateway g", "listeners: [{name: one, port: 80, protocol: HTTP, hostname: '*.w.test'}, {name: two, port: 80, protocol: HTTP, hostname: v.test}]");
+        s.apply(
+            "Gateway g",
+            "listeners: [
+                {name: one, port: 80, protocol: HTTP, hostname: '*.w.test'},
+                {name: two, port: 80, protocol: HTTP, hostname: v.test}
+            ]",
+        );
         s.apply(
             "GRPCRoute r",
-            "parentRefs: [{name: g, sectionName: one}], rules: [{name: add, matches: [{method: {service: shop.Cart, method: Add}}], ->c},
-                {matches: [{headers: [{name: version, value: two}]}], ->c},
-                {matches: [{method: {service: shop.Split}}], backendRefs: [{name: c, port: 80}, {name: none, port: 80}, {name: a, port: 80, weight: 0}]}]",
+            "parentRefs: [{name: g, sectionName: one}],
+             rules: [
+                 {
+                     name: add,
+                     matches: [{method: {service: shop.Cart, method: Add}}],
+                     backendRefs: [{name: c, port: 80}]
+                 },
+                 {matches: [{headers: [{name: version, value: two}]}], backendRefs: [{name: c, port: 80}]},
+                 {
+                     matches: [{method: {service: shop.Split}}],
+                     backendRefs: [
+                         {name: c, port: 80},
+                         {name: none, port: 80},
+                         {name: a, port: 80, weight: 0}
+                     ]
+                 }
+             ]",
         );
-        let http_status = |url: &str, header: &str| {
-            let output = s.curl(
-                "g:80",
-                &[
-                    "--http2-prior-knowledge",
-                    "-i",
-                    "-H",
-                    "TE: trailers",
-                    "-H",
-                    header,
-                    "-X",
-                    "POST",
-                    url,
-                ],
-            );
-            output.split(' ').nth(1).unwrap().to_string()
-        };
 
         for (url, header, expected) in [
-            ("x.w.test/shop.Cart/Add", "x: y", "200"),
-            ("x.w.test/shop.Cart/List", "x: y", "404"),
-            ("x.w.test/shop.Cart/List", "Version: two", "200"),
-            ("x.w.test/shop.Cart/List", "Version: one", "404"),
-            ("v.test/shop.Cart/Add", "x: y", "404"),
+            ("x.w.test/shop.Cart/Add", "x: y", 200),
+            ("x.w.test/shop.Cart/List", "x: y", 404),
+            ("x.w.test/shop.Cart/List", "Version: two", 200),
+            ("x.w.test/shop.Cart/List", "Version: one", 404),
+            ("v.test/shop.Cart/Add", "x: y", 404),
         ] {
-            assert_eq!(http_status(url, header), expected, "{url} {header}");
+            assert_eq!(call_status(s, url, header), expected, "{url} {header}");
         }
 
-        let mut seen = std::collections::BTreeSet::new();
+        let mut seen = BTreeSet::new();
         while seen.len() < 2 {
-            seen.insert(http_status("x.w.test/shop.Split/Any", "x: y"));
+            seen.insert(call_status(s, "x.w.test/shop.Split/Any", "x: y"));
         }
 
         assert_eq!(
             Vec::from_iter(seen),
-            ["200", "500"],
+            [200, 500],
             "the backend without weight would give 502"
         );
     });
@@ -244,17 +272,34 @@ fn recent_responses_name_the_route_and_its_backend() {
     site(|s| {
         s.apply(
             "HTTPRoute r",
-            "hostnames: [r.test], rules: [{->a}, {matches: [{path: {value: /gone}}], ->missing}]",
+            "hostnames: [r.test],
+             rules: [
+                 {backendRefs: [{name: a, port: 80}]},
+                 {matches: [{path: {value: /gone}}], backendRefs: [{name: missing, port: 80}]}
+             ]",
         );
         for path in ["/", "/gone"] {
             s.get("g:80", &format!("r.test{path}"));
         }
 
+        let served = RouteId {
+            kind: "HTTPRoute".to_string(),
+            namespace: "default".to_string(),
+            name: "r".to_string(),
+            host: "r.test".to_string(),
+            path: "/".to_string(),
+            service: Some("default/a".to_string()),
+        };
+        let gone = RouteId {
+            path: "/gone".to_string(),
+            service: None,
+            ..served.clone()
+        };
         assert_eq!(
-            crate::responses::outcomes(s.w),
+            recent_responses(s.w),
             [
-                "HTTPRoute r r.test/ default/a: 1 x 200 Backend",
-                "HTTPRoute r r.test/gone -: 1 x 500 InvalidRoute",
+                Responses::new(&served, 200, Origin::Backend, 1),
+                Responses::new(&gone, 500, Origin::InvalidRoute, 1),
             ]
         );
     });

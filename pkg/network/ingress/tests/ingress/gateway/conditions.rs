@@ -1,6 +1,10 @@
 //! What the statuses of Gateways and routes say, and that requests agree with them.
 
-use super::site::{HTTP, READY, REQUESTABLE, site};
+use super::condition::ConditionType::{Accepted, Programmed, ResolvedRefs};
+use super::condition::Expected;
+use super::site::{HTTP, HTTP_KINDS, READY, REQUESTABLE, listener_status, site};
+use crate::outcome::Outcome::{NoResponse, Status};
+use crate::outcome::served_by;
 
 const ALL: &str =
     "listeners: [{name: http, port: 80, protocol: HTTP, allowedRoutes: {namespaces: {from: All}}}]";
@@ -17,12 +21,12 @@ fn conditions_follow_the_generation() {
         for _ in 0..2 {
             s.apply("GatewayClass svcnet", "controllerName: svcnet.io/gateway");
             s.apply("Gateway g", HTTP);
-            s.apply("HTTPRoute r", "rules: [{->a}]");
-            s.assert_conditions("GatewayClass svcnet", "Accepted=True");
-            s.assert_conditions("Gateway g", "Accepted=True Programmed=True");
+            s.apply("HTTPRoute r", "rules: [{backendRefs: [{name: a, port: 80}]}]");
+            s.assert_conditions("GatewayClass svcnet", &[Accepted.is_true()]);
+            s.assert_conditions("Gateway g", &[Accepted.is_true(), Programmed.is_true()]);
             s.assert_conditions("Gateway g /listeners/0", READY);
-            s.assert_conditions("HTTPRoute r", "Accepted=True ResolvedRefs=True");
-            assert_eq!(s.get("g:80", "/"), "a");
+            s.assert_conditions("HTTPRoute r", &[Accepted.is_true(), ResolvedRefs.is_true()]);
+            assert_eq!(s.get("g:80", "/"), served_by("a"));
         }
     });
 }
@@ -37,7 +41,8 @@ fn the_class_lists_its_features_in_order() {
             .collect();
 
         // The API allows 64.
-        assert!(names.is_sorted() && names.len() <= 64, "{names:?}");
+        assert!(names.len() <= 64, "{names:?}");
+        assert!(names.is_sorted(), "{names:?}");
 
         for name in [
             "GRPCRouteNamedRouteRule",
@@ -59,33 +64,49 @@ fn the_class_lists_its_features_in_order() {
 #[test]
 fn listeners_count_their_routes_as_they_come_and_go() {
     site(|s| {
-        s.apply("HTTPRoute one", "rules: [{->a}]");
+        s.apply("HTTPRoute one", "rules: [{backendRefs: [{name: a, port: 80}]}]");
         s.apply(
             "HTTPRoute two",
-            "hostnames: [x.example], parentRefs: [{name: g, sectionName: http}], rules: [{->none}]",
+            "hostnames: [x.example],
+             parentRefs: [{name: g, sectionName: http}],
+             rules: [{backendRefs: [{name: none, port: 80}]}]",
         );
-        assert_eq!(s.listeners("Gateway g"), "http:HTTP+GRPC:2");
+        assert_eq!(s.listeners("Gateway g"), [listener_status("http", HTTP_KINDS, 2)]);
 
         let secure = "{name: https, port: 443, protocol: HTTPS, tls: {certificateRefs: [{name: none}]}}";
         let listeners = format!(
-            "{{name: http, port: 80, protocol: HTTP, hostname: w.test}}, {{name: alt, port: 8080, protocol: HTTP}}, {secure}"
+            "{{name: http, port: 80, protocol: HTTP, hostname: w.test}},
+             {{name: alt, port: 8080, protocol: HTTP}},
+             {secure}"
         );
         s.apply("Gateway g", &format!("listeners: [{listeners}]"));
+
         assert_eq!(
             s.listeners("Gateway g"),
-            "http:HTTP+GRPC:1 alt:HTTP+GRPC:1 https:HTTP+GRPC:1"
+            [
+                listener_status("http", HTTP_KINDS, 1),
+                listener_status("alt", HTTP_KINDS, 1),
+                listener_status("https", HTTP_KINDS, 1)
+            ]
         );
         s.assert_conditions("Gateway g /listeners/1", READY);
-        s.assert_conditions("Gateway g /listeners/2", "Programmed=False ResolvedRefs=False");
-        s.assert_conditions("HTTPRoute two", "Accepted=False:NoMatchingListenerHostname");
+        s.assert_conditions(
+            "Gateway g /listeners/2",
+            &[Programmed.is_false(), ResolvedRefs.is_false()],
+        );
+        s.assert_conditions(
+            "HTTPRoute two",
+            &[Accepted.is_false().because("NoMatchingListenerHostname")],
+        );
         assert!(s.send("g:8080", "/").body.contains("\nx-forwarded-port: 8080\n"));
 
         s.apply("Gateway g", &https("{name: s}"));
-        assert_eq!(s.listeners("Gateway g"), "https:HTTP+GRPC:1");
         assert_eq!(
-            [s.get("g:8080", "/"), s.https("g:443", "w.test", &[])],
-            ["0", "a"]
+            s.listeners("Gateway g"),
+            [listener_status("https", HTTP_KINDS, 1)]
         );
+        assert_eq!(s.get("g:8080", "/"), NoResponse);
+        assert_eq!(s.https("g:443", "w.test", &[]), served_by("a"));
     });
 }
 
@@ -94,30 +115,55 @@ fn unknown_protocols_kinds_and_parameters_are_reported() {
     site(|s| {
         let odd = "{name: odd, port: 81, protocol: example.com/own}";
         s.apply("Gateway g", &format!("listeners: [{odd}]"));
-        s.assert_conditions("Gateway g", "Accepted=False:ListenersNotValid");
-        s.assert_conditions("Gateway g /listeners/0", "Accepted=False:UnsupportedProtocol");
+        s.assert_conditions("Gateway g", &[Accepted.is_false().because("ListenersNotValid")]);
+        s.assert_conditions(
+            "Gateway g /listeners/0",
+            &[Accepted.is_false().because("UnsupportedProtocol")],
+        );
 
         s.apply(
             "Gateway g",
             &format!("listeners: [{odd}, {{name: http, port: 80, protocol: HTTP}}]"),
         );
-        s.assert_conditions("Gateway g", "Accepted=True:ListenersNotValid");
-        assert_eq!(s.listeners("Gateway g"), "odd::0 http:HTTP+GRPC:0");
+        s.assert_conditions("Gateway g", &[Accepted.is_true().because("ListenersNotValid")]);
+        assert_eq!(
+            s.listeners("Gateway g"),
+            [
+                listener_status("odd", &[], 0),
+                listener_status("http", HTTP_KINDS, 0)
+            ]
+        );
 
         for (kinds, supported) in [
-            ("{kind: OddRoute}", "http::0"),
-            ("{kind: OddRoute}, {kind: HTTPRoute}", "http:HTTP:0"),
+            ("{kind: OddRoute}", listener_status("http", &[], 0)),
+            (
+                "{kind: OddRoute}, {kind: HTTPRoute}",
+                listener_status("http", &["HTTPRoute"], 0),
+            ),
         ] {
-            s.apply("Gateway g", &format!("listeners: [{{name: http, port: 80, protocol: HTTP, allowedRoutes: {{kinds: [{kinds}]}}}}]"));
-            s.assert_conditions("Gateway g /listeners/0", "ResolvedRefs=False:InvalidRouteKinds");
-            assert_eq!(s.listeners("Gateway g"), supported);
+            s.apply(
+                "Gateway g",
+                &format!(
+                    "listeners: [{{
+                        name: http,
+                        port: 80,
+                        protocol: HTTP,
+                        allowedRoutes: {{kinds: [{kinds}]}}
+                    }}]"
+                ),
+            );
+            s.assert_conditions(
+                "Gateway g /listeners/0",
+                &[ResolvedRefs.is_false().because("InvalidRouteKinds")],
+            );
+            assert_eq!(s.listeners("Gateway g"), [supported]);
         }
 
         s.apply(
             "Gateway g",
             &format!("{HTTP}, infrastructure: {{parametersRef: {{group: a.test, kind: P, name: p}}}}"),
         );
-        s.assert_conditions("Gateway g", "Accepted=False:InvalidParameters");
+        s.assert_conditions("Gateway g", &[Accepted.is_false().because("InvalidParameters")]);
     });
 }
 
@@ -134,9 +180,15 @@ fn invalid_certificates_are_reported() {
             s.apply("Gateway g", &https(reference));
             s.assert_conditions(
                 "Gateway g /listeners/0",
-                "Programmed=False ResolvedRefs=False:InvalidCertificateRef",
+                &[
+                    Programmed.is_false(),
+                    ResolvedRefs.is_false().because("InvalidCertificateRef"),
+                ],
             );
-            s.assert_conditions("Gateway g", "ResolvedRefs=False:ListenersNotResolved");
+            s.assert_conditions(
+                "Gateway g",
+                &[ResolvedRefs.is_false().because("ListenersNotResolved")],
+            );
         }
     });
 }
@@ -145,22 +197,24 @@ fn invalid_certificates_are_reported() {
 fn certificates_of_other_namespaces_need_a_grant() {
     site(|s| {
         s.apply("Gateway team/t", &https("{name: s, namespace: default}"));
-        let denied = "Programmed=False ResolvedRefs=False:RefNotPermitted";
+        let denied: &[Expected] = &[
+            Programmed.is_false(),
+            ResolvedRefs.is_false().because("RefNotPermitted"),
+        ];
         s.assert_conditions("Gateway team/t /listeners/0", denied);
 
-        for (from, to, expected) in [
-            ("HTTPRoute", "kind: Secret", denied),
-            ("Gateway", "kind: Service", denied),
-            ("Gateway", "kind: Secret, name: other", denied),
-            ("Gateway", "kind: Secret, name: s", READY),
-            ("Gateway", "kind: Secret", READY),
+        for (from, to, is_granted) in [
+            ("HTTPRoute", "kind: Secret", false),
+            ("Gateway", "kind: Service", false),
+            ("Gateway", "kind: Secret, name: other", false),
+            ("Gateway", "kind: Secret, name: s", true),
+            ("Gateway", "kind: Secret", true),
         ] {
             s.grant(from, to);
+
+            let expected = if is_granted { READY } else { denied };
             s.assert_conditions("Gateway team/t /listeners/0", expected);
-            assert_eq!(
-                s.w.cluster.view.secrets_needed().count(),
-                usize::from(expected == READY)
-            );
+            assert_eq!(s.w.cluster.view.secrets_needed().count(), usize::from(is_granted));
         }
     });
 }
@@ -171,20 +225,26 @@ fn a_gateway_gets_the_address_that_it_asks_for() {
         for (addresses, expected) in [
             (
                 "{type: example.com/own, value: x}".to_string(),
-                "Accepted=False:UnsupportedAddress",
+                vec![Accepted.is_false().because("UnsupportedAddress")],
             ),
             (
                 format!("{{value: 192.0.2.9}}, {{value: {REQUESTABLE}}}"),
-                "Accepted=True:Accepted Programmed=False:AddressNotUsable",
+                vec![
+                    Accepted.is_true().because("Accepted"),
+                    Programmed.is_false().because("AddressNotUsable"),
+                ],
             ),
-            ("{type: IPAddress}".to_string(), "Accepted=True Programmed=True"),
+            (
+                "{type: IPAddress}".to_string(),
+                vec![Accepted.is_true(), Programmed.is_true()],
+            ),
             (
                 format!("{{value: {REQUESTABLE}}}"),
-                "Accepted=True Programmed=True",
+                vec![Accepted.is_true(), Programmed.is_true()],
             ),
         ] {
             s.apply("Gateway g", &format!("{HTTP}, addresses: [{addresses}]"));
-            s.assert_conditions("Gateway g", expected);
+            s.assert_conditions("Gateway g", &expected);
         }
 
         assert_eq!(
@@ -197,9 +257,15 @@ fn a_gateway_gets_the_address_that_it_asks_for() {
 #[test]
 fn parents_are_chosen_by_namespace_section_and_port() {
     site(|s| {
-        s.apply("HTTPRoute team/far", "rules: [{->a}]");
-        s.assert_conditions("HTTPRoute team/far", "Accepted=False:NotAllowedByListeners");
-        assert_eq!(s.listeners("Gateway g"), "http:HTTP+GRPC:0");
+        s.apply(
+            "HTTPRoute team/far",
+            "rules: [{backendRefs: [{name: a, namespace: default, port: 80}]}]",
+        );
+        s.assert_conditions(
+            "HTTPRoute team/far",
+            &[Accepted.is_false().because("NotAllowedByListeners")],
+        );
+        assert_eq!(s.listeners("Gateway g"), [listener_status("http", HTTP_KINDS, 0)]);
 
         s.grant("HTTPRoute", "kind: Service");
         s.label("team", "web");
@@ -208,33 +274,42 @@ fn parents_are_chosen_by_namespace_section_and_port() {
             "Gateway g",
             &format!("listeners: [{{name: http, port: 80, protocol: HTTP, {selected}}}]"),
         );
-        assert_eq!(s.get("g:80", "/"), "a");
+
+        assert_eq!(s.get("g:80", "/"), served_by("a"));
 
         s.apply(
             "Gateway g",
             "listeners: [{name: one, port: 80, protocol: HTTP}, {name: two, port: 8080, protocol: HTTP}]",
         );
-        for (parent, condition, served) in [
-            ("port: 8080", "Accepted=True", ["404", "b"]),
-            ("sectionName: one, port: 80", "Accepted=True", ["b", "404"]),
+
+        let no_parent = Accepted.is_false().because("NoMatchingParent");
+        for (parent, condition, at_80, at_8080) in [
+            ("port: 8080", Accepted.is_true(), Status(404), served_by("b")),
             (
-                "sectionName: none",
-                "Accepted=False:NoMatchingParent",
-                ["404", "404"],
+                "sectionName: one, port: 80",
+                Accepted.is_true(),
+                served_by("b"),
+                Status(404),
             ),
-            ("port: 81", "Accepted=False:NoMatchingParent", ["404", "404"]),
+            ("sectionName: none", no_parent, Status(404), Status(404)),
+            ("port: 81", no_parent, Status(404), Status(404)),
             (
                 "sectionName: one, port: 8080",
-                "Accepted=False:NoMatchingParent",
-                ["404", "404"],
+                no_parent,
+                Status(404),
+                Status(404),
             ),
         ] {
             s.apply(
                 "HTTPRoute r",
-                &format!("parentRefs: [{{name: g, {parent}}}], rules: [{{->b}}]"),
+                &format!(
+                    "parentRefs: [{{name: g, {parent}}}], rules: [{{backendRefs: [{{name: b, port: 80}}]}}]"
+                ),
             );
-            s.assert_conditions("HTTPRoute r", condition);
-            assert_eq!([s.get("g:80", "/"), s.get("g:8080", "/")], served, "{parent}");
+
+            s.assert_conditions("HTTPRoute r", &[condition]);
+            assert_eq!(s.get("g:80", "/"), at_80, "{parent}");
+            assert_eq!(s.get("g:8080", "/"), at_8080, "{parent}");
         }
     });
 }
@@ -243,24 +318,33 @@ fn parents_are_chosen_by_namespace_section_and_port() {
 fn invalid_backends_fail_their_own_rule_alone() {
     site(|s| {
         for (rule, resolved) in [
-            ("->none", "ResolvedRefs=False:BackendNotFound"),
+            (
+                "backendRefs: [{name: none, port: 80}]",
+                ResolvedRefs.is_false().because("BackendNotFound"),
+            ),
             (
                 "backendRefs: [{group: a.test, kind: Bucket, name: b}]",
-                "ResolvedRefs=False:InvalidKind",
+                ResolvedRefs.is_false().because("InvalidKind"),
             ),
             (
                 "backendRefs: [{name: b, namespace: team, port: 80}]",
-                "ResolvedRefs=False:RefNotPermitted",
+                ResolvedRefs.is_false().because("RefNotPermitted"),
             ),
-            ("backendRefs: []", "ResolvedRefs=True"),
-            ("name: omitted", "ResolvedRefs=True"),
+            ("backendRefs: []", ResolvedRefs.is_true()),
+            ("name: omitted", ResolvedRefs.is_true()),
         ] {
             s.apply(
                 "HTTPRoute r",
-                &format!("rules: [{{{rule}}}, {{matches: [{{path: {{value: /ok}}}}], ->a}}]"),
+                &format!(
+                    "rules: [
+                        {{{rule}}},
+                        {{matches: [{{path: {{value: /ok}}}}], backendRefs: [{{name: a, port: 80}}]}}
+                    ]"
+                ),
             );
-            s.assert_conditions("HTTPRoute r", &format!("Accepted=True {resolved}"));
-            assert_eq!(s.get("g:80", "/; /ok"), "500 a", "{rule}");
+            s.assert_conditions("HTTPRoute r", &[Accepted.is_true(), resolved]);
+            assert_eq!(s.get("g:80", "/"), Status(500), "{rule}");
+            assert_eq!(s.get("g:80", "/ok"), served_by("a"), "{rule}");
         }
     });
 }
@@ -271,29 +355,53 @@ fn a_grant_opens_the_services_that_it_names_until_it_is_deleted() {
         s.apply("Gateway g", ALL);
         s.apply(
             "HTTPRoute team/r",
-            "rules: [{->a}, {matches: [{path: {value: /b}}], ->b}]",
+            "rules: [
+                {backendRefs: [{name: a, namespace: default, port: 80}]},
+                {matches: [{path: {value: /b}}], backendRefs: [{name: b, namespace: default, port: 80}]}
+            ]",
         );
-        for (from, to, served, resolved) in [
-            ("GRPCRoute", "kind: Service", "500 500", "False:RefNotPermitted"),
-            ("HTTPRoute", "kind: Secret", "500 500", "False:RefNotPermitted"),
+
+        let not_permitted = ResolvedRefs.is_false().because("RefNotPermitted");
+        for (from, to, at_root, at_b, resolved) in [
+            (
+                "GRPCRoute",
+                "kind: Service",
+                Status(500),
+                Status(500),
+                not_permitted,
+            ),
+            (
+                "HTTPRoute",
+                "kind: Secret",
+                Status(500),
+                Status(500),
+                not_permitted,
+            ),
             (
                 "HTTPRoute",
                 "kind: Service, name: a",
-                "a 500",
-                "False:RefNotPermitted",
+                served_by("a"),
+                Status(500),
+                not_permitted,
             ),
-            ("HTTPRoute", "kind: Service", "a b", "True"),
+            (
+                "HTTPRoute",
+                "kind: Service",
+                served_by("a"),
+                served_by("b"),
+                ResolvedRefs.is_true(),
+            ),
         ] {
             s.grant(from, to);
-            s.assert_conditions(
-                "HTTPRoute team/r",
-                &format!("Accepted=True ResolvedRefs={resolved}"),
-            );
-            assert_eq!(s.get("g:80", "/; /b"), served);
+
+            s.assert_conditions("HTTPRoute team/r", &[Accepted.is_true(), resolved]);
+            assert_eq!(s.get("g:80", "/"), at_root);
+            assert_eq!(s.get("g:80", "/b"), at_b);
         }
 
         s.revoke();
-        assert_eq!(s.get("g:80", "/; /b"), "500 500");
+        assert_eq!(s.get("g:80", "/"), Status(500));
+        assert_eq!(s.get("g:80", "/b"), Status(500));
     });
 }
 
@@ -307,38 +415,54 @@ fn listeners_take_the_kinds_of_their_protocol() {
             } else {
                 ""
             };
-            s.apply(&format!("{kind} r"), &format!("{hostnames} rules: [{{->a}}]"));
+            s.apply(
+                &format!("{kind} r"),
+                &format!("{hostnames} rules: [{{backendRefs: [{{name: a, port: 80}}]}}]"),
+            );
         }
 
         for (listener, kind, status) in [
             (
                 "protocol: HTTPS, tls: {certificateRefs: [{name: s}]}",
                 "HTTPRoute",
-                "l:HTTP+GRPC:1",
+                listener_status("l", HTTP_KINDS, 1),
             ),
-            ("protocol: HTTP", "HTTPRoute", "l:HTTP+GRPC:1"),
-            ("protocol: TLS, tls: {mode: Passthrough}", "TLSRoute", "l:TLS:1"),
+            ("protocol: HTTP", "HTTPRoute", listener_status("l", HTTP_KINDS, 1)),
+            (
+                "protocol: TLS, tls: {mode: Passthrough}",
+                "TLSRoute",
+                listener_status("l", &["TLSRoute"], 1),
+            ),
             (
                 "protocol: TLS, tls: {mode: Terminate, certificateRefs: [{name: s}]}",
                 "TLSRoute",
-                "l:TLS:1",
+                listener_status("l", &["TLSRoute"], 1),
             ),
-            ("protocol: TCP", "TCPRoute", "l:TCP:1"),
-            ("protocol: UDP", "UDPRoute", "l:UDP:1"),
+            (
+                "protocol: TCP",
+                "TCPRoute",
+                listener_status("l", &["TCPRoute"], 1),
+            ),
+            (
+                "protocol: UDP",
+                "UDPRoute",
+                listener_status("l", &["UDPRoute"], 1),
+            ),
         ] {
             s.apply(
                 "Gateway g",
                 &format!("listeners: [{{name: l, port: 443, {listener}}}]"),
             );
             s.assert_conditions("Gateway g /listeners/0", READY);
-            assert_eq!(s.listeners("Gateway g"), status);
+            assert_eq!(s.listeners("Gateway g"), [status]);
+
             for other in routes {
                 let expected = if other == kind {
-                    "Accepted=True"
+                    Accepted.is_true()
                 } else {
-                    "Accepted=False:NotAllowedByListeners"
+                    Accepted.is_false().because("NotAllowedByListeners")
                 };
-                s.assert_conditions(&format!("{other} r"), expected);
+                s.assert_conditions(&format!("{other} r"), &[expected]);
             }
         }
 
@@ -349,7 +473,10 @@ fn listeners_take_the_kinds_of_their_protocol() {
                 "listeners: [{{name: l, port: 443, protocol: TLS, tls: {{mode: Passthrough}}, {kinds}}}]"
             ),
         );
-        s.assert_conditions("Gateway g /listeners/0", "ResolvedRefs=False:InvalidRouteKinds");
-        assert_eq!(s.listeners("Gateway g"), "l:TLS:1");
+        s.assert_conditions(
+            "Gateway g /listeners/0",
+            &[ResolvedRefs.is_false().because("InvalidRouteKinds")],
+        );
+        assert_eq!(s.listeners("Gateway g"), [listener_status("l", &["TLSRoute"], 1)]);
     });
 }

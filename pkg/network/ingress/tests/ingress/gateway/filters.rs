@@ -1,18 +1,23 @@
 //! Filters of HTTPRoute rules.
 
-use http::Method;
+use std::collections::BTreeSet;
+
+use http::{HeaderMap, Method};
 use serde_json::{Value, json};
 use svcnet_ingress::desired::Desired;
 use svcnet_ingress::inspect::explain::explain;
 
+use super::condition::ConditionType::{Accepted, PartiallyInvalid, ResolvedRefs};
 use super::{PARENT, conditions, gateway, http, route, to, with_rule};
-use crate::cluster::Get;
+use crate::cluster::{Forwarded, Get};
+use crate::outcome::Outcome::Status;
+use crate::outcome::{Outcome, redirect_to, served_by};
 use crate::world::world;
 
-fn redirect(matched: &str, redirect: Value, url: &str) -> String {
+fn redirect(matched: &str, redirect: Value, url: &str) -> Outcome {
     let filter = json!({"type": "RequestRedirect", "requestRedirect": redirect});
     let desired = with_rule(json!({"matches": [{"path": {"value": matched}}], "filters": [filter]}));
-    Get::new(&desired, url).result()
+    Get::new(&desired, url).outcome()
 }
 
 fn replace_prefix(to: &str) -> Value {
@@ -23,30 +28,42 @@ fn replace_full_path(to: &str) -> Value {
     json!({"type": "ReplaceFullPath", "replaceFullPath": to})
 }
 
-fn rewrite(rewrite: Value, url: &str) -> String {
+fn rewrite(rewrite: Value, url: &str) -> Forwarded {
     let filter = json!({"type": "URLRewrite", "urlRewrite": rewrite});
-    let rule = json!({"matches": [{"path": {"value": "/p/"}}], "filters": [filter], "backendRefs": to("a")});
-    let (uri, headers) = Get::new(&with_rule(rule), url).forwarded();
-    format!("{uri} {}", headers["host"].to_str().unwrap())
+    let desired = with_rule(json!({
+        "matches": [{"path": {"value": "/p/"}}],
+        "filters": [filter],
+        "backendRefs": to("a"),
+    }));
+    Get::new(&desired, url).forwarded()
 }
 
 #[test]
 fn requests_are_redirected_and_rewritten() {
     for (change, expected) in [
-        (json!({"scheme": "https"}), "302:https://w.test/p/q?x=1"),
+        (
+            json!({"scheme": "https"}),
+            redirect_to(302, "https://w.test/p/q?x=1"),
+        ),
         (
             json!({"scheme": "https", "port": 443, "statusCode": 301}),
-            "301:https://w.test/p/q?x=1",
+            redirect_to(301, "https://w.test/p/q?x=1"),
         ),
         (
             json!({"hostname": "v.test", "port": 8080}),
-            "302:http://v.test:8080/p/q?x=1",
+            redirect_to(302, "http://v.test:8080/p/q?x=1"),
         ),
-        (json!({"path": replace_prefix("/n")}), "302:http://w.test/n/q?x=1"),
-        (json!({"path": replace_prefix("/")}), "302:http://w.test/q?x=1"),
+        (
+            json!({"path": replace_prefix("/n")}),
+            redirect_to(302, "http://w.test/n/q?x=1"),
+        ),
+        (
+            json!({"path": replace_prefix("/")}),
+            redirect_to(302, "http://w.test/q?x=1"),
+        ),
         (
             json!({"path": replace_full_path("/n")}),
-            "302:http://w.test/n?x=1",
+            redirect_to(302, "http://w.test/n?x=1"),
         ),
     ] {
         assert_eq!(
@@ -56,21 +73,18 @@ fn requests_are_redirected_and_rewritten() {
         );
     }
 
-    assert_eq!(
-        rewrite(json!({"path": replace_prefix("/n/")}), "http://w.test/p/q%20r?x"),
-        "/n/q%20r?x w.test"
-    );
-    assert_eq!(
-        rewrite(json!({"path": replace_prefix("")}), "http://w.test/p"),
-        "/ w.test"
-    );
-    assert_eq!(
-        rewrite(
-            json!({"path": replace_full_path("/f"), "hostname": "v.test"}),
-            "http://w.test/p/q"
-        ),
-        "/f v.test"
-    );
+    let forwarded = rewrite(json!({"path": replace_prefix("/n/")}), "http://w.test/p/q%20r?x");
+    assert_eq!(forwarded.uri, "/n/q%20r?x");
+    assert_eq!(forwarded.headers["host"], "w.test");
+
+    let forwarded = rewrite(json!({"path": replace_prefix("")}), "http://w.test/p");
+    assert_eq!(forwarded.uri, "/");
+    assert_eq!(forwarded.headers["host"], "w.test");
+
+    let path_and_host = json!({"path": replace_full_path("/f"), "hostname": "v.test"});
+    let forwarded = rewrite(path_and_host, "http://w.test/p/q");
+    assert_eq!(forwarded.uri, "/f");
+    assert_eq!(forwarded.headers["host"], "v.test");
 }
 
 #[test]
@@ -93,14 +107,12 @@ fn headers_change_and_dollar_signs_stay() {
         .header("x-add", "1")
         .header("x-remove", "1")
         .header("proxy", "http://evil.test");
-    let (_, headers) = get.forwarded();
+    let headers = get.forwarded().headers;
     assert!(!headers.contains_key("proxy"), "{headers:?}");
 
-    let added: Vec<_> = headers.get_all("x-add").iter().collect();
-    assert_eq!(
-        (&headers["x-set"], added.len(), headers.get("x-remove")),
-        (&"$host".parse().unwrap(), 2, None)
-    );
+    assert_eq!(headers["x-set"], "$host");
+    assert_eq!(headers.get_all("x-add").iter().count(), 2);
+    assert_eq!(headers.get("x-remove"), None);
     assert_eq!(get.response_headers(200)["x-set"], "$host");
 }
 
@@ -108,38 +120,44 @@ fn weighted(name: &str, weight: u32) -> Value {
     json!({"name": name, "port": 80, "weight": weight})
 }
 
-fn select_backend(backends: Value, random: f64) -> String {
+fn select_backend(backends: Value, random: f64) -> Outcome {
     Get::new(&with_rule(json!({"backendRefs": backends})), "http://w.test/")
         .random(random)
-        .result()
+        .outcome()
 }
 
 #[test]
 fn weights_divide_requests_and_invalid_backends_keep_their_share() {
     let both = json!([weighted("a", 70), weighted("b", 30)]);
-    assert_eq!(
-        [0.0, 0.69, 0.71].map(|random| select_backend(both.clone(), random)),
-        ["a", "a", "b"]
-    );
+    assert_eq!(select_backend(both.clone(), 0.0), served_by("a"));
+    assert_eq!(select_backend(both.clone(), 0.69), served_by("a"));
+    assert_eq!(select_backend(both.clone(), 0.71), served_by("b"));
     assert_eq!(
         select_backend(json!([weighted("a", 0), weighted("b", 1)]), 0.0),
-        "b"
+        served_by("b")
     );
     assert_eq!(
         select_backend(json!([weighted("a", 1), weighted("none", 1)]), 0.6),
-        "500"
+        Status(500)
     );
-    assert_eq!(select_backend(json!([weighted("a", 0)]), 0.6), "500");
-    assert_eq!(select_backend(json!([]), 0.6), "500");
+    assert_eq!(select_backend(json!([weighted("a", 0)]), 0.6), Status(500));
+    assert_eq!(select_backend(json!([]), 0.6), Status(500));
 
     let mut cluster = gateway(http());
     cluster.endpoints("a", "http", &[]);
     route(&mut cluster, "r", &[], json!([{"backendRefs": to("a")}]));
     assert_eq!(
-        cluster.get(&["http://w.test/"]),
-        "503",
+        cluster.get("http://w.test/"),
+        Status(503),
         "the Service exists and has no pod"
     );
+}
+
+fn unknown_filter() -> Value {
+    json!({
+        "type": "ExtensionRef",
+        "extensionRef": {"group": "example.com", "kind": "F", "name": "f"},
+    })
 }
 
 fn rule_with_filter(filter: Value) -> Value {
@@ -148,19 +166,25 @@ fn rule_with_filter(filter: Value) -> Value {
 
 #[test]
 fn unsupported_filters_fail_and_are_reported() {
-    let unknown =
-        json!({"type": "ExtensionRef", "extensionRef": {"group": "example.com", "kind": "F", "name": "f"}});
+    let unknown = unknown_filter();
     let mut cluster = gateway(http());
     route(&mut cluster, "r", &[], json!([rule_with_filter(unknown.clone())]));
-    assert_eq!(cluster.get(&["http://w.test/"]), "500");
-    assert!(conditions(&cluster, "HTTPRoute", "r", PARENT).starts_with("Accepted=False:UnsupportedValue"));
+    assert_eq!(cluster.get("http://w.test/"), Status(500));
+    assert_eq!(
+        conditions(&cluster, "HTTPRoute", "r", PARENT)[0],
+        Accepted.is_false().because("UnsupportedValue")
+    );
 
     let valid = json!({"matches": [{"path": {"value": "/v"}}], "backendRefs": to("a")});
     route(&mut cluster, "r", &[], json!([rule_with_filter(unknown), valid]));
-    assert_eq!(cluster.get(&["http://w.test/", "http://w.test/v"]), "500 a");
-    assert!(
-        conditions(&cluster, "HTTPRoute", "r", PARENT)
-            .starts_with("Accepted=True:Accepted PartiallyInvalid=True:UnsupportedValue")
+    assert_eq!(cluster.get("http://w.test/"), Status(500));
+    assert_eq!(cluster.get("http://w.test/v"), served_by("a"));
+    assert_eq!(
+        conditions(&cluster, "HTTPRoute", "r", PARENT)[..2],
+        [
+            Accepted.is_true().because("Accepted"),
+            PartiallyInvalid.is_true().because("UnsupportedValue")
+        ]
     );
 }
 
@@ -173,10 +197,13 @@ fn mirrors_without_a_service_are_left_out() {
     let mut cluster = gateway(http());
     let rule = json!({"filters": [mirror_filter("none"), mirror_filter("b")], "backendRefs": to("a")});
     route(&mut cluster, "r", &[], json!([rule]));
-    assert_eq!(cluster.get(&["http://w.test/"]), "a");
+    assert_eq!(cluster.get("http://w.test/"), served_by("a"));
     assert_eq!(
         conditions(&cluster, "HTTPRoute", "r", PARENT),
-        "Accepted=True:Accepted ResolvedRefs=False:BackendNotFound"
+        [
+            Accepted.is_true().because("Accepted"),
+            ResolvedRefs.is_false().because("BackendNotFound")
+        ]
     );
 
     let explanation = explain(&cluster.view, "http://w.test/", None, &|_| None).unwrap();
@@ -190,27 +217,50 @@ fn with_cors(cors: Value) -> Desired {
     cluster.desired()
 }
 
-/// The outcome of a request, followed by the CORS headers of its response.
-fn cors_response(desired: &Desired, method: Method, origin: &str) -> String {
+/// The outcome of a request, and the `Access-Control-*` headers of its response.
+#[derive(Debug, PartialEq)]
+struct CorsResponse<'a> {
+    outcome: Outcome,
+    allow_origin: Option<&'a str>,
+    allow_credentials: Option<&'a str>,
+    allow_methods: Option<&'a str>,
+    allow_headers: Option<&'a str>,
+    max_age: Option<&'a str>,
+}
+
+fn without_cors(outcome: Outcome) -> CorsResponse<'static> {
+    CorsResponse {
+        outcome,
+        allow_origin: None,
+        allow_credentials: None,
+        allow_methods: None,
+        allow_headers: None,
+        max_age: None,
+    }
+}
+
+fn header<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
+    headers.get(name).map(|value| value.to_str().unwrap())
+}
+
+#[track_caller]
+fn assert_cors(desired: &Desired, method: Method, origin: &str, expected: CorsResponse<'_>) {
     let get = Get::new(desired, "http://w.test/")
         .method(method)
         .header("origin", origin)
         .header("access-control-request-method", "PUT")
         .header("access-control-request-headers", "x-a");
-    let headers = get.response_headers(200);
-    let value = |name: &str| {
-        let value = headers.get(format!("access-control-{name}"));
-        value.map_or("-", |value| value.to_str().unwrap()).to_string()
-    };
 
-    let names = [
-        "allow-origin",
-        "allow-credentials",
-        "allow-methods",
-        "allow-headers",
-        "max-age",
-    ];
-    format!("{} {}", get.result(), names.map(value).join(" "))
+    let headers = get.response_headers(200);
+    let response = CorsResponse {
+        outcome: get.outcome(),
+        allow_origin: header(&headers, "access-control-allow-origin"),
+        allow_credentials: header(&headers, "access-control-allow-credentials"),
+        allow_methods: header(&headers, "access-control-allow-methods"),
+        allow_headers: header(&headers, "access-control-allow-headers"),
+        max_age: header(&headers, "access-control-max-age"),
+    };
+    assert_eq!(response, expected, "{origin}");
 }
 
 #[test]
@@ -222,15 +272,23 @@ fn pages_of_other_origins_may_use_responses() {
         "allowHeaders": ["*"],
         "maxAge": 60,
     }));
-    let allowed = "200 https://x.y.b.test true GET, PUT x-a 60";
-    assert_eq!(
-        cors_response(&listed, Method::OPTIONS, "https://x.y.b.test"),
-        allowed
-    );
-    assert_eq!(
-        cors_response(&listed, Method::GET, "https://a.test"),
-        "a https://a.test true - - -"
-    );
+
+    let preflight = CorsResponse {
+        outcome: Status(200),
+        allow_origin: Some("https://x.y.b.test"),
+        allow_credentials: Some("true"),
+        allow_methods: Some("GET, PUT"),
+        allow_headers: Some("x-a"),
+        max_age: Some("60"),
+    };
+    assert_cors(&listed, Method::OPTIONS, "https://x.y.b.test", preflight);
+
+    let served = CorsResponse {
+        allow_origin: Some("https://a.test"),
+        allow_credentials: Some("true"),
+        ..without_cors(served_by("a"))
+    };
+    assert_cors(&listed, Method::GET, "https://a.test", served);
 
     for origin in [
         "https://b.test",
@@ -238,24 +296,18 @@ fn pages_of_other_origins_may_use_responses() {
         "https://a.test:8443",
         "https://evil.test/.b.test",
     ] {
-        assert_eq!(
-            cors_response(&listed, Method::OPTIONS, origin),
-            "200 - - - - -",
-            "{origin}"
-        );
-        assert_eq!(
-            cors_response(&listed, Method::GET, origin),
-            "a - - - - -",
-            "{origin}"
-        );
+        assert_cors(&listed, Method::OPTIONS, origin, without_cors(Status(200)));
+        assert_cors(&listed, Method::GET, origin, without_cors(served_by("a")));
     }
 
     let wildcard = with_cors(json!({"allowOrigins": ["*"], "allowMethods": ["*"]}));
-    let allowed = "200 http://c.test:81 - PUT - 5";
-    assert_eq!(
-        cors_response(&wildcard, Method::OPTIONS, "http://c.test:81"),
-        allowed
-    );
+    let preflight = CorsResponse {
+        allow_origin: Some("http://c.test:81"),
+        allow_methods: Some("PUT"),
+        max_age: Some("5"),
+        ..without_cors(Status(200))
+    };
+    assert_cors(&wildcard, Method::OPTIONS, "http://c.test:81", preflight);
 }
 
 fn header_modifier(value: &str) -> Value {
@@ -270,15 +322,19 @@ fn headers_change_for_one_backend_alone() {
             {"type": "RequestHeaderModifier", "requestHeaderModifier": header_modifier("request")},
             {"type": "ResponseHeaderModifier", "responseHeaderModifier": header_modifier("response")},
         ]);
-        let backends = json!([{"name": "a", "port": 80, "filters": filters}, {"name": "b", "port": 80}]);
+        let backends = json!([
+            {"name": "a", "port": 80, "filters": filters},
+            {"name": "b", "port": 80},
+        ]);
         route(&mut w.cluster, "r", &[], json!([{"backendRefs": backends}]));
-
         w.apply();
-        let mut seen = [false; 2];
-        while seen != [true; 2] {
+
+        let mut seen = BTreeSet::new();
+        while seen.len() < 2 {
             let response = w.send("GET /", "X-Remove: 1\r\n");
-            let is_a = response.body.starts_with("a\n");
-            seen[usize::from(is_a)] = true;
+            let is_a = response.pod_name() == "a";
+            seen.insert(is_a);
+
             assert_eq!(response.body.contains("\nx-set: request\n"), is_a);
             assert_eq!(response.body.contains("\nx-remove: 1\n"), !is_a);
             assert_eq!(response.header("x-set").is_some(), is_a);
@@ -286,24 +342,26 @@ fn headers_change_for_one_backend_alone() {
     });
 }
 
-fn get_with_backend_filter(filter: Value) -> String {
+fn get_with_backend_filter(filter: Value) -> Outcome {
     let backend = json!({"name": "a", "port": 80, "filters": [filter]});
     let desired = with_rule(json!({"matches": [{"path": {"value": "/p"}}], "backendRefs": [backend]}));
-    Get::new(&desired, "http://w.test/p/q").result()
+    Get::new(&desired, "http://w.test/p/q").outcome()
 }
 
 #[test]
 fn single_backends_have_redirects_and_rewrites() {
-    let unknown =
-        json!({"type": "ExtensionRef", "extensionRef": {"group": "example.com", "kind": "F", "name": "f"}});
+    let unknown = unknown_filter();
     assert_eq!(
         get_with_backend_filter(unknown),
-        "500",
+        Status(500),
         "a filter must not be skipped"
     );
 
     let redirect = json!({"type": "RequestRedirect", "requestRedirect": {"hostname": "v.test"}});
-    assert_eq!(get_with_backend_filter(redirect), "302:http://v.test/p/q");
+    assert_eq!(
+        get_with_backend_filter(redirect),
+        redirect_to(302, "http://v.test/p/q")
+    );
 
     world(|w| {
         w.cluster = gateway(http());
@@ -315,9 +373,7 @@ fn single_backends_have_redirects_and_rewrites() {
 
         w.apply();
         let body = w.get("/p/q").body;
-        assert!(
-            body.starts_with("a\nGET /n/q ") && body.contains("\nhost: v.test\n"),
-            "{body}"
-        );
+        assert!(body.starts_with("a\nGET /n/q "), "{body}");
+        assert!(body.contains("\nhost: v.test\n"), "{body}");
     });
 }

@@ -2,10 +2,14 @@
 
 use http::Method;
 use serde_json::{Value, json};
+use svcnet_ingress::desired::Desired;
 use svcnet_ingress::inspect::explain::explain;
 
+use super::condition::ConditionType::Accepted;
 use super::{PARENT, apply, conditions, gateway, http, route, to};
-use crate::cluster::Get;
+use crate::cluster::{Get, ROOT, prefix};
+use crate::outcome::Outcome::Status;
+use crate::outcome::{redirect_to, served_by};
 
 fn path_match(value: &str) -> Value {
     json!({"path": {"value": value}})
@@ -31,84 +35,70 @@ fn matches_of_one_route_and_across_routes() {
         json!([{"matches": [path_match("/v2"), version_match("two")], "backendRefs": to("b")}]),
     );
 
-    let urls = [
-        "http://w.test/",
-        "http://w.test/v2",
-        "http://w.test/v2/x",
-        "http://w.test/v2x",
-        "http://v.test/v2",
-    ];
-    assert_eq!(cluster.get(&urls), "a b b a a");
-    assert_eq!(
-        cluster.get(&["http://w.test:1234/v2", "http://x.test/", "https://w.test/"]),
-        "b 404 404"
-    );
+    assert_eq!(cluster.get("http://w.test/"), served_by("a"));
+    assert_eq!(cluster.get("http://w.test/v2"), served_by("b"));
+    assert_eq!(cluster.get("http://w.test/v2/x"), served_by("b"));
+    assert_eq!(cluster.get("http://w.test/v2x"), served_by("a"));
+    assert_eq!(cluster.get("http://v.test/v2"), served_by("a"));
+    assert_eq!(cluster.get("http://w.test:1234/v2"), served_by("b"));
+    assert_eq!(cluster.get("http://x.test/"), Status(404));
+    assert_eq!(cluster.get("https://w.test/"), Status(404));
 
     let desired = cluster.desired();
-    let get_version = |value: &str| {
-        Get::new(&desired, "http://w.test/")
-            .header("version", value)
-            .result()
-    };
-
-    assert_eq!(
-        [get_version("one"), get_version("two"), get_version("Two")],
-        ["a", "b", "a"]
-    );
+    for (version, service) in [("one", "a"), ("two", "b"), ("Two", "a")] {
+        let request = Get::new(&desired, "http://w.test/").header("version", version);
+        assert_eq!(request.outcome(), served_by(service), "{version}");
+    }
 }
 
 /// A rule for `/m` with the backend `a`, and one with extra conditions and the backend `b`.
-fn rules_with(extra: Value) -> Value {
+fn table_with(extra: Value) -> Desired {
     let any = json!({"path": {"value": "/m"}});
     let mut all = any.clone();
     all.as_object_mut()
         .unwrap()
         .extend(extra.as_object().unwrap().clone());
-    json!([{"matches": [any], "backendRefs": to("a")}, {"matches": [all], "backendRefs": to("b")}])
-}
+    let rules = json!([
+        {"matches": [any], "backendRefs": to("a")},
+        {"matches": [all], "backendRefs": to("b")},
+    ]);
 
-fn outcome(rules: Value, build: fn(Get<'_>) -> Get<'_>) -> String {
     let mut cluster = gateway(http());
     route(&mut cluster, "r", &[], rules);
-    build(Get::new(&cluster.desired(), "http://w.test/m/x?k=v%20w")).result()
+    cluster.desired()
 }
 
 #[test]
 fn the_most_specific_match_wins_whatever_the_order() {
+    const URL: &str = "http://w.test/m/x?k=v%20w";
+
+    let desired = table_with(json!({"method": "POST"}));
     assert_eq!(
-        outcome(rules_with(json!({"method": "POST"})), |get| get
-            .method(Method::POST)),
-        "b"
+        Get::new(&desired, URL).method(Method::POST).outcome(),
+        served_by("b")
     );
-    assert_eq!(outcome(rules_with(json!({"method": "POST"})), |get| get), "a");
+    assert_eq!(Get::new(&desired, URL).outcome(), served_by("a"));
+
+    let desired = table_with(json!({
+        "headers": [{"name": "h", "type": "RegularExpression", "value": "a|b+"}],
+    }));
     assert_eq!(
-        outcome(
-            rules_with(json!({"queryParams": [{"name": "k", "value": "v w"}]})),
-            |get| get
-        ),
-        "b"
+        Get::new(&desired, URL).header("h", "bb").outcome(),
+        served_by("b")
+    );
+    assert_eq!(
+        Get::new(&desired, URL).header("h", "bbc").outcome(),
+        served_by("a")
     );
 
-    let pattern = json!({"headers": [{"name": "h", "type": "RegularExpression", "value": "a|b+"}]});
-    assert_eq!(
-        outcome(rules_with(pattern.clone()), |get| get.header("h", "bb")),
-        "b"
-    );
-    assert_eq!(outcome(rules_with(pattern), |get| get.header("h", "bbc")), "a");
-    assert_eq!(
-        outcome(
-            rules_with(json!({"path": {"type": "Exact", "value": "/m/x"}})),
-            |get| { get }
-        ),
-        "b"
-    );
-    assert_eq!(
-        outcome(
-            rules_with(json!({"path": {"type": "RegularExpression", "value": "/m/[a-z]"}})),
-            |get| get
-        ),
-        "b"
-    );
+    for extra in [
+        json!({"queryParams": [{"name": "k", "value": "v w"}]}),
+        json!({"path": {"type": "Exact", "value": "/m/x"}}),
+        json!({"path": {"type": "RegularExpression", "value": "/m/[a-z]"}}),
+    ] {
+        let desired = table_with(extra.clone());
+        assert_eq!(Get::new(&desired, URL).outcome(), served_by("b"), "{extra}");
+    }
 }
 
 fn listener(name: &str, hostname: &str) -> Value {
@@ -130,14 +120,11 @@ fn requests_belong_to_the_most_specific_listener() {
         apply(&mut cluster, "HTTPRoute", section, spec);
     }
 
-    let urls = [
-        "http://bar.test",
-        "http://baz.bar.test",
-        "http://x.y.bar.test",
-        "http://bar.example",
-        "http://foo.bar.test",
-    ];
-    assert_eq!(cluster.get(&urls), "a b b 404 404");
+    assert_eq!(cluster.get("http://bar.test"), served_by("a"));
+    assert_eq!(cluster.get("http://baz.bar.test"), served_by("b"));
+    assert_eq!(cluster.get("http://x.y.bar.test"), served_by("b"));
+    assert_eq!(cluster.get("http://bar.example"), Status(404));
+    assert_eq!(cluster.get("http://foo.bar.test"), Status(404));
 
     // Only the hostnames that a route has in common with a listener count.
     route(
@@ -146,10 +133,9 @@ fn requests_belong_to_the_most_specific_listener() {
         &["*.test", "x.example"],
         json!([{"matches": [{"path": {"value": "/c"}}], "backendRefs": to("a")}]),
     );
-    assert_eq!(
-        cluster.get(&["http://foo.bar.test/c", "http://x.example/c", "http://a.test/c"]),
-        "a 404 404"
-    );
+    assert_eq!(cluster.get("http://foo.bar.test/c"), served_by("a"));
+    assert_eq!(cluster.get("http://x.example/c"), Status(404));
+    assert_eq!(cluster.get("http://a.test/c"), Status(404));
 
     route(
         &mut cluster,
@@ -157,9 +143,9 @@ fn requests_belong_to_the_most_specific_listener() {
         &["x.example"],
         json!([{"backendRefs": to("a")}]),
     );
-    assert!(
-        conditions(&cluster, "HTTPRoute", "d", PARENT)
-            .starts_with("Accepted=False:NoMatchingListenerHostname")
+    assert_eq!(
+        conditions(&cluster, "HTTPRoute", "d", PARENT)[0],
+        Accepted.is_false().because("NoMatchingListenerHostname")
     );
 }
 
@@ -182,20 +168,20 @@ fn grpc_calls_are_routed_by_service_and_method() {
         json!({"parentRefs": [{"name": "g"}], "rules": rules}),
     );
 
-    let urls = [
-        "/shop.Cart/List",
-        "/shop.Cart/Add",
-        "/any.Service/Ping",
-        "/any.Service/List",
-    ];
-    let urls = urls.map(|path| format!("http://w.test{path}"));
-    assert_eq!(cluster.get(&urls.each_ref().map(String::as_str)), "a b b 404");
+    assert_eq!(cluster.get("http://w.test/shop.Cart/List"), served_by("a"));
+    assert_eq!(cluster.get("http://w.test/shop.Cart/Add"), served_by("b"));
+    assert_eq!(cluster.get("http://w.test/any.Service/Ping"), served_by("b"));
+    assert_eq!(cluster.get("http://w.test/any.Service/List"), Status(404));
 }
 
 #[test]
 fn ingresses_and_routes_share_a_host() {
     let mut cluster = gateway(http());
-    cluster.ingress("i", &[], &["w.test Prefix / a", "only.test Prefix / a"]);
+    cluster.ingress(
+        "i",
+        &[],
+        &[prefix("w.test", "/", "a"), prefix("only.test", "/", "a")],
+    );
     route(
         &mut cluster,
         "r",
@@ -204,13 +190,10 @@ fn ingresses_and_routes_share_a_host() {
     );
     route(&mut cluster, "all", &[], json!([{"backendRefs": to("b")}]));
 
-    let urls = [
-        "http://w.test/",
-        "http://w.test/new",
-        "http://only.test/",
-        "http://else.test/",
-    ];
-    assert_eq!(cluster.get(&urls), "a b a b");
+    assert_eq!(cluster.get("http://w.test/"), served_by("a"));
+    assert_eq!(cluster.get("http://w.test/new"), served_by("b"));
+    assert_eq!(cluster.get("http://only.test/"), served_by("a"));
+    assert_eq!(cluster.get("http://else.test/"), served_by("b"));
 }
 
 #[test]
@@ -221,18 +204,22 @@ fn an_ingress_keeps_its_host_from_other_namespaces() {
         "protocol": "HTTP",
         "allowedRoutes": {"namespaces": {"from": "All"}},
     }]));
-    cluster.ingress("i", &[], &["w.test Prefix / a"]);
+    cluster.ingress("i", &[], ROOT);
     let spec = json!({
         "parentRefs": [{"name": "g", "namespace": "default"}],
         "hostnames": ["w.test"],
         "rules": [{"filters": [{"type": "RequestRedirect", "requestRedirect": {"scheme": "https"}}]}],
     });
     apply(&mut cluster, "HTTPRoute", "team/r", spec.clone());
-    assert_eq!(cluster.get(&["http://w.test/"]), "a");
-    assert!(conditions(&cluster, "HTTPRoute", "r", PARENT).starts_with("Accepted=False:HostTaken"));
+
+    assert_eq!(cluster.get("http://w.test/"), served_by("a"));
+    assert_eq!(
+        conditions(&cluster, "HTTPRoute", "r", PARENT)[0],
+        Accepted.is_false().because("HostTaken")
+    );
 
     apply(&mut cluster, "HTTPRoute", "own", spec);
-    assert_eq!(cluster.get(&["http://w.test/"]), "302:https://w.test/");
+    assert_eq!(cluster.get("http://w.test/"), redirect_to(302, "https://w.test/"));
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod backend_tls;
 mod backends;
 mod claims;
 mod client_certificates;
+mod condition;
 mod conditions;
 mod filters;
 mod forwards;
@@ -25,12 +26,17 @@ use svcnet_ingress::gateway::status::{Addresses, Write, plan_with_claims};
 use svcnet_ingress::view::gateway::{Object, RouteKind};
 use svcnet_model::types::ObjectKey;
 
+use self::condition::{Condition, conditions_at};
 use crate::cluster::Cluster;
 
 /// Later than all Ingresses.
 const NOW: &str = "2026-02-01T00:00:00Z";
 /// The address of the ingress.
 const SHARED: &str = "192.0.2.1";
+/// JSON pointers into a status: to the status itself, its first parent, and its first listener.
+const OBJECT: &str = "";
+const PARENT: &str = "/parents/0";
+const LISTENER: &str = "/listeners/0";
 
 /// Applies a manifest as the API server does: with defaults, and only if it is valid.
 fn apply(cluster: &mut Cluster, kind: &str, name: &str, spec: Value) {
@@ -41,8 +47,12 @@ fn apply(cluster: &mut Cluster, kind: &str, name: &str, spec: Value) {
         metadata["namespace"] = json!(namespace);
     }
 
-    let mut object =
-        json!({"apiVersion": known.api_version(), "kind": kind, "metadata": metadata, "spec": spec});
+    let mut object = json!({
+        "apiVersion": known.api_version(),
+        "kind": kind,
+        "metadata": metadata,
+        "spec": spec,
+    });
     (known.default)(&mut object, None);
     assert_eq!(known.validate(&object, None), [], "{object}");
 
@@ -95,12 +105,11 @@ pub(crate) fn gateway(listeners: Value) -> Cluster {
         "g",
         json!({"gatewayClassName": "svcnet", "listeners": listeners}),
     );
-    let http = json!([{"name": "http", "port": 80, "protocol": "HTTP"}]);
     apply(
         &mut cluster,
         "Gateway",
         "foreign",
-        json!({"gatewayClassName": "other", "listeners": http}),
+        json!({"gatewayClassName": "other", "listeners": http()}),
     );
     cluster
 }
@@ -134,25 +143,16 @@ fn with_rule(rule: Value) -> Desired {
     cluster.desired()
 }
 
-/// `TYPE=STATUS:REASON`
-fn format_condition(condition: &Value) -> String {
-    let [type_, status, reason] =
-        ["type", "status", "reason"].map(|field| condition[field].as_str().unwrap());
-    format!("{type_}={status}:{reason}")
+/// The new status of an object; `None` if svcnet leaves it alone.
+fn written_status(cluster: &Cluster, kind: &str, name: &str) -> Option<Value> {
+    statuses(cluster, NOW)
+        .into_iter()
+        .find(|write| write.resource.kind == kind && write.key.name == name)
+        .map(|write| write.status)
 }
 
-/// Type, status and reason of the conditions at a JSON pointer into an object's status.
-fn conditions(cluster: &Cluster, kind: &str, name: &str, pointer: &str) -> String {
-    let writes = statuses(cluster, NOW);
-    let write = writes
-        .iter()
-        .find(|write| (write.resource.kind, write.key.name.as_str()) == (kind, name));
-    let Some(write) = write else {
-        return "untouched".to_string();
-    };
-    let found = write.status.pointer(pointer).and_then(Value::as_array).unwrap();
-    found.iter().map(format_condition).collect::<Vec<_>>().join(" ")
+/// The conditions at a JSON pointer into an object's status.
+#[track_caller]
+fn conditions(cluster: &Cluster, kind: &str, name: &str, pointer: &str) -> Vec<Condition> {
+    conditions_at(&written_status(cluster, kind, name).unwrap(), pointer)
 }
-
-const PARENT: &str = "/parents/0/conditions";
-const LISTENER: &str = "/listeners/0/conditions";

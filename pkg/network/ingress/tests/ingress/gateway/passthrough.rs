@@ -9,7 +9,9 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore};
 use serde_json::json;
 use svcnet_ingress::inspect::explain::explain;
 
+use super::condition::ConditionType::Accepted;
 use super::{PARENT, apply, conditions, gateway, route, to};
+use crate::cluster::{prefix, ready};
 use crate::world::{C, world};
 
 #[test]
@@ -27,20 +29,23 @@ fn tls_connections_pass_through_by_server_name() {
         "rules": [{"backendRefs": to("a")}],
     });
     apply(&mut cluster, "TLSRoute", "r", spec);
-    let table = cluster.desired().table;
-    let passes = |name: &str| {
-        table
-            .pass_through(name, 0.5)
-            .is_some_and(|backend| backend.is_ok())
-    };
 
-    assert!(passes("a.w.test") && passes("x.b.w.test"));
-    assert!(!passes("c.w.test") && !passes("v.test"));
+    let table = cluster.desired().table;
+    for (name, passes) in [
+        ("a.w.test", true),
+        ("x.b.w.test", true),
+        ("c.w.test", false),
+        ("v.test", false),
+    ] {
+        let backend = table.pass_through(name, 0.5);
+        assert_eq!(matches!(backend, Some(Ok(_))), passes, "{name}");
+    }
 
     // A listener for TLS takes no HTTPRoutes.
     route(&mut cluster, "h", &[], json!([{"backendRefs": to("a")}]));
-    assert!(
-        conditions(&cluster, "HTTPRoute", "h", PARENT).starts_with("Accepted=False:NotAllowedByListeners")
+    assert_eq!(
+        conditions(&cluster, "HTTPRoute", "h", PARENT)[0],
+        Accepted.is_false().because("NotAllowedByListeners")
     );
 }
 
@@ -60,26 +65,27 @@ fn the_most_specific_name_gets_a_tls_connection() {
     cluster.ingress(
         "passing",
         &passthrough,
-        &["*.w.test Prefix / b", "v.test Prefix / b"],
+        &[prefix("*.w.test", "/", "b"), prefix("v.test", "/", "b")],
     );
-    cluster.ingress("other", &[], &["y.w.test Prefix / a"]);
+    cluster.ingress("other", &[], &[prefix("y.w.test", "/", "a")]);
 
     let table = cluster.desired().table;
-    let backend = |name: &str| {
-        let backend = table.pass_through(name, 0.5);
-        backend.map_or("terminated", |backend| backend.unwrap().service.name.as_str())
-    };
-
-    let names = [
-        "v.test",
-        "z.w.test",
-        "x.w.test",
-        "y.w.test",
-        "a.z.w.test",
-        "u.test",
-    ];
-    assert_eq!(names.map(backend), ["b", "b", "a", "terminated", "a", "a"]);
-    assert_eq!(backend("w.example"), "terminated");
+    for (name, expected) in [
+        ("v.test", Some("b")),
+        ("z.w.test", Some("b")),
+        ("x.w.test", Some("a")),
+        ("y.w.test", None),
+        ("a.z.w.test", Some("a")),
+        ("u.test", Some("a")),
+        ("w.example", None),
+    ] {
+        let backend = table.pass_through(name, 0.5).map(Result::unwrap);
+        assert_eq!(
+            backend.map(|backend| backend.service.name.as_str()),
+            expected,
+            "{name}"
+        );
+    }
 
     let mut without = cluster.view.clone();
     without.defaults.ssl_passthrough = false;
@@ -118,7 +124,7 @@ fn the_backend_gets_the_bytes_of_a_tls_connection() {
             {"name": "tls", "port": 443, "protocol": "TLS", "tls": {"mode": "Passthrough"}},
         ]));
         w.cluster.service("tls", json!({"ports": [{"port": 443}]}));
-        w.cluster.endpoints("tls", "", &[("10.244.0.3", true, true)]);
+        w.cluster.endpoints("tls", "", &[ready("10.244.0.3")]);
         let backends = json!([{"name": "tls", "port": 443}]);
         let spec = json!({
             "parentRefs": [{"name": "g"}],
@@ -147,6 +153,7 @@ fn the_backend_gets_the_bytes_of_a_tls_connection() {
         client.write_all(&hello[50..]).unwrap();
         let mut response = Vec::new();
         client.read_to_end(&mut response).unwrap();
+
         assert_eq!(response, b"not TLS");
         assert_eq!(backend.join().unwrap(), hello);
 

@@ -1,24 +1,32 @@
 //! Requests to Gateways with addresses of their own: which rule they match, and what its filters do.
 
+use super::condition::ConditionType::{Accepted, ResolvedRefs};
 use super::site::{HTTP, site};
 use crate::mirroring::{mirror, next_copy};
+use crate::outcome::Outcome::Status;
+use crate::outcome::{redirect_to, served_by};
 use crate::world::{AUTH, C};
 
 #[test]
 fn a_route_answers_at_its_own_gateways_alone() {
     site(|s| {
         s.apply("Gateway h", HTTP);
-        s.apply("HTTPRoute of-g", "rules: [{->a}]");
-        s.apply("HTTPRoute of-h", "parentRefs: [{name: h}], rules: [{->b}]");
+        s.apply("HTTPRoute of-g", "rules: [{backendRefs: [{name: a, port: 80}]}]");
+        s.apply(
+            "HTTPRoute of-h",
+            "parentRefs: [{name: h}], rules: [{backendRefs: [{name: b, port: 80}]}]",
+        );
         s.apply(
             "HTTPRoute both",
-            "parentRefs: [{name: g}, {name: h}], rules: [{matches: [{path: {value: /both}}], ->a}]",
+            "parentRefs: [{name: g}, {name: h}],
+             rules: [{matches: [{path: {value: /both}}], backendRefs: [{name: a, port: 80}]}]",
         );
-        assert_eq!(
-            [s.get("g:80", "/; /both"), s.get("h:80", "/; /both")],
-            ["a a", "b a"]
-        );
-        s.assert_conditions("HTTPRoute both /parents/1", "Accepted=True");
+
+        assert_eq!(s.get("g:80", "/"), served_by("a"));
+        assert_eq!(s.get("g:80", "/both"), served_by("a"));
+        assert_eq!(s.get("h:80", "/"), served_by("b"));
+        assert_eq!(s.get("h:80", "/both"), served_by("a"));
+        s.assert_conditions("HTTPRoute both /parents/1", &[Accepted.is_true()]);
         assert_ne!(
             s.status("Gateway g")["addresses"],
             s.status("Gateway h")["addresses"]
@@ -31,14 +39,27 @@ fn exact_paths_come_first_and_then_the_longest() {
     site(|s| {
         s.apply(
             "HTTPRoute r",
-            "rules: [{name: short, matches: [{path: {value: /p}}], ->a}, {name: long, matches: [{path: {value: /p/q/}}], ->b},
-                {matches: [{path: {type: Exact, value: /p/q/r}}, {path: {type: Exact, value: /e}}], ->a}]",
+            "rules: [
+                {name: short, matches: [{path: {value: /p}}], backendRefs: [{name: a, port: 80}]},
+                {name: long, matches: [{path: {value: /p/q/}}], backendRefs: [{name: b, port: 80}]},
+                {
+                    matches: [{path: {type: Exact, value: /p/q/r}}, {path: {type: Exact, value: /e}}],
+                    backendRefs: [{name: a, port: 80}]
+                }
+            ]",
         );
-        assert_eq!(
-            s.get("g:80", "/p; /p/x; /p/q; /p/q/x; /p/q/r; /p/q/r/; /pq"),
-            "a a b b a b 404"
-        );
-        assert_eq!(s.get("g:80", "/e; /e/; /E; /e/x; /"), "a 404 404 404 404");
+        assert_eq!(s.get("g:80", "/p"), served_by("a"));
+        assert_eq!(s.get("g:80", "/p/x"), served_by("a"));
+        assert_eq!(s.get("g:80", "/p/q"), served_by("b"));
+        assert_eq!(s.get("g:80", "/p/q/x"), served_by("b"));
+        assert_eq!(s.get("g:80", "/p/q/r"), served_by("a"));
+        assert_eq!(s.get("g:80", "/p/q/r/"), served_by("b"));
+        assert_eq!(s.get("g:80", "/pq"), Status(404));
+        assert_eq!(s.get("g:80", "/e"), served_by("a"));
+        assert_eq!(s.get("g:80", "/e/"), Status(404));
+        assert_eq!(s.get("g:80", "/E"), Status(404));
+        assert_eq!(s.get("g:80", "/e/x"), Status(404));
+        assert_eq!(s.get("g:80", "/"), Status(404));
     });
 }
 
@@ -50,27 +71,34 @@ fn methods_come_before_headers_and_headers_before_the_query() {
         s.apply(
             "HTTPRoute r",
             &format!(
-                "rules: [{{matches: [{{queryParams: [{one}]}}], ->b}}, {{matches: [{{queryParams: [{one}, {two}]}}], ->a}},
-                    {{matches: [{{headers: [{one}]}}, {{headers: [{{name: Size, value: m}}]}}], ->a}},
-                    {{matches: [{{headers: [{one}, {two}]}}], ->b}}, {{matches: [{{method: PUT}}], ->b}},
-                    {{matches: [{{path: {{value: /p}}}}], ->a}}]"
+                "rules: [
+                    {{matches: [{{queryParams: [{one}]}}], backendRefs: [{{name: b, port: 80}}]}},
+                    {{matches: [{{queryParams: [{one}, {two}]}}], backendRefs: [{{name: a, port: 80}}]}},
+                    {{
+                        matches: [{{headers: [{one}]}}, {{headers: [{{name: Size, value: m}}]}}],
+                        backendRefs: [{{name: a, port: 80}}]
+                    }},
+                    {{matches: [{{headers: [{one}, {two}]}}], backendRefs: [{{name: b, port: 80}}]}},
+                    {{matches: [{{method: PUT}}], backendRefs: [{{name: b, port: 80}}]}},
+                    {{matches: [{{path: {{value: /p}}}}], backendRefs: [{{name: a, port: 80}}]}}
+                ]"
             ),
         );
-        assert_eq!(
-            s.get(
-                "g:80",
-                "/ size:s; / SIZE:m; / size:s shape:round; / size:S; / shape:round"
-            ),
-            "a a b 404 404"
-        );
-        assert_eq!(
-            s.get(
-                "g:80",
-                "/?Size=s; /?Shape=round&Size=s&x; /?size=s; /?Size=ss; /?Size=s size:s"
-            ),
-            "b a 404 404 a"
-        );
-        assert_eq!(s.get("g:80", "PUT /; POST /; PUT / size:s; PUT /p"), "b 404 b a");
+
+        assert_eq!(s.get("g:80", "/ size:s"), served_by("a"));
+        assert_eq!(s.get("g:80", "/ SIZE:m"), served_by("a"));
+        assert_eq!(s.get("g:80", "/ size:s shape:round"), served_by("b"));
+        assert_eq!(s.get("g:80", "/ size:S"), Status(404));
+        assert_eq!(s.get("g:80", "/ shape:round"), Status(404));
+        assert_eq!(s.get("g:80", "/?Size=s"), served_by("b"));
+        assert_eq!(s.get("g:80", "/?Shape=round&Size=s&x"), served_by("a"));
+        assert_eq!(s.get("g:80", "/?size=s"), Status(404));
+        assert_eq!(s.get("g:80", "/?Size=ss"), Status(404));
+        assert_eq!(s.get("g:80", "/?Size=s size:s"), served_by("a"));
+        assert_eq!(s.get("g:80", "PUT /"), served_by("b"));
+        assert_eq!(s.get("g:80", "POST /"), Status(404));
+        assert_eq!(s.get("g:80", "PUT / size:s"), served_by("b"));
+        assert_eq!(s.get("g:80", "PUT /p"), served_by("a"));
     });
 }
 
@@ -102,7 +130,12 @@ fn hosts_belong_to_one_listener_and_to_what_its_routes_have_in_common_with_it() 
 
         for hostnames in ["[]", "[example, '*.test', '*.w.test', x.w.test]"] {
             for (name, _) in hosts {
-                let rules = format!("rules: [{{matches: [{{path: {{value: /{name}}}}}], ->a}}]");
+                let rules = format!(
+                    "rules: [{{
+                        matches: [{{path: {{value: /{name}}}}}],
+                        backendRefs: [{{name: a, port: 80}}]
+                    }}]"
+                );
                 s.apply(
                     &format!("HTTPRoute {name}"),
                     &format!(
@@ -112,7 +145,11 @@ fn hosts_belong_to_one_listener_and_to_what_its_routes_have_in_common_with_it() 
             }
             for (owner, host) in hosts {
                 for (path, _) in hosts {
-                    let expected = if owner == path { "a" } else { "404" };
+                    let expected = if owner == path {
+                        served_by("a")
+                    } else {
+                        Status(404)
+                    };
                     assert_eq!(
                         s.get("g:80", &format!("{host}/{path}")),
                         expected,
@@ -124,12 +161,14 @@ fn hosts_belong_to_one_listener_and_to_what_its_routes_have_in_common_with_it() 
 
         s.apply(
             "HTTPRoute wide",
-            "parentRefs: [{name: g, sectionName: wide}], hostnames: [v.test, v.example], rules: [{->b}]",
+            "parentRefs: [{name: g, sectionName: wide}],
+             hostnames: [v.test, v.example],
+             rules: [{backendRefs: [{name: b, port: 80}]}]",
         );
-        assert_eq!(
-            s.get("g:80", "v.test/; v.test:1234/; v.example/; u.test/"),
-            "b b 404 404"
-        );
+        assert_eq!(s.get("g:80", "v.test/"), served_by("b"));
+        assert_eq!(s.get("g:80", "v.test:1234/"), served_by("b"));
+        assert_eq!(s.get("g:80", "v.example/"), Status(404));
+        assert_eq!(s.get("g:80", "u.test/"), Status(404));
     });
 }
 
@@ -137,39 +176,56 @@ fn hosts_belong_to_one_listener_and_to_what_its_routes_have_in_common_with_it() 
 fn redirects_keep_the_port_of_the_listener_unless_the_scheme_changes() {
     site(|s| {
         let https = "{name: https, port: 443, protocol: HTTPS, tls: {certificateRefs: [{name: s}]}}";
-        s.apply("Gateway g", &format!("listeners: [{{name: http, port: 80, protocol: HTTP}}, {{name: alt, port: 8080, protocol: HTTP}}, {https}]"));
-        for (filter, expected) in [
+        s.apply(
+            "Gateway g",
+            &format!(
+                "listeners: [
+                    {{name: http, port: 80, protocol: HTTP}},
+                    {{name: alt, port: 8080, protocol: HTTP}},
+                    {https}
+                ]"
+            ),
+        );
+        for (filter, at_80, at_8080, at_443) in [
             (
                 "hostname: v.test",
-                "302:http://v.test/ 302:http://v.test:8080/ 302:https://v.test/",
+                redirect_to(302, "http://v.test/"),
+                redirect_to(302, "http://v.test:8080/"),
+                redirect_to(302, "https://v.test/"),
             ),
             (
                 "port: 80",
-                "302:http://w.test/ 302:http://w.test/ 302:https://w.test:80/",
+                redirect_to(302, "http://w.test/"),
+                redirect_to(302, "http://w.test/"),
+                redirect_to(302, "https://w.test:80/"),
             ),
             (
                 "port: 8443",
-                "302:http://w.test:8443/ 302:http://w.test:8443/ 302:https://w.test:8443/",
+                redirect_to(302, "http://w.test:8443/"),
+                redirect_to(302, "http://w.test:8443/"),
+                redirect_to(302, "https://w.test:8443/"),
             ),
             (
                 "scheme: https",
-                "302:https://w.test/ 302:https://w.test/ 302:https://w.test/",
+                redirect_to(302, "https://w.test/"),
+                redirect_to(302, "https://w.test/"),
+                redirect_to(302, "https://w.test/"),
             ),
             (
                 "scheme: http, port: 81",
-                "302:http://w.test:81/ 302:http://w.test:81/ 302:http://w.test:81/",
+                redirect_to(302, "http://w.test:81/"),
+                redirect_to(302, "http://w.test:81/"),
+                redirect_to(302, "http://w.test:81/"),
             ),
         ] {
             s.apply(
                 "HTTPRoute r",
                 &format!("rules: [{{filters: [{{type: RequestRedirect, requestRedirect: {{{filter}}}}}]}}]"),
             );
-            let found = [
-                s.get("g:80", "/"),
-                s.get("g:8080", "/"),
-                s.https("g:443", "w.test", &[]),
-            ];
-            assert_eq!(found.join(" "), expected, "{filter}");
+
+            assert_eq!(s.get("g:80", "/"), at_80, "{filter}");
+            assert_eq!(s.get("g:8080", "/"), at_8080, "{filter}");
+            assert_eq!(s.https("g:443", "w.test", &[]), at_443, "{filter}");
         }
 
         for status in [301, 302, 303, 307, 308] {
@@ -177,7 +233,7 @@ fn redirects_keep_the_port_of_the_listener_unless_the_scheme_changes() {
                 "{{type: RequestRedirect, requestRedirect: {{hostname: v.test, statusCode: {status}}}}}"
             );
             s.apply("HTTPRoute r", &format!("rules: [{{filters: [{filter}]}}]"));
-            assert_eq!(s.get("g:80", "POST /x"), format!("{status}:http://v.test/x"));
+            assert_eq!(s.get("g:80", "POST /x"), redirect_to(status, "http://v.test/x"));
         }
     });
 }
@@ -193,8 +249,17 @@ fn headers_are_set_added_and_removed_both_ways() {
         s.apply(
             "HTTPRoute r",
             &format!(
-                "rules: [{{filters: [{{type: RequestHeaderModifier, requestHeaderModifier: {change}}}], ->a}},
-                    {{matches: [{{path: {{value: /c}}}}], filters: [{{type: ResponseHeaderModifier, responseHeaderModifier: {change}}}], ->c}}]"
+                "rules: [
+                    {{
+                        filters: [{{type: RequestHeaderModifier, requestHeaderModifier: {change}}}],
+                        backendRefs: [{{name: a, port: 80}}]
+                    }},
+                    {{
+                        matches: [{{path: {{value: /c}}}}],
+                        filters: [{{type: ResponseHeaderModifier, responseHeaderModifier: {change}}}],
+                        backendRefs: [{{name: c, port: 80}}]
+                    }}
+                ]"
             ),
         );
 
@@ -235,20 +300,37 @@ fn several_mirrors_get_their_share_of_the_requests() {
             s.apply(
                 "HTTPRoute r",
                 &format!(
-                    "rules: [{{filters: [{}, {}], ->a}}]",
+                    "rules: [{{filters: [{}, {}], backendRefs: [{{name: a, port: 80}}]}}]",
                     mirror_filter("some", share),
                     mirror_filter("all", "")
                 ),
             );
             for _ in 0..200 {
-                assert_eq!(s.get("g:80", &format!("/{path}")), "a");
+                assert_eq!(s.get("g:80", &format!("/{path}")), served_by("a"));
                 assert!(next_copy(&all_copies).head.starts_with(&format!("GET /{path} ")));
             }
             // 50 are expected, with a standard deviation of 6.
             let count = sampled_copies.try_iter().count();
+
             assert!((15..85).contains(&count), "{share}: {count}");
         }
     });
+}
+
+/// A rule with a backend `a` that has filters, and a backend `b` without any.
+fn rules(weight_of_a: u8, weight_of_b: u8) -> String {
+    let filters = "[
+        {type: RequestMirror, requestMirror: {backendRef: {name: c, port: 80}}},
+        {type: CORS, cors: {allowOrigins: ['https://o.test']}}
+    ]";
+    format!(
+        "rules: [{{
+            backendRefs: [
+                {{name: a, port: 80, weight: {weight_of_a}, filters: {filters}}},
+                {{name: b, port: 80, weight: {weight_of_b}}}
+            ]
+        }}]"
+    )
 }
 
 #[test]
@@ -256,25 +338,18 @@ fn single_backends_have_mirrors_and_cors() {
     site(|s| {
         let copies = mirror(C);
         s.service("c", C);
-        let filters = "[{type: RequestMirror, requestMirror: {backendRef: {name: c, port: 80}}}, {type: CORS, cors: {allowOrigins: ['https://o.test']}}]";
-        let rules = |weight: u8| {
-            format!(
-                "rules: [{{backendRefs: [{{name: a, port: 80, weight: {weight}, filters: {filters}}}, {{name: b, port: 80, weight: {}}}]}}]",
-                1 - weight
-            )
-        };
 
         let preflight = "OPTIONS /pre origin:https://o.test access-control-request-method:PUT";
-        s.apply("HTTPRoute r", &rules(0));
-        assert_eq!(s.get("g:80", preflight), "b");
+        s.apply("HTTPRoute r", &rules(0, 1));
+        assert_eq!(s.get("g:80", preflight), served_by("b"));
         assert_eq!(
             s.send("g:80", "/b origin:https://o.test")
                 .header("access-control-allow-origin"),
             None
         );
 
-        s.apply("HTTPRoute r", &rules(1));
-        s.assert_conditions("HTTPRoute r", "Accepted=True ResolvedRefs=True");
+        s.apply("HTTPRoute r", &rules(1, 0));
+        s.assert_conditions("HTTPRoute r", &[Accepted.is_true(), ResolvedRefs.is_true()]);
 
         for (request, body) in [(preflight, ""), ("/a origin:https://o.test", "a")] {
             let response = s.send("g:80", request);
@@ -282,10 +357,8 @@ fn single_backends_have_mirrors_and_cors() {
                 response.header("access-control-allow-origin"),
                 Some("https://o.test")
             );
-            assert_eq!(
-                (response.status, response.body.lines().next().unwrap_or_default()),
-                (200, body)
-            );
+            assert_eq!(response.status, 200);
+            assert_eq!(response.pod_name(), body);
         }
 
         assert!(

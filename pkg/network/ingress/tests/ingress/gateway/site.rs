@@ -1,4 +1,5 @@
-//! A running ingress with Gateways, whose Services have addresses from a pool unless a test disables the pool.
+//! A running ingress with Gateways, whose Services have addresses from a pool unless a test disables the
+//! pool.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{BufReader, Read, Write};
@@ -12,6 +13,7 @@ use rustls::sign::SingleCertAndKey;
 use rustls::{RootCertStore, ServerConfig, ServerConnection, StreamOwned};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use svcnet_api::registry;
 use svcnet_ingress::dataplane::Listener;
@@ -26,22 +28,64 @@ use svcnet_ingress::view::gateway::View;
 use svcnet_model::types::ObjectKey;
 use svcnet_runtime::Index;
 
-use super::{NOW, format_condition};
+use super::NOW;
+use super::condition::ConditionType::{Accepted, Conflicted, Programmed, ResolvedRefs};
+use super::condition::{Expected, conditions_at};
+use crate::cluster::ready;
+use crate::outcome::{Outcome, served_by};
 use crate::world::{IssuedCertificate, Response, World, issue_certificate, ok, receive, world};
 
 /// The only address that the pool assigns on request.
 pub(super) const REQUESTABLE: &str = "203.0.113.200";
 pub(super) const HTTP: &str = "listeners: [{name: http, port: 80, protocol: HTTP}]";
 /// The conditions of a listener that works.
-pub(super) const READY: &str = "Accepted=True Programmed=True ResolvedRefs=True Conflicted=False";
+pub(super) const READY: &[Expected] = &[
+    Accepted.is_true(),
+    Programmed.is_true(),
+    ResolvedRefs.is_true(),
+    Conflicted.is_false(),
+];
+/// The kinds of routes that HTTP and HTTPS listeners support.
+pub(super) const HTTP_KINDS: &[&str] = &["HTTPRoute", "GRPCRoute"];
 
 pub(super) struct Site<'w> {
     pub(super) w: &'w mut World,
     pub(super) has_pool: bool,
-    /// By kind and name: the order of creation, and the generation.
-    versions: BTreeMap<String, (usize, usize)>,
+    /// By kind and name.
+    versions: BTreeMap<String, Version>,
     listeners: HashMap<u16, Listener>,
     files: tempfile::TempDir,
+}
+
+struct Version {
+    /// The position in the order of creation.
+    created: usize,
+    generation: usize,
+}
+
+/// An entry of `status.listeners`, without its conditions.
+#[derive(Debug, PartialEq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct ListenerStatus {
+    name: String,
+    supported_kinds: Vec<SupportedKind>,
+    attached_routes: usize,
+}
+
+#[derive(Debug, PartialEq, Deserialize)]
+struct SupportedKind {
+    kind: String,
+}
+
+pub(super) fn listener_status(name: &str, kinds: &[&str], attached_routes: usize) -> ListenerStatus {
+    let supported_kinds = kinds.iter().map(|kind| SupportedKind {
+        kind: kind.to_string(),
+    });
+    ListenerStatus {
+        name: name.to_string(),
+        supported_kinds: supported_kinds.collect(),
+        attached_routes,
+    }
 }
 
 /// Runs a test with the Gateway `g`, which listens for HTTP at port 80, and the Secret `s` with a certificate
@@ -68,29 +112,9 @@ pub(super) fn key(name: &str) -> ObjectKey {
     ObjectKey::new(namespace, name)
 }
 
-/// The entries of a YAML mapping, in which `->a` stands for the backend `a` with port 80.
+/// Parses the entries of a YAML flow mapping.
 fn parse(spec: &str) -> Value {
-    let mut parts = spec.split("->");
-    let mut text = parts.next().unwrap().to_string();
-    for part in parts {
-        let (name, rest) = part.split_at(part.find(|c: char| !c.is_alphanumeric()).unwrap());
-        text += &format!("backendRefs: [{{name: {name}, namespace: default, port: 80}}]{rest}");
-    }
-
-    serde_saphyr::from_str(&format!("{{{}}}", text.replace('\n', " "))).unwrap()
-}
-
-fn format_listener(listener: &Value) -> String {
-    let kinds = listener["supportedKinds"].as_array().unwrap().iter();
-    let kinds: Vec<_> = kinds
-        .map(|kind| kind["kind"].as_str().unwrap().trim_end_matches("Route"))
-        .collect();
-    format!(
-        "{}:{}:{}",
-        listener["name"].as_str().unwrap(),
-        kinds.join("+"),
-        listener["attachedRoutes"]
-    )
+    serde_saphyr::from_str(&format!("{{{}}}", spec.replace('\n', " "))).unwrap()
 }
 
 impl Site<'_> {
@@ -110,19 +134,32 @@ impl Site<'_> {
             _ => {}
         }
 
-        let count = self.versions.len();
-        let (created, generation) = self.versions.entry(object.to_string()).or_insert((count, 0));
-        *generation += 1;
+        let first = Version {
+            created: self.versions.len(),
+            generation: 0,
+        };
+        let version = self.versions.entry(object.to_string()).or_insert(first);
+        version.generation += 1;
+
         let known = registry::by_kind("gateway.networking.k8s.io/v1", kind).unwrap();
-        let metadata = json!({
-            "name": key.name,
-            "namespace": known.namespaced.then_some(key.namespace),
-            "generation": generation,
-            "creationTimestamp": format!("2026-03-01T00:00:{created:02}Z"),
+        let namespace = if known.namespaced {
+            Some(key.namespace)
+        } else {
+            None
+        };
+        let mut object = json!({
+            "apiVersion": known.api_version(),
+            "kind": kind,
+            "metadata": {
+                "name": key.name,
+                "namespace": namespace,
+                "generation": version.generation,
+                "creationTimestamp": format!("2026-03-01T00:00:{:02}Z", version.created),
+            },
+            "spec": spec,
         });
-        let mut object =
-            json!({"apiVersion": known.api_version(), "kind": kind, "metadata": metadata, "spec": spec});
         (known.default)(&mut object, None);
+
         assert_eq!(known.validate(&object, None), [], "{object}");
 
         let object: DynamicObject = serde_json::from_value(object).unwrap();
@@ -163,7 +200,7 @@ impl Site<'_> {
             .service(name, json!({"ports": [{"name": "web", "port": 80}]}));
         self.w
             .cluster
-            .endpoints_at(name, "web", pod.port(), &[(&pod.ip().to_string(), true, true)]);
+            .endpoints_at(name, "web", pod.port(), &[ready(&pod.ip().to_string())]);
     }
 
     /// A Secret with a certificate, and a ConfigMap of the same name with its authority. Returns curl's
@@ -191,12 +228,14 @@ impl Site<'_> {
             .filter(|((kind, _), _)| *kind == Kind::Service)
             .enumerate()
         {
-            let address = match object["metadata"]["annotations"]["metallb.io/loadBalancerIPs"].as_str() {
-                Some(requested) => (requested == REQUESTABLE).then(|| requested.to_string()),
-                None => self.has_pool.then(|| format!("203.0.113.{}", number + 1)),
+            let requested = object["metadata"]["annotations"]["metallb.io/loadBalancerIPs"].as_str();
+            let ingress = match requested {
+                Some(REQUESTABLE) => json!([{"ip": REQUESTABLE}]),
+                None if self.has_pool => json!([{"ip": format!("203.0.113.{}", number + 1)}]),
+                _ => json!([]),
             };
-            object["status"] =
-                json!({"loadBalancer": {"ingress": Vec::from_iter(address.map(|ip| json!({"ip": ip})))}});
+            object["status"] = json!({"loadBalancer": {"ingress": ingress}});
+
             view.services
                 .set(key, Some(Service::of(&serde_json::from_value(object).unwrap())));
         }
@@ -211,14 +250,14 @@ impl Site<'_> {
         });
 
         for (number, port) in table.ports.iter() {
-            let listen = || {
-                self.w.server.listen_for(
-                    ([127, 0, 0, 1], 0).into(),
-                    port.scheme(),
-                    EntryPoint::Gateway(*number),
-                )
-            };
-            self.listeners.entry(*number).or_insert_with(|| listen().unwrap());
+            self.listeners.entry(*number).or_insert_with(|| {
+                let address = SocketAddr::from(([127, 0, 0, 1], 0));
+                let entry_point = EntryPoint::Gateway(*number);
+                self.w
+                    .server
+                    .listen_for(address, port.scheme(), entry_point)
+                    .unwrap()
+            });
         }
     }
 
@@ -247,6 +286,7 @@ impl Site<'_> {
         let (host, path) = words.next().unwrap().split_once('/').unwrap();
         let headers: String = words.map(|header| format!("{header}\r\n")).collect();
         let host = if host.is_empty() { "w.test" } else { host };
+
         let mut response = String::new();
         if let Some(mut stream) = self.connect(target) {
             write!(
@@ -259,13 +299,9 @@ impl Site<'_> {
         Response::parse(&response)
     }
 
-    /// For each request, which `; ` separates: the name of the pod, or status and location. 0 stands for no
-    /// response.
-    pub(super) fn get(&self, target: &str, requests: &str) -> String {
-        let outcomes = requests
-            .split("; ")
-            .map(|request| outcome(&self.send(target, request)));
-        outcomes.collect::<Vec<_>>().join(" ")
+    /// The outcome of [`send`](Self::send).
+    pub(super) fn get(&self, target: &str, request: &str) -> Outcome {
+        self.send(target, request).outcome()
     }
 
     /// Runs curl, which connects to `GATEWAY:PORT`.
@@ -289,16 +325,16 @@ impl Site<'_> {
         String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
     }
 
-    /// As [`get`](Self::get) for one request with TLS; `refused` if that fails.
-    pub(super) fn https(&self, target: &str, server_name: &str, arguments: &[&str]) -> String {
+    /// The outcome of a request with TLS.
+    pub(super) fn https(&self, target: &str, server_name: &str, arguments: &[&str]) -> Outcome {
         let output = self.curl(
             target,
             &[&["-i", &format!("https://{server_name}/")], arguments].concat(),
         );
         if output.starts_with("HTTP/") {
-            outcome(&Response::parse(&output))
+            Response::parse(&output).outcome()
         } else {
-            "refused".to_string()
+            Outcome::NoResponse
         }
     }
 
@@ -317,59 +353,41 @@ impl Site<'_> {
             nodes: &[node],
             refused: &BTreeMap::new(),
         };
+
         let mut writes = plan(view, addresses, NOW).into_iter();
         let write = writes.find(|write| write.resource.kind == kind && write.key.name == key(name).name);
         write.map_or(Value::Null, |write| write.status)
     }
 
-    /// Asserts conditions, written as `TYPE=STATUS[:REASON]`, of `KIND NAME[ /POINTER]`, and that all are of
-    /// its latest generation.
+    /// Asserts that `KIND NAME[ /POINTER]` has these conditions, and that all are of its latest generation.
+    /// For a route, the default is its first parent.
     #[track_caller]
-    pub(super) fn assert_conditions(&self, location: &str, expected: &str) {
+    pub(super) fn assert_conditions(&self, location: &str, expected: &[Expected]) {
         let (object, pointer) = match location.split_once(" /") {
             Some((object, rest)) => (object, format!("/{rest}")),
             None if location.contains("Route ") => (location, "/parents/0".to_string()),
             None => (location, String::new()),
         };
         let status = self.status(object);
-        let conditions = status
-            .pointer(&format!("{pointer}/conditions"))
-            .and_then(Value::as_array);
+        let actual = conditions_at(&status, &pointer);
 
-        let mut actual = Vec::new();
-        for condition in conditions.into_iter().flatten() {
-            assert_eq!(condition["observedGeneration"], self.versions[object].1);
-            actual.push(format_condition(condition));
+        for condition in &actual {
+            assert_eq!(condition.observed_generation, self.versions[object].generation);
         }
-
-        for condition in expected.split(' ') {
-            let prefix = format!("{condition}:");
-            let is_present = actual
-                .iter()
-                .any(|text| text == condition || text.starts_with(&prefix));
-            assert!(is_present, "{location}: no {condition} in {status}");
+        for condition in expected {
+            let is_present = actual.iter().any(|found| found == condition);
+            assert!(is_present, "{location}: no {condition:?} in {status}");
         }
     }
 
-    /// Of each listener: `NAME:KINDS:ATTACHED_ROUTES`.
-    pub(super) fn listeners(&self, object: &str) -> String {
-        let status = self.status(object);
-        status["listeners"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .map(format_listener)
-            .collect::<Vec<_>>()
-            .join(" ")
+    pub(super) fn listeners(&self, object: &str) -> Vec<ListenerStatus> {
+        Vec::deserialize(&self.status(object)["listeners"]).unwrap()
     }
 }
 
-fn outcome(response: &Response) -> String {
-    match (response.status, response.header("location")) {
-        (200, _) => response.body.lines().next().unwrap_or_default().to_string(),
-        (status, Some(location)) => format!("{status}:{location}"),
-        (status, None) => status.to_string(),
-    }
+/// The outcome of a request that reaches a [`tls_pod`] with this server name.
+pub(super) fn served_over_tls(server_name: &str) -> Outcome {
+    served_by(&format!("tls:{server_name}"))
 }
 
 /// A server for HTTPS that responds with `tls:SERVER_NAME`. With an authority, it requires a certificate that

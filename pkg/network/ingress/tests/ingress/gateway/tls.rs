@@ -2,7 +2,10 @@
 
 use svcnet_ingress::inspect::explain::explain;
 
-use super::site::{READY, Site, site, tls_pod};
+use super::condition::ConditionType::{Accepted, ResolvedRefs};
+use super::site::{READY, Site, listener_status, served_over_tls, site, tls_pod};
+use crate::outcome::Outcome::{NoResponse, Status};
+use crate::outcome::served_by;
 use crate::world::{C, issue_certificate};
 
 const PASSTHROUGH: &str = "port: 443, protocol: TLS, tls: {mode: Passthrough}";
@@ -33,18 +36,23 @@ fn a_request_for_another_listener_gets_421() {
         );
         s.apply(
             "HTTPRoute one",
-            "parentRefs: [{name: g, sectionName: one}], rules: [{->a}]",
+            "parentRefs: [{name: g, sectionName: one}], rules: [{backendRefs: [{name: a, port: 80}]}]",
         );
-        s.apply("HTTPRoute rest", "hostnames: ['*.w.test', v.test], parentRefs: [{name: g, sectionName: wide}, {name: g, sectionName: any}], rules: [{->b}]");
+        s.apply(
+            "HTTPRoute rest",
+            "hostnames: ['*.w.test', v.test],
+             parentRefs: [{name: g, sectionName: wide}, {name: g, sectionName: any}],
+             rules: [{backendRefs: [{name: b, port: 80}]}]",
+        );
 
         for (server_name, host, expected) in [
-            ("x.w.test", "x.w.test", "a"),
-            ("x.w.test", "y.w.test", "421"),
-            ("x.w.test", "v.test", "421"),
-            ("y.w.test", "z.w.test", "b"),
-            ("y.w.test", "x.w.test", "421"),
-            ("u.test", "v.test", "b"),
-            ("v.test", "u.test", "404"),
+            ("x.w.test", "x.w.test", served_by("a")),
+            ("x.w.test", "y.w.test", Status(421)),
+            ("x.w.test", "v.test", Status(421)),
+            ("y.w.test", "z.w.test", served_by("b")),
+            ("y.w.test", "x.w.test", Status(421)),
+            ("u.test", "v.test", served_by("b")),
+            ("v.test", "u.test", Status(404)),
         ] {
             assert_eq!(
                 s.https("g:443", server_name, &["-H", &format!("Host: {host}")]),
@@ -56,10 +64,10 @@ fn a_request_for_another_listener_gets_421() {
         s.apply("Gateway g", &format!("listeners: [{listeners}]"));
         assert_eq!(
             s.https("g:443", "x.w.test", &["-H", "Host: v.test"]),
-            "404",
+            Status(404),
             "no listener has the host"
         );
-        assert_eq!(s.https("g:443", "v.test", &[]), "refused");
+        assert_eq!(s.https("g:443", "v.test", &[]), NoResponse);
     });
 }
 
@@ -78,25 +86,30 @@ fn tls_routes_get_the_names_that_they_have_in_common_with_the_listener() {
             );
             s.apply(
                 "TLSRoute r",
-                &format!("hostnames: [{hostnames}], rules: [{{->c}}]"),
+                &format!("hostnames: [{hostnames}], rules: [{{backendRefs: [{{name: c, port: 80}}]}}]"),
             );
-            s.assert_conditions("TLSRoute r", "Accepted=True ResolvedRefs=True");
-            assert_eq!(s.https("g:443", served, &[]), format!("tls:{served}"));
-            assert_eq!(s.https("g:443", refused, &[]), "refused", "{refused}");
+            s.assert_conditions("TLSRoute r", &[Accepted.is_true(), ResolvedRefs.is_true()]);
+            assert_eq!(s.https("g:443", served, &[]), served_over_tls(served));
+            assert_eq!(s.https("g:443", refused, &[]), NoResponse, "{refused}");
         }
 
         s.apply(
             "Gateway g",
             &format!("listeners: [{{name: l, hostname: v.test, {PASSTHROUGH}}}]"),
         );
-        s.assert_conditions("TLSRoute r", "Accepted=False:NoMatchingListenerHostname");
-        assert_eq!(s.listeners("Gateway g"), "l:TLS:0");
+        s.assert_conditions(
+            "TLSRoute r",
+            &[Accepted.is_false().because("NoMatchingListenerHostname")],
+        );
+        assert_eq!(s.listeners("Gateway g"), [listener_status("l", &["TLSRoute"], 0)]);
 
         s.apply(
             "TLSRoute r",
-            "parentRefs: [{name: g, sectionName: none}], hostnames: [v.test], rules: [{->c}]",
+            "parentRefs: [{name: g, sectionName: none}],
+             hostnames: [v.test],
+             rules: [{backendRefs: [{name: c, port: 80}]}]",
         );
-        s.assert_conditions("TLSRoute r", "Accepted=False:NoMatchingParent");
+        s.assert_conditions("TLSRoute r", &[Accepted.is_false().because("NoMatchingParent")]);
     });
 }
 
@@ -115,9 +128,9 @@ fn connections_to_invalid_backends_are_closed() {
             );
             s.assert_conditions(
                 "TLSRoute r",
-                &format!("Accepted=True ResolvedRefs=False:{reason}"),
+                &[Accepted.is_true(), ResolvedRefs.is_false().because(reason)],
             );
-            assert_eq!(s.https("g:443", "w.test", &[]), "refused");
+            assert_eq!(s.https("g:443", "w.test", &[]), NoResponse);
         }
     });
 }
@@ -126,7 +139,8 @@ fn connections_to_invalid_backends_are_closed() {
 fn one_port_terminates_tls_and_passes_it_through() {
     with_and_without_pool(|s| {
         let listeners = format!(
-            "{{name: pass, hostname: '*.test', {PASSTHROUGH}}}, {{name: end, hostname: end.test, {TERMINATE}}}"
+            "{{name: pass, hostname: '*.test', {PASSTHROUGH}}},
+             {{name: end, hostname: end.test, {TERMINATE}}}"
         );
         s.apply(
             "Gateway g",
@@ -134,22 +148,25 @@ fn one_port_terminates_tls_and_passes_it_through() {
         );
         s.apply(
             "TLSRoute pass",
-            "parentRefs: [{name: g, sectionName: pass}], hostnames: ['*.test'], rules: [{->c}]",
+            "parentRefs: [{name: g, sectionName: pass}],
+             hostnames: ['*.test'],
+             rules: [{backendRefs: [{name: c, port: 80}]}]",
         );
         s.apply(
             "TLSRoute end",
-            "parentRefs: [{name: g, sectionName: end}], hostnames: [end.test], rules: [{->a}]",
+            "parentRefs: [{name: g, sectionName: end}],
+             hostnames: [end.test],
+             rules: [{backendRefs: [{name: a, port: 80}]}]",
         );
-        s.apply("HTTPRoute web", "rules: [{->b}]");
+        s.apply("HTTPRoute web", "rules: [{backendRefs: [{name: b, port: 80}]}]");
 
         for listener in 0..3 {
             s.assert_conditions(&format!("Gateway g /listeners/{listener}"), READY);
         }
 
-        assert_eq!(
-            ["x.test", "end.test", "web.test"].map(|name| s.https("g:443", name, &[])),
-            ["tls:x.test", "a", "b"]
-        );
+        assert_eq!(s.https("g:443", "x.test", &[]), served_over_tls("x.test"));
+        assert_eq!(s.https("g:443", "end.test", &[]), served_by("a"));
+        assert_eq!(s.https("g:443", "web.test", &[]), served_by("b"));
 
         let relayed = s.curl("g:443", &["https://end.test/"]);
         assert!(
@@ -157,20 +174,15 @@ fn one_port_terminates_tls_and_passes_it_through() {
             "the bytes are not read as HTTP: {relayed}"
         );
 
-        let steps = |url: &str| {
-            explain(&s.w.cluster.view, url, None, &|_| None)
-                .unwrap()
-                .steps
-                .join("\n")
-        };
-
-        assert_eq!(
-            steps("https://x.test/"),
-            "TLS is passed through to Service default/c:80"
-        );
-        assert_eq!(
-            steps("https://end.test/"),
-            "TLS is terminated, and the stream is forwarded to Service default/a:80"
-        );
+        for (url, step) in [
+            ("https://x.test/", "TLS is passed through to Service default/c:80"),
+            (
+                "https://end.test/",
+                "TLS is terminated, and the stream is forwarded to Service default/a:80",
+            ),
+        ] {
+            let explanation = explain(&s.w.cluster.view, url, None, &|_| None).unwrap();
+            assert_eq!(explanation.steps, [step]);
+        }
     });
 }
