@@ -8,8 +8,10 @@ use hyper::body::Bytes;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::{Value, json};
 use svcnet_apiserver::{ApiServer, Error};
+use svcnet_runtime::HostId;
+use svcnet_runtime::join::{JoinToken, join, join_as};
 
-use crate::client::{Client, kubeconfig_field};
+use crate::client::{Client, Identity};
 use crate::harness::{TestServer, config};
 
 #[tokio::test]
@@ -28,18 +30,17 @@ async fn anonymous_callers_see_only_health_and_version() {
         "/openapi/v3",
         "/svcnet/v1/join",
     ] {
-        let (code, status) = anonymous.send(Method::POST, path, "", &json!({})).await;
-        assert_eq!(
-            (code, status["reason"].as_str()),
-            (401, Some("Unauthorized")),
-            "{path}"
-        );
+        let reply = anonymous.send(Method::POST, path, "", &json!({})).await;
+        assert_eq!(reply.code, 401, "{path}");
+        assert_eq!(reply.body["reason"], "Unauthorized", "{path}");
     }
 
     assert_eq!(anonymous.get("/api/v1/secrets").await, 401);
-    let (code, _) = anonymous
+
+    let code = anonymous
         .send(Method::GET, "/version", "K10abc::server:wrong", &Value::Null)
-        .await;
+        .await
+        .code;
     assert_eq!(code, 401, "a wrong token is refused everywhere");
 
     server.stop().await;
@@ -60,6 +61,7 @@ async fn key_files_are_private() {
         let mode = std::fs::metadata(server.path(file)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "{file}");
     }
+
     server.stop().await;
 }
 
@@ -83,14 +85,16 @@ async fn the_certificate_has_all_names_of_the_server() {
             .stream(name)
             .await
             .unwrap_or_else(|e| panic!("{name}: {e}"));
+        let (_, connection) = stream.get_ref();
         assert_eq!(
-            stream.get_ref().1.peer_certificates().unwrap().len(),
+            connection.peer_certificates().unwrap().len(),
             2,
             "the authority goes along"
         );
     }
 
     assert!(client.stream("evil.example").await.is_err());
+
     let serving = std::fs::read(server.path("data/pki/serving.crt")).unwrap();
     let dir = server.stop().await;
     let server = TestServer::start_with(dir, Vec::new()).await;
@@ -112,7 +116,9 @@ async fn the_certificate_has_all_names_of_the_server() {
 
 fn registered_pod(node: &str) -> Value {
     json!({
-        "kind": "Pod", "apiVersion": "v1", "metadata": {"name": "p", "annotations": {"svcnet.io/not-for-kubelets": "true"}},
+        "kind": "Pod",
+        "apiVersion": "v1",
+        "metadata": {"name": "p", "annotations": {"svcnet.io/not-for-kubelets": "true"}},
         "spec": {"nodeName": node, "containers": [{"name": "c", "image": "i"}]},
     })
 }
@@ -120,14 +126,9 @@ fn registered_pod(node: &str) -> Value {
 #[tokio::test]
 async fn a_node_joins_and_may_write_its_own_objects() {
     let server = TestServer::start().await;
-    let token: svcnet_runtime::join::JoinToken = std::fs::read_to_string(server.path("data/token"))
-        .unwrap()
-        .parse()
-        .unwrap();
+    let token: JoinToken = server.read("data/token").parse().unwrap();
 
-    let joined = svcnet_runtime::join::join(&server.url, &token, "n2")
-        .await
-        .unwrap();
+    let joined = join(&server.url, &token, "n2").await.unwrap();
     assert_eq!(joined.facts.service_cidr, "10.96.0.0/12");
 
     joined
@@ -135,74 +136,77 @@ async fn a_node_joins_and_may_write_its_own_objects() {
         .unwrap();
     let node = Client::from_kubeconfig(&server, "n2/kubeconfig.yaml");
 
-    let own_node = json!({"kind": "Node", "apiVersion": "v1", "metadata": {"name": "n2"}, "status": {"phase": "Running"}});
-    let (code, created) = node.send(Method::POST, "/api/v1/nodes", "", &own_node).await;
-    assert_eq!(
-        (code, &created["status"]["phase"]),
-        (201, &json!("Running")),
-        "{created}"
-    );
+    let own_node = json!({
+        "kind": "Node",
+        "apiVersion": "v1",
+        "metadata": {"name": "n2"},
+        "status": {"phase": "Running"},
+    });
+    let created = node
+        .send(Method::POST, "/api/v1/nodes", "", &own_node)
+        .await
+        .assert_code(201);
+    assert_eq!(created["status"]["phase"], "Running", "{created}");
 
     // It is deleted, and created again with a network that every other node would route to it.
-    assert_eq!(server.delete("/api/v1/nodes/n2").await.0, 200);
+    assert_eq!(server.delete("/api/v1/nodes/n2").await.code, 200);
+
     let mut with_pod_cidr = own_node.clone();
     with_pod_cidr["spec"] = json!({"podCIDR": "198.51.100.0/24"});
-    let (code, refused) = node.send(Method::POST, "/api/v1/nodes", "", &with_pod_cidr).await;
-    let reason = refused["message"].as_str().unwrap();
-    assert!(
-        code == 403 && reason.contains("not allowed to set spec.podCIDR"),
-        "{refused}"
-    );
+    let reply = node.send(Method::POST, "/api/v1/nodes", "", &with_pod_cidr).await;
+    reply.assert_refused(403, "not allowed to set spec.podCIDR");
     assert_eq!(
-        node.send(Method::POST, "/api/v1/nodes", "", &own_node).await.0,
+        node.send(Method::POST, "/api/v1/nodes", "", &own_node).await.code,
         201
     );
 
     let mut other = own_node.clone();
     other["metadata"]["name"] = "n3".into();
-    let (code, refused) = node.send(Method::POST, "/api/v1/nodes", "", &other).await;
-    assert_eq!(code, 403);
+    let refused = node
+        .send(Method::POST, "/api/v1/nodes", "", &other)
+        .await
+        .assert_code(403);
     assert_eq!(
         refused["message"],
         "nodes \"n3\" is forbidden: node \"n2\" is not allowed to modify node \"n3\""
     );
 
     let pods = "/api/v1/namespaces/default/pods";
-    assert_eq!(
-        node.send(Method::POST, pods, "", &registered_pod("n3")).await.0,
-        403
-    );
+    node.send(Method::POST, pods, "", &registered_pod("n3"))
+        .await
+        .assert_code(403);
 
-    let (code, created) = node.send(Method::POST, pods, "", &registered_pod("n2")).await;
-    assert_eq!(code, 201, "{created}");
+    node.send(Method::POST, pods, "", &registered_pod("n2"))
+        .await
+        .assert_code(201);
+
     let service = "/api/v1/namespaces/default/services/kubernetes";
-    let (code, stored) = node.send(Method::GET, service, "", &Value::Null).await;
-    assert_eq!(code, 200);
+    let stored = node
+        .send(Method::GET, service, "", &Value::Null)
+        .await
+        .assert_code(200);
 
-    let (code, refused) = node.send(Method::PUT, service, "", &stored).await;
-    assert_eq!(code, 403);
+    let refused = node
+        .send(Method::PUT, service, "", &stored)
+        .await
+        .assert_code(403);
     assert_eq!(
         refused["message"],
-        "services \"kubernetes\" is forbidden: User \"system:node:n2\" cannot update resource \"services\" in API group \
-         \"\" in the namespace \"default\""
+        "services \"kubernetes\" is forbidden: User \"system:node:n2\" cannot update resource \"services\" \
+         in API group \"\" in the namespace \"default\""
     );
-    assert_eq!(
-        node.send(Method::DELETE, &format!("{pods}/p"), "", &Value::Null)
-            .await
-            .0,
-        200
-    );
+    node.send(Method::DELETE, &format!("{pods}/p"), "", &Value::Null)
+        .await
+        .assert_code(200);
 
     let agent = Client::from_kubeconfig(&server, "data/agent/kubeconfig.yaml");
     assert_eq!(agent.get("/api/v1/nodes").await, 200);
+
     let controller = Client::from_kubeconfig(&server, "data/controller/kubeconfig.yaml");
-    assert_eq!(
-        controller
-            .send(Method::DELETE, "/api/v1/nodes/n2", "", &Value::Null)
-            .await
-            .0,
-        200
-    );
+    controller
+        .send(Method::DELETE, "/api/v1/nodes/n2", "", &Value::Null)
+        .await
+        .assert_code(200);
 
     server.stop().await;
 }
@@ -210,56 +214,58 @@ async fn a_node_joins_and_may_write_its_own_objects() {
 #[tokio::test]
 async fn refused_joins_say_why() {
     let server = TestServer::start().await;
-    let valid_token = std::fs::read_to_string(server.path("data/token")).unwrap();
+    let valid_token = server.read("data/token");
     let wrong_token = format!("{}wrong", valid_token.trim());
-    let refused = svcnet_runtime::join::join(&server.url, &wrong_token.parse().unwrap(), "n2")
+    let refused = join(&server.url, &wrong_token.parse().unwrap(), "n2")
         .await
         .unwrap_err();
     assert!(refused.to_string().contains("the token is wrong"), "{refused}");
 
-    let refused = svcnet_runtime::join::join(&server.url, &valid_token.parse().unwrap(), "Not A Name")
+    let refused = join(&server.url, &valid_token.parse().unwrap(), "Not A Name")
         .await
         .unwrap_err();
     assert!(refused.to_string().contains("--node-name"), "{refused}");
 
     let client = Client::anonymous(&server);
-    let (code, status) = client
+    client
         .send(
             Method::POST,
             "/svcnet/v1/join",
             valid_token.trim(),
             &json!({"node": "n2", "csr": "rubbish"}),
         )
-        .await;
-    assert_eq!(code, 400, "{status}");
+        .await
+        .assert_code(400);
 
     // The token is only valid for joining.
     assert_eq!(
         client
-            .send(Method::GET, "/api/v1/services", valid_token.trim(), &Value::Null)
-            .await
-            .0,
+            .get_with_token("/api/v1/services", valid_token.trim())
+            .await,
         403
     );
 
     server.stop().await;
 }
 
+fn node_lease(host: &HostId, second: u32) -> Value {
+    json!({
+        "apiVersion": "coordination.k8s.io/v1",
+        "kind": "Lease",
+        "metadata": {"name": "vm", "annotations": {"svcnet.io/host": host.to_string()}},
+        "spec": {"renewTime": format!("2024-01-01T00:00:{:02}.000000Z", second % 60)},
+    })
+}
+
 #[tokio::test]
 async fn a_second_host_with_the_name_of_a_running_node_is_refused() {
     let server = TestServer::start().await;
-    let token: svcnet_runtime::join::JoinToken = std::fs::read_to_string(server.path("data/token"))
-        .unwrap()
-        .parse()
-        .unwrap();
-    let [first, rebooted, duplicate] = [
-        "a 02:00:00:00:00:01 192.0.2.11",
-        "b 02:00:00:00:00:01 192.0.2.77",
-        "c 02:00:00:00:00:02 192.0.2.11",
-    ]
-    .map(|host| host.parse::<svcnet_runtime::HostId>().unwrap());
-    let join = async |host| svcnet_runtime::join::join_as(&server.url, &token, "vm", host).await;
-    join(&first)
+    let token: JoinToken = server.read("data/token").parse().unwrap();
+    let first: HostId = "a 02:00:00:00:00:01 192.0.2.11".parse().unwrap();
+    let rebooted: HostId = "b 02:00:00:00:00:01 192.0.2.77".parse().unwrap();
+    let duplicate: HostId = "c 02:00:00:00:00:02 192.0.2.11".parse().unwrap();
+
+    join_as(&server.url, &token, "vm", &first)
         .await
         .unwrap()
         .write_kubeconfig(&server.path("vm/kubeconfig.yaml"), &server.url)
@@ -267,41 +273,39 @@ async fn a_second_host_with_the_name_of_a_running_node_is_refused() {
 
     let node = Client::from_kubeconfig(&server, "vm/kubeconfig.yaml");
     let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
-    let lease = |second: u32| {
-        json!({
-            "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
-            "metadata": {"name": "vm", "annotations": {"svcnet.io/host": first.to_string()}},
-            "spec": {"renewTime": format!("2024-01-01T00:00:{:02}.000000Z", second % 60)},
-        })
-    };
 
-    assert_eq!(node.send(Method::POST, leases, "", &lease(0)).await.0, 201);
+    node.send(Method::POST, leases, "", &node_lease(&first, 0))
+        .await
+        .assert_code(201);
+
     // The same host with another address, after a reboot.
-    join(&rebooted).await.unwrap();
+    join_as(&server.url, &token, "vm", &rebooted).await.unwrap();
     let renewing = async {
         for second in 1.. {
             let lease_path = format!("{leases}/vm");
-            let (_, stored) = node.send(Method::GET, &lease_path, "", &Value::Null).await;
-            let mut renewed = lease(second);
+            let stored = node.send(Method::GET, &lease_path, "", &Value::Null).await.body;
+            let mut renewed = node_lease(&first, second);
             renewed["metadata"]["resourceVersion"] = stored["metadata"]["resourceVersion"].clone();
-            let (code, response) = node.send(Method::PUT, &lease_path, "", &renewed).await;
-            assert_eq!(code, 200, "{response}");
+            node.send(Method::PUT, &lease_path, "", &renewed)
+                .await
+                .assert_code(200);
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
     };
     let refused = tokio::select! {
-        refused = join(&duplicate) => refused.unwrap_err(),
+        refused = join_as(&server.url, &token, "vm", &duplicate) => refused.unwrap_err(),
         () = renewing => unreachable!("it renews until the answer is there"),
     };
     let text = refused.to_string();
+    assert!(!refused.is_transient(), "{text}");
     assert!(
-        !refused.is_transient() && text.contains("another host (192.0.2.11) runs as node \"vm\""),
+        text.contains("another host (192.0.2.11) runs as node \"vm\""),
         "{text}"
     );
     assert!(text.contains("--node-name"), "{text}");
 
     // The name is free once the first host has stopped.
-    join(&duplicate).await.unwrap();
+    join_as(&server.url, &token, "vm", &duplicate).await.unwrap();
 
     server.stop().await;
 }
@@ -309,11 +313,7 @@ async fn a_second_host_with_the_name_of_a_running_node_is_refused() {
 #[tokio::test]
 async fn http_2_works_too() {
     let server = TestServer::start().await;
-    let text = std::fs::read_to_string(&server.kubeconfig).unwrap();
-    let identity = (
-        kubeconfig_field(&text, "client-certificate-data"),
-        kubeconfig_field(&text, "client-key-data"),
-    );
+    let identity = Identity::from_kubeconfig(&server, "etc/kubeconfig.yaml");
     let client = Client::new(&server, Some(identity), b"h2");
     let stream = client.stream("127.0.0.1").await.unwrap();
     let (mut sender, connection) =
@@ -330,6 +330,7 @@ async fn http_2_works_too() {
     assert_eq!(response.status(), 200);
 
     drop(sender);
+
     server.stop().await;
 }
 
@@ -355,5 +356,6 @@ async fn ports_and_directories_in_use_are_reported() {
         ApiServer::start(exposed).await,
         Err(Error::NotLoopback(_))
     ));
+
     server.stop().await;
 }

@@ -3,7 +3,7 @@
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::harness::TestServer;
+use crate::harness::{Reply, TestServer};
 
 pub const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 pub const DEFAULT: &str = "/api/v1/namespaces/default";
@@ -34,54 +34,62 @@ impl<'a> Actor<'a> {
         }
     }
 
-    pub async fn send(&self, method: Method, path: &str, media: &str, body: &Value) -> (u16, Value) {
+    pub async fn send(&self, method: Method, path: &str, media: &str, body: &Value) -> Reply {
         let mut headers = vec![("impersonate-user", self.user.as_str()), ("content-type", media)];
-        headers.extend(self.group.map(|group| ("impersonate-group", group)));
-        let (code, _, body) = self
-            .server
+        if let Some(group) = self.group {
+            headers.push(("impersonate-group", group));
+        }
+
+        self.server
             .http_raw(method, path, &headers, body.to_string())
-            .await;
-        (code, serde_json::from_slice(&body).unwrap_or_default())
+            .await
+            .into_reply()
     }
 
     pub async fn get(&self, path: &str) -> u16 {
         self.send(Method::GET, path, "application/json", &json!({}))
             .await
-            .0
+            .code
     }
 
     pub async fn delete(&self, path: &str) -> u16 {
         self.send(Method::DELETE, path, "application/json", &json!({}))
             .await
-            .0
+            .code
     }
 
-    pub async fn post(&self, path: &str, body: &Value) -> (u16, Value) {
+    pub async fn post(&self, path: &str, body: &Value) -> Reply {
         self.send(Method::POST, path, "application/json", body).await
     }
 
-    pub async fn patch(&self, path: &str, body: &Value) -> (u16, Value) {
+    pub async fn patch(&self, path: &str, body: &Value) -> Reply {
         self.send(Method::PATCH, path, "application/merge-patch+json", body)
             .await
     }
 
     pub async fn can(&self, verb: &str, group: &str, resource: &str) -> bool {
         let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
-        let attributes = json!({"verb": verb, "group": group, "resource": resource, "subresource": subresource, "namespace": "default"});
+        let attributes = json!({
+            "verb": verb,
+            "group": group,
+            "resource": resource,
+            "subresource": subresource,
+            "namespace": "default",
+        });
         let review = json!({"spec": {"resourceAttributes": attributes}});
-        let (code, review) = self
+        let review = self
             .post("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", &review)
-            .await;
-        assert_eq!(code, 201, "{review}");
+            .await
+            .assert_code(201);
         review["status"]["allowed"] == true
     }
 }
 
 /// Creates an object as the administrator.
 pub async fn create(server: &TestServer, path: &str, object: Value) -> Value {
-    let (code, created) = server.post(path, &object).await;
-    assert_eq!(code, 201, "{path}: {created}");
-    created
+    let created = server.post(path, &object).await;
+    assert_eq!(created.code, 201, "{path}: {created}");
+    created.body
 }
 
 pub fn rule(verbs: &[&str], group: &str, resources: &[&str]) -> Value {
@@ -90,8 +98,10 @@ pub fn rule(verbs: &[&str], group: &str, resources: &[&str]) -> Value {
 
 pub fn binding(name: &str, user: &str, kind: &str, role: &str) -> Value {
     json!({
-        "apiVersion": "rbac.authorization.k8s.io/v1", "metadata": {"name": name},
-        "subjects": [{"kind": "User", "name": user}], "roleRef": {"kind": kind, "name": role},
+        "apiVersion": "rbac.authorization.k8s.io/v1",
+        "metadata": {"name": name},
+        "subjects": [{"kind": "User", "name": user}],
+        "roleRef": {"kind": kind, "name": role},
     })
 }
 

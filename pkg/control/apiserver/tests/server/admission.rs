@@ -22,18 +22,22 @@ async fn send(server: &TestServer, method: Method, path: &str, body: Value) -> R
         Method::PATCH => "application/strategic-merge-patch+json",
         _ => "application/json",
     };
-    let (code, headers, body) = server
+    let reply = server
         .http_raw(method, path, &[("content-type", media)], body.to_string())
         .await;
 
-    let warnings = headers.get_all("warning").iter();
-    let warnings = warnings
-        .map(|header| serde_json::from_slice::<String>(&header.as_bytes()["299 - ".len()..]).unwrap());
-    Response {
-        code,
-        body: serde_json::from_slice(&body).unwrap(),
+    let warnings = reply
+        .headers
+        .get_all("warning")
+        .iter()
+        .map(|header| serde_json::from_slice::<String>(&header.as_bytes()["299 - ".len()..]).unwrap())
         // Without those about the missing kubelet.
-        warnings: warnings.filter(|warning| !warning.contains("kubelet")).collect(),
+        .filter(|warning| !warning.contains("kubelet"))
+        .collect();
+    Response {
+        code: reply.code,
+        body: reply.json(),
+        warnings,
     }
 }
 
@@ -53,37 +57,40 @@ fn pod(name: &str, mut spec: Value) -> Value {
 async fn pod_security_enforces_warns_and_audits() {
     let server =
         TestServer::start_with_config(Arc::new(tempfile::tempdir().unwrap()), enable_audit_log).await;
-    let (code, refused) = server
+    server
         .post(NAMESPACES, &team_namespace(&[("enforce", "restrictd")]))
-        .await;
-    assert_eq!(code, 422, "{refused}");
+        .await
+        .assert_code(422);
 
     let labels = [
         ("enforce", "baseline"),
         ("audit", "restricted"),
         ("audit-version", "v1.0"),
     ];
-    assert_eq!(server.post(NAMESPACES, &team_namespace(&labels)).await.0, 201);
+    assert_eq!(server.post(NAMESPACES, &team_namespace(&labels)).await.code, 201);
 
     let violation = "PodSecurity \"baseline:latest\": host namespaces (hostPID=true)";
     let root = pod("root", json!({"hostPID": true}));
-    let (code, denied) = server.post(PODS, &root).await;
+    let denied = server.post(PODS, &root).await;
     let message = format!("pods \"root\" is forbidden: violates {violation}");
-    assert_eq!((code, &denied["message"]), (403, &json!(message)));
-    assert_eq!(server.post(PODS, &pod("plain", json!({}))).await.0, 201);
+    assert_eq!(denied.code, 403);
+    assert_eq!(denied.body["message"], message);
+    assert_eq!(server.post(PODS, &pod("plain", json!({}))).await.code, 201);
 
     for name in ["root", "plain"] {
         let event = server
             .wait_for_audit_event(name, |event| event["objectRef"]["name"] == name)
             .await;
-        let annotation = |key: &str| event["annotations"][key].as_str().unwrap();
-        assert_eq!(annotation("authorization.k8s.io/decision"), "allow");
+        let annotations = &event["annotations"];
+        assert_eq!(annotations["authorization.k8s.io/decision"], "allow");
         assert_eq!(
-            annotation("pod-security.kubernetes.io/enforce-policy"),
+            annotations["pod-security.kubernetes.io/enforce-policy"],
             "baseline:latest"
         );
 
-        let violations = annotation("pod-security.kubernetes.io/audit-violations");
+        let violations = annotations["pod-security.kubernetes.io/audit-violations"]
+            .as_str()
+            .unwrap();
         assert!(
             violations.starts_with("would violate PodSecurity \"restricted:v1.0\""),
             "{violations}"
@@ -100,10 +107,8 @@ async fn pod_security_enforces_warns_and_audits() {
         json!({"metadata": {"name": "d"}, "spec": spec}),
     )
     .await;
-    assert_eq!(
-        (created.code, created.warnings),
-        (201, vec![format!("would violate {violation}")])
-    );
+    assert_eq!(created.code, 201);
+    assert_eq!(created.warnings, [format!("would violate {violation}")]);
 
     let path = format!("{PODS}/plain/ephemeralcontainers");
     for (privileged, code) in [(true, 403), (false, 200)] {
@@ -118,11 +123,11 @@ async fn pod_security_enforces_warns_and_audits() {
 #[tokio::test]
 async fn pod_security_reports_existing_pods_and_keeps_them_manageable() {
     let server = TestServer::start().await;
-    assert_eq!(server.post(NAMESPACES, &team_namespace(&[])).await.0, 201);
-    assert_eq!(
-        server.post(PODS, &pod("root", json!({"hostPID": true}))).await.0,
-        201
-    );
+    assert_eq!(server.post(NAMESPACES, &team_namespace(&[])).await.code, 201);
+    server
+        .post(PODS, &pod("root", json!({"hostPID": true})))
+        .await
+        .assert_code(201);
 
     let tightened = send(
         &server,
@@ -134,7 +139,8 @@ async fn pod_security_reports_existing_pods_and_keeps_them_manageable() {
     assert_eq!(
         tightened.warnings,
         [
-            "existing pods in namespace \"team\" violate the new PodSecurity enforce level \"baseline:latest\"",
+            "existing pods in namespace \"team\" violate the new PodSecurity enforce level \
+             \"baseline:latest\"",
             "root: host namespaces",
         ]
     );
@@ -166,7 +172,7 @@ async fn pod_security_reports_existing_pods_and_keeps_them_manageable() {
         .await;
         assert_eq!(response.code, code, "{}", response.body);
     }
-    assert_eq!(server.delete(&format!("{PODS}/root")).await.0, 200);
+    assert_eq!(server.delete(&format!("{PODS}/root")).await.code, 200);
 
     server.stop().await;
 }
@@ -174,22 +180,25 @@ async fn pod_security_reports_existing_pods_and_keeps_them_manageable() {
 #[tokio::test]
 async fn a_runtime_class_completes_or_rejects_its_pods() {
     let server = TestServer::start().await;
-    assert_eq!(server.post(NAMESPACES, &team_namespace(&[])).await.0, 201);
+    assert_eq!(server.post(NAMESPACES, &team_namespace(&[])).await.code, 201);
+
     let wide = json!({"key": "box", "operator": "Exists"});
     let other = json!({"key": "other", "operator": "Exists"});
     let class = json!({
-        "metadata": {"name": "boxed"}, "handler": "runc", "overhead": {"podFixed": {"cpu": "50m"}},
+        "metadata": {"name": "boxed"},
+        "handler": "runc",
+        "overhead": {"podFixed": {"cpu": "50m"}},
         "scheduling": {"nodeSelector": {"box": "yes"}, "tolerations": [wide]},
     });
-    assert_eq!(
-        server.post("/apis/node.k8s.io/v1/runtimeclasses", &class).await.0,
-        201
-    );
+    server
+        .post("/apis/node.k8s.io/v1/runtimeclasses", &class)
+        .await
+        .assert_code(201);
 
     let narrow = json!({"key": "box", "operator": "Equal", "value": "a"});
     let spec =
         json!({"runtimeClassName": "boxed", "nodeSelector": {"a": "b"}, "tolerations": [narrow, other]});
-    let (_, created) = server.post(PODS, &pod("p", spec)).await;
+    let created = server.post(PODS, &pod("p", spec)).await.body;
     assert_eq!(created["spec"]["overhead"], json!({"cpu": "50m"}), "{created}");
     assert_eq!(created["spec"]["nodeSelector"], json!({"a": "b", "box": "yes"}));
     assert_eq!(created["spec"]["tolerations"], json!([other, wide]));
@@ -212,30 +221,33 @@ async fn a_runtime_class_completes_or_rejects_its_pods() {
             "conflict: runtimeClass",
         ),
     ] {
-        let (code, denied) = server.post(PODS, &pod("q", spec)).await;
-        assert!(
-            code == 403 && denied["message"].as_str().unwrap().contains(reason),
-            "{denied}"
-        );
+        let reply = server.post(PODS, &pod("q", spec)).await;
+        reply.assert_refused(403, reason);
     }
 
     server.stop().await;
 }
 
+/// The class of a new claim that requests `class`.
+async fn class_of_claim(server: &TestServer, class: Value) -> Value {
+    let spec = json!({
+        "storageClassName": class,
+        "accessModes": ["ReadWriteOnce"],
+        "resources": {"requests": {"storage": "1Gi"}},
+    });
+    let path = "/api/v1/namespaces/default/persistentvolumeclaims?dryRun=All";
+    let claim = server
+        .post(path, &json!({"metadata": {"name": "c"}, "spec": spec}))
+        .await
+        .assert_code(201);
+    claim["spec"]["storageClassName"].clone()
+}
+
 #[tokio::test]
 async fn a_claim_without_a_class_gets_the_default_class() {
     let server = TestServer::start().await;
-    let class_of = async |class: Value| {
-        let spec = json!({"storageClassName": class, "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
-        let path = "/api/v1/namespaces/default/persistentvolumeclaims?dryRun=All";
-        let (code, claim) = server
-            .post(path, &json!({"metadata": {"name": "c"}, "spec": spec}))
-            .await;
-        assert_eq!(code, 201, "{claim}");
-        claim["spec"]["storageClassName"].clone()
-    };
 
-    assert_eq!(class_of(Value::Null).await, Value::Null);
+    assert_eq!(class_of_claim(&server, Value::Null).await, Value::Null);
 
     let classes = "/apis/storage.k8s.io/v1/storageclasses";
     for (name, domain) in [
@@ -245,9 +257,9 @@ async fn a_claim_without_a_class_gets_the_default_class() {
         let annotations = json!({format!("{domain}/is-default-class"): "true"});
         let class =
             json!({"metadata": {"name": name, "annotations": annotations}, "provisioner": "a.test/p"});
-        assert_eq!(server.post(classes, &class).await.0, 201);
-        assert_eq!(class_of(Value::Null).await, name);
-        assert_eq!(class_of(json!("")).await, "");
+        assert_eq!(server.post(classes, &class).await.code, 201);
+        assert_eq!(class_of_claim(&server, Value::Null).await, name);
+        assert_eq!(class_of_claim(&server, json!("")).await, "");
         server.delete(&format!("{classes}/{name}")).await;
     }
 

@@ -9,7 +9,7 @@ use svcnet_apiserver::ApiServer;
 use tokio::io::AsyncWriteExt as _;
 
 use crate::client::Client;
-use crate::harness::{TIMEOUT, TestServer, config};
+use crate::harness::{EventType, NamedEvent, TIMEOUT, TestServer, config};
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -21,11 +21,16 @@ const MIB: usize = 1 << 20;
 fn deployment(command: Value) -> Value {
     let labels = json!({"app": "big"});
     json!({
-        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "big"},
-        "spec": {"selector": {"matchLabels": labels}, "template": {
-            "metadata": {"labels": labels},
-            "spec": {"containers": [{"name": "a", "image": "a", "command": command}]},
-        }},
+        "apiVersion": "apps/v1",
+        "kind": "Deployment",
+        "metadata": {"name": "big"},
+        "spec": {
+            "selector": {"matchLabels": labels},
+            "template": {
+                "metadata": {"labels": labels},
+                "spec": {"containers": [{"name": "a", "image": "a", "command": command}]},
+            },
+        },
     })
 }
 
@@ -33,33 +38,27 @@ fn append(value: &str) -> String {
     json!([{"op": "add", "path": "/spec/template/spec/containers/0/command/-", "value": value}]).to_string()
 }
 
-#[track_caller]
-fn assert_too_large(response: (u16, Value), remedy: &str) {
-    let (code, status) = response;
-    let message = status["message"].as_str().unwrap_or_default();
-    assert!(code == 413 && message.contains(remedy), "{code} {message:.300}");
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn patches_cannot_grow_an_object_beyond_the_limit() {
     let server = TestServer::start().await;
-    assert_eq!(server.post(DEPLOYMENTS, &deployment(json!(["a"]))).await.0, 201);
+    assert_eq!(
+        server.post(DEPLOYMENTS, &deployment(json!(["a"]))).await.code,
+        201
+    );
+
     let big = format!("{DEPLOYMENTS}/big");
     let patch = append(&"x".repeat(MIB));
 
-    assert_eq!(
-        server
-            .http(Method::PATCH, &big, JSON_PATCH, patch.clone())
-            .await
-            .0,
-        200
-    );
-    assert_too_large(
-        server.http(Method::PATCH, &big, JSON_PATCH, patch).await,
-        "the limit is 1572864",
-    );
+    server
+        .http(Method::PATCH, &big, JSON_PATCH, patch.clone())
+        .await
+        .assert_code(200);
+    server
+        .http(Method::PATCH, &big, JSON_PATCH, patch)
+        .await
+        .assert_refused(413, "the limit is 1572864");
 
-    let (_, stored) = server.get(&big).await;
+    let stored = server.get(&big).await.body;
     assert!(stored.to_string().len() < 2 * MIB);
     assert!(stored["metadata"]["managedFields"].is_array());
 }
@@ -73,13 +72,12 @@ async fn managed_fields_give_way_to_the_content_except_in_an_apply() {
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "keys"}, "data": data});
 
     let path = format!("{CONFIG_MAPS}/keys?fieldManager=a");
-    assert_too_large(
-        server.http(Method::PATCH, &path, APPLY, object.to_string()).await,
-        "split it",
-    );
+    server
+        .http(Method::PATCH, &path, APPLY, object.to_string())
+        .await
+        .assert_refused(413, "split it");
 
-    let (code, created) = server.post(CONFIG_MAPS, &object).await;
-    assert_eq!(code, 201);
+    let created = server.post(CONFIG_MAPS, &object).await.assert_code(201);
     assert_eq!(created["data"], object["data"]);
     assert!(created["metadata"]["managedFields"].is_null());
 }
@@ -87,7 +85,11 @@ async fn managed_fields_give_way_to_the_content_except_in_an_apply() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bodies_that_would_decode_to_too_much_are_refused_in_every_encoding() {
     let server = TestServer::start().await;
-    assert_eq!(server.post(DEPLOYMENTS, &deployment(json!(["a"]))).await.0, 201);
+    assert_eq!(
+        server.post(DEPLOYMENTS, &deployment(json!(["a"]))).await.code,
+        201
+    );
+
     let big = format!("{DEPLOYMENTS}/big?fieldManager=a");
     let maps = json!({"x": vec![json!({"a": 0}); 50_000]}).to_string();
     let aliases = format!("a: &a [{}]\nb: [{}]\n", "{a: 0},".repeat(1000), "*a,".repeat(50));
@@ -110,10 +112,10 @@ async fn bodies_that_would_decode_to_too_much_are_refused_in_every_encoding() {
             &protobuf,
         ),
     ] {
-        assert_too_large(
-            server.http(method, path, media, body.to_vec()).await,
-            "--max-object-memory",
-        );
+        server
+            .http(method, path, media, body.to_vec())
+            .await
+            .assert_refused(413, "--max-object-memory");
     }
 
     let smaller_body = json!({"x": vec![json!({"a": 0}); 5000]}).to_string();
@@ -122,15 +124,15 @@ async fn bodies_that_would_decode_to_too_much_are_refused_in_every_encoding() {
         let refused = server
             .http(method, path, "application/json", smaller_body.clone())
             .await;
-        assert_too_large(refused, "remove the unknown fields");
+        refused.assert_refused(413, "remove the unknown fields");
     }
 
     let mut copies = vec![json!({"op": "add", "path": "/x", "value": [{"a": 0}]})];
     copies.extend(vec![json!({"op": "copy", "from": "/x", "path": "/x/-"}); 17]);
-    let (code, _) = server
+    server
         .http(Method::PATCH, &big, JSON_PATCH, json!(copies).to_string())
-        .await;
-    assert_eq!(code, 422);
+        .await
+        .assert_code(422);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -138,40 +140,42 @@ async fn an_object_beyond_the_limit_can_be_read_shrunk_and_deleted() {
     let server = TestServer::start().await;
     let mut object = deployment(json!(vec!["x"; 10_000]));
     object["metadata"]["finalizers"] = json!(["example.com/held"]);
-    assert_eq!(server.post(DEPLOYMENTS, &object).await.0, 201);
+    assert_eq!(server.post(DEPLOYMENTS, &object).await.code, 201);
 
     let dir = server.stop().await;
     let restarted = ApiServer::start(config(dir.path())).await.unwrap();
     let server = TestServer::run(dir, restarted.with_object_memory_max(4 * MIB));
     let big = format!("{DEPLOYMENTS}/big");
 
-    assert_eq!(server.get(&big).await.0, 200);
+    assert_eq!(server.get(&big).await.code, 200);
+
     let grown = deployment(json!(vec!["x"; 11_000]));
     let table = [("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")];
-    assert_eq!(server.http_raw(Method::GET, DEPLOYMENTS, &table, "").await.0, 200);
-    assert_too_large(
-        server
-            .http(Method::PUT, &big, "application/json", grown.to_string())
-            .await,
-        "--max-object-memory",
+    assert_eq!(
+        server.http_raw(Method::GET, DEPLOYMENTS, &table, "").await.code,
+        200
     );
+    server
+        .http(Method::PUT, &big, "application/json", grown.to_string())
+        .await
+        .assert_refused(413, "--max-object-memory");
 
     let status =
         json!({"status": {"conditions": [{"type": "ReplicaFailure", "status": "True"}]}}).to_string();
-    let (code, mut stored) = server
+    let mut stored = server
         .http(Method::PATCH, &format!("{big}/status"), MERGE, status)
-        .await;
-    assert_eq!(code, 200);
+        .await
+        .assert_code(200);
     assert!(stored["metadata"]["managedFields"].is_array());
 
     stored["spec"]["template"]["spec"]["containers"][0]["command"] = json!(vec!["x"; 9000]);
-    assert_eq!(server.put(&big, &stored).await.0, 200);
-    assert_eq!(server.delete(&big).await.0, 200);
+    assert_eq!(server.put(&big, &stored).await.code, 200);
+    assert_eq!(server.delete(&big).await.code, 200);
 
-    let (_, mut stored) = server.get(&big).await;
+    let mut stored = server.get(&big).await.body;
     stored["metadata"]["finalizers"] = json!([]);
-    assert_eq!(server.put(&big, &stored).await.0, 200);
-    assert_eq!(server.get(&big).await.0, 404);
+    assert_eq!(server.put(&big, &stored).await.code, 200);
+    assert_eq!(server.get(&big).await.code, 404);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -180,26 +184,31 @@ async fn a_pod_at_the_limit_can_be_bound() {
     let pods = "/api/v1/namespaces/default/pods";
     let container = json!({"name": "a", "image": "a", "command": vec!["x"; 10_000]});
     let pod = json!({"metadata": {"name": "big"}, "spec": {"containers": [container]}});
-    assert_eq!(server.post(pods, &pod).await.0, 201);
+    assert_eq!(server.post(pods, &pod).await.code, 201);
 
     let dir = server.stop().await;
     let restarted = ApiServer::start(config(dir.path())).await.unwrap();
     let server = TestServer::run(dir, restarted.with_object_memory_max(2 * MIB));
     let big = format!("{pods}/big");
 
-    // The number of fields determines this pod's weight, and dropping the managed fields makes room for a few.
+    // The number of fields determines this pod's weight, and dropping the managed fields makes room for a
+    // few.
     let annotations: serde_json::Map<_, _> = (0..500)
         .map(|number| (format!("a{number}"), json!("x")))
         .collect();
     let growing = json!({"metadata": {"name": "big", "annotations": annotations}, "target": {"name": "n1"}});
-    let (code, status) = server.post(&format!("{big}/binding"), &growing).await;
-    assert_eq!(code, 413, "{status}");
+    server
+        .post(&format!("{big}/binding"), &growing)
+        .await
+        .assert_code(413);
 
     let binding = json!({"metadata": {"name": "big"}, "target": {"name": "n1"}});
-    let (code, status) = server.post(&format!("{big}/binding"), &binding).await;
-    assert_eq!(code, 201, "{status}");
+    server
+        .post(&format!("{big}/binding"), &binding)
+        .await
+        .assert_code(201);
 
-    let (_, bound) = server.get(&big).await;
+    let bound = server.get(&big).await.body;
     assert_eq!(bound["spec"]["nodeName"], "n1");
     assert!(bound["metadata"]["managedFields"].is_array());
 }
@@ -213,37 +222,36 @@ async fn stalled_uploads_use_up_only_their_own_clients_allowance() {
     let server = TestServer::start().await;
     let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
     let client = Client::anonymous(&server);
-    let (_, alice) = admin
+    let alice = admin
         .create_token(json!({"role": "admin", "user": "alice"}))
         .await;
-    let (_, bob) = admin.create_token(json!({"role": "admin", "user": "bob"})).await;
+    let bob = admin.create_token(json!({"role": "admin", "user": "bob"})).await;
     let path = format!("{CONFIG_MAPS}?dryRun=All");
     let large = config_map_of_size(700_000);
     let head = format!(
-        "POST {CONFIG_MAPS} HTTP/1.1\r\nauthorization: Bearer {alice}\r\nhost: x\r\ncontent-length: 700000\r\n\r\n"
+        "POST {CONFIG_MAPS} HTTP/1.1\r\nauthorization: Bearer {alice}\r\nhost: x\r\n\
+         content-length: 700000\r\n\r\n"
     );
 
     // Eight fill the allowance. One that arrives during the probe may itself be refused.
     let mut stalled = Vec::new();
-    while client.send(Method::POST, &path, &alice, &large).await.0 != 429 {
+    while client.send(Method::POST, &path, &alice, &large).await.code != 429 {
         assert!(stalled.len() < 100, "never refused");
+
         let mut stream = client.stream("127.0.0.1").await.unwrap();
         stream.write_all(head.as_bytes()).await.unwrap();
         stalled.push(stream);
     }
 
-    assert_eq!(
-        client
-            .send(Method::POST, &path, &alice, &config_map_of_size(10))
-            .await
-            .0,
-        201
-    );
-    assert_eq!(client.send(Method::POST, &path, &bob, &large).await.0, 201);
+    client
+        .send(Method::POST, &path, &alice, &config_map_of_size(10))
+        .await
+        .assert_code(201);
+    assert_eq!(client.send(Method::POST, &path, &bob, &large).await.code, 201);
 
     drop(stalled);
     let start = Instant::now();
-    while client.send(Method::POST, &path, &alice, &large).await.0 != 201 {
+    while client.send(Method::POST, &path, &alice, &large).await.code != 201 {
         assert!(start.elapsed() < TIMEOUT, "the uploads that ended still count");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -262,7 +270,7 @@ async fn watches_that_wait_for_memory_miss_no_change() {
             for index in 0..3 {
                 assert_eq!(
                     watch.next_named().await,
-                    ("ADDED".to_string(), format!("large-{index}"))
+                    NamedEvent::new(EventType::Added, &format!("large-{index}"))
                 );
             }
         }));
@@ -271,7 +279,7 @@ async fn watches_that_wait_for_memory_miss_no_change() {
     for index in 0..3 {
         let metadata = json!({"name": format!("large-{index}"), "labels": {"large": ""}});
         let object = json!({"metadata": metadata, "data": {"a": "x".repeat(900_000)}});
-        assert_eq!(server.post(CONFIG_MAPS, &object).await.0, 201);
+        assert_eq!(server.post(CONFIG_MAPS, &object).await.code, 201);
     }
 
     for reader in readers {

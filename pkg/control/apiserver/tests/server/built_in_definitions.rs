@@ -27,7 +27,7 @@ spec:
 ";
 
 async fn definition(server: &TestServer, name: &str) -> Value {
-    server.get(&format!("{DEFINITIONS}/{name}")).await.1
+    server.get(&format!("{DEFINITIONS}/{name}")).await.body
 }
 
 #[tokio::test]
@@ -45,7 +45,7 @@ async fn built_in_kinds_are_listed_as_established() {
     assert_eq!(routes["spec"]["versions"][1]["name"], "v1beta1");
     assert_eq!(routes["status"]["storedVersions"], json!(["v1"]));
 
-    let (_, all) = server.get(DEFINITIONS).await;
+    let all = server.get(DEFINITIONS).await.body;
     assert_eq!(all["items"].as_array().unwrap().len(), 16);
 
     // The definitions stay in memory. Upstream's have megabytes.
@@ -98,18 +98,18 @@ async fn an_upstream_definition_changes_nothing_and_deletes_no_objects() {
         let output = server.kubectl_output(command, UPSTREAM).await;
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{command:?}: {errors}");
-        assert!(
-            errors.contains("have no effect") && errors.lines().count() == 1,
-            "{errors}"
-        );
+        assert!(errors.contains("have no effect"), "{errors}");
+        assert_eq!(errors.lines().count(), 1, "{errors}");
         assert_eq!(definition(&server, name).await, before, "{command:?}");
     }
 
     let pool = json!({
-        "apiVersion": "metallb.io/v1beta1", "kind": "IPAddressPool", "metadata": {"name": "first"},
+        "apiVersion": "metallb.io/v1beta1",
+        "kind": "IPAddressPool",
+        "metadata": {"name": "first"},
         "spec": {"addresses": ["192.0.2.0/28"]},
     });
-    assert_eq!(server.post(POOLS, &pool).await.0, 201);
+    assert_eq!(server.post(POOLS, &pool).await.code, 201);
 
     server.kubectl_with_stdin(&["delete", "-f-"], UPSTREAM).await;
     wait_until("the definition is listed again", async || {
@@ -117,5 +117,5 @@ async fn an_upstream_definition_changes_nothing_and_deletes_no_objects() {
         now["spec"] == before["spec"] && now["metadata"]["uid"] != before["metadata"]["uid"]
     })
     .await;
-    assert_eq!(server.get(&format!("{POOLS}/first")).await.0, 200);
+    assert_eq!(server.get(&format!("{POOLS}/first")).await.code, 200);
 }

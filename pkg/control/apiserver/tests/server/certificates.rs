@@ -10,11 +10,12 @@ use kube::Api;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
+use svcnet_runtime::join::JoinError;
 use svcnet_runtime::{connect, renew};
 use tokio_util::sync::CancellationToken;
 
-use crate::client::{Client, kubeconfig_field};
-use crate::harness::{TIMEOUT, TestServer};
+use crate::client::{Client, Identity, kubeconfig_field};
+use crate::harness::{EventType, TIMEOUT, TestServer};
 
 /// Long enough for a slow machine to renew in time, and short enough to wait for.
 const LIFETIME: Duration = Duration::from_secs(12);
@@ -45,6 +46,12 @@ async fn wait_past(expiry: i64) {
     }
 }
 
+async fn serving_expiry(server: &TestServer) -> i64 {
+    let stream = Client::anonymous(server).stream("127.0.0.1").await.unwrap();
+    let (_, connection) = stream.get_ref();
+    certificate_expiry(&connection.peer_certificates().unwrap()[0])
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_servers_certificates_are_renewed_under_its_clients() {
     let server = start_with_short_lifetime().await;
@@ -53,13 +60,8 @@ async fn the_servers_certificates_are_renewed_under_its_clients() {
     let namespaces = Api::<Namespace>::all(client);
     namespaces.get("default").await.unwrap();
 
-    let serving_expiry = async || {
-        let stream = Client::anonymous(&server).stream("127.0.0.1").await.unwrap();
-        certificate_expiry(&stream.get_ref().1.peer_certificates().unwrap()[0])
-    };
-
     let first_admin = expiry(&admin);
-    let first_serving = serving_expiry().await;
+    let first_serving = serving_expiry(&server).await;
 
     // One client, while two of its certificates expire.
     for _ in 0..2 {
@@ -71,7 +73,8 @@ async fn the_servers_certificates_are_renewed_under_its_clients() {
     }
 
     assert!(expiry(&admin) > first_admin);
-    assert!(serving_expiry().await > first_serving);
+    assert!(serving_expiry(&server).await > first_serving);
+
     for file in ["data/agent/kubeconfig.yaml", "data/controller/kubeconfig.yaml"] {
         assert!(expiry(&server.path(file)) > first_admin, "{file}");
     }
@@ -82,10 +85,7 @@ async fn the_servers_certificates_are_renewed_under_its_clients() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_renews_its_certificate() {
     let server = start_with_short_lifetime().await;
-    let token = std::fs::read_to_string(server.path("data/token"))
-        .unwrap()
-        .parse()
-        .unwrap();
+    let token = server.read("data/token").parse().unwrap();
     let joined = svcnet_runtime::join::join(&server.url, &token, "n2")
         .await
         .unwrap();
@@ -108,7 +108,8 @@ async fn a_node_renews_its_certificate() {
         namespaces.get("default").await.unwrap();
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    assert!(expiry(&path) > first && !renew::has_expired(&path));
+    assert!(expiry(&path) > first);
+    assert!(!renew::has_expired(&path));
 
     // Without renewal, the certificate expires.
     shutdown.cancel();
@@ -140,105 +141,118 @@ async fn a_node_renews_only_its_own_certificate() {
     let server = TestServer::start().await;
     let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
     let anonymous = Client::anonymous(&server);
-    let (_, token) = admin.create_token(json!({"role": "node", "node": "n1"})).await;
+    let token = admin.create_token(json!({"role": "node", "node": "n1"})).await;
 
     let path = "/svcnet/v1/renew";
     let own = renewal_request("system:node:n1");
     let other = renewal_request("system:node:n2");
-    assert_eq!(anonymous.send(Method::POST, path, "", &own).await.0, 401);
+    assert_eq!(anonymous.send(Method::POST, path, "", &own).await.code, 401);
     assert_eq!(
-        anonymous.send(Method::POST, path, &token, &own).await.0,
+        anonymous.send(Method::POST, path, &token, &own).await.code,
         403,
         "a token would outlive itself"
     );
-    assert_eq!(admin.send(Method::POST, path, "", &own).await.0, 403);
+    assert_eq!(admin.send(Method::POST, path, "", &own).await.code, 403);
 
     let agent = Client::from_kubeconfig(&server, "data/agent/kubeconfig.yaml");
-    let (code, response) = agent.send(Method::POST, path, "", &own).await;
-    assert_eq!(code, 200, "{response}");
+    let response = agent.send(Method::POST, path, "", &own).await.assert_code(200);
     assert!(
         response["certificate"]
             .as_str()
             .unwrap()
             .contains("BEGIN CERTIFICATE")
     );
-    assert_eq!(agent.send(Method::POST, path, "", &other).await.0, 400);
-    assert_eq!(agent.send(Method::GET, path, "", &Value::Null).await.0, 405);
+    assert_eq!(agent.send(Method::POST, path, "", &other).await.code, 400);
+    assert_eq!(agent.get(path).await, 405);
 
     server.stop().await;
+}
+
+/// Joins as the node n2, and writes its kubeconfig to `file`.
+async fn join(server: &TestServer, token: &str, file: &str) -> Result<Client, JoinError> {
+    let joined = svcnet_runtime::join::join(&server.url, &token.parse().unwrap(), "n2").await?;
+    joined.write_kubeconfig(&server.path(file), &server.url)?;
+    Ok(Client::from_kubeconfig(server, file))
+}
+
+async fn assert_join_refused(server: &TestServer, token: &str) {
+    let refused = join(server, token, "n2/refused.yaml")
+        .await
+        .err()
+        .unwrap()
+        .to_string();
+    let command = "svcnet token create --role join --node n2";
+    assert!(refused.contains("\"n2\" was revoked"), "{refused}");
+    assert!(refused.contains(command), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_revoked_node_may_join_again_with_its_own_token() {
     let server = TestServer::start().await;
     let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
-    let join = async |token: &str, file: &str| {
-        let joined = svcnet_runtime::join::join(&server.url, &token.parse().unwrap(), "n2").await?;
-        joined.write_kubeconfig(&server.path(file), &server.url)?;
-        Ok::<_, svcnet_runtime::join::JoinError>(Client::from_kubeconfig(&server, file))
-    };
 
-    let server_token = std::fs::read_to_string(server.path("data/token")).unwrap();
-    let (_, general) = admin.create_token(json!({"role": "join"})).await;
+    let server_token = server.read("data/token");
+    let general = admin.create_token(json!({"role": "join"})).await;
     let path = "/api/v1/namespaces";
-    let stolen = join(&server_token, "n2/stolen.yaml").await.unwrap();
-    let (_, named) = admin.create_token(json!({"role": "node", "node": "n2"})).await;
-    let (_, other) = admin.create_token(json!({"role": "node", "node": "n3"})).await;
+    let stolen = join(&server, &server_token, "n2/stolen.yaml").await.unwrap();
+    let named = admin.create_token(json!({"role": "node", "node": "n2"})).await;
+    let other = admin.create_token(json!({"role": "node", "node": "n3"})).await;
     assert_eq!(stolen.get(path).await, 200);
 
     let mut watch = stolen.watch(&format!("{path}?watch=true"), "").await;
-    assert_eq!(watch.next_named().await.0, "ADDED");
-    let node = "/svcnet/v1/tokens/nodes/n2";
-    assert_eq!(stolen.send(Method::DELETE, node, "", &Value::Null).await.0, 403);
+    assert_eq!(watch.next_named().await.event_type, EventType::Added);
 
-    let (code, response) = admin.send(Method::DELETE, node, "", &Value::Null).await;
-    assert_eq!((code, &response["details"]["name"]), (200, &json!("n2")));
+    let node = "/svcnet/v1/tokens/nodes/n2";
+    assert_eq!(
+        stolen.send(Method::DELETE, node, "", &Value::Null).await.code,
+        403
+    );
+
+    let response = admin
+        .send(Method::DELETE, node, "", &Value::Null)
+        .await
+        .assert_code(200);
+    assert_eq!(response["details"]["name"], "n2");
 
     // Open watches are closed, and new requests are refused, renewal too.
     while watch.next().await.is_some() {}
-    let (code, refused) = stolen.send(Method::GET, path, "", &Value::Null).await;
-    assert_eq!((code, &refused["message"]), (401, &json!("Unauthorized")));
 
-    let renewing = stolen
+    let refused = stolen
+        .send(Method::GET, path, "", &Value::Null)
+        .await
+        .assert_code(401);
+    assert_eq!(refused["message"], "Unauthorized");
+
+    let reply = stolen
         .send(Method::POST, "/svcnet/v1/renew", "", &json!({}))
         .await;
-    assert_eq!(renewing.0, 401);
+    assert_eq!(reply.code, 401);
 
     let anonymous = Client::anonymous(&server);
-    let status_with_token =
-        async |token: &str| anonymous.send(Method::GET, path, token, &Value::Null).await.0;
-    assert_eq!(
-        (status_with_token(&named).await, status_with_token(&other).await),
-        (401, 200)
-    );
+    assert_eq!(anonymous.get_with_token(path, &named).await, 401);
+    assert_eq!(anonymous.get_with_token(path, &other).await, 200);
 
     // Tokens that admit any node no longer admit this one.
-    let assert_join_refused = async |token: &str| {
-        let refused = join(token, "n2/refused.yaml").await.err().unwrap().to_string();
-        let command = "svcnet token create --role join --node n2";
-        assert!(
-            refused.contains("\"n2\" was revoked") && refused.contains(command),
-            "{refused}"
-        );
-    };
+    assert_join_refused(&server, &server_token).await;
+    assert_join_refused(&server, &general).await;
 
-    assert_join_refused(&server_token).await;
-    assert_join_refused(&general).await;
-    let (_, own) = admin.create_token(json!({"role": "join", "node": "n2"})).await;
+    let own = admin.create_token(json!({"role": "join", "node": "n2"})).await;
 
     // Even within the same second, a certificate issued afterwards is valid, and the first one stays revoked.
-    let again = join(&own, "n2/again.yaml").await.unwrap();
-    assert_join_refused(&server_token).await;
-    assert_eq!((again.get(path).await, stolen.get(path).await), (200, 401));
+    let again = join(&server, &own, "n2/again.yaml").await.unwrap();
+    assert_join_refused(&server, &server_token).await;
+    assert_eq!(again.get(path).await, 200);
+    assert_eq!(stolen.get(path).await, 401);
 
     // The certificate of the server's own agent is replaced in its file.
     let own = Client::from_kubeconfig(&server, "data/agent/kubeconfig.yaml");
     assert_eq!(own.get(path).await, 200);
 
-    let (code, _) = admin
+    admin
         .send(Method::DELETE, "/svcnet/v1/tokens/nodes/n1", "", &Value::Null)
-        .await;
-    assert_eq!((code, own.get(path).await), (200, 401));
+        .await
+        .assert_code(200);
+    assert_eq!(own.get(path).await, 401);
 
     let start = Instant::now();
     while Client::from_kubeconfig(&server, "data/agent/kubeconfig.yaml")
@@ -275,23 +289,21 @@ async fn a_leaked_kubeconfig_of_the_administrator_can_be_revoked() {
     let server = TestServer::start().await;
     let path = "/api/v1/namespaces";
     let leaked = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
-    let (_, token) = leaked.create_token(json!({"role": "admin", "user": "bob"})).await;
-    let (_, other) = leaked
+    let token = leaked.create_token(json!({"role": "admin", "user": "bob"})).await;
+    let other = leaked
         .create_token(json!({"role": "viewer", "user": "alice"}))
         .await;
 
-    let (code, response) = leaked
+    let response = leaked
         .send(
             Method::DELETE,
             "/svcnet/v1/tokens/users/svcnet%2Dadmin",
             "",
             &Value::Null,
         )
-        .await;
-    assert_eq!(
-        (code, &response["details"]["name"]),
-        (200, &json!("svcnet-admin"))
-    );
+        .await
+        .assert_code(200);
+    assert_eq!(response["details"]["name"], "svcnet-admin");
     assert_eq!(leaked.get(path).await, 401);
 
     // The server replaces the file.
@@ -309,24 +321,19 @@ async fn a_leaked_kubeconfig_of_the_administrator_can_be_revoked() {
     // The user's tokens are revoked too, those of others are not.
     let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
     let user = "/svcnet/v1/tokens/users/bob";
-    assert_eq!(admin.send(Method::DELETE, user, "", &Value::Null).await.0, 200);
+    assert_eq!(admin.send(Method::DELETE, user, "", &Value::Null).await.code, 200);
 
     let anonymous = Client::anonymous(&server);
-    let status_with_token =
-        async |token: &str| anonymous.send(Method::GET, path, token, &Value::Null).await.0;
-    assert_eq!(
-        (status_with_token(&token).await, status_with_token(&other).await),
-        (401, 200)
-    );
+    assert_eq!(anonymous.get_with_token(path, &token).await, 401);
+    assert_eq!(anonymous.get_with_token(path, &other).await, 200);
 
     server.stop().await;
 }
 
 /// A client with a certificate of a server without a clock, which has expired.
 fn client_from_1970(server: &TestServer, user: &str, group: &str) -> Client {
-    let read = |name: &str| std::fs::read_to_string(server.path("data/pki").join(name)).unwrap();
-    let ca_key = rcgen::KeyPair::from_pem(&read("ca.key")).unwrap();
-    let issuer = rcgen::Issuer::from_ca_cert_pem(&read("ca.crt"), ca_key).unwrap();
+    let ca_key = rcgen::KeyPair::from_pem(&server.read("data/pki/ca.key")).unwrap();
+    let issuer = rcgen::Issuer::from_ca_cert_pem(&server.read("data/pki/ca.crt"), ca_key).unwrap();
 
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name.push(rcgen::DnType::CommonName, user);
@@ -339,7 +346,7 @@ fn client_from_1970(server: &TestServer, user: &str, group: &str) -> Client {
 
     let key = rcgen::KeyPair::generate().unwrap();
     let certificate = params.signed_by(&key, &issuer).unwrap().pem();
-    let identity = (certificate.into_bytes(), key.serialize_pem().into_bytes());
+    let identity = Identity::new(&certificate, &key);
     Client::new(server, Some(identity), b"http/1.1")
 }
 
@@ -354,6 +361,8 @@ async fn a_node_certificate_from_1970_works_after_its_date_until_it_is_revoked()
     let revoked = admin
         .send(Method::DELETE, "/svcnet/v1/tokens/nodes/n2", "", &Value::Null)
         .await;
-    assert_eq!((revoked.0, node.get(path).await), (200, 401));
+    assert_eq!(revoked.code, 200);
+    assert_eq!(node.get(path).await, 401);
+
     server.stop().await;
 }

@@ -3,21 +3,51 @@
 use std::sync::Arc;
 
 use base64::Engine as _;
-use http::{HeaderMap, Method, Request};
+use http::{Method, Request};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper_util::rt::TokioIo;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
-use crate::harness::{TestServer, Watch};
+use crate::harness::{RawReply, Reply, TestServer, Watch};
 
 /// An HTTPS client, anonymous or with a client certificate.
 pub struct Client {
     address: String,
     tls: tokio_rustls::TlsConnector,
+}
+
+/// A client certificate and its key, in PEM.
+pub struct Identity {
+    pub certificate: Vec<u8>,
+    pub key: Vec<u8>,
+}
+
+impl Identity {
+    pub fn new(certificate: &str, key: &rcgen::KeyPair) -> Self {
+        Self {
+            certificate: certificate.into(),
+            key: key.serialize_pem().into(),
+        }
+    }
+
+    pub fn from_kubeconfig(server: &TestServer, kubeconfig: &str) -> Self {
+        let text = server.read(kubeconfig);
+        Self {
+            certificate: kubeconfig_field(&text, "client-certificate-data"),
+            key: kubeconfig_field(&text, "client-key-data"),
+        }
+    }
+}
+
+#[derive(Deserialize)]
+pub struct CreatedToken {
+    pub id: String,
+    pub token: String,
 }
 
 pub fn kubeconfig_field(kubeconfig: &str, name: &str) -> Vec<u8> {
@@ -27,7 +57,7 @@ pub fn kubeconfig_field(kubeconfig: &str, name: &str) -> Vec<u8> {
 }
 
 impl Client {
-    pub fn new(server: &TestServer, identity: Option<(Vec<u8>, Vec<u8>)>, alpn: &[u8]) -> Self {
+    pub fn new(server: &TestServer, identity: Option<Identity>, alpn: &[u8]) -> Self {
         let admin = std::fs::read_to_string(&server.kubeconfig).unwrap();
         let ca =
             CertificateDer::from_pem_slice(&kubeconfig_field(&admin, "certificate-authority-data")).unwrap();
@@ -41,9 +71,9 @@ impl Client {
             .with_root_certificates(roots);
         let mut tls = match identity {
             None => builder.with_no_client_auth(),
-            Some((cert, key)) => builder
+            Some(Identity { certificate, key }) => builder
                 .with_client_auth_cert(
-                    vec![CertificateDer::from_pem_slice(&cert).unwrap()],
+                    vec![CertificateDer::from_pem_slice(&certificate).unwrap()],
                     PrivateKeyDer::from_pem_slice(&key).unwrap(),
                 )
                 .unwrap(),
@@ -60,11 +90,7 @@ impl Client {
     }
 
     pub fn from_kubeconfig(server: &TestServer, kubeconfig: &str) -> Self {
-        let text = std::fs::read_to_string(server.path(kubeconfig)).unwrap();
-        let identity = (
-            kubeconfig_field(&text, "client-certificate-data"),
-            kubeconfig_field(&text, "client-key-data"),
-        );
+        let identity = Identity::from_kubeconfig(server, kubeconfig);
         Self::new(server, Some(identity), b"http/1.1")
     }
 
@@ -75,7 +101,7 @@ impl Client {
             .await
     }
 
-    pub async fn send(&self, method: Method, path: &str, token: &str, body: &Value) -> (u16, Value) {
+    pub async fn send(&self, method: Method, path: &str, token: &str, body: &Value) -> Reply {
         let stream = self.stream("127.0.0.1").await.unwrap();
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
             .await
@@ -94,25 +120,36 @@ impl Client {
         let response = sender.send_request(request).await.unwrap();
         let code = response.status().as_u16();
         let body = response.into_body().collect().await.unwrap().to_bytes();
-        (code, serde_json::from_slice(&body).unwrap_or(Value::Null))
+        Reply {
+            code,
+            body: serde_json::from_slice(&body).unwrap_or_default(),
+        }
     }
 
     pub async fn get(&self, path: &str) -> u16 {
-        self.send(Method::GET, path, "", &Value::Null).await.0
+        self.get_with_token(path, "").await
     }
 
-    /// Creates a token as the administrator. Returns its id and the token.
-    pub async fn create_token(&self, spec: Value) -> (String, String) {
-        let (code, created) = self.send(Method::POST, "/svcnet/v1/tokens", "", &spec).await;
-        assert_eq!(code, 201, "{created}");
-        let text = |field: &str| created[field].as_str().unwrap().to_string();
-        (text("id"), text("token"))
+    pub async fn get_with_token(&self, path: &str, token: &str) -> u16 {
+        let reply = self.send(Method::GET, path, token, &Value::Null).await;
+        reply.code
+    }
+
+    /// Creates a token as the administrator.
+    pub async fn create_token(&self, spec: Value) -> String {
+        self.create_token_with_id(spec).await.token
+    }
+
+    pub async fn create_token_with_id(&self, spec: Value) -> CreatedToken {
+        let reply = self.send(Method::POST, "/svcnet/v1/tokens", "", &spec).await;
+        serde_json::from_value(reply.assert_code(201)).unwrap()
     }
 
     pub async fn revoke(&self, id: &str) {
         let path = format!("/svcnet/v1/tokens/{id}");
-        let (code, response) = self.send(Method::DELETE, &path, "", &json!({})).await;
-        assert_eq!(code, 200, "{response}");
+        self.send(Method::DELETE, &path, "", &json!({}))
+            .await
+            .assert_code(200);
     }
 
     /// Sends a request with headers. The body of the response is not read.
@@ -122,7 +159,7 @@ impl Client {
         path: &str,
         headers: &[(&str, &str)],
         body: impl Into<Bytes>,
-    ) -> (u16, HeaderMap, Incoming) {
+    ) -> RawReply<Incoming> {
         let stream = self.stream("127.0.0.1").await.unwrap();
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
             .await
@@ -142,16 +179,20 @@ impl Client {
             .await
             .unwrap();
         let (head, body) = response.into_parts();
-        (head.status.as_u16(), head.headers, body)
+        RawReply {
+            code: head.status.as_u16(),
+            headers: head.headers,
+            body,
+        }
     }
 
     /// Starts a watch with a token.
     pub async fn watch(&self, path: &str, token: &str) -> Watch {
         let bearer = format!("Bearer {token}");
-        let (code, _, body) = self
+        let reply = self
             .request(Method::GET, path, &[("authorization", &bearer)], "")
             .await;
-        assert_eq!(code, 200, "{path}");
-        Watch::new(body)
+        assert_eq!(reply.code, 200, "{path}");
+        Watch::new(reply.body)
     }
 }

@@ -8,7 +8,7 @@ use http::Method;
 use serde_json::{Value, json};
 use svcnet_api::{Admission, ApiError, Kind, Operation, Request, Reservation};
 
-use crate::harness::{TIMEOUT, TestServer};
+use crate::harness::{RawReply, Reply, TIMEOUT, TestServer};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -19,14 +19,16 @@ fn owner(name: &str, uid: &Value, blocks: bool) -> Value {
 /// Creates a ConfigMap with owners, and returns its uid.
 async fn create_config_map(server: &TestServer, name: &str, owners: &[Value], finalizers: &[&str]) -> Value {
     let metadata = json!({"name": name, "ownerReferences": owners, "finalizers": finalizers});
-    let (code, created) = server.post(MAPS, &json!({"metadata": metadata})).await;
-    assert_eq!(code, 201, "{created}");
+    let created = server
+        .post(MAPS, &json!({"metadata": metadata}))
+        .await
+        .assert_code(201);
     created["metadata"]["uid"].clone()
 }
 
 async fn get(server: &TestServer, name: &str) -> Option<Value> {
-    let (code, object) = server.get(&format!("{MAPS}/{name}")).await;
-    (code == 200).then_some(object)
+    let reply = server.get(&format!("{MAPS}/{name}")).await;
+    if reply.code == 200 { Some(reply.body) } else { None }
 }
 
 pub async fn wait_until(description: &str, mut condition: impl AsyncFnMut() -> bool) {
@@ -37,7 +39,7 @@ pub async fn wait_until(description: &str, mut condition: impl AsyncFnMut() -> b
     }
 }
 
-async fn delete(server: &TestServer, name: &str, policy: &str) -> (u16, Value) {
+async fn delete(server: &TestServer, name: &str, policy: &str) -> Reply {
     let options = json!({"propagationPolicy": policy}).to_string();
     server
         .http(
@@ -114,7 +116,13 @@ async fn dependents_can_be_orphaned() {
     let orphan = get(&server, "of-a").await.unwrap();
     assert_eq!(orphan["metadata"].get("ownerReferences"), None, "{orphan}");
     assert_eq!(orphan["metadata"].get("deletionTimestamp"), None, "{orphan}");
+
     server.stop().await;
+}
+
+async fn is_terminating(server: &TestServer, name: &str) -> bool {
+    let object = get(server, name).await.unwrap();
+    object["metadata"]["deletionTimestamp"].is_string()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -130,27 +138,22 @@ async fn an_owner_waits_for_dependents_that_block_it() {
     )
     .await;
 
-    let (code, deleted) = delete(&server, "a", "Foreground").await;
-    assert_eq!(code, 200);
+    let deleted = delete(&server, "a", "Foreground").await.assert_code(200);
     assert_eq!(deleted["metadata"]["finalizers"], json!(["foregroundDeletion"]));
 
-    let is_terminating = async |name: &str| {
-        let object = get(&server, name).await.unwrap();
-        object["metadata"]["deletionTimestamp"].is_string()
-    };
-
     wait_until("the dependents go", async || {
-        is_terminating("blocks").await && is_terminating("does-not").await
+        is_terminating(&server, "blocks").await && is_terminating(&server, "does-not").await
     })
     .await;
-    assert!(is_terminating("a").await, "the owner waits");
+    assert!(is_terminating(&server, "a").await, "the owner waits");
 
     let patch = json!({"metadata": {"finalizers": null}}).to_string();
     let path = format!("{MAPS}/blocks");
-    let (code, _) = server
+    server
         .http(Method::PATCH, &path, "application/merge-patch+json", patch)
-        .await;
-    assert_eq!(code, 200);
+        .await
+        .assert_code(200);
+
     wait_until("the owner goes", async || get(&server, "a").await.is_none()).await;
     assert!(get(&server, "does-not").await.is_some(), "which blocks nothing");
 
@@ -181,14 +184,15 @@ async fn a_cycle_of_owners_is_deleted_in_the_foreground() {
             let patch = json!({"metadata": {"ownerReferences": [owners[(index + 1) % size]]}}).to_string();
             let path = format!("{MAPS}/{name}");
             let merge = "application/merge-patch+json";
-            assert_eq!(server.http(Method::PATCH, &path, merge, patch).await.0, 200);
+            assert_eq!(server.http(Method::PATCH, &path, merge, patch).await.code, 200);
         }
 
         // A dependent outside the cycle still blocks its owner.
         let outside = format!("outside{size}");
         create_config_map(&server, &outside, &owners[..1], &["example.com/hold"]).await;
 
-        assert_eq!(delete(&server, &names[0], "Foreground").await.0, 200);
+        assert_eq!(delete(&server, &names[0], "Foreground").await.code, 200);
+
         wait_until("the dependent outside the cycle is deleted", async || {
             get(&server, &outside).await.unwrap()["metadata"]["deletionTimestamp"].is_string()
         })
@@ -210,7 +214,10 @@ async fn a_cycle_of_owners_is_deleted_in_the_foreground() {
 }
 
 /// Refuses the first deletions of the object `of-a`.
-struct FailingDeletions(AtomicUsize);
+#[derive(Default)]
+struct FailingDeletions {
+    attempts: AtomicUsize,
+}
 
 impl Admission for FailingDeletions {
     fn admit(
@@ -219,7 +226,7 @@ impl Admission for FailingDeletions {
         _: Option<&mut Value>,
     ) -> Result<Option<Box<dyn Reservation>>, ApiError> {
         let is_counted = request.operation == Operation::Delete && request.name == "of-a";
-        if is_counted && self.0.fetch_add(1, Ordering::Relaxed) < 3 {
+        if is_counted && self.attempts.fetch_add(1, Ordering::Relaxed) < 3 {
             return Err(ApiError::internal("a transient failure"));
         }
         Ok(None)
@@ -230,17 +237,19 @@ impl Admission for FailingDeletions {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_deletion_is_retried() {
-    let failing = Arc::new(FailingDeletions(AtomicUsize::new(0)));
+    let failing = Arc::new(FailingDeletions::default());
     let server = TestServer::start_with(Arc::new(tempfile::tempdir().unwrap()), vec![failing.clone()]).await;
     let a = create_config_map(&server, "a", &[], &[]).await;
     create_config_map(&server, "of-a", &[owner("a", &a, false)], &[]).await;
 
-    assert_eq!(delete(&server, "a", "Background").await.0, 200);
+    assert_eq!(delete(&server, "a", "Background").await.code, 200);
+
     wait_until("the dependent is deleted", async || {
         get(&server, "of-a").await.is_none()
     })
     .await;
-    assert_eq!(failing.0.load(Ordering::Relaxed), 4);
+    assert_eq!(failing.attempts.load(Ordering::Relaxed), 4);
+
     server.stop().await;
 }
 
@@ -257,6 +266,7 @@ async fn garbage_collection_resumes_after_a_restart() {
         get(&server, "of-a").await.unwrap()["metadata"]["deletionTimestamp"].is_string()
     })
     .await;
+
     server.stop().await;
 }
 
@@ -264,14 +274,14 @@ async fn garbage_collection_resumes_after_a_restart() {
 async fn invalid_policies_are_refused() {
     let server = TestServer::start().await;
     create_config_map(&server, "a", &[], &[]).await;
-    let (code, refused) = delete(&server, "a", "Sideways").await;
-    assert_eq!(code, 422);
+    let refused = delete(&server, "a", "Sideways").await.assert_code(422);
     assert_eq!(
         refused["message"],
-        "DeleteOptions.meta.k8s.io \"\" is invalid: propagationPolicy: Unsupported value: \"Sideways\": supported values: \
-         \"Foreground\", \"Background\", \"Orphan\", \"nil\""
+        "DeleteOptions.meta.k8s.io \"\" is invalid: propagationPolicy: Unsupported value: \"Sideways\": \
+         supported values: \"Foreground\", \"Background\", \"Orphan\", \"nil\""
     );
     assert!(get(&server, "a").await.is_some());
+
     server.stop().await;
 }
 
@@ -280,76 +290,57 @@ fn node_reference(uid: &str) -> Value {
 }
 
 fn map_with_duplicate_owner(name: &str) -> Value {
-    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {
-        "name": name, "ownerReferences": [node_reference("u1"), node_reference("u2"), node_reference("u1")],
-    }})
+    json!({
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {
+            "name": name,
+            "ownerReferences": [node_reference("u1"), node_reference("u2"), node_reference("u1")],
+        },
+    })
 }
 
-fn duplicate_owner_warnings(stage: &str) -> Vec<String> {
-    vec![format!(
-        "299 - \".metadata.ownerReferences contains duplicate entries{stage}; API server dedups owner references in 1.20+, and \
-             may reject such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: u1\""
-    )]
+#[track_caller]
+fn assert_owners_deduplicated(reply: &RawReply, stage: &str) {
+    let object = reply.json();
+    assert_eq!(object["metadata"]["ownerReferences"].as_array().unwrap().len(), 2);
+
+    let warning = format!(
+        "299 - \".metadata.ownerReferences contains duplicate entries{stage}; API server dedups owner \
+         references in 1.20+, and may reject such requests as early as 1.24; please fix your requests; \
+         duplicate UID(s) observed: u1\""
+    );
+    assert_eq!(reply.warnings(), [warning.as_str()]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn duplicate_owners_cause_a_warning() {
     let server = TestServer::start().await;
-    let send = async |method: Method, path: &str, media: &str, body: &Value| {
-        let headers = [("content-type", media)];
-        let (code, headers, body) = server.http_raw(method, path, &headers, body.to_string()).await;
-        let warnings = headers.get_all("warning").iter();
-        let warnings: Vec<String> = warnings.map(|w| w.to_str().unwrap().to_string()).collect();
-        let object: Value = serde_json::from_slice(&body).unwrap();
-        let owners = object["metadata"]["ownerReferences"]
-            .as_array()
-            .map_or(0, Vec::len);
-        (code, owners, warnings)
-    };
+    let as_json = [("content-type", "application/json")];
+    let as_patch = [("content-type", "application/merge-patch+json")];
+    let object = map_with_duplicate_owner("a").to_string();
 
     // The missing owners would delete the object at once, so only the responses are checked.
-    let path = format!("{MAPS}/a");
-    let json = "application/json";
-    let created = send(
-        Method::POST,
-        &format!("{MAPS}?dryRun=All"),
-        json,
-        &map_with_duplicate_owner("a"),
-    )
-    .await;
-    assert_eq!(created, (201, 2, duplicate_owner_warnings("")));
-    assert_eq!(
-        send(Method::POST, MAPS, json, &json!({"metadata": {"name": "a"}}))
-            .await
-            .0,
-        201
-    );
+    let path = format!("{MAPS}?dryRun=All");
+    let created = server
+        .http_raw(Method::POST, &path, &as_json, object.clone())
+        .await;
+    assert_eq!(created.code, 201);
+    assert_owners_deduplicated(&created, "");
 
-    let updated = send(
-        Method::PUT,
-        &format!("{path}?dryRun=All"),
-        json,
-        &map_with_duplicate_owner("a"),
-    )
-    .await;
-    assert_eq!(updated, (200, 2, duplicate_owner_warnings("")));
+    let without_owners = json!({"metadata": {"name": "a"}});
+    assert_eq!(server.post(MAPS, &without_owners).await.code, 201);
 
-    let merge = "application/merge-patch+json";
-    let patched = send(
-        Method::PATCH,
-        &format!("{path}?dryRun=All"),
-        merge,
-        &map_with_duplicate_owner("a"),
-    )
-    .await;
-    assert_eq!(
-        patched,
-        (
-            200,
-            2,
-            duplicate_owner_warnings(" after mutating admission happens")
-        )
-    );
+    let path = format!("{MAPS}/a?dryRun=All");
+    let updated = server
+        .http_raw(Method::PUT, &path, &as_json, object.clone())
+        .await;
+    assert_eq!(updated.code, 200);
+    assert_owners_deduplicated(&updated, "");
+
+    let patched = server.http_raw(Method::PATCH, &path, &as_patch, object).await;
+    assert_eq!(patched.code, 200);
+    assert_owners_deduplicated(&patched, " after mutating admission happens");
 
     server.stop().await;
 }

@@ -15,10 +15,10 @@ async fn stopped_server() -> std::sync::Arc<tempfile::TempDir> {
     let server = TestServer::start().await;
     for (kind, name) in [("configmaps", "m"), ("secrets", "s")] {
         let path = format!("/api/v1/namespaces/default/{kind}");
-        assert_eq!(
-            server.post(&path, &json!({"metadata": {"name": name}})).await.0,
-            201
-        );
+        server
+            .post(&path, &json!({"metadata": {"name": name}}))
+            .await
+            .assert_code(201);
     }
     server.stop().await
 }
@@ -43,6 +43,11 @@ async fn start_error(dir: &Path) -> String {
     error
 }
 
+/// Where a part of the data directory is kept while it is missing.
+fn moved_path(dir: &Path, index: usize) -> PathBuf {
+    dir.join(format!("away{index}"))
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_missing_part_stops_the_start_with_a_remedy() {
     let dir = stopped_server().await;
@@ -58,14 +63,13 @@ async fn a_missing_part_stops_the_start_with_a_remedy() {
     ];
 
     for (parts, remedy) in cases {
-        let moved_path = |index: usize| dir.path().join(format!("away{index}"));
         for (index, part) in parts.iter().enumerate() {
-            fs::rename(data.join(part), moved_path(index)).unwrap();
+            fs::rename(data.join(part), moved_path(dir.path(), index)).unwrap();
         }
         let error = start_error(dir.path()).await;
         assert!(error.contains(remedy), "{parts:?}: {error}");
         for (index, part) in parts.iter().enumerate() {
-            fs::rename(moved_path(index), data.join(part)).unwrap();
+            fs::rename(moved_path(dir.path(), index), data.join(part)).unwrap();
         }
     }
 
@@ -85,7 +89,7 @@ async fn a_missing_part_stops_the_start_with_a_remedy() {
 
     let backup_dir = replace_lost_ca(&data).unwrap().unwrap();
     let server = TestServer::start_with(dir, Vec::new()).await;
-    assert_eq!(server.get(MAP).await.0, 200);
+    assert_eq!(server.get(MAP).await.code, 200);
     assert_ne!(
         fs::read(backup_dir.join("ca.crt")).unwrap(),
         fs::read(data.join("pki/ca.crt")).unwrap()
@@ -121,7 +125,7 @@ async fn a_snapshot_starts_in_a_fresh_directory_once_without_a_ca() {
     )
     .unwrap();
     let server = TestServer::start_with(dir, Vec::new()).await;
-    assert_eq!(server.get(MAP).await.0, 200);
+    assert_eq!(server.get(MAP).await.code, 200);
 
     let dir = server.stop().await;
     fs::remove_dir_all(data.join("pki")).unwrap();
@@ -148,6 +152,7 @@ async fn without_the_encryption_key_everything_else_is_salvaged() {
     fs::write(&snapshot, salvaged.snapshot.concat()).unwrap();
     restore_store(&snapshot, &data, true).unwrap();
     let server = TestServer::start_with(dir, Vec::new()).await;
-    assert_eq!(server.get(MAP).await.0, 200);
+    assert_eq!(server.get(MAP).await.code, 200);
+
     server.stop().await;
 }

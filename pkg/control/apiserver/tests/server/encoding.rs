@@ -6,7 +6,7 @@ use http::Method;
 use serde_json::{Value, json};
 use svcnet_api::{Admission, ApiError, Kind, Request, Reservation};
 
-use crate::harness::TestServer;
+use crate::harness::{Reply, TestServer};
 
 const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
 const MERGE: &str = "application/merge-patch+json";
@@ -34,7 +34,10 @@ impl Admission for EarlierRelease {
 }
 
 fn ingress(name: &str) -> Value {
-    json!({"metadata": {"name": name}, "spec": {"defaultBackend": {"service": {"name": "a", "port": {"number": 80}}}}})
+    json!({
+        "metadata": {"name": name},
+        "spec": {"defaultBackend": {"service": {"name": "a", "port": {"number": 80}}}},
+    })
 }
 
 #[tokio::test]
@@ -45,18 +48,26 @@ async fn an_ingress_has_a_status_once_it_is_written() {
     )
     .await;
 
-    let (code, stored) = server.post(INGRESSES, &ingress("old")).await;
-    assert_eq!((code, stored.get("status")), (201, None));
+    let stored = server.post(INGRESSES, &ingress("old")).await.assert_code(201);
+    assert_eq!(stored.get("status"), None);
 
     let server = TestServer::start_with(server.stop().await, Vec::new()).await;
     let path = format!("{INGRESSES}/old");
     let status = json!({"loadBalancer": {}});
-    assert_eq!(server.post(INGRESSES, &ingress("new")).await.1["status"], status);
-    assert_eq!(server.get(&path).await.1, stored, "an upgrade changes no status");
+    assert_eq!(
+        server.post(INGRESSES, &ingress("new")).await.body["status"],
+        status
+    );
+    assert_eq!(
+        server.get(&path).await.body,
+        stored,
+        "an upgrade changes no status"
+    );
 
     let mut labelled = stored;
     labelled["metadata"]["labels"] = json!({"app": "web"});
-    assert_eq!(server.put(&path, &labelled).await.1["status"], status);
+    assert_eq!(server.put(&path, &labelled).await.body["status"], status);
+
     server.stop().await;
 }
 
@@ -69,20 +80,22 @@ async fn stored_objects_are_completed_once() {
     .await;
     let policies = "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies";
 
-    let (code, stored) = server
+    let stored = server
         .post(policies, &json!({"metadata": {"name": "old"}, "spec": {}}))
-        .await;
-    assert_eq!((code, stored["spec"].get("podSelector")), (201, None));
+        .await
+        .assert_code(201);
+    assert_eq!(stored["spec"].get("podSelector"), None);
 
     let server = TestServer::start_with(server.stop().await, Vec::new()).await;
-    let (_, migrated) = server.get(&format!("{policies}/old")).await;
+    let migrated = server.get(&format!("{policies}/old")).await.body;
     let mut expected = stored;
     expected["spec"]["podSelector"] = json!({});
     expected["metadata"]["resourceVersion"] = migrated["metadata"]["resourceVersion"].clone();
     assert_eq!(migrated, expected);
 
     let server = TestServer::start_with(server.stop().await, Vec::new()).await;
-    assert_eq!(server.get(&format!("{policies}/old")).await.1, migrated);
+    assert_eq!(server.get(&format!("{policies}/old")).await.body, migrated);
+
     server.stop().await;
 }
 
@@ -91,45 +104,61 @@ async fn omitting_what_the_server_fills_in_is_not_a_change() {
     let server = TestServer::start().await;
     let path = "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies";
     let policy = json!({"metadata": {"name": "p"}});
-    let (_, created) = server.post(path, &policy).await;
+    let created = server.post(path, &policy).await.body;
 
     assert_eq!(created["spec"]["podSelector"], json!({}), "{created}");
-    assert_eq!(server.put(&format!("{path}/p"), &policy).await.1, created);
+    assert_eq!(server.put(&format!("{path}/p"), &policy).await.body, created);
+
     server.stop().await;
+}
+
+async fn set_condition(server: &TestServer, path: &str, time: Value) -> Reply {
+    let condition =
+        json!({"type": "Checked", "status": "True", "reason": "Test", "lastTransitionTime": time});
+    let patch = json!({"status": {"conditions": [condition]}});
+    server
+        .http(Method::PATCH, &format!("{path}/status"), MERGE, patch.to_string())
+        .await
 }
 
 #[tokio::test]
 async fn conditions_are_stored_and_refused_as_in_kubernetes() {
     let server = TestServer::start().await;
-    let set_condition = async |path: &str, time: Value| {
-        let condition =
-            json!({"type": "Checked", "status": "True", "reason": "Test", "lastTransitionTime": time});
-        let patch = json!({"status": {"conditions": [condition]}});
-        let (code, object) = server
-            .http(Method::PATCH, &format!("{path}/status"), MERGE, patch.to_string())
-            .await;
-        (code, object["status"]["conditions"][0].clone())
-    };
 
     let service = "/api/v1/namespaces/default/services/kubernetes";
     let without_time = json!({"type": "Checked", "status": "True", "reason": "Test", "message": ""});
-    assert_eq!(set_condition(service, Value::Null).await, (200, without_time));
+    let stored = set_condition(&server, service, Value::Null)
+        .await
+        .assert_code(200);
+    assert_eq!(stored["status"]["conditions"][0], without_time);
 
-    let (_, in_utc) = set_condition(service, json!("2026-01-01T01:00:00.5+01:00")).await;
-    assert_eq!(in_utc["lastTransitionTime"], "2026-01-01T00:00:00Z");
+    let in_utc = set_condition(&server, service, json!("2026-01-01T01:00:00.5+01:00"))
+        .await
+        .body;
+    assert_eq!(
+        in_utc["status"]["conditions"][0]["lastTransitionTime"],
+        "2026-01-01T00:00:00Z"
+    );
+
     for time in [
         "2026-01-01 00:00:00Z",
         "20260101T000000Z",
         "2026-01-01T00:00:00Z[UTC]",
         "2026-01-01T00:00Z",
     ] {
-        assert_eq!(set_condition(service, json!(time)).await.0, 422, "{time}");
+        assert_eq!(
+            set_condition(&server, service, json!(time)).await.code,
+            422,
+            "{time}"
+        );
     }
 
     let classes = "/apis/gateway.networking.k8s.io/v1/gatewayclasses";
     let class = json!({"metadata": {"name": "c"}, "spec": {"controllerName": "a.test/c"}});
-    assert_eq!(server.post(classes, &class).await.0, 201);
-    assert_eq!(set_condition(&format!("{classes}/c"), Value::Null).await.0, 422);
+    assert_eq!(server.post(classes, &class).await.code, 201);
+    set_condition(&server, &format!("{classes}/c"), Value::Null)
+        .await
+        .assert_code(422);
 
     server.stop().await;
 }

@@ -29,23 +29,25 @@ fn is_on_disk(dir: &Path, needle: &str) -> bool {
 async fn start_with_secret() -> TestServer {
     let server = TestServer::start().await;
     let secret = json!({"metadata": {"name": "s"}, "data": {"word": SECRET_VALUE}});
-    assert_eq!(server.post(SECRETS, &secret).await.0, 201);
+    assert_eq!(server.post(SECRETS, &secret).await.code, 201);
+
     let map = json!({"metadata": {"name": "m"}, "data": {"word": "an-open-word"}});
-    assert_eq!(
-        server.post("/api/v1/namespaces/default/configmaps", &map).await.0,
-        201
-    );
+    server
+        .post("/api/v1/namespaces/default/configmaps", &map)
+        .await
+        .assert_code(201);
     server
 }
 
 async fn secret_value(server: &TestServer) -> Value {
-    server.get(&format!("{SECRETS}/s")).await.1["data"]["word"].clone()
+    server.get(&format!("{SECRETS}/s")).await.body["data"]["word"].clone()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn secrets_are_encrypted_on_disk_and_survive_a_restart() {
     let server = start_with_secret().await;
     assert_eq!(secret_value(&server).await, SECRET_VALUE);
+
     let dir = server.stop().await;
     assert!(!is_on_disk(dir.path(), SECRET_VALUE));
     assert!(!is_on_disk(dir.path(), "a-very-secret-word"));
@@ -56,6 +58,7 @@ async fn secrets_are_encrypted_on_disk_and_survive_a_restart() {
 
     let server = TestServer::start_with(dir, Vec::new()).await;
     assert_eq!(secret_value(&server).await, SECRET_VALUE);
+
     server.stop().await;
 }
 
@@ -68,10 +71,8 @@ async fn a_missing_or_wrong_key_is_reported_and_changes_nothing() {
 
     let missing = ApiServer::start(config(dir.path())).await.unwrap_err();
     let message = missing.to_string();
-    assert!(
-        message.contains("secrets default/s in") && message.contains("is not in"),
-        "{message}"
-    );
+    assert!(message.contains("secrets default/s in"), "{message}");
+    assert!(message.contains("is not in"), "{message}");
     assert!(message.contains(&key.display().to_string()), "{message}");
     assert!(
         !key.exists(),
@@ -86,10 +87,8 @@ async fn a_missing_or_wrong_key_is_reported_and_changes_nothing() {
 
     crate::harness::write_private(&key, "key1 too-short\n");
     let bad = ApiServer::start(config(dir.path())).await.unwrap_err();
-    assert!(
-        matches!(bad, Error::Keys(_)) && bad.to_string().contains("line 1"),
-        "{bad}"
-    );
+    assert!(matches!(bad, Error::Keys(_)), "{bad}");
+    assert!(bad.to_string().contains("line 1"), "{bad}");
 
     crate::harness::write_private(&key, &original);
     let server = TestServer::start_with(dir, Vec::new()).await;
@@ -108,6 +107,7 @@ async fn keys_are_rotated_by_a_restart() {
 
     let server = TestServer::start_with(dir, Vec::new()).await;
     assert_eq!(secret_value(&server).await, SECRET_VALUE);
+
     let dir = server.stop().await;
 
     // Everything is encrypted with the new key now.

@@ -9,7 +9,7 @@ use kube::{Api, Resource as _};
 use serde_json::{Value, json};
 use svcnet_runtime::connect;
 
-use crate::harness::{TIMEOUT, TestServer};
+use crate::harness::{Reply, TIMEOUT, TestServer};
 
 const CORE_EVENTS: &str = "/api/v1/namespaces/default/events";
 const EVENTS_V1: &str = "/apis/events.k8s.io/v1/namespaces/default/events";
@@ -17,60 +17,55 @@ const EVENTS_V1: &str = "/apis/events.k8s.io/v1/namespaces/default/events";
 /// As client-go's recorder (tools/events) creates it.
 fn v1_event(name: &str) -> Value {
     json!({
-        "apiVersion": "events.k8s.io/v1", "kind": "Event", "metadata": {"name": name, "namespace": "default"},
-        "eventTime": "2026-12-01T10:00:00.000001Z", "reportingController": "example.com/scheduler",
-        "reportingInstance": "scheduler-n1", "action": "Binding", "reason": "Scheduled", "type": "Normal",
-        "regarding": {"kind": "Pod", "name": "web", "namespace": "default"}, "note": "bound to n1",
-        "deprecatedSource": {}, "deprecatedFirstTimestamp": null, "deprecatedLastTimestamp": null,
+        "apiVersion": "events.k8s.io/v1",
+        "kind": "Event",
+        "metadata": {"name": name, "namespace": "default"},
+        "eventTime": "2026-12-01T10:00:00.000001Z",
+        "reportingController": "example.com/scheduler",
+        "reportingInstance": "scheduler-n1",
+        "action": "Binding",
+        "reason": "Scheduled",
+        "type": "Normal",
+        "regarding": {"kind": "Pod", "name": "web", "namespace": "default"},
+        "note": "bound to n1",
+        "deprecatedSource": {},
+        "deprecatedFirstTimestamp": null,
+        "deprecatedLastTimestamp": null,
     })
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_event_is_the_same_in_both_groups() {
     let server = TestServer::start().await;
-    let (code, created) = server.post(EVENTS_V1, &v1_event("a")).await;
-    assert_eq!(
-        (code, &created["note"]),
-        (201, &json!("bound to n1")),
-        "{created}"
-    );
+    let created = server.post(EVENTS_V1, &v1_event("a")).await.assert_code(201);
+    assert_eq!(created["note"], "bound to n1", "{created}");
 
-    let (_, core) = server.get(&format!("{CORE_EVENTS}/a")).await;
+    let core = server.get(&format!("{CORE_EVENTS}/a")).await.body;
     assert_eq!(core["apiVersion"], "v1");
-    assert_eq!(
-        (
-            &core["message"],
-            &core["involvedObject"]["name"],
-            &core["reportingComponent"]
-        ),
-        (
-            &json!("bound to n1"),
-            &json!("web"),
-            &json!("example.com/scheduler")
-        )
-    );
+    assert_eq!(core["message"], "bound to n1");
+    assert_eq!(core["involvedObject"]["name"], "web");
+    assert_eq!(core["reportingComponent"], "example.com/scheduler");
 
     let mut watch = server
         .watch(&format!("{EVENTS_V1}?watch=1&fieldSelector=regarding.name%3Ddb"))
         .await;
     let core_event = json!({
-        "metadata": {"name": "b"}, "involvedObject": {"kind": "Pod", "name": "db", "namespace": "default"},
-        "message": "old", "count": 3, "source": {"component": "kubelet"},
+        "metadata": {"name": "b"},
+        "involvedObject": {"kind": "Pod", "name": "db", "namespace": "default"},
+        "message": "old",
+        "count": 3,
+        "source": {"component": "kubelet"},
     });
-    assert_eq!(server.post(CORE_EVENTS, &core_event).await.0, 201);
+    assert_eq!(server.post(CORE_EVENTS, &core_event).await.code, 201);
 
     let watch_event = watch.next().await.unwrap();
-    assert_eq!(
-        (
-            &watch_event["object"]["apiVersion"],
-            &watch_event["object"]["note"],
-            &watch_event["object"]["deprecatedCount"]
-        ),
-        (&json!("events.k8s.io/v1"), &json!("old"), &json!(3))
-    );
+    assert_eq!(watch_event["object"]["apiVersion"], "events.k8s.io/v1");
+    assert_eq!(watch_event["object"]["note"], "old");
+    assert_eq!(watch_event["object"]["deprecatedCount"], 3);
 
-    let (_, list) = server.get(EVENTS_V1).await;
+    let list = server.get(EVENTS_V1).await.body;
     assert_eq!(list["apiVersion"], "events.k8s.io/v1");
+
     let notes: Vec<&Value> = list["items"]
         .as_array()
         .unwrap()
@@ -81,21 +76,21 @@ async fn an_event_is_the_same_in_both_groups() {
 
     // Generated clients refuse an Event without a time. With the time that it gets here, it can be written
     // back.
-    let (_, mut old) = server.get(&format!("{EVENTS_V1}/b")).await;
+    let mut old = server.get(&format!("{EVENTS_V1}/b")).await.body;
     let created = old["metadata"]["creationTimestamp"].as_str().unwrap();
     assert_eq!(old["eventTime"], created.replace('Z', ".000000Z"));
 
     old["metadata"]["labels"] = json!({"seen": "yes"});
-    let (code, kept) = server.put(&format!("{EVENTS_V1}/b"), &old).await;
-    assert_eq!((code, &kept["eventTime"]), (200, &old["eventTime"]), "{kept}");
+    let kept = server.put(&format!("{EVENTS_V1}/b"), &old).await.assert_code(200);
+    assert_eq!(kept["eventTime"], old["eventTime"], "{kept}");
     assert_eq!(
-        server.get(&format!("{CORE_EVENTS}/b")).await.1["eventTime"],
+        server.get(&format!("{CORE_EVENTS}/b")).await.body["eventTime"],
         Value::Null
     );
 
-    let (code, deleted) = server.delete(&format!("{EVENTS_V1}/b")).await;
-    assert_eq!((code, &deleted["status"]), (200, &json!("Success")));
-    assert_eq!(server.get(&format!("{CORE_EVENTS}/b")).await.0, 404);
+    let deleted = server.delete(&format!("{EVENTS_V1}/b")).await.assert_code(200);
+    assert_eq!(deleted["status"], "Success");
+    assert_eq!(server.get(&format!("{CORE_EVENTS}/b")).await.code, 404);
 
     server.stop().await;
 }
@@ -104,30 +99,36 @@ fn series_patch(count: u32) -> Value {
     json!({"series": {"count": count, "lastObservedTime": "2026-12-01T10:00:05.000000Z"}})
 }
 
+async fn apply(server: &TestServer, object: &Value) -> Reply {
+    let path = format!("{EVENTS_V1}/c?fieldManager=me");
+    let text = object.to_string();
+    server
+        .http(Method::PATCH, &path, "application/apply-patch+yaml", text)
+        .await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_series_is_patched_in_every_form() {
     let server = TestServer::start().await;
-    assert_eq!(server.post(EVENTS_V1, &v1_event("a")).await.0, 201);
+    assert_eq!(server.post(EVENTS_V1, &v1_event("a")).await.code, 201);
+
     let path = format!("{EVENTS_V1}/a");
     for (count, media) in [
         (2, "application/strategic-merge-patch+json"),
         (3, "application/merge-patch+json"),
     ] {
-        let (code, patched) = server
+        let patched = server
             .http(Method::PATCH, &path, media, series_patch(count).to_string())
-            .await;
-        assert_eq!(
-            (code, &patched["series"]["count"]),
-            (200, &json!(count)),
-            "{patched}"
-        );
+            .await
+            .assert_code(200);
+        assert_eq!(patched["series"]["count"], count, "{patched}");
     }
 
     let operation = json!([{"op": "replace", "path": "/note", "value": "other"}]).to_string();
-    let (code, refused) = server
+    let refused = server
         .http(Method::PATCH, &path, "application/json-patch+json", operation)
-        .await;
-    assert_eq!(code, 422);
+        .await
+        .assert_code(422);
     assert_eq!(
         refused["message"],
         "Event \"a\" is invalid: message: Invalid value: \"other\": field is immutable"
@@ -142,27 +143,16 @@ async fn a_series_is_patched_in_every_form() {
         applied.as_object_mut().unwrap().remove(old);
     }
 
-    let apply = async |object: &Value| {
-        let path = format!("{EVENTS_V1}/c?fieldManager=me");
-        let text = object.to_string();
-        server
-            .http(Method::PATCH, &path, "application/apply-patch+yaml", text)
-            .await
-    };
+    assert_eq!(apply(&server, &applied).await.code, 201);
 
-    assert_eq!(apply(&applied).await.0, 201);
     applied["series"] = series_patch(4)["series"].clone();
-    let (code, reapplied) = apply(&applied).await;
-    assert_eq!(
-        (code, &reapplied["series"]["count"]),
-        (200, &json!(4)),
-        "{reapplied}"
-    );
+    let reapplied = apply(&server, &applied).await.assert_code(200);
+    assert_eq!(reapplied["series"]["count"], 4, "{reapplied}");
 
-    let (code, refused) = server
+    let refused = server
         .post(EVENTS_V1, &json!({"metadata": {"name": "d"}, "type": "Odd"}))
-        .await;
-    assert_eq!(code, 422);
+        .await
+        .assert_code(422);
 
     let message = refused["message"].as_str().unwrap();
     assert!(message.contains("eventTime: Required value"), "{message}");
@@ -195,40 +185,45 @@ async fn the_recorder_of_kube_rs_counts_up() {
 
     let described = server.kubectl(&["describe", "service", "kubernetes"]).await;
     assert!(described.contains("it does not work"), "{described}");
-    let (_, list) = server.get(CORE_EVENTS).await;
+
+    let list = server.get(CORE_EVENTS).await.body;
     let all = list["items"].as_array().unwrap();
-    assert_eq!((all.len(), &all[0]["series"]["count"]), (1, &json!(3)), "{list}");
+    assert_eq!(all.len(), 1, "{list}");
+    assert_eq!(all[0]["series"]["count"], 3, "{list}");
 
     server.stop().await;
+}
+
+async fn create_large_event(server: &TestServer, name: &str, service: &str) {
+    let regarding = json!({"apiVersion": "v1", "kind": "Service", "namespace": "default", "name": service});
+    let event =
+        json!({"metadata": {"name": name}, "involvedObject": regarding, "message": "x".repeat(200_000)});
+    assert_eq!(server.post(CORE_EVENTS, &event).await.code, 201);
+}
+
+async fn exists(server: &TestServer, name: &str) -> bool {
+    server.get(&format!("{CORE_EVENTS}/{name}")).await.code == 200
 }
 
 #[tokio::test]
 async fn only_the_newest_events_about_deleted_objects_stay() {
     let server = TestServer::start().await;
-    let create = async |name: &str, service: &str| {
-        let regarding =
-            json!({"apiVersion": "v1", "kind": "Service", "namespace": "default", "name": service});
-        let event =
-            json!({"metadata": {"name": name}, "involvedObject": regarding, "message": "x".repeat(200_000)});
-        assert_eq!(server.post(CORE_EVENTS, &event).await.0, 201);
-    };
 
-    let exists = async |name: &str| server.get(&format!("{CORE_EVENTS}/{name}")).await.0 == 200;
-    create("existing", "kubernetes").await;
+    create_large_event(&server, "existing", "kubernetes").await;
     for name in ["oldest", "newer", "newest"] {
-        create(name, "deleted").await;
+        create_large_event(&server, name, "deleted").await;
     }
 
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(15)).await;
     tokio::time::resume();
     let deadline = Instant::now() + TIMEOUT;
-    while exists("oldest").await {
+    while exists(&server, "oldest").await {
         assert!(Instant::now() < deadline, "the oldest Event stays");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 
     for name in ["existing", "newer", "newest"] {
-        assert!(exists(name).await, "{name}");
+        assert!(exists(&server, name).await, "{name}");
     }
 }

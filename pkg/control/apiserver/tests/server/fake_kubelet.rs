@@ -1,4 +1,5 @@
-//! A small kubelet: it requires a client certificate from the cluster's CA, echoes upgraded connections, and has logs.
+//! A small kubelet: it requires a client certificate from the cluster's CA, echoes upgraded connections, and
+//! has logs.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -128,8 +129,8 @@ impl FakeKubelet {
     }
 }
 
-fn text_response(code: u16, text: &'static str) -> Response<BoxBody<Bytes, Infallible>> {
-    let mut response = Response::new(Full::new(Bytes::from_static(text.as_bytes())).boxed());
+fn text_response(code: u16, text: &str) -> Response<BoxBody<Bytes, Infallible>> {
+    let mut response = Response::new(Full::new(Bytes::copy_from_slice(text.as_bytes())).boxed());
     *response.status_mut() = StatusCode::from_u16(code).unwrap();
     response
 }
@@ -156,6 +157,7 @@ fn respond(
                         break;
                     }
                 }
+
                 open.send_modify(|open| *open -= 1);
             });
             let mut response = text_response(101, "");
@@ -172,7 +174,7 @@ fn respond(
         }
         ("containerLogs", _) => text_response(200, "first\nsecond\n"),
         ("stats", _) if request.uri().query() == Some("only_cpu_and_memory=true") => {
-            text_response(200, crate::resource_metrics::SUMMARY)
+            text_response(200, &crate::resource_metrics::summary().to_string())
         }
         ("stats", _) => text_response(200, "{}"),
         _ => text_response(404, "404 page not found\n"),

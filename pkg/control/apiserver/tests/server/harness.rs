@@ -1,13 +1,15 @@
 //! An API server on a free loopback port, a kubectl for it, and a small HTTP client.
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use http::{Method, Request};
+use http::{HeaderMap, Method, Request};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Bytes;
 use hyper_util::rt::TokioIo;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use svcnet_api::Admission;
 use svcnet_apiserver::{
@@ -34,6 +36,74 @@ pub struct TestServer {
     pub program: PathBuf,
     shutdown: CancellationToken,
     task: Option<JoinHandle<()>>,
+}
+
+/// A response whose body is JSON, or `null` if it does not parse.
+#[derive(Debug)]
+pub struct Reply {
+    pub code: u16,
+    pub body: Value,
+}
+
+impl Reply {
+    /// The message of a Status. Empty for other objects.
+    pub fn message(&self) -> &str {
+        self.body["message"].as_str().unwrap_or_default()
+    }
+
+    /// Checks the status code, and returns the body.
+    #[track_caller]
+    pub fn assert_code(self, expected: u16) -> Value {
+        assert_eq!(self.code, expected, "{}", self.body);
+        self.body
+    }
+
+    /// Checks the status code, and that the message contains `reason`.
+    #[track_caller]
+    pub fn assert_refused(&self, code: u16, reason: &str) {
+        assert_eq!(self.code, code, "expected {reason:?}: {}", self.body);
+        assert!(
+            self.message().contains(reason),
+            "expected {reason:?}: {}",
+            self.body
+        );
+    }
+}
+
+impl fmt::Display for Reply {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.code, self.body)
+    }
+}
+
+/// A response with its headers, and a body that is not parsed.
+pub struct RawReply<B = Bytes> {
+    pub code: u16,
+    pub headers: HeaderMap,
+    pub body: B,
+}
+
+impl RawReply {
+    #[track_caller]
+    pub fn json(&self) -> Value {
+        serde_json::from_slice(&self.body).unwrap()
+    }
+
+    /// The values of the `Warning` headers.
+    pub fn warnings(&self) -> Vec<&str> {
+        self.headers
+            .get_all("warning")
+            .iter()
+            .map(|value| value.to_str().unwrap())
+            .collect()
+    }
+
+    pub fn into_reply(self) -> Reply {
+        Reply {
+            code: self.code,
+            body: serde_json::from_slice(&self.body).unwrap_or_default(),
+        }
+    }
 }
 
 pub fn config(dir: &Path) -> Config {
@@ -100,6 +170,11 @@ impl TestServer {
 
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
+    }
+
+    /// Reads a file in the server's directory.
+    pub fn read(&self, name: &str) -> String {
+        std::fs::read_to_string(self.path(name)).unwrap()
     }
 
     fn kubectl_command(&self, args: &[&str]) -> Command {
@@ -202,17 +277,10 @@ impl TestServer {
     }
 
     /// A request over plain HTTP, as the administrator.
-    pub async fn http(
-        &self,
-        method: Method,
-        path: &str,
-        media: &str,
-        body: impl Into<Bytes>,
-    ) -> (u16, Value) {
-        let (code, _, body) = self
-            .http_raw(method, path, &[("content-type", media)], body)
-            .await;
-        (code, serde_json::from_slice(&body).unwrap_or(Value::Null))
+    pub async fn http(&self, method: Method, path: &str, media: &str, body: impl Into<Bytes>) -> Reply {
+        self.http_raw(method, path, &[("content-type", media)], body)
+            .await
+            .into_reply()
     }
 
     pub async fn http_raw(
@@ -221,7 +289,7 @@ impl TestServer {
         path: &str,
         headers: &[(&str, &str)],
         body: impl Into<Bytes>,
-    ) -> (u16, http::HeaderMap, Bytes) {
+    ) -> RawReply {
         let address = self.plain_url.trim_start_matches("http://");
         let stream = TcpStream::connect(address).await.unwrap();
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
@@ -242,28 +310,28 @@ impl TestServer {
             .await
             .unwrap();
         let (head, body) = response.into_parts();
-        (
-            head.status.as_u16(),
-            head.headers,
-            body.collect().await.unwrap().to_bytes(),
-        )
+        RawReply {
+            code: head.status.as_u16(),
+            headers: head.headers,
+            body: body.collect().await.unwrap().to_bytes(),
+        }
     }
 
-    pub async fn get(&self, path: &str) -> (u16, Value) {
+    pub async fn get(&self, path: &str) -> Reply {
         self.http(Method::GET, path, "application/json", "").await
     }
 
-    pub async fn post(&self, path: &str, body: &Value) -> (u16, Value) {
+    pub async fn post(&self, path: &str, body: &Value) -> Reply {
         self.http(Method::POST, path, "application/json", body.to_string())
             .await
     }
 
-    pub async fn put(&self, path: &str, body: &Value) -> (u16, Value) {
+    pub async fn put(&self, path: &str, body: &Value) -> Reply {
         self.http(Method::PUT, path, "application/json", body.to_string())
             .await
     }
 
-    pub async fn delete(&self, path: &str) -> (u16, Value) {
+    pub async fn delete(&self, path: &str) -> Reply {
         self.http(Method::DELETE, path, "application/json", "").await
     }
 
@@ -378,6 +446,38 @@ pub fn enable_audit_log(config: &mut Config) {
     });
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "UPPERCASE")]
+pub enum EventType {
+    Added,
+    Modified,
+    Deleted,
+    Bookmark,
+    Error,
+}
+
+/// The type of a watch event, and the name of its object.
+#[derive(Debug, PartialEq, Eq)]
+pub struct NamedEvent {
+    pub event_type: EventType,
+    pub name: String,
+}
+
+impl NamedEvent {
+    pub fn new(event_type: EventType, name: &str) -> Self {
+        Self {
+            event_type,
+            name: name.to_string(),
+        }
+    }
+
+    pub fn parse(event: &Value) -> Self {
+        let event_type = serde_json::from_value(event["type"].clone()).unwrap();
+        let name = event["object"]["metadata"]["name"].as_str().unwrap_or_default();
+        Self::new(event_type, name)
+    }
+}
+
 pub struct Watch {
     body: hyper::body::Incoming,
     buffer: Vec<u8>,
@@ -411,13 +511,8 @@ impl Watch {
     }
 
     /// Type and name of the next event.
-    pub async fn next_named(&mut self) -> (String, String) {
-        let event = self.next().await.expect("the watch goes on");
-        let name = event["object"]["metadata"]["name"]
-            .as_str()
-            .unwrap_or_default()
-            .to_string();
-        (event["type"].as_str().unwrap().to_string(), name)
+    pub async fn next_named(&mut self) -> NamedEvent {
+        NamedEvent::parse(&self.next().await.expect("the watch goes on"))
     }
 }
 
@@ -467,6 +562,14 @@ pub fn write_private(path: &Path, text: &str) {
     use std::os::unix::fs::PermissionsExt as _;
     std::fs::write(path, text).unwrap();
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).unwrap();
+}
+
+/// The status code in the first line of an HTTP/1.1 response.
+pub fn status_code(response: &str) -> u16 {
+    let code = response
+        .strip_prefix("HTTP/1.1 ")
+        .and_then(|rest| rest.get(..3)?.parse().ok());
+    code.unwrap_or_else(|| panic!("not an HTTP/1.1 response: {response}"))
 }
 
 /// Reads from a connection until a text appears.

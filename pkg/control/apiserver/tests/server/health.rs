@@ -8,17 +8,26 @@ use crate::harness::{TestServer, text};
 
 const COMPONENTS: &str = "/api/v1/componentstatuses";
 
-async fn check(server: &TestServer, path: &str) -> (u16, String) {
-    let (code, _, body) = server.http_raw(Method::GET, path, &[], "").await;
-    (code, text(&body))
+struct Check {
+    code: u16,
+    text: String,
+}
+
+async fn check(server: &TestServer, path: &str) -> Check {
+    let reply = server.http_raw(Method::GET, path, &[], "").await;
+    Check {
+        code: reply.code,
+        text: text(&reply.body),
+    }
 }
 
 #[tokio::test]
 async fn checks_have_the_names_of_kube_apiserver() {
     let server = TestServer::start().await;
     for endpoint in ["healthz", "livez", "readyz"] {
-        let (code, lines) = check(&server, &format!("/{endpoint}?verbose=1")).await;
-        assert!(code == 200 && !lines.contains("[-]"), "{lines}");
+        let Check { code, text: lines } = check(&server, &format!("/{endpoint}?verbose=1")).await;
+        assert_eq!(code, 200, "{lines}");
+        assert!(!lines.contains("[-]"), "{lines}");
         assert_eq!(lines.contains("[+]informer-sync ok\n"), endpoint == "readyz");
 
         for name in [
@@ -31,15 +40,15 @@ async fn checks_have_the_names_of_kube_apiserver() {
             "poststarthook/scheduling/bootstrap-system-priority-classes",
         ] {
             assert!(lines.contains(&format!("[+]{name} ok\n")), "{lines}");
-            assert_eq!(
-                check(&server, &format!("/{endpoint}/{name}")).await,
-                (200, "ok".into())
-            );
+
+            let single = check(&server, &format!("/{endpoint}/{name}")).await;
+            assert_eq!(single.code, 200);
+            assert_eq!(single.text, "ok");
         }
     }
-    assert_eq!(check(&server, "/livez/shutdown").await.0, 404);
+    assert_eq!(check(&server, "/livez/shutdown").await.code, 404);
 
-    let (_, lines) = check(&server, "/readyz?verbose&exclude=etcd").await;
+    let lines = check(&server, "/readyz?verbose&exclude=etcd").await.text;
     assert!(
         lines.contains("[+]store excluded: ok\n[+]etcd excluded: ok\n"),
         "{lines}"
@@ -56,8 +65,8 @@ async fn a_missing_default_object_fails_its_check_but_not_the_server() {
             .delete("/apis/networking.k8s.io/v1/servicecidrs/kubernetes")
             .await;
         let name = "poststarthook/start-service-ip-repair-controllers";
-        let (check_code, _) = check(&server, &format!("/readyz/{name}")).await;
-        let (code, lines) = check(&server, "/readyz?verbose").await;
+        let check_code = check(&server, &format!("/readyz/{name}")).await.code;
+        let Check { code, text: lines } = check(&server, "/readyz?verbose").await;
         assert_eq!(code, 200, "{lines}");
         check_code == 500 && lines.contains(&format!("[-]{name} failed"))
     })
@@ -68,18 +77,19 @@ async fn a_missing_default_object_fails_its_check_but_not_the_server() {
 async fn the_system_priority_classes_exist_and_stay() {
     let server = TestServer::start().await;
     let path = "/apis/scheduling.k8s.io/v1/priorityclasses/system-node-critical";
-    assert_eq!(server.get(path).await.1["value"], 2_000_001_000);
-    assert_eq!(server.delete(path).await.0, 403);
+    assert_eq!(server.get(path).await.body["value"], 2_000_001_000);
+    assert_eq!(server.delete(path).await.code, 403);
 
     let admin = Actor::user(&server, "admin").in_group("system:masters");
-    assert_eq!(admin.patch(path, &json!({"globalDefault": true})).await.0, 422);
+    assert_eq!(admin.patch(path, &json!({"globalDefault": true})).await.code, 422);
 }
 
 /// The components that are healthy.
 async fn healthy(server: &TestServer) -> Vec<Value> {
-    let (_, list) = server.get(COMPONENTS).await;
+    let list = server.get(COMPONENTS).await.body;
     let all = list["items"].as_array().unwrap();
     assert_eq!(all.len(), 3);
+
     let healthy = all
         .iter()
         .filter(|item| item["conditions"][0]["status"] == "True");
@@ -125,8 +135,8 @@ async fn components_are_healthy_while_their_lease_is_renewed() {
     let selected = ["get", "cs", "--field-selector=metadata.name=etcd-0", "-o", "name"];
     assert_eq!(server.kubectl(&selected).await, "componentstatus/etcd-0\n");
 
-    assert_eq!(server.get(&format!("{COMPONENTS}/absent")).await.0, 404);
-    assert_eq!(server.get(&format!("{COMPONENTS}?watch=1")).await.0, 405);
-    assert_eq!(server.delete(&format!("{COMPONENTS}/scheduler")).await.0, 405);
+    assert_eq!(server.get(&format!("{COMPONENTS}/absent")).await.code, 404);
+    assert_eq!(server.get(&format!("{COMPONENTS}?watch=1")).await.code, 405);
+    assert_eq!(server.delete(&format!("{COMPONENTS}/scheduler")).await.code, 405);
     assert_eq!(Actor::user(&server, "alice").get(COMPONENTS).await, 403);
 }

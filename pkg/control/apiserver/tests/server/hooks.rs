@@ -105,7 +105,7 @@ fn map(name: &str, data: &Value) -> Value {
 }
 
 async fn stored_numbers(server: &TestServer) -> BTreeMap<u64, String> {
-    let (_, list) = server.get(MAPS).await;
+    let list = server.get(MAPS).await.body;
     let items = list["items"].as_array().unwrap().iter();
     items
         .map(|item| {
@@ -164,10 +164,11 @@ async fn hooks_always_match_the_stored_objects() {
 
     let in_store = stored_numbers(&server).await;
     assert_eq!(*allocator.allocated.lock().unwrap(), in_store);
-    let (code, refused) = server.post(MAPS, &map("x", &json!({"number": "1"}))).await;
-    if code != 201 {
+
+    let refused = server.post(MAPS, &map("x", &json!({"number": "1"}))).await;
+    if refused.code != 201 {
         assert_eq!(
-            refused["message"],
+            refused.body["message"],
             "configmaps \"x\" is forbidden: the number is taken"
         );
     }

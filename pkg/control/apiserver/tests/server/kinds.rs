@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::harness::TestServer;
+use crate::harness::{RawReply, TestServer, text};
+
+const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
 
 const CLASS: &str = "
 apiVersion: networking.k8s.io/v1
@@ -163,18 +165,21 @@ async fn the_other_kinds_are_shown_as_in_kubernetes() {
         );
     }
 
-    let status = ["patch", "servicel2status", "l2-abcde", "-n", "metallb-system"];
-    let status = [
-        &status[..],
-        &[
+    let status =
+        json!({"status": {"node": "n1", "serviceName": "web", "serviceNamespace": "default"}}).to_string();
+    server
+        .kubectl(&[
+            "patch",
+            "servicel2status",
+            "l2-abcde",
+            "-n",
+            "metallb-system",
             "--subresource=status",
             "--type=merge",
             "-p",
-            r#"{"status":{"node":"n1","serviceName":"web","serviceNamespace":"default"}}"#,
-        ],
-    ]
-    .concat();
-    server.kubectl(&status).await;
+            &status,
+        ])
+        .await;
 
     let table = normalized_lines(&server.kubectl(&["get", "servicel2statuses", "-A"]).await);
     assert_eq!(
@@ -288,49 +293,65 @@ async fn every_kind_is_explained() {
 }
 
 fn ingress_class(name: &str, default: &str) -> Value {
-    json!({"metadata": {"name": name, "annotations": {"ingressclass.kubernetes.io/is-default-class": default}},
-            "spec": {"controller": "example.com/a"}})
+    json!({
+        "metadata": {"name": name, "annotations": {"ingressclass.kubernetes.io/is-default-class": default}},
+        "spec": {"controller": "example.com/a"},
+    })
+}
+
+/// Creates an Ingress with this class in its spec, and returns the class that is stored.
+async fn class_of(server: &TestServer, name: &str, class: Value, annotations: Value) -> Value {
+    let mut ingress = json!({
+        "metadata": {"name": name, "annotations": annotations},
+        "spec": {"defaultBackend": {"service": {"name": "web", "port": {"number": 80}}}},
+    });
+    if let Some(class) = class.as_str() {
+        ingress["spec"]["ingressClassName"] = class.into();
+    }
+    let created = server.post(INGRESSES, &ingress).await.assert_code(201);
+
+    let entries = created["metadata"]["managedFields"].as_array().unwrap();
+    let is_owned = entries
+        .iter()
+        .any(|entry| entry["fieldsV1"]["f:spec"].get("f:ingressClassName").is_some());
+    assert_eq!(is_owned, class.is_string(), "{created}");
+
+    created["spec"]["ingressClassName"].clone()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_ingress_without_a_class_gets_the_newest_default() {
     let server = TestServer::start().await;
     let classes = "/apis/networking.k8s.io/v1/ingressclasses";
-    let ingresses = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
-    let class_of = async |name: &str, spec: Value, annotations: Value| {
-        let mut ingress = json!({"metadata": {"name": name, "annotations": annotations}, "spec": {"defaultBackend": {
-                "service": {"name": "web", "port": {"number": 80}}}}});
-        if let Some(name) = spec.as_str() {
-            ingress["spec"]["ingressClassName"] = name.into();
-        }
-        let (code, created) = server.post(ingresses, &ingress).await;
-        assert_eq!(code, 201, "{created}");
-        let owned = created["metadata"]["managedFields"].to_string();
-        assert_eq!(owned.contains("ingressClassName"), spec.is_string(), "{owned}");
-        created["spec"]["ingressClassName"].clone()
-    };
 
-    assert_eq!(class_of("a", Value::Null, Value::Null).await, Value::Null);
     assert_eq!(
-        server.post(classes, &ingress_class("other", "false")).await.0,
+        class_of(&server, "a", Value::Null, Value::Null).await,
+        Value::Null
+    );
+    assert_eq!(
+        server.post(classes, &ingress_class("other", "false")).await.code,
         201
     );
-    assert_eq!(class_of("b", Value::Null, Value::Null).await, Value::Null);
     assert_eq!(
-        server.post(classes, &ingress_class("z-first", "true")).await.0,
+        class_of(&server, "b", Value::Null, Value::Null).await,
+        Value::Null
+    );
+    assert_eq!(
+        server.post(classes, &ingress_class("z-first", "true")).await.code,
         201
     );
-    assert_eq!(class_of("c", Value::Null, Value::Null).await, "z-first");
-    assert_eq!(class_of("d", json!("mine"), Value::Null).await, "mine");
+    assert_eq!(class_of(&server, "c", Value::Null, Value::Null).await, "z-first");
+    assert_eq!(class_of(&server, "d", json!("mine"), Value::Null).await, "mine");
 
     let older = json!({"kubernetes.io/ingress.class": "theirs"});
-    assert_eq!(class_of("e", Value::Null, older).await, Value::Null);
+    assert_eq!(class_of(&server, "e", Value::Null, older).await, Value::Null);
 
     // Creation timestamps have whole seconds.
-    let created = server.get(&format!("{classes}/z-first")).await.1["metadata"]["creationTimestamp"].clone();
+    let created =
+        server.get(&format!("{classes}/z-first")).await.body["metadata"]["creationTimestamp"].clone();
     let mut second = ingress_class("y-second", "true");
     loop {
-        let (_, newer) = server.post(classes, &second).await;
+        let newer = server.post(classes, &second).await.body;
         if newer["metadata"]["creationTimestamp"].as_str() > created.as_str() {
             break;
         }
@@ -338,12 +359,15 @@ async fn an_ingress_without_a_class_gets_the_newest_default() {
         second = ingress_class("y-second", "true");
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
-    assert_eq!(class_of("f", Value::Null, Value::Null).await, "y-second");
+    assert_eq!(class_of(&server, "f", Value::Null, Value::Null).await, "y-second");
 
     // Existing objects do not change.
-    let (_, kept) = server.get(&format!("{ingresses}/a")).await;
-    let (code, updated) = server.put(&format!("{ingresses}/a"), &kept).await;
-    assert_eq!((code, updated["spec"].get("ingressClassName")), (200, None));
+    let kept = server.get(&format!("{INGRESSES}/a")).await.body;
+    let updated = server
+        .put(&format!("{INGRESSES}/a"), &kept)
+        .await
+        .assert_code(200);
+    assert_eq!(updated["spec"].get("ingressClassName"), None);
 
     server.stop().await;
 }
@@ -352,7 +376,7 @@ async fn an_ingress_without_a_class_gets_the_newest_default() {
 #[tokio::test(flavor = "multi_thread")]
 async fn subresources_have_exactly_the_verbs_in_discovery() {
     let server = TestServer::start().await;
-    let (_, groups) = server.get("/apis").await;
+    let groups = server.get("/apis").await.body;
     let groups = groups["groups"].as_array().unwrap().iter();
     let paths = groups.map(|group| {
         format!(
@@ -362,10 +386,10 @@ async fn subresources_have_exactly_the_verbs_in_discovery() {
     });
     let mut refused = 0;
     for path in paths.chain(["/api/v1".to_string()]) {
-        let (_, all) = server.get(&path).await;
+        let all = server.get(&path).await.body;
         for resource in all["resources"].as_array().unwrap() {
             let name = resource["name"].as_str().unwrap();
-            let verbs = resource["verbs"].to_string();
+            let verbs = resource["verbs"].as_array().cloned().unwrap_or_default();
             let Some((plural, subresource)) = name.split_once('/') else {
                 continue;
             };
@@ -383,10 +407,15 @@ async fn subresources_have_exactly_the_verbs_in_discovery() {
                 (Method::DELETE, "delete"),
                 (Method::POST, "create"),
             ] {
-                let (code, _) = server
+                let code = server
                     .http(method, &path, "application/merge-patch+json", "{}")
-                    .await;
-                assert_eq!(code == 405, !verbs.contains(verb), "{verb} {path}: {code}");
+                    .await
+                    .code;
+                assert_eq!(
+                    code == 405,
+                    !verbs.contains(&json!(verb)),
+                    "{verb} {path}: {code}"
+                );
                 refused += usize::from(code == 405);
             }
         }
@@ -398,28 +427,28 @@ async fn subresources_have_exactly_the_verbs_in_discovery() {
     server.stop().await;
 }
 
+async fn get_openapi(server: &TestServer, accept: &str) -> RawReply {
+    let headers = [("accept", accept)];
+    server.http_raw(Method::GET, "/openapi/v2", &headers, "").await
+}
+
 /// Clients that request protobuf get it, by its older name too. Others get JSON.
 #[tokio::test(flavor = "multi_thread")]
 async fn openapi_v2_is_served_in_json_and_protobuf() {
     let server = TestServer::start().await;
-    let get_openapi = async |accept: &str| {
-        let headers = [("accept", accept)];
-        server.http_raw(Method::GET, "/openapi/v2", &headers, "").await
-    };
 
     for accept in ["", "*/*", "application/json", "application/json, */*"] {
-        let (code, headers, body) = get_openapi(accept).await;
-        assert_eq!(
-            (code, headers["content-type"].to_str().unwrap()),
-            (200, "application/json")
-        );
+        let reply = get_openapi(&server, accept).await;
+        assert_eq!(reply.code, 200);
+        assert_eq!(reply.headers["content-type"], "application/json");
 
-        let document: Value = serde_json::from_slice(&body).unwrap();
+        let document = reply.json();
         assert_eq!(document["swagger"], "2.0");
-        let tag = headers["etag"].to_str().unwrap();
+
+        let tag = reply.headers["etag"].to_str().unwrap();
         let again = [("accept", accept), ("if-none-match", tag)];
         assert_eq!(
-            server.http_raw(Method::GET, "/openapi/v2", &again, "").await.0,
+            server.http_raw(Method::GET, "/openapi/v2", &again, "").await.code,
             304
         );
     }
@@ -428,14 +457,29 @@ async fn openapi_v2_is_served_in_json_and_protobuf() {
         "application/com.github.proto-openapi.spec.v2@v1.0+protobuf",
         "application/com.github.proto-openapi.spec.v2.v1.0+protobuf, application/json",
     ] {
-        let (code, headers, body) = get_openapi(accept).await;
+        let reply = get_openapi(&server, accept).await;
         let media = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
-        assert_eq!((code, headers["content-type"].to_str().unwrap()), (200, media));
+        assert_eq!(reply.code, 200);
+        assert_eq!(reply.headers["content-type"], media);
+
         // Field 1, the version of the format.
-        assert_eq!(&body[..5], b"\x0a\x032.0");
+        assert_eq!(&reply.body[..5], b"\x0a\x032.0");
     }
 
     server.stop().await;
+}
+
+/// Requests YAML, and checks that the response has this type.
+async fn get_yaml(server: &TestServer, path: &str) -> RawReply {
+    let reply = server
+        .http_raw(Method::GET, path, &[("accept", "application/yaml")], "")
+        .await;
+    assert_eq!(reply.headers["content-type"], "application/yaml");
+    reply
+}
+
+fn parse_yaml(reply: &RawReply) -> Value {
+    serde_saphyr::from_str(std::str::from_utf8(&reply.body).unwrap()).unwrap()
 }
 
 /// Strings that YAML 1.1 would parse as other types stay strings, as keys and as values.
@@ -443,67 +487,40 @@ async fn openapi_v2_is_served_in_json_and_protobuf() {
 async fn yaml_is_served_on_request() {
     let server = TestServer::start().await;
     let maps = "/api/v1/namespaces/default/configmaps";
-    let texts = [
-        "on",
-        "y",
-        "null",
-        "0777",
-        "1e3",
-        "2026-01-01",
-        "~",
-        "- a",
-        "a: b",
-        "\tb\n c\n\n",
-        "\u{85}\u{feff}",
-        "",
-    ];
-    let keys = [
-        "on",
-        "y",
-        "null",
-        "0777",
-        "1e3",
-        "2026-01-01",
-        "off",
-        "n",
-        "a",
-        "b",
-        "c",
-        "d",
-    ];
-    let data: Value = keys
-        .into_iter()
-        .zip(texts)
-        .map(|(key, text)| (key.to_string(), json!(text)))
-        .collect();
+    let data = json!({
+        "on": "on",
+        "y": "y",
+        "null": "null",
+        "0777": "0777",
+        "1e3": "1e3",
+        "2026-01-01": "2026-01-01",
+        "off": "~",
+        "n": "- a",
+        "a": "a: b",
+        "b": "\tb\n c\n\n",
+        "c": "\u{85}\u{feff}",
+        "d": "",
+    });
     let map = json!({"metadata": {"name": "a"}, "data": data});
 
-    let (code, stored) = server.post(maps, &map).await;
-    assert_eq!(code, 201);
-    let yaml = async |path: &str| {
-        let (code, headers, body) = server
-            .http_raw(Method::GET, path, &[("accept", "application/yaml")], "")
-            .await;
-        assert_eq!(headers["content-type"], "application/yaml");
-        let text = String::from_utf8(body.to_vec()).unwrap();
-        (code, serde_saphyr::from_str::<Value>(&text).unwrap(), text)
-    };
+    let stored = server.post(maps, &map).await.assert_code(201);
 
-    let (code, object, text) = yaml(&format!("{maps}/a")).await;
-    assert_eq!((code, &object), (200, &stored));
+    let object = get_yaml(&server, &format!("{maps}/a")).await;
+    assert_eq!(object.code, 200);
+    assert_eq!(parse_yaml(&object), stored);
+    let text = text(&object.body);
     assert!(
         text.contains("'on': 'on'") || text.contains("\"on\": \"on\""),
         "{text}"
     );
 
-    let (_, list, _) = yaml(maps).await;
-    assert_eq!(
-        (&list["kind"], &list["items"][0]["data"]),
-        (&json!("ConfigMapList"), &stored["data"])
-    );
+    let list = parse_yaml(&get_yaml(&server, maps).await);
+    assert_eq!(list["kind"], "ConfigMapList");
+    assert_eq!(list["items"][0]["data"], stored["data"]);
 
-    let (code, refused, _) = yaml(&format!("{maps}/b")).await;
-    assert_eq!((code, &refused["reason"]), (404, &json!("NotFound")));
+    let refused = get_yaml(&server, &format!("{maps}/b")).await;
+    assert_eq!(refused.code, 404);
+    assert_eq!(parse_yaml(&refused)["reason"], "NotFound");
 
     server.stop().await;
 }

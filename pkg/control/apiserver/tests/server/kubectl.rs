@@ -49,7 +49,9 @@ async fn looking_around() {
     assert!(services.contains("53/UDP,53/TCP"));
 
     let resources = server.kubectl(&["api-resources"]).await;
-    assert!(resources.contains("endpointslices") && resources.contains("metallb.io/v1beta1"));
+    assert!(resources.contains("endpointslices"));
+    assert!(resources.contains("metallb.io/v1beta1"));
+
     let explained = server.kubectl(&["explain", "service.spec.ports.nodePort"]).await;
     assert!(explained.contains("nodePort <integer>"), "{explained}");
 
@@ -265,6 +267,7 @@ async fn editing_and_exposing() {
         ])
         .await;
     assert_eq!(exposed.trim(), "service/web exposed");
+
     server.kubectl(&["get", "all"]).await;
 
     server.stop().await;
@@ -300,6 +303,7 @@ async fn waiting_and_watching() {
 
     wait.wait_for_output(|out| out.contains("condition met")).await;
     assert!(wait.wait_for_exit().await);
+
     watch
         .wait_for_output(|out| out.lines().filter(|l| l.starts_with("web ")).count() >= 2)
         .await;

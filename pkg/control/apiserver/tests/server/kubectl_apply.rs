@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use serde_json::Value;
 
 use crate::harness::{TestServer, kubectls, text};
+use crate::managed::{Owner, owners};
 
 const WEB: &str = "
 apiVersion: v1
@@ -28,23 +29,7 @@ async fn start_with_kubectl(program: &std::path::Path) -> TestServer {
 }
 
 async fn get_service(server: &TestServer) -> Value {
-    server.get("/api/v1/namespaces/default/services/web").await.1
-}
-
-fn manager_and_operation(entry: &Value) -> String {
-    format!(
-        "{} {}",
-        entry["manager"].as_str().unwrap(),
-        entry["operation"].as_str().unwrap()
-    )
-}
-
-/// Manager and operation of each entry in the managed fields.
-fn owners(object: &Value) -> Vec<String> {
-    let entries = object["metadata"]["managedFields"].as_array().unwrap();
-    let mut owners: Vec<String> = entries.iter().map(manager_and_operation).collect();
-    owners.sort();
-    owners
+    server.get("/api/v1/namespaces/default/services/web").await.body
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -55,7 +40,8 @@ async fn apply_on_the_server_conflicts_and_edits() {
         assert_eq!(output.trim(), "service/web serverside-applied");
 
         let first = get_service(&server).await;
-        assert_eq!(owners(&first), ["kubectl Apply"]);
+        assert_eq!(owners(&first), [Owner::apply("kubectl")]);
+
         server.kubectl_with_stdin(&SERVER_SIDE, WEB).await;
         assert_eq!(
             get_service(&server).await,
@@ -74,7 +60,7 @@ async fn apply_on_the_server_conflicts_and_edits() {
         server.kubectl(&["edit", "svc", "web"]).await;
         assert_eq!(
             owners(&get_service(&server).await),
-            ["kubectl Apply", "kubectl-edit Update"]
+            [Owner::apply("kubectl"), Owner::update("kubectl-edit")]
         );
 
         let refused = server.kubectl_error(&SERVER_SIDE, WEB).await;
@@ -99,13 +85,8 @@ async fn apply_on_the_server_conflicts_and_edits() {
         let forced = ["apply", "--server-side", "--force-conflicts", "-f", "-"];
         server.kubectl_with_stdin(&forced, WEB).await;
         let after_force = get_service(&server).await;
-        assert_eq!(
-            (
-                owners(&after_force),
-                &after_force["spec"]["ports"][0]["targetPort"]
-            ),
-            (vec!["kubectl Apply".to_string()], &8080.into())
-        );
+        assert_eq!(owners(&after_force), [Owner::apply("kubectl")]);
+        assert_eq!(after_force["spec"]["ports"][0]["targetPort"], 8080);
 
         // Omitted fields are removed, unless another manager applies them.
         let label_manifest = "apiVersion: v1\nkind: Service\nmetadata: {name: web, labels: {mine: x}}\n";
@@ -140,7 +121,7 @@ async fn from_client_side_apply_to_server_side_and_back() {
         server.kubectl_with_stdin(&client_side, WEB).await;
         assert_eq!(
             owners(&get_service(&server).await),
-            ["kubectl-client-side-apply Update"]
+            [Owner::update("kubectl-client-side-apply")]
         );
 
         let changed = WEB.replace("8080", "8082");
@@ -161,7 +142,7 @@ async fn from_client_side_apply_to_server_side_and_back() {
         let reduced = changed.replace(", labels: {tier: front}", "");
         server.kubectl_with_stdin(&SERVER_SIDE, &reduced).await;
         let pruned = get_service(&server).await;
-        if owners(&pruned).contains(&"kubectl-last-applied Apply".to_string()) {
+        if owners(&pruned).contains(&Owner::apply("kubectl-last-applied")) {
             assert_eq!(pruned["metadata"].get("labels"), None, "{pruned:#}");
         }
 
@@ -182,17 +163,22 @@ async fn refusals_reach_the_users_of_kubectl() {
         let pod = "apiVersion: v1\nkind: Pod\nmetadata: {name: p}\n\
                    spec: {nodeName: n1, containers: [{name: c, image: i}]}\n";
         server.kubectl_with_stdin(&["apply", "-f", "-"], pod).await;
-        let node = serde_json::json!({"metadata": {"name": "n1"}, "status": {"nodeInfo": {"kubeletVersion": "v1.33.0+svcnet"}}});
-        assert_eq!(server.post("/api/v1/nodes", &node).await.0, 201);
+        let node = serde_json::json!({
+            "metadata": {"name": "n1"},
+            "status": {"nodeInfo": {"kubeletVersion": "v1.33.0+svcnet"}},
+        });
+        assert_eq!(server.post("/api/v1/nodes", &node).await.code, 201);
 
         for (args, expected) in [
             (
                 vec!["logs", "p"],
-                "node n1 has no kubelet, which this request requires: use the node's container runtime (crictl logs)",
+                "node n1 has no kubelet, which this request requires: use the node's container runtime \
+                 (crictl logs)",
             ),
             (
                 vec!["exec", "p", "--", "true"],
-                "node n1 has no kubelet, which this request requires: use the node's container runtime (crictl exec)",
+                "node n1 has no kubelet, which this request requires: use the node's container runtime \
+                 (crictl exec)",
             ),
             (vec!["top", "nodes"], "metrics not available yet"),
         ] {

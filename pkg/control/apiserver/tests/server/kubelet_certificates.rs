@@ -1,6 +1,7 @@
 //! The serving certificates of kubelets: issuance, verification and renewal.
 
 use std::net::IpAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,12 +15,13 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::pem::parse_x509_pem;
 
 use crate::actor::create;
-use crate::client::Client;
+use crate::client::{Client, Identity};
 use crate::collect::wait_until;
 use crate::fake_kubelet::FakeKubelet;
-use crate::harness::TestServer;
+use crate::harness::{Reply, TestServer};
 
 const PATH: &str = "/svcnet/v1/kubelet-certificate";
+const SERVING_PEM: &str = "data/kubelet/serving.pem";
 const NODES: &str = "/api/v1/nodes";
 const MERGE: &str = "application/merge-patch+json";
 /// An address in the API server's certificate.
@@ -32,7 +34,7 @@ async fn start() -> TestServer {
 
 /// Writes the kubeconfig `NODE.yaml`.
 async fn join(server: &TestServer, node: &str) -> Client {
-    let token = std::fs::read_to_string(server.path("data/token")).unwrap();
+    let token = server.read("data/token");
     let joined = svcnet_runtime::join::join(&server.url, &token.parse().unwrap(), node).await;
     let file = format!("{node}.yaml");
     joined
@@ -51,12 +53,14 @@ async fn register_node(server: &TestServer, node: &str, addresses: &[&str]) {
         .collect();
     let status = json!({"status": {"addresses": addresses, "nodeInfo": {"kubeletVersion": "v1.34.0"}}});
     let path = format!("{NODES}/{node}/status");
-    let (code, response) = server.http(Method::PATCH, &path, MERGE, status.to_string()).await;
-    assert_eq!(code, 200, "{response}");
+    server
+        .http(Method::PATCH, &path, MERGE, status.to_string())
+        .await
+        .assert_code(200);
 }
 
 /// Requests a certificate. The CSR includes a name that must not be granted.
-async fn request(client: &Client, token: &str, key: &KeyPair, addresses: &[&str]) -> (u16, Value) {
+async fn request(client: &Client, token: &str, key: &KeyPair, addresses: &[&str]) -> Reply {
     let params = CertificateParams::new(["kubernetes.default.svc".to_string()]).unwrap();
     let csr = params.serialize_request(key).unwrap().pem().unwrap();
     client
@@ -69,17 +73,23 @@ async fn request(client: &Client, token: &str, key: &KeyPair, addresses: &[&str]
         .await
 }
 
-/// The names in the certificate that the client gets, and why others are omitted.
-async fn granted_names(client: &Client, addresses: &[&str]) -> (String, String) {
-    let (code, response) = request(client, "", &KeyPair::generate().unwrap(), addresses).await;
-    assert_eq!(code, 200, "{response}");
-    (
-        names(response["certificate"].as_str().unwrap()),
-        response["omitted"].to_string(),
-    )
+struct Grant {
+    /// The names in the certificate.
+    names: Vec<String>,
+    /// The reason for each name that is omitted.
+    omitted: Vec<String>,
 }
 
-fn names(pem: &str) -> String {
+async fn request_names(client: &Client, addresses: &[&str]) -> Grant {
+    let key = KeyPair::generate().unwrap();
+    let mut response = request(client, "", &key, addresses).await.assert_code(200);
+    Grant {
+        names: names(response["certificate"].as_str().unwrap()),
+        omitted: serde_json::from_value(response["omitted"].take()).unwrap(),
+    }
+}
+
+fn names(pem: &str) -> Vec<String> {
     let (_, block) = parse_x509_pem(pem.as_bytes()).unwrap();
     let certificate = block.parse_x509().unwrap();
     let extension = certificate.subject_alternative_name().unwrap().unwrap();
@@ -89,7 +99,7 @@ fn names(pem: &str) -> String {
         GeneralName::IPAddress(bytes) => IpAddr::from(<[u8; 16]>::try_from(bytes).unwrap()).to_string(),
         _ => panic!("{name:?}"),
     });
-    names.collect::<Vec<_>>().join(" ")
+    names.collect()
 }
 
 fn expiry(pem: &str) -> i64 {
@@ -152,9 +162,12 @@ async fn a_certificate_covers_only_what_identifies_the_node() {
         ("198.51.100.3", "node n3"),
         ("198.51.100.33", "node n3"),
     ] {
-        let (names, omitted) = granted_names(&node, &[address, "198.51.100.2", "2001:db8::2"]).await;
-        assert_eq!(names, "n2 198.51.100.2 2001:db8::2", "{address}");
-        assert!(omitted.contains(reason), "{address}: {omitted}");
+        let Grant { names, omitted } = request_names(&node, &[address, "198.51.100.2", "2001:db8::2"]).await;
+        assert_eq!(names, ["n2", "198.51.100.2", "2001:db8::2"], "{address}");
+        assert!(
+            omitted.iter().any(|message| message.contains(reason)),
+            "{address}: {omitted:?}"
+        );
     }
 
     for name in [
@@ -167,8 +180,8 @@ async fn a_certificate_covers_only_what_identifies_the_node() {
     ] {
         let client = join(&server, name).await;
         assert_eq!(
-            granted_names(&client, &["198.51.100.4"]).await.0,
-            "198.51.100.4",
+            request_names(&client, &["198.51.100.4"]).await.names,
+            ["198.51.100.4"],
             "{name}"
         );
     }
@@ -181,36 +194,33 @@ async fn only_the_servers_own_agent_gets_its_name_and_address() {
     let server = start().await;
     let key = KeyPair::generate().unwrap();
     let own = Client::from_kubeconfig(&server, "data/agent/kubeconfig.yaml");
-    assert_eq!(
-        granted_names(&own, &[API, "10.96.0.1"]).await.0,
-        format!("n1 {API}")
-    );
+    assert_eq!(request_names(&own, &[API, "10.96.0.1"]).await.names, ["n1", API]);
 
     let same_name = join(&server, "n1").await;
-    let (code, refusal) = request(&same_name, "", &key, &[API]).await;
-    assert_eq!(code, 403, "{refusal}");
-    assert!(
-        refusal["message"]
-            .as_str()
-            .unwrap()
-            .contains("n1 identifies the API server")
-    );
+    let reply = request(&same_name, "", &key, &[API]).await;
+    reply.assert_refused(403, "n1 identifies the API server");
 
     let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
-    let (_, token) = admin.create_token(json!({"role": "node", "node": "n1"})).await;
-    assert_eq!(request(&admin, "", &key, &[]).await.0, 403);
+    let token = admin.create_token(json!({"role": "node", "node": "n1"})).await;
+    assert_eq!(request(&admin, "", &key, &[]).await.code, 403);
     assert_eq!(
-        request(&Client::anonymous(&server), &token, &key, &[]).await.0,
+        request(&Client::anonymous(&server), &token, &key, &[]).await.code,
         403
     );
-    assert_eq!(
-        own.send(Method::POST, PATH, "", &json!({"csr": "x", "addresses": []}))
-            .await
-            .0,
-        400
-    );
+    own.send(Method::POST, PATH, "", &json!({"csr": "x", "addresses": []}))
+        .await
+        .assert_code(400);
 
     server.stop().await;
+}
+
+/// Registers the kubelet as this node, without a reported certificate, and requests its statistics.
+async fn stats_as(server: &TestServer, kubelet: &FakeKubelet, name: &str) -> Reply {
+    let mut object = kubelet.node(name);
+    object["metadata"]["annotations"].take();
+    server.delete(&format!("{NODES}/{name}")).await;
+    create(server, NODES, object).await;
+    server.get(&format!("{NODES}/{name}/proxy/stats/summary")).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -218,33 +228,28 @@ async fn a_certificate_is_accepted_only_from_the_kubelet_of_its_node() {
     let server = start().await;
     let node = join(&server, "n2").await;
     let key = KeyPair::generate().unwrap();
-    let (_, response) = request(&node, "", &key, &[]).await;
+    let response = request(&node, "", &key, &[]).await.body;
     let pem = response["certificate"].as_str().unwrap();
 
-    let as_client = Client::new(
-        &server,
-        Some((pem.into(), key.serialize_pem().into())),
-        b"http/1.1",
-    );
+    let as_client = Client::new(&server, Some(Identity::new(pem, &key)), b"http/1.1");
     let mut stream = as_client.stream("127.0.0.1").await.unwrap();
     let refusal = tokio::io::AsyncReadExt::read_u8(&mut stream).await.unwrap_err();
     assert!(refusal.to_string().contains("alert"), "{refusal}");
 
     let kubelet = FakeKubelet::start_with(&server, pem, &key).await;
-    let stats = async |name: &str| {
-        let mut object = kubelet.node(name);
-        object["metadata"]["annotations"].take();
-        server.delete(&format!("{NODES}/{name}")).await;
-        create(&server, NODES, object).await;
-        let (code, response) = server.get(&format!("{NODES}/{name}/proxy/stats/summary")).await;
-        (code, response.to_string())
-    };
 
-    assert_eq!(stats("n2").await.0, 200);
-    assert!(stats("n3").await.1.contains("issued to system:node:n2"));
+    assert_eq!(stats_as(&server, &kubelet, "n2").await.code, 200);
 
-    assert_eq!(server.delete("/svcnet/v1/tokens/nodes/n2").await.0, 200);
-    assert!(stats("n2").await.1.contains("has been revoked"));
+    let refused = stats_as(&server, &kubelet, "n3").await;
+    assert!(
+        refused.message().contains("issued to system:node:n2"),
+        "{refused}"
+    );
+
+    assert_eq!(server.delete("/svcnet/v1/tokens/nodes/n2").await.code, 200);
+
+    let refused = stats_as(&server, &kubelet, "n2").await;
+    assert!(refused.message().contains("has been revoked"), "{refused}");
 
     server.stop().await;
 }
@@ -255,7 +260,7 @@ async fn the_agent_follows_addresses_and_renews_in_time() {
     let server =
         TestServer::start_with_config(dir, |config| config.certificates_last = Duration::from_secs(12)).await;
     register_node(&server, "n1", &["198.51.100.2"]).await;
-    let file = server.path("data/kubelet/serving.pem");
+    let file = server.path(SERVING_PEM);
     svcnet_files::replace(&file, b"damaged", svcnet_files::PRIVATE).unwrap();
 
     let kubeconfig = server.path("data/agent/kubeconfig.yaml");
@@ -273,39 +278,46 @@ async fn the_agent_follows_addresses_and_renews_in_time() {
     let renewal = tokio::spawn(Renewal::new(&context, &kubeconfig).run());
     context.informers.start();
 
-    let pem = || std::fs::read_to_string(&file).unwrap();
-    wait_until("the file is replaced", async || pem() != "damaged").await;
-    assert_eq!(names(&pem()), "n1 198.51.100.2");
+    wait_until("the file is replaced", async || {
+        server.read(SERVING_PEM) != "damaged"
+    })
+    .await;
+    assert_eq!(names(&server.read(SERVING_PEM)), ["n1", "198.51.100.2"]);
 
     register_node(&server, "n1", &["198.51.100.9"]).await;
     wait_until("the address is covered", async || {
-        names(&pem()) == "n1 198.51.100.9"
+        names(&server.read(SERVING_PEM)) == ["n1", "198.51.100.9"]
     })
     .await;
 
-    let first = expiry(&pem());
-    wait_until("the certificate is renewed", async || expiry(&pem()) > first).await;
+    let first = expiry(&server.read(SERVING_PEM));
+    wait_until("the certificate is renewed", async || {
+        expiry(&server.read(SERVING_PEM)) > first
+    })
+    .await;
     shutdown.cancel();
     renewal.await.unwrap().unwrap();
 
     server.stop().await;
 }
 
+/// Prepares the start of a kubelet, and returns the names in its certificate.
+async fn names_at_start(data_dir: &Path, last_octet: u8) -> Vec<String> {
+    let kubeconfig = data_dir.join("agent/kubeconfig.yaml");
+    let addresses = [IpAddr::from([198, 51, 100, last_octet])];
+    let own = configure(json!({}), data_dir, &kubeconfig, "n1", &addresses)
+        .await
+        .unwrap();
+    names(&std::fs::read_to_string(own["tlsCertFile"].as_str().unwrap()).unwrap())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_kubelet_starts_with_a_certificate_even_while_the_api_is_down() {
     let server = TestServer::start().await;
     let data_dir = server.path("data");
-    let kubeconfig = server.path("data/agent/kubeconfig.yaml");
-    let start = async |last_octet: u8| {
-        let addresses = [IpAddr::from([198, 51, 100, last_octet])];
-        let own = configure(json!({}), &data_dir, &kubeconfig, "n1", &addresses)
-            .await
-            .unwrap();
-        names(&std::fs::read_to_string(own["tlsCertFile"].as_str().unwrap()).unwrap())
-    };
 
-    assert_eq!(start(2).await, "n1 198.51.100.2");
+    assert_eq!(names_at_start(&data_dir, 2).await, ["n1", "198.51.100.2"]);
 
     let _dir = server.stop().await;
-    assert_eq!(start(9).await, "n1 198.51.100.2");
+    assert_eq!(names_at_start(&data_dir, 9).await, ["n1", "198.51.100.2"]);
 }

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::fake_kubelet::FakeKubelet;
-use crate::harness::{TIMEOUT, TestServer, enable_audit_log, read_until};
+use crate::harness::{TIMEOUT, TestServer, enable_audit_log, read_until, status_code};
 
 const POD: &str = "/api/v1/namespaces/default/pods/web";
 const VIEWER: [(&str, &str); 2] = [
@@ -19,9 +19,13 @@ const VIEWER: [(&str, &str); 2] = [
 ];
 
 fn pod(node: &str) -> Value {
-    json!({"metadata": {"name": "web"}, "spec": {"nodeName": node, "containers": [
-        {"name": "c", "image": "i"}, {"name": "waiting", "image": "i"},
-    ]}})
+    json!({
+        "metadata": {"name": "web"},
+        "spec": {
+            "nodeName": node,
+            "containers": [{"name": "c", "image": "i"}, {"name": "waiting", "image": "i"}],
+        },
+    })
 }
 
 async fn start_with_kubelet(
@@ -29,14 +33,23 @@ async fn start_with_kubelet(
 ) -> (TestServer, FakeKubelet) {
     let server = TestServer::start_with_config(Arc::new(tempfile::tempdir().unwrap()), customize).await;
     let kubelet = FakeKubelet::start(&server).await;
-    assert_eq!(server.post("/api/v1/nodes", &kubelet.node("n1")).await.0, 201);
-    let (code, created) = server.post("/api/v1/namespaces/default/pods", &pod("n1")).await;
-    assert_eq!(code, 201, "{created}");
+    assert_eq!(server.post("/api/v1/nodes", &kubelet.node("n1")).await.code, 201);
+    server
+        .post("/api/v1/namespaces/default/pods", &pod("n1"))
+        .await
+        .assert_code(201);
     (server, kubelet)
 }
 
-/// Requests a protocol upgrade, and returns the connection with the head of the response.
-async fn upgrade(server: &TestServer, method: &str, path: &str, protocol: &str) -> (TcpStream, String) {
+/// A connection on which an upgrade was requested.
+struct Upgrade {
+    stream: TcpStream,
+    code: u16,
+    /// The head of the response, and whatever has arrived with it.
+    response: String,
+}
+
+async fn upgrade(server: &TestServer, method: &str, path: &str, protocol: &str) -> Upgrade {
     upgrade_with(server, method, path, protocol, "v4.channel.k8s.io").await
 }
 
@@ -46,17 +59,21 @@ async fn upgrade_with(
     path: &str,
     protocol: &str,
     subprotocol: &str,
-) -> (TcpStream, String) {
+) -> Upgrade {
     let address = server.plain_url.trim_start_matches("http://");
     let mut stream = TcpStream::connect(address).await.unwrap();
     let head = format!(
-        "{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: {protocol}\r\nContent-Length: 0\r\n\
-         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
+        "{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: {protocol}\r\n\
+         Content-Length: 0\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
          Sec-WebSocket-Protocol: {subprotocol}\r\nX-Stream-Protocol-Version: v4.channel.k8s.io\r\n\r\n"
     );
     stream.write_all(head.as_bytes()).await.unwrap();
     let response = read_until(&mut stream, "\r\n\r\n").await;
-    (stream, response)
+    Upgrade {
+        stream,
+        code: status_code(&response),
+        response,
+    }
 }
 
 fn is_exec(line: &Value, code: u16) -> bool {
@@ -71,14 +88,12 @@ async fn commands_run_through_the_kubelet_of_the_node() {
     );
 
     // Older WebSocket protocols are left to the kubelet, and this one refuses them.
-    let (_, refused) = upgrade(&server, "GET", &exec, "websocket").await;
-    assert!(refused.starts_with("HTTP/1.1 403"), "{refused}");
+    let refused = upgrade(&server, "GET", &exec, "websocket").await;
+    assert_eq!(refused.code, 403, "{}", refused.response);
 
-    let (mut stream, response) = upgrade(&server, "POST", &exec, "SPDY/3.1").await;
-    assert!(
-        response.starts_with("HTTP/1.1 101") && response.contains("SPDY/3.1"),
-        "{response}"
-    );
+    let mut session = upgrade(&server, "POST", &exec, "SPDY/3.1").await;
+    assert_eq!(session.code, 101, "{}", session.response);
+    assert!(session.response.contains("SPDY/3.1"), "{}", session.response);
     assert_eq!(
         kubelet.last_request(),
         "POST /exec/default/web/c?input=1&output=1&command=sh&command=-c&command=ls+%2F"
@@ -86,14 +101,14 @@ async fn commands_run_through_the_kubelet_of_the_node() {
 
     kubelet.wait_for_tunnels(1).await;
     let mut echo = [0; 5];
-    stream.write_all(b"hello").await.unwrap();
-    stream.read_exact(&mut echo).await.unwrap();
+    session.stream.write_all(b"hello").await.unwrap();
+    session.stream.read_exact(&mut echo).await.unwrap();
     assert_eq!(&echo, b"hello");
 
-    drop(stream);
+    drop(session);
     kubelet.wait_for_tunnels(0).await;
-    let (_stream, response) = upgrade(&server, "POST", &format!("{POD}/portforward"), "SPDY/3.1").await;
-    assert!(response.starts_with("HTTP/1.1 101"), "{response}");
+    let tunnel = upgrade(&server, "POST", &format!("{POD}/portforward"), "SPDY/3.1").await;
+    assert_eq!(tunnel.code, 101, "{}", tunnel.response);
     assert_eq!(kubelet.last_request(), "POST /portForward/default/web");
 
     kubelet.wait_for_tunnels(1).await;
@@ -113,55 +128,49 @@ async fn commands_run_through_the_kubelet_of_the_node() {
     kubelet.wait_for_tunnels(0).await;
 }
 
+async fn exec_over_websocket(server: &TestServer, container: &str) -> Upgrade {
+    let path = format!("{POD}/exec?command=ls&stdout=1&container={container}");
+    let session = upgrade_with(server, "GET", &path, "websocket", "v5.channel.k8s.io").await;
+    assert_eq!(session.code, 101, "{}", session.response);
+    assert!(
+        session.response.contains("v5.channel.k8s.io"),
+        "{}",
+        session.response
+    );
+    session
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_websockets_of_kubectl_reach_the_kubelet_as_spdy() {
     let (server, mut kubelet) = start_with_kubelet(|_| {}).await;
     let forward = "SPDY/3.1+portforward.k8s.io";
-    let (mut socket, response) = upgrade_with(
-        &server,
-        "GET",
-        &format!("{POD}/portforward"),
-        "websocket",
-        forward,
-    )
-    .await;
-    assert!(
-        response.starts_with("HTTP/1.1 101") && response.contains(forward),
-        "{response}"
-    );
+    let path = format!("{POD}/portforward");
+    let mut tunnel = upgrade_with(&server, "GET", &path, "websocket", forward).await;
+    assert_eq!(tunnel.code, 101, "{}", tunnel.response);
+    assert!(tunnel.response.contains(forward), "{}", tunnel.response);
     assert_eq!(kubelet.last_request(), "POST /portForward/default/web");
 
     // A mask of zeros changes nothing.
-    socket.write_all(b"\x82\x85\0\0\0\0hello").await.unwrap();
-    read_until(&mut socket, "\x05hello").await;
-    drop(socket);
+    tunnel.stream.write_all(b"\x82\x85\0\0\0\0hello").await.unwrap();
+    read_until(&mut tunnel.stream, "\x05hello").await;
+    drop(tunnel);
     kubelet.wait_for_tunnels(0).await;
 
-    let exec = async |container: &str| {
-        let path = format!("{POD}/exec?command=ls&stdout=1&container={container}");
-        let (socket, response) = upgrade_with(&server, "GET", &path, "websocket", "v5.channel.k8s.io").await;
-        assert!(
-            response.starts_with("HTTP/1.1 101") && response.contains("v5.channel.k8s.io"),
-            "{response}"
-        );
-        (socket, response)
-    };
-
-    let (socket, _) = exec("c").await;
+    let session = exec_over_websocket(&server, "c").await;
     assert_eq!(
         kubelet.last_request(),
         "POST /exec/default/web/c?output=1&command=ls"
     );
 
     kubelet.wait_for_tunnels(1).await;
-    drop(socket);
+    drop(session);
     kubelet.wait_for_tunnels(0).await;
 
     // The status may have arrived with the head.
     let refusal = "unable to upgrade connection: container not found (waiting)";
-    let (mut socket, response) = exec("waiting").await;
-    if !response.contains(refusal) {
-        read_until(&mut socket, refusal).await;
+    let mut session = exec_over_websocket(&server, "waiting").await;
+    if !session.response.contains(refusal) {
+        read_until(&mut session.stream, refusal).await;
     }
 
     server.stop().await;
@@ -176,22 +185,20 @@ async fn a_tunnel_counts_until_it_ends() {
     let (server, mut kubelet) = start_with_kubelet(|config| config.limits = limits).await;
     let attach = format!("{POD}/attach?container=c&stdout=1");
 
-    let (first, response) = upgrade(&server, "POST", &attach, "SPDY/3.1").await;
-    assert!(response.starts_with("HTTP/1.1 101"), "{response}");
+    let first = upgrade(&server, "POST", &attach, "SPDY/3.1").await;
+    assert_eq!(first.code, 101, "{}", first.response);
+
     kubelet.wait_for_tunnels(1).await;
-    let (_, response) = upgrade(&server, "POST", &attach, "SPDY/3.1").await;
-    assert!(response.starts_with("HTTP/1.1 429"), "{response}");
+    let second = upgrade(&server, "POST", &attach, "SPDY/3.1").await;
+    assert_eq!(second.code, 429, "{}", second.response);
 
     drop(first);
     let start = Instant::now();
-    while !upgrade(&server, "POST", &attach, "SPDY/3.1")
-        .await
-        .1
-        .starts_with("HTTP/1.1 101")
-    {
+    while upgrade(&server, "POST", &attach, "SPDY/3.1").await.code != 101 {
         assert!(start.elapsed() < TIMEOUT, "the closed tunnel still counts");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+
     server.stop().await;
 }
 
@@ -199,9 +206,10 @@ async fn a_tunnel_counts_until_it_ends() {
 async fn viewers_read_logs_and_do_nothing_else() {
     let (server, kubelet) = start_with_kubelet(|_| {}).await;
     let log = format!("{POD}/log?container=c&tailLines=5&follow=true");
-    let (code, headers, body) = server.http_raw(Method::GET, &log, &VIEWER, "").await;
-    assert_eq!((code, &body[..]), (200, &b"first\nsecond\n"[..]));
-    assert_eq!(headers["content-type"], "text/plain");
+    let reply = server.http_raw(Method::GET, &log, &VIEWER, "").await;
+    assert_eq!(reply.code, 200);
+    assert_eq!(reply.body, "first\nsecond\n");
+    assert_eq!(reply.headers["content-type"], "text/plain");
     assert_eq!(
         kubelet.last_request(),
         "GET /containerLogs/default/web/c?follow=true&tailLines=5"
@@ -214,7 +222,7 @@ async fn viewers_read_logs_and_do_nothing_else() {
         "/api/v1/nodes/n1/proxy/stats/summary".to_string(),
     ] {
         for method in [Method::GET, Method::POST] {
-            let (code, _, _) = server.http_raw(method.clone(), &path, &VIEWER, "").await;
+            let code = server.http_raw(method.clone(), &path, &VIEWER, "").await.code;
             assert_eq!(code, 403, "{method} {path}");
         }
     }
@@ -223,32 +231,25 @@ async fn viewers_read_logs_and_do_nothing_else() {
         ("impersonate-user", "system:node:n1"),
         ("impersonate-group", "system:nodes"),
     ];
-    assert_eq!(server.http_raw(Method::GET, &log, &node, "").await.0, 403);
+    assert_eq!(server.http_raw(Method::GET, &log, &node, "").await.code, 403);
 
-    let message = async |path: &str| {
-        let (code, response) = server.get(path).await;
-        (code, response["message"].as_str().unwrap_or_default().to_string())
-    };
+    let waiting = server
+        .get(&format!("{POD}/log?container=waiting"))
+        .await
+        .assert_code(400);
+    assert_eq!(waiting["message"], "container \"waiting\" is waiting to start");
 
-    let (code, reason) = message(&format!("{POD}/log?container=waiting")).await;
-    assert_eq!(
-        (code, reason.as_str()),
-        (400, "container \"waiting\" is waiting to start")
-    );
-
-    let (code, reason) = message(&format!("{POD}/log")).await;
-    assert!(
-        code == 400 && reason.contains("choose one of: [c waiting]"),
-        "{reason}"
-    );
+    let ambiguous = server.get(&format!("{POD}/log")).await;
+    ambiguous.assert_refused(400, "choose one of: [c waiting]");
 
     // A browser gets the output in frames.
-    let (mut socket, mut response) = upgrade(&server, "GET", &log, "websocket").await;
-    assert!(response.starts_with("HTTP/1.1 101"), "{response}");
+    let mut socket = upgrade(&server, "GET", &log, "websocket").await;
+    assert_eq!(socket.code, 101, "{}", socket.response);
 
     // The first frame may have arrived with the head.
+    let mut response = socket.response;
     if !response.contains("second\n") {
-        response += &read_until(&mut socket, "second\n").await;
+        response += &read_until(&mut socket.stream, "second\n").await;
     }
     assert!(response.contains("first\nsecond\n"), "{response}");
 
@@ -260,67 +261,59 @@ async fn administrators_reach_kubelets_through_the_proxy() {
     let (server, kubelet) = start_with_kubelet(|_| {}).await;
     let port = kubelet.address.port();
     for name in ["n1".to_string(), format!("n1:{port}"), format!("https:n1:{port}")] {
-        let (code, _) = server
+        let code = server
             .get(&format!("/api/v1/nodes/{name}/proxy/stats/summary?a=b"))
-            .await;
-        assert_eq!(
-            (code, kubelet.last_request().as_str()),
-            (200, "GET /stats/summary?a=b"),
-            "{name}"
-        );
+            .await
+            .code;
+        assert_eq!(code, 200, "{name}");
+        assert_eq!(kubelet.last_request(), "GET /stats/summary?a=b", "{name}");
     }
 
-    let (code, headers, _) = server
+    let reply = server
         .http_raw(Method::GET, "/api/v1/nodes/n1/proxy", &[], "")
         .await;
-    assert_eq!(
-        (code, headers["location"].to_str().unwrap()),
-        (301, "/api/v1/nodes/n1/proxy/")
-    );
-    assert_eq!(server.get("/api/v1/nodes/n9/proxy/").await.0, 404);
+    assert_eq!(reply.code, 301);
+    assert_eq!(reply.headers["location"], "/api/v1/nodes/n1/proxy/");
+    assert_eq!(server.get("/api/v1/nodes/n9/proxy/").await.code, 404);
+
     server.stop().await;
+}
+
+async fn patch(server: &TestServer, path: &str, patch: Value) {
+    let merge = "application/merge-patch+json";
+    server
+        .http(Method::PATCH, path, merge, patch.to_string())
+        .await
+        .assert_code(200);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failures_name_the_node_and_the_remedy() {
     let (server, kubelet) = start_with_kubelet(|_| {}).await;
     let log = format!("{POD}/log?container=c");
-    let message = async || {
-        server.get(&log).await.1["message"]
-            .as_str()
-            .unwrap_or_default()
-            .to_string()
-    };
-
-    let merge = "application/merge-patch+json";
-    let patch = async |path: &str, patch: Value| {
-        let (code, response) = server.http(Method::PATCH, path, merge, patch.to_string()).await;
-        assert_eq!(code, 200, "{response}");
-    };
 
     let node = "/api/v1/nodes/n1";
     let status = "/api/v1/nodes/n1/status";
 
     // Another program listens on the kubelet's port.
     let other = json!({"metadata": {"annotations": {"svcnet.io/kubelet-certificate": "00"}}});
-    patch(node, other).await;
-    let reason = message().await;
-    assert!(
-        reason.contains("the kubelet of node n1") && reason.contains("svcnet agent"),
-        "{reason}"
-    );
+    patch(&server, node, other).await;
+    let reason = server.get(&log).await.message().to_string();
+    assert!(reason.contains("the kubelet of node n1"), "{reason}");
+    assert!(reason.contains("svcnet agent"), "{reason}");
 
     let insecure = format!("{log}&insecureSkipTLSVerifyBackend=true");
-    assert_eq!(server.get(&insecure).await.0, 200);
+    assert_eq!(server.get(&insecure).await.code, 200);
 
     // Nothing listens there. Port 1 needs root.
     patch(
+        &server,
         status,
         json!({"status": {"daemonEndpoints": {"kubeletEndpoint": {"Port": 1}}}}),
     )
     .await;
 
-    let reason = message().await;
+    let reason = server.get(&log).await.message().to_string();
     assert!(
         reason.contains("the kubelet of node n1: 127.0.0.1:1: "),
         "{reason}"
@@ -329,12 +322,10 @@ async fn failures_name_the_node_and_the_remedy() {
     // The node runs an agent, but no kubelet.
     let without_kubelet =
         json!({"status": {"daemonEndpoints": null, "nodeInfo": {"kubeletVersion": "v1.33.0+svcnet"}}});
-    patch(status, without_kubelet).await;
-    let reason = message().await;
-    assert!(
-        reason.contains("node n1 has no kubelet") && reason.contains("crictl logs"),
-        "{reason}"
-    );
+    patch(&server, status, without_kubelet).await;
+    let reason = server.get(&log).await.message().to_string();
+    assert!(reason.contains("node n1 has no kubelet"), "{reason}");
+    assert!(reason.contains("crictl logs"), "{reason}");
 
     drop(kubelet);
 
@@ -350,16 +341,16 @@ async fn containers_for_debugging_are_added_to_a_running_pod() {
             .to_string();
     let path = format!("{POD}/ephemeralcontainers");
 
-    let (code, pod) = server.http(Method::PATCH, &path, merge, patch.clone()).await;
-    assert_eq!(code, 200, "{pod}");
+    let pod = server
+        .http(Method::PATCH, &path, merge, patch.clone())
+        .await
+        .assert_code(200);
     assert_eq!(pod["spec"]["ephemeralContainers"][0]["imagePullPolicy"], "Always");
     assert_eq!(pod["spec"]["containers"].as_array().unwrap().len(), 2);
 
     let other = patch.replace("debugger", "other");
-    let (code, refused) = server.http(Method::PATCH, POD, merge, other).await;
-    assert!(
-        code == 422 && refused["message"].as_str().unwrap().contains("kubectl debug"),
-        "{refused}"
-    );
+    let reply = server.http(Method::PATCH, POD, merge, other).await;
+    reply.assert_refused(422, "kubectl debug");
+
     server.stop().await;
 }

@@ -4,7 +4,7 @@
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::harness::TestServer;
+use crate::harness::{EventType, TestServer};
 
 const MERGE: &str = "application/merge-patch+json";
 const STRATEGIC: &str = "application/strategic-merge-patch+json";
@@ -70,64 +70,84 @@ async fn each_workload_is_created_changed_and_deleted() {
     for kind in kinds() {
         check_lifecycle(&server, &kind).await;
     }
+
     server.stop().await;
+}
+
+/// The path with a selector for the test's object of a kind.
+fn selected(plural: &str, path: &str) -> String {
+    format!("{path}?labelSelector=e2e%3D{plural}")
 }
 
 async fn check_lifecycle(server: &TestServer, kind: &Kind) {
     let Kind { group, plural, .. } = kind;
     let cluster_path = format!("/{group}/{plural}");
     let namespace_path = format!("/{group}/namespaces/default/{plural}");
-    let selected = |path: &str| format!("{path}?labelSelector=e2e%3D{plural}");
-    let (_, list) = server.get(&selected(&cluster_path)).await;
+    let list = server.get(&selected(plural, &cluster_path)).await.body;
     let revision = list["metadata"]["resourceVersion"].as_str().unwrap();
     let mut watch = server
         .watch(&format!(
             "{}&watch=1&resourceVersion={revision}",
-            selected(&namespace_path)
+            selected(plural, &namespace_path)
         ))
         .await;
 
     let object = json!({"metadata": {"name": "a", "labels": {"e2e": plural}}, "spec": kind.spec});
-    let (code, created) = server.post(&namespace_path, &object).await;
-    assert_eq!(code, 201, "{plural}: {created}");
+    let created = server.post(&namespace_path, &object).await;
+    assert_eq!(created.code, 201, "{plural}: {created}");
 
     let object_path = format!("{namespace_path}/a");
     let labels = json!({"metadata": {"labels": {"test": "patched"}}});
-    let (code, patched) = server
+    let patched = server
         .http(Method::PATCH, &object_path, STRATEGIC, labels.to_string())
-        .await;
-    assert_eq!(
-        (code, &patched["metadata"]["labels"]["test"]),
-        (200, &json!("patched"))
-    );
+        .await
+        .assert_code(200);
+    assert_eq!(patched["metadata"]["labels"]["test"], "patched");
 
-    write_status(server, kind, &object_path, &created).await;
-    let (_, found) = server.get(&selected(&cluster_path)).await;
+    write_status(server, kind, &object_path, &created.body).await;
+    let found = server.get(&selected(plural, &cluster_path)).await.body;
     assert_eq!(found["items"].as_array().unwrap().len(), 1, "{plural}");
 
     let options = json!({"propagationPolicy": "Background"}).to_string();
-    let (code, _) = server
+    let code = server
         .http(
             Method::DELETE,
-            &selected(&namespace_path),
+            &selected(plural, &namespace_path),
             "application/json",
             options,
         )
-        .await;
+        .await
+        .code;
     assert_eq!(code, 200, "{plural}");
 
-    let (_, remaining) = server.get(&selected(&cluster_path)).await;
+    let remaining = server.get(&selected(plural, &cluster_path)).await.body;
     assert_eq!(remaining["items"], json!([]), "{plural}");
+
     let mut event_types = Vec::new();
     for _ in 0..5 {
-        event_types.push(watch.next_named().await.0);
+        event_types.push(watch.next_named().await.event_type);
     }
 
     assert_eq!(
         event_types,
-        ["ADDED", "MODIFIED", "MODIFIED", "MODIFIED", "DELETED"],
+        [
+            EventType::Added,
+            EventType::Modified,
+            EventType::Modified,
+            EventType::Modified,
+            EventType::Deleted
+        ],
         "{plural}"
     );
+}
+
+/// Whether the object has the status that the test writes for its kind.
+fn has_written_status(kind: &Kind, object: &Value) -> bool {
+    let (field, written) = kind.status.as_object().unwrap().iter().next().unwrap();
+    match written {
+        Value::Array(items) => object["status"][field][0]["type"] == items[0]["type"],
+        written => object["status"][field] == *written,
+    }
 }
 
 /// A write of the status changes the status, and annotations.
@@ -138,22 +158,17 @@ async fn write_status(server: &TestServer, kind: &Kind, object_path: &str, creat
         json!({"metadata": {"annotations": {"by": "patch"}}, "spec": {"x": 1}, "status": kind.status});
     patch["metadata"]["labels"]["test"] = json!("by-status");
 
-    let (code, patched) = server
+    let patched = server
         .http(Method::PATCH, &status, MERGE, patch.to_string())
         .await;
-    assert_eq!(code, 200, "{plural}: {patched}");
+    assert_eq!(patched.code, 200, "{plural}: {patched}");
 
-    let (_, read) = server.get(&status).await;
-    let (field, written) = kind.status.as_object().unwrap().iter().next().unwrap();
-    let is_written = |object: &Value| match written {
-        Value::Array(items) => object["status"][field][0]["type"] == items[0]["type"],
-        written => object["status"][field] == *written,
-    };
+    let read = server.get(&status).await.body;
 
-    assert!(is_written(&read), "{plural}: {read}");
+    assert!(has_written_status(kind, &read), "{plural}: {read}");
     assert_eq!(read["metadata"]["annotations"]["by"], "patch", "{plural}");
     assert_eq!(read["metadata"]["uid"], created["metadata"]["uid"]);
-    assert_eq!(read["spec"], patched["spec"]);
+    assert_eq!(read["spec"], patched.body["spec"]);
 
     let label = if plural == "deployments" {
         "patched"
@@ -166,7 +181,7 @@ async fn write_status(server: &TestServer, kind: &Kind, object_path: &str, creat
     let mut update = read;
     update["metadata"]["annotations"]["by"] = json!("update");
     update["status"] = json!({});
-    let (code, updated) = server.put(object_path, &update).await;
-    assert_eq!(code, 200, "{plural}: {updated}");
-    assert!(is_written(&updated), "{plural}: {updated}");
+    let updated = server.put(object_path, &update).await;
+    assert_eq!(updated.code, 200, "{plural}: {updated}");
+    assert!(has_written_status(kind, &updated.body), "{plural}: {updated}");
 }

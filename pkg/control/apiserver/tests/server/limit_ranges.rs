@@ -27,11 +27,15 @@ fn pod(resources: &[Value]) -> Value {
 
 /// The reason why an object is forbidden, or `None` if it is admitted.
 async fn forbidden_reason(server: &TestServer, plural: &str, object: &Value) -> Option<String> {
-    let (code, status) = server
+    let reply = server
         .post(&format!("{DEFAULT}/{plural}?dryRun=All"), object)
         .await;
-    assert!(code == 201 || code == 403, "{status}");
-    let (_, reason) = status["message"].as_str()?.split_once(" is forbidden: ").unwrap();
+    assert!(matches!(reply.code, 201 | 403), "{reply}");
+
+    let (_, reason) = reply.body["message"]
+        .as_str()?
+        .split_once(" is forbidden: ")
+        .unwrap();
     Some(reason.to_string())
 }
 
@@ -68,8 +72,8 @@ async fn containers_get_defaults_that_count_for_quotas_and_the_qos_class() {
     assert_eq!(pod["status"]["qosClass"], "Guaranteed");
     assert_eq!(
         pod["metadata"]["annotations"]["kubernetes.io/limit-ranger"],
-        "LimitRanger plugin set: memory request for container c0; memory limit for container c0; cpu, memory request for \
-         init container init; cpu, memory limit for init container init"
+        "LimitRanger plugin set: memory request for container c0; memory limit for container c0; cpu, \
+         memory request for init container init; cpu, memory limit for init container init"
     );
 
     server.stop().await;
@@ -82,7 +86,12 @@ fn cpu(request: &str, limit: &str) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn containers_and_pods_must_be_within_their_limits() {
     let server = start_with_limits(json!([
-        {"type": "Container", "min": {"cpu": "100m"}, "max": {"cpu": "2"}, "maxLimitRequestRatio": {"cpu": "4"}},
+        {
+            "type": "Container",
+            "min": {"cpu": "100m"},
+            "max": {"cpu": "2"},
+            "maxLimitRequestRatio": {"cpu": "4"},
+        },
         {"type": "Pod", "max": {"cpu": "3"}},
     ]))
     .await;
@@ -109,7 +118,8 @@ async fn containers_and_pods_must_be_within_their_limits() {
         (
             vec![cpu("0", "1")],
             Some(format!(
-                "[minimum cpu usage per Container is 100m, but request is 0, {ratio} no request is specified or request is 0]"
+                "[minimum cpu usage per Container is 100m, but request is 0, {ratio} no request is \
+                 specified or request is 0]"
             )),
         ),
     ] {
@@ -133,7 +143,7 @@ async fn existing_pods_and_those_of_nodes_are_exempt() {
     )
     .await;
     existing["metadata"]["labels"] = json!({"a": "b"});
-    assert_eq!(server.put(&format!("{pods}/p"), &existing).await.0, 200);
+    assert_eq!(server.put(&format!("{pods}/p"), &existing).await.code, 200);
 
     let mut new = pod(&[json!({})]);
     new["metadata"] =
@@ -145,8 +155,10 @@ async fn existing_pods_and_those_of_nodes_are_exempt() {
         "maximum memory usage per Pod is 1Gi.  No limit is specified"
     );
 
-    let (code, status) = Actor::node(&server, "n1").post(&pods, &new).await;
-    assert_eq!(code, 201, "{status}");
+    Actor::node(&server, "n1")
+        .post(&pods, &new)
+        .await
+        .assert_code(201);
 
     server.stop().await;
 }

@@ -12,8 +12,8 @@ use svcnet_apiserver::Limits;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 
-use crate::client::{Client, kubeconfig_field};
-use crate::harness::{TIMEOUT, TestServer, Watch, read_until};
+use crate::client::{Client, Identity};
+use crate::harness::{Reply, TIMEOUT, TestServer, Watch, read_until, status_code};
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -37,44 +37,33 @@ async fn the_watches_of_a_client_are_limited() {
     .await;
     let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
     let client = Client::anonymous(&server);
-    let (_, alice) = admin
+    let alice = admin
         .create_token(json!({"role": "viewer", "user": "alice"}))
         .await;
-    let (_, bob) = admin.create_token(json!({"role": "viewer", "user": "bob"})).await;
+    let bob = admin.create_token(json!({"role": "viewer", "user": "bob"})).await;
 
     let path = "/api/v1/namespaces?watch=true";
     let _first = client.watch(path, &alice).await;
     let second = client.watch(path, &alice).await;
     let bearer = format!("Bearer {alice}");
-    let start_watch = async || {
-        let headers = [("authorization", bearer.as_str())];
-        client.request(Method::GET, path, &headers, "").await
-    };
+    let headers = [("authorization", bearer.as_str())];
 
-    let (code, headers, body) = start_watch().await;
-    assert_eq!(code, 429);
-    assert_eq!(headers["retry-after"], "1");
+    let third = client.request(Method::GET, path, &headers, "").await;
+    assert_eq!(third.code, 429);
+    assert_eq!(third.headers["retry-after"], "1");
 
-    let refused = json_of(body).await;
+    let refused = json_of(third.body).await;
     assert_eq!(refused["message"], "Too many requests, please try again later.");
-    assert_eq!(
-        (&refused["reason"], &refused["details"]),
-        (&json!("TooManyRequests"), &json!({"retryAfterSeconds": 1}))
-    );
+    assert_eq!(refused["reason"], "TooManyRequests");
+    assert_eq!(refused["details"], json!({"retryAfterSeconds": 1}));
 
     // Other clients, and other requests of this one, are not affected.
     _ = client.watch(path, &bob).await;
-    assert_eq!(
-        client
-            .send(Method::GET, "/api/v1/namespaces", &alice, &Value::Null)
-            .await
-            .0,
-        200
-    );
+    assert_eq!(client.get_with_token("/api/v1/namespaces", &alice).await, 200);
 
     drop(second);
     let start = Instant::now();
-    while start_watch().await.0 != 200 {
+    while client.request(Method::GET, path, &headers, "").await.code != 200 {
         assert!(start.elapsed() < TIMEOUT, "the watch that ended still counts");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -91,7 +80,7 @@ async fn the_requests_in_flight_of_a_client_are_limited() {
     .await;
     let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
     let client = Client::anonymous(&server);
-    let (_, alice) = admin
+    let alice = admin
         .create_token(json!({"role": "admin", "user": "alice"}))
         .await;
     let bearer = format!("authorization: Bearer {alice}\r\nhost: x\r\n");
@@ -103,11 +92,11 @@ async fn the_requests_in_flight_of_a_client_are_limited() {
 
     let start = Instant::now();
     loop {
-        let (code, body) = client
+        let reply = client
             .send(Method::GET, "/api/v1/pods", &alice, &Value::Null)
             .await;
-        if code == 429 {
-            assert_eq!(body["reason"], "TooManyRequests");
+        if reply.code == 429 {
+            assert_eq!(reply.body["reason"], "TooManyRequests");
             break;
         }
         assert!(start.elapsed() < TIMEOUT, "never refused");
@@ -115,20 +104,12 @@ async fn the_requests_in_flight_of_a_client_are_limited() {
     }
 
     // Health checks always get a response, and other clients are not affected.
-    assert_eq!(
-        client.send(Method::GET, "/livez", &alice, &Value::Null).await.0,
-        200
-    );
+    assert_eq!(client.get_with_token("/livez", &alice).await, 200);
     assert_eq!(admin.get("/api/v1/pods").await, 200);
 
     drop(stalled);
     let start = Instant::now();
-    while client
-        .send(Method::GET, "/api/v1/pods", &alice, &Value::Null)
-        .await
-        .0
-        != 200
-    {
+    while client.get_with_token("/api/v1/pods", &alice).await != 200 {
         assert!(start.elapsed() < TIMEOUT, "the request that ended still counts");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -160,6 +141,7 @@ async fn long_bodies_are_refused_with_the_limit() {
         }
     }
     assert_too_large(chunked, "413 Payload Too Large", limit).await;
+
     server.stop().await;
 }
 
@@ -196,25 +178,22 @@ async fn a_watcher_that_does_not_read_is_disconnected() {
     stalled.read_exact(&mut status_line).await.unwrap();
     assert_eq!(&status_line, b"HTTP/1.1 200 OK");
 
-    let watch_status = async || {
-        server
-            .get("/api/v1/configmaps?watch=true&timeoutSeconds=1")
-            .await
-            .0
-    };
+    let short_watch = "/api/v1/configmaps?watch=true&timeoutSeconds=1";
 
     let map = json!({"metadata": {"name": "m"}, "data": {"text": "x".repeat(500_000)}});
-    assert_eq!(server.post(CONFIG_MAPS, &map).await.0, 201);
+    assert_eq!(server.post(CONFIG_MAPS, &map).await.code, 201);
+
     let start = Instant::now();
     let mut number = 0;
 
     // The client's only watch counts until it is disconnected.
-    while watch_status().await == 429 {
+    while server.get(short_watch).await.code == 429 {
         assert!(start.elapsed() < TIMEOUT, "still there");
+
         number += 1;
         let mut map = map.clone();
         map["metadata"]["labels"] = json!({"number": number.to_string()});
-        assert_eq!(server.put(&format!("{CONFIG_MAPS}/m"), &map).await.0, 200);
+        assert_eq!(server.put(&format!("{CONFIG_MAPS}/m"), &map).await.code, 200);
     }
 
     // Data in flight arrives, then the end or a reset, but never all events.
@@ -232,6 +211,11 @@ async fn a_watcher_that_does_not_read_is_disconnected() {
     server.stop().await;
 }
 
+fn large_config_map(number: usize, bytes: usize) -> Value {
+    let labels = json!({"number": number.to_string()});
+    json!({"metadata": {"name": "m", "labels": labels}, "data": {"text": "x".repeat(bytes)}})
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watcher_that_is_too_slow_must_list_again() {
     let server = start_with_limits(Limits {
@@ -239,9 +223,11 @@ async fn a_watcher_that_is_too_slow_must_list_again() {
         ..Limits::default()
     })
     .await;
-    let text = "x".repeat(900_000);
-    let map = |number: usize| json!({"metadata": {"name": "m", "labels": {"number": number.to_string()}}, "data": {"text": text}});
-    assert_eq!(server.post(CONFIG_MAPS, &map(0)).await.0, 201);
+
+    assert_eq!(
+        server.post(CONFIG_MAPS, &large_config_map(0, 900_000)).await.code,
+        201
+    );
 
     let stream = connect_with_small_buffer(server.plain_url.trim_start_matches("http://")).await;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
@@ -256,7 +242,10 @@ async fn a_watcher_that_is_too_slow_must_list_again() {
 
     // More than the history and all buffers hold.
     for number in 1..60 {
-        assert_eq!(server.put(&format!("{CONFIG_MAPS}/m"), &map(number)).await.0, 200);
+        server
+            .put(&format!("{CONFIG_MAPS}/m"), &large_config_map(number, 900_000))
+            .await
+            .assert_code(200);
     }
 
     let mut watch = Watch::new(response.into_body());
@@ -266,10 +255,8 @@ async fn a_watcher_that_is_too_slow_must_list_again() {
     }
 
     assert_eq!(last["type"], "ERROR");
-    assert_eq!(
-        (&last["object"]["code"], &last["object"]["reason"]),
-        (&json!(410), &json!("Expired"))
-    );
+    assert_eq!(last["object"]["code"], 410);
+    assert_eq!(last["object"]["reason"], "Expired");
 
     server.stop().await;
 }
@@ -291,13 +278,9 @@ async fn a_client_that_sends_nothing_after_the_handshake_is_disconnected() {
         // Closed, or reset.
         assert!(matches!(result, Ok(Ok(0) | Err(_))), "{result:?}");
     }
-    assert_eq!(server.get("/api/v1/namespaces").await.0, 200);
-    server.stop().await;
-}
+    assert_eq!(server.get("/api/v1/namespaces").await.code, 200);
 
-fn large_config_map(number: usize) -> Value {
-    let labels = json!({"number": number.to_string()});
-    json!({"metadata": {"name": "m", "labels": labels}, "data": {"text": "x".repeat(500_000)}})
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -307,11 +290,7 @@ async fn an_unread_http_2_stream_closes_its_connection() {
         ..Limits::default()
     })
     .await;
-    let text = std::fs::read_to_string(&server.kubeconfig).unwrap();
-    let identity = (
-        kubeconfig_field(&text, "client-certificate-data"),
-        kubeconfig_field(&text, "client-key-data"),
-    );
+    let identity = Identity::from_kubeconfig(&server, "etc/kubeconfig.yaml");
     let stream = Client::new(&server, Some(identity), b"h2")
         .stream("127.0.0.1")
         .await
@@ -327,20 +306,20 @@ async fn an_unread_http_2_stream_closes_its_connection() {
         Request::get(format!("{}/api/v1/configmaps?watch=true", server.url)).body(Full::new(Bytes::new()));
     let response = sender.send_request(watch.unwrap()).await.unwrap();
     assert_eq!(response.status(), 200);
-    assert_eq!(server.post(CONFIG_MAPS, &large_config_map(0)).await.0, 201);
+    assert_eq!(
+        server.post(CONFIG_MAPS, &large_config_map(0, 500_000)).await.code,
+        201
+    );
 
     let start = Instant::now();
     let mut number = 0;
     while !connection.is_finished() {
         assert!(start.elapsed() < TIMEOUT, "the connection is still there");
         number += 1;
-        assert_eq!(
-            server
-                .put(&format!("{CONFIG_MAPS}/m"), &large_config_map(number))
-                .await
-                .0,
-            200
-        );
+        server
+            .put(&format!("{CONFIG_MAPS}/m"), &large_config_map(number, 500_000))
+            .await
+            .assert_code(200);
     }
 
     drop(response);
@@ -349,7 +328,7 @@ async fn an_unread_http_2_stream_closes_its_connection() {
 }
 
 /// Sends only the head of a request, so that the server waits for the body until the deadline.
-async fn post_without_body(server: &TestServer, query: &str) -> (String, Value) {
+async fn post_without_body(server: &TestServer, query: &str) -> Reply {
     let admin = Client::from_kubeconfig(server, "etc/kubeconfig.yaml");
     let mut stream = admin.stream("127.0.0.1").await.unwrap();
     let head = format!(
@@ -358,11 +337,14 @@ async fn post_without_body(server: &TestServer, query: &str) -> (String, Value) 
     stream.write_all(head.as_bytes()).await.unwrap();
 
     let mut response = String::new();
+
     // The server may close without a TLS closing message.
     _ = stream.read_to_string(&mut response).await;
     let (head, body) = response.split_once("\r\n\r\n").expect("an answer");
-    let status: Value = serde_json::from_str(body).unwrap();
-    (head.split(' ').nth(1).unwrap().to_string(), status)
+    Reply {
+        code: status_code(head),
+        body: serde_json::from_str(body).unwrap(),
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -370,19 +352,17 @@ async fn requests_end_at_the_deadline_of_client_or_server() {
     let timeout_message =
         "Timeout: request did not complete within requested timeout - context deadline exceeded";
     let default_server = TestServer::start().await;
-    let (code, status) = post_without_body(&default_server, "timeout=300ms").await;
-    assert_eq!(
-        (code.as_str(), &status["message"]),
-        ("504", &json!(timeout_message))
-    );
-    assert_eq!(
-        (&status["reason"], &status["details"]),
-        (&json!("Timeout"), &json!({}))
-    );
+    let status = post_without_body(&default_server, "timeout=300ms")
+        .await
+        .assert_code(504);
+    assert_eq!(status["message"], timeout_message);
+    assert_eq!(status["reason"], "Timeout");
+    assert_eq!(status["details"], json!({}));
 
-    let (code, status) = post_without_body(&default_server, "timeout=soon").await;
+    let reply = post_without_body(&default_server, "timeout=soon").await;
     let reason = "invalid timeout specified in the request URL - time: invalid duration \"soon\"";
-    assert_eq!((code.as_str(), &status["message"]), ("400", &json!(reason)));
+    assert_eq!(reply.code, 400);
+    assert_eq!(reply.body["message"], reason);
 
     // kubectl sends this parameter. It does not affect faster requests, nor watches.
     let admin = Client::from_kubeconfig(&default_server, "etc/kubeconfig.yaml");
@@ -391,15 +371,12 @@ async fn requests_end_at_the_deadline_of_client_or_server() {
     let mut watch = admin.watch("/api/v1/namespaces?watch=true&timeout=1ms", "").await;
     let namespace = json!({"metadata": {"name": "late"}});
     tokio::time::sleep(Duration::from_millis(50)).await;
-    assert_eq!(
-        admin
-            .send(Method::POST, "/api/v1/namespaces", "", &namespace)
-            .await
-            .0,
-        201
-    );
+    admin
+        .send(Method::POST, "/api/v1/namespaces", "", &namespace)
+        .await
+        .assert_code(201);
 
-    while watch.next_named().await.1 != "late" {}
+    while watch.next_named().await.name != "late" {}
 
     default_server.stop().await;
     let short_timeout_server = start_with_limits(Limits {
@@ -408,7 +385,7 @@ async fn requests_end_at_the_deadline_of_client_or_server() {
     })
     .await;
     assert_eq!(
-        post_without_body(&short_timeout_server, "timeout=34s").await.1["message"],
+        post_without_body(&short_timeout_server, "timeout=34s").await.body["message"],
         timeout_message
     );
 

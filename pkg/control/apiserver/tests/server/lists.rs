@@ -21,18 +21,19 @@ async fn only_custom_resources_have_a_type_in_a_list() {
         (classes, true),
         ("/apis/gateway.networking.k8s.io/v1beta1/gatewayclasses", true),
     ] {
-        let (_, mut expected) = server.get(&format!("{path}/a")).await;
+        let mut expected = server.get(&format!("{path}/a")).await.body;
         if !is_typed {
             let fields = expected.as_object_mut().unwrap();
-            assert!(fields.remove("apiVersion").is_some() && fields.remove("kind").is_some());
+            assert!(fields.remove("apiVersion").is_some());
+            assert!(fields.remove("kind").is_some());
         }
         for query in ["", "?pretty=true"] {
-            let (_, list) = server.get(&format!("{path}{query}")).await;
+            let list = server.get(&format!("{path}{query}")).await.body;
             assert_eq!(list["items"], json!([expected]), "{path}{query}");
         }
     }
 
-    let (_, deleted) = server.delete(&format!("{DEFAULT}/events")).await;
+    let deleted = server.delete(&format!("{DEFAULT}/events")).await.body;
     assert_eq!(deleted["items"][0]["metadata"]["name"], "a");
     assert_eq!(deleted["items"][0].get("kind"), None);
 }
@@ -46,16 +47,16 @@ async fn metadata_has_a_type_in_a_list_unless_the_client_prefers_protobuf() {
 
     for (accept, fields) in [(json, 3), (protobuf, 1)] {
         let headers = [("accept", accept.as_str())];
-        let (_, _, body) = server
+        let reply = server
             .http_raw(Method::GET, "/api/v1/namespaces", &headers, "")
             .await;
-        let list: Value = serde_json::from_slice(&body).unwrap();
+        let list = reply.json();
         assert_eq!(list["items"][0].as_object().unwrap().len(), fields, "{accept}");
     }
 }
 
 pub async fn storage_hash(server: &TestServer, path: &str, resource: &str) -> Value {
-    let (_, list) = server.get(path).await;
+    let list = server.get(path).await.body;
     let mut resources = list["resources"].as_array().unwrap().iter();
     resources.find(|it| it["name"] == resource).unwrap()["storageVersionHash"].clone()
 }

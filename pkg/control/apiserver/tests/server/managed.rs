@@ -1,9 +1,10 @@
 //! Field ownership and server-side apply over HTTP.
 
 use http::Method;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::harness::TestServer;
+use crate::harness::{Reply, TestServer};
 
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 const APPLY: &str = "application/apply-patch+yaml";
@@ -27,33 +28,59 @@ fn merge_patch(target: &mut Value, patch: Value) {
     }
 }
 
-async fn apply(server: &TestServer, manager: &str, query: &str, patch: Value) -> (u16, Value) {
+async fn apply(server: &TestServer, manager: &str, query: &str, patch: Value) -> Reply {
     let path = format!("{SERVICES}/web?fieldManager={manager}{query}");
     server
         .http(Method::PATCH, &path, APPLY, service(patch).to_string())
         .await
 }
 
-/// Manager, operation and subresource of each entry, sorted by name: their own order depends on the second of
-/// the write.
-fn owners(object: &Value) -> Vec<String> {
-    let entries = object["metadata"]["managedFields"]
-        .as_array()
-        .cloned()
-        .unwrap_or_default();
-    let named = entries.iter().map(|entry| {
-        let text = |name: &str| entry[name].as_str().unwrap_or_default();
-        let name = format!(
-            "{} {} {}",
-            text("manager"),
-            text("operation"),
-            text("subresource")
-        );
-        name.trim_end().to_string()
-    });
-    let mut named: Vec<String> = named.collect();
-    named.sort();
-    named
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+enum Operation {
+    Apply,
+    Update,
+}
+
+/// An entry of `managedFields`, without its fields.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+pub struct Owner {
+    manager: String,
+    operation: Operation,
+    #[serde(default)]
+    subresource: String,
+}
+
+impl Owner {
+    pub fn apply(manager: &str) -> Self {
+        Self::new(manager, Operation::Apply)
+    }
+
+    pub fn update(manager: &str) -> Self {
+        Self::new(manager, Operation::Update)
+    }
+
+    fn new(manager: &str, operation: Operation) -> Self {
+        Self {
+            manager: manager.to_string(),
+            operation,
+            subresource: String::new(),
+        }
+    }
+
+    fn of_status(self) -> Self {
+        Self {
+            subresource: "status".to_string(),
+            ..self
+        }
+    }
+}
+
+/// The owners sorted by name: their own order depends on the second of the write.
+pub fn owners(object: &Value) -> Vec<Owner> {
+    let entries = object["metadata"]["managedFields"].clone();
+    let mut owners: Vec<Owner> = serde_json::from_value(entries).unwrap();
+    owners.sort();
+    owners
 }
 
 fn owned_by(object: &Value, manager: &str) -> Value {
@@ -75,41 +102,63 @@ async fn every_write_has_an_owner() {
         ("user-agent", "kubectl/v1.33.0 (linux/amd64)"),
     ];
 
-    let (code, _, body) = server
+    let reply = server
         .http_raw(Method::POST, SERVICES, &headers, manifest.to_string())
         .await;
-    assert_eq!(code, 201);
+    assert_eq!(reply.code, 201);
 
-    let created: Value = serde_json::from_slice(&body).unwrap();
+    let created = reply.json();
     assert_eq!(
         owned_by(&created, "kubectl"),
-        json!({"f:spec": {
-            "f:clusterIP": {}, "f:internalTrafficPolicy": {},
-            "f:ports": {".": {}, "k:{\"port\":80,\"protocol\":\"TCP\"}": {
-                ".": {}, "f:port": {}, "f:protocol": {}, "f:targetPort": {},
-            }},
-            "f:selector": {}, "f:sessionAffinity": {}, "f:type": {},
-        }}),
+        json!({
+            "f:spec": {
+                "f:clusterIP": {},
+                "f:internalTrafficPolicy": {},
+                "f:ports": {
+                    ".": {},
+                    "k:{\"port\":80,\"protocol\":\"TCP\"}": {
+                        ".": {},
+                        "f:port": {},
+                        "f:protocol": {},
+                        "f:targetPort": {},
+                    },
+                },
+                "f:selector": {},
+                "f:sessionAffinity": {},
+                "f:type": {},
+            },
+        }),
         "with the defaults, without what the server has allocated, without the status"
     );
 
     let editor_path = format!("{SERVICES}/web?fieldManager=editor");
-    let (_, patched) = server
+    let patched = server
         .http(
             Method::PATCH,
             &editor_path,
             MERGE,
             json!({"metadata": {"labels": {"x": "1"}}}).to_string(),
         )
-        .await;
-    assert_eq!(owners(&patched), ["editor Update", "kubectl Update"]);
+        .await
+        .body;
+    assert_eq!(
+        owners(&patched),
+        [Owner::update("editor"), Owner::update("kubectl")]
+    );
 
     let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": "1.2.3.4"}]}}});
     let path = format!("{SERVICES}/web/status?fieldManager=announcer");
-    let (_, with_status) = server.http(Method::PATCH, &path, MERGE, status.to_string()).await;
+    let with_status = server
+        .http(Method::PATCH, &path, MERGE, status.to_string())
+        .await
+        .body;
     assert_eq!(
         owners(&with_status),
-        ["announcer Update status", "editor Update", "kubectl Update"]
+        [
+            Owner::update("announcer").of_status(),
+            Owner::update("editor"),
+            Owner::update("kubectl")
+        ]
     );
     assert_eq!(
         owned_by(&with_status, "announcer"),
@@ -123,12 +172,13 @@ async fn every_write_has_an_owner() {
         .unwrap()
         .remove("managedFields");
 
-    let (code, unchanged) = server
+    let unchanged = server
         .put(&format!("{SERVICES}/web"), &without_managed_fields)
-        .await;
+        .await
+        .assert_code(200);
     assert_eq!(
-        (code, unchanged["metadata"]["resourceVersion"].clone()),
-        (200, with_status["metadata"]["resourceVersion"].clone())
+        unchanged["metadata"]["resourceVersion"],
+        with_status["metadata"]["resourceVersion"]
     );
     assert_eq!(
         unchanged["metadata"]["managedFields"],
@@ -136,17 +186,18 @@ async fn every_write_has_an_owner() {
     );
 
     for reset in [json!([]), json!([{}])] {
-        let (_, kubernetes) = server.get(&format!("{SERVICES}/kubernetes")).await;
+        let kubernetes = server.get(&format!("{SERVICES}/kubernetes")).await.body;
         assert_eq!(
             owners(&kubernetes),
-            ["svcnet Update"],
+            [Owner::update("svcnet")],
             "the server's own writes have an owner too"
         );
 
         without_managed_fields["metadata"]["managedFields"] = reset;
-        let (_, cleared) = server
+        let cleared = server
             .put(&format!("{SERVICES}/web"), &without_managed_fields)
-            .await;
+            .await
+            .body;
         assert_eq!(cleared["metadata"].get("managedFields"), None, "{cleared}");
 
         without_managed_fields["metadata"]["resourceVersion"] =
@@ -159,34 +210,43 @@ async fn every_write_has_an_owner() {
 #[tokio::test]
 async fn an_apply_creates_merges_removes_and_skips_empty_writes() {
     let server = TestServer::start().await;
-    let spec = json!({"spec": {"clusterIP": "10.96.1.1", "ports": [{"port": 80, "name": "http"}, {"port": 81, "name": "b"}]}});
-    let (code, dry_run) = apply(&server, "a", "&dryRun=All", spec.clone()).await;
-    assert_eq!(
-        (code, owners(&dry_run)),
-        (201, vec!["a Apply".to_string()]),
-        "{dry_run}"
-    );
-    assert_eq!(server.get(&format!("{SERVICES}/web")).await.0, 404);
+    let spec = json!({
+        "spec": {
+            "clusterIP": "10.96.1.1",
+            "ports": [{"port": 80, "name": "http"}, {"port": 81, "name": "b"}],
+        },
+    });
+    let dry_run = apply(&server, "a", "&dryRun=All", spec.clone())
+        .await
+        .assert_code(201);
+    assert_eq!(owners(&dry_run), [Owner::apply("a")], "{dry_run}");
+    assert_eq!(server.get(&format!("{SERVICES}/web")).await.code, 404);
 
-    let (code, created) = apply(&server, "a", "", spec.clone()).await;
-    assert_eq!((code, owners(&created)), (201, vec!["a Apply".to_string()]));
+    let created = apply(&server, "a", "", spec.clone()).await.assert_code(201);
+    assert_eq!(owners(&created), [Owner::apply("a")]);
     assert_eq!(
         created["spec"]["type"], "ClusterIP",
         "defaults exist without an owner"
     );
     assert_eq!(
         owned_by(&created, "a"),
-        json!({"f:spec": {"f:clusterIP": {}, "f:ports": {
-            "k:{\"port\":80,\"protocol\":\"TCP\"}": {".": {}, "f:name": {}, "f:port": {}},
-            "k:{\"port\":81,\"protocol\":\"TCP\"}": {".": {}, "f:name": {}, "f:port": {}},
-        }}})
+        json!({
+            "f:spec": {
+                "f:clusterIP": {},
+                "f:ports": {
+                    "k:{\"port\":80,\"protocol\":\"TCP\"}": {".": {}, "f:name": {}, "f:port": {}},
+                    "k:{\"port\":81,\"protocol\":\"TCP\"}": {".": {}, "f:name": {}, "f:port": {}},
+                },
+            },
+        })
     );
 
-    let (code, reapplied) = apply(&server, "a", "", spec.clone()).await;
-    assert_eq!((code, &reapplied), (200, &created), "not even a revision");
+    let reapplied = apply(&server, "a", "", spec.clone()).await.assert_code(200);
+    assert_eq!(reapplied, created, "not even a revision");
+
     let mut fewer_ports = spec.clone();
     fewer_ports["spec"]["ports"].as_array_mut().unwrap().pop();
-    let (_, pruned) = apply(&server, "a", "", fewer_ports).await;
+    let pruned = apply(&server, "a", "", fewer_ports).await.body;
     assert_eq!(
         pruned["spec"]["ports"],
         json!([{"name": "http", "port": 80, "protocol": "TCP", "targetPort": 80}]),
@@ -210,36 +270,35 @@ async fn conflicts_name_the_owner_and_force_takes() {
         )
         .await;
 
-    let (code, conflict) = apply(&server, "b", "", target_port_patch(9090)).await;
-    let field = ".spec.ports[port=80,protocol=\"TCP\"].targetPort";
-    assert_eq!(
-        (code, conflict),
-        (
-            409,
-            json!({
-                "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure", "reason": "Conflict",
-                "code": 409,
-                "message": format!("Apply failed with 1 conflict: conflict with \"kubectl-create\" using v1: {field}"),
-                "details": {"causes": [{
-                    "reason": "FieldManagerConflict", "message": "conflict with \"kubectl-create\" using v1",
-                    "field": field,
-                }]},
-            })
-        )
-    );
+    let conflict = apply(&server, "b", "", target_port_patch(9090))
+        .await
+        .assert_code(409);
 
-    let (code, forced) = apply(&server, "b", "&force=true", target_port_patch(9090)).await;
-    assert_eq!(
-        (code, forced["spec"]["ports"][0]["targetPort"].as_i64()),
-        (200, Some(9090))
-    );
+    let field = ".spec.ports[port=80,protocol=\"TCP\"].targetPort";
+    let conflict_with = "conflict with \"kubectl-create\" using v1";
+    let expected = json!({
+        "kind": "Status",
+        "apiVersion": "v1",
+        "metadata": {},
+        "status": "Failure",
+        "reason": "Conflict",
+        "code": 409,
+        "message": format!("Apply failed with 1 conflict: {conflict_with}: {field}"),
+        "details": {
+            "causes": [{"reason": "FieldManagerConflict", "message": conflict_with, "field": field}],
+        },
+    });
+    assert_eq!(conflict, expected);
+
+    let forced = apply(&server, "b", "&force=true", target_port_patch(9090))
+        .await
+        .assert_code(200);
+    assert_eq!(forced["spec"]["ports"][0]["targetPort"], 9090);
 
     let ports =
         &owned_by(&forced, "kubectl-create")["f:spec"]["f:ports"]["k:{\"port\":80,\"protocol\":\"TCP\"}"];
-    assert_eq!(
-        (ports.get("f:targetPort"), ports.get("f:port")),
-        (None, Some(&json!({})))
-    );
+    assert_eq!(ports.get("f:targetPort"), None);
+    assert_eq!(ports.get("f:port"), Some(&json!({})));
 
     server.stop().await;
 }
@@ -249,33 +308,31 @@ async fn an_apply_needs_a_manager_and_only_applies_can_be_forced() {
     let server = TestServer::start().await;
     let valid = json!({"spec": {"clusterIP": "10.96.1.1", "ports": [{"port": 80}]}});
     let path = format!("{SERVICES}/web");
-    let (code, refused) = server
+    let refused = server
         .http(Method::PATCH, &path, APPLY, service(valid.clone()).to_string())
-        .await;
-    assert_eq!(code, 422);
+        .await
+        .assert_code(422);
     assert_eq!(
-        (&refused["message"], &refused["details"]),
-        (
-            &json!(
-                "PatchOptions.meta.k8s.io \"\" is invalid: fieldManager: Required value: is required for apply patch"
-            ),
-            &json!({"group": "meta.k8s.io", "kind": "PatchOptions", "causes": [{
-                "reason": "FieldValueRequired", "field": "fieldManager",
+        refused["message"],
+        "PatchOptions.meta.k8s.io \"\" is invalid: fieldManager: Required value: is required for apply patch"
+    );
+    assert_eq!(
+        refused["details"],
+        json!({
+            "group": "meta.k8s.io",
+            "kind": "PatchOptions",
+            "causes": [{
+                "reason": "FieldValueRequired",
+                "field": "fieldManager",
                 "message": "Required value: is required for apply patch",
-            }]})
-        )
+            }],
+        })
     );
 
-    let (code, refused) = server
+    let reply = server
         .http(Method::PATCH, &format!("{path}?force=true"), MERGE, "{}")
         .await;
-    assert_eq!(code, 422);
-    assert!(
-        refused["message"]
-            .as_str()
-            .unwrap()
-            .contains("may not be specified for non-apply patch")
-    );
+    reply.assert_refused(422, "may not be specified for non-apply patch");
 
     server.stop().await;
 }
@@ -299,37 +356,30 @@ async fn invalid_applies_are_refused_in_kubernetes_words() {
         (
             json!({"metadata": {"uid": "x"}}),
             409,
-            "Operation cannot be fulfilled on services \"web\": uid mismatch: the provided object specified uid x, and \
-             no existing object was found",
+            "Operation cannot be fulfilled on services \"web\": uid mismatch: the provided object \
+             specified uid x, and no existing object was found",
         ),
         (
             json!({"spec": {"foo": 1}}),
             500,
-            "failed to create typed patch object (/web; /v1, Kind=Service): .spec.foo: field not declared in schema",
+            "failed to create typed patch object (/web; /v1, Kind=Service): .spec.foo: field not declared \
+             in schema",
         ),
     ] {
         let mut object = valid.clone();
         merge_patch(&mut object, patch);
-        let (actual, refused) = apply(&server, "a", "", object).await;
-        assert_eq!(
-            (actual, refused["message"].as_str().unwrap()),
-            (code, expected),
-            "{refused}"
-        );
+        let refused = apply(&server, "a", "", object).await.assert_code(code);
+        assert_eq!(refused["message"], expected, "{refused}");
     }
 
-    let (_, created) = apply(&server, "a", "", valid.clone()).await;
+    let created = apply(&server, "a", "", valid.clone()).await.body;
     let mut old = valid;
     old["metadata"] = json!({"resourceVersion": "1", "labels": {"x": "y"}});
-    let (code, refused) = apply(&server, "a", "", old.clone()).await;
-    assert_eq!(
-        (code, refused["reason"].as_str().unwrap()),
-        (409, "Conflict"),
-        "a revision is a condition"
-    );
+    let refused = apply(&server, "a", "", old.clone()).await.assert_code(409);
+    assert_eq!(refused["reason"], "Conflict", "a revision is a condition");
 
     old["metadata"]["resourceVersion"] = created["metadata"]["resourceVersion"].clone();
-    assert_eq!(apply(&server, "a", "", old).await.0, 200);
+    assert_eq!(apply(&server, "a", "", old).await.code, 200);
 
     server.stop().await;
 }
@@ -347,33 +397,40 @@ async fn the_status_is_applied_separately() {
 
     let status = service(json!({
         "spec": {"type": "NodePort"},
-        "status": {"conditions": [{
-            "type": "Ready", "status": "True", "reason": "Fine", "message": "", "lastTransitionTime": "2026-11-27T00:00:00Z",
-        }]},
+        "status": {
+            "conditions": [{
+                "type": "Ready",
+                "status": "True",
+                "reason": "Fine",
+                "message": "",
+                "lastTransitionTime": "2026-11-27T00:00:00Z",
+            }],
+        },
     }));
     let path = format!("{SERVICES}/web/status?fieldManager=b");
 
-    let (code, with_status) = server.http(Method::PATCH, &path, APPLY, status.to_string()).await;
-    assert_eq!(code, 200, "{with_status}");
+    let with_status = server
+        .http(Method::PATCH, &path, APPLY, status.to_string())
+        .await
+        .assert_code(200);
+    assert_eq!(with_status["spec"]["type"], "ClusterIP");
+    assert_eq!(with_status["status"]["conditions"][0]["reason"], "Fine");
     assert_eq!(
-        (
-            &with_status["spec"]["type"],
-            &with_status["status"]["conditions"][0]["reason"]
-        ),
-        (&json!("ClusterIP"), &json!("Fine"))
+        owners(&with_status),
+        [Owner::apply("a"), Owner::apply("b").of_status()]
     );
-    assert_eq!(owners(&with_status), ["a Apply", "b Apply status"]);
     assert_eq!(owned_by(&with_status, "b").get("f:spec"), None);
 
     let path = format!("{SERVICES}/gone/status?fieldManager=b");
-    let (code, _) = server
+    let code = server
         .http(
             Method::PATCH,
             &path,
             APPLY,
             status.to_string().replace("web", "gone"),
         )
-        .await;
+        .await
+        .code;
     assert_eq!(code, 404, "a subresource makes nothing");
 
     server.stop().await;
@@ -397,11 +454,11 @@ async fn concurrent_appliers_lose_nothing() {
         .collect();
 
     for task in tasks {
-        let (code, response) = task.await.unwrap();
-        assert!(code == 200 || code == 201, "{response}");
+        let reply = task.await.unwrap();
+        assert!(matches!(reply.code, 200 | 201), "{reply}");
     }
 
-    let (_, all) = server.get(&format!("{SERVICES}/web")).await;
+    let all = server.get(&format!("{SERVICES}/web")).await.body;
     assert_eq!(all["metadata"]["labels"].as_object().unwrap().len(), 12);
     assert_eq!(owners(&all).len(), 12);
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::Method;
 use serde_json::{Value, json};
-use svcnet_apiserver::{ApiServer, peer_token};
+use svcnet_apiserver::{ApiServer, EtcdRoute, peer_token};
 
 use crate::client::Client;
 use crate::harness::{TestServer, config};
@@ -17,7 +17,7 @@ const STANDING: &str = "/svcnet/v1/etcd/standing";
 async fn codes(client: &Client, token: &str) -> Vec<u16> {
     let mut codes = Vec::new();
     for path in [REPORT, JOIN, STANDING] {
-        codes.push(client.send(Method::GET, path, token, &Value::Null).await.0);
+        codes.push(client.get_with_token(path, token).await);
     }
     codes
 }
@@ -28,27 +28,32 @@ async fn only_the_token_of_the_servers_gets_the_ca_of_etcd() {
     let config = config(dir.path());
     let data_dir = config.data_dir.clone();
     let server = ApiServer::start(config).await.unwrap();
-    let server = server.with_managed_etcd(|route| json!({"route": format!("{route:?}")}).to_string());
+    let server =
+        server.with_managed_etcd(|route| json!({"isInvitation": route == EtcdRoute::Invitation}).to_string());
     let server = TestServer::run(dir, server);
 
     let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
     let client = Client::anonymous(&server);
-    let (_, join) = admin.create_token(json!({"role": "join"})).await;
-    let (_, node) = admin.create_token(json!({"role": "node", "node": "n2"})).await;
-    let (_, viewer) = admin.create_token(json!({"role": "viewer"})).await;
+    let join = admin.create_token(json!({"role": "join"})).await;
+    let node = admin.create_token(json!({"role": "node", "node": "n2"})).await;
+    let viewer = admin.create_token(json!({"role": "viewer"})).await;
     let servers = std::fs::read_to_string(data_dir.join("token")).unwrap();
     let peer = peer_token(&data_dir).unwrap();
 
     assert_eq!(codes(&client, servers.trim()).await, [403, 200, 200]);
     assert_eq!(codes(&admin, "").await, [200, 403, 200]);
+
     for token in [&join, &node, &viewer] {
         assert_eq!(codes(&client, token).await, [403, 403, 200]);
     }
     assert_eq!(codes(&client, &peer).await, [401, 401, 200]);
     assert_eq!(codes(&client, "").await, [401, 401, 401]);
 
-    let (_, response) = client.send(Method::GET, JOIN, servers.trim(), &Value::Null).await;
-    assert_eq!(response["route"], "Invitation");
+    let response = client
+        .send(Method::GET, JOIN, servers.trim(), &Value::Null)
+        .await
+        .body;
+    assert_eq!(response["isInvitation"], true);
 
     admin.revoke("server").await;
     assert_eq!(codes(&client, servers.trim()).await, [401, 401, 401]);

@@ -11,21 +11,24 @@ use crate::collect::wait_until;
 use crate::harness::{TestServer, text};
 use crate::webhooks::{CONFIG_MAPS, config_map};
 
-pub struct Scrape(String);
+pub struct Scrape {
+    text: String,
+}
 
 impl Scrape {
     pub async fn fetch(server: &TestServer) -> Self {
-        let (code, _, body) = server.http_raw(Method::GET, "/metrics", &[], "").await;
-        assert_eq!(code, 200);
+        let reply = server.http_raw(Method::GET, "/metrics", &[], "").await;
+        assert_eq!(reply.code, 200);
 
         // Prometheus rejects repeated series and types.
-        let text = text(&body);
+        let text = text(&reply.body);
         let mut seen = BTreeSet::new();
         for line in text.lines() {
-            assert!(seen.insert(line.rsplit_once(' ').unwrap().0), "{line}");
+            let (series, _) = line.rsplit_once(' ').unwrap();
+            assert!(seen.insert(series), "{line}");
         }
 
-        Self(text)
+        Self { text }
     }
 
     /// The sum of the series with these labels, which are given as `a=b c=d`.
@@ -35,7 +38,7 @@ impl Scrape {
             .map(|label| label.replace('=', "=\"") + "\"")
             .collect();
         let mut sum = 0.0;
-        for line in self.0.lines() {
+        for line in self.text.lines() {
             let (series, value) = line.rsplit_once(' ').unwrap();
             let parts: Vec<&str> = series.split(['{', ',', '}']).collect();
             if parts[0] == name && required.iter().all(|label| parts.contains(&label.as_str())) {
@@ -48,11 +51,7 @@ impl Scrape {
 
     #[track_caller]
     fn assert(&self, name: &str, labels: &str, expected: u32) {
-        assert_eq!(
-            self.sum(name, labels).to_string(),
-            expected.to_string(),
-            "{name} {labels}"
-        );
+        assert_eq!(self.sum(name, labels), f64::from(expected), "{name} {labels}");
     }
 }
 
@@ -78,11 +77,13 @@ async fn requests_have_the_labels_of_kubernetes() {
             .await,
         200
     );
+
     let watch = server.watch(&format!("{CONFIG_MAPS}?watch=1")).await;
 
     let scrape = Scrape::fetch(&server).await;
     for labels in [
-        "verb=POST dry_run= group= version=v1 resource=configmaps scope=resource component=apiserver code=201",
+        "verb=POST dry_run= group= version=v1 resource=configmaps scope=resource component=apiserver \
+         code=201",
         "verb=POST dry_run=All resource=configmaps",
         "verb=LIST resource=configmaps scope=namespace code=200",
         "verb=LIST group=apps resource=deployments scope=cluster",
@@ -155,14 +156,17 @@ async fn clients_add_no_labels_and_deleted_kinds_lose_their_series() {
     }
 
     assert_eq!(Client::anonymous(&server).get("/api/v1/secrets").await, 401);
+
     let scrape = Scrape::fetch(&server).await;
-    assert!(!scrape.0.contains("bogus"));
+    assert!(!scrape.text.contains("bogus"));
     scrape.assert("apiserver_request_total", "verb=LIST resource= code=401", 1);
 
     let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     let schema = json!({"openAPIV3Schema": {"type": "object"}});
     let spec = json!({
-        "group": "example.com", "scope": "Cluster", "names": {"plural": "widgets", "kind": "Widget"},
+        "group": "example.com",
+        "scope": "Cluster",
+        "names": {"plural": "widgets", "kind": "Widget"},
         "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
     });
     create(
@@ -173,8 +177,10 @@ async fn clients_add_no_labels_and_deleted_kinds_lose_their_series() {
     .await;
 
     let widget = json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "a"}});
-    let created = async || server.post("/apis/example.com/v1/widgets", &widget).await.0 == 201;
-    wait_until("a widget is created", created).await;
+    wait_until("a widget is created", async || {
+        server.post("/apis/example.com/v1/widgets", &widget).await.code == 201
+    })
+    .await;
 
     let scrape = Scrape::fetch(&server).await;
     scrape.assert(
@@ -191,7 +197,7 @@ async fn clients_add_no_labels_and_deleted_kinds_lose_their_series() {
 
     server.delete(&format!("{definitions}/widgets.example.com")).await;
     wait_until("its series are gone", async || {
-        !Scrape::fetch(&server).await.0.contains("widgets")
+        !Scrape::fetch(&server).await.text.contains("widgets")
     })
     .await;
 

@@ -6,13 +6,16 @@ use http::Method;
 use serde_json::{Value, json};
 
 use crate::actor::{Actor, DEFAULT, create, grant, rule};
-use crate::client::Client;
+use crate::client::{Client, Identity};
 use crate::harness::TestServer;
 
 const TOKENS: &str = "/api/v1/namespaces/default/serviceaccounts/default/token";
 
 fn pod(name: &str, node: &str, overrides: Value) -> Value {
-    let mut pod = json!({"metadata": {"name": name}, "spec": {"nodeName": node, "containers": [{"name": "c", "image": "i"}]}});
+    let mut pod = json!({
+        "metadata": {"name": name},
+        "spec": {"nodeName": node, "containers": [{"name": "c", "image": "i"}]},
+    });
     json_patch::merge(&mut pod, &overrides);
     pod
 }
@@ -26,8 +29,10 @@ fn token_request(pod: &Value, overrides: Value) -> Value {
 }
 
 async fn token_of(actor: &Actor<'_>, pod: &Value, overrides: Value) -> String {
-    let (code, issued) = actor.post(TOKENS, &token_request(pod, overrides)).await;
-    assert_eq!(code, 201, "{issued}");
+    let issued = actor
+        .post(TOKENS, &token_request(pod, overrides))
+        .await
+        .assert_code(201);
     issued["status"]["token"].as_str().unwrap().to_string()
 }
 
@@ -39,34 +44,34 @@ async fn a_node_gets_no_token_for_a_pod_that_it_created() {
     let registered = json!({"metadata": {"annotations": {"svcnet.io/not-for-kubelets": "true"}}});
     let mut with_account = pod("x", "n1", registered.clone());
     with_account["spec"]["serviceAccountName"] = "default".into();
-    assert_eq!(node.post(&pods, &with_account).await.0, 403);
-    assert_eq!(node.post(&pods, &pod("x", "n1", json!({}))).await.0, 403);
+    assert_eq!(node.post(&pods, &with_account).await.code, 403);
+    assert_eq!(node.post(&pods, &pod("x", "n1", json!({}))).await.code, 403);
 
     // A scheduled pod relates the account to the node, so only the pod itself decides.
     create(&server, &pods, pod("scheduled", "n1", json!({}))).await;
-    let (code, own) = node.post(&pods, &pod("x", "n1", registered)).await;
+    let own = node
+        .post(&pods, &pod("x", "n1", registered))
+        .await
+        .assert_code(201);
+    assert_eq!(own["spec"]["serviceAccountName"], "default");
+    assert_eq!(node.post(TOKENS, &token_request(&own, json!({}))).await.code, 400);
     assert_eq!(
-        (code, &own["spec"]["serviceAccountName"]),
-        (201, &json!("default"))
+        server.post(TOKENS, &token_request(&own, json!({}))).await.code,
+        400
     );
-    assert_eq!(node.post(TOKENS, &token_request(&own, json!({}))).await.0, 400);
-    assert_eq!(server.post(TOKENS, &token_request(&own, json!({}))).await.0, 400);
 
     // Without its annotation, the pod is like one that an earlier release let a node create.
     let unmarked = json!({"metadata": {"annotations": null}});
     for path in [format!("{pods}/x"), format!("{pods}/x/status")] {
-        assert_eq!(node.patch(&path, &unmarked).await.0, 403, "{path}");
+        assert_eq!(node.patch(&path, &unmarked).await.code, 403, "{path}");
     }
 
     let media = "application/merge-patch+json";
-    assert_eq!(
-        server
-            .http(Method::PATCH, &format!("{pods}/x"), media, unmarked.to_string())
-            .await
-            .0,
-        200
-    );
-    assert_eq!(node.post(TOKENS, &token_request(&own, json!({}))).await.0, 400);
+    server
+        .http(Method::PATCH, &format!("{pods}/x"), media, unmarked.to_string())
+        .await
+        .assert_code(200);
+    assert_eq!(node.post(TOKENS, &token_request(&own, json!({}))).await.code, 400);
 
     server.stop().await;
 }
@@ -108,7 +113,7 @@ async fn a_node_changes_neither_scheduled_pods_nor_its_own_taints() {
         ("own/status", &running, 200),
     ] {
         assert_eq!(
-            node.patch(&format!("{pods}/{path}"), patch).await.0,
+            node.patch(&format!("{pods}/{path}"), patch).await.code,
             expected,
             "{path} {patch}"
         );
@@ -116,18 +121,21 @@ async fn a_node_changes_neither_scheduled_pods_nor_its_own_taints() {
 
     let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction"});
     assert_eq!(
-        node.post(&format!("{pods}/other/eviction"), &eviction).await.0,
+        node.post(&format!("{pods}/other/eviction"), &eviction).await.code,
         403
     );
+
+    let other = server.get(&format!("{pods}/other")).await.assert_code(200);
+    let mut conditions = other["status"]["conditions"].as_array().into_iter().flatten();
     assert!(
-        !server
-            .get(&format!("{pods}/other"))
-            .await
-            .1
-            .to_string()
-            .contains("DisruptionTarget")
+        conditions.all(|condition| condition["type"] != "DisruptionTarget"),
+        "{other}"
     );
-    assert_eq!(node.post(&format!("{pods}/own/eviction"), &eviction).await.0, 201);
+
+    assert_eq!(
+        node.post(&format!("{pods}/own/eviction"), &eviction).await.code,
+        201
+    );
 
     server.stop().await;
 }
@@ -149,30 +157,25 @@ async fn node_restriction_applies_to_removing_the_last_finalizer() {
 
     let other = format!("{pods}/other");
     let no_grace_period = json!({"gracePeriodSeconds": 0}).to_string();
-    assert_eq!(
-        server
-            .http(Method::DELETE, &other, "application/json", no_grace_period)
-            .await
-            .0,
-        200
-    );
+    server
+        .http(Method::DELETE, &other, "application/json", no_grace_period)
+        .await
+        .assert_code(200);
 
     // The binding is in effect, so only admission can refuse the patches.
     assert_eq!(node.get(&format!("{DEFAULT}/secrets")).await, 200);
+
     let released = json!({"metadata": {"finalizers": null}});
     for path in [other.clone(), format!("{other}/status")] {
-        assert_eq!(node.patch(&path, &released).await.0, 403, "{path}");
+        assert_eq!(node.patch(&path, &released).await.code, 403, "{path}");
     }
 
     let media = "application/merge-patch+json";
-    assert_eq!(
-        server
-            .http(Method::PATCH, &other, media, released.to_string())
-            .await
-            .0,
-        200
-    );
-    assert_eq!(server.get(&other).await.0, 404);
+    server
+        .http(Method::PATCH, &other, media, released.to_string())
+        .await
+        .assert_code(200);
+    assert_eq!(server.get(&other).await.code, 404);
 
     server.stop().await;
 }
@@ -193,8 +196,15 @@ async fn create_pod_with_volumes(server: &TestServer) {
     .await;
 
     let volume = json!({
-        "accessModes": ["ReadWriteOnce"], "capacity": storage, "claimRef": {"namespace": "default", "name": "data"},
-        "csi": {"driver": "d", "volumeHandle": "h", "nodeStageSecretRef": secret_reference("stage"), "controllerPublishSecretRef": secret_reference("attach")},
+        "accessModes": ["ReadWriteOnce"],
+        "capacity": storage,
+        "claimRef": {"namespace": "default", "name": "data"},
+        "csi": {
+            "driver": "d",
+            "volumeHandle": "h",
+            "nodeStageSecretRef": secret_reference("stage"),
+            "controllerPublishSecretRef": secret_reference("attach"),
+        },
     });
     create(
         server,
@@ -235,11 +245,8 @@ async fn a_node_reads_what_its_pods_and_their_volumes_refer_to() {
 
     for (path, expected) in related {
         let path = format!("/api/v1/{path}");
-        assert_eq!(
-            (own.get(&path).await, other.get(&path).await),
-            (expected, 403),
-            "{path}"
-        );
+        assert_eq!(own.get(&path).await, expected, "{path}");
+        assert_eq!(other.get(&path).await, 403, "{path}");
     }
 
     assert_eq!(
@@ -249,25 +256,16 @@ async fn a_node_reads_what_its_pods_and_their_volumes_refer_to() {
 
     let status = format!("{DEFAULT}/persistentvolumeclaims/data/status");
     let expanded = json!({"status": {"capacity": {"storage": "2Gi"}}});
-    assert_eq!(
-        (
-            own.patch(&status, &expanded).await.0,
-            other.patch(&status, &expanded).await.0
-        ),
-        (200, 403)
-    );
-    assert_eq!(
-        own.patch(&status, &json!({"status": {"phase": "Lost"}})).await.0,
-        403
-    );
+    assert_eq!(own.patch(&status, &expanded).await.code, 200);
+    assert_eq!(other.patch(&status, &expanded).await.code, 403);
+    own.patch(&status, &json!({"status": {"phase": "Lost"}}))
+        .await
+        .assert_code(403);
 
-    assert_eq!(
-        server
-            .delete(&format!("{DEFAULT}/pods/p?gracePeriodSeconds=0"))
-            .await
-            .0,
-        200
-    );
+    server
+        .delete(&format!("{DEFAULT}/pods/p?gracePeriodSeconds=0"))
+        .await
+        .assert_code(200);
 
     for (path, _) in related {
         assert_eq!(own.get(&format!("/api/v1/{path}")).await, 403, "{path}");
@@ -330,19 +328,19 @@ async fn tokens_of_pods_are_revoked_with_their_node() {
     let pod = create(&server, &format!("{DEFAULT}/pods"), pod("p", "n2", json!({}))).await;
     let vault = token_request(&pod, json!({"audiences": ["vault"]}));
     assert_eq!(
-        node.post(TOKENS, &vault).await.0,
+        node.post(TOKENS, &vault).await.code,
         403,
         "no volume of the pod has this audience"
     );
-    let code = async |token: &str| client.send(Method::GET, "/api", token, &Value::Null).await.0;
 
     // Twice within a second.
     for _ in 0..2 {
         let token = token_of(&node, &pod, json!({})).await;
-        assert_eq!(code(&token).await, 200);
-        assert_eq!(server.delete("/svcnet/v1/tokens/nodes/n2").await.0, 200);
-        assert_eq!(code(&token).await, 401);
+        assert_eq!(client.get_with_token("/api", &token).await, 200);
+        assert_eq!(server.delete("/svcnet/v1/tokens/nodes/n2").await.code, 200);
+        assert_eq!(client.get_with_token("/api", &token).await, 401);
     }
+
     server.stop().await;
 }
 
@@ -352,20 +350,21 @@ async fn the_default_token_of_a_pod_lasts_a_year() {
     let pod = create(&server, &format!("{DEFAULT}/pods"), pod("p", "n1", json!({}))).await;
     for (requested, expected) in [(3607, 365 * 24 * 3600), (3600, 3600)] {
         let request = token_request(&pod, json!({"expirationSeconds": requested}));
-        let (_, issued) = Actor::node(&server, "n1").post(TOKENS, &request).await;
+        let issued = Actor::node(&server, "n1").post(TOKENS, &request).await.body;
         let status = &issued["status"];
         let claims = URL_SAFE_NO_PAD.decode(status["token"].as_str().unwrap().split('.').nth(1).unwrap());
         let claims: Value = serde_json::from_slice(&claims.unwrap()).unwrap();
-        let since_issue = |second: i64| second - claims["iat"].as_i64().unwrap();
-        assert_eq!(since_issue(claims["exp"].as_i64().unwrap()), expected);
+        let issued_at = claims["iat"].as_i64().unwrap();
+        assert_eq!(claims["exp"].as_i64().unwrap() - issued_at, expected);
 
         let reported: jiff::Timestamp = status["expirationTimestamp"].as_str().unwrap().parse().unwrap();
         assert_eq!(
-            since_issue(reported.as_second()),
+            reported.as_second() - issued_at,
             requested,
             "the kubelet renews it hourly"
         );
     }
+
     server.stop().await;
 }
 
@@ -399,11 +398,11 @@ async fn a_watch_is_closed_when_its_account_is_deleted() {
         .await;
 
     create(&server, &secrets, json!({"metadata": {"name": "before"}})).await;
-    assert_eq!(watch.next_named().await.1, "before");
-    assert_eq!(
-        server.delete(&format!("{DEFAULT}/serviceaccounts/spy")).await.0,
-        200
-    );
+    assert_eq!(watch.next_named().await.name, "before");
+    server
+        .delete(&format!("{DEFAULT}/serviceaccounts/spy"))
+        .await
+        .assert_code(200);
 
     create(&server, &secrets, json!({"metadata": {"name": "after"}})).await;
     assert_eq!(watch.next().await, None);
@@ -415,34 +414,37 @@ fn credential_id(id: &str) -> Value {
     json!({"authentication.kubernetes.io/credential-id": [id]})
 }
 
+/// Asks, as a kubelet does, whether the administrator may read its logs.
+async fn is_allowed(kubelet: &Actor<'_>, groups: &Value, extra: Value) -> bool {
+    let logs = json!({"verb": "get", "resource": "nodes", "subresource": "proxy", "name": "n1"});
+    let spec = json!({"user": "svcnet-admin", "groups": groups, "extra": extra, "resourceAttributes": logs});
+
+    let path = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
+    let review = kubelet.post(path, &json!({"spec": spec})).await.body;
+    review["status"]["allowed"] == true
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn kubelets_learn_that_a_certificate_is_revoked() {
     let server = TestServer::start().await;
     let kubelet = Actor::node(&server, "n1");
-    let is_allowed = async |groups: &Value, extra: Value| {
-        let logs = json!({"verb": "get", "resource": "nodes", "subresource": "proxy", "name": "n1"});
-        let review = json!({"spec": {"user": "svcnet-admin", "groups": groups, "extra": extra, "resourceAttributes": logs}});
-        kubelet
-            .post("/apis/authorization.k8s.io/v1/subjectaccessreviews", &review)
-            .await
-            .1["status"]["allowed"]
-            == true
-    };
 
     let leaked = json!(["system:masters", "system:authenticated"]);
-    assert!(is_allowed(&leaked, Value::Null).await);
+    assert!(is_allowed(&kubelet, &leaked, Value::Null).await);
 
-    assert_eq!(server.delete("/svcnet/v1/tokens/users/svcnet-admin").await.0, 200);
-    assert!(
-        !is_allowed(&leaked, Value::Null).await && !is_allowed(&leaked, credential_id("X509SHA256=00")).await
+    assert_eq!(
+        server.delete("/svcnet/v1/tokens/users/svcnet-admin").await.code,
+        200
     );
-    assert!(is_allowed(&leaked, credential_id("TOKEN=later")).await);
+    assert!(!is_allowed(&kubelet, &leaked, Value::Null).await);
+    assert!(!is_allowed(&kubelet, &leaked, credential_id("X509SHA256=00")).await);
+    assert!(is_allowed(&kubelet, &leaked, credential_id("TOKEN=later")).await);
 
     // The groups of the certificate that replaces it.
     let start = std::time::Instant::now();
     let groups = loop {
         let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
-        let (code, review) = admin
+        let review = admin
             .send(
                 Method::POST,
                 "/apis/authentication.k8s.io/v1/selfsubjectreviews",
@@ -450,14 +452,14 @@ async fn kubelets_learn_that_a_certificate_is_revoked() {
                 &json!({}),
             )
             .await;
-        if code == 201 {
-            break review["status"]["userInfo"]["groups"].clone();
+        if review.code == 201 {
+            break review.body["status"]["userInfo"]["groups"].clone();
         }
         assert!(start.elapsed() < crate::harness::TIMEOUT, "{review}");
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     };
     assert!(
-        is_allowed(&groups, credential_id("X509SHA256=01")).await,
+        is_allowed(&kubelet, &groups, credential_id("X509SHA256=01")).await,
         "{groups}"
     );
 
@@ -467,10 +469,9 @@ async fn kubelets_learn_that_a_certificate_is_revoked() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_from_the_future_is_revoked_too() {
     let server = TestServer::start().await;
-    let read = |name: &str| std::fs::read_to_string(server.path(&format!("data/pki/{name}"))).unwrap();
     let issuer = rcgen::Issuer::from_ca_cert_pem(
-        &read("ca.crt"),
-        rcgen::KeyPair::from_pem(&read("ca.key")).unwrap(),
+        &server.read("data/pki/ca.crt"),
+        rcgen::KeyPair::from_pem(&server.read("data/pki/ca.key")).unwrap(),
     )
     .unwrap();
     let mut params = rcgen::CertificateParams::default();
@@ -489,12 +490,12 @@ async fn a_certificate_from_the_future_is_revoked_too() {
     let certificate = params.signed_by(&key, &issuer).unwrap();
     let client = Client::new(
         &server,
-        Some((certificate.pem().into(), key.serialize_pem().into())),
+        Some(Identity::new(&certificate.pem(), &key)),
         b"http/1.1",
     );
 
     assert_eq!(client.get("/api/v1/services").await, 200);
-    assert_eq!(server.delete("/svcnet/v1/tokens/nodes/shed").await.0, 200);
+    assert_eq!(server.delete("/svcnet/v1/tokens/nodes/shed").await.code, 200);
     assert_eq!(client.get("/api/v1/services").await, 401);
 
     server.stop().await;
@@ -511,16 +512,21 @@ async fn a_node_deletes_only_the_released_volumes_of_its_directories() {
         ("elsewhere", BUILT_IN, "n2", "Delete", "Released", 403),
         ("external", "example.com/disk", "n1", "Delete", "Released", 403),
     ] {
-        let annotations = json!({"pv.kubernetes.io/provisioned-by": provisioner, "volume.kubernetes.io/selected-node": node});
+        let annotations = json!({
+            "pv.kubernetes.io/provisioned-by": provisioner,
+            "volume.kubernetes.io/selected-node": node,
+        });
         let spec = json!({
-            "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "persistentVolumeReclaimPolicy": policy,
+            "accessModes": ["ReadWriteOnce"],
+            "capacity": {"storage": "1Gi"},
+            "persistentVolumeReclaimPolicy": policy,
             "hostPath": {"path": format!("/mnt/volumes/{name}")},
         });
         let volume = json!({"metadata": {"name": name, "annotations": annotations}, "spec": spec});
         let mut volume = create(&server, "/api/v1/persistentvolumes", volume).await;
         let path = format!("/api/v1/persistentvolumes/{name}");
         volume["status"] = json!({"phase": phase});
-        assert_eq!(server.put(&format!("{path}/status"), &volume).await.0, 200);
+        assert_eq!(server.put(&format!("{path}/status"), &volume).await.code, 200);
 
         let is_readable = Actor::node(&server, "n1").get(&path).await == 200;
         assert_eq!(is_readable, provisioner == BUILT_IN && node == "n1", "{name}");

@@ -14,7 +14,9 @@ fn map(name: &str, data: &Value) -> Value {
 
 fn service(name: &str, ip: &str) -> Value {
     json!({
-        "apiVersion": "v1", "kind": "Service", "metadata": {"name": name, "labels": {"app": name}},
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": {"name": name, "labels": {"app": name}},
         "spec": {"clusterIP": ip, "ports": [{"port": 80}]},
     })
 }
@@ -34,80 +36,75 @@ async fn objects_outside_namespaces_lose_a_given_one() {
     let server = TestServer::start().await;
     let classes = "/apis/networking.k8s.io/v1/ingressclasses";
     let class = json!({
-        "apiVersion": "networking.k8s.io/v1", "kind": "IngressClass",
-        "metadata": {"name": "edge", "namespace": "ingress"}, "spec": {"controller": "example.com/ingress"},
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "IngressClass",
+        "metadata": {"name": "edge", "namespace": "ingress"},
+        "spec": {"controller": "example.com/ingress"},
     });
 
-    let (code, created) = server.post(classes, &class).await;
-    assert_eq!(
-        (code, created["metadata"].get("namespace")),
-        (201, None),
-        "{created}"
-    );
+    let created = server.post(classes, &class).await.assert_code(201);
+    assert_eq!(created["metadata"].get("namespace"), None, "{created}");
 
-    let (code, replaced) = server.put(&format!("{classes}/edge"), &class).await;
-    assert_eq!(
-        (code, replaced["metadata"].get("namespace")),
-        (200, None),
-        "{replaced}"
-    );
+    let replaced = server
+        .put(&format!("{classes}/edge"), &class)
+        .await
+        .assert_code(200);
+    assert_eq!(replaced["metadata"].get("namespace"), None, "{replaced}");
 }
 
 #[tokio::test]
 async fn an_object_is_created_read_updated_and_deleted() {
     let server = TestServer::start().await;
-    let (code, created) = server.post(SERVICES, &service("web", "10.96.1.1")).await;
-    assert_eq!(code, 201, "{created}");
+    let created = server
+        .post(SERVICES, &service("web", "10.96.1.1"))
+        .await
+        .assert_code(201);
     assert_eq!(
         created["spec"]["ports"][0]["protocol"], "TCP",
         "defaults are filled in"
     );
     assert_eq!(created["metadata"]["namespace"], "default");
-    assert!(created["metadata"]["uid"].as_str().unwrap().len() == 36);
+    assert_eq!(created["metadata"]["uid"].as_str().unwrap().len(), 36);
 
-    let (code, repeated) = server.post(SERVICES, &service("web", "10.96.1.1")).await;
-    assert_eq!(
-        (code, repeated["reason"].as_str().unwrap()),
-        (409, "AlreadyExists")
-    );
+    let repeated = server
+        .post(SERVICES, &service("web", "10.96.1.1"))
+        .await
+        .assert_code(409);
+    assert_eq!(repeated["reason"], "AlreadyExists");
     assert_eq!(repeated["message"], "services \"web\" already exists");
 
     let object_path = format!("{SERVICES}/web");
-    let (code, actual) = server.get(&object_path).await;
-    assert_eq!((code, &actual), (200, &created));
+    let actual = server.get(&object_path).await.assert_code(200);
+    assert_eq!(actual, created);
 
     let mut changed = actual.clone();
     changed["metadata"]["labels"]["x"] = "y".into();
     changed["status"] = json!({"loadBalancer": {"ingress": [{"ip": "1.2.3.4"}]}});
-    let (code, updated) = server.put(&object_path, &changed).await;
-    assert_eq!(code, 200, "{updated}");
+    let updated = server.put(&object_path, &changed).await.assert_code(200);
     assert_eq!(
         updated["status"]["loadBalancer"],
         json!({}),
         "the status has a subresource of its own"
     );
 
-    let (code, conflict) = server.put(&object_path, &changed).await;
-    assert_eq!(code, 409);
+    let conflict = server.put(&object_path, &changed).await.assert_code(409);
     assert_eq!(
         conflict["message"],
-        "Operation cannot be fulfilled on services \"web\": the object has been modified; please apply your changes to \
-         the latest version and try again"
+        "Operation cannot be fulfilled on services \"web\": the object has been modified; please apply \
+         your changes to the latest version and try again"
     );
 
-    let (code, unchanged) = server.put(&object_path, &updated).await;
+    let unchanged = server.put(&object_path, &updated).await.assert_code(200);
     assert_eq!(
-        (code, &unchanged),
-        (200, &updated),
+        unchanged, updated,
         "a write that changes nothing takes no revision"
     );
 
-    let (code, deleted) = server.delete(&object_path).await;
-    assert_eq!((code, deleted["kind"].as_str()), (200, Some("Service")));
+    let deleted = server.delete(&object_path).await.assert_code(200);
+    assert_eq!(deleted["kind"], "Service");
     assert_eq!(deleted["metadata"]["uid"], created["metadata"]["uid"]);
 
-    let (code, removed) = server.get(&object_path).await;
-    assert_eq!(code, 404);
+    let removed = server.get(&object_path).await.assert_code(404);
     assert_eq!(removed["message"], "services \"web\" not found");
     assert_eq!(removed["details"], json!({"name": "web", "kind": "services"}));
 
@@ -120,27 +117,30 @@ async fn the_status_is_written_separately() {
     server.post(SERVICES, &service("web", "10.96.1.1")).await;
     let status = format!("{SERVICES}/web/status");
     let patch = json!({
-        "spec": {"selector": {"a": "b"}}, "status": {"loadBalancer": {"ingress": [{"ip": "1.2.3.4"}]}},
+        "spec": {"selector": {"a": "b"}},
+        "status": {"loadBalancer": {"ingress": [{"ip": "1.2.3.4"}]}},
     });
 
-    let (code, patched) = server
+    let patched = server
         .http(
             Method::PATCH,
             &status,
             "application/merge-patch+json",
             patch.to_string(),
         )
-        .await;
-    assert_eq!(code, 200, "{patched}");
+        .await
+        .assert_code(200);
     assert_eq!(patched["status"]["loadBalancer"]["ingress"][0]["ip"], "1.2.3.4");
     assert_eq!(patched["spec"].get("selector"), None);
 
-    let (code, actual) = server.get(&status).await;
-    assert_eq!((code, &actual), (200, &patched));
-    let (code, none) = server
+    let actual = server.get(&status).await.assert_code(200);
+    assert_eq!(actual, patched);
+
+    let none = server
         .put(&format!("{MAPS}/x/status"), &map("x", &json!({})))
-        .await;
-    assert_eq!((code, none["reason"].as_str().unwrap()), (404, "NotFound"));
+        .await
+        .assert_code(404);
+    assert_eq!(none["reason"], "NotFound");
 
     server.stop().await;
 }
@@ -157,17 +157,20 @@ async fn pages_of_a_list_have_one_revision() {
     for i in 0..10 {
         let mut object = secret(&format!("m{i}"));
         object["metadata"]["labels"] = json!({"half": (i % 2).to_string()});
-        assert_eq!(server.post(SECRETS, &object).await.0, 201);
+        assert_eq!(server.post(SECRETS, &object).await.code, 201);
     }
 
-    let (_, first) = server.get(&format!("{SECRETS}?limit=4")).await;
+    let first = server.get(&format!("{SECRETS}?limit=4")).await.body;
     assert_eq!(names(&first), ["m0", "m1", "m2", "m3"]);
     assert_eq!(first["metadata"]["remainingItemCount"], 6);
 
     server.post(SECRETS, &secret("m35")).await;
     server.delete(&format!("{SECRETS}/m5")).await;
     let token = first["metadata"]["continue"].as_str().unwrap();
-    let (_, second) = server.get(&format!("{SECRETS}?limit=4&continue={token}")).await;
+    let second = server
+        .get(&format!("{SECRETS}?limit=4&continue={token}"))
+        .await
+        .body;
     assert_eq!(
         names(&second),
         ["m4", "m5", "m6", "m7"],
@@ -180,16 +183,18 @@ async fn pages_of_a_list_have_one_revision() {
     );
 
     let token = second["metadata"]["continue"].as_str().unwrap();
-    let (_, third) = server.get(&format!("{SECRETS}?limit=4&continue={token}")).await;
-    assert_eq!(
-        (names(&third), third["metadata"].get("continue")),
-        (vec!["m8", "m9"], None)
-    );
+    let third = server
+        .get(&format!("{SECRETS}?limit=4&continue={token}"))
+        .await
+        .body;
+    assert_eq!(names(&third), ["m8", "m9"]);
+    assert_eq!(third["metadata"].get("continue"), None);
     assert_eq!(third["metadata"].get("remainingItemCount"), None);
 
-    let (_, odd) = server
+    let odd = server
         .get(&format!("{SECRETS}?labelSelector=half%3D1&limit=2"))
-        .await;
+        .await
+        .body;
     assert_eq!(names(&odd), ["m1", "m3"]);
     assert_eq!(
         odd["metadata"].get("remainingItemCount"),
@@ -198,34 +203,42 @@ async fn pages_of_a_list_have_one_revision() {
     );
 
     let token = odd["metadata"]["continue"].as_str().unwrap();
-    let (_, odd) = server
+    let odd = server
         .get(&format!(
             "{SECRETS}?labelSelector=half%3D1&limit=2&continue={token}"
         ))
-        .await;
+        .await
+        .body;
     assert_eq!(names(&odd), ["m7", "m9"]);
 
-    let (_, selected) = server
+    let selected = server
         .get(&format!("{SECRETS}?fieldSelector=metadata.name%3Dm4"))
-        .await;
+        .await
+        .body;
     assert_eq!(names(&selected), ["m4"]);
 
-    let (code, refused) = server
+    server
         .get(&format!("{SECRETS}?fieldSelector=spec.foo%3Dm4"))
-        .await;
-    assert_eq!(code, 400, "{refused}");
+        .await
+        .assert_code(400);
 
-    let (_, all) = server.get("/api/v1/secrets?limit=500").await;
+    let all = server.get("/api/v1/secrets?limit=500").await.body;
     assert_eq!(names(&all).len(), 10);
 
     // The server itself has created one in kube-system.
-    let (_, all) = server.get("/api/v1/configmaps?limit=500").await;
+    let all = server.get("/api/v1/configmaps?limit=500").await.body;
     assert!(names(&all).contains(&"kube-proxy"), "{all}");
 
-    let (code, refused) = server.get(&format!("{SECRETS}?continue=rubbish")).await;
-    assert_eq!(code, 400, "{refused}");
-    let (code, future) = server.get(&format!("{SECRETS}?resourceVersion=99999999")).await;
-    assert_eq!((code, future["reason"].as_str().unwrap()), (504, "Timeout"));
+    server
+        .get(&format!("{SECRETS}?continue=rubbish"))
+        .await
+        .assert_code(400);
+
+    let future = server
+        .get(&format!("{SECRETS}?resourceVersion=99999999"))
+        .await
+        .assert_code(504);
+    assert_eq!(future["reason"], "Timeout");
 
     server.stop().await;
 }
@@ -235,10 +248,10 @@ async fn bad_bodies_are_refused_with_reasons() {
     let server = TestServer::start().await;
     let mut wrong = service("web", "10.96.1.1");
     wrong["spec"]["prots"] = json!([]);
-    let (code, refused) = server
+    let refused = server
         .post(&format!("{SERVICES}?fieldValidation=Strict"), &wrong)
-        .await;
-    assert_eq!(code, 400);
+        .await
+        .assert_code(400);
 
     let message = refused["message"].as_str().unwrap();
     assert!(
@@ -248,9 +261,12 @@ async fn bad_bodies_are_refused_with_reasons() {
 
     let body = wrong.to_string();
     let headers = [("content-type", "application/json")];
-    let (code, headers, _) = server.http_raw(Method::POST, SERVICES, &headers, body).await;
-    assert_eq!(code, 201);
-    assert_eq!(headers["warning"], "299 - \"unknown field \\\"spec.prots\\\"\"");
+    let reply = server.http_raw(Method::POST, SERVICES, &headers, body).await;
+    assert_eq!(reply.code, 201);
+    assert_eq!(
+        reply.headers["warning"],
+        "299 - \"unknown field \\\"spec.prots\\\"\""
+    );
 
     for (body, media, code) in [
         ("{", "application/json", 400),
@@ -278,15 +294,15 @@ async fn bad_bodies_are_refused_with_reasons() {
             400,
         ),
     ] {
-        let (actual, status) = server.http(Method::POST, SERVICES, media, body).await;
-        assert_eq!(actual, code, "{body} {status}");
-        assert_eq!(status["kind"], "Status", "{body}");
+        let reply = server.http(Method::POST, SERVICES, media, body).await;
+        assert_eq!(reply.code, code, "{body} {reply}");
+        assert_eq!(reply.body["kind"], "Status", "{body}");
     }
 
-    let (code, _) = server
+    server
         .http(Method::POST, SERVICES, "application/json", vec![b' '; 4 << 20])
-        .await;
-    assert_eq!(code, 413);
+        .await
+        .assert_code(413);
 
     server.stop().await;
 }
@@ -295,28 +311,40 @@ async fn bad_bodies_are_refused_with_reasons() {
 async fn yaml_is_read_and_names_are_generated() {
     let server = TestServer::start().await;
     let yaml = "apiVersion: v1\nkind: ConfigMap\nmetadata: {generateName: gen-}\ndata: {a: b}\n";
-    let (code, first) = server.http(Method::POST, MAPS, "application/yaml", yaml).await;
-    assert_eq!(code, 201, "{first}");
-    let (_, second) = server.http(Method::POST, MAPS, "application/yaml", yaml).await;
+    let first = server
+        .http(Method::POST, MAPS, "application/yaml", yaml)
+        .await
+        .assert_code(201);
+    let second = server
+        .http(Method::POST, MAPS, "application/yaml", yaml)
+        .await
+        .body;
     let name = first["metadata"]["name"].as_str().unwrap();
-    assert!(name.starts_with("gen-") && name.len() == 9);
+    assert!(name.starts_with("gen-"));
+    assert_eq!(name.len(), 9);
     assert_ne!(first["metadata"]["name"], second["metadata"]["name"]);
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn a_dry_run_stores_nothing() {
     let server = TestServer::start().await;
-    let (code, created) = server
+    let created = server
         .post(&format!("{MAPS}?dryRun=All"), &map("m", &json!({"a": "b"})))
-        .await;
-    assert_eq!((code, created["data"]["a"].as_str().unwrap()), (201, "b"));
-    assert_eq!(server.get(&format!("{MAPS}/m")).await.0, 404);
+        .await
+        .assert_code(201);
+    assert_eq!(created["data"]["a"], "b");
+    assert_eq!(server.get(&format!("{MAPS}/m")).await.code, 404);
 
     server.post(MAPS, &map("m", &json!({}))).await;
-    let (code, _) = server.delete(&format!("{MAPS}/m?dryRun=All")).await;
-    assert_eq!((code, server.get(&format!("{MAPS}/m")).await.0), (200, 200));
-    assert_eq!(server.delete(&format!("{MAPS}/m?dryRun=Some")).await.0, 422);
+    server
+        .delete(&format!("{MAPS}/m?dryRun=All"))
+        .await
+        .assert_code(200);
+    assert_eq!(server.get(&format!("{MAPS}/m")).await.code, 200);
+    assert_eq!(server.delete(&format!("{MAPS}/m?dryRun=Some")).await.code, 422);
+
     server.stop().await;
 }
 
@@ -324,50 +352,45 @@ async fn a_dry_run_stores_nothing() {
 async fn namespaces_are_deleted_after_their_finalizers() {
     let server = TestServer::start().await;
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "x"}});
-    let (code, created) = server.post("/api/v1/namespaces", &namespace).await;
-    assert_eq!(
-        (code, &created["spec"]["finalizers"]),
-        (201, &json!(["kubernetes"]))
-    );
+    let created = server
+        .post("/api/v1/namespaces", &namespace)
+        .await
+        .assert_code(201);
+    assert_eq!(created["spec"]["finalizers"], json!(["kubernetes"]));
 
     let maps = "/api/v1/namespaces/x/configmaps";
-    assert_eq!(server.post(maps, &map("m", &json!({}))).await.0, 201);
-    let (code, terminating) = server.delete("/api/v1/namespaces/x").await;
-    assert_eq!(
-        (code, terminating["status"]["phase"].as_str().unwrap()),
-        (200, "Terminating")
-    );
+    assert_eq!(server.post(maps, &map("m", &json!({}))).await.code, 201);
 
-    let (code, refused) = server.post(maps, &map("n", &json!({}))).await;
-    assert_eq!(code, 403);
+    let terminating = server.delete("/api/v1/namespaces/x").await.assert_code(200);
+    assert_eq!(terminating["status"]["phase"], "Terminating");
+
+    let refused = server.post(maps, &map("n", &json!({}))).await.assert_code(403);
     assert_eq!(
         refused["message"],
-        "configmaps \"n\" is forbidden: unable to create new content in namespace x because it is being terminated"
+        "configmaps \"n\" is forbidden: unable to create new content in namespace x because it is being \
+         terminated"
     );
 
-    let (code, missing) = server
+    let missing = server
         .post("/api/v1/namespaces/nope/configmaps", &map("n", &json!({})))
-        .await;
-    assert_eq!(
-        (code, missing["message"].as_str().unwrap()),
-        (404, "namespaces \"nope\" not found")
-    );
+        .await
+        .assert_code(404);
+    assert_eq!(missing["message"], "namespaces \"nope\" not found");
 
     // A plain update cannot remove the finalizers.
     let mut finalized = terminating.clone();
     finalized["spec"]["finalizers"] = json!([]);
-    let (_, kept) = server.put("/api/v1/namespaces/x", &finalized).await;
+    let kept = server.put("/api/v1/namespaces/x", &finalized).await.body;
     assert_eq!(kept["spec"]["finalizers"], json!(["kubernetes"]));
 
     finalized["metadata"]["resourceVersion"] = kept["metadata"]["resourceVersion"].clone();
     assert_eq!(
-        server.put("/api/v1/namespaces/x/finalize", &finalized).await.0,
+        server.put("/api/v1/namespaces/x/finalize", &finalized).await.code,
         200
     );
-    assert_eq!(server.get("/api/v1/namespaces/x").await.0, 404);
+    assert_eq!(server.get("/api/v1/namespaces/x").await.code, 404);
 
-    let (code, refused) = server.delete("/api/v1/namespaces/default").await;
-    assert_eq!(code, 403, "{refused}");
+    server.delete("/api/v1/namespaces/default").await.assert_code(403);
 
     server.stop().await;
 }
@@ -380,27 +403,27 @@ async fn finalizers_hold_an_object() {
     server.post(MAPS, &object).await;
     let object_path = format!("{MAPS}/m");
 
-    let (code, terminating) = server.delete(&object_path).await;
-    assert_eq!(code, 200);
+    let terminating = server.delete(&object_path).await.assert_code(200);
     assert!(terminating["metadata"]["deletionTimestamp"].is_string());
 
-    let (_, repeated) = server.delete(&object_path).await;
+    let repeated = server.delete(&object_path).await.body;
     assert_eq!(
         repeated["metadata"]["resourceVersion"],
         terminating["metadata"]["resourceVersion"]
     );
 
     let patch = r#"{"metadata":{"finalizers":["example.com/hold","example.com/more"]}}"#;
-    let (code, refused) = server
+    server
         .http(Method::PATCH, &object_path, "application/merge-patch+json", patch)
-        .await;
-    assert_eq!(code, 422, "{refused}");
+        .await
+        .assert_code(422);
 
     let patch = r#"{"metadata":{"finalizers":null}}"#;
-    let (code, _) = server
+    server
         .http(Method::PATCH, &object_path, "application/merge-patch+json", patch)
-        .await;
-    assert_eq!((code, server.get(&object_path).await.0), (200, 404));
+        .await
+        .assert_code(200);
+    assert_eq!(server.get(&object_path).await.code, 404);
 
     server.stop().await;
 }
@@ -408,29 +431,27 @@ async fn finalizers_hold_an_object() {
 #[tokio::test]
 async fn deletions_check_their_preconditions() {
     let server = TestServer::start().await;
-    let (_, created) = server.post(MAPS, &map("m", &json!({}))).await;
+    let created = server.post(MAPS, &map("m", &json!({}))).await.body;
     let object_path = format!("{MAPS}/m");
     let wrong = r#"{"preconditions":{"uid":"other"}}"#;
 
-    let (code, refused) = server
+    let refused = server
         .http(Method::DELETE, &object_path, "application/json", wrong)
-        .await;
-    assert_eq!((code, refused["reason"].as_str().unwrap()), (409, "Conflict"));
+        .await
+        .assert_code(409);
+    assert_eq!(refused["reason"], "Conflict");
 
     let right =
         json!({"preconditions": {"uid": created["metadata"]["uid"]}, "propagationPolicy": "Background"});
-    assert_eq!(
-        server
-            .http(
-                Method::DELETE,
-                &object_path,
-                "application/json",
-                right.to_string()
-            )
-            .await
-            .0,
-        200
-    );
+    server
+        .http(
+            Method::DELETE,
+            &object_path,
+            "application/json",
+            right.to_string(),
+        )
+        .await
+        .assert_code(200);
 
     for name in ["a", "b", "c"] {
         let mut object = map(name, &json!({}));
@@ -438,10 +459,13 @@ async fn deletions_check_their_preconditions() {
         server.post(MAPS, &object).await;
     }
 
-    let (code, removed) = server.delete(&format!("{MAPS}?labelSelector=x%3Dfalse")).await;
-    assert_eq!((code, names(&removed)), (200, vec!["a", "b"]));
-    assert_eq!(names(&server.get(MAPS).await.1), ["c"]);
-    assert_eq!(server.delete("/api/v1/configmaps").await.0, 405);
+    let removed = server
+        .delete(&format!("{MAPS}?labelSelector=x%3Dfalse"))
+        .await
+        .assert_code(200);
+    assert_eq!(names(&removed), ["a", "b"]);
+    assert_eq!(names(&server.get(MAPS).await.body), ["c"]);
+    assert_eq!(server.delete("/api/v1/configmaps").await.code, 405);
 
     server.stop().await;
 }
@@ -451,30 +475,32 @@ async fn tables_and_metadata_are_served_on_request() {
     let server = TestServer::start().await;
     server.post(SERVICES, &service("web", "10.96.1.1")).await;
     let table = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
-    let (_, _, body) = server
+    let reply = server
         .http_raw(Method::GET, SERVICES, &[("accept", table)], "")
         .await;
-    let document: Value = serde_json::from_slice(&body).unwrap();
+    let document = reply.json();
     assert_eq!(document["kind"], "Table");
     assert_eq!(document["columnDefinitions"][0]["name"], "Name");
     assert_eq!(document["rows"][1]["cells"][0], "web");
     assert_eq!(document["rows"][1]["object"]["kind"], "PartialObjectMetadata");
 
     let partial = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
-    let (_, _, body) = server
+    let reply = server
         .http_raw(Method::GET, SERVICES, &[("accept", partial)], "")
         .await;
-    let document: Value = serde_json::from_slice(&body).unwrap();
-    assert_eq!(
-        (names(&document), document["items"][1].get("spec")),
-        (vec!["kubernetes", "web"], None)
-    );
+    let document = reply.json();
+    assert_eq!(names(&document), ["kubernetes", "web"]);
+    assert_eq!(document["items"][1].get("spec"), None);
 
-    let (_, headers, body) = server
+    let reply = server
         .http_raw(Method::GET, &format!("{SERVICES}?pretty=true"), &[], "")
         .await;
-    assert_eq!(headers["content-type"], "application/json");
-    assert!(body.starts_with(b"{\n  \"kind\": \"ServiceList\",\n  \"apiVersion\""));
+    assert_eq!(reply.headers["content-type"], "application/json");
+    assert!(
+        reply
+            .body
+            .starts_with(b"{\n  \"kind\": \"ServiceList\",\n  \"apiVersion\"")
+    );
 
     server.stop().await;
 }
@@ -488,15 +514,16 @@ async fn long_lists_are_compressed() {
             .await;
     }
 
-    let (_, headers, body) = server
+    let reply = server
         .http_raw(Method::GET, MAPS, &[("accept-encoding", "gzip")], "")
         .await;
-    assert_eq!(headers["content-encoding"], "gzip");
+    assert_eq!(reply.headers["content-encoding"], "gzip");
 
     let mut plain = String::new();
-    std::io::Read::read_to_string(&mut flate2::read::GzDecoder::new(&body[..]), &mut plain).unwrap();
+    std::io::Read::read_to_string(&mut flate2::read::GzDecoder::new(&reply.body[..]), &mut plain).unwrap();
     assert_eq!(names(&serde_json::from_str(&plain).unwrap()).len(), 20);
-    assert!(body.len() < plain.len() / 10);
+    assert!(reply.body.len() < plain.len() / 10);
+
     server.stop().await;
 }
 
@@ -510,38 +537,43 @@ fn client_key_line(text: &str) -> String {
 #[tokio::test]
 async fn objects_survive_a_restart() {
     let server = TestServer::start().await;
-    let (_, created) = server.post(SERVICES, &service("web", "10.96.1.1")).await;
+    let created = server.post(SERVICES, &service("web", "10.96.1.1")).await.body;
     let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "n1"}});
     let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
-    assert_eq!(server.post(leases, &lease).await.0, 201);
+    assert_eq!(server.post(leases, &lease).await.code, 201);
 
     // Leases of other programs' leader elections survive a restart, and deleted ones stay deleted.
     let elections = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
-    let (_, election_lease) = server.post(elections, &lease).await;
+    let election_lease = server.post(elections, &lease).await.body;
     let mut renewed = election_lease.clone();
     renewed["spec"] = json!({"holderIdentity": "me"});
 
-    let (status, election_lease) = server.put(&format!("{elections}/n1"), &renewed).await;
-    assert_eq!(status, 200);
+    let election_lease = server
+        .put(&format!("{elections}/n1"), &renewed)
+        .await
+        .assert_code(200);
     let finished =
         json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "over"}});
-    assert_eq!(server.post(elections, &finished).await.0, 201);
-    assert_eq!(server.delete(&format!("{elections}/over")).await.0, 200);
+    assert_eq!(server.post(elections, &finished).await.code, 201);
+    assert_eq!(server.delete(&format!("{elections}/over")).await.code, 200);
 
     let config = std::fs::read(&server.kubeconfig).unwrap();
     let dir = server.stop().await;
     let server = TestServer::start_with(dir, Vec::new()).await;
-    assert_eq!(server.get(&format!("{SERVICES}/web")).await, (200, created));
     assert_eq!(
-        server.get(&format!("{leases}/n1")).await.0,
+        server.get(&format!("{SERVICES}/web")).await.assert_code(200),
+        created
+    );
+    assert_eq!(
+        server.get(&format!("{leases}/n1")).await.code,
         404,
         "heartbeats are in memory alone"
     );
     assert_eq!(
-        server.get(&format!("{elections}/n1")).await,
-        (200, election_lease)
+        server.get(&format!("{elections}/n1")).await.assert_code(200),
+        election_lease
     );
-    assert_eq!(server.get(&format!("{elections}/over")).await.0, 404);
+    assert_eq!(server.get(&format!("{elections}/over")).await.code, 404);
 
     let before = String::from_utf8(config).unwrap();
     let after = std::fs::read_to_string(&server.kubeconfig).unwrap();
@@ -557,15 +589,16 @@ async fn objects_survive_a_restart() {
 #[tokio::test]
 async fn default_objects_are_restored() {
     let server = TestServer::start().await;
-    let (_, before) = server.get(&format!("{SERVICES}/kubernetes")).await;
+    let before = server.get(&format!("{SERVICES}/kubernetes")).await.body;
     assert_eq!(before["spec"]["clusterIP"], "10.96.0.1");
-    assert_eq!(server.delete(&format!("{SERVICES}/kubernetes")).await.0, 200);
+    assert_eq!(server.delete(&format!("{SERVICES}/kubernetes")).await.code, 200);
 
     let start = std::time::Instant::now();
-    while server.get(&format!("{SERVICES}/kubernetes")).await.0 != 200 {
+    while server.get(&format!("{SERVICES}/kubernetes")).await.code != 200 {
         assert!(start.elapsed() < crate::harness::TIMEOUT);
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
+
     server.stop().await;
 }
 
@@ -576,19 +609,20 @@ async fn updates_create_some_kinds() {
     let mut lease =
         json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "n1"}});
     let object_path = format!("{leases}/n1");
-    assert_eq!(server.put(&object_path, &lease).await.0, 201);
+    assert_eq!(server.put(&object_path, &lease).await.code, 201);
 
     server.delete(&object_path).await;
     lease["metadata"]["resourceVersion"] = "7".into();
     assert_eq!(
-        server.put(&object_path, &lease).await.0,
+        server.put(&object_path, &lease).await.code,
         404,
         "who renews what is lost must see it"
     );
     assert_eq!(
-        server.put(&format!("{MAPS}/m"), &map("m", &json!({}))).await.0,
+        server.put(&format!("{MAPS}/m"), &map("m", &json!({}))).await.code,
         404
     );
+
     server.stop().await;
 }
 
@@ -596,7 +630,10 @@ async fn updates_create_some_kinds() {
 async fn an_idle_server_is_small() {
     let server = TestServer::start().await;
     for i in 0..200 {
-        assert_eq!(server.post(MAPS, &map(&format!("m{i}"), &json!({}))).await.0, 201);
+        assert_eq!(
+            server.post(MAPS, &map(&format!("m{i}"), &json!({}))).await.code,
+            201
+        );
     }
 
     server.get("/openapi/v3/api/v1").await;
@@ -608,26 +645,25 @@ async fn an_idle_server_is_small() {
     // Resident program text depends on the profile and the page cache. This only detects gross errors, the
     // benchmark measures.
     assert!(kib < 12 << 10, "{kib} KiB");
+
     server.stop().await;
 }
 
 #[tokio::test]
 async fn root_paths() {
     let server = TestServer::start().await;
-    let (code, _, body) = server.http_raw(Method::GET, "/readyz?verbose", &[], "").await;
-    let text = String::from_utf8(body.to_vec()).unwrap();
-    assert_eq!(code, 200);
-    assert!(
-        text.contains("[+]store ok") && text.contains("readyz check passed"),
-        "{text}"
-    );
+    let reply = server.http_raw(Method::GET, "/readyz?verbose", &[], "").await;
+    let text = String::from_utf8(reply.body.to_vec()).unwrap();
+    assert_eq!(reply.code, 200);
+    assert!(text.contains("[+]store ok"), "{text}");
+    assert!(text.contains("readyz check passed"), "{text}");
 
-    let (_, _, body) = server.http_raw(Method::GET, "/metrics", &[], "").await;
-    assert!(body.starts_with(b"svcnet_up 1\n"));
-    let (_, api) = server.get("/openapi/v3").await;
+    let reply = server.http_raw(Method::GET, "/metrics", &[], "").await;
+    assert!(reply.body.starts_with(b"svcnet_up 1\n"));
+
+    let api = server.get("/openapi/v3").await.body;
     let path = api["paths"]["api/v1"]["serverRelativeURL"].as_str().unwrap();
-    let (code, document) = server.get(path).await;
-    assert_eq!(code, 200);
+    let document = server.get(path).await.assert_code(200);
     assert!(
         document["components"]["schemas"]
             .get("io.k8s.api.core.v1.Service")
@@ -635,14 +671,15 @@ async fn root_paths() {
     );
 
     let v2 = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
-    let (_, headers, body) = server.http_raw(Method::GET, "/apis", &[("accept", v2)], "").await;
+    let reply = server.http_raw(Method::GET, "/apis", &[("accept", v2)], "").await;
     assert_eq!(
-        headers["content-type"],
+        reply.headers["content-type"],
         "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"
     );
 
-    let groups: Value = serde_json::from_slice(&body).unwrap();
+    let groups = reply.json();
     assert!(names(&groups).contains(&"discovery.k8s.io"));
+
     for (method, path, code) in [
         (Method::GET, "/api/v2", 404),
         (Method::GET, "/api/v1/gadgets", 404),
@@ -653,12 +690,9 @@ async fn root_paths() {
         (Method::GET, "/%ff", 404),
         (Method::GET, "/openapi/v1", 404),
     ] {
-        let (actual, status) = server.http(method, path, "application/json", "").await;
-        assert_eq!(
-            (actual, status["kind"].as_str()),
-            (code, Some("Status")),
-            "{path}"
-        );
+        let reply = server.http(method, path, "application/json", "").await;
+        assert_eq!(reply.code, code, "{path}");
+        assert_eq!(reply.body["kind"], "Status", "{path}");
     }
 
     server.stop().await;

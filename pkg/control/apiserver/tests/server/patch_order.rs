@@ -73,13 +73,13 @@ fn container_patch(index: usize, existing: &Value, rng: &mut StdRng) -> Value {
     patch
 }
 
-fn lists(object: &Value) -> Vec<Value> {
-    let containers = object["template"]["spec"]["containers"]
-        .as_array()
-        .unwrap()
-        .iter();
-    let lists = containers.map(|c| json!([c["name"], c["env"].as_array().cloned().unwrap_or_default()]));
-    lists.chain([object["metadata"]["finalizers"].clone()]).collect()
+fn containers_of(object: &Value) -> &[Value] {
+    object["template"]["spec"]["containers"].as_array().unwrap()
+}
+
+/// An empty list may be omitted.
+fn env_of(container: &Value) -> Vec<Value> {
+    container["env"].as_array().cloned().unwrap_or_default()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -97,28 +97,41 @@ async fn strategic_merge_patches_order_lists_as_kubectl_does() {
         patches.shuffle(&mut rng);
 
         let object = json!({
-            "apiVersion": "v1", "kind": "PodTemplate",
+            "apiVersion": "v1",
+            "kind": "PodTemplate",
             "metadata": {"name": format!("t{seed}"), "finalizers": finalizers(&mut rng)},
             "template": {"spec": {"containers": containers}},
         });
         let patch = json!({
-            "metadata": {"finalizers": finalizers(&mut rng)}, "template": {"spec": {"containers": patches}},
+            "metadata": {"finalizers": finalizers(&mut rng)},
+            "template": {"spec": {"containers": patches}},
         })
         .to_string();
 
         let local = ["patch", "--local", "-f", "-", "-o", "json", "-p", &patch];
         let expected: Value =
             serde_json::from_str(&server.kubectl_with_stdin(&local, &object.to_string()).await).unwrap();
-        let (code, created) = server.post(TEMPLATES, &object).await;
-        assert_eq!(code, 201, "{created}");
+        server.post(TEMPLATES, &object).await.assert_code(201);
 
         let path = format!("{TEMPLATES}/t{seed}");
         let strategic = "application/strategic-merge-patch+json";
-        let (code, patched) = server.http(Method::PATCH, &path, strategic, patch).await;
-        assert_eq!(code, 200, "{patched}");
+        let patched = server
+            .http(Method::PATCH, &path, strategic, patch)
+            .await
+            .assert_code(200);
 
-        for (actual, expected) in lists(&patched).iter().zip(lists(&expected)) {
-            assert_eq!(*actual, expected, "seed {seed}");
+        assert_eq!(
+            patched["metadata"]["finalizers"], expected["metadata"]["finalizers"],
+            "seed {seed}"
+        );
+        assert_eq!(
+            containers_of(&patched).len(),
+            containers_of(&expected).len(),
+            "seed {seed}"
+        );
+        for (actual, expected) in containers_of(&patched).iter().zip(containers_of(&expected)) {
+            assert_eq!(actual["name"], expected["name"], "seed {seed}");
+            assert_eq!(env_of(actual), env_of(expected), "seed {seed}");
         }
     }
 

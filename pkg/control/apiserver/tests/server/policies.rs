@@ -5,9 +5,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::actor::{Actor, RBAC, binding, create, grant, rule};
-use crate::harness::{TIMEOUT, TestServer};
+use crate::harness::{Reply, TIMEOUT, TestServer};
 use crate::webhooks::{
-    CONFIG_MAPS, REGISTRATION, audited_server, config_map, merged, message, rules, warnings_and_annotations,
+    Audited, CONFIG_MAPS, REGISTRATION, audited_server, config_map, create_audited, merged, message, rules,
 };
 
 const POLICIES: &str = "validatingadmissionpolicies";
@@ -40,18 +40,17 @@ async fn install(server: &TestServer, policy_patch: &Value, binding_patch: &Valu
     }
 }
 
-/// The code and the end of the message for a dry run of creating the ConfigMap `a`.
-async fn try_create_config_map(server: &TestServer) -> (u16, String) {
-    let (code, status) = server
+/// Creates the ConfigMap `a` in a dry run.
+async fn try_create_config_map(server: &TestServer) -> Reply {
+    server
         .post(&format!("{CONFIG_MAPS}?dryRun=All"), &config_map("a"))
-        .await;
-    (code, message(&status).trim_start_matches(DENIED).to_string())
+        .await
 }
 
 async fn type_warnings(server: &TestServer, generation: i64) -> Value {
     let checked = async {
         loop {
-            let (_, mut policy) = server.get(&format!("{REGISTRATION}/{POLICIES}/p")).await;
+            let mut policy = server.get(&format!("{REGISTRATION}/{POLICIES}/p")).await.body;
             if policy["status"]["observedGeneration"] == generation {
                 assert!(policy["status"]["typeChecking"].is_object(), "{policy}");
                 return policy["status"]["typeChecking"]["expressionWarnings"].take();
@@ -71,9 +70,11 @@ async fn a_validation_decides_the_code_and_the_message() {
         {"name": "unused", "expression": "object.missing"},
         {"name": "cycle", "expression": "dyn(variables).cycle"},
     ]);
-    let sees_all = "variables.twice == '11' && oldObject == null && request.dryRun && request.operation == 'CREATE' \
+    let sees_all = "variables.twice == '11' && oldObject == null \
+                    && request.dryRun && request.operation == 'CREATE' \
                     && namespaceObject.metadata.name == request.namespace \
-                    && !authorizer.serviceAccount('default', 'default').group('').resource('pods').check('get').allowed()";
+                    && !authorizer.serviceAccount('default', 'default')\
+                    .group('').resource('pods').check('get').allowed()";
 
     for (validation, code, expected) in [
         (json!({"expression": sees_all}), 201, ""),
@@ -112,16 +113,14 @@ async fn a_validation_decides_the_code_and_the_message() {
             &json!({}),
         )
         .await;
-        let (actual, reason) = try_create_config_map(&server).await;
-        assert!(
-            actual == code && reason.ends_with(expected),
-            "{validation}: {actual} {reason}"
-        );
+        let reply = try_create_config_map(&server).await;
+        assert_eq!(reply.code, code, "{validation}: {reply}");
+        assert!(reply.message().ends_with(expected), "{validation}: {reply}");
     }
 
     let failing = json!({"failurePolicy": "Ignore", "validations": [{"expression": "object.x == 1"}]});
     install(&server, &failing, &json!({})).await;
-    assert_eq!(try_create_config_map(&server).await.0, 201);
+    assert_eq!(try_create_config_map(&server).await.code, 201);
 }
 
 fn rules_for_name(name: &str) -> Value {
@@ -165,14 +164,14 @@ async fn both_the_policy_and_the_binding_must_match() {
     ] {
         install(&server, &policy_patch, &json!({"matchResources": resources})).await;
         assert_eq!(
-            try_create_config_map(&server).await.0,
+            try_create_config_map(&server).await.code,
             code,
             "{policy_patch} {resources}"
         );
     }
 
     install(&server, &json!({}), &json!({"policyName": "other"})).await;
-    assert_eq!(try_create_config_map(&server).await.0, 201);
+    assert_eq!(try_create_config_map(&server).await.code, 201);
 }
 
 #[tokio::test]
@@ -186,7 +185,10 @@ async fn every_selected_parameter_object_is_evaluated() {
 
     let spec = json!({
         "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
-        "validations": [{"expression": "object.data.a == params.data.allowed", "messageExpression": "'' + params.metadata.name"}],
+        "validations": [{
+            "expression": "object.data.a == params.data.allowed",
+            "messageExpression": "'' + params.metadata.name",
+        }],
     });
     let missing =
         "failed to configure binding: no params found for policy binding with `Deny` parameterNotFoundAction";
@@ -204,7 +206,10 @@ async fn every_selected_parameter_object_is_evaluated() {
     ] {
         let reference = merged(json!({"parameterNotFoundAction": "Deny"}), &reference);
         install(&server, &spec, &json!({"paramRef": reference})).await;
-        assert_eq!(try_create_config_map(&server).await, (code, expected.to_string()));
+
+        let reply = try_create_config_map(&server).await;
+        assert_eq!(reply.code, code, "{reply}");
+        assert_eq!(reply.message().trim_start_matches(DENIED), expected);
     }
 
     install(
@@ -214,7 +219,8 @@ async fn every_selected_parameter_object_is_evaluated() {
     )
     .await;
 
-    let (_, reason) = try_create_config_map(&server).await;
+    let reply = try_create_config_map(&server).await;
+    let reason = reply.message();
     assert!(
         reason.ends_with("failed to find resource referenced by paramKind: 'example.com/v1, Kind=No'"),
         "{reason}"
@@ -224,7 +230,10 @@ async fn every_selected_parameter_object_is_evaluated() {
 #[tokio::test]
 async fn the_author_must_be_able_to_read_the_parameters() {
     let server = TestServer::start().await;
-    let role = json!({"metadata": {"name": "author"}, "rules": [rule(&["*"], "admissionregistration.k8s.io", &["*"])]});
+    let role = json!({
+        "metadata": {"name": "author"},
+        "rules": [rule(&["*"], "admissionregistration.k8s.io", &["*"])],
+    });
     create(&server, &format!("{RBAC}/clusterroles"), role).await;
     create(
         &server,
@@ -238,20 +247,15 @@ async fn the_author_must_be_able_to_read_the_parameters() {
     let bindings = format!("{REGISTRATION}/{BINDINGS}");
 
     let policy = policy(&json!({"paramKind": {"apiVersion": "v1", "kind": "Secret"}}));
-    let (code, status) = alice.post(&policies, &policy).await;
-    assert!(
-        code == 422 && message(&status).contains("spec.paramKind: Forbidden"),
-        "{status}"
-    );
+    let reply = alice.post(&policies, &policy).await;
+    reply.assert_refused(422, "spec.paramKind: Forbidden");
+
     create(&server, &policies, policy).await;
 
     let reference = json!({"namespace": "default", "name": "a", "parameterNotFoundAction": "Allow"});
     let bound = policy_binding(&json!({"paramRef": reference}));
-    let (code, status) = alice.post(&bindings, &bound).await;
-    assert!(
-        code == 422 && message(&status).contains("spec.paramRef: Forbidden"),
-        "{status}"
-    );
+    let reply = alice.post(&bindings, &bound).await;
+    reply.assert_refused(422, "spec.paramRef: Forbidden");
 
     grant(
         &server,
@@ -260,7 +264,7 @@ async fn the_author_must_be_able_to_read_the_parameters() {
         json!([rule(&["get"], "", &["secrets"])]),
     )
     .await;
-    assert_eq!(alice.post(&bindings, &bound).await.0, 201);
+    assert_eq!(alice.post(&bindings, &bound).await.code, 201);
 }
 
 #[tokio::test]
@@ -281,32 +285,44 @@ async fn failures_can_warn_and_be_audited() {
     let server = audited_server().await;
     let spec = json!({
         "validations": [{"expression": "true"}, {"expression": "false", "message": "no"}],
-        "auditAnnotations": [{"key": "a", "valueExpression": "string(object.data.a)"}, {"key": "b", "valueExpression": "null"}],
+        "auditAnnotations": [
+            {"key": "a", "valueExpression": "string(object.data.a)"},
+            {"key": "b", "valueExpression": "null"},
+        ],
     });
     install(&server, &spec, &json!({"validationActions": ["Warn", "Audit"]})).await;
 
-    let (warnings, annotations) =
-        warnings_and_annotations(&server, CONFIG_MAPS, &config_map("a"), "test").await;
+    let Audited {
+        warnings,
+        annotations,
+    } = create_audited(&server, CONFIG_MAPS, &config_map("a"), "test").await;
     assert_eq!(
         warnings,
         ["299 - \"Validation failed for ValidatingAdmissionPolicy 'p' with binding 'p': no\""]
     );
-    assert_eq!(
-        [&annotations["p/a"], &annotations["p/b"]],
-        [&json!("1"), &Value::Null]
-    );
+    assert_eq!(annotations["p/a"], "1");
+    assert_eq!(annotations["p/b"], Value::Null);
 
     let failure = annotations["validation.policy.admission.k8s.io/validation_failure"]
         .as_str()
         .unwrap();
     assert_eq!(
         serde_json::from_str::<Value>(failure).unwrap(),
-        json!([{"message": "no", "policy": "p", "binding": "p", "expressionIndex": 1, "validationActions": ["Warn", "Audit"]}])
+        json!([{
+            "message": "no",
+            "policy": "p",
+            "binding": "p",
+            "expressionIndex": 1,
+            "validationActions": ["Warn", "Audit"],
+        }])
     );
 }
 
 fn expensive_variable(index: usize) -> Value {
-    json!({"name": format!("v{index}"), "expression": "string(object.data.a).contains(string(object.data.a))"})
+    json!({
+        "name": format!("v{index}"),
+        "expression": "string(object.data.a).contains(string(object.data.a))",
+    })
 }
 
 #[tokio::test]
@@ -328,11 +344,11 @@ async fn variables_count_against_the_budget() {
         )
         .await;
 
-        let (actual, status) = server.post(&format!("{CONFIG_MAPS}?dryRun=All"), &object).await;
-        assert_eq!(actual, code, "{}", message(&status));
+        let reply = server.post(&format!("{CONFIG_MAPS}?dryRun=All"), &object).await;
+        assert_eq!(reply.code, code, "{}", reply.message());
         assert!(
-            code == 201 || message(&status).contains("running out of cost budget"),
-            "{status}"
+            code == 201 || reply.message().contains("running out of cost budget"),
+            "{reply}"
         );
     }
 }
@@ -349,12 +365,12 @@ async fn only_a_policy_that_names_nodes_applies_to_their_own_writes() {
             &json!({}),
         )
         .await;
-        assert_eq!(node.post("/api/v1/nodes", &object).await.0, code);
+        assert_eq!(node.post("/api/v1/nodes", &object).await.code, code);
     }
 
-    assert_eq!(try_create_config_map(&server).await.0, 422);
+    assert_eq!(try_create_config_map(&server).await.code, 422);
     assert_eq!(
-        server.delete(&format!("{REGISTRATION}/{BINDINGS}/p")).await.0,
+        server.delete(&format!("{REGISTRATION}/{BINDINGS}/p")).await.code,
         200
     );
 }
@@ -373,21 +389,26 @@ async fn denied_writes_of_nodes_are_reported_until_the_policy_changes() {
     type_warnings(&server, 1).await;
 
     // A user sees the response.
-    assert_eq!(server.post("/api/v1/nodes", &named_object("n1")).await.0, 422);
-    let (_, status) = Actor::node(&server, "n2")
+    assert_eq!(server.post("/api/v1/nodes", &named_object("n1")).await.code, 422);
+
+    let status = Actor::node(&server, "n2")
         .post("/api/v1/nodes", &named_object("n2"))
-        .await;
+        .await
+        .body;
     let path = "/svcnet/v1/extensions";
     assert_eq!(
-        server.get(path).await.1["denials"],
+        server.get(path).await.body["denials"],
         json!([{
-            "kind": "ValidatingAdmissionPolicy", "policy": "p", "resource": "nodes", "name": "n2",
+            "kind": "ValidatingAdmissionPolicy",
+            "policy": "p",
+            "resource": "nodes",
+            "name": "n2",
             "message": message(&status),
         }])
     );
 
     server.delete(&format!("{REGISTRATION}/{BINDINGS}/p")).await;
-    assert_eq!(server.get(path).await.1["denials"], json!([]));
+    assert_eq!(server.get(path).await.body["denials"], json!([]));
 }
 
 #[tokio::test]
@@ -395,7 +416,9 @@ async fn a_policy_for_leases_stops_neither_heartbeats_nor_elections() {
     let server = audited_server().await;
     let for_leases = json!({"matchConstraints": {"resourceRules": rules("*", "*", "leases")}});
     let policies = format!("{REGISTRATION}/{POLICIES}");
-    let (warnings, _) = warnings_and_annotations(&server, &policies, &policy(&for_leases), "test").await;
+    let warnings = create_audited(&server, &policies, &policy(&for_leases), "test")
+        .await
+        .warnings;
     assert!(warnings[0].contains("does not apply when nodes"), "{warnings:?}");
 
     create(
@@ -413,8 +436,10 @@ async fn a_policy_for_leases_stops_neither_heartbeats_nor_elections() {
         (admin, "default", 422),
     ] {
         let path = format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases");
-        let (actual, body) = writer.post(&path, &json!({"metadata": {"name": "n2"}})).await;
-        assert_eq!(actual, code, "{body}");
+        writer
+            .post(&path, &json!({"metadata": {"name": "n2"}}))
+            .await
+            .assert_code(code);
     }
 }
 
@@ -446,17 +471,14 @@ async fn expressions_are_type_checked_against_built_in_kinds() {
         json!([{"expression": "object.spec.replicas > '1'", "messageExpression": "'' + object.spec.x"}]);
     let admin = Actor::user(&server, "admin").in_group("system:masters");
     let path = format!("{REGISTRATION}/{POLICIES}/p");
-    assert_eq!(
-        admin
-            .patch(&path, &json!({"spec": {"validations": mistyped}}))
-            .await
-            .0,
-        200
-    );
+    admin
+        .patch(&path, &json!({"spec": {"validations": mistyped}}))
+        .await
+        .assert_code(200);
 
     let warnings = type_warnings(&server, 2).await;
-    let expected = "apps/v1, Kind=Deployment: ERROR: <input>:1:22: found no matching overload for '_>_' applied to \
-                    '(int, string)'\n | object.spec.replicas > '1'\n | .....................^\n";
+    let expected = "apps/v1, Kind=Deployment: ERROR: <input>:1:22: found no matching overload for '_>_' \
+                    applied to '(int, string)'\n | object.spec.replicas > '1'\n | .....................^\n";
     assert_eq!(
         warnings[0],
         json!({"fieldRef": "spec.validations[0].expression", "warning": expected})
@@ -472,10 +494,20 @@ fn limit(name: &str, max: i64) -> Value {
 async fn a_custom_kind_is_type_checked_and_can_be_the_parameters() {
     let server = TestServer::start().await;
     let schema = json!({"type": "object", "properties": {"max": {"type": "integer"}}});
-    let definition = json!({"metadata": {"name": "limits.example.com"}, "spec": {
-        "group": "example.com", "scope": "Cluster", "names": {"plural": "limits", "kind": "Limit"},
-        "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}],
-    }});
+    let definition = json!({
+        "metadata": {"name": "limits.example.com"},
+        "spec": {
+            "group": "example.com",
+            "scope": "Cluster",
+            "names": {"plural": "limits", "kind": "Limit"},
+            "versions": [{
+                "name": "v1",
+                "served": true,
+                "storage": true,
+                "schema": {"openAPIV3Schema": schema},
+            }],
+        },
+    });
     create(
         &server,
         "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
@@ -491,7 +523,10 @@ async fn a_custom_kind_is_type_checked_and_can_be_the_parameters() {
     let spec = json!({
         "paramKind": {"apiVersion": "example.com/v1", "kind": "Limit"},
         "matchConstraints": {"resourceRules": rules("example.com", "v1", "limits")},
-        "validations": [{"expression": "object.max <= params.max && object.metadata.name != ''"}, {"expression": "!has(params.min)"}],
+        "validations": [
+            {"expression": "object.max <= params.max && object.metadata.name != ''"},
+            {"expression": "!has(params.min)"},
+        ],
     });
     install(
         &server,
@@ -499,8 +534,8 @@ async fn a_custom_kind_is_type_checked_and_can_be_the_parameters() {
         &json!({"paramRef": {"name": "top", "parameterNotFoundAction": "Deny"}}),
     )
     .await;
-    assert_eq!(server.post(limits, &limit("a", 6)).await.0, 422);
-    assert_eq!(server.post(limits, &limit("a", 5)).await.0, 201);
+    assert_eq!(server.post(limits, &limit("a", 6)).await.code, 422);
+    assert_eq!(server.post(limits, &limit("a", 5)).await.code, 201);
 
     let warnings = type_warnings(&server, 1).await;
     assert_eq!(warnings[0]["fieldRef"], "spec.validations[1].expression");

@@ -11,26 +11,25 @@ use crate::harness::{TestServer, read_until};
 const WEB: &str = "/api/v1/namespaces/default/services/web:80/proxy/";
 const POD: &str = "/api/v1/namespaces/default/pods/web:80/proxy/";
 
+async fn assert_get_fails(server: &TestServer, path: &str, code: u16, message: &str) {
+    let status = server.get(path).await.assert_code(code);
+    assert_eq!(status["message"], message);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_proxy_leads_to_pods_alone() {
     let server = TestServer::start().await;
-    let message = async |path: &str| {
-        let (code, refused) = server.get(path).await;
-        (code, refused["message"].as_str().unwrap_or_default().to_string())
-    };
 
-    assert_eq!(
-        message(WEB).await,
-        (404, "services \"web\" not found".to_string())
-    );
+    assert_get_fails(&server, WEB, 404, "services \"web\" not found").await;
 
     let core = "/api/v1/namespaces/default";
     let service = json!({"metadata": {"name": "web"}, "spec": {"ports": [{"port": 80}]}});
-    assert_eq!(server.post(&format!("{core}/services"), &service).await.0, 201);
+    assert_eq!(server.post(&format!("{core}/services"), &service).await.code, 201);
 
-    let no_endpoints = (503, "no endpoints available for service \"web\"".to_string());
-    assert_eq!(message(WEB).await, no_endpoints);
-    let (_, headers, _) = server.http_raw(Method::GET, WEB, &[], "").await;
+    let no_endpoints = "no endpoints available for service \"web\"";
+    assert_get_fails(&server, WEB, 503, no_endpoints).await;
+
+    let headers = server.http_raw(Method::GET, WEB, &[], "").await.headers;
     assert!(
         !headers.contains_key("retry-after"),
         "kubectl would repeat the request"
@@ -38,27 +37,26 @@ async fn the_proxy_leads_to_pods_alone() {
 
     // An address without a Pod, as any user who may write EndpointSlices could choose it.
     let slice = json!({
-        "metadata": {"name": "web", "labels": {"kubernetes.io/service-name": "web"}}, "addressType": "IPv4",
-        "endpoints": [{"addresses": ["192.0.2.1"]}], "ports": [{"port": 80}],
+        "metadata": {"name": "web", "labels": {"kubernetes.io/service-name": "web"}},
+        "addressType": "IPv4",
+        "endpoints": [{"addresses": ["192.0.2.1"]}],
+        "ports": [{"port": 80}],
     });
     let slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
-    assert_eq!(server.post(slices, &slice).await.0, 201);
-    assert_eq!(message(WEB).await, no_endpoints);
+    assert_eq!(server.post(slices, &slice).await.code, 201);
+    assert_get_fails(&server, WEB, 503, no_endpoints).await;
 
     let pod = json!({"metadata": {"name": "web"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
-    assert_eq!(server.post(&format!("{core}/pods"), &pod).await.0, 201);
-    assert_eq!(
-        message(POD).await,
-        (503, "pod \"web\" has no address yet".to_string())
-    );
+    assert_eq!(server.post(&format!("{core}/pods"), &pod).await.code, 201);
+    assert_get_fails(&server, POD, 503, "pod \"web\" has no address yet").await;
 
     let status = json!({"status": {"podIP": "127.0.0.1", "podIPs": [{"ip": "127.0.0.1"}]}}).to_string();
     let merge = "application/merge-patch+json";
     let patched = server
         .http(Method::PATCH, &format!("{core}/pods/web/status"), merge, status)
         .await;
-    assert_eq!(patched.0, 200, "{}", patched.1);
-    assert_eq!(message(POD).await, (400, "address not allowed".to_string()));
+    assert_eq!(patched.code, 200, "{patched}");
+    assert_get_fails(&server, POD, 400, "address not allowed").await;
 
     server.stop().await;
 }
@@ -70,20 +68,19 @@ async fn only_administrators_use_the_proxy() {
         let headers = [("impersonate-user", user), ("impersonate-group", group)];
         for path in [WEB, POD] {
             for method in [Method::GET, Method::POST, Method::OPTIONS] {
-                let (code, _, _) = server.http_raw(method.clone(), path, &headers, "").await;
+                let code = server.http_raw(method.clone(), path, &headers, "").await.code;
                 assert_eq!(code, 403, "{user} {method} {path}");
             }
         }
     }
 
     let relative = WEB.trim_end_matches('/');
-    let (code, headers, _) = server
+    let reply = server
         .http_raw(Method::GET, &format!("{relative}?a=b"), &[], "")
         .await;
-    assert_eq!(
-        (code, headers["location"].to_str().unwrap()),
-        (301, &*format!("{WEB}?a=b"))
-    );
+    assert_eq!(reply.code, 301);
+    assert_eq!(reply.headers["location"], format!("{WEB}?a=b"));
+
     server.stop().await;
 }
 
@@ -114,29 +111,44 @@ async fn all_methods_are_forwarded_and_links_point_through_the_proxy() {
     tokio::spawn(serve_pages(listener));
     let addresses = json!([{"type": "InternalIP", "address": "127.0.0.1"}]);
     let node = json!({"metadata": {"name": "n1"}, "status": {"addresses": addresses}});
-    assert_eq!(server.post("/api/v1/nodes", &node).await.0, 201);
+    assert_eq!(server.post("/api/v1/nodes", &node).await.code, 201);
 
-    let request = async |method: &str, path: &str| {
-        server
-            .http_raw(method.parse().unwrap(), &format!("{proxy}{path}"), &[], "")
-            .await
-    };
-
-    for method in ["DELETE", "GET", "OPTIONS", "PATCH", "POST", "PUT"] {
-        let (code, headers, page) = request(method, "/a").await;
-        assert_eq!(code, 200, "{method}");
-        assert_eq!(page, format!("<a href=\"{proxy}/next\">{method} /a</a>"));
-        assert!(!headers.contains_key("access-control-allow-origin"));
+    for method in [
+        Method::DELETE,
+        Method::GET,
+        Method::OPTIONS,
+        Method::PATCH,
+        Method::POST,
+        Method::PUT,
+    ] {
+        let reply = server
+            .http_raw(method.clone(), &format!("{proxy}/a"), &[], "")
+            .await;
+        assert_eq!(reply.code, 200, "{method}");
+        assert_eq!(reply.body, format!("<a href=\"{proxy}/next\">{method} /a</a>"));
+        assert!(!reply.headers.contains_key("access-control-allow-origin"));
     }
 
-    assert_eq!(request("HEAD", "/a").await.0, 200);
-    assert_eq!(request("OPTIONS", "").await.0, 200);
-    assert_eq!(request("TRACE", "/a").await.0, 405);
-    assert_eq!(
-        request("GET", "/old").await.1["location"],
-        format!("{proxy}/new?a=b")
-    );
-    assert_eq!(request("GET", "/text").await.2, "<a href=\"/next\">GET /text</a>");
+    for (method, path, code) in [
+        (Method::HEAD, "/a", 200),
+        (Method::OPTIONS, "", 200),
+        (Method::TRACE, "/a", 405),
+    ] {
+        let reply = server
+            .http_raw(method.clone(), &format!("{proxy}{path}"), &[], "")
+            .await;
+        assert_eq!(reply.code, code, "{method}");
+    }
+
+    let redirect = server
+        .http_raw(Method::GET, &format!("{proxy}/old"), &[], "")
+        .await;
+    assert_eq!(redirect.headers["location"], format!("{proxy}/new?a=b"));
+
+    let plain_text = server
+        .http_raw(Method::GET, &format!("{proxy}/text"), &[], "")
+        .await;
+    assert_eq!(plain_text.body, "<a href=\"/next\">GET /text</a>");
 
     server.stop().await;
 }

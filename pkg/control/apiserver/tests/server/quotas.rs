@@ -18,21 +18,24 @@ fn pod(name: &str) -> Value {
 }
 
 async fn create_quota(server: &TestServer, spec: Value) {
-    let (code, quota) = server
+    server
         .post(QUOTAS, &json!({"metadata": {"name": "q"}, "spec": spec}))
-        .await;
-    assert_eq!(code, 201, "{quota}");
+        .await
+        .assert_code(201);
 }
 
 async fn patch(server: &TestServer, path: &str, patch: Value) -> u16 {
     let merge = "application/merge-patch+json";
-    server.http(Method::PATCH, path, merge, patch.to_string()).await.0
+    server
+        .http(Method::PATCH, path, merge, patch.to_string())
+        .await
+        .code
 }
 
 async fn wait_for_status(server: &TestServer, hard: &Value, used: Value) {
     let status = json!({"hard": hard, "used": used});
     wait_until(&status.to_string(), async || {
-        server.get(&format!("{QUOTAS}/q")).await.1["status"] == status
+        server.get(&format!("{QUOTAS}/q")).await.body["status"] == status
     })
     .await;
 }
@@ -48,13 +51,13 @@ async fn check_concurrent_admission(servers: &[TestServer]) {
             .await
     });
     let responses = futures::future::join_all(creates).await;
-    let refused: Vec<_> = responses.iter().filter(|(code, _)| *code != 201).collect();
+    let refused: Vec<_> = responses.iter().filter(|reply| reply.code != 201).collect();
     assert_eq!(refused.len(), 20, "{refused:?}");
 
-    for (_, status) in refused {
+    for reply in refused {
         let reason =
             "requested: requests.memory=1Gi, used: requests.memory=10Gi, limited: requests.memory=10Gi";
-        assert!(status["message"].as_str().unwrap().ends_with(reason), "{status}");
+        assert!(reply.message().ends_with(reason), "{reply}");
     }
 
     wait_for_status(
@@ -64,8 +67,8 @@ async fn check_concurrent_admission(servers: &[TestServer]) {
     )
     .await;
 
-    assert_eq!(servers[0].delete(PODS).await.0, 200);
-    assert_eq!(servers.last().unwrap().post(PODS, &pod("again")).await.0, 201);
+    assert_eq!(servers[0].delete(PODS).await.code, 200);
+    assert_eq!(servers.last().unwrap().post(PODS, &pod("again")).await.code, 201);
     wait_for_status(&servers[0], &hard, json!({"pods": "1", "requests.memory": "1Gi"})).await;
 }
 
@@ -73,6 +76,7 @@ async fn check_concurrent_admission(servers: &[TestServer]) {
 async fn concurrent_creates_do_not_exceed_a_quota() {
     let server = TestServer::start().await;
     check_concurrent_admission(std::slice::from_ref(&server)).await;
+
     server.stop().await;
 }
 
@@ -97,7 +101,8 @@ async fn servers_on_one_etcd_do_not_exceed_a_quota() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_overwritten_status_is_corrected_and_never_trusted() {
     let server = TestServer::start().await;
-    assert_eq!(server.post(PODS, &pod("a")).await.0, 201);
+    assert_eq!(server.post(PODS, &pod("a")).await.code, 201);
+
     let hard = json!({"pods": "1"});
     create_quota(&server, json!({"hard": hard})).await;
     wait_for_status(&server, &hard, json!({"pods": "1"})).await;
@@ -111,10 +116,21 @@ async fn an_overwritten_status_is_corrected_and_never_trusted() {
             patch(&server, &format!("{QUOTAS}/q/status"), json!({"status": status})).await,
             200
         );
-        assert_eq!(server.post(PODS, &pod("b")).await.0, 403);
+        assert_eq!(server.post(PODS, &pod("b")).await.code, 403);
         wait_for_status(&server, &hard, json!({"pods": "1"})).await;
     }
+
     server.stop().await;
+}
+
+/// Moves a pod into the scope `Terminating`.
+async fn enter_scope(server: &TestServer, name: &str) -> u16 {
+    patch(
+        server,
+        &format!("{PODS}/{name}"),
+        json!({"spec": {"activeDeadlineSeconds": 600}}),
+    )
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -123,23 +139,17 @@ async fn usage_follows_updates_of_pods() {
     let hard = json!({"pods": "1"});
     create_quota(&server, json!({"hard": hard, "scopes": ["Terminating"]})).await;
     for name in ["a", "b"] {
-        assert_eq!(server.post(PODS, &pod(name)).await.0, 201);
+        assert_eq!(server.post(PODS, &pod(name)).await.code, 201);
     }
+
     wait_for_status(&server, &hard, json!({"pods": "0"})).await;
 
-    let enter_scope = async |name: &str| {
-        patch(
-            &server,
-            &format!("{PODS}/{name}"),
-            json!({"spec": {"activeDeadlineSeconds": 600}}),
-        )
-        .await
-    };
-
-    assert_eq!([enter_scope("a").await, enter_scope("b").await], [200, 403]);
+    assert_eq!(enter_scope(&server, "a").await, 200);
+    assert_eq!(enter_scope(&server, "b").await, 403);
 
     let succeeded = json!({"status": {"phase": "Succeeded"}});
     assert_eq!(patch(&server, &format!("{PODS}/a/status"), succeeded).await, 200);
-    assert_eq!(enter_scope("b").await, 200);
+    assert_eq!(enter_scope(&server, "b").await, 200);
+
     server.stop().await;
 }

@@ -10,6 +10,7 @@ use crate::client::Client;
 use crate::harness::{TIMEOUT, TestServer};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
+const JSON: &str = "application/json";
 const APPLY: &str = "application/apply-patch+yaml";
 
 async fn wait_until(description: &str, condition: impl AsyncFn() -> bool) {
@@ -27,7 +28,7 @@ async fn rules_grant_reviews_and_resources_that_are_not_served() {
     let helper = Actor::user(&server, "helper");
     let tokens = "/apis/authentication.k8s.io/v1/tokenreviews";
     let review = json!({"spec": {"token": "x"}});
-    assert_eq!(app.post(tokens, &review).await.0, 403);
+    assert_eq!(app.post(tokens, &review).await.code, 403);
 
     let rules = json!([
         rule(&["create"], "authentication.k8s.io", &["tokenreviews"]),
@@ -35,23 +36,20 @@ async fn rules_grant_reviews_and_resources_that_are_not_served() {
         rule(&["polish"], "example.com", &["gadgets"]),
     ]);
     grant(&server, "app", "app", rules).await;
-    assert_eq!(app.post(tokens, &review).await.0, 201);
-    assert!(app.can("get", "", "nodes/metrics").await && app.can("polish", "example.com", "gadgets").await);
-    assert!(!app.can("get", "", "nodes").await && !app.can("get", "", "nodes/proxy").await);
+    assert_eq!(app.post(tokens, &review).await.code, 201);
+    assert!(app.can("get", "", "nodes/metrics").await);
+    assert!(app.can("polish", "example.com", "gadgets").await);
+    assert!(!app.can("get", "", "nodes").await);
+    assert!(!app.can("get", "", "nodes/proxy").await);
 
     let delegated = binding("helper", "helper", "ClusterRole", "system:auth-delegator");
     create(&server, &format!("{RBAC}/clusterrolebindings"), delegated).await;
-    assert_eq!(helper.post(tokens, &review).await.0, 201);
+    assert_eq!(helper.post(tokens, &review).await.code, 201);
 
     // Bindings add to a built-in role.
     let viewer = Actor::user(&server, "app").in_group("svcnet:viewers");
-    assert_eq!(
-        (
-            viewer.post(tokens, &review).await.0,
-            viewer.get("/api/v1/nodes").await
-        ),
-        (201, 200)
-    );
+    assert_eq!(viewer.post(tokens, &review).await.code, 201);
+    assert_eq!(viewer.get("/api/v1/nodes").await, 200);
 
     server.stop().await;
 }
@@ -74,6 +72,7 @@ async fn paths_are_granted_but_never_the_cluster_api() {
 
     grant(&server, "root", "monitor", json!([rule(&["*"], "*", &["*"])])).await;
     assert_eq!(monitor.get("/svcnet/v1/tokens").await, 200);
+
     server.stop().await;
 }
 
@@ -89,24 +88,21 @@ async fn creating_by_apply_or_put_needs_the_verb_create() {
     .await;
 
     let labeler = Actor::user(&server, "labeler");
-    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "new"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    let pod = json!({
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {"name": "new"},
+        "spec": {"containers": [{"name": "c", "image": "i"}]},
+    });
     let service = json!({"metadata": {"name": "new"}, "spec": {"ports": [{"port": 80}]}});
     let pod_path = format!("{DEFAULT}/pods/new?fieldManager=x");
     let service_path = format!("{DEFAULT}/services/new");
-    let apply = async || labeler.send(Method::PATCH, &pod_path, APPLY, &pod).await;
 
-    let put = async || {
-        labeler
-            .send(Method::PUT, &service_path, "application/json", &service)
-            .await
-    };
+    let applied = labeler.send(Method::PATCH, &pod_path, APPLY, &pod).await;
+    applied.assert_refused(403, "cannot create");
 
-    for (code, refused) in [apply().await, put().await] {
-        assert!(
-            code == 403 && refused["message"].as_str().unwrap().contains("cannot create"),
-            "{refused}"
-        );
-    }
+    let put = labeler.send(Method::PUT, &service_path, JSON, &service).await;
+    put.assert_refused(403, "cannot create");
 
     grant(
         &server,
@@ -115,7 +111,12 @@ async fn creating_by_apply_or_put_needs_the_verb_create() {
         json!([rule(&["create"], "", &["pods", "services"])]),
     )
     .await;
-    assert_eq!((apply().await.0, put().await.0), (201, 201));
+
+    let applied = labeler.send(Method::PATCH, &pod_path, APPLY, &pod).await;
+    assert_eq!(applied.code, 201);
+
+    let put = labeler.send(Method::PUT, &service_path, JSON, &service).await;
+    assert_eq!(put.code, 201);
 
     server.stop().await;
 }
@@ -141,49 +142,45 @@ async fn roles_and_bindings_stay_within_the_writers_permissions() {
     let roles = format!("{RBAC}/namespaces/default/roles");
     let bindings = format!("{RBAC}/namespaces/default/rolebindings");
 
-    assert_eq!(
-        operator
-            .post(&roles, &reader_role("reader", "configmaps"))
-            .await
-            .0,
-        201
-    );
-    assert_eq!(
-        operator
-            .post(&bindings, &binding("reader", "bob", "Role", "reader"))
-            .await
-            .0,
-        201
-    );
+    operator
+        .post(&roles, &reader_role("reader", "configmaps"))
+        .await
+        .assert_code(201);
+    operator
+        .post(&bindings, &binding("reader", "bob", "Role", "reader"))
+        .await
+        .assert_code(201);
 
-    let (code, refused) = operator.post(&roles, &reader_role("thief", "secrets")).await;
+    let refused = operator
+        .post(&roles, &reader_role("thief", "secrets"))
+        .await
+        .assert_code(403);
     assert_eq!(
-        (code, refused["message"].as_str().unwrap()),
-        (
-            403,
-            "roles.rbac.authorization.k8s.io \"thief\" is forbidden: user \"operator\" (groups=[\"system:authenticated\"]) is attempting to \
-             grant RBAC permissions not currently held:\n{APIGroups:[\"\"], Resources:[\"secrets\"], Verbs:[\"get\"]}"
-        )
+        refused["message"],
+        "roles.rbac.authorization.k8s.io \"thief\" is forbidden: user \"operator\" \
+         (groups=[\"system:authenticated\"]) is attempting to grant RBAC permissions not currently \
+         held:\n{APIGroups:[\"\"], Resources:[\"secrets\"], Verbs:[\"get\"]}"
     );
-    assert_eq!(
-        operator
-            .patch(&format!("{roles}/reader"), &reader_role("reader", "secrets"))
-            .await
-            .0,
-        403
-    );
+    operator
+        .patch(&format!("{roles}/reader"), &reader_role("reader", "secrets"))
+        .await
+        .assert_code(403);
 
     let root = binding("root", "operator", "ClusterRole", "cluster-admin");
-    assert_eq!(operator.post(&bindings, &root).await.0, 403);
+    assert_eq!(operator.post(&bindings, &root).await.code, 403);
+
     let later = binding("later", "operator", "ClusterRole", "not-yet");
     assert_eq!(
-        operator.post(&bindings, &later).await.0,
+        operator.post(&bindings, &later).await.code,
         404,
         "the role could get any rules"
     );
 
     let all = json!({"metadata": {"name": "all"}, "aggregationRule": {"clusterRoleSelectors": [{}]}});
-    assert_eq!(operator.post(&format!("{RBAC}/clusterroles"), &all).await.0, 403);
+    assert_eq!(
+        operator.post(&format!("{RBAC}/clusterroles"), &all).await.code,
+        403
+    );
 
     let mut bind = rule(&["bind"], GROUP, &["clusterroles"]);
     bind["resourceNames"] = json!(["view"]);
@@ -194,16 +191,13 @@ async fn roles_and_bindings_stay_within_the_writers_permissions() {
         json!([bind, rule(&["escalate"], GROUP, &["roles"])]),
     )
     .await;
+    operator
+        .post(&bindings, &binding("view", "bob", "ClusterRole", "view"))
+        .await
+        .assert_code(201);
+    assert_eq!(operator.post(&bindings, &root).await.code, 403);
     assert_eq!(
-        operator
-            .post(&bindings, &binding("view", "bob", "ClusterRole", "view"))
-            .await
-            .0,
-        201
-    );
-    assert_eq!(operator.post(&bindings, &root).await.0, 403);
-    assert_eq!(
-        operator.post(&roles, &reader_role("thief", "secrets")).await.0,
+        operator.post(&roles, &reader_role("thief", "secrets")).await.code,
         201
     );
 
@@ -233,8 +227,9 @@ async fn a_patch_that_only_omits_defaults_is_no_escalation() {
         root_binding("carol"),
     )
     .await;
-    assert_eq!(operator.patch(&path, &root_binding("carol")).await.0, 200);
-    assert_eq!(operator.patch(&path, &root_binding("operator")).await.0, 403);
+    assert_eq!(operator.patch(&path, &root_binding("carol")).await.code, 200);
+    assert_eq!(operator.patch(&path, &root_binding("operator")).await.code, 403);
+
     server.stop().await;
 }
 
@@ -283,19 +278,30 @@ async fn default_roles_aggregate_and_are_restored() {
     }
 
     let labels = json!({"rbac.authorization.k8s.io/aggregate-to-view": "true"});
-    let more = json!({"metadata": {"name": "more", "labels": labels}, "rules": [rule(&["list"], "example.com", &["gadgets"])]});
+    let more = json!({
+        "metadata": {"name": "more", "labels": labels},
+        "rules": [rule(&["list"], "example.com", &["gadgets"])],
+    });
     create(&server, &format!("{RBAC}/clusterroles"), more).await;
     wait_until("view and admin include the rule", async || {
         can_list_gadgets(&users[0]).await && can_list_gadgets(&users[2]).await
     })
     .await;
-    assert_eq!(server.delete(&format!("{RBAC}/clusterroles/more")).await.0, 200);
+    assert_eq!(
+        server.delete(&format!("{RBAC}/clusterroles/more")).await.code,
+        200
+    );
+
     wait_until("admin loses the rule", async || {
         !can_list_gadgets(&users[2]).await
     })
     .await;
 
-    assert_eq!(server.delete(&format!("{RBAC}/clusterroles/view")).await.0, 200);
+    assert_eq!(
+        server.delete(&format!("{RBAC}/clusterroles/view")).await.code,
+        200
+    );
+
     wait_until("view is restored", async || {
         users[0].can("list", "", "pods").await
     })
@@ -304,22 +310,23 @@ async fn default_roles_aggregate_and_are_restored() {
     server.stop().await;
 }
 
+/// The status code of a request with a token and impersonation headers.
+async fn impersonate(client: &Client, token: &str, attributes: &[(&str, &str)]) -> u16 {
+    let bearer = format!("Bearer {token}");
+    let headers = [&[("authorization", bearer.as_str())], attributes].concat();
+    client.request(Method::GET, "/api", &headers, "").await.code
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn impersonation_needs_a_rule_for_each_attribute() {
     let server = TestServer::start().await;
-    let (_, token) = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml")
+    let token = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml")
         .create_token(json!({"role": "viewer", "user": "proxy"}))
         .await;
     let client = Client::anonymous(&server);
-    let bearer = format!("Bearer {token}");
-
-    let code = async |more: &[(&str, &str)]| {
-        let headers = [&[("authorization", bearer.as_str())], more].concat();
-        client.request(Method::GET, "/api", &headers, "").await.0
-    };
 
     let account = ("impersonate-user", "system:serviceaccount:default:default");
-    assert_eq!(code(&[account]).await, 403);
+    assert_eq!(impersonate(&client, &token, &[account]).await, 403);
 
     grant(
         &server,
@@ -328,19 +335,32 @@ async fn impersonation_needs_a_rule_for_each_attribute() {
         json!([rule(&["impersonate"], "", &["serviceaccounts"])]),
     )
     .await;
-    assert_eq!(code(&[account]).await, 200);
-    assert_eq!(code(&[("impersonate-user", "svcnet-admin")]).await, 403);
+    assert_eq!(impersonate(&client, &token, &[account]).await, 200);
+    assert_eq!(
+        impersonate(&client, &token, &[("impersonate-user", "svcnet-admin")]).await,
+        403
+    );
 
     for more in [
         ("impersonate-group", "system:masters"),
         ("impersonate-uid", "1"),
         ("impersonate-extra-scopes", "all"),
     ] {
-        assert_eq!(code(&[account, more]).await, 403, "{more:?}");
+        assert_eq!(
+            impersonate(&client, &token, &[account, more]).await,
+            403,
+            "{more:?}"
+        );
     }
 
-    assert_eq!(code(&[("impersonate-group", "system:masters")]).await, 500);
-    assert_eq!(client.request(Method::GET, "/api", &[account], "").await.0, 401);
+    assert_eq!(
+        impersonate(&client, &token, &[("impersonate-group", "system:masters")]).await,
+        500
+    );
+    assert_eq!(
+        client.request(Method::GET, "/api", &[account], "").await.code,
+        401
+    );
 
     server.stop().await;
 }
@@ -354,17 +374,13 @@ async fn a_review_has_no_table_form() {
         (table.to_string(), 406),
         (format!("{table},application/json"), 201),
     ] {
-        let headers = [("accept", accept.as_str()), ("content-type", "application/json")];
+        let headers = [("accept", accept.as_str()), ("content-type", JSON)];
         let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-        let (code, _, body) = server
+        let reply = server
             .http_raw(Method::POST, path, &headers, review.clone())
             .await;
-        assert_eq!(
-            code,
-            expected,
-            "{}",
-            serde_json::from_slice::<Value>(&body).unwrap()
-        );
+        assert_eq!(reply.code, expected, "{}", reply.json());
     }
+
     server.stop().await;
 }

@@ -64,7 +64,8 @@ volumeBindingMode: WaitForFirstConsumer
 reclaimPolicy: Delete
 ";
 
-const APPLY: [&[&str]; 2] = [&["apply", "-f-"], &["apply", "--server-side", "-f-"]];
+const CLIENT_SIDE: &[&str] = &["apply", "-f-"];
+const SERVER_SIDE: &[&str] = &["apply", "--server-side", "-f-"];
 
 /// Returns the warnings.
 async fn kubectl_warnings(server: &TestServer, command: &[&str], manifest: &str) -> String {
@@ -74,26 +75,37 @@ async fn kubectl_warnings(server: &TestServer, command: &[&str], manifest: &str)
     errors
 }
 
-async fn pod_counts(server: &TestServer) -> (Value, Value) {
-    let deployment = server.get(DEPLOYMENT).await.1;
-    let daemon_set = server.get(DAEMON_SET).await.1;
-    (
-        deployment["spec"]["replicas"].clone(),
-        daemon_set["spec"]["template"]["spec"]["nodeSelector"].clone(),
-    )
+async fn controller_replicas(server: &TestServer) -> Value {
+    server.get(DEPLOYMENT).await.body["spec"]["replicas"].take()
+}
+
+async fn speaker_selector(server: &TestServer) -> Value {
+    server.get(DAEMON_SET).await.body["spec"]["template"]["spec"]["nodeSelector"].take()
+}
+
+/// Checks that both workloads of MetalLB run the pods that their manifest asks for.
+async fn assert_metallb_runs(server: &TestServer) {
+    assert_eq!(controller_replicas(server).await, 2);
+    assert_eq!(
+        speaker_selector(server).await,
+        json!({"kubernetes.io/os": "linux"})
+    );
 }
 
 async fn class(server: &TestServer) -> Value {
-    server.get(&format!("{CLASSES}/local-path")).await.1
+    server.get(&format!("{CLASSES}/local-path")).await.body
 }
 
 /// Creates the built-in class, as the volume controller does.
 async fn create_class(server: &TestServer) -> u16 {
     let class = json!({
-        "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "local-path"},
-        "provisioner": "svcnet.io/local-path", "volumeBindingMode": "WaitForFirstConsumer",
+        "apiVersion": "storage.k8s.io/v1",
+        "kind": "StorageClass",
+        "metadata": {"name": "local-path"},
+        "provisioner": "svcnet.io/local-path",
+        "volumeBindingMode": "WaitForFirstConsumer",
     });
-    server.post(CLASSES, &class).await.0
+    server.post(CLASSES, &class).await.code
 }
 
 /// Restarts the server with disabled components, until `check` returns.
@@ -122,25 +134,21 @@ async fn with_disabled(
 
 #[tokio::test]
 async fn workloads_run_no_pods_however_often_they_are_applied() {
-    for [first, second] in [APPLY, [APPLY[1], APPLY[0]]] {
+    for (first, second) in [(CLIENT_SIDE, SERVER_SIDE), (SERVER_SIDE, CLIENT_SIDE)] {
         let server = TestServer::start().await;
         for command in [first, first, second, first] {
             let warnings = kubectl_warnings(&server, command, METALLB).await;
-            assert!(
-                warnings.contains("MetalLB runs no pods") && warnings.contains("--disable loadbalancer"),
-                "{warnings}"
-            );
+            assert!(warnings.contains("MetalLB runs no pods"), "{warnings}");
+            assert!(warnings.contains("--disable loadbalancer"), "{warnings}");
 
-            let (replicas, selector) = pod_counts(&server).await;
-            assert_eq!(
-                (replicas, &selector["svcnet.io/replaced-by"]),
-                (json!(0), &json!("svcnet"))
-            );
+            assert_eq!(controller_replicas(&server).await, 0);
+            assert_eq!(speaker_selector(&server).await["svcnet.io/replaced-by"], "svcnet");
 
             kubectl_warnings(&server, command, CERTIFICATE_JOB).await;
-            let (_, job) = server
+            let job = server
                 .get("/apis/batch/v1/namespaces/ingress-nginx/jobs/create")
-                .await;
+                .await
+                .body;
             assert_eq!(job["spec"]["completions"], 0);
             assert_eq!(
                 job["spec"]["ttlSecondsAfterFinished"], 60,
@@ -160,7 +168,7 @@ async fn workloads_run_no_pods_however_often_they_are_applied() {
             "",
         )
         .await;
-        assert_eq!(pod_counts(&server).await.0, 0);
+        assert_eq!(controller_replicas(&server).await, 0);
     }
 }
 
@@ -168,25 +176,27 @@ async fn workloads_run_no_pods_however_often_they_are_applied() {
 async fn disabling_a_component_resumes_upstream_and_enabling_it_stops_no_pods() {
     let server = TestServer::start().await;
     assert_eq!(create_class(&server).await, 201);
+
     for manifest in [METALLB, CERTIFICATE_JOB, CLASS] {
-        kubectl_warnings(&server, APPLY[0], manifest).await;
+        kubectl_warnings(&server, CLIENT_SIDE, manifest).await;
     }
 
-    let running = (json!(2), json!({"kubernetes.io/os": "linux"}));
     let all = ["loadbalancer", "ingress", "local-storage"];
     let server = with_disabled(server, &all, async |server| {
         wait_until("the class is upstream's", async || {
             class(server).await["provisioner"] == "rancher.io/local-path"
         })
         .await;
-        assert_eq!(pod_counts(server).await, running);
+        assert_metallb_runs(server).await;
 
         for manifest in [METALLB, CERTIFICATE_JOB, CLASS] {
-            assert_eq!(kubectl_warnings(server, APPLY[0], manifest).await, "");
+            assert_eq!(kubectl_warnings(server, CLIENT_SIDE, manifest).await, "");
         }
-        let (_, job) = server
+
+        let job = server
             .get("/apis/batch/v1/namespaces/ingress-nginx/jobs/create")
-            .await;
+            .await
+            .body;
         assert_eq!(job["spec"]["completions"], 1);
 
         kubectl_warnings(server, &["delete", "-f-"], CLASS).await;
@@ -194,9 +204,9 @@ async fn disabling_a_component_resumes_upstream_and_enabling_it_stops_no_pods() 
     })
     .await;
 
-    let warnings = kubectl_warnings(&server, APPLY[0], &METALLB.replace(":v1", ":v2")).await;
+    let warnings = kubectl_warnings(&server, CLIENT_SIDE, &METALLB.replace(":v1", ":v2")).await;
     assert!(warnings.contains("MetalLB competes with"), "{warnings}");
-    assert_eq!(pod_counts(&server).await, running);
+    assert_metallb_runs(&server).await;
 }
 
 #[tokio::test]
@@ -230,7 +240,7 @@ async fn the_storage_class_keeps_its_provisioner_and_returns_after_a_deletion() 
         "Helm"
     );
 
-    for command in [APPLY[1], APPLY[0], APPLY[0], APPLY[1]] {
+    for command in [SERVER_SIDE, CLIENT_SIDE, CLIENT_SIDE, SERVER_SIDE] {
         let warnings = kubectl_warnings(&server, command, CLASS).await;
         assert!(warnings.contains("--disable local-storage"), "{warnings}");
         assert_eq!(class(&server).await["provisioner"], "svcnet.io/local-path");

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::actor::{Actor, DEFAULT, create, grant, rule};
 use crate::collect::wait_until;
-use crate::harness::TestServer;
+use crate::harness::{Reply, TestServer};
 
 const POD: &str = "/api/v1/namespaces/default/pods/p";
 const RESIZE: &str = "/api/v1/namespaces/default/pods/p/resize";
@@ -14,14 +14,18 @@ const STRATEGIC: &str = "application/strategic-merge-patch+json";
 async fn start_with_pod() -> TestServer {
     let server = TestServer::start().await;
     let labels = json!({"topology.kubernetes.io/zone": "east", "kubernetes.io/hostname": "n1"});
-    let node = json!({"metadata": {"name": "n1", "labels": labels}, "status": {"allocatable": {"cpu": "8", "memory": "4Gi"}}});
+    let node = json!({
+        "metadata": {"name": "n1", "labels": labels},
+        "status": {"allocatable": {"cpu": "8", "memory": "4Gi"}},
+    });
     create(&server, "/api/v1/nodes", node).await;
 
     let small = json!({"requests": {"cpu": "1"}});
     let resources =
         json!({"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"cpu": "4", "memory": "2Gi"}});
     let spec = json!({
-        "nodeName": "n1", "containers": [{"name": "a", "image": "i", "resources": resources}],
+        "nodeName": "n1",
+        "containers": [{"name": "a", "image": "i", "resources": resources}],
         "initContainers": [
             {"name": "init", "image": "i", "resources": small},
             {"name": "sidecar", "image": "i", "restartPolicy": "Always", "resources": small},
@@ -36,7 +40,7 @@ async fn start_with_pod() -> TestServer {
     server
 }
 
-async fn patch(server: &TestServer, path: &str, patch: &Value) -> (u16, Value) {
+async fn patch(server: &TestServer, path: &str, patch: &Value) -> Reply {
     server
         .http(Method::PATCH, path, STRATEGIC, patch.to_string())
         .await
@@ -51,19 +55,16 @@ fn cpu(amount: &str) -> Value {
 }
 
 async fn assert_refused(server: &TestServer, change: &Value, code: u16, suffix: &str) {
-    let (actual_code, status) = patch(server, RESIZE, change).await;
-    assert!(
-        actual_code == code && status["message"].as_str().unwrap().ends_with(suffix),
-        "{status}"
-    );
+    let status = patch(server, RESIZE, change).await.assert_code(code);
+    assert!(status["message"].as_str().unwrap().ends_with(suffix), "{status}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_resources_change_and_only_through_the_subresource() {
     let server = start_with_pod().await;
-    assert_eq!(patch(&server, POD, &cpu("2")).await.0, 422);
+    assert_eq!(patch(&server, POD, &cpu("2")).await.code, 422);
 
-    let (_, before) = server.get(RESIZE).await;
+    let before = server.get(RESIZE).await.body;
     let mut desired = before.clone();
     desired["metadata"]["labels"] = json!({"a": "b"});
     desired["spec"]["containers"][0]["image"] = "other".into();
@@ -71,19 +72,17 @@ async fn only_resources_change_and_only_through_the_subresource() {
     desired["spec"]["initContainers"][1]["resources"]["limits"] = json!({"memory": "1Gi"});
     desired["status"]["phase"] = "Failed".into();
 
-    let (code, pod) = server.put(RESIZE, &desired).await;
-    assert_eq!(code, 200, "{pod}");
+    let pod = server.put(RESIZE, &desired).await.assert_code(200);
 
     let mut expected = before["spec"].clone();
     expected["containers"][0]["resources"]["requests"]["cpu"] = "2".into();
     expected["initContainers"][1]["resources"] =
         json!({"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"memory": "1Gi"}});
-    assert_eq!((&pod["spec"], &pod["status"]), (&expected, &before["status"]));
-    assert_eq!(
-        (&pod["metadata"]["generation"], &pod["metadata"]["labels"]),
-        (&json!(2), &before["metadata"]["labels"])
-    );
-    assert_eq!(server.put(RESIZE, &desired).await.0, 409);
+    assert_eq!(pod["spec"], expected);
+    assert_eq!(pod["status"], before["status"]);
+    assert_eq!(pod["metadata"]["generation"], 2);
+    assert_eq!(pod["metadata"]["labels"], before["metadata"]["labels"]);
+    assert_eq!(server.put(RESIZE, &desired).await.code, 409);
 
     let change = cpu("3").to_string();
     let patched = server
@@ -118,7 +117,14 @@ async fn invalid_resizes_are_refused() {
             "spec.containers: Forbidden: containers may not be added or removed on resize",
         ),
         (
-            json!({"spec": {"initContainers": [{"name": "init", "resources": {"requests": {"ephemeral-storage": "3"}}}]}}),
+            json!({
+                "spec": {
+                    "initContainers": [{
+                        "name": "init",
+                        "resources": {"requests": {"ephemeral-storage": "3"}},
+                    }],
+                },
+            }),
             "only cpu and memory resources for init or sidecar containers are mutable",
         ),
     ] {
@@ -127,13 +133,15 @@ async fn invalid_resizes_are_refused() {
 
     let plain = json!({"metadata": {"name": "plain"}, "spec": {"containers": [{"name": "a", "image": "i"}]}});
     create(&server, &format!("{DEFAULT}/pods"), plain).await;
-    let (_, status) = patch(&server, &format!("{DEFAULT}/pods/plain/resize"), &cpu("1")).await;
+    let status = patch(&server, &format!("{DEFAULT}/pods/plain/resize"), &cpu("1"))
+        .await
+        .body;
     let suffix = "\"BestEffort\": Pod QOS Class may not change as a result of resizing";
     assert!(status["message"].as_str().unwrap().ends_with(suffix), "{status}");
 
     // This kubelet does not report the resources of its containers.
     let running = json!({"status": {"containerStatuses": [{"name": "a", "state": {"running": {}}}]}});
-    assert_eq!(patch(&server, &format!("{POD}/status"), &running).await.0, 200);
+    assert_eq!(patch(&server, &format!("{POD}/status"), &running).await.code, 200);
     assert_refused(
         &server,
         &cpu("2"),
@@ -145,37 +153,48 @@ async fn invalid_resizes_are_refused() {
     server.stop().await;
 }
 
+async fn wait_for_usage(server: &TestServer, cpu: &str) {
+    wait_until(cpu, async || {
+        let quota = server.get(&format!("{DEFAULT}/resourcequotas/q")).await.body;
+        quota["status"]["used"]["requests.cpu"] == cpu
+    })
+    .await;
+}
+
+/// Reports the CPU that the container has, as its kubelet does.
+async fn report_cpu(server: &TestServer, amount: &str) {
+    let actual = json!({
+        "name": "a",
+        "allocatedResources": {"cpu": amount},
+        "resources": {"requests": {"cpu": amount}},
+    });
+    let conditions = json!([{"type": "PodResizeInProgress", "status": "True", "observedGeneration": 2}]);
+    let status = json!({
+        "status": {"containerStatuses": [actual], "conditions": conditions, "observedGeneration": 2},
+    });
+    Actor::node(server, "n1")
+        .patch(&format!("{POD}/status"), &status)
+        .await
+        .assert_code(200);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn quotas_charge_the_larger_of_desired_and_actual_resources() {
     let server = start_with_pod().await;
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"requests.cpu": "4"}}});
     create(&server, &format!("{DEFAULT}/resourcequotas"), quota).await;
-    let wait_for_usage = async |amount: &str| {
-        let used =
-            async || server.get(&format!("{DEFAULT}/resourcequotas/q")).await.1["status"]["used"].take();
-        wait_until(amount, async || used().await["requests.cpu"] == amount).await;
-    };
-
-    let report = async |amount: &str| {
-        let actual = json!({"name": "a", "allocatedResources": {"cpu": amount}, "resources": {"requests": {"cpu": amount}}});
-        let conditions = json!([{"type": "PodResizeInProgress", "status": "True", "observedGeneration": 2}]);
-        let status = json!({"status": {"containerStatuses": [actual], "conditions": conditions, "observedGeneration": 2}});
-        let (code, pod) = Actor::node(&server, "n1")
-            .patch(&format!("{POD}/status"), &status)
-            .await;
-        assert_eq!(code, 200, "{pod}");
-    };
 
     let suffix = "requested: requests.cpu=3, used: requests.cpu=2, limited: requests.cpu=4";
     assert_refused(&server, &cpu("4"), 403, suffix).await;
-    assert_eq!(patch(&server, RESIZE, &cpu("3")).await.0, 200);
+    assert_eq!(patch(&server, RESIZE, &cpu("3")).await.code, 200);
 
-    report("3").await;
-    assert_eq!(patch(&server, RESIZE, &cpu("500m")).await.0, 200);
-    wait_for_usage("4").await;
+    report_cpu(&server, "3").await;
+    assert_eq!(patch(&server, RESIZE, &cpu("500m")).await.code, 200);
 
-    report("500m").await;
-    wait_for_usage("1500m").await;
+    wait_for_usage(&server, "4").await;
+
+    report_cpu(&server, "500m").await;
+    wait_for_usage(&server, "1500m").await;
 
     server.stop().await;
 }
@@ -197,7 +216,8 @@ async fn limit_ranges_apply_to_a_resize() {
         "minimum cpu usage per Container is 500m, but request is 100m",
     )
     .await;
-    assert_eq!(patch(&server, RESIZE, &cpu("500m")).await.0, 200);
+    assert_eq!(patch(&server, RESIZE, &cpu("500m")).await.code, 200);
+
     server.stop().await;
 }
 
@@ -210,7 +230,8 @@ async fn resizing_is_a_permission_of_its_own() {
     let node = Actor::node(&server, "n1");
 
     grant(&server, "pods", "alice", json!([rule(&["patch"], "", &["pods"])])).await;
-    assert_eq!(alice.patch(RESIZE, &change).await.0, 403);
+    assert_eq!(alice.patch(RESIZE, &change).await.code, 403);
+
     grant(
         &server,
         "resize",
@@ -218,7 +239,7 @@ async fn resizing_is_a_permission_of_its_own() {
         json!([rule(&["patch"], "", &["pods/resize"])]),
     )
     .await;
-    assert_eq!(alice.patch(RESIZE, &change).await.0, 200);
+    assert_eq!(alice.patch(RESIZE, &change).await.code, 200);
 
     // NodeRestriction overrides a binding.
     grant(
@@ -228,7 +249,7 @@ async fn resizing_is_a_permission_of_its_own() {
         json!([rule(&["patch"], "", &["pods/resize"])]),
     )
     .await;
-    assert_eq!(node.patch(RESIZE, &change).await.0, 403);
+    assert_eq!(node.patch(RESIZE, &change).await.code, 403);
 
     server.stop().await;
 }
@@ -237,11 +258,8 @@ async fn resizing_is_a_permission_of_its_own() {
 async fn the_node_must_be_able_to_apply_a_resize() {
     let server = start_with_pod().await;
     let large = resources(json!({"requests": {"memory": "5Gi"}, "limits": {"memory": "5Gi"}}));
-    let (code, status) = patch(&server, RESIZE, &large).await;
-    assert_eq!(
-        (code, &status["details"]["causes"]),
-        (403, &json!([{"reason": "NodeCapacity"}]))
-    );
+    let status = patch(&server, RESIZE, &large).await.assert_code(403);
+    assert_eq!(status["details"]["causes"], json!([{"reason": "NodeCapacity"}]));
     assert_refused(
         &server,
         &large,
@@ -266,10 +284,10 @@ async fn the_node_must_be_able_to_apply_a_resize() {
 
     let declared = json!({"status": {"declaredFeatures": features}});
     let node = Actor::node(&server, "n1");
-    assert_eq!(node.patch("/api/v1/nodes/n1/status", &declared).await.0, 200);
-    assert_eq!(patch(&server, RESIZE, &init).await.0, 200);
+    assert_eq!(node.patch("/api/v1/nodes/n1/status", &declared).await.code, 200);
+    assert_eq!(patch(&server, RESIZE, &init).await.code, 200);
 
-    let (_, pod) = patch(&server, RESIZE, &shared).await;
+    let pod = patch(&server, RESIZE, &shared).await.body;
     assert_eq!(pod["spec"]["resources"], shared["spec"]["resources"], "{pod}");
 
     for (resources, suffix) in [
@@ -289,22 +307,22 @@ async fn the_node_must_be_able_to_apply_a_resize() {
 async fn a_pod_level_resize_is_charged_until_the_kubelet_has_applied_it() {
     let server = start_with_pod().await;
     let declared = json!({"status": {"declaredFeatures": ["InPlacePodLevelResourcesVerticalScaling"]}});
-    assert_eq!(patch(&server, "/api/v1/nodes/n1/status", &declared).await.0, 200);
+    assert_eq!(
+        patch(&server, "/api/v1/nodes/n1/status", &declared).await.code,
+        200
+    );
 
     let shared = json!({"spec": {"resources": {"requests": {"cpu": "3"}}}});
-    assert_eq!(patch(&server, RESIZE, &shared).await.0, 200);
+    assert_eq!(patch(&server, RESIZE, &shared).await.code, 200);
 
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"requests.cpu": "8"}}});
     create(&server, &format!("{DEFAULT}/resourcequotas"), quota).await;
     for (actual, charged) in [("5", "5"), ("2", "3")] {
         let status = json!({"status": {"resources": {"requests": {"cpu": actual}}}});
-        assert_eq!(patch(&server, &format!("{POD}/status"), &status).await.0, 200);
-        wait_until(charged, async || {
-            let (_, quota) = server.get(&format!("{DEFAULT}/resourcequotas/q")).await;
-            quota["status"]["used"]["requests.cpu"] == charged
-        })
-        .await;
+        assert_eq!(patch(&server, &format!("{POD}/status"), &status).await.code, 200);
+        wait_for_usage(&server, charged).await;
     }
+
     server.stop().await;
 }
 
@@ -312,17 +330,21 @@ async fn a_pod_level_resize_is_charged_until_the_kubelet_has_applied_it() {
 async fn pods_get_the_zone_of_their_node() {
     let server = start_with_pod().await;
     let labels = json!({"topology.kubernetes.io/zone": "claimed"});
-    let pending = json!({"metadata": {"name": "q", "labels": labels}, "spec": {"containers": [{"name": "a", "image": "i"}]}});
+    let pending = json!({
+        "metadata": {"name": "q", "labels": labels},
+        "spec": {"containers": [{"name": "a", "image": "i"}]},
+    });
     create(&server, &format!("{DEFAULT}/pods"), pending).await;
     let binding = json!({"metadata": {"name": "q"}, "target": {"name": "n1"}});
     create(&server, &format!("{DEFAULT}/pods/q/binding"), binding).await;
 
     for name in ["p", "q"] {
-        let (_, pod) = server.get(&format!("{DEFAULT}/pods/{name}")).await;
+        let pod = server.get(&format!("{DEFAULT}/pods/{name}")).await.body;
         assert_eq!(
             pod["metadata"]["labels"],
             json!({"topology.kubernetes.io/zone": "east"})
         );
     }
+
     server.stop().await;
 }

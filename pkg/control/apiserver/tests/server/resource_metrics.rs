@@ -13,20 +13,36 @@ use crate::harness::TestServer;
 const METRICS: &str = "/apis/metrics.k8s.io/v1beta1";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
+fn container_stats(name: &str, time: &str, nano_cores: u64, bytes: u64) -> Value {
+    json!({
+        "name": name,
+        "cpu": {"time": time, "usageNanoCores": nano_cores},
+        "memory": {"workingSetBytes": bytes},
+    })
+}
+
+fn pod_stats(name: &str, containers: &[Value]) -> Value {
+    json!({"podRef": {"namespace": "default", "name": name}, "containers": containers})
+}
+
 /// The kubelet's response. The container of the pod `new` has no CPU rate yet.
-pub const SUMMARY: &str = r#"{
-    "node": {"nodeName": "n1", "cpu": {"time": "2026-01-01T10:00:00Z", "usageNanoCores": 500000000}, "memory": {"workingSetBytes": 1073741824}},
-    "pods": [
-        {"podRef": {"namespace": "default", "name": "web"}, "containers": [
-            {"name": "b", "cpu": {"time": "2026-01-01T10:00:02Z", "usageNanoCores": 2000000}, "memory": {"workingSetBytes": 2097152}},
-            {"name": "a", "cpu": {"time": "2026-01-01T10:00:01Z", "usageNanoCores": 1000000}, "memory": {"workingSetBytes": 1048576}}
-        ]},
-        {"podRef": {"namespace": "default", "name": "new"}, "containers": [{"name": "a", "cpu": {}, "memory": {"workingSetBytes": 1}}]},
-        {"podRef": {"namespace": "default", "name": "elsewhere"}, "containers": [
-            {"name": "a", "cpu": {"time": "2026-01-01T10:00:01Z", "usageNanoCores": 1}, "memory": {"workingSetBytes": 1}}
-        ]}
-    ]
-}"#;
+pub fn summary() -> Value {
+    let web = [
+        container_stats("b", "2026-01-01T10:00:02Z", 2_000_000, 2 << 20),
+        container_stats("a", "2026-01-01T10:00:01Z", 1_000_000, 1 << 20),
+    ];
+    let new = [json!({"name": "a", "cpu": {}, "memory": {"workingSetBytes": 1}})];
+    let elsewhere = [container_stats("a", "2026-01-01T10:00:01Z", 1, 1)];
+
+    json!({
+        "node": {
+            "nodeName": "n1",
+            "cpu": {"time": "2026-01-01T10:00:00Z", "usageNanoCores": 500_000_000},
+            "memory": {"workingSetBytes": 1_073_741_824},
+        },
+        "pods": [pod_stats("web", &web), pod_stats("new", &new), pod_stats("elsewhere", &elsewhere)],
+    })
+}
 
 async fn cluster() -> (TestServer, FakeKubelet) {
     let server = TestServer::start().await;
@@ -47,13 +63,10 @@ async fn cluster() -> (TestServer, FakeKubelet) {
 
         let path = format!("{PODS}/{name}/status");
         let running = r#"{"status": {"phase": "Running"}}"#;
-        assert_eq!(
-            server
-                .http(Method::PATCH, &path, "application/merge-patch+json", running)
-                .await
-                .0,
-            200
-        );
+        server
+            .http(Method::PATCH, &path, "application/merge-patch+json", running)
+            .await
+            .assert_code(200);
     }
 
     (server, kubelet)
@@ -71,6 +84,7 @@ fn names(list: &Value) -> Vec<&str> {
 async fn kubectl_top_shows_what_the_kubelets_report() {
     let (server, kubelet) = cluster().await;
     assert_eq!(kubelet.last_request(), "");
+
     for (command, row) in [
         ("top node n1", "n1 500m 25% 1024Mi 50%"),
         ("top pods", "web 3m 3Mi"),
@@ -100,18 +114,19 @@ async fn only_selected_objects_with_complete_metrics_are_returned() {
         ("namespaces/kube-system/pods", &[]),
     ] {
         assert_eq!(
-            names(&server.get(&format!("{METRICS}/{path}")).await.1),
+            names(&server.get(&format!("{METRICS}/{path}")).await.body),
             expected,
             "{path}"
         );
     }
 
-    let (code, status) = server
+    let status = server
         .get(&format!("{METRICS}/namespaces/default/pods/new"))
-        .await;
+        .await
+        .assert_code(404);
     assert_eq!(
-        (code, &status["message"]),
-        (404, &json!("podmetrics.metrics.k8s.io \"default/new\" not found"))
+        status["message"],
+        "podmetrics.metrics.k8s.io \"default/new\" not found"
     );
 
     for (path, code) in [
@@ -120,7 +135,11 @@ async fn only_selected_objects_with_complete_metrics_are_returned() {
         ("nodes?watch=1", 405),
         ("pods?labelSelector=%3D", 400),
     ] {
-        assert_eq!(server.get(&format!("{METRICS}/{path}")).await.0, code, "{path}");
+        assert_eq!(
+            server.get(&format!("{METRICS}/{path}")).await.code,
+            code,
+            "{path}"
+        );
     }
 }
 
@@ -132,15 +151,13 @@ async fn a_hanging_kubelet_causes_a_warning() {
     node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"] = silent.local_addr().unwrap().port().into();
     create(&server, "/api/v1/nodes", node).await;
 
-    let (code, headers, body) = server
+    let reply = server
         .http_raw(Method::GET, &format!("{METRICS}/nodes"), &[], "")
         .await;
-    assert_eq!(
-        (code, names(&serde_json::from_slice(&body).unwrap())),
-        (200, vec!["n1"])
-    );
+    assert_eq!(reply.code, 200);
+    assert_eq!(names(&reply.json()), ["n1"]);
     assert!(
-        headers["warning"]
+        reply.headers["warning"]
             .to_str()
             .unwrap()
             .contains("cannot get the metrics of node n2")
@@ -169,17 +186,14 @@ async fn an_api_service_takes_over_while_it_exists() {
         .await
         .register(&server, "metrics.k8s.io")
         .await;
-    assert_eq!(server.get(&nodes).await.1["uri"], nodes);
+    assert_eq!(server.get(&nodes).await.body["uri"], nodes);
 
-    assert_eq!(
-        server
-            .delete(&format!("{API_SERVICES}/v1beta1.metrics.k8s.io"))
-            .await
-            .0,
-        200
-    );
+    server
+        .delete(&format!("{API_SERVICES}/v1beta1.metrics.k8s.io"))
+        .await
+        .assert_code(200);
     wait_until("the server answers", async || {
-        server.get(&nodes).await.1["kind"] == "NodeMetricsList"
+        server.get(&nodes).await.body["kind"] == "NodeMetricsList"
     })
     .await;
 }

@@ -24,7 +24,7 @@ fn kubeconfig(server: &TestServer, name: &str, token: &str) -> std::path::PathBu
 
 async fn use_token(server: &mut TestServer, request: Value) -> String {
     let admin = Client::from_kubeconfig(server, "etc/kubeconfig.yaml");
-    let (_, token) = admin.create_token(request).await;
+    let token = admin.create_token(request).await;
     server.user_kubeconfig = Some(kubeconfig(server, "other.yaml", &token));
     token
 }
@@ -58,15 +58,19 @@ async fn administrators_may_do_everything() {
     }
 
     let listed = server.kubectl(&["auth", "can-i", "--list"]).await;
-    assert!(listed.contains("*.*") && listed.contains("[*]"), "{listed}");
+    assert!(listed.contains("*.*"), "{listed}");
+    assert!(listed.contains("[*]"), "{listed}");
+
     let resources = server.kubectl(&["api-resources", "--verbs=create"]).await;
     assert!(resources.contains("selfsubjectaccessreviews"), "{resources}");
 
     let identity = server.kubectl(&["auth", "whoami"]).await;
+    assert!(identity.contains("svcnet-admin"), "{identity}");
     assert!(
-        identity.contains("svcnet-admin") && identity.contains("[system:masters system:authenticated]"),
+        identity.contains("[system:masters system:authenticated]"),
         "{identity}"
     );
+
     server.stop().await;
 }
 
@@ -91,10 +95,8 @@ async fn answers_for_viewers_match_their_rights() {
     }
 
     let listed = server.kubectl(&["auth", "can-i", "--list"]).await;
-    assert!(
-        listed.contains("[get list watch]") && !listed.contains("secrets"),
-        "{listed}"
-    );
+    assert!(listed.contains("[get list watch]"), "{listed}");
+    assert!(!listed.contains("secrets"), "{listed}");
 
     let identity = server.kubectl(&["auth", "whoami", "-o", "json"]).await;
     let identity: Value = serde_json::from_str(&identity).unwrap();
@@ -107,8 +109,8 @@ async fn answers_for_viewers_match_their_rights() {
     let refused = server.kubectl_error(&["get", "secrets"], "").await;
     assert_eq!(
         refused.trim(),
-        "Error from server (Forbidden): secrets is forbidden: User \"alice\" cannot list resource \"secrets\" in API group \
-         \"\" in the namespace \"default\""
+        "Error from server (Forbidden): secrets is forbidden: User \"alice\" cannot list resource \
+         \"secrets\" in API group \"\" in the namespace \"default\""
     );
 
     let refused = server.kubectl_error(&["get", "pods", "--as", "bob"], "").await;
@@ -133,20 +135,19 @@ async fn answers_for_nodes_match_their_rights() {
     let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
     for (name, node) in [("mine", "n1"), ("theirs", "n2")] {
         let pod = json!({
-            "metadata": {"name": name}, "spec": {"nodeName": node, "containers": [{"name": "c", "image": "i"}]},
+            "metadata": {"name": name},
+            "spec": {"nodeName": node, "containers": [{"name": "c", "image": "i"}]},
         });
-        assert_eq!(
-            admin
-                .send(Method::POST, "/api/v1/namespaces/default/pods", "", &pod)
-                .await
-                .0,
-            201
-        );
+        admin
+            .send(Method::POST, "/api/v1/namespaces/default/pods", "", &pod)
+            .await
+            .assert_code(201);
     }
 
     use_token(&mut server, json!({"role": "node", "node": "n1"})).await;
     let own = "no - node \"n1\" may only do this to its own pods";
-    let theirs = "no - pods \"theirs\" is forbidden: node \"n1\" can only delete pods with spec.nodeName set to itself";
+    let theirs = "no - pods \"theirs\" is forbidden: node \"n1\" can only delete pods with spec.nodeName \
+                  set to itself";
     for (query, response) in [
         ("list services -A", "yes"),
         ("update services", "no"),
@@ -179,7 +180,8 @@ async fn answers_for_nodes_match_their_rights() {
 
 fn access_review(user: &str, groups: Value, verb: &str) -> Value {
     json!({
-        "apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview",
+        "apiVersion": "authorization.k8s.io/v1",
+        "kind": "SubjectAccessReview",
         "spec": {"user": user, "groups": groups, "resourceAttributes": {"verb": verb, "resource": "pods"}},
     })
 }
@@ -201,31 +203,35 @@ async fn administrators_ask_about_others() {
 
     let reviews = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
     let viewers = json!(["svcnet:viewers"]);
-    let (code, response) = server
+    let response = server
         .post(reviews, &access_review("alice", viewers.clone(), "list"))
-        .await;
-    assert_eq!((code, &response["status"]), (201, &json!({"allowed": true})));
+        .await
+        .assert_code(201);
+    assert_eq!(response["status"], json!({"allowed": true}));
 
-    let (_, response) = server
+    let response = server
         .post(reviews, &access_review("alice", viewers, "create"))
-        .await;
+        .await
+        .body;
     assert_eq!(response["status"], json!({"allowed": false}));
 
-    let (code, refused) = server.post(reviews, &access_review("", json!([]), "list")).await;
-    assert_eq!(code, 422);
+    let refused = server
+        .post(reviews, &access_review("", json!([]), "list"))
+        .await
+        .assert_code(422);
     assert_eq!(
         refused["message"],
-        "SubjectAccessReview.authorization.k8s.io \"\" is invalid: spec.user: Invalid value: \"\": at least one of user or \
-         group must be specified"
+        "SubjectAccessReview.authorization.k8s.io \"\" is invalid: spec.user: Invalid value: \"\": at \
+         least one of user or group must be specified"
     );
 
-    let (code, refused) = server
+    let refused = server
         .post(
             "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews",
             &json!({"spec": {}}),
         )
-        .await;
-    assert_eq!(code, 422);
+        .await
+        .assert_code(422);
     assert!(
         refused["message"]
             .as_str()
@@ -233,16 +239,16 @@ async fn administrators_ask_about_others() {
             .ends_with("must be specified"),
         "{refused}"
     );
-    assert_eq!(server.get(reviews).await.0, 405);
+    assert_eq!(server.get(reviews).await.code, 405);
 
     let tokens = "/apis/authentication.k8s.io/v1/tokenreviews";
-    let (_, unknown) = server.post(tokens, &json!({"spec": {"token": "x.y"}})).await;
+    let unknown = server.post(tokens, &json!({"spec": {"token": "x.y"}})).await.body;
     assert_eq!(unknown["status"]["error"], "invalid bearer token");
 
-    let (_, token) = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml")
+    let token = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml")
         .create_token(json!({"role": "viewer", "user": "eve"}))
         .await;
-    let (_, known) = server.post(tokens, &json!({"spec": {"token": token}})).await;
+    let known = server.post(tokens, &json!({"spec": {"token": token}})).await.body;
     assert_eq!(known["status"]["authenticated"], true);
     assert_eq!(known["status"]["user"]["username"], "eve");
 
@@ -253,7 +259,7 @@ async fn administrators_ask_about_others() {
         (json!(["vault"]), false),
     ] {
         let spec = json!({"token": token, "audiences": audiences});
-        let (_, review) = server.post(tokens, &json!({"spec": spec})).await;
+        let review = server.post(tokens, &json!({"spec": spec})).await.body;
         let expected = if is_valid { json!([api]) } else { Value::Null };
         assert_eq!(review["status"]["audiences"], expected, "{audiences}");
         assert_eq!(review["status"]["authenticated"] == true, is_valid, "{audiences}");

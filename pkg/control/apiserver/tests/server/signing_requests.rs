@@ -23,7 +23,10 @@ fn request(name: &str, signer: &str, key: &KeyPair, group: impl Into<DnValue>) -
     subject.push(DnType::OrganizationName, "dev");
     subject.push(DnType::CustomDnType(vec![2, 5, 4, 10]), group);
     let pem = params.serialize_request(key).unwrap().pem().unwrap();
-    json!({"metadata": {"name": name}, "spec": {"request": STANDARD.encode(pem), "signerName": signer, "usages": ["client auth"]}})
+    json!({
+        "metadata": {"name": name},
+        "spec": {"request": STANDARD.encode(pem), "signerName": signer, "usages": ["client auth"]},
+    })
 }
 
 fn conditions(types: &[&str]) -> Value {
@@ -34,12 +37,8 @@ fn conditions(types: &[&str]) -> Value {
     json!({"status": {"conditions": conditions}})
 }
 
-fn assert_refused(response: (u16, Value), expected: u16, part: &str) {
-    let (code, status) = response;
-    assert!(
-        code == expected && status["message"].as_str().unwrap().contains(part),
-        "{status}"
-    );
+async fn status_of(server: &TestServer, name: &str) -> Value {
+    server.get(&format!("{REQUESTS}/{name}")).await.body["status"].take()
 }
 
 /// Creates and approves a request. Returns its status once the signer has handled it.
@@ -47,20 +46,22 @@ async fn approve_and_wait(server: &TestServer, request: Value) -> Value {
     let name = request["metadata"]["name"].as_str().unwrap().to_string();
     create(server, REQUESTS, request).await;
     server.kubectl(&["certificate", "approve", &name]).await;
-    let status = async || server.get(&format!("{REQUESTS}/{name}")).await.1["status"].take();
     wait_until("signed", async || {
-        let status = status().await;
+        let status = status_of(server, &name).await;
         status["certificate"].is_string() || status["conditions"][1].is_object()
     })
     .await;
-    status().await
+    status_of(server, &name).await
 }
 
 /// Makes kubectl use the certificate. Returns its lifetime in seconds.
 fn log_in(server: &mut TestServer, status: &Value, key: &KeyPair) -> i64 {
     let mut config: Value =
         serde_saphyr::from_str(&std::fs::read_to_string(&server.kubeconfig).unwrap()).unwrap();
-    config["users"][0]["user"] = json!({"client-certificate-data": status["certificate"], "client-key-data": STANDARD.encode(key.serialize_pem())});
+    config["users"][0]["user"] = json!({
+        "client-certificate-data": status["certificate"],
+        "client-key-data": STANDARD.encode(key.serialize_pem()),
+    });
     write_private(&server.path("alice"), &config.to_string());
     server.user_kubeconfig = Some(server.path("alice"));
 
@@ -68,7 +69,9 @@ fn log_in(server: &mut TestServer, status: &Value, key: &KeyPair) -> i64 {
         parse_x509_pem(&STANDARD.decode(status["certificate"].as_str().unwrap()).unwrap()).unwrap();
     let certificate = pem.parse_x509().unwrap();
     let usage = certificate.extended_key_usage().unwrap().unwrap().value;
-    assert!(usage.client_auth && !usage.server_auth && !certificate.is_ca());
+    assert!(usage.client_auth);
+    assert!(!usage.server_auth);
+    assert!(!certificate.is_ca());
     assert!(certificate.subject_alternative_name().unwrap().is_some());
     certificate.validity().not_after.timestamp() - certificate.validity().not_before.timestamp()
 }
@@ -99,7 +102,8 @@ async fn an_approved_request_creates_a_user_that_can_be_revoked() {
         r#"alice ["dev","ops","system:authenticated"]"#
     );
 
-    assert_eq!(server.delete("/svcnet/v1/tokens/users/alice").await.0, 200);
+    assert_eq!(server.delete("/svcnet/v1/tokens/users/alice").await.code, 200);
+
     server.kubectl_error(&whoami, "").await;
 
     server.user_kubeconfig = None;
@@ -129,21 +133,17 @@ async fn privileged_subjects_are_refused() {
         "svcnet:issued-after:9",
     ] {
         let reason = format!("use of {CLIENT} signer with {group} group is not allowed");
-        assert_refused(
-            server.post(REQUESTS, &request("a", CLIENT, &key, group)).await,
-            403,
-            &reason,
-        );
+        server
+            .post(REQUESTS, &request("a", CLIENT, &key, group))
+            .await
+            .assert_refused(403, &reason);
     }
 
     let bmp_string = DnValue::BmpString("system:masters".try_into().unwrap());
-    assert_refused(
-        server
-            .post(REQUESTS, &request("a", CLIENT, &key, bmp_string))
-            .await,
-        403,
-        "printable strings",
-    );
+    server
+        .post(REQUESTS, &request("a", CLIENT, &key, bmp_string))
+        .await
+        .assert_refused(403, "printable strings");
 
     server.stop().await;
 }
@@ -196,7 +196,7 @@ async fn invalid_requests_are_not_signed() {
     ] {
         let mut invalid = valid.clone();
         invalid["spec"][field] = value;
-        assert_refused(server.post(REQUESTS, &invalid).await, 422, reason);
+        server.post(REQUESTS, &invalid).await.assert_refused(422, reason);
     }
 
     let mut serving = valid.clone();
@@ -209,7 +209,7 @@ async fn invalid_requests_are_not_signed() {
     assert!(status["certificate"].is_null());
 
     let kubelet = request("b", "kubernetes.io/kubelet-serving", &key, "system:nodes").to_string();
-    let (code, headers, _) = server
+    let reply = server
         .http_raw(
             Method::POST,
             REQUESTS,
@@ -217,7 +217,13 @@ async fn invalid_requests_are_not_signed() {
             kubelet,
         )
         .await;
-    assert!(code == 201 && headers["warning"].to_str().unwrap().contains("svcnet signs only"));
+    assert_eq!(reply.code, 201);
+    assert!(
+        reply.headers["warning"]
+            .to_str()
+            .unwrap()
+            .contains("svcnet signs only")
+    );
 
     server.stop().await;
 }
@@ -252,63 +258,51 @@ async fn each_subresource_writes_its_own_part() {
     submitted["spec"]["username"] = "alice".into();
     submitted["spec"]["extra"] = json!({"a": ["b"]});
     submitted["status"] = conditions(&["Approved"])["status"].take();
-    let (_, created) = bob.post(REQUESTS, &submitted).await;
+    let created = bob.post(REQUESTS, &submitted).await.body;
     let spec = &created["spec"];
-    assert_eq!(
-        json!([spec["username"], spec["groups"], spec["extra"]]),
-        json!(["bob", ["system:authenticated"], null])
-    );
+    assert_eq!(spec["username"], "bob");
+    assert_eq!(spec["groups"], json!(["system:authenticated"]));
+    assert_eq!(spec["extra"], Value::Null);
 
     submitted["spec"]["signerName"] = CLIENT.into();
-    let (_, patched) = bob.patch(&request_path, &submitted).await;
-    assert_eq!((&patched["spec"], &patched["status"]), (spec, &json!({})));
+    let patched = bob.patch(&request_path, &submitted).await.body;
+    assert_eq!(patched["spec"], *spec);
+    assert_eq!(patched["status"], json!({}));
 
     let pem = CertificateParams::default().self_signed(&key).unwrap().pem();
     let approve = conditions(&["Approved"]);
-    assert_refused(
-        bob.patch(&approval, &approve).await,
-        403,
-        "user not permitted to approve requests with signerName",
-    );
-    assert_refused(
-        bob.patch(&status, &certificate_patch(&pem)).await,
-        403,
-        "user not permitted to sign requests with signerName",
-    );
+    bob.patch(&approval, &approve)
+        .await
+        .assert_refused(403, "user not permitted to approve requests with signerName");
+    bob.patch(&status, &certificate_patch(&pem))
+        .await
+        .assert_refused(403, "user not permitted to sign requests with signerName");
 
     let mut signers = rule(&["approve", "sign"], GROUP, &["signers"]);
     signers["resourceNames"] = json!(["example.com/*"]);
     grant(&server, "signers", "bob", json!([signers])).await;
 
-    assert_refused(
-        bob.patch(&status, &approve).await,
-        422,
-        "updates may not add a condition of type \"Approved\"",
+    bob.patch(&status, &approve)
+        .await
+        .assert_refused(422, "updates may not add a condition of type \"Approved\"");
+    bob.patch(&approval, &conditions(&["Approved", "Denied"]))
+        .await
+        .assert_refused(422, "mutually exclusive");
+    assert!(
+        bob.patch(&approval, &approve).await.body["status"]["conditions"][0]["lastUpdateTime"].is_string()
     );
-    assert_refused(
-        bob.patch(&approval, &conditions(&["Approved", "Denied"])).await,
-        422,
-        "mutually exclusive",
-    );
-    assert!(bob.patch(&approval, &approve).await.1["status"]["conditions"][0]["lastUpdateTime"].is_string());
-    assert_refused(
-        bob.patch(&approval, &conditions(&["Denied"])).await,
-        422,
-        "updates may not remove a condition",
-    );
+    bob.patch(&approval, &conditions(&["Denied"]))
+        .await
+        .assert_refused(422, "updates may not remove a condition");
 
-    assert!(bob.patch(&approval, &certificate_patch(&pem)).await.1["status"]["certificate"].is_null());
-    assert_refused(
-        bob.patch(&status, &certificate_patch("text")).await,
-        422,
-        "must contain at least one CERTIFICATE PEM block",
-    );
-    assert_eq!(bob.patch(&status, &certificate_patch(&pem)).await.0, 200);
-    assert_refused(
-        bob.patch(&status, &certificate_patch(&pem.repeat(2))).await,
-        422,
-        "may not modify existing certificate content",
-    );
+    assert!(bob.patch(&approval, &certificate_patch(&pem)).await.body["status"]["certificate"].is_null());
+    bob.patch(&status, &certificate_patch("text"))
+        .await
+        .assert_refused(422, "must contain at least one CERTIFICATE PEM block");
+    assert_eq!(bob.patch(&status, &certificate_patch(&pem)).await.code, 200);
+    bob.patch(&status, &certificate_patch(&pem.repeat(2)))
+        .await
+        .assert_refused(422, "may not modify existing certificate content");
 
     server.stop().await;
 }
@@ -325,22 +319,19 @@ async fn old_requests_are_deleted() {
     let mut denied = conditions(&["Denied"]);
     denied["status"]["conditions"][0]["lastUpdateTime"] = "2020-01-01T00:00:00Z".into();
     let path = format!("{REQUESTS}/old/approval");
-    assert_eq!(
-        server
-            .http(
-                Method::PATCH,
-                &path,
-                "application/merge-patch+json",
-                denied.to_string()
-            )
-            .await
-            .0,
-        200
-    );
+    server
+        .http(
+            Method::PATCH,
+            &path,
+            "application/merge-patch+json",
+            denied.to_string(),
+        )
+        .await
+        .assert_code(200);
 
-    wait_until("deleted", async || server.get(&path).await.0 == 404).await;
-    let (code, new) = server.get(&format!("{REQUESTS}/new")).await;
-    assert!(code == 200 && new["status"]["certificate"].is_null(), "{new}");
+    wait_until("deleted", async || server.get(&path).await.code == 404).await;
+    let new = server.get(&format!("{REQUESTS}/new")).await.assert_code(200);
+    assert!(new["status"]["certificate"].is_null(), "{new}");
 
     server.stop().await;
 }

@@ -8,7 +8,7 @@ use svcnet_apiserver::ApiServer;
 
 use crate::actor::{Actor, DEFAULT, create};
 use crate::collect::wait_until;
-use crate::harness::{TestServer, config};
+use crate::harness::{Reply, TestServer, config};
 
 const ATTACHMENTS: &str = "/apis/storage.k8s.io/v1/volumeattachments";
 const ATTRIBUTES_CLASSES: &str = "/apis/storage.k8s.io/v1/volumeattributesclasses";
@@ -51,13 +51,14 @@ fn volume(name: &str) -> Value {
 fn pod_with_ephemeral_volume(name: &str) -> Value {
     let template = json!({"spec": claim("", "")["spec"]});
     let spec = json!({
-        "nodeName": "n1", "containers": [{"name": "c", "image": "i"}],
+        "nodeName": "n1",
+        "containers": [{"name": "c", "image": "i"}],
         "volumes": [{"name": "scratch", "ephemeral": {"volumeClaimTemplate": template}}],
     });
     json!({"metadata": {"name": name}, "spec": spec})
 }
 
-async fn patch(server: &TestServer, path: &str, patch: Value) -> (u16, Value) {
+async fn patch(server: &TestServer, path: &str, patch: Value) -> Reply {
     server
         .http(Method::PATCH, path, STRATEGIC, patch.to_string())
         .await
@@ -69,20 +70,22 @@ async fn create_bound_claim(server: &TestServer, name: &str, class: &str) -> Str
 
     let path = format!("{CLAIMS}/{name}");
     let status = json!({"status": {"phase": "Bound", "capacity": {"storage": "1Gi"}}});
-    assert_eq!(patch(server, &format!("{path}/status"), status).await.0, 200);
+    assert_eq!(patch(server, &format!("{path}/status"), status).await.code, 200);
     path
 }
 
 async fn create_class(server: &TestServer, name: &str, allows_expansion: bool) {
     let class = json!({
-        "metadata": {"name": name}, "provisioner": "disk.example.com", "allowVolumeExpansion": allows_expansion,
+        "metadata": {"name": name},
+        "provisioner": "disk.example.com",
+        "allowVolumeExpansion": allows_expansion,
     });
     create(server, CLASSES, class).await;
 }
 
 async fn wait_until_gone(server: &TestServer, path: &str) {
     wait_until(&format!("{path} is gone"), async || {
-        server.get(path).await.0 == 404
+        server.get(path).await.code == 404
     })
     .await;
 }
@@ -100,25 +103,29 @@ async fn only_the_status_of_an_attachment_reports_that_it_is_attached() {
     assert_eq!(created["status"], json!({"attached": false}));
 
     let attached = json!({"metadata": {"labels": {"a": "b"}}, "status": {"attached": true}});
-    let (_, mut stored) = patch(&server, &status, attached).await;
+    let mut stored = patch(&server, &status, attached).await.body;
     assert_eq!(stored["status"]["attached"], true);
     assert_eq!(stored["metadata"].get("labels"), None);
 
     stored["status"]["attached"] = false.into();
-    assert_eq!(server.put(&path, &stored).await.1["status"]["attached"], true);
-    let (_, mut stored) = server.get(&status).await;
+    assert_eq!(server.put(&path, &stored).await.body["status"]["attached"], true);
+
+    let mut stored = server.get(&status).await.body;
     stored["status"]["attached"] = false.into();
-    assert_eq!(server.put(&status, &stored).await.1["status"]["attached"], false);
+    assert_eq!(
+        server.put(&status, &stored).await.body["status"]["attached"],
+        false
+    );
 
     // An attachment cannot move to another node, and an update needs a resourceVersion.
-    assert_eq!(
-        patch(&server, &path, json!({"spec": {"nodeName": "n2"}})).await.0,
-        422
-    );
-    assert_eq!(server.put(&path, &attachment("a", "n1")).await.0, 422);
+    patch(&server, &path, json!({"spec": {"nodeName": "n2"}}))
+        .await
+        .assert_code(422);
+    assert_eq!(server.put(&path, &attachment("a", "n1")).await.code, 422);
 
-    assert_eq!(server.delete(&path).await.1["kind"], "VolumeAttachment");
-    assert_eq!(server.get(&path).await.0, 404);
+    assert_eq!(server.delete(&path).await.body["kind"], "VolumeAttachment");
+    assert_eq!(server.get(&path).await.code, 404);
+
     server.stop().await;
 }
 
@@ -131,6 +138,7 @@ async fn a_node_gets_only_its_own_attachments() {
 
     let own = format!("{ATTACHMENTS}/own");
     assert_eq!(node.get(&own).await, 200);
+
     for rest in [
         "/other",
         "/missing",
@@ -142,9 +150,10 @@ async fn a_node_gets_only_its_own_attachments() {
     }
 
     let attached = json!({"status": {"attached": true}});
-    assert_eq!(node.patch(&format!("{own}/status"), &attached).await.0, 403);
-    assert_eq!(node.post(ATTACHMENTS, &attachment("new", "n1")).await.0, 403);
+    assert_eq!(node.patch(&format!("{own}/status"), &attached).await.code, 403);
+    assert_eq!(node.post(ATTACHMENTS, &attachment("new", "n1")).await.code, 403);
     assert_eq!(node.delete(&own).await, 403);
+
     server.stop().await;
 }
 
@@ -163,11 +172,12 @@ async fn a_node_reads_and_expands_the_claims_of_its_ephemeral_volumes() {
 
     let status = format!("{path}/status");
     let resizing = json!({"status": {"allocatedResourceStatuses": {"storage": "NodeResizeInProgress"}}});
-    assert_eq!(own.patch(&status, &resizing).await.0, 200);
-    assert_eq!(other.patch(&status, &resizing).await.0, 403);
+    assert_eq!(own.patch(&status, &resizing).await.code, 200);
+    assert_eq!(other.patch(&status, &resizing).await.code, 403);
 
     let modified = json!({"status": {"currentVolumeAttributesClassName": "gold"}});
-    assert_eq!(own.patch(&status, &modified).await.0, 403);
+    assert_eq!(own.patch(&status, &modified).await.code, 403);
+
     server.stop().await;
 }
 
@@ -198,14 +208,14 @@ async fn the_kubelet_and_the_controller_each_keep_their_list_of_a_nodes_volumes(
         (&kubelet, json!({"volumesInUse": null}), &one, Value::Null),
     ] {
         let body = json!({"status": change});
-        let (code, node) = writer
+        let node = writer
             .send(Method::PATCH, "/api/v1/nodes/n1/status", STRATEGIC, &body)
-            .await;
-
-        assert_eq!(code, 200, "{node}");
+            .await
+            .assert_code(200);
         assert_eq!(node["status"]["volumesAttached"], *attached, "{body}");
         assert_eq!(node["status"]["volumesInUse"], in_use, "{body}");
     }
+
     server.stop().await;
 }
 
@@ -224,6 +234,7 @@ async fn the_controllers_may_attach_and_protect_volumes() {
     ] {
         assert!(controller.can(verb, group, resource).await, "{verb} {resource}");
     }
+
     server.stop().await;
 }
 
@@ -235,21 +246,25 @@ async fn a_claim_grows_only_if_its_class_allows_it() {
 
     for (name, class) in [("a", "fixed"), ("b", "missing"), ("c", "")] {
         let path = create_bound_claim(&server, name, class).await;
-        let (code, status) = patch(&server, &path, request("2Gi")).await;
-        assert_eq!(code, 403, "{status}");
+        let status = patch(&server, &path, request("2Gi")).await.assert_code(403);
         assert_eq!(
             status["message"],
             format!(
-                "persistentvolumeclaims \"{name}\" is forbidden: only dynamically provisioned pvc can be resized and \
-                 the storageclass that provisions the pvc must support resize"
+                "persistentvolumeclaims \"{name}\" is forbidden: only dynamically provisioned pvc can be \
+                 resized and the storageclass that provisions the pvc must support resize"
             )
         );
     }
 
     let path = create_bound_claim(&server, "d", "growing").await;
     for (size, expected) in [("5Gi", 200), ("2Gi", 200), ("1Gi", 422)] {
-        assert_eq!(patch(&server, &path, request(size)).await.0, expected, "{size}");
+        assert_eq!(
+            patch(&server, &path, request(size)).await.code,
+            expected,
+            "{size}"
+        );
     }
+
     server.stop().await;
 }
 
@@ -261,16 +276,18 @@ async fn lowering_a_request_does_not_free_the_quota_that_an_expansion_has_alloca
     create_class(&server, "growing", true).await;
     let path = create_bound_claim(&server, "a", "growing").await;
 
-    assert_eq!(patch(&server, &path, request("6Gi")).await.0, 403);
-    assert_eq!(patch(&server, &path, request("5Gi")).await.0, 200);
+    assert_eq!(patch(&server, &path, request("6Gi")).await.code, 403);
+    assert_eq!(patch(&server, &path, request("5Gi")).await.code, 200);
+
     for (size, expected) in [("6Gi", 403), ("5Gi", 200)] {
         let allocated = json!({"status": {"allocatedResources": {"storage": size}}});
-        let (code, _) = patch(&server, &format!("{path}/status"), allocated).await;
+        let code = patch(&server, &format!("{path}/status"), allocated).await.code;
         assert_eq!(code, expected, "{size}");
     }
 
-    assert_eq!(patch(&server, &path, request("2Gi")).await.0, 200);
-    assert_eq!(server.post(CLAIMS, &claim("b", "growing")).await.0, 403);
+    assert_eq!(patch(&server, &path, request("2Gi")).await.code, 200);
+    assert_eq!(server.post(CLAIMS, &claim("b", "growing")).await.code, 403);
+
     server.stop().await;
 }
 
@@ -290,13 +307,14 @@ async fn new_claims_volumes_and_attribute_classes_are_protected() {
         assert_eq!(created["metadata"]["finalizers"], json!([finalizer]));
 
         let path = format!("{collection}/a");
-        assert_eq!(server.delete(&path).await.0, 200);
-        assert_eq!(server.get(&path).await.0, 200, "{path}");
+        assert_eq!(server.delete(&path).await.code, 200);
+        assert_eq!(server.get(&path).await.code, 200, "{path}");
 
         let released = json!({"metadata": {"finalizers": null}});
-        assert_eq!(patch(&server, &path, released).await.0, 200);
-        assert_eq!(server.get(&path).await.0, 404, "{path}");
+        assert_eq!(patch(&server, &path, released).await.code, 200);
+        assert_eq!(server.get(&path).await.code, 404, "{path}");
     }
+
     server.stop().await;
 }
 
@@ -324,21 +342,23 @@ async fn a_server_without_volume_controllers_releases_unused_objects() {
         format!("{ATTRIBUTES_CLASSES}/gold"),
     ];
     for path in &in_use {
-        assert_eq!(server.delete(path).await.0, 200);
+        assert_eq!(server.delete(path).await.code, 200);
     }
 
     // The pass that releases this class has seen the other objects.
     let unused = format!("{ATTRIBUTES_CLASSES}/unused");
-    assert_eq!(server.delete(&unused).await.0, 200);
+    assert_eq!(server.delete(&unused).await.code, 200);
+
     wait_until_gone(&server, &unused).await;
     for path in &in_use {
-        assert_eq!(server.get(path).await.0, 200, "{path}");
+        assert_eq!(server.get(path).await.code, 200, "{path}");
     }
 
     server.delete(&format!("{PODS}/web?gracePeriodSeconds=0")).await;
     for path in &in_use {
         wait_until_gone(&server, path).await;
     }
+
     server.stop().await;
 }
 
@@ -350,11 +370,14 @@ async fn a_capacity_is_deleted_with_its_owner() {
     let reference =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner["metadata"]["uid"]});
     let capacity = json!({
-        "metadata": {"name": "a", "ownerReferences": [reference]}, "storageClassName": "fast", "capacity": "1024Mi",
+        "metadata": {"name": "a", "ownerReferences": [reference]},
+        "storageClassName": "fast",
+        "capacity": "1024Mi",
     });
     assert_eq!(create(&server, CAPACITIES, capacity).await["capacity"], "1Gi");
 
     server.delete(&format!("{maps}/owner")).await;
     wait_until_gone(&server, &format!("{CAPACITIES}/a")).await;
+
     server.stop().await;
 }

@@ -2,14 +2,15 @@
 
 use http::Method;
 use serde_json::{Value, json};
+use svcnet_runtime::join::JoinError;
 
-use crate::client::Client;
-use crate::harness::TestServer;
+use crate::client::{Client, CreatedToken};
+use crate::harness::{EventType, Reply, TestServer};
 
 const PODS: &str = "/api/v1/pods";
 
 async fn code(client: &Client, token: &str) -> u16 {
-    client.send(Method::GET, PODS, token, &Value::Null).await.0
+    client.get_with_token(PODS, token).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -19,33 +20,36 @@ async fn revoking_a_token_ends_its_watches() {
     let client = Client::anonymous(&server);
     let request = json!({"role": "viewer", "user": "alice", "description": "for the dashboard"});
 
-    let (id, token) = admin.create_token(request).await;
+    let CreatedToken { id, token } = admin.create_token_with_id(request).await;
     assert_eq!(code(&client, &token).await, 200);
     assert_eq!(code(&client, &format!("{id}.x")).await, 401);
 
     let listed = admin
         .send(Method::GET, "/svcnet/v1/tokens", "", &Value::Null)
         .await
-        .1;
+        .body;
     let items = listed["items"].as_array().unwrap();
     assert_eq!(items[0]["id"], "server");
-    assert_eq!(
-        (&items[1]["id"], &items[1]["user"]),
-        (&json!(id), &json!("alice"))
-    );
+    assert_eq!(items[1]["id"], id);
+    assert_eq!(items[1]["user"], "alice");
     assert_eq!(items[1]["description"], "for the dashboard");
 
-    let secret = token.split_once('.').unwrap().1;
+    let (_, secret) = token.split_once('.').unwrap();
     assert!(!listed.to_string().contains(secret));
 
     let mut watch = client.watch("/api/v1/namespaces?watch=true", &token).await;
-    assert_eq!(watch.next_named().await.0, "ADDED");
+    assert_eq!(watch.next_named().await.event_type, EventType::Added);
+
     admin.revoke(&id).await;
     assert_eq!(code(&client, &token).await, 401);
 
     while watch.next().await.is_some() {}
+
     let path = format!("/svcnet/v1/tokens/{id}");
-    assert_eq!(admin.send(Method::DELETE, &path, "", &Value::Null).await.0, 404);
+    assert_eq!(
+        admin.send(Method::DELETE, &path, "", &Value::Null).await.code,
+        404
+    );
 
     server.stop().await;
 }
@@ -55,10 +59,10 @@ async fn a_watch_ends_with_its_token_and_tokens_survive_a_restart() {
     let server = TestServer::start().await;
     let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
     let client = Client::anonymous(&server);
-    let (_, short) = admin
+    let short = admin
         .create_token(json!({"role": "viewer", "ttlSeconds": 2}))
         .await;
-    let (_, long) = admin
+    let long = admin
         .create_token(json!({"role": "admin", "ttlSeconds": 3600}))
         .await;
     let mut watch = client.watch("/api/v1/namespaces?watch=true", &short).await;
@@ -66,10 +70,12 @@ async fn a_watch_ends_with_its_token_and_tokens_survive_a_restart() {
 
     assert_eq!(code(&client, &short).await, 401);
     assert_eq!(code(&client, &long).await, 200);
+
     let dir = server.stop().await;
     let server = TestServer::start_with(dir, Vec::new()).await;
     assert_eq!(code(&Client::anonymous(&server), &long).await, 200);
     assert_eq!(code(&Client::anonymous(&server), &short).await, 401);
+
     server.stop().await;
 }
 
@@ -77,11 +83,11 @@ async fn a_watch_ends_with_its_token_and_tokens_survive_a_restart() {
 async fn no_secret_of_a_token_is_on_disk() {
     let server = TestServer::start().await;
     let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
-    let (id, token) = admin.create_token(json!({"role": "admin"})).await;
+    let CreatedToken { id, token } = admin.create_token_with_id(json!({"role": "admin"})).await;
     let dir = server.stop().await;
     let mut files = vec![dir.path().to_path_buf()];
     let mut seen = false;
-    let secret = token.split_once('.').unwrap().1.as_bytes();
+    let (_, secret) = token.split_once('.').unwrap();
 
     while let Some(path) = files.pop() {
         if path.is_dir() {
@@ -91,7 +97,7 @@ async fn no_secret_of_a_token_is_on_disk() {
         let bytes = std::fs::read(&path).unwrap();
         seen |= bytes.windows(id.len()).any(|w| w == id.as_bytes());
         assert!(
-            !bytes.windows(secret.len()).any(|w| w == secret),
+            !bytes.windows(secret.len()).any(|w| w == secret.as_bytes()),
             "{}",
             path.display()
         );
@@ -99,60 +105,54 @@ async fn no_secret_of_a_token_is_on_disk() {
     assert!(seen, "the token itself is there");
 }
 
+async fn join(server: &TestServer, token: &str, node: &str) -> Result<(), JoinError> {
+    svcnet_runtime::join::join(&server.url, &token.parse().unwrap(), node).await?;
+    Ok(())
+}
+
+fn token_in_file(server: &TestServer) -> String {
+    server.read("data/token").trim().to_string()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn join_tokens_only_admit_nodes() {
     let server = TestServer::start().await;
     let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
     let client = Client::anonymous(&server);
-    let join = async |token: &str, node: &str| {
-        svcnet_runtime::join::join(&server.url, &token.parse().unwrap(), node)
-            .await
-            .map(|_| ())
-    };
 
-    let (id, any) = admin
-        .create_token(json!({"role": "join", "ttlSeconds": 3600}))
+    let CreatedToken { id, token: any } = admin
+        .create_token_with_id(json!({"role": "join", "ttlSeconds": 3600}))
         .await;
-    join(&any, "n2").await.unwrap();
+    join(&server, &any, "n2").await.unwrap();
     assert_eq!(code(&client, &any).await, 403);
 
-    let (_, one) = admin.create_token(json!({"role": "join", "node": "n3"})).await;
-    join(&one, "n3").await.unwrap();
-    let refused = join(&one, "n4").await.unwrap_err().to_string();
+    let one = admin.create_token(json!({"role": "join", "node": "n3"})).await;
+    join(&server, &one, "n3").await.unwrap();
+    let refused = join(&server, &one, "n4").await.unwrap_err().to_string();
     assert!(
         refused.contains("is valid for node \"n3\", not \"n4\""),
         "{refused}"
     );
 
     admin.revoke(&id).await;
-    let refused = join(&any, "n2").await.unwrap_err().to_string();
+    let refused = join(&server, &any, "n2").await.unwrap_err().to_string();
     assert!(refused.contains("the token is wrong"), "{refused}");
 
-    let (_, viewer) = admin.create_token(json!({"role": "viewer"})).await;
+    let viewer = admin.create_token(json!({"role": "viewer"})).await;
     let body = json!({"node": "n2", "csr": ""});
-    assert_eq!(
-        client
-            .send(Method::POST, "/svcnet/v1/join", &viewer, &body)
-            .await
-            .0,
-        401
-    );
+    client
+        .send(Method::POST, "/svcnet/v1/join", &viewer, &body)
+        .await
+        .assert_code(401);
 
     // The token in the file is replaced.
-    let file = || {
-        std::fs::read_to_string(server.path("data/token"))
-            .unwrap()
-            .trim()
-            .to_string()
-    };
-
-    let before = file();
-    join(&before, "n5").await.unwrap();
+    let before = token_in_file(&server);
+    join(&server, &before, "n5").await.unwrap();
     admin.revoke("server").await;
-    assert_ne!(file(), before);
-    assert!(join(&before, "n5").await.is_err());
+    assert_ne!(token_in_file(&server), before);
+    assert!(join(&server, &before, "n5").await.is_err());
 
-    join(&file(), "n5").await.unwrap();
+    join(&server, &token_in_file(&server), "n5").await.unwrap();
 
     server.stop().await;
 }
@@ -174,46 +174,45 @@ async fn invalid_tokens_are_refused() {
             "ttlSeconds: Invalid value",
         ),
     ] {
-        let (code, refused) = admin.send(Method::POST, "/svcnet/v1/tokens", "", &request).await;
-        let message = refused["message"].as_str().unwrap_or_default();
-        assert!(code == 400 && message.contains(reason), "{request}: {refused}");
+        admin
+            .send(Method::POST, "/svcnet/v1/tokens", "", &request)
+            .await
+            .assert_refused(400, reason);
     }
+
     server.stop().await;
+}
+
+/// The nodes that are listed as having joined with the server's token.
+async fn listed_nodes(admin: &Client) -> Value {
+    let listed = admin
+        .send(Method::GET, "/svcnet/v1/tokens", "", &Value::Null)
+        .await
+        .body;
+    listed["items"][0]["nodes"].clone()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_that_joined_with_the_servers_token_are_listed_until_it_is_replaced() {
     let server = TestServer::start().await;
     let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
-    let join = async |token: &str, node: &str| {
-        let token = token.parse().unwrap();
-        svcnet_runtime::join::join(&server.url, &token, node)
-            .await
-            .unwrap()
-    };
 
-    let listed = async || {
-        let (_, listed) = admin
-            .send(Method::GET, "/svcnet/v1/tokens", "", &Value::Null)
-            .await;
-        listed["items"][0]["nodes"].clone()
-    };
+    let server_token = server.read("data/token");
+    let own = admin.create_token(json!({"role": "join", "node": "n3"})).await;
+    join(&server, &server_token, "n2").await.unwrap();
+    join(&server, &server_token, "n3").await.unwrap();
+    assert_eq!(listed_nodes(&admin).await, json!(["n2", "n3"]));
 
-    let server_token = std::fs::read_to_string(server.path("data/token")).unwrap();
-    let (_, own) = admin.create_token(json!({"role": "join", "node": "n3"})).await;
-    join(&server_token, "n2").await;
-    join(&server_token, "n3").await;
-    assert_eq!(listed().await, json!(["n2", "n3"]));
+    join(&server, &own, "n3").await.unwrap();
+    assert_eq!(listed_nodes(&admin).await, json!(["n2"]));
 
-    join(&own, "n3").await;
-    assert_eq!(listed().await, json!(["n2"]));
     admin.revoke("server").await;
-    assert_eq!(listed().await, json!([]));
+    assert_eq!(listed_nodes(&admin).await, json!([]));
 
     server.stop().await;
 }
 
-async fn get_heartbeat_key(client: &Client, token: &str) -> (u16, Value) {
+async fn get_heartbeat_key(client: &Client, token: &str) -> Reply {
     client
         .send(Method::GET, "/svcnet/v1/heartbeat-key", token, &Value::Null)
         .await
@@ -223,34 +222,33 @@ async fn get_heartbeat_key(client: &Client, token: &str) -> (u16, Value) {
 async fn nodes_get_heartbeat_keys_and_new_ones_after_a_revocation() {
     let server = TestServer::start().await;
     let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
-    let (_, token) = admin.create_token(json!({"role": "node", "node": "n2"})).await;
-    let (_, viewer) = admin.create_token(json!({"role": "viewer"})).await;
+    let token = admin.create_token(json!({"role": "node", "node": "n2"})).await;
+    let viewer = admin.create_token(json!({"role": "viewer"})).await;
     let anonymous = Client::anonymous(&server);
-    assert_eq!(get_heartbeat_key(&anonymous, "").await.0, 401);
-    assert_eq!(get_heartbeat_key(&anonymous, &viewer).await.0, 403);
-    assert_eq!(get_heartbeat_key(&admin, "").await.0, 403);
+    assert_eq!(get_heartbeat_key(&anonymous, "").await.code, 401);
+    assert_eq!(get_heartbeat_key(&anonymous, &viewer).await.code, 403);
+    assert_eq!(get_heartbeat_key(&admin, "").await.code, 403);
 
-    let (code, first) = get_heartbeat_key(&anonymous, &token).await;
-    assert_eq!(code, 200, "{first}");
+    let first = get_heartbeat_key(&anonymous, &token).await.assert_code(200);
     assert_eq!(first["accept"], json!([first["sign"]]));
     assert_eq!(first["sign"].as_str().unwrap().len(), 64);
 
     let node = "/svcnet/v1/tokens/nodes/n3";
-    assert_eq!(admin.send(Method::DELETE, node, "", &Value::Null).await.0, 200);
-    let (_, second) = get_heartbeat_key(&anonymous, &token).await;
+    assert_eq!(admin.send(Method::DELETE, node, "", &Value::Null).await.code, 200);
+
+    let second = get_heartbeat_key(&anonymous, &token).await.body;
 
     // Nodes accept it at once, and sign with it when all of them have it.
     assert_eq!(second["sign"], first["sign"]);
     let accepted = second["accept"].as_array().unwrap();
-    assert!(
-        accepted.len() == 2 && accepted[0] == first["sign"] && accepted[1] != first["sign"],
-        "{second}"
-    );
+    assert_eq!(accepted.len(), 2, "{second}");
+    assert_eq!(accepted[0], first["sign"], "{second}");
+    assert_ne!(accepted[1], first["sign"], "{second}");
 
     let dir = server.stop().await;
     let server = TestServer::start_with(dir, Vec::new()).await;
     assert_eq!(
-        get_heartbeat_key(&Client::anonymous(&server), &token).await.1,
+        get_heartbeat_key(&Client::anonymous(&server), &token).await.body,
         second
     );
 

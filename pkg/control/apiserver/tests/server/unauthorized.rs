@@ -1,8 +1,9 @@
 //! Refusals of each verb on each kind for each kind of caller, and their lines in the audit log.
 
+use std::fmt;
 use std::sync::Arc;
 
-use http::{HeaderValue, Method};
+use http::Method;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use svcnet_api::{Kind, registry};
@@ -10,20 +11,75 @@ use svcnet_api::{Kind, registry};
 use crate::client::Client;
 use crate::harness::{TestServer, enable_audit_log};
 
-const VERBS: [(&str, Method, bool); 8] = [
-    ("get", Method::GET, true),
-    ("list", Method::GET, false),
-    ("watch", Method::GET, false),
-    ("create", Method::POST, false),
-    ("update", Method::PUT, true),
-    ("patch", Method::PATCH, true),
-    ("delete", Method::DELETE, true),
-    ("deletecollection", Method::DELETE, false),
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verb {
+    Get,
+    List,
+    Watch,
+    Create,
+    Update,
+    Patch,
+    Delete,
+    DeleteCollection,
+    /// A POST to a path that is not a resource.
+    Post,
+}
+
+const RESOURCE_VERBS: [Verb; 8] = [
+    Verb::Get,
+    Verb::List,
+    Verb::Watch,
+    Verb::Create,
+    Verb::Update,
+    Verb::Patch,
+    Verb::Delete,
+    Verb::DeleteCollection,
 ];
+
+impl Verb {
+    /// The name in messages and in the audit log.
+    fn name(self) -> &'static str {
+        match self {
+            Self::Get => "get",
+            Self::List => "list",
+            Self::Watch => "watch",
+            Self::Create => "create",
+            Self::Update => "update",
+            Self::Patch => "patch",
+            Self::Delete => "delete",
+            Self::DeleteCollection => "deletecollection",
+            Self::Post => "post",
+        }
+    }
+
+    fn method(self) -> Method {
+        match self {
+            Self::Get | Self::List | Self::Watch => Method::GET,
+            Self::Create | Self::Post => Method::POST,
+            Self::Update => Method::PUT,
+            Self::Patch => Method::PATCH,
+            Self::Delete | Self::DeleteCollection => Method::DELETE,
+        }
+    }
+
+    fn is_read(self) -> bool {
+        matches!(self, Self::Get | Self::List | Self::Watch)
+    }
+
+    fn names_an_object(self) -> bool {
+        matches!(self, Self::Get | Self::Update | Self::Patch | Self::Delete)
+    }
+}
+
+impl fmt::Display for Verb {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 
-fn path(kind: &Kind, verb: &str, named: bool) -> String {
+fn path(kind: &Kind, verb: Verb) -> String {
     let root = if kind.group.is_empty() {
         format!("/api/{}", kind.version)
     } else {
@@ -34,8 +90,8 @@ fn path(kind: &Kind, verb: &str, named: bool) -> String {
     } else {
         ""
     };
-    let name = if named { "/theirs" } else { "" };
-    let watch = if verb == "watch" {
+    let name = if verb.names_an_object() { "/theirs" } else { "" };
+    let watch = if verb == Verb::Watch {
         "?watch=true&timeoutSeconds=1"
     } else {
         ""
@@ -55,28 +111,26 @@ struct Caller<'a> {
 }
 
 impl Caller<'_> {
-    async fn assert_refused(&self, server: &TestServer, verb: &str, method: &Method, path: &str) -> Value {
+    async fn assert_refused(&self, server: &TestServer, verb: Verb, path: &str) -> Value {
         let context = format!("{} may not {verb} {path}", self.description);
         let bearer = format!("Bearer {}", self.token);
 
         // Identifies the line in the audit log.
         let agent = format!("matrix/{}", context.replace(' ', "-"));
-        let mut headers = vec![
-            ("user-agent", agent.as_str()),
-            ("content-type", "application/json"),
-        ];
-        if *method == Method::PATCH {
-            headers[1].1 = "application/merge-patch+json";
-        }
+        let media = match verb {
+            Verb::Patch => "application/merge-patch+json",
+            _ => "application/json",
+        };
+        let mut headers = vec![("user-agent", agent.as_str()), ("content-type", media)];
 
         if !self.token.is_empty() {
             headers.push(("authorization", bearer.as_str()));
         }
 
-        let (code, _, body) = self.client.request(method.clone(), path, &headers, "{}").await;
+        let reply = self.client.request(verb.method(), path, &headers, "{}").await;
         let body: Value =
-            serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap_or_default();
-        assert_eq!(code, self.code, "{context}: {body}");
+            serde_json::from_slice(&reply.body.collect().await.unwrap().to_bytes()).unwrap_or_default();
+        assert_eq!(reply.code, self.code, "{context}: {body}");
         assert_eq!(body["status"], "Failure", "{context}");
 
         let line = server.wait_for_audit_event_of(&agent).await;
@@ -95,7 +149,7 @@ impl Caller<'_> {
             assert!(logged.contains(reason), "{context}: {line}");
         }
 
-        assert_eq!(line["verb"], verb, "{context}: {line}");
+        assert_eq!(line["verb"], verb.name(), "{context}: {line}");
         let resource = line["objectRef"]["resource"].as_str().unwrap_or("tokens");
         assert!(
             path.contains(resource) || path.ends_with("renew"),
@@ -106,11 +160,11 @@ impl Caller<'_> {
 }
 
 /// kube-apiserver's message if the role does not allow a request.
-fn forbidden_message(user: &str, verb: &str, kind: &Kind, named: bool) -> String {
-    let object = if named { " \"theirs\"" } else { "" };
+fn forbidden_message(user: &str, verb: Verb, kind: &Kind) -> String {
+    let object = if verb.names_an_object() { " \"theirs\"" } else { "" };
     let scope = if kind.namespaced {
         "in the namespace \"default\""
-    } else if named && kind.plural == "namespaces" {
+    } else if verb.names_an_object() && kind.plural == "namespaces" {
         "in the namespace \"theirs\""
     } else {
         "at the cluster scope"
@@ -129,7 +183,7 @@ async fn status_of_read(client: &Client, path: &str, token: &str) -> u16 {
     client
         .request(Method::GET, path, &[("authorization", &bearer)], "")
         .await
-        .0
+        .code
 }
 
 async fn audited_server() -> TestServer {
@@ -141,36 +195,32 @@ async fn unauthenticated_requests_are_refused_and_audited() {
     let server = audited_server().await;
     let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
     let anonymous = Client::anonymous(&server);
-    let (revoked_id, revoked) = admin.create_token(json!({"role": "admin"})).await;
+    let revoked = admin.create_token_with_id(json!({"role": "admin"})).await;
     assert_eq!(
-        anonymous
-            .send(Method::GET, "/api/v1/pods", &revoked, &Value::Null)
-            .await
-            .0,
+        anonymous.get_with_token("/api/v1/pods", &revoked.token).await,
         200
     );
 
-    admin.revoke(&revoked_id).await;
-    let (expired_id, expired) = admin
-        .create_token(json!({"role": "admin", "ttlSeconds": 1}))
+    admin.revoke(&revoked.id).await;
+    let expired = admin
+        .create_token_with_id(json!({"role": "admin", "ttlSeconds": 1}))
         .await;
 
     // Valid until its last second is over.
-    while anonymous
-        .send(Method::GET, "/api/v1/pods", &expired, &Value::Null)
-        .await
-        .0
-        != 401
-    {
+    while anonymous.get_with_token("/api/v1/pods", &expired.token).await != 401 {
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
 
-    let expiry = format!("token {expired_id} expired");
-    let forged = format!("{revoked_id}.{}", "0".repeat(40));
+    let expiry = format!("token {} expired", expired.id);
+    let forged = format!("{}.{}", revoked.id, "0".repeat(40));
     let callers = [
         ("a stranger", "", None),
-        ("a revoked token", revoked.as_str(), Some("unknown or revoked")),
-        ("an expired token", expired.as_str(), Some(expiry.as_str())),
+        (
+            "a revoked token",
+            revoked.token.as_str(),
+            Some("unknown or revoked"),
+        ),
+        ("an expired token", expired.token.as_str(), Some(expiry.as_str())),
         ("a forged token", forged.as_str(), Some("unknown or revoked")),
     ];
 
@@ -185,13 +235,11 @@ async fn unauthenticated_requests_are_refused_and_audited() {
         };
 
         for kind in registry::kinds() {
-            for (verb, method, named) in VERBS {
-                let path = path(kind, verb, named);
-                let body = caller.assert_refused(&server, verb, &method, &path).await;
-                assert_eq!(
-                    (&body["message"], &body["reason"]),
-                    (&json!("Unauthorized"), &json!("Unauthorized"))
-                );
+            for verb in RESOURCE_VERBS {
+                let path = path(kind, verb);
+                let body = caller.assert_refused(&server, verb, &path).await;
+                assert_eq!(body["message"], "Unauthorized");
+                assert_eq!(body["reason"], "Unauthorized");
             }
         }
     }
@@ -204,7 +252,7 @@ async fn a_viewer_cannot_write_or_read_secrets() {
     let server = audited_server().await;
     let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
     let client = Client::anonymous(&server);
-    let (_, token) = admin
+    let token = admin
         .create_token(json!({"role": "viewer", "user": "alice"}))
         .await;
     let viewer = Caller {
@@ -217,56 +265,54 @@ async fn a_viewer_cannot_write_or_read_secrets() {
     };
 
     for kind in registry::kinds() {
-        for (verb, method, named) in VERBS {
-            let path = path(kind, verb, named);
-            let reads = matches!(verb, "get" | "list" | "watch");
-            if reads && kind.plural != "secrets" {
+        for verb in RESOURCE_VERBS {
+            let path = path(kind, verb);
+            if verb.is_read() && kind.plural != "secrets" {
                 let code = status_of_read(&client, &path, &token).await;
-                assert_eq!(code, if named { 404 } else { 200 }, "{path}");
+                assert_eq!(code, if verb.names_an_object() { 404 } else { 200 }, "{path}");
                 continue;
             }
-            let body = viewer.assert_refused(&server, verb, &method, &path).await;
-            assert_eq!(body["message"], forbidden_message("alice", verb, kind, named));
+            let body = viewer.assert_refused(&server, verb, &path).await;
+            assert_eq!(body["message"], forbidden_message("alice", verb, kind));
             assert_eq!(body["reason"], "Forbidden");
         }
     }
 
     for path in ["/svcnet/v1/tokens", "/svcnet/v1/renew"] {
-        viewer.assert_refused(&server, "post", &Method::POST, path).await;
+        viewer.assert_refused(&server, Verb::Post, path).await;
     }
 
-    assert_eq!(
-        client.send(Method::GET, "/metrics", &token, &Value::Null).await.0,
-        200
-    );
+    assert_eq!(client.get_with_token("/metrics", &token).await, 200);
 
     server.stop().await;
 }
 
+async fn create(admin: &Client, path: &str, object: Value) {
+    let created = admin.send(Method::POST, path, "", &object).await;
+    assert_eq!(created.code, 201, "{path}: {created}");
+}
+
 /// Creates objects of another node, and a Secret that no pod needs.
 async fn create_foreign_objects(admin: &Client) {
-    let create = async |path: &str, object: Value| {
-        let (code, created) = admin.send(Method::POST, path, "", &object).await;
-        assert_eq!(code, 201, "{path}: {created}");
-    };
-
     for nodes in ["/api/v1/nodes", "/apis/storage.k8s.io/v1/csinodes"] {
-        create(nodes, json!({"metadata": {"name": "theirs"}})).await;
+        create(admin, nodes, json!({"metadata": {"name": "theirs"}})).await;
     }
 
     let container = json!([{"name": "c", "image": "i"}]);
     let pod = json!({"metadata": {"name": "theirs"}, "spec": {"nodeName": "n2", "containers": container}});
-    create("/api/v1/namespaces/default/pods", pod).await;
+    create(admin, "/api/v1/namespaces/default/pods", pod).await;
 
     let involved = json!({"kind": "Pod", "name": "theirs", "namespace": "default"});
     let event = json!({"metadata": {"name": "theirs"}, "involvedObject": involved, "source": {"host": "n2"}});
-    create("/api/v1/namespaces/default/events", event).await;
+    create(admin, "/api/v1/namespaces/default/events", event).await;
     create(
+        admin,
         LEASES,
         json!({"metadata": {"name": "theirs"}, "spec": {"holderIdentity": "n2"}}),
     )
     .await;
     create(
+        admin,
         "/api/v1/namespaces/default/secrets",
         json!({"metadata": {"name": "theirs"}}),
     )
@@ -274,6 +320,7 @@ async fn create_foreign_objects(admin: &Client) {
 
     let labels = json!({"metallb.io/node": "n2"});
     create(
+        admin,
         "/apis/metallb.io/v1beta1/namespaces/default/servicel2statuses",
         json!({"metadata": {"name": "theirs", "labels": labels}}),
     )
@@ -281,14 +328,14 @@ async fn create_foreign_objects(admin: &Client) {
 }
 
 /// Whether a node may read objects that are not related to it, as documented.
-fn node_may_read(verb: &str, kind: &Kind) -> bool {
+fn node_may_read(verb: Verb, kind: &Kind) -> bool {
     match (kind.group, kind.plural) {
         ("gateway.networking.k8s.io" | "metallb.io" | "discovery.k8s.io" | "node.k8s.io", _) => true,
         ("networking.k8s.io", plural) => plural != "ipaddresses",
         (_, "csidrivers" | "namespaces" | "nodes" | "pods" | "services") => true,
-        (_, "endpoints") => verb == "get",
-        ("", "events" | "persistentvolumeclaims" | "replicationcontrollers") => verb == "list",
-        (_, "daemonsets" | "deployments" | "jobs" | "replicasets" | "statefulsets") => verb == "list",
+        (_, "endpoints") => verb == Verb::Get,
+        ("", "events" | "persistentvolumeclaims" | "replicationcontrollers") => verb == Verb::List,
+        (_, "daemonsets" | "deployments" | "jobs" | "replicasets" | "statefulsets") => verb == Verb::List,
         _ => false,
     }
 }
@@ -298,7 +345,7 @@ async fn a_node_cannot_write_objects_of_others() {
     let server = audited_server().await;
     let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
     let client = Client::anonymous(&server);
-    let (_, token) = admin.create_token(json!({"role": "node", "node": "n1"})).await;
+    let token = admin.create_token(json!({"role": "node", "node": "n1"})).await;
     create_foreign_objects(&admin).await;
 
     let node = Caller {
@@ -315,54 +362,45 @@ async fn a_node_cannot_write_objects_of_others() {
             kind.plural,
             "nodes" | "csinodes" | "pods" | "events" | "leases" | "servicel2statuses"
         );
-        for (verb, method, named) in VERBS {
-            let path = path(kind, verb, named);
-            let reads = matches!(verb, "get" | "list" | "watch");
-            if reads {
+        for verb in RESOURCE_VERBS {
+            let path = path(kind, verb);
+            if verb.is_read() {
                 let code = status_of_read(&client, &path, &token).await;
                 assert_eq!(code != 403, node_may_read(verb, kind), "{verb} {path}: {code}");
                 continue;
             }
 
             // For these kinds the object decides, so that missing objects get another response.
-            if is_node_writable && (verb == "create" || kind.plural == "leases") && verb != "deletecollection"
+            if is_node_writable
+                && (verb == Verb::Create || kind.plural == "leases")
+                && verb != Verb::DeleteCollection
             {
                 continue;
             }
 
-            if is_node_writable && verb == "delete" && kind.plural == "events" {
-                let body = node.assert_refused(&server, verb, &method, &path).await;
-                assert_eq!(
-                    body["message"],
-                    forbidden_message("system:node:n1", verb, kind, named)
-                );
+            if is_node_writable && verb == Verb::Delete && kind.plural == "events" {
+                let body = node.assert_refused(&server, verb, &path).await;
+                assert_eq!(body["message"], forbidden_message("system:node:n1", verb, kind));
                 continue;
             }
 
-            let body = node.assert_refused(&server, verb, &method, &path).await;
+            let body = node.assert_refused(&server, verb, &path).await;
             assert_eq!(body["reason"], "Forbidden", "{body}");
             if !is_node_writable {
-                assert_eq!(
-                    body["message"],
-                    forbidden_message("system:node:n1", verb, kind, named)
-                );
+                assert_eq!(body["message"], forbidden_message("system:node:n1", verb, kind));
             }
         }
     }
 
     let theirs = format!("{LEASES}/theirs");
-    for (verb, method) in [
-        ("update", Method::PUT),
-        ("patch", Method::PATCH),
-        ("delete", Method::DELETE),
-    ] {
-        let body = node.assert_refused(&server, verb, &method, &theirs).await;
+    for verb in [Verb::Update, Verb::Patch, Verb::Delete] {
+        let body = node.assert_refused(&server, verb, &theirs).await;
         assert_eq!(
             body["message"],
             format!(
-                "leases.coordination.k8s.io \"theirs\" is forbidden: User \"system:node:n1\" cannot {verb} resource \"leases\" in API \
-                 group \"coordination.k8s.io\" in the namespace \"kube-node-lease\": can only access node lease with the same name as \
-                 the requesting node"
+                "leases.coordination.k8s.io \"theirs\" is forbidden: User \"system:node:n1\" cannot {verb} \
+                 resource \"leases\" in API group \"coordination.k8s.io\" in the namespace \
+                 \"kube-node-lease\": can only access node lease with the same name as the requesting node"
             )
         );
     }
@@ -375,7 +413,7 @@ async fn a_node_cannot_create_objects_of_another() {
     let server = audited_server().await;
     let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
     let client = Client::anonymous(&server);
-    let (_, token) = admin.create_token(json!({"role": "node", "node": "n1"})).await;
+    let token = admin.create_token(json!({"role": "node", "node": "n1"})).await;
     let involved = json!({"kind": "Node", "name": "n1"});
     let container = json!([{"name": "c", "image": "i"}]);
 
@@ -398,8 +436,9 @@ async fn a_node_cannot_create_objects_of_another() {
             json!({"metadata": {"name": "n1"}, "spec": {}}),
         ),
     ] {
-        let (code, body) = client.send(Method::POST, path, &token, &object).await;
-        assert_eq!(code, 403, "{path}: {body}");
+        let reply = client.send(Method::POST, path, &token, &object).await;
+        assert_eq!(reply.code, 403, "{path}: {reply}");
+
         let name = object["metadata"]["name"].as_str().unwrap();
         let line = server
             .wait_for_audit_event(path, |line| {
@@ -422,8 +461,8 @@ async fn secrets_are_read_by_nodes_whose_pods_name_them() {
     let server = TestServer::start().await;
     let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
     let client = Client::anonymous(&server);
-    let (_, n1) = admin.create_token(json!({"role": "node", "node": "n1"})).await;
-    let (_, n2) = admin.create_token(json!({"role": "node", "node": "n2"})).await;
+    let n1 = admin.create_token(json!({"role": "node", "node": "n1"})).await;
+    let n2 = admin.create_token(json!({"role": "node", "node": "n2"})).await;
 
     for name in ["needed", "other"] {
         let secret = json!({"metadata": {"name": name}});
@@ -433,31 +472,38 @@ async fn secrets_are_read_by_nodes_whose_pods_name_them() {
     }
 
     let secret = "/api/v1/namespaces/default/secrets/needed";
-    assert_eq!(client.send(Method::GET, secret, &n1, &Value::Null).await.0, 403);
+    assert_eq!(client.get_with_token(secret, &n1).await, 403);
+
     let pod = json!({
         "metadata": {"name": "p"},
         "spec": {
-            "nodeName": "n1", "containers": [{"name": "c", "image": "i"}],
+            "nodeName": "n1",
+            "containers": [{"name": "c", "image": "i"}],
             "volumes": [{"name": "v", "secret": {"secretName": "needed"}}],
         },
     });
-    let (code, created) = admin
+    admin
         .send(Method::POST, "/api/v1/namespaces/default/pods", "", &pod)
-        .await;
-    assert_eq!(code, 201, "{created}");
-    assert_eq!(client.send(Method::GET, secret, &n1, &Value::Null).await.0, 200);
+        .await
+        .assert_code(201);
+    assert_eq!(client.get_with_token(secret, &n1).await, 200);
 
     // As a kubelet does.
     let list = "/api/v1/namespaces/default/secrets?fieldSelector=metadata.name%3Dneeded";
-    let (code, listed) = client.send(Method::GET, list, &n1, &Value::Null).await;
-    assert_eq!((code, listed["items"].as_array().map(Vec::len)), (200, Some(1)));
+    let listed = client
+        .send(Method::GET, list, &n1, &Value::Null)
+        .await
+        .assert_code(200);
+    assert_eq!(listed["items"].as_array().unwrap().len(), 1);
 
-    let (code, refused) = client.send(Method::GET, secret, &n2, &Value::Null).await;
-    assert_eq!(code, 403);
+    let refused = client
+        .send(Method::GET, secret, &n2, &Value::Null)
+        .await
+        .assert_code(403);
     assert_eq!(
         refused["message"],
-        "secrets \"needed\" is forbidden: User \"system:node:n2\" cannot get resource \"secrets\" in API group \"\" in the \
-         namespace \"default\": no relationship found between node 'n2' and this object"
+        "secrets \"needed\" is forbidden: User \"system:node:n2\" cannot get resource \"secrets\" in API \
+         group \"\" in the namespace \"default\": no relationship found between node 'n2' and this object"
     );
     assert_eq!(refused["details"]["causes"][0]["reason"], "SecretNotReferenced");
 
@@ -466,11 +512,7 @@ async fn secrets_are_read_by_nodes_whose_pods_name_them() {
         "/api/v1/namespaces/default/secrets",
         "/api/v1/namespaces/default/secrets/other",
     ] {
-        assert_eq!(
-            client.send(Method::GET, path, &n1, &Value::Null).await.0,
-            403,
-            "{path}"
-        );
+        assert_eq!(client.get_with_token(path, &n1).await, 403, "{path}");
     }
 
     server.stop().await;
@@ -481,27 +523,27 @@ async fn writes_are_audited_and_heartbeats_are_not() {
     let server = audited_server().await;
     let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
     let maps = "/api/v1/namespaces/default/configmaps";
-    let (code, created) = admin
+    let created = admin
         .send(
             Method::POST,
             maps,
             "",
             &json!({"metadata": {"generateName": "a-"}, "data": {"secret": "content"}}),
         )
-        .await;
-    assert_eq!(code, 201);
+        .await
+        .assert_code(201);
 
     let name = created["metadata"]["name"].as_str().unwrap().to_string();
     let lease = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
-    let (code, _) = admin
+    admin
         .send(
             Method::POST,
             lease,
             "",
             &json!({"metadata": {"name": "l"}, "spec": {}}),
         )
-        .await;
-    assert_eq!(code, 201);
+        .await
+        .assert_code(201);
     assert_eq!(admin.get(&format!("{maps}/{name}")).await, 200);
 
     let headers = [
@@ -510,7 +552,7 @@ async fn writes_are_audited_and_heartbeats_are_not() {
         ("content-type", "application/merge-patch+json"),
         ("audit-id", "ticket-7"),
     ];
-    let (code, response_headers, _) = admin
+    let reply = admin
         .request(
             Method::PATCH,
             &format!("{maps}/{name}"),
@@ -518,13 +560,11 @@ async fn writes_are_audited_and_heartbeats_are_not() {
             r#"{"data": {}}"#,
         )
         .await;
-    assert_eq!(
-        (code, &response_headers["audit-id"]),
-        (200, &HeaderValue::from_static("ticket-7"))
-    );
+    assert_eq!(reply.code, 200);
+    assert_eq!(reply.headers["audit-id"], "ticket-7");
 
     let invalid = json!({"metadata": {"name": "B"}}).to_string();
-    let (code, response_headers, _) = admin
+    let reply = admin
         .request(
             Method::POST,
             maps,
@@ -532,16 +572,13 @@ async fn writes_are_audited_and_heartbeats_are_not() {
             invalid,
         )
         .await;
-    assert_eq!(code, 422);
+    assert_eq!(reply.code, 422);
 
-    let audit_id = response_headers["audit-id"].to_str().unwrap().to_string();
-    assert_eq!(
-        admin
-            .send(Method::DELETE, &format!("{maps}/{name}"), "", &Value::Null)
-            .await
-            .0,
-        200
-    );
+    let audit_id = reply.headers["audit-id"].to_str().unwrap().to_string();
+    admin
+        .send(Method::DELETE, &format!("{maps}/{name}"), "", &Value::Null)
+        .await
+        .assert_code(200);
 
     let deleted = server
         .wait_for_audit_event("the deletion", |line| line["verb"] == "delete")
@@ -559,20 +596,21 @@ fn check_lines(lines: &[Value], name: &str, ids: &[&str]) {
         .iter()
         .filter(|l| l["objectRef"]["resource"] == "configmaps")
         .collect();
-    let verbs: Vec<_> = maps
-        .iter()
-        .map(|l| (l["verb"].as_str().unwrap(), l["responseStatus"]["code"].as_u64()))
-        .collect();
-    assert_eq!(
-        verbs,
-        [
-            ("create", Some(201)),
-            ("patch", Some(200)),
-            ("create", Some(422)),
-            ("delete", Some(200))
-        ]
-    );
-    assert_eq!([&maps[1]["auditID"], &maps[2]["auditID"]], *ids);
+    let expected = [
+        (Verb::Create, 201),
+        (Verb::Patch, 200),
+        (Verb::Create, 422),
+        (Verb::Delete, 200),
+    ];
+    assert_eq!(maps.len(), expected.len(), "{maps:#?}");
+
+    for (line, (verb, code)) in maps.iter().zip(expected) {
+        assert_eq!(line["verb"], verb.name(), "{line}");
+        assert_eq!(line["responseStatus"]["code"], code, "{line}");
+    }
+
+    assert_eq!(maps[1]["auditID"], ids[0]);
+    assert_eq!(maps[2]["auditID"], ids[1]);
     assert_eq!(maps[0]["objectRef"]["name"], name, "the name that was generated");
     assert_eq!(maps[0]["user"]["username"], "svcnet-admin");
     assert_eq!(maps[0]["sourceIPs"], json!(["127.0.0.1"]));

@@ -28,6 +28,7 @@ async fn a_connection_survives_a_refusal_before_the_body() {
         .unwrap();
     let response = read_until(&mut stream, "\r\n\r\nok").await;
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+
     server.stop().await;
 }
 
@@ -61,6 +62,7 @@ async fn long_urls_are_accepted() {
         let output = curl(&server, &path, &[version]).await;
         assert!(output.ends_with(" 401"), "{version}: {output}");
     }
+
     server.stop().await;
 }
 
@@ -84,5 +86,6 @@ async fn curl_receives_early_refusals() {
             assert!(output.ends_with(" 401"), "{version} {path} with {data}: {output}");
         }
     }
+
     server.stop().await;
 }

@@ -3,7 +3,7 @@
 use http::Method;
 use serde_json::{Value, json};
 
-use crate::harness::TestServer;
+use crate::harness::{RawReply, TestServer};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// A path for lists. Each namespace has a ConfigMap of the server's own.
@@ -12,96 +12,65 @@ const SERVICES: &str = "/api/v1/namespaces/default/services";
 const JSON: &str = "application/json";
 const YAML: &str = "application/yaml";
 
-async fn send(
-    server: &TestServer,
-    method: Method,
-    path: &str,
-    media: &str,
-    body: &str,
-) -> (u16, String, Vec<String>) {
+async fn send(server: &TestServer, method: Method, path: &str, media: &str, body: &str) -> RawReply {
     let headers = [("content-type", media)];
-    let (code, headers, body) = server.http_raw(method, path, &headers, body.to_string()).await;
-    let body: Value = serde_json::from_slice(&body).unwrap_or_default();
-    let warnings = headers
-        .get_all("warning")
-        .iter()
-        .map(|w| w.to_str().unwrap().to_string())
-        .collect();
-    (
-        code,
-        body["message"].as_str().unwrap_or_default().to_string(),
-        warnings,
-    )
+    server.http_raw(method, path, &headers, body.to_string()).await
 }
 
-fn service_with_bad_fields(host: &str) -> String {
-    format!(
-        r#"{{"apiVersion":"v1","kind":"Service","metadata":{{"name":"w{host}"}},"spec":{{"clusterIP":"10.96.1.{host}","foo":1,"ports":[{{"port":80,"port":81}}]}}}}"#
-    )
+/// Creates a Service with an unknown field and a duplicate one. `host` makes its name and address unique.
+async fn create_bad_service(server: &TestServer, host: u8, validation: &str) -> RawReply {
+    let service = format!(
+        r#"{{
+            "apiVersion": "v1",
+            "kind": "Service",
+            "metadata": {{"name": "w{host}"}},
+            "spec": {{
+                "clusterIP": "10.96.1.{host}",
+                "foo": 1,
+                "ports": [{{"port": 80, "port": 81}}]
+            }}
+        }}"#
+    );
+
+    let path = format!("{SERVICES}?fieldValidation={validation}");
+    send(server, Method::POST, &path, JSON, &service).await
 }
 
 #[tokio::test]
 async fn unknown_and_duplicate_fields_follow_the_validation_mode() {
     let server = TestServer::start().await;
-    let (code, message, _) = send(
-        &server,
-        Method::POST,
-        &format!("{SERVICES}?fieldValidation=Strict"),
-        JSON,
-        &service_with_bad_fields("1"),
-    )
-    .await;
+    let status = create_bad_service(&server, 1, "Strict")
+        .await
+        .into_reply()
+        .assert_code(400);
     assert_eq!(
-        (code, message.as_str()),
-        (
-            400,
-            "Service in version \"v1\" cannot be handled as a Service: strict decoding error: unknown field \
+        status["message"],
+        "Service in version \"v1\" cannot be handled as a Service: strict decoding error: unknown field \
              \"spec.foo\", duplicate field \"spec.ports[0].port\""
-        )
     );
 
-    let (code, _, warnings) = send(
-        &server,
-        Method::POST,
-        &format!("{SERVICES}?fieldValidation=Warn"),
-        JSON,
-        &service_with_bad_fields("2"),
-    )
-    .await;
-    assert_eq!(code, 201);
+    let reply = create_bad_service(&server, 2, "Warn").await;
+    assert_eq!(reply.code, 201);
     assert_eq!(
-        warnings,
+        reply.warnings(),
         [
             "299 - \"unknown field \\\"spec.foo\\\"\"",
             "299 - \"duplicate field \\\"spec.ports[0].port\\\"\""
         ]
     );
 
-    let (code, _, warnings) = send(
-        &server,
-        Method::POST,
-        &format!("{SERVICES}?fieldValidation=Ignore"),
-        JSON,
-        &service_with_bad_fields("3"),
-    )
-    .await;
-    assert_eq!((code, warnings), (201, vec![]));
+    let reply = create_bad_service(&server, 3, "Ignore").await;
+    assert_eq!(reply.code, 201);
+    assert_eq!(reply.warnings(), Vec::<&str>::new());
 
-    let (code, message, _) = send(
-        &server,
-        Method::POST,
-        &format!("{SERVICES}?fieldValidation=Loose"),
-        JSON,
-        &service_with_bad_fields("4"),
-    )
-    .await;
+    let status = create_bad_service(&server, 4, "Loose")
+        .await
+        .into_reply()
+        .assert_code(422);
     assert_eq!(
-        (code, message.as_str()),
-        (
-            422,
-            "CreateOptions.meta.k8s.io \"\" is invalid: fieldValidation: Unsupported value: \"Loose\": supported values: \
-             \"\", \"Ignore\", \"Strict\", \"Warn\""
-        )
+        status["message"],
+        "CreateOptions.meta.k8s.io \"\" is invalid: fieldValidation: Unsupported value: \"Loose\": \
+         supported values: \"\", \"Ignore\", \"Strict\", \"Warn\""
     );
 
     server.stop().await;
@@ -111,48 +80,49 @@ async fn unknown_and_duplicate_fields_follow_the_validation_mode() {
 async fn yaml_errors_name_the_line() {
     let server = TestServer::start().await;
     let duplicate_key = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: m\ndata:\n  a: x\n  a: z\n";
-    let (code, message, _) = send(
+    let status = send(
         &server,
         Method::POST,
         &format!("{MAPS}?fieldValidation=Strict"),
         YAML,
         duplicate_key,
     )
-    .await;
+    .await
+    .into_reply()
+    .assert_code(400);
     assert_eq!(
-        (code, message.as_str()),
-        (
-            400,
-            "ConfigMap in version \"v1\" cannot be handled as a ConfigMap: strict decoding error: yaml: unmarshal \
-             errors:\n  line 7: key \"a\" already set in map"
-        )
+        status["message"],
+        "ConfigMap in version \"v1\" cannot be handled as a ConfigMap: strict decoding error: yaml: \
+         unmarshal errors:\n  line 7: key \"a\" already set in map"
     );
 
-    let (code, _, warnings) = send(&server, Method::POST, MAPS, YAML, duplicate_key).await;
-    assert_eq!((code, warnings.len()), (201, 1));
+    let reply = send(&server, Method::POST, MAPS, YAML, duplicate_key).await;
+    let warnings = reply.warnings();
+    assert_eq!(reply.code, 201);
+    assert_eq!(warnings.len(), 1);
     assert!(
         warnings[0].contains("line 7: key \\\"a\\\" already set in map"),
         "{warnings:?}"
     );
 
-    let (_, created) = server.get(&format!("{MAPS}/m")).await;
+    let created = server.get(&format!("{MAPS}/m")).await.body;
     assert_eq!(created["data"]["a"], "z", "the last one counts");
+
     let apply = format!("{MAPS}/m?fieldManager=a&force=true&fieldValidation=Strict");
-    let (code, message, _) = send(
+    let status = send(
         &server,
         Method::PATCH,
         &apply,
         "application/apply-patch+yaml",
         duplicate_key,
     )
-    .await;
+    .await
+    .into_reply()
+    .assert_code(400);
     assert_eq!(
-        (code, message.as_str()),
-        (
-            400,
-            "error strict decoding YAML: error converting YAML to JSON: yaml: unmarshal errors:\n  line 7: key \"a\" \
-             already set in map"
-        )
+        status["message"],
+        "error strict decoding YAML: error converting YAML to JSON: yaml: unmarshal errors:\n  line 7: key \
+         \"a\" already set in map"
     );
 
     server.stop().await;
@@ -166,33 +136,34 @@ async fn patches_with_unreadable_results_show_them() {
     let strict = format!("{MAPS}/m?fieldValidation=Strict");
     let strategic = "application/strategic-merge-patch+json";
 
-    let (code, message, _) = send(
+    let status = send(
         &server,
         Method::PATCH,
         &strict,
         strategic,
         r#"{"foo":{"b":1,"a":"x"}}"#,
     )
-    .await;
+    .await
+    .into_reply()
+    .assert_code(422);
     assert_eq!(
-        (code, message.as_str()),
-        (
-            422,
-            " \"\" is invalid: patch: Invalid value: \"map[foo:map[a:x b:1]]\": strict decoding error: unknown field \
-             \"foo\""
-        )
+        status["message"],
+        " \"\" is invalid: patch: Invalid value: \"map[foo:map[a:x b:1]]\": strict decoding error: unknown \
+         field \"foo\""
     );
 
     let merge = "application/merge-patch+json";
-    let (code, message, _) = send(
+    let status = send(
         &server,
         Method::PATCH,
         &strict,
         merge,
         r#"{"data":{"a":"x","a":"y"}}"#,
     )
-    .await;
-    assert_eq!(code, 422);
+    .await
+    .into_reply()
+    .assert_code(422);
+    let message = status["message"].as_str().unwrap();
     assert!(
         message.starts_with(" \"\" is invalid: patch: Invalid value: \"{\\\"apiVersion\\\":\\\"v1\\\""),
         "{message}"
@@ -202,7 +173,7 @@ async fn patches_with_unreadable_results_show_them() {
         "{message}"
     );
 
-    let (code, _, warnings) = send(
+    let reply = send(
         &server,
         Method::PATCH,
         &format!("{MAPS}/m"),
@@ -210,20 +181,20 @@ async fn patches_with_unreadable_results_show_them() {
         r#"{"foo":1}"#,
     )
     .await;
-    assert_eq!(
-        (code, warnings),
-        (200, vec!["299 - \"unknown field \\\"foo\\\"\"".to_string()])
-    );
+    assert_eq!(reply.code, 200);
+    assert_eq!(reply.warnings(), ["299 - \"unknown field \\\"foo\\\"\""]);
 
-    let (code, message, _) = send(
+    let status = send(
         &server,
         Method::PATCH,
         &format!("{MAPS}/m"),
         merge,
         r#"{"data":5}"#,
     )
-    .await;
-    assert_eq!(code, 422, "{message}");
+    .await
+    .into_reply()
+    .assert_code(422);
+    let message = status["message"].as_str().unwrap();
     assert!(
         message.contains(
             "json: cannot unmarshal number into Go struct field ConfigMap.data of type map[string]string"
@@ -248,7 +219,7 @@ fn names(list: &Value) -> Vec<String> {
 #[tokio::test]
 async fn lists_have_the_requested_revision() {
     let server = TestServer::start().await;
-    let (_, first) = server.post(SECRETS, &secret("a")).await;
+    let first = server.post(SECRETS, &secret("a")).await.body;
     server.post(SECRETS, &secret("b")).await;
     let revision = first["metadata"]["resourceVersion"].as_str().unwrap().to_string();
     for (query, expected) in [
@@ -268,29 +239,23 @@ async fn lists_have_the_requested_revision() {
             vec!["a"],
         ),
     ] {
-        let (code, list) = server.get(&format!("{SECRETS}?{query}")).await;
-        assert_eq!(
-            (code, names(&list)),
-            (200, expected.iter().map(ToString::to_string).collect()),
-            "{query}"
-        );
+        let list = server.get(&format!("{SECRETS}?{query}")).await;
+        assert_eq!(list.code, 200, "{query}");
+        assert_eq!(names(&list.body), expected, "{query}");
     }
 
-    assert_eq!(
-        server
-            .get(&format!("{SECRETS}/b?resourceVersion={revision}"))
-            .await
-            .0,
-        200
-    );
+    server
+        .get(&format!("{SECRETS}/b?resourceVersion={revision}"))
+        .await
+        .assert_code(200);
 
-    let (code, ahead) = server.get(&format!("{SECRETS}/b?resourceVersion=99999999")).await;
-    assert_eq!(
-        (code, &ahead["details"]["causes"][0]["reason"]),
-        (504, &json!("ResourceVersionTooLarge"))
-    );
+    let ahead = server
+        .get(&format!("{SECRETS}/b?resourceVersion=99999999"))
+        .await
+        .assert_code(504);
+    assert_eq!(ahead["details"]["causes"][0]["reason"], "ResourceVersionTooLarge");
 
-    let (_, page) = server.get(&format!("{SECRETS}?limit=1")).await;
+    let page = server.get(&format!("{SECRETS}?limit=1")).await.body;
     let token = page["metadata"]["continue"].as_str().unwrap();
     for (query, code, expected_message) in [
         (
@@ -301,21 +266,18 @@ async fn lists_have_the_requested_revision() {
         (
             "resourceVersionMatch=Exact".to_string(),
             422,
-            "ListOptions.meta.k8s.io \"\" is invalid: resourceVersionMatch: Forbidden: resourceVersionMatch is forbidden \
-             unless resourceVersion is provided",
+            "ListOptions.meta.k8s.io \"\" is invalid: resourceVersionMatch: Forbidden: \
+             resourceVersionMatch is forbidden unless resourceVersion is provided",
         ),
         (
             "watch=1&sendInitialEvents=true".to_string(),
             422,
-            "ListOptions.meta.k8s.io \"\" is invalid: resourceVersionMatch: Forbidden: sendInitialEvents requires \
-             setting resourceVersionMatch to NotOlderThan",
+            "ListOptions.meta.k8s.io \"\" is invalid: resourceVersionMatch: Forbidden: sendInitialEvents \
+             requires setting resourceVersionMatch to NotOlderThan",
         ),
     ] {
-        let (actual, refused) = server.get(&format!("{SECRETS}?{query}")).await;
-        assert_eq!(
-            (actual, refused["message"].as_str().unwrap()),
-            (code, expected_message)
-        );
+        let refused = server.get(&format!("{SECRETS}?{query}")).await.assert_code(code);
+        assert_eq!(refused["message"], expected_message);
     }
 
     server.stop().await;
@@ -328,31 +290,28 @@ async fn metadata_informers_get_only_metadata() {
     server.post(SECRETS, &map).await;
     let list = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,\
                 application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
-    let (code, _, body) = server
+    let reply = server
         .http_raw(Method::GET, SECRETS, &[("accept", list)], "")
         .await;
-    let all: Value = serde_json::from_slice(&body).unwrap();
-    assert_eq!(
-        (code, &all["kind"], &all["apiVersion"]),
-        (200, &json!("PartialObjectMetadataList"), &json!("meta.k8s.io/v1"))
-    );
+    let all = reply.json();
+    assert_eq!(reply.code, 200);
+    assert_eq!(all["kind"], "PartialObjectMetadataList");
+    assert_eq!(all["apiVersion"], "meta.k8s.io/v1");
 
     let one = &all["items"][0];
-    assert_eq!(
-        (one.get("kind"), &one["metadata"]["name"], one.get("data")),
-        (None, &json!("m"), None)
-    );
-    assert!(one["metadata"]["managedFields"].is_array() && all["metadata"]["resourceVersion"].is_string());
+    assert_eq!(one.get("kind"), None);
+    assert_eq!(one["metadata"]["name"], "m");
+    assert_eq!(one.get("data"), None);
+    assert!(one["metadata"]["managedFields"].is_array());
+    assert!(all["metadata"]["resourceVersion"].is_string());
 
     let one = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
-    let (_, _, body) = server
+    let reply = server
         .http_raw(Method::GET, &format!("{SECRETS}/m"), &[("accept", one)], "")
         .await;
-    let actual: Value = serde_json::from_slice(&body).unwrap();
-    assert_eq!(
-        (&actual["kind"], actual.get("data")),
-        (&json!("PartialObjectMetadata"), None)
-    );
+    let actual = reply.json();
+    assert_eq!(actual["kind"], "PartialObjectMetadata");
+    assert_eq!(actual.get("data"), None);
 
     server.stop().await;
 }
@@ -364,14 +323,17 @@ async fn an_expired_page_token_can_continue_at_the_current_revision() {
         server.post(SECRETS, &secret(name)).await;
     }
 
-    let (_, first) = server.get(&format!("{SECRETS}?limit=1")).await;
+    let first = server.get(&format!("{SECRETS}?limit=1")).await.body;
     let token = first["metadata"]["continue"].as_str().unwrap().to_string();
     server.delete(&format!("{SECRETS}/b")).await;
 
     // A restarted server has no history.
     let server = TestServer::start_with(server.stop().await, Vec::new()).await;
-    let (code, expired) = server.get(&format!("{SECRETS}?limit=1&continue={token}")).await;
-    assert_eq!((code, &expired["reason"]), (410, &json!("Expired")));
+    let expired = server
+        .get(&format!("{SECRETS}?limit=1&continue={token}"))
+        .await
+        .assert_code(410);
+    assert_eq!(expired["reason"], "Expired");
     assert!(
         expired["message"]
             .as_str()
@@ -380,16 +342,26 @@ async fn an_expired_page_token_can_continue_at_the_current_revision() {
     );
 
     let token = expired["metadata"]["continue"].as_str().unwrap();
-    let (code, rest) = server.get(&format!("{SECRETS}?limit=1&continue={token}")).await;
-    assert_eq!((code, &rest["items"][0]["metadata"]["name"]), (200, &json!("c")));
+    let rest = server
+        .get(&format!("{SECRETS}?limit=1&continue={token}"))
+        .await
+        .assert_code(200);
+    assert_eq!(rest["items"][0]["metadata"]["name"], "c");
     assert_eq!(rest["metadata"].get("continue"), None);
+
     server.stop().await;
 }
 
 fn nested_secret(levels: usize) -> Value {
     let fields = (0..levels).fold(json!({}), |inner, _| json!({"f:a": inner}));
-    let managed = json!([{"manager": "x", "operation": "Update", "apiVersion": "v1", "fieldsType": "FieldsV1",
-                              "time": "2026-01-01T00:00:00Z", "fieldsV1": fields}]);
+    let managed = json!([{
+        "manager": "x",
+        "operation": "Update",
+        "apiVersion": "v1",
+        "fieldsType": "FieldsV1",
+        "time": "2026-01-01T00:00:00Z",
+        "fieldsV1": fields,
+    }]);
     json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "a", "managedFields": managed}})
 }
 
@@ -398,14 +370,17 @@ fn nested_secret(levels: usize) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn objects_that_nest_too_deep_are_refused() {
     let server = TestServer::start().await;
-    let (code, refused) = server.post(SECRETS, &nested_secret(120)).await;
-    assert_eq!(code, 400);
+    let refused = server.post(SECRETS, &nested_secret(120)).await.assert_code(400);
     assert_eq!(refused["message"], "the object nests deeper than 118 levels");
-    assert_eq!(server.post(SECRETS, &nested_secret(90)).await.0, 201);
+    assert_eq!(server.post(SECRETS, &nested_secret(90)).await.code, 201);
 
-    let (code, _) = server.put(&format!("{SECRETS}/a"), &nested_secret(120)).await;
-    assert_eq!(code, 400);
-    let (code, list) = server.get(SECRETS).await;
-    assert_eq!((code, list["items"].as_array().unwrap().len()), (200, 1));
+    server
+        .put(&format!("{SECRETS}/a"), &nested_secret(120))
+        .await
+        .assert_code(400);
+
+    let list = server.get(SECRETS).await.assert_code(200);
+    assert_eq!(list["items"].as_array().unwrap().len(), 1);
+
     server.stop().await;
 }

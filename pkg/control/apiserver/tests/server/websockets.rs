@@ -7,23 +7,34 @@ use svcnet_apiserver::Limits;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::client::Client;
-use crate::harness::{ROOT_CA, TIMEOUT, TestServer};
+use crate::client::{Client, CreatedToken};
+use crate::harness::{EventType, NamedEvent, ROOT_CA, TIMEOUT, TestServer, status_code};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const TEXT: u8 = 0x81;
 const CLOSE: u8 = 0x88;
 
-/// Sends a WebSocket handshake, and returns the headers of the response.
-async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S, path: &str, protocols: &str) -> String {
+/// The response to a WebSocket handshake.
+struct Handshake {
+    code: u16,
+    /// In lowercase.
+    head: String,
+}
+
+async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
+    stream: &mut S,
+    path: &str,
+    protocols: &str,
+) -> Handshake {
     let offer = if protocols.is_empty() {
         String::new()
     } else {
         format!("Sec-WebSocket-Protocol: {protocols}\r\n")
     };
     let head = format!(
-        "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
-         Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nOrigin: http://x\r\n{offer}\r\n"
+        "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
+         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
+         Origin: http://x\r\n{offer}\r\n"
     );
     stream.write_all(head.as_bytes()).await.unwrap();
 
@@ -37,11 +48,20 @@ async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S, path: &str
         );
     }
 
-    String::from_utf8(response).unwrap().to_lowercase()
+    let response = String::from_utf8(response).unwrap();
+    Handshake {
+        code: status_code(&response),
+        head: response.to_lowercase(),
+    }
 }
 
-/// The next frame: its first byte and its content.
-async fn read_frame<S: AsyncRead + Unpin>(stream: &mut S) -> (u8, Vec<u8>) {
+struct Frame {
+    /// The first byte: the FIN bit and the opcode.
+    kind: u8,
+    data: Vec<u8>,
+}
+
+async fn read_frame<S: AsyncRead + Unpin>(stream: &mut S) -> Frame {
     let read = async {
         let kind = stream.read_u8().await.unwrap();
         let length = match stream.read_u8().await.unwrap() {
@@ -51,7 +71,7 @@ async fn read_frame<S: AsyncRead + Unpin>(stream: &mut S) -> (u8, Vec<u8>) {
         };
         let mut data = vec![0; usize::try_from(length).unwrap()];
         stream.read_exact(&mut data).await.unwrap();
-        (kind, data)
+        Frame { kind, data }
     };
     tokio::time::timeout(TIMEOUT, read)
         .await
@@ -59,14 +79,14 @@ async fn read_frame<S: AsyncRead + Unpin>(stream: &mut S) -> (u8, Vec<u8>) {
 }
 
 /// Type and name of the next event, except those about the cluster's default objects.
-async fn read_event<S: AsyncRead + Unpin>(stream: &mut S) -> (String, String) {
+async fn read_event<S: AsyncRead + Unpin>(stream: &mut S) -> NamedEvent {
     loop {
-        let (kind, data) = read_frame(stream).await;
+        let Frame { kind, data } = read_frame(stream).await;
         assert_eq!(kind, TEXT, "{data:?}");
-        let event: Value = serde_json::from_slice(&data).unwrap();
-        let name = event["object"]["metadata"]["name"].as_str().unwrap();
-        if name != ROOT_CA {
-            return (event["type"].as_str().unwrap().to_string(), name.to_string());
+
+        let event = NamedEvent::parse(&serde_json::from_slice(&data).unwrap());
+        if event.name != ROOT_CA {
+            return event;
         }
     }
 }
@@ -76,16 +96,12 @@ async fn connect_plain(server: &TestServer) -> TcpStream {
     TcpStream::connect(address).await.unwrap()
 }
 
-fn expected_event(event_type: &str, name: &str) -> (String, String) {
-    (event_type.to_string(), name.to_string())
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_browser_watches_with_a_token_as_subprotocol() {
     let server = TestServer::start().await;
     let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
-    let (id, token) = admin
-        .create_token(json!({"role": "viewer", "user": "alice"}))
+    let CreatedToken { id, token } = admin
+        .create_token_with_id(json!({"role": "viewer", "user": "alice"}))
         .await;
     let bearer = format!(
         "base64url.bearer.authorization.k8s.io.{}",
@@ -101,8 +117,8 @@ async fn a_browser_watches_with_a_token_as_subprotocol() {
         "/api/v1/watch/namespaces/default/configmaps/a".to_string(),
     ] {
         let mut socket = browser.stream("127.0.0.1").await.unwrap();
-        let head = handshake(&mut socket, &path, &offer).await;
-        assert!(head.starts_with("http/1.1 101 "), "{head}");
+        let Handshake { code, head } = handshake(&mut socket, &path, &offer).await;
+        assert_eq!(code, 101, "{head}");
         assert!(
             head.contains("sec-websocket-accept: s3pplmbitxaq9kygzzhzrbk+xoo=\r\n"),
             "{head}"
@@ -112,27 +128,33 @@ async fn a_browser_watches_with_a_token_as_subprotocol() {
             "{head}"
         );
         assert!(head.contains("audit-id: "), "{head}");
-        assert_eq!(read_event(&mut socket).await, expected_event("ADDED", "a"));
+        assert_eq!(
+            read_event(&mut socket).await,
+            NamedEvent::new(EventType::Added, "a")
+        );
     }
 
     let mut socket = browser.stream("127.0.0.1").await.unwrap();
     handshake(&mut socket, &format!("{MAPS}?watch=yes"), &offer).await;
-    assert_eq!(read_event(&mut socket).await, expected_event("ADDED", "a"));
+    assert_eq!(
+        read_event(&mut socket).await,
+        NamedEvent::new(EventType::Added, "a")
+    );
 
     server.post(MAPS, &json!({"metadata": {"name": "b"}})).await;
-    assert_eq!(read_event(&mut socket).await, expected_event("ADDED", "b"));
+    assert_eq!(
+        read_event(&mut socket).await,
+        NamedEvent::new(EventType::Added, "b")
+    );
 
     // Revoking the token closes the watch.
     admin.revoke(&id).await;
-    assert_eq!(read_frame(&mut socket).await.0, CLOSE);
+    assert_eq!(read_frame(&mut socket).await.kind, CLOSE);
 
-    for (path, protocols, code) in [
-        (format!("{MAPS}?watch=1"), offer.as_str(), 401),
-        (format!("{MAPS}?watch=1"), "", 401),
-    ] {
+    for protocols in [offer.as_str(), ""] {
         let mut socket = browser.stream("127.0.0.1").await.unwrap();
-        let head = handshake(&mut socket, &path, protocols).await;
-        assert!(head.starts_with(&format!("http/1.1 {code} ")), "{head}");
+        let Handshake { code, head } = handshake(&mut socket, &format!("{MAPS}?watch=1"), protocols).await;
+        assert_eq!(code, 401, "{head}");
     }
 
     server.stop().await;
@@ -141,10 +163,11 @@ async fn a_browser_watches_with_a_token_as_subprotocol() {
 #[tokio::test(flavor = "multi_thread")]
 async fn other_requests_get_an_ordinary_response() {
     let server = TestServer::start().await;
-    for (path, code) in [(MAPS, 200), ("/api/v1/namespaces/default/pods/x/exec", 404)] {
-        let head = handshake(&mut connect_plain(&server).await, path, "").await;
-        assert!(head.starts_with(&format!("http/1.1 {code} ")), "{head}");
+    for (path, expected) in [(MAPS, 200), ("/api/v1/namespaces/default/pods/x/exec", 404)] {
+        let Handshake { code, head } = handshake(&mut connect_plain(&server).await, path, "").await;
+        assert_eq!(code, expected, "{head}");
     }
+
     server.stop().await;
 }
 
@@ -167,51 +190,34 @@ async fn a_socket_counts_as_a_watch_until_it_is_closed() {
     let path = format!("{MAPS}?watch=1");
 
     let mut first = connect_plain(&server).await;
-    assert!(
-        handshake(&mut first, &path, "")
-            .await
-            .starts_with("http/1.1 101 ")
-    );
+    assert_eq!(handshake(&mut first, &path, "").await.code, 101);
 
     let mut second = connect_plain(&server).await;
-    assert!(
-        handshake(&mut second, &path, "")
-            .await
-            .starts_with("http/1.1 429 ")
-    );
+    assert_eq!(handshake(&mut second, &path, "").await.code, 429);
 
     // A closing frame, masked with zeros.
     first.write_all(&[CLOSE, 0x80, 0, 0, 0, 0]).await.unwrap();
     let start = std::time::Instant::now();
     let stalled = loop {
         let mut socket = connect_plain(&server).await;
-        if handshake(&mut socket, &path, "")
-            .await
-            .starts_with("http/1.1 101 ")
-        {
+        if handshake(&mut socket, &path, "").await.code == 101 {
             break socket;
         }
         assert!(start.elapsed() < TIMEOUT, "the closed socket still counts");
     };
-    assert_eq!(server.post(MAPS, &large_config_map(0)).await.0, 201);
+    assert_eq!(server.post(MAPS, &large_config_map(0)).await.code, 201);
 
     let mut number = 0;
-    while !handshake(&mut connect_plain(&server).await, &path, "")
-        .await
-        .starts_with("http/1.1 101 ")
-    {
+    while handshake(&mut connect_plain(&server).await, &path, "").await.code != 101 {
         assert!(
             start.elapsed() < 2 * TIMEOUT,
             "the socket that nobody reads still counts"
         );
         number += 1;
-        assert_eq!(
-            server
-                .put(&format!("{MAPS}/m"), &large_config_map(number))
-                .await
-                .0,
-            200
-        );
+        server
+            .put(&format!("{MAPS}/m"), &large_config_map(number))
+            .await
+            .assert_code(200);
     }
 
     drop(stalled);

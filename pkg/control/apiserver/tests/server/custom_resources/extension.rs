@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use axum::body::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use http::{Request, Response};
+use http::{Method, Request, Response};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -26,7 +26,7 @@ use super::WIDGETS;
 use crate::actor::create;
 use crate::aggregation::API_SERVICES;
 use crate::collect::wait_until;
-use crate::harness::TestServer;
+use crate::harness::{EventType, TestServer};
 
 #[derive(Default)]
 struct Storage {
@@ -57,14 +57,23 @@ pub(super) async fn start(server: &TestServer) {
     let spec = json!({"type": "ExternalName", "externalName": "localhost"});
     let service = json!({"metadata": {"name": "backend"}, "spec": spec});
     create(server, "/api/v1/namespaces/default/services", service).await;
-    let api_service = json!({"metadata": {"name": "v1.example.com"}, "spec": {
-        "group": "example.com", "version": "v1", "groupPriorityMinimum": 2000, "versionPriority": 10,
-        "service": {"namespace": "default", "name": "backend", "port": port},
-        "caBundle": STANDARD.encode(certified.cert.pem()),
-    }});
+    let api_service = json!({
+        "metadata": {"name": "v1.example.com"},
+        "spec": {
+            "group": "example.com",
+            "version": "v1",
+            "groupPriorityMinimum": 2000,
+            "versionPriority": 10,
+            "service": {"namespace": "default", "name": "backend", "port": port},
+            "caBundle": STANDARD.encode(certified.cert.pem()),
+        },
+    });
 
     create(server, API_SERVICES, api_service).await;
-    wait_until("widgets are served", async || server.get(WIDGETS).await.0 == 200).await;
+    wait_until("widgets are served", async || {
+        server.get(WIDGETS).await.code == 200
+    })
+    .await;
 }
 
 async fn serve(acceptor: TlsAcceptor, stream: TcpStream, storage: Arc<Mutex<Storage>>) {
@@ -97,55 +106,58 @@ async fn respond(
         ));
     }
 
-    let (code, document) = storage.handle(head.method.as_str(), head.uri.path(), body);
-    Ok(Response::builder()
+    Ok(storage.handle(head.method, head.uri.path(), body))
+}
+
+fn json_response(code: u16, document: Value) -> Response<Body> {
+    Response::builder()
         .status(code)
         .body(document.to_string().into())
-        .unwrap())
+        .unwrap()
 }
 
 impl Storage {
-    fn handle(&mut self, method: &str, path: &str, mut body: Value) -> (u16, Value) {
+    fn handle(&mut self, method: Method, path: &str, mut body: Value) -> Response<Body> {
         let revision = self.events.borrow().len();
         let name = path.rsplit('/').next().unwrap();
         match (method, name, self.objects.get(name).cloned()) {
-            ("GET", "v1", _) => {
+            (Method::GET, "v1", _) => {
                 let verbs = ["create", "delete", "get", "list", "patch", "watch"];
                 let resource =
                     json!({"name": "widgets", "namespaced": true, "kind": "Widget", "verbs": verbs});
-                (200, json!({"resources": [resource]}))
+                json_response(200, json!({"resources": [resource]}))
             }
-            ("GET", "widgets", _) => {
+            (Method::GET, "widgets", _) => {
                 let items: Vec<&Value> = self.objects.values().collect();
-                (
+                json_response(
                     200,
                     json!({"metadata": {"resourceVersion": revision.to_string()}, "items": items}),
                 )
             }
-            ("POST", "widgets", _) => {
+            (Method::POST, "widgets", _) => {
                 body["metadata"]["namespace"] = json!("default");
                 body["metadata"]["uid"] = json!(format!("uid-{revision}"));
-                (201, self.store(body, "ADDED"))
+                json_response(201, self.store(body, EventType::Added))
             }
-            ("GET", "garbled", _) => (200, json!({"kind": "Status", "metadata": {}})),
-            ("GET", _, Some(object)) => (200, object),
+            (Method::GET, "garbled", _) => json_response(200, json!({"kind": "Status", "metadata": {}})),
+            (Method::GET, _, Some(object)) => json_response(200, object),
             (_, _, Some(object)) if is_outdated(&body, &object) => {
-                (409, json!({"kind": "Status", "reason": "Conflict"}))
+                json_response(409, json!({"kind": "Status", "reason": "Conflict"}))
             }
-            ("PATCH", _, Some(mut object)) => {
+            (Method::PATCH, _, Some(mut object)) => {
                 json_patch::merge(&mut object, &body);
-                (200, self.store(object, "MODIFIED"))
+                json_response(200, self.store(object, EventType::Modified))
             }
-            ("DELETE", _, Some(mut object)) => {
+            (Method::DELETE, _, Some(mut object)) => {
                 mark_for_deletion(&mut object, &body);
-                (200, self.store(object, "MODIFIED"))
+                json_response(200, self.store(object, EventType::Modified))
             }
-            _ => (404, json!({"kind": "Status", "reason": "NotFound"})),
+            _ => json_response(404, json!({"kind": "Status", "reason": "NotFound"})),
         }
     }
 
     /// Stores an object, or removes it if it is deleted and has no finalizer.
-    fn store(&mut self, mut object: Value, mut event: &str) -> Value {
+    fn store(&mut self, mut object: Value, mut event: EventType) -> Value {
         let revision = self.events.borrow().len() + 1;
         object["metadata"]["resourceVersion"] = json!(revision.to_string());
 
@@ -153,7 +165,7 @@ impl Storage {
         let name = metadata["name"].as_str().unwrap().to_string();
         if metadata["deletionTimestamp"].is_string() && metadata["finalizers"][0].is_null() {
             self.objects.remove(&name);
-            event = "DELETED";
+            event = EventType::Deleted;
         } else {
             self.objects.insert(name, object.clone());
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kube::api::PropagationPolicy;
 use serde_json::{Value, json};
 
 use super::{WIDGETS, extension, merge, server_with_widgets};
@@ -25,22 +26,33 @@ async fn create_and_reference(server: &TestServer, collection: &str, metadata: V
 
     let created = create(server, collection, object).await;
     json!({
-        "apiVersion": created["apiVersion"], "kind": created["kind"], "name": created["metadata"]["name"],
-        "uid": created["metadata"]["uid"], "blockOwnerDeletion": true,
+        "apiVersion": created["apiVersion"],
+        "kind": created["kind"],
+        "name": created["metadata"]["name"],
+        "uid": created["metadata"]["uid"],
+        "blockOwnerDeletion": true,
     })
 }
 
 async fn wait_for_deletion(server: &TestServer, path: &str) {
-    wait_until(path, async || server.get(path).await.0 == 404).await;
+    wait_until(path, async || server.get(path).await.code == 404).await;
 }
 
 /// Waits until a quota counts this many widgets. The garbage collector then knows them too.
 async fn wait_for_quota_usage(server: &TestServer, count: &str) {
     wait_until("the quota counts the widgets", async || {
-        let (_, quota) = server.get(&format!("{QUOTAS}/q")).await;
+        let quota = server.get(&format!("{QUOTAS}/q")).await.body;
         quota["status"]["used"]["count/widgets.example.com"] == count
     })
     .await;
+}
+
+fn policy_name(policy: &PropagationPolicy) -> &'static str {
+    match policy {
+        PropagationPolicy::Background => "Background",
+        PropagationPolicy::Foreground => "Foreground",
+        PropagationPolicy::Orphan => "Orphan",
+    }
 }
 
 /// Deletes owners with each policy, with widgets as the owners and as the dependents.
@@ -54,35 +66,41 @@ async fn check_policies(server: &TestServer) {
     .await;
 
     for (owners, dependents) in [(WIDGETS, CONFIG_MAPS), (CONFIG_MAPS, WIDGETS)] {
-        for policy in ["Background", "Foreground", "Orphan"] {
+        for policy in [
+            PropagationPolicy::Background,
+            PropagationPolicy::Foreground,
+            PropagationPolicy::Orphan,
+        ] {
             let owner = format!("{owners}/owner");
             let dependent = format!("{dependents}/dependent");
             let reference = create_and_reference(server, owners, json!({"name": "owner"})).await;
-            let metadata = json!({"name": "dependent", "ownerReferences": [reference], "finalizers": ["example.com/hold"]});
+            let metadata = json!({
+                "name": "dependent",
+                "ownerReferences": [reference],
+                "finalizers": ["example.com/hold"],
+            });
 
             create_and_reference(server, dependents, metadata).await;
             wait_for_quota_usage(server, "1").await;
 
             server
-                .delete(&format!("{owner}?propagationPolicy={policy}"))
+                .delete(&format!("{owner}?propagationPolicy={}", policy_name(&policy)))
                 .await;
-            if policy == "Orphan" {
+            if matches!(policy, PropagationPolicy::Orphan) {
                 wait_for_deletion(server, &owner).await;
-                let kept = server.get(&dependent).await.1["metadata"].take();
-                assert!(
-                    kept["ownerReferences"].is_null() && kept["deletionTimestamp"].is_null(),
-                    "{kept}"
-                );
+                let kept = server.get(&dependent).await.body["metadata"].take();
+                assert!(kept["ownerReferences"].is_null(), "{kept}");
+                assert!(kept["deletionTimestamp"].is_null(), "{kept}");
                 assert_eq!(kept["finalizers"], json!(["example.com/hold"]));
                 server.delete(&dependent).await;
             } else {
                 wait_until("the dependent is deleted", async || {
-                    server.get(&dependent).await.1["metadata"]["deletionTimestamp"].is_string()
+                    server.get(&dependent).await.body["metadata"]["deletionTimestamp"].is_string()
                 })
                 .await;
                 assert_eq!(
-                    server.get(&owner).await.0 == 200,
-                    policy == "Foreground",
+                    server.get(&owner).await.code == 200,
+                    matches!(policy, PropagationPolicy::Foreground),
                     "{owner}"
                 );
             }
@@ -111,7 +129,8 @@ fn widget_reference(api_version: &str, name: &str) -> Value {
     json!({"apiVersion": api_version, "kind": "Widget", "name": name})
 }
 
-/// Checks that the dependent of an owner whose state is unknown is kept, and that of an absent owner is deleted.
+/// Checks that the dependent of an owner whose state is unknown is kept, and that of an absent owner is
+/// deleted.
 async fn check_unknown_owner(server: &TestServer, unknown: Value, absent: Value) {
     // The collector checks them in this order.
     for (name, mut reference) in [("a", unknown), ("b", absent)] {
@@ -125,7 +144,7 @@ async fn check_unknown_owner(server: &TestServer, unknown: Value, absent: Value)
     }
 
     wait_for_deletion(server, &format!("{CONFIG_MAPS}/b")).await;
-    assert_eq!(server.get(&format!("{CONFIG_MAPS}/a")).await.0, 200);
+    assert_eq!(server.get(&format!("{CONFIG_MAPS}/a")).await.code, 200);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -144,10 +163,17 @@ async fn a_garbled_response_does_not_mean_that_an_owner_is_gone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_definition_says_nothing_about_the_owners_of_an_unavailable_backend() {
     let server = server_with_widgets().await;
-    let api_service = json!({"metadata": {"name": "v2.example.com"}, "spec": {
-        "group": "example.com", "version": "v2", "groupPriorityMinimum": 2000, "versionPriority": 10,
-        "service": {"namespace": "default", "name": "missing", "port": 443}, "insecureSkipTLSVerify": true,
-    }});
+    let api_service = json!({
+        "metadata": {"name": "v2.example.com"},
+        "spec": {
+            "group": "example.com",
+            "version": "v2",
+            "groupPriorityMinimum": 2000,
+            "versionPriority": 10,
+            "service": {"namespace": "default", "name": "missing", "port": 443},
+            "insecureSkipTLSVerify": true,
+        },
+    });
     create(&server, API_SERVICES, api_service).await;
 
     check_unknown_owner(
@@ -182,7 +208,7 @@ async fn dependents_are_orphaned_after_their_api_service_is_repaired() {
     )
     .await;
     wait_until("the API is unavailable", async || {
-        server.get(WIDGETS).await.0 == 503
+        server.get(WIDGETS).await.code == 503
     })
     .await;
 
@@ -198,11 +224,8 @@ async fn dependents_are_orphaned_after_their_api_service_is_repaired() {
     .await;
 
     wait_for_deletion(&server, &owner).await;
-    let (code, kept) = server.get(&format!("{WIDGETS}/dependent")).await;
-    assert!(
-        code == 200 && kept["metadata"]["ownerReferences"].is_null(),
-        "{kept}"
-    );
+    let kept = server.get(&format!("{WIDGETS}/dependent")).await.assert_code(200);
+    assert!(kept["metadata"]["ownerReferences"].is_null(), "{kept}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -242,5 +265,5 @@ async fn a_webhook_that_hangs_delays_no_other_kind() {
     server.delete(&format!("{SECRETS}/second")).await;
 
     wait_for_deletion(&server, &format!("{SECRETS}/dependent")).await;
-    assert_eq!(server.get(&format!("{CONFIG_MAPS}/a")).await.0, 200);
+    assert_eq!(server.get(&format!("{CONFIG_MAPS}/a")).await.code, 200);
 }

@@ -8,7 +8,7 @@ use super::{
 use crate::actor::create;
 use crate::collect::wait_until;
 use crate::harness::TestServer;
-use crate::webhooks::{CONFIG_MAPS, config_map, merged, message};
+use crate::webhooks::{CONFIG_MAPS, config_map, merged};
 
 fn owned_by(owner: &Value) -> Value {
     let name = &owner["metadata"]["name"];
@@ -19,7 +19,7 @@ fn owned_by(owner: &Value) -> Value {
 }
 
 async fn wait_for_deletion(server: &TestServer, path: &str) {
-    wait_until(path, async || server.get(path).await.0 == 404).await;
+    wait_until(path, async || server.get(path).await.code == 404).await;
 }
 
 #[tokio::test]
@@ -40,8 +40,8 @@ async fn objects_and_their_owners_survive_a_restart() {
     .await;
 
     let server = TestServer::start_with(server.stop().await, Vec::new()).await;
-    assert_eq!(server.get(&format!("{WIDGETS}/middle")).await.1, middle);
-    assert_eq!(server.get(&format!("{CONFIG_MAPS}/bottom")).await.0, 200);
+    assert_eq!(server.get(&format!("{WIDGETS}/middle")).await.body, middle);
+    assert_eq!(server.get(&format!("{CONFIG_MAPS}/bottom")).await.code, 200);
 
     server.delete(&format!("{CONFIG_MAPS}/top")).await;
     wait_for_deletion(&server, &format!("{WIDGETS}/middle")).await;
@@ -63,13 +63,12 @@ async fn a_definition_is_removed_after_its_objects() {
     create(&server, WIDGETS, merged(widget("held", &json!({})), &hold)).await;
     let mut watch = server.watch(&format!("{WIDGETS}?watch=true")).await;
 
-    assert_eq!(server.delete(DEFINITION).await.0, 200);
+    assert_eq!(server.delete(DEFINITION).await.code, 200);
+
     wait_for_deletion(&server, &format!("{CONFIG_MAPS}/dependent")).await;
-    let (code, status) = server.post(WIDGETS, &widget("late", &json!({}))).await;
-    assert!(
-        code >= 400 && message(&status).contains("terminating"),
-        "{status}"
-    );
+    let reply = server.post(WIDGETS, &widget("late", &json!({}))).await;
+    assert!(reply.code >= 400, "{reply}");
+    assert!(reply.message().contains("terminating"), "{reply}");
     assert_eq!(names(&server, WIDGETS).await, ["held"]);
 
     merge(
@@ -87,10 +86,10 @@ async fn a_definition_is_removed_after_its_objects() {
         }
     }
     assert_eq!(deleted, ["free", "held"]);
-    assert_eq!(server.get(WIDGETS).await.0, 404);
+    assert_eq!(server.get(WIDGETS).await.code, 404);
 
     define(&server, definition("Widget")).await;
-    assert_eq!(names(&server, WIDGETS).await, [""; 0]);
+    assert_eq!(names(&server, WIDGETS).await, Vec::<String>::new());
 }
 
 #[tokio::test]
@@ -104,16 +103,22 @@ async fn a_definition_waits_for_a_name_that_is_in_use() {
 
     create(&server, DEFINITIONS, conflicting).await;
     wait_until("the conflict is reported", async || {
-        let (_, conflicting) = server.get(&format!("{DEFINITIONS}/gadgets.example.com")).await;
+        let conflicting = server
+            .get(&format!("{DEFINITIONS}/gadgets.example.com"))
+            .await
+            .body;
         conflicting["status"]["conditions"]
-            .to_string()
-            .contains("ShortNamesConflict")
+            .as_array()
+            .is_some_and(|conditions| conditions.iter().any(|c| c["reason"] == "ShortNamesConflict"))
     })
     .await;
-    assert_eq!(server.get(&gadgets).await.0, 404);
+    assert_eq!(server.get(&gadgets).await.code, 404);
 
     server.delete(DEFINITION).await;
-    wait_until("gadgets are served", async || server.get(&gadgets).await.0 == 200).await;
+    wait_until("gadgets are served", async || {
+        server.get(&gadgets).await.code == 200
+    })
+    .await;
 }
 
 fn custom_secret(name: &str) -> Value {
@@ -135,14 +140,10 @@ async fn a_quota_counts_custom_resources_under_their_group_only() {
     .await;
 
     create(&server, &secrets, custom_secret("a")).await;
-    let (code, status) = server.post(&secrets, &custom_secret("b")).await;
-
-    assert!(
-        code == 403 && message(&status).contains("exceeded quota"),
-        "{status}"
-    );
+    let reply = server.post(&secrets, &custom_secret("b")).await;
+    reply.assert_refused(403, "exceeded quota");
     wait_until("the usage is reported", async || {
-        server.get(&format!("{quotas}/q")).await.1["status"]["used"] == hard
+        server.get(&format!("{quotas}/q")).await.body["status"]["used"] == hard
     })
     .await;
 }
@@ -156,9 +157,10 @@ async fn a_terminating_definition_reports_it_and_accepts_updates() {
 
     create(&server, WIDGETS, merged(widget("held", &json!({})), &hold)).await;
 
-    assert_eq!(server.delete(DEFINITION).await.0, 200);
+    assert_eq!(server.delete(DEFINITION).await.code, 200);
+
     wait_until("the definition reports its deletion", async || {
-        let (_, definition) = server.get(DEFINITION).await;
+        let definition = server.get(DEFINITION).await.body;
         let mut conditions = definition["status"]["conditions"].as_array().unwrap().iter();
         conditions.any(|c| {
             c["type"] == "Terminating" && c["status"] == "True" && c["reason"] == "InstanceDeletionInProgress"
@@ -167,8 +169,7 @@ async fn a_terminating_definition_reports_it_and_accepts_updates() {
     .await;
 
     let update = json!({"metadata": {"labels": {"seen": "yes"}, "finalizers": [CLEANUP]}});
-    let (code, updated) = merge(&server, DEFINITION, &update).await;
-    assert_eq!(code, 200, "{updated}");
+    merge(&server, DEFINITION, &update).await.assert_code(200);
 
     let release = json!({"metadata": {"finalizers": null}});
     merge(&server, &format!("{WIDGETS}/held"), &release).await;

@@ -7,7 +7,6 @@ use super::{DEFINITION, DEFINITIONS, WIDGETS, define, definition, merge, widget}
 use crate::actor::create;
 use crate::collect::wait_until;
 use crate::harness::TestServer;
-use crate::webhooks::message;
 
 fn widgets(spec: &Value) -> Value {
     let schema = json!({"type": "object", "properties": {"spec": spec}});
@@ -29,8 +28,8 @@ async fn a_schema_may_have_56_levels() {
     let server = TestServer::start().await;
 
     let too_deep = nested_definition(57, json!({"type": "string"}));
-    let (code, status) = server.post(DEFINITIONS, &too_deep).await;
-    assert!(code == 422 && message(&status).contains("56 levels"), "{status}");
+    let reply = server.post(DEFINITIONS, &too_deep).await;
+    reply.assert_refused(422, "56 levels");
 
     let leaf = json!({"type": "integer", "x-kubernetes-validations": [{"rule": "self > 0"}]});
     let mut deepest = nested_definition(56, leaf);
@@ -40,15 +39,17 @@ async fn a_schema_may_have_56_levels() {
     deepest["kind"] = json!("CustomResourceDefinition");
     let path = format!("{DEFINITION}?fieldManager=test&force=true");
     let media = "application/apply-patch+yaml";
-    let (code, status) = server
+    server
         .http(Method::PATCH, &path, media, deepest.to_string())
-        .await;
-    assert_eq!(code, 200, "{status}");
+        .await
+        .assert_code(200);
 
     for (value, expected) in [(0, 422), (1, 201)] {
         let spec = (2..56).fold(json!(value), |inner, _| json!({"a": inner}));
-        let (code, status) = server.post(WIDGETS, &widget("a", &spec)).await;
-        assert_eq!(code, expected, "{status}");
+        server
+            .post(WIDGETS, &widget("a", &spec))
+            .await
+            .assert_code(expected);
     }
 }
 
@@ -64,17 +65,15 @@ async fn large_defaults_are_refused_but_stored_objects_stay_usable() {
     create(&server, WIDGETS, widget("old", &spec)).await;
 
     let with_default = array_definition(json!({"type": "string", "default": "x".repeat(100_000)}));
-    assert_eq!(merge(&server, DEFINITION, &with_default).await.0, 200);
+    assert_eq!(merge(&server, DEFINITION, &with_default).await.code, 200);
+
     let path = format!("{WIDGETS}/old");
     wait_until("the stored object is read with defaults", async || {
-        server.get(&path).await.1["spec"][0]["text"].is_string()
+        server.get(&path).await.body["spec"][0]["text"].is_string()
     })
     .await;
 
-    let (code, status) = server.post(WIDGETS, &widget("new", &spec)).await;
-    assert!(
-        code == 413 && message(&status).contains("more than 4 MiB"),
-        "{code}"
-    );
-    assert_eq!(merge(&server, &path, &json!({"spec": [{}]})).await.0, 200);
+    let reply = server.post(WIDGETS, &widget("new", &spec)).await;
+    reply.assert_refused(413, "more than 4 MiB");
+    assert_eq!(merge(&server, &path, &json!({"spec": [{}]})).await.code, 200);
 }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::actor::{Actor, create, grant, rule};
 use crate::collect::wait_until;
-use crate::harness::TestServer;
+use crate::harness::{Reply, TestServer};
 use crate::webhooks::mock::Mock;
 use crate::webhooks::{REGISTRATION, merged, message, rules};
 
@@ -28,15 +28,28 @@ fn version(name: &str, storage: bool) -> Value {
             "color": {"type": "string", "default": "red"},
             "host": {"type": "string"},
             "hostname": {"type": "string"},
-            "ports": {"type": "array", "items": port, "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"]},
+            "ports": {
+                "type": "array",
+                "items": port,
+                "x-kubernetes-list-type": "map",
+                "x-kubernetes-list-map-keys": ["name"],
+            },
         },
-        "x-kubernetes-validations": [{"rule": "self.color == oldSelf.color", "message": "color is immutable"}],
+        "x-kubernetes-validations": [{
+            "rule": "self.color == oldSelf.color",
+            "message": "color is immutable",
+        }],
     });
     let status = json!({"type": "object", "properties": {"replicas": {"type": "integer"}}});
     json!({
-        "name": name, "served": true, "storage": storage,
+        "name": name,
+        "served": true,
+        "storage": storage,
         "schema": {"openAPIV3Schema": {"type": "object", "properties": {"spec": spec, "status": status}}},
-        "subresources": {"status": {}, "scale": {"specReplicasPath": ".spec.replicas", "statusReplicasPath": ".status.replicas"}},
+        "subresources": {
+            "status": {},
+            "scale": {"specReplicasPath": ".spec.replicas", "statusReplicasPath": ".status.replicas"},
+        },
         "additionalPrinterColumns": [{"name": "Color", "type": "string", "jsonPath": ".spec.color"}],
         "selectableFields": [{"jsonPath": ".spec.color"}],
     })
@@ -46,7 +59,12 @@ fn definition(kind: &str) -> Value {
     let plural = format!("{}s", kind.to_lowercase());
     json!({
         "metadata": {"name": format!("{plural}.example.com")},
-        "spec": {"group": "example.com", "scope": "Namespaced", "names": {"plural": plural, "kind": kind}, "versions": [version("v1", true)]},
+        "spec": {
+            "group": "example.com",
+            "scope": "Namespaced",
+            "names": {"plural": plural, "kind": kind},
+            "versions": [version("v1", true)],
+        },
     })
 }
 
@@ -54,7 +72,7 @@ async fn define(server: &TestServer, definition: Value) {
     let plural = definition["spec"]["names"]["plural"].as_str().unwrap();
     let path = format!("/apis/example.com/v1/{plural}");
     create(server, DEFINITIONS, definition).await;
-    wait_until("the kind is served", async || server.get(&path).await.0 == 200).await;
+    wait_until("the kind is served", async || server.get(&path).await.code == 200).await;
 }
 
 async fn server_with_widgets() -> TestServer {
@@ -67,14 +85,13 @@ fn widget(name: &str, spec: &Value) -> Value {
     json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": name}, "spec": spec})
 }
 
-async fn merge(server: &TestServer, path: &str, patch: &Value) -> (u16, Value) {
+async fn merge(server: &TestServer, path: &str, patch: &Value) -> Reply {
     let media = "application/merge-patch+json";
     server.http(Method::PATCH, path, media, patch.to_string()).await
 }
 
 async fn names(server: &TestServer, path: &str) -> Vec<String> {
-    let (code, list) = server.get(path).await;
-    assert_eq!(code, 200, "{list}");
+    let list = server.get(path).await.assert_code(200);
     let items = list["items"].as_array().unwrap().iter();
     items
         .map(|item| item["metadata"]["name"].as_str().unwrap().to_string())
@@ -88,7 +105,7 @@ async fn objects_are_pruned_defaulted_and_validated() {
 
     let created = create(&server, WIDGETS, widget("a", &json!({"unknown": 1}))).await;
     assert_eq!(created["spec"], json!({"color": "red"}));
-    assert_eq!(server.get(&path).await.1, created);
+    assert_eq!(server.get(&path).await.body, created);
 
     for (patch, expected) in [
         (
@@ -97,19 +114,16 @@ async fn objects_are_pruned_defaulted_and_validated() {
         ),
         (json!({"color": "blue"}), "color is immutable"),
     ] {
-        let (code, status) = merge(&server, &path, &json!({"spec": patch})).await;
-        assert!(code == 422 && message(&status).contains(expected), "{status}");
+        let reply = merge(&server, &path, &json!({"spec": patch})).await;
+        reply.assert_refused(422, expected);
     }
 
     let strict = format!("{WIDGETS}?fieldValidation=Strict");
-    let (code, status) = server.post(&strict, &widget("b", &json!({"unknown": 1}))).await;
-    assert!(
-        code == 400 && message(&status).contains("unknown field \"spec.unknown\""),
-        "{status}"
-    );
+    let reply = server.post(&strict, &widget("b", &json!({"unknown": 1}))).await;
+    reply.assert_refused(400, "unknown field \"spec.unknown\"");
 
     let strategic = "application/strategic-merge-patch+json";
-    assert_eq!(server.http(Method::PATCH, &path, strategic, "{}").await.0, 415);
+    assert_eq!(server.http(Method::PATCH, &path, strategic, "{}").await.code, 415);
 }
 
 #[tokio::test]
@@ -125,7 +139,7 @@ async fn a_default_of_the_written_version_is_a_new_generation() {
 
     for (version, generation) in [("v1", 1), ("v2", 2), ("v2", 2)] {
         let path = format!("/apis/example.com/{version}/namespaces/default/widgets/a");
-        let (_, object) = merge(&server, &path, &json!({"spec": {}})).await;
+        let object = merge(&server, &path, &json!({"spec": {}})).await.body;
         assert_eq!(object["metadata"]["generation"], generation, "{object}");
     }
 }
@@ -141,34 +155,45 @@ async fn a_terminating_object_stays_until_a_valid_update_removes_its_finalizer()
     let with_finalizer = json!({"metadata": {"finalizers": ["example.com/hold"]}});
     create(&server, WIDGETS, merged(widget("a", &json!({})), &with_finalizer)).await;
 
-    let (_, listed) = server.http(Method::DELETE, WIDGETS, "application/json", "").await;
+    let listed = server
+        .http(Method::DELETE, WIDGETS, "application/json", "")
+        .await
+        .body;
     assert_eq!(listed["items"][0]["metadata"]["generation"], 1, "{listed}");
-    let (_, conflict) = server.post(WIDGETS, &widget("a", &json!({}))).await;
+
+    let conflict = server.post(WIDGETS, &widget("a", &json!({}))).await.body;
     assert_eq!(
         message(&conflict),
         "object is being deleted: widgets.example.com \"a\" already exists"
     );
 
-    assert_eq!(merge(&server, &path, &finalizer_removal(-1)).await.0, 422);
-    let (code, object) = merge(&server, &path, &finalizer_removal(2)).await;
-    assert_eq!(
-        (
-            code,
-            &object["metadata"]["finalizers"],
-            &object["spec"]["replicas"]
-        ),
-        (200, &Value::Null, &json!(2))
-    );
-    assert_eq!(server.get(&path).await.0, 404);
+    assert_eq!(merge(&server, &path, &finalizer_removal(-1)).await.code, 422);
+
+    let object = merge(&server, &path, &finalizer_removal(2))
+        .await
+        .assert_code(200);
+    assert_eq!(object["metadata"]["finalizers"], Value::Null);
+    assert_eq!(object["spec"]["replicas"], 2);
+    assert_eq!(server.get(&path).await.code, 404);
 }
 
 fn replicas_patch(replicas: i32) -> Value {
     json!({"spec": {"replicas": replicas}, "status": {"replicas": replicas}})
 }
 
-fn replicas_and_generation(object: Value) -> [Option<i64>; 3] {
-    ["/spec/replicas", "/status/replicas", "/metadata/generation"]
-        .map(|field| object.pointer(field).and_then(Value::as_i64))
+#[derive(Debug, PartialEq)]
+struct Counters {
+    spec_replicas: Option<i64>,
+    status_replicas: Option<i64>,
+    generation: Option<i64>,
+}
+
+fn counters(object: &Value) -> Counters {
+    Counters {
+        spec_replicas: object["spec"]["replicas"].as_i64(),
+        status_replicas: object["status"]["replicas"].as_i64(),
+        generation: object["metadata"]["generation"].as_i64(),
+    }
 }
 
 #[tokio::test]
@@ -182,17 +207,45 @@ async fn status_and_scale_change_only_their_own_fields() {
         merged(widget("a", &json!({})), &replicas_patch(1)),
     )
     .await;
-    assert_eq!(replicas_and_generation(created), [Some(1), None, Some(1)]);
+    assert_eq!(
+        counters(&created),
+        Counters {
+            spec_replicas: Some(1),
+            status_replicas: None,
+            generation: Some(1)
+        }
+    );
 
-    let (_, object) = merge(&server, &format!("{path}/status"), &replicas_patch(2)).await;
-    assert_eq!(replicas_and_generation(object), [Some(1), Some(2), Some(1)]);
-    let (_, object) = merge(&server, &path, &replicas_patch(3)).await;
-    assert_eq!(replicas_and_generation(object), [Some(3), Some(2), Some(2)]);
+    let object = merge(&server, &format!("{path}/status"), &replicas_patch(2))
+        .await
+        .body;
+    assert_eq!(
+        counters(&object),
+        Counters {
+            spec_replicas: Some(1),
+            status_replicas: Some(2),
+            generation: Some(1)
+        }
+    );
+
+    let object = merge(&server, &path, &replicas_patch(3)).await.body;
+    assert_eq!(
+        counters(&object),
+        Counters {
+            spec_replicas: Some(3),
+            status_replicas: Some(2),
+            generation: Some(2)
+        }
+    );
 
     server.kubectl(&["scale", "widget/a", "--replicas=5"]).await;
     assert_eq!(
-        replicas_and_generation(server.get(&path).await.1),
-        [Some(5), Some(2), Some(3)]
+        counters(&server.get(&path).await.body),
+        Counters {
+            spec_replicas: Some(5),
+            status_replicas: Some(2),
+            generation: Some(3)
+        }
     );
 
     let table = server.kubectl(&["get", "widget/a", "--subresource=scale"]).await;
@@ -204,9 +257,9 @@ async fn status_and_scale_change_only_their_own_fields() {
 async fn a_write_to_the_scale_is_validated_without_defaults_and_needs_typed_fields() {
     let server = TestServer::start().await;
     let mut strict = version("v1", true);
-    strict["schema"]["openAPIV3Schema"]["properties"]["spec"]["x-kubernetes-validations"] =
-        json!([{"rule": "has(self.host) || !has(self.color)"}]);
-    strict["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["hostname"]["x-kubernetes-validations"] =
+    let spec_schema = &mut strict["schema"]["openAPIV3Schema"]["properties"]["spec"];
+    spec_schema["x-kubernetes-validations"] = json!([{"rule": "has(self.host) || !has(self.color)"}]);
+    spec_schema["properties"]["hostname"]["x-kubernetes-validations"] =
         json!([{"rule": "oldSelf.hasValue() || self == 'a'", "optionalOldSelf": true}]);
 
     let mut loose = version("v2", false);
@@ -227,28 +280,28 @@ async fn a_write_to_the_scale_is_validated_without_defaults_and_needs_typed_fiel
     )
     .await;
 
-    let (code, body) = merge(&server, &format!("{WIDGETS}/a/scale"), &scale).await;
-    assert_eq!(code, 200, "{body}");
-    let (_, stored) = server.get(&format!("{WIDGETS}/a")).await;
+    merge(&server, &format!("{WIDGETS}/a/scale"), &scale)
+        .await
+        .assert_code(200);
+
+    let stored = server.get(&format!("{WIDGETS}/a")).await.body;
     assert_eq!(stored["spec"], json!({"color": "red", "replicas": 2}));
 
     // The rule of the mistyped hostname does not read it.
     let spec = json!({"host": "a", "hostname": 1});
     let unread = json!({"kind": "Widget", "metadata": {"name": "c"}, "spec": spec});
     create(&server, &WIDGETS.replace("/v1/", "/v2/"), unread).await;
-    let (code, body) = merge(&server, &format!("{WIDGETS}/c/scale"), &scale).await;
-    assert_eq!(code, 200, "{body}");
+    merge(&server, &format!("{WIDGETS}/c/scale"), &scale)
+        .await
+        .assert_code(200);
 
     let mistyped = json!({"kind": "Widget", "metadata": {"name": "b"}, "spec": {"replicas": "one"}});
     create(&server, &WIDGETS.replace("/v1/", "/v2/"), mistyped).await;
     let path = format!("{WIDGETS}/b/scale");
-    for (code, status) in [server.get(&path).await, merge(&server, &path, &scale).await] {
+    for reply in [server.get(&path).await, merge(&server, &path, &scale).await] {
         assert_eq!(
-            (code, message(&status)),
-            (
-                500,
-                ".spec.replicas accessor error: one is of the type string, expected int64"
-            )
+            message(&reply.assert_code(500)),
+            ".spec.replicas accessor error: one is of the type string, expected int64"
         );
     }
 }
@@ -271,11 +324,12 @@ async fn a_write_to_a_subresource_adds_no_defaults_of_its_version_to_the_spec() 
         ("status", json!({"status": {}})),
         ("scale", json!({"spec": {"replicas": 2}})),
     ] {
-        let (code, body) = merge(&server, &format!("{path}/{subresource}"), &patch).await;
-        assert_eq!(code, 200, "{body}");
+        merge(&server, &format!("{path}/{subresource}"), &patch)
+            .await
+            .assert_code(200);
     }
 
-    let (_, stored) = server.get(&format!("{WIDGETS}/a")).await;
+    let stored = server.get(&format!("{WIDGETS}/a")).await.body;
     assert_eq!(stored["spec"], json!({"color": "red", "replicas": 2}));
     assert_eq!(stored["status"], json!({"replicas": 7}));
 }
@@ -291,7 +345,7 @@ async fn a_rule_with_an_invalid_constant_still_counts_as_using_old_self() {
         let spec = &mut definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"];
         spec["x-kubernetes-validations"] = json!([{"rule": rule, "optionalOldSelf": true}]);
 
-        let (_, status) = server.post(DEFINITIONS, &definition).await;
+        let status = server.post(DEFINITIONS, &definition).await.body;
         let causes = status["details"]["causes"].as_array().map(Vec::len);
         assert_eq!(causes, Some(expected), "{status}");
     }
@@ -312,11 +366,8 @@ async fn a_webhook_cannot_mistype_the_metadata() {
     .await;
 
     mock.reply_with_patch(&json!([{"op": "add", "path": "/metadata/labels", "value": 1}]));
-    let (code, status) = server.post(WIDGETS, &widget("a", &json!({}))).await;
-    assert!(
-        code == 500 && message(&status).contains("a patch with an invalid result"),
-        "{status}"
-    );
+    let reply = server.post(WIDGETS, &widget("a", &json!({}))).await;
+    reply.assert_refused(500, "a patch with an invalid result");
 }
 
 #[tokio::test]
@@ -324,7 +375,7 @@ async fn an_invalid_duplicate_is_reported_as_invalid() {
     let server = server_with_widgets().await;
     for (replicas, status) in [(json!(1), 201), (json!(2), 409), (json!("many"), 422)] {
         let object = widget("a", &json!({"replicas": replicas}));
-        assert_eq!(server.post(WIDGETS, &object).await.0, status);
+        assert_eq!(server.post(WIDGETS, &object).await.code, status);
     }
 }
 
@@ -353,13 +404,13 @@ async fn lists_and_watches_see_only_their_own_kind() {
     }
 
     for (kind, watch) in kinds.iter().zip(&mut watches) {
-        assert_eq!(watch.next_named().await.1, kind.to_lowercase());
+        assert_eq!(watch.next_named().await.name, kind.to_lowercase());
         assert_eq!(
             names(&server, &collection_path(kind)).await,
             [kind.to_lowercase()]
         );
     }
-    assert_eq!(names(&server, WIDGETS).await, [""; 0]);
+    assert_eq!(names(&server, WIDGETS).await, Vec::<String>::new());
 }
 
 #[tokio::test]
@@ -371,6 +422,7 @@ async fn lists_are_selected_paged_and_printed() {
 
     let red = format!("{WIDGETS}?fieldSelector=spec.color%3Dred");
     assert_eq!(names(&server, &red).await, ["a", "c"]);
+
     let table = server.kubectl(&["get", "widgets", "--chunk-size=2"]).await;
     let cells: Vec<&str> = table.split_whitespace().collect();
     assert_eq!(cells, ["NAME", "COLOR", "a", "red", "b", "blue", "c", "red"]);
@@ -382,29 +434,29 @@ async fn lists_are_selected_paged_and_printed() {
     );
 }
 
+async fn apply(server: &TestServer, manager: &str, spec: Value) -> Reply {
+    let path = format!("{WIDGETS}/a?fieldManager={manager}");
+    let body = widget("a", &spec).to_string();
+    server
+        .http(Method::PATCH, &path, "application/apply-patch+yaml", body)
+        .await
+}
+
 #[tokio::test]
 async fn server_side_apply_merges_lists_by_their_keys() {
     let server = server_with_widgets().await;
-    let apply = async |manager: &str, spec: Value| {
-        let path = format!("{WIDGETS}/a?fieldManager={manager}");
-        let body = widget("a", &spec).to_string();
-        server
-            .http(Method::PATCH, &path, "application/apply-patch+yaml", body)
-            .await
-    };
 
-    assert_eq!(
-        apply("one", json!({"replicas": 1, "ports": [{"name": "a"}]}))
-            .await
-            .0,
-        201
-    );
+    apply(&server, "one", json!({"replicas": 1, "ports": [{"name": "a"}]}))
+        .await
+        .assert_code(201);
 
-    let (_, merged) = apply("two", json!({"ports": [{"name": "b"}]})).await;
+    let merged = apply(&server, "two", json!({"ports": [{"name": "b"}]}))
+        .await
+        .body;
     assert_eq!(merged["spec"]["ports"], json!([{"name": "a"}, {"name": "b"}]));
-    assert_eq!(apply("two", json!({"replicas": 2})).await.0, 409);
+    assert_eq!(apply(&server, "two", json!({"replicas": 2})).await.code, 409);
 
-    let (_, released) = apply("one", json!({})).await;
+    let released = apply(&server, "one", json!({})).await.body;
     assert_eq!(
         released["spec"],
         json!({"color": "red", "ports": [{"name": "b"}]})
@@ -429,8 +481,8 @@ async fn a_kind_named_like_a_built_in_one_shares_neither_rules_nor_permissions()
         assert_eq!(created["spec"], json!({"color": "red"}));
         assert_eq!(Actor::user(&server, "alice").get(&path).await, 403, "{kind}");
         assert_eq!(Actor::node(&server, "n1").get(&path).await, 403, "{kind}");
-        assert_eq!(server.delete(&format!("{path}/a")).await.0, 200);
-        assert_eq!(names(&server, &path).await, [""; 0]);
+        assert_eq!(server.delete(&format!("{path}/a")).await.code, 200);
+        assert_eq!(names(&server, &path).await, Vec::<String>::new());
     }
 }
 
@@ -449,8 +501,14 @@ async fn viewers_read_custom_resources() {
     assert_eq!(Actor::user(&server, "alice").get(WIDGETS).await, 403);
 
     let reviews = "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews";
-    let (_, review) = viewer
+    let review = viewer
         .post(reviews, &json!({"spec": {"namespace": "default"}}))
-        .await;
-    assert!(review["status"].to_string().contains("widgets/scale"), "{review}");
+        .await
+        .body;
+    let mut resources = review["status"]["resourceRules"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .flat_map(|rule| rule["resources"].as_array().into_iter().flatten());
+    assert!(resources.any(|resource| resource == "widgets/scale"), "{review}");
 }

@@ -1,13 +1,12 @@
 //! Several versions of a custom kind, with and without a conversion webhook.
 
-use http::Method;
 use serde_json::{Value, json};
 
 use super::{DEFINITION, WIDGETS, define, definition, merge, server_with_widgets, version, widget};
 use crate::actor::create;
 use crate::harness::TestServer;
+use crate::webhooks::merged;
 use crate::webhooks::mock::Mock;
-use crate::webhooks::{merged, message};
 
 const WIDGETS_V2: &str = "/apis/example.com/v2/namespaces/default/widgets";
 
@@ -40,11 +39,11 @@ async fn a_webhook_converts_reads_writes_and_watches() {
     );
 
     let patch = json!({"spec": {"hostname": "two"}});
-    let (_, patched) = merge(&server, &format!("{WIDGETS_V2}/a"), &patch).await;
+    let patched = merge(&server, &format!("{WIDGETS_V2}/a"), &patch).await.body;
     assert_eq!(patched["spec"], json!({"color": "red", "hostname": "two"}));
-    assert_eq!(server.get(WIDGETS_V2).await.1["items"], json!([patched]));
+    assert_eq!(server.get(WIDGETS_V2).await.body["items"], json!([patched]));
 
-    let (_, stored) = server.get(&format!("{WIDGETS}/a")).await;
+    let stored = server.get(&format!("{WIDGETS}/a")).await.body;
     assert_eq!(stored["spec"], json!({"color": "red", "host": "two"}));
 }
 
@@ -67,14 +66,18 @@ async fn a_broken_webhook_fails_only_the_requests_that_need_it() {
     create(&server, WIDGETS, widget("a", &json!({"host": "one"}))).await;
 
     for path in ["/broken", "/garbage", "/huge", "/allow"] {
-        assert_eq!(merge(&server, DEFINITION, &conversion(&mock, path)).await.0, 200);
-
-        let (code, status) = server.get(WIDGETS_V2).await;
-        assert!(
-            code == 500 && message(&status).contains("conversion webhook for"),
-            "{path}: {status}"
+        assert_eq!(
+            merge(&server, DEFINITION, &conversion(&mock, path)).await.code,
+            200
         );
-        assert_eq!(server.get(WIDGETS).await.0, 200, "{path}");
+
+        let reply = server.get(WIDGETS_V2).await;
+        assert_eq!(reply.code, 500, "{path}: {reply}");
+        assert!(
+            reply.message().contains("conversion webhook for"),
+            "{path}: {reply}"
+        );
+        assert_eq!(server.get(WIDGETS).await.code, 200, "{path}");
     }
 }
 
@@ -83,32 +86,22 @@ async fn a_collection_that_cannot_be_converted_is_not_deleted() {
     let mock = Mock::start().await;
     let server = server_with_converter(&mock).await;
     create(&server, WIDGETS, widget("a", &json!({"host": "one"}))).await;
-    let delete = async || {
-        server
-            .http(Method::DELETE, WIDGETS_V2, "application/json", String::new())
-            .await
-    };
 
-    assert_eq!(
-        merge(&server, DEFINITION, &conversion(&mock, "/broken")).await.0,
-        200
-    );
+    merge(&server, DEFINITION, &conversion(&mock, "/broken"))
+        .await
+        .assert_code(200);
 
-    let (code, status) = delete().await;
-    assert!(
-        code == 500 && message(&status).contains("conversion webhook for"),
-        "{status}"
-    );
-    assert_eq!(server.get(&format!("{WIDGETS}/a")).await.0, 200);
+    let reply = server.delete(WIDGETS_V2).await;
+    reply.assert_refused(500, "conversion webhook for");
+    assert_eq!(server.get(&format!("{WIDGETS}/a")).await.code, 200);
 
-    assert_eq!(
-        merge(&server, DEFINITION, &conversion(&mock, "/convert")).await.0,
-        200
-    );
+    merge(&server, DEFINITION, &conversion(&mock, "/convert"))
+        .await
+        .assert_code(200);
 
-    let (_, deleted) = delete().await;
+    let deleted = server.delete(WIDGETS_V2).await.body;
     assert_eq!(deleted["items"][0]["spec"]["hostname"], "one", "{deleted}");
-    assert_eq!(server.get(&format!("{WIDGETS}/a")).await.0, 404);
+    assert_eq!(server.get(&format!("{WIDGETS}/a")).await.code, 404);
 }
 
 #[tokio::test]
@@ -119,21 +112,18 @@ async fn old_objects_follow_a_new_storage_version_and_its_defaults() {
     let mut first = merged(version("v1", false), &json!({"selectableFields": null}));
     first["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["host"]["default"] = "new".into();
     let patch = json!({"spec": {"versions": [first, version("v2", true)]}});
-    let (_, updated) = merge(&server, DEFINITION, &patch).await;
+    let updated = merge(&server, DEFINITION, &patch).await.body;
     assert_eq!(
         updated["status"]["storedVersions"],
         json!(["v1", "v2"]),
         "{updated}"
     );
 
-    let (_, object) = server.get(&format!("{WIDGETS_V2}/a")).await;
+    let object = server.get(&format!("{WIDGETS_V2}/a")).await.body;
     assert_eq!(object["apiVersion"], "example.com/v2");
     assert_eq!(object["spec"], json!({"color": "red", "host": "new"}));
 
     let patch = json!({"spec": {"versions": [version("v2", true)]}});
-    let (code, status) = merge(&server, DEFINITION, &patch).await;
-    assert!(
-        code == 422 && message(&status).contains("status.storedVersions[0]"),
-        "{status}"
-    );
+    let reply = merge(&server, DEFINITION, &patch).await;
+    reply.assert_refused(422, "status.storedVersions[0]");
 }

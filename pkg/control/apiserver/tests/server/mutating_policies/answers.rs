@@ -7,11 +7,11 @@ use serde_json::{Value, json};
 
 use super::install;
 use crate::actor::create;
-use crate::harness::{TIMEOUT, TestServer};
+use crate::harness::{Reply, TIMEOUT, TestServer};
 use crate::webhooks::{message, rules};
 
 /// Sends `[METHOD, PATH, BODY]` as a dry run.
-async fn send(server: &TestServer, request: &Value) -> (u16, Value) {
+async fn send(server: &TestServer, request: &Value) -> Reply {
     let method: Method = request[0].as_str().unwrap().parse().unwrap();
     let path = format!("{}?dryRun=All", request[1].as_str().unwrap());
     let media = match method {
@@ -20,10 +20,13 @@ async fn send(server: &TestServer, request: &Value) -> (u16, Value) {
     };
 
     let headers = [("content-type", media)];
-    let (code, _, body) = server
+    let reply = server
         .http_raw(method, &path, &headers, request[2].to_string())
         .await;
-    (code, serde_json::from_slice(&body).unwrap())
+    Reply {
+        code: reply.code,
+        body: reply.json(),
+    }
 }
 
 /// The parts of a response that the case has recorded.
@@ -57,7 +60,7 @@ async fn mutations_and_errors_are_those_of_kubernetes() {
     }
 
     let served = async {
-        while server.get("/apis/example.com/v1/widgets").await.0 != 200 {
+        while server.get("/apis/example.com/v1/widgets").await.code != 200 {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
@@ -71,7 +74,8 @@ async fn mutations_and_errors_are_those_of_kubernetes() {
         let binding_patch = case.get("binding").cloned().unwrap_or(json!({}));
         install(&server, "p", &mutations, &policy_patch, &binding_patch).await;
 
-        let (code, body) = send(&server, &recording["requests"][case["request"].as_str().unwrap()]).await;
+        let Reply { code, body } =
+            send(&server, &recording["requests"][case["request"].as_str().unwrap()]).await;
         let found = recorded_parts(case, code, &body);
         if found != *case {
             differences.push(format!("expected {case}\n   found {found}"));
@@ -122,7 +126,7 @@ async fn mutations_that_kubernetes_cannot_convert_are_applied() {
         let constraints = json!({"matchConstraints": {"resourceRules": rules("*", "v1", resource)}});
         install(&server, "p", &[&expression], &constraints, &json!({})).await;
 
-        let (_, body) = send(&server, &recording["requests"][request]).await;
+        let body = send(&server, &recording["requests"][request]).await.body;
         assert_eq!(body.pointer(pointer), Some(&expected), "{body}");
     }
 }

@@ -87,7 +87,7 @@ async fn policies_precede_webhooks_and_both_are_reinvoked_once() {
         json!({"a": "1 p:unset q:unset p:set", "w": "set"})
     );
     assert_eq!(mock.paths(), ["/set/w", "/allow", "/set/w"]);
-    assert_eq!(server.get(&format!("{CONFIG_MAPS}/a")).await.1, created);
+    assert_eq!(server.get(&format!("{CONFIG_MAPS}/a")).await.body, created);
 }
 
 #[tokio::test]
@@ -129,12 +129,11 @@ async fn only_a_policy_that_names_nodes_mutates_their_own_writes() {
     ] {
         install(&server, "p", &[LABEL], &matching(resource), &json!({})).await;
         let object = json!({"metadata": {"name": name}});
-        let (code, created) = Actor::node(&server, name).post(path, &object).await;
-        assert_eq!(
-            (code, &created["metadata"]["labels"]["mutated"]),
-            (201, &expected),
-            "{created}"
-        );
+        let created = Actor::node(&server, name)
+            .post(path, &object)
+            .await
+            .assert_code(201);
+        assert_eq!(created["metadata"]["labels"]["mutated"], expected, "{created}");
     }
 
     // Nothing mutates the policies themselves.
@@ -161,26 +160,34 @@ async fn denied_writes_of_nodes_are_reported_until_the_policy_changes() {
     .await;
 
     let object = json!({"metadata": {"name": "n1"}});
-    let (code, status) = Actor::node(&server, "n1").post("/api/v1/nodes", &object).await;
-    assert_eq!(code, 403);
+    let status = Actor::node(&server, "n1")
+        .post("/api/v1/nodes", &object)
+        .await
+        .assert_code(403);
 
     let path = "/svcnet/v1/extensions";
     assert_eq!(
-        server.get(path).await.1["denials"],
+        server.get(path).await.body["denials"],
         json!([{
-            "kind": "MutatingAdmissionPolicy", "policy": "p", "resource": "nodes", "name": "n1",
+            "kind": "MutatingAdmissionPolicy",
+            "policy": "p",
+            "resource": "nodes",
+            "name": "n1",
             "message": message(&status),
         }])
     );
 
     server.delete(&format!("{REGISTRATION}/{BINDINGS}/p")).await;
-    assert_eq!(server.get(path).await.1["denials"], json!([]));
+    assert_eq!(server.get(path).await.body["denials"], json!([]));
 }
 
 #[tokio::test]
 async fn the_author_must_be_able_to_read_the_parameters() {
     let server = TestServer::start().await;
-    let role = json!({"metadata": {"name": "author"}, "rules": [rule(&["*"], "admissionregistration.k8s.io", &["*"])]});
+    let role = json!({
+        "metadata": {"name": "author"},
+        "rules": [rule(&["*"], "admissionregistration.k8s.io", &["*"])],
+    });
     create(&server, &format!("{RBAC}/clusterroles"), role).await;
     let author = binding("author", "alice", "ClusterRole", "author");
     create(&server, &format!("{RBAC}/clusterrolebindings"), author).await;
@@ -192,16 +199,20 @@ async fn the_author_must_be_able_to_read_the_parameters() {
         &[LABEL],
         &json!({"paramKind": {"apiVersion": "v1", "kind": "Secret"}}),
     );
-    assert_eq!(Actor::user(&server, "bob").post(&policies, &policy).await.0, 403);
+    assert_eq!(
+        Actor::user(&server, "bob").post(&policies, &policy).await.code,
+        403
+    );
 
-    let (_, status) = alice.post(&policies, &policy).await;
+    let status = alice.post(&policies, &policy).await.body;
     assert!(message(&status).contains("spec.paramKind: Forbidden"), "{status}");
+
     create(&server, &policies, policy).await;
 
     let bindings = format!("{REGISTRATION}/{BINDINGS}");
     let reference = json!({"namespace": "default", "name": "a", "parameterNotFoundAction": "Allow"});
     let bound = policy_binding("p", &json!({"paramRef": reference}));
-    let (_, status) = alice.post(&bindings, &bound).await;
+    let status = alice.post(&bindings, &bound).await.body;
     assert!(message(&status).contains("spec.paramRef: Forbidden"), "{status}");
 
     grant(
@@ -211,7 +222,7 @@ async fn the_author_must_be_able_to_read_the_parameters() {
         json!([rule(&["get"], "", &["secrets"])]),
     )
     .await;
-    assert_eq!(alice.post(&bindings, &bound).await.0, 201);
+    assert_eq!(alice.post(&bindings, &bound).await.code, 201);
 }
 
 #[tokio::test]
@@ -248,11 +259,9 @@ async fn a_mutation_cannot_exhaust_memory_or_change_the_kind() {
         )
         .await;
 
-        let (code, status) = server.post(CONFIG_MAPS, &config_map("a")).await;
-        assert!(
-            code == 403 && message(&status).ends_with(expected),
-            "{expression}: {status}"
-        );
+        let reply = server.post(CONFIG_MAPS, &config_map("a")).await;
+        assert_eq!(reply.code, 403, "{expression}: {reply}");
+        assert!(reply.message().ends_with(expected), "{expression}: {reply}");
     }
 }
 

@@ -23,15 +23,27 @@ async fn define_unconvertible(server: &TestServer, mock: &Mock) {
         {"name": "v1", "served": true, "storage": true, "schema": schema},
         {"name": "v2", "served": true, "storage": false, "schema": schema},
     ]);
-    let webhook = json!({"clientConfig": mock.webhook("a", "/hang")["clientConfig"], "conversionReviewVersions": ["v1"]});
-    let definition = json!({"metadata": {"name": "widgets.example.com"}, "spec": {
-        "group": "example.com", "scope": "Cluster", "names": {"plural": "widgets", "kind": "Widget"},
-        "versions": versions, "conversion": {"strategy": "Webhook", "webhook": webhook},
-    }});
+    let webhook = json!({
+        "clientConfig": mock.webhook("a", "/hang")["clientConfig"],
+        "conversionReviewVersions": ["v1"],
+    });
+    let definition = json!({
+        "metadata": {"name": "widgets.example.com"},
+        "spec": {
+            "group": "example.com",
+            "scope": "Cluster",
+            "names": {"plural": "widgets", "kind": "Widget"},
+            "versions": versions,
+            "conversion": {"strategy": "Webhook", "webhook": webhook},
+        },
+    });
     create(server, definitions, definition).await;
 
     let widgets = "/apis/example.com/v1/widgets";
-    wait_until("the kind is served", async || server.get(widgets).await.0 == 200).await;
+    wait_until("the kind is served", async || {
+        server.get(widgets).await.code == 200
+    })
+    .await;
     create(
         server,
         widgets,
@@ -78,22 +90,22 @@ async fn the_server_restarts_and_repairs_its_objects_although_every_extension_is
         config.cluster_dns = vec![dns.parse().unwrap()];
     })
     .await;
-    let (_, service) = server
+    let service = server
         .get("/api/v1/namespaces/kube-system/services/kube-dns")
-        .await;
+        .await
+        .body;
     assert_eq!(service["spec"]["clusterIP"], dns);
-    assert_eq!(
-        server
-            .get(&format!("{API_SERVICES}/v1.former.example.com"))
-            .await
-            .0,
-        404
-    );
+    server
+        .get(&format!("{API_SERVICES}/v1.former.example.com"))
+        .await
+        .assert_code(404);
 
-    let (code, _, checks) = server.http_raw(Method::GET, "/readyz?verbose", &[], "").await;
-    assert!(code == 200 && !text(&checks).contains("[-]"), "{checks:?}");
+    let reply = server.http_raw(Method::GET, "/readyz?verbose", &[], "").await;
+    assert_eq!(reply.code, 200);
+    assert!(!text(&reply.body).contains("[-]"), "{:?}", reply.body);
+
     for path in ["/apis", "/openapi/v3", "/apis/example.com/v2", CONFIG_MAPS] {
-        assert_eq!(server.get(path).await.0, 200, "{path}");
+        assert_eq!(server.get(path).await.code, 200, "{path}");
     }
-    assert_eq!(mock.paths(), [""; 0]);
+    assert_eq!(mock.paths(), Vec::<String>::new());
 }

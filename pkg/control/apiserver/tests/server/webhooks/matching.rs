@@ -13,21 +13,30 @@ fn rules_with_scope(scope: &str) -> Value {
     json!([merged(rules("*", "*", "*")[0].take(), &json!({"scope": scope}))])
 }
 
+/// A webhook that is called at `/allow/NAME`, with a merge patch.
+fn named_webhook(mock: &Mock, name: &str, patch: Value) -> Value {
+    merged(mock.webhook(name, &format!("/allow/{name}")), &patch)
+}
+
 #[tokio::test]
 async fn rules_and_selectors_choose_the_requests() {
     let server = TestServer::start().await;
     let mock = Mock::start().await;
-    let webhook = |name: &str, patch| merged(mock.webhook(name, &format!("/allow/{name}")), &patch);
     let selector = json!({"matchLabels": {"chosen": "yes"}});
     let webhooks = [
-        webhook("cluster", json!({"rules": rules_with_scope("Cluster")})),
-        webhook("namespaced", json!({"rules": rules_with_scope("Namespaced")})),
-        webhook("status", json!({"rules": rules("*", "*", "*/status")})),
-        webhook(
+        named_webhook(&mock, "cluster", json!({"rules": rules_with_scope("Cluster")})),
+        named_webhook(
+            &mock,
+            "namespaced",
+            json!({"rules": rules_with_scope("Namespaced")}),
+        ),
+        named_webhook(&mock, "status", json!({"rules": rules("*", "*", "*/status")})),
+        named_webhook(
+            &mock,
             "namespace",
             json!({"rules": rules_with_scope("*"), "namespaceSelector": selector}),
         ),
-        webhook("object", json!({"objectSelector": selector})),
+        named_webhook(&mock, "object", json!({"objectSelector": selector})),
     ];
     configure(&server, MUTATING, &webhooks).await;
     let labeled = json!({"metadata": {"name": "a", "labels": {"chosen": "yes"}}});
@@ -38,20 +47,21 @@ async fn rules_and_selectors_choose_the_requests() {
 
     create(&server, "/api/v1/namespaces/a/configmaps", config_map("a")).await;
     assert_eq!(mock.paths(), ["/allow/namespaced", "/allow/namespace"]);
+
     create(&server, CONFIG_MAPS, labeled).await;
     assert_eq!(mock.paths(), ["/allow/namespaced", "/allow/object"]);
 
     // The old object counts too.
-    assert_eq!(
-        server.put(&format!("{CONFIG_MAPS}/a"), &config_map("a")).await.0,
-        200
-    );
+    server
+        .put(&format!("{CONFIG_MAPS}/a"), &config_map("a"))
+        .await
+        .assert_code(200);
     assert_eq!(mock.paths(), ["/allow/namespaced", "/allow/object"]);
 
     // Other cluster-scoped objects match every namespace selector.
     let node = create(&server, "/api/v1/nodes", json!({"metadata": {"name": "a"}})).await;
     assert_eq!(mock.paths(), ["/allow/cluster", "/allow/namespace"]);
-    assert_eq!(server.put("/api/v1/nodes/a/status", &node).await.0, 200);
+    assert_eq!(server.put("/api/v1/nodes/a/status", &node).await.code, 200);
     assert_eq!(mock.paths(), ["/allow/status"]);
 }
 
@@ -77,13 +87,11 @@ async fn an_equivalent_request_is_converted_both_ways() {
     );
 
     let calls = mock.calls();
-    let request = &calls[0].1["request"];
+    let request = &calls[0].review["request"];
     assert_eq!(calls.len(), 1);
     assert_eq!(request["object"]["apiVersion"], "autoscaling/v1");
-    assert_eq!(
-        [&request["kind"]["version"], &request["requestKind"]["version"]],
-        ["v1", "v2"]
-    );
+    assert_eq!(request["kind"]["version"], "v1");
+    assert_eq!(request["requestKind"]["version"], "v2");
 }
 
 #[tokio::test]
@@ -114,10 +122,10 @@ async fn a_subresource_has_its_own_kind() {
 
     mock.reply_with_patch(&json!([{"op": "replace", "path": "/spec/replicas", "value": 3}]));
     let scale = json!({"metadata": {"name": "a"}, "spec": {"replicas": 9}});
-    assert_eq!(server.put(&format!("{path}/a/scale"), &scale).await.0, 200);
-    assert_eq!(server.get(&format!("{path}/a")).await.1["spec"]["replicas"], 3);
+    assert_eq!(server.put(&format!("{path}/a/scale"), &scale).await.code, 200);
+    assert_eq!(server.get(&format!("{path}/a")).await.body["spec"]["replicas"], 3);
 
-    let request = mock.calls()[0].1["request"].take();
+    let request = mock.calls()[0].review["request"].take();
     assert_eq!(
         request["kind"],
         json!({"group": "autoscaling", "version": "v1", "kind": "Scale"})
@@ -125,17 +133,26 @@ async fn a_subresource_has_its_own_kind() {
     assert_eq!(request["subResource"], "scale");
 
     mock.reply(json!({"allowed": false}));
-    let (_, status) = server
+    let status = server
         .post(&format!("{DEFAULT}/pods/a/attach?stdin=true"), &json!({}))
-        .await;
+        .await
+        .body;
     assert!(message(&status).contains("denied the request"), "{status}");
 
-    let request = mock.calls()[0].1["request"].take();
-    assert_eq!(
-        [&request["operation"], &request["kind"]["kind"]],
-        ["CONNECT", "PodAttachOptions"]
-    );
+    let request = mock.calls()[0].review["request"].take();
+    assert_eq!(request["operation"], "CONNECT");
+    assert_eq!(request["kind"]["kind"], "PodAttachOptions");
     assert_eq!(request["object"]["stdin"], true);
+}
+
+fn conditional_webhook(mock: &Mock, expressions: &[&str], failure_policy: &str) -> Value {
+    let conditions: Value = expressions
+        .iter()
+        .enumerate()
+        .map(|(index, text)| json!({"name": format!("c{index}"), "expression": text}))
+        .collect();
+    let patch = json!({"matchConditions": conditions, "failurePolicy": failure_policy});
+    merged(mock.webhook("a", "/allow"), &patch)
 }
 
 #[tokio::test]
@@ -150,29 +167,24 @@ async fn match_conditions_see_the_request_and_the_authorizer() {
     )
     .await;
 
-    let webhook = |expressions: &[&str], failure_policy: &str| {
-        let conditions = expressions.iter().enumerate();
-        let conditions =
-            conditions.map(|(index, text)| json!({"name": format!("c{index}"), "expression": text}));
-        let patch =
-            json!({"matchConditions": conditions.collect::<Vec<_>>(), "failurePolicy": failure_policy});
-        [merged(mock.webhook("a", "/allow"), &patch)]
-    };
-
     let unprivileged = [
         "request.namespace == 'default'",
         "!authorizer.requestResource.check('delete').allowed()",
     ];
-    configure(&server, VALIDATING, &webhook(&unprivileged, "Fail")).await;
-    assert_eq!(
-        (try_create_config_map(&server).await.0, mock.paths().len()),
-        (201, 0)
-    );
+    configure(
+        &server,
+        VALIDATING,
+        &[conditional_webhook(&mock, &unprivileged, "Fail")],
+    )
+    .await;
+    assert_eq!(try_create_config_map(&server).await.code, 201);
+    assert_eq!(mock.paths().len(), 0);
 
-    let (code, _) = Actor::user(&server, "alice")
+    Actor::user(&server, "alice")
         .post(CONFIG_MAPS, &config_map("a"))
-        .await;
-    assert_eq!((code, mock.paths().len()), (201, 1));
+        .await
+        .assert_code(201);
+    assert_eq!(mock.paths().len(), 1);
 
     let broken = "object.spec.x == 1";
     for (expressions, policy, code) in [
@@ -180,9 +192,14 @@ async fn match_conditions_see_the_request_and_the_authorizer() {
         ([broken, "true"], "Ignore", 201),
         ([broken, "true"], "Fail", 403),
     ] {
-        configure(&server, VALIDATING, &webhook(&expressions, policy)).await;
-        let (actual, status) = try_create_config_map(&server).await;
-        assert_eq!((actual, mock.paths().len()), (code, 0));
+        configure(
+            &server,
+            VALIDATING,
+            &[conditional_webhook(&mock, &expressions, policy)],
+        )
+        .await;
+        let status = try_create_config_map(&server).await.assert_code(code);
+        assert_eq!(mock.paths().len(), 0);
         let expected = "is forbidden: expression 'object.spec.x == 1' resulted in error: no such key: spec";
         assert!(code == 201 || message(&status).ends_with(expected), "{status}");
     }

@@ -29,9 +29,15 @@ pub struct Mock {
     task: JoinHandle<()>,
 }
 
+/// A request that the mock has received.
+pub struct Call {
+    /// The path and query.
+    pub uri: String,
+    pub review: Value,
+}
+
 struct State {
-    /// The path and query, and the AdmissionReview.
-    calls: Mutex<Vec<(String, Value)>>,
+    calls: Mutex<Vec<Call>>,
     connections: AtomicUsize,
     /// The `response` of `/reply`, without its uid.
     reply: Mutex<Value>,
@@ -94,8 +100,16 @@ impl Mock {
     pub fn webhook(&self, name: &str, path: &str) -> Value {
         json!({
             "name": format!("{name}.example.com"),
-            "clientConfig": {"url": format!("https://127.0.0.1:{}{path}", self.port), "caBundle": self.ca_bundle},
-            "rules": [{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]}],
+            "clientConfig": {
+                "url": format!("https://127.0.0.1:{}{path}", self.port),
+                "caBundle": self.ca_bundle,
+            },
+            "rules": [{
+                "operations": ["*"],
+                "apiGroups": [""],
+                "apiVersions": ["v1"],
+                "resources": ["configmaps"],
+            }],
             "sideEffects": "None",
             "admissionReviewVersions": ["v1"],
             "timeoutSeconds": 30,
@@ -111,14 +125,14 @@ impl Mock {
     }
 
     /// The calls since the last use of this or [`Self::paths`].
-    pub fn calls(&self) -> Vec<(String, Value)> {
+    pub fn calls(&self) -> Vec<Call> {
         std::mem::take(&mut self.state.calls.lock().unwrap())
     }
 
     pub fn paths(&self) -> Vec<String> {
-        let paths = self.calls().into_iter();
-        paths
-            .map(|(path, _)| path.split('?').next().unwrap().to_string())
+        self.calls()
+            .into_iter()
+            .map(|call| call.uri.split('?').next().unwrap().to_string())
             .collect()
     }
 
@@ -158,11 +172,10 @@ fn raw_response(code: u16, body: String) -> io::Result<Response<Full<Bytes>>> {
 async fn respond(request: Request<Incoming>, state: Arc<State>) -> io::Result<Response<Full<Bytes>>> {
     let uri = request.uri().clone();
     let review: Value = serde_json::from_slice(&request.collect().await.unwrap().to_bytes()).unwrap();
-    state
-        .calls
-        .lock()
-        .unwrap()
-        .push((uri.to_string(), review.clone()));
+    state.calls.lock().unwrap().push(Call {
+        uri: uri.to_string(),
+        review: review.clone(),
+    });
 
     let path = &uri.path()[1..];
     let mut response = match path.split_once('/').unwrap_or((path, "")) {

@@ -12,9 +12,9 @@ use std::sync::Arc;
 use http::Method;
 use serde_json::{Value, json};
 
-use self::mock::Mock;
+use self::mock::{Call, Mock};
 use crate::actor::{Actor, create};
-use crate::harness::{TestServer, enable_audit_log};
+use crate::harness::{Reply, TestServer, enable_audit_log};
 
 pub const REGISTRATION: &str = "/apis/admissionregistration.k8s.io/v1";
 pub const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -73,33 +73,31 @@ pub fn message(status: &Value) -> &str {
     status["message"].as_str().unwrap_or_default()
 }
 
-/// Creates a ConfigMap with a generated name, and returns the code and the object or Status.
-async fn try_create_config_map(server: &TestServer) -> (u16, Value) {
+/// Creates a ConfigMap with a generated name.
+async fn try_create_config_map(server: &TestServer) -> Reply {
     let object = json!({"metadata": {"generateName": "a-"}, "data": {"a": "1"}});
     server.post(CONFIG_MAPS, &object).await
 }
 
-/// Creates an object, and returns the warnings and the audit annotations. The user agent must be unique.
-pub async fn warnings_and_annotations(
-    server: &TestServer,
-    path: &str,
-    object: &Value,
-    user_agent: &str,
-) -> (Vec<String>, Value) {
+/// What admission has added to the response and to the audit log.
+pub struct Audited {
+    pub warnings: Vec<String>,
+    pub annotations: Value,
+}
+
+/// Creates an object. The user agent must be unique.
+pub async fn create_audited(server: &TestServer, path: &str, object: &Value, user_agent: &str) -> Audited {
     let headers = [("content-type", "application/json"), ("user-agent", user_agent)];
-    let (code, headers, body) = server
+    let reply = server
         .http_raw(Method::POST, path, &headers, object.to_string())
         .await;
-    assert_eq!(code, 201, "{body:?}");
+    assert_eq!(reply.code, 201, "{:?}", reply.body);
 
-    let warnings = headers.get_all("warning").iter();
-    let warnings = warnings
-        .map(|value| value.to_str().unwrap().to_string())
-        .collect();
-    (
-        warnings,
-        server.wait_for_audit_event_of(user_agent).await["annotations"].take(),
-    )
+    let mut event = server.wait_for_audit_event_of(user_agent).await;
+    Audited {
+        warnings: reply.warnings().into_iter().map(String::from).collect(),
+        annotations: event["annotations"].take(),
+    }
 }
 
 pub async fn audited_server() -> TestServer {
@@ -111,24 +109,17 @@ async fn the_latency_objective_excludes_webhooks() {
     let server = TestServer::start().await;
     let mock = Mock::start().await;
     configure(&server, VALIDATING, &[mock.webhook("a", "/allow")]).await;
-    assert_eq!(try_create_config_map(&server).await.0, 201);
+    assert_eq!(try_create_config_map(&server).await.code, 201);
 
     let scrape = crate::metrics::Scrape::fetch(&server).await;
-    let seconds = |name: &str| scrape.sum(name, "resource=configmaps");
-    let own = seconds("apiserver_request_sli_duration_seconds_sum");
-    assert!(own < seconds("apiserver_request_duration_seconds_sum"));
-    server.stop().await;
-}
+    let own = scrape.sum(
+        "apiserver_request_sli_duration_seconds_sum",
+        "resource=configmaps",
+    );
+    let total = scrape.sum("apiserver_request_duration_seconds_sum", "resource=configmaps");
+    assert!(own < total);
 
-fn summarize(review: &Value) -> Value {
-    let request = &review["request"];
-    let data = ["oldObject", "object"].map(|name| &request[name]["data"]["a"]);
-    json!([
-        request["operation"],
-        data,
-        request["dryRun"],
-        request["options"]["kind"]
-    ])
+    server.stop().await;
 }
 
 #[tokio::test]
@@ -139,26 +130,40 @@ async fn a_review_describes_the_request() {
 
     let alice = Actor::user(&server, "alice").in_group("system:masters");
     let path = format!("{CONFIG_MAPS}/a");
-    assert_eq!(alice.post(CONFIG_MAPS, &config_map("a")).await.0, 201);
+    assert_eq!(alice.post(CONFIG_MAPS, &config_map("a")).await.code, 201);
 
     let change = json!({"data": {"a": "2"}});
-    assert_eq!(alice.patch(&format!("{path}?dryRun=All"), &change).await.0, 200);
+    assert_eq!(
+        alice.patch(&format!("{path}?dryRun=All"), &change).await.code,
+        200
+    );
     assert_eq!(alice.delete(&path).await, 200);
 
     let calls = mock.calls();
-    assert_eq!(
-        calls
-            .iter()
-            .map(|(_, review)| summarize(review))
-            .collect::<Value>(),
-        json!([
-            ["CREATE", [null, "1"], false, "CreateOptions"],
-            ["UPDATE", ["1", "2"], true, "UpdateOptions"],
-            ["DELETE", ["1", null], false, "DeleteOptions"],
-        ])
-    );
+    assert_eq!(calls.len(), 3);
 
-    let (uri, review) = &calls[0];
+    let creation = &calls[0].review["request"];
+    assert_eq!(creation["operation"], "CREATE");
+    assert_eq!(creation["oldObject"]["data"]["a"], Value::Null);
+    assert_eq!(creation["object"]["data"]["a"], "1");
+    assert_eq!(creation["dryRun"], false);
+    assert_eq!(creation["options"]["kind"], "CreateOptions");
+
+    let update = &calls[1].review["request"];
+    assert_eq!(update["operation"], "UPDATE");
+    assert_eq!(update["oldObject"]["data"]["a"], "1");
+    assert_eq!(update["object"]["data"]["a"], "2");
+    assert_eq!(update["dryRun"], true);
+    assert_eq!(update["options"]["kind"], "UpdateOptions");
+
+    let deletion = &calls[2].review["request"];
+    assert_eq!(deletion["operation"], "DELETE");
+    assert_eq!(deletion["oldObject"]["data"]["a"], "1");
+    assert_eq!(deletion["object"]["data"]["a"], Value::Null);
+    assert_eq!(deletion["dryRun"], false);
+    assert_eq!(deletion["options"]["kind"], "DeleteOptions");
+
+    let Call { uri, review } = &calls[0];
     let request = &review["request"];
     assert_eq!(uri, "/allow?timeout=30s");
     assert_eq!(review["apiVersion"], "admission.k8s.io/v1");
@@ -167,7 +172,8 @@ async fn a_review_describes_the_request() {
         json!({"group": "", "version": "v1", "kind": "ConfigMap"})
     );
     assert_eq!(request["resource"]["resource"], "configmaps");
-    assert_eq!([&request["namespace"], &request["name"]], ["default", "a"]);
+    assert_eq!(request["namespace"], "default");
+    assert_eq!(request["name"], "a");
     assert_eq!(request["userInfo"]["username"], "alice");
     assert_eq!(mock.connections(), 1);
 }
@@ -193,32 +199,34 @@ async fn a_denial_has_the_code_and_message_of_the_webhook() {
             (json!({"code": 1_i64 << 31, "message": "?"}), 500, ": ?"),
         ] {
             mock.reply(json!({"allowed": false, "status": status}));
-            let (actual, status) = try_create_config_map(&server).await;
+            let reply = try_create_config_map(&server).await;
             let expected = format!("admission webhook \"a.example.com\" denied the request{suffix}");
-            assert_eq!((actual, message(&status)), (code, expected.as_str()));
+            assert_eq!(reply.code, code);
+            assert_eq!(reply.message(), expected.as_str());
         }
 
         configure(&server, resource, &[]).await;
-        assert_eq!(try_create_config_map(&server).await.0, 201);
+        assert_eq!(try_create_config_map(&server).await.code, 201);
     }
+}
+
+fn reinvoked_webhook(mock: &Mock, name: &str) -> Value {
+    let webhook = mock.webhook(name, &format!("/set/{name}"));
+    merged(webhook, &json!({"reinvocationPolicy": "IfNeeded"}))
 }
 
 #[tokio::test]
 async fn mutating_webhooks_run_in_order_and_are_reinvoked_once() {
     let server = TestServer::start().await;
     let mock = Mock::start().await;
-    let reinvoked_webhook = |name: &str| {
-        let webhook = mock.webhook(name, &format!("/set/{name}"));
-        merged(webhook, &json!({"reinvocationPolicy": "IfNeeded"}))
-    };
 
     configure(
         &server,
         MUTATING,
         &[
-            reinvoked_webhook("b"),
+            reinvoked_webhook(&mock, "b"),
             mock.webhook("c", "/set/c"),
-            reinvoked_webhook("d"),
+            reinvoked_webhook(&mock, "d"),
         ],
     )
     .await;
@@ -238,7 +246,7 @@ async fn mutating_webhooks_run_in_order_and_are_reinvoked_once() {
 
     // Patches that change nothing cause no second round.
     created["data"]["a"] = "2".into();
-    assert_eq!(server.put(&format!("{CONFIG_MAPS}/a"), &created).await.0, 200);
+    assert_eq!(server.put(&format!("{CONFIG_MAPS}/a"), &created).await.code, 200);
     assert_eq!(mock.paths(), ["/set/z", "/set/b", "/set/c", "/set/d", "/allow"]);
 }
 
@@ -246,14 +254,13 @@ async fn mutating_webhooks_run_in_order_and_are_reinvoked_once() {
 async fn a_patched_object_is_decoded_defaulted_and_validated() {
     let server = TestServer::start().await;
     let mock = Mock::start().await;
-    let for_pods = |path: &str| {
-        merged(
-            mock.webhook(&path[1..], path),
-            &json!({"rules": rules("", "v1", "pods")}),
-        )
-    };
+    let for_pods = json!({"rules": rules("", "v1", "pods")});
+    let webhooks = [
+        merged(mock.webhook("reply", "/reply"), &for_pods),
+        merged(mock.webhook("allow", "/allow"), &for_pods),
+    ];
+    configure(&server, MUTATING, &webhooks).await;
 
-    configure(&server, MUTATING, &["/reply", "/allow"].map(for_pods)).await;
     let pods = "/api/v1/namespaces/default/pods?dryRun=All";
     let pod = json!({"metadata": {"name": "a"}, "spec": {"containers": [{"name": "a", "image": "a"}]}});
 
@@ -263,7 +270,7 @@ async fn a_patched_object_is_decoded_defaulted_and_validated() {
     ]));
     let created = create(&server, pods, pod.clone()).await;
 
-    for object in [&created, &mock.calls()[1].1["request"]["object"]] {
+    for object in [&created, &mock.calls()[1].review["request"]["object"]] {
         let container = &object["spec"]["initContainers"][0];
         assert_eq!(container["terminationMessagePolicy"], "File");
         assert_eq!(container.get("unknown"), None);
@@ -290,11 +297,9 @@ async fn a_patched_object_is_decoded_defaulted_and_validated() {
         ("/metadata/namespace", json!("kube-system"), 400, "namespace"),
     ] {
         mock.reply_with_patch(&json!([{"op": "add", "path": path, "value": value}]));
-        let (actual, status) = server.post(pods, &pod).await;
-        assert!(
-            actual == code && message(&status).contains(expected),
-            "{path}: {status}"
-        );
+        let reply = server.post(pods, &pod).await;
+        assert_eq!(reply.code, code, "{path}: {reply}");
+        assert!(reply.message().contains(expected), "{path}: {reply}");
     }
 }
 
@@ -310,7 +315,7 @@ async fn validating_webhooks_are_called_concurrently() {
         &["a", "b"].map(|name| mock.webhook(name, "/pair")),
     )
     .await;
-    assert_eq!(try_create_config_map(&server).await.0, 201);
+    assert_eq!(try_create_config_map(&server).await.code, 201);
     assert_eq!(mock.paths(), ["/pair", "/pair"]);
 }
 
@@ -329,15 +334,18 @@ async fn warnings_reach_the_client_and_annotations_the_audit_log() {
     let annotations = json!({"key": "value", "not a key": "value"});
     mock.reply(json!({"uid": "", "allowed": true, "warnings": ["careful"], "auditAnnotations": annotations}));
 
-    let (warnings, annotations) =
-        warnings_and_annotations(&server, CONFIG_MAPS, &config_map("a"), "test").await;
-    assert_eq!(mock.calls()[0].1["apiVersion"], "admission.k8s.io/v1beta1");
+    let Audited {
+        warnings,
+        annotations,
+    } = create_audited(&server, CONFIG_MAPS, &config_map("a"), "test").await;
+    assert_eq!(mock.calls()[0].review["apiVersion"], "admission.k8s.io/v1beta1");
     assert_eq!(warnings, ["299 - \"careful\""]);
     assert_eq!(annotations["a.example.com/key"], "value");
     assert_eq!(annotations.get("a.example.com/not a key"), None);
 
     let key = "mutation.webhook.admission.k8s.io/round_0_index_";
     assert_eq!(annotations[format!("failed-open.{key}1")], "b.example.com");
+
     let record: Value = serde_json::from_str(annotations[format!("{key}2")].as_str().unwrap()).unwrap();
     assert_eq!(
         record,

@@ -19,12 +19,12 @@ async fn the_removal_of_the_last_finalizer_is_validated() {
 
     let release = json!({"metadata": {"finalizers": null}});
     let invalid = merged(release.clone(), &json!({"data": {"a": "2"}}));
-    let (code, status) = admin.patch(&path, &invalid).await;
-    assert!(code == 422 && message(&status).contains("immutable"), "{status}");
-    assert_eq!(server.get(&path).await.0, 200);
+    let reply = admin.patch(&path, &invalid).await;
+    reply.assert_refused(422, "immutable");
+    assert_eq!(server.get(&path).await.code, 200);
 
-    assert_eq!(admin.patch(&path, &release).await.0, 200);
-    assert_eq!(server.get(&path).await.0, 404);
+    assert_eq!(admin.patch(&path, &release).await.code, 200);
+    assert_eq!(server.get(&path).await.code, 404);
 }
 
 #[tokio::test]
@@ -35,13 +35,14 @@ async fn a_resource_version_in_a_new_object_is_refused_last() {
         .map(|name| merged(config_map(name), &json!({"metadata": {"resourceVersion": "7"}})));
 
     for object in &versioned {
-        let (code, status) = server.post(CONFIG_MAPS, object).await;
+        let status = server.post(CONFIG_MAPS, object).await.assert_code(500);
         assert_eq!(
-            (code, message(&status)),
-            (500, "resourceVersion should not be set on objects to be created")
+            message(&status),
+            "resourceVersion should not be set on objects to be created"
         );
+
         let invalid = merged(object.clone(), &json!({"data": {"not a key": ""}}));
-        assert_eq!(server.post(CONFIG_MAPS, &invalid).await.0, 422);
+        assert_eq!(server.post(CONFIG_MAPS, &invalid).await.code, 422);
     }
 
     create(
@@ -50,7 +51,7 @@ async fn a_resource_version_in_a_new_object_is_refused_last() {
         versioned[0].clone(),
     )
     .await;
-    assert_eq!(server.get(&format!("{CONFIG_MAPS}/new")).await.0, 404);
+    assert_eq!(server.get(&format!("{CONFIG_MAPS}/new")).await.code, 404);
 
     let zero = merged(config_map("zero"), &json!({"metadata": {"resourceVersion": "0"}}));
     assert_ne!(
@@ -61,13 +62,13 @@ async fn a_resource_version_in_a_new_object_is_refused_last() {
     let quota = json!({"metadata": {"name": "a"}, "spec": {"hard": {"count/configmaps": "0"}}});
     create(&server, &format!("{DEFAULT}/resourcequotas"), quota).await;
     for object in &versioned {
-        let (_, status) = server.post(CONFIG_MAPS, object).await;
+        let status = server.post(CONFIG_MAPS, object).await.body;
         assert!(message(&status).contains("exceeded quota"), "{status}");
     }
 
     deny_by_policy(&server, rules("", "v1", "configmaps")).await;
     for object in &versioned {
-        let (_, status) = server.post(CONFIG_MAPS, object).await;
+        let status = server.post(CONFIG_MAPS, object).await.body;
         assert!(
             message(&status).contains("ValidatingAdmissionPolicy 'deny'"),
             "{status}"
@@ -83,10 +84,10 @@ async fn an_apply_creates_an_object_that_has_a_resource_version() {
     let exported = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata});
 
     let path = format!("{CONFIG_MAPS}/a?fieldManager=test");
-    let (code, created) = admin
+    admin
         .send(Method::PATCH, &path, "application/apply-patch+yaml", &exported)
-        .await;
-    assert_eq!(code, 201, "{created}");
+        .await
+        .assert_code(201);
 }
 
 #[tokio::test]
@@ -105,7 +106,7 @@ async fn a_namespace_gets_its_finalizer_after_the_mutating_webhooks() {
 
     mock.reply(json!({"allowed": true}));
     let created = create(&server, path, namespace.clone()).await;
-    assert_eq!(mock.calls()[0].1["request"]["object"]["spec"], json!({}));
+    assert_eq!(mock.calls()[0].review["request"]["object"]["spec"], json!({}));
     assert_eq!(created["spec"]["finalizers"], json!(["kubernetes"]));
 
     let spec = json!({"finalizers": ["example.com/hold"]});
@@ -114,11 +115,8 @@ async fn a_namespace_gets_its_finalizer_after_the_mutating_webhooks() {
     assert_eq!(created["spec"]["finalizers"], both);
 
     let unqualified = merged(namespace.clone(), &json!({"spec": {"finalizers": ["hold"]}}));
-    let (code, status) = server.post(path, &unqualified).await;
-    assert!(
-        code == 422 && message(&status).contains("fully qualified"),
-        "{status}"
-    );
+    let reply = server.post(path, &unqualified).await;
+    reply.assert_refused(422, "fully qualified");
 
     mock.reply_with_patch(&json!([{"op": "add", "path": "/spec", "value": spec}]));
     assert_eq!(create(&server, path, namespace).await["spec"]["finalizers"], both);

@@ -43,27 +43,25 @@ async fn reviews_pass_webhooks_but_no_policies() {
         let review = json!({"spec": spec});
         mock.reply(json!({"allowed": true}));
         create(&server, &path, review.clone()).await;
-        let request = mock.calls().remove(0).1["request"].take();
-        assert_eq!(
-            [&request["kind"]["kind"], &request["operation"]],
-            [kind, "CREATE"]
-        );
+        let request = mock.calls().remove(0).review["request"].take();
+        assert_eq!(request["kind"]["kind"], kind);
+        assert_eq!(request["operation"], "CREATE");
         assert_eq!(request["object"].get("status"), None);
 
         mock.reply(json!({"allowed": false, "status": {"code": 403}}));
-        assert_eq!(server.post(&path, &review).await.0, 403, "{kind}");
+        assert_eq!(server.post(&path, &review).await.code, 403, "{kind}");
         assert_eq!(mock.paths(), ["/reply"]);
     }
 
     // Neither an invalid review nor that of a kubelet reaches the webhook.
     let path = format!("{AUTHORIZATION}/subjectaccessreviews");
-    assert_eq!(server.post(&path, &json!({"spec": {}})).await.0, 422);
+    assert_eq!(server.post(&path, &json!({"spec": {}})).await.code, 422);
 
     let by_node = Actor::node(&server, "n1")
         .post(&path, &json!({"spec": access_spec()}))
         .await;
-    assert_eq!(by_node.0, 201);
-    assert_eq!(mock.paths(), [""; 0]);
+    assert_eq!(by_node.code, 201);
+    assert_eq!(mock.paths(), Vec::<String>::new());
 }
 
 #[tokio::test]
@@ -98,13 +96,14 @@ async fn the_resource_bindings_assigns_a_pod() {
         (json!({"name": "absent"}), 404),
     ] {
         let wrong = merged(binding.clone(), &json!({"metadata": metadata}));
-        assert_eq!(server.post(&bindings, &wrong).await.0, code, "{metadata}");
+        assert_eq!(server.post(&bindings, &wrong).await.code, code, "{metadata}");
     }
-    assert_eq!(server.get(&bindings).await.0, 405);
-    assert_eq!(server.post("/api/v1/bindings", &binding).await.0, 405);
+    assert_eq!(server.get(&bindings).await.code, 405);
+    assert_eq!(server.post("/api/v1/bindings", &binding).await.code, 405);
 
     let scheduler = Actor::user(&server, "scheduler");
-    assert_eq!(scheduler.post(&bindings, &binding).await.0, 403);
+    assert_eq!(scheduler.post(&bindings, &binding).await.code, 403);
+
     grant(
         &server,
         "binder",
@@ -120,16 +119,16 @@ async fn the_resource_bindings_assigns_a_pod() {
     );
     configure(&server, MUTATING, &[webhook]).await;
     mock.reply_with_patch(&json!([{"op": "add", "path": "/target/name", "value": "n2"}]));
-    assert_eq!(scheduler.post(&bindings, &binding).await.0, 201);
-    assert_eq!(mock.calls()[0].1["request"]["name"], "a");
+    assert_eq!(scheduler.post(&bindings, &binding).await.code, 201);
+    assert_eq!(mock.calls()[0].review["request"]["name"], "a");
     assert_eq!(
-        server.get(&format!("{DEFAULT}/pods/a")).await.1["spec"]["nodeName"],
+        server.get(&format!("{DEFAULT}/pods/a")).await.body["spec"]["nodeName"],
         "n2"
     );
-    assert_eq!(scheduler.post(&bindings, &binding).await.0, 409);
+    assert_eq!(scheduler.post(&bindings, &binding).await.code, 409);
 
     deny_by_policy(&server, rules("", "v1", "bindings")).await;
-    let (_, status) = scheduler.post(&bindings, &binding).await;
+    let status = scheduler.post(&bindings, &binding).await.body;
     assert!(
         message(&status).contains("ValidatingAdmissionPolicy 'deny'"),
         "{status}"
