@@ -21,17 +21,41 @@ pub enum Op {
 /// All writes, by name.
 pub type Acknowledged = BTreeMap<String, Vec<Op>>;
 
+/// The state of an object, as an informer sees it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Object {
+    pub name: String,
+    pub value: u64,
+    pub revision: u64,
+}
+
+impl Object {
+    /// The write that results in this state.
+    fn write(&self) -> Op {
+        Op::Put {
+            value: self.value,
+            revision: self.revision,
+        }
+    }
+}
+
 /// What an informer saw, in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Seen {
-    /// A list: its revision, and the value and revision of each object.
-    List(u64, BTreeMap<String, (u64, u64)>),
-    /// `ADDED`: name, value, revision.
-    Added(String, u64, u64),
-    Modified(String, u64, u64),
-    /// `DELETED`: name, revision of the deletion.
-    Deleted(String, u64),
-    Bookmark(u64),
+    List {
+        revision: u64,
+        objects: Vec<Object>,
+    },
+    Added(Object),
+    Modified(Object),
+    /// `revision` is that of the deletion.
+    Deleted {
+        name: String,
+        revision: u64,
+    },
+    Bookmark {
+        revision: u64,
+    },
 }
 
 /// The positions that an informer may have reached in a name's writes, as numbers of writes seen.
@@ -71,21 +95,17 @@ struct Checker<'a> {
 impl Checker<'_> {
     fn check(&mut self, seen: &Seen) {
         match seen {
-            Seen::List(revision, objects) => self.check_list(*revision, objects),
-            Seen::Added(name, value, revision) | Seen::Modified(name, value, revision) => {
-                let is_added = matches!(seen, Seen::Added(..));
-                let observed = Op::Put {
-                    value: *value,
-                    revision: *revision,
-                };
-                self.check_event(seen, name, *revision, |previous, op| {
-                    *op == observed && is_added == is_absent_after(previous)
+            Seen::List { revision, objects } => self.check_list(*revision, objects),
+            Seen::Added(object) | Seen::Modified(object) => {
+                let is_added = matches!(seen, Seen::Added(_));
+                self.check_event(seen, &object.name, object.revision, |previous, op| {
+                    *op == object.write() && is_added == is_absent_after(previous)
                 });
             }
-            Seen::Deleted(name, revision) => {
+            Seen::Deleted { name, revision } => {
                 self.check_event(seen, name, *revision, |_, op| *op == Op::Delete);
             }
-            Seen::Bookmark(revision) => self.advance_revision(seen, *revision, false),
+            Seen::Bookmark { revision } => self.advance_revision(seen, *revision, false),
         }
     }
 
@@ -97,7 +117,7 @@ impl Checker<'_> {
         self.revision = self.revision.max(revision);
     }
 
-    fn check_list(&mut self, revision: u64, objects: &BTreeMap<String, (u64, u64)>) {
+    fn check_list(&mut self, revision: u64, objects: &[Object]) {
         if revision < self.revision {
             self.errors.push(format!(
                 "a list of {revision} comes after revision {}",
@@ -106,7 +126,7 @@ impl Checker<'_> {
         }
         self.revision = revision;
 
-        for name in objects.keys() {
+        for Object { name, .. } in objects {
             if !self.acknowledged.contains_key(name) {
                 self.errors
                     .push(format!("{name} is in a list, but was never written"));
@@ -114,8 +134,8 @@ impl Checker<'_> {
         }
 
         for (name, ops) in self.acknowledged {
-            let listed = objects.get(name);
-            let listed_write = listed.map(|&(value, revision)| Op::Put { value, revision });
+            let listed = objects.iter().find(|object| object.name == *name);
+            let listed_write = listed.map(Object::write);
             let start = self
                 .positions
                 .get(name)
@@ -201,11 +221,26 @@ mod tests {
         Op::Put { value, revision }
     }
 
-    fn list(revision: u64, objects: &[(&str, u64, u64)]) -> Seen {
-        let objects = objects
-            .iter()
-            .map(|(name, value, revision)| (name.to_string(), (*value, *revision)));
-        Seen::List(revision, objects.collect())
+    fn object(name: &str, value: u64, revision: u64) -> Object {
+        Object {
+            name: name.to_string(),
+            value,
+            revision,
+        }
+    }
+
+    fn list(revision: u64, objects: &[Object]) -> Seen {
+        Seen::List {
+            revision,
+            objects: objects.to_vec(),
+        }
+    }
+
+    fn deleted(name: &str, revision: u64) -> Seen {
+        Seen::Deleted {
+            name: name.to_string(),
+            revision,
+        }
     }
 
     fn acknowledged() -> Acknowledged {
@@ -215,13 +250,13 @@ mod tests {
 
     fn complete_history() -> Vec<Seen> {
         vec![
-            list(10, &[("a", 1, 10)]),
-            Seen::Added("b".to_string(), 4, 11),
-            Seen::Modified("a".to_string(), 2, 12),
-            Seen::Deleted("a".to_string(), 13),
-            Seen::Bookmark(15),
-            Seen::Added("a".to_string(), 3, 16),
-            Seen::Deleted("a".to_string(), 17),
+            list(10, &[object("a", 1, 10)]),
+            Seen::Added(object("b", 4, 11)),
+            Seen::Modified(object("a", 2, 12)),
+            deleted("a", 13),
+            Seen::Bookmark { revision: 15 },
+            Seen::Added(object("a", 3, 16)),
+            deleted("a", 17),
         ]
     }
 
@@ -234,10 +269,10 @@ mod tests {
 
         // A later list may skip any number of writes.
         let mut later = complete_history();
-        later.splice(2..5, [list(14, &[("b", 4, 11)])]);
+        later.splice(2..5, [list(14, &[object("b", 4, 11)])]);
         assert_eq!(disagreements(&acknowledged(), &later), Vec::<String>::new());
         assert_eq!(
-            disagreements(&acknowledged(), &[list(20, &[("b", 4, 11)])]),
+            disagreements(&acknowledged(), &[list(20, &[object("b", 4, 11)])]),
             Vec::<String>::new()
         );
     }
@@ -246,7 +281,7 @@ mod tests {
     fn missed_repeated_and_reordered_events_are_reported() {
         for index in 1..complete_history().len() {
             let mut missed = complete_history();
-            let is_bookmark = matches!(missed.remove(index), Seen::Bookmark(_));
+            let is_bookmark = matches!(missed.remove(index), Seen::Bookmark { .. });
             assert_eq!(
                 disagreements(&acknowledged(), &missed).is_empty(),
                 is_bookmark,
@@ -274,18 +309,21 @@ mod tests {
     fn lists_that_go_back_in_time_are_reported() {
         let rewound = [
             complete_history(),
-            vec![list(12, &[("a", 2, 12), ("b", 4, 11)]), list(20, &[("b", 4, 11)])],
+            vec![
+                list(12, &[object("a", 2, 12), object("b", 4, 11)]),
+                list(20, &[object("b", 4, 11)]),
+            ],
         ]
         .concat();
         assert!(!disagreements(&acknowledged(), &rewound).is_empty());
 
-        let stale = [list(20, &[("a", 3, 16), ("b", 4, 11)])];
+        let stale = [list(20, &[object("a", 3, 16), object("b", 4, 11)])];
         assert!(!disagreements(&acknowledged(), &stale).is_empty());
 
         let lost = [list(20, &[])];
         assert!(!disagreements(&acknowledged(), &lost).is_empty());
 
-        let unknown = [list(20, &[("b", 4, 11), ("c", 9, 19)])];
+        let unknown = [list(20, &[object("b", 4, 11), object("c", 9, 19)])];
         assert!(!disagreements(&acknowledged(), &unknown).is_empty());
     }
 }

@@ -26,6 +26,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use serde::Deserialize;
+
 use crate::Server;
 
 /// How long a retried command may take to match.
@@ -36,6 +38,19 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Kubectl {
     path: PathBuf,
     minor: u32,
+}
+
+/// The output of `kubectl version --client -o json`.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct VersionOutput {
+    client_version: ClientVersion,
+}
+
+#[derive(Deserialize)]
+struct ClientVersion {
+    /// Some distributions append a `+`.
+    minor: String,
 }
 
 impl Kubectl {
@@ -67,11 +82,9 @@ impl Kubectl {
             .output();
         let output = output.unwrap_or_else(|error| panic!("no kubectl at {}: {error}", path.display()));
 
-        let version: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-        let minor = version
-            .pointer("/clientVersion/minor")
-            .and_then(serde_json::Value::as_str);
-        let minor = minor.and_then(|minor| minor.trim_end_matches('+').parse().ok());
+        let version: Option<VersionOutput> = serde_json::from_slice(&output.stdout).ok();
+        let minor =
+            version.and_then(|version| version.client_version.minor.trim_end_matches('+').parse().ok());
 
         Self {
             path: path.to_path_buf(),
@@ -404,9 +417,19 @@ mod tests {
 
     #[test]
     fn tables_are_read() {
-        let Table { server_flags, cases } = Table::parse(
-            "server: --a b\n\n## one\nsource: s\nkubectl: 1.28-\n$ kubectl x\n| in\n  out\n! err\n? 1\n$~ second\n",
-        );
+        let Table { server_flags, cases } = Table::parse(concat!(
+            "server: --a b\n",
+            "\n",
+            "## one\n",
+            "source: s\n",
+            "kubectl: 1.28-\n",
+            "$ kubectl x\n",
+            "| in\n",
+            "  out\n",
+            "! err\n",
+            "? 1\n",
+            "$~ second\n",
+        ));
 
         assert_eq!(server_flags, ["--a", "b"]);
         assert_eq!(cases[0].title, "one");

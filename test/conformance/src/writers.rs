@@ -12,7 +12,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinSet;
 
-use crate::model::{Acknowledged, Op};
+use crate::model::{Acknowledged, Object, Op};
 
 /// The name of the last object written.
 pub const END: &str = "end";
@@ -221,8 +221,12 @@ fn parse_revision(metadata: &ObjectMeta) -> u64 {
 ///
 /// # Panics
 /// If no writer made the object.
-pub fn seen(object: &ConfigMap) -> (String, u64, u64) {
+pub fn seen(object: &ConfigMap) -> Object {
     let name = object.metadata.name.clone().unwrap_or_default();
     let value = stored_value(object).unwrap_or_else(|| panic!("{name} has no value"));
-    (name, value, parse_revision(&object.metadata))
+    Object {
+        name,
+        value,
+        revision: parse_revision(&object.metadata),
+    }
 }

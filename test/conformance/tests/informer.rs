@@ -18,7 +18,7 @@ use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::runtime::reflector::{self, Store, store::Writer};
 use kube::runtime::{WatchStreamExt as _, watcher};
 use kube::{Api, Client, Config};
-use svcnet_conformance::model::{Acknowledged, Op, Seen, disagreements};
+use svcnet_conformance::model::{Acknowledged, Object, Op, Seen, disagreements};
 use svcnet_conformance::{END, Server, Writers, seen};
 use tokio::sync::watch;
 
@@ -58,16 +58,17 @@ async fn list_and_watch(api: Api<ConfigMap>, paused: watch::Receiver<bool>) -> H
         history.lists += 1;
 
         let mut revision = list.metadata.resource_version.clone().unwrap();
-        let mut objects = BTreeMap::new();
-        for object in list.iter().filter(|object| is_from_writer(object)) {
-            let (name, value, object_revision) = seen(object);
-            objects.insert(name, (value, object_revision));
-        }
+        let objects: Vec<Object> = list
+            .iter()
+            .filter(|object| is_from_writer(object))
+            .map(seen)
+            .collect();
 
-        let is_complete = objects.contains_key(END);
-        history
-            .observations
-            .push(Seen::List(revision.parse().unwrap(), objects));
+        let is_complete = objects.iter().any(|object| object.name == END);
+        history.observations.push(Seen::List {
+            revision: revision.parse().unwrap(),
+            objects,
+        });
         if is_complete {
             return history;
         }
@@ -88,9 +89,9 @@ async fn list_and_watch(api: Api<ConfigMap>, paused: watch::Receiver<bool>) -> H
                     | WatchEvent::Deleted(object) => object,
                     WatchEvent::Bookmark(bookmark) => {
                         revision.clone_from(&bookmark.metadata.resource_version);
-                        history
-                            .observations
-                            .push(Seen::Bookmark(revision.parse().unwrap()));
+                        history.observations.push(Seen::Bookmark {
+                            revision: revision.parse().unwrap(),
+                        });
                         continue;
                     }
                     WatchEvent::Error(status) => {
@@ -104,12 +105,15 @@ async fn list_and_watch(api: Api<ConfigMap>, paused: watch::Receiver<bool>) -> H
                     continue;
                 }
 
-                let (name, value, object_revision) = seen(object);
-                let is_complete = name == END;
+                let object = seen(object);
+                let is_complete = object.name == END;
                 history.observations.push(match event {
-                    WatchEvent::Added(_) => Seen::Added(name, value, object_revision),
-                    WatchEvent::Modified(_) => Seen::Modified(name, value, object_revision),
-                    _ => Seen::Deleted(name, object_revision),
+                    WatchEvent::Added(_) => Seen::Added(object),
+                    WatchEvent::Modified(_) => Seen::Modified(object),
+                    _ => Seen::Deleted {
+                        name: object.name,
+                        revision: object.revision,
+                    },
                 });
                 if is_complete {
                     return history;
@@ -149,7 +153,7 @@ fn stored_values(store: &Store<ConfigMap>) -> BTreeMap<String, u64> {
     let mut values = BTreeMap::new();
     for object in store.state() {
         if is_from_writer(&object) {
-            let (name, value, _) = seen(&object);
+            let Object { name, value, .. } = seen(&object);
             values.insert(name, value);
         }
     }
@@ -244,7 +248,7 @@ async fn check_informers(kills: u64) {
 
     let events = observations
         .iter()
-        .filter(|observation| !matches!(observation, Seen::List(..) | Seen::Bookmark(_)))
+        .filter(|observation| !matches!(observation, Seen::List { .. } | Seen::Bookmark { .. }))
         .count();
     assert!(events > 20, "{events} events");
 

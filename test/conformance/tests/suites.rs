@@ -4,7 +4,29 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-const RESULTS: [&str; 4] = ["covered", "partial", "differs", "not applicable"];
+/// The result column of a table.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Coverage {
+    Covered,
+    Partial,
+    Differs,
+    NotApplicable,
+}
+
+impl Coverage {
+    /// In the order of the summary's columns.
+    const ALL: [Self; 4] = [Self::Covered, Self::Partial, Self::Differs, Self::NotApplicable];
+
+    fn parse(text: &str) -> Self {
+        match text {
+            "covered" => Self::Covered,
+            "partial" => Self::Partial,
+            "differs" => Self::Differs,
+            "not applicable" => Self::NotApplicable,
+            _ => panic!("unknown result {text:?}"),
+        }
+    }
+}
 
 fn read(path: &str) -> String {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
@@ -32,7 +54,7 @@ fn is_test(name: &str) -> bool {
 /// Checks the rows of a table and its summary, and returns the number of rows.
 fn check_table(table: &str) -> usize {
     let text = read(&format!("test/conformance/suites/{table}.md"));
-    let mut counts: BTreeMap<&str, [usize; 4]> = BTreeMap::new();
+    let mut results: BTreeMap<&str, Vec<Coverage>> = BTreeMap::new();
     let mut seen = BTreeSet::new();
 
     for row in text.lines().filter(|line| line.starts_with('|')).skip(2) {
@@ -42,22 +64,23 @@ fn check_table(table: &str) -> usize {
             panic!("not five columns: {row}");
         };
 
-        assert!(seen.insert((group, name)) && !reason.is_empty(), "{row}");
-        assert!(
-            !tests.is_empty() || !matches!(result, "covered" | "partial"),
-            "no test: {row}"
-        );
+        let result = Coverage::parse(result);
+        assert!(seen.insert((group, name)), "duplicate: {row}");
+        assert!(!reason.is_empty(), "no reason: {row}");
+        if matches!(result, Coverage::Covered | Coverage::Partial) {
+            assert!(!tests.is_empty(), "no test: {row}");
+        }
         for test in tests.split(", ").filter(|test| !test.is_empty()) {
             assert!(is_test(test), "{name}: {test} is no test");
         }
 
-        let column = RESULTS.iter().position(|known| *known == result).unwrap();
-        counts.entry(group).or_default()[column] += 1;
+        results.entry(group).or_default().push(result);
     }
 
     let summary = read("test/conformance/suites/README.md");
-    for (group, counts) in counts {
-        let total: usize = counts.iter().sum();
+    for (group, results) in results {
+        let total = results.len();
+        let counts = Coverage::ALL.map(|column| results.iter().filter(|result| **result == column).count());
         let cells = counts.map(|count| count.to_string()).join(" | ");
         let row = format!("| {group} | {total} | {cells} |");
         assert!(summary.contains(&row), "suites/README.md lacks the row {row}");

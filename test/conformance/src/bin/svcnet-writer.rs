@@ -4,15 +4,15 @@
 //!
 //! An object is named `b-BOOT-WRITER-SEQUENCE-SIZE`, and its content derives from the name.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::api::{DeleteParams, ListParams, PostParams};
+use kube::api::{DeleteParams, ListParams, ObjectMeta, PostParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Api, Client, Config};
 use rand::RngExt as _;
-use serde_json::json;
 
 const WRITERS: usize = 4;
 
@@ -80,9 +80,13 @@ async fn write_objects(api: Api<ConfigMap>, boot: u64, writer: usize) {
         // Log-uniform: as many sizes between 1 and 10 KB as between 100 KB and 1 MB.
         let size = 1000.0 * 10_f64.powf(rand::rng().random_range(0.0..3.0));
         let name = format!("b-{boot}-{writer}-{sequence}-{size:.0}");
-        let map = json!({"metadata": {"name": name}, "data": {"text": content(&name)}});
-        let Ok(map) = serde_json::from_value(map) else {
-            return;
+        let map = ConfigMap {
+            metadata: ObjectMeta {
+                name: Some(name.clone()),
+                ..ObjectMeta::default()
+            },
+            data: Some(BTreeMap::from([("text".to_string(), content(&name))])),
+            ..ConfigMap::default()
         };
 
         match api.create(&PostParams::default(), &map).await {
