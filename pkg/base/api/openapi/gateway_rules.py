@@ -58,10 +58,10 @@ def adapt(kind: str, schema: Schema) -> None:
             parent[name]["pattern"] = "^$|" + parent[name]["pattern"]
 
     if kind == "Gateway":
-        # Without an address from a pool, the status lists the addresses of all nodes.
+        # Earlier releases listed the addresses of all nodes.
         del status["properties"]["addresses"]["maxItems"]
     elif kind == "BackendTLSPolicy":
-        # The status lists all Gateways that use the policy.
+        # Earlier releases listed all Gateways that use the policy.
         del status["properties"]["ancestors"]["maxItems"]
     elif kind == "HTTPRoute":
         rule = spec["properties"]["rules"]["items"]["properties"]

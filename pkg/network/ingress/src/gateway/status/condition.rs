@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use svcnet_model::read::gateway::Conditions;
 use svcnet_text::terminal::printable;
 
+use super::limits::{self, CONDITIONS_MAX, MESSAGE_CHARS_MAX};
 use crate::gateway::attach::{Rejection, Unaccepted, Unresolved};
 use crate::gateway::desired::Unusable;
 use crate::gateway::tls_policies::PolicyError;
@@ -29,17 +30,18 @@ impl Condition {
         reason: Result<&'static str, &'static str>,
         message: impl fmt::Display,
     ) -> Self {
+        let message = message.to_string();
         Self {
             type_,
             is_true: reason.is_ok(),
             reason: reason.unwrap_or_else(|reason| reason),
-            message: printable(&message.to_string()).into_owned(),
+            message: printable(&message).chars().take(MESSAGE_CHARS_MAX).collect(),
         }
     }
 }
 
 /// Merges these conditions with those of other controllers in `old`. The transition time changes only with
-/// the status.
+/// the status. If the list is full, no further conditions are added.
 pub(super) fn conditions<T>(
     object: &Object<T>,
     old: Conditions<'_>,
@@ -54,6 +56,12 @@ pub(super) fn conditions<T>(
         })
         .map(|condition| condition.json().clone())
         .collect();
+
+    let room = CONDITIONS_MAX.saturating_sub(all.len());
+    let mut desired: Vec<&Condition> = desired.iter().collect();
+    limits::truncate(&mut desired, room, |condition| {
+        old.iter().any(|previous| previous.type_() == condition.type_)
+    });
 
     for condition in desired {
         let status = if condition.is_true { "True" } else { "False" };

@@ -9,6 +9,7 @@ use svcnet_model::read::gateway::{Conditions, ListenerStatus, Status};
 use svcnet_model::types::ObjectKey;
 
 use super::condition::{Condition, conditions};
+use super::limits::{self, ADDRESSES_MAX};
 use super::update::StatusUpdate;
 use super::{Addresses, Write, push_if_changed};
 use crate::gateway::addresses::AddressResolver;
@@ -56,7 +57,7 @@ pub(super) fn plan(
         }
 
         let mut status = with_listeners(gateway, &own_listeners, &desired_conditions, now);
-        status.addresses = Some(reach.addresses.iter().map(|value| address(value)).collect());
+        status.addresses = Some(status_addresses(&gateway.spec, &reach.addresses));
         if gateway.spec.allowed_listeners.is_some()
             || Status::new(&gateway.status).has_attached_listener_sets()
         {
@@ -97,6 +98,16 @@ fn listeners_of<'a>(all_listeners: &Listeners<'a>, set: Option<&ObjectKey>) -> V
         .copied()
         .filter(|gateway_listener| gateway_listener.set == set)
         .collect()
+}
+
+/// The addresses that fit into the status. Those that the Gateway requests take precedence.
+fn status_addresses(gateway: &Gateway, addresses: &[String]) -> Vec<Value> {
+    let mut listed = addresses.to_vec();
+    limits::truncate(&mut listed, ADDRESSES_MAX, |value| {
+        gateway.addresses.contains(value)
+    });
+
+    listed.iter().map(|value| address(value)).collect()
 }
 
 fn address(value: &str) -> Value {

@@ -3,6 +3,7 @@
 mod condition;
 mod features;
 mod gateways;
+mod limits;
 mod update;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -16,6 +17,7 @@ use svcnet_names::ClaimOrder;
 use svcnet_runtime::ResourceName;
 
 use self::condition::{Condition, conditions};
+use self::limits::{ANCESTORS_MAX, PARENTS_MAX};
 use self::update::StatusUpdate;
 use super::CONTROLLER;
 use super::attach::{Attachments, Attempt, attach};
@@ -134,13 +136,17 @@ fn foreign_entries<'a>(entries: impl Iterator<Item = ParentStatus<'a>>) -> Vec<V
         .collect()
 }
 
-/// The conditions that svcnet wrote for this reference.
-fn own_conditions<'a>(
+/// The entry that svcnet wrote for this reference.
+fn own_entry<'a>(
     mut entries: impl Iterator<Item = ParentStatus<'a>>,
     reference: &Value,
-) -> Conditions<'a> {
-    entries
-        .find(|entry| entry.controller_name() == CONTROLLER && entry.reference() == reference)
+) -> Option<ParentStatus<'a>> {
+    entries.find(|entry| entry.controller_name() == CONTROLLER && entry.reference() == reference)
+}
+
+/// The conditions that svcnet wrote for this reference.
+fn own_conditions<'a>(entries: impl Iterator<Item = ParentStatus<'a>>, reference: &Value) -> Conditions<'a> {
+    own_entry(entries, reference)
         .map(ParentStatus::conditions)
         .unwrap_or_default()
 }
@@ -166,7 +172,14 @@ fn plan_routes(
         let old = Status::new(&route.status);
         let mut parents = foreign_entries(old.parents());
 
-        for attempt in attempts.remove(&(kind, key)).unwrap_or_default() {
+        // A full list gets no further entries.
+        let mut listed: Vec<&Attempt<'_>> = attempts.remove(&(kind, key)).unwrap_or_default();
+        let room = PARENTS_MAX.saturating_sub(parents.len());
+        limits::truncate(&mut listed, room, |attempt| {
+            own_entry(old.parents(), &attempt.parent.reference).is_some()
+        });
+
+        for attempt in listed {
             let reference = &attempt.parent.reference;
             let previous = own_conditions(old.parents(), reference);
 
@@ -283,14 +296,16 @@ fn plan_tls_policies(view: &View, attached: &Attachments<'_>, now: &str) -> Vec<
         let old = Status::new(&policy.status);
         let mut ancestors = foreign_entries(old.ancestors());
 
+        // A full list gets no further entries. The policy still applies to the omitted Gateways, so that
+        // their connections are verified.
+        let mut references: Vec<Value> = gateways.into_iter().map(gateway_reference).collect();
+        let room = ANCESTORS_MAX.saturating_sub(ancestors.len());
+        limits::truncate(&mut references, room, |reference| {
+            own_entry(old.ancestors(), reference).is_some()
+        });
+
         let checked = tls_policies::check(view, key, policy);
-        for gateway in gateways {
-            let reference = json!({
-                "group": GROUP,
-                "kind": "Gateway",
-                "namespace": gateway.namespace,
-                "name": gateway.name,
-            });
+        for reference in references {
             let desired = match &checked {
                 Ok(()) => [
                     Condition::new(
@@ -321,6 +336,15 @@ fn plan_tls_policies(view: &View, attached: &Attachments<'_>, now: &str) -> Vec<
     }
 
     writes
+}
+
+fn gateway_reference(gateway: &ObjectKey) -> Value {
+    json!({
+        "group": GROUP,
+        "kind": "Gateway",
+        "namespace": gateway.namespace,
+        "name": gateway.name,
+    })
 }
 
 /// Whether a route has a backend that the policy applies to.

@@ -16,6 +16,7 @@ mod matches;
 mod passthrough;
 mod requests;
 mod site;
+mod status_limits;
 mod tls;
 
 use kube::api::DynamicObject;
@@ -71,6 +72,11 @@ fn apply(cluster: &mut Cluster, kind: &str, name: &str, spec: Value) {
             _ = view
                 .listener_sets
                 .set(key, Some(Object::listener_set(&object, true)))
+        }
+        "BackendTLSPolicy" => {
+            _ = view
+                .tls_policies
+                .set(key, Some(Object::tls_policy(&object, true)))
         }
         "ReferenceGrant" => _ = view.grants.set(key, Some(object.data["spec"].clone())),
         _ => {
