@@ -10,7 +10,6 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use clap::Args;
 use svcnet_agent_api::NoParameters;
-use svcnet_api::Fields as _;
 use svcnet_api::connection_policy::ConnectionPolicy;
 use svcnet_api::types::NodeIps;
 use svcnet_api::wellknown::{DEFAULT_DATA_DIR, component};
@@ -18,10 +17,10 @@ use svcnet_handover::Part;
 use svcnet_ingress::report::Objects;
 use svcnet_ingress::responses::RESPONSES;
 use svcnet_ingress::wire::Entry;
-use svcnet_ingress::{IngressRole, Publisher};
+use svcnet_ingress::{Facts, IngressRole, Publisher};
 use svcnet_policy::userspace::Evaluator;
 use svcnet_ports::{Arbiter, Role};
-use svcnet_runtime::{Context, connect, ops};
+use svcnet_runtime::{Context, connect, ops, reported};
 use svcnet_sort::CompactSort as _;
 use svcnet_text::terminal;
 use svcnet_why::gather::ask;
@@ -250,12 +249,11 @@ fn follow_access_log(args: &LogArgs) -> anyhow::Result<ExitCode> {
     svcnet_netlink::signal::exit_on_broken_pipe();
     let address = args.metrics_bind_address;
     let status = ops::status(address).with_context(|| format!("no svcnet process answers at {address}"))?;
-    let socket = status
-        .get(component::INGRESS)
-        .map(|part| part.facts.text("log"))
-        .filter(|socket| !socket.is_empty())
+    let socket = reported::<Facts>(&status, component::INGRESS)
+        .map(|facts| facts.log)
+        .filter(|socket| !socket.as_os_str().is_empty())
         .with_context(|| format!("the process at {address} serves no Ingresses"))?;
-    let stream = UnixStream::connect(socket).with_context(|| format!("connect to {socket}"))?;
+    let stream = UnixStream::connect(&socket).with_context(|| format!("connect to {}", socket.display()))?;
 
     for line in BufReader::new(stream).lines() {
         let line = line?;

@@ -40,6 +40,7 @@ pub use compat::*;
 pub use role::restart::Restart;
 pub use role::{Config, IngressRole};
 pub use status::certificate_problem::CertificateProblem;
+pub use status::facts::Facts;
 pub use status::publisher::Publisher;
 
 // Aliases that are part of the public API.

@@ -33,6 +33,7 @@ use crate::routing::certificate::Certificate;
 use crate::routing::table::Table;
 use crate::status::built_in::is_namespace_missing;
 use crate::status::certificate_status::{certificate_problems, default_certificate, unavailable_hosts};
+use crate::status::facts::Facts;
 use crate::status::node_condition::NodeCondition;
 use crate::status::pod::{LABELS, name};
 use crate::status::registration::Registration;
@@ -406,13 +407,13 @@ impl Reconciler for IngressRole {
         let is_foreign = self.registration.as_ref().is_some_and(Registration::is_foreign);
         let opened = self.listen(&granted);
         let ports = self.ports.named_ports();
-        self.component.set_facts(serde_json::json!({
-            "ingresses": served,
-            "certificateProblems": certificate_problems(&self.desired, &self.watches),
-            "defaultCertificate": default_certificate(&self.watches),
-            "log": self.log_socket,
-            "ports": ports.iter().map(|port| port.number).collect::<Vec<_>>(),
-        }));
+        self.component.set_facts(Facts {
+            ingresses: served,
+            certificate_problems: certificate_problems(&self.desired, &self.watches),
+            default_certificate: default_certificate(&self.watches),
+            log: self.log_socket.clone(),
+            ports: ports.iter().map(|port| port.number).collect(),
+        });
 
         let unknown = self.watches.referenced.unknown_since_start();
         let opened = match unknown {

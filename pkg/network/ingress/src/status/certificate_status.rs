@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, HashSet};
 use svcnet_model::types::ObjectKey;
 
 use super::certificate_problem::unusable_secret;
+use super::facts::DefaultCertificate;
 use crate::desired::Desired;
 use crate::desired::problem::Problem;
 use crate::view::assumed_secrets::hosts;
@@ -28,14 +29,16 @@ pub(crate) fn unavailable_hosts(watches: &Watches) -> HashSet<String> {
     unavailable
 }
 
-/// The names and the expiry of `--default-ssl-certificate`, for `svcnet why`. Null if the self-signed
+/// The names and the expiry of `--default-ssl-certificate`, for `svcnet why`. `None` if the self-signed
 /// certificate is in use.
-pub(crate) fn default_certificate(watches: &Watches) -> serde_json::Value {
-    let key = watches.view.default_certificate.as_ref();
-    match key.and_then(|key| watches.view.secrets.get(key)?.certificate.as_ref().ok()) {
-        Some(certificate) => serde_json::json!({"names": certificate.names, "expires": certificate.expires}),
-        None => serde_json::Value::Null,
-    }
+pub(crate) fn default_certificate(watches: &Watches) -> Option<DefaultCertificate> {
+    let key = watches.view.default_certificate.as_ref()?;
+    let certificate = watches.view.secrets.get(key)?.certificate.as_ref().ok()?;
+
+    Some(DefaultCertificate {
+        names: certificate.names.clone(),
+        expires: certificate.expires,
+    })
 }
 
 /// Certificates that are missing, invalid, forbidden or expired, for `svcnet status`.
