@@ -11,6 +11,8 @@ use crate::client::transport::ConnectFailed;
 /// hyper-util has one opaque type for this error and for those that are worth printing, such as `dns error`.
 /// Only the text distinguishes them.
 const TCP_CONNECT_ERROR: &str = "tcp connect error";
+/// kube prints the names of these variants of its error before their cause.
+const KUBE_VARIANT_PREFIXES: [&str; 2] = ["ServiceError: ", "HyperError: "];
 
 /// An error and its causes on one line, without redundant causes.
 ///
@@ -41,11 +43,14 @@ pub fn reason(error: &(dyn Error + 'static)) -> String {
     text
 }
 
-/// Removes the details that kube and rustls add for developers: the API's whole response after its message,
-/// and links to documentation.
+/// Removes the details that kube and rustls add for developers: the names of error variants, the API's whole
+/// response after its message, and links to documentation.
 ///
 /// This works on text, because a wrapping error may include the message of its source in its own.
 pub fn short(mut text: String) -> String {
+    for prefix in KUBE_VARIANT_PREFIXES {
+        text = text.replace(prefix, "");
+    }
     if let Some((before, response)) = text.split_once("ApiError: ") {
         let message = response.split(" (Status {").next().unwrap_or_default();
         text = format!("{before}{message}");
@@ -60,7 +65,10 @@ pub fn short(mut text: String) -> String {
 mod tests {
     use std::io;
 
+    use hyper::client::conn::http1;
+    use hyper_util::rt::TokioIo;
     use kube::core::Status;
+    use kube::runtime::watcher;
     use rustls::CertificateError;
 
     use super::*;
@@ -94,6 +102,32 @@ mod tests {
             reason(&error),
             "cannot connect: Connection refused (os error 111)"
         );
+    }
+
+    #[test]
+    fn errors_of_the_transport_are_their_cause() {
+        let error = kube::Error::Service(Box::new(io::Error::other("connection reset")));
+        assert_eq!(reason(&error), "connection reset");
+
+        // This error includes the message of its source in its own.
+        let wrapped = watcher::Error::InitialListFailed(error);
+        assert_eq!(
+            reason(&wrapped),
+            "failed to perform initial object list: connection reset"
+        );
+    }
+
+    #[tokio::test]
+    async fn errors_of_http_are_their_cause() {
+        let (stream, _server) = tokio::io::duplex(64);
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.unwrap();
+        drop(connection);
+
+        let request = http::Request::new(String::new());
+        let cause = sender.send_request(request).await.unwrap_err();
+        let expected = reason(&cause);
+
+        assert_eq!(reason(&kube::Error::HyperError(cause)), expected);
     }
 
     #[test]
