@@ -155,10 +155,13 @@ mod tests {
         let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(3));
         let delays: Vec<u64> = (0..4).map(|_| backoff.next_delay().as_secs()).collect();
         assert_eq!(delays, [1, 2, 3, 3]);
-        assert!(
-            backoff.should_log("refused") && !backoff.should_log("refused") && backoff.should_log("timeout")
-        );
-        assert!(backoff.reset() && !backoff.reset());
+
+        assert!(backoff.should_log("refused"));
+        assert!(!backoff.should_log("refused"));
+        assert!(backoff.should_log("timeout"));
+
+        assert!(backoff.reset());
+        assert!(!backoff.reset());
         assert_eq!(backoff.next_delay().as_secs(), 1);
     }
 
@@ -192,7 +195,8 @@ mod tests {
             logged += usize::from(backoff.should_log(&failure));
         }
         assert_eq!(logged, 4);
-        assert!(backoff.should_log("no pod web-1") && backoff.should_log("no pod web-2"));
+        assert!(backoff.should_log("no pod web-1"));
+        assert!(backoff.should_log("no pod web-2"));
     }
 
     #[tokio::test(start_paused = true)]

@@ -52,8 +52,8 @@ impl CacheFile {
         fs::read(&self.0.path).ok()
     }
 
-    /// Replaces the content. If that fails, the old content is discarded, and a task retries while this handle
-    /// exists. Must be called in the runtime. Blocks the calling task, and takes a thread meanwhile.
+    /// Replaces the content. If that fails, the old content is discarded, and a task retries while this
+    /// handle exists. Must be called in the runtime. Blocks the calling task, and takes a thread meanwhile.
     pub fn store(&self, content: Vec<u8>) {
         if self.read().as_ref() == Some(&content) {
             return;

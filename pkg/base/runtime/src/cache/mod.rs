@@ -203,7 +203,8 @@ impl Cache {
         let files = legacy.files();
         for path in &files {
             if let Err(error) = svcnet_files::remove(path) {
-                tracing::warn!(path = %path.display(), %error, "cannot remove a cache file of an earlier release");
+                let path = path.display();
+                tracing::warn!(%path, %error, "cannot remove a cache file of an earlier release");
             }
         }
 

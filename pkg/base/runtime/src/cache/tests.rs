@@ -146,7 +146,8 @@ async fn files_of_another_cluster_are_discarded() {
     password(&cache).store("old".into());
 
     let cache = Cache::open(host.layout(), Owner::new("other", "n1"), &host.health);
-    assert_eq!([text(&cache.file("a")), text(&password(&cache))], [None, None]);
+    assert_eq!(text(&cache.file("a")), None);
+    assert_eq!(text(&password(&cache)), None);
 
     cache.file("a").store("new".into());
     assert_eq!(text(&host.start().file("a")), None);
@@ -167,10 +168,8 @@ async fn unused_files_are_discarded_once_the_server_responds() {
     let used = cache.file(&long);
     cache.sweep();
     assert_eq!(text(&used).unwrap(), "used");
-    assert_eq!(
-        [text(&cache.file("unused")), text(&password(&cache))],
-        [None, None]
-    );
+    assert_eq!(text(&cache.file("unused")), None);
+    assert_eq!(text(&password(&cache)), None);
     assert!(host.run().join("ports.json").exists());
 }
 

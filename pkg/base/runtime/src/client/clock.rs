@@ -57,8 +57,8 @@ fn verify_with_clock_skew<T>(
             REPORTED.call_once(|| {
                 let today = Timestamp::now().strftime("%Y-%m-%d");
                 tracing::warn!(
-                    "this host's clock says {today}, before the cluster's certificates become valid: set the clock. They are \
-                     accepted until then"
+                    "this host's clock says {today}, before the cluster's certificates become valid: set \
+                     the clock. They are accepted until then"
                 );
             });
             Ok(verified)
@@ -293,13 +293,14 @@ mod tests {
         let pinned = ServerVerifier::Pinned(Sha256::digest(&ca).into());
         let chain = [CertificateDer::from(ca.clone())];
 
+        let name = ServerName::try_from("box").unwrap();
+        let other_name = ServerName::try_from("other").unwrap();
+        let now = year(2060);
+
         for verifier in [ServerVerifier::from_roots(&[ca]).unwrap(), pinned] {
-            let accepts = |certificate, name: &'static str| {
-                let name = ServerName::try_from(name).unwrap();
-                verifier.verify(certificate, &chain, &name, year(2060)).is_ok()
-            };
-            assert!(accepts(&server, "box"));
-            assert!(!accepts(&server, "other") && !accepts(&foreign, "box"));
+            assert!(verifier.verify(&server, &chain, &name, now).is_ok());
+            assert!(verifier.verify(&server, &chain, &other_name, now).is_err());
+            assert!(verifier.verify(&foreign, &chain, &name, now).is_err());
         }
     }
 

@@ -203,7 +203,8 @@ mod tests {
         let path = dir.path().join("config");
         let text = "apiVersion: v1\nkind: Config\ncurrent-context: c\n\
                     clusters: [{name: c, cluster: {server: 'http://127.0.0.1:9'}}]\n\
-                    contexts: [{name: c, context: {cluster: c, user: u}}]\nusers:\n- name: u\n  user:\n    token: |\n      abc\n";
+                    contexts: [{name: c, context: {cluster: c, user: u}}]\nusers:\n\
+                    - name: u\n  user:\n    token: |\n      abc\n";
         std::fs::write(&path, text).unwrap();
 
         let error = client(&path).await.err().unwrap();
@@ -234,7 +235,8 @@ mod tests {
             std::future::ready(http::Response::builder().body(list.clone()))
         });
         tokio::spawn(async move {
-            let stream = hyper_util::rt::TokioIo::new(listener.accept().await.unwrap().0);
+            let (stream, _) = listener.accept().await.unwrap();
+            let stream = hyper_util::rt::TokioIo::new(stream);
             hyper::server::conn::http1::Builder::new()
                 .serve_connection(stream, respond)
                 .await

@@ -116,7 +116,8 @@ mod tests {
     fn users_without_a_certificate_have_no_identity() {
         let text = "apiVersion: v1\nkind: Config\ncurrent-context: c\n\
                     clusters: [{name: c, cluster: {server: 'https://127.0.0.1:9'}}]\n\
-                    contexts: [{name: c, context: {cluster: c, user: u}}]\nusers: [{name: u, user: {token: t}}]\n";
+                    contexts: [{name: c, context: {cluster: c, user: u}}]\n\
+                    users: [{name: u, user: {token: t}}]\n";
         let kubeconfig = Kubeconfig::from_yaml(text).unwrap();
         assert!(ClientIdentity::of(Path::new("x"), &kubeconfig).is_none());
     }

@@ -240,9 +240,11 @@ mod tests {
     fn config(cluster: &str, user: &str) -> Result<Kubeconfig, Error> {
         let dir = Path::new("/nonexistent");
         let text = format!(
-            "apiVersion: v1\nkind: Config\ncurrent-context: c\ncontexts: [{{name: c, context: {{cluster: c, user: u}}}}]\n\
-             clusters:\n- name: other\n  cluster: {{server: a, certificate-authority: missing}}\n\
-             - name: c\n  cluster:\n    server: https://127.0.0.1:9\n{cluster}\nusers:\n- name: u\n  user:\n    username: ''\n{user}\n"
+            "apiVersion: v1\nkind: Config\ncurrent-context: c\n\
+             contexts: [{{name: c, context: {{cluster: c, user: u}}}}]\nclusters:\n\
+             - name: other\n  cluster: {{server: a, certificate-authority: missing}}\n\
+             - name: c\n  cluster:\n    server: https://127.0.0.1:9\n{cluster}\nusers:\n\
+             - name: u\n  user:\n    username: ''\n{user}\n"
         );
         parse(&text, dir)
     }
@@ -279,8 +281,10 @@ mod tests {
                 "{cluster}"
             );
             assert_eq!(loaded.certificate_authority, None);
+
             let user = read.auth_infos[0].auth_info.as_ref().unwrap();
-            assert!(user.token.is_none() && user.username.is_none());
+            assert!(user.token.is_none());
+            assert!(user.username.is_none());
         }
     }
 

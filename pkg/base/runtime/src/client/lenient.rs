@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 pub use crate::client::nesting::limit_nesting;
+use crate::client::partial_metadata::PartialMetadata;
 
 /// The placeholder for Go's zero time, which is encoded as null.
 const TIME_UNKNOWN: &str = "1970-01-01T00:00:00Z";
@@ -117,10 +118,11 @@ pub fn list_from_str<K: Clone + DeserializeOwned>(json: &str) -> serde_json::Res
 }
 
 fn log_skipped(list_kind: &str, object: &Value, error: &serde_json::Error) {
+    let metadata = PartialMetadata::of(object);
     tracing::warn!(
         object.kind = list_kind.trim_end_matches("List"),
-        object.ns = object["metadata"]["namespace"].as_str(),
-        object.name = object["metadata"]["name"].as_str(),
+        object.ns = metadata.namespace.as_deref(),
+        object.name = metadata.name.as_deref(),
         reason = %error,
         "cannot decode an object, skipping it"
     );
@@ -211,11 +213,17 @@ mod tests {
 
     #[test]
     fn an_undecodable_object_does_not_fail_its_list() {
-        let json = json!({"kind": "ServiceList", "apiVersion": "v1", "metadata": {"continue": "next"}, "items": [
-            {"metadata": {"name": "valid"}},
-            {"metadata": {"name": "undecodable"}, "spec": {"ports": "80"}},
-            {"metadata": {"name": "normalized"}, "status": {"conditions": [{"type": "A"}]}},
-        ]});
+        let json = json!({
+            "kind": "ServiceList",
+            "apiVersion": "v1",
+            "metadata": {"continue": "next"},
+            "items": [
+                {"metadata": {"name": "valid"}},
+                {"metadata": {"name": "undecodable"}, "spec": {"ports": "80"}},
+                {"metadata": {"name": "normalized"}, "status": {"conditions": [{"type": "A"}]}},
+            ],
+        });
+
         let list = list_from_str::<Service>(&json.to_string()).unwrap();
         let names: Vec<_> = list
             .items

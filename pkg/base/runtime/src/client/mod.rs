@@ -12,6 +12,7 @@ pub mod kubeconfig;
 pub mod lenient;
 pub(crate) mod nesting;
 pub(crate) mod node_kubeconfig;
+pub(crate) mod partial_metadata;
 pub(crate) mod reason;
 pub mod resolv_conf;
 pub mod resolve;

@@ -107,27 +107,28 @@ mod tests {
         if name == "eth0" { Some(2) } else { None }
     }
 
-    fn servers(text: &str) -> Vec<String> {
+    fn servers(text: &str) -> Vec<SocketAddr> {
         let servers = ResolvConf::parse(text).servers;
-        let sockets = servers.iter().filter_map(|server| server.socket(link_index));
-        sockets.map(|socket| socket.to_string()).collect()
+        servers
+            .iter()
+            .filter_map(|server| server.socket(link_index))
+            .collect()
     }
 
     #[test]
     fn servers_keep_their_order_and_their_links() {
-        let text = "# comment\nnameserver\t192.0.2.1 # first\n  nameserver 2001:db8::1\n;nameserver 192.0.2.2\n\
-                    nameserver nonsense\nnameserver\nnameserver fe80::1%3\nnameserver fe80::1%eth0\nnameserver fe80::1%wlan7\n";
-        assert_eq!(
-            servers(text),
-            [
-                "192.0.2.1:53",
-                "[2001:db8::1]:53",
-                "[fe80::1%3]:53",
-                "[fe80::1%2]:53"
-            ],
-            "wlan7 does not exist"
-        );
-        assert_eq!(servers(""), [""; 0]);
+        let text = "# comment\nnameserver\t192.0.2.1 # first\n  nameserver 2001:db8::1\n\
+                    ;nameserver 192.0.2.2\nnameserver nonsense\nnameserver\nnameserver fe80::1%3\n\
+                    nameserver fe80::1%eth0\nnameserver fe80::1%wlan7\n";
+        let expected: [SocketAddr; 4] = [
+            "192.0.2.1:53".parse().unwrap(),
+            "[2001:db8::1]:53".parse().unwrap(),
+            "[fe80::1%3]:53".parse().unwrap(),
+            "[fe80::1%2]:53".parse().unwrap(),
+        ];
+
+        assert_eq!(servers(text), expected, "wlan7 does not exist");
+        assert!(servers("").is_empty());
     }
 
     #[test]
@@ -136,7 +137,9 @@ mod tests {
             "search old\nsearch ~. . lan corp.example.com. -- ~vpn\noptions edns0 ndots:2\n",
         );
         assert_eq!(conf.search, ["lan", "corp.example.com"]);
-        assert_eq!((conf.ndots, conf.domain), (Some(2), None));
+        assert_eq!(conf.ndots, Some(2));
+        assert_eq!(conf.domain, None);
+
         assert_eq!(ResolvConf::parse("domain lan\n").domain.as_deref(), Some("lan"));
     }
 }

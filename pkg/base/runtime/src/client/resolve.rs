@@ -241,6 +241,10 @@ impl DnsUdpSocket for ScopedSocket {
 mod tests {
     use super::*;
 
+    fn address(text: &str) -> SocketAddr {
+        text.parse().unwrap()
+    }
+
     #[tokio::test]
     async fn names_in_the_hosts_file_need_no_name_server() {
         let hosts =
@@ -248,9 +252,9 @@ mod tests {
         for conf in ["", "search ~.\n", "nameserver nonsense\n"] {
             let conf = ResolvConf::parse(conf);
             let found = lookup_with("api", hosts, &conf, |_| None).await.unwrap();
-            let found: Vec<String> = found.iter().map(ToString::to_string).collect();
-            assert_eq!(found, ["192.0.2.1:0", "[2001:db8::1]:0"]);
+            assert_eq!(found, [address("192.0.2.1:0"), address("[2001:db8::1]:0")]);
         }
+
         assert_eq!(lookup_hosts_file(hosts, "API.example.com.").len(), 1);
         assert_eq!(lookup_hosts_file(hosts, "server"), []);
     }
@@ -268,7 +272,7 @@ mod tests {
         assert_eq!(config.name_servers().len(), 2);
         assert_eq!(config.search().len(), 1);
 
-        let target = "[fe80::1]:53".parse().unwrap();
-        assert_eq!(with_scope(&scopes, target).to_string(), "[fe80::1%7]:53");
+        let target = address("[fe80::1]:53");
+        assert_eq!(with_scope(&scopes, target), address("[fe80::1%7]:53"));
     }
 }

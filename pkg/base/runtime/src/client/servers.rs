@@ -74,8 +74,8 @@ pub fn lines(text: &str) -> String {
     let all: Vec<&str> = split(text).collect();
     match all[..] {
         [first, _, ..] => format!(
-            "    server: {first}\n    tls-server-name: {SERVER_NAME}\n    extensions:\n    - name: {EXTENSION}\n      \
-             extension: {}\n",
+            "    server: {first}\n    tls-server-name: {SERVER_NAME}\n    \
+             extensions:\n    - name: {EXTENSION}\n      extension: {}\n",
             serde_json::json!(all)
         ),
         _ => format!("    server: {text}\n"),

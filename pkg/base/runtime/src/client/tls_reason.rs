@@ -11,7 +11,8 @@ use crate::client::clock;
 /// Returns instructions for rejoining a node whose certificate is rejected. `node` may be a placeholder.
 pub fn rejoin_instructions(node: &str) -> String {
     format!(
-        "create a token on the server (svcnet token create --role join --node {node}) and start the agent with it (--token-file)"
+        "create a token on the server (svcnet token create --role join --node {node}) and start the agent \
+         with it (--token-file)"
     )
 }
 
@@ -46,8 +47,8 @@ fn server_rejection(reason: &CertificateError) -> Option<String> {
         CertificateError::NotValidForNameContext { expected, .. } => {
             let name = expected.to_str();
             format!(
-                "the server's certificate does not cover {name}: start the server with --tls-san {name}, or use another of its \
-                 addresses"
+                "the server's certificate does not cover {name}: start the server with --tls-san {name}, \
+                 or use another of its addresses"
             )
         }
         CertificateError::UnknownIssuer => format!(
@@ -93,16 +94,17 @@ mod tests {
         };
         assert_eq!(
             explain(other_name),
-            "the server's certificate does not cover 172.30.0.77: start the server with --tls-san 172.30.0.77, or use another of \
-             its addresses"
+            "the server's certificate does not cover 172.30.0.77: start the server with --tls-san \
+             172.30.0.77, or use another of its addresses"
         );
         assert!(explain(CertificateError::UnknownIssuer).contains("the CA of another cluster"));
         assert!(explain(CertificateError::Expired).contains("correct the clock"));
         assert!(explain(CertificateError::NotValidYet).ends_with("set the clock"));
         assert_eq!(
             explain(Error::AlertReceived(AlertDescription::CertificateExpired)),
-            "the server refuses the certificate of this client, which has expired: create a token on the server (svcnet token \
-             create --role join --node NAME) and start the agent with it (--token-file)"
+            "the server refuses the certificate of this client, which has expired: create a token on the \
+             server (svcnet token create --role join --node NAME) and start the agent with it \
+             (--token-file)"
         );
         assert_eq!(tls_reason(&Error::NoCertificatesPresented), None);
     }

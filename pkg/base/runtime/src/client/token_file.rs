@@ -41,7 +41,8 @@ impl TokenFile {
             match read(&self.path) {
                 Ok(header) => cached.header = header,
                 Err(error) => {
-                    tracing::warn!(path = %self.path.display(), reason = crate::reason(&error), "cannot read the renewed token")
+                    let reason = crate::reason(&error);
+                    tracing::warn!(path = %self.path.display(), reason, "cannot read the renewed token");
                 }
             }
         }

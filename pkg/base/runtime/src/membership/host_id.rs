@@ -91,8 +91,9 @@ impl FromStr for HostId {
 /// Another host uses this node's name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "another host{address_suffix} runs as node {node:?}: stop svcnet there, or give this one a name of its own (--node-name). An agent also \
-     needs a new token for that name: `svcnet token create --role join --node NAME` on the server creates it"
+    "another host{address_suffix} runs as node {node:?}: stop svcnet there, or give this one a name of its \
+     own (--node-name). An agent also needs a new token for that name: `svcnet token create --role join \
+     --node NAME` on the server creates it"
 )]
 pub struct NameTaken {
     node: String,
@@ -139,9 +140,12 @@ mod tests {
         let rebooted_elsewhere = host("bb 02:00:00:00:00:01 192.0.2.77");
         let on_another_link = host("aa 02:00:00:00:00:09 198.51.100.1");
         let clone = host("cc 02:00:00:00:00:02 192.0.2.11");
-        assert!(original.is_same_host(&rebooted_elsewhere) && original.is_same_host(&on_another_link));
+
+        assert!(original.is_same_host(&rebooted_elsewhere));
+        assert!(original.is_same_host(&on_another_link));
         assert!(!original.is_same_host(&clone));
         assert!(!host("aa - -").is_same_host(&host("bb - -")));
+
         assert_eq!(original.to_string().parse(), Ok(original));
         assert_eq!("aa".parse::<HostId>(), Err(NoHostId));
     }
@@ -149,6 +153,7 @@ mod tests {
     #[test]
     fn this_host_has_an_identity() {
         let this = HostId::this(None);
-        assert!(this.boot.len() == 2 * BOOT_BYTES && this.is_same_host(&HostId::this(None)));
+        assert_eq!(this.boot.len(), 2 * BOOT_BYTES);
+        assert!(this.is_same_host(&HostId::this(None)));
     }
 }

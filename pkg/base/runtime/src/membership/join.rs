@@ -45,8 +45,8 @@ pub struct JoinToken {
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the token is not of the form K10<64 hex digits>::<secret>; `svcnet token create --role join --node NAME` on the \
-     server creates one"
+    "the token is not of the form K10<64 hex digits>::<secret>; `svcnet token create --role join --node \
+     NAME` on the server creates one"
 )]
 pub struct TokenError;
 
@@ -122,6 +122,12 @@ struct JoinResponse {
     token: Option<TokenScope>,
     #[serde(flatten)]
     facts: ClusterFacts,
+}
+
+/// The part of the server's `Status` that explains a refusal.
+#[derive(Debug, Deserialize)]
+struct ErrorResponse {
+    message: String,
 }
 
 /// The result of joining. Certificates and keys are PEM.
@@ -283,10 +289,10 @@ async fn post(server: &str, token: &JoinToken, body: String) -> Result<Bytes, Jo
         return Ok(body);
     }
 
-    let message = serde_json::from_slice::<serde_json::Value>(&body)
-        .ok()
-        .and_then(|response| Some(response.get("message")?.as_str()?.to_string()))
-        .unwrap_or_else(|| String::from_utf8_lossy(&body).into_owned());
+    let message = match serde_json::from_slice::<ErrorResponse>(&body) {
+        Ok(response) => response.message,
+        Err(_) => String::from_utf8_lossy(&body).into_owned(),
+    };
     Err(JoinError::Refused {
         server: server.to_string(),
         code: status.as_u16(),

@@ -45,7 +45,8 @@ impl fmt::Display for SharedAddress {
         };
         write!(
             f,
-            "{names} have the same address, {}: start each of them with a --node-ip that other nodes can reach",
+            "{names} have the same address, {}: start each of them with a --node-ip that other nodes can \
+             reach",
             self.address
         )
     }
@@ -185,11 +186,14 @@ mod tests {
             "metadata": {
                 "name": name,
                 "creationTimestamp": format!("2026-01-01T00:{minute:02}:00Z"),
-                "annotations": { "svcnet.io/roles": "overlay" },
+                "annotations": {"svcnet.io/roles": "overlay"},
             },
             "status": {
-                "addresses": [{ "type": "InternalIP", "address": address }, { "type": "Hostname", "address": name }],
-                "conditions": [{ "type": "Ready", "status": ready }],
+                "addresses": [
+                    {"type": "InternalIP", "address": address},
+                    {"type": "Hostname", "address": name},
+                ],
+                "conditions": [{"type": "Ready", "status": ready}],
             },
         });
         Arc::new(serde_json::from_value(node).unwrap())
@@ -213,10 +217,12 @@ mod tests {
 
         let shared = holders.shared_by("a").unwrap();
         assert_eq!(Some(&shared), holders.shared_by("b").as_ref());
-        assert!(shared.is_taken_from("a") && !shared.is_taken_from("b"));
+        assert!(shared.is_taken_from("a"));
+        assert!(!shared.is_taken_from("b"));
         assert_eq!(
             shared.to_string(),
-            "b and a have the same address, 10.0.2.15: start each of them with a --node-ip that other nodes can reach"
+            "b and a have the same address, 10.0.2.15: start each of them with a --node-ip that other \
+             nodes can reach"
         );
 
         // A node that is about to register.
@@ -254,7 +260,8 @@ mod tests {
         assert_eq!(names(&holders, "b"), ["a", "b"]);
 
         holders.take(&Change::Apply(node("b", 1, "192.0.2.1", "True")));
-        assert_eq!((names(&holders, "a"), names(&holders, "b")), (vec![], vec![]));
+        assert_eq!(names(&holders, "a"), [""; 0]);
+        assert_eq!(names(&holders, "b"), [""; 0]);
 
         holders.take(&Change::Apply(node("b", 1, NAT, "True")));
         holders.take(&Change::Delete(node("a", 0, NAT, "False")));

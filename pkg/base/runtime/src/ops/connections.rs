@@ -166,8 +166,11 @@ mod tests {
 
         drop(first);
         connections.admit(ip("192.0.2.1")).unwrap();
+
         drop(others);
-        assert!(connections.0.open.lock().by_client.is_empty() && !connections.0.open.lock().reported);
+        let open = connections.0.open.lock();
+        assert!(open.by_client.is_empty());
+        assert!(!open.reported);
     }
 
     #[test]

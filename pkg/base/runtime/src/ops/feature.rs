@@ -110,7 +110,8 @@ mod tests {
         let feature = Feature::new(Vec::new(), vec![problem]);
 
         feature.report(&health, "bgp");
-        assert!(health.report().0);
+        let (is_ready, _) = health.report();
+        assert!(is_ready);
         assert_eq!(
             Vec::from_iter(Feature::all(&health.components())),
             [("bgp", feature)]

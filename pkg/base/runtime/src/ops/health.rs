@@ -181,7 +181,8 @@ mod tests {
         );
 
         dns.ready();
-        assert!(health.report().0);
+        let (ready, _) = health.report();
+        assert!(ready);
     }
 
     #[tokio::test]

@@ -15,8 +15,12 @@ pub struct LocalSocket {
     file: Option<FileId>,
 }
 
-/// Device and inode. The inode is not reused while the listener is open.
-type FileId = (u64, u64);
+/// Identifies a file. The inode is not reused while the listener is open.
+#[derive(Debug, PartialEq, Eq)]
+struct FileId {
+    device: u64,
+    inode: u64,
+}
 
 impl LocalSocket {
     /// Replaces an existing socket: the caller knows that its process has exited.
@@ -54,5 +58,8 @@ impl LocalSocket {
 
 fn file_id(path: &Path) -> Option<FileId> {
     let file = fs::symlink_metadata(path).ok()?;
-    Some((file.dev(), file.ino()))
+    Some(FileId {
+        device: file.dev(),
+        inode: file.ino(),
+    })
 }

@@ -21,8 +21,8 @@ const GROWTH_KIB: u64 = 16 << 10;
 const CHECKS_PER_INSPECTION: u32 = 3;
 /// The heap is not inspected while the process is within this much of its smallest size.
 const SLACK_KIB: u64 = 1 << 10;
-/// The minimum of freed memory that is worth returning: this much, and at least 1/128 of the allocated memory.
-/// It is small because a few scattered blocks keep many pages resident.
+/// The minimum of freed memory that is worth returning: this much, and at least 1/128 of the allocated
+/// memory. It is small because a few scattered blocks keep many pages resident.
 const FREED_KIB: u64 = 128;
 /// The number of further inspections (two minutes) that trim the heap after memory was freed. Short-lived
 /// blocks, such as the history of Leases, keep sparse pages resident until they are replaced by blocks in

@@ -26,8 +26,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
     #[error(
-        "svcnet is already running on this host (pid {pid}): stop it first. A process with other roles needs another \
-         --metrics-bind-address"
+        "svcnet is already running on this host (pid {pid}): stop it first. A process with other roles \
+         needs another --metrics-bind-address"
     )]
     Running { pid: u32 },
     #[error(

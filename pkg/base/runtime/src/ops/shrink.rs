@@ -8,7 +8,8 @@ use std::hash::{BuildHasher, Hash};
 const CAPACITY_MIN: usize = 64;
 
 pub trait Shrink {
-    /// Frees unused capacity if less than a quarter is in use. The amortized cost of a removal stays constant.
+    /// Frees unused capacity if less than a quarter is in use. The amortized cost of a removal stays
+    /// constant.
     fn shrink_if_sparse(&mut self);
 }
 

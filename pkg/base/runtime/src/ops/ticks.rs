@@ -31,8 +31,19 @@ mod tests {
 
     #[test]
     fn timers_start_from_the_last_point_of_the_grid() {
-        let ms = Duration::from_millis;
-        let offsets = [500, 1000, 60_000].map(|period| offset(ms(7800), ms(period)));
-        assert_eq!(offsets, [ms(300), ms(800), ms(800)]);
+        let elapsed = Duration::from_millis(7800);
+
+        assert_eq!(
+            offset(elapsed, Duration::from_millis(500)),
+            Duration::from_millis(300)
+        );
+        assert_eq!(
+            offset(elapsed, Duration::from_secs(1)),
+            Duration::from_millis(800)
+        );
+        assert_eq!(
+            offset(elapsed, Duration::from_secs(60)),
+            Duration::from_millis(800)
+        );
     }
 }

@@ -30,14 +30,11 @@ impl EventLimit {
         now: Instant,
     ) -> bool {
         let mut hasher = DefaultHasher::new();
-        (
-            &object_ref.kind,
-            &object_ref.namespace,
-            &object_ref.name,
-            &object_ref.uid,
-            is_warning,
-        )
-            .hash(&mut hasher);
+        object_ref.kind.hash(&mut hasher);
+        object_ref.namespace.hash(&mut hasher);
+        object_ref.name.hash(&mut hasher);
+        object_ref.uid.hash(&mut hasher);
+        is_warning.hash(&mut hasher);
 
         if self.full_at.len() >= BUCKETS_MAX {
             self.evict();
@@ -71,27 +68,37 @@ mod tests {
         }
     }
 
+    /// Returns how many of 100 Events about one object are allowed.
+    fn count_allowed(limit: &mut EventLimit, is_warning: bool, now: Instant) -> usize {
+        let mut count = 0;
+        for _ in 0..100 {
+            if limit.try_acquire(&object(0), is_warning, now) {
+                count += 1;
+            }
+        }
+        count
+    }
+
     #[test]
     fn an_object_gets_a_burst_and_then_one_event_in_five_minutes() {
         let mut limit = EventLimit::default();
         let start = Instant::now();
-        let mut allowed = |is_warning, seconds| {
-            let now = start + Duration::from_secs(seconds);
-            let mut count = 0;
-            for _ in 0..100 {
-                if limit.try_acquire(&object(0), is_warning, now) {
-                    count += 1;
-                }
-            }
-            count
-        };
 
-        assert_eq!(
-            [0, 299, 300, 900].map(|seconds| allowed(true, seconds)),
-            [25, 0, 1, 2]
-        );
-        assert_eq!(allowed(false, 900), 25);
-        assert_eq!(allowed(true, 100_000), 25);
+        for (seconds, expected) in [(0, 25), (299, 0), (300, 1), (900, 2)] {
+            let now = start + Duration::from_secs(seconds);
+            assert_eq!(
+                count_allowed(&mut limit, true, now),
+                expected,
+                "after {seconds} s"
+            );
+        }
+
+        // Normal Events have their own bucket.
+        let now = start + Duration::from_secs(900);
+        assert_eq!(count_allowed(&mut limit, false, now), 25);
+
+        let much_later = start + Duration::from_secs(100_000);
+        assert_eq!(count_allowed(&mut limit, true, much_later), 25);
     }
 
     #[test]
@@ -99,6 +106,7 @@ mod tests {
         let mut limit = EventLimit::default();
         let now = Instant::now();
         while limit.try_acquire(&object(0), true, now) {}
+
         assert!((1..3 * BUCKETS_MAX).all(|name| limit.try_acquire(&object(name), true, now)));
         assert!(limit.full_at.len() <= BUCKETS_MAX);
         assert!(!limit.try_acquire(&object(0), true, now));

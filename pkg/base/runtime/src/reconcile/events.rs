@@ -14,7 +14,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::Resource;
 use kube::api::{Patch, PatchParams};
 use kube::core::Request;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use svcnet_model::types::ObjectKey;
 use svcnet_text::terminal::printable;
@@ -32,7 +32,7 @@ const ATTEMPTS: u32 = 5;
 /// The delay before the first retry. It doubles with each further one.
 const RETRY_FIRST: Duration = Duration::from_millis(200);
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
 enum EventType {
     Normal,
     Warning,
@@ -138,6 +138,38 @@ impl Notices {
     }
 }
 
+/// The fields of an Event that are set at its creation.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct NewEvent<'a> {
+    metadata: EventMetadata<'a>,
+    involved_object: &'a ObjectReference,
+    #[serde(rename = "type")]
+    event_type: EventType,
+    reason: &'a str,
+    message: &'a str,
+    count: i32,
+    first_timestamp: &'a Time,
+    last_timestamp: &'a Time,
+    source: EventSource<'a>,
+    reporting_component: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reporting_instance: Option<&'a str>,
+}
+
+#[derive(Serialize)]
+struct EventMetadata<'a> {
+    name: &'a str,
+    namespace: &'a str,
+}
+
+#[derive(Serialize)]
+struct EventSource<'a> {
+    component: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    host: Option<&'a str>,
+}
+
 struct Writer {
     client: kube::Client,
     component: &'static str,
@@ -233,24 +265,29 @@ impl Writer {
 
     fn event(&self, notice: &Notice, namespace: &str, name: &str) -> Value {
         let now = Time(Timestamp::now());
-        let mut event = json!({
-            "metadata": {"name": name, "namespace": namespace},
-            "involvedObject": notice.about,
-            "type": if notice.is_warning { "Warning" } else { "Normal" },
-            "reason": notice.reason,
-            "message": notice.message,
-            "count": 1,
-            "firstTimestamp": now,
-            "lastTimestamp": now,
-            "source": {"component": self.component},
-            "reportingComponent": self.component,
-        });
+        let event_type = if notice.is_warning {
+            EventType::Warning
+        } else {
+            EventType::Normal
+        };
 
-        if let Some(node) = &self.node {
-            event["source"]["host"] = json!(node);
-            event["reportingInstance"] = json!(node);
-        }
-        event
+        let event = NewEvent {
+            metadata: EventMetadata { name, namespace },
+            involved_object: &notice.about,
+            event_type,
+            reason: notice.reason,
+            message: &notice.message,
+            count: 1,
+            first_timestamp: &now,
+            last_timestamp: &now,
+            source: EventSource {
+                component: self.component,
+                host: self.node.as_deref(),
+            },
+            reporting_component: self.component,
+            reporting_instance: self.node.as_deref(),
+        };
+        json!(event)
     }
 }
 
@@ -327,7 +364,7 @@ mod tests {
         assert_eq!(report(&stored, 1).await, 3, "another process reports the same");
         assert_eq!(report(&stored, 2).await, 4);
 
-        let event = stored.lock().unwrap().pop_first().unwrap().1;
+        let (_, event) = stored.lock().unwrap().pop_first().unwrap();
         assert_eq!(event["involvedObject"]["kind"], "Service");
         assert_eq!(event["source"], json!({"component": "svcnet-test", "host": "n1"}));
         assert_eq!(event["type"], "Warning");
@@ -340,7 +377,8 @@ mod tests {
     #[test]
     fn objects_of_the_cluster_have_no_namespace() {
         let about = reference::<Node>(&ObjectKey::new("", "n1"), "");
-        assert_eq!((about.namespace, about.uid), (None, None));
+        assert_eq!(about.namespace, None);
+        assert_eq!(about.uid, None);
     }
 
     #[test]

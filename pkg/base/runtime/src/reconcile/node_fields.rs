@@ -5,6 +5,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
+use serde::Serialize;
 use serde_json::{Value, json};
 use svcnet_model::read::node;
 use tokio::sync::watch;
@@ -72,6 +73,20 @@ pub struct NodeCondition {
     pub message: String,
 }
 
+/// A condition in a strategic merge patch, which keeps the fields that it omits.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ConditionPatch<'a> {
+    #[serde(rename = "type")]
+    type_: &'a str,
+    status: &'a str,
+    reason: &'a str,
+    message: &'a str,
+    last_heartbeat_time: &'a Time,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_transition_time: Option<&'a Time>,
+}
+
 impl NodeCondition {
     pub fn of(node: &Node, type_: &str) -> Option<Self> {
         let condition = node::condition(node, type_)?;
@@ -93,16 +108,15 @@ impl NodeCondition {
         }
 
         let now = Time(Timestamp::now());
-        let mut condition = json!({
-            "type": type_,
-            "status": self.status,
-            "reason": self.reason,
-            "message": desired.message,
-            "lastHeartbeatTime": now,
-        });
-        if observed.is_none_or(|observed| observed.status != self.status) {
-            condition["lastTransitionTime"] = json!(now);
-        }
+        let is_transition = observed.is_none_or(|observed| observed.status != self.status);
+        let condition = ConditionPatch {
+            type_,
+            status: &self.status,
+            reason: &self.reason,
+            message: &desired.message,
+            last_heartbeat_time: &now,
+            last_transition_time: if is_transition { Some(&now) } else { None },
+        };
         Some(json!({ "status": { "conditions": [condition] } }))
     }
 }

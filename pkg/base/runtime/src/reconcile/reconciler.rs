@@ -178,10 +178,16 @@ mod tests {
     use super::*;
     use crate::Health;
 
+    #[derive(Debug, Clone, Copy)]
+    enum Outcome {
+        Synced,
+        Refused,
+    }
+
     /// Counts its syncs. An event is the result of the next one; the first event completes the list.
     struct FakeReconciler {
-        events: mpsc::UnboundedReceiver<Result<(), &'static str>>,
-        result: Option<Result<(), &'static str>>,
+        events: mpsc::UnboundedReceiver<Outcome>,
+        result: Option<Outcome>,
         syncs: mpsc::UnboundedSender<usize>,
         events_received: usize,
     }
@@ -201,8 +207,10 @@ mod tests {
 
         async fn sync(&mut self) -> Result<(), SyncError> {
             _ = self.syncs.send(self.events_received);
-            let result = self.result.unwrap();
-            result.map_err(|reason| SyncError::Failed(reason.to_string()))
+            match self.result.unwrap() {
+                Outcome::Synced => Ok(()),
+                Outcome::Refused => Err(SyncError::Failed("refused".to_string())),
+            }
         }
 
         fn check(&mut self) -> Trigger {
@@ -230,13 +238,14 @@ mod tests {
         assert!(synced.try_recv().is_err(), "nothing is listed yet");
 
         for _ in 0..1000 {
-            sender.send(Err("refused")).unwrap();
+            sender.send(Outcome::Refused).unwrap();
         }
         assert_eq!(synced.recv().await, Some(1000));
         assert_eq!(synced.recv().await, Some(1000), "again, without an event");
-        assert!(health.report().1.contains("[-]fake failed: refused"));
+        let (_, report) = health.report();
+        assert!(report.contains("[-]fake failed: refused"), "{report}");
 
-        sender.send(Ok(())).unwrap();
+        sender.send(Outcome::Synced).unwrap();
         while synced.recv().await != Some(1001) {}
         health.until_ready(&["fake"]).await;
 
@@ -244,11 +253,17 @@ mod tests {
         running.await.unwrap();
     }
 
+    #[derive(Debug, PartialEq, Eq)]
+    enum Call {
+        ApplyPending(Vec<u8>),
+        Sync,
+    }
+
     /// Applies its events without a sync, and fails at a zero.
     struct IncrementalReconciler {
         events: mpsc::UnboundedReceiver<u8>,
         pending: Vec<u8>,
-        calls: mpsc::UnboundedSender<String>,
+        calls: mpsc::UnboundedSender<Call>,
     }
 
     impl Reconciler for IncrementalReconciler {
@@ -262,7 +277,7 @@ mod tests {
         async fn apply_pending(&mut self) -> Trigger {
             let pending = std::mem::take(&mut self.pending);
             tokio::task::yield_now().await;
-            _ = self.calls.send(format!("apply {pending:?}"));
+            _ = self.calls.send(Call::ApplyPending(pending.clone()));
             if pending.contains(&0) {
                 Trigger::Sync
             } else {
@@ -275,7 +290,7 @@ mod tests {
         }
 
         async fn sync(&mut self) -> Result<(), SyncError> {
-            _ = self.calls.send("sync".to_string());
+            _ = self.calls.send(Call::Sync);
             Ok(())
         }
 
@@ -296,15 +311,15 @@ mod tests {
         };
 
         tokio::spawn(async move { reconcile(&mut role, &component, &CancellationToken::new()).await });
-        assert_eq!(called.recv().await.unwrap(), "sync");
+        assert_eq!(called.recv().await.unwrap(), Call::Sync);
 
         for event in [1, 2, 3] {
             sender.send(event).unwrap();
         }
-        assert_eq!(called.recv().await.unwrap(), "apply [1, 2, 3]");
+        assert_eq!(called.recv().await.unwrap(), Call::ApplyPending(vec![1, 2, 3]));
 
         sender.send(0).unwrap();
-        assert_eq!(called.recv().await.unwrap(), "apply [0]");
-        assert_eq!(called.recv().await.unwrap(), "sync");
+        assert_eq!(called.recv().await.unwrap(), Call::ApplyPending(vec![0]));
+        assert_eq!(called.recv().await.unwrap(), Call::Sync);
     }
 }

@@ -38,9 +38,10 @@ mod tests {
         for uid in 0..=DELETIONS_MAX {
             deletions.insert(&uid.to_string());
         }
-        assert_eq!(
-            ["0", "1", "512", "513"].map(|uid| deletions.contains(uid)),
-            [false, true, true, false]
-        );
+
+        assert!(!deletions.contains("0"));
+        assert!(deletions.contains("1"));
+        assert!(deletions.contains("512"));
+        assert!(!deletions.contains("513"));
     }
 }

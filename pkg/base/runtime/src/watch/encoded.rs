@@ -14,6 +14,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
 use crate::client::lenient;
+use crate::client::partial_metadata::PartialMetadata;
 use crate::watch::object_text::ObjectText;
 use crate::watch::undecodable::PLACEHOLDER_VERSION;
 use crate::watch::whole_object::dynamic_resource;
@@ -38,12 +39,12 @@ impl Encoded {
 
     fn identity(&self) -> String {
         let object: Value = serde_json::from_str(&self.json).unwrap_or_default();
-        let metadata = &object["metadata"];
+        let metadata = PartialMetadata::of(&object);
         let identity = json!({
             "metadata": {
-                "namespace": metadata["namespace"].as_str(),
-                "name": metadata["name"].as_str(),
-                "uid": metadata["uid"].as_str(),
+                "namespace": metadata.namespace,
+                "name": metadata.name,
+                "uid": metadata.uid,
                 "resourceVersion": PLACEHOLDER_VERSION,
             },
         });

@@ -196,7 +196,11 @@ pub(crate) async fn until_recovered(api: Api<Encoded>, list: &ListParams, shared
         if is_served && !has_failed_since {
             outage.is_polling = false;
             let was_reported = outage.end();
-            return was_reported.then_some(Report::Recovered);
+            return if was_reported {
+                Some(Report::Recovered)
+            } else {
+                None
+            };
         }
     }
 }

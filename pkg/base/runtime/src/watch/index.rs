@@ -199,51 +199,85 @@ mod tests {
         })
     }
 
-    /// `KEY:OLD>NEW` for each update. Namespaces without a team are not relevant for this role.
-    fn take(index: &mut Index<String>, change: Change<Namespace>) -> Vec<String> {
-        let updates = index.take(change, team);
-        updates.iter().map(|update| describe(index, update)).collect()
+    /// An update, together with the entry that it leaves in the index.
+    #[derive(Debug, PartialEq, Eq)]
+    struct Transition {
+        key: ObjectKey,
+        old: Option<String>,
+        new: Option<String>,
     }
 
+    fn transition(name: &str, old: Option<&str>, new: Option<&str>) -> Transition {
+        Transition {
+            key: ObjectKey::new("", name),
+            old: old.map(str::to_string),
+            new: new.map(str::to_string),
+        }
+    }
+
+    fn added(name: &str, team: &str) -> Transition {
+        transition(name, None, Some(team))
+    }
+
+    fn changed(name: &str, old: &str, new: &str) -> Transition {
+        transition(name, Some(old), Some(new))
+    }
+
+    fn removed(name: &str, team: &str) -> Transition {
+        transition(name, Some(team), None)
+    }
+
+    fn take(index: &mut Index<String>, change: Change<Namespace>) -> Vec<Transition> {
+        let mut transitions = Vec::new();
+        for Update { key, old } in index.take(change, team) {
+            let new = index.get(&key).cloned();
+            transitions.push(Transition { key, old, new });
+        }
+        transitions
+    }
+
+    /// Namespaces without a team are not relevant for this role.
     fn team(namespace: &Namespace) -> Option<String> {
         let labels = namespace.metadata.labels.as_ref()?;
         labels.get("team").filter(|team| !team.is_empty()).cloned()
-    }
-
-    fn describe(index: &Index<String>, update: &Update<String>) -> String {
-        let old = update.old.as_deref().unwrap_or("-");
-        let new = index.get(&update.key).map_or("-", String::as_str);
-        format!("{}:{old}>{new}", update.key)
     }
 
     #[test]
     fn a_list_after_a_reconnect_becomes_the_changes_that_were_missed() {
         let mut index = Index::default();
         assert!(!index.is_synced());
+
         assert_eq!(
             take(&mut index, Change::Apply(namespace("a", "red"))),
-            ["a:->red"]
+            [added("a", "red")]
         );
         assert_eq!(
             take(&mut index, Change::Apply(namespace("b", "red"))),
-            ["b:->red"]
+            [added("b", "red")]
         );
-        assert_eq!(take(&mut index, Change::Apply(namespace("b", "red"))), [""; 0]);
+        assert_eq!(take(&mut index, Change::Apply(namespace("b", "red"))), []);
 
         let list = vec![namespace("b", "blue"), namespace("c", "red"), namespace("d", "")];
         assert_eq!(
             take(&mut index, Change::Reset(list.clone())),
-            ["a:red>-", "b:red>blue", "c:->red"]
+            [
+                removed("a", "red"),
+                changed("b", "red", "blue"),
+                added("c", "red")
+            ]
         );
         assert!(index.is_synced());
-        assert_eq!(take(&mut index, Change::Reset(list)), [""; 0]);
+        assert_eq!(take(&mut index, Change::Reset(list)), []);
 
-        assert_eq!(take(&mut index, Change::Apply(namespace("c", ""))), ["c:red>-"]);
+        assert_eq!(
+            take(&mut index, Change::Apply(namespace("c", ""))),
+            [removed("c", "red")]
+        );
         assert_eq!(
             take(&mut index, Change::Delete(namespace("b", "blue"))),
-            ["b:blue>-"]
+            [removed("b", "blue")]
         );
-        assert_eq!(take(&mut index, Change::Delete(namespace("d", ""))), [""; 0]);
+        assert_eq!(take(&mut index, Change::Delete(namespace("d", ""))), []);
         assert!(index.is_empty());
     }
 }

@@ -1,7 +1,7 @@
 //! Values that are stored once per process, for as long as they are in use.
 //!
-//! A server has the key of each pod in a dozen indexes, and the pods of a workload have the same labels, a map
-//! of nearly 1 KiB.
+//! A server has the key of each pod in a dozen indexes, and the pods of a workload have the same labels, a
+//! map of nearly 1 KiB.
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};

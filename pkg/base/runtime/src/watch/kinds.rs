@@ -86,8 +86,8 @@ impl Watched for PodWithRequests {
 /// keep the binary small.
 impl Watched for DynamicObject {
     const ABSENCE: Option<&'static str> = Some(
-        "some kinds of the Gateway API have no effect: the API does not serve them in their current versions, or this user \
-         may not list them",
+        "some kinds of the Gateway API have no effect: the API does not serve them in their current \
+         versions, or this user may not list them",
     );
     const MAY_BE_REFUSED: bool = true;
 

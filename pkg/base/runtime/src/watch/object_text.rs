@@ -1,7 +1,7 @@
 //! Copies a watched object from a deserializer to JSON text, without building a tree.
 //!
-//! `RawValue` would be simpler, but fails if the object precedes the type of its event. It would also keep the
-//! managed fields, which no role reads, and which take most of the time to decode an object.
+//! `RawValue` would be simpler, but fails if the object precedes the type of its event. It would also keep
+//! the managed fields, which no role reads, and which take most of the time to decode an object.
 
 use std::fmt;
 
@@ -189,12 +189,13 @@ mod tests {
             "managedFields": 1,
         });
 
-        let copy = read(&object);
+        let (copy, version) = read(&object);
         object["metadata"]
             .as_object_mut()
             .unwrap()
             .remove("managedFields");
-        assert_eq!(copy, (object, Some("7".to_string())));
+        assert_eq!(copy, object);
+        assert_eq!(version.as_deref(), Some("7"));
     }
 
     #[test]
@@ -215,10 +216,13 @@ mod tests {
     fn metadata_of_any_type_is_copied() {
         for metadata in [json!(null), json!([]), json!({"resourceVersion": 7})] {
             let object = json!({"metadata": metadata});
-            assert_eq!(read(&object), (object, None));
+            let (copy, version) = read(&object);
+            assert_eq!(copy, object);
+            assert_eq!(version, None);
         }
 
         let only_managed = json!({"metadata": {"managedFields": []}});
-        assert_eq!(read(&only_managed).0, json!({"metadata": {}}));
+        let (copy, _) = read(&only_managed);
+        assert_eq!(copy, json!({"metadata": {}}));
     }
 }

@@ -56,7 +56,13 @@ impl ForbiddenWatches {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::reported;
     use crate::watch::failures::WatchedKind;
+
+    fn refused_kinds(health: &Health) -> BTreeMap<String, String> {
+        let Refused(kinds) = reported(&health.components(), COMPONENT).unwrap();
+        kinds
+    }
 
     #[test]
     fn refused_kinds_are_reported_until_they_can_be_watched() {
@@ -68,17 +74,15 @@ mod tests {
         };
 
         refusals.record(&Report::Recovered);
-        assert_eq!(health.status(), "{}");
+        assert!(health.components().is_empty());
 
         refusals.record(&Report::Forbidden(kind.clone(), "no rights".to_string()));
-        assert!(
-            health
-                .status()
-                .contains("this user may not watch endpointslices: no rights")
-        );
-        assert!(health.report().0);
+        let kinds = refused_kinds(&health);
+        assert!(kinds["endpointslices"].starts_with("this user may not watch endpointslices: no rights"));
+        let (is_ready, _) = health.report();
+        assert!(is_ready);
 
         refusals.record(&Report::Watched(kind));
-        assert!(!health.status().contains("no rights"));
+        assert!(refused_kinds(&health).is_empty());
     }
 }

@@ -4,7 +4,8 @@
 use k8s_openapi::Metadata;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use serde_json::json;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use svcnet_model::types::Pod;
 use svcnet_model::types::pod::{ContainerStatus, Waiting};
 
@@ -57,7 +58,18 @@ pub(crate) fn node(node: &mut Node) {
     }
 }
 
-const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+/// The part of the affinity that a scheduled pod keeps.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ScheduledAffinity {
+    pod_anti_affinity: RequiredTerms,
+}
+
+#[derive(Serialize, Deserialize)]
+struct RequiredTerms {
+    #[serde(rename = "requiredDuringSchedulingIgnoredDuringExecution")]
+    terms: Value,
+}
 
 /// Once a pod is scheduled, the scheduler reads only its required anti-affinity.
 pub(crate) fn pod(pod: &mut Pod) {
@@ -74,8 +86,8 @@ pub(crate) fn pod(pod: &mut Pod) {
         && spec.node_name.as_ref().is_some_and(|node| !node.is_empty())
     {
         spec.affinity = spec.affinity.take().and_then(|affinity| {
-            let required = affinity.get("podAntiAffinity")?.get(REQUIRED)?;
-            Some(json!({"podAntiAffinity": {REQUIRED: required}}))
+            let kept = ScheduledAffinity::deserialize(&affinity).ok()?;
+            Some(json!(kept))
         });
         spec.node_selector = None;
         spec.scheduler_name = None;
@@ -111,29 +123,54 @@ fn container(container: &mut ContainerStatus) {
 #[cfg(test)]
 mod tests {
     use k8s_openapi::api::core::v1::Service;
-    use serde_json::Value;
     use svcnet_model::read;
     use svcnet_model::types::Pod;
 
     use super::*;
 
+    const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+
     #[test]
     fn pods_keep_the_fields_that_roles_read_and_no_secrets() {
         let expected = json!({
             "metadata": {
-                "name": "web", "namespace": "default", "uid": "u", "labels": {"app": "web"},
+                "name": "web",
+                "namespace": "default",
+                "uid": "u",
+                "labels": {"app": "web"},
                 "annotations": {"svcnet.io/aliases": "db", "kubernetes.io/config.hash": "h"},
             },
             "spec": {
-                "nodeName": "n1", "hostname": "web", "subdomain": "site", "hostNetwork": false,
-                "tolerations": [{"key": "node.kubernetes.io/unreachable", "operator": "Exists", "tolerationSeconds": 20}],
-                "containers": [{"name": "web", "ports": [{"name": "http", "containerPort": 80, "protocol": "TCP"}]}],
-                "initContainers": [{"name": "side", "restartPolicy": "Always", "ports": [{"containerPort": 81}]}],
+                "nodeName": "n1",
+                "hostname": "web",
+                "subdomain": "site",
+                "hostNetwork": false,
+                "tolerations": [{
+                    "key": "node.kubernetes.io/unreachable",
+                    "operator": "Exists",
+                    "tolerationSeconds": 20,
+                }],
+                "containers": [{
+                    "name": "web",
+                    "ports": [{"name": "http", "containerPort": 80, "protocol": "TCP"}],
+                }],
+                "initContainers": [{
+                    "name": "side",
+                    "restartPolicy": "Always",
+                    "ports": [{"containerPort": 81}],
+                }],
             },
             "status": {
-                "phase": "Running", "hostIP": "192.0.2.1", "podIP": "10.244.1.2", "podIPs": [{"ip": "10.244.1.2"}],
+                "phase": "Running",
+                "hostIP": "192.0.2.1",
+                "podIP": "10.244.1.2",
+                "podIPs": [{"ip": "10.244.1.2"}],
                 "conditions": [{"type": "Ready", "status": "True"}],
-                "containerStatuses": [{"name": "web", "restartCount": 1, "state": {"terminated": {"exitCode": 1}}}],
+                "containerStatuses": [{
+                    "name": "web",
+                    "restartCount": 1,
+                    "state": {"terminated": {"exitCode": 1}},
+                }],
             },
         });
 
@@ -206,7 +243,9 @@ mod tests {
         let unscheduled = json!({
             "metadata": {"name": "web"},
             "spec": {
-                "containers": [{"name": "web"}], "nodeSelector": {"disk": "ssd"}, "schedulerName": "default-scheduler",
+                "containers": [{"name": "web"}],
+                "nodeSelector": {"disk": "ssd"},
+                "schedulerName": "default-scheduler",
                 "schedulingGates": [{"name": "later"}],
             },
         });

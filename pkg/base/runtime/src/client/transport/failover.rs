@@ -221,9 +221,13 @@ impl Failover {
         while current_readiness != Some(Readiness::Ready) || check_reason == CheckReason::Heartbeat {
             tokio::select! {
                 biased;
-                readiness = &mut current_check, if current_readiness.is_none() => current_readiness = Some(readiness),
+                readiness = &mut current_check, if current_readiness.is_none() => {
+                    current_readiness = Some(readiness);
+                }
                 Some((readiness, session)) = checks.next() => match readiness {
-                    Readiness::Ready if current_readiness == Some(Readiness::Ready) && self.is_quarantined(&session.url) => {}
+                    Readiness::Ready
+                        if current_readiness == Some(Readiness::Ready)
+                            && self.is_quarantined(&session.url) => {}
                     Readiness::Ready => return Some(session),
                     Readiness::NotReady => not_ready = Some(session),
                     Readiness::Unreachable => {}
@@ -256,7 +260,11 @@ impl Failover {
     fn switch_to(&self, session: Session) {
         let mut state = self.state.lock();
         let previous = std::mem::replace(&mut state.current, Arc::new(session));
-        tracing::info!(server = %state.current.url, previous = %previous.url, "connected to another API server");
+        tracing::info!(
+            server = %state.current.url,
+            previous = %previous.url,
+            "connected to another API server"
+        );
         metrics::counter!("svcnet_api_server_switches_total").increment(1);
 
         state.check_reason = None;

@@ -132,7 +132,8 @@ impl Client {
             .map(|address| format!("https://{address}"))
             .collect();
         let kubeconfig = format!(
-            "apiVersion: v1\nkind: Config\ncurrent-context: c\nclusters:\n- name: c\n  cluster:\n{}    insecure-skip-tls-verify: true\n\
+            "apiVersion: v1\nkind: Config\ncurrent-context: c\nclusters:\n- name: c\n  cluster:\n\
+             {}    insecure-skip-tls-verify: true\n\
              contexts: [{{name: c, context: {{cluster: c, user: u}}}}]\nusers: [{{name: u, user: {{}}}}]\n",
             servers::lines(&urls.join(","))
         );
@@ -193,8 +194,11 @@ async fn heartbeats_and_watches_leave_a_failed_server_for_good() {
 async fn a_write_that_a_hung_server_has_received_is_not_repeated() {
     let (one, two, client) = cluster().await;
     one.inject(Fault::Hung);
+
     assert_eq!(client.send(Method::POST, PODS).await, None);
-    assert_eq!((one.posts(), two.posts()), (1, 0));
+    assert_eq!(one.posts(), 1);
+    assert_eq!(two.posts(), 0);
+
     assert_eq!(client.send(Method::POST, PODS).await.unwrap(), "two");
 }
 
@@ -225,8 +229,10 @@ async fn a_fault_of_all_servers_causes_no_flapping() {
 async fn a_client_that_only_watches_leaves_a_server_without_its_datastore() {
     let (one, _two, client) = cluster().await;
     let closed = client.watch().await;
+
     one.inject(Fault::NoDatastore);
     closed.await;
+
     one.inject(Fault::None);
     assert_eq!(client.send(Method::GET, PODS).await.unwrap(), "two");
 }

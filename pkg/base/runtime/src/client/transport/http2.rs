@@ -120,7 +120,10 @@ impl Pool {
         if let Some(failure) = &state.last_failure
             && failure.at > requested_at
         {
-            return failure.error.clone().map_or(Ok(None), Err);
+            return match &failure.error {
+                Some(error) => Err(error.clone()),
+                None => Ok(None),
+            };
         }
 
         let opened = match self.connector.clone().oneshot(url.clone()).await {
@@ -146,7 +149,10 @@ impl Pool {
             at: Instant::now(),
             error: error.clone(),
         });
-        error.map_or(Ok(None), Err)
+        match error {
+            Some(error) => Err(error),
+            None => Ok(None),
+        }
     }
 }
 

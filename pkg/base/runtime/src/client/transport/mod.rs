@@ -96,7 +96,11 @@ impl Transport {
         let request = Request::from_parts(head, body.collect_bytes().await?);
         let (response, permit) = self.send_to_any(&request).await?;
 
-        let mut limit = is_list_or_watch(&request).then(NestingLimit::default);
+        let mut limit = if is_list_or_watch(&request) {
+            Some(NestingLimit::default())
+        } else {
+            None
+        };
         Ok(response.map(|body| {
             body.map_frame(move |frame| {
                 // The closure captures the permit, so the stream counts as open until the body is dropped.

@@ -221,7 +221,12 @@ fn finish<C: Controller>(
     if has_response && failures >= FAILURES_BEFORE_WARNING && !warned.contains(&key) {
         warned.insert(key.clone());
         let reason = reason(error);
-        tracing::warn!(controller = C::NAME, object = %key, reason, "cannot reconcile the object, retrying with back-off");
+        tracing::warn!(
+            controller = C::NAME,
+            object = %key,
+            reason,
+            "cannot reconcile the object, retrying with back-off"
+        );
     } else {
         tracing::debug!(controller = C::NAME, object = %key, reason = %error, "cannot apply, retrying");
     }

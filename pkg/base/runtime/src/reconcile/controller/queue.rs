@@ -178,13 +178,14 @@ mod tests {
         for key in ["a", "b", "a"] {
             queue.add(key);
         }
-        assert_eq!(
-            [queue.take(), queue.take(), queue.take()],
-            [Some("a"), Some("b"), None]
-        );
+
+        assert_eq!(queue.take(), Some("a"));
+        assert_eq!(queue.take(), Some("b"));
+        assert_eq!(queue.take(), None);
 
         queue.add("a");
-        assert_eq!((queue.take(), queue.depth()), (None, 0));
+        assert_eq!(queue.take(), None);
+        assert_eq!(queue.depth(), 0);
 
         queue.done("a", Attempt::Succeeded);
         attempt(&mut queue, Attempt::Succeeded);
@@ -247,7 +248,8 @@ mod tests {
             attempt(&mut queue, result);
         }
         assert!(!retries_within(&mut queue, HOUR).await);
-        assert!(queue.failing.is_empty() && queue.by_retry_id.is_empty());
+        assert!(queue.failing.is_empty());
+        assert!(queue.by_retry_id.is_empty());
     }
 
     #[tokio::test(start_paused = true)]

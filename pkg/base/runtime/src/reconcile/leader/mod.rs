@@ -133,7 +133,8 @@ pub struct Candidate {
 }
 
 impl Candidate {
-    /// `names` are the leader's work in log messages, and the component that Events about the Lease come from.
+    /// `names` are the leader's work in log messages, and the component that Events about the Lease come
+    /// from.
     pub fn new(
         context: &Context,
         key: ObjectKey,
@@ -458,19 +459,16 @@ mod tests {
         let mut observed = Observed::default();
         observed.update(lease_held_by("a", acquired_at), now);
         let key = ObjectKey::new("kube-system", "work");
+
         let spec = observed.desired(&key, "a", TIMING, renewed_at).spec.unwrap();
         assert_eq!(spec.lease_transitions, Some(0));
-        assert_eq!(
-            (spec.acquire_time, spec.renew_time),
-            (Some(MicroTime(acquired_at)), Some(MicroTime(renewed_at)))
-        );
+        assert_eq!(spec.acquire_time, Some(MicroTime(acquired_at)));
+        assert_eq!(spec.renew_time, Some(MicroTime(renewed_at)));
 
         let spec = observed.desired(&key, "b", TIMING, renewed_at).spec.unwrap();
         assert_eq!(spec.lease_transitions, Some(1));
-        assert_eq!(
-            (spec.acquire_time, spec.holder_identity),
-            (Some(MicroTime(renewed_at)), Some("b".to_string()))
-        );
+        assert_eq!(spec.acquire_time, Some(MicroTime(renewed_at)));
+        assert_eq!(spec.holder_identity.as_deref(), Some("b"));
 
         let mut released = lease_held_by("", renewed_at);
         released.spec.as_mut().unwrap().holder_identity = Some(String::new());

@@ -19,7 +19,8 @@ struct Agent {
 
 fn slice(ready: bool) -> Value {
     json!({
-        "metadata": {"namespace": "ns", "name": "web", "resourceVersion": "1"}, "addressType": "IPv4",
+        "metadata": {"namespace": "ns", "name": "web", "resourceVersion": "1"},
+        "addressType": "IPv4",
         "endpoints": [{"addresses": ["10.244.1.5"], "nodeName": "n2", "conditions": {"ready": ready}}],
     })
 }

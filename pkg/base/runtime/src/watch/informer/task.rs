@@ -82,6 +82,13 @@ impl Informers {
             },
         };
 
+        // Single objects may be refused on purpose, such as Secrets of other nodes.
+        let refusals = if scope.fields.is_none() {
+            Some(self.refusals.clone())
+        } else {
+            None
+        };
+
         let task = Task {
             plural: kind.plural.clone(),
             skipped: SkippedObjects::new(kind.plural.clone(), self.undecodable.clone()),
@@ -97,8 +104,7 @@ impl Informers {
                 field_selector: config.field_selector.clone(),
                 ..ListParams::default().limit(1)
             },
-            // Single objects may be refused on purpose, such as Secrets of other nodes.
-            refusals: scope.fields.is_none().then(|| self.refusals.clone()),
+            refusals,
         };
 
         let shutdown = self.shutdown.clone();
@@ -168,7 +174,9 @@ impl<K: Watched> Task<K> {
             tokio::select! {
                 biased;
                 () = await_or_pending(self.deferred.deadline().map(tokio::time::sleep_until)) => {}
-                () = await_or_pending(self.journal.as_mut().map(Journal::maintain)) => return Some(Next::Relist),
+                () = await_or_pending(self.journal.as_mut().map(Journal::maintain)) => {
+                    return Some(Next::Relist);
+                }
                 event = events.next() => return event.map(Next::Event),
             }
             for object in self.deferred.release() {
@@ -315,7 +323,8 @@ impl<K: Watched> Task<K> {
     }
 
     async fn reset(&mut self, objects: Vec<Arc<K>>) {
-        // Roles that have no objects yet do not wait for the disk: there is no journal that could be outdated.
+        // Roles that have no objects yet do not wait for the disk: there is no journal that could be
+        // outdated.
         let is_first = self.delivered == Delivered::Nothing;
         self.delivered = Delivered::Objects;
         if is_first {

@@ -13,7 +13,10 @@ use crate::watch::undecodable::{COMPONENT, Undecodable};
 use crate::{Index, reported};
 
 fn service(name: &str, port: Value) -> Value {
-    json!({"metadata": {"namespace": "ns", "name": name, "resourceVersion": "1"}, "spec": {"ports": [{"port": port}]}})
+    json!({
+        "metadata": {"namespace": "ns", "name": name, "resourceVersion": "1"},
+        "spec": {"ports": [{"port": port}]},
+    })
 }
 
 fn first_port(service: &Service) -> Option<i32> {
@@ -85,15 +88,15 @@ impl Subscriber {
         }
     }
 
-    /// The ports of all Services after the next change.
-    async fn next(&mut self) -> Vec<String> {
+    /// The name and port of each Service after the next change.
+    async fn next(&mut self) -> Vec<(&str, i32)> {
         let change = tokio::time::timeout(Duration::from_secs(60), self.changes.recv()).await;
 
         self.ports.take(change.unwrap().unwrap(), first_port);
 
         self.ports
             .iter()
-            .map(|(key, port)| format!("{}:{port}", key.name))
+            .map(|(key, port)| (key.name.as_str(), *port))
             .collect()
     }
 
@@ -116,15 +119,16 @@ async fn an_undecodable_object_keeps_its_last_good_state_and_is_reported() {
         ];
         let mut subscriber = Subscriber::start(responses, journal_dir.clone());
 
-        assert_eq!(subscriber.next().await, ["a:80"]);
-        assert_eq!(subscriber.next().await, ["a:80", "b:81"]);
+        assert_eq!(subscriber.next().await, [("a", 80)]);
+        assert_eq!(subscriber.next().await, [("a", 80), ("b", 81)]);
         assert_eq!(subscriber.reported(), ["services ns/a"]);
-        assert_eq!(subscriber.next().await, ["a:80"]);
+        assert_eq!(subscriber.next().await, [("a", 80)]);
         assert_eq!(subscriber.reported(), ["services ns/a", "services ns/c"]);
-        assert!(subscriber.health.report().0);
+        let (is_ready, _) = subscriber.health.report();
+        assert!(is_ready);
 
         match journal_dir {
-            Some(dir) => assert_eq!(Subscriber::start(Vec::new(), Some(dir)).next().await, ["a:80"]),
+            Some(dir) => assert_eq!(Subscriber::start(Vec::new(), Some(dir)).next().await, [("a", 80)]),
             None => assert!(subscriber.ports.is_unknown(&ObjectKey::new("ns", "c"))),
         }
     }
@@ -138,9 +142,9 @@ async fn an_undecodable_object_can_be_deleted_or_corrected() {
     ];
     let mut subscriber = Subscriber::start(responses, None);
 
-    assert_eq!(subscriber.next().await, ["a:80"]);
-    assert_eq!(subscriber.next().await, [""; 0]);
-    assert_eq!(subscriber.next().await, ["b:81"]);
+    assert_eq!(subscriber.next().await, [("a", 80)]);
+    assert!(subscriber.next().await.is_empty());
+    assert_eq!(subscriber.next().await, [("b", 81)]);
     assert_eq!(subscriber.reported(), [""; 0]);
     assert!(!subscriber.ports.is_unknown(&ObjectKey::new("ns", "b")));
 }
@@ -170,12 +174,12 @@ async fn a_journal_that_missed_a_change_is_not_replayed_and_is_written_again() {
             lists.next().map(|items| list(&items))
         }
     });
-    assert_eq!(agent.next().await, ["a:80"]);
+    assert_eq!(agent.next().await, [("a", 80)]);
 
     tokio::time::sleep(Duration::from_millis(1)).await;
 
     host.set_full(true);
-    assert_eq!(agent.next().await, ["a:80", "b:81"]);
+    assert_eq!(agent.next().await, [("a", 80), ("b", 81)]);
     assert!(host.problems().contains("No space left"), "{}", host.problems());
 
     let mut restarted = Subscriber::with_server(Some(host.start()), |_| Some("not JSON".to_string()));
@@ -188,10 +192,10 @@ async fn a_journal_that_missed_a_change_is_not_replayed_and_is_written_again() {
     );
 
     host.set_full(false);
-    assert_eq!(agent.next().await, ["a:80", "b:81"]);
+    assert_eq!(agent.next().await, [("a", 80), ("b", 81)]);
 
     let mut restarted = Subscriber::with_server(Some(host.start()), |_| None);
-    assert_eq!(restarted.next().await, ["a:80", "b:81"]);
+    assert_eq!(restarted.next().await, [("a", 80), ("b", 81)]);
 }
 
 #[tokio::test]
