@@ -181,10 +181,12 @@ mod tests {
         assert_eq!(bytes.len() % 4, 0);
 
         let reader = Reader::new(&bytes);
-        assert_eq!((reader.text(1), reader.be32(2)), (Some("svcnet"), Some(7)));
+        assert_eq!(reader.text(1), Some("svcnet"));
+        assert_eq!(reader.be32(2), Some(7));
 
         let inner = reader.nested(3).unwrap();
-        assert_eq!((inner.find(1), inner.be64(2)), (Some(&[1, 2, 3][..]), Some(9)));
+        assert_eq!(inner.find(1), Some(&[1, 2, 3][..]));
+        assert_eq!(inner.be64(2), Some(9));
     }
 
     #[test]

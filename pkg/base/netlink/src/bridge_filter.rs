@@ -51,7 +51,7 @@ impl BridgeFilter {
             }
         }
 
-        is_bridge.then_some(filter)
+        if is_bridge { Some(filter) } else { None }
     }
 }
 
@@ -116,14 +116,14 @@ mod tests {
         rt.add_bridge("br1", None, None).unwrap();
 
         let [before] = rt.bridge_filters().unwrap().try_into().unwrap();
-        assert_eq!(
-            (before.name.as_str(), before.ip, before.ip6),
-            ("br1", false, false)
-        );
+        assert_eq!(before.name, "br1");
+        assert!(!before.ip);
+        assert!(!before.ip6);
 
         rt.set_bridge_filter(before.index, Family::Ip, true).unwrap();
         let [after] = rt.bridge_filters().unwrap().try_into().unwrap();
-        assert_eq!((after.ip, after.ip6), (true, false));
+        assert!(after.ip);
+        assert!(!after.ip6);
 
         assert_eq!(of_note(&note("br1", Family::Ip6)), Some(("br1", Family::Ip6)));
         assert_eq!(of_note("net/ipv4/ip_forward"), None);

@@ -46,6 +46,14 @@ impl Failure {
     }
 }
 
+/// Formats an extended ACK message for the end of an error message.
+pub(crate) fn detail_suffix(detail: Option<&str>) -> String {
+    match detail {
+        Some(detail) => format!(" ({detail})"),
+        None => String::new(),
+    }
+}
+
 /// A socket to the kernel, in the network namespace of the thread that opened it.
 #[derive(Debug)]
 pub(crate) struct Exchange {
@@ -303,6 +311,11 @@ mod tests {
         bytes
     }
 
+    /// The error in a response to the request at index 7.
+    fn rejection(bytes: &[u8]) -> Option<Failure> {
+        Messages(bytes).next().unwrap().rejection(7)
+    }
+
     #[test]
     fn messages_are_split_up_to_a_truncated_one() {
         let mut bytes = [message(20, 1, b"five5"), message(21, 2, b"")].concat();
@@ -310,8 +323,16 @@ mod tests {
         assert_eq!(lengths, [NLMSG_HEADER + 5, NLMSG_HEADER]);
 
         bytes.extend(&message(22, 3, b"truncated")[..18]);
-        let kinds: Vec<(u16, u32, &[u8])> = Messages(&bytes).map(|m| (m.kind, m.sequence, m.body)).collect();
-        assert_eq!(kinds, [(20, 1, &b"five5"[..]), (21, 2, &b""[..])]);
+        let received: Vec<RawMessage<'_>> = Messages(&bytes).collect();
+        assert_eq!(received.len(), 2);
+
+        assert_eq!(received[0].kind, 20);
+        assert_eq!(received[0].sequence, 1);
+        assert_eq!(received[0].body, b"five5");
+
+        assert_eq!(received[1].kind, 21);
+        assert_eq!(received[1].sequence, 2);
+        assert!(received[1].body.is_empty());
     }
 
     #[test]
@@ -320,14 +341,15 @@ mod tests {
         let acknowledged = message(NLMSG_ERROR, 1, &0i32.to_ne_bytes());
         let other = message(20, 1, &(-libc::EPERM).to_ne_bytes());
 
-        let rejections = [rejected, acknowledged, other].map(|bytes| {
-            let rejection = Messages(&bytes).next().and_then(|message| message.rejection(7));
-            rejection.map(|rejection| match rejection {
-                Failure::Rejected { index, errno, .. } => (index, errno),
-                other => panic!("{other:?}"),
+        assert!(matches!(
+            rejection(&rejected),
+            Some(Failure::Rejected {
+                index: 7,
+                errno: Errno::EPERM,
+                ..
             })
-        });
-
-        assert_eq!(rejections, [Some((7, Errno::EPERM)), None, None]);
+        ));
+        assert!(rejection(&acknowledged).is_none());
+        assert!(rejection(&other).is_none());
     }
 }

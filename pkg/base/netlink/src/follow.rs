@@ -107,7 +107,7 @@ mod tests {
 
         let scenario = async {
             let mut follow = Follow::new(Choice::default(), &[]).unwrap();
-            assert_eq!(follow.next().await.to_string(), "172.30.0.11");
+            assert_eq!(follow.next().await, old.net.addr());
 
             rt.delete_address(old).unwrap();
             let result = timeout(Duration::from_millis(30), follow.next()).await;
@@ -115,7 +115,7 @@ mod tests {
 
             rt.replace_address(new).unwrap();
             let found = timeout(Duration::from_secs(30), follow.next()).await.unwrap();
-            assert_eq!(found.to_string(), "172.30.0.21");
+            assert_eq!(found, new.net.addr());
         };
         netns
             .run(|| {

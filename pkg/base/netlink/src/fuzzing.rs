@@ -12,19 +12,16 @@ use crate::{conntrack, exchange, ipvs, monitor, nft, rt};
 pub fn frame(data: &[u8]) {
     if let Some(arp) = Arp::parse(data) {
         let reparsed = Arp::parse(&arp.encode()).expect("parses what it encodes");
-        assert_eq!(
-            (reparsed.sender, reparsed.target, reparsed.operation),
-            (arp.sender, arp.target, arp.operation)
-        );
+        assert_eq!(reparsed.sender, arp.sender);
+        assert_eq!(reparsed.target, arp.target);
+        assert_eq!(reparsed.operation, arp.operation);
         arp.answer([2; 6]).encode();
     }
 
     if let Some(ndp) = Ndp::parse(data) {
         let reparsed = Ndp::parse(&ndp.encode()).expect("parses what it encodes");
-        assert_eq!(
-            (reparsed.target, reparsed.link_address),
-            (ndp.target, ndp.link_address)
-        );
+        assert_eq!(reparsed.target, ndp.target);
+        assert_eq!(reparsed.link_address, ndp.link_address);
         ndp.answer([2; 6]).encode();
     }
 

@@ -9,7 +9,7 @@ use netlink_sys::protocols::NETLINK_GENERIC;
 use nix::errno::Errno;
 
 use crate::attr::{Reader, Writer};
-use crate::exchange::{Exchange, Failure};
+use crate::exchange::{Exchange, Failure, detail_suffix};
 use crate::nft::batch::finish_header;
 
 /// `struct genlmsghdr`
@@ -25,7 +25,7 @@ pub enum Error {
     Send(#[source] io::Error),
     #[error("receive from generic netlink: {0}")]
     Receive(#[source] io::Error),
-    #[error("the kernel refused to {what}: {errno}{}", detail.as_ref().map(|d| format!(" ({d})")).unwrap_or_default())]
+    #[error("the kernel refused to {what}: {errno}{}", detail_suffix(detail.as_deref()))]
     Refused {
         /// The rejected request, as in `add service 10.96.0.1:80 tcp`.
         what: String,

@@ -29,7 +29,8 @@ impl Transport {
         }
     }
 
-    /// The state of a listening socket in /proc/net: `TCP_LISTEN`, or `TCP_CLOSE` for an unconnected UDP socket.
+    /// The state of a listening socket in /proc/net: `TCP_LISTEN`, or `TCP_CLOSE` for an unconnected UDP
+    /// socket.
     fn listening_state(self) -> &'static str {
         match self {
             Self::Tcp => "0A",
@@ -177,17 +178,13 @@ mod tests {
             let address = socket.local_addr().unwrap();
             let found = listening_processes(address);
             assert_eq!(found.len(), 1, "{found:?}");
-            assert_eq!(
-                (found[0].pid, found[0].protocol),
-                (Some(std::process::id()), "tcp")
-            );
+            assert_eq!(found[0].pid, Some(std::process::id()));
+            assert_eq!(found[0].protocol, "tcp");
 
             let socket = std::net::UdpSocket::bind((address.ip(), 0)).unwrap();
             let found = listening_processes(socket.local_addr().unwrap());
-            assert_eq!(
-                (found[0].pid, found[0].protocol),
-                (Some(std::process::id()), "udp")
-            );
+            assert_eq!(found[0].pid, Some(std::process::id()));
+            assert_eq!(found[0].protocol, "udp");
 
             let any = (Ipv4Addr::UNSPECIFIED, socket.local_addr().unwrap().port()).into();
             assert!(listening_processes(any).contains(&found[0]));

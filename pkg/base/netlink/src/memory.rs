@@ -118,7 +118,8 @@ mod tests {
     /// Parses an smaps entry with these sizes in KiB.
     fn ranges(mapping: &str, anonymous: u32, swap: u32) -> Vec<Range<usize>> {
         unmodified_ranges(&format!(
-            "555555555000-555555560000 {mapping}\nRss: 8 kB\nAnonymous: {anonymous} kB\nSwap: {swap} kB\nVmFlags: rd mr\n"
+            "555555555000-555555560000 {mapping}\nRss: 8 kB\nAnonymous: {anonymous} kB\nSwap: {swap} kB\n\
+             VmFlags: rd mr\n"
         ))
     }
 

@@ -77,8 +77,10 @@ mod tests {
     #[test]
     fn the_mtu_of_pods_fits_the_tunnel() {
         let ethernet = underlay(1500, "172.30.0.11");
-        let mtus = [None, Some(1400), Some(1500), Some(9000)].map(|configured| ethernet.pod_mtu(configured));
-        assert_eq!(mtus, [1450, 1400, 1450, 1450]);
+        assert_eq!(ethernet.pod_mtu(None), 1450);
+        assert_eq!(ethernet.pod_mtu(Some(1400)), 1400);
+        assert_eq!(ethernet.pod_mtu(Some(1500)), 1450);
+        assert_eq!(ethernet.pod_mtu(Some(9000)), 1450);
         assert_eq!(ethernet.lacks_ipv6(1280, true), None);
 
         let small = ipv6_error(&ethernet, Some(1200), true).unwrap();
@@ -88,8 +90,8 @@ mod tests {
         );
 
         let vpn = underlay(1280, "100.64.0.1");
-        let expected = "IPv6 needs packets of 1280 bytes inside the tunnel, and eth0 with its MTU of 1280 has room for 1230: set that \
-                        MTU to 1330 or more";
+        let expected = "IPv6 needs packets of 1280 bytes inside the tunnel, and eth0 with its MTU of 1280 \
+                        has room for 1230: set that MTU to 1330 or more";
         for configured in [None, Some(1280)] {
             assert_eq!(ipv6_error(&vpn, configured, true).as_deref(), Some(expected));
         }

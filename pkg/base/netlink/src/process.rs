@@ -195,6 +195,7 @@ mod tests {
         };
         // SAFETY: the kernel writes one `winsize`.
         unsafe { libc::ioctl(terminal.slave.as_raw_fd(), libc::TIOCGWINSZ, &raw mut size) };
-        assert_eq!((size.ws_col, size.ws_row), (132, 50));
+        assert_eq!(size.ws_col, 132);
+        assert_eq!(size.ws_row, 50);
     }
 }

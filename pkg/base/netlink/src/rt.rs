@@ -32,7 +32,7 @@ use rtnetlink::Handle;
 use svcnet_sync::Mutex;
 
 use crate::attr::Reader;
-use crate::exchange::{Exchange, Failure, NLMSG_HEADER, NLMSGERR_ATTR_MSG, RawMessage};
+use crate::exchange::{Exchange, Failure, NLMSG_HEADER, NLMSGERR_ATTR_MSG, RawMessage, detail_suffix};
 use crate::forwarding;
 use crate::netns::NetNs;
 
@@ -41,7 +41,7 @@ use crate::netns::NetNs;
 const DUMP_ATTEMPTS_MAX: usize = 5;
 
 #[derive(Debug, thiserror::Error)]
-#[error("{operation} {object}: {source}{}", hint.as_ref().map(|hint| format!(" ({hint})")).unwrap_or_default())]
+#[error("{operation} {object}: {source}{}", detail_suffix(hint.as_deref()))]
 pub struct Error {
     /// As in `add route`.
     pub operation: &'static str,

@@ -101,6 +101,10 @@ mod tests {
     use crate::netns::OwnedNetNs;
     use crate::underlay::{Choice, find};
 
+    fn ip(text: &str) -> IpAddr {
+        text.parse().unwrap()
+    }
+
     fn address(text: &str) -> Address {
         Address {
             link: 2,
@@ -114,7 +118,7 @@ mod tests {
     }
 
     /// The address that is found on `eth0` after these commands.
-    fn selected_address(commands: &str) -> String {
+    fn selected_address(commands: &str) -> IpAddr {
         let netns = OwnedNetNs::unique("svcnet-source").unwrap();
         let script = format!("ip link add eth0 type bridge && ip link set eth0 up\n{commands}");
         let status = netns.run(|| std::process::Command::new("sh").args(["-ec", &script]).status());
@@ -122,29 +126,29 @@ mod tests {
 
         let mut rt = Rtnl::open_in(&netns).unwrap();
         let found = find(&mut rt, &Choice::default(), &[]).unwrap();
-        found.unwrap().address.to_string()
+        found.unwrap().address
     }
 
     #[test]
     fn a_virtual_address_is_not_the_nodes_own() {
         let both = "ip address add 172.30.0.50/32 dev eth0
             ip address add 172.30.0.12/24 dev eth0";
-        assert_eq!(selected_address(both), "172.30.0.12");
+        assert_eq!(selected_address(both), ip("172.30.0.12"));
 
         let gateway = format!("{both}\nip route add default via 172.30.0.1");
-        assert_eq!(selected_address(&gateway), "172.30.0.12");
+        assert_eq!(selected_address(&gateway), ip("172.30.0.12"));
 
         let other_network = format!("ip address add 10.9.0.2/16 dev eth0\n{gateway}");
-        assert_eq!(selected_address(&other_network), "172.30.0.12");
+        assert_eq!(selected_address(&other_network), ip("172.30.0.12"));
 
         let explicit = format!("{both}\nip route add default via 172.30.0.1 src 172.30.0.50");
-        assert_eq!(selected_address(&explicit), "172.30.0.50");
+        assert_eq!(selected_address(&explicit), ip("172.30.0.50"));
 
         // As in some clouds.
         let host_only = "ip address add 10.128.0.2/32 dev eth0
             ip route add 10.128.0.1 dev eth0
             ip route add default via 10.128.0.1";
-        assert_eq!(selected_address(host_only), "10.128.0.2");
+        assert_eq!(selected_address(host_only), ip("10.128.0.2"));
     }
 
     #[test]
@@ -156,18 +160,18 @@ mod tests {
         ] {
             assert_eq!(
                 selected_address(&format!("{own}\nip address add {other}")),
-                "2001:db8::12",
+                ip("2001:db8::12"),
                 "{other}"
             );
             assert_eq!(
                 selected_address(&format!("ip address add {other}\n{own}")),
-                "2001:db8::12",
+                ip("2001:db8::12"),
                 "{other}"
             );
         }
         assert_eq!(
             selected_address("ip address add 2001:db8::50/128 dev eth0 nodad"),
-            "2001:db8::50"
+            ip("2001:db8::50")
         );
     }
 

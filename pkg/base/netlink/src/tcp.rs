@@ -1,4 +1,5 @@
-//! TCP listeners whose address families do not depend on `net.ipv6.bindv6only`, MD5 signatures, and statistics.
+//! TCP listeners whose address families do not depend on `net.ipv6.bindv6only`, MD5 signatures, and
+//! statistics.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -78,8 +79,8 @@ fn info(socket: &impl AsFd) -> io::Result<libc::tcp_info> {
 
 /// Signs all segments to a peer, and drops its unsigned ones (RFC 2385). The key has at most 80 bytes.
 pub fn set_md5_key(socket: &impl AsFd, peer: IpAddr, key: &[u8]) -> io::Result<()> {
-    // `struct tcp_md5sig` of include/uapi/linux/tcp.h: a `sockaddr_storage`, flags, prefix length, key length,
-    // interface, and the key.
+    // `struct tcp_md5sig` of include/uapi/linux/tcp.h: a `sockaddr_storage`, flags, prefix length, key
+    // length, interface, and the key.
     const KEY_LENGTH_AT: usize = 130;
     const KEY_AT: usize = 136;
 
@@ -134,8 +135,24 @@ mod tests {
     use crate::netns::NetNs;
     use crate::{Rtnl, sysctl};
 
-    /// Returns whether port 80 accepts IPv4 and IPv6 connections in a new namespace with this sysctl value.
-    fn probe(bindv6only: &str, open: &(impl Fn() -> Vec<TcpListener> + Sync)) -> [bool; 2] {
+    /// The address families in which a port accepts connections.
+    #[derive(Debug, PartialEq, Eq)]
+    struct Families {
+        ipv4: bool,
+        ipv6: bool,
+    }
+
+    const IPV4_ONLY: Families = Families {
+        ipv4: true,
+        ipv6: false,
+    };
+    const DUAL_STACK: Families = Families {
+        ipv4: true,
+        ipv6: true,
+    };
+
+    /// Connects to port 80 in a new namespace with this sysctl value.
+    fn probe(bindv6only: &str, open: &(impl Fn() -> Vec<TcpListener> + Sync)) -> Families {
         let netns = NetNs::unnamed().unwrap();
         netns
             .run(|| {
@@ -149,13 +166,16 @@ mod tests {
                 let _entered = runtime.enter();
                 let _listeners = open();
 
-                ["127.0.0.1:80", "[::1]:80"].map(|address| TcpStream::connect(address).is_ok())
+                Families {
+                    ipv4: TcpStream::connect("127.0.0.1:80").is_ok(),
+                    ipv6: TcpStream::connect("[::1]:80").is_ok(),
+                }
             })
             .unwrap()
     }
 
     /// Like [`probe`], and asserts that the result does not depend on the sysctl.
-    fn families(open: impl Fn() -> Vec<TcpListener> + Sync) -> [bool; 2] {
+    fn families(open: impl Fn() -> Vec<TcpListener> + Sync) -> Families {
         let reachable = probe("0", &open);
         assert_eq!(reachable, probe("1", &open));
         reachable
@@ -166,11 +186,11 @@ mod tests {
         let both = ["0.0.0.0:80", "[::]:80"].map(|address| address.parse().unwrap());
         let [v4, v6] = both;
 
-        assert_eq!(families(|| vec![listen(v4).unwrap()]), [true, false]);
-        assert_eq!(families(|| vec![listen(v6).unwrap()]), [true, true]);
-        assert_eq!(families(|| vec![listen_dual_stack(v4).unwrap()]), [true, true]);
+        assert_eq!(families(|| vec![listen(v4).unwrap()]), IPV4_ONLY);
+        assert_eq!(families(|| vec![listen(v6).unwrap()]), DUAL_STACK);
+        assert_eq!(families(|| vec![listen_dual_stack(v4).unwrap()]), DUAL_STACK);
 
         let reachable = families(|| both.map(|address| listen_beside(address, &both).unwrap()).into());
-        assert_eq!(reachable, [true, true]);
+        assert_eq!(reachable, DUAL_STACK);
     }
 }

@@ -305,7 +305,8 @@ mod tests {
         let mut batch = Batch::new(16);
         assert_eq!(batch.receive(server.as_fd()).unwrap(), 1);
         let datagram = batch.iter_mut().next().unwrap();
-        assert!(datagram.cut && datagram.bytes.len() == 16);
+        assert!(datagram.cut);
+        assert_eq!(datagram.bytes.len(), 16);
 
         let other = server.try_clone().unwrap();
         let receiver = std::thread::spawn(move || {
@@ -319,6 +320,9 @@ mod tests {
             unsafe { libc::shutdown(server.as_raw_fd(), libc::SHUT_RD) };
             std::thread::yield_now();
         }
-        assert_eq!(receiver.join().unwrap(), (1, None));
+
+        let (count, peer) = receiver.join().unwrap();
+        assert_eq!(count, 1);
+        assert_eq!(peer, None);
     }
 }

@@ -191,7 +191,8 @@ pub enum NoUnderlay {
     #[error("no link has an address")]
     NoLink,
     #[error(
-        "there is no default route to choose among {0}: set the node's address (--node-ip) or its link (--iface)"
+        "there is no default route to choose among {0}: set the node's address (--node-ip) or its link \
+         (--iface)"
     )]
     Ambiguous(String),
 }
@@ -496,7 +497,7 @@ mod tests {
     }
 
     /// Chooses among `eth0` and `eth1`; `routed` is the link of the route.
-    fn select(choice: &Choice, routed: Option<u32>) -> Result<(u32, String), String> {
+    fn select(choice: &Choice, routed: Option<u32>) -> Result<Underlay, NoUnderlay> {
         let links = [link(1, "lo"), link(2, "eth0"), link(3, "eth1")];
 
         let addresses = [
@@ -511,37 +512,45 @@ mod tests {
             addresses: &addresses,
         };
 
-        let found = candidates.choose(choice, routed);
-        found
-            .map(|u| (u.link, u.address.to_string()))
-            .map_err(|e| e.to_string())
+        candidates.choose(choice, routed)
     }
 
-    fn eth0() -> Result<(u32, String), String> {
-        Ok((2, "172.30.0.11".to_string()))
+    fn select_error(choice: &Choice, routed: Option<u32>) -> String {
+        select(choice, routed).unwrap_err().to_string()
     }
 
-    fn eth1() -> Result<(u32, String), String> {
-        Ok((3, "192.168.1.5".to_string()))
+    fn selected(index: u32, name: &str, address: &str) -> Underlay {
+        Underlay {
+            link: index,
+            name: name.to_string(),
+            address: address.parse().unwrap(),
+            mtu: 1500,
+        }
+    }
+
+    fn eth0() -> Underlay {
+        selected(2, "eth0", "172.30.0.11")
+    }
+
+    fn eth1() -> Underlay {
+        selected(3, "eth1", "192.168.1.5")
     }
 
     #[test]
     fn an_address_then_the_default_route() {
-        assert_eq!(select(&by_address("192.168.1.5"), Some(2)), eth1());
+        assert_eq!(select(&by_address("192.168.1.5"), Some(2)), Ok(eth1()));
 
-        let error = select(&by_address("10.0.0.1"), None).unwrap_err();
+        let error = select_error(&by_address("10.0.0.1"), None);
         assert!(
             error.starts_with("no link has the node's address 10.0.0.1 (--node-ip)"),
             "{error}"
         );
 
-        assert_eq!(select(&Choice::default(), Some(3)), eth1());
+        assert_eq!(select(&Choice::default(), Some(3)), Ok(eth1()));
 
-        let error = select(&Choice::default(), None).unwrap_err();
-        assert!(
-            error.contains("choose among eth0, eth1") && error.contains("--iface"),
-            "{error}"
-        );
+        let error = select_error(&Choice::default(), None);
+        assert!(error.contains("choose among eth0, eth1"), "{error}");
+        assert!(error.contains("--iface"), "{error}");
 
         let only = [link(1, "lo"), link(2, "eth0")];
         let address = Address {
@@ -613,31 +622,35 @@ mod tests {
 
     #[test]
     fn the_first_existing_interface() {
-        assert_eq!(select(&by_interface("eth0"), None), eth0());
-        assert_eq!(select(&by_interface("wlan0,192.168.1.5,eth0"), None), eth1());
-        assert_eq!(select(&by_interface("fd00::2"), None), Ok((2, "fd00::2".into())));
+        assert_eq!(select(&by_interface("eth0"), None), Ok(eth0()));
+        assert_eq!(select(&by_interface("wlan0,192.168.1.5,eth0"), None), Ok(eth1()));
         assert_eq!(
-            select(&by_interface("wlan0,10.1.1.1"), None).unwrap_err(),
-            "no link matches --iface wlan0,10.1.1.1; available: eth0 (172.30.0.11, fd00::2), eth1 (192.168.1.5)"
+            select(&by_interface("fd00::2"), None),
+            Ok(selected(2, "eth0", "fd00::2"))
+        );
+        assert_eq!(
+            select_error(&by_interface("wlan0,10.1.1.1"), None),
+            "no link matches --iface wlan0,10.1.1.1; available: eth0 (172.30.0.11, fd00::2), eth1 \
+             (192.168.1.5)"
         );
     }
 
     #[test]
     fn an_expression_or_a_route() {
-        assert_eq!(select(&by_pattern("^eth[1-9]$"), None), eth1());
-        assert_eq!(select(&by_pattern(r"^192\.168\."), None), eth1());
-        assert_eq!(select(&by_pattern(r"th\d"), None), eth0());
+        assert_eq!(select(&by_pattern("^eth[1-9]$"), None), Ok(eth1()));
+        assert_eq!(select(&by_pattern(r"^192\.168\."), None), Ok(eth1()));
+        assert_eq!(select(&by_pattern(r"th\d"), None), Ok(eth0()));
 
-        let error = select(&by_pattern("^th"), None).unwrap_err();
+        let error = select_error(&by_pattern("^th"), None);
         assert!(error.starts_with("no link matches --iface-regex ^th"), "{error}");
 
         let by_reach = Choice {
             reach: Some("192.168.7.1".parse().unwrap()),
             ..Choice::default()
         };
-        assert_eq!(select(&by_reach, Some(3)), eth1());
+        assert_eq!(select(&by_reach, Some(3)), Ok(eth1()));
 
-        let error = select(&by_reach, Some(1)).unwrap_err();
+        let error = select_error(&by_reach, Some(1));
         assert!(error.starts_with("no route to 192.168.7.1"), "{error}");
     }
 
@@ -652,9 +665,7 @@ mod tests {
         assert!("much-too-long-for-a-link".parse::<LinkSelector>().is_err());
 
         let error = "eth(".parse::<Pattern>().unwrap_err();
-        assert!(
-            error.contains("is not a regular expression") && error.contains("unclosed group"),
-            "{error}"
-        );
+        assert!(error.contains("is not a regular expression"), "{error}");
+        assert!(error.contains("unclosed group"), "{error}");
     }
 }

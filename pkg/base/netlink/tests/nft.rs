@@ -8,6 +8,7 @@
 mod chains;
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
@@ -168,7 +169,8 @@ fn a_ruleset_is_created_once_and_printed_by_nft() {
             format!("meta priority set {daddr} map @svc"),
             "meta priority vmap @dispatch".to_string(),
             format!(
-                "meta priority set none dnat {family} to {daddr} . numgen random mod 2 map @ep comment \"one of two\""
+                "meta priority set none dnat {family} to {daddr} . numgen random mod 2 map @ep comment \
+                 \"one of two\""
             ),
             format!("ct state new {daddr} @none reject with tcp reset"),
             "comment \"how many\"".to_string(),
@@ -211,6 +213,16 @@ fn a_listing_loads_again() {
         "{}",
         String::from_utf8_lossy(&loaded.stderr)
     );
+}
+
+/// An element of the map `svc`.
+#[derive(Debug, PartialEq, Eq)]
+struct ServiceElement {
+    address: IpAddr,
+    protocol: u8,
+    port: u16,
+    endpoints: u32,
+    comment: Option<String>,
 }
 
 #[test]
@@ -257,26 +269,24 @@ fn elements_are_replaced_in_one_batch_and_read_back() {
             || {},
             |e| {
                 let mut fields = Fields(e.key);
-                seen.push((
-                    fields.ip(false).unwrap().to_string(),
-                    fields.proto().unwrap(),
-                    fields.port().unwrap(),
-                    Fields(e.value.unwrap()).number().unwrap(),
-                    e.comment.map(str::to_string),
-                ));
+                seen.push(ServiceElement {
+                    address: fields.ip(false).unwrap(),
+                    protocol: fields.proto().unwrap(),
+                    port: fields.port().unwrap(),
+                    endpoints: Fields(e.value.unwrap()).number().unwrap(),
+                    comment: e.comment.map(str::to_string),
+                });
             },
         )
         .unwrap();
-    assert_eq!(
-        seen,
-        [(
-            "10.96.0.1".to_string(),
-            6,
-            443,
-            3,
-            Some("default/k:new".to_string())
-        )]
-    );
+    let expected = ServiceElement {
+        address: IpAddr::from([10, 96, 0, 1]),
+        protocol: 6,
+        port: 443,
+        endpoints: 3,
+        comment: Some("default/k:new".to_string()),
+    };
+    assert_eq!(seen, [expected]);
 
     let mut verdicts = Vec::new();
     socket
@@ -350,8 +360,8 @@ fn a_rule_that_writes_a_map_prints() {
 
         let text = listing(&ns);
         let line = format!(
-            "update @affinity {{ {family} saddr . ct original {family} daddr . meta l4proto . ct original proto-dst \
-             timeout 3h : {family} daddr . "
+            "update @affinity {{ {family} saddr . ct original {family} daddr . meta l4proto . ct original \
+             proto-dst timeout 3h : {family} daddr . "
         );
         assert!(text.contains(&line), "{line}\n{text}");
     }
@@ -437,6 +447,15 @@ fn service_key(last_octet: u8) -> Concat {
         .port(443)
 }
 
+/// Adds a service, identified by the last octet of its address.
+fn add_service(contents: &mut Contents, last_octet: u8, endpoints: u32) {
+    contents.map("svc", service_key(last_octet), Concat::new().number(endpoints));
+    let goto = Value::Verdict(Verdict::Goto("n2".into()));
+    contents
+        .0
+        .insert(("dispatch".into(), vec![last_octet, 0, 0, 0]), goto);
+}
+
 #[test]
 fn contents_are_changed_by_what_differs() {
     let ns = OwnedNetNs::unique("svcnet-nft").unwrap();
@@ -445,22 +464,20 @@ fn contents_are_changed_by_what_differs() {
     let table = ruleset.table();
     socket.ensure(&ruleset).unwrap();
 
-    let mut observed = Contents::default();
-    for (services, without_endpoints) in [
-        (vec![(1, 1), (2, 1)], vec![3]),
-        (vec![(1, 2), (3, 1)], vec![]),
-        (vec![], vec![1]),
-    ] {
-        let mut desired = Contents::default();
-        for (last, endpoints) in services {
-            desired.map("svc", service_key(last), Concat::new().number(endpoints));
-            let goto = Value::Verdict(Verdict::Goto("n2".into()));
-            desired.0.insert(("dispatch".into(), vec![last, 0, 0, 0]), goto);
-        }
-        for last in without_endpoints {
-            desired.add("none", service_key(last));
-        }
+    let mut first = Contents::default();
+    add_service(&mut first, 1, 1);
+    add_service(&mut first, 2, 1);
+    first.add("none", service_key(3));
 
+    let mut second = Contents::default();
+    add_service(&mut second, 1, 2);
+    add_service(&mut second, 3, 1);
+
+    let mut third = Contents::default();
+    third.add("none", service_key(1));
+
+    let mut observed = Contents::default();
+    for desired in [first, second, third] {
         let mut batch = Batch::new();
         for change in desired.changes_from(&observed) {
             batch.change(table, &change);

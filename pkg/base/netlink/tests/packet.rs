@@ -31,8 +31,14 @@ fn arp_frame(arp: Arp, destination: Mac) -> Vec<u8> {
     Arp { destination, ..arp }.encode().to_vec()
 }
 
-/// Both ends of a veth pair in one namespace.
-fn pair() -> (OwnedNetNs, u32, u32) {
+/// Both ends of a veth pair in one namespace, by index.
+struct Pair {
+    ns: OwnedNetNs,
+    near: u32,
+    far: u32,
+}
+
+fn pair() -> Pair {
     let ns = OwnedNetNs::unique("svcnet-pkt").unwrap();
     let mut rtnl = Rtnl::open_in(&ns).unwrap();
 
@@ -42,13 +48,13 @@ fn pair() -> (OwnedNetNs, u32, u32) {
     let near = rtnl.link("near").unwrap().unwrap().index;
     let far = rtnl.link("far").unwrap().unwrap().index;
     rtnl.change_link(far, &Change::up()).unwrap();
-    (ns, near, far)
+    Pair { ns, near, far }
 }
 
 /// What a socket on the near link receives of frames that are sent from the far one, until the last one
 /// arrives.
 fn receive(protocol: Protocol, frames: &[Vec<u8>], last: &[u8]) -> Vec<Vec<u8>> {
-    let (ns, near, far) = pair();
+    let Pair { ns, near, far } = pair();
     ns.run(|| {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -144,7 +150,7 @@ fn only_neighbour_discovery_passes_the_filter() {
 
 #[test]
 fn a_socket_survives_its_link_going_down() {
-    let (ns, near, far) = pair();
+    let Pair { ns, near, far } = pair();
     let arp = Arp::probe(Ipv4Addr::new(10, 0, 0, 7), FAR);
     ns.run(|| {
         let runtime = tokio::runtime::Builder::new_current_thread()

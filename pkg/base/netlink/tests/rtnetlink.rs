@@ -95,34 +95,23 @@ fn a_veth_pair_is_plugged_in_with_its_peer_in_another_namespace() {
 
     rt.add_veth(near, far, Some(1450)).unwrap();
     let veth = rt.link("veth0").unwrap().unwrap();
-    assert_eq!(
-        (veth.kind, veth.master, veth.mtu, veth.up),
-        (Kind::Veth, Some(bridge), 1450, true)
-    );
+    assert_eq!(veth.kind, Kind::Veth);
+    assert_eq!(veth.master, Some(bridge));
+    assert_eq!(veth.mtu, 1450);
+    assert!(veth.up);
 
-    rt.set_port(
-        veth.index,
-        Port {
-            isolated: true,
-            hairpin: false,
-        },
-    )
-    .unwrap();
-    assert_eq!(
-        rt.link_at(veth.index).unwrap().unwrap().port,
-        Some(Port {
-            isolated: true,
-            hairpin: false
-        })
-    );
+    let isolated = Port {
+        isolated: true,
+        hairpin: false,
+    };
+    rt.set_port(veth.index, isolated).unwrap();
+    assert_eq!(rt.link_at(veth.index).unwrap().unwrap().port, Some(isolated));
     let output = json(&node, "ip", "-j -d link show dev veth0");
     assert_eq!(output[0]["linkinfo"]["info_slave_data"]["isolated"], true);
 
     let output = json(&pod, "ip", "-j link show dev eth0");
-    assert_eq!(
-        (output[0]["address"].as_str(), output[0]["mtu"].as_u64()),
-        (Some("0a:58:0a:f4:01:02"), Some(1450))
-    );
+    assert_eq!(output[0]["address"].as_str(), Some("0a:58:0a:f4:01:02"));
+    assert_eq!(output[0]["mtu"].as_u64(), Some(1450));
 
     let error = rt.add_veth(end("veth0"), end("x"), None).unwrap_err();
     assert!(error.is_exists(), "{error}");
@@ -140,8 +129,16 @@ fn a_veth_pair_is_plugged_in_with_its_peer_in_another_namespace() {
     assert_eq!(remaining, ["lo"]);
 }
 
-/// The same with a VXLAN link `svcnet.1` on a veth.
-fn with_vxlan() -> (OwnedNetNs, Rtnl, u32, u32) {
+struct VxlanNode {
+    ns: OwnedNetNs,
+    rt: Rtnl,
+    bridge: u32,
+    /// The index of the VXLAN link.
+    link: u32,
+}
+
+/// Like [`with_bridge`], with a VXLAN link `svcnet.1` on a veth.
+fn with_vxlan() -> VxlanNode {
     let (ns, mut rt, bridge) = with_bridge();
     rt.add_veth(end("under"), end("other"), None).unwrap();
     let under = rt.link("under").unwrap().unwrap().index;
@@ -162,14 +159,25 @@ fn with_vxlan() -> (OwnedNetNs, Rtnl, u32, u32) {
     rt.add_vxlan("svcnet.1", &vxlan, Some([2, 1, 1, 1, 1, 1]), 1450)
         .unwrap();
     let link = rt.link("svcnet.1").unwrap().unwrap();
-    assert_eq!((link.kind, link.mtu), (Kind::Vxlan(vxlan), 1450));
+    assert_eq!(link.kind, Kind::Vxlan(vxlan));
+    assert_eq!(link.mtu, 1450);
 
-    (ns, rt, bridge, link.index)
+    VxlanNode {
+        ns,
+        rt,
+        bridge,
+        link: link.index,
+    }
 }
 
 #[test]
 fn routes_read_back_as_set() {
-    let (node, mut rt, bridge, link) = with_vxlan();
+    let VxlanNode {
+        ns: node,
+        mut rt,
+        bridge,
+        link,
+    } = with_vxlan();
     let route = Route::via(
         "10.244.2.0/24".parse().unwrap(),
         "10.244.2.0".parse().unwrap(),
@@ -201,7 +209,8 @@ fn routes_read_back_as_set() {
     assert_eq!(output[0]["flags"], serde_json::json!(["onlink"]));
 
     let to = rt.route_to("10.244.2.9".parse().unwrap()).unwrap().unwrap();
-    assert_eq!((to.link, to.gateway), (link, Some("10.244.2.0".parse().unwrap())));
+    assert_eq!(to.link, link);
+    assert_eq!(to.gateway, Some("10.244.2.0".parse().unwrap()));
     assert_eq!(rt.route_to("8.8.8.8".parse().unwrap()).unwrap(), None);
 
     rt.delete_route(route).unwrap();
@@ -211,7 +220,12 @@ fn routes_read_back_as_set() {
 
 #[test]
 fn neighbours_and_forwarding_entries_read_back_as_set() {
-    let (_node, mut rt, _bridge, link) = with_vxlan();
+    let VxlanNode {
+        ns: _node,
+        mut rt,
+        link,
+        ..
+    } = with_vxlan();
     let mac = [2, 2, 2, 2, 2, 2];
     let neighbour = Neighbour {
         link,
@@ -235,7 +249,8 @@ fn neighbours_and_forwarding_entries_read_back_as_set() {
     rt.delete_fdb(entry).unwrap();
     rt.delete_neighbour(neighbour).unwrap();
     rt.delete_neighbour(neighbour).unwrap();
-    assert!(rt.fdb(link).unwrap().is_empty() && rt.neighbours(link).unwrap().is_empty());
+    assert!(rt.fdb(link).unwrap().is_empty());
+    assert!(rt.neighbours(link).unwrap().is_empty());
 }
 
 #[test]
@@ -252,10 +267,8 @@ fn a_refusal_names_operation_object_and_reason() {
 
     let error = rt.replace_route(invalid).unwrap_err().to_string();
     let expected = format!("set route 10.9.0.0/16 via 10.8.0.1 dev #{bridge}: ");
-    assert!(
-        error.starts_with(&expected) && error.contains("Nexthop has invalid gateway"),
-        "{error}"
-    );
+    assert!(error.starts_with(&expected), "{error}");
+    assert!(error.contains("Nexthop has invalid gateway"), "{error}");
 
     assert_eq!(rt.link("nosuch").unwrap(), None);
     let gone = rt.change_link(4711, &Change::up()).unwrap_err();
@@ -354,12 +367,8 @@ fn changes_by_other_programs_are_reported() {
     );
 
     let neighbour: IpAddr = "10.244.1.9".parse().unwrap();
-    assert!(
-        events.iter().any(
-            |e| matches!(e, Event::Neighbour(ChangeKind::Set, l, a, Some(_)) if (*l, *a) == (bridge, neighbour))
-        ),
-        "{events:?}"
-    );
+    let added = Event::Neighbour(ChangeKind::Set, bridge, neighbour, Some([2, 0, 0, 0, 0, 9]));
+    assert!(events.contains(&added), "{events:?}");
     assert!(
         events.contains(&Event::Neighbour(ChangeKind::Deleted, bridge, neighbour, None)),
         "{events:?}"
@@ -530,7 +539,8 @@ fn dummy_links_are_created_or_reported_as_unsupported() {
         Ok(()) => {
             let link = rt.link("vip0").unwrap().expect("the link");
             assert_eq!(link.kind, Kind::Other("dummy".into()));
-            assert!(link.no_arp && !link.up, "{link:?}");
+            assert!(link.no_arp, "{link:?}");
+            assert!(!link.up, "{link:?}");
             assert!(rt.add_dummy("vip0").unwrap_err().is_exists());
         }
         // Not every kernel has them.
@@ -561,7 +571,8 @@ fn the_kernel_reports_the_route_of_a_packet() {
         let RouteLookup::Along(route) = rt.lookup_route(packet).unwrap() else {
             panic!("{packet}");
         };
-        assert_eq!((route.gateway, route.link), (Some(ip("10.244.1.9")), bridge));
+        assert_eq!(route.gateway, Some(ip("10.244.1.9")));
+        assert_eq!(route.link, bridge);
     }
 
     run(&ns, "ip", "route add blackhole 10.244.3.0/24");
@@ -629,10 +640,8 @@ fn links_are_slowed_down_both_ways() {
         rt.limit_link(near, bucket).unwrap();
         let qdiscs = rt.qdiscs(near).unwrap();
         let root: Vec<_> = qdiscs.iter().filter(|q| q.root).collect();
-        assert_eq!(
-            (root[0].kind.as_str(), root[0].rate_bytes),
-            ("tbf", Some(rate_bytes))
-        );
+        assert_eq!(root[0].kind.as_str(), "tbf");
+        assert_eq!(root[0].rate_bytes, Some(rate_bytes));
     }
 
     rt.redirect_ingress(near, ifb).unwrap();

@@ -18,8 +18,8 @@ const CTA_PROTOINFO_TCP_FLAGS_REPLY: u16 = 5;
 const BE_LIBERAL: u8 = 0x08;
 /// `IP_CT_TCP_FLAG_DATA_UNACKNOWLEDGED`: shortens the timeout until conntrack sees the acknowledgement.
 const DATA_UNACKNOWLEDGED: u8 = 0x10;
-/// `IP_CT_TCP_FLAG_MAXACK_SET`: rejects resets that precede the last acknowledgement that conntrack saw. After
-/// 2 GiB, valid ones appear to do so.
+/// `IP_CT_TCP_FLAG_MAXACK_SET`: rejects resets that precede the last acknowledgement that conntrack saw.
+/// After 2 GiB, valid ones appear to do so.
 const MAXACK_SET: u8 = 0x20;
 
 /// `TCP_CONNTRACK_FIN_WAIT` and `TCP_CONNTRACK_CLOSE_WAIT`: one side has closed the connection.
@@ -128,8 +128,8 @@ pub fn find(socket: &mut Socket, tuple: &Tuple) -> Result<Option<Entry>, Error> 
     }
 }
 
-/// Makes conntrack tolerate the packets that it missed. With `seconds`, also records that packets have passed.
-/// Returns whether the entry still exists.
+/// Makes conntrack tolerate the packets that it missed. With `seconds`, also records that packets have
+/// passed. Returns whether the entry still exists.
 pub fn update(socket: &mut Socket, entry: &Entry, seconds: Option<u32>) -> Result<bool, Error> {
     let family = Family::of(entry.original.source.ip()).number();
 
@@ -172,7 +172,7 @@ pub fn release(socket: &mut Socket, tuple: &Tuple) -> Result<Option<Entry>, Erro
     let seconds = match entry.tcp_state {
         Some(TCP_ESTABLISHED) => {
             let exists = update(socket, &entry, None)?;
-            return Ok(exists.then_some(entry));
+            return Ok(if exists { Some(entry) } else { None });
         }
         // The acknowledgement of the first FIN may have bypassed conntrack. It would have set the timeout for
         // half-closed connections, which is an hour on a node.

@@ -272,6 +272,7 @@ pub(super) fn read_service(body: &[u8]) -> Option<Service> {
         Family::Ip6 => u32::from_ne_bytes(netmask.try_into().ok()?),
     };
 
+    let is_persistent = flags & PERSISTENT != 0;
     let persistence = Persistence {
         seconds: values.host32(service::TIMEOUT)?,
         prefix: u8::try_from(prefix).ok()?,
@@ -281,7 +282,7 @@ pub(super) fn read_service(body: &[u8]) -> Option<Service> {
         identity,
         scheduler: text(values.0.find(service::SCHED_NAME)?).to_string().into(),
         flags: Flags(flags & Flags::SETTABLE),
-        persistence: (flags & PERSISTENT != 0).then_some(persistence),
+        persistence: if is_persistent { Some(persistence) } else { None },
     })
 }
 

@@ -159,11 +159,17 @@ proptest! {
         identity in identities(),
         address in any::<SocketAddr>(),
         weight in any::<u32>(),
-        thresholds in any::<(u32, u32)>(),
+        upper in any::<u32>(),
+        lower in any::<u32>(),
     ) {
         // Addresses in a message have no scope and flow.
         let address = SocketAddr::new(address.ip(), address.port());
-        let destination = Destination { weight, upper: thresholds.0, lower: thresholds.1, ..Destination::masquerade(address, 0) };
+        let destination = Destination {
+            weight,
+            upper,
+            lower,
+            ..Destination::masquerade(address, 0)
+        };
 
         let message = op(1, &Operation::AddDestination(identity, destination), 0);
         let read = read_destination(&message[HEADERS..], Family::Ip);

@@ -124,10 +124,9 @@ mod tests {
 
             let mut fields = Fields(key.as_bytes());
             assert_eq!(fields.ip(address.is_ipv6()), Some(address));
-            assert_eq!(
-                (fields.proto(), fields.port(), fields.number()),
-                (Some(6), Some(443), Some(7))
-            );
+            assert_eq!(fields.proto(), Some(6));
+            assert_eq!(fields.port(), Some(443));
+            assert_eq!(fields.number(), Some(7));
             assert_eq!(fields.number(), None);
         }
     }

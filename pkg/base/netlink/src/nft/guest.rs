@@ -23,8 +23,8 @@ pub struct GuestChain {
     pub rules: Vec<Rule>,
 }
 
-fn jumps_to(rule: &ObservedRule, chain: &str) -> bool {
-    listing::target(&rule.text()) == Some(chain)
+fn jump_target(rule: &ObservedRule) -> Option<String> {
+    listing::jump_target(rule.family, &rule.expressions)
 }
 
 impl Socket {
@@ -49,7 +49,9 @@ impl Socket {
 
     fn has_jump(&mut self, guest: &GuestChain) -> Result<bool, Error> {
         let rules = self.rules_in(&guest.table, Some(guest.from))?;
-        Ok(rules.iter().any(|rule| jumps_to(rule, guest.name)))
+        Ok(rules
+            .iter()
+            .any(|rule| jump_target(rule).as_deref() == Some(guest.name)))
     }
 
     /// Creates or corrects the chain, and inserts a jump at the top of the base chain unless it has one.
@@ -105,9 +107,8 @@ impl Socket {
 
         let mut batch = Batch::new();
         for rule in self.rules(table)? {
-            let text = rule.text();
-            let target = listing::target(&text);
-            if !chains.contains(&rule.chain) && target.is_some_and(|target| chains.contains(target)) {
+            let target = jump_target(&rule);
+            if !chains.contains(&rule.chain) && target.is_some_and(|target| chains.contains(&target)) {
                 batch.delete_rule(table, &rule.chain, rule.handle);
             }
         }

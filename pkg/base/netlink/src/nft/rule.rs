@@ -60,7 +60,7 @@ impl Rule {
 
     /// Whether it jumps or goes to a chain.
     pub fn jumps_to(&self, chain: &str) -> bool {
-        listing::target(&listing::rule_text(NfFamily::IP, &self.exprs)) == Some(chain)
+        listing::jump_target(NfFamily::IP, &self.exprs).as_deref() == Some(chain)
     }
 
     /// Loads a concatenation, as the key of a lookup.

@@ -13,7 +13,7 @@ use nix::errno::Errno;
 use super::batch::{self, Batch, Message, SUBSYSTEM, request};
 use super::uapi::*;
 use crate::attr::Reader;
-use crate::exchange::{Exchange, Failure, RawMessage, messages};
+use crate::exchange::{Exchange, Failure, RawMessage, detail_suffix, messages};
 
 /// The maximum number of attempts at an interrupted dump or a busy commit.
 const ATTEMPTS_MAX: u32 = 20;
@@ -28,7 +28,7 @@ pub enum Error {
     #[error("receive from nf_tables: {0}")]
     Receive(#[source] io::Error),
     /// The kernel rejected a message, and with it the whole batch.
-    #[error("nf_tables refused to {what}: {errno}{}", detail.as_ref().map(|d| format!(" ({d})")).unwrap_or_default())]
+    #[error("nf_tables refused to {what}: {errno}{}", detail_suffix(detail.as_deref()))]
     Refused {
         /// The rejected message, as in `add elements to ip svcnet services`.
         what: String,

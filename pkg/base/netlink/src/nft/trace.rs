@@ -151,11 +151,10 @@ mod tests {
         ];
 
         let found = packet(&header, &[0x1f, 0x90, 0, 53, 0, 0]).unwrap();
-        assert_eq!(
-            (found.from.to_string(), found.to.to_string()),
-            ("10.244.1.2".into(), "10.244.2.3".into())
-        );
-        assert_eq!((found.protocol, found.ports), (17, Some((8080, 53))));
+        assert_eq!(found.from, IpAddr::from([10, 244, 1, 2]));
+        assert_eq!(found.to, IpAddr::from([10, 244, 2, 3]));
+        assert_eq!(found.protocol, 17);
+        assert_eq!(found.ports, Some((8080, 53)));
 
         header.truncate(19);
         assert_eq!(packet(&header, &[]), None);

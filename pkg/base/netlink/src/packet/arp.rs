@@ -151,21 +151,33 @@ mod tests {
         };
 
         let reply = request.answer(MAC);
-        assert_eq!((reply.destination, reply.target_mac), (requester, requester));
-        assert_eq!((reply.sender, reply.sender_mac), (request.target, MAC));
+        assert_eq!(reply.destination, requester);
+        assert_eq!(reply.target_mac, requester);
+        assert_eq!(reply.sender, request.target);
+        assert_eq!(reply.sender_mac, MAC);
         assert_eq!(reply.target, request.sender);
     }
 
     proptest! {
         #[test]
         fn frames_survive_the_wire_and_noise_does_not_panic(
-            sender: u32, target: u32, reply: bool, sender_mac: Mac, target_mac: Mac, destination: Mac,
-            noise in proptest::collection::vec(any::<u8>(), 0..64), length in 0usize..FRAME_LENGTH,
+            sender: u32,
+            target: u32,
+            reply: bool,
+            sender_mac: Mac,
+            target_mac: Mac,
+            destination: Mac,
+            noise in proptest::collection::vec(any::<u8>(), 0..64),
+            length in 0usize..FRAME_LENGTH,
         ) {
             let operation = if reply { Operation::Reply } else { Operation::Request };
             let arp = Arp {
-                destination, operation, sender_mac, target_mac,
-                sender: sender.into(), target: target.into(),
+                destination,
+                operation,
+                sender_mac,
+                target_mac,
+                sender: sender.into(),
+                target: target.into(),
             };
 
             prop_assert_eq!(Arp::parse(&arp.encode()), Some(arp));

@@ -211,7 +211,8 @@ mod tests {
         let ends = ("10.244.1.0".parse().unwrap(), "10.244.2.0".parse().unwrap());
         let bytes = packet(&request(7, *b"12345678", 100, ends), ends);
         assert_eq!(bytes.len(), 120);
-        assert_eq!((checksum(&[&bytes[..20]]), checksum(&[&bytes[20..]])), (0, 0));
+        assert_eq!(checksum(&[&bytes[..20]]), 0);
+        assert_eq!(checksum(&[&bytes[20..]]), 0);
     }
 
     async fn check_echo(loopback: IpAddr) {

@@ -201,7 +201,7 @@ mod tests {
     #[test]
     fn multicast_groups_have_ethernet_addresses() {
         let group = solicited_node(address());
-        assert_eq!(group.to_string(), "ff02::1:ff12:3456");
+        assert_eq!(group, "ff02::1:ff12:3456".parse::<Ipv6Addr>().unwrap());
         assert_eq!(multicast_mac(group), [0x33, 0x33, 0xff, 0x12, 0x34, 0x56]);
     }
 
@@ -224,9 +224,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn frames_survive_the_wire(target: u128, source_address: u128, mac: Mac, length in 0usize..78, at in 14usize..78) {
+        fn frames_survive_the_wire(
+            target: u128,
+            source_address: u128,
+            mac: Mac,
+            length in 0usize..78,
+            at in 14usize..78,
+        ) {
             let probe = Ndp::probe(target.into(), mac);
-            let solicitation = Ndp { source: source_address.into(), link_address: Some(mac), ..probe };
+            let solicitation = Ndp {
+                source: source_address.into(),
+                link_address: Some(mac),
+                ..probe
+            };
 
             for ndp in [probe, solicitation, solicitation.answer(MAC), Ndp::unsolicited(target.into(), MAC)] {
                 let mut frame = ndp.encode();

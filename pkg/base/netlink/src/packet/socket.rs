@@ -42,7 +42,8 @@ impl LinkSocket {
         Self::open_filtered(index, protocol.ethertype(), &protocol.filter())
     }
 
-    /// Like [`open`](Self::open), for all frames of another protocol that are addressed to this host or broadcast.
+    /// Like [`open`](Self::open), for all frames of another protocol that are addressed to this host or
+    /// broadcast.
     pub fn open_ethertype(index: u32, ethertype: u16) -> Result<Self, Error> {
         Self::open_filtered(index, ethertype, &filter(PACKET_BROADCAST, &[]))
     }

@@ -15,8 +15,8 @@ mod set;
 mod text;
 
 use nftables::expr::Expression;
-use nftables::schema;
 use nftables::types::{NfChainPolicy, NfChainType, NfFamily, NfHook};
+use nftables::{schema, stmt};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -129,11 +129,16 @@ pub(super) fn rule_text(family: NfFamily, expressions: &[u8]) -> String {
         .join(" ")
 }
 
-/// The chain that a rule with this text jumps or goes to.
-pub(super) fn target(text: &str) -> Option<&str> {
-    let (before, chain) = text.rsplit_once(' ')?;
-    match before.rsplit(' ').next()? {
-        "jump" | "goto" => Some(chain),
+/// The chain that a rule jumps or goes to.
+pub(super) fn jump_target(family: NfFamily, expressions: &[u8]) -> Option<String> {
+    let last = rule::statements(family, expressions)
+        .into_iter()
+        .rfind(|statement| !statement.is_counter())?;
+
+    match last {
+        Statement::Known(stmt::Statement::Jump(to) | stmt::Statement::Goto(to)) => {
+            Some(to.target.into_owned())
+        }
         _ => None,
     }
 }

@@ -13,7 +13,6 @@ use nftables::stmt::{
 };
 use nftables::types::{NfFamily, RejectCode};
 use serde::Serialize;
-use serde_json::json;
 
 use super::super::dump::ObservedRule;
 use super::super::expr::{REG_VERDICT, header, meta};
@@ -66,6 +65,20 @@ pub(super) enum OtherStatement {
         elem: Element,
         set: String,
     },
+    /// An extension of iptables, or an unknown expression.
+    Xt {
+        #[serde(rename = "type")]
+        kind: ExtensionKind,
+        name: Option<String>,
+    },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum ExtensionKind {
+    Match,
+    Target,
+    Expression,
 }
 
 impl Rule {
@@ -415,12 +428,17 @@ fn statement(family: Family, name: &str, body: &Reader<'_>, registers: &mut Regi
             packets: counter_value(body, NFTA_COUNTER_PACKETS),
             bytes: counter_value(body, NFTA_COUNTER_BYTES),
         }))),
-        // An extension of iptables.
-        "match" | "target" => S::XT(Some(json!({ "type": name, "name": body.text(NFTA_MATCH_NAME) }))),
-        other => S::XT(Some(json!({ "type": "expression", "name": other }))),
+        "match" => return Some(extension(ExtensionKind::Match, body.text(NFTA_MATCH_NAME))),
+        "target" => return Some(extension(ExtensionKind::Target, body.text(NFTA_MATCH_NAME))),
+        other => return Some(extension(ExtensionKind::Expression, Some(other))),
     };
 
     Some(Statement::Known(known))
+}
+
+fn extension(kind: ExtensionKind, name: Option<&str>) -> Statement {
+    let name = name.map(str::to_string);
+    Statement::Other(OtherStatement::Xt { kind, name })
 }
 
 fn counter_value(body: &Reader<'_>, kind: u16) -> Option<usize> {
@@ -619,7 +637,22 @@ fn update(body: &Reader<'_>, registers: &Registers) -> Option<Statement> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    #[test]
+    fn extensions_are_printed_by_name() {
+        let comment = extension(ExtensionKind::Match, Some("comment"));
+        assert_eq!(comment.to_string(), r#"xt match "comment""#);
+        assert_eq!(
+            json!(comment),
+            json!({"xt": {"type": "match", "name": "comment"}})
+        );
+
+        let unknown = extension(ExtensionKind::Expression, Some("exthdr"));
+        assert_eq!(unknown.to_string(), "(exthdr expression)");
+    }
 
     #[test]
     fn an_impossible_payload_is_printed_too() {

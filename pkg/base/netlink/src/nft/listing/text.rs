@@ -7,10 +7,10 @@ use nftables::expr::{
 };
 use nftables::stmt::{self, Counter, Mangle, Match, NAT, Operator, Reject, RejectType, VerdictMap};
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::Listing;
-use super::rule::{OtherStatement, Rule, Statement};
+use super::rule::{ExtensionKind, OtherStatement, Rule, Statement};
 use super::set::{Details, Element, MapValue, Set};
 
 impl Display for Listing {
@@ -137,6 +137,11 @@ impl Display for Statement {
             Self::Other(OtherStatement::Map { op, elem, data, map }) => {
                 write!(f, "{op} {map} {{ {elem} : {} }}", expression(data))
             }
+            Self::Other(OtherStatement::Xt { kind, name }) => match kind {
+                ExtensionKind::Match => write!(f, "xt match {}", json!(name)),
+                ExtensionKind::Target => write!(f, "xt target {}", json!(name)),
+                ExtensionKind::Expression => write!(f, "({} expression)", json_text(name)),
+            },
         }
     }
 }
@@ -193,21 +198,8 @@ fn statement(statement: &stmt::Statement<'_>) -> String {
             let bytes = counter.bytes.unwrap_or_default();
             format!("counter packets {packets} bytes {bytes}")
         }
-        S::XT(Some(extension)) => extension_text(extension),
         // `rule.rs` produces no other variants.
         other => json_text(other),
-    }
-}
-
-/// Prints an extension of iptables or an unknown expression, for which the `nftables` crate has no type.
-fn extension_text(extension: &Value) -> String {
-    let kind = extension.get("type").unwrap_or(&Value::Null);
-    let name = extension.get("name").unwrap_or(&Value::Null);
-
-    if kind == "expression" {
-        format!("({} expression)", json_text(name))
-    } else {
-        format!("xt {} {name}", json_text(kind))
     }
 }
 
