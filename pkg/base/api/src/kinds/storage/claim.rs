@@ -4,7 +4,7 @@ use serde_json::{Map, Value, json};
 
 use super::{
     ATTRIBUTES_CLASS, VOLUME_MODE, data_source, is_negative, is_zero, short_access_modes,
-    validate_access_modes, validate_mode_and_class, validate_size,
+    validate_access_modes, validate_mode_and_class, validate_size, without_zeros,
 };
 use crate::columns::{AGE, NAME, column};
 use crate::field::{FieldError, FieldPath};
@@ -140,7 +140,12 @@ fn default_nested(claim: &mut Map<String, Value>, part: &str, field: &str, value
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
-    let mut errors = validate_spec(&Field::of(new, "spec"));
+    // An earlier release may have stored an invalid data source in one field. An update copies it to the
+    // other field, so the errors of both must count as preexisting.
+    let mut spec = new["spec"].clone();
+    data_source::mirror(&mut spec);
+
+    let mut errors = validate_spec(&Field::new(FieldPath::new("spec"), &spec));
     errors.extend(validate_status(&Field::of(new, "status")));
     if let Some(old) = old {
         errors.extend(validate_change(new, old));
@@ -229,6 +234,13 @@ fn immutable_fields(spec: &Value, old: &Value, sets_class: bool) -> Value {
             fields.remove("volumeName");
         }
         fields.retain(|_, value| !value.is_null());
+
+        // A Go client that writes a claim back omits the empty maps and lists in these fields.
+        for name in ["resources", "selector"] {
+            if let Some(value) = fields.get_mut(name) {
+                *value = without_zeros(value);
+            }
+        }
     }
 
     spec
@@ -370,6 +382,41 @@ mod tests {
             assert_eq!(new["spec"]["dataSource"], new["spec"]["dataSourceRef"]);
             assert_eq!(validate(&new, Some(&old)), []);
         }
+    }
+
+    #[test]
+    fn a_claim_of_an_earlier_release_with_an_invalid_data_source_can_be_updated() {
+        let mut old = claim(None);
+        default(&mut old, None);
+        old["metadata"] = json!({"name": "a", "namespace": "default"});
+        old["spec"]["dataSource"] = json!({"kind": "VolumeSnapshot", "name": "b"});
+        assert_ne!(KIND.validate(&old, None), []);
+
+        let mut new = old.clone();
+        default(&mut new, Some(&old));
+        assert_eq!(KIND.validate(&new, Some(&old)), []);
+    }
+
+    #[test]
+    fn a_go_client_does_not_change_a_claim_by_omitting_empty_maps() {
+        let mut stored = claim(None);
+        stored["spec"]["selector"] = json!({"matchLabels": {}});
+        stored["spec"]["resources"]["limits"] = json!({});
+
+        let mut written = claim(None);
+        written["spec"]["selector"] = json!({});
+        assert_eq!(validate(&written, Some(&stored)), []);
+
+        written["spec"]["selector"] = json!({"matchLabels": {"disk": ""}});
+        assert_eq!(validate(&written, Some(&stored)).len(), 1);
+    }
+
+    #[test]
+    fn the_exclusive_access_mode_may_be_repeated() {
+        let mut new = claim(None);
+        new["spec"]["accessModes"] = json!(["ReadWriteOncePod", "ReadWriteOncePod"]);
+
+        assert_eq!(validate(&new, None), []);
     }
 
     #[test]

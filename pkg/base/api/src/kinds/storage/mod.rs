@@ -27,6 +27,9 @@ const ACCESS_MODES: [(&str, &str); 4] = [
     ("ReadWriteOncePod", "RWOP"),
 ];
 
+/// Maps with user-defined keys. Go keeps their entries, even those with an empty value.
+const MAPS: [&str; 3] = ["matchLabels", "options", "volumeAttributes"];
+
 const ATTRIBUTES_CLASS: Column = column(
     "VolumeAttributesClass",
     "VolumeAttributesClass of the volume",
@@ -64,7 +67,10 @@ fn validate_access_modes(modes: &Field<'_>) -> Vec<FieldError> {
         .collect();
 
     let is_exclusive = modes.items().any(|mode| mode.text() == "ReadWriteOncePod");
-    if is_exclusive && modes.items().count() > 1 {
+    let has_other = modes
+        .items()
+        .any(|mode| mode.text() != "ReadWriteOncePod" && known.contains(&mode.text()));
+    if is_exclusive && has_other {
         errors.push(modes.forbidden("may not use ReadWriteOncePod with other access modes"));
     }
 
@@ -121,7 +127,11 @@ fn without_zeros(value: &Value) -> Value {
         Value::Object(fields) => {
             let mut kept = Map::new();
             for (name, field) in fields {
-                let field = without_zeros(field);
+                let field = if MAPS.contains(&name.as_str()) {
+                    field.clone()
+                } else {
+                    without_zeros(field)
+                };
                 if !is_zero(&field) {
                     kept.insert(name.clone(), field);
                 }

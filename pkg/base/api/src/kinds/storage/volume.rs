@@ -165,7 +165,6 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 /// Validates the `inlineVolumeSpec` of a VolumeAttachment, which describes a volume without a PersistentVolume.
 pub(super) fn validate_inline_spec(spec: &Field<'_>) -> Vec<FieldError> {
     let mut errors = validate_modes_and_source(spec);
-    errors.extend(validate_attributes_class(spec));
 
     let source = spec.get("csi");
     if !source.is_set() {
@@ -379,6 +378,15 @@ mod tests {
         assert!(has_same_source(&stored, &written));
 
         written["csi"]["readOnly"] = json!(true);
+        assert!(!has_same_source(&written, &stored));
+    }
+
+    #[test]
+    fn an_attribute_with_an_empty_value_is_part_of_the_source() {
+        let stored = json!({"csi": {"driver": "d", "volumeHandle": "h"}});
+        let mut written = stored.clone();
+        written["csi"]["volumeAttributes"] = json!({"a": ""});
+
         assert!(!has_same_source(&written, &stored));
     }
 
