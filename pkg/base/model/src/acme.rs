@@ -1,7 +1,7 @@
 //! Names shared by the ACME controller and the nodes' ingresses.
 //!
-//! The controller publishes pending HTTP-01 challenges (RFC 8555, section 8.3) in a ConfigMap in the ingress's
-//! namespace, which every ingress watches. So any node can answer the CA.
+//! The controller publishes pending HTTP-01 challenges (RFC 8555, section 8.3) in a ConfigMap in the
+//! ingress's namespace, which every ingress watches. So any node can answer the CA.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 

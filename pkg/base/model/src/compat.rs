@@ -3,7 +3,26 @@
 
 #![allow(deprecated)]
 
+use std::net::IpAddr;
+
+use k8s_openapi::api::core::v1::Service;
+
 use crate::metallb::NamespaceEffect;
+use crate::metallb::layer2::{Advertisement, Announcing, Labels, Unadvertised};
+
+impl Advertisement {
+    #[deprecated = "renamed to `selects_node`"]
+    pub fn takes(&self, node: &Labels) -> bool {
+        self.selects_node(node)
+    }
+}
+
+impl Announcing {
+    #[deprecated = "renamed to `first_unadvertised`"]
+    pub fn omits(&self, service: &Service) -> Option<(IpAddr, Unadvertised)> {
+        self.first_unadvertised(service)
+    }
+}
 
 impl crate::metallb::Rank {
     #[deprecated = "renamed to `namespace_effect`"]

@@ -5,7 +5,7 @@ use std::fmt::{self, Write as _};
 use serde_json::{Value, json};
 
 /// Prints as `spec.ports[0].nodePort`.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct FieldPath(String);
 
 impl FieldPath {
@@ -47,7 +47,7 @@ impl fmt::Display for FieldPath {
 
 /// The type of an error, with the value as the client sent it. kube-apiserver prints structs in Go's syntax
 /// (`%#v`).
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Problem {
     Invalid(Value),
     InvalidStruct(String),
@@ -65,7 +65,7 @@ pub enum Problem {
     TooMany(usize, usize),
 }
 
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct FieldError {
     pub path: FieldPath,
     pub problem: Problem,
@@ -73,8 +73,8 @@ pub struct FieldError {
     pub detail: String,
 }
 
-/// Identifies the errors of [`FieldError::type_invalid`]. [`Problem`] is exhaustive, so it cannot get a variant
-/// for them.
+/// Identifies the errors of [`FieldError::type_invalid`]. [`Problem`] is exhaustive, so it cannot get a
+/// variant for them.
 const TYPE_INVALID: &str = " in body must be of type ";
 
 impl FieldError {
@@ -96,8 +96,8 @@ impl FieldError {
         Self::new(path, Problem::InvalidStruct(value.into()), detail)
     }
 
-    /// `PATH: Invalid value: ACTUAL: NAME in body must be of type EXPECTED: ACTUAL`, for a value that does not have
-    /// the type or format of its OpenAPI schema. `actual` is already quoted.
+    /// `PATH: Invalid value: ACTUAL: NAME in body must be of type EXPECTED: ACTUAL`, for a value that does
+    /// not have the type or format of its OpenAPI schema. `actual` is already quoted.
     pub fn type_invalid(path: FieldPath, name: &str, expected: &str, actual: &str) -> Self {
         Self::invalid_struct(path, actual, format!("{name}{TYPE_INVALID}{expected}: {actual}"))
     }

@@ -75,32 +75,56 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_grant_opens_its_own_namespace_to_what_it_names() {
+    const WEB: Reference<'static> = Reference {
+        from_kind: "HTTPRoute",
+        from_namespace: "a",
+        kind: "Service",
+        namespace: "b",
+        name: "web",
+    };
+
+    /// Checks a reference against a grant in the namespace `b`.
+    fn is_permitted(reference: Reference<'_>) -> bool {
         let grant = json!({
             "from": [{"group": GROUP, "kind": "HTTPRoute", "namespace": "a"}],
-            "to": [{"group": "", "kind": "Service", "name": "web"}, {"group": "", "kind": "Secret"}],
+            "to": [
+                {"group": "", "kind": "Service", "name": "web"},
+                {"group": "", "kind": "Secret"},
+            ],
         });
-        let permitted = |from_kind, from_namespace, kind, namespace, name| {
-            let reference = Reference {
-                from_kind,
-                from_namespace,
-                kind,
-                namespace,
-                name,
-            };
-            reference.is_permitted([("b", &grant)].into_iter())
-        };
+        reference.is_permitted([("b", &grant)].into_iter())
+    }
 
-        assert!(permitted("HTTPRoute", "a", "Service", "b", "web"));
-        assert!(permitted("HTTPRoute", "a", "Secret", "b", "any"));
-        assert!(permitted("HTTPRoute", "c", "Service", "c", "own"));
-        assert!(!permitted("HTTPRoute", "a", "Service", "b", "other"));
-        assert!(!permitted("HTTPRoute", "c", "Service", "b", "web"));
+    #[test]
+    fn a_grant_opens_its_own_namespace_to_what_it_names() {
+        assert!(is_permitted(WEB));
+        assert!(is_permitted(Reference {
+            kind: "Secret",
+            name: "any",
+            ..WEB
+        }));
+        assert!(is_permitted(Reference {
+            from_namespace: "c",
+            namespace: "c",
+            name: "own",
+            ..WEB
+        }));
+
+        assert!(!is_permitted(Reference { name: "other", ..WEB }));
+        assert!(!is_permitted(Reference {
+            from_namespace: "c",
+            ..WEB
+        }));
         assert!(
-            !permitted("HTTPRoute", "a", "Service", "c", "web"),
+            !is_permitted(Reference {
+                namespace: "c",
+                ..WEB
+            }),
             "a grant opens no other namespace"
         );
-        assert!(!permitted("GRPCRoute", "a", "Service", "b", "web"));
+        assert!(!is_permitted(Reference {
+            from_kind: "GRPCRoute",
+            ..WEB
+        }));
     }
 }

@@ -129,9 +129,13 @@ mod tests {
         let body =
             br#"{"a": 1, "spec": {"ports": [{"port": 1, "port": 2}], "x": null, "y": -1, "z": 1.5}, "a": 2}"#;
         let (value, duplicates) = decode(body).unwrap();
+
         assert_eq!(
             value,
-            json!({"a": 2, "spec": {"ports": [{"port": 2}], "x": null, "y": -1, "z": 1.5}})
+            json!({
+                "a": 2,
+                "spec": {"ports": [{"port": 2}], "x": null, "y": -1, "z": 1.5},
+            })
         );
         assert_eq!(
             duplicates,

@@ -197,12 +197,16 @@ fn flatten(line: usize, mut object: RawObject, objects: &mut Vec<RawObject>) -> 
 mod tests {
     use super::*;
 
-    fn kinds(text: &str) -> Vec<String> {
+    /// Asserts that a manifest has `count` objects of this kind, each with the name `a`.
+    #[track_caller]
+    fn assert_objects(text: &str, kind: &str, count: usize) {
         let objects = parse(text).unwrap();
-        objects
-            .iter()
-            .map(|o| format!("{} {}", o.kind(), o.value["metadata"]["name"]))
-            .collect()
+        assert_eq!(objects.len(), count);
+
+        for object in objects {
+            assert_eq!(object.kind(), kind);
+            assert_eq!(object.value["metadata"]["name"], "a");
+        }
     }
 
     fn error_message(text: &str) -> String {
@@ -212,27 +216,25 @@ mod tests {
     #[test]
     fn all_forms_of_manifests_parse() {
         let yaml = "apiVersion: v1\nkind: Service\nmetadata: {name: a}\n";
-        assert_eq!(
-            kinds(&format!("# first\n---\n{yaml}---  # next\n{yaml}---\n")),
-            ["Service \"a\""; 2]
-        );
+        let commented = format!("# first\n---\n{yaml}---  # next\n{yaml}---\n");
+        assert_objects(&commented, "Service", 2);
 
         let json = r#"{"apiVersion": "v1", "kind": "Service", "metadata": {"name": "a"}}"#;
-        assert_eq!(kinds(&format!("{json}\n{json}")), ["Service \"a\""; 2]);
-        assert_eq!(
-            kinds("{apiVersion: v1, kind: Service, metadata: {name: a}}"),
-            ["Service \"a\""]
-        );
+        assert_objects(&format!("{json}\n{json}"), "Service", 2);
+
+        let flow = "{apiVersion: v1, kind: Service, metadata: {name: a}}";
+        assert_objects(flow, "Service", 1);
 
         let list = format!(r#"{{"apiVersion": "v1", "kind": "List", "items": [{json}, {json}]}}"#);
-        assert_eq!(kinds(&list), ["Service \"a\""; 2]);
+        assert_objects(&list, "Service", 2);
 
         let typed = "apiVersion: v1\nkind: ServiceList\nitems:\n- metadata: {name: a}\n";
-        assert_eq!(kinds(typed), ["Service \"a\""]);
-        assert_eq!(kinds("\n# nothing\n"), [""; 0]);
+        assert_objects(typed, "Service", 1);
 
         let custom = "apiVersion: example.com/v1\nkind: AllowList\nmetadata: {name: a}\n";
-        assert_eq!(kinds(custom), ["AllowList \"a\""]);
+        assert_objects(custom, "AllowList", 1);
+
+        assert!(parse("\n# nothing\n").unwrap().is_empty());
 
         let modes = parse(&format!("{yaml}modes: [0644, 0, 10]")).unwrap();
         assert_eq!(modes[0].value["modes"], serde_json::json!([420, 0, 10]));
@@ -255,7 +257,8 @@ mod tests {
         );
         assert_eq!(
             error_message("kind: A\n---\nkind: A\nkind: B\n"),
-            "error converting YAML to JSON: yaml: unmarshal errors:\n  line 4: key \"kind\" already set in map"
+            "error converting YAML to JSON: yaml: unmarshal errors:\n  line 4: key \"kind\" \
+             already set in map"
         );
     }
 }

@@ -26,7 +26,8 @@ pub fn is_terminating(object: &Value) -> bool {
     object["metadata"]["deletionTimestamp"].is_string()
 }
 
-/// Parses a `resourceVersion` only if the number formats back to the same text, so that it can be stored instead.
+/// Parses a `resourceVersion` only if the number formats back to the same text, so that it can be stored
+/// instead.
 pub fn canonical_revision(resource_version: &str) -> Option<u64> {
     if resource_version.starts_with(['0', '+']) {
         return None;

@@ -11,8 +11,8 @@ const LABEL_1123: &str = "[a-z0-9]([-a-z0-9]*[a-z0-9])?";
 const SUBDOMAIN_1123: &str = "[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*";
 const LABEL_1035: &str = "[a-z]([-a-z0-9]*[a-z0-9])?";
 const QUALIFIED: &str = "([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]";
-const QUALIFIED_MESSAGE: &str = "must consist of alphanumeric characters, '-', '_' or '.', and must start and end \
-                                 with an alphanumeric character";
+const QUALIFIED_MESSAGE: &str = "must consist of alphanumeric characters, '-', '_' or '.', and must start \
+                                 and end with an alphanumeric character";
 
 /// Rule for `metadata.name`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -168,7 +168,8 @@ fn qualified_name_errors(value: &str, wording: Wording) -> Vec<String> {
         _ => {
             let message = regex_message(QUALIFIED_MESSAGE, QUALIFIED, &["MyName", "my.name", "123-abc"]);
             return vec![format!(
-                "a qualified name {message} with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')"
+                "a qualified name {message} with an optional DNS subdomain prefix and '/' (e.g. \
+                 'example.com/MyName')"
             )];
         }
     };
@@ -283,8 +284,9 @@ pub fn wildcard_subdomain(value: &str) -> Vec<String> {
     let mut errors = Wording::Api.check_length(value, 253);
     let rest = value.strip_prefix("*.");
     if !rest.is_some_and(is_subdomain) {
-        let message = "a wildcard DNS-1123 subdomain must start with '*.', followed by a valid DNS subdomain, which must \
-                       consist of lower case alphanumeric characters, '-' or '.' and end with an alphanumeric character";
+        let message = "a wildcard DNS-1123 subdomain must start with '*.', followed by a valid DNS \
+                       subdomain, which must consist of lower case alphanumeric characters, '-' or '.' and \
+                       end with an alphanumeric character";
         let regex = format!("\\*\\.{SUBDOMAIN_1123}");
         errors.push(regex_message(message, &regex, &["*.example.com"]));
     }
@@ -313,8 +315,8 @@ pub fn condition_reason(value: &str) -> Vec<String> {
         return Vec::new();
     }
 
-    let message = "a condition reason must start with alphabetic character, optionally followed by a string of alphanumeric \
-                   characters or '_,:', and must end with an alphanumeric character or '_'";
+    let message = "a condition reason must start with alphabetic character, optionally followed by a string \
+                   of alphanumeric characters or '_,:', and must end with an alphanumeric character or '_'";
     let examples = [
         "my_name",
         "MY_NAME",
@@ -447,16 +449,16 @@ mod tests {
             dns_label_1035("1abc"),
             [
                 "a DNS-1035 label must consist of lower case alphanumeric characters or '-', start with an \
-                 alphabetic character, and end with an alphanumeric character (e.g. 'my-name',  or 'abc-123', regex \
-                 used for validation is '[a-z]([-a-z0-9]*[a-z0-9])?')"
+                 alphabetic character, and end with an alphanumeric character (e.g. 'my-name',  or \
+                 'abc-123', regex used for validation is '[a-z]([-a-z0-9]*[a-z0-9])?')"
             ]
         );
         assert_eq!(
             dns_subdomain("A_b"),
             [
-                "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', \
-                 and must start and end with an alphanumeric character (e.g. 'example.com', regex used for \
-                 validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')"
+                "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or \
+                 '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used \
+                 for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')"
             ]
         );
         assert_eq!(qualified_name("/x"), ["prefix part must be non-empty"]);

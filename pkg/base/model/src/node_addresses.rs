@@ -1,9 +1,9 @@
 //! LoadBalancer Services on the nodes' own addresses, without a pool.
 //!
 //! Only a node knows which of its ports are free. So its agent decides, and lists the result in the Node's
-//! annotation `svcnet.io/load-balancer-ports`. The node's proxy serves exactly those ports, and the controller
-//! publishes the node's address in the Service's status. A Service's author therefore cannot take a port from
-//! a program on the node.
+//! annotation `svcnet.io/load-balancer-ports`. The node's proxy serves exactly those ports, and the
+//! controller publishes the node's address in the Service's status. A Service's author therefore cannot take
+//! a port from a program on the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -67,8 +67,8 @@ pub fn ports(service: &Service) -> BTreeSet<Port> {
 }
 
 /// Whether the controller should give the Service the nodes' addresses. `by_default` is the server's flag
-/// `--node-load-balancer`. The flag does not apply to Services that request a pool, nor to the Services of the
-/// ingress, which listens on the nodes by itself.
+/// `--node-load-balancer`. The flag does not apply to Services that request a pool, nor to the Services of
+/// the ingress, which listens on the nodes by itself.
 pub fn is_requested(service: &Service, by_default: bool) -> bool {
     if !service::is_load_balancer(service) {
         return false;
@@ -148,29 +148,28 @@ mod tests {
 
     use super::*;
 
-    /// The results of `is_requested` without and with the server's flag.
-    fn is_requested_by_flag(metadata: Value, class: Option<&str>) -> [bool; 2] {
+    fn load_balancer(metadata: Value, class: Option<&str>) -> Service {
         let spec = json!({"type": "LoadBalancer", "loadBalancerClass": class});
-        let service: Service = from_value(json!({"metadata": metadata, "spec": spec})).unwrap();
-        [false, true].map(|flag| is_requested(&service, flag))
+        from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
     }
 
     #[test]
     fn the_flag_applies_to_services_that_request_nothing_else() {
-        assert_eq!(is_requested_by_flag(json!({}), Some(CLASS)), [true, true]);
-        assert_eq!(is_requested_by_flag(json!({}), None), [false, true]);
-        assert_eq!(
-            is_requested_by_flag(json!({}), Some("example.com/other")),
-            [false, false]
-        );
-        assert_eq!(
-            is_requested_by_flag(json!({"annotations": {"metallb.io/address-pool": "a"}}), None),
-            [false, false]
-        );
-        assert_eq!(
-            is_requested_by_flag(json!({"namespace": NAMESPACE, "name": CONTROLLER}), None),
-            [false, false]
-        );
+        let plain = load_balancer(json!({}), None);
+        assert!(!is_requested(&plain, false));
+        assert!(is_requested(&plain, true));
+
+        let own_class = load_balancer(json!({}), Some(CLASS));
+        let other_class = load_balancer(json!({}), Some("example.com/other"));
+        let from_pool = load_balancer(json!({"annotations": {"metallb.io/address-pool": "a"}}), None);
+        let ingress = load_balancer(json!({"namespace": NAMESPACE, "name": CONTROLLER}), None);
+
+        for by_default in [false, true] {
+            assert!(is_requested(&own_class, by_default));
+            assert!(!is_requested(&other_class, by_default));
+            assert!(!is_requested(&from_pool, by_default));
+            assert!(!is_requested(&ingress, by_default));
+        }
     }
 
     fn parse_grants(annotation: &str) -> Grants {

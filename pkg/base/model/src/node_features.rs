@@ -1,5 +1,5 @@
-//! The features that a kubelet must list in its Node's `status.declaredFeatures`, because older kubelets would
-//! silently ignore a field (k8s.io/component-helpers/nodedeclaredfeatures).
+//! The features that a kubelet must list in its Node's `status.declaredFeatures`, because older kubelets
+//! would silently ignore a field (k8s.io/component-helpers/nodedeclaredfeatures).
 
 use serde_json::Value;
 

@@ -135,23 +135,26 @@ mod tests {
         }
     }
 
+    /// Reads a Node that has this annotation, and flannel's announcement of `key`.
+    fn with_flannel(annotation: &str, key: [u8; 32]) -> Option<Announcement> {
+        let flannel = WireguardAnnouncement {
+            key: PublicKey(key),
+            v4: Some([192, 0, 2, 1].into()),
+            v6: None,
+        };
+        let mut annotations = flannel.annotations();
+        annotations.retain(|_, text| text.is_some());
+        annotations.insert(ANNOTATION, Some(annotation.to_string()));
+
+        let node = json!({"metadata": {"name": "n1", "annotations": annotations}});
+        Announcement::of(&serde_json::from_value(node).unwrap())
+    }
+
     #[test]
     fn the_annotation_is_void_once_flannel_announces_another_key() {
         let text = format!(r#"{{"key":"{KEY}","port":51820,"address":"192.0.2.1","time":7}}"#);
-        let with_flannel = |key: [u8; 32]| {
-            let flannel = WireguardAnnouncement {
-                key: PublicKey(key),
-                v4: Some([192, 0, 2, 1].into()),
-                v6: None,
-            };
-            let mut annotations = flannel.annotations();
-            annotations.retain(|_, text| text.is_some());
-            annotations.insert(ANNOTATION, Some(text.clone()));
-            let node = json!({ "metadata": { "name": "n1", "annotations": annotations } });
-            Announcement::of(&serde_json::from_value(node).unwrap())
-        };
 
-        assert_eq!(with_flannel([1; 32]).unwrap().text(), text);
-        assert_eq!(with_flannel([2; 32]), None);
+        assert_eq!(with_flannel(&text, [1; 32]).unwrap().text(), text);
+        assert_eq!(with_flannel(&text, [2; 32]), None);
     }
 }

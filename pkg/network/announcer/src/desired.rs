@@ -219,7 +219,7 @@ fn verdict(
     }
 
     let mut selecting = advertisements?;
-    selecting.retain(|advertisement| advertisement.takes(&node.labels));
+    selecting.retain(|advertisement| advertisement.selects_node(&node.labels));
     if selecting.is_empty() {
         return Err(NotAnnounced::NodeSelector);
     }
@@ -252,7 +252,7 @@ fn has_alternative(
                 && !node.is_excluded()
                 && advertisements
                     .iter()
-                    .any(|advertisement| advertisement.takes(&node.labels))
+                    .any(|advertisement| advertisement.selects_node(&node.labels))
         })
 }
 

@@ -95,9 +95,9 @@ fn first_overlapping(nets: &[IpNet], range: AddressRange) -> Option<IpNet> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn conflicts_name_both_sides() {
-        let neighbours = ReservedRanges {
+    /// The message about the first conflict of a range in the pool `second`.
+    fn conflict(range: &str) -> Option<String> {
+        let reserved = ReservedRanges {
             pools: vec![(
                 "first".to_string(),
                 vec!["172.30.0.220-172.30.0.229".parse().unwrap()],
@@ -107,12 +107,13 @@ mod tests {
             services: vec!["10.96.0.0/12".parse().unwrap()],
             pods: vec!["10.244.0.0/16".parse().unwrap()],
         };
-        let conflict = |range: &str| {
-            neighbours
-                .conflict("second", range.parse().unwrap())
-                .map(|c| c.to_string())
-        };
 
+        let conflict = reserved.conflict("second", range.parse().unwrap())?;
+        Some(conflict.to_string())
+    }
+
+    #[test]
+    fn conflicts_name_both_sides() {
         for (range, expected) in [
             (
                 "172.30.0.225-172.30.0.240",

@@ -146,7 +146,7 @@ impl Advertisement {
     }
 
     /// Whether a node with these labels may announce.
-    pub fn takes(&self, node: &Labels) -> bool {
+    pub fn selects_node(&self, node: &Labels) -> bool {
         matches_any(&self.node_selectors, node)
     }
 
@@ -156,7 +156,7 @@ impl Advertisement {
 
     /// The sum of the matching weights for a node with these labels, or 0 if the node may not announce.
     pub fn preference(&self, node: &Labels) -> i64 {
-        if self.preferences.is_empty() || !self.takes(node) {
+        if self.preferences.is_empty() || !self.selects_node(node) {
             return 0;
         }
 
@@ -270,7 +270,7 @@ impl Announcing {
     }
 
     /// The Service's first LoadBalancer address that no node may announce, and the reason.
-    pub fn omits(&self, service: &Service) -> Option<(IpAddr, Unadvertised)> {
+    pub fn first_unadvertised(&self, service: &Service) -> Option<(IpAddr, Unadvertised)> {
         let spec = service.spec.as_ref()?;
         if spec.type_.as_deref() != Some("LoadBalancer") || spec.load_balancer_class.is_some() {
             return None;
@@ -316,7 +316,8 @@ mod tests {
 
     fn pool(namespace: &str, name: &str, range: &str) -> IPAddressPool {
         serde_json::from_value(json!({
-            "metadata": {"namespace": namespace, "name": name, "labels": {"pool": name}}, "spec": {"addresses": [range]},
+            "metadata": {"namespace": namespace, "name": name, "labels": {"pool": name}},
+            "spec": {"addresses": [range]},
         }))
         .unwrap()
     }
@@ -328,7 +329,8 @@ mod tests {
 
     fn service(exposure: &str) -> Service {
         serde_json::from_value(json!({
-            "metadata": {"name": "web", "labels": {"exposure": exposure}}, "spec": {"type": "LoadBalancer"},
+            "metadata": {"name": "web", "labels": {"exposure": exposure}},
+            "spec": {"type": "LoadBalancer"},
             "status": {"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}},
         }))
         .unwrap()
@@ -336,7 +338,9 @@ mod tests {
 
     fn unadvertised_reason(pools: &[IPAddressPool], spec: Value, exposure: &str) -> Option<Unadvertised> {
         let config = Announcing::read(pools, &[advertisement("metallb-system", spec)], None);
-        config.omits(&service(exposure)).map(|(_, reason)| reason)
+        config
+            .first_unadvertised(&service(exposure))
+            .map(|(_, reason)| reason)
     }
 
     #[test]
@@ -368,17 +372,26 @@ mod tests {
         ];
         let advertisements = [advertisement("a", json!({}))];
 
-        let omitted = Announcing::read(&pools, &advertisements, None).omits(&service("public"));
+        let omitted = Announcing::read(&pools, &advertisements, None).first_unadvertised(&service("public"));
         assert_eq!(
             omitted.map(|(_, reason)| reason),
             Some(Unadvertised::NoAdvertisement)
         );
 
-        let omitted = Announcing::read(&pools[..1], &advertisements, None).omits(&service("public"));
+        let omitted =
+            Announcing::read(&pools[..1], &advertisements, None).first_unadvertised(&service("public"));
         assert_eq!(
             omitted, None,
             "a pool elsewhere stays in effect until it is moved"
         );
+    }
+
+    fn score(advertisement: &Advertisement, labels: &[(&str, &str)]) -> i64 {
+        let labels = labels
+            .iter()
+            .map(|(key, value)| ((*key).to_string(), (*value).to_string()))
+            .collect();
+        advertisement.preference(&labels)
     }
 
     #[test]
@@ -393,17 +406,17 @@ mod tests {
         let parsed = Advertisement::read(&advertisement("metallb-system", spec))
             .unwrap()
             .unwrap();
-        let score = |labels: &[(&str, &str)]| {
-            let labels = labels
-                .iter()
-                .map(|(k, v)| ((*k).to_string(), (*v).to_string()))
-                .collect();
-            parsed.preference(&labels)
-        };
 
-        assert_eq!(score(&[("role", "lb"), ("zone", "a"), ("fast", "yes")]), 110);
-        assert_eq!(score(&[("role", "lb"), ("zone", "a")]), 60);
-        assert_eq!(score(&[("role", "lb")]), 0);
-        assert_eq!(score(&[("zone", "a")]), 0, "nodeSelectors exclude this node");
+        assert_eq!(
+            score(&parsed, &[("role", "lb"), ("zone", "a"), ("fast", "yes")]),
+            110
+        );
+        assert_eq!(score(&parsed, &[("role", "lb"), ("zone", "a")]), 60);
+        assert_eq!(score(&parsed, &[("role", "lb")]), 0);
+        assert_eq!(
+            score(&parsed, &[("zone", "a")]),
+            0,
+            "nodeSelectors exclude this node"
+        );
     }
 }

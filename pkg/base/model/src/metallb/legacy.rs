@@ -33,7 +33,8 @@ pub enum LegacyError {
     #[error("could not parse config: {0}")]
     Yaml(String),
     #[error(
-        "the key \"config\" is neither UTF-8 nor UTF-16 text: save the file as UTF-8 and create the ConfigMap again"
+        "the key \"config\" is neither UTF-8 nor UTF-16 text: save the file as UTF-8 and create the \
+         ConfigMap again"
     )]
     Encoding,
     /// The 1-based position of an entry without a name.
@@ -215,8 +216,8 @@ mod tests {
 
     #[test]
     fn the_documented_example_becomes_a_pool_and_an_advertisement() {
-        let text = "address-pools:\n- name: default\n  protocol: layer2\n  addresses:\n  - 172.30.0.240-172.30.0.250\n\
-                    \x20 - 192.168.9.0/24\n  auto-assign: false\n";
+        let text = "address-pools:\n- name: default\n  protocol: layer2\n  addresses:\n  - \
+                    172.30.0.240-172.30.0.250\n\x20 - 192.168.9.0/24\n  auto-assign: false\n";
         let config = LegacyConfig::parse(text).unwrap();
         let [pool] = config.pools.as_slice() else {
             panic!("one pool: {config:?}")
@@ -238,6 +239,7 @@ mod tests {
         let text = "peers:\n- my-asn: 64512\n  peer-asn: 64512\n  peer-address: 10.0.0.1\n\
                     address-pools:\n- {name: a, protocol: bgp, addresses: [10.1.0.0/24]}\n";
         let config = LegacyConfig::parse(text).unwrap();
+
         assert_eq!(config.pools.len(), 1);
         assert_eq!(config.advertisements.len(), 0);
         assert_eq!(LegacyConfig::parse("").unwrap(), LegacyConfig::default());
@@ -252,7 +254,8 @@ mod tests {
 
     #[test]
     fn files_are_read_as_editors_save_them() {
-        let plain = "address-pools:\n- name: default # B\u{fc}ro\n  protocol: layer2\n  addresses:\n  - 172.30.0.240/30\n";
+        let plain = "address-pools:\n- name: default # B\u{fc}ro\n  protocol: layer2\n  addresses:\n  - \
+                     172.30.0.240/30\n";
         let expected = LegacyConfig::parse(plain).unwrap();
         assert_eq!(expected.pools.len(), 1);
 
@@ -296,7 +299,9 @@ mod tests {
         let text =
             "address-pools:\n- name: default\n   protocol: layer2\n  addresses:\n  - 172.30.0.201/32\n";
         let error = LegacyConfig::parse(text).unwrap_err().to_string();
-        assert!(error.contains("line 3") && error.lines().count() == 1, "{error}");
+
+        assert!(error.contains("line 3"), "{error}");
+        assert_eq!(error.lines().count(), 1, "{error}");
     }
 
     fn pool(fields: &str) -> String {

@@ -214,12 +214,17 @@ mod tests {
     #[test]
     fn pools_keep_their_field_names() {
         let wire = json!({
-            "apiVersion": "metallb.io/v1beta1", "kind": "IPAddressPool",
+            "apiVersion": "metallb.io/v1beta1",
+            "kind": "IPAddressPool",
             "metadata": {"name": "first", "namespace": "metallb-system"},
             "spec": {
-                "addresses": ["172.30.0.240-172.30.0.250"], "autoAssign": false, "avoidBuggyIPs": true,
+                "addresses": ["172.30.0.240-172.30.0.250"],
+                "autoAssign": false,
+                "avoidBuggyIPs": true,
                 "serviceAllocation": {
-                    "priority": 50, "namespaces": ["a"], "serviceSelectors": [{"matchLabels": {"app": "web"}}],
+                    "priority": 50,
+                    "namespaces": ["a"],
+                    "serviceSelectors": [{"matchLabels": {"app": "web"}}],
                 },
             },
         });
@@ -234,9 +239,12 @@ mod tests {
     #[test]
     fn advertisements_keep_their_field_names() {
         let wire = json!({
-            "apiVersion": "metallb.io/v1beta1", "kind": "L2Advertisement", "metadata": {"name": "first"},
+            "apiVersion": "metallb.io/v1beta1",
+            "kind": "L2Advertisement",
+            "metadata": {"name": "first"},
             "spec": {
-                "ipAddressPools": ["first"], "interfaces": ["eth0"],
+                "ipAddressPools": ["first"],
+                "interfaces": ["eth0"],
                 "ipAddressPoolSelectors": [{"matchLabels": {"a": "b"}}],
                 "nodeSelectors": [{"matchLabels": {"kubernetes.io/hostname": "n1"}}],
                 "preferredNodeSelectors": [{"weight": 9, "preference": {"matchLabels": {"zone": "a"}}}],
@@ -251,7 +259,9 @@ mod tests {
     #[test]
     fn an_advertisement_without_spec_matches_everything() {
         let wire = json!({
-            "apiVersion": "metallb.io/v1beta1", "kind": "L2Advertisement", "metadata": {"name": "all"},
+            "apiVersion": "metallb.io/v1beta1",
+            "kind": "L2Advertisement",
+            "metadata": {"name": "all"},
         });
         let advertisement: L2Advertisement = from_value(wire).unwrap();
 

@@ -195,7 +195,8 @@ mod tests {
             ("10.0.0.1-", "invalid IP range \"10.0.0.1-\": invalid end IP \"\""),
             (
                 "10.0.0.9-10.0.0.1",
-                "invalid IP range \"10.0.0.9-10.0.0.1\": start IP \"10.0.0.9\" is after the end IP \"10.0.0.1\"",
+                "invalid IP range \"10.0.0.9-10.0.0.1\": start IP \"10.0.0.9\" is after the end IP \
+                 \"10.0.0.1\"",
             ),
         ] {
             assert_eq!(item.parse::<AddressRange>().unwrap_err().to_string(), expected);

@@ -246,7 +246,11 @@ mod tests {
         let time = "2026-01-01T00:00:00Z";
         let attachment = read(&json!({
             "metadata": {"name": "a", "deletionTimestamp": time},
-            "spec": {"attacher": "disk.example.com", "nodeName": "n1", "source": {"persistentVolumeName": "pv"}},
+            "spec": {
+                "attacher": "disk.example.com",
+                "nodeName": "n1",
+                "source": {"persistentVolumeName": "pv"},
+            },
             "status": {"attached": true, "detachError": {"message": "busy", "time": time}},
         }));
 
@@ -264,8 +268,11 @@ mod tests {
 
     #[test]
     fn an_attachment_without_a_status_is_not_attached() {
-        let attachment =
-            read(&json!({"metadata": {"name": "a"}, "spec": {"source": {"inlineVolumeSpec": {}}}}));
+        let attachment = read(&json!({
+            "metadata": {"name": "a"},
+            "spec": {"source": {"inlineVolumeSpec": {}}},
+        }));
+
         assert!(!attachment.is_attached);
         assert_eq!(attachment.volume, None);
     }
@@ -280,14 +287,19 @@ mod tests {
             "spec": {"taints": [{"key": TAINT_OUT_OF_SERVICE, "effect": "NoExecute"}]},
             "status": {
                 "conditions": [{"type": "Ready", "status": "True"}],
-                "volumesAttached": [own, other], "volumesInUse": [own["name"]],
+                "volumesAttached": [own, other],
+                "volumesInUse": [own["name"]],
             },
         });
 
         let volumes = NodeVolumes::from_json(&object);
         assert_eq!(volumes, NodeVolumes::of(&serde_json::from_value(object).unwrap()));
-        assert!(volumes.is_managed && volumes.is_ready && volumes.is_out_of_service);
-        assert!(volumes.is_published(&id) && volumes.is_in_use(&id));
+
+        assert!(volumes.is_managed);
+        assert!(volumes.is_ready);
+        assert!(volumes.is_out_of_service);
+        assert!(volumes.is_published(&id));
+        assert!(volumes.is_in_use(&id));
         assert_eq!(volumes.published().count(), 1);
 
         assert_eq!(

@@ -28,7 +28,9 @@ pub struct Tls<'a> {
 
 /// An Ingress as JSON, for code that has no typed objects. A malformed field reads as absent.
 #[derive(Debug, Clone, Copy)]
-pub struct RawIngress<'a>(&'a Value);
+pub struct RawIngress<'a> {
+    json: &'a Value,
+}
 
 pub fn class(ingress: &Ingress) -> ClassName {
     let from_spec = ingress
@@ -66,20 +68,20 @@ pub fn load_balancer_ingress(ingress: &Ingress) -> &[IngressLoadBalancerIngress]
 
 impl<'a> RawIngress<'a> {
     pub fn new(ingress: &'a Value) -> Self {
-        Self(ingress)
+        Self { json: ingress }
     }
 
     pub fn namespace(self) -> &'a str {
-        self.0["metadata"].text("namespace")
+        self.json["metadata"].text("namespace")
     }
 
     pub fn annotation(self, name: &str) -> Option<&'a str> {
-        self.0["metadata"]["annotations"][name].as_str()
+        self.json["metadata"]["annotations"][name].as_str()
     }
 
     /// An empty `ingressClassName` reads as absent.
     pub fn class(self) -> ClassName {
-        let from_spec = self.0["spec"]["ingressClassName"].as_str();
+        let from_spec = self.json["spec"]["ingressClassName"].as_str();
         class_name(
             from_spec.filter(|name| !name.is_empty()),
             self.annotation(ANNOTATION_CLASS),
@@ -88,12 +90,12 @@ impl<'a> RawIngress<'a> {
 
     /// The hosts of the rules.
     pub fn hosts(self) -> impl Iterator<Item = &'a str> {
-        let rules = self.0["spec"].list("rules");
+        let rules = self.json["spec"].list("rules");
         rules.iter().filter_map(|rule| rule["host"].as_str())
     }
 
     pub fn tls_secrets(self) -> impl Iterator<Item = &'a str> {
-        let entries = self.0["spec"].list("tls");
+        let entries = self.json["spec"].list("tls");
         entries.iter().filter_map(|entry| entry["secretName"].as_str())
     }
 }

@@ -167,7 +167,8 @@ pub fn claim_template<'a>(pod: &'a Value, volume_name: &str) -> Option<&'a Value
 }
 
 /// Whether a pod no longer needs its volumes: it has finished, or is being deleted and runs no container
-/// (kubernetes, pkg/volume/util, `IsPodTerminated`).
+/// (kubernetes, pkg/volume/util, `IsPodTerminated`). Unlike there, ephemeral containers do not count,
+/// because [`Pod`] does not store their statuses.
 pub fn is_terminated(pod: &Pod) -> bool {
     has_finished(pod) || (pod.metadata.deletion_timestamp.is_some() && !containers(pod).any(may_be_running))
 }

@@ -61,19 +61,32 @@ mod tests {
 
     #[test]
     fn templates_are_equal_if_their_pods_are() {
-        let mut template = json!({"metadata": {"labels": {"a": ""}, "annotations": {}, "creationTimestamp": null}, "spec": {
-            "hostNetwork": false, "nodeName": "", "volumes": [{"name": "v", "emptyDir": {}}],
-            "securityContext": {"runAsUser": 0, "runAsNonRoot": false},
-            "containers": [{
-                "name": "c", "command": [], "tty": false, "ports": [{"containerPort": 80, "hostPort": 0}],
-                "resources": {"limits": {}}, "env": [{"name": "E", "value": ""}],
-            }],
-        }});
+        let mut template = json!({
+            "metadata": {"labels": {"a": ""}, "annotations": {}, "creationTimestamp": null},
+            "spec": {
+                "hostNetwork": false,
+                "nodeName": "",
+                "volumes": [{"name": "v", "emptyDir": {}}],
+                "securityContext": {"runAsUser": 0, "runAsNonRoot": false},
+                "containers": [{
+                    "name": "c",
+                    "command": [],
+                    "tty": false,
+                    "ports": [{"containerPort": 80, "hostPort": 0}],
+                    "resources": {"limits": {}},
+                    "env": [{"name": "E", "value": ""}],
+                }],
+            },
+        });
         remove_unset(&mut template);
-        let expected = json!({"metadata": {"labels": {"a": ""}}, "spec": {
-            "volumes": [{"name": "v", "emptyDir": {}}], "securityContext": {"runAsUser": 0, "runAsNonRoot": false},
-            "containers": [{"name": "c", "ports": [{"containerPort": 80}], "env": [{"name": "E"}]}],
-        }});
+        let expected = json!({
+            "metadata": {"labels": {"a": ""}},
+            "spec": {
+                "volumes": [{"name": "v", "emptyDir": {}}],
+                "securityContext": {"runAsUser": 0, "runAsNonRoot": false},
+                "containers": [{"name": "c", "ports": [{"containerPort": 80}], "env": [{"name": "E"}]}],
+            },
+        });
 
         assert_eq!(template, expected);
     }

@@ -17,11 +17,15 @@ pub enum Affinity {
 
 /// A `PodAffinityTerm`.
 #[derive(Debug, Clone, Copy)]
-pub struct AffinityTerm<'a>(&'a Value);
+pub struct AffinityTerm<'a> {
+    json: &'a Value,
+}
 
 /// A `TopologySpreadConstraint`.
 #[derive(Debug, Clone, Copy)]
-pub struct TopologySpread<'a>(&'a Value);
+pub struct TopologySpread<'a> {
+    json: &'a Value,
+}
 
 /// The terms that must hold when the pod is scheduled.
 pub fn required_terms(spec: &PodSpec, affinity: Affinity) -> impl Iterator<Item = AffinityTerm<'_>> {
@@ -34,7 +38,7 @@ pub fn required_terms(spec: &PodSpec, affinity: Affinity) -> impl Iterator<Item 
         None => &[],
     };
 
-    terms.iter().map(AffinityTerm)
+    terms.iter().map(|json| AffinityTerm { json })
 }
 
 /// The constraints that must hold when the pod is scheduled.
@@ -43,39 +47,39 @@ pub fn required_spreads(spec: &PodSpec) -> impl Iterator<Item = TopologySpread<'
     constraints
         .iter()
         .filter(|constraint| constraint.text("whenUnsatisfiable") == "DoNotSchedule")
-        .map(TopologySpread)
+        .map(|json| TopologySpread { json })
 }
 
 impl<'a> AffinityTerm<'a> {
     pub fn topology_key(self) -> &'a str {
-        self.0.text("topologyKey")
+        self.json.text("topologyKey")
     }
 
     pub fn namespaces(self) -> impl Iterator<Item = &'a str> {
-        self.0.list("namespaces").iter().filter_map(Value::as_str)
+        self.json.list("namespaces").iter().filter_map(Value::as_str)
     }
 
     /// Whether the term has a namespace selector, even an invalid one.
     pub fn has_namespace_selector(self) -> bool {
-        self.0["namespaceSelector"].is_object()
+        self.json["namespaceSelector"].is_object()
     }
 
     pub fn namespace_selector(self) -> Option<LabelSelector> {
         if !self.has_namespace_selector() {
             return None;
         }
-        LabelSelector::from_json(&self.0["namespaceSelector"]).ok()
+        LabelSelector::from_json(&self.json["namespaceSelector"]).ok()
     }
 
     /// `labels` are those of the pod that has the term. `None` selects nothing.
     pub fn selector(self, labels: &BTreeMap<String, String>) -> Option<LabelSelector> {
-        pod_selector(self.0, labels)
+        pod_selector(self.json, labels)
     }
 }
 
 impl<'a> TopologySpread<'a> {
     pub fn topology_key(self) -> &'a str {
-        self.0.text("topologyKey")
+        self.json.text("topologyKey")
     }
 
     pub fn skew_max(self) -> usize {
@@ -88,11 +92,11 @@ impl<'a> TopologySpread<'a> {
 
     /// `labels` are those of the pod that has the constraint. `None` selects nothing.
     pub fn selector(self, labels: &BTreeMap<String, String>) -> Option<LabelSelector> {
-        pod_selector(self.0, labels)
+        pod_selector(self.json, labels)
     }
 
     fn count(self, field: &str) -> Option<usize> {
-        self.0[field].as_u64()?.try_into().ok()
+        self.json[field].as_u64()?.try_into().ok()
     }
 }
 

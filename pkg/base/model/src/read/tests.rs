@@ -4,7 +4,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::{endpoint_slice, node, pod, service};
-use crate::types::{Family, Pod};
+use crate::types::{Family, Pod, Protocol};
 
 fn object<K: DeserializeOwned>(spec: Value, status: Value) -> K {
     let object = json!({"metadata": {"name": "a", "namespace": "default"}, "spec": spec, "status": status});
@@ -71,10 +71,14 @@ fn addresses_may_have_the_older_notation() {
 
     let node: Node = object(
         json!({"podCIDR": "10.244.1.7/24", "podCIDRs": ["010.244.1.0/24", "fd00:1::/64", "x"]}),
-        json!({"addresses": [
-            {"type": "Hostname", "address": "n1"}, {"type": "ExternalIP", "address": "203.0.113.1"},
-            {"type": "InternalIP", "address": "::ffff:192.0.2.1"}, {"type": "InternalIP", "address": "2001:db8::1"},
-        ]}),
+        json!({
+            "addresses": [
+                {"type": "Hostname", "address": "n1"},
+                {"type": "ExternalIP", "address": "203.0.113.1"},
+                {"type": "InternalIP", "address": "::ffff:192.0.2.1"},
+                {"type": "InternalIP", "address": "2001:db8::1"},
+            ],
+        }),
     );
 
     assert_eq!(
@@ -94,9 +98,8 @@ fn addresses_may_have_the_older_notation() {
 #[test]
 fn ports_have_a_protocol_and_a_number() {
     let slice = slice(json!([]));
-    let ports =
-        endpoint_slice::ports(&slice).map(|(name, protocol, number)| format!("{name}:{number}/{protocol}"));
-    assert_eq!(to_strings(ports), ["dns:53/udp", ":80/tcp"]);
+    let ports: Vec<_> = endpoint_slice::ports(&slice).collect();
+    assert_eq!(ports, [("dns", Protocol::Udp, 53), ("", Protocol::Tcp, 80)]);
 
     let ports = json!([
         {"port": 80, "targetPort": "http", "nodePort": 30080},
@@ -111,18 +114,20 @@ fn ports_have_a_protocol_and_a_number() {
     assert_eq!(ports[1].node_port, None);
 }
 
-#[test]
-fn a_finished_pod_has_no_address_and_sidecars_have_ports() {
+fn pod_in_phase(phase: &str) -> Pod {
     let spec = json!({
-        "nodeName": "", "containers": [{"name": "web", "ports": [{"name": "http", "containerPort": 80}]}],
+        "nodeName": "",
+        "containers": [{"name": "web", "ports": [{"name": "http", "containerPort": 80}]}],
         "initContainers": [
             {"name": "first", "ports": [{"name": "first", "containerPort": 81}]},
             {"name": "side", "restartPolicy": "Always", "ports": [{"name": "side", "containerPort": 82}]},
         ],
     });
-    let pod_in_phase =
-        |phase: &str| -> Pod { object(spec.clone(), json!({"phase": phase, "podIP": "10.244.1.2"})) };
+    object(spec, json!({"phase": phase, "podIP": "10.244.1.2"}))
+}
 
+#[test]
+fn a_finished_pod_has_no_address_and_sidecars_have_ports() {
     for phase in ["Succeeded", "Failed"] {
         assert!(pod::addresses(&pod_in_phase(phase)).is_empty());
     }
@@ -158,23 +163,32 @@ fn only_services_that_clients_connect_to_have_cluster_ips() {
     assert!(service::cluster_ips(&headless).next().is_none());
 
     let selector = json!({"app": "a"});
-    let converted = json!({"type": "ExternalName", "externalName": "b.c", "clusterIP": "10.96.0.9", "selector": selector});
+    let converted = json!({
+        "type": "ExternalName",
+        "externalName": "b.c",
+        "clusterIP": "10.96.0.9",
+        "selector": selector,
+    });
     let external = service_with_spec(converted);
     assert_eq!(service::external_name(&external), Some("b.c"));
     assert!(service::cluster_ips(&external).next().is_none());
     assert!(service::selector(&external).is_none());
 }
 
+fn service_of_type(type_: &str) -> Service {
+    let ingress = json!([
+        {"ip": "192.0.2.9", "ipMode": "Proxy"},
+        {"hostname": "lb.example.com"},
+        {"ip": "192.0.2.10"},
+    ]);
+    object(
+        json!({"type": type_}),
+        json!({"loadBalancer": {"ingress": ingress}}),
+    )
+}
+
 #[test]
 fn a_service_of_another_type_has_no_load_balancer_address() {
-    let ingress =
-        json!([{"ip": "192.0.2.9", "ipMode": "Proxy"}, {"hostname": "lb.example.com"}, {"ip": "192.0.2.10"}]);
-    let service_of_type = |type_: &str| -> Service {
-        object(
-            json!({"type": type_}),
-            json!({"loadBalancer": {"ingress": ingress}}),
-        )
-    };
     let load_balancer = service_of_type("LoadBalancer");
 
     assert_eq!(

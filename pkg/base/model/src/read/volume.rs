@@ -206,7 +206,8 @@ impl Claim {
             })
     }
 
-    /// The first reason why a volume cannot satisfy this claim. The selector is ignored if `volumeName` is set.
+    /// The first reason why a volume cannot satisfy this claim. The selector is ignored if `volumeName` is
+    /// set.
     pub fn mismatch(&self, volume: &Volume) -> Option<Mismatch> {
         let requested = &self.storage;
         let offered = &volume.storage;
@@ -264,8 +265,11 @@ impl Claim {
     /// `spec.claimRef` of its volume.
     pub fn reference(&self) -> Value {
         json!({
-            "apiVersion": "v1", "kind": "PersistentVolumeClaim",
-            "namespace": self.key.namespace, "name": self.key.name, "uid": self.uid,
+            "apiVersion": "v1",
+            "kind": "PersistentVolumeClaim",
+            "namespace": self.key.namespace,
+            "name": self.key.name,
+            "uid": self.uid,
         })
     }
 }

@@ -367,10 +367,10 @@ mod tests {
             ),
             (
                 "a=_b",
-                "unable to parse requirement: values[0][a]: Invalid value: \"_b\": a valid label must be an empty \
-                 string or consist of alphanumeric characters, '-', '_' or '.', and must start and end with an \
-                 alphanumeric character (e.g. 'MyValue',  or 'my_value',  or '12345', regex used for validation is \
-                 '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')",
+                "unable to parse requirement: values[0][a]: Invalid value: \"_b\": a valid label must be an \
+                 empty string or consist of alphanumeric characters, '-', '_' or '.', and must start and end \
+                 with an alphanumeric character (e.g. 'MyValue',  or 'my_value',  or '12345', regex used for \
+                 validation is '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')",
             ),
         ] {
             assert_eq!(
@@ -386,7 +386,8 @@ mod tests {
         let typed: meta::LabelSelector = serde_json::from_value(json!({
             "matchLabels": {"app": "nginx"},
             "matchExpressions": [
-                {"key": "tier", "operator": "In", "values": ["b", "a"]}, {"key": "x", "operator": "DoesNotExist"},
+                {"key": "tier", "operator": "In", "values": ["b", "a"]},
+                {"key": "x", "operator": "DoesNotExist"},
             ],
         }))
         .unwrap();
@@ -402,17 +403,24 @@ mod tests {
 
     fn requirement() -> impl Strategy<Value = Requirement> {
         let text = "[a-z]{1,4}";
-        (text, 0usize..8, proptest::collection::vec(text, 1..3), 0i64..99).prop_map(|(key, op, values, n)| {
-            let one = &values[..1];
-            let (operator, values) = match op {
-                0 => (Operator::Equals, one.to_vec()),
-                1 => (Operator::NotEquals, one.to_vec()),
-                2 => (Operator::In, values),
-                3 => (Operator::NotIn, values),
-                4 => (Operator::Exists, Vec::new()),
-                5 => (Operator::DoesNotExist, Vec::new()),
-                6 => (Operator::GreaterThan, vec![n.to_string()]),
-                _ => (Operator::LessThan, vec![n.to_string()]),
+        let operators = proptest::sample::select(vec![
+            Operator::Equals,
+            Operator::NotEquals,
+            Operator::In,
+            Operator::NotIn,
+            Operator::Exists,
+            Operator::DoesNotExist,
+            Operator::GreaterThan,
+            Operator::LessThan,
+        ]);
+        let texts = proptest::collection::vec(text, 1..3);
+
+        (text, operators, texts, 0i64..99).prop_map(|(key, operator, texts, number)| {
+            let values = match operator {
+                Operator::Equals | Operator::NotEquals => texts[..1].to_vec(),
+                Operator::In | Operator::NotIn => texts,
+                Operator::Exists | Operator::DoesNotExist => Vec::new(),
+                Operator::GreaterThan | Operator::LessThan => vec![number.to_string()],
             };
             Requirement::new(&key, operator, &values).unwrap()
         })

@@ -125,8 +125,11 @@ mod tests {
     use super::*;
 
     fn matches(terms: Value) -> bool {
-        let affinity = json!({"nodeAffinity": {
-            "requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}});
+        let affinity = json!({
+            "nodeAffinity": {
+                "requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms},
+            },
+        });
         let labels = BTreeMap::from([
             ("disk".to_string(), "ssd".to_string()),
             ("cores".to_string(), "8".to_string()),
@@ -138,6 +141,7 @@ mod tests {
     fn one_term_has_to_match_as_a_whole() {
         let ssd = json!({"key": "disk", "operator": "In", "values": ["ssd", "nvme"]});
         let large = json!({"key": "cores", "operator": "Gt", "values": ["8"]});
+
         assert!(matches(json!([{"matchExpressions": [ssd]}])));
         assert!(!matches(json!([{"matchExpressions": [ssd, large]}])));
         assert!(matches(

@@ -36,7 +36,8 @@ struct Fields {
     days: u64,
     months: u64,
     weekdays: u64,
-    /// Whether a day must match both `days` and `weekdays`, as when either is `*`. Otherwise one match suffices.
+    /// Whether a day must match both `days` and `weekdays`, as when either is `*`. Otherwise one match
+    /// suffices.
     requires_day_and_weekday: bool,
 }
 
@@ -342,17 +343,20 @@ mod tests {
         }
     }
 
+    fn last_noon(after: &str, until: &str) -> Option<Timestamp> {
+        let schedule: CronSchedule = "0 12 * * *".parse().unwrap();
+        schedule.last(after.parse().unwrap(), until.parse().unwrap(), &TimeZone::UTC)
+    }
+
     #[test]
     fn the_last_time_is_found_after_a_long_pause() {
-        let schedule: CronSchedule = "0 12 * * *".parse().unwrap();
-        let last = |after: &str, until: &str| {
-            let time = schedule.last(after.parse().unwrap(), until.parse().unwrap(), &TimeZone::UTC);
-            time.map(|time| time.to_string())
-        };
-        let noon = Some("2026-03-01T12:00:00Z".to_string());
+        let noon: Timestamp = "2026-03-01T12:00:00Z".parse().unwrap();
 
-        assert_eq!(last("2025-01-01T00:00:00Z", "2026-03-02T11:59:59Z"), noon);
-        assert_eq!(last("2026-03-01T12:00:00Z", "2026-03-02T11:59:59Z"), None);
+        assert_eq!(
+            last_noon("2025-01-01T00:00:00Z", "2026-03-02T11:59:59Z"),
+            Some(noon)
+        );
+        assert_eq!(last_noon("2026-03-01T12:00:00Z", "2026-03-02T11:59:59Z"), None);
     }
 
     #[test]

@@ -99,9 +99,8 @@ fn is_number(c: char) -> bool {
 mod tests {
     use super::*;
 
-    fn parse_positive(text: &str) -> Result<Option<Duration>, String> {
-        let duration = text.parse::<GoDuration>().map_err(|e| e.to_string())?;
-        Ok(duration.positive())
+    fn parse_positive(text: &str) -> Result<Option<Duration>, GoDurationError> {
+        text.parse::<GoDuration>().map(GoDuration::positive)
     }
 
     #[test]
@@ -142,7 +141,7 @@ mod tests {
                 "time: invalid duration \"99999999999999999999999h\"",
             ),
         ] {
-            assert_eq!(parse_positive(text).unwrap_err(), message);
+            assert_eq!(parse_positive(text).unwrap_err().to_string(), message);
         }
     }
 

@@ -103,11 +103,17 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn canonical_notations_parse_like_everywhere(octets: [u8; 4], segments: [u16; 8], length in 0_u8..=32) {
+        fn canonical_notations_parse_like_everywhere(
+            octets: [u8; 4],
+            segments: [u16; 8],
+            length in 0_u8..=32
+        ) {
             let v4 = IpAddr::from(octets);
             proptest::prop_assert_eq!(address(&v4.to_string()), Some(v4));
+
             let v6 = IpAddr::from(segments);
             proptest::prop_assert_eq!(address(&v6.to_string()), Some(v6.to_canonical()));
+
             let net = IpNet::new(v4, length).ok();
             proptest::prop_assert_eq!(network(&format!("{v4}/{length}")), net);
         }

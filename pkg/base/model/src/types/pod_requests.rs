@@ -33,7 +33,9 @@ pub struct PodWithRequests {
 /// A quantity saturates at `u64::MAX` and sums have 128 bits, so subtracting an amount restores the exact sum
 /// before its addition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ResourceAmounts(BTreeMap<String, u128>);
+pub struct ResourceAmounts {
+    by_name: BTreeMap<String, u128>,
+}
 
 impl ResourceAmounts {
     /// Reads quantities by name, rounded up. Invalid and negative ones count as 0.
@@ -48,17 +50,17 @@ impl ResourceAmounts {
             );
         }
 
-        Self(amounts)
+        Self { by_name: amounts }
     }
 
     /// `None` for a resource that is not listed.
     pub fn get(&self, name: &str) -> Option<u128> {
-        self.0.get(name).copied()
+        self.by_name.get(name).copied()
     }
 
     /// The amounts above 0.
     pub fn iter(&self) -> impl Iterator<Item = (&str, u128)> {
-        self.0
+        self.by_name
             .iter()
             .map(|(name, amount)| (name.as_str(), *amount))
             .filter(|(_, amount)| *amount > 0)
@@ -76,17 +78,17 @@ impl ResourceAmounts {
         for (name, amount) in other.iter() {
             let result = operation(self.get(name).unwrap_or_default(), amount);
             if result == 0 {
-                self.0.remove(name);
+                self.by_name.remove(name);
             } else {
-                self.0.insert(name.to_string(), result);
+                self.by_name.insert(name.to_string(), result);
             }
         }
     }
 
     /// Raises each amount to at least the one in `other`. Unlike [`Self::combine`], keeps amounts of 0.
     fn raise_to(&mut self, other: Self) {
-        for (name, amount) in other.0 {
-            let current = self.0.entry(name).or_default();
+        for (name, amount) in other.by_name {
+            let current = self.by_name.entry(name).or_default();
             *current = amount.max(*current);
         }
     }
@@ -113,7 +115,7 @@ impl ResourceAmounts {
         for (owner, field) in resize.sources(container, "requests") {
             // A limit is the default of a missing request.
             let mut requests = Self::from_json(&owner["limits"]);
-            requests.0.extend(Self::from_json(&owner[field]).0);
+            requests.by_name.extend(Self::from_json(&owner[field]).by_name);
             amounts.raise_to(requests);
         }
 
@@ -134,7 +136,7 @@ impl ResourceAmounts {
                 continue;
             }
 
-            for (name, amount) in &mut requests.0 {
+            for (name, amount) in &mut requests.by_name {
                 *amount = amount.saturating_add(running.get(name).unwrap_or_default());
             }
             peak.combine(&requests, u128::max);
@@ -147,7 +149,7 @@ impl ResourceAmounts {
 
         // Pod-level requests replace those of the containers. They default to the limits where no container
         // has a request, and always for huge pages, which cannot be overcommitted.
-        let mut pod_level = Self::from_json(&spec["resources"]["limits"]).0;
+        let mut pod_level = Self::from_json(&spec["resources"]["limits"]).by_name;
         pod_level.retain(|name, _| name.starts_with("hugepages-") || peak.get(name).is_none());
 
         let mut requested = Self::default();
@@ -155,11 +157,11 @@ impl ResourceAmounts {
             requested.raise_to(Self::from_json(&owner[field]));
         }
         requested
-            .0
+            .by_name
             .retain(|name, _| !spec["resources"]["requests"][name].is_null());
-        pod_level.extend(requested.0);
+        pod_level.extend(requested.by_name);
         pod_level.retain(|name, _| is_pod_level(name));
-        peak.0.extend(pod_level);
+        peak.by_name.extend(pod_level);
 
         peak.add(&Self::from_json(&spec["overhead"]));
         peak
@@ -214,23 +216,27 @@ mod tests {
         json!({"name": "c", "resources": {"requests": {name: amount}}})
     }
 
+    /// The request of a pod with these init containers. Its containers request 3, and its overhead is 100.
+    fn total(name: &str, init_containers: Value) -> u128 {
+        let spec = json!({
+            "containers": [container(name, "1"), container(name, "2")],
+            "initContainers": init_containers,
+            "overhead": {name: "100"},
+        });
+        ResourceAmounts::of_pod(&json!({"spec": spec})).get(name).unwrap()
+    }
+
     #[test]
     fn init_containers_and_sidecars_count_by_when_they_run() {
         for (name, unit) in [("cpu", 1000), ("example.com/card", 1), ("hugepages-2Mi", 1)] {
             let mut sidecar = container(name, "3");
             sidecar["restartPolicy"] = json!("Always");
-            let total = |init: Value| {
-                let containers = json!([container(name, "1"), container(name, "2")]);
-                let spec =
-                    json!({"containers": containers, "initContainers": init, "overhead": {name: "100"}});
-                ResourceAmounts::of_pod(&json!({"spec": spec})).get(name).unwrap() / unit
-            };
 
-            assert_eq!(total(json!([])), 103);
-            assert_eq!(total(json!([container(name, "10")])), 110);
-            assert_eq!(total(json!([sidecar, container(name, "1")])), 106);
-            assert_eq!(total(json!([sidecar, container(name, "10")])), 113);
-            assert_eq!(total(json!([container(name, "10"), sidecar])), 110);
+            assert_eq!(total(name, json!([])), 103 * unit);
+            assert_eq!(total(name, json!([container(name, "10")])), 110 * unit);
+            assert_eq!(total(name, json!([sidecar, container(name, "1")])), 106 * unit);
+            assert_eq!(total(name, json!([sidecar, container(name, "10")])), 113 * unit);
+            assert_eq!(total(name, json!([container(name, "10"), sidecar])), 110 * unit);
         }
     }
 

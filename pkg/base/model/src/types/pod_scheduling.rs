@@ -4,13 +4,6 @@ use serde_json::Value;
 
 use crate::fields::Fields as _;
 
-/// The volume sources whose disks pods cannot share on a node, each with the field that identifies a disk.
-const DISK_SOURCES: [(DiskType, &str, &str); 3] = [
-    (DiskType::AwsElasticBlockStore, "awsElasticBlockStore", "volumeID"),
-    (DiskType::GcePersistentDisk, "gcePersistentDisk", "pdName"),
-    (DiskType::Iscsi, "iscsi", "iqn"),
-];
-
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SchedulingFields {
@@ -28,6 +21,8 @@ pub struct InlineDisk {
     is_read_only: bool,
 }
 
+/// The volume sources whose disks pods cannot share on a node. `rbd` is missing, because kubelets no longer
+/// mount it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum DiskType {
     AwsElasticBlockStore,
@@ -53,14 +48,15 @@ impl SchedulingFields {
 
 impl InlineDisk {
     fn of(volume: &Value) -> Option<Self> {
-        let (type_, source, id_field) = DISK_SOURCES
+        let type_ = DiskType::ALL
             .into_iter()
-            .find(|(_, source, _)| volume.has(source))?;
+            .find(|type_| volume.has(type_.source_field()))?;
+        let source = &volume[type_.source_field()];
 
         Some(Self {
             type_,
-            id: volume[source].text(id_field).to_string(),
-            is_read_only: volume[source].flag("readOnly"),
+            id: source.text(type_.id_field()).to_string(),
+            is_read_only: source.flag("readOnly"),
         })
     }
 
@@ -72,6 +68,28 @@ impl InlineDisk {
     }
 }
 
+impl DiskType {
+    const ALL: [Self; 3] = [Self::AwsElasticBlockStore, Self::GcePersistentDisk, Self::Iscsi];
+
+    /// The field of a volume that holds the source.
+    fn source_field(self) -> &'static str {
+        match self {
+            Self::AwsElasticBlockStore => "awsElasticBlockStore",
+            Self::GcePersistentDisk => "gcePersistentDisk",
+            Self::Iscsi => "iscsi",
+        }
+    }
+
+    /// The field of the source that identifies a disk.
+    fn id_field(self) -> &'static str {
+        match self {
+            Self::AwsElasticBlockStore => "volumeID",
+            Self::GcePersistentDisk => "pdName",
+            Self::Iscsi => "iqn",
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -80,7 +98,10 @@ mod tests {
 
     #[test]
     fn all_fields_are_optional() {
-        let volumes = json!([{"name": "disk", "iscsi": {"iqn": "a"}}, {"name": "tmp", "emptyDir": {}}]);
+        let volumes = json!([
+            {"name": "disk", "iscsi": {"iqn": "a"}},
+            {"name": "tmp", "emptyDir": {}},
+        ]);
         let fields = SchedulingFields::of(&json!({
             "spec": {"priority": -5, "volumes": volumes},
             "status": {"nominatedNodeName": "n1"},

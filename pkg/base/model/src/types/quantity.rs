@@ -404,9 +404,11 @@ mod tests {
         }
     }
 
+    const ANY_QUANTITY: &str = "[+-]?[0-9]{0,40}[.]?[0-9]{0,40}([numkMGTPE]|[KMGTPE]i|[eE][+-]?[0-9]{1,12})?";
+
     proptest! {
         #[test]
-        fn canonical_forms_are_stable(text in "[+-]?[0-9]{0,40}[.]?[0-9]{0,40}([numkMGTPE]|[KMGTPE]i|[eE][+-]?[0-9]{1,12})?") {
+        fn canonical_forms_are_stable(text in ANY_QUANTITY) {
             if let Ok(canonical) = canonical_quantity(&text) {
                 prop_assert_eq!(canonical_quantity(&canonical), Ok(canonical.clone()));
             }

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Service};
 use kube::api::DynamicObject;
 use kube::{Api, ResourceExt as _};
+use serde::Deserialize;
 use svcnet_controller::{AddressObjects, MissingAddress, missing_addresses};
 use svcnet_model::metallb::layer2::{Advertisement, Announcing, Coverage, Pool, Unadvertised};
 use svcnet_model::metallb::{CONFIG_MAP_NAME, IPAddressPool, L2Advertisement, bgp};
@@ -20,7 +21,8 @@ use super::loader::Listings;
 #[derive(Debug, Clone, Default)]
 pub struct Balancing {
     pub pools: Vec<IPAddressPool>,
-    /// `None` if the API does not serve the kind. Includes the selectors of BGPAdvertisements, without a name.
+    /// `None` if the API does not serve the kind. Includes the selectors of BGPAdvertisements, without a
+    /// name.
     pub advertisements: Option<Vec<L2Advertisement>>,
     /// MetalLB's legacy configuration.
     pub config_map: Option<ConfigMap>,
@@ -28,6 +30,19 @@ pub struct Balancing {
     pub namespaces: Vec<Namespace>,
     /// The node that announces each Service.
     pub announcers: BTreeMap<ObjectKey, String>,
+}
+
+#[derive(Deserialize)]
+struct ServiceL2Status {
+    status: Announcement,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Announcement {
+    service_namespace: String,
+    service_name: String,
+    node: String,
 }
 
 /// Why the configuration lets no node announce or advertise an address.
@@ -82,11 +97,9 @@ pub async fn read(client: &kube::Client) -> Balancing {
 }
 
 fn announcer(object: &DynamicObject) -> Option<(ObjectKey, String)> {
-    let status = object.data.get("status")?;
-    let namespace = status.get("serviceNamespace")?.as_str()?;
-    let name = status.get("serviceName")?.as_str()?;
-    let node = status.get("node")?.as_str()?;
-    Some((ObjectKey::new(namespace, name), node.to_string()))
+    let status = ServiceL2Status::deserialize(&object.data).ok()?.status;
+    let service = ObjectKey::new(status.service_namespace, status.service_name);
+    Some((service, status.node))
 }
 
 impl Balancing {
@@ -163,7 +176,7 @@ impl Balancing {
         let mut omissions = BTreeMap::new();
         for found in services {
             let key = ObjectKey::of(&found.metadata).to_string();
-            if let Some((address, why)) = announcing.omits(found)
+            if let Some((address, why)) = announcing.first_unadvertised(found)
                 && !node_addresses::is_in_use(found)
             {
                 omissions.insert(key, (address, Omission::of(why)));
@@ -198,7 +211,7 @@ fn address_without_node(coverage: &Coverage<'_>, nodes: &[Node], found: &Service
         };
         !advertisements
             .iter()
-            .any(|advertisement| nodes.iter().any(|node| advertisement.takes(node.labels())))
+            .any(|advertisement| nodes.iter().any(|node| advertisement.selects_node(node.labels())))
     })
 }
 

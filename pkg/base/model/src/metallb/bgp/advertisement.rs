@@ -103,7 +103,7 @@ impl Advertisement {
     }
 
     pub fn selects_node(&self, node: &Labels) -> bool {
-        self.selection.takes(node)
+        self.selection.selects_node(node)
     }
 
     /// The BGPPeers that the advertisement is limited to. Empty means all.

@@ -1,14 +1,19 @@
+use ipnet::IpNet;
 use serde_json::{Value, json};
 
 use super::*;
 use crate::metallb::layer2::Pool;
 
-fn peer(changes: Value) -> Result<Peer, String> {
+fn peer(changes: Value) -> Result<Peer, Vec<FieldError>> {
     let mut spec = json!({"myASN": 64500, "peerASN": 4_200_000_000_u32, "peerAddress": "10.0.0.1"});
     spec.as_object_mut()
         .unwrap()
         .extend(changes.as_object().unwrap().clone());
-    Peer::read(&json!({ "spec": spec })).map_err(|errors| FieldError::list(&errors))
+    Peer::read(&json!({ "spec": spec }))
+}
+
+fn peer_error(changes: Value) -> String {
+    FieldError::list(&peer(changes).unwrap_err())
 }
 
 #[test]
@@ -58,22 +63,26 @@ fn invalid_peers_are_refused_with_the_field() {
             "must be metallb-system",
         ),
     ] {
-        let error = peer(changes).unwrap_err();
+        let error = peer_error(changes);
         assert!(error.contains(expected), "{error}");
     }
 
-    let error = peer(json!({"password": "secret".repeat(14)})).unwrap_err();
-    assert!(
-        error.contains("spec.password: Too long") && !error.contains("secret"),
-        "{error}"
-    );
+    let error = peer_error(json!({"password": "secret".repeat(14)}));
+    assert!(error.contains("spec.password: Too long"), "{error}");
+    assert!(!error.contains("secret"), "{error}");
 }
 
 #[test]
 fn fractions_of_a_second_do_not_disable_timers() {
-    let stored = json!({"spec": {
-        "myASN": 1, "peerASN": 2, "peerAddress": "10.0.0.1", "holdTime": "900ms", "keepaliveTime": "300ms",
-    }});
+    let stored = json!({
+        "spec": {
+            "myASN": 1,
+            "peerASN": 2,
+            "peerAddress": "10.0.0.1",
+            "holdTime": "900ms",
+            "keepaliveTime": "300ms",
+        },
+    });
     let parsed = Peer::read_stored(&stored).unwrap();
 
     assert_eq!(parsed.hold_time, 3);
@@ -81,19 +90,24 @@ fn fractions_of_a_second_do_not_disable_timers() {
     assert_eq!(peer(json!({"holdTime": "0s"})).unwrap().hold_time, 0);
 }
 
-#[test]
-fn an_aggregate_stays_within_its_pool() {
-    let pool = json!({"metadata": {"namespace": "metallb-system"}, "spec": {"addresses": ["10.1.0.0/24"]}});
+/// The prefix for the address 10.1.0.9 of the pool 10.1.0.0/24.
+fn aggregate(length: u8) -> Result<IpNet, IpNet> {
+    let pool = json!({
+        "metadata": {"namespace": "metallb-system"},
+        "spec": {"addresses": ["10.1.0.0/24"]},
+    });
     let pool = Pool::read(&serde_json::from_value(pool).unwrap())
         .unwrap()
         .unwrap();
-    let prefix = |length: u8| {
-        let advertisement = Advertisement::read(&json!({"spec": {"aggregationLength": length}})).unwrap();
-        advertisement.prefix("10.1.0.9".parse().unwrap(), &pool)
-    };
+    let advertisement = Advertisement::read(&json!({"spec": {"aggregationLength": length}})).unwrap();
 
-    assert_eq!(prefix(24), Ok("10.1.0.0/24".parse().unwrap()));
-    assert_eq!(prefix(23), Err("10.1.0.0/23".parse().unwrap()));
+    advertisement.prefix("10.1.0.9".parse().unwrap(), &pool)
+}
+
+#[test]
+fn an_aggregate_stays_within_its_pool() {
+    assert_eq!(aggregate(24), Ok("10.1.0.0/24".parse().unwrap()));
+    assert_eq!(aggregate(23), Err("10.1.0.0/23".parse().unwrap()));
 }
 
 fn with_communities(communities: Value) -> Result<Advertisement, Vec<FieldError>> {
@@ -112,9 +126,8 @@ fn communities_are_values_or_names() {
             CommunityRef::Alias("vpn".to_string())
         ]
     );
-    assert!(
-        with_communities(json!(["65536:1"])).is_err() && with_communities(json!(vec!["1:1"; 64])).is_err()
-    );
+    assert!(with_communities(json!(["65536:1"])).is_err());
+    assert!(with_communities(json!(vec!["1:1"; 64])).is_err());
 
     let alias = json!({"name": "vpn", "value": "1:2"});
     let errors = aliases(&json!({"spec": {"communities": [alias, alias]}})).unwrap_err();

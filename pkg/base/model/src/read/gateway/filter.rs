@@ -25,7 +25,9 @@ pub enum FilterConfig<'a> {
 
 /// A RequestHeaderModifier or ResponseHeaderModifier filter.
 #[derive(Debug, Clone, Copy)]
-pub struct HeaderModifier<'a>(&'a Value);
+pub struct HeaderModifier<'a> {
+    json: &'a Value,
+}
 
 /// A RequestRedirect filter. The parts of the URL that are `None` come from the request.
 #[derive(Debug, Clone, Copy)]
@@ -71,7 +73,9 @@ pub struct Mirror<'a> {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub struct Cors<'a>(&'a Value);
+pub struct Cors<'a> {
+    json: &'a Value,
+}
 
 impl<'a> Filter<'a> {
     pub(super) fn new(json: &'a Value, namespace: &'a str) -> Self {
@@ -87,16 +91,16 @@ impl<'a> Filter<'a> {
     pub fn config(self) -> Option<FilterConfig<'a>> {
         let json = self.json;
         Some(match self.type_() {
-            "RequestHeaderModifier" => {
-                FilterConfig::RequestHeaders(HeaderModifier(&json["requestHeaderModifier"]))
-            }
-            "ResponseHeaderModifier" => {
-                FilterConfig::ResponseHeaders(HeaderModifier(&json["responseHeaderModifier"]))
-            }
+            "RequestHeaderModifier" => FilterConfig::RequestHeaders(HeaderModifier {
+                json: &json["requestHeaderModifier"],
+            }),
+            "ResponseHeaderModifier" => FilterConfig::ResponseHeaders(HeaderModifier {
+                json: &json["responseHeaderModifier"],
+            }),
             "RequestRedirect" => FilterConfig::Redirect(Redirect::new(&json["requestRedirect"])),
             "URLRewrite" => FilterConfig::Rewrite(Rewrite::new(&json["urlRewrite"])),
             "RequestMirror" => FilterConfig::Mirror(Mirror::new(&json["requestMirror"], self.namespace)),
-            "CORS" => FilterConfig::Cors(Cors(&json["cors"])),
+            "CORS" => FilterConfig::Cors(Cors { json: &json["cors"] }),
             _ => return None,
         })
     }
@@ -105,16 +109,16 @@ impl<'a> Filter<'a> {
 impl<'a> HeaderModifier<'a> {
     /// The names and values of the headers to overwrite.
     pub fn to_set(self) -> impl Iterator<Item = (&'a str, &'a str)> {
-        self.0.list("set").iter().map(header)
+        self.json.list("set").iter().map(header)
     }
 
     /// The names and values of the headers to append.
     pub fn to_add(self) -> impl Iterator<Item = (&'a str, &'a str)> {
-        self.0.list("add").iter().map(header)
+        self.json.list("add").iter().map(header)
     }
 
     pub fn to_remove(self) -> impl Iterator<Item = &'a str> {
-        self.0.list("remove").iter().filter_map(Value::as_str)
+        self.json.list("remove").iter().filter_map(Value::as_str)
     }
 }
 
@@ -191,15 +195,15 @@ impl<'a> Cors<'a> {
     }
 
     pub fn allows_credentials(self) -> bool {
-        self.0.flag("allowCredentials")
+        self.json.flag("allowCredentials")
     }
 
     /// How long clients may cache the response to a preflight request.
     pub fn max_age_seconds(self) -> u64 {
-        self.0["maxAge"].as_u64().unwrap_or(5)
+        self.json["maxAge"].as_u64().unwrap_or(5)
     }
 
     fn names(self, field: &'static str) -> impl Iterator<Item = &'a str> {
-        self.0.list(field).iter().filter_map(Value::as_str)
+        self.json.list(field).iter().filter_map(Value::as_str)
     }
 }

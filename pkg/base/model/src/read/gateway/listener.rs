@@ -89,7 +89,8 @@ impl<'a> Listener<'a> {
             .map(move |reference| ObjectRef::new(reference, "", "Secret", self.namespace))
     }
 
-    /// `allowedRoutes.kinds`, as references without a name. An empty list allows all kinds that fit the protocol.
+    /// `allowedRoutes.kinds`, as references without a name. An empty list allows all kinds that fit the
+    /// protocol.
     pub fn allowed_kinds(self) -> impl ExactSizeIterator<Item = ObjectRef<'a>> {
         self.json["allowedRoutes"]
             .list("kinds")

@@ -29,17 +29,25 @@ pub use self::rule::{GrpcMethod, Match, PathType, Retry, Rule, RuleBackend, Time
 pub use self::status::{Condition, Conditions, ListenerStatus, ParentStatus, Status};
 
 #[derive(Debug, Clone, Copy)]
-pub struct Gateway<'a>(Object<'a>);
+pub struct Gateway<'a> {
+    object: Object<'a>,
+}
 
 #[derive(Debug, Clone, Copy)]
-pub struct ListenerSet<'a>(Object<'a>);
+pub struct ListenerSet<'a> {
+    object: Object<'a>,
+}
 
 /// A route of any kind.
 #[derive(Debug, Clone, Copy)]
-pub struct Route<'a>(Object<'a>);
+pub struct Route<'a> {
+    object: Object<'a>,
+}
 
 #[derive(Debug, Clone, Copy)]
-pub struct BackendTlsPolicy<'a>(Object<'a>);
+pub struct BackendTlsPolicy<'a> {
+    object: Object<'a>,
+}
 
 /// An entry of a Gateway's `spec.addresses`.
 #[derive(Debug, Clone, Copy)]
@@ -105,29 +113,33 @@ pub fn covers(wide: &str, narrow: &str) -> bool {
 impl<'a> Gateway<'a> {
     /// Takes the two parts of a `DynamicObject`.
     pub fn new(meta: &'a ObjectMeta, data: &'a Value) -> Self {
-        Self(Object::new(meta, data))
+        Self {
+            object: Object::new(meta, data),
+        }
     }
 
     /// Takes an object that includes its metadata.
     pub fn from_json(object: &'a Value) -> Self {
-        Self(Object::from_json(object))
+        Self {
+            object: Object::from_json(object),
+        }
     }
 
     pub fn class_name(self) -> &'a str {
-        self.0.spec.text("gatewayClassName")
+        self.object.spec.text("gatewayClassName")
     }
 
     pub fn listeners(self) -> impl Iterator<Item = Listener<'a>> {
-        self.0.listeners()
+        self.object.listeners()
     }
 
     /// The namespaces that may contain its ListenerSets; `None` if it accepts none.
     pub fn allowed_listeners(self) -> Option<Namespaces> {
-        Namespaces::parse(&self.0.spec["allowedListeners"]["namespaces"], None)
+        Namespaces::parse(&self.object.spec["allowedListeners"]["namespaces"], None)
     }
 
     pub fn requested_addresses(self) -> impl Iterator<Item = Address<'a>> {
-        self.0.spec.list("addresses").iter().map(|address| Address {
+        self.object.spec.list("addresses").iter().map(|address| Address {
             value: address.text("value"),
             is_ip: matches!(address.text("type"), "" | "IPAddress"),
         })
@@ -135,113 +147,132 @@ impl<'a> Gateway<'a> {
 
     /// The certificate that the Gateway presents to backends.
     pub fn client_certificate(self) -> Option<ObjectRef<'a>> {
-        let secret = &self.0.spec["tls"]["backend"]["clientCertificateRef"];
+        let secret = &self.object.spec["tls"]["backend"]["clientCertificateRef"];
         if !secret.is_object() {
             return None;
         }
-        Some(ObjectRef::new(secret, "", "Secret", self.0.namespace))
+        Some(ObjectRef::new(secret, "", "Secret", self.object.namespace))
     }
 
     pub fn default_validation(self) -> Option<ClientValidation<'a>> {
-        ClientValidation::new(&self.0.spec["tls"]["frontend"]["default"], self.0.namespace)
+        ClientValidation::new(
+            &self.object.spec["tls"]["frontend"]["default"],
+            self.object.namespace,
+        )
     }
 
     /// The ports that override the default validation. `None` exempts a port from it.
     pub fn port_validations(self) -> impl Iterator<Item = (i64, Option<ClientValidation<'a>>)> {
-        let ports = self.0.spec["tls"]["frontend"].list("perPort");
+        let ports = self.object.spec["tls"]["frontend"].list("perPort");
         ports.iter().map(move |entry| {
-            let validation = ClientValidation::new(&entry["tls"], self.0.namespace);
+            let validation = ClientValidation::new(&entry["tls"], self.object.namespace);
             (entry.number("port"), validation)
         })
     }
 
     pub fn infrastructure_labels(self) -> impl Iterator<Item = (&'a str, &'a str)> {
-        strings(&self.0.spec["infrastructure"]["labels"])
+        strings(&self.object.spec["infrastructure"]["labels"])
     }
 
     pub fn infrastructure_annotations(self) -> impl Iterator<Item = (&'a str, &'a str)> {
-        strings(&self.0.spec["infrastructure"]["annotations"])
+        strings(&self.object.spec["infrastructure"]["annotations"])
     }
 
     pub fn has_parameters(self) -> bool {
-        self.0.spec["infrastructure"].has("parametersRef")
+        self.object.spec["infrastructure"].has("parametersRef")
     }
 
     pub fn status(self) -> Status<'a> {
-        self.0.status
+        self.object.status
     }
 }
 
 impl<'a> ListenerSet<'a> {
     /// Takes the two parts of a `DynamicObject`.
     pub fn new(meta: &'a ObjectMeta, data: &'a Value) -> Self {
-        Self(Object::new(meta, data))
+        Self {
+            object: Object::new(meta, data),
+        }
     }
 
     /// Takes an object that includes its metadata.
     pub fn from_json(object: &'a Value) -> Self {
-        Self(Object::from_json(object))
+        Self {
+            object: Object::from_json(object),
+        }
     }
 
     pub fn parent(self) -> ObjectRef<'a> {
-        ParentRef::new(&self.0.spec["parentRef"], self.0.namespace).target
+        ParentRef::new(&self.object.spec["parentRef"], self.object.namespace).target
     }
 
     pub fn listeners(self) -> impl Iterator<Item = Listener<'a>> {
-        self.0.listeners()
+        self.object.listeners()
     }
 
     pub fn status(self) -> Status<'a> {
-        self.0.status
+        self.object.status
     }
 }
 
 impl<'a> Route<'a> {
     /// Takes the two parts of a `DynamicObject`.
     pub fn new(meta: &'a ObjectMeta, data: &'a Value) -> Self {
-        Self(Object::new(meta, data))
+        Self {
+            object: Object::new(meta, data),
+        }
     }
 
     pub fn hostnames(self) -> impl Iterator<Item = &'a str> {
-        self.0.spec.list("hostnames").iter().filter_map(Value::as_str)
+        self.object
+            .spec
+            .list("hostnames")
+            .iter()
+            .filter_map(Value::as_str)
     }
 
     pub fn parents(self) -> impl Iterator<Item = ParentRef<'a>> {
-        self.0
+        self.object
             .spec
             .list("parentRefs")
             .iter()
-            .map(move |reference| ParentRef::new(reference, self.0.namespace))
+            .map(move |reference| ParentRef::new(reference, self.object.namespace))
     }
 
     /// The parents whose controllers report that they have accepted the route.
     pub fn accepted_parents(self) -> impl Iterator<Item = ParentRef<'a>> {
-        self.0
+        self.object
             .status
             .parents()
             .filter(|parent| parent.conditions().find_true("Accepted").is_some())
-            .map(move |parent| ParentRef::new(parent.reference(), self.0.namespace))
+            .map(move |parent| ParentRef::new(parent.reference(), self.object.namespace))
     }
 
     pub fn rules(self) -> impl Iterator<Item = Rule<'a>> {
-        let rules = self.0.spec.list("rules");
-        rules.iter().map(move |rule| Rule::new(rule, self.0.namespace))
+        let rules = self.object.spec.list("rules");
+        rules
+            .iter()
+            .map(move |rule| Rule::new(rule, self.object.namespace))
     }
 }
 
 impl<'a> BackendTlsPolicy<'a> {
     /// Takes the two parts of a `DynamicObject`.
     pub fn new(meta: &'a ObjectMeta, data: &'a Value) -> Self {
-        Self(Object::new(meta, data))
+        Self {
+            object: Object::new(meta, data),
+        }
     }
 
     /// Takes an object that includes its metadata.
     pub fn from_json(object: &'a Value) -> Self {
-        Self(Object::from_json(object))
+        Self {
+            object: Object::from_json(object),
+        }
     }
 
     pub fn targets(self) -> impl Iterator<Item = PolicyTarget<'a>> {
-        let references = self.0.spec.list("targetRefs");
+        let references = self.object.spec.list("targetRefs");
         references.iter().map(move |reference| PolicyTarget {
             target: self.local_reference(reference),
             section: reference["sectionName"].as_str(),
@@ -250,23 +281,23 @@ impl<'a> BackendTlsPolicy<'a> {
 
     /// The CA certificates.
     pub fn authorities(self) -> impl Iterator<Item = ObjectRef<'a>> {
-        self.0.spec["validation"]
+        self.object.spec["validation"]
             .list("caCertificateRefs")
             .iter()
             .map(move |reference| self.local_reference(reference))
     }
 
     pub fn uses_system_authorities(self) -> bool {
-        self.0.spec["validation"].text("wellKnownCACertificates") == "System"
+        self.object.spec["validation"].text("wellKnownCACertificates") == "System"
     }
 
     /// The server name (SNI) for connections to the backends.
     pub fn hostname(self) -> &'a str {
-        self.0.spec["validation"].text("hostname")
+        self.object.spec["validation"].text("hostname")
     }
 
     pub fn alt_names(self) -> impl Iterator<Item = AltName<'a>> {
-        let names = self.0.spec["validation"].list("subjectAltNames");
+        let names = self.object.spec["validation"].list("subjectAltNames");
         names.iter().map(|name| {
             let is_uri = name.text("type") == "URI";
             let value = name.text(if is_uri { "uri" } else { "hostname" });
@@ -277,7 +308,7 @@ impl<'a> BackendTlsPolicy<'a> {
     /// A policy refers only to objects in its own namespace, and their kind has no default.
     fn local_reference(self, reference: &'a Value) -> ObjectRef<'a> {
         ObjectRef {
-            namespace: self.0.namespace,
+            namespace: self.object.namespace,
             ..ObjectRef::new(reference, "", "", "")
         }
     }

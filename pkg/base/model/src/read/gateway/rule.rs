@@ -23,7 +23,9 @@ pub struct RuleBackend<'a> {
 
 /// An entry of `matches` of an HTTPRoute or a GRPCRoute.
 #[derive(Debug, Clone, Copy)]
-pub struct Match<'a>(&'a Value);
+pub struct Match<'a> {
+    json: &'a Value,
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -63,7 +65,9 @@ pub struct Timeouts {
 
 /// The `retry` field of a rule. The API leaves its defaults to the implementation.
 #[derive(Debug, Clone, Copy)]
-pub struct Retry<'a>(&'a Value);
+pub struct Retry<'a> {
+    json: &'a Value,
+}
 
 impl<'a> Rule<'a> {
     pub(super) fn new(json: &'a Value, namespace: &'a str) -> Self {
@@ -71,7 +75,7 @@ impl<'a> Rule<'a> {
     }
 
     pub fn matches(self) -> impl ExactSizeIterator<Item = Match<'a>> {
-        self.json.list("matches").iter().map(Match)
+        self.json.list("matches").iter().map(|json| Match { json })
     }
 
     pub fn filters(self) -> impl Iterator<Item = Filter<'a>> {
@@ -97,7 +101,7 @@ impl<'a> Rule<'a> {
         self.json
             .get("retry")
             .filter(|retry| retry.is_object())
-            .map(Retry)
+            .map(|json| Retry { json })
     }
 }
 
@@ -113,11 +117,11 @@ impl<'a> RuleBackend<'a> {
 
 impl<'a> Match<'a> {
     pub fn path(self) -> &'a str {
-        self.0["path"]["value"].as_str().unwrap_or("/")
+        self.json["path"]["value"].as_str().unwrap_or("/")
     }
 
     pub fn path_type(self) -> PathType {
-        match self.0["path"].text("type") {
+        match self.json["path"].text("type") {
             "Exact" => PathType::Exact,
             "RegularExpression" => PathType::Regex,
             _ => PathType::Prefix,
@@ -126,11 +130,11 @@ impl<'a> Match<'a> {
 
     /// `None` for any method.
     pub fn http_method(self) -> Option<&'a str> {
-        self.0["method"].as_str()
+        self.json["method"].as_str()
     }
 
     pub fn grpc_method(self) -> GrpcMethod<'a> {
-        let method = &self.0["method"];
+        let method = &self.json["method"];
         GrpcMethod {
             service: method.text("service"),
             name: method.text("method"),
@@ -139,11 +143,11 @@ impl<'a> Match<'a> {
     }
 
     pub fn headers(self) -> impl Iterator<Item = ValueMatch<'a>> {
-        self.0.list("headers").iter().map(ValueMatch::new)
+        self.json.list("headers").iter().map(ValueMatch::new)
     }
 
     pub fn query_parameters(self) -> impl Iterator<Item = ValueMatch<'a>> {
-        self.0.list("queryParams").iter().map(ValueMatch::new)
+        self.json.list("queryParams").iter().map(ValueMatch::new)
     }
 }
 
@@ -160,17 +164,17 @@ impl<'a> ValueMatch<'a> {
 impl Retry<'_> {
     /// The response statuses that are retried.
     pub fn codes(self) -> impl Iterator<Item = u16> {
-        let codes = self.0.list("codes");
+        let codes = self.json.list("codes");
         codes.iter().filter_map(|code| code.as_u64()?.try_into().ok())
     }
 
     /// The number of retries after the first attempt.
     pub fn attempts(self) -> Option<u32> {
-        self.0["attempts"].as_u64()?.try_into().ok()
+        self.json["attempts"].as_u64()?.try_into().ok()
     }
 
     pub fn backoff(self) -> Option<Duration> {
-        duration(self.0.text("backoff"))
+        duration(self.json.text("backoff"))
     }
 }
 

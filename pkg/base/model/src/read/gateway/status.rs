@@ -6,10 +6,14 @@ use crate::fields::Fields as _;
 
 /// The `status` of any kind of the Gateway API. Lists that a kind lacks are empty.
 #[derive(Debug, Clone, Copy)]
-pub struct Status<'a>(&'a Value);
+pub struct Status<'a> {
+    json: &'a Value,
+}
 
 #[derive(Debug, Clone, Copy)]
-pub struct ListenerStatus<'a>(&'a Value);
+pub struct ListenerStatus<'a> {
+    json: &'a Value,
+}
 
 /// An entry of a route's `parents`, or of a policy's `ancestors`.
 #[derive(Debug, Clone, Copy)]
@@ -19,58 +23,65 @@ pub struct ParentStatus<'a> {
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Conditions<'a>(&'a [Value]);
+pub struct Conditions<'a> {
+    items: &'a [Value],
+}
 
 #[derive(Debug, Clone, Copy)]
-pub struct Condition<'a>(&'a Value);
+pub struct Condition<'a> {
+    json: &'a Value,
+}
 
 impl<'a> Status<'a> {
     pub fn new(status: &'a Value) -> Self {
-        Self(status)
+        Self { json: status }
     }
 
     /// Takes a whole object, with or without its metadata.
     pub fn of(object: &'a Value) -> Self {
-        Self(&object["status"])
+        Self::new(&object["status"])
     }
 
     /// The status as written, for a controller that must preserve it.
     pub fn json(self) -> &'a Value {
-        self.0
+        self.json
     }
 
     /// The names in `supportedFeatures` of a GatewayClass.
     pub fn supported_features(self) -> impl Iterator<Item = &'a str> {
-        let features = self.0.list("supportedFeatures");
+        let features = self.json.list("supportedFeatures");
         features.iter().map(|feature| feature.text("name"))
     }
 
     pub fn conditions(self) -> Conditions<'a> {
-        Conditions(self.0.list("conditions"))
+        Conditions::of(self.json)
     }
 
     pub fn addresses(self) -> impl Iterator<Item = &'a str> {
-        let addresses = self.0.list("addresses");
+        let addresses = self.json.list("addresses");
         addresses.iter().map(|address| address.text("value"))
     }
 
     pub fn listeners(self) -> impl Iterator<Item = ListenerStatus<'a>> {
-        self.0.list("listeners").iter().map(ListenerStatus)
+        self.json
+            .list("listeners")
+            .iter()
+            .map(|json| ListenerStatus { json })
     }
 
     pub fn has_attached_listener_sets(self) -> bool {
-        self.0.has("attachedListenerSets")
+        self.json.has("attachedListenerSets")
     }
 
     pub fn parents(self) -> impl Iterator<Item = ParentStatus<'a>> {
-        self.0.list("parents").iter().map(|json| ParentStatus {
+        self.json.list("parents").iter().map(|json| ParentStatus {
             json,
             reference_field: "parentRef",
         })
     }
 
     pub fn ancestors(self) -> impl Iterator<Item = ParentStatus<'a>> {
-        self.0.list("ancestors").iter().map(|json| ParentStatus {
+        self.json.list("ancestors").iter().map(|json| ParentStatus {
             json,
             reference_field: "ancestorRef",
         })
@@ -79,11 +90,11 @@ impl<'a> Status<'a> {
 
 impl<'a> ListenerStatus<'a> {
     pub fn name(self) -> &'a str {
-        self.0.text("name")
+        self.json.text("name")
     }
 
     pub fn conditions(self) -> Conditions<'a> {
-        Conditions(self.0.list("conditions"))
+        Conditions::of(self.json)
     }
 }
 
@@ -102,7 +113,7 @@ impl<'a> ParentStatus<'a> {
     }
 
     pub fn conditions(self) -> Conditions<'a> {
-        Conditions(self.json.list("conditions"))
+        Conditions::of(self.json)
     }
 
     /// The entry as written, for a controller that must preserve it.
@@ -112,8 +123,14 @@ impl<'a> ParentStatus<'a> {
 }
 
 impl<'a> Conditions<'a> {
+    fn of(owner: &'a Value) -> Self {
+        Self {
+            items: owner.list("conditions"),
+        }
+    }
+
     pub fn iter(self) -> impl Iterator<Item = Condition<'a>> {
-        self.0.iter().map(Condition)
+        self.items.iter().map(|json| Condition { json })
     }
 
     pub fn find_true(self, type_: &str) -> Option<Condition<'a>> {
@@ -129,12 +146,12 @@ impl<'a> Conditions<'a> {
 
 impl<'a> Condition<'a> {
     pub fn type_(self) -> &'a str {
-        self.0.text("type")
+        self.json.text("type")
     }
 
     /// `None` for `Unknown`.
     pub fn status(self) -> Option<bool> {
-        match self.0.text("status") {
+        match self.json.text("status") {
             "True" => Some(true),
             "False" => Some(false),
             _ => None,
@@ -142,19 +159,19 @@ impl<'a> Condition<'a> {
     }
 
     pub fn reason(self) -> &'a str {
-        self.0.text("reason")
+        self.json.text("reason")
     }
 
     pub fn message(self) -> &'a str {
-        self.0.text("message")
+        self.json.text("message")
     }
 
     pub fn last_transition_time(self) -> &'a str {
-        self.0.text("lastTransitionTime")
+        self.json.text("lastTransitionTime")
     }
 
     /// The condition as written, for a controller that must preserve it.
     pub fn json(self) -> &'a Value {
-        self.0
+        self.json
     }
 }

@@ -10,10 +10,14 @@ fn references_have_defaults() {
         namespace: Some("own".to_string()),
         ..ObjectMeta::default()
     };
-    let data = json!({"spec": {"parentRefs": [
-        {"name": "gateway"},
-        {"group": "", "kind": "Service", "namespace": "other", "name": "mesh"},
-    ]}});
+    let data = json!({
+        "spec": {
+            "parentRefs": [
+                {"name": "gateway"},
+                {"group": "", "kind": "Service", "namespace": "other", "name": "mesh"},
+            ],
+        },
+    });
 
     let parents: Vec<_> = Route::new(&meta, &data).parents().collect();
     assert!(parents[0].target.is(GROUP_GATEWAY, "Gateway"));
@@ -30,10 +34,14 @@ fn references_have_defaults() {
 #[test]
 fn malformed_fields_read_as_absent() {
     let object = json!({
-        "spec": {"tls": [], "addresses": "none", "listeners": [
-            7,
-            {"hostname": 1, "port": "80", "tls": {"certificateRefs": {}}, "allowedRoutes": true},
-        ]},
+        "spec": {
+            "tls": [],
+            "addresses": "none",
+            "listeners": [
+                7,
+                {"hostname": 1, "port": "80", "tls": {"certificateRefs": {}}, "allowedRoutes": true},
+            ],
+        },
         "status": {"conditions": [null, {"type": "Accepted", "status": "Unknown"}]},
     });
     let gateway = Gateway::from_json(&object);
@@ -59,14 +67,19 @@ fn rules_have_defaults() {
         namespace: Some("own".to_string()),
         ..ObjectMeta::default()
     };
-    let data = json!({"spec": {"rules": [{
-        "matches": [{}],
-        "filters": [
-            {"type": "RequestRedirect"},
-            {"type": "RequestMirror", "requestMirror": {"backendRef": {"name": "copy"}}},
-            {"type": "ExtensionRef"},
-        ],
-    }]}});
+    let data = json!({
+        "spec": {
+            "rules": [{
+                "matches": [{}],
+                "filters": [
+                    {"type": "RequestRedirect"},
+                    {"type": "RequestMirror", "requestMirror": {"backendRef": {"name": "copy"}}},
+                    {"type": "ExtensionRef"},
+                ],
+            }],
+        },
+    });
+
     let rule = Route::new(&meta, &data).rules().next().unwrap();
     assert!(rule.retry().is_none());
 

@@ -7,7 +7,9 @@ fn read<T>(parse: fn(&ObjectMeta, &Map<String, Value>) -> T, object: &Value) -> 
 
 fn claim(class: Option<&str>) -> Claim {
     let spec = json!({
-        "storageClassName": class, "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}},
+        "storageClassName": class,
+        "accessModes": ["ReadWriteOnce"],
+        "resources": {"requests": {"storage": "1Gi"}},
         "selector": {"matchLabels": {"disk": "ssd"}},
     });
     read(Claim::of, &json!({"metadata": {"name": "data"}, "spec": spec}))
