@@ -34,7 +34,8 @@ pub struct Request<'a> {
 
 /// The allocations of a write that is not stored yet.
 ///
-/// Dropping it without [`commit`](Reservation::commit) releases the new allocations and keeps the old object's.
+/// Dropping it without [`commit`](Reservation::commit) releases the new allocations and keeps the old
+/// object's.
 pub trait Reservation: Send {
     /// Keeps the allocations, and releases those that only the old object had. Called once the write is
     /// stored.

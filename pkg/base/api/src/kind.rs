@@ -57,8 +57,8 @@ pub struct Kind {
     pub default: fn(new: &mut Value, old: Option<&Value>),
     /// Validates everything but the metadata.
     pub(crate) validate: fn(new: &Value, old: Option<&Value>) -> Vec<FieldError>,
-    /// Whether `default` and `validate` compile a schema and evaluate its rules. The cost of that is unrelated
-    /// to the size of the object.
+    /// Whether `default` and `validate` compile a schema and evaluate its rules. The cost of that is
+    /// unrelated to the size of the object.
     pub evaluates_schema: bool,
 
     /// Computes an object's ResourceQuota usage. `None` if only the object count applies.

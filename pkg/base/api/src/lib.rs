@@ -1,10 +1,12 @@
-//! The kinds that the API server serves, with their defaults, validation, schemas and columns. No I/O, no clock.
+//! The kinds that the API server serves, with their defaults, validation, schemas and columns. No I/O, no
+//! clock.
 //!
-//! This crate re-exports `svcnet-model`. Crates that need only the model should depend on it directly, because it
-//! changes less often.
+//! This crate re-exports `svcnet-model`. Crates that need only the model should depend on it directly,
+//! because it changes less often.
 
 pub mod admission;
 pub mod columns;
+mod compat;
 pub mod error;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;

@@ -71,11 +71,11 @@ mod tests {
     use super::*;
     use crate::registry;
 
-    fn check_policy(rest: &str) -> Result<Value, String> {
+    fn check_policy(rest: &str) -> Result<Value, ApiError> {
         let kind = registry::by_kind("networking.k8s.io/v1", "NetworkPolicy").unwrap();
         let text = format!("apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\n{rest}");
         let object = objects(&text).unwrap().remove(0);
-        object.check(kind, "default").map_err(|error| error.message)
+        object.check(kind, "default")
     }
 
     #[test]
@@ -86,21 +86,16 @@ mod tests {
 
         let rule = "metadata: {name: a}\nspec: {podSelector: {}, ingress: [{ports: [{port: \"80\"}]}]}";
         assert_eq!(
-            check_policy(rule).unwrap_err(),
-            "NetworkPolicy.networking.k8s.io \"a\" is invalid: spec.ingress[0].ports[0].port: Invalid value: \"80\": must \
-             contain at least one letter (a-z)"
+            check_policy(rule).unwrap_err().message,
+            "NetworkPolicy.networking.k8s.io \"a\" is invalid: spec.ingress[0].ports[0].port: Invalid value: \
+             \"80\": must contain at least one letter (a-z)"
         );
 
         let unknown = check_policy("metadata: {name: a}\nspec: {podSelector: {}, ingress: [{port: []}]}");
-        assert!(
-            unknown
-                .unwrap_err()
-                .ends_with("strict decoding error: unknown field \"spec.ingress[0].port\"")
-        );
-        assert!(
-            check_policy("spec: {podSelector: {}}")
-                .unwrap_err()
-                .contains("name or generateName is required")
-        );
+        let message = unknown.unwrap_err().message;
+        assert!(message.ends_with("strict decoding error: unknown field \"spec.ingress[0].port\""));
+
+        let message = check_policy("spec: {podSelector: {}}").unwrap_err().message;
+        assert!(message.contains("name or generateName is required"));
     }
 }

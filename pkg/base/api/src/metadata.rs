@@ -111,8 +111,8 @@ fn validate_owners(owners: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// Whether a kind accepts finalizers without a `/`, such as `customresourcecleanup.apiextensions.k8s.io`. Only
-/// the kinds that Kubernetes validates with `ValidateObjectMeta` of its core API refuse them.
+/// Whether a kind accepts finalizers without a `/`, such as `customresourcecleanup.apiextensions.k8s.io`.
+/// Only the kinds that Kubernetes validates with `ValidateObjectMeta` of its core API refuse them.
 fn accepts_unqualified_finalizers(kind: &Kind) -> bool {
     const GROUPS: [&str; 6] = [
         "admissionregistration.k8s.io",
@@ -151,7 +151,8 @@ fn validate_finalizers(kind: &Kind, finalizers: &Field<'_>, old: Option<&Value>)
         .collect();
     if !added.is_empty() {
         errors.push(finalizers.forbidden(&format!(
-            "no new finalizers can be added if the object is being deleted, found new finalizers []string{{{}}}",
+            "no new finalizers can be added if the object is being deleted, found new finalizers \
+             []string{{{}}}",
             added.join(", ")
         )));
     }
@@ -196,9 +197,10 @@ mod tests {
         assert_eq!(
             errors("Service", object_named("1.a"), None),
             [
-                "metadata.name: Invalid value: \"1.a\": a lowercase RFC 1123 label must consist of lower case alphanumeric \
-              characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex \
-              used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')"
+                "metadata.name: Invalid value: \"1.a\": a lowercase RFC 1123 label must consist of lower \
+                 case alphanumeric characters or '-', and must start and end with an alphanumeric character \
+                 (e.g. 'my-name',  or '123-abc', regex used for validation is \
+                 '[a-z0-9]([-a-z0-9]*[a-z0-9])?')"
             ]
         );
         assert_eq!(
@@ -213,11 +215,15 @@ mod tests {
 
     #[test]
     fn labels_annotations_and_owners_are_checked() {
-        let object = json!({"metadata": {
-            "name": "a", "namespace": "default", "labels": {"a/b/c": "x", "ok": "-"},
-            "annotations": {"Example.com/Ok": "any thing", "not ok": ""},
-            "ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": "p"}],
-        }});
+        let object = json!({
+            "metadata": {
+                "name": "a",
+                "namespace": "default",
+                "labels": {"a/b/c": "x", "ok": "-"},
+                "annotations": {"Example.com/Ok": "any thing", "not ok": ""},
+                "ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": "p"}],
+            },
+        });
         let found = errors("Pod", object, None);
 
         assert_eq!(found.len(), 4, "{found:?}");
@@ -297,8 +303,8 @@ mod tests {
         assert_eq!(
             update_errors(&["example.com/a", "example.com/c", "example.com/d"], deleted),
             [
-                "metadata.finalizers: Forbidden: no new finalizers can be added if the object is being deleted, found \
-                 new finalizers []string{\"example.com/c\", \"example.com/d\"}"
+                "metadata.finalizers: Forbidden: no new finalizers can be added if the object is being \
+                 deleted, found new finalizers []string{\"example.com/c\", \"example.com/d\"}"
             ]
         );
     }

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+pub use crate::compat::quota::*;
 use crate::kind::Kind;
 use crate::rules::Fields;
 use crate::types::{ResizeStatus, Total, Usage, is_pod_level, is_sidecar};
 
-/// The quota resources that each container must specify if a quota limits them. A name without a prefix refers to
-/// requests.
+/// The quota resources that each container must specify if a quota limits them. A name without a prefix
+/// refers to requests.
 const REQUIRED: [&str; 6] = [
     "cpu",
     "limits.cpu",
@@ -53,14 +54,14 @@ pub fn usage(kind: &Kind, object: &Value) -> Usage {
 }
 
 /// Whether objects of a kind can consume any resource that a quota limits.
-pub fn concerns(quota: &Value, kind: &Kind) -> bool {
+pub fn matches_kind(quota: &Value, kind: &Kind) -> bool {
     let hard = &quota["spec"]["hard"];
     let is_counted = kind.group.is_empty() && hard.has(kind.plural);
     kind.namespaced && (kind.usage.is_some() || is_counted || hard.has(&format!("count/{}", kind.resource())))
 }
 
 /// Whether a quota's scopes match an object. Scopes select only Pods and PersistentVolumeClaims.
-pub fn counts(quota: &Value, kind: &Kind, object: &Value) -> bool {
+pub fn matches_scopes(quota: &Value, kind: &Kind, object: &Value) -> bool {
     let spec = &quota["spec"];
     let scopes = spec.list("scopes");
     let selectors = spec["scopeSelector"].list("matchExpressions");
@@ -150,7 +151,7 @@ fn is_cross_namespace(affinity: &Value) -> bool {
 }
 
 /// Reports the requests and limits that a quota requires and a Pod's containers do not specify.
-pub fn unstated(quota: &Value, pod: &Value) -> Option<String> {
+pub fn missing_resources(quota: &Value, pod: &Value) -> Option<String> {
     if has_pod_level_resources(&pod["spec"]) {
         return None;
     }
@@ -277,10 +278,14 @@ mod tests {
     use super::*;
     use crate::registry::by_kind;
 
-    fn format_usage(kind: &str, object: &Value) -> String {
-        let all = usage(by_kind("v1", kind).unwrap(), object).into_iter();
-        let all = all.map(|(name, amount)| format!("{name}={amount}"));
-        all.collect::<Vec<_>>().join(" ")
+    #[track_caller]
+    fn assert_usage(kind: &str, object: &Value, expected: &[(&str, &str)]) {
+        let usage = usage(by_kind("v1", kind).unwrap(), object);
+
+        assert_eq!(usage.len(), expected.len(), "{usage:?}");
+        for (name, amount) in expected {
+            assert_eq!(usage[*name].to_string(), *amount, "{name}");
+        }
     }
 
     fn container(cpu: &str) -> Value {
@@ -298,74 +303,116 @@ mod tests {
 
     #[test]
     fn objects_use_what_kubernetes_counts() {
-        assert_eq!(
-            format_usage("Pod", &pod(json!({}))),
-            "count/pods=1 cpu=1100m memory=1Gi pods=1 requests.cpu=1100m requests.memory=1Gi"
+        assert_usage(
+            "Pod",
+            &pod(json!({})),
+            &[
+                ("count/pods", "1"),
+                ("cpu", "1100m"),
+                ("memory", "1Gi"),
+                ("pods", "1"),
+                ("requests.cpu", "1100m"),
+                ("requests.memory", "1Gi"),
+            ],
         );
 
         let mut succeeded = pod(json!({}));
         succeeded["status"]["phase"] = json!("Succeeded");
-        assert_eq!(format_usage("Pod", &succeeded), "count/pods=1");
+        assert_usage("Pod", &succeeded, &[("count/pods", "1")]);
 
         let service = json!({"spec": {"type": "LoadBalancer", "ports": [{"port": 80}, {"port": 81}]}});
-        assert_eq!(
-            format_usage("Service", &service),
-            "count/services=1 services=1 services.loadbalancers=1 services.nodeports=2"
+        assert_usage(
+            "Service",
+            &service,
+            &[
+                ("count/services", "1"),
+                ("services", "1"),
+                ("services.loadbalancers", "1"),
+                ("services.nodeports", "2"),
+            ],
         );
 
         let claim =
             json!({"spec": {"storageClassName": "fast", "resources": {"requests": {"storage": "2Gi"}}}});
-        assert_eq!(
-            format_usage("PersistentVolumeClaim", &claim),
-            "count/persistentvolumeclaims=1 fast.storageclass.storage.k8s.io/persistentvolumeclaims=1 \
-             fast.storageclass.storage.k8s.io/requests.storage=2Gi persistentvolumeclaims=1 requests.storage=2Gi"
+        assert_usage(
+            "PersistentVolumeClaim",
+            &claim,
+            &[
+                ("count/persistentvolumeclaims", "1"),
+                ("fast.storageclass.storage.k8s.io/persistentvolumeclaims", "1"),
+                ("fast.storageclass.storage.k8s.io/requests.storage", "2Gi"),
+                ("persistentvolumeclaims", "1"),
+                ("requests.storage", "2Gi"),
+            ],
         );
-        assert_eq!(format_usage("Secret", &json!({})), "count/secrets=1 secrets=1");
+        assert_usage("Secret", &json!({}), &[("count/secrets", "1"), ("secrets", "1")]);
+    }
+
+    fn has_scope(scope: &str, pod: &Value) -> bool {
+        let quota = json!({"spec": {"scopes": [scope]}});
+        matches_scopes(&quota, by_kind("v1", "Pod").unwrap(), pod)
     }
 
     #[test]
     fn scopes_select_pods() {
         let pods = by_kind("v1", "Pod").unwrap();
-        let matches_scope =
-            |scope: &str, pod: &Value| counts(&json!({"spec": {"scopes": [scope]}}), pods, pod);
         let plain = pod(json!({}));
         let empty = json!({"spec": {"containers": [{"name": "c"}]}});
 
-        assert!(matches_scope("NotBestEffort", &plain));
-        assert!(!matches_scope("BestEffort", &plain));
-        assert!(matches_scope("BestEffort", &empty));
+        assert!(has_scope("NotBestEffort", &plain));
+        assert!(!has_scope("BestEffort", &plain));
+        assert!(has_scope("BestEffort", &empty));
 
         let terminating = pod(json!({"activeDeadlineSeconds": 5}));
-        assert!(matches_scope("Terminating", &terminating));
-        assert!(matches_scope("NotTerminating", &plain));
+        assert!(has_scope("Terminating", &terminating));
+        assert!(has_scope("NotTerminating", &plain));
 
         let class = json!({"scopeName": "PriorityClass", "operator": "In", "values": ["high"]});
         let quota = json!({"spec": {"scopeSelector": {"matchExpressions": [class]}}});
-        assert!(counts(&quota, pods, &pod(json!({"priorityClassName": "high"}))));
-        assert!(!counts(&quota, pods, &plain));
+        assert!(matches_scopes(
+            &quota,
+            pods,
+            &pod(json!({"priorityClassName": "high"}))
+        ));
+        assert!(!matches_scopes(&quota, pods, &plain));
+    }
+
+    /// Whether a scope selector with the value `gold` selects the claim.
+    fn selects_claim(scope: &str, operator: &str, claim: &Value) -> bool {
+        let term = json!({"scopeName": scope, "operator": operator, "values": ["gold"]});
+        let quota = json!({"spec": {"scopeSelector": {"matchExpressions": [term]}}});
+        matches_scopes(&quota, by_kind("v1", "PersistentVolumeClaim").unwrap(), claim)
     }
 
     #[test]
     fn scopes_select_claims_by_their_attributes_classes() {
-        let kind = by_kind("v1", "PersistentVolumeClaim").unwrap();
+        const SCOPE: &str = "VolumeAttributesClass";
+
         let plain = json!({"spec": {}});
         let gold = json!({"spec": {"volumeAttributesClassName": "gold"}});
         let changing = json!({
-            "spec": {"volumeAttributesClassName": "silver"}, "status": {"currentVolumeAttributesClassName": "gold"},
+            "spec": {"volumeAttributesClassName": "silver"},
+            "status": {"currentVolumeAttributesClassName": "gold"},
         });
 
-        for (scope, operator, expected) in [
-            ("VolumeAttributesClass", "In", [false, true, true]),
-            ("VolumeAttributesClass", "NotIn", [true, false, true]),
-            ("VolumeAttributesClass", "Exists", [false, true, true]),
-            ("VolumeAttributesClass", "DoesNotExist", [true, false, false]),
-            ("PriorityClass", "NotIn", [false, false, false]),
-        ] {
-            let term = json!({"scopeName": scope, "operator": operator, "values": ["gold"]});
-            let quota = json!({"spec": {"scopeSelector": {"matchExpressions": [term]}}});
+        assert!(!selects_claim(SCOPE, "In", &plain));
+        assert!(selects_claim(SCOPE, "In", &gold));
+        assert!(selects_claim(SCOPE, "In", &changing));
 
-            let counted = [&plain, &gold, &changing].map(|claim| counts(&quota, kind, claim));
-            assert_eq!(counted, expected, "{scope} {operator}");
+        assert!(selects_claim(SCOPE, "NotIn", &plain));
+        assert!(!selects_claim(SCOPE, "NotIn", &gold));
+        assert!(selects_claim(SCOPE, "NotIn", &changing));
+
+        assert!(!selects_claim(SCOPE, "Exists", &plain));
+        assert!(selects_claim(SCOPE, "Exists", &gold));
+        assert!(selects_claim(SCOPE, "Exists", &changing));
+
+        assert!(selects_claim(SCOPE, "DoesNotExist", &plain));
+        assert!(!selects_claim(SCOPE, "DoesNotExist", &gold));
+        assert!(!selects_claim(SCOPE, "DoesNotExist", &changing));
+
+        for claim in [&plain, &gold, &changing] {
+            assert!(!selects_claim("PriorityClass", "NotIn", claim));
         }
     }
 
@@ -373,11 +420,11 @@ mod tests {
     fn limited_amounts_must_be_stated() {
         let quota = json!({"spec": {"hard": {"limits.cpu": "1", "requests.memory": "1Gi", "pods": "3"}}});
         assert_eq!(
-            unstated(&quota, &pod(json!({}))).unwrap(),
+            missing_resources(&quota, &pod(json!({}))).unwrap(),
             "must specify limits.cpu for: c,c"
         );
         assert_eq!(
-            unstated(&json!({"spec": {"hard": {"pods": "1"}}}), &pod(json!({}))),
+            missing_resources(&json!({"spec": {"hard": {"pods": "1"}}}), &pod(json!({}))),
             None
         );
     }

@@ -115,8 +115,8 @@ impl Kind {
         self.validate(new, old).iter().map(ToString::to_string).collect()
     }
 
-    /// Whether the kind serves objects that are stored as another kind. `events.k8s.io/v1` is a view of the core
-    /// group's Events, and an older version is a view of the storage version.
+    /// Whether the kind serves objects that are stored as another kind. `events.k8s.io/v1` is a view of the
+    /// core group's Events, and an older version is a view of the storage version.
     pub fn is_view(&self) -> bool {
         self.is_event_view() || self.stored_version.is_some()
     }
@@ -243,11 +243,9 @@ mod tests {
         for kind in kinds() {
             let by_url = by_resource(kind.group, kind.version, kind.plural).unwrap();
             let by_object = by_kind(&kind.api_version(), kind.kind).unwrap();
-            assert!(
-                std::ptr::eq(kind, by_url) && std::ptr::eq(kind, by_object),
-                "{}",
-                kind.kind
-            );
+
+            assert!(std::ptr::eq(kind, by_url), "{}", kind.kind);
+            assert!(std::ptr::eq(kind, by_object), "{}", kind.kind);
             assert_eq!(kind.singular, kind.kind.to_lowercase());
         }
 

@@ -280,8 +280,8 @@ pub(crate) fn without_preexisting(
     preexisting: impl FnOnce() -> Vec<FieldError>,
 ) -> Vec<FieldError> {
     if !errors.is_empty() {
-        let preexisting: HashSet<String> = preexisting().iter().map(ToString::to_string).collect();
-        errors.retain(|error| !preexisting.contains(&error.to_string()));
+        let preexisting: HashSet<FieldError> = preexisting().into_iter().collect();
+        errors.retain(|error| !preexisting.contains(error));
     }
     errors
 }
@@ -354,12 +354,11 @@ mod tests {
             ("::1", "loopback range"),
         ] {
             let errors = check_address(address);
-            assert!(
-                errors.len() == 1 && errors[0].to_string().contains(expected),
-                "{errors:?}"
-            );
+            assert_eq!(errors.len(), 1, "{errors:?}");
+            assert!(errors[0].to_string().contains(expected), "{errors:?}");
         }
 
-        assert!(check_address("192.168.1.23").is_empty() && check_address("2001:db8::1").is_empty());
+        assert!(check_address("192.168.1.23").is_empty());
+        assert!(check_address("2001:db8::1").is_empty());
     }
 }

@@ -131,8 +131,14 @@ mod tests {
     #[test]
     fn slices_list_ports_and_addresses() {
         let cells = slice_cells(json!({
-            "addressType": "IPv4", "ports": [{"port": 80}, {}],
-            "endpoints": [{"addresses": ["a"]}, {"addresses": ["b"]}, {"addresses": ["c"]}, {"addresses": ["d"]}],
+            "addressType": "IPv4",
+            "ports": [{"port": 80}, {}],
+            "endpoints": [
+                {"addresses": ["a"]},
+                {"addresses": ["b"]},
+                {"addresses": ["c"]},
+                {"addresses": ["d"]},
+            ],
         }));
 
         assert_eq!(cells[1..4], ["IPv4", "80,*", "a,b,c + 1 more..."]);

@@ -19,8 +19,8 @@ pub(crate) const EVENT: [Column; 10] = [
     ),
     column(
         "Reason",
-        "This should be a short, machine understandable string that gives the reason for the transition into the \
-         object's current status.",
+        "This should be a short, machine understandable string that gives the reason for the transition into \
+         the object's current status.",
         |event, _| event["reason"].clone(),
     ),
     column("Object", "The object that this event is about.", |event, _| {
@@ -117,10 +117,15 @@ mod tests {
     #[test]
     fn an_event_prints() {
         let event = json!({
-            "metadata": {"name": "nginx.17"}, "type": "Normal", "reason": "IPAllocated",
-            "message": " Assigned IP [\"172.30.0.240\"]\n", "firstTimestamp": "1970-01-01T00:00:00Z",
-            "lastTimestamp": "1970-01-01T00:01:00Z", "count": 3,
-            "involvedObject": {"kind": "Service", "name": "nginx"}, "source": {"component": "svcnet-controller"},
+            "metadata": {"name": "nginx.17"},
+            "type": "Normal",
+            "reason": "IPAllocated",
+            "message": " Assigned IP [\"172.30.0.240\"]\n",
+            "firstTimestamp": "1970-01-01T00:00:00Z",
+            "lastTimestamp": "1970-01-01T00:01:00Z",
+            "count": 3,
+            "involvedObject": {"kind": "Service", "name": "nginx"},
+            "source": {"component": "svcnet-controller"},
         });
         let cells: Vec<Value> = EVENT.iter().map(|c| (c.cell)(&event, 100)).collect();
 
@@ -141,9 +146,7 @@ mod tests {
         );
 
         let with_event_time = json!({"eventTime": "1970-01-01T00:00:10.000000Z"});
-        assert_eq!(
-            ((EVENT[0].cell)(&with_event_time, 100), count(&with_event_time)),
-            (json!("90s"), 1)
-        );
+        assert_eq!((EVENT[0].cell)(&with_event_time, 100), "90s");
+        assert_eq!(count(&with_event_time), 1);
     }
 }

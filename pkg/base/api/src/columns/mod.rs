@@ -60,8 +60,11 @@ pub fn table<'a>(
         .map(|object| row(kind, object, include, now))
         .collect();
     json!({
-        "kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": list_metadata,
-        "columnDefinitions": definitions(kind), "rows": rows,
+        "kind": "Table",
+        "apiVersion": "meta.k8s.io/v1",
+        "metadata": list_metadata,
+        "columnDefinitions": definitions(kind),
+        "rows": rows,
     })
 }
 
@@ -97,7 +100,9 @@ pub fn row(kind: &Kind, object: &Value, include: IncludeObject, now: i64) -> Val
     let object = match include {
         IncludeObject::None => return json!({"cells": cells}),
         IncludeObject::Metadata => json!({
-            "kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": object["metadata"],
+            "kind": "PartialObjectMetadata",
+            "apiVersion": "meta.k8s.io/v1",
+            "metadata": object["metadata"],
         }),
         IncludeObject::Object => object.clone(),
     };
@@ -108,9 +113,10 @@ pub(crate) const NAME: Column = Column {
     name: "Name",
     type_: "string",
     format: "name",
-    description: "Name must be unique within a namespace. Is required when creating resources, although some resources \
-                  may allow a client to request the generation of an appropriate name automatically. Name is primarily \
-                  intended for creation idempotence and configuration definition. Cannot be updated. More info: \
+    description: "Name must be unique within a namespace. Is required when creating resources, although some \
+                  resources may allow a client to request the generation of an appropriate name \
+                  automatically. Name is primarily intended for creation idempotence and configuration \
+                  definition. Cannot be updated. More info: \
                   https://kubernetes.io/docs/concepts/overview/working-with-objects/names#names",
     priority: 0,
     cell: |object, _| object["metadata"]["name"].clone(),
@@ -118,9 +124,9 @@ pub(crate) const NAME: Column = Column {
 
 pub(crate) const AGE: Column = column(
     "Age",
-    "CreationTimestamp is a timestamp representing the server time when this object was created. It is not guaranteed \
-     to be set in happens-before order across separate operations. Clients may not set this value. It is represented \
-     in RFC3339 form and is in UTC.",
+    "CreationTimestamp is a timestamp representing the server time when this object was created. It is not \
+     guaranteed to be set in happens-before order across separate operations. Clients may not set this \
+     value. It is represented in RFC3339 form and is in UTC.",
     |object, now| json!(age_since(object["metadata"].text("creationTimestamp"), now)),
 );
 
@@ -202,132 +208,137 @@ mod tests {
 
     /// Each kind with its columns, and those that only `-o wide` shows.
     const EXPECTED_COLUMNS: [(&str, &str, &str); 41] = [
-        ("Namespace", "Name Status Age", ""),
+        ("Namespace", "Name, Status, Age", ""),
         (
             "Node",
-            "Name Status Roles Age Version",
-            "Internal-IP External-IP OS-Image Kernel-Version Container-Runtime",
+            "Name, Status, Roles, Age, Version",
+            "Internal-IP, External-IP, OS-Image, Kernel-Version, Container-Runtime",
         ),
         (
             "Pod",
-            "Name Ready Status Restarts Age",
-            "IP Node Nominated_Node Readiness_Gates",
+            "Name, Ready, Status, Restarts, Age",
+            "IP, Node, Nominated Node, Readiness Gates",
         ),
         (
             "Service",
-            "Name Type Cluster-IP External-IP Port(s) Age",
+            "Name, Type, Cluster-IP, External-IP, Port(s), Age",
             "Selector",
         ),
-        ("Endpoints", "Name Endpoints Age", ""),
-        ("ConfigMap", "Name Data Age", ""),
-        ("Secret", "Name Type Data Age", ""),
+        ("Endpoints", "Name, Endpoints, Age", ""),
+        ("ConfigMap", "Name, Data, Age", ""),
+        ("Secret", "Name, Type, Data, Age", ""),
         (
             "Event",
-            "Last_Seen Type Reason Object Message",
-            "Subobject Source First_Seen Count Name",
+            "Last Seen, Type, Reason, Object, Message",
+            "Subobject, Source, First Seen, Count, Name",
         ),
-        ("EndpointSlice", "Name AddressType Ports Endpoints Age", ""),
-        ("Lease", "Name Holder Age", ""),
-        ("NetworkPolicy", "Name Pod-Selector Age", ""),
-        ("Ingress", "Name Class Hosts Address Ports Age", ""),
-        ("IngressClass", "Name Controller Parameters Age", ""),
-        ("ServiceCIDR", "Name CIDRs Age", ""),
-        ("IPAddress", "Name ParentRef Age", ""),
+        ("EndpointSlice", "Name, AddressType, Ports, Endpoints, Age", ""),
+        ("Lease", "Name, Holder, Age", ""),
+        ("NetworkPolicy", "Name, Pod-Selector, Age", ""),
+        ("Ingress", "Name, Class, Hosts, Address, Ports, Age", ""),
+        ("IngressClass", "Name, Controller, Parameters, Age", ""),
+        ("ServiceCIDR", "Name, CIDRs, Age", ""),
+        ("IPAddress", "Name, ParentRef, Age", ""),
         (
             "ServiceL2Status",
-            "Name Allocated_Node Service_Name Service_Namespace",
+            "Name, Allocated Node, Service Name, Service Namespace",
             "",
         ),
-        ("IPAddressPool", "Name Auto_Assign Avoid_Buggy_IPs Addresses", ""),
+        (
+            "IPAddressPool",
+            "Name, Auto Assign, Avoid Buggy IPs, Addresses",
+            "",
+        ),
         (
             "L2Advertisement",
-            "Name IPAddressPools IPAddressPool_Selectors Interfaces",
-            "Node_Selectors",
+            "Name, IPAddressPools, IPAddressPool Selectors, Interfaces",
+            "Node Selectors",
         ),
-        ("CustomResourceDefinition", "Name Created_At", ""),
-        ("ServiceAccount", "Name Age", ""),
+        ("CustomResourceDefinition", "Name, Created At", ""),
+        ("ServiceAccount", "Name, Age", ""),
         (
             "ReplicationController",
-            "Name Desired Current Ready Age",
-            "Containers Images Selector",
+            "Name, Desired, Current, Ready, Age",
+            "Containers, Images, Selector",
         ),
         (
             "Deployment",
-            "Name Ready Up-to-date Available Age",
-            "Containers Images Selector",
+            "Name, Ready, Up-to-date, Available, Age",
+            "Containers, Images, Selector",
         ),
         (
             "ReplicaSet",
-            "Name Desired Current Ready Age",
-            "Containers Images Selector",
+            "Name, Desired, Current, Ready, Age",
+            "Containers, Images, Selector",
         ),
-        ("StatefulSet", "Name Ready Age", "Containers Images"),
+        ("StatefulSet", "Name, Ready, Age", "Containers, Images"),
         (
             "DaemonSet",
-            "Name Desired Current Ready Up-to-date Available Node_Selector Age",
-            "Containers Images Selector",
+            "Name, Desired, Current, Ready, Up-to-date, Available, Node Selector, Age",
+            "Containers, Images, Selector",
         ),
-        ("ControllerRevision", "Name Controller Revision Age", ""),
+        ("ControllerRevision", "Name, Controller, Revision, Age", ""),
         (
             "Job",
-            "Name Status Completions Duration Age",
-            "Containers Images Selector",
+            "Name, Status, Completions, Duration, Age",
+            "Containers, Images, Selector",
         ),
         (
             "CronJob",
-            "Name Schedule Timezone Suspend Active Last_Schedule Age",
-            "Containers Images Selector",
+            "Name, Schedule, Timezone, Suspend, Active, Last Schedule, Age",
+            "Containers, Images, Selector",
         ),
         (
             "PersistentVolumeClaim",
-            "Name Status Volume Capacity Access_Modes StorageClass VolumeAttributesClass Age",
+            "Name, Status, Volume, Capacity, Access Modes, StorageClass, VolumeAttributesClass, Age",
             "VolumeMode",
         ),
         (
             "PersistentVolume",
-            "Name Capacity Access_Modes Reclaim_Policy Status Claim StorageClass VolumeAttributesClass Reason Age",
+            "Name, Capacity, Access Modes, Reclaim Policy, Status, Claim, StorageClass, \
+             VolumeAttributesClass, Reason, Age",
             "VolumeMode",
         ),
         (
             "StorageClass",
-            "Name Provisioner ReclaimPolicy VolumeBindingMode AllowVolumeExpansion Age",
+            "Name, Provisioner, ReclaimPolicy, VolumeBindingMode, AllowVolumeExpansion, Age",
             "",
         ),
         (
             "PodDisruptionBudget",
-            "Name Min_Available Max_Unavailable Allowed_Disruptions Age",
+            "Name, Min Available, Max Unavailable, Allowed Disruptions, Age",
             "",
         ),
         (
             "HorizontalPodAutoscaler",
-            "Name Reference Targets MinPods MaxPods Replicas Age",
+            "Name, Reference, Targets, MinPods, MaxPods, Replicas, Age",
             "",
         ),
         (
             "PriorityClass",
-            "Name Value Global-Default Age PreemptionPolicy",
+            "Name, Value, Global-Default, Age, PreemptionPolicy",
             "",
         ),
-        ("VolumeAttachment", "Name Attacher PV Node Attached Age", ""),
-        ("CSIStorageCapacity", "Name Created_At", ""),
-        ("VolumeAttributesClass", "Name DriverName Age", ""),
-        ("LimitRange", "Name Created_At", ""),
-        ("ResourceQuota", "Name Request Limit Age", ""),
-        ("Role", "Name Created_At", ""),
+        ("VolumeAttachment", "Name, Attacher, PV, Node, Attached, Age", ""),
+        ("CSIStorageCapacity", "Name, Created At", ""),
+        ("VolumeAttributesClass", "Name, DriverName, Age", ""),
+        ("LimitRange", "Name, Created At", ""),
+        ("ResourceQuota", "Name, Request, Limit, Age", ""),
+        ("Role", "Name, Created At", ""),
         (
             "ClusterRoleBinding",
-            "Name Role Age",
-            "Users Groups ServiceAccounts",
+            "Name, Role, Age",
+            "Users, Groups, ServiceAccounts",
         ),
     ];
 
     fn headings(columns: &[Column], include: fn(u8) -> bool) -> String {
-        let names: Vec<String> = columns
+        let names: Vec<&str> = columns
             .iter()
             .filter(|column| include(column.priority))
-            .map(|column| column.name.replace(' ', "_"))
+            .map(|column| column.name)
             .collect();
-        names.join(" ")
+        names.join(", ")
     }
 
     #[test]
@@ -345,7 +356,9 @@ mod tests {
     fn a_table_includes_the_requested_part_of_objects() {
         let kind = by_kind("v1", "ConfigMap").unwrap();
         let object = json!({
-            "kind": "ConfigMap", "apiVersion": "v1", "data": {"a": "1"},
+            "kind": "ConfigMap",
+            "apiVersion": "v1",
+            "data": {"a": "1"},
             "metadata": {"name": "a", "namespace": "default", "creationTimestamp": "1970-01-01T00:00:00Z"},
         });
         let table = table(
@@ -356,16 +369,18 @@ mod tests {
             65,
         );
 
-        assert_eq!(
-            (&table["kind"], &table["apiVersion"]),
-            (&json!("Table"), &json!("meta.k8s.io/v1"))
-        );
+        assert_eq!(table["kind"], "Table");
+        assert_eq!(table["apiVersion"], "meta.k8s.io/v1");
         assert_eq!(table["metadata"], json!({"resourceVersion": "7"}));
         assert_eq!(table["columnDefinitions"][0]["format"], "name");
         assert_eq!(table["rows"][0]["cells"], json!(["a", 1, "65s"]));
         assert_eq!(
             table["rows"][0]["object"],
-            json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": object["metadata"]})
+            json!({
+                "kind": "PartialObjectMetadata",
+                "apiVersion": "meta.k8s.io/v1",
+                "metadata": object["metadata"],
+            })
         );
         assert_eq!(row(kind, &object, IncludeObject::Object, 0)["object"], object);
         assert!(row(kind, &object, IncludeObject::None, 0).get("object").is_none());

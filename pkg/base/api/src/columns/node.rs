@@ -116,8 +116,15 @@ mod tests {
             "spec": {"unschedulable": true},
             "status": {
                 "conditions": [{"type": "Ready", "status": "True"}],
-                "addresses": [{"type": "Hostname", "address": "n1"}, {"type": "InternalIP", "address": "172.30.0.11"}],
-                "nodeInfo": {"kubeletVersion": "v1.33.0+svcnet", "kernelVersion": "6.18.0", "architecture": "amd64"},
+                "addresses": [
+                    {"type": "Hostname", "address": "n1"},
+                    {"type": "InternalIP", "address": "172.30.0.11"},
+                ],
+                "nodeInfo": {
+                    "kubeletVersion": "v1.33.0+svcnet",
+                    "kernelVersion": "6.18.0",
+                    "architecture": "amd64",
+                },
             },
         });
         let cells: Vec<Value> = NODE.iter().map(|c| (c.cell)(&node, 0)).collect();
@@ -139,9 +146,7 @@ mod tests {
         );
 
         let unreachable = json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}});
-        assert_eq!(
-            (status(&unreachable).as_str(), status(&json!({})).as_str()),
-            ("NotReady", "Unknown")
-        );
+        assert_eq!(status(&unreachable), "NotReady");
+        assert_eq!(status(&json!({})), "Unknown");
     }
 }

@@ -21,8 +21,8 @@ pub(crate) const POD: [Column; 9] = [
     ),
     column(
         "Restarts",
-        "The number of times the containers in this pod have been restarted and when the last container in this pod \
-         has restarted.",
+        "The number of times the containers in this pod have been restarted and when the last container in \
+         this pod has restarted.",
         |pod, now| json!(restarts(pod, now)),
     ),
     AGE,
@@ -237,7 +237,9 @@ mod tests {
             "metadata": {"name": "web-1", "creationTimestamp": "1970-01-01T00:00:40Z"},
             "spec": {"nodeName": "n2", "containers": [{}]},
             "status": {
-                "phase": "Running", "podIP": "10.244.1.2", "podIPs": [{"ip": "10.244.1.2"}],
+                "phase": "Running",
+                "podIP": "10.244.1.2",
+                "podIPs": [{"ip": "10.244.1.2"}],
                 "conditions": [{"type": "Ready", "status": "True"}],
             },
         });
@@ -264,9 +266,13 @@ mod tests {
         let last = json!({"terminated": {"finishedAt": "1970-01-01T00:00:10Z"}});
         json!({
             "spec": {"containers": [{}, {}]},
-            "status": {"phase": "Running", "containerStatuses": [
-                {"state": state, "restartCount": 2, "lastState": last}, {"ready": true, "state": {"running": {}}},
-            ]},
+            "status": {
+                "phase": "Running",
+                "containerStatuses": [
+                    {"state": state, "restartCount": 2, "lastState": last},
+                    {"ready": true, "state": {"running": {}}},
+                ],
+            },
         })
     }
 
@@ -294,12 +300,21 @@ mod tests {
     #[test]
     fn sidecars_count_as_containers() {
         let mut pod = json!({
-            "metadata": {}, "spec": {"containers": [{"name": "a"}], "initContainers": [{"name": "s", "restartPolicy": "Always"}]},
+            "metadata": {},
+            "spec": {
+                "containers": [{"name": "a"}],
+                "initContainers": [{"name": "s", "restartPolicy": "Always"}],
+            },
             "status": {
-                "phase": "Running", "containerStatuses": [{"name": "a", "ready": true, "state": {"running": {}}}],
-                "initContainerStatuses": [
-                    {"name": "s", "started": true, "ready": true, "state": {"running": {}}, "restartCount": 1},
-                ],
+                "phase": "Running",
+                "containerStatuses": [{"name": "a", "ready": true, "state": {"running": {}}}],
+                "initContainerStatuses": [{
+                    "name": "s",
+                    "started": true,
+                    "ready": true,
+                    "state": {"running": {}},
+                    "restartCount": 1,
+                }],
             },
         });
 
@@ -324,8 +339,12 @@ mod tests {
     #[test]
     fn beginning_and_end() {
         let mut pod = json!({
-            "metadata": {}, "spec": {"initContainers": [{}, {}]},
-            "status": {"phase": "Pending", "initContainerStatuses": [{"state": {"terminated": {"exitCode": 0}}}, {}]},
+            "metadata": {},
+            "spec": {"initContainers": [{}, {}]},
+            "status": {
+                "phase": "Pending",
+                "initContainerStatuses": [{"state": {"terminated": {"exitCode": 0}}}, {}],
+            },
         });
 
         assert_eq!(status(&pod), "Init:1/2");
@@ -340,7 +359,12 @@ mod tests {
 
     #[test]
     fn a_completed_container_does_not_hide_a_failed_one() {
-        let pod = json!({"status": {"phase": "Failed", "containerStatuses": [terminated("Completed", 0), terminated("Error", 1)]}});
+        let pod = json!({
+            "status": {
+                "phase": "Failed",
+                "containerStatuses": [terminated("Completed", 0), terminated("Error", 1)],
+            },
+        });
         assert_eq!(status(&pod), "Error");
     }
 }

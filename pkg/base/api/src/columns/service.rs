@@ -113,7 +113,9 @@ mod tests {
     #[test]
     fn the_api_servers_own_service() {
         let spec = json!({
-            "type": "ClusterIP", "clusterIP": "10.96.0.1", "ports": [{"port": 443, "protocol": "TCP"}],
+            "type": "ClusterIP",
+            "clusterIP": "10.96.0.1",
+            "ports": [{"port": 443, "protocol": "TCP"}],
         });
         let expected = [
             "a",
@@ -177,8 +179,13 @@ mod tests {
     fn ports_headless_and_selectors() {
         let cells = format_row(
             json!({
-                "type": "NodePort", "clusterIP": "None", "selector": {"b": "2", "a": "1"},
-                "ports": [{"port": 80, "nodePort": 31853, "protocol": "TCP"}, {"port": 53, "protocol": "UDP"}],
+                "type": "NodePort",
+                "clusterIP": "None",
+                "selector": {"b": "2", "a": "1"},
+                "ports": [
+                    {"port": 80, "nodePort": 31853, "protocol": "TCP"},
+                    {"port": 53, "protocol": "UDP"},
+                ],
             }),
             Value::Null,
         );

@@ -122,12 +122,20 @@ fn answers_are_those_of_kube_apiserver() {
             ));
         }
     }
+
     assert!(
         differences.is_empty(),
         "{} differ:\n{}",
         differences.len(),
         differences.join("\n")
     );
+}
+
+/// The number of errors of an update that sets one value.
+fn errors_after(kind: &Kind, old: &Value, pointer: &str, value: Value) -> usize {
+    let mut new = old.clone();
+    set(&mut new, pointer, &value);
+    kind.messages(&new, Some(old)).len()
 }
 
 #[test]
@@ -145,14 +153,8 @@ fn an_invalid_object_of_an_earlier_release_can_be_updated_but_not_made_worse() {
 
     assert_eq!(kind.messages(&old, None).len(), 2);
 
-    let errors_after = |pointer: &str, value: Value| {
-        let mut new = old.clone();
-        set(&mut new, pointer, &value);
-        kind.messages(&new, Some(&old)).len()
-    };
-
-    assert_eq!(errors_after("/metadata/finalizers", Value::Null), 0);
-    assert_eq!(errors_after("/status/active", json!(1)), 0);
-    assert_eq!(errors_after("/spec/suspend", json!(true)), 0);
-    assert_eq!(errors_after("/spec/parallelism", json!(200_000)), 1);
+    assert_eq!(errors_after(kind, &old, "/metadata/finalizers", Value::Null), 0);
+    assert_eq!(errors_after(kind, &old, "/status/active", json!(1)), 0);
+    assert_eq!(errors_after(kind, &old, "/spec/suspend", json!(true)), 0);
+    assert_eq!(errors_after(kind, &old, "/spec/parallelism", json!(200_000)), 1);
 }

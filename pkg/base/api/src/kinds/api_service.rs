@@ -64,10 +64,15 @@ fn default(new: &mut Value, old: Option<&Value>) {
             service.insert("port".to_string(), 443.into());
         }
     } else if old.is_none() && new.is_object() {
-        new["status"] = json!({"conditions": [{
-            "type": "Available", "status": "True", "lastTransitionTime": new["metadata"]["creationTimestamp"],
-            "reason": "Local", "message": "Local APIServices are always available",
-        }]});
+        new["status"] = json!({
+            "conditions": [{
+                "type": "Available",
+                "status": "True",
+                "lastTransitionTime": new["metadata"]["creationTimestamp"],
+                "reason": "Local",
+                "message": "Local APIServices are always available",
+            }],
+        });
     }
 }
 

@@ -164,8 +164,13 @@ mod tests {
         assert_eq!(
             defaulted["spec"],
             json!({
-                "attachRequired": false, "podInfoOnMount": false, "storageCapacity": false, "requiresRepublish": false,
-                "seLinuxMount": false, "fsGroupPolicy": "ReadWriteOnceWithFSType", "volumeLifecycleModes": ["Persistent"],
+                "attachRequired": false,
+                "podInfoOnMount": false,
+                "storageCapacity": false,
+                "requiresRepublish": false,
+                "seLinuxMount": false,
+                "fsGroupPolicy": "ReadWriteOnceWithFSType",
+                "volumeLifecycleModes": ["Persistent"],
             })
         );
         assert_eq!(KIND.messages(&defaulted, None), [""; 0]);
@@ -179,8 +184,8 @@ mod tests {
             [
                 "spec.fsGroupPolicy: Unsupported value: \"All\": supported values: \"File\", \"None\", \
                  \"ReadWriteOnceWithFSType\"",
-                "spec.volumeLifecycleModes[0]: Unsupported value: \"Always\": supported values: \"Ephemeral\", \
-                 \"Persistent\"",
+                "spec.volumeLifecycleModes[0]: Unsupported value: \"Always\": supported values: \
+                 \"Ephemeral\", \"Persistent\"",
             ]
         );
 

@@ -105,10 +105,9 @@ mod tests {
         assert_eq!(KIND.messages(&node(json!([driver("a", 2)])), Some(&old)), [""; 0]);
 
         let errors = KIND.messages(&node(json!([driver("b", 1)])), Some(&old));
-        assert!(
-            errors[0].starts_with("spec.drivers[0]: Invalid value: ")
-                && errors[0].ends_with("field is immutable")
-        );
+        assert!(errors[0].starts_with("spec.drivers[0]: Invalid value: "));
+        assert!(errors[0].ends_with("field is immutable"));
+
         assert_eq!(
             KIND.messages(&node(json!([driver("a", 1), driver("a", 1), {"name": ""}])), None),
             [

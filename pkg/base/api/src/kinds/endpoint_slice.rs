@@ -10,7 +10,7 @@ use crate::field::FieldError;
 use crate::kind::Kind;
 use crate::names;
 use crate::rules::{Checks as _, Field, Fields, PROTOCOLS, check_text};
-use crate::types::legacy;
+use crate::types::{Family, legacy};
 
 const ENDPOINTS_MAX: usize = 1000;
 const ADDRESSES_MAX: usize = 100;
@@ -30,6 +30,21 @@ pub(crate) const KIND: Kind = Kind {
     labels_count: true,
     ..Kind::BASE
 };
+
+#[derive(Clone, Copy)]
+enum AddressType {
+    Ip(Family),
+    Fqdn,
+}
+
+impl AddressType {
+    fn parse(text: &str) -> Option<Self> {
+        match text {
+            "FQDN" => Some(Self::Fqdn),
+            _ => Family::parse(text).map(Self::Ip),
+        }
+    }
+}
 
 fn default(new: &mut Value, old: Option<&Value>) {
     let topologies: HashSet<&Value> = old
@@ -73,10 +88,11 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     if count > ENDPOINTS_MAX {
         errors.push(FieldError::too_many(endpoints.path, count, ENDPOINTS_MAX));
     } else {
+        let address_type = AddressType::parse(type_.text());
         errors.extend(
             endpoints
                 .items()
-                .flat_map(|endpoint| validate_endpoint(&endpoint, type_.text())),
+                .flat_map(|endpoint| validate_endpoint(&endpoint, address_type)),
         );
 
         // Earlier versions did not validate hints. Slices that they stored must remain updatable.
@@ -95,7 +111,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors
 }
 
-fn validate_endpoint(endpoint: &Field<'_>, type_: &str) -> Vec<FieldError> {
+fn validate_endpoint(endpoint: &Field<'_>, address_type: Option<AddressType>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let addresses = endpoint.get("addresses");
     let count = endpoint.value.list("addresses").len();
@@ -106,16 +122,15 @@ fn validate_endpoint(endpoint: &Field<'_>, type_: &str) -> Vec<FieldError> {
     }
 
     for address in addresses.items() {
-        let parsed = legacy::address(address.text());
-        match type_ {
-            "IPv4" | "IPv6" => {
-                if parsed.is_none_or(|ip| ip.is_ipv4() != (type_ == "IPv4")) {
-                    errors.push(address.invalid(format!("must be a valid {type_} address")));
+        match address_type {
+            Some(AddressType::Ip(family)) => {
+                if legacy::address(address.text()).map(Family::of) != Some(family) {
+                    errors.push(address.invalid(format!("must be a valid {} address", family.as_str())));
                 }
                 errors.extend(address.check_endpoint_address());
             }
-            "FQDN" => errors.extend(validate_domain(&address)),
-            _ => {}
+            Some(AddressType::Fqdn) => errors.extend(validate_domain(&address)),
+            None => {}
         }
     }
 
@@ -267,7 +282,8 @@ mod tests {
             ),
         ] {
             let found = errors(slice_with_hints(hints.clone()), None);
-            assert!(found.len() == 1 && found[0].starts_with(expected), "{found:?}");
+            assert_eq!(found.len(), 1, "{found:?}");
+            assert!(found[0].starts_with(expected), "{found:?}");
 
             let mut stored = slice_with_hints(hints.clone());
             stored["metadata"] = json!({"name": "nginx-abc", "namespace": "default"});
@@ -297,8 +313,12 @@ mod tests {
                 "endpoints[0].addresses[0]: Invalid value: \"fd00::1\": must be a valid IPv4 address",
             ),
             (
-                json!({"addressType": "FQDN", "endpoints": [{"addresses": ["a.example."]}, {"addresses": ["x"]}]}),
-                "endpoints[1].addresses[0]: Invalid value: \"x\": should be a domain with at least two segments separated by dots",
+                json!({
+                    "addressType": "FQDN",
+                    "endpoints": [{"addresses": ["a.example."]}, {"addresses": ["x"]}],
+                }),
+                "endpoints[1].addresses[0]: Invalid value: \"x\": should be a domain with at least two \
+                 segments separated by dots",
             ),
             (
                 json!({"addressType": "FQDN", "endpoints": [{"addresses": [""]}]}),

@@ -84,13 +84,8 @@ mod tests {
 
         let mut without_subsets = json!({"metadata": {"name": "db", "namespace": "default"}});
         default(&mut without_subsets, None);
-        assert_eq!(
-            (
-                without_subsets.get("subsets"),
-                KIND.validate(&without_subsets, None)
-            ),
-            (None, Vec::new())
-        );
+        assert_eq!(without_subsets.get("subsets"), None);
+        assert_eq!(KIND.validate(&without_subsets, None), []);
     }
 
     #[test]
@@ -110,7 +105,10 @@ mod tests {
                 "subsets[0].ports[0].port: Invalid value: 70000: must be between 1 and 65535, inclusive",
             ),
             (
-                json!([{"addresses": [{"ip": "10.0.0.1"}], "ports": [{"port": 1, "name": "a"}, {"port": 2}]}]),
+                json!([{
+                    "addresses": [{"ip": "10.0.0.1"}],
+                    "ports": [{"port": 1, "name": "a"}, {"port": 2}],
+                }]),
                 "subsets[0].ports[1].name: Required value",
             ),
         ] {

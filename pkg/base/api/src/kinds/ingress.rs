@@ -305,15 +305,34 @@ mod tests {
     #[test]
     fn valid_ingresses_pass() {
         let spec = json!({
-            "ingressClassName": "nginx", "defaultBackend": backend(),
+            "ingressClassName": "nginx",
+            "defaultBackend": backend(),
             "tls": [{"hosts": ["a.example.com", "*.example.com"], "secretName": "cert"}],
             "rules": [
-                {"host": "*.example.com", "http": {"paths": [http_path("Prefix", "/"), http_path("Exact", "/a/b")]}},
-                {"http": {"paths": [{"pathType": "ImplementationSpecific", "backend": {
-                    "service": {"name": "web", "port": {"name": "http"}}}}]}},
+                {
+                    "host": "*.example.com",
+                    "http": {"paths": [http_path("Prefix", "/"), http_path("Exact", "/a/b")]},
+                },
+                {
+                    "http": {
+                        "paths": [{
+                            "pathType": "ImplementationSpecific",
+                            "backend": {"service": {"name": "web", "port": {"name": "http"}}},
+                        }],
+                    },
+                },
                 {"host": "b.example.com"},
-                {"http": {"paths": [{"pathType": "Exact", "path": "/", "backend": {
-                    "resource": {"apiGroup": "example.com", "kind": "Bucket", "name": "static"}}}]}},
+                {
+                    "http": {
+                        "paths": [{
+                            "pathType": "Exact",
+                            "path": "/",
+                            "backend": {
+                                "resource": {"apiGroup": "example.com", "kind": "Bucket", "name": "static"},
+                            },
+                        }],
+                    },
+                },
             ],
         });
 
@@ -333,7 +352,8 @@ mod tests {
         for (spec, expected) in [
             (
                 json!({}),
-                "spec: Invalid value: []networking.IngressRule(nil): either `defaultBackend` or `rules` must be specified",
+                "spec: Invalid value: []networking.IngressRule(nil): either `defaultBackend` or `rules` must \
+                 be specified",
             ),
             (
                 spec_with_path(json!({"path": "/", "backend": backend()})),
@@ -353,8 +373,8 @@ mod tests {
             ),
             (
                 spec_with_path(json!({"path": "/", "pathType": "Regex", "backend": backend()})),
-                "spec.rules[0].http.paths[0].pathType: Unsupported value: \"Regex\": supported values: \"Exact\", \
-                 \"ImplementationSpecific\", \"Prefix\"",
+                "spec.rules[0].http.paths[0].pathType: Unsupported value: \"Regex\": supported values: \
+                 \"Exact\", \"ImplementationSpecific\", \"Prefix\"",
             ),
             (
                 json!({"rules": [{"host": "a.b", "http": {}}]}),
@@ -362,9 +382,10 @@ mod tests {
             ),
             (
                 json!({"rules": [{"host": "*.*.b"}]}),
-                "spec.rules[0].host: Invalid value: \"*.*.b\": a wildcard DNS-1123 subdomain must start with '*.', followed \
-                 by a valid DNS subdomain, which must consist of lower case alphanumeric characters, '-' or '.' and end with \
-                 an alphanumeric character (e.g. '*.example.com', regex used for validation is \
+                "spec.rules[0].host: Invalid value: \"*.*.b\": a wildcard DNS-1123 subdomain must start with \
+                 '*.', followed by a valid DNS subdomain, which must consist of lower case alphanumeric \
+                 characters, '-' or '.' and end with an alphanumeric character (e.g. '*.example.com', regex \
+                 used for validation is \
                  '\\*\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')",
             ),
             (
@@ -391,7 +412,8 @@ mod tests {
             ),
             (
                 spec_with_backend(json!({"service": {"name": "web", "port": {"number": 70000}}})),
-                "spec.defaultBackend.service.port.number: Invalid value: 70000: must be between 1 and 65535, inclusive",
+                "spec.defaultBackend.service.port.number: Invalid value: 70000: must be between 1 and \
+                 65535, inclusive",
             ),
             (
                 spec_with_backend(json!({"resource": {"kind": "a/b", "name": "c"}})),
@@ -412,8 +434,8 @@ mod tests {
 
         assert_eq!(
             errors[0].to_string(),
-            "annotations.kubernetes.io/ingress.class: Invalid value: \"a\": must match `ingressClassName` when both are \
-             specified"
+            "annotations.kubernetes.io/ingress.class: Invalid value: \"a\": must match `ingressClassName` \
+             when both are specified"
         );
         assert_eq!(KIND.validate(&new, Some(&new)), []);
 

@@ -155,7 +155,8 @@ mod tests {
             (json!({}), "spec.controller: Required value"),
             (
                 json!({"controller": "nginx"}),
-                "spec.controller: Invalid value: \"nginx\": must be a domain-prefixed path (such as \"acme.io/foo\")",
+                "spec.controller: Invalid value: \"nginx\": must be a domain-prefixed path (such as \
+                 \"acme.io/foo\")",
             ),
             (
                 json!({"controller": "a.b/c?d"}),
@@ -172,7 +173,8 @@ mod tests {
             ),
             (
                 spec_with_parameters(json!({"kind": "K", "name": "n", "scope": "Moon"})),
-                "spec.parameters.scope: Unsupported value: \"Moon\": supported values: \"Cluster\", \"Namespace\"",
+                "spec.parameters.scope: Unsupported value: \"Moon\": supported values: \"Cluster\", \
+                 \"Namespace\"",
             ),
             (
                 spec_with_parameters(json!({"name": "n"})),

@@ -26,7 +26,8 @@ const COLUMNS: [Column; 3] = [
     NAME,
     column(
         "ParentRef",
-        "ParentRef references the resource that an IPAddress is attached to. An IPAddress must reference a parent object.",
+        "ParentRef references the resource that an IPAddress is attached to. An IPAddress must reference a \
+         parent object.",
         |address, _| json!(parent(&address["spec"]["parentRef"])),
     ),
     AGE,
@@ -93,7 +94,8 @@ mod tests {
         assert_eq!(
             errors(&address("web", parent.clone())),
             [
-                "metadata.name: Invalid value: \"web\": must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)"
+                "metadata.name: Invalid value: \"web\": must be a valid IP address, (e.g. 10.9.8.7 or \
+                 2001:db8::ffff)"
             ]
         );
         assert_eq!(
@@ -121,7 +123,8 @@ mod tests {
         let new = address("10.96.0.7", json!({"resource": "services", "name": "other"}));
         assert_eq!(
             KIND.validate(&new, Some(&old))[0].to_string(),
-            "spec.parentRef: Invalid value: {\"name\":\"other\",\"resource\":\"services\"}: field is immutable"
+            "spec.parentRef: Invalid value: {\"name\":\"other\",\"resource\":\"services\"}: field \
+             is immutable"
         );
     }
 

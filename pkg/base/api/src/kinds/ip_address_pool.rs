@@ -68,7 +68,8 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
         errors.push(addresses.required("pool has no prefixes defined"));
     }
 
-    // The earlier ranges by first address. They are disjoint, so only the nearest one can overlap a new range.
+    // The earlier ranges by first address. They are disjoint, so only the nearest one can overlap a new
+    // range.
     let mut seen: BTreeMap<_, (&str, AddressRange)> = BTreeMap::new();
     for address in addresses.items() {
         let range = match address.text().parse::<AddressRange>() {
@@ -103,7 +104,10 @@ mod tests {
     use super::*;
 
     fn errors(addresses: &[&str]) -> Vec<String> {
-        let new = json!({"metadata": {"name": "a", "namespace": "metallb-system"}, "spec": {"addresses": addresses}});
+        let new = json!({
+            "metadata": {"name": "a", "namespace": "metallb-system"},
+            "spec": {"addresses": addresses},
+        });
         KIND.messages(&new, None)
     }
 
@@ -114,9 +118,10 @@ mod tests {
             errors(&["nonsense", "10.0.0.9-10.0.0.1", "10.1.0.0/16", "10.1.2.0/24"]),
             [
                 "spec.addresses[0]: Invalid value: \"nonsense\": invalid CIDR \"nonsense\"",
-                "spec.addresses[1]: Invalid value: \"10.0.0.9-10.0.0.1\": invalid IP range \"10.0.0.9-10.0.0.1\": \
-                 start IP \"10.0.0.9\" is after the end IP \"10.0.0.1\"",
-                "spec.addresses[3]: Invalid value: \"10.1.2.0/24\": overlaps with already defined \"10.1.0.0/16\"",
+                "spec.addresses[1]: Invalid value: \"10.0.0.9-10.0.0.1\": invalid IP range \
+                 \"10.0.0.9-10.0.0.1\": start IP \"10.0.0.9\" is after the end IP \"10.0.0.1\"",
+                "spec.addresses[3]: Invalid value: \"10.1.2.0/24\": overlaps with already defined \
+                 \"10.1.0.0/16\"",
             ]
         );
         assert_eq!(

@@ -133,17 +133,24 @@ mod tests {
 
     #[test]
     fn selectors_and_repeated_names_are_checked() {
-        let new = json!({"metadata": {"name": "a", "namespace": "metallb-system"}, "spec": {
-            "ipAddressPools": ["a", "a"],
-            "nodeSelectors": [{"matchLabels": {"a": "b"}}, {"matchExpressions": [{"key": "a", "operator": "Is"}]}],
-        }});
+        let new = json!({
+            "metadata": {"name": "a", "namespace": "metallb-system"},
+            "spec": {
+                "ipAddressPools": ["a", "a"],
+                "nodeSelectors": [
+                    {"matchLabels": {"a": "b"}},
+                    {"matchExpressions": [{"key": "a", "operator": "Is"}]},
+                ],
+            },
+        });
         let messages: Vec<String> = KIND.messages(&new, None);
 
         assert_eq!(
             messages,
             [
-                "spec.nodeSelectors[1]: Invalid value: {\"matchExpressions\":[{\"key\":\"a\",\"operator\":\"Is\"}]}: \
-                 \"Is\" is not a valid label selector operator",
+                "spec.nodeSelectors[1]: Invalid value: \
+                 {\"matchExpressions\":[{\"key\":\"a\",\"operator\":\"Is\"}]}: \"Is\" is not a valid label \
+                 selector operator",
                 "spec.ipAddressPools[1]: Duplicate value: \"a\"",
             ]
         );
@@ -151,10 +158,16 @@ mod tests {
 
     #[test]
     fn weights_are_those_of_the_custom_resource_definition() {
-        let new = json!({"metadata": {"name": "a", "namespace": "metallb-system"}, "spec": {"preferredNodeSelectors": [
-            {"weight": 100, "preference": {}}, {"weight": 101, "preference": {}},
-            {"weight": 1, "preference": {"matchExpressions": [{"key": "a", "operator": "Is"}]}},
-        ]}});
+        let new = json!({
+            "metadata": {"name": "a", "namespace": "metallb-system"},
+            "spec": {
+                "preferredNodeSelectors": [
+                    {"weight": 100, "preference": {}},
+                    {"weight": 101, "preference": {}},
+                    {"weight": 1, "preference": {"matchExpressions": [{"key": "a", "operator": "Is"}]}},
+                ],
+            },
+        });
         let errors = KIND.validate(&new, None);
         let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
 

@@ -16,7 +16,10 @@ fn list(item: impl Fn(usize, String) -> Value) -> Value {
 /// Updates an object whose last item at `pointer` then repeats the first, and returns the errors.
 fn errors_with_duplicate(version: &str, kind: &str, pointer: &str, mut old: Value) -> Vec<String> {
     let kind = by_kind(version, kind).unwrap();
-    old["metadata"] = json!({"name": "a", "namespace": kind.namespaced.then_some("default")});
+    old["metadata"] = json!({"name": "a"});
+    if kind.namespaced {
+        old["metadata"]["namespace"] = json!("default");
+    }
     (kind.default)(&mut old, None);
 
     let mut new = old.clone();
@@ -36,7 +39,10 @@ fn a_duplicate_is_found_at_the_end_of_a_long_list() {
     let ports = list(|number, name| json!({"name": name, "port": number, "nodePort": number}));
     let mounts = list(|_, name| json!({"name": name, "mountPath": name}));
     let container = json!({"name": "c", "image": "i", "volumeMounts": mounts});
-    let pod = json!({"volumes": list(|_, name| json!({"name": name})), "containers": [container]});
+    let pod = json!({
+        "volumes": list(|_, name| json!({"name": name})),
+        "containers": [container],
+    });
     let addresses = list(|_, name| json!({"type": "Hostname", "address": name}));
     let drivers = list(|_, name| json!({"name": name, "nodeID": "n"}));
     let ranges = list(|number, _| json!(format!("10.0.{}.{}/32", number / 256, number % 256)));

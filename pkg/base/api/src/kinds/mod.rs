@@ -96,8 +96,8 @@ impl Kind {
         defined: None,
     };
 
-    /// The base of a kind that a CustomResourceDefinition defines. The caller sets its names and subresources,
-    /// and applies its schema and further columns.
+    /// The base of a kind that a CustomResourceDefinition defines. The caller sets its names and
+    /// subresources, and applies its schema and further columns.
     pub const fn custom(defined: Defined) -> Self {
         Self {
             columns: &[NAME],

@@ -74,7 +74,8 @@ mod tests {
             new,
             json!({
                 "metadata": {"name": "team-a", "labels": {"kubernetes.io/metadata.name": "team-a"}},
-                "spec": {}, "status": {"phase": "Active"},
+                "spec": {},
+                "status": {"phase": "Active"},
             })
         );
         assert_eq!(KIND.validate(&new, None), []);

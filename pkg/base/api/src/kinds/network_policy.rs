@@ -27,10 +27,10 @@ const COLUMNS: [Column; 3] = [
     NAME,
     column(
         "Pod-Selector",
-        "Selects the pods to which this NetworkPolicy object applies. The array of ingress rules is applied to any \
-         pods selected by this field. Multiple network policies can select the same set of pods. In this case, the \
-         ingress rules for each are combined additively. This field is NOT optional and follows standard label \
-         selector semantics. An empty podSelector matches all pods in this namespace.",
+        "Selects the pods to which this NetworkPolicy object applies. The array of ingress rules is applied \
+         to any pods selected by this field. Multiple network policies can select the same set of pods. In \
+         this case, the ingress rules for each are combined additively. This field is NOT optional and \
+         follows standard label selector semantics. An empty podSelector matches all pods in this namespace.",
         |policy, _| json!(format_selector(&policy["spec"]["podSelector"])),
     ),
     AGE,
@@ -187,7 +187,8 @@ mod tests {
         assert_eq!(
             default_spec(json!({"podSelector": {}, "egress": [{"ports": [{"port": 53}]}]})),
             json!({
-                "podSelector": {}, "egress": [{"ports": [{"port": 53, "protocol": "TCP"}]}],
+                "podSelector": {},
+                "egress": [{"ports": [{"port": 53, "protocol": "TCP"}]}],
                 "policyTypes": ["Ingress", "Egress"],
             })
         );
@@ -201,14 +202,21 @@ mod tests {
         assert_eq!(
             errors(json!({
                 "podSelector": {"matchExpressions": [{"key": "app", "operator": "In", "values": ["a", "b"]}]},
-                "ingress": [{}, {
-                    "from": [
-                        {"podSelector": {}, "namespaceSelector": {"matchLabels": {"team": "x"}}},
-                        {"ipBlock": {"cidr": "10.0.0.0/8", "except": ["10.1.0.0/16"]}},
-                        {"ipBlock": {"cidr": "fd00::/8", "except": ["fd00:1::/32"]}},
-                    ],
-                    "ports": [{"port": "http"}, {"port": 80, "endPort": 90, "protocol": "SCTP"}, {"protocol": "UDP"}],
-                }],
+                "ingress": [
+                    {},
+                    {
+                        "from": [
+                            {"podSelector": {}, "namespaceSelector": {"matchLabels": {"team": "x"}}},
+                            {"ipBlock": {"cidr": "10.0.0.0/8", "except": ["10.1.0.0/16"]}},
+                            {"ipBlock": {"cidr": "fd00::/8", "except": ["fd00:1::/32"]}},
+                        ],
+                        "ports": [
+                            {"port": "http"},
+                            {"port": 80, "endPort": 90, "protocol": "SCTP"},
+                            {"protocol": "UDP"},
+                        ],
+                    },
+                ],
             })),
             [""; 0]
         );
@@ -227,20 +235,23 @@ mod tests {
             ),
             (
                 ingress(json!({"ports": [{"port": 90, "endPort": 80}]})),
-                "spec.ingress[0].ports[0].endPort: Invalid value: 80: must be greater than or equal to `port`",
+                "spec.ingress[0].ports[0].endPort: Invalid value: 80: must be greater than or \
+                 equal to `port`",
             ),
             (
                 ingress(json!({"ports": [{"port": "http", "endPort": 80}]})),
-                "spec.ingress[0].ports[0].endPort: Invalid value: 80: may not be specified when `port` is non-numeric",
+                "spec.ingress[0].ports[0].endPort: Invalid value: 80: may not be specified when `port` is \
+                 non-numeric",
             ),
             (
                 ingress(json!({"ports": [{"endPort": 80}]})),
-                "spec.ingress[0].ports[0].endPort: Invalid value: 80: may not be specified when `port` is not specified",
+                "spec.ingress[0].ports[0].endPort: Invalid value: 80: may not be specified when `port` is \
+                 not specified",
             ),
             (
                 ingress(json!({"ports": [{"port": 80, "protocol": "ICMP"}]})),
-                "spec.ingress[0].ports[0].protocol: Unsupported value: \"ICMP\": supported values: \"SCTP\", \"TCP\", \
-                 \"UDP\"",
+                "spec.ingress[0].ports[0].protocol: Unsupported value: \"ICMP\": supported values: \"SCTP\", \
+                 \"TCP\", \"UDP\"",
             ),
             (
                 ingress(json!({"from": [{}]})),
@@ -252,8 +263,8 @@ mod tests {
             ),
             (
                 ingress(json!({"from": [{"ipBlock": {"cidr": "10.0.0.0/8", "except": ["11.0.0.0/16"]}}]})),
-                "spec.ingress[0].from[0].ipBlock.except[0]: Invalid value: \"11.0.0.0/16\": must be a strict subset of \
-                 `cidr`",
+                "spec.ingress[0].from[0].ipBlock.except[0]: Invalid value: \"11.0.0.0/16\": must be a strict \
+                 subset of `cidr`",
             ),
             (
                 json!({"egress": [{"to": [{"ipBlock": {"cidr": ""}}]}]}),
@@ -261,12 +272,15 @@ mod tests {
             ),
             (
                 json!({"podSelector": {"matchExpressions": [{"key": "a", "operator": "In"}]}}),
-                "spec.podSelector.matchExpressions[0].values: Required value: must be specified when `operator` is 'In' \
-                 or 'NotIn'",
+                "spec.podSelector.matchExpressions[0].values: Required value: must be specified when \
+                 `operator` is 'In' or 'NotIn'",
             ),
             (
-                json!({"podSelector": {"matchExpressions": [{"key": "a", "operator": "Gt", "values": ["1"]}]}}),
-                "spec.podSelector.matchExpressions[0].operator: Invalid value: \"Gt\": not a valid selector operator",
+                json!({
+                    "podSelector": {"matchExpressions": [{"key": "a", "operator": "Gt", "values": ["1"]}]},
+                }),
+                "spec.podSelector.matchExpressions[0].operator: Invalid value: \"Gt\": not a valid \
+                 selector operator",
             ),
             (
                 json!({"policyTypes": ["Ingress", "Both"]}),
@@ -283,7 +297,10 @@ mod tests {
 
         let selector = json!({
             "matchLabels": {"b": "2", "a": "1"},
-            "matchExpressions": [{"key": "c", "operator": "In", "values": ["y", "x"]}, {"key": "d", "operator": "Exists"}],
+            "matchExpressions": [
+                {"key": "c", "operator": "In", "values": ["y", "x"]},
+                {"key": "d", "operator": "Exists"},
+            ],
         });
 
         assert_eq!(format_selector(&selector), "a=1,b=2,c in (x,y),d");

@@ -99,8 +99,8 @@ fn check_feature_name(name: &str) -> Vec<String> {
     let problem = if name.len() > 253 {
         "must be no more than 253 characters"
     } else {
-        "must start with an UpperCamelCase segment, with subsequent segments separated by '/' (e.g., MyFeature or \
-         MyFeature/mySubFeature), and contain only alphanumeric characters and slashes"
+        "must start with an UpperCamelCase segment, with subsequent segments separated by '/' (e.g., \
+         MyFeature or MyFeature/mySubFeature), and contain only alphanumeric characters and slashes"
     };
 
     vec![format!("invalid feature name {name:?}: {problem}")]
@@ -150,35 +150,44 @@ mod tests {
 
     #[test]
     fn networks_and_taints_are_checked() {
-        let node = json!({"metadata": {"name": "n1"}, "spec": {
-            "podCIDRs": ["10.244.1.0/24", "10.244.1.0/24"], "taints": [{"key": "a", "effect": "Never"}],
-        }});
+        let node = json!({
+            "metadata": {"name": "n1"},
+            "spec": {
+                "podCIDRs": ["10.244.1.0/24", "10.244.1.0/24"],
+                "taints": [{"key": "a", "effect": "Never"}],
+            },
+        });
         assert_eq!(
             errors(&node, None),
             [
                 "spec.podCIDRs[1]: Duplicate value: \"10.244.1.0/24\"",
-                "spec.podCIDRs: Invalid value: []string{\"10.244.1.0/24\", \"10.244.1.0/24\"}: may specify no more \
-                 than one CIDR for each IP family",
+                "spec.podCIDRs: Invalid value: []string{\"10.244.1.0/24\", \"10.244.1.0/24\"}: may specify \
+                 no more than one CIDR for each IP family",
                 "metadata.taints[0].effect: Unsupported value: \"Never\": supported values: \"NoExecute\", \
                  \"NoSchedule\", \"PreferNoSchedule\"",
             ]
         );
     }
 
+    fn feature_errors(features: Value) -> Vec<String> {
+        let node = json!({"metadata": {"name": "n1"}, "status": {"declaredFeatures": features}});
+        errors(&node, None)
+    }
+
     #[test]
     fn declared_features_are_sorted_names() {
+        assert_eq!(feature_errors(json!(["A", "B/c1"])), [""; 0]);
+
         for (features, suffix) in [
-            (json!(["A", "B/c1"]), ""),
             (json!(["B", "A"]), "list must be sorted alphabetically"),
             (json!(["A", "A"]), "Duplicate value: \"A\""),
             (json!(["a"]), "characters and slashes"),
             (json!(["A/"]), "characters and slashes"),
         ] {
-            let node = json!({"metadata": {"name": "n1"}, "status": {"declaredFeatures": features}});
-            let found = errors(&node, None).join("; ");
+            let found = feature_errors(features);
             assert!(
-                found.ends_with(suffix) && found.is_empty() == suffix.is_empty(),
-                "{found}"
+                found.last().is_some_and(|error| error.ends_with(suffix)),
+                "{found:?}"
             );
         }
     }

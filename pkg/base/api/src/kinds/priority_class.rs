@@ -50,7 +50,8 @@ const COLUMNS: [Column; 5] = [
         type_: "boolean",
         ..column(
             "Global-Default",
-            "globalDefault specifies whether this PriorityClass should be considered as the default priority.",
+            "globalDefault specifies whether this PriorityClass should be considered as the \
+             default priority.",
             |class, _| json!(class.flag("globalDefault")),
         )
     },

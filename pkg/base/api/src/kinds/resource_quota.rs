@@ -61,7 +61,8 @@ const COLUMNS: [Column; 4] = [
     ),
     column(
         "Limit",
-        "Limits control the maximum amount of cpu/memory that a container may use independent of contention on the node.",
+        "Limits control the maximum amount of cpu/memory that a container may use independent of contention \
+         on the node.",
         |quota, _| json!(usage(quota, |name| name.starts_with("limits"))),
     ),
     AGE,
@@ -111,10 +112,12 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let only_claims = spec.value.entries("hard").all(|(name, _)| {
         !is_standard(name) || matches!(name.as_str(), "persistentvolumeclaims" | "requests.storage")
     });
-    if names.contains(&"BestEffort") && !only_pods || names.contains(&"VolumeAttributesClass") && !only_claims
-    {
+    let needs_pods = names.contains(&"BestEffort");
+    let needs_claims = names.contains(&"VolumeAttributesClass");
+    if (needs_pods && !only_pods) || (needs_claims && !only_claims) {
         errors.push(scopes.invalid_json("unsupported scope applied to resource"));
     }
+
     if old.is_some_and(|old| old["spec"].list("scopes") != spec.value.list("scopes")) {
         errors.push(scopes.invalid_json("field is immutable"));
     }

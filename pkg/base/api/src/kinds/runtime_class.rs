@@ -28,8 +28,8 @@ const COLUMNS: [Column; 3] = [
     NAME,
     column(
         "Handler",
-        "handler specifies the underlying runtime and configuration that the CRI implementation will use to handle pods of this \
-         class.",
+        "handler specifies the underlying runtime and configuration that the CRI implementation will use to \
+         handle pods of this class.",
         |class, _| json!(class.text("handler")),
     ),
     AGE,

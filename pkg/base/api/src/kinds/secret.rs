@@ -168,14 +168,14 @@ mod tests {
     #[test]
     fn plain_text_becomes_data() {
         let mut new = json!({
-            "metadata": {"name": "a", "namespace": "default"}, "stringData": {"b": "x"}, "data": {"a": "eA=="},
+            "metadata": {"name": "a", "namespace": "default"},
+            "stringData": {"b": "x"},
+            "data": {"a": "eA=="},
         });
         default(&mut new, None);
 
-        assert_eq!(
-            (&new["data"], &new["type"]),
-            (&json!({"a": "eA==", "b": "eA=="}), &json!("Opaque"))
-        );
+        assert_eq!(new["data"], json!({"a": "eA==", "b": "eA=="}));
+        assert_eq!(new["type"], "Opaque");
         assert!(new.get("stringData").is_none());
         assert_eq!(KIND.validate(&new, None), []);
     }
@@ -183,7 +183,8 @@ mod tests {
     #[test]
     fn tokens_name_their_account() {
         let mut secret = json!({
-            "metadata": {"name": "a", "namespace": "default"}, "type": "kubernetes.io/service-account-token",
+            "metadata": {"name": "a", "namespace": "default"},
+            "type": "kubernetes.io/service-account-token",
         });
         let errors: Vec<String> = KIND
             .validate(&secret, None)

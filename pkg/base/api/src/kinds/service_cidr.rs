@@ -28,8 +28,9 @@ const COLUMNS: [Column; 3] = [
     NAME,
     column(
         "CIDRs",
-        "CIDRs defines the IP blocks in CIDR notation (e.g. \"192.168.0.0/24\" or \"2001:db8::/64\") from which to assign \
-         service cluster IPs. Max of two CIDRs is allowed, one of each IP family. This field is immutable.",
+        "CIDRs defines the IP blocks in CIDR notation (e.g. \"192.168.0.0/24\" or \"2001:db8::/64\") from \
+         which to assign service cluster IPs. Max of two CIDRs is allowed, one of each IP family. This field \
+         is immutable.",
         |cidr, _| json!(cidrs_of(&cidr["spec"]).join(",")),
     ),
     AGE,
@@ -122,26 +123,29 @@ mod tests {
             (&[][..], "spec.cidrs: Required value: at least one CIDR required"),
             (
                 &["10.1.0.0/24", "10.2.0.0/24"],
-                "spec.cidrs: Invalid value: networking.ServiceCIDRSpec{CIDRs:[]string{\"10.1.0.0/24\", \"10.2.0.0/24\"}}: may \
-                 specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/96",
+                "spec.cidrs: Invalid value: networking.ServiceCIDRSpec{CIDRs:[]string{\"10.1.0.0/24\", \
+                 \"10.2.0.0/24\"}}: may specify no more than one IP for each IP family, i.e 192.168.0.0/24 \
+                 and 2001:db8::/96",
             ),
             (
                 &["10.1.0.0/24", "fd00::/112", "10.2.0.0/24"],
-                "spec.cidrs: Invalid value: networking.ServiceCIDRSpec{CIDRs:[]string{\"10.1.0.0/24\", \"fd00::/112\", \
-                 \"10.2.0.0/24\"}}: may only hold up to 2 values",
+                "spec.cidrs: Invalid value: networking.ServiceCIDRSpec{CIDRs:[]string{\"10.1.0.0/24\", \
+                 \"fd00::/112\", \"10.2.0.0/24\"}}: may only hold up to 2 values",
             ),
             (
                 &["10.1.0.0"],
-                "spec.cidrs[0]: Invalid value: \"10.1.0.0\": must be a valid CIDR value, (e.g. 10.9.8.0/24 or \
-                 2001:db8::/64)",
+                "spec.cidrs[0]: Invalid value: \"10.1.0.0\": must be a valid CIDR value, (e.g. 10.9.8.0/24 \
+                 or 2001:db8::/64)",
             ),
             (
                 &["10.1.0.7/24"],
-                "spec.cidrs[0]: Invalid value: \"10.1.0.7/24\": must not have bits set beyond the prefix length",
+                "spec.cidrs[0]: Invalid value: \"10.1.0.7/24\": must not have bits set beyond the \
+                 prefix length",
             ),
             (
                 &["::ffff:1.2.3.0/120"],
-                "spec.cidrs[0]: Invalid value: \"::ffff:1.2.3.0/120\": must not have an IPv4-mapped IPv6 address",
+                "spec.cidrs[0]: Invalid value: \"::ffff:1.2.3.0/120\": must not have an IPv4-mapped \
+                 IPv6 address",
             ),
             (
                 &["FD00::/112"],

@@ -52,8 +52,8 @@ pub fn check(kind: &Kind, object: &Value) -> Check {
     }
 }
 
-/// The error of decoding `metadata` on its own, as Kubernetes does for embedded resources. Its path is relative to
-/// the metadata.
+/// The error of decoding `metadata` on its own, as Kubernetes does for embedded resources. Its path is
+/// relative to the metadata.
 pub fn metadata_type_error(kind: &Kind, metadata: &Value) -> Option<String> {
     let schema = SchemaNode::root(kind)?.property("metadata")?;
     check_against(schema, metadata).type_error
@@ -392,8 +392,8 @@ mod tests {
             found
                 .strict_error(&["duplicate field \"spec.type\"".to_string()])
                 .unwrap(),
-            "strict decoding error: unknown field \"spec.foo\", unknown field \"spec.ports[1].prot\", unknown field \
-             \"x\", duplicate field \"spec.type\""
+            "strict decoding error: unknown field \"spec.foo\", unknown field \"spec.ports[1].prot\", \
+             unknown field \"x\", duplicate field \"spec.type\""
         );
         assert_eq!(found.type_error, None);
     }
@@ -404,17 +404,20 @@ mod tests {
             (
                 "Service",
                 json!({"spec": {"ports": [{"port": "80"}]}}),
-                "json: cannot unmarshal string into Go struct field ServicePort.spec.ports.port of type int32",
+                "json: cannot unmarshal string into Go struct field ServicePort.spec.ports.port \
+                 of type int32",
             ),
             (
                 "Service",
                 json!({"spec": {"ports": {}}}),
-                "json: cannot unmarshal object into Go struct field ServiceSpec.spec.ports of type []v1.ServicePort",
+                "json: cannot unmarshal object into Go struct field ServiceSpec.spec.ports of type \
+                 []v1.ServicePort",
             ),
             (
                 "Service",
                 json!({"metadata": {"labels": {"a": 5}}}),
-                "json: cannot unmarshal number into Go struct field ObjectMeta.metadata.labels of type string",
+                "json: cannot unmarshal number into Go struct field ObjectMeta.metadata.labels of \
+                 type string",
             ),
             (
                 "Service",
@@ -424,8 +427,8 @@ mod tests {
             (
                 "Service",
                 json!({"spec": {"ports": [{"port": 3_000_000_000_u64}]}}),
-                "json: cannot unmarshal number 3000000000 into Go struct field ServicePort.spec.ports.port of type \
-                 int32",
+                "json: cannot unmarshal number 3000000000 into Go struct field ServicePort.spec.ports.port \
+                 of type int32",
             ),
             (
                 "Service",
@@ -471,11 +474,17 @@ mod tests {
     #[test]
     fn valid_objects_and_nulls_pass() {
         let object = json!({
-            "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a", "creationTimestamp": null},
-            "spec": {"containers": [{
-                "name": "a", "ports": [{"containerPort": 80}], "resources": {"limits": {"cpu": 1, "memory": "1Gi"}},
-                "readinessProbe": {"httpGet": {"port": "http"}},
-            }]},
+            "apiVersion": "v1",
+            "kind": "Pod",
+            "metadata": {"name": "a", "creationTimestamp": null},
+            "spec": {
+                "containers": [{
+                    "name": "a",
+                    "ports": [{"containerPort": 80}],
+                    "resources": {"limits": {"cpu": 1, "memory": "1Gi"}},
+                    "readinessProbe": {"httpGet": {"port": "http"}},
+                }],
+            },
             "status": {"startTime": "2026-11-21T02:00:00Z"},
         });
 
@@ -485,9 +494,12 @@ mod tests {
     #[test]
     fn pruning_keeps_known_fields() {
         let mut object = json!({
-            "metadata": {"creationTimestamp": null, "name": "a", "labels": {"any": "b"}, "managedFields": [
-                {"fieldsV1": {"f:spec": {}}},
-            ]},
+            "metadata": {
+                "creationTimestamp": null,
+                "name": "a",
+                "labels": {"any": "b"},
+                "managedFields": [{"fieldsV1": {"f:spec": {}}}],
+            },
             "spec": {"foo": 1, "ports": [{"port": 80, "x": 1, "name": null}]},
         });
         prune(by_kind("v1", "Service").unwrap(), &mut object);
@@ -495,7 +507,11 @@ mod tests {
         assert_eq!(
             object,
             json!({
-                "metadata": {"name": "a", "labels": {"any": "b"}, "managedFields": [{"fieldsV1": {"f:spec": {}}}]},
+                "metadata": {
+                    "name": "a",
+                    "labels": {"any": "b"},
+                    "managedFields": [{"fieldsV1": {"f:spec": {}}}],
+                },
                 "spec": {"ports": [{"port": 80}]},
             })
         );
@@ -506,7 +522,10 @@ mod tests {
     fn null_entries_of_maps_become_empty() {
         let mut policy = json!({
             "metadata": {"labels": {"a": null}, "annotations": null},
-            "spec": {"podSelector": {"matchLabels": {"role": null}}, "ingress": [{"from": [{"podSelector": null}]}]},
+            "spec": {
+                "podSelector": {"matchLabels": {"role": null}},
+                "ingress": [{"from": [{"podSelector": null}]}],
+            },
         });
         prune(
             by_kind("networking.k8s.io/v1", "NetworkPolicy").unwrap(),

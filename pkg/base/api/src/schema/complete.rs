@@ -177,8 +177,8 @@ fn may_change(value: &Value) -> bool {
     }
 }
 
-/// Whether `text` is in UTC with whole seconds, so that it is either canonical or invalid and needs no conversion.
-/// Leap seconds do need one: they are parsed as second 59.
+/// Whether `text` is in UTC with whole seconds, so that it is either canonical or invalid and needs no
+/// conversion. Leap seconds do need one: they are parsed as second 59.
 fn is_in_utc_seconds(text: &str) -> bool {
     matches_layout(text, "0000-00-00T00:00:00Z") && !text.ends_with("60Z")
 }

@@ -26,7 +26,8 @@ mod tests {
 
         assert_eq!(
             error.to_string(),
-            "Service in version \"v1\" cannot be handled as a Service: strict decoding error: unknown field \"x\""
+            "Service in version \"v1\" cannot be handled as a Service: strict decoding error: unknown \
+             field \"x\""
         );
     }
 }

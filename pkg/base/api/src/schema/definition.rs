@@ -1,5 +1,5 @@
-//! Emulates the behaviour of a CustomResourceDefinition's Go types that their published schema does not describe
-//! (k8s.io/apiextensions-apiserver, pkg/apis/apiextensions/v1).
+//! Emulates the behaviour of a CustomResourceDefinition's Go types that their published schema does not
+//! describe (k8s.io/apiextensions-apiserver, pkg/apis/apiextensions/v1).
 //!
 //! A definition must have the same stored form whether a client sends JSON or protobuf. Otherwise an update
 //! that changes nothing would increment its generation.

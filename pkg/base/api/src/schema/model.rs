@@ -440,9 +440,11 @@ mod tests {
     #[test]
     fn lists_have_merge_properties() {
         let ports = schema_at("Service", "spec.ports");
-        assert_eq!((ports.merge_key(), ports.merges()), (Some("port"), true));
+        assert_eq!(ports.merge_key(), Some("port"));
+        assert!(ports.merges());
         assert_eq!(ports.list_map_keys(), ["port", "protocol"]);
-        assert_eq!((ports.type_(), ports.list_type()), (Type::List, Some("map")));
+        assert_eq!(ports.type_(), Type::List);
+        assert_eq!(ports.list_type(), Some("map"));
 
         let volumes: Vec<&str> = schema_at("Pod", "spec.volumes").patch_strategies().collect();
         assert_eq!(volumes, ["merge", "retainKeys"]);
@@ -474,7 +476,8 @@ mod tests {
             ("Pod", "metadata.generation", Type::Int64, "int64"),
         ] {
             let node = schema_at(kind, path);
-            assert_eq!((node.type_(), node.go_type().as_str()), (type_, go), "{path}");
+            assert_eq!(node.type_(), type_, "{path}");
+            assert_eq!(node.go_type(), go, "{path}");
         }
     }
 

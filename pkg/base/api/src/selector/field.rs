@@ -268,9 +268,11 @@ mod tests {
     fn events_are_selected_by_their_object() {
         let event = json!({
             "involvedObject": {"kind": "Service", "name": "nginx", "namespace": "default", "uid": "1"},
-            "type": "Warning", "source": {"component": "svcnet"},
+            "type": "Warning",
+            "source": {"component": "svcnet"},
         });
-        let text = "involvedObject.name=nginx,involvedObject.namespace=default,involvedObject.kind=Service,source=svcnet";
+        let text = "involvedObject.name=nginx,involvedObject.namespace=default,\
+                    involvedObject.kind=Service,source=svcnet";
 
         assert!(parse("Event", text).unwrap().matches(&event));
     }
@@ -302,7 +304,9 @@ mod tests {
     proptest! {
         #[test]
         fn what_is_printed_parses_back(value in "[a-z,=\\\\!.]{0,8}", equal: bool) {
-            let selector = FieldSelector { terms: vec![Term { field: "status.phase".into(), equal, value }] };
+            let term = Term { field: "status.phase".into(), equal, value };
+            let selector = FieldSelector { terms: vec![term] };
+
             prop_assert_eq!(parse("Pod", &selector.to_string()).unwrap(), selector);
         }
     }

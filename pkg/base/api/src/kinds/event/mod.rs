@@ -143,7 +143,10 @@ mod tests {
     use super::*;
 
     fn event(namespace: &str, involved: Value) -> Value {
-        json!({"metadata": {"name": "a.1", "namespace": namespace}, "involvedObject": {"namespace": involved}})
+        json!({
+            "metadata": {"name": "a.1", "namespace": namespace},
+            "involvedObject": {"namespace": involved},
+        })
     }
 
     #[test]
@@ -159,9 +162,13 @@ mod tests {
     #[test]
     fn an_event_with_a_time_names_its_reporter() {
         let mut event = json!({
-            "metadata": {"name": "a.1", "namespace": "a"}, "involvedObject": {"namespace": "b"},
-            "eventTime": "2026-01-01T00:00:00.000000Z", "reportingComponent": "example.com/c",
-            "reportingInstance": "c-1", "action": "Start", "reason": "Started",
+            "metadata": {"name": "a.1", "namespace": "a"},
+            "involvedObject": {"namespace": "b"},
+            "eventTime": "2026-01-01T00:00:00.000000Z",
+            "reportingComponent": "example.com/c",
+            "reportingInstance": "c-1",
+            "action": "Start",
+            "reason": "Started",
         });
 
         assert_eq!(KIND.validate(&event, None), []);

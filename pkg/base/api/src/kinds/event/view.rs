@@ -211,13 +211,23 @@ mod tests {
 
     fn core_event() -> Value {
         json!({
-            "apiVersion": "v1", "kind": "Event", "metadata": {"name": "a.1", "namespace": "x"},
-            "involvedObject": {"kind": "Pod", "name": "a", "namespace": "x"}, "related": {"kind": "Node"},
-            "reason": "Started", "message": "it runs", "type": "Normal", "action": "Start",
-            "source": {"component": "c", "host": "n1"}, "firstTimestamp": "2026-01-01T00:00:00Z",
-            "lastTimestamp": "2026-01-01T00:00:01Z", "count": 2, "eventTime": null,
+            "apiVersion": "v1",
+            "kind": "Event",
+            "metadata": {"name": "a.1", "namespace": "x"},
+            "involvedObject": {"kind": "Pod", "name": "a", "namespace": "x"},
+            "related": {"kind": "Node"},
+            "reason": "Started",
+            "message": "it runs",
+            "type": "Normal",
+            "action": "Start",
+            "source": {"component": "c", "host": "n1"},
+            "firstTimestamp": "2026-01-01T00:00:00Z",
+            "lastTimestamp": "2026-01-01T00:00:01Z",
+            "count": 2,
+            "eventTime": null,
             "series": {"count": 3, "lastObservedTime": "2026-01-01T00:00:02.000000Z"},
-            "reportingComponent": "example.com/c", "reportingInstance": "c-1",
+            "reportingComponent": "example.com/c",
+            "reportingInstance": "c-1",
         })
     }
 
@@ -227,15 +237,23 @@ mod tests {
         assert_eq!(
             converted,
             json!({
-                "apiVersion": "events.k8s.io/v1", "kind": "Event", "metadata": {"name": "a.1", "namespace": "x"},
-                "regarding": {"kind": "Pod", "name": "a", "namespace": "x"}, "related": {"kind": "Node"},
-                "reason": "Started", "note": "it runs", "type": "Normal", "action": "Start",
+                "apiVersion": "events.k8s.io/v1",
+                "kind": "Event",
+                "metadata": {"name": "a.1", "namespace": "x"},
+                "regarding": {"kind": "Pod", "name": "a", "namespace": "x"},
+                "related": {"kind": "Node"},
+                "reason": "Started",
+                "note": "it runs",
+                "type": "Normal",
+                "action": "Start",
                 "deprecatedSource": {"component": "c", "host": "n1"},
                 "deprecatedFirstTimestamp": "2026-01-01T00:00:00Z",
-                "deprecatedLastTimestamp": "2026-01-01T00:00:01Z", "deprecatedCount": 2,
+                "deprecatedLastTimestamp": "2026-01-01T00:00:01Z",
+                "deprecatedCount": 2,
                 "eventTime": "2026-01-01T00:00:00.000000Z",
                 "series": {"count": 3, "lastObservedTime": "2026-01-01T00:00:02.000000Z"},
-                "reportingController": "example.com/c", "reportingInstance": "c-1",
+                "reportingController": "example.com/c",
+                "reportingInstance": "c-1",
             })
         );
         assert_eq!(to_core(converted), core_event());
@@ -244,9 +262,13 @@ mod tests {
     #[test]
     fn a_time_of_a_newer_recorder_stays() {
         let event = json!({
-            "apiVersion": "v1", "metadata": {"creationTimestamp": "2026-01-01T00:00:00Z"},
-            "eventTime": "2026-01-01T00:00:00.000000Z", "firstTimestamp": null,
-            "reportingComponent": "example.com/c", "reportingInstance": "c-1", "action": "Start",
+            "apiVersion": "v1",
+            "metadata": {"creationTimestamp": "2026-01-01T00:00:00Z"},
+            "eventTime": "2026-01-01T00:00:00.000000Z",
+            "firstTimestamp": null,
+            "reportingComponent": "example.com/c",
+            "reportingInstance": "c-1",
+            "action": "Start",
         });
 
         assert_eq!(to_core(from_core(event.clone())), event);

@@ -33,14 +33,10 @@ fn errors(kind: &Kind, spec: Value) -> Vec<String> {
 
 #[track_caller]
 fn assert_errors(found: &[String], expected: &[&str]) {
-    let is_each_found = found
-        .iter()
-        .zip(expected)
-        .all(|(found, expected)| found.contains(expected));
-    assert!(
-        found.len() == expected.len() && is_each_found,
-        "{found:?}, not {expected:?}"
-    );
+    assert_eq!(found.len(), expected.len(), "{found:?}, not {expected:?}");
+    for (found, expected) in found.iter().zip(expected) {
+        assert!(found.contains(expected), "{found:?} lacks {expected:?}");
+    }
 }
 
 fn http_listener(name: &str, port: u16) -> Value {
@@ -92,10 +88,10 @@ fn assert_same_fields(schema: &Value, published: &Value, path: &str) {
     }
 }
 
-fn frontend_errors(frontend: Value) -> String {
+fn frontend_errors(frontend: Value) -> Vec<String> {
     let mut spec = gateway(json!([http_listener("http", 80)]));
     spec["tls"] = json!({"frontend": frontend});
-    errors(&GATEWAY, spec).join("\n")
+    errors(&GATEWAY, spec)
 }
 
 #[test]
@@ -104,12 +100,14 @@ fn certificates_of_clients_need_an_authority_and_one_entry_for_a_port() {
         json!({"validation": {"caCertificateRefs": [{"group": "", "kind": "ConfigMap", "name": "ca"}]}});
     let port = json!({"port": 443, "tls": valid});
 
-    assert_eq!(frontend_errors(json!({"default": {}, "perPort": [port]})), "");
+    assert_eq!(frontend_errors(json!({"default": {}, "perPort": [port]})), NONE);
     assert_eq!(
         frontend_errors(json!({"default": {"validation": {}}})),
-        "spec.tls.frontend.default.validation.caCertificateRefs: Required value"
+        ["spec.tls.frontend.default.validation.caCertificateRefs: Required value"]
     );
-    assert!(frontend_errors(json!({"default": valid, "perPort": [port, port]})).contains("must be unique"));
+
+    let repeated = frontend_errors(json!({"default": valid, "perPort": [port, port]}));
+    assert!(repeated.iter().any(|error| error.contains("must be unique")));
 }
 
 fn tls_listeners(protocol: &str, tls: Value) -> Value {
@@ -332,7 +330,10 @@ fn a_status_is_defaulted_and_validated_once_it_is_written() {
     assert_eq!(GATEWAY.messages(&new, Some(&old)), NONE);
 
     new["status"]["conditions"] = json!([{
-        "type": "Accepted", "status": "True", "reason": "Accepted", "lastTransitionTime": "2026-01-01T00:00:00Z",
+        "type": "Accepted",
+        "status": "True",
+        "reason": "Accepted",
+        "lastTransitionTime": "2026-01-01T00:00:00Z",
     }]);
     assert_eq!(
         write(&GATEWAY, new, Some(&old)),
@@ -345,7 +346,10 @@ fn an_invalid_object_of_an_earlier_release_can_be_updated() {
     let mirror = json!({"backendRef": {"name": "a", "port": 80}, "fraction": {"numerator": 1}});
     for rule in [
         // A violated rule, and a default that the stored object lacks.
-        json!({"matches": [{"path": {"value": "/a b"}}], "filters": [{"type": "RequestMirror", "requestMirror": mirror}]}),
+        json!({
+            "matches": [{"path": {"value": "/a b"}}],
+            "filters": [{"type": "RequestMirror", "requestMirror": mirror}],
+        }),
         json!({"filters": [{"type": "ExtensionRef", "extensionRef": {"name": "a"}}]}),
     ] {
         let old = object_with_spec(route(rule));
@@ -381,13 +385,20 @@ fn a_status_can_repeat_a_parent_reference_of_an_earlier_release() {
     assert_ne!(write(&HTTP_ROUTE, old.clone(), None), NONE);
 
     let condition = json!({
-        "type": "Accepted", "status": "True", "reason": "Accepted", "message": "",
+        "type": "Accepted",
+        "status": "True",
+        "reason": "Accepted",
+        "message": "",
         "lastTransitionTime": "2026-01-01T00:00:00Z",
     });
     let mut new = old.clone();
-    new["status"] = json!({"parents": [
-        {"parentRef": parent, "controllerName": "example.com/c", "conditions": [condition]},
-    ]});
+    new["status"] = json!({
+        "parents": [{
+            "parentRef": parent,
+            "controllerName": "example.com/c",
+            "conditions": [condition],
+        }],
+    });
 
     assert_eq!(write(&HTTP_ROUTE, new, Some(&old)), NONE);
 }

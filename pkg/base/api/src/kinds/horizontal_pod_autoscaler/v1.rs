@@ -312,14 +312,30 @@ mod tests {
     #[test]
     fn what_v1_lacks_is_kept_in_annotations() {
         let metrics = json!([
-            {"type": "Resource", "resource": {"name": "memory", "target": {"type": "AverageValue", "averageValue": "1Gi"}}},
-            {"type": "Pods", "pods": {"metric": {"name": "qps"}, "target": {"type": "AverageValue", "averageValue": "5"}}},
-            {"type": "Object", "object": {
-                "describedObject": {"kind": "Service", "name": "web"}, "metric": {"name": "hits"}, "target": {"type": "Value", "value": "9"}}},
+            {
+                "type": "Resource",
+                "resource": {"name": "memory", "target": {"type": "AverageValue", "averageValue": "1Gi"}},
+            },
+            {
+                "type": "Pods",
+                "pods": {"metric": {"name": "qps"}, "target": {"type": "AverageValue", "averageValue": "5"}},
+            },
+            {
+                "type": "Object",
+                "object": {
+                    "describedObject": {"kind": "Service", "name": "web"},
+                    "metric": {"name": "hits"},
+                    "target": {"type": "Value", "value": "9"},
+                },
+            },
         ]);
         let v2 = json!({
             "metadata": {"annotations": {"own": "1"}},
-            "spec": {"maxReplicas": 3, "metrics": metrics, "behavior": {"scaleDown": {"selectPolicy": "Disabled"}}},
+            "spec": {
+                "maxReplicas": 3,
+                "metrics": metrics,
+                "behavior": {"scaleDown": {"selectPolicy": "Disabled"}},
+            },
             "status": {"currentReplicas": 1, "conditions": [{"type": "AbleToScale", "status": "True"}]},
         });
         let v1 = to_served(v2.clone());

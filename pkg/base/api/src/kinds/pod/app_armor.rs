@@ -58,10 +58,13 @@ mod tests {
     fn annotations_become_fields_unless_the_profile_is_inherited() {
         let annotations = [("a", "localhost/strict"), ("b", "runtime/default")];
         let annotations = annotations.map(|(name, value)| (format!("{ANNOTATION_PREFIX}{name}"), value));
-        let mut pod = json!({"metadata": {"annotations": Value::from_iter(annotations)}, "spec": {
-            "securityContext": {"appArmorProfile": {"type": "RuntimeDefault"}},
-            "containers": [{"name": "a"}, {"name": "b"}, {"name": "c"}],
-        }});
+        let mut pod = json!({
+            "metadata": {"annotations": Value::from_iter(annotations)},
+            "spec": {
+                "securityContext": {"appArmorProfile": {"type": "RuntimeDefault"}},
+                "containers": [{"name": "a"}, {"name": "b"}, {"name": "c"}],
+            },
+        });
         copy_annotations(&mut pod);
 
         let strict = json!({"appArmorProfile": {"type": "Localhost", "localhostProfile": "strict"}});

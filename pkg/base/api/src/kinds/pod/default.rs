@@ -198,10 +198,8 @@ mod tests {
         default(&mut host, None);
         default(&mut other, None);
 
-        assert_eq!(
-            (host_ports(&host), host_ports(&other)),
-            (vec![80, 53], vec![0, 53])
-        );
+        assert_eq!(host_ports(&host), [80, 53]);
+        assert_eq!(host_ports(&other), [0, 53]);
 
         // A pod stored without them keeps its ports, which cannot change.
         let mut stored = pod_with_ports(true);
@@ -219,7 +217,10 @@ mod tests {
         let mut pod = json!({
             "spec": {
                 "schedulingGroup": {"podGroupName": "g"},
-                "volumes": [{"name": "v", "projected": {"sources": [{"podCertificate": {"keyType": "ED25519"}}]}}],
+                "volumes": [{
+                    "name": "v",
+                    "projected": {"sources": [{"podCertificate": {"keyType": "ED25519"}}]},
+                }],
             },
             "status": {
                 "nodeAllocatableResourceClaimStatuses": [{"resourceClaimName": "c"}],
@@ -248,10 +249,15 @@ mod tests {
 
     #[test]
     fn pod_level_requests_default_to_those_of_the_containers_or_the_limits() {
-        let submitted = json!({"spec": {
-            "resources": {"limits": {"cpu": "2", "memory": "1Gi"}},
-            "containers": [{"resources": {"requests": {"cpu": "500m"}}}, {"resources": {"limits": {"cpu": "1"}}}],
-        }});
+        let submitted = json!({
+            "spec": {
+                "resources": {"limits": {"cpu": "2", "memory": "1Gi"}},
+                "containers": [
+                    {"resources": {"requests": {"cpu": "500m"}}},
+                    {"resources": {"limits": {"cpu": "1"}}},
+                ],
+            },
+        });
         let mut new = submitted.clone();
         default(&mut new, None);
 
@@ -267,12 +273,24 @@ mod tests {
 
     #[test]
     fn a_write_without_observed_generations_keeps_them() {
-        let old = json!({"status": {"observedGeneration": 2, "conditions": [
-            {"type": "Ready", "observedGeneration": 2}, {"type": "Initialized", "observedGeneration": 1},
-        ]}});
-        let mut new = json!({"status": {"conditions": [
-            {"type": "Initialized"}, {"type": "Ready", "observedGeneration": 3}, {"type": "Other"},
-        ]}});
+        let old = json!({
+            "status": {
+                "observedGeneration": 2,
+                "conditions": [
+                    {"type": "Ready", "observedGeneration": 2},
+                    {"type": "Initialized", "observedGeneration": 1},
+                ],
+            },
+        });
+        let mut new = json!({
+            "status": {
+                "conditions": [
+                    {"type": "Initialized"},
+                    {"type": "Ready", "observedGeneration": 3},
+                    {"type": "Other"},
+                ],
+            },
+        });
         default(&mut new, Some(&old));
 
         let conditions = new["status"].list("conditions").iter();

@@ -47,8 +47,10 @@ mod tests {
         for field in ["serviceAccountName", "serviceAccount"] {
             let mut owner = json!({"template": {"spec": {field: "a"}}});
             default(&mut owner);
+
             let spec = &owner["template"]["spec"];
-            assert_eq!([&spec["serviceAccountName"], &spec["serviceAccount"]], ["a", "a"]);
+            assert_eq!(spec["serviceAccountName"], "a");
+            assert_eq!(spec["serviceAccount"], "a");
         }
     }
 }

@@ -77,20 +77,48 @@ mod tests {
                 json!({"hostPath": {"path": "/a", "type": ""}}),
             ),
             (
-                json!({"downwardAPI": {"items": [{"path": "a", "fieldRef": {"fieldPath": "metadata.name"}}]}}),
-                json!({"downwardAPI": {"defaultMode": 420, "items": [
-                    {"path": "a", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.name"}},
-                ]}}),
+                json!({
+                    "downwardAPI": {"items": [{"path": "a", "fieldRef": {"fieldPath": "metadata.name"}}]},
+                }),
+                json!({
+                    "downwardAPI": {
+                        "defaultMode": 420,
+                        "items": [{
+                            "path": "a",
+                            "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.name"},
+                        }],
+                    },
+                }),
             ),
             (
-                json!({"projected": {"sources": [
-                    {"downwardAPI": {"items": [{"path": "a", "fieldRef": {"fieldPath": "metadata.name"}}]}},
-                    {"serviceAccountToken": {"path": "token"}},
-                ]}}),
-                json!({"projected": {"defaultMode": 420, "sources": [
-                    {"downwardAPI": {"items": [{"path": "a", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.name"}}]}},
-                    {"serviceAccountToken": {"path": "token", "expirationSeconds": 3600}},
-                ]}}),
+                json!({
+                    "projected": {
+                        "sources": [
+                            {
+                                "downwardAPI": {
+                                    "items": [{"path": "a", "fieldRef": {"fieldPath": "metadata.name"}}],
+                                },
+                            },
+                            {"serviceAccountToken": {"path": "token"}},
+                        ],
+                    },
+                }),
+                json!({
+                    "projected": {
+                        "defaultMode": 420,
+                        "sources": [
+                            {
+                                "downwardAPI": {
+                                    "items": [{
+                                        "path": "a",
+                                        "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.name"},
+                                    }],
+                                },
+                            },
+                            {"serviceAccountToken": {"path": "token", "expirationSeconds": 3600}},
+                        ],
+                    },
+                }),
             ),
         ] {
             volume["name"] = "v".into();

@@ -4,7 +4,12 @@ use serde_json::{Value, json};
 use super::KIND;
 
 fn service(spec: Value) -> Value {
-    json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "a", "namespace": "default"}, "spec": spec})
+    json!({
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": {"name": "a", "namespace": "default"},
+        "spec": spec,
+    })
 }
 
 /// Defaults and validates a Service, like a write without the allocators.
@@ -16,7 +21,13 @@ fn write(spec: Value, old: Option<&Value>) -> (Value, Vec<String>) {
 }
 
 fn errors(spec: Value) -> Vec<String> {
-    write(spec, None).1
+    let (_, errors) = write(spec, None);
+    errors
+}
+
+fn update_errors(spec: Value, old: &Value) -> Vec<String> {
+    let (_, errors) = write(spec, Some(old));
+    errors
 }
 
 fn port() -> Value {
@@ -34,8 +45,11 @@ fn a_minimal_service_gets_defaults() {
     assert_eq!(
         new["spec"],
         json!({
-            "type": "ClusterIP", "sessionAffinity": "None", "internalTrafficPolicy": "Cluster",
-            "selector": {"app": "nginx"}, "ports": [{"port": 80, "protocol": "TCP", "targetPort": 80}],
+            "type": "ClusterIP",
+            "sessionAffinity": "None",
+            "internalTrafficPolicy": "Cluster",
+            "selector": {"app": "nginx"},
+            "ports": [{"port": 80, "protocol": "TCP", "targetPort": 80}],
         })
     );
     assert_eq!(new["status"], json!({"loadBalancer": {}}));
@@ -69,10 +83,8 @@ fn types_have_their_own_defaults() {
     assert_eq!(new["spec"]["externalTrafficPolicy"], "Cluster");
 
     let (new, errors) = write(json!({"clusterIP": "None"}), None);
-    assert_eq!(
-        (new["spec"]["clusterIPs"].clone(), errors),
-        (json!(["None"]), Vec::new())
-    );
+    assert_eq!(errors, [""; 0]);
+    assert_eq!(new["spec"]["clusterIPs"], json!(["None"]));
 }
 
 #[test]
@@ -85,7 +97,8 @@ fn invalid_services_are_rejected() {
         ),
         (
             json!({"ports": [{"port": 80, "protocol": "ICMP"}]}),
-            "spec.ports[0].protocol: Unsupported value: \"ICMP\": supported values: \"SCTP\", \"TCP\", \"UDP\"",
+            "spec.ports[0].protocol: Unsupported value: \"ICMP\": supported values: \"SCTP\", \
+             \"TCP\", \"UDP\"",
         ),
         (
             json!({"ports": [{"port": 80, "name": "a"}, {"port": 81}]}),
@@ -98,8 +111,8 @@ fn invalid_services_are_rejected() {
         (
             json!({"ports": [{"port": 80, "name": "a"}, {"port": 80, "name": "b"}]}),
             "spec.ports[1]: Duplicate value: core.ServicePort{Name:\"\", Protocol:\"TCP\", \
-             AppProtocol:(*string)(nil), Port:80, TargetPort:intstr.IntOrString{Type:0, IntVal:0, StrVal:\"\"}, \
-             NodePort:0}",
+             AppProtocol:(*string)(nil), Port:80, TargetPort:intstr.IntOrString{Type:0, IntVal:0, \
+             StrVal:\"\"}, NodePort:0}",
         ),
         (
             json!({"ports": [{"port": 80, "targetPort": "a--b"}]}),
@@ -132,8 +145,11 @@ fn invalid_services_are_rejected() {
 }
 
 fn spec_with_affinity(seconds: i64) -> Value {
-    json!({"ports": port(), "sessionAffinity": "ClientIP",
-           "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": seconds}}})
+    json!({
+        "ports": port(),
+        "sessionAffinity": "ClientIP",
+        "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": seconds}},
+    })
 }
 
 #[test]
@@ -143,8 +159,8 @@ fn invalid_policies_and_ranges_are_rejected() {
     for (spec, expected) in [
         (
             spec_with_affinity(86_401),
-            "spec.sessionAffinityConfig.clientIP.timeoutSeconds: Invalid value: 86401: must be greater than 0 and \
-             less than 86400",
+            "spec.sessionAffinityConfig.clientIP.timeoutSeconds: Invalid value: 86401: must be greater than \
+             0 and less than 86400",
         ),
         (
             json!({"ports": port(), "sessionAffinity": "Cookie"}),
@@ -152,25 +168,31 @@ fn invalid_policies_and_ranges_are_rejected() {
         ),
         (
             json!({"ports": port(), "externalTrafficPolicy": "Local"}),
-            "spec.externalTrafficPolicy: Invalid value: \"Local\": may only be set for externally-accessible services",
+            "spec.externalTrafficPolicy: Invalid value: \"Local\": may only be set for \
+             externally-accessible services",
         ),
         (
             json!({"type": "NodePort", "ports": port(), "healthCheckNodePort": 30001}),
-            "spec.healthCheckNodePort: Invalid value: 30001: may only be set when `type` is 'LoadBalancer' and \
-             `externalTrafficPolicy` is 'Local'",
+            "spec.healthCheckNodePort: Invalid value: 30001: may only be set when `type` is 'LoadBalancer' \
+             and `externalTrafficPolicy` is 'Local'",
         ),
         (
             json!({"ports": port(), "loadBalancerSourceRanges": [" 10.0.0.0/8 "]}),
             "spec.LoadBalancerSourceRanges: Forbidden: may only be used when `type` is 'LoadBalancer'",
         ),
         (
-            json!({"type": "LoadBalancer", "ports": port(), "loadBalancerSourceRanges": [" 10.0.0.0/8 ", "x"]}),
-            "spec.LoadBalancerSourceRanges[1]: Invalid value: \"x\": must be a valid CIDR value, (e.g. 10.9.8.0/24 or \
-             2001:db8::/64)",
+            json!({
+                "type": "LoadBalancer",
+                "ports": port(),
+                "loadBalancerSourceRanges": [" 10.0.0.0/8 ", "x"],
+            }),
+            "spec.LoadBalancerSourceRanges[1]: Invalid value: \"x\": must be a valid CIDR value, (e.g. \
+             10.9.8.0/24 or 2001:db8::/64)",
         ),
         (
             json!({"ports": port(), "externalIPs": ["127.0.0.1"]}),
-            "spec.externalIPs[0]: Invalid value: \"127.0.0.1\": may not be in the loopback range (127.0.0.0/8, ::1/128)",
+            "spec.externalIPs[0]: Invalid value: \"127.0.0.1\": may not be in the loopback range \
+             (127.0.0.0/8, ::1/128)",
         ),
         (
             json!({"ports": port(), "allocateLoadBalancerNodePorts": false}),
@@ -195,7 +217,8 @@ fn addresses_and_families_must_fit() {
     for (spec, expected) in [
         (
             json!({"ports": port(), "clusterIP": "x"}),
-            "spec.clusterIPs[0]: Invalid value: \"x\": must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)",
+            "spec.clusterIPs[0]: Invalid value: \"x\": must be a valid IP address, (e.g. 10.9.8.7 or \
+             2001:db8::ffff)",
         ),
         (
             json!({"ports": port(), "clusterIP": "10.96.0.5", "clusterIPs": ["10.96.0.6"]}),
@@ -203,16 +226,18 @@ fn addresses_and_families_must_fit() {
         ),
         (
             json!({"ports": port(), "clusterIPs": ["10.96.0.6"]}),
-            "spec.clusterIPs: Invalid value: []string{\"10.96.0.6\"}: must be empty when `clusterIP` is not specified",
+            "spec.clusterIPs: Invalid value: []string{\"10.96.0.6\"}: must be empty when `clusterIP` is \
+             not specified",
         ),
         (
             json!({"ports": port(), "clusterIP": "10.96.0.5", "clusterIPs": ["10.96.0.5", "10.96.0.6"]}),
-            "spec.clusterIPs: Invalid value: []string{\"10.96.0.5\", \"10.96.0.6\"}: may specify no more than one IP \
-             for each IP family",
+            "spec.clusterIPs: Invalid value: []string{\"10.96.0.5\", \"10.96.0.6\"}: may specify no more \
+             than one IP for each IP family",
         ),
         (
             json!({"ports": port(), "clusterIP": "10.96.0.5", "ipFamilies": ["IPv6"]}),
-            "spec.clusterIPs[0]: Invalid value: \"10.96.0.5\": expected an IPv6 value as indicated by `ipFamilies[0]`",
+            "spec.clusterIPs[0]: Invalid value: \"10.96.0.5\": expected an IPv6 value as indicated by \
+             `ipFamilies[0]`",
         ),
         (
             json!({"ports": port(), "ipFamilyPolicy": "Dual"}),
@@ -234,21 +259,26 @@ fn create(spec: Value) -> Value {
 fn the_cluster_ip_is_immutable_but_optional() {
     let old = create(json!({"ports": port(), "clusterIP": "10.96.0.5"}));
     let (new, errors) = write(json!({"ports": port(), "clusterIP": ""}), Some(&old));
-    assert_eq!((new["spec"].clone(), errors), (old["spec"].clone(), Vec::new()));
+    assert_eq!(errors, [""; 0]);
+    assert_eq!(new["spec"], old["spec"]);
 
     // kubectl apply changes one field of the stored object.
     let mut spec = old["spec"].clone();
     spec["clusterIP"] = json!("10.96.0.6");
     let expected = "spec.clusterIPs[0]: Invalid value: []string{\"10.96.0.6\"}: may not change once set";
 
-    assert_eq!(write(spec, Some(&old)).1, [expected]);
+    assert_eq!(update_errors(spec, &old), [expected]);
 }
 
 #[test]
 fn a_new_type_removes_unused_fields() {
     let old = create(json!({
-        "type": "LoadBalancer", "clusterIP": "10.96.0.5", "loadBalancerClass": "a.b/c",
-        "ports": [{"port": 80, "nodePort": 30001}], "ipFamilies": ["IPv4"], "ipFamilyPolicy": "SingleStack",
+        "type": "LoadBalancer",
+        "clusterIP": "10.96.0.5",
+        "loadBalancerClass": "a.b/c",
+        "ports": [{"port": 80, "nodePort": 30001}],
+        "ipFamilies": ["IPv4"],
+        "ipFamilyPolicy": "SingleStack",
     }));
     let mut spec = old["spec"].clone();
     spec["type"] = json!("ClusterIP");
@@ -258,8 +288,13 @@ fn a_new_type_removes_unused_fields() {
     assert_eq!(
         new["spec"],
         json!({
-            "type": "ClusterIP", "clusterIP": "10.96.0.5", "clusterIPs": ["10.96.0.5"], "sessionAffinity": "None",
-            "internalTrafficPolicy": "Cluster", "ipFamilies": ["IPv4"], "ipFamilyPolicy": "SingleStack",
+            "type": "ClusterIP",
+            "clusterIP": "10.96.0.5",
+            "clusterIPs": ["10.96.0.5"],
+            "sessionAffinity": "None",
+            "internalTrafficPolicy": "Cluster",
+            "ipFamilies": ["IPv4"],
+            "ipFamilyPolicy": "SingleStack",
             "ports": [{"port": 80, "protocol": "TCP", "targetPort": 80}],
         })
     );
@@ -268,12 +303,13 @@ fn a_new_type_removes_unused_fields() {
     spec["externalName"] = json!("a.b");
     let (new, errors) = write(spec.clone(), Some(&old));
     assert_eq!(errors, [""; 0]);
-    assert!(new["spec"].get("clusterIP").is_none() && new["spec"].get("ipFamilies").is_none());
+    assert!(new["spec"].get("clusterIP").is_none());
+    assert!(new["spec"].get("ipFamilies").is_none());
 
     let mut unknown = spec.clone();
     unknown["internalTrafficPolicy"] = json!("x");
     assert_eq!(
-        write(unknown, Some(&old)).1,
+        update_errors(unknown, &old),
         ["spec.internalTrafficPolicy: Unsupported value: \"x\": supported values: \"Cluster\", \"Local\""]
     );
 
@@ -282,7 +318,7 @@ fn a_new_type_removes_unused_fields() {
     spec["ports"][0]["nodePort"] = json!(30002);
     let expected = "spec.ports[0].nodePort: Forbidden: may not be used when `type` is 'ClusterIP'";
 
-    assert_eq!(write(spec, Some(&old)).1, [expected]);
+    assert_eq!(update_errors(spec, &old), [expected]);
 }
 
 #[test]
@@ -292,7 +328,8 @@ fn node_ports_stay_with_their_names() {
         "ports": [{"name": "a", "port": 80, "nodePort": 30001}, {"name": "b", "port": 81, "nodePort": 30002}],
     }));
     let spec = json!({
-        "type": "NodePort", "ports": [{"name": "b", "port": 8081}, {"name": "c", "port": 82}, {"name": "a", "port": 80}],
+        "type": "NodePort",
+        "ports": [{"name": "b", "port": 8081}, {"name": "c", "port": 82}, {"name": "a", "port": 80}],
     });
     let (new, _) = write(spec, Some(&old));
     let ports: Vec<Value> = new["spec"]["ports"]
@@ -309,49 +346,61 @@ fn node_ports_stay_with_their_names() {
 fn releasing_an_address_requires_single_stack() {
     let dual = json!(["10.96.0.5", "fd00::5"]);
     let old = create(json!({
-        "ports": port(), "clusterIP": "10.96.0.5", "clusterIPs": dual, "ipFamilies": ["IPv4", "IPv6"],
+        "ports": port(),
+        "clusterIP": "10.96.0.5",
+        "clusterIPs": dual,
+        "ipFamilies": ["IPv4", "IPv6"],
         "ipFamilyPolicy": "RequireDualStack",
     }));
     let mut spec = old["spec"].clone();
     spec["clusterIPs"] = json!(["10.96.0.5"]);
     spec["ipFamilies"] = json!(["IPv4"]);
-    let errors = write(spec.clone(), Some(&old)).1;
+    let errors = update_errors(spec.clone(), &old);
 
     assert_eq!(
         errors,
         [
-            "spec.ipFamilyPolicy: Invalid value: \"RequireDualStack\": must be set to 'SingleStack' when releasing \
-             the secondary clusterIP",
-            "spec.ipFamilyPolicy: Invalid value: \"RequireDualStack\": must be set to 'SingleStack' when releasing \
-             the secondary ipFamily",
+            "spec.ipFamilyPolicy: Invalid value: \"RequireDualStack\": must be set to 'SingleStack' when \
+             releasing the secondary clusterIP",
+            "spec.ipFamilyPolicy: Invalid value: \"RequireDualStack\": must be set to 'SingleStack' when \
+             releasing the secondary ipFamily",
         ]
     );
 
     spec["ipFamilyPolicy"] = json!("SingleStack");
-    assert_eq!(write(spec, Some(&old)).1, [""; 0]);
+    assert_eq!(update_errors(spec, &old), [""; 0]);
+}
+
+fn status_after_change(old: &Value, type_: &str) -> Value {
+    let mut new = old.clone();
+    new["spec"]["type"] = json!(type_);
+    (KIND.default)(&mut new, Some(old));
+    new["status"].clone()
 }
 
 #[test]
 fn a_former_load_balancer_has_no_address_in_its_status() {
     let (mut old, _) = write(json!({"type": "LoadBalancer", "ports": [{"port": 80}]}), None);
     old["status"] = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1", "ipMode": "VIP"}]}});
-    let status_after_change = |type_: &str| {
-        let mut new = old.clone();
-        new["spec"]["type"] = json!(type_);
-        (KIND.default)(&mut new, Some(&old));
-        new["status"].clone()
-    };
 
-    assert_eq!(status_after_change("LoadBalancer"), old["status"]);
+    assert_eq!(status_after_change(&old, "LoadBalancer"), old["status"]);
 
     for type_ in ["ClusterIP", "NodePort"] {
-        assert_eq!(status_after_change(type_), json!({"loadBalancer": {}}), "{type_}");
+        assert_eq!(
+            status_after_change(&old, type_),
+            json!({"loadBalancer": {}}),
+            "{type_}"
+        );
     }
+}
+
+fn any_type() -> impl Strategy<Value = &'static str> {
+    prop::sample::select(vec!["ClusterIP", "NodePort", "LoadBalancer", "ExternalName"])
 }
 
 prop_compose! {
     fn any_spec()(
-        type_ in prop::option::of(prop::sample::select(vec!["ClusterIP", "NodePort", "LoadBalancer", "ExternalName"])),
+        type_ in prop::option::of(any_type()),
         numbers in prop::collection::btree_set(1u16.., 1..4),
         affinity in prop::option::of(prop::sample::select(vec!["None", "ClientIP"])),
         named_target: bool,
@@ -365,7 +414,12 @@ prop_compose! {
         }
 
         let external_ips = if external_ip { json!(["192.0.2.1"]) } else { Value::Null };
-        let mut spec = json!({"type": type_, "ports": ports, "sessionAffinity": affinity, "externalIPs": external_ips});
+        let mut spec = json!({
+            "type": type_,
+            "ports": ports,
+            "sessionAffinity": affinity,
+            "externalIPs": external_ips,
+        });
         if type_ == Some("ExternalName") {
             spec["externalName"] = json!("a.b");
         }
@@ -389,22 +443,23 @@ proptest! {
     }
 
     #[test]
-    fn the_type_can_always_change_alone(from in any_spec(), to in 0usize..4) {
+    fn the_type_can_always_change_alone(from in any_spec(), to in any_type()) {
         let (old, _) = write(from, None);
         let mut spec = old["spec"].clone();
-        spec["type"] = json!(["ClusterIP", "NodePort", "LoadBalancer", "ExternalName"][to]);
-        if to == 3 {
+        spec["type"] = json!(to);
+        if to == "ExternalName" {
             spec["externalName"] = json!("a.b");
         }
 
-        prop_assert_eq!(write(spec, Some(&old)).1, Vec::<String>::new());
+        prop_assert_eq!(update_errors(spec, &old), Vec::<String>::new());
     }
 }
 
 fn service_with_hints(hints: &str) -> Value {
     let mut service = service(json!({"type": "ClusterIP", "ports": port()}));
     service["metadata"]["annotations"] = json!({
-        "service.kubernetes.io/topology-mode": "Auto", "service.kubernetes.io/topology-aware-hints": hints,
+        "service.kubernetes.io/topology-mode": "Auto",
+        "service.kubernetes.io/topology-aware-hints": hints,
     });
     (KIND.default)(&mut service, None);
     service
@@ -434,8 +489,13 @@ fn ports_with_node_port(node_port: Option<u16>) -> Value {
 }
 
 fn node_port_after_update(type_: &str, allocates: Option<bool>, old: &Value) -> Value {
-    let spec = json!({"type": type_, "allocateLoadBalancerNodePorts": allocates, "ports": ports_with_node_port(None)});
-    write(spec, Some(old)).0["spec"]["ports"][0]["nodePort"].clone()
+    let spec = json!({
+        "type": type_,
+        "allocateLoadBalancerNodePorts": allocates,
+        "ports": ports_with_node_port(None),
+    });
+    let (new, _) = write(spec, Some(old));
+    new["spec"]["ports"][0]["nodePort"].clone()
 }
 
 #[test]
@@ -449,7 +509,9 @@ fn a_load_balancer_can_release_its_node_ports() {
     assert_eq!(node_port_after_update("NodePort", None, &old), 30001);
 
     let manual = create(json!({
-        "type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": ports_with_node_port(Some(30001)),
+        "type": "LoadBalancer",
+        "allocateLoadBalancerNodePorts": false,
+        "ports": ports_with_node_port(Some(30001)),
     }));
     assert_eq!(
         node_port_after_update("LoadBalancer", Some(false), &manual),

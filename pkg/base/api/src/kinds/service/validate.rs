@@ -173,8 +173,9 @@ fn validate_conflicting_ports(ports: &Field<'_>, type_: Option<ServiceType>) -> 
             errors.push(FieldError {
                 path: port.path,
                 problem: Problem::DuplicateStruct(format!(
-                    "core.ServicePort{{Name:\"\", Protocol:\"{protocol}\", AppProtocol:(*string)(nil), Port:{number}, \
-                     TargetPort:intstr.IntOrString{{Type:0, IntVal:0, StrVal:\"\"}}, NodePort:0}}"
+                    "core.ServicePort{{Name:\"\", Protocol:\"{protocol}\", AppProtocol:(*string)(nil), \
+                     Port:{number}, TargetPort:intstr.IntOrString{{Type:0, IntVal:0, StrVal:\"\"}}, \
+                     NodePort:0}}"
                 )),
                 detail: String::new(),
             });

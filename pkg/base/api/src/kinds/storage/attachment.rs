@@ -132,10 +132,13 @@ mod tests {
     #[test]
     fn the_status_has_size_limits() {
         for (message_bytes, metadata_bytes, count) in [(1024, 262_143, 0), (1025, 0, 1), (0, 262_144, 1)] {
-            let attachment = json!({"status": {
-                "detachError": {"message": "x".repeat(message_bytes)},
-                "attachmentMetadata": {"a": "x".repeat(metadata_bytes)},
-            }});
+            let attachment = json!({
+                "status": {
+                    "detachError": {"message": "x".repeat(message_bytes)},
+                    "attachmentMetadata": {"a": "x".repeat(metadata_bytes)},
+                },
+            });
+
             assert_eq!(validate_status(&Field::of(&attachment, "status")).len(), count);
         }
     }

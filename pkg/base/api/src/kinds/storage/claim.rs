@@ -162,7 +162,8 @@ fn validate_change(new: &Value, old: &Value) -> Vec<FieldError> {
     let sets_class = may_set_class(new, old);
     if immutable_fields(spec.value, old, sets_class) != immutable_fields(&old["spec"], old, sets_class) {
         errors.push(spec.forbidden(
-            "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims",
+            "spec is immutable after creation except resources.requests and volumeAttributesClassName for \
+             bound claims",
         ));
     }
 
@@ -190,8 +191,8 @@ fn validate_change(new: &Value, old: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// Whether an update may fill in `storageClassName`. An empty name requests a volume without a class, so it is
-/// immutable like any other name.
+/// Whether an update may fill in `storageClassName`. An empty name requests a volume without a class, so it
+/// is immutable like any other name.
 fn may_set_class(new: &Value, old: &Value) -> bool {
     !old["spec"].has("storageClassName")
         && annotation(old, CLASS_ANNOTATION).is_none_or(|class| new["spec"]["storageClassName"] == class)

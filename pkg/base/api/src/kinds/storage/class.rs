@@ -48,7 +48,8 @@ const COLUMNS: [Column; 6] = [
     ),
     column(
         "ReclaimPolicy",
-        "reclaimPolicy controls the reclaimPolicy for dynamically provisioned PersistentVolumes of this storage class.",
+        "reclaimPolicy controls the reclaimPolicy for dynamically provisioned PersistentVolumes of this \
+         storage class.",
         |class, _| json!(class.text("reclaimPolicy")),
     ),
     column(

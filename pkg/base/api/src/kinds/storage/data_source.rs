@@ -1,5 +1,5 @@
-//! The snapshot, claim or other object that a new volume is filled from. A claim specifies it in `dataSource`,
-//! in the newer `dataSourceRef`, or in both (pkg/api/persistentvolumeclaim/util.go).
+//! The snapshot, claim or other object that a new volume is filled from. A claim specifies it in
+//! `dataSource`, in the newer `dataSourceRef`, or in both (pkg/api/persistentvolumeclaim/util.go).
 
 use serde_json::{Value, json};
 

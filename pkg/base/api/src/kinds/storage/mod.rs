@@ -38,7 +38,8 @@ const ATTRIBUTES_CLASS: Column = column(
 
 const VOLUME_MODE: Column = wide(column(
     "VolumeMode",
-    "volumeMode defines if a volume is intended to be used with a formatted filesystem or to remain in raw block state.",
+    "volumeMode defines if a volume is intended to be used with a formatted filesystem or to remain in raw \
+     block state.",
     |object, _| or_unset(object["spec"].text("volumeMode")),
 ));
 

@@ -42,7 +42,8 @@ const COLUMNS: [Column; 11] = [
     ),
     column(
         "Reclaim Policy",
-        "persistentVolumeReclaimPolicy defines what happens to a persistent volume when released from its claim.",
+        "persistentVolumeReclaimPolicy defines what happens to a persistent volume when released \
+         from its claim.",
         |volume, _| json!(volume["spec"].text("persistentVolumeReclaimPolicy")),
     ),
     column(
@@ -162,7 +163,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors
 }
 
-/// Validates the `inlineVolumeSpec` of a VolumeAttachment, which describes a volume without a PersistentVolume.
+/// Validates the `inlineVolumeSpec` of a VolumeAttachment, which describes a volume without a
+/// PersistentVolume.
 pub(super) fn validate_inline_spec(spec: &Field<'_>) -> Vec<FieldError> {
     let mut errors = validate_modes_and_source(spec);
 

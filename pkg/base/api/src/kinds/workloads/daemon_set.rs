@@ -43,7 +43,8 @@ const COLUMNS: [Column; 11] = [
     )),
     integer(column(
         "Ready",
-        "The number of nodes that should be running the daemon pod and have one or more of the daemon pod running and ready.",
+        "The number of nodes that should be running the daemon pod and have one or more of the daemon pod \
+         running and ready.",
         |set, _| json!(set["status"].number("numberReady")),
     )),
     integer(column(
@@ -53,7 +54,8 @@ const COLUMNS: [Column; 11] = [
     )),
     integer(column(
         "Available",
-        "The number of nodes that should be running the daemon pod and have one or more of the daemon pod running and available.",
+        "The number of nodes that should be running the daemon pod and have one or more of the daemon pod \
+         running and available.",
         |set, _| json!(set["status"].number("numberAvailable")),
     )),
     column(
@@ -188,11 +190,12 @@ mod tests {
     #[test]
     fn the_generation_counts_templates_that_differ() {
         let first = daemon_set(json!({"hostNetwork": false}), None);
+        assert_eq!(generation(&first), "1");
+
         let same = daemon_set(json!({}), Some(&first));
-        assert_eq!([generation(&first), generation(&same)], ["1", "1"]);
-        assert_eq!(
-            generation(&daemon_set(json!({"hostNetwork": true}), Some(&same))),
-            "2"
-        );
+        assert_eq!(generation(&same), "1");
+
+        let changed = daemon_set(json!({"hostNetwork": true}), Some(&same));
+        assert_eq!(generation(&changed), "2");
     }
 }

@@ -33,12 +33,14 @@ const COLUMNS: [Column; 8] = [
     READY,
     column(
         "Up-to-date",
-        "Total number of non-terminating pods targeted by this deployment that have the desired template spec.",
+        "Total number of non-terminating pods targeted by this deployment that have the desired \
+         template spec.",
         |deployment, _| json!(deployment["status"].number("updatedReplicas")),
     ),
     column(
         "Available",
-        "Total number of available non-terminating pods (ready for at least minReadySeconds) targeted by this deployment.",
+        "Total number of available non-terminating pods (ready for at least minReadySeconds) targeted by \
+         this deployment.",
         |deployment, _| json!(deployment["status"].number("availableReplicas")),
     ),
     AGE,

@@ -314,23 +314,25 @@ mod tests {
     #[test]
     fn jobs_print_their_progress() {
         let mut job = json!({
-            "metadata": {"creationTimestamp": "1970-01-01T00:00:00Z"}, "spec": {"completions": 3, "parallelism": 1},
+            "metadata": {"creationTimestamp": "1970-01-01T00:00:00Z"},
+            "spec": {"completions": 3, "parallelism": 1},
             "status": {"startTime": "1970-01-01T00:00:10Z", "succeeded": 2},
         });
 
-        assert_eq!((status(&job), completions(&job).as_str()), ("Running", "2/3"));
+        assert_eq!(status(&job), "Running");
+        assert_eq!(completions(&job), "2/3");
         assert_eq!(duration(&job, 15), "5s");
 
         job["status"]["completionTime"] = json!("1970-01-01T00:00:13Z");
         job["status"]["conditions"] = json!([{"type": "Complete", "status": "True"}]);
-        assert_eq!((status(&job), duration(&job, 15).as_str()), ("Complete", "3s"));
+        assert_eq!(status(&job), "Complete");
+        assert_eq!(duration(&job, 15), "3s");
 
         job["spec"] = json!({"parallelism": 4});
         assert_eq!(completions(&job), "2/1 of 4");
-        assert_eq!(
-            (status(&json!({})), duration(&json!({}), 0).as_str()),
-            ("Running", "")
-        );
+
+        assert_eq!(status(&json!({})), "Running");
+        assert_eq!(duration(&json!({}), 0), "");
     }
 
     #[test]
@@ -352,7 +354,8 @@ mod tests {
             let pod = json!({"restartPolicy": "Never", "containers": [{"name": "a", "image": "i"}]});
             let mut old = json!({
                 "metadata": {"name": "a", "namespace": "default", "uid": "u"},
-                "spec": {"suspend": suspend, "template": {"spec": pod}}, "status": status,
+                "spec": {"suspend": suspend, "template": {"spec": pod}},
+                "status": status,
             });
             default(&mut old, None);
 

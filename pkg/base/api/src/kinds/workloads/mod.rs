@@ -102,8 +102,8 @@ const READY: Column = column("Ready", "Number of the pod with ready state", |wor
 
 const INVALID_SELECTOR: &str = "invalid label selector";
 
-/// Validates a required selector in the group `apps`. `kind` appears in the message for an empty selector, and
-/// `invalid_detail` is the message for a malformed one.
+/// Validates a required selector in the group `apps`. `kind` appears in the message for an empty selector,
+/// and `invalid_detail` is the message for a malformed one.
 fn validate_selector(spec: &Field<'_>, kind: &str, invalid_detail: &str) -> Vec<FieldError> {
     let selector = spec.get("selector");
     if !selector.is_set() {

@@ -16,8 +16,8 @@ const CONVENTIONS: &str =
     "More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md";
 const PRESERVE_UNKNOWN_FIELDS: &str = "x-kubernetes-preserve-unknown-fields";
 
-/// The `openAPIV3Schema` of a custom kind. It is compressed, so that a document can be built from the schemas of
-/// all kinds while only one of them is parsed.
+/// The `openAPIV3Schema` of a custom kind. It is compressed, so that a document can be built from the schemas
+/// of all kinds while only one of them is parsed.
 #[derive(Debug, Clone)]
 pub struct Published(Vec<u8>);
 
@@ -99,7 +99,8 @@ fn convert(schema: &mut Value, format: Format) {
     }
 }
 
-/// Removes the keywords that OpenAPI v2 cannot express, and those that would make kubectl reject valid objects.
+/// Removes the keywords that OpenAPI v2 cannot express, and those that would make kubectl reject valid
+/// objects.
 fn restrict_to_v2(schema: &mut Value) {
     if schema.flag("nullable") || schema.flag(PRESERVE_UNKNOWN_FIELDS) {
         remove(schema, &["items", "properties"]);
@@ -192,11 +193,13 @@ fn list(kind: &Kind, format: Format) -> Value {
 fn type_properties() -> [(&'static str, Value); 2] {
     let api_version = format!(
         "APIVersion defines the versioned schema of this representation of an object. Servers should convert \
-         recognized schemas to the latest internal value, and may reject unrecognized values. {CONVENTIONS}#resources"
+         recognized schemas to the latest internal value, and may reject unrecognized values. \
+         {CONVENTIONS}#resources"
     );
     let kind = format!(
-        "Kind is a string value representing the REST resource this object represents. Servers may infer this \
-         from the endpoint the client submits requests to. Cannot be updated. In CamelCase. {CONVENTIONS}#types-kinds"
+        "Kind is a string value representing the REST resource this object represents. Servers may infer \
+         this from the endpoint the client submits requests to. Cannot be updated. In CamelCase. \
+         {CONVENTIONS}#types-kinds"
     );
     [("apiVersion", text(&api_version)), ("kind", text(&kind))]
 }

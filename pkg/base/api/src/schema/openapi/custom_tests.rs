@@ -21,13 +21,18 @@ fn widgets() -> Kind {
 }
 
 fn schema() -> Published {
-    let spec = json!({"type": "object", "required": ["n", "s"], "example": {}, "properties": {
-        "s": {"type": "string", "default": "x", "enum": ["x"]},
-        "i": {"x-kubernetes-int-or-string": true},
-        "n": {"type": "object", "nullable": true, "additionalProperties": true},
-        "e": {"type": "object", "x-kubernetes-embedded-resource": true},
-        "x": {"type": "object", "x-kubernetes-preserve-unknown-fields": true, "properties": {"a": {}}},
-    }});
+    let spec = json!({
+        "type": "object",
+        "required": ["n", "s"],
+        "example": {},
+        "properties": {
+            "s": {"type": "string", "default": "x", "enum": ["x"]},
+            "i": {"x-kubernetes-int-or-string": true},
+            "n": {"type": "object", "nullable": true, "additionalProperties": true},
+            "e": {"type": "object", "x-kubernetes-embedded-resource": true},
+            "x": {"type": "object", "x-kubernetes-preserve-unknown-fields": true, "properties": {"a": {}}},
+        },
+    });
     Published::new(json!({"type": "object", "properties": {"spec": spec}}))
 }
 
@@ -100,12 +105,16 @@ fn version_2_omits_what_kubectl_would_reject_valid_objects_for() {
     assert_eq!(embedded["properties"]["metadata"]["$ref"], metadata);
     assert_eq!(
         spec,
-        json!({"type": "object", "required": ["s"], "properties": {
-            "s": {"type": "string", "enum": ["x"]},
-            "i": {"x-kubernetes-int-or-string": true},
-            "n": {"additionalProperties": true},
-            "x": {"x-kubernetes-preserve-unknown-fields": true},
-        }})
+        json!({
+            "type": "object",
+            "required": ["s"],
+            "properties": {
+                "s": {"type": "string", "enum": ["x"]},
+                "i": {"x-kubernetes-int-or-string": true},
+                "n": {"additionalProperties": true},
+                "x": {"x-kubernetes-preserve-unknown-fields": true},
+            },
+        })
     );
     assert_eq!(
         document["definitions"]["com.example.v1.Open"].get("properties"),

@@ -51,8 +51,8 @@ pub fn document(path: &str) -> Option<&'static Document> {
 /// makes it invalid.
 pub const V2_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
-/// `/openapi/v3/apis/GROUP/VERSION` for the custom kinds of one group version. It includes the built-in kinds of
-/// that group version, if there are any.
+/// `/openapi/v3/apis/GROUP/VERSION` for the custom kinds of one group version. It includes the built-in kinds
+/// of that group version, if there are any.
 pub fn custom_document(kinds: &[(&Kind, Published)]) -> Document {
     let sources: Vec<&Source> = SOURCES
         .iter()
@@ -112,7 +112,8 @@ pub fn custom_v2_document(kinds: &[(&Kind, Published)]) -> Document {
     writer.finish()
 }
 
-/// The same document as [`V2_PROTOBUF`]: [`Document::json`] and [`Document::gzip`] return the protobuf message.
+/// The same document as [`V2_PROTOBUF`]: [`Document::json`] and [`Document::gzip`] return the protobuf
+/// message.
 pub fn custom_v2_protobuf(kinds: &[(&Kind, Published)]) -> Document {
     let sources: Vec<&Source> = SOURCES.iter().collect();
     let mut writer = Writer::new();
@@ -184,7 +185,8 @@ impl Source {
         let info = info();
         let paths = Value::Object(paths);
         let text = format!(
-            "{{\"openapi\":\"3.0.0\",\"info\":{info},\"paths\":{paths},\"components\":{{\"schemas\":{definitions}}}}}"
+            "{{\"openapi\":\"3.0.0\",\"info\":{info},\"paths\":{paths},\
+             \"components\":{{\"schemas\":{definitions}}}}}"
         );
 
         let mut writer = Writer::new();

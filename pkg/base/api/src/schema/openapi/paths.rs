@@ -45,13 +45,15 @@ pub(super) fn add(version: GroupVersion, paths: &mut Map<String, Value>) {
 /// The path item of a kind whose only verb is `create`.
 fn create_only(kind: &Kind) -> Value {
     let content = json_content(&definition(kind));
-    let item = json!({"post": {
-        "parameters": Verb::Create.parameters(),
-        "requestBody": {"content": content, "required": true},
-        "responses": {"201": {"description": "Created", "content": content}},
-        "x-kubernetes-action": "post",
-        "x-kubernetes-group-version-kind": {"group": kind.group, "kind": kind.kind, "version": kind.version},
-    }});
+    let item = json!({
+        "post": {
+            "parameters": Verb::Create.parameters(),
+            "requestBody": {"content": content, "required": true},
+            "responses": {"201": {"description": "Created", "content": content}},
+            "x-kubernetes-action": "post",
+            "x-kubernetes-group-version-kind": group_version_kind(kind),
+        },
+    });
     with_parameters(item, collection_parameters(kind))
 }
 
@@ -275,7 +277,7 @@ fn operation_on(kind: &Kind, verb: Verb, object: &str) -> Value {
     let operation = json!({
         "responses": {"200": {"description": "OK", "content": json_content(&response)}},
         "x-kubernetes-action": verb.action(),
-        "x-kubernetes-group-version-kind": {"group": kind.group, "kind": kind.kind, "version": kind.version},
+        "x-kubernetes-group-version-kind": group_version_kind(kind),
     });
     let mut operation = with_parameters(operation, verb.parameters());
 
@@ -303,6 +305,10 @@ fn operation_on(kind: &Kind, verb: Verb, object: &str) -> Value {
 
     operation["requestBody"] = body;
     operation
+}
+
+fn group_version_kind(kind: &Kind) -> Value {
+    json!({"group": kind.group, "kind": kind.kind, "version": kind.version})
 }
 
 /// The `content` of a request or response whose JSON body has this definition.

@@ -116,8 +116,8 @@ fn extensions(value: &Value) -> Map<String, Value> {
         .collect()
 }
 
-// A document is its header, followed by any number of paths and definitions: decoders merge the occurrences of
-// a message field.
+// A document is its header, followed by any number of paths and definitions: decoders merge the occurrences
+// of a message field.
 
 pub(super) fn encode_header(info: &Value) -> Vec<u8> {
     let mut inner = Message::default();
@@ -127,15 +127,15 @@ pub(super) fn encode_header(info: &Value) -> Vec<u8> {
     let mut message = Message::default();
     message.text(1, "2.0");
     message.message(2, &inner);
-    message.0
+    message.encoded
 }
 
 pub(super) fn encode_path(path: &str, item: &Value) -> Vec<u8> {
-    wrap(8, &wrap(2, &named_entry(path, &path_item_message(item)))).0
+    wrap(8, &wrap(2, &named_entry(path, &path_item_message(item)))).encoded
 }
 
 pub(super) fn encode_definition(name: &str, schema: &Value) -> Vec<u8> {
-    wrap(9, &wrap(1, &named_entry(name, &schema_message(schema)))).0
+    wrap(9, &wrap(1, &named_entry(name, &schema_message(schema)))).encoded
 }
 
 fn path_item_message(item: &Value) -> Message {
@@ -203,7 +203,7 @@ fn schema_message(schema: &Value) -> Message {
     for (name, property) in schema["properties"].as_object().into_iter().flatten() {
         properties.message(1, &named_entry(name, &schema_message(property)));
     }
-    if !properties.0.is_empty() {
+    if !properties.encoded.is_empty() {
         message.message(25, &properties);
     }
 
@@ -270,7 +270,9 @@ fn wrap(field: u32, inner: &Message) -> Message {
 
 /// An encoder for protobuf messages.
 #[derive(Default)]
-struct Message(Vec<u8>);
+struct Message {
+    encoded: Vec<u8>,
+}
 
 impl Message {
     /// Omits empty strings, as proto3 does.
@@ -281,7 +283,7 @@ impl Message {
     }
 
     fn message(&mut self, field: u32, message: &Message) {
-        self.bytes(field, &message.0);
+        self.bytes(field, &message.encoded);
     }
 
     fn integer(&mut self, field: u32, number: u64) {
@@ -293,22 +295,22 @@ impl Message {
     fn double(&mut self, field: u32, number: f64) {
         // Wire type 1: 64 bits.
         self.varint(u64::from(field << 3 | 1));
-        self.0.extend_from_slice(&number.to_le_bytes());
+        self.encoded.extend_from_slice(&number.to_le_bytes());
     }
 
     fn bytes(&mut self, field: u32, bytes: &[u8]) {
         // Wire type 2: length-delimited.
         self.varint(u64::from(field << 3 | 2));
         self.varint(bytes.len() as u64);
-        self.0.extend_from_slice(bytes);
+        self.encoded.extend_from_slice(bytes);
     }
 
     fn varint(&mut self, mut number: u64) {
         while number >= 0x80 {
-            self.0.push((number & 0x7f) as u8 | 0x80);
+            self.encoded.push((number & 0x7f) as u8 | 0x80);
             number >>= 7;
         }
-        self.0.push(number as u8);
+        self.encoded.push(number as u8);
     }
 }
 
@@ -318,43 +320,53 @@ mod tests {
 
     #[test]
     fn a_schema_encodes_field_by_field() {
-        let encoded = schema_message(&schema(&json!({"type": "string", "x-a": 1})));
-        let expected = [
-            0xb2, 0x01, 0x08, 0x0a, 0x06, b's', b't', b'r', b'i', b'n',
-            b'g', // 22: type { 1: "string" }
-            0xfa, 0x01, 0x0a, 0x0a, 0x03, b'x', b'-', b'a', 0x12, 0x03, 0x12, 0x01,
-            b'1', // 31: extension
-        ];
+        let message = schema_message(&schema(&json!({"type": "string", "x-a": 1})));
+        // 22: type { 1: "string" }
+        let type_ = b"\xb2\x01\x08\x0a\x06string".as_slice();
+        // 31: extension { 1: "x-a", 2: { 2: "1" } }
+        let extension = b"\xfa\x01\x0a\x0a\x03x-a\x12\x03\x12\x01\x31".as_slice();
 
-        assert_eq!(encoded.0, expected);
+        assert_eq!(message.encoded, [type_, extension].concat());
 
         let reference = schema(&json!({"allOf": [{"$ref": "#/components/schemas/a"}], "default": {}}));
-        assert_eq!(schema_message(&reference).0, b"\x0a\x0f#/definitions/a");
+        assert_eq!(schema_message(&reference).encoded, b"\x0a\x0f#/definitions/a");
 
         let mut long = Message::default();
         long.text(1, &"a".repeat(300));
-        assert_eq!(long.0[..3], [0x0a, 0xac, 0x02]);
+        assert_eq!(long.encoded[..3], [0x0a, 0xac, 0x02]);
     }
 
     #[test]
     fn version_3_converts_to_version_2() {
         let port = json!({"oneOf": [{"type": "integer"}, {"type": "string"}], "format": "int-or-string"});
         let list = json!({"type": "array", "items": {"$ref": "#/components/schemas/p"}, "default": []});
-        let object = json!({"type": "object", "required": ["port"], "properties": {"port": port, "list": list}, "x-a": [1]});
+        let object = json!({
+            "type": "object",
+            "required": ["port"],
+            "properties": {"port": port, "list": list},
+            "x-a": [1],
+        });
         let list = json!({"type": "array", "items": {"$ref": "#/definitions/p"}});
         let port = json!({"type": "string", "format": "int-or-string"});
 
         assert_eq!(
             schema(&object),
-            json!({"type": "object", "required": ["port"], "properties": {"port": port, "list": list}, "x-a": [1]})
+            json!({
+                "type": "object",
+                "required": ["port"],
+                "properties": {"port": port, "list": list},
+                "x-a": [1],
+            })
         );
 
         let content = json!({"application/json": {"schema": {"$ref": "#/components/schemas/a"}}});
         let query =
             json!({"name": "dryRun", "in": "query", "description": "d", "schema": {"type": "string"}});
         let post = json!({
-            "parameters": [query], "requestBody": {"content": content, "required": true},
-            "responses": {"201": {"description": "Created", "content": content}}, "x-kubernetes-action": "post",
+            "parameters": [query],
+            "requestBody": {"content": content, "required": true},
+            "responses": {"201": {"description": "Created", "content": content}},
+            "x-kubernetes-action": "post",
         });
         let reference = json!({"$ref": "#/definitions/a"});
 
@@ -363,7 +375,9 @@ mod tests {
             json!({
                 "parameters": [{"name": "dryRun", "in": "query", "description": "d", "type": "string"}],
                 "post": {
-                    "consumes": ["application/json"], "produces": ["application/json"], "x-kubernetes-action": "post",
+                    "consumes": ["application/json"],
+                    "produces": ["application/json"],
+                    "x-kubernetes-action": "post",
                     "parameters": [
                         {"name": "dryRun", "in": "query", "description": "d", "type": "string"},
                         {"name": "body", "in": "body", "required": true, "schema": reference},

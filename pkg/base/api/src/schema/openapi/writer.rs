@@ -1,4 +1,5 @@
-//! Writes a document piece by piece, so that neither its text nor its parsed form is ever in memory as a whole.
+//! Writes a document piece by piece, so that neither its text nor its parsed form is ever in memory as a
+//! whole.
 
 use std::collections::BTreeSet;
 use std::io::Write;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use svcnet_api::Kind;
-use svcnet_api::quota::{counts, usage};
+use svcnet_api::quota::{matches_scopes, usage};
 use svcnet_api::types::{Total, Usage};
 use svcnet_store::{Range, Watcher};
 use svcnet_sync::Mutex;
@@ -170,7 +170,7 @@ impl Sum {
 /// Parses a stored object, if it is in the quota's scope.
 fn parse_in_scope(quota: &Value, kind: &Kind, stored: &[u8]) -> Option<Value> {
     let object = serde_json::from_slice(stored).ok()?;
-    if counts(quota, kind, &object) {
+    if matches_scopes(quota, kind, &object) {
         Some(object)
     } else {
         None

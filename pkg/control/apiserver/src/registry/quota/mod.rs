@@ -13,7 +13,7 @@ mod status;
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use svcnet_api::quota::{concerns, counts, unstated, usage};
+use svcnet_api::quota::{matches_kind, matches_scopes, missing_resources, usage};
 use svcnet_api::registry::by_resource;
 use svcnet_api::types::{Total, Usage};
 use svcnet_api::{ApiError, Fields as _, Kind};
@@ -84,7 +84,7 @@ impl Registry {
             let quota = &increase.quota;
             let used = self.quotas.index.used(self, quota, kind, Timestamp::now());
             if sets_resources(request, old)
-                && let Some(why) = unstated(quota, new)
+                && let Some(why) = missing_resources(quota, new)
             {
                 let why = format!("failed quota: {}: {why}", meta_text(quota, "name"));
                 return Err(ApiError::forbidden(kind, &request.name, &why));
@@ -123,12 +123,12 @@ impl Registry {
             let Ok(quota) = object::parse(&entry) else {
                 continue;
             };
-            if !concerns(&quota, kind) || !counts(&quota, kind, new) {
+            if !matches_kind(&quota, kind) || !matches_scopes(&quota, kind, new) {
                 continue;
             }
 
             let requested = requested(&quota, kind, old, new);
-            let is_incomplete = sets_resources(request, old) && unstated(&quota, new).is_some();
+            let is_incomplete = sets_resources(request, old) && missing_resources(&quota, new).is_some();
             if is_incomplete || !requested.is_empty() {
                 increases.push(Increase {
                     quota,
@@ -166,7 +166,7 @@ fn sets_resources(request: &WriteRequest, old: Option<&Value>) -> bool {
 /// quota's scope requests all that the object uses.
 fn requested(quota: &Value, kind: &Kind, old: Option<&Value>, new: &Value) -> Usage {
     let before = match old {
-        Some(old) if counts(quota, kind, old) => usage(kind, old),
+        Some(old) if matches_scopes(quota, kind, old) => usage(kind, old),
         _ => Usage::new(),
     };
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
-use svcnet_api::quota::concerns;
+use svcnet_api::quota::matches_kind;
 use svcnet_api::registry::{by_resource, stored_kinds};
 use svcnet_api::types::{Total, Usage};
 use svcnet_api::{ApiError, Fields as _, Kind};
@@ -98,7 +98,10 @@ fn corrected_status(registry: &Registry, quota: &Value) -> Option<Value> {
         .entries("hard")
         .filter_map(|(name, _)| name.strip_prefix("count/"))
         .filter_map(|resource| registry.catalog.last_stored(resource));
-    for kind in stored_kinds().chain(custom).filter(|kind| concerns(quota, kind)) {
+    for kind in stored_kinds()
+        .chain(custom)
+        .filter(|kind| matches_kind(quota, kind))
+    {
         used.extend(registry.quotas.index.used(registry, quota, kind, now));
     }
 

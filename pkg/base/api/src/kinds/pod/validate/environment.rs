@@ -159,7 +159,8 @@ fn validate_source(source: &Field<'_>, value: &str) -> Vec<FieldError> {
 
     let detail = match SOURCES.iter().filter(|name| source.value.has(name)).count() {
         0 => {
-            "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`"
+            "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or \
+             `fileKeyRef`"
         }
         _ if !value.is_empty() => "may not be specified when `value` is not empty",
         1 => return errors,

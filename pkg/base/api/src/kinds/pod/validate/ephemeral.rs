@@ -133,7 +133,8 @@ mod tests {
             ),
         ] {
             let found = update_errors(json!([container]), Value::Null);
-            assert!(found.len() == 1 && found[0].contains(expected), "{found:?}");
+            assert_eq!(found.len(), 1, "{found:?}");
+            assert!(found[0].contains(expected), "{found:?}");
         }
     }
 }

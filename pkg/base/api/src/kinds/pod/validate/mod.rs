@@ -186,9 +186,9 @@ fn validate_change(spec: &Field<'_>, old: &Value) -> Option<FieldError> {
     }
 
     let detail = "pod updates may not change fields other than `spec.containers[*].image`,\
-                  `spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to \
-                  existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was \
-                  previously negative)";
+                  `spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only \
+                  additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be \
+                  set to 1 if it was previously negative)";
     Some(spec.forbidden(detail))
 }
 
@@ -249,10 +249,8 @@ mod tests {
         );
 
         let container = &pod["spec"]["containers"][0];
-        assert_eq!(
-            (&container["imagePullPolicy"], &container["ports"][0]["protocol"]),
-            (&json!("Always"), &json!("TCP"))
-        );
+        assert_eq!(container["imagePullPolicy"], "Always");
+        assert_eq!(container["ports"][0]["protocol"], "TCP");
 
         let mut reapplied = pod.clone();
         (KIND.default)(&mut reapplied, Some(&pod));
@@ -262,7 +260,11 @@ mod tests {
     #[test]
     fn pods_without_the_defaults_of_today_can_be_changed() {
         let spec = json!({
-            "containers": [{"name": "a", "image": "i", "env": [{"name": "A", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}]}],
+            "containers": [{
+                "name": "a",
+                "image": "i",
+                "env": [{"name": "A", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}],
+            }],
             "volumes": [{"name": "v", "configMap": {"name": "c"}}],
         });
         let old = json!({"metadata": {"name": "web", "namespace": "default"}, "spec": spec});
@@ -290,11 +292,17 @@ mod tests {
             ),
             (
                 json!({"containers": [{"name": "a", "image": "i", "ports": [{"containerPort": 70000}]}]}),
-                "spec.containers[0].ports[0].containerPort: Invalid value: 70000: must be between 1 and 65535, \
-                 inclusive",
+                "spec.containers[0].ports[0].containerPort: Invalid value: 70000: must be between 1 and \
+                 65535, inclusive",
             ),
             (
-                json!({"containers": [{"name": "a", "image": "i", "ports": [{"containerPort": 1, "protocol": "X"}]}]}),
+                json!({
+                    "containers": [{
+                        "name": "a",
+                        "image": "i",
+                        "ports": [{"containerPort": 1, "protocol": "X"}],
+                    }],
+                }),
                 "spec.containers[0].ports[0].protocol: Unsupported value: \"X\": supported values: \"SCTP\", \
                  \"TCP\", \"UDP\"",
             ),
@@ -372,14 +380,19 @@ mod tests {
         pod(spec)
     }
 
-    fn assert_errors(rows: &[(Value, Value, &str)]) {
-        for (container, spec, expected) in rows {
-            let found = errors(&pod_with(container, spec), None).join("; ");
-            assert!(
-                found.ends_with(expected) && found.is_empty() == expected.is_empty(),
-                "{container} {spec}: {found}"
-            );
-        }
+    #[track_caller]
+    fn assert_valid(container: Value, spec: Value) {
+        assert_eq!(errors(&pod_with(&container, &spec), None), [""; 0]);
+    }
+
+    /// Asserts that the last error of the pod ends with `suffix`.
+    #[track_caller]
+    fn assert_invalid(container: Value, spec: Value, suffix: &str) {
+        let found = errors(&pod_with(&container, &spec), None);
+        assert!(
+            found.last().is_some_and(|error| error.ends_with(suffix)),
+            "{container} {spec}: {found:?}"
+        );
     }
 
     fn container_with_rules(rules: Value) -> Value {
@@ -389,8 +402,9 @@ mod tests {
     #[test]
     fn restart_rules_are_validated() {
         let rule = json!({"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}});
-        let rows = [
-            (container_with_rules(json!([rule])), ""),
+        assert_valid(container_with_rules(json!([rule])), json!({}));
+
+        for (container, suffix) in [
             (
                 json!({"restartPolicy": "Once"}),
                 "supported values: \"Always\", \"Never\", \"OnFailure\"",
@@ -415,37 +429,41 @@ mod tests {
                 container_with_rules(json!([{"action": "Restart", "exitCodes": {}}])),
                 "supported values: \"In\", \"NotIn\"",
             ),
-        ];
-
-        assert_errors(&rows.map(|(container, expected)| (container, json!({}), expected)));
+        ] {
+            assert_invalid(container, json!({}), suffix);
+        }
     }
 
     fn env_from_file(volume: &str, path: &str) -> Value {
-        json!({"env": [{"name": "A", "valueFrom": {"fileKeyRef": {"volumeName": volume, "path": path, "key": "A"}}}]})
+        json!({
+            "env": [{
+                "name": "A",
+                "valueFrom": {"fileKeyRef": {"volumeName": volume, "path": path, "key": "A"}},
+            }],
+        })
     }
 
     #[test]
     fn environment_files_are_in_an_empty_dir() {
-        let host = json!({"volumes": [{"name": "v", "hostPath": {"path": "/etc"}}]});
-        assert_errors(&[
-            (env_from_file("v", "a.env"), json!({}), ""),
-            (env_from_file("v", "../a.env"), json!({}), "must not contain '..'"),
-            (
-                env_from_file("v", ""),
-                json!({}),
-                "fileKeyRef.path: Required value",
-            ),
+        assert_valid(env_from_file("v", "a.env"), json!({}));
+
+        for (container, suffix) in [
+            (env_from_file("v", "../a.env"), "must not contain '..'"),
+            (env_from_file("v", ""), "fileKeyRef.path: Required value"),
             (
                 env_from_file("w", "a.env"),
-                json!({}),
                 "fileKeyRef.volumeName: Not found: \"w\"",
             ),
-            (
-                env_from_file("v", "a.env"),
-                host,
-                "referenced volume must be of type emptyDir",
-            ),
-        ]);
+        ] {
+            assert_invalid(container, json!({}), suffix);
+        }
+
+        let host = json!({"volumes": [{"name": "v", "hostPath": {"path": "/etc"}}]});
+        assert_invalid(
+            env_from_file("v", "a.env"),
+            host,
+            "referenced volume must be of type emptyDir",
+        );
     }
 
     fn image_volume(source: Value) -> Value {
@@ -454,8 +472,10 @@ mod tests {
 
     #[test]
     fn hostname_overrides_and_image_volumes_are_validated() {
-        let rows = [
-            (json!({"hostnameOverride": "a.example"}), ""),
+        assert_valid(json!({}), json!({"hostnameOverride": "a.example"}));
+        assert_valid(json!({}), image_volume(json!({"reference": "data"})));
+
+        for (spec, suffix) in [
             (
                 json!({"hostnameOverride": "a".repeat(65)}),
                 "may not be more than 64 bytes",
@@ -468,7 +488,6 @@ mod tests {
                 json!({"hostnameOverride": "a", "setHostnameAsFQDN": true}),
                 "when setHostnameAsFQDN is true",
             ),
-            (image_volume(json!({"reference": "data"})), ""),
             (
                 image_volume(json!({})),
                 "spec.volumes[0].image.reference: Required value",
@@ -477,9 +496,9 @@ mod tests {
                 image_volume(json!({"reference": "data", "pullPolicy": "Often"})),
                 "\"IfNotPresent\", \"Never\"",
             ),
-        ];
-
-        assert_errors(&rows.map(|(spec, expected)| (json!({}), spec, expected)));
+        ] {
+            assert_invalid(json!({}), spec, suffix);
+        }
     }
 
     fn cpu_resources(part: &str, amount: &str) -> Value {
@@ -488,24 +507,23 @@ mod tests {
 
     #[test]
     fn containers_fit_into_pod_level_resources() {
+        assert_valid(cpu_resources("requests", "1"), cpu_resources("limits", "2"));
+        assert_invalid(
+            cpu_resources("requests", "2"),
+            cpu_resources("requests", "1"),
+            "aggregate container requests of 2",
+        );
+        assert_invalid(
+            cpu_resources("limits", "3"),
+            cpu_resources("limits", "2"),
+            "must be less than or equal to pod limits of 2",
+        );
+
         let storage = json!({"resources": {"requests": {"ephemeral-storage": "1"}}});
-        assert_errors(&[
-            (cpu_resources("requests", "1"), cpu_resources("limits", "2"), ""),
-            (
-                cpu_resources("requests", "2"),
-                cpu_resources("requests", "1"),
-                "aggregate container requests of 2",
-            ),
-            (
-                cpu_resources("limits", "3"),
-                cpu_resources("limits", "2"),
-                "must be less than or equal to pod limits of 2",
-            ),
-            (
-                json!({}),
-                storage,
-                "supported values: \"cpu\", \"hugepages-\", \"memory\"",
-            ),
-        ]);
+        assert_invalid(
+            json!({}),
+            storage,
+            "supported values: \"cpu\", \"hugepages-\", \"memory\"",
+        );
     }
 }

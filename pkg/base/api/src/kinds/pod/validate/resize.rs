@@ -44,7 +44,7 @@ pub(super) fn validate_policy(container: &Field<'_>, restart_policy: &str) -> Ve
     }
 
     let mut reported = HashSet::new();
-    errors.retain(|error| reported.insert(error.to_string()));
+    errors.retain(|error| reported.insert(error.clone()));
     errors
 }
 

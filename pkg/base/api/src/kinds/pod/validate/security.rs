@@ -87,8 +87,8 @@ fn host_namespace_field(sysctl: &str) -> Option<&'static str> {
     }
 }
 
-/// Rejects changes of AppArmor annotations. Kubelets still honour them, and Pod Security does not check updates
-/// of annotations.
+/// Rejects changes of AppArmor annotations. Kubelets still honour them, and Pod Security does not check
+/// updates of annotations.
 pub(super) fn validate_app_armor_change(new: &Value, old: &Value) -> Vec<FieldError> {
     let annotations = Field::of(new, "metadata").get("annotations");
     let old = &old["metadata"];

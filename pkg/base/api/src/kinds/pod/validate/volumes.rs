@@ -50,8 +50,8 @@ pub(super) fn validate(volumes: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// Requires the `reference` of image volumes. This applies only to Pods: a template may leave the reference to a
-/// mutating webhook.
+/// Requires the `reference` of image volumes. This applies only to Pods: a template may leave the reference
+/// to a mutating webhook.
 pub(super) fn validate_image_references(volumes: &Field<'_>) -> Vec<FieldError> {
     volumes
         .items()
@@ -106,7 +106,8 @@ pub(super) fn validate_device_sources(spec: &Field<'_>) -> Vec<FieldError> {
                 let name = device.get("name");
                 if without_claim.contains(name.text()) {
                     errors.push(name.invalid(
-                        "can only use volume source type of PersistentVolumeClaim or Ephemeral for block mode",
+                        "can only use volume source type of PersistentVolumeClaim or Ephemeral \
+                         for block mode",
                     ));
                 }
             }
