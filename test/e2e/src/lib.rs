@@ -6,6 +6,8 @@ mod guard;
 pub mod lived_in;
 #[expect(clippy::unwrap_used, reason = "a fixture: a test fails by panicking")]
 mod machine;
+#[expect(clippy::unwrap_used, reason = "a fixture: a test fails by panicking")]
+pub mod managed_etcd;
 mod upstream;
 
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Server processes on loopback ports, without nodes: killed under load, and sharing an etcd.
+//! Server processes: killed under load, sharing an etcd, and managing one.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test")]
 
 mod agents;
@@ -10,6 +10,7 @@ mod etcd;
 mod faults;
 mod isolated;
 mod load;
+mod managed;
 mod process;
 mod readiness;
 mod releases;
