@@ -55,7 +55,7 @@ SUITES = (
     tests("fast-path", f"env SVCNET_E2E_FAST_PATH=1 test/run -E {shlex.quote(FAST_PATH_TESTS)}", 45),
     script("vm-systemd", f"test/vm/systemd {SYSTEMD_STEPS}", 120, settings=("SVCNET_SYSTEMD_STEPS",)),
     tests("large-dashboard", "test/run --run-ignored only a_large_cluster_is_drawn", 30),
-    soak("faults", 90, "SVCNET_FAULT_", is_concurrent=False),
+    soak("faults", 130, "SVCNET_FAULT_", is_concurrent=False),
     soak("diagnosis", 120, "SVCNET_DIAGNOSIS_", is_concurrent=False),
     soak("rollouts", 90, "SVCNET_DEPLOYMENTS", "SVCNET_REPLICAS", is_concurrent=False),
     soak("overload", 60, "SVCNET_OVERLOAD_", is_concurrent=False),

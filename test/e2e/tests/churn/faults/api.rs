@@ -11,7 +11,7 @@ use svcnet_e2e::until;
 use tokio::runtime::Handle;
 
 use super::cluster::kubeconfig;
-use super::topology::{FIRST_SERVER, Host, Name, Topology};
+use super::topology::{FIRST_SERVER, Name, Topology};
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// An expired request proves nothing; callers poll.
@@ -93,7 +93,8 @@ impl Api {
     pub(crate) fn start(runtime: &Handle, topology: &Topology) -> Self {
         let mut acknowledged = BTreeMap::new();
         let stalls = Stalls::default();
-        for server in topology.select(Host::is_server) {
+        // The clients of a host also run while it is not a server, so that none of its responses is missed.
+        for server in topology.select(|host| host.is_server() || host.manages_etcd) {
             let names = Arc::<Mutex<_>>::default();
             runtime.spawn(write_loop(server.name, names.clone()));
             runtime.spawn(probe_loop(server.name, stalls.clone()));

@@ -11,13 +11,14 @@ use std::io::Write as _;
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, SystemTime};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 use svcnet_e2e::lived_in::LivedIn;
+use svcnet_e2e::managed_etcd::{ManagedEtcd, tail};
 use svcnet_e2e::{CommandOutput, until};
 use svcnet_netlink::netns::NetNs;
 
@@ -48,10 +49,24 @@ pub(crate) struct Cluster {
     installed: BTreeMap<Name, usize>,
     /// Whether the first binary is that of a release without `--announcer-failure-timeout`.
     lacks_failure_timeout: bool,
+    /// The flags with which a server has founded or joined the managed etcd. It keeps them at later starts.
+    etcd_flags: BTreeMap<Name, Vec<String>>,
 }
 
 fn directory(host: &str) -> PathBuf {
     Path::new(STATE).join(host)
+}
+
+pub(crate) fn data_dir(host: &str) -> PathBuf {
+    directory(host).join("data")
+}
+
+pub(crate) fn managed_etcd(host: &str) -> ManagedEtcd {
+    ManagedEtcd::new(host, &data_dir(host))
+}
+
+pub(crate) fn write_token(host: &str, token: &str) {
+    fs::write(directory(host).join("token"), token).unwrap();
 }
 
 /// The administrator's kubeconfig for one server, at that server's own address.
@@ -65,8 +80,8 @@ pub(crate) fn ca_certificate_path() -> PathBuf {
 }
 
 /// The kubeconfig that a server writes has the API address, which any server may hold.
-fn write_direct_kubeconfig(server: &Host) {
-    let text = fs::read_to_string(directory(server.name).join("kubeconfig.yaml")).unwrap();
+fn write_direct_kubeconfig(issuer: Name, server: &Host) {
+    let text = fs::read_to_string(directory(issuer).join("kubeconfig.yaml")).unwrap();
     let shared = format!("https://{}:6443", lived_in::API_ADDRESS);
     let direct = format!("https://{}:6443", server.address());
     fs::write(kubeconfig(server.name), text.replace(&shared, &direct)).unwrap();
@@ -188,10 +203,11 @@ impl Cluster {
             binaries,
             installed: BTreeMap::new(),
             lacks_failure_timeout: !release.hands_over_everything,
+            etcd_flags: BTreeMap::new(),
         };
-        for host in cluster.topology.select(Host::runs_svcnet) {
+        for host in cluster.hosts_with_svcnet() {
             fs::create_dir(directory(host.name)).unwrap();
-            fs::write(directory(host.name).join("config.yaml"), cluster.config(&host)).unwrap();
+            cluster.write_config(&host);
             cluster.install(host.name, 0);
         }
 
@@ -207,11 +223,21 @@ impl Cluster {
                 let create = ["token", "create", "--role", "join", "--node", host.name];
                 run_svcnet(FIRST_SERVER, &create).text().to_string()
             };
-            fs::write(directory(host.name).join("token"), token).unwrap();
+            write_token(host.name, &token);
         }
         cluster.start_all(|host| host.is_server() && host.name != FIRST_SERVER);
         cluster.start_all(|host| host.role == Role::Agent);
+
+        for host in cluster.topology.select(|host| host.manages_etcd) {
+            write_direct_kubeconfig(FIRST_SERVER, &host);
+        }
         cluster
+    }
+
+    /// The hosts that run svcnet now or later.
+    fn hosts_with_svcnet(&self) -> Vec<Host> {
+        self.topology
+            .select(|host| host.runs_svcnet() || host.manages_etcd)
     }
 
     fn start_all(&mut self, filter: impl Fn(&Host) -> bool) {
@@ -222,7 +248,7 @@ impl Cluster {
         until("the first processes are ready", || self.check_ready().ok());
 
         for server in hosts.iter().filter(|host| host.is_server()) {
-            write_direct_kubeconfig(server);
+            write_direct_kubeconfig(server.name, server);
         }
     }
 
@@ -232,6 +258,32 @@ impl Cluster {
             .iter()
             .map(|host| format!("{scheme}://{}:{port}", host.address()));
         urls.collect::<Vec<_>>().join(",")
+    }
+
+    /// Changes what a stopped host runs at its next start.
+    pub(crate) fn set_role(&mut self, host: Name, role: Role) {
+        self.topology.set_role(host, role);
+        self.write_config(&self.topology.host(host));
+    }
+
+    pub(crate) fn set_etcd_flags(&mut self, host: Name, flags: &[&str]) {
+        self.etcd_flags
+            .insert(host, flags.iter().map(ToString::to_string).collect());
+    }
+
+    /// Deletes the state of a stopped host that is not a node.
+    pub(crate) fn wipe(&self, host: Name) {
+        self.save_etcd_log(host);
+        for name in ["data", "run"] {
+            let path = directory(host).join(name);
+            if path.exists() {
+                fs::remove_dir_all(path).unwrap();
+            }
+        }
+    }
+
+    fn write_config(&self, host: &Host) {
+        fs::write(directory(host.name).join("config.yaml"), self.config(host)).unwrap();
     }
 
     fn config(&self, host: &Host) -> String {
@@ -294,12 +346,34 @@ impl Cluster {
         self.logs.join(format!("{name}.log"))
     }
 
-    fn launch(&self, host: &str, log: &str, mut command: Command) -> Child {
-        let log = fs::File::options()
+    /// The logs of svcnet and of its managed etcd, with their labels. Some may not exist.
+    pub(crate) fn log_files(&self) -> Vec<(String, PathBuf)> {
+        let mut files = Vec::new();
+        for host in self.hosts_with_svcnet() {
+            files.push((host.name.to_string(), self.log(host.name)));
+            if host.manages_etcd {
+                files.push((format!("{} etcd", host.name), managed_etcd(host.name).log_path()));
+            }
+        }
+        files
+    }
+
+    /// Appends the log of a managed etcd to a file that outlasts its data directory.
+    pub(crate) fn save_etcd_log(&self, host: Name) {
+        let text = fs::read(managed_etcd(host).log_path()).unwrap_or_default();
+        self.open_log(&format!("{host}-etcd")).write_all(&text).unwrap();
+    }
+
+    fn open_log(&self, name: &str) -> fs::File {
+        fs::File::options()
             .create(true)
             .append(true)
-            .open(self.log(log))
-            .unwrap();
+            .open(self.log(name))
+            .unwrap()
+    }
+
+    fn launch(&self, host: &str, log: &str, mut command: Command) -> Child {
+        let log = self.open_log(log);
         command
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
@@ -325,10 +399,25 @@ impl Cluster {
             if let Some(fixture) = &self.lived_in {
                 command.args(lived_in::flags(fixture, host));
             }
+            if let Some(flags) = self.etcd_flags.get(host.name) {
+                command.args(flags);
+            }
             command
         };
         let child = self.launch(host.name, host.name, command);
         self.processes.insert(host.name, child);
+    }
+
+    /// Starts `svcnet etcd ARGS…` on a host. Its output goes to the host's log.
+    pub(crate) fn spawn_etcd_command(&self, host: Name, args: &[&str]) -> Child {
+        writeln!(self.open_log(host), "$ svcnet etcd {}", args.join(" ")).unwrap();
+        let mut command = svcnet(host);
+        command
+            .arg("etcd")
+            .args(args)
+            .arg("--data-dir")
+            .arg(data_dir(host));
+        self.launch(host, host, command)
     }
 
     /// Starts a pod that does nothing: the test opens sockets in its namespace, which has the pod's name.
@@ -370,9 +459,18 @@ impl Cluster {
     /// Signals the main process and waits for its exit.
     pub(crate) fn stop(&mut self, host: &str, signal: Signal) {
         self.signal(host, signal);
-        let mut child = self.processes.remove(host).unwrap();
-        let status = until(&format!("{host} exits"), || child.try_wait().unwrap());
+        let status = self.await_exit(host);
         assert!(signal == Signal::SIGKILL || status.success(), "{host}: {status}");
+    }
+
+    pub(crate) fn await_exit(&mut self, host: &str) -> ExitStatus {
+        let mut child = self.processes.remove(host).unwrap();
+        until(&format!("{host} exits"), || child.try_wait().unwrap())
+    }
+
+    /// Whether the host's main process was started, and not stopped since. It may have exited by itself.
+    pub(crate) fn is_started(&self, host: &str) -> bool {
+        self.processes.contains_key(host)
     }
 
     /// Replaces a host's binary atomically, as `install.sh` does: running processes keep the old file.
@@ -404,5 +502,21 @@ impl Cluster {
             }
         }
         Ok(())
+    }
+}
+
+impl Drop for Cluster {
+    /// The files of a managed etcd vanish with the sandbox.
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            return;
+        }
+
+        for host in self.topology.select(|host| host.manages_etcd) {
+            let name = host.name;
+            self.save_etcd_log(name);
+            eprintln!("--- {name} ({:?}):\n{}", host.role, tail(&self.log(name)));
+            eprintln!("{}", managed_etcd(name));
+        }
     }
 }

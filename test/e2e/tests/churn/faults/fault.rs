@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use svcnet_e2e::managed_etcd::{CLIENT_PORT, Direction, PEER_PORT};
 use svcnet_e2e::until;
 
-use super::cluster::{Cluster, wireguard_processes};
+use super::cluster::{Cluster, managed_etcd, wireguard_processes};
+use super::membership::Change;
 use super::network::{BRIDGE, set_port, shell};
 use super::path::{Component, Route, Via};
 use super::topology::{Host, Name, Topology};
-use super::{kernel, lived_in};
+use super::{kernel, lived_in, membership};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -37,10 +39,14 @@ pub(crate) enum Kind {
     DeleteObject,
     /// The BGP router closes its session, and forgets its routes.
     RestartBgpRouter,
+    /// A managed etcd member reaches no other member; its server does.
+    PartitionEtcd,
+    /// A change to the servers of a managed etcd.
+    Change(Change),
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 15] = [
+    pub(crate) const ALL: [Self; 22] = [
         Self::Restart,
         Self::Upgrade,
         Self::RestartWithoutOperator,
@@ -56,10 +62,36 @@ impl Kind {
         Self::PartitionFromEtcd,
         Self::DeleteObject,
         Self::RestartBgpRouter,
+        Self::PartitionEtcd,
+        Self::Change(Change::JoinServer),
+        Self::Change(Change::InterruptJoin),
+        Self::Change(Change::RemoveServer),
+        Self::Change(Change::InterruptRemoval),
+        Self::Change(Change::ReplaceServer),
+        Self::Change(Change::InterruptReplacement),
     ];
 
+    /// As in `SVCNET_FAULT_KINDS`.
+    pub(crate) fn name(self) -> String {
+        match self {
+            Self::Change(change) => format!("{change:?}"),
+            _ => format!("{self:?}"),
+        }
+    }
+
     pub(crate) fn is_planned(self) -> bool {
-        matches!(self, Self::Restart | Self::Upgrade | Self::RestartWithoutOperator)
+        matches!(
+            self,
+            Self::Restart
+                | Self::Upgrade
+                | Self::RestartWithoutOperator
+                | Self::Change(Change::Convert | Change::JoinServer)
+        )
+    }
+
+    /// Whether it hits an etcd member, and nothing else on its host.
+    fn hits_only_etcd(self) -> bool {
+        matches!(self, Self::KillEtcd | Self::PauseEtcd | Self::PartitionEtcd)
     }
 
     /// Whether no server accepts the writes of users while it lasts.
@@ -69,7 +101,7 @@ impl Kind {
 
     /// The hosts that it can hit.
     pub(crate) fn targets(self, topology: &Topology) -> Vec<Host> {
-        let has_etcd = topology.hosts.iter().any(Host::is_etcd);
+        let has_etcd = topology.hosts.iter().any(Host::runs_etcd);
         topology.select(|host| match self {
             Self::Restart
             | Self::Upgrade
@@ -78,12 +110,14 @@ impl Kind {
             | Self::Pause
             | Self::Unplug => host.runs_svcnet(),
             Self::KillWireGuard | Self::PauseWireGuard => !wireguard_processes(host.name).is_empty(),
-            Self::KillEtcd | Self::PauseEtcd => host.is_etcd(),
+            Self::KillEtcd | Self::PauseEtcd => host.runs_etcd(),
             Self::Partition => host.runs_svcnet() || host.is_etcd(),
             Self::PartitionSite => host.is_router(),
             Self::PartitionFromEtcd => has_etcd && host.is_server(),
             Self::DeleteObject => host.is_node(),
             Self::RestartBgpRouter => host.name == lived_in::BGP_ROUTER,
+            Self::PartitionEtcd => host.manages_etcd && host.is_server(),
+            Self::Change(change) => change.applies_to(host),
         })
     }
 }
@@ -94,7 +128,7 @@ pub(crate) struct Fault {
     pub(crate) target: Host,
     /// The minimum time until it is reverted.
     pub(crate) duration: Duration,
-    /// Selects the process or kernel object.
+    /// Selects the process or kernel object, or seeds the steps of a change.
     pub(crate) choice: usize,
 }
 
@@ -111,7 +145,7 @@ pub(crate) struct Injection {
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Host { name, role, .. } = self.target;
-        write!(f, "{:?} {name} ({role:?})", self.kind)?;
+        write!(f, "{} {name} ({role:?})", self.kind.name())?;
         if !self.duration.is_zero() {
             write!(f, " for {:?}", self.duration)?;
         }
@@ -128,9 +162,22 @@ impl Fault {
             kind if kind.is_planned() => [Component::ApiServer(name), Component::LanNames(name)].into(),
             Kind::PartitionFromEtcd => [Component::ApiServer(name)].into(),
             Kind::RestartBgpRouter => [Component::BgpRouter].into(),
-            _ if self.target.is_etcd() => [Component::Datastore].into(),
+            kind if kind.hits_only_etcd() || self.target.is_etcd() => [Component::Datastore].into(),
+            // The host's member is lost with it. It may have been the leader.
+            Kind::Partition | Kind::Unplug if self.target.runs_etcd() => {
+                [Component::Host(name), Component::Datastore].into()
+            }
+            Kind::Change(change) if change.removes_member() => {
+                [Component::Host(name), Component::Datastore].into()
+            }
             _ => [Component::Host(name)].into(),
         }
+    }
+
+    /// Whether a server may refuse writes while the fault lasts. One that loses its own etcd member must use
+    /// the others.
+    pub(crate) fn hits_server(&self, server: Name) -> bool {
+        self.target.name == server && !self.kind.hits_only_etcd()
     }
 
     /// Whether the fault stops the API of the holder of the API address, or cuts it off.
@@ -139,7 +186,7 @@ impl Fault {
             self.kind,
             Kind::KillWireGuard | Kind::PauseWireGuard | Kind::DeleteObject
         );
-        self.target.name == holder && !keeps_api_running
+        self.hits_server(holder) && !keeps_api_running
     }
 
     /// Whether a flow that the fault interrupts must work again while it lasts, through another host.
@@ -185,6 +232,17 @@ impl Fault {
                         .ok()
                 });
             }
+            Kind::KillEtcd if self.target.manages_etcd => managed_etcd(name).kill(),
+            Kind::PauseEtcd if self.target.manages_etcd => {
+                let pid = managed_etcd(name).pid().unwrap();
+                injection.paused = Some(pid);
+                kill(pid, Signal::SIGSTOP).unwrap();
+            }
+            Kind::PartitionFromEtcd if self.target.manages_etcd => {
+                managed_etcd(name).block(CLIENT_PORT, Direction::Outgoing)
+            }
+            Kind::PartitionEtcd => managed_etcd(name).block(PEER_PORT, Direction::Both),
+            Kind::Change(change) => injection.detail = membership::begin(cluster, change, name, self.choice),
             Kind::Kill | Kind::KillEtcd => cluster.stop(name, Signal::SIGKILL),
             Kind::Pause | Kind::PauseEtcd => cluster.signal(name, Signal::SIGSTOP),
             Kind::KillWireGuard | Kind::PauseWireGuard => {
@@ -227,10 +285,19 @@ impl Fault {
     }
 
     pub(crate) fn revert(&self, cluster: &mut Cluster, injection: &Injection) {
+        let name = self.target.name;
         match self.kind {
+            // Its server must start it again.
+            Kind::KillEtcd if self.target.manages_etcd => {}
+            Kind::PauseEtcd if self.target.manages_etcd => {
+                kill(injection.paused.unwrap(), Signal::SIGCONT).unwrap()
+            }
+            Kind::PartitionFromEtcd if self.target.manages_etcd => managed_etcd(name).unblock(),
+            Kind::PartitionEtcd => managed_etcd(name).unblock(),
+            Kind::Change(change) => membership::complete(cluster, change, name, self.choice),
             Kind::Restart | Kind::Upgrade | Kind::Kill | Kind::KillEtcd => cluster.spawn(&self.target),
             Kind::RestartWithoutOperator => signal_operator(cluster, Signal::SIGCONT),
-            Kind::Pause | Kind::PauseEtcd => cluster.signal(self.target.name, Signal::SIGCONT),
+            Kind::Pause | Kind::PauseEtcd => cluster.signal(name, Signal::SIGCONT),
             // The agent may have replaced the process.
             Kind::PauseWireGuard => _ = kill(injection.paused.unwrap(), Signal::SIGCONT),
             Kind::Partition | Kind::PartitionSite => set_port(&self.target, &format!("master {BRIDGE}")),

@@ -11,6 +11,7 @@ mod flows;
 mod holders;
 mod kernel;
 mod lived_in;
+mod membership;
 mod network;
 mod path;
 pub(crate) mod release;
@@ -27,8 +28,9 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
 
 use self::fault::{Fault, Kind};
+use self::membership::Change;
 use self::release::Release;
-use self::topology::Topology;
+use self::topology::{FIRST_SERVER, Host, Role, SPARE, Topology};
 use self::trial::{Tolerance, Trial};
 use crate::env_count;
 
@@ -62,31 +64,69 @@ fn kinds(is_short: bool) -> Vec<Kind> {
 }
 
 fn parse_kind(name: &str) -> Kind {
-    let found = Kind::ALL.into_iter().find(|kind| format!("{kind:?}") == name);
-    found.unwrap_or_else(|| panic!("SVCNET_FAULT_KINDS: {name} is not one of {:?}", Kind::ALL))
+    let found = Kind::ALL.into_iter().find(|kind| kind.name() == name);
+    found.unwrap_or_else(|| {
+        panic!(
+            "SVCNET_FAULT_KINDS: {name} is not one of {:?}",
+            Kind::ALL.map(Kind::name)
+        )
+    })
+}
+
+fn random_fault(kind: Kind, target: Host, random: &mut Xoshiro256PlusPlus) -> Fault {
+    let seconds = match kind {
+        Kind::Restart | Kind::Upgrade | Kind::RestartWithoutOperator => &PLANNED_SECONDS[..],
+        // The agent or the server ends these, not the test.
+        Kind::KillWireGuard | Kind::DeleteObject | Kind::Change(Change::Convert | Change::JoinServer) => &[0],
+        _ => &FAILURE_SECONDS,
+    };
+    Fault {
+        kind,
+        target,
+        duration: Duration::from_secs(*seconds.choose(random).unwrap()),
+        choice: random.random::<u16>().into(),
+    }
+}
+
+/// The steps from one server with the embedded store to three with managed etcd.
+fn growth(topology: &Topology, random: &mut Xoshiro256PlusPlus) -> Vec<Fault> {
+    let steps = [
+        (Change::AbortConversion, FIRST_SERVER),
+        (Change::InterruptConversion, FIRST_SERVER),
+        (Change::Convert, FIRST_SERVER),
+        (Change::JoinServer, "control"),
+        (Change::JoinServer, "n2"),
+    ];
+    let mut faults = Vec::new();
+    for (change, host) in steps {
+        faults.push(random_fault(Kind::Change(change), topology.host(host), random));
+    }
+    faults
 }
 
 /// One fault of each kind that the topology allows, in random order.
 fn random_round(kinds: &[Kind], topology: &Topology, random: &mut Xoshiro256PlusPlus) -> Vec<Fault> {
     let mut faults = Vec::new();
     for &kind in kinds {
-        let seconds = match kind {
-            Kind::Restart | Kind::Upgrade | Kind::RestartWithoutOperator => &PLANNED_SECONDS[..],
-            // The agent ends these, not the test.
-            Kind::KillWireGuard | Kind::DeleteObject => &[0],
-            _ => &FAILURE_SECONDS,
-        };
         if let Some(&target) = kind.targets(topology).choose(random) {
-            faults.push(Fault {
-                kind,
-                target,
-                duration: Duration::from_secs(*seconds.choose(random).unwrap()),
-                choice: random.random::<u16>().into(),
-            });
+            faults.push(random_fault(kind, target, random));
         }
     }
     faults.shuffle(random);
-    faults
+
+    // A fourth server leaves at once, so that all other faults find the topology for which they were chosen.
+    let mut round = Vec::new();
+    for fault in faults {
+        round.push(fault);
+        if fault.target.name == SPARE {
+            let joined = Host {
+                role: Role::ControlPlane,
+                ..fault.target
+            };
+            round.push(random_fault(Kind::Change(Change::RemoveServer), joined, random));
+        }
+    }
+    round
 }
 
 #[test]
@@ -112,9 +152,15 @@ fn random_faults_affect_only_their_own_paths() {
 
         let binary = svcnet_e2e::binary();
         let mut trial = Trial::start(topology.clone(), logs, &Release::CURRENT, [&binary, &binary]);
+        if topology.has_managed_etcd() {
+            for fault in growth(&topology, &mut random) {
+                trial.run_fault(&fault, &Tolerance::default());
+            }
+        }
+
         let deadline = Instant::now() + Duration::from_secs(60 * minutes);
         'run: loop {
-            let faults = random_round(&kinds, &topology, &mut random);
+            let faults = random_round(&kinds, &trial.cluster.topology, &mut random);
             assert!(
                 !faults.is_empty(),
                 "none of {kinds:?} applies to {}",

@@ -17,9 +17,11 @@ mkdir /run/etc /run/etc-work
 mount -t overlay overlay -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/etc-work /etc
 setsid "$@"
 exit"#;
+/// The number of clusters that fit on two cores, with debug binaries.
+const CONCURRENT_MAX: usize = 4;
 
-/// Calls `body` with each topology and a directory for logs, all at the same time. `test` is the full name of
-/// the calling test.
+/// Calls `body` with each topology and a directory for logs, with several at the same time. `test` is the full
+/// name of the calling test.
 pub(crate) fn run(test: &str, topologies: &[&str], body: impl FnOnce(Topology, &Path)) {
     if let (Ok(topology), Some(logs)) = (std::env::var(TOPOLOGY), std::env::var_os(LOGS)) {
         let logs = PathBuf::from(logs);
@@ -28,6 +30,15 @@ pub(crate) fn run(test: &str, topologies: &[&str], body: impl FnOnce(Topology, &
         return;
     }
 
+    let mut failed = Vec::new();
+    for batch in topologies.chunks(CONCURRENT_MAX) {
+        failed.extend(run_together(test, batch));
+    }
+    assert!(failed.is_empty(), "failed: {}", failed.join(", "));
+}
+
+/// Returns the topologies that have failed.
+fn run_together(test: &str, topologies: &[&str]) -> Vec<String> {
     let mut runs = Vec::new();
     for topology in topologies {
         let logs = format!("faults/{}-{}", Topology::named(topology).name, std::process::id());
@@ -52,5 +63,5 @@ pub(crate) fn run(test: &str, topologies: &[&str], body: impl FnOnce(Topology, &
             failed.push(format!("{topology} (logs in {})", logs.display()));
         }
     }
-    assert!(failed.is_empty(), "failed: {}", failed.join(", "));
+    failed
 }

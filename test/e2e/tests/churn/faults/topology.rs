@@ -7,6 +7,8 @@ pub(crate) type Name = &'static str;
 
 /// The server that initializes the cluster in every topology.
 pub(crate) const FIRST_SERVER: Name = "n1";
+/// With managed etcd, the host that joins as a fourth server and leaves again.
+pub(crate) const SPARE: Name = "spare";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
@@ -23,6 +25,8 @@ pub(crate) enum Role {
     },
     /// A host outside the cluster.
     Client,
+    /// A host that runs nothing until it joins as a server.
+    Vacant,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -33,6 +37,8 @@ pub(crate) struct Host {
     pub(crate) number: u8,
     /// `None` on the public network.
     pub(crate) site: Option<Name>,
+    /// Whether it is a server with managed etcd, or becomes one.
+    pub(crate) manages_etcd: bool,
 }
 
 impl Host {
@@ -56,6 +62,11 @@ impl Host {
         self.role == Role::Etcd
     }
 
+    /// Whether it is a host of the external etcd, or a server with a managed member.
+    pub(crate) fn runs_etcd(&self) -> bool {
+        self.is_etcd() || (self.manages_etcd && self.is_server())
+    }
+
     pub(crate) fn is_router(&self) -> bool {
         matches!(self.role, Role::Router { .. })
     }
@@ -75,6 +86,7 @@ enum Overlay {
 enum Datastore {
     Embedded,
     Etcd,
+    Managed,
 }
 
 #[derive(Debug, Clone)]
@@ -85,7 +97,13 @@ pub(crate) struct Topology {
 }
 
 impl Topology {
-    pub(crate) const NAMES: [Name; 4] = ["vxlan", "vxlan-etcd", "wireguard", "wireguard-etcd"];
+    pub(crate) const NAMES: [Name; 5] = [
+        "vxlan",
+        "vxlan-etcd",
+        "wireguard",
+        "wireguard-etcd",
+        "vxlan-managed",
+    ];
 
     pub(crate) fn named(name: &str) -> Self {
         match name {
@@ -93,6 +111,7 @@ impl Topology {
             "vxlan-etcd" => Self::new("vxlan-etcd", Overlay::Vxlan, Datastore::Etcd),
             "wireguard" => Self::new("wireguard", Overlay::WireGuard, Datastore::Embedded),
             "wireguard-etcd" => Self::new("wireguard-etcd", Overlay::WireGuard, Datastore::Etcd),
+            "vxlan-managed" => Self::new("vxlan-managed", Overlay::Vxlan, Datastore::Managed),
             _ => panic!("{name:?} is not one of the topologies {:?}", Self::NAMES),
         }
     }
@@ -107,6 +126,7 @@ impl Topology {
                 role,
                 number,
                 site,
+                manages_etcd: false,
             });
         };
 
@@ -119,6 +139,10 @@ impl Topology {
             add("etcd2", Role::Etcd, 32, None);
             add("etcd3", Role::Etcd, 33, None);
         }
+        if datastore == Datastore::Managed {
+            add("control", Role::Vacant, 21, None);
+            add(SPARE, Role::Vacant, 22, None);
+        }
 
         if wireguard {
             add("home", Role::Router { random_ports: false }, 101, None);
@@ -130,8 +154,14 @@ impl Topology {
             add("shop-client", Role::Client, 99, Some("shop"));
         } else {
             add("n3", Role::Agent, 13, None);
-            if etcd {
+            if datastore != Datastore::Embedded {
                 add("n4", Role::Agent, 14, None);
+            }
+        }
+
+        if datastore == Datastore::Managed {
+            for host in &mut hosts {
+                host.manages_etcd = [FIRST_SERVER, "n2", "control", SPARE].contains(&host.name);
             }
         }
 
@@ -144,6 +174,18 @@ impl Topology {
 
     pub(crate) fn host(&self, name: &str) -> Host {
         *self.hosts.iter().find(|host| host.name == name).expect(name)
+    }
+
+    pub(crate) fn set_role(&mut self, name: &str, role: Role) {
+        self.hosts
+            .iter_mut()
+            .find(|host| host.name == name)
+            .expect(name)
+            .role = role;
+    }
+
+    pub(crate) fn has_managed_etcd(&self) -> bool {
+        self.hosts.iter().any(|host| host.manages_etcd)
     }
 
     pub(crate) fn select(&self, filter: impl Fn(&Host) -> bool) -> Vec<Host> {

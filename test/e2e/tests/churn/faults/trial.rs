@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
@@ -22,7 +22,7 @@ use super::release::Release;
 use super::topology::{Host, Name, Topology};
 use super::traffic::{Failure, Traffic};
 use super::workload::{self, PODS, SERVICES, Workload};
-use super::{backend, client, kernel, lived_in};
+use super::{backend, client, kernel, lived_in, membership};
 
 const NODES: &str = "/api/v1/nodes";
 /// Generous: some repairs wait for a periodic check.
@@ -59,8 +59,8 @@ pub(crate) struct Trial {
     faults: u16,
     /// The current or last fault.
     label: String,
-    /// The length of each host's log at the start of that fault.
-    log_offsets: BTreeMap<Name, usize>,
+    /// The length of each log at the start of that fault.
+    log_offsets: BTreeMap<PathBuf, usize>,
     /// The faults that violated the guarantees.
     violations: Vec<String>,
 }
@@ -136,10 +136,10 @@ impl Trial {
         self.faults += 1;
         self.label = format!("fault {}: {fault}", self.faults);
         self.log(&self.label);
-        self.log_offsets = self
-            .logged_hosts()
-            .map(|host| (host, self.read_log(host).len()))
-            .collect();
+        for (_, path) in self.cluster.log_files() {
+            let length = std::fs::read(&path).unwrap_or_default().len();
+            self.log_offsets.insert(path, length);
+        }
         let injection = fault.inject(&mut self.cluster);
         if !injection.detail.is_empty() {
             self.log(&format!("  {}", injection.detail));
@@ -154,7 +154,7 @@ impl Trial {
                 .await_exchanges(|flow_state| !flow_state.is_affected.load(SeqCst));
             self.await_failovers(fault);
             if !fault.kind.refuses_writes() {
-                self.await_writes(|server| server != fault.target.name);
+                self.await_writes(|server| !fault.hits_server(server));
             }
         }
         fault.revert(&mut self.cluster, &injection);
@@ -251,11 +251,18 @@ impl Trial {
     }
 
     fn await_writes(&mut self, filter: impl Fn(Name) -> bool) {
+        let servers = self
+            .cluster
+            .topology
+            .select(|host| host.is_server() && filter(host.name));
         let before = self.api.writes();
         self.poll(|trial| {
-            let mut writes = trial.api.writes().into_iter();
-            match writes.find(|(server, count)| filter(server) && *count == before[server]) {
-                Some((server, _)) => Err(format!("{server} acknowledges no write")),
+            let writes = trial.api.writes();
+            match servers
+                .iter()
+                .find(|server| writes[server.name] == before[server.name])
+            {
+                Some(server) => Err(format!("{} acknowledges no write", server.name)),
                 None => Ok(()),
             }
         });
@@ -264,6 +271,7 @@ impl Trial {
     /// Waits until everything works. From then on no flow may fail, and no address may have another holder.
     fn recover(&mut self) {
         self.poll(|trial| trial.cluster.check_ready());
+        self.poll(|trial| membership::check(&trial.cluster.topology));
         self.await_writes(|_| true);
         self.await_watches();
         self.layout = self.poll(Self::check_steady);
@@ -482,15 +490,6 @@ impl Trial {
         findings
     }
 
-    fn logged_hosts(&self) -> impl Iterator<Item = Name> {
-        let hosts = self.cluster.topology.hosts.iter();
-        hosts.filter(|host| host.runs_svcnet()).map(|host| host.name)
-    }
-
-    fn read_log(&self, host: Name) -> Vec<u8> {
-        std::fs::read(self.cluster.log(host)).unwrap()
-    }
-
     /// Prints findings, and how each host's log continued after the start of the fault.
     fn report(&self, findings: &[String]) {
         let mut lines = vec![format!(
@@ -504,13 +503,15 @@ impl Trial {
                 .take(FINDINGS_MAX)
                 .map(|finding| format!("  ! {finding}")),
         );
-        for host in self.logged_hosts() {
-            let log = self.read_log(host);
-            let log = String::from_utf8_lossy(&log[self.log_offsets.get(host).copied().unwrap_or(0)..]);
+        for (label, path) in self.cluster.log_files() {
+            let log = std::fs::read(&path).unwrap_or_default();
+            let offset = self.log_offsets.get(&path).copied().unwrap_or(0);
+            // etcd's log starts again when it is full, or when its directory is replaced.
+            let log = String::from_utf8_lossy(log.get(offset..).unwrap_or(&log));
             lines.extend(
                 log.lines()
                     .take(LOG_LINES_MAX)
-                    .map(|line| format!("    {host}: {line}")),
+                    .map(|line| format!("    {label}: {line}")),
             );
         }
         self.log(&lines.join("\n"));
