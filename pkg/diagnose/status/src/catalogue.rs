@@ -89,107 +89,153 @@ catalogue! {
         "check that a server is running, and that its port and the kubeconfig are correct";
     LinkDown: Error, Node, "Network interface is down", "bring the interface up, or check its cable";
     ForwardingDisabled: Error, Node, "IP forwarding is disabled", "enable forwarding";
-    RoutingRuleConflict: Error, Node, "Routing rule breaks cluster traffic", "delete the rule, or exempt the cluster's networks";
+    RoutingRuleConflict: Error, Node, "Routing rule breaks cluster traffic",
+        "delete the rule, or exempt the cluster's networks";
     HostRouteConflict: Error, Node, "Host route breaks cluster traffic", "delete the route";
-    HostRouteMissing: Error, Node, "No route to another node", "restore the route in the host's network configuration";
+    HostRouteMissing: Error, Node, "No route to another node",
+        "restore the route in the host's network configuration";
     ReversePathFilter: Error, Node, "Reverse path filter drops packets", "use loose reverse path filtering";
     FirewallDrop: Error, Host, "Firewall drops pod traffic", "accept the pod network in the firewall";
-    ConflictingSoftware: Error, Host, "Other software breaks the pod network", "remove the other program's leftovers";
+    ConflictingSoftware: Error, Host, "Other software breaks the pod network",
+        "remove the other program's leftovers";
     NodeAddressConflict: Error, Host, "Nodes share an address", "give each node its own --node-ip";
     PodNetworkOverlap: Error, Host, "Pod network overlaps a host network", "choose another --cluster-cidr";
-    OverlayRouteMissing: Error, Host, "No route to a node's pods", "correct the other node's address or pod CIDR";
+    OverlayRouteMissing: Error, Host, "No route to a node's pods",
+        "correct the other node's address or pod CIDR";
     WireguardNoPath: Error, Host, "No WireGuard path to a node",
         "open the WireGuard UDP port between the nodes, or to a relay";
     NodePathBroken: Error, Node, "Nodes cannot exchange pod traffic", "check the network between the nodes";
     ProbeFailed: Error, Host, "Pods cannot reach Services or DNS", "check the agent's log on the node";
-    PodNetworkNotReady: Error, Node, "Pod network is not ready", "run `svcnet status` with permission to query agents";
-    AgentDown: Error, Node, "Agent does not respond", "start or restart svcnet on the node, and check its log";
+    PodNetworkNotReady: Error, Node, "Pod network is not ready",
+        "run `svcnet status` with permission to query agents";
+    AgentDown: Error, Node, "Agent does not respond",
+        "start or restart svcnet on the node, and check its log";
     RoleNotReady: Error, Host, "Agent is not ready", "check the agent's log on the node";
-    NodeNotReady: Error, Node, "Node is not ready", "check that the host is up, runs svcnet and reaches the API server";
+    NodeNotReady: Error, Node, "Node is not ready",
+        "check that the host is up, runs svcnet and reaches the API server";
     PodIpv6Unavailable: Error, Host, "Pods have no IPv6", "enable IPv6 on the node, or raise the MTU";
-    WatchRefused: Error, Host, "Agent may not watch a resource", "grant the agent permission to list and watch it";
+    WatchRefused: Error, Host, "Agent may not watch a resource",
+        "grant the agent permission to list and watch it";
     ObjectUndecodable: Error, Host, "Agent cannot decode an object", "correct or delete the object";
-    PodAddressesExhausted: Error, Host, "No free pod address", "delete pods on the node, or start new ones on another";
-    ProxyOutOfSync: Error, Host, "Kernel differs from the proxy", "check the agent's log for the operations that the kernel rejects";
+    PodAddressesExhausted: Error, Host, "No free pod address",
+        "delete pods on the node, or start new ones on another";
+    ProxyOutOfSync: Error, Host, "Kernel differs from the proxy",
+        "check the agent's log for the operations that the kernel rejects";
     DiskFull: Error, Host, "Disk is full", "free space in the data directory's file system";
     PodNetworkLost: Error, Host, "Pod has lost its network", "restart the pod";
     PodLinkDown: Error, Node, "Pod's interface is down", "restart the pod";
-    AgentUnchecked: Warning, Node, "Agent was not queried", "run the command with permission to query agents, and check that they are running";
-    HostRouteRejects: Warning, Node, "Host rejects part of its network", "delete the route, rule or neighbor entry if those hosts are clients";
+    AgentUnchecked: Warning, Node, "Agent was not queried",
+        "run the command with permission to query agents, and check that they are running";
+    HostRouteRejects: Warning, Node, "Host rejects part of its network",
+        "delete the route, rule or neighbor entry if those hosts are clients";
     InterferingSoftware: Warning, Host, "Other software interferes", "remove the other program's leftovers";
-    TrafficUnencrypted: Warning, Host, "Node traffic is not encrypted", "start all nodes with --overlay wireguard";
-    PodCidrMismatch: Warning, Host, "Pod CIDR outside the cluster CIDR", "give all nodes the cluster's --cluster-cidr";
-    ProxyModeFallback: Warning, Node, "Proxy runs in another mode", "load the kernel modules of the requested mode, or request the one in use";
-    UdpClientsRefused: Warning, Host, "Proxy ran out of open files", "raise LimitNOFILE, or use nftables mode";
+    TrafficUnencrypted: Warning, Host, "Node traffic is not encrypted",
+        "start all nodes with --overlay wireguard";
+    PodCidrMismatch: Warning, Host, "Pod CIDR outside the cluster CIDR",
+        "give all nodes the cluster's --cluster-cidr";
+    ProxyModeFallback: Warning, Node, "Proxy runs in another mode",
+        "load the kernel modules of the requested mode, or request the one in use";
+    UdpClientsRefused: Warning, Host, "Proxy ran out of open files",
+        "raise LimitNOFILE, or use nftables mode";
     FormerNode: Warning, FormerNode, "Node has been replaced", "delete the old Node";
     JoinTokenLeft: Note, Host, "Join token is still configured", "remove the token from the agent's settings";
     JoinedWithServerToken: Note, ServerToken, "Nodes joined with the server's token",
         "remove it from their settings, then run `svcnet token revoke server`";
 
-    ServiceNoEndpoints: Error, Service, "Service has no ready endpoint", "check the Service's selector and its pods";
-    ServicePortUnresolved: Error, Service, "Service port has no endpoint", "correct the port's name or targetPort";
-    ServiceNotListening: Error, Service, "Nothing listens on the target port", "correct spec.ports[].targetPort";
-    ExposedServiceDenied: Error, Service, "NetworkPolicy closes an exposed Service", "allow the clients in a NetworkPolicy";
-    ServicePortClosed: Warning, Service, "A target port seems closed", "correct spec.ports[].targetPort, or remove the port";
+    ServiceNoEndpoints: Error, Service, "Service has no ready endpoint",
+        "check the Service's selector and its pods";
+    ServicePortUnresolved: Error, Service, "Service port has no endpoint",
+        "correct the port's name or targetPort";
+    ServiceNotListening: Error, Service, "Nothing listens on the target port",
+        "correct spec.ports[].targetPort";
+    ExposedServiceDenied: Error, Service, "NetworkPolicy closes an exposed Service",
+        "allow the clients in a NetworkPolicy";
+    ServicePortClosed: Warning, Service, "A target port seems closed",
+        "correct spec.ports[].targetPort, or remove the port";
     ServiceDenied: Warning, Service, "NetworkPolicy closes a Service", "allow the clients in a NetworkPolicy";
     PortNotDeclared: Warning, UndeclaredPort, "Target port is not declared", "check spec.ports[].targetPort";
     SettingWithoutEffect: Warning, WithoutEffect, "Setting has no effect", "correct or remove the setting";
 
     AddressPending: Error, Service, "No LoadBalancer address", "create an IPAddressPool with a free address";
-    AddressInUse: Error, Service, "Another device has the address", "remove the address from the pool or from the device";
-    AddressUnanswered: Error, Service, "No node answers for the address", "check the announcers' logs and the Service's Events";
+    AddressInUse: Error, Service, "Another device has the address",
+        "remove the address from the pool or from the device";
+    AddressUnanswered: Error, Service, "No node answers for the address",
+        "check the announcers' logs and the Service's Events";
     AnnouncerNotReady: Error, Service, "Announcing node is not ready", "repair the node";
-    AddressOutsideNodeNetworks: Error, Service, "Address is in no node's network", "use a pool in the nodes' network";
+    AddressOutsideNodeNetworks: Error, Service, "Address is in no node's network",
+        "use a pool in the nodes' network";
     AddressNotAdvertised: Error, NotAnnounced, "Address is not advertised",
         "create an L2Advertisement or a BGPAdvertisement that selects the pool, the Service and a node";
     PoolInvalid: Error, LoadBalancer, "Address configuration is invalid", "correct the object";
-    PoolOutsideNodeNetworks: Warning, LoadBalancer, "Pool is in no node's network", "use addresses of the nodes' network";
+    PoolOutsideNodeNetworks: Warning, LoadBalancer, "Pool is in no node's network",
+        "use addresses of the nodes' network";
     PoolMisconfigured: Warning, LoadBalancer, "Pool is not used as written", "correct the object";
-    AddressFamilyPending: Warning, LoadBalancer, "One address family is missing", "add addresses of that family to a pool";
+    AddressFamilyPending: Warning, LoadBalancer, "One address family is missing",
+        "add addresses of that family to a pool";
     AddressRouted: Note, NotAnnounced, "Address must be routed",
         "route the address to a node, or advertise its pool with BGP";
     IngressOnNodeAddresses: Note, LoadBalancer, "Ingress uses the nodes' addresses",
         "create an IPAddressPool to get one address that fails over";
 
-    IngressClassMissing: Error, Route, "IngressClass does not exist", "set spec.ingressClassName to an existing class";
+    IngressClassMissing: Error, Route, "IngressClass does not exist",
+        "set spec.ingressClassName to an existing class";
     GatewayNotProgrammed: Error, Route, "Gateway is not served", "correct the Gateway";
-    RouteNotAccepted: Error, Route, "Route is not accepted", "correct spec.parentRefs, or the listener's allowedRoutes";
-    RouteInvalid: Error, Route, "Route is invalid", "correct the rule, or add the ReferenceGrant that it needs";
-    RouteBackendMissing: Error, Route, "Route backend does not exist", "create the Service, or correct the backend";
+    RouteNotAccepted: Error, Route, "Route is not accepted",
+        "correct spec.parentRefs, or the listener's allowedRoutes";
+    RouteInvalid: Error, Route, "Route is invalid",
+        "correct the rule, or add the ReferenceGrant that it needs";
+    RouteBackendMissing: Error, Route, "Route backend does not exist",
+        "create the Service, or correct the backend";
     RouteNoEndpoints: Error, Route, "Route has no ready endpoint", "see the finding of the Service";
     RouteDenied: Error, Route, "NetworkPolicy closes a route", "allow the ingress in a NetworkPolicy";
     RouteFailing: Error, Route, "Route responds with errors", "trace a request with `svcnet why`";
-    CertificateUnusable: Error, Certificate, "Certificate is missing or invalid", "create or renew the Secret";
+    CertificateUnusable: Error, Certificate, "Certificate is missing or invalid",
+        "create or renew the Secret";
     RouteDegraded: Warning, Route, "Route is partly broken", "correct the backend or the policy";
-    RouteUnclaimed: Warning, Route, "No controller serves the route", "check the Gateway's class and its controller";
-    RoutesUnchecked: Warning, Route, "Routes were not checked", "run the command with valid credentials that may list them";
+    RouteUnclaimed: Warning, Route, "No controller serves the route",
+        "check the Gateway's class and its controller";
+    RoutesUnchecked: Warning, Route, "Routes were not checked",
+        "run the command with valid credentials that may list them";
 
-    ClaimSplit: Error, Claim, "Volume claim has data on several nodes", "merge the directories, and remove the copies";
+    ClaimSplit: Error, Claim, "Volume claim has data on several nodes",
+        "merge the directories, and remove the copies";
 
-    WebhookDown: Error, Extension, "Admission webhook is down", "repair the webhook, or delete its configuration";
-    ConversionWebhookDown: Error, Extension, "Conversion webhook is down", "repair the operator that serves the webhook";
-    ApiServiceUnavailable: Error, Extension, "APIService is unavailable", "repair its server, or delete the APIService";
-    WebhookBypassed: Warning, Extension, "Admission webhook is bypassed", "repair the webhook, or delete its configuration";
-    WebhookCallFailed: Warning, Extension, "Last call of a webhook failed", "check the webhook's log and its certificate";
+    WebhookDown: Error, Extension, "Admission webhook is down",
+        "repair the webhook, or delete its configuration";
+    ConversionWebhookDown: Error, Extension, "Conversion webhook is down",
+        "repair the operator that serves the webhook";
+    ApiServiceUnavailable: Error, Extension, "APIService is unavailable",
+        "repair its server, or delete the APIService";
+    WebhookBypassed: Warning, Extension, "Admission webhook is bypassed",
+        "repair the webhook, or delete its configuration";
+    WebhookCallFailed: Warning, Extension, "Last call of a webhook failed",
+        "check the webhook's log and its certificate";
 
     ApiAddressUnavailable: Error, Feature, "Server cannot use the API address", "correct --api-address";
     BgpSessionDown: Error, Feature, "BGP session is down", "check the router and the BGPPeer";
     BgpMisconfigured: Error, Feature, "BGP configuration is invalid", "correct the object";
-    DnsEntriesInvalid: Error, Feature, "Custom DNS entries are invalid", "correct the ConfigMap kube-system/coredns-custom";
+    DnsEntriesInvalid: Error, Feature, "Custom DNS entries are invalid",
+        "correct the ConfigMap kube-system/coredns-custom";
     LanNameConflict: Error, Feature, "Name is in use twice", "choose another name";
     LanNamesUnavailable: Error, Feature, "Node cannot serve LAN names", "free the port on the node";
-    AcmeOrderFailed: Error, Feature, "Certificate was not issued", "check that the CA reaches the ingress on port 80";
+    AcmeOrderFailed: Error, Feature, "Certificate was not issued",
+        "check that the CA reaches the ingress on port 80";
     AcmeSkipped: Warning, Feature, "Certificate was not requested", "correct the object's TLS settings";
-    DnsEntryIgnored: Warning, Feature, "Custom DNS entry has no effect", "remove the line, or use a supported form";
+    DnsEntryIgnored: Warning, Feature, "Custom DNS entry has no effect",
+        "remove the line, or use a supported form";
     FastPathUnavailable: Warning, Feature, "Node runs without the fast path", "remove --fast-path";
 
-    CertManagerMissing: Warning, Feature, "cert-manager is not installed", "install cert-manager, or remove its annotation";
-    NamespaceStuck: Warning, Deletion, "Namespace is stuck in deletion", "repair the controllers of the remaining finalizers";
+    CertManagerMissing: Warning, Feature, "cert-manager is not installed",
+        "install cert-manager, or remove its annotation";
+    NamespaceStuck: Warning, Deletion, "Namespace is stuck in deletion",
+        "repair the controllers of the remaining finalizers";
     DefinitionStuck: Warning, Deletion, "CustomResourceDefinition is stuck in deletion",
         "repair the controllers of the remaining finalizers";
 
-    PolicyDeniesWrites: Warning, Extension, "Admission policy denies svcnet's writes", "correct the policy, or delete its binding";
-    NodeUpdateDenied: Warning, Extension, "Agent may not update its Node", "correct the policy, or delete its binding";
+    PolicyDeniesWrites: Warning, Extension, "Admission policy denies svcnet's writes",
+        "correct the policy, or delete its binding";
+    NodeUpdateDenied: Warning, Extension, "Agent may not update its Node",
+        "correct the policy, or delete its binding";
 
     ImageImportFailed: Warning, Feature, "Node cannot import an image", "replace or remove the archive";
 
@@ -197,22 +243,29 @@ catalogue! {
     ManifestWarning: Warning, Feature, "Manifest is not applied as written", "correct the file";
 
     SnapshotFailed: Error, Feature, "Scheduled snapshot failed", "free space, or correct --snapshot-dir";
-    ClaimDirectoryOrphaned: Warning, Volume, "Directory belongs to no volume", "copy its files to a new claim, or remove it";
-    ClaimDirectoryMissing: Warning, Volume, "Volume has no directory", "mount its disk, or restore the directory";
+    ClaimDirectoryOrphaned: Warning, Volume, "Directory belongs to no volume",
+        "copy its files to a new claim, or remove it";
+    ClaimDirectoryMissing: Warning, Volume, "Volume has no directory",
+        "mount its disk, or restore the directory";
 
-    VersionSkew: Warning, Node, "Node runs another svcnet than the server", "run `svcnet upgrade` on the node";
-    KubeletVersionUnsupported: Warning, Node, "Kubelet version is not supported", "install a supported kubelet";
+    VersionSkew: Warning, Node, "Node runs another svcnet than the server",
+        "run `svcnet upgrade` on the node";
+    KubeletVersionUnsupported: Warning, Node, "Kubelet version is not supported",
+        "install a supported kubelet";
 
-    CacheUnavailable: Warning, Feature, "Node cannot restart without the API", "free space in the data directory's file system";
+    CacheUnavailable: Warning, Feature, "Node cannot restart without the API",
+        "free space in the data directory's file system";
 
     PortUnavailable: Warning, Port, "Port of a node is unavailable",
         "free the port, or choose another; `svcnet ports` on the node lists its users";
 
     NeighbourWrong: Error, Node, "Permanent neighbor entry is wrong", "delete the entry";
     ApiAccessDenied: Error, Host, "Access to the API is denied",
-        "use a kubeconfig of this cluster whose credentials are valid, and may list Services, EndpointSlices and Nodes";
+        "use a kubeconfig of this cluster whose credentials are valid, and may list Services, \
+         EndpointSlices and Nodes";
 
-    EtcdQuorumLost: Error, Datastore, "etcd has no quorum", "start the failed servers, or run `svcnet etcd reset`";
+    EtcdQuorumLost: Error, Datastore, "etcd has no quorum",
+        "start the failed servers, or run `svcnet etcd reset`";
     EtcdServerExcluded: Error, Datastore, "Server is excluded", "run `svcnet etcd rejoin` on it";
     EtcdAlarm: Error, Datastore, "etcd has an alarm", "see `svcnet etcd members`";
     EtcdMemberFailed: Error, Datastore, "etcd member has failed", "start its server, or repair its network";
@@ -221,10 +274,12 @@ catalogue! {
     DatastoreUnchecked: Warning, Datastore, "Datastore was not checked",
         "check the server's log; with managed etcd, run `svcnet etcd members` on a server";
 
-    AttachmentFailed: Error, Storage, "Attaching or detaching fails", "check the driver's log and the storage system";
+    AttachmentFailed: Error, Storage, "Attaching or detaching fails",
+        "check the driver's log and the storage system";
     AttachmentUnhandled: Error, Storage, "Attacher does not respond", "start the driver's controller";
     VolumeNotReleased: Error, Storage, "Node holds a volume", "stop the pod that uses it there";
-    ClaimNotProvisioned: Warning, Storage, "Claim is not provisioned", "check that its provisioner is running";
+    ClaimNotProvisioned: Warning, Storage, "Claim is not provisioned",
+        "check that its provisioner is running";
     ClaimNotResized: Warning, Storage, "Claim is not resized", "check that the driver's resizer is running";
 }
 
@@ -245,8 +300,8 @@ impl FindingId {
         self.entry().title
     }
 
-    /// The position among findings of the same severity: causes come before their effects. That is the order of
-    /// the catalogue, except for causes that were appended to it. Identifiers can share a rank.
+    /// The position among findings of the same severity: causes come before their effects. That is the order
+    /// of the catalogue, except for causes that were appended to it. Identifiers can share a rank.
     pub fn rank(self) -> u16 {
         let position = match self {
             // Everything else depends on the datastore.

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use serde::Deserialize as _;
+use serde::Deserialize;
 use serde_json::json;
 use svcnet_model::wellknown::component;
 use svcnet_runtime::Status;
@@ -10,6 +10,13 @@ use svcnet_runtime::Status;
 /// Where a node's report lists its directories.
 const ROLE: &str = component::CNI;
 const FACT: &str = "claimDirectories";
+
+/// The part of the role's facts that [`report`] adds.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Facts {
+    claim_directories: Vec<PathBuf>,
+}
 
 /// Runs in the agent: adds the directories of claims on this node to its report.
 pub(crate) fn report(roles: &mut Status, data_dir: &Path) {
@@ -29,10 +36,8 @@ pub(crate) fn can_report(roles: &Status) -> bool {
 }
 
 pub(crate) fn reported(roles: &Status) -> Vec<PathBuf> {
-    roles
-        .get(ROLE)
-        .and_then(|role| Vec::deserialize(&role.facts[FACT]).ok())
-        .unwrap_or_default()
+    let facts: Facts = svcnet_runtime::reported(roles, ROLE).unwrap_or_default();
+    facts.claim_directories
 }
 
 /// Returns the namespace and name of a directory's claim. Directories are named `VOLUME_NAMESPACE_CLAIM`.

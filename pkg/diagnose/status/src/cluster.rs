@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use anyhow::anyhow;
 use jiff::Timestamp;
 use svcnet_agent_api::{Agents, QueryError, query_local};
 use svcnet_model::wellknown::{API_PORT, DEFAULT_DATA_DIR, component};
@@ -56,7 +57,7 @@ enum HostSection {
 pub(crate) struct ProxyStatus {
     pub(crate) facts: Facts,
     /// The number of operations by which the kernel differs from the proxy's desired state.
-    pub(crate) missing_operations: Result<usize, String>,
+    pub(crate) missing_operations: anyhow::Result<usize>,
     refused_clients: Option<String>,
 }
 
@@ -80,7 +81,8 @@ impl ClusterStatus {
 
     /// Like [`Self::read_with_node`], for a caller that prints while the cluster is being read. As soon as
     /// etcd's state is known, `on_headline` gets the text that must precede all other output, which is empty
-    /// unless the quorum is lost or this server is excluded. `data_dir` applies unless `host` reports its own.
+    /// unless the quorum is lost or this server is excluded. `data_dir` applies unless `host` reports its
+    /// own.
     pub fn read_with_headline(
         host: &HostStatus,
         node: Option<&str>,
@@ -100,7 +102,7 @@ impl ClusterStatus {
             },
             proxy: None,
             missing_resources: Vec::new(),
-            cluster: Err(anyhow::Error::msg("not read yet")),
+            cluster: Err(anyhow!("not read yet")),
             findings: Vec::new(),
             has_joined: svcnet_join::joined(data_dir).is_some(),
             etcd: EtcdStatus::default(),
@@ -291,8 +293,8 @@ impl HostSection {
     fn of_node(node: &str, response: Option<&Result<NodeReport, QueryError>>) -> Self {
         let roles = match response {
             Some(Ok(report)) => Ok(report.roles.clone()),
-            Some(Err(error)) => Err(error.to_string()),
-            None => Err("node not found (--node)".to_string()),
+            Some(Err(error)) => Err(error.clone().into()),
+            None => Err(anyhow!("node not found (--node)")),
         };
         Self::Node(Box::new(HostStatus::of_node(node, roles)))
     }
@@ -303,15 +305,15 @@ impl ProxyStatus {
         match response {
             Ok(report) => Self {
                 facts,
-                missing_operations: report
-                    .missing_operations
-                    .clone()
-                    .unwrap_or_else(|| Err("no proxy runs".to_string())),
+                missing_operations: match &report.missing_operations {
+                    Some(operations) => operations.clone().map_err(anyhow::Error::msg),
+                    None => Err(anyhow!("no proxy runs")),
+                },
                 refused_clients: report.refused_clients.clone(),
             },
             Err(error) => Self {
                 facts,
-                missing_operations: Err(error.to_string()),
+                missing_operations: Err(error.clone().into()),
                 refused_clients: None,
             },
         }
@@ -370,7 +372,7 @@ impl ClusterStatus {
             writeln!(
                 f,
                 "  Check that a server is running there and that its firewall allows TCP port {API_PORT}. If \
-                    its address has changed, start the agent with the new one: --server"
+                 its address has changed, start the agent with the new one: --server"
             )?;
         }
         Ok(())

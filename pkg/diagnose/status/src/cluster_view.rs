@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 
-use serde::Deserialize as _;
-use serde::de::DeserializeOwned;
+use serde::Deserialize;
 use svcnet_model::wellknown::component;
-use svcnet_runtime::Status;
 use svcnet_runtime::feature::Feature;
+use svcnet_runtime::{Status, reported};
 use svcnet_why::gather::{self, Objects, Settings};
 
 use crate::evidence::{AgentQuery, AgentResponses, Evidence};
@@ -31,6 +30,19 @@ pub(crate) struct ClusterView {
     pub(crate) features: Vec<Feature>,
     /// The findings about etcd, unless the caller reports them itself.
     pub(crate) datastore: Vec<Finding>,
+}
+
+/// The part of the DNS role's facts that the checks need.
+#[derive(Deserialize)]
+struct DnsFacts {
+    addresses: Vec<IpAddr>,
+}
+
+/// The part of the ingress's facts that the checks need.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct IngressFacts {
+    certificate_problems: Vec<String>,
 }
 
 impl ClusterView {
@@ -91,13 +103,12 @@ impl ClusterView {
             }
         }
 
-        extend_from_fact(&mut self.dns, roles, component::DNS, "addresses");
-        extend_from_fact(
-            &mut self.certificate_problems,
-            roles,
-            component::INGRESS,
-            "certificateProblems",
-        );
+        if let Some(facts) = reported::<DnsFacts>(roles, component::DNS) {
+            extend_unique(&mut self.dns, facts.addresses);
+        }
+        if let Some(facts) = reported::<IngressFacts>(roles, component::INGRESS) {
+            extend_unique(&mut self.certificate_problems, facts.certificate_problems);
+        }
     }
 
     pub(crate) fn received_reports(&self) -> impl Iterator<Item = (&String, &NodeReport)> {
@@ -107,16 +118,8 @@ impl ClusterView {
     }
 }
 
-fn extend_from_fact<T: DeserializeOwned + PartialEq>(
-    known: &mut Vec<T>,
-    roles: &Status,
-    role: &str,
-    fact: &str,
-) {
-    let reported = roles
-        .get(role)
-        .and_then(|role| Vec::<T>::deserialize(&role.facts[fact]).ok());
-    for item in reported.unwrap_or_default() {
+fn extend_unique<T: PartialEq>(known: &mut Vec<T>, items: Vec<T>) {
+    for item in items {
         if !known.contains(&item) {
             known.push(item);
         }

@@ -48,8 +48,8 @@ enum Response {
 }
 
 impl EtcdReader {
-    /// `data_dir` is this host's, whose member is inspected if the API server returns no report. A caller that
-    /// acts for another user passes `None`.
+    /// `data_dir` is this host's, whose member is inspected if the API server returns no report. A caller
+    /// that acts for another user passes `None`.
     pub fn new(client: Option<kube::Client>, data_dir: Option<PathBuf>) -> Self {
         Self {
             client,

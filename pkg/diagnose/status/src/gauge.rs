@@ -51,7 +51,9 @@ type Source = Box<dyn Fn() -> BoxFuture<'static, Vec<Finding>> + Send + Sync>;
 
 /// The gauge's state. It is cheap to clone, and runs no task between scrapes.
 #[derive(Clone, Default)]
-pub struct FindingsGauge(Arc<Inner>);
+pub struct FindingsGauge {
+    inner: Arc<Inner>,
+}
 
 #[derive(Default)]
 struct Inner {
@@ -72,7 +74,7 @@ struct Rendered {
 impl FindingsGauge {
     /// The routes for the operations port, which listens on `address`.
     pub fn router(&self, address: SocketAddr) -> Router {
-        _ = self.0.address.set(address);
+        _ = self.inner.address.set(address);
         let gauge = self.clone();
         Router::new().route(
             PATH,
@@ -90,20 +92,20 @@ impl FindingsGauge {
     /// Enables scrapes, which use the credentials of this agent.
     pub fn enable(&self, ctx: &Context) {
         let mut agents = Agents::new(ctx.client.clone());
-        if let Some(address) = self.0.address.get() {
+        if let Some(address) = self.inner.address.get() {
             agents = agents.with_local(&ctx.node_name, *address);
         }
 
         let node = ctx.node_name.clone();
         let health = ctx.health.clone();
         let data_dir = ctx.data_dir.clone();
-        _ = self.0.source.set(Box::new(move || {
+        _ = self.inner.source.set(Box::new(move || {
             collect(agents.clone(), node.clone(), health.clone(), data_dir.clone()).boxed()
         }));
     }
 
     async fn scrape(&self) -> (StatusCode, String) {
-        let Some(source) = self.0.source.get() else {
+        let Some(source) = self.inner.source.get() else {
             return (
                 StatusCode::SERVICE_UNAVAILABLE,
                 "this process runs no agent, or is still starting\n".to_string(),
@@ -124,7 +126,7 @@ impl FindingsGauge {
     }
 
     fn latest(&self, age_max: Duration) -> Option<String> {
-        let latest = self.0.latest.lock();
+        let latest = self.inner.latest.lock();
         let Rendered { at, text } = latest.as_ref()?;
         if at.elapsed() < age_max {
             Some(text.clone())
@@ -135,7 +137,7 @@ impl FindingsGauge {
 
     /// Starts a computation unless one is running. The channel closes when it is done.
     fn refresh(&self, source: &Source) -> watch::Receiver<()> {
-        let mut running = self.0.running.lock();
+        let mut running = self.inner.running.lock();
         if let Some(done) = running.as_ref()
             && done.has_changed().is_ok()
         {
@@ -143,7 +145,7 @@ impl FindingsGauge {
         }
 
         let (sender, done) = watch::channel(());
-        let inner = self.0.clone();
+        let inner = self.inner.clone();
         let findings = source();
         svcnet_runtime::task::spawn(async move {
             let text = render(&findings.await, Timestamp::now());
@@ -285,16 +287,15 @@ mod tests {
             0 => async { vec![Finding::of_node(FindingId::AgentDown, "n2", "")] }.boxed(),
             _ => std::future::pending().boxed(),
         };
-        assert!(gauge.0.source.set(Box::new(source)).is_ok());
+        assert!(gauge.inner.source.set(Box::new(source)).is_ok());
 
         tokio::time::sleep(STALE_TTL).await;
         assert_eq!(runs.load(Ordering::Relaxed), 0);
 
         let (first, second) = tokio::join!(gauge.scrape(), gauge.scrape());
-        assert!(
-            first.0 == StatusCode::OK && first.1.contains("AgentDown"),
-            "{first:?}"
-        );
+        let (status, text) = &first;
+        assert_eq!(*status, StatusCode::OK);
+        assert!(text.contains("AgentDown"), "{text}");
         assert_eq!(second, first);
         assert_eq!(gauge.scrape().await, first);
         assert_eq!(runs.load(Ordering::Relaxed), 1);
@@ -303,7 +304,8 @@ mod tests {
         assert_eq!(gauge.scrape().await, first);
 
         tokio::time::sleep(STALE_TTL).await;
-        assert_eq!(gauge.scrape().await.0, StatusCode::SERVICE_UNAVAILABLE);
+        let (status, _) = gauge.scrape().await;
+        assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!(runs.load(Ordering::Relaxed), 2);
     }
 }

@@ -58,10 +58,10 @@ impl HostStatus {
     }
 
     /// Builds the status from the response of a node's agent, or from its error.
-    pub(crate) fn of_node(node: &str, response: Result<Status, String>) -> Self {
+    pub(crate) fn of_node(node: &str, response: anyhow::Result<Status>) -> Self {
         let problem = match &response {
             Ok(roles) => not_ready_reason(roles),
-            Err(why) => Some(why.clone()),
+            Err(error) => Some(error.to_string()),
         };
         Self::new(
             StatusSource::Node(node.to_string()),
@@ -174,7 +174,8 @@ impl fmt::Display for HostStatus {
         if let Some(why) = &self.pod_cidr_exhaustion {
             writeln!(
                 f,
-                "Pods: NO FREE ADDRESS for another pod on this node: {why}. Delete pods here, or start new ones on another node"
+                "Pods: NO FREE ADDRESS for another pod on this node: {why}. Delete pods here, or start new \
+                 ones on another node"
             )?;
         }
         Ok(())

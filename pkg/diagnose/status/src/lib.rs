@@ -4,10 +4,10 @@
 //! | module | job |
 //! |---|---|
 //! | `catalogue`, `finding` | the identifiers, and what a finding consists of |
-//! | `cluster_view`, `routing_objects` | the input of the checks: the objects of the API, and the responses of the agents |
-//! | `inventory`, `extensions`, `waiting_claims` | the input that nothing watches: webhooks, definitions, APIServices, storage and tokens |
+//! | `cluster_view`, `routing_objects` | the input of the checks: API objects and agents' responses |
+//! | `inventory`, `extensions`, `waiting_claims` | the input that is listed instead of watched |
 //! | `evidence`, `agent_messages` | queries the agents, and parses the plain text in their responses |
-//! | `node_report`, `build`, `host_inspection` | what an agent reads on request: the proxy's rules, the disk, routing, the sockets of pods |
+//! | `node_report`, `build`, `host_inspection` | what an agent reads on request: rules, routes and sockets |
 //! | `etcd` | the findings about managed etcd, which need no quorum |
 //! | `api_failure` | why the API cannot be read |
 //! | `checks` | derives the findings: pure |

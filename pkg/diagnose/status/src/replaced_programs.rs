@@ -14,42 +14,61 @@ use crate::checks::has_role;
 struct ProgramLabel {
     key: &'static str,
     value: &'static str,
-    program: &'static str,
+    program: Program,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Program {
+    KubeProxy,
+    Flannel,
+    CoreDns,
+    MetalLb,
+}
+
+/// A pod of a program that svcnet replaces.
+struct ProgramPod<'a> {
+    pod: &'a Pod,
+    program: Program,
 }
 
 const PROGRAM_LABELS: [ProgramLabel; 4] = [
     ProgramLabel {
         key: "k8s-app",
         value: "kube-proxy",
-        program: KUBE_PROXY,
+        program: Program::KubeProxy,
     },
     ProgramLabel {
         key: "k8s-app",
         value: "kube-dns",
-        program: COREDNS,
+        program: Program::CoreDns,
     },
     // MetalLB's manifests and its Helm chart use different labels.
     ProgramLabel {
         key: "component",
         value: "speaker",
-        program: METALLB,
+        program: Program::MetalLb,
     },
     ProgramLabel {
         key: "app.kubernetes.io/component",
         value: "speaker",
-        program: METALLB,
+        program: Program::MetalLb,
     },
 ];
-const KUBE_PROXY: &str = "kube-proxy";
-const COREDNS: &str = "CoreDNS";
-const METALLB: &str = "MetalLB";
+
+impl Program {
+    fn name(self) -> &'static str {
+        match self {
+            Self::KubeProxy => "kube-proxy",
+            Self::Flannel => "flannel",
+            Self::CoreDns => "CoreDNS",
+            Self::MetalLb => "MetalLB",
+        }
+    }
+}
 
 /// Renders the table. It is empty if svcnet registers all nodes itself, because these run only svcnet.
 pub(crate) fn provider_table(nodes: &[Node], pods: &[Pod]) -> String {
-    let pods: Vec<(&Pod, &str)> = pods
-        .iter()
-        .filter_map(|pod| Some((pod, program_of(pod)?)))
-        .collect();
+    let pods: Vec<ProgramPod<'_>> = pods.iter().filter_map(program_pod).collect();
     let rows: Vec<_> = nodes
         .iter()
         .filter(|node| node::has_kubelet(node) && !has_lab_kubelet(node))
@@ -69,64 +88,66 @@ fn has_lab_kubelet(node: &Node) -> bool {
     node::system_info(node).is_some_and(|info| info.kubelet_version.contains(VERSION_SUFFIX))
 }
 
-fn row(node: &Node, pods: &[(&Pod, &str)]) -> [String; 5] {
+fn row(node: &Node, pods: &[ProgramPod<'_>]) -> [String; 5] {
     let name = node.metadata.name.as_deref().unwrap_or_default();
-    let has_kube_proxy = running_pods(pods, KUBE_PROXY).any(|pod| pod::node_name(pod) == Some(name));
-    let has_metallb = running_pods(pods, METALLB).any(|pod| pod::node_name(pod) == Some(name));
+    let has_kube_proxy = running_pods(pods, Program::KubeProxy).any(|pod| pod::node_name(pod) == Some(name));
+    let has_metallb = running_pods(pods, Program::MetalLb).any(|pod| pod::node_name(pod) == Some(name));
     let has_flannel = Announcement::of(node).is_some_and(|announced| announced.is_managed_by_flannel(name));
     // A node's own DNS server answers before CoreDNS, which serves all others from anywhere.
-    let uses_coredns = !has_role(node, "dns") && running_pods(pods, COREDNS).next().is_some();
+    let uses_coredns = !has_role(node, "dns") && running_pods(pods, Program::CoreDns).next().is_some();
 
     [
         name.to_string(),
-        providers(node, "proxy", KUBE_PROXY, has_kube_proxy),
-        providers(node, "overlay", "flannel", has_flannel),
-        providers(node, "dns", COREDNS, uses_coredns),
-        providers(node, "announcer", METALLB, has_metallb),
+        providers(node, "proxy", Program::KubeProxy, has_kube_proxy),
+        providers(node, "overlay", Program::Flannel, has_flannel),
+        providers(node, "dns", Program::CoreDns, uses_coredns),
+        providers(node, "announcer", Program::MetalLb, has_metallb),
     ]
 }
 
-fn running_pods<'a>(pods: &[(&'a Pod, &str)], program: &str) -> impl Iterator<Item = &'a Pod> {
+fn running_pods<'a>(pods: &[ProgramPod<'a>], program: Program) -> impl Iterator<Item = &'a Pod> {
     pods.iter()
-        .filter(move |(pod, known)| *known == program && pod::phase(pod) == "Running")
-        .map(|(pod, _)| *pod)
+        .filter(move |found| found.program == program && pod::phase(found.pod) == "Running")
+        .map(|found| found.pod)
 }
 
 /// Lists which of svcnet and the `other` program provide a role's function on a node.
-fn providers(node: &Node, role: &str, other: &str, has_other: bool) -> String {
+fn providers(node: &Node, role: &str, other: Program, has_other: bool) -> String {
     match (has_role(node, role), has_other) {
-        (true, true) => format!("svcnet, {other}"),
+        (true, true) => format!("svcnet, {}", other.name()),
         (true, false) => "svcnet".to_string(),
-        (false, true) => other.to_string(),
+        (false, true) => other.name().to_string(),
         (false, false) => "-".to_string(),
     }
 }
 
-fn program_of(pod: &Pod) -> Option<&'static str> {
+fn program_pod(pod: &Pod) -> Option<ProgramPod<'_>> {
     let labels = pod.metadata.labels.as_ref()?;
     PROGRAM_LABELS
         .iter()
         .find(|label| labels.get(label.key).is_some_and(|value| value == label.value))
-        .map(|label| label.program)
+        .map(|label| ProgramPod {
+            pod,
+            program: label.program,
+        })
 }
 
 #[cfg(test)]
 mod tests {
+    use k8s_openapi::api::core::v1::NodeSystemInfo;
     use serde_json::{Value, json};
 
     use super::*;
 
     fn node(name: &str, version: &str, annotations: Value) -> Node {
-        let mut node = json!({
+        let info = NodeSystemInfo {
+            kubelet_version: version.to_string(),
+            ..NodeSystemInfo::default()
+        };
+        let node = json!({
             "metadata": { "name": name, "annotations": annotations },
-            "status": { "nodeInfo": { "kubeletVersion": version } },
+            "status": { "nodeInfo": info },
         });
-
-        // The other fields of nodeInfo are required.
-        let mut filled = serde_json::to_value(k8s_openapi::api::core::v1::NodeSystemInfo::default()).unwrap();
-        filled["kubeletVersion"] = json!(version);
-
-        node["status"]["nodeInfo"] = filled;
         serde_json::from_value(node).unwrap()
     }
 
@@ -165,6 +186,7 @@ mod tests {
             pod("n3", "k8s-app", "kube-proxy", "Running"),
             pod("n3", "component", "speaker", "Running"),
         ];
+
         let expected = "
 NODE   PROXY                POD NETWORK   DNS       LOADBALANCER
 n1     svcnet               svcnet        svcnet    svcnet

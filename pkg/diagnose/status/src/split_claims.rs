@@ -118,14 +118,7 @@ impl SplitClaim {
     /// Returns one finding for each directory.
     pub(crate) fn findings(&self) -> impl Iterator<Item = Finding> {
         self.directories.iter().map(|(node, path)| {
-            let remedy = match &self.volume_node {
-                Some(volume_node) if volume_node == node => "is its volume, which new pods use".to_string(),
-                Some(volume_node) => format!(
-                    "is a separate copy. Delete the claim's pods on {node}, merge its files into the directory on {volume_node}, then remove it"
-                ),
-                None => "is one of several copies. Merge them on the node of the claim's PersistentVolume, then remove the others".to_string(),
-            };
-
+            let remedy = self.remedy(node);
             let text = format!("claim {} on {node}: {} {remedy}", self.claim, path.display());
             let object = ObjectRef::new("PersistentVolumeClaim", &self.claim);
             Finding {
@@ -133,6 +126,20 @@ impl SplitClaim {
                 ..Finding::new(FindingId::ClaimSplit, object, text)
             }
         })
+    }
+
+    /// Continues a sentence whose subject is the directory on `node`.
+    fn remedy(&self, node: &str) -> String {
+        match &self.volume_node {
+            Some(volume_node) if volume_node == node => "is its volume, which new pods use".to_string(),
+            Some(volume_node) => format!(
+                "is a separate copy. Delete the claim's pods on {node}, merge its files into the directory \
+                 on {volume_node}, then remove it"
+            ),
+            None => "is one of several copies. Merge them on the node of the claim's PersistentVolume, \
+                     then remove the others"
+                .to_string(),
+        }
     }
 }
 
@@ -164,9 +171,13 @@ mod tests {
 
     fn volume() -> Volume {
         let annotations = json!({
-            "pv.kubernetes.io/provisioned-by": "svcnet.io/local-path", "volume.kubernetes.io/selected-node": "n1",
+            "pv.kubernetes.io/provisioned-by": "svcnet.io/local-path",
+            "volume.kubernetes.io/selected-node": "n1",
         });
-        let spec = json!({"hostPath": {"path": format!("{CLAIMS_DIR}/{NAME}")}, "claimRef": {"namespace": "shop", "name": "data"}});
+        let spec = json!({
+            "hostPath": {"path": format!("{CLAIMS_DIR}/{NAME}")},
+            "claimRef": {"namespace": "shop", "name": "data"},
+        });
         let volume =
             json!({"metadata": {"annotations": annotations}, "spec": spec, "status": {"phase": "Bound"}});
         let volume: WholeObject = from_value(volume).unwrap();
@@ -180,7 +191,8 @@ mod tests {
 
     fn remedy(node: &str) -> String {
         format!(
-            "is a separate copy. Delete the claim's pods on {node}, merge its files into the directory on n1, then remove it"
+            "is a separate copy. Delete the claim's pods on {node}, merge its files into the directory on \
+             n1, then remove it"
         )
     }
 
@@ -189,6 +201,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let copy = dir.path().join(format!("node-files{CLAIMS_DIR}/{NAME}"));
         fs::create_dir_all(&copy).unwrap();
+
         let roles = from_value(json!({"cni": {"ready": true}})).unwrap();
         let report = NodeReport::read(&Default::default(), roles, dir.path(), None, &String::new);
         let reported = reported_directories(&Reports::from([("n2".to_string(), Ok(report))]));

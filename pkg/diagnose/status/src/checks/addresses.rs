@@ -11,6 +11,7 @@ use svcnet_controller::{MissingAddress, ObjectNote};
 use svcnet_model::ingress_names::{self, LABEL_GATEWAY};
 use svcnet_model::metallb::{NamespaceEffect, refusal};
 use svcnet_model::node_addresses;
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::read::{node, service};
 use svcnet_model::types::ObjectKey;
 use svcnet_model::wellknown::{CONDITION_POD_NETWORK, NAMESPACE_METALLB, component};
@@ -240,7 +241,8 @@ fn check_address(
             "has the address {address}, which is in no node's network: {}",
             networks.text(address)
         );
-        let remedy = "use a pool in the nodes' network; if a router forwards the address to a node, remove the pool's L2Advertisement";
+        let remedy = "use a pool in the nodes' network; if a router forwards the address to a node, remove \
+                      the pool's L2Advertisement";
         return Some(Finding::of_service(Id::AddressOutsideNodeNetworks, key, &predicate).remedy(remedy));
     }
 
@@ -286,8 +288,8 @@ fn has_bgp_route(view: &ClusterView, address: IpAddr) -> bool {
 fn announcer_not_ready(view: &ClusterView, key: &ObjectKey) -> Option<Finding> {
     let name = view.objects.balancing.announcers.get(key)?;
     let holder = view.objects.cluster.node(name)?;
-    let is_isolated =
-        node::condition(holder, CONDITION_POD_NETWORK).is_some_and(|condition| condition.status == "False");
+    let is_isolated = node::condition(holder, CONDITION_POD_NETWORK)
+        .is_some_and(|condition| ConditionStatus::False.matches(&condition.status));
     if node::is_ready(holder) && !is_isolated {
         return None;
     }

@@ -209,8 +209,9 @@ impl<'a> HeldVolume<'a> {
         match state {
             NodeState::Failed => Remedy::with_command(
                 &format!(
-                    "first make sure that {node} is powered off, because a node that still writes can corrupt the \
-                     volume; then this taint releases it, and must be removed when {node} returns"
+                    "first make sure that {node} is powered off, because a node that still writes can \
+                     corrupt the volume; then this taint releases it, and must be removed when {node} \
+                     returns"
                 ),
                 format!("kubectl taint node {node} {TAINT_OUT_OF_SERVICE}=nodeshutdown:NoExecute"),
             ),
@@ -219,16 +220,19 @@ impl<'a> HeldVolume<'a> {
                  server's log"
                     .into()
             }
-            NodeState::Deleted => "it is detached by force six minutes after its last pod there was deleted".into(),
+            NodeState::Deleted => {
+                "it is detached by force six minutes after its last pod there was deleted".into()
+            }
             NodeState::Working if is_in_use => {
                 "its access mode allows one node: stop that pod, or run both on one node; a Deployment needs \
                  the strategy Recreate"
                     .into()
             }
-            NodeState::Working => {
-                format!("it is detached once {node} has unmounted it: check the kubelet and the driver's node plugin there")
-                    .into()
-            }
+            NodeState::Working => format!(
+                "it is detached once {node} has unmounted it: check the kubelet and the driver's node plugin \
+                 there"
+            )
+            .into(),
         }
     }
 }

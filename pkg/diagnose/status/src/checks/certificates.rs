@@ -19,8 +19,8 @@ use crate::finding::{Finding, ObjectRef, Remedy};
 /// [`ANNOTATION_REQUEST`].
 const CERT_MANAGER_ANNOTATIONS: [&str; 2] = ["cert-manager.io/cluster-issuer", "cert-manager.io/issuer"];
 const CERT_MANAGER_DEFINITION: &str = "certificates.cert-manager.io";
-const INSTALL_REMEDY: &str = "install cert-manager, or replace the annotation with kubernetes.io/tls-acme: \"true\" \
-     and start the server with --acme-email";
+const INSTALL_REMEDY: &str = "install cert-manager, or replace the annotation with kubernetes.io/tls-acme: \
+                              \"true\" and start the server with --acme-email";
 
 /// An Ingress or a Gateway that refers to TLS Secrets.
 struct TlsUser<'a> {

@@ -117,7 +117,8 @@ fn explain_resize(
             let node = pod::node_name(users.get(&claim.key).first()?)?;
             (
                 format!("its file system has been waiting for the kubelet of {node} since {since}"),
-                "check the driver's node plugin, or restart the pod if the driver expands only unused volumes",
+                "check the driver's node plugin, or restart the pod if the driver expands only unused \
+                 volumes",
             )
         }
     })

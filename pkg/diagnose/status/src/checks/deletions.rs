@@ -3,6 +3,7 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_why::Cluster;
 
 use crate::abbreviated_list;
@@ -18,7 +19,8 @@ const FAILURE_TIMEOUT_SECONDS: i64 = 5;
 const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
 /// The finalizer with which the namespace controller deletes the contents.
 const CONTENTS_FINALIZER: &str = "kubernetes";
-const FINALIZER_COLUMNS: &str = "-o custom-columns=KIND:.kind,NAMESPACE:.metadata.namespace,NAME:.metadata.name,FINALIZERS:.metadata.finalizers";
+const FINALIZER_COLUMNS: &str = "-o custom-columns=KIND:.kind,NAMESPACE:.metadata.namespace,\
+     NAME:.metadata.name,FINALIZERS:.metadata.finalizers";
 
 /// Why a deletion does not finish, and how to resolve that.
 struct Blocker {
@@ -91,8 +93,8 @@ fn find_blocker(namespace: &Namespace, name: &str) -> Blocker {
         let advice =
             "repair the controllers of the remaining objects, or remove their finalizers. To list them";
         let command = format!(
-            "kubectl -n {name} get \"$(kubectl api-resources --namespaced --verbs=delete,list -o name | paste -sd,)\" \
-             {FINALIZER_COLUMNS}"
+            "kubectl -n {name} get \"$(kubectl api-resources --namespaced --verbs=delete,list -o name | \
+             paste -sd,)\" {FINALIZER_COLUMNS}"
         );
         return Blocker {
             cause: remaining.join(". "),
@@ -138,7 +140,7 @@ fn condition_message<'a>(namespace: &'a Namespace, type_: &str) -> Option<&'a st
     let conditions = namespace.status.as_ref()?.conditions.as_ref()?;
     let condition = conditions
         .iter()
-        .find(|condition| condition.type_ == type_ && condition.status == "True")?;
+        .find(|condition| condition.type_ == type_ && ConditionStatus::True.matches(&condition.status))?;
     Some(condition.message.as_deref().unwrap_or(&condition.type_))
 }
 
@@ -232,41 +234,33 @@ mod tests {
         }
     }
 
+    /// Asserts that a finding with the `expected` text appears `age` seconds after the deletion.
+    #[track_caller]
+    fn assert_reported_at(age: i64, cluster: Cluster, extensions: &Extensions, expected: &str) {
+        assert_eq!(texts(cluster.clone(), extensions, age - 1), "");
+
+        let text = texts(cluster, extensions, age);
+        assert!(text.contains(expected), "{text}");
+    }
+
     #[test]
     fn a_namespace_is_reported_with_what_it_waits_for() {
         let none = Extensions::default();
-        for (finalizers, condition, age, expected) in [
-            (
-                json!([]),
-                "NamespaceDeletionDiscoveryFailure",
-                5,
-                "the message; repair or delete the APIService",
-            ),
-            (
-                json!([]),
-                "NamespaceDeletionContentFailure",
-                5,
-                "the message; repair what rejects",
-            ),
-            (
-                json!([]),
-                "NamespaceFinalizersRemaining",
-                30,
-                "the message; repair the controllers",
-            ),
-            (
-                json!(["shop.test/keep"]),
-                "Other",
-                30,
-                "the finalizer shop.test/keep",
-            ),
-            (json!([]), "Other", 30, "no controller reports progress"),
-        ] {
-            let cluster = terminating(finalizers, condition);
-            assert_eq!(texts(cluster.clone(), &none, age - 1), "");
-            let text = texts(cluster, &none, age);
-            assert!(text.contains(expected), "{text}");
-        }
+
+        let cluster = terminating(json!([]), "NamespaceDeletionDiscoveryFailure");
+        assert_reported_at(5, cluster, &none, "the message; repair or delete the APIService");
+
+        let cluster = terminating(json!([]), "NamespaceDeletionContentFailure");
+        assert_reported_at(5, cluster, &none, "the message; repair what rejects");
+
+        let cluster = terminating(json!([]), "NamespaceFinalizersRemaining");
+        assert_reported_at(30, cluster, &none, "the message; repair the controllers");
+
+        let cluster = terminating(json!(["shop.test/keep"]), "Other");
+        assert_reported_at(30, cluster, &none, "the finalizer shop.test/keep");
+
+        let cluster = terminating(json!([]), "Other");
+        assert_reported_at(30, cluster, &none, "no controller reports progress");
     }
 
     #[test]
@@ -279,39 +273,37 @@ mod tests {
         assert!(texts(cluster, &Extensions::default(), 4000).contains("namespace shop"));
     }
 
+    fn terminating_definition(finalizer: &str, reason: &str) -> Extensions {
+        let definition = json!({
+            "metadata": {
+                "name": "carts.shop.test",
+                "deletionTimestamp": SINCE,
+                "finalizers": [finalizer],
+            },
+            "status": {
+                "conditions": [{"type": "Terminating", "reason": reason, "message": "the message"}],
+            },
+        });
+        Extensions {
+            definitions: Some(vec![from_value(definition).unwrap(), Definition::default()]),
+            ..Extensions::default()
+        }
+    }
+
     #[test]
     fn a_definition_is_reported_with_what_it_waits_for() {
-        for (finalizer, reason, age, expected) in [
-            (
-                CLEANUP_FINALIZER,
-                "InstanceDeletionInProgress",
-                30,
-                "kubectl get carts.shop.test -A",
-            ),
-            (
-                CLEANUP_FINALIZER,
-                "InstanceDeletionFailed",
-                5,
-                "objects remain: the message",
-            ),
-            (
-                "shop.test/keep",
-                "InstanceDeletionCompleted",
-                30,
-                "the finalizer shop.test/keep",
-            ),
-        ] {
-            let definition = json!({
-                "metadata": {"name": "carts.shop.test", "deletionTimestamp": SINCE, "finalizers": [finalizer]},
-                "status": {"conditions": [{"type": "Terminating", "reason": reason, "message": "the message"}]},
-            });
-            let extensions = Extensions {
-                definitions: Some(vec![from_value(definition).unwrap(), Definition::default()]),
-                ..Extensions::default()
-            };
-            assert_eq!(texts(Cluster::default(), &extensions, age - 1), "");
-            let text = texts(Cluster::default(), &extensions, age);
-            assert!(text.contains(expected), "{text}");
-        }
+        let in_progress = terminating_definition(CLEANUP_FINALIZER, "InstanceDeletionInProgress");
+        assert_reported_at(
+            30,
+            Cluster::default(),
+            &in_progress,
+            "kubectl get carts.shop.test -A",
+        );
+
+        let failed = terminating_definition(CLEANUP_FINALIZER, "InstanceDeletionFailed");
+        assert_reported_at(5, Cluster::default(), &failed, "objects remain: the message");
+
+        let completed = terminating_definition("shop.test/keep", "InstanceDeletionCompleted");
+        assert_reported_at(30, Cluster::default(), &completed, "the finalizer shop.test/keep");
     }
 }

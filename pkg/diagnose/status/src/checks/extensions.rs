@@ -1,4 +1,5 @@
-//! Webhooks and APIServices that are down, the requests that fail as a result, and policies that block svcnet.
+//! Webhooks and APIServices that are down, the requests that fail as a result, and policies that block
+//! svcnet.
 
 use std::collections::BTreeSet;
 
@@ -186,7 +187,8 @@ mod tests {
     fn findings(extensions: &Extensions) -> Vec<Finding> {
         let slice = json!({
             "metadata": {"namespace": "ops", "labels": {"kubernetes.io/service-name": "up"}},
-            "addressType": "IPv4", "endpoints": [{"addresses": ["10.244.0.2"]}],
+            "addressType": "IPv4",
+            "endpoints": [{"addresses": ["10.244.0.2"]}],
         });
         let cluster = Cluster {
             services: vec![
@@ -200,63 +202,69 @@ mod tests {
         check(extensions, &ServiceIndex::of(&cluster))
     }
 
+    /// The webhook `check.test` of the configuration `guard`.
+    fn with_webhook(service: &str, failure_policy: &str) -> Extensions {
+        let configuration = json!({
+            "metadata": {"name": "guard"},
+            "webhooks": [{
+                "name": "check.test",
+                "failurePolicy": failure_policy,
+                "rules": [{"resources": ["pods"]}],
+                "clientConfig": {"service": {"namespace": "ops", "name": service}},
+            }],
+        });
+        Extensions {
+            webhooks: Webhook::all("ValidatingWebhookConfiguration", &configuration),
+            ..Extensions::default()
+        }
+    }
+
+    /// The last call of the webhook `check.test` of a configuration has failed.
+    fn with_failed_call(configuration: &str) -> Extensions {
+        let failure = Failure {
+            caller: format!("admission webhook check.test of ValidatingWebhookConfiguration {configuration}"),
+            message: "unknown issuer".to_string(),
+        };
+        Extensions {
+            failures: vec![failure],
+            ..with_webhook("up", "Fail")
+        }
+    }
+
+    #[track_caller]
+    fn assert_reported(extensions: &Extensions, id: Id, expected_text: &str) {
+        let found = findings(extensions);
+
+        assert_eq!(found[0].id, id);
+        assert!(found[0].text.contains(expected_text), "{}", found[0].text);
+        assert_eq!(
+            found[0].command.as_deref(),
+            Some("kubectl delete validatingwebhookconfiguration guard")
+        );
+    }
+
     #[test]
     fn a_webhook_is_reported_with_its_cause_and_effect() {
-        let missing = "ops/gone does not exist. Matching writes of pods are rejected";
-        for (service, policy, caller, expected) in [
-            (
-                "up",
-                "Fail",
-                "admission webhook check.test of ValidatingWebhookConfiguration other",
-                None,
-            ),
-            ("replaced", "Fail", "", None),
-            ("gone", "Fail", "", Some((Id::WebhookDown, missing))),
-            (
-                "down",
-                "Fail",
-                "",
-                Some((Id::WebhookDown, "has no ready endpoint")),
-            ),
-            (
-                "down",
-                "Ignore",
-                "",
-                Some((Id::WebhookBypassed, "pods bypass it")),
-            ),
-            (
-                "up",
-                "Fail",
-                "admission webhook check.test of ValidatingWebhookConfiguration guard",
-                Some((Id::WebhookCallFailed, "unknown issuer")),
-            ),
-        ] {
-            let configuration = json!({"metadata": {"name": "guard"}, "webhooks": [{
-                "name": "check.test", "failurePolicy": policy, "rules": [{"resources": ["pods"]}],
-                "clientConfig": {"service": {"namespace": "ops", "name": service}},
-            }]});
-            let found = findings(&Extensions {
-                webhooks: Webhook::all("ValidatingWebhookConfiguration", &configuration),
-                failures: vec![Failure {
-                    caller: caller.to_string(),
-                    message: "unknown issuer".to_string(),
-                }],
-                ..Extensions::default()
-            });
+        assert_eq!(findings(&with_failed_call("other")), []);
+        assert_eq!(findings(&with_webhook("replaced", "Fail")), []);
 
-            assert_eq!(
-                found.first().map(|finding| finding.id),
-                expected.map(|(id, _)| id),
-                "{service}"
-            );
-            if let Some((_, fragment)) = expected {
-                assert!(found[0].text.contains(fragment), "{}", found[0].text);
-                assert_eq!(
-                    found[0].command.as_deref(),
-                    Some("kubectl delete validatingwebhookconfiguration guard")
-                );
-            }
-        }
+        let missing = "ops/gone does not exist. Matching writes of pods are rejected";
+        assert_reported(&with_webhook("gone", "Fail"), Id::WebhookDown, missing);
+        assert_reported(
+            &with_webhook("down", "Fail"),
+            Id::WebhookDown,
+            "has no ready endpoint",
+        );
+        assert_reported(
+            &with_webhook("down", "Ignore"),
+            Id::WebhookBypassed,
+            "pods bypass it",
+        );
+        assert_reported(
+            &with_failed_call("guard"),
+            Id::WebhookCallFailed,
+            "unknown issuer",
+        );
     }
 
     fn api(status: &str) -> Option<UnavailableApi> {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Node;
 use svcnet_agent_api::QueryError;
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::read::{node, pod};
 use svcnet_model::wellknown::{ANNOTATION_ROLES, CONDITION_POD_NETWORK, ROLE_SERVER};
 use svcnet_why::{Cluster, findings};
@@ -113,7 +114,7 @@ fn condition_findings(view: &ClusterView, node: &Node) -> Vec<Finding> {
 
     // An agent's report is newer and has the cause. The condition may outlast svcnet on the node.
     if let Some(network) = node::condition(node, CONDITION_POD_NETWORK)
-        && network.status == "False"
+        && ConditionStatus::False.matches(&network.status)
         && !has_report
         && runs_agent(node)
     {
@@ -125,7 +126,7 @@ fn condition_findings(view: &ClusterView, node: &Node) -> Vec<Finding> {
     }
 
     if let Some(proxy) = node::condition(node, svcnet_proxy::CONDITION)
-        && proxy.status != "True"
+        && !ConditionStatus::True.matches(&proxy.status)
     {
         let cause = format!("proxy mode: {}", proxy.message.as_deref().unwrap_or_default());
         found.push(Finding::of_node(Id::ProxyModeFallback, name, cause));
@@ -200,7 +201,7 @@ pub(super) fn serves_dns(node: &Node) -> bool {
 /// `Ready`, or `NotReady` with the reason.
 pub(crate) fn node_state(node: &Node) -> String {
     match node::ready(node) {
-        Some(condition) if condition.status == "True" => "Ready".to_string(),
+        Some(condition) if ConditionStatus::True.matches(&condition.status) => "Ready".to_string(),
         Some(condition) => format!("NotReady ({})", condition.reason.as_deref().unwrap_or("unknown")),
         None => "NotReady (no status)".to_string(),
     }

@@ -431,6 +431,13 @@ fn missing_class(view: &View, key: &ObjectKey, ingress: &Ingress, own: &BTreeSet
     Some(finding.remedy(remedy))
 }
 
+/// The responses of one route on the nodes where it fails.
+#[derive(Default)]
+struct RouteFailures<'a> {
+    nodes: Vec<&'a str>,
+    rows: Vec<RouteResponses>,
+}
+
 /// Routes for which a node's ingress has recently generated only errors, although their objects look correct.
 fn failing_routes(view: &ClusterView, backends: &[RouteBackend], known: &[Finding]) -> Vec<Finding> {
     let explained: BTreeSet<&ObjectRef> = known
@@ -440,20 +447,20 @@ fn failing_routes(view: &ClusterView, backends: &[RouteBackend], known: &[Findin
         .collect();
     let existing: BTreeSet<&ObjectRef> = backends.iter().map(|backend| &backend.route).collect();
 
-    let mut by_route: BTreeMap<_, (Vec<&str>, Vec<RouteResponses>)> = BTreeMap::new();
+    let mut by_route: BTreeMap<_, RouteFailures<'_>> = BTreeMap::new();
     for (node, evidence) in &view.evidence {
         let Some(recent) = &evidence.responses else {
             continue;
         };
         for row in recent.routes.iter().filter(|row| is_failing(row)) {
-            let (nodes, rows) = by_route.entry(&row.route).or_default();
-            nodes.push(node);
-            rows.push(row.clone());
+            let failures = by_route.entry(&row.route).or_default();
+            failures.nodes.push(node);
+            failures.rows.push(row.clone());
         }
     }
 
     let mut found = Vec::new();
-    for (id, (nodes, rows)) in by_route {
+    for (id, RouteFailures { nodes, rows }) in by_route {
         let object = ObjectRef::new(&id.kind, ObjectKey::new(&id.namespace, &id.name));
         let merged = responses::merged(rows);
         let Some(failure) = merged.first().and_then(RouteResponses::last_failure) else {

@@ -126,7 +126,10 @@ mod tests {
 
     #[test]
     fn kubelets_may_be_three_minor_versions_older() {
-        let versions = ["v1.32.9", "v1.33.0", "v1.36.3+k3s1", "v1.37.0-rc.1", "unknown"];
-        assert_eq!(versions.map(is_reported), [true, false, false, true, false]);
+        assert!(is_reported("v1.32.9"));
+        assert!(!is_reported("v1.33.0"));
+        assert!(!is_reported("v1.36.3+k3s1"));
+        assert!(is_reported("v1.37.0-rc.1"));
+        assert!(!is_reported("unknown"));
     }
 }

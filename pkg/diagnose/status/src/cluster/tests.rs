@@ -6,43 +6,42 @@ use std::thread;
 
 use axum::http::StatusCode;
 use serde_json::{Value, json};
+use svcnet_etcd::State::{self, Healthy, Leaderless, Unreachable};
 use tokio::net::TcpSocket;
 
 use super::*;
+use crate::catalogue::FindingId::*;
 use crate::etcd::tests::report_json;
 
 /// The output of the command.
 struct Output {
     text: String,
     json: Value,
-}
-
-impl Output {
-    fn ids(&self) -> Vec<&str> {
-        let findings = self.json["findings"].as_array().unwrap();
-        findings
-            .iter()
-            .map(|finding| finding["id"].as_str().unwrap())
-            .collect()
-    }
+    ids: Vec<FindingId>,
 }
 
 fn status_of(server: &str) -> Output {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("kubeconfig");
     let kubeconfig = json!({
-        "apiVersion": "v1", "kind": "Config", "current-context": "test",
+        "apiVersion": "v1",
+        "kind": "Config",
+        "current-context": "test",
         "clusters": [{"name": "test", "cluster": {"server": server, "insecure-skip-tls-verify": true}}],
         "users": [{"name": "test", "user": {"token": "test"}}],
         "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
     });
     std::fs::write(&path, kubeconfig.to_string()).unwrap();
 
-    let host = HostStatus::of_node("n1", Err("not running".to_string()));
+    let host = HostStatus::of_node("n1", Err(anyhow::anyhow!("not running")));
     let status = ClusterStatus::read(&host, |_| path.clone());
+    let json: Value = serde_json::from_str(&crate::json(&host, &status).unwrap()).unwrap();
+    assert_eq!(json["findings"], json!(status.findings()));
+
     Output {
         text: status.to_string(),
-        json: serde_json::from_str(&crate::json(&host, &status).unwrap()).unwrap(),
+        json,
+        ids: status.findings().iter().map(|finding| finding.id).collect(),
     }
 }
 
@@ -95,7 +94,7 @@ fn an_unreachable_api_is_reported_with_its_address() {
     let server = format!("https://{}", socket.local_addr().unwrap());
 
     let output = status_of(&server);
-    assert_eq!(output.ids(), ["ApiUnreachable", "AgentDown"]);
+    assert_eq!(output.ids, [ApiUnreachable, AgentDown]);
 
     let error = output.json["apiError"].as_str().unwrap();
     assert!(
@@ -117,12 +116,12 @@ fn an_unreachable_api_is_reported_with_its_address() {
 #[test]
 fn a_server_that_denies_access_is_not_unreachable() {
     for (code, id, cause) in [
-        (StatusCode::UNAUTHORIZED, "ApiAccessDenied", "refuses the token"),
-        (StatusCode::FORBIDDEN, "ApiAccessDenied", "not now"),
-        (StatusCode::SERVICE_UNAVAILABLE, "ApiUnreachable", "not now"),
+        (StatusCode::UNAUTHORIZED, ApiAccessDenied, "refuses the token"),
+        (StatusCode::FORBIDDEN, ApiAccessDenied, "not now"),
+        (StatusCode::SERVICE_UNAVAILABLE, ApiUnreachable, "not now"),
     ] {
         let output = status_of(&start_server(move |_| failure(code)));
-        assert_eq!(output.ids(), [id, "AgentDown"], "{code}");
+        assert_eq!(output.ids, [id, AgentDown], "{code}");
         assert!(
             output.json["apiError"].as_str().unwrap().contains(cause),
             "{}",
@@ -132,7 +131,7 @@ fn a_server_that_denies_access_is_not_unreachable() {
 }
 
 /// A server with managed etcd. Its lists are empty if `code` is 200, and otherwise fail.
-fn status_with_etcd(states: &[&str], code: StatusCode) -> Output {
+fn status_with_etcd(states: &[State], code: StatusCode) -> Output {
     let report = report_json(states);
     status_of(&start_server(move |path| match path {
         svcnet_etcd::REPORT_PATH => (StatusCode::OK, report.clone()),
@@ -145,10 +144,10 @@ fn status_with_etcd(states: &[&str], code: StatusCode) -> Output {
 fn a_lost_quorum_comes_first() {
     // A server may still list objects from its memory.
     for code in [StatusCode::SERVICE_UNAVAILABLE, StatusCode::OK] {
-        let output = status_with_etcd(&["leaderless", "unreachable", "unreachable"], code);
+        let output = status_with_etcd(&[Leaderless, Unreachable, Unreachable], code);
         assert_eq!(
-            output.ids()[..3],
-            ["EtcdQuorumLost", "EtcdMemberFailed", "EtcdMemberFailed"]
+            output.ids[..3],
+            [EtcdQuorumLost, EtcdMemberFailed, EtcdMemberFailed]
         );
         assert_eq!(output.json["findings"][0]["command"], "svcnet etcd reset");
 
@@ -161,8 +160,8 @@ fn a_lost_quorum_comes_first() {
 
 #[test]
 fn a_failed_member_follows_the_cluster() {
-    let output = status_with_etcd(&["healthy", "healthy", "unreachable"], StatusCode::OK);
-    assert_eq!(output.ids()[0], "EtcdMemberFailed");
+    let output = status_with_etcd(&[Healthy, Healthy, Unreachable], StatusCode::OK);
+    assert_eq!(output.ids[0], EtcdMemberFailed);
     assert!(
         output.text.contains("\nDatastore:\n  [EtcdMemberFailed] "),
         "{}",

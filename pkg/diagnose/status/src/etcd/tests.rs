@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use axum::Router;
 use axum::http::StatusCode;
 use serde_json::{Value, json};
+use svcnet_etcd::State::{self, Healthy, Leaderless, Unreachable};
 
 use super::*;
 
 /// A report on the members s1, s2 and so on.
-pub(crate) fn report_json(states: &[&str]) -> Value {
+pub(crate) fn report_json(states: &[State]) -> Value {
     let members: Vec<Value> = states
         .iter()
         .zip(1..)
@@ -33,12 +34,13 @@ fn reported(report: Value) -> EtcdStatus {
 
 #[test]
 fn each_problem_of_a_working_cluster_is_a_finding() {
-    assert_eq!(reported(report_json(&["healthy"; 3])), EtcdStatus::default());
-    assert_eq!(ids(&reported(report_json(&["healthy"; 2]))), [Id::EtcdTwoMembers]);
+    assert_eq!(reported(report_json(&[Healthy; 3])), EtcdStatus::default());
+    assert_eq!(ids(&reported(report_json(&[Healthy; 2]))), [Id::EtcdTwoMembers]);
 
-    let mut report = report_json(&["healthy", "healthy", "unreachable"]);
+    let mut report = report_json(&[Healthy, Healthy, Unreachable]);
     report["members"][0]["alarms"] = json!(["noSpace"]);
     report["members"][1]["fsyncP99Millis"] = json!(512);
+
     let status = reported(report);
     assert_eq!(
         ids(&status),
@@ -51,7 +53,7 @@ fn each_problem_of_a_working_cluster_is_a_finding() {
 
 #[test]
 fn the_inspection_replaces_a_missing_report() {
-    let report = parse(report_json(&["leaderless", "unreachable", "unreachable"]));
+    let report = parse(report_json(&[Leaderless, Unreachable, Unreachable]));
     let status = EtcdStatus::of(Response::Failed("refused".to_string()), Ok(Some(report)));
     assert_eq!(
         ids(&status),
@@ -68,7 +70,7 @@ fn the_inspection_replaces_a_missing_report() {
 
 #[test]
 fn an_excluded_host_is_reported_although_another_server_responds() {
-    let others = Response::Report(parse(report_json(&["healthy"; 2])));
+    let others = Response::Report(parse(report_json(&[Healthy; 2])));
     let own = parse(json!({"reporter": "s3", "exclusion": "its member was removed"}));
     let status = EtcdStatus::of(others, Ok(Some(own)));
 

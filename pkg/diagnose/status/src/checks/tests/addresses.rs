@@ -6,7 +6,10 @@ use super::world::{ADDRESS, World, metadata};
 use crate::catalogue::FindingId::*;
 
 fn with_pending_service(namespace: &str, name: &str) -> World {
-    let service = json!({"metadata": metadata(namespace, name), "spec": {"type": "LoadBalancer", "ports": [{"port": 80}]}});
+    let service = json!({
+        "metadata": metadata(namespace, name),
+        "spec": {"type": "LoadBalancer", "ports": [{"port": 80}]},
+    });
     let world = World::healthy()
         .with("/services/0/spec/type", json!("ClusterIP"))
         .with("/services/0/status", json!({}));

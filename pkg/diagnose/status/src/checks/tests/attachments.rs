@@ -29,7 +29,7 @@ fn detaching(since: &str) -> World {
 fn with_waiter(world: World, created: &str) -> World {
     let pod = json!({
         "metadata": {"namespace": "default", "name": "next", "creationTimestamp": created},
-        "spec": {"nodeName": "n3", "volumes": world.0["pods"][0]["spec"]["volumes"]},
+        "spec": {"nodeName": "n3", "volumes": world.json["pods"][0]["spec"]["volumes"]},
         "status": {"phase": "Pending"},
     });
     world.with("/pods/-", pod)
@@ -49,6 +49,7 @@ fn the_errors_of_an_attacher_are_reported() {
         &[AttachmentFailed],
         "disk.test cannot attach the volume of the claim default/data to n2: no free slot",
     );
+
     detaching(SECONDS_AGO)
         .with("/attachments/0/status/detachError", error.clone())
         .with("/volumes", json!([]))
@@ -56,6 +57,7 @@ fn the_errors_of_an_attacher_are_reported() {
             &[AttachmentFailed],
             "cannot detach the volume pv from n2: no free slot",
         );
+
     detaching(SECONDS_AGO)
         .with("/attachments/0/status/attachError", error)
         .assert_findings(&[], "");
@@ -79,7 +81,8 @@ fn a_pod_waits_for_the_node_that_has_its_volume() {
 
     let found = with_waiter(attached(), MINUTES_AGO).assert_findings(
         &[VolumeNotReleased],
-        "the pod next on n3 cannot start: the volume of the claim default/data is still attached to n2, for the pod web",
+        "the pod next on n3 cannot start: the volume of the claim default/data is still attached to n2, \
+         for the pod web",
     );
     assert!(found[0].remedy.contains("Recreate"), "{found:?}");
 

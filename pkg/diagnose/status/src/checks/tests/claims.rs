@@ -9,7 +9,9 @@ use crate::catalogue::FindingId::*;
 fn with_claim(changed: &str, status: Value) -> World {
     let claim = json!({
         "metadata": {
-            "namespace": "default", "name": "data", "creationTimestamp": MINUTES_AGO,
+            "namespace": "default",
+            "name": "data",
+            "creationTimestamp": MINUTES_AGO,
             "managedFields": [{"time": changed}],
         },
         "spec": {"resources": {"requests": {"storage": "2Gi"}}},

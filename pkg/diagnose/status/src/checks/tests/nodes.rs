@@ -1,10 +1,12 @@
 //! Broken paths between nodes, and agents that do not respond.
 
 use serde_json::{Value, json};
+use svcnet_agent_api::QueryError;
 use svcnet_model::wellknown::CONDITION_POD_NETWORK;
 
 use super::world::World;
 use crate::catalogue::FindingId::*;
+use crate::host_inspection::Certainty;
 
 /// No pings pass between n2 and the other nodes.
 fn with_n2_isolated() -> World {
@@ -14,8 +16,27 @@ fn with_n2_isolated() -> World {
         .with_failed_pings("n2", &["n1", "n3"])
 }
 
-fn obstacle(certainty: &str) -> Value {
-    json!([{"kind": "Rule", "certainty": certainty, "cause": "the rule diverts traffic of", "addresses": ["172.30.0.11"], "command": "ip rule del pref 7"}])
+fn no_agent(node: &str) -> QueryError {
+    QueryError::NoAgent {
+        node: node.to_string(),
+    }
+}
+
+fn rejected_query(node: &str) -> QueryError {
+    QueryError::Failed {
+        node: node.to_string(),
+        why: "the API server rejected it".to_string(),
+    }
+}
+
+fn obstacle(certainty: Certainty) -> Value {
+    json!([{
+        "kind": "Rule",
+        "certainty": certainty,
+        "cause": "the rule diverts traffic of",
+        "addresses": ["172.30.0.11"],
+        "command": "ip rule del pref 7",
+    }])
 }
 
 #[test]
@@ -28,13 +49,13 @@ fn a_broken_path_is_attributed_to_one_node() {
 
     let text = "n2: the rule diverts traffic of 172.30.0.11 (on n1); remedy: ip rule del pref 7";
     with_n2_isolated()
-        .with("/n2/host/obstacles", obstacle("Suspected"))
+        .with("/n2/host/obstacles", obstacle(Certainty::Suspected))
         .assert_findings(&[RoutingRuleConflict], text);
     World::healthy()
-        .with("/n2/host/obstacles", obstacle("Suspected"))
+        .with("/n2/host/obstacles", obstacle(Certainty::Suspected))
         .assert_findings(&[], "");
     World::healthy()
-        .with("/n2/host/obstacles", obstacle("Certain"))
+        .with("/n2/host/obstacles", obstacle(Certainty::Certain))
         .assert_findings(&[RoutingRuleConflict], text);
 }
 
@@ -42,12 +63,15 @@ fn a_broken_path_is_attributed_to_one_node() {
 fn a_wrong_neighbour_entry_on_a_server_explains_a_silent_agent() {
     let command = "ip neigh del 172.30.0.13 dev eth0";
     let obstacles = json!([{
-        "kind": "Neighbour", "certainty": "Certain", "cause": "the entry drops traffic to",
-        "addresses": ["172.30.0.13"], "command": command,
+        "kind": "Neighbour",
+        "certainty": "Certain",
+        "cause": "the entry drops traffic to",
+        "addresses": ["172.30.0.13"],
+        "command": command,
     }]);
     let world = World::healthy()
         .with("/n1/host/obstacles", obstacles)
-        .with("/n3", json!("stopped"))
+        .with_query_error("n3", no_agent("n3"))
         .with_failed_pings("n1", &["n3"]);
     world.assert_findings(&[NeighbourWrong, AgentDown], "n1: ");
 
@@ -64,13 +88,13 @@ fn a_wrong_neighbour_entry_on_a_server_explains_a_silent_agent() {
 }
 
 fn with_forbidden_agent() -> World {
-    World::healthy().with("/n3", json!("forbidden"))
+    World::healthy().with_query_error("n3", QueryError::Forbidden)
 }
 
 #[test]
 fn a_silent_agent_is_an_error_and_a_forbidden_one_is_unchecked() {
     World::healthy()
-        .with("/n3", json!("stopped"))
+        .with_query_error("n3", no_agent("n3"))
         .with_failed_pings("n1", &["n3"])
         .assert_findings(&[AgentDown], "n3");
 
@@ -89,8 +113,8 @@ fn agents_behind_a_broken_webhook_are_unknown() {
         json!({"name": "check.test", "rules": [rule], "clientConfig": {"url": "https://check.test"}});
     let world = World::healthy()
         .with("/configuration", json!({"webhooks": [webhook]}))
-        .with("/n2", json!("rejected"))
-        .with("/n3", json!("rejected"));
+        .with_query_error("n2", rejected_query("n2"))
+        .with_query_error("n3", rejected_query("n3"));
 
     let found = world.assert_findings(&[AgentUnchecked], "2 nodes not inspected: the state is unknown");
     assert!(

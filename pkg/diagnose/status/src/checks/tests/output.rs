@@ -22,7 +22,8 @@ fn text_and_json_list_the_findings_by_section() {
         .with("/nodes/2/status/conditions", lost);
     let findings = ClusterFindings::of(&world.view());
 
-    let reason = "has no endpoints: no pod in its namespace has the labels app=idle; run a pod with these labels, or correct spec.selector";
+    let reason = "has no endpoints: no pod in its namespace has the labels app=idle; run a pod with these \
+                  labels, or correct spec.selector";
     let text = format!(
         "
 NODE   STATE             ADDRESS       PODS

@@ -32,14 +32,14 @@ fn a_policy_that_closes_a_route_is_an_error_and_fails_the_audit() {
 
     let audit = RouteAudit::from(closed.view());
     let cluster = audit.cluster();
-    let [before, after] =
-        [&[][..], &cluster.policies].map(|policies| View::of(&cluster.namespaces, &cluster.pods, policies));
+    let before = View::of(&cluster.namespaces, &cluster.pods, &[]);
+    let after = View::of(&cluster.namespaces, &cluster.pods, &cluster.policies);
     assert_eq!(
         audit.denied(&before, &after)[1],
         "shop.test/ (Ingress default/shop) -> default/web:80, 1 of 1 endpoints: ingress of default/shut"
     );
 
-    assert_eq!(audit.denied(&after, &after), [""; 0]);
+    assert_eq!(audit.denied(&after, &after), Vec::<String>::new());
 
     with_service_port_denied().assert_findings(&[ExposedServiceDenied], "default/shut");
     with_service_port_denied()

@@ -88,7 +88,12 @@ fn dead_gateway_routes_are_errors() {
     with_gateway_status(json!({"conditions": false_condition("Programmed", "no address")}))
         .assert_findings(&[GatewayNotProgrammed], "no address");
 
-    let invalid = json!({"type": "ResolvedRefs", "status": "False", "reason": "InvalidCertificateRef", "message": "no Secret a"});
+    let invalid = json!({
+        "type": "ResolvedRefs",
+        "status": "False",
+        "reason": "InvalidCertificateRef",
+        "message": "no Secret a",
+    });
     with_gateway_status(json!({"listeners": [{"name": "https", "conditions": [invalid]}]})).assert_findings(
         &[CertificateUnusable],
         "Gateway default/edge: listener https: no Secret a",
@@ -96,7 +101,14 @@ fn dead_gateway_routes_are_errors() {
 }
 
 fn with_responses(outcomes: Value) -> World {
-    let row = json!({"kind": "Ingress", "namespace": "default", "name": "shop", "host": "shop.test", "path": "/", "outcomes": outcomes});
+    let row = json!({
+        "kind": "Ingress",
+        "namespace": "default",
+        "name": "shop",
+        "host": "shop.test",
+        "path": "/",
+        "outcomes": outcomes,
+    });
     World::healthy().with("/n1/responses", json!({"routes": [row]}))
 }
 

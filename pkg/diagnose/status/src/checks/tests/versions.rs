@@ -7,18 +7,18 @@ use crate::catalogue::FindingId::*;
 
 /// n1 is the server, and all nodes run the same build.
 pub(super) fn with_builds() -> World {
-    let world = World::healthy().with(
+    let mut world = World::healthy().with(
         "/nodes/0/metadata/annotations",
         json!({"svcnet.io/roles": "server,announcer"}),
     );
-    NODES.into_iter().fold(world, |world, node| {
-        world
-            .with(
-                &format!("/{node}/roles/build"),
-                build("bbbbbbbbbb", "2026-02-01T00:00:00Z"),
-            )
-            .with(&format!("/{node}/roles/cni"), json!({"ready": true}))
-    })
+
+    for node in NODES {
+        let build = build("bbbbbbbbbb", "2026-02-01T00:00:00Z");
+        world = world
+            .with(&format!("/{node}/roles/build"), build)
+            .with(&format!("/{node}/roles/cni"), json!({"ready": true}));
+    }
+    world
 }
 
 fn build(commit: &str, date: &str) -> Value {
@@ -34,13 +34,17 @@ fn version_skew_is_reported_with_the_host_to_upgrade() {
     with_builds().assert_findings(&[], "");
     with_agent(build("aaaaaaaaaa", "2026-01-01T00:00:00Z")).assert_findings(
         &[VersionSkew],
-        "n2: runs svcnet 0.2.0 (commit aaaaaaaa), but the server n1 runs svcnet 0.2.0 (commit bbbbbbbb); run `svcnet upgrade` on n2",
+        "n2: runs svcnet 0.2.0 (commit aaaaaaaa), but the server n1 runs svcnet 0.2.0 (commit bbbbbbbb); \
+         run `svcnet upgrade` on n2",
     );
     with_agent(build("cccccccccc", "2026-03-01T00:00:00Z"))
         .assert_findings(&[VersionSkew], "`install.sh server` on n1");
 
     let mut released = with_builds();
-    released.0["n2"]["roles"].as_object_mut().unwrap().remove("build");
+    released.json["n2"]["roles"]
+        .as_object_mut()
+        .unwrap()
+        .remove("build");
     released.assert_findings(&[VersionSkew], "`install.sh agent` on n2");
 
     let mut info = json!(k8s_openapi::api::core::v1::NodeSystemInfo::default());

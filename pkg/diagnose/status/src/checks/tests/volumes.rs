@@ -1,43 +1,53 @@
 //! Volumes and their directories.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::versions::with_builds;
-use super::world::{metadata, parse};
+use super::world::metadata;
+use crate::Finding;
+use crate::catalogue::FindingId::*;
 use crate::cluster_findings::ClusterFindings;
+use crate::cluster_view::ClusterView;
+
+/// The claim `shop/data` has a volume in `/v/pvc-1_shop_data` on n2, and n2 reports this directory.
+fn with_directory(directory: &str) -> ClusterView {
+    let volume = json!({
+        "metadata": {
+            "annotations": {
+                "pv.kubernetes.io/provisioned-by": "svcnet.io/local-path",
+                "volume.kubernetes.io/selected-node": "n2",
+            },
+        },
+        "spec": {"hostPath": {"path": "/v/pvc-1_shop_data"}, "claimRef": metadata("shop", "data")},
+        "status": {"phase": "Bound"},
+    });
+
+    let mut view = with_builds()
+        .with("/volumes/-", volume)
+        .with("/n2/roles/cni/facts", json!({"claimDirectories": [directory]}))
+        .view();
+    view.inventory.has_volumes = true;
+    view
+}
+
+fn findings(view: &ClusterView) -> Vec<Finding> {
+    ClusterFindings::of(view).findings
+}
 
 #[test]
 fn volumes_are_compared_with_their_directories() {
-    let volume: svcnet_runtime::WholeObject = parse(&json!({
-        "metadata": {"annotations": {
-            "pv.kubernetes.io/provisioned-by": "svcnet.io/local-path", "volume.kubernetes.io/selected-node": "n2",
-        }},
-        "spec": {"hostPath": {"path": "/v/pvc-1_shop_data"}, "claimRef": metadata("shop", "data")},
-        "status": {"phase": "Bound"},
-    }));
-    let findings_for = |directories: Value, has_volumes| {
-        let facts = json!({"claimDirectories": directories});
-        let mut view = with_builds().with("/n2/roles/cni/facts", facts).view();
-        view.inventory.volumes = vec![svcnet_model::read::volume::Volume::of(
-            &volume.metadata,
-            &volume.fields,
-        )];
-        view.inventory.has_volumes = has_volumes;
-        let findings = ClusterFindings::of(&view).findings;
-        Vec::from_iter(
-            findings
-                .iter()
-                .map(|finding| format!("{} {}", finding.id, finding.object.name)),
-        )
-    };
+    assert_eq!(findings(&with_directory("/v/pvc-1_shop_data")), []);
 
-    assert_eq!(findings_for(json!(["/v/pvc-1_shop_data"]), true), [""; 0]);
-    assert_eq!(findings_for(json!(["/v/pvc-2_shop_new"]), false), [""; 0]);
-    assert_eq!(
-        findings_for(json!(["/v/pvc-2_shop_new"]), true),
-        [
-            "ClaimDirectoryOrphaned shop/new",
-            "ClaimDirectoryMissing shop/data"
-        ]
-    );
+    let mut view = with_directory("/v/pvc-2_shop_new");
+    let found = findings(&view);
+    let [orphaned, missing] = &found[..] else {
+        panic!("{found:#?}");
+    };
+    assert_eq!(orphaned.id, ClaimDirectoryOrphaned);
+    assert_eq!(orphaned.object.name, "shop/new");
+    assert_eq!(missing.id, ClaimDirectoryMissing);
+    assert_eq!(missing.object.name, "shop/data");
+
+    view.inventory.has_volumes = false;
+    assert_eq!(findings(&view), []);
 }

@@ -1,5 +1,6 @@
 //! A working cluster, as the API and the agents report it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
@@ -27,10 +28,14 @@ const NOW: &str = "2026-01-01T12:00:00Z";
 pub(super) const SECONDS_AGO: &str = "2026-01-01T11:59:50Z";
 pub(super) const MINUTES_AGO: &str = "2026-01-01T11:55:00Z";
 
-/// The objects of the API by plural, and under each node's name the responses of its agent.
-pub(super) struct World(pub(super) Value);
+pub(super) struct World {
+    /// The objects of the API by plural, and under each node's name the responses of its agent.
+    pub(super) json: Value,
+    /// The nodes whose agents cannot be queried.
+    query_errors: BTreeMap<&'static str, QueryError>,
+}
 
-pub(super) fn parse<T: DeserializeOwned>(value: &Value) -> T {
+fn parse<T: DeserializeOwned>(value: &Value) -> T {
     serde_json::from_value(value.clone()).unwrap()
 }
 
@@ -43,7 +48,10 @@ impl World {
     pub(super) fn healthy() -> Self {
         let nodes = [1, 2, 3].map(|number| {
             json!({
-                "metadata": {"name": format!("n{number}"), "annotations": {"svcnet.io/roles": "overlay,announcer"}},
+                "metadata": {
+                    "name": format!("n{number}"),
+                    "annotations": {"svcnet.io/roles": "overlay,announcer"},
+                },
                 "spec": {"podCIDR": format!("10.244.{number}.0/24")},
                 "status": {
                     "addresses": [{"type": "InternalIP", "address": format!("172.30.0.1{number}")}],
@@ -58,31 +66,53 @@ impl World {
             "nodes": nodes,
             "services": [{
                 "metadata": metadata("default", "web"),
-                "spec": {"type": "LoadBalancer", "clusterIP": "10.96.0.5", "selector": {"app": "web"}, "ports": [{"port": 80}]},
+                "spec": {
+                    "type": "LoadBalancer",
+                    "clusterIP": "10.96.0.5",
+                    "selector": {"app": "web"},
+                    "ports": [{"port": 80}],
+                },
                 "status": {"loadBalancer": {"ingress": [{"ip": ADDRESS}]}},
             }],
             "slices": [{
                 "metadata": {"namespace": "default", "name": "web-1", "labels": {LABEL_SERVICE_NAME: "web"}},
                 "addressType": "IPv4",
                 "ports": [{"name": "", "port": 80, "protocol": "TCP"}],
-                "endpoints": [{"addresses": ["10.244.2.2"], "nodeName": "n2", "targetRef": {"kind": "Pod", "name": "web"}}],
+                "endpoints": [{
+                    "addresses": ["10.244.2.2"],
+                    "nodeName": "n2",
+                    "targetRef": {"kind": "Pod", "name": "web"},
+                }],
             }],
             "pods": [
-                {"metadata": metadata("default", "web"), "spec": {"nodeName": "n2"}, "status": {"phase": "Running", "podIP": "10.244.2.2", "podIPs": [{"ip": "10.244.2.2"}]}},
+                {
+                    "metadata": metadata("default", "web"),
+                    "spec": {"nodeName": "n2"},
+                    "status": {"phase": "Running", "podIP": "10.244.2.2", "podIPs": [{"ip": "10.244.2.2"}]},
+                },
                 {
                     "metadata": metadata("ingress-nginx", "ingress-nginx-controller-n1"),
                     "spec": {"nodeName": "n1", "hostNetwork": true},
                     "status": {"phase": "Running", "podIP": "172.30.0.11", "podIPs": [{"ip": "172.30.0.11"}]},
                 },
             ],
-            "namespaces": [{"metadata": {"name": "default"}}, {"metadata": {"name": "ingress-nginx", "labels": {"edge": "yes"}}}],
+            "namespaces": [
+                {"metadata": {"name": "default"}},
+                {"metadata": {"name": "ingress-nginx", "labels": {"edge": "yes"}}},
+            ],
             "policies": [],
-            "pools": [{"metadata": metadata("metallb-system", "lan"), "spec": {"addresses": ["172.30.0.240/30"]}}],
+            "pools": [{
+                "metadata": metadata("metallb-system", "lan"),
+                "spec": {"addresses": ["172.30.0.240/30"]},
+            }],
             "advertisements": [{"metadata": metadata("metallb-system", "lan"), "spec": {}}],
             "classes": [{"metadata": {"name": "nginx"}, "spec": {"controller": "k8s.io/ingress-nginx"}}],
             "ingresses": [{
                 "metadata": metadata("default", "shop"),
-                "spec": {"ingressClassName": "nginx", "rules": [{"host": "shop.test", "http": {"paths": paths}}]},
+                "spec": {
+                    "ingressClassName": "nginx",
+                    "rules": [{"host": "shop.test", "http": {"paths": paths}}],
+                },
             }],
             "gateways": [],
             "routes": [],
@@ -94,10 +124,19 @@ impl World {
             world[node] = json!({
                 "roles": {"announcer": {"ready": true}, "probe": {"ready": true}},
                 "host": {"networks": ["172.30.0.0/24"], "pods": {"default/web": {"tcp": [80]}}},
-                "announcer": {"addresses": {ADDRESS: {"notAnnounced": {"name": "lost_election", "text": "n1 is elected"}}}},
+                "announcer": {
+                    "addresses": {
+                        ADDRESS: {"notAnnounced": {"name": "lost_election", "text": "n1 is elected"}},
+                    },
+                },
             });
         }
-        Self(world).with(
+
+        let world = Self {
+            json: world,
+            query_errors: BTreeMap::new(),
+        };
+        world.with(
             &format!("/n1/announcer/addresses/{ADDRESS}"),
             json!({"links": ["eth0"]}),
         )
@@ -106,18 +145,34 @@ impl World {
     /// Sets a field, or appends to a list with the key `-`.
     pub(super) fn with(mut self, pointer: &str, value: Value) -> Self {
         let (parent, key) = pointer.rsplit_once('/').unwrap();
-        match self.0.pointer_mut(parent).unwrap() {
+        match self.json.pointer_mut(parent).unwrap() {
             Value::Array(items) => items.push(value),
             object => object[key] = value,
         }
         self
     }
 
+    pub(super) fn with_query_error(mut self, node: &'static str, error: QueryError) -> Self {
+        self.json[node] = Value::Null;
+        self.query_errors.insert(node, error);
+        self
+    }
+
     pub(super) fn with_route(self, backend: Value, conditions: Value) -> Self {
         let route = json!({
             "metadata": metadata("default", "api"),
-            "spec": {"parentRefs": [{"name": "edge"}], "hostnames": ["api.test"], "rules": [{"backendRefs": [backend]}]},
-            "status": {"parents": [{"controllerName": svcnet_model::gateway::CONTROLLER, "parentRef": {"name": "edge"}, "conditions": conditions}]},
+            "spec": {
+                "parentRefs": [{"name": "edge"}],
+                "hostnames": ["api.test"],
+                "rules": [{"backendRefs": [backend]}],
+            },
+            "status": {
+                "parents": [{
+                    "controllerName": svcnet_model::gateway::CONTROLLER,
+                    "parentRef": {"name": "edge"},
+                    "conditions": conditions,
+                }],
+            },
         });
         self.with("/routes/-", route)
             .with("/gateways/-", json!({"metadata": metadata("default", "edge")}))
@@ -134,7 +189,8 @@ impl World {
     /// The claim `default/data` has a CSI volume, which the pod `web` on n2 mounts.
     pub(super) fn with_csi_volume(self) -> Self {
         let spec = json!({
-            "accessModes": ["ReadWriteOnce"], "claimRef": metadata("default", "data"),
+            "accessModes": ["ReadWriteOnce"],
+            "claimRef": metadata("default", "data"),
             "csi": {"driver": "disk.test", "volumeHandle": "1"},
         });
         let volume = json!({"metadata": {"name": "pv"}, "spec": spec, "status": {"phase": "Bound"}});
@@ -169,7 +225,7 @@ impl World {
             parse::<Vec<T>>(value).into_iter().map(Arc::new).collect()
         }
 
-        let world = &self.0;
+        let world = &self.json;
         let lists = Lists {
             services: shared(&world["services"]),
             slices: shared(&world["slices"]),
@@ -200,16 +256,11 @@ impl World {
         };
 
         let mut reports = Reports::new();
-        let mut evidence = std::collections::BTreeMap::new();
+        let mut evidence = BTreeMap::new();
         for node in NODES.map(str::to_string) {
             let agent = &world[&node];
-            let report = match agent.as_str() {
-                Some("forbidden") => Err(QueryError::Forbidden),
-                Some("rejected") => Err(QueryError::Failed {
-                    node: node.clone(),
-                    why: "the API server rejected it".to_string(),
-                }),
-                Some(_) => Err(QueryError::NoAgent { node: node.clone() }),
+            let report = match self.query_errors.get(node.as_str()) {
+                Some(error) => Err(error.clone()),
                 None => Ok(parse(&json!({"roles": agent["roles"], "missingResources": []}))),
             };
 
@@ -229,6 +280,7 @@ impl World {
         view.inventory.extensions.definitions = parse(&world["definitions"]);
         view.inventory.extensions.webhooks =
             Webhook::all("ValidatingWebhookConfiguration", &world["configuration"]);
+
         view.inventory.read_at = NOW.parse().unwrap();
         for object in parse::<Vec<WholeObject>>(&world["volumes"]) {
             view.inventory
@@ -252,17 +304,12 @@ impl World {
     #[track_caller]
     pub(super) fn assert_findings(&self, ids: &[FindingId], expected_text: &str) -> Vec<Finding> {
         let found = ClusterFindings::of(&self.view()).findings;
-        assert_eq!(
-            found.iter().map(|finding| finding.id).collect::<Vec<_>>(),
-            ids,
-            "{found:#?}"
-        );
-        assert!(
-            found
-                .first()
-                .is_none_or(|first| first.text.contains(expected_text)),
-            "{found:#?}"
-        );
+
+        let found_ids: Vec<FindingId> = found.iter().map(|finding| finding.id).collect();
+        assert_eq!(found_ids, ids, "{found:#?}");
+        if let Some(first) = found.first() {
+            assert!(first.text.contains(expected_text), "{found:#?}");
+        }
         found
     }
 }
