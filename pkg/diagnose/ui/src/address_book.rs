@@ -61,6 +61,19 @@ enum Frontend {
     NodePort(u16, Protocol),
 }
 
+impl PeerKind {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Workload => "Workload",
+            Self::Service => "Service",
+            Self::Nodes => "Nodes",
+            Self::Ingress => "Ingress",
+            Self::Unknown => "Unknown",
+            Self::External => "External",
+        }
+    }
+}
+
 impl Peer {
     pub(crate) fn new(kind: PeerKind, namespace: &str, name: impl ToString) -> Self {
         Self {
@@ -182,7 +195,8 @@ impl AddressBook {
         }
     }
 
-    /// Returns the owner of an address, or `None` if it is external. `local_node` is the node that observed it.
+    /// Returns the owner of an address, or `None` if it is external. `local_node` is the node that observed
+    /// it.
     pub(crate) fn owner(&self, address: IpAddr, local_node: &str) -> Option<Owner> {
         if let Some(owner) = self.owners.get(&address) {
             return Some(owner.clone());

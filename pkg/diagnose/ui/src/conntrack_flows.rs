@@ -291,16 +291,16 @@ mod tests {
         add(&mut aggregator, "[fd00::2]:1", "[fd00::3]:80", "[fd00::3]:80");
 
         let flows = aggregator.finish().flows;
-        let flows = flows
-            .iter()
-            .map(|(flow, counts)| (flow.client, flow.frontend, counts.open));
-        assert_eq!(
-            flows.collect::<Vec<_>>(),
-            [
-                (None, "192.0.2.1:30080".parse().ok(), 2),
-                ("fd00::2".parse().ok(), None, 1)
-            ]
-        );
+        let [(external, external_counts), (internal, internal_counts)] = flows[..] else {
+            panic!("{flows:?}");
+        };
+        assert_eq!(external.client, None);
+        assert_eq!(external.frontend, "192.0.2.1:30080".parse().ok());
+        assert_eq!(external_counts.open, 2);
+
+        assert_eq!(internal.client, "fd00::2".parse().ok());
+        assert_eq!(internal.frontend, None);
+        assert_eq!(internal_counts.open, 1);
     }
 
     #[test]
@@ -310,10 +310,8 @@ mod tests {
             let server = format!("198.51.100.1:{port}");
             add(&mut aggregator, "10.244.1.2:1", &server, &server);
         }
-        assert_eq!(
-            (aggregator.flows.len(), aggregator.is_truncated),
-            (EXTERNAL_FLOWS_MAX + 1, false)
-        );
+        assert_eq!(aggregator.flows.len(), EXTERNAL_FLOWS_MAX + 1);
+        assert!(!aggregator.is_truncated);
 
         for port in 1..=30_000 {
             let server = format!("10.244.1.3:{port}");
@@ -322,10 +320,11 @@ mod tests {
         assert_eq!(aggregator.flows.len(), TRACKED_FLOWS_MAX);
 
         let table = aggregator.finish();
-        assert_eq!(
-            (table.flows.len(), table.is_truncated),
-            (RETURNED_FLOWS_MAX, true)
-        );
-        assert_eq!((table.flows[0].0.server, table.flows[0].1.open), (None, 800));
+        assert_eq!(table.flows.len(), RETURNED_FLOWS_MAX);
+        assert!(table.is_truncated);
+
+        let (busiest, counts) = table.flows[0];
+        assert_eq!(busiest.server, None);
+        assert_eq!(counts.open, 800);
     }
 }

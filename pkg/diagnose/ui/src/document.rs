@@ -16,7 +16,12 @@ struct File {
 }
 
 macro_rules! files {
-    ($($name:literal),*) => { &[$(File { name: $name, content: include_str!(concat!("../page/", $name)) }),*] };
+    ($($name:literal),*) => {
+        &[$(File {
+            name: $name,
+            content: include_str!(concat!("../page/", $name)),
+        }),*]
+    };
 }
 
 const HTML: &[File] = files!("index.html");
@@ -52,8 +57,9 @@ impl Document {
         Self {
             // Trusted Types without a policy: the browser refuses to turn any string into markup.
             content_security_policy: format!(
-                "default-src 'self'; script-src 'sha256-{}'; style-src 'sha256-{}'; img-src data:; base-uri 'none'; \
-                 form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'",
+                "default-src 'self'; script-src 'sha256-{}'; style-src 'sha256-{}'; img-src data:; \
+                 base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for \
+                 'script'; trusted-types 'none'",
                 hash(&script),
                 hash(&style)
             ),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1 as networking;
 use kube::api::DynamicObject;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 use svcnet_ingress::gateway_view::rule::{Match, Rule};
 use svcnet_ingress::gateway_view::{self, Listener, Object, Parent, RouteKind, listener_set};
 use svcnet_ingress::settings::Canary;
@@ -27,8 +27,7 @@ use crate::services::port_text;
 pub(crate) struct EntryPoint {
     /// A stable identifier that is unique within the Service.
     pub(crate) id: String,
-    /// A protocol, `LB`, `IP` or `NODE`.
-    pub(crate) kind: &'static str,
+    pub(crate) kind: EntryKind,
     pub(crate) label: String,
     /// Which clients use the entry point, or which node announces it.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -47,6 +46,20 @@ pub(crate) struct EntryPoint {
     pub(crate) counter: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) problem: Option<String>,
+}
+
+/// The protocol of a route, or the kind of an address.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum EntryKind {
+    #[default]
+    Http,
+    Https,
+    Tls,
+    Tcp,
+    Udp,
+    LoadBalancer,
+    ExternalIp,
+    NodePort,
 }
 
 /// The objects that route requests.
@@ -75,8 +88,7 @@ struct Attachment<'a> {
 
 /// An address of a Service that is reachable from outside the cluster.
 struct ExternalAddress<'a> {
-    /// The value of [`EntryPoint::kind`].
-    kind: &'static str,
+    kind: EntryKind,
     ip: IpAddr,
     /// The node that receives its traffic, if known.
     node: Option<&'a String>,
@@ -123,6 +135,28 @@ pub(crate) fn entry_points(cluster: &Cluster, routing: &Routing) -> BTreeMap<Str
     }
 
     builder.entry_points
+}
+
+impl EntryKind {
+    /// The tag that the dashboard shows.
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Http => "HTTP",
+            Self::Https => "HTTPS",
+            Self::Tls => "TLS",
+            Self::Tcp => "TCP",
+            Self::Udp => "UDP",
+            Self::LoadBalancer => "LB",
+            Self::ExternalIp => "IP",
+            Self::NodePort => "NODE",
+        }
+    }
+}
+
+impl Serialize for EntryKind {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.as_str())
+    }
 }
 
 impl Parents {
@@ -176,7 +210,9 @@ impl Builder<'_> {
     fn add(&mut self, service: &ObjectKey, mut entry_point: EntryPoint) {
         entry_point.id = format!(
             "{} {} {}",
-            entry_point.kind, entry_point.label, entry_point.origin
+            entry_point.kind.as_str(),
+            entry_point.label,
+            entry_point.origin
         );
 
         let entries = self.entry_points.entry(service.to_string()).or_default();
@@ -334,13 +370,13 @@ impl Builder<'_> {
         let announced = published_addresses(service).map(|ip| {
             let owner = cluster.node_at(ip).and_then(|node| node.metadata.name.as_ref());
             ExternalAddress {
-                kind: "LB",
+                kind: EntryKind::LoadBalancer,
                 ip,
                 node: announcer.or(owner),
             }
         });
         let external = service::external_ips(service).map(|ip| ExternalAddress {
-            kind: "IP",
+            kind: EntryKind::ExternalIp,
             ip,
             node: None,
         });
@@ -350,7 +386,7 @@ impl Builder<'_> {
             for ExternalAddress { kind, ip, node } in &addresses {
                 let label = address_label(Some(*ip), port.number, port.protocol);
                 let entry_point = EntryPoint {
-                    kind,
+                    kind: *kind,
                     note: node.map(|node| format!("via {node}")).unwrap_or_default(),
                     target: Some(label.clone()),
                     counter: label.clone(),
@@ -368,7 +404,7 @@ impl Builder<'_> {
 
             let label = address_label(None, number, port.protocol);
             let entry_point = EntryPoint {
-                kind: "NODE",
+                kind: EntryKind::NodePort,
                 target: ready_node.map(|node| format!("{node}:{}", port_text(number, port.protocol))),
                 counter: label.clone(),
                 label,
@@ -402,10 +438,10 @@ impl Scheme {
         }
     }
 
-    fn protocol(self) -> &'static str {
+    fn kind(self) -> EntryKind {
         match self {
-            Self::Http => "HTTP",
-            Self::Https => "HTTPS",
+            Self::Http => EntryKind::Http,
+            Self::Https => EntryKind::Https,
         }
     }
 
@@ -434,7 +470,7 @@ fn http_entry_point(scheme: Scheme, host: &str, port: Option<i64>, path: &str) -
         .collect();
 
     EntryPoint {
-        kind: scheme.protocol(),
+        kind: scheme.kind(),
         label: counter_key(&format!("{display_host}{port}"), path),
         target: Some(format!("{}://{example}{port}{literal}", scheme.name())),
         counter: counter_key(host, path),
@@ -442,7 +478,7 @@ fn http_entry_point(scheme: Scheme, host: &str, port: Option<i64>, path: &str) -
     }
 }
 
-fn stream_entry_point(kind: &'static str, host: &str, port: Option<i64>) -> EntryPoint {
+fn stream_entry_point(kind: EntryKind, host: &str, port: Option<i64>) -> EntryPoint {
     let host = if host.is_empty() { "*" } else { host };
     EntryPoint {
         kind,
@@ -459,9 +495,9 @@ fn route_entry_point(
 ) -> EntryPoint {
     let port = listener.map(|listener| listener.port);
     match kind {
-        RouteKind::Tls => stream_entry_point("TLS", host, port),
-        RouteKind::Tcp => stream_entry_point("TCP", host, port),
-        RouteKind::Udp => stream_entry_point("UDP", host, port),
+        RouteKind::Tls => stream_entry_point(EntryKind::Tls, host, port),
+        RouteKind::Tcp => stream_entry_point(EntryKind::Tcp, host, port),
+        RouteKind::Udp => stream_entry_point(EntryKind::Udp, host, port),
         RouteKind::Http | RouteKind::Grpc => {
             let scheme = match listener {
                 Some(listener) if listener.protocol == gateway_view::Protocol::Https => Scheme::Https,

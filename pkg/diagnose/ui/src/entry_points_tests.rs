@@ -19,19 +19,26 @@ fn cluster() -> Cluster {
     }
 }
 
-fn format_entry_point(entry_point: &EntryPoint) -> String {
-    let EntryPoint {
-        kind, label, note, ..
-    } = entry_point;
-    let target = entry_point.target.as_deref().unwrap_or_default();
-    let problem = entry_point.problem.as_deref().unwrap_or_default();
-    format!("{kind} {label}|{note}|{target}|{problem}")
+/// What the dashboard shows of an entry point.
+#[derive(Debug, Default, PartialEq)]
+struct Shown<'a> {
+    kind: EntryKind,
+    label: &'a str,
+    note: &'a str,
+    target: Option<&'a str>,
+    problem: Option<&'a str>,
 }
 
-fn lines(routing: &Routing, service: &str) -> Vec<String> {
-    entry_points(&cluster(), routing)[service]
+fn shown(entry_points: &[EntryPoint]) -> Vec<Shown<'_>> {
+    entry_points
         .iter()
-        .map(format_entry_point)
+        .map(|entry_point| Shown {
+            kind: entry_point.kind,
+            label: &entry_point.label,
+            note: &entry_point.note,
+            target: entry_point.target.as_deref(),
+            problem: entry_point.problem.as_deref(),
+        })
         .collect()
 }
 
@@ -64,7 +71,10 @@ fn paths_and_addresses_lead_to_their_services() {
         ingress_path("/old", "web", 81),
         ingress_path("/cart", "cart", 80),
     ];
-    let spec = json!({"tls": [{"hosts": ["*.shop.test"]}], "rules": [{"host": "*.shop.test", "http": {"paths": paths}}]});
+    let spec = json!({
+        "tls": [{"hosts": ["*.shop.test"]}],
+        "rules": [{"host": "*.shop.test", "http": {"paths": paths}}],
+    });
     let routing = Routing {
         ingresses: vec![Arc::new(
             from_value(json!({"metadata": metadata("in"), "spec": spec})).unwrap(),
@@ -72,18 +82,46 @@ fn paths_and_addresses_lead_to_their_services() {
         ..Routing::default()
     };
 
+    let by_service = entry_points(&cluster(), &routing);
     assert_eq!(
-        lines(&routing, "shop/web"),
+        shown(&by_service["shop/web"]),
         [
-            "HTTPS *.shop.test/api(/|$)(.*)||https://any.shop.test/api|",
-            "HTTPS *.shop.test/old||https://any.shop.test/old|the Service shop/web has no port 81",
-            "LB [fd00::9]:80|via n2|[fd00::9]:80|",
-            "NODE any node :30080|||",
+            Shown {
+                kind: EntryKind::Https,
+                label: "*.shop.test/api(/|$)(.*)",
+                target: Some("https://any.shop.test/api"),
+                ..Shown::default()
+            },
+            Shown {
+                kind: EntryKind::Https,
+                label: "*.shop.test/old",
+                target: Some("https://any.shop.test/old"),
+                problem: Some("the Service shop/web has no port 81"),
+                ..Shown::default()
+            },
+            Shown {
+                kind: EntryKind::LoadBalancer,
+                label: "[fd00::9]:80",
+                note: "via n2",
+                target: Some("[fd00::9]:80"),
+                ..Shown::default()
+            },
+            Shown {
+                kind: EntryKind::NodePort,
+                label: "any node :30080",
+                ..Shown::default()
+            },
         ]
     );
     assert_eq!(
-        lines(&routing, "shop/cart"),
-        ["HTTPS *.shop.test/cart||https://any.shop.test/cart|the Service shop/cart does not exist"]
+        shown(&by_service["shop/cart"]),
+        [Shown {
+            kind: EntryKind::Https,
+            label: "*.shop.test/cart",
+            target: Some("https://any.shop.test/cart"),
+            problem: Some("the Service shop/cart does not exist"),
+            ..Shown::default()
+        }]
     );
 }
 
@@ -99,8 +137,14 @@ fn a_route_has_the_port_of_its_listener_and_hides_values_of_headers() {
             "parentRefs": [{"name": "edge"}],
             "hostnames": ["shop.test", "other.example"],
             "rules": [{
-                "matches": [{"path": {"type": "PathPrefix", "value": "/v2"}, "headers": [{"name": "x-key", "value": "hunter2"}]}],
-                "backendRefs": [{"name": "web", "port": 80, "weight": 3}, {"name": "next", "port": 80, "weight": 1}],
+                "matches": [{
+                    "path": {"type": "PathPrefix", "value": "/v2"},
+                    "headers": [{"name": "x-key", "value": "hunter2"}],
+                }],
+                "backendRefs": [
+                    {"name": "web", "port": 80, "weight": 3},
+                    {"name": "next", "port": 80, "weight": 1},
+                ],
             }],
         },
     });
@@ -110,11 +154,16 @@ fn a_route_has_the_port_of_its_listener_and_hides_values_of_headers() {
         ..Routing::default()
     };
 
+    let by_service = entry_points(&cluster(), &routing);
     assert_eq!(
-        lines(&routing, "shop/next"),
-        [
-            "HTTP shop.test:8080/v2|25% header x-key|http://shop.test:8080/v2|the Service shop/next does not exist"
-        ]
+        shown(&by_service["shop/next"]),
+        [Shown {
+            kind: EntryKind::Http,
+            label: "shop.test:8080/v2",
+            note: "25% header x-key",
+            target: Some("http://shop.test:8080/v2"),
+            problem: Some("the Service shop/next does not exist"),
+        }]
     );
 }
 
@@ -126,7 +175,10 @@ fn a_route_of_a_listener_set_has_the_address_of_its_gateway() {
         "status": {"addresses": [{"value": "192.0.2.80"}]},
     });
     let listeners = json!([{"name": "team", "protocol": "HTTPS", "port": 8443, "hostname": "team.test"}]);
-    let set = json!({"metadata": metadata("team"), "spec": {"parentRef": {"name": "edge"}, "listeners": listeners}});
+    let set = json!({
+        "metadata": metadata("team"),
+        "spec": {"parentRef": {"name": "edge"}, "listeners": listeners},
+    });
     let routing = Routing {
         gateways: vec![Arc::new(from_value(gateway).unwrap())],
         listener_sets: vec![Arc::new(from_value(set).unwrap())],
@@ -139,10 +191,8 @@ fn a_route_of_a_listener_set_has_the_address_of_its_gateway() {
 
     let by_service = entry_points(&cluster(), &routing);
     let attached = &by_service["shop/web"][0];
-    assert_eq!(
-        (attached.kind, attached.label.as_str()),
-        ("HTTPS", "team.test:8443/")
-    );
+    assert_eq!(attached.kind, EntryKind::Https);
+    assert_eq!(attached.label, "team.test:8443/");
     assert_eq!(attached.addresses, ["192.0.2.80"]);
     assert_eq!(by_service["shop/orphan"][0].origin, "HTTPRoute shop/orphan");
 }
@@ -150,7 +200,10 @@ fn a_route_of_a_listener_set_has_the_address_of_its_gateway() {
 #[test]
 fn the_addresses_of_nodes_lead_to_their_service() {
     let condition = json!({
-        "type": svcnet_model::node_addresses::CONDITION, "status": "True", "reason": "", "message": "",
+        "type": svcnet_model::node_addresses::CONDITION,
+        "status": "True",
+        "reason": "",
+        "message": "",
         "lastTransitionTime": "2026-01-01T00:00:00Z",
     });
     let web = json!({
@@ -158,7 +211,10 @@ fn the_addresses_of_nodes_lead_to_their_service() {
         "spec": {"type": "LoadBalancer", "ports": [{"port": 80}]},
         "status": {"conditions": [condition], "loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}},
     });
-    let node = json!({"metadata": {"name": "n1"}, "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]}});
+    let node = json!({
+        "metadata": {"name": "n1"},
+        "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]},
+    });
     let cluster = Cluster {
         services: vec![Arc::new(from_value(web).unwrap())],
         nodes: vec![from_value(node).unwrap()],
@@ -166,10 +222,8 @@ fn the_addresses_of_nodes_lead_to_their_service() {
     };
 
     let entry_point = &entry_points(&cluster, &Routing::default())["shop/web"][0];
-    assert_eq!(
-        [&entry_point.label, &entry_point.note],
-        ["192.0.2.1:80", "via n1"]
-    );
+    assert_eq!(entry_point.label, "192.0.2.1:80");
+    assert_eq!(entry_point.note, "via n1");
 
     let book = crate::address_book::AddressBook::of(&cluster);
     let service = book.find_service("192.0.2.1:80".parse().unwrap(), Protocol::Tcp);

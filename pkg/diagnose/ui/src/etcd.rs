@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use svcnet_status::{EtcdReader, EtcdStatus, FindingId};
 use tokio::sync::watch;
 
@@ -23,13 +24,13 @@ pub(crate) async fn poll(reader: EtcdReader, statuses: watch::Sender<Option<Etcd
 }
 
 /// Starts the error that ends a view with the outage of etcd, if there is one.
-pub(crate) async fn explain(error: &str, mut statuses: Statuses) -> String {
+pub(crate) async fn explain(error: anyhow::Error, mut statuses: Statuses) -> anyhow::Error {
     let Ok(status) = statuses.wait_for(Option::is_some).await else {
-        return error.to_string();
+        return error;
     };
     match status.as_ref().and_then(EtcdStatus::outage) {
-        Some(outage) => format!("{}. {error}", outage.text),
-        None => error.to_string(),
+        Some(outage) => anyhow!("{}. {error}", outage.text),
+        None => error,
     }
 }
 

@@ -67,6 +67,14 @@ enum Direction {
     Egress,
 }
 
+/// The busiest flows and the latest drops.
+pub(crate) struct FlowRows {
+    /// The rows, by a stable key.
+    pub(crate) rows: BTreeMap<String, FlowRow>,
+    /// Whether rows were omitted.
+    pub(crate) is_truncated: bool,
+}
+
 pub(crate) struct Flows<'a> {
     book: &'a AddressBook,
     rows: BTreeMap<Key, FlowRow>,
@@ -207,8 +215,7 @@ impl<'a> Flows<'a> {
             })
     }
 
-    /// The busiest flows and the latest drops, by a stable key, and whether rows were omitted.
-    pub(crate) fn finish(self) -> (BTreeMap<String, FlowRow>, bool) {
+    pub(crate) fn finish(self) -> FlowRows {
         let (mut drops, mut flows): (Vec<_>, Vec<_>) = self
             .rows
             .into_iter()
@@ -236,7 +243,7 @@ impl<'a> Flows<'a> {
             .chain(drops)
             .map(|(key, row)| (row_id(key), row))
             .collect();
-        (rows, is_truncated)
+        FlowRows { rows, is_truncated }
     }
 }
 
@@ -257,7 +264,7 @@ fn is_pod(peer: &Peer) -> bool {
 }
 
 fn peer_id(peer: &Peer) -> String {
-    format!("{:?} {}/{}", peer.kind, peer.namespace, peer.name)
+    format!("{} {}/{}", peer.kind.as_str(), peer.namespace, peer.name)
 }
 
 fn row_id(key: Key) -> String {

@@ -8,6 +8,9 @@ use svcnet_why::Cluster;
 
 use super::*;
 
+/// The endpoint of the Service `db`.
+const DB: &str = "10.244.2.3:5432";
+
 fn node(number: u8) -> Node {
     let node = json!({
         "metadata": {"name": format!("n{number}")},
@@ -19,11 +22,17 @@ fn node(number: u8) -> Node {
 
 fn pod(name: &str, replica_set: &str, node: &str, address: &str) -> Pod {
     let owner = json!({
-        "apiVersion": "apps/v1", "kind": "ReplicaSet", "name": replica_set, "uid": "", "controller": true,
+        "apiVersion": "apps/v1",
+        "kind": "ReplicaSet",
+        "name": replica_set,
+        "uid": "",
+        "controller": true,
     });
     let pod = json!({
         "metadata": {
-            "namespace": "shop", "name": name, "ownerReferences": [owner],
+            "namespace": "shop",
+            "name": name,
+            "ownerReferences": [owner],
             "labels": {"pod-template-hash": "5d"},
         },
         "spec": {"nodeName": node},
@@ -34,11 +43,18 @@ fn pod(name: &str, replica_set: &str, node: &str, address: &str) -> Pod {
 
 /// The Deployment `front` on n1 and n2, and the Service `db` with its pod on n2.
 fn book() -> AddressBook {
-    let spec = json!({"type": "NodePort", "clusterIP": "10.96.0.5", "clusterIPs": ["10.96.0.5"], "ports": [{"port": 5432, "nodePort": 30432}]});
+    let spec = json!({
+        "type": "NodePort",
+        "clusterIP": "10.96.0.5",
+        "clusterIPs": ["10.96.0.5"],
+        "ports": [{"port": 5432, "nodePort": 30432}],
+    });
     let service = json!({"metadata": {"namespace": "shop", "name": "db"}, "spec": spec});
     let slice = json!({
         "metadata": {"namespace": "shop", "labels": {LABEL_SERVICE_NAME: "db"}},
-        "addressType": "IPv4", "endpoints": [{"addresses": ["10.244.2.3"]}], "ports": [{"port": 5432}],
+        "addressType": "IPv4",
+        "endpoints": [{"addresses": ["10.244.2.3"]}],
+        "ports": [{"port": 5432}],
     });
 
     AddressBook::of(&Cluster {
@@ -55,65 +71,73 @@ fn book() -> AddressBook {
     })
 }
 
-/// Adds one open connection. An empty string means `None`.
-fn add(flows: &mut Flows<'_>, node: &str, client: &str, frontend: &str, server: &str) {
-    let flow = Flow {
-        client: client.parse().ok(),
-        frontend: frontend.parse().ok(),
-        server: server.parse().ok(),
+fn direct(client: &str, server: &str) -> Flow {
+    Flow {
+        client: Some(client.parse().unwrap()),
+        frontend: None,
+        server: Some(server.parse().unwrap()),
         protocol: Protocol::Tcp,
-    };
-    let open = FlowCounts {
-        open: 1,
-        ..FlowCounts::default()
-    };
-    flows.add_flow(node, &flow, open);
+    }
+}
+
+fn through_service(client: &str) -> Flow {
+    Flow {
+        frontend: Some("10.96.0.5:5432".parse().unwrap()),
+        ..direct(client, DB)
+    }
+}
+
+fn from_outside(frontend: &str, server: &str) -> Flow {
+    Flow {
+        client: None,
+        frontend: Some(frontend.parse().unwrap()),
+        server: Some(server.parse().unwrap()),
+        protocol: Protocol::Tcp,
+    }
 }
 
 #[test]
 fn each_connection_counts_once_for_its_workloads() {
     let book = book();
     let mut flows = Flows::new(&book);
+    let open = FlowCounts {
+        open: 1,
+        ..FlowCounts::default()
+    };
 
     // Through the Service, from both pods. The server's node sees the first one too.
-    add(
-        &mut flows,
-        "n1",
-        "10.244.1.2",
-        "10.96.0.5:5432",
-        "10.244.2.3:5432",
-    );
-    add(&mut flows, "n2", "10.244.1.2", "", "10.244.2.3:5432");
-    add(
-        &mut flows,
-        "n2",
-        "10.244.2.2",
-        "10.96.0.5:5432",
-        "10.244.2.3:5432",
-    );
+    flows.add_flow("n1", &through_service("10.244.1.2"), open);
+    flows.add_flow("n2", &direct("10.244.1.2", DB), open);
+    flows.add_flow("n2", &through_service("10.244.2.2"), open);
 
     // Through a node port, masqueraded by n1.
-    add(&mut flows, "n1", "", "192.0.2.1:30432", "10.244.2.3:5432");
-    add(&mut flows, "n2", "10.244.1.0", "", "10.244.2.3:5432");
+    flows.add_flow("n1", &from_outside("192.0.2.1:30432", DB), open);
+    flows.add_flow("n2", &direct("10.244.1.0", DB), open);
 
     // Directly from a deleted pod, to the internet, and to a container of another program.
-    add(&mut flows, "n1", "10.244.1.77", "", "10.244.2.3:5432");
-    add(&mut flows, "n2", "10.244.2.3", "", "198.51.100.7:30432");
-    add(&mut flows, "n1", "", "192.0.2.1:8080", "172.17.0.2:80");
+    flows.add_flow("n1", &direct("10.244.1.77", DB), open);
+    flows.add_flow("n2", &direct("10.244.2.3", "198.51.100.7:30432"), open);
+    flows.add_flow("n1", &from_outside("192.0.2.1:8080", "172.17.0.2:80"), open);
 
-    let rows = flows.finish().0;
-    let lines = rows
-        .iter()
-        .map(|(key, row)| format!("{key}: {} {:?}", row.counts.open, row.services));
-    assert_eq!(
-        lines.collect::<Vec<_>>(),
-        [
-            r#"External /outside > Workload shop/db shop/db: 1 {"shop/db"}"#,
-            r#"Unknown /deleted pods > Workload shop/db : 1 {"shop/db"}"#,
-            "Workload shop/db > External /198.51.100.7 : 1 {}",
-            r#"Workload shop/front > Workload shop/db shop/db: 2 {"shop/db"}"#,
-        ]
-    );
+    let rows = flows.finish().rows;
+    assert_eq!(rows.len(), 4, "{rows:#?}");
+
+    let only_db = BTreeSet::from(["shop/db".to_string()]);
+    let from_front = &rows["Workload shop/front > Workload shop/db shop/db"];
+    assert_eq!(from_front.counts.open, 2);
+    assert_eq!(from_front.services, only_db);
+
+    let through_node_port = &rows["External /outside > Workload shop/db shop/db"];
+    assert_eq!(through_node_port.counts.open, 1);
+    assert_eq!(through_node_port.services, only_db);
+
+    let from_deleted_pod = &rows["Unknown /deleted pods > Workload shop/db "];
+    assert_eq!(from_deleted_pod.counts.open, 1);
+    assert_eq!(from_deleted_pod.services, only_db);
+
+    let to_internet = &rows["Workload shop/db > External /198.51.100.7 "];
+    assert_eq!(to_internet.counts.open, 1);
+    assert!(to_internet.services.is_empty());
 }
 
 #[test]
@@ -135,19 +159,14 @@ fn drops_name_their_policies_and_a_port_scan_is_one_row() {
     }
 
     // The same attempts, as the client's node sees them.
-    let attempt = Flow {
-        client: Some([10, 244, 1, 2].into()),
-        frontend: None,
-        server: Some(([10, 244, 2, 3], 5432).into()),
-        protocol: Protocol::Tcp,
-    };
+    let attempt = direct("10.244.1.2", DB);
     let unanswered = FlowCounts {
         unanswered: 1,
         ..FlowCounts::default()
     };
     flows.add_flow("n1", &attempt, unanswered);
 
-    let rows: Vec<Value> = flows.finish().0.values().map(|row| json!(row)).collect();
+    let rows: Vec<Value> = flows.finish().rows.values().map(|row| json!(row)).collect();
     let [row] = &rows[..] else { panic!("{rows:?}") };
     assert_eq!(row["ports"].as_array().unwrap().len(), ITEMS_PER_ROW_MAX);
     assert_eq!(row["services"], json!(["shop/db"]));

@@ -48,8 +48,8 @@ const INVENTORY_TIMEOUT: Duration = Duration::from_secs(30);
 
 const MATRIX: &str = "matrix";
 
-/// The latest view model. An error is stored as its message, because the channel's values must be cloneable.
-type ViewModelResult = Result<Arc<ViewModel>, String>;
+/// The latest view model. The error is shared, because the channel's values must be cloneable.
+type ViewModelResult = Result<Arc<ViewModel>, Arc<anyhow::Error>>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DisplayKind {
@@ -94,8 +94,8 @@ impl LiveView {
         let etcd = statuses.clone();
         tasks.spawn(async move {
             if let Err(error) = builder.run(&sender).await {
-                let text = etcd::explain(&error.to_string(), statuses).await;
-                _ = sender.send(Err(text));
+                let error = etcd::explain(error, statuses).await;
+                _ = sender.send(Err(Arc::new(error)));
             }
         });
 
@@ -122,7 +122,7 @@ impl LiveView {
             let status = self.etcd.borrow_and_update().clone().unwrap_or_default();
             if has_new_view_model || status.outage().is_some() {
                 let latest = self.view_models.borrow_and_update().clone();
-                let view_model = latest.map_err(|text| anyhow!(text))?;
+                let view_model = latest.map_err(|error| anyhow!("{error}"))?;
                 return Ok(etcd::add_findings(view_model, &status));
             }
         }

@@ -28,6 +28,13 @@ pub struct LocalServer {
     cluster_name: Option<ClusterName>,
 }
 
+#[derive(Clone, Copy)]
+enum Rejection {
+    ForeignHost,
+    CrossSite,
+    WrongKey,
+}
+
 impl LocalServer {
     /// Binds to `port`. Without one, uses the default port, or any free port if that is in use.
     pub async fn bind(port: Option<u16>) -> anyhow::Result<Self> {
@@ -75,11 +82,23 @@ impl LocalServer {
             let path = request.uri().path().trim_start_matches('/').to_string();
             match validate_request(request.headers(), &key, path.is_empty()) {
                 Ok(()) => respond(client, path, request).await,
-                Err(message) => error_response(StatusCode::FORBIDDEN, message),
+                Err(rejection) => error_response(StatusCode::FORBIDDEN, rejection.message()),
             }
         });
 
         svcnet_runtime::serve::serve(self.listener, router).await;
+    }
+}
+
+impl Rejection {
+    fn message(self) -> &'static str {
+        match self {
+            Self::ForeignHost => "The dashboard is only served at 127.0.0.1 and localhost.",
+            Self::CrossSite => "Cross-site requests are not allowed.",
+            Self::WrongKey => {
+                "This browser has no access key. Open the URL that `svcnet ui` or `svcnet lab ui` printed."
+            }
+        }
     }
 }
 
@@ -93,21 +112,19 @@ fn is_loopback(host: Authority) -> bool {
 }
 
 /// Validates a request. The document holds no data, and needs no key. Any port is accepted, for `ssh -L`.
-fn validate_request(headers: &HeaderMap, key: &str, is_document: bool) -> Result<(), &'static str> {
+fn validate_request(headers: &HeaderMap, key: &str, is_document: bool) -> Result<(), Rejection> {
     let host = header(headers, HOST).unwrap_or_default();
     if !host.parse().is_ok_and(is_loopback) {
-        return Err("The dashboard is only served at 127.0.0.1 and localhost.");
+        return Err(Rejection::ForeignHost);
     }
 
     if header(headers, ORIGIN).is_some_and(|origin| origin.strip_prefix("http://") != Some(host)) {
-        return Err("Cross-site requests are not allowed.");
+        return Err(Rejection::CrossSite);
     }
 
     // Compare digests, so that the timing reveals nothing about the key.
     if !is_document && header(headers, PAGE_HEADER).map(Sha256::digest) != Some(Sha256::digest(key)) {
-        return Err(
-            "This browser has no access key. Open the URL that `svcnet ui` or `svcnet lab ui` printed.",
-        );
+        return Err(Rejection::WrongKey);
     }
     Ok(())
 }

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
-use serde_json::Value;
+use serde::{Deserialize, Serialize};
 use svcnet_agent_api::QueryError;
-use svcnet_model::Fields as _;
 use svcnet_model::wellknown::component;
 use svcnet_overlay::OverlayStatus;
 use svcnet_readiness::ProbeTarget;
@@ -66,12 +64,10 @@ impl AgentRow {
             row.add_overlay(overlay);
         }
 
-        if let Some(overlay) = roles.get(component::OVERLAY)
-            && let Some(Value::Object(peers)) = overlay.facts.pointer("/wireguard/peers")
-        {
+        if let Some(OverlayFacts { wireguard }) = reported(roles, component::OVERLAY) {
             row.usual_path = None;
-            for (node, peer) in peers {
-                row.path_to(node).set_wireguard(&WireguardPeer::parse(peer));
+            for (node, peer) in &wireguard.peers {
+                row.path_to(node).set_wireguard(peer);
             }
         }
 
@@ -144,72 +140,73 @@ impl AgentRow {
     }
 }
 
-/// A WireGuard peer in an agent's status. It is read field by field, so that a kind of path from a newer
-/// agent is shown by its name.
-struct WireguardPeer<'a> {
-    path: WireguardPath<'a>,
-    cause: Option<&'a str>,
-    mtu: Option<u32>,
-    handshake_age_seconds: Option<u64>,
+/// The WireGuard peers in the overlay's facts. Unlike [`OverlayStatus`], this also decodes if a newer agent
+/// reports an unknown kind of path.
+#[derive(Deserialize)]
+struct OverlayFacts {
+    wireguard: WireguardFacts,
 }
 
-enum WireguardPath<'a> {
+#[derive(Deserialize)]
+struct WireguardFacts {
+    peers: BTreeMap<String, WireguardPeer>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct WireguardPeer {
+    path: WireguardPath,
+    cause: Option<String>,
+    mtu: Option<u32>,
+    handshake_seconds_ago: Option<u64>,
+}
+
+#[derive(Deserialize)]
+struct WireguardPath {
+    kind: PathKind,
+    /// Empty unless the path is relayed.
+    #[serde(default)]
+    relay: String,
+}
+
+#[derive(PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+enum PathKind {
     Direct,
-    Relayed { relay: &'a str },
+    Relayed,
     Unencrypted,
     None,
-    Other(&'a str),
-}
-
-impl<'a> WireguardPeer<'a> {
-    fn parse(peer: &'a Value) -> Self {
-        let path = peer.get("path").unwrap_or(&Value::Null);
-        let path = match path.text("kind") {
-            "direct" => WireguardPath::Direct,
-            "relayed" => WireguardPath::Relayed {
-                relay: path.text("relay"),
-            },
-            "unencrypted" => WireguardPath::Unencrypted,
-            "none" => WireguardPath::None,
-            other => WireguardPath::Other(other),
-        };
-
-        Self {
-            path,
-            cause: peer.get("cause").and_then(Value::as_str),
-            mtu: peer
-                .get("mtu")
-                .and_then(Value::as_u64)
-                .and_then(|mtu| mtu.try_into().ok()),
-            handshake_age_seconds: peer.get("handshakeSecondsAgo").and_then(Value::as_u64),
-        }
-    }
+    /// Any other kind, which is shown by its name.
+    #[serde(untagged)]
+    Other(String),
 }
 
 impl NodePath {
-    fn set_wireguard(&mut self, peer: &WireguardPeer<'_>) {
+    fn set_wireguard(&mut self, peer: &WireguardPeer) {
+        let WireguardPath { kind, relay } = &peer.path;
         self.mtu = peer.mtu;
-        self.kind = match peer.path {
-            WireguardPath::Direct => "WireGuard".to_string(),
-            WireguardPath::Relayed { relay } => format!("WireGuard through {relay}"),
-            WireguardPath::Unencrypted => "not encrypted".to_string(),
-            WireguardPath::None => "none".to_string(),
-            WireguardPath::Other(kind) => kind.to_string(),
+        self.kind = match kind {
+            PathKind::Direct => "WireGuard".to_string(),
+            PathKind::Relayed => format!("WireGuard through {relay}"),
+            PathKind::Unencrypted => "not encrypted".to_string(),
+            PathKind::None => "none".to_string(),
+            PathKind::Other(name) => name.clone(),
         };
 
-        if !matches!(peer.path, WireguardPath::Direct) {
+        if *kind != PathKind::Direct {
             self.limited = true;
         }
-        if matches!(peer.path, WireguardPath::None) {
-            self.problem = Some(peer.cause.unwrap_or("WireGuard has no path").to_string());
+        if *kind == PathKind::None {
+            let cause = peer.cause.as_deref().unwrap_or("WireGuard has no path");
+            self.problem = Some(cause.to_string());
         }
 
         // Use minutes, so that the row does not change with each report. WireGuard rekeys every two minutes.
-        self.detail = match peer.handshake_age_seconds {
+        self.detail = match peer.handshake_seconds_ago {
             Some(seconds) => format!("handshake within {} min", seconds / 60 + 1),
             None => "no handshake".to_string(),
         };
-        if let Some(cause) = peer.cause {
+        if let Some(cause) = &peer.cause {
             self.detail += &format!("; {cause}");
         }
     }

@@ -11,7 +11,7 @@ use svcnet_why::gather::loader::Failure;
 
 use crate::address_book::AddressBook;
 use crate::conntrack_flows::FlowTable;
-use crate::flows::{FlowRow, Flows, ROWS_MAX};
+use crate::flows::{FlowRow, FlowRows, Flows, ROWS_MAX};
 use crate::route_stats::{RouteStats, route_stats};
 
 /// The maximum number of nodes that a gap lists.
@@ -125,7 +125,7 @@ pub(crate) fn aggregate(
         }
     }
 
-    let (rows, is_truncated) = flows.finish();
+    let FlowRows { rows, is_truncated } = flows.finish();
     aggregates.flows = rows;
     aggregates.add_gap("flows", "Connections", &missing_flows);
     aggregates.add_gap("drops", "Policy drops", &missing_drops);

@@ -224,7 +224,8 @@ pub(crate) fn workload_name(pod: &Pod) -> String {
         return meta.name.clone().unwrap_or_default();
     };
 
-    // Operators that manage ReplicaSets like a Deployment prefix the label, as in `rollouts-pod-template-hash`.
+    // Operators that manage ReplicaSets like a Deployment prefix the label, as in
+    // `rollouts-pod-template-hash`.
     let deployment = meta
         .labels
         .iter()
@@ -302,7 +303,13 @@ mod tests {
     #[test]
     fn only_the_core_kind_node_is_no_workload() {
         for (api_version, expected) in [("v1", "db-0"), ("chain.test/v1", "db")] {
-            let owner = json!({"apiVersion": api_version, "kind": "Node", "name": "db", "uid": "u", "controller": true});
+            let owner = json!({
+                "apiVersion": api_version,
+                "kind": "Node",
+                "name": "db",
+                "uid": "u",
+                "controller": true,
+            });
             let pod = json!({"metadata": {"name": "db-0", "ownerReferences": [owner]}});
             assert_eq!(workload_name(&serde_json::from_value(pod).unwrap()), expected);
         }

@@ -361,26 +361,40 @@ mod tests {
         }
     }
 
-    fn cell_text(matrix: &PolicyMatrix, cell: Option<usize>) -> String {
-        let Some(index) = cell else {
-            return String::new();
+    #[derive(Debug, PartialEq)]
+    enum Cell<'a> {
+        Impossible,
+        All,
+        Denied,
+        Only(Vec<&'a str>),
+    }
+
+    fn cell(matrix: &PolicyMatrix, index: Option<usize>) -> Cell<'_> {
+        let Some(index) = index else {
+            return Cell::Impossible;
         };
 
         match &matrix.verdicts[index].ports {
-            None => "all".to_string(),
-            Some(ports) if ports.is_empty() => "no".to_string(),
-            Some(ports) => ports.join(" + "),
+            None => Cell::All,
+            Some(ports) if ports.is_empty() => Cell::Denied,
+            Some(ports) => Cell::Only(ports.iter().map(String::as_str).collect()),
         }
     }
 
-    fn lines(matrix: &PolicyMatrix) -> Vec<String> {
-        let mut lines = Vec::new();
-        for (group, row) in matrix.groups.iter().zip(&matrix.cells) {
-            let names: Vec<String> = group.names.iter().cloned().collect();
-            let cells: Vec<String> = row.iter().map(|cell| cell_text(matrix, *cell)).collect();
-            lines.push(format!("{}: {}", names.join(" "), cells.join("|")));
-        }
-        lines
+    /// The cells of the connections from one group.
+    fn row(matrix: &PolicyMatrix, from: usize) -> Vec<Cell<'_>> {
+        matrix.cells[from]
+            .iter()
+            .map(|index| cell(matrix, *index))
+            .collect()
+    }
+
+    fn group_names(matrix: &PolicyMatrix) -> Vec<Vec<&str>> {
+        matrix
+            .groups
+            .iter()
+            .map(|group| group.names.iter().map(String::as_str).collect())
+            .collect()
     }
 
     fn app(name: &str) -> Value {
@@ -389,13 +403,26 @@ mod tests {
 
     #[test]
     fn a_cell_has_the_ports_that_both_ends_allow() {
-        let into_db = json!({"podSelector": app("db"), "ingress": [
-            {"from": [{"podSelector": app("api")}], "ports": [{"port": "sql"}, {"port": 9000, "endPort": 9100}, {"port": 9101}]},
-            {"from": [{"ipBlock": {"cidr": "192.0.2.0/24"}}]},
-        ]});
-        let out_of_api = json!({"podSelector": app("api"), "policyTypes": ["Egress"], "egress": [
-            {"to": [{"podSelector": {}}], "ports": [{"port": 5000, "endPort": 9050}, {"protocol": "UDP"}]},
-        ]});
+        use Cell::{All, Denied, Impossible, Only};
+
+        let into_db = json!({
+            "podSelector": app("db"),
+            "ingress": [
+                {
+                    "from": [{"podSelector": app("api")}],
+                    "ports": [{"port": "sql"}, {"port": 9000, "endPort": 9100}, {"port": 9101}],
+                },
+                {"from": [{"ipBlock": {"cidr": "192.0.2.0/24"}}]},
+            ],
+        });
+        let out_of_api = json!({
+            "podSelector": app("api"),
+            "policyTypes": ["Egress"],
+            "egress": [{
+                "to": [{"podSelector": {}}],
+                "ports": [{"port": 5000, "endPort": 9050}, {"protocol": "UDP"}],
+            }],
+        });
 
         let matrix = policy_matrix(
             &cluster(&[("into-db", into_db), ("out-of-api", out_of_api)]),
@@ -404,15 +431,32 @@ mod tests {
         .unwrap();
 
         assert_eq!(
-            lines(&matrix),
+            group_names(&matrix),
             [
-                "api-1 api-2: tcp 5000-9050 + all udp|tcp 5432 + tcp 9000-9050|tcp 5000-9050 + all udp|no|no",
-                "db: all||all|all|all",
-                "job web: all|no|all|all|all",
-                "192.0.2.0/24: all|all|all||",
-                "other addresses: all|no|all||",
+                vec!["api-1", "api-2"],
+                vec!["db"],
+                vec!["job", "web"],
+                vec!["192.0.2.0/24"],
+                vec!["other addresses"],
             ]
         );
+
+        let egress_ports = vec!["tcp 5000-9050", "all udp"];
+        let db_ports = vec!["tcp 5432", "tcp 9000-9050"];
+        assert_eq!(
+            row(&matrix, 0),
+            [
+                Only(egress_ports.clone()),
+                Only(db_ports),
+                Only(egress_ports),
+                Denied,
+                Denied
+            ]
+        );
+        assert_eq!(row(&matrix, 1), [All, Impossible, All, All, All]);
+        assert_eq!(row(&matrix, 2), [All, Denied, All, All, All]);
+        assert_eq!(row(&matrix, 3), [All, All, All, Impossible, Impossible]);
+        assert_eq!(row(&matrix, 4), [All, Denied, All, Impossible, Impossible]);
 
         let denied = &matrix.verdicts[matrix.cells[2][1].unwrap()];
         assert_eq!(denied.policies, ["shop/into-db".to_string()].into());

@@ -94,7 +94,7 @@ fn stream_changes(client: kube::Client, cluster_name: Option<ClusterName>) -> Re
     let Ok(permit) = VIEWERS.try_acquire() else {
         let message = format!(
             "This server has reached its limit of {VIEWERS_MAX} open dashboards. Run `svcnet ui` to \
-                 serve your own."
+             serve your own."
         );
         return error_response(StatusCode::TOO_MANY_REQUESTS, &message);
     };

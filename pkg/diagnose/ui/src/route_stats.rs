@@ -138,35 +138,31 @@ mod tests {
     use super::*;
 
     /// The responses of a node with one route and one status code.
-    fn node_responses(status: u16, count: u64, age_ms: u64) -> RecentResponses {
+    fn responses(status: u16, count: u64, age_ms: u64) -> RecentResponses {
         let outcome = json!({"status": status, "origin": "backend", "count": count, "ageMs": age_ms});
         let route = json!({"host": "a.test", "path": "/", "service": "shop/web", "outcomes": [outcome]});
         from_value(json!({"windowMs": 50_000, "routes": [route]})).unwrap()
     }
 
-    /// Aggregates one node for each status, count and age.
-    fn stats(outcomes: &[(u16, u64, u64)]) -> RouteStats {
-        let nodes: Vec<RecentResponses> = outcomes
-            .iter()
-            .map(|&(status, count, age_ms)| node_responses(status, count, age_ms))
-            .collect();
-        route_stats(nodes.iter()).remove("shop/web a.test/").unwrap()
+    /// Asserts the health of a route whose nodes have sent 100 responses in total.
+    #[track_caller]
+    fn assert_health(nodes: &[RecentResponses], expected: Health) {
+        let stats = route_stats(nodes.iter()).remove("shop/web a.test/").unwrap();
+
+        assert_eq!(stats.health, expected);
+        assert_eq!(stats.count, 100);
+        assert!((stats.rate - 2.0).abs() < 1e-9);
     }
 
     #[test]
     fn health_follows_the_latest_responses() {
-        for (outcomes, health) in [
-            (&[(200, 90, 0), (404, 10, 0)][..], Health::Good),
-            (&[(200, 95, 0), (500, 5, 100)], Health::Warn),
-            (&[(200, 10, 0), (500, 90, 100)], Health::Bad),
-            (&[(503, 100, 40_000)], Health::Bad),
-            // A route that has just started to fail, and one that has just recovered.
-            (&[(200, 90, 6000), (503, 10, 0)], Health::Bad),
-            (&[(200, 10, 0), (503, 90, 6000)], Health::Warn),
-        ] {
-            let stats = stats(outcomes);
-            assert_eq!((stats.health, stats.count), (health, 100), "{outcomes:?}");
-            assert!((stats.rate - 2.0).abs() < 1e-9);
-        }
+        assert_health(&[responses(200, 90, 0), responses(404, 10, 0)], Health::Good);
+        assert_health(&[responses(200, 95, 0), responses(500, 5, 100)], Health::Warn);
+        assert_health(&[responses(200, 10, 0), responses(500, 90, 100)], Health::Bad);
+        assert_health(&[responses(503, 100, 40_000)], Health::Bad);
+
+        // A route that has just started to fail, and one that has just recovered.
+        assert_health(&[responses(200, 90, 6000), responses(503, 10, 0)], Health::Bad);
+        assert_health(&[responses(200, 10, 0), responses(503, 90, 6000)], Health::Warn);
     }
 }

@@ -64,13 +64,10 @@ pub(crate) struct ObservationConfig {
     pub(crate) has_policies: bool,
 }
 
-#[derive(Clone, Default)]
-struct Shared(Arc<Mutex<State>>);
-
 /// The samples of all agents. Dropping it stops the polling.
 pub(crate) struct Samples {
     agents: Agents,
-    shared: Shared,
+    state: Arc<Mutex<State>>,
     tasks: JoinSet<()>,
     by_node: HashMap<String, AbortHandle>,
 }
@@ -79,7 +76,7 @@ impl Samples {
     pub(crate) fn new(agents: Agents) -> Self {
         Self {
             agents,
-            shared: Shared::default(),
+            state: Arc::default(),
             tasks: JoinSet::new(),
             by_node: HashMap::new(),
         }
@@ -93,7 +90,7 @@ impl Samples {
         }
         while self.tasks.try_join_next().is_some() {}
 
-        let mut state = self.shared.0.lock();
+        let mut state = self.state.lock();
         state.evidence.retain(|name, _| nodes.contains_key(name));
         state.reports.retain(|name, _| nodes.contains_key(name));
         state.traffic.retain(|name, _| nodes.contains_key(name));
@@ -104,7 +101,7 @@ impl Samples {
             self.by_node.entry(name.clone()).or_insert_with(|| {
                 let sampler = Sampler {
                     agents: self.agents.clone(),
-                    shared: self.shared.clone(),
+                    state: self.state.clone(),
                     node: name.clone(),
                     requests: None,
                 };
@@ -118,12 +115,12 @@ impl Samples {
     }
 
     pub(crate) fn set_observation_config(&self, config: ObservationConfig) {
-        self.shared.0.lock().config = Some(config);
+        self.state.lock().config = Some(config);
     }
 
     /// Returns an entry for every node.
     pub(crate) fn observations(&self) -> BTreeMap<String, NodeObservations> {
-        let state = self.shared.0.lock();
+        let state = self.state.lock();
         state
             .nodes
             .keys()
@@ -135,11 +132,11 @@ impl Samples {
     }
 
     pub(crate) fn has_new_reports(&self) -> bool {
-        self.shared.0.lock().has_new_reports
+        self.state.lock().has_new_reports
     }
 
     pub(crate) fn reports(&self) -> AgentReports {
-        let mut state = self.shared.0.lock();
+        let mut state = self.state.lock();
         state.has_new_reports = false;
         AgentReports {
             reports: state.reports.clone(),
@@ -148,7 +145,7 @@ impl Samples {
     }
 
     pub(crate) fn traffic(&self) -> BTreeMap<String, ServiceTraffic> {
-        let state = self.shared.0.lock();
+        let state = self.state.lock();
         let nodes = state
             .traffic
             .values()
@@ -159,7 +156,7 @@ impl Samples {
 
 struct Sampler {
     agents: Agents,
-    shared: Shared,
+    state: Arc<Mutex<State>>,
     node: String,
     /// The request counts at the last sample.
     requests: Option<(Instant, RequestCounts)>,
@@ -175,8 +172,7 @@ impl Sampler {
             }
 
             let error = self
-                .shared
-                .0
+                .state
                 .lock()
                 .reports
                 .get(&self.node)
@@ -186,7 +182,7 @@ impl Sampler {
             }
             self.fetch_observations(sample == 0, error.as_ref()).await;
 
-            let nodes = u32::try_from(self.shared.0.lock().nodes.len()).unwrap_or(u32::MAX);
+            let nodes = u32::try_from(self.state.lock().nodes.len()).unwrap_or(u32::MAX);
             let backoff = (started_at.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX);
             pause = match error {
                 Some(QueryError::Forbidden) => RETRY_FORBIDDEN / SAMPLES_PER_REPORT,
@@ -197,10 +193,10 @@ impl Sampler {
     }
 
     async fn fetch_report(&self) {
-        let inquiry = self.shared.0.lock().nodes.get(&self.node).cloned();
-        let (report, evidence) = inquiry.unwrap_or_default().ask(&self.agents, &self.node).await;
+        let query = self.state.lock().nodes.get(&self.node).cloned();
+        let (report, evidence) = query.unwrap_or_default().ask(&self.agents, &self.node).await;
 
-        let mut state = self.shared.0.lock();
+        let mut state = self.state.lock();
         state.evidence.insert(self.node.clone(), evidence);
         if report.is_err() {
             state.traffic.remove(&self.node);
@@ -212,17 +208,13 @@ impl Sampler {
     /// Queries the dashboard's observations. Flows need a pass over conntrack, so flows and drops are only
     /// queried if `with_flows` is set. `error` is the error of the latest report.
     async fn fetch_observations(&self, with_flows: bool, error: Option<&QueryError>) {
-        let (config, has_routes, mut observations) = {
-            let state = self.shared.0.lock();
-            let previous = state.observations.get(&self.node).cloned();
-            (
-                state.config.clone(),
-                state.has_routes,
-                previous.unwrap_or_default(),
-            )
+        let Some(config) = self.state.lock().config.clone() else {
+            return;
         };
-        let Some(config) = config else { return };
+        let has_routes = self.state.lock().has_routes;
+        let previous = self.state.lock().observations.get(&self.node).cloned();
 
+        let mut observations = previous.unwrap_or_default();
         if let Some(error) = error {
             observations = NodeObservations::failed(error);
         } else {
@@ -235,8 +227,8 @@ impl Sampler {
                 );
             }
         }
-        self.shared
-            .0
+
+        self.state
             .lock()
             .observations
             .insert(self.node.clone(), observations);
@@ -250,7 +242,7 @@ impl Sampler {
         path: &str,
         is_needed: bool,
     ) -> QueryResult<T> {
-        let has_role = match self.shared.0.lock().reports.get(&self.node) {
+        let has_role = match self.state.lock().reports.get(&self.node) {
             Some(Ok(report)) => report.roles.contains_key(role),
             _ => true,
         };
@@ -265,7 +257,7 @@ impl Sampler {
     /// next report shows that.
     async fn sample_traffic(&mut self) {
         let connections = self.agents.get(&self.node, answers::CONNECTIONS).await;
-        let has_routes = self.shared.0.lock().has_routes;
+        let has_routes = self.state.lock().has_routes;
         let counts: Option<RequestCounts> = if has_routes {
             self.agents.get(&self.node, REQUESTS).await.ok()
         } else {
@@ -286,6 +278,6 @@ impl Sampler {
             connections: connections.unwrap_or_default(),
             requests: rates,
         };
-        self.shared.0.lock().traffic.insert(self.node.clone(), sample);
+        self.state.lock().traffic.insert(self.node.clone(), sample);
     }
 }

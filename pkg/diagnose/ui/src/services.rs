@@ -272,7 +272,10 @@ mod tests {
         let manual = json!({"addresses": ["192.0.2.11"], "conditions": {"ready": false}});
         let service =
             json!({"metadata": {"namespace": "shop", "name": "web"}, "spec": {"clusterIP": "None"}});
-        let node = json!({"metadata": {"name": "n1"}, "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.11"}]}});
+        let node = json!({
+            "metadata": {"name": "n1"},
+            "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.11"}]},
+        });
         let cluster = Cluster {
             services: vec![Arc::new(from_value(service).unwrap())],
             slices: vec![
@@ -289,7 +292,13 @@ mod tests {
             json!(row.endpoints),
             json!([
                 {"addresses": ["192.0.2.11"], "port": "8080", "node": "n1", "state": "not ready"},
-                {"pod": "web-1", "addresses": ["10.244.1.2", "fd00::2"], "port": "8080", "node": "n2", "state": "ready"},
+                {
+                    "pod": "web-1",
+                    "addresses": ["10.244.1.2", "fd00::2"],
+                    "port": "8080",
+                    "node": "n2",
+                    "state": "ready",
+                },
             ])
         );
     }

@@ -30,6 +30,17 @@ pub enum WatchFormat {
     Json,
 }
 
+/// What a line of the output reports.
+#[derive(Clone, Copy)]
+enum Event {
+    Problem,
+    Note,
+    /// A problem or a note no longer applies.
+    Ended,
+    Feature,
+    Summary,
+}
+
 /// Runs until the user quits or the output is closed.
 pub async fn watch(client: kube::Client, format: WatchFormat) -> anyhow::Result<()> {
     watch_on_host(client, format, None).await
@@ -77,24 +88,24 @@ async fn print_changes(mut live: LiveView, format: WatchFormat) -> anyhow::Resul
         let summary = screen::summary(&view_model);
 
         for (text, finding) in previous.iter().filter(|(text, _)| !current.contains_key(*text)) {
-            print_event(format, "ended", text, finding.as_ref())?;
+            print_event(format, Event::Ended, text, finding.as_ref())?;
         }
         for (text, finding) in current.iter().filter(|(text, _)| !previous.contains_key(*text)) {
             let event = if finding.as_ref().is_some_and(Finding::is_error) {
-                "problem"
+                Event::Problem
             } else {
-                "note"
+                Event::Note
             };
             print_event(format, event, text, finding.as_ref())?;
         }
 
         for state in view_model.features.keys() {
             if !previous_features.contains_key(state) {
-                print_event(format, "feature", state, None)?;
+                print_event(format, Event::Feature, state, None)?;
             }
         }
         if summary != previous_summary {
-            print_event(format, "summary", &summary, None)?;
+            print_event(format, Event::Summary, &summary, None)?;
         }
 
         previous = current;
@@ -103,7 +114,20 @@ async fn print_changes(mut live: LiveView, format: WatchFormat) -> anyhow::Resul
     }
 }
 
-fn print_event(format: WatchFormat, event: &str, text: &str, finding: Option<&Finding>) -> io::Result<()> {
+impl Event {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Problem => "problem",
+            Self::Note => "note",
+            Self::Ended => "ended",
+            Self::Feature => "feature",
+            Self::Summary => "summary",
+        }
+    }
+}
+
+fn print_event(format: WatchFormat, event: Event, text: &str, finding: Option<&Finding>) -> io::Result<()> {
+    let event = event.as_str();
     let time = Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
     let line = match format {
         WatchFormat::Text => {

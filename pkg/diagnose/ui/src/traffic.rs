@@ -155,9 +155,9 @@ mod tests {
     use super::*;
 
     fn metric_line(status: u16, count: u32) -> String {
-        format!(
-            r#"{REQUESTS_METRIC}exported_namespace="shop",service="web",status="{status}",host="shop.test",path="/a\\.b\"}} c"}} {count}"#
-        )
+        let service = r#"exported_namespace="shop",service="web""#;
+        let route = r#"host="shop.test",path="/a\\.b\"} c""#;
+        format!(r#"{REQUESTS_METRIC}{service},status="{status}",{route}}} {count}"#)
     }
 
     fn counts(ok: u32, failed: u32) -> RequestCounts {
@@ -186,11 +186,18 @@ mod tests {
         let by_service = traffic([(&connections[..], &rates), (&connections[..], &restarted)].into_iter());
         assert_eq!(
             serde_json::json!(by_service),
-            serde_json::json!({"shop/web": {
-                "open": 6, "rate": 10.0, "requests": 10.0,
-                "endpoints": {"10.244.1.2": {"open": 6, "rate": 10.0}},
-                "entrances": {"shop.test/a\\.b\"} c": {"open": 0, "rate": 10.0}, "any node :30080": {"open": 6, "rate": 10.0}},
-            }})
+            serde_json::json!({
+                "shop/web": {
+                    "open": 6,
+                    "rate": 10.0,
+                    "requests": 10.0,
+                    "endpoints": {"10.244.1.2": {"open": 6, "rate": 10.0}},
+                    "entrances": {
+                        "shop.test/a\\.b\"} c": {"open": 0, "rate": 10.0},
+                        "any node :30080": {"open": 6, "rate": 10.0},
+                    },
+                },
+            })
         );
     }
 }
