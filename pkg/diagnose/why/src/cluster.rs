@@ -12,13 +12,14 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use svcnet_cni::ipam::is_exhausted;
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::read::{endpoint_slice, node, pod, service};
 use svcnet_model::types::{ObjectKey, Pod, PodCidr};
 use svcnet_model::wellknown::{CONDITION_POD_NETWORK, DEFAULT_CLUSTER_DOMAIN, REASON_PEERS_SILENT};
 use svcnet_proxy::inspect::OnNode;
 use svcnet_readiness::{REASON_ADDRESS_TAKEN, REASON_NODES_UNREACHABLE};
 
-use crate::kubernetes_messages::AffectedPeers;
+use crate::kubernetes_messages::{AffectedPeers, EventReason};
 use crate::workload::{Controller, Workload, bare_kind, group_of, qualified_kind};
 
 /// The grace period added to a Lease's duration, to allow for clock skew.
@@ -57,6 +58,12 @@ pub struct Cluster {
     pub domain: String,
     /// When the objects were read.
     pub now: Timestamp,
+}
+
+/// An Event about one object.
+pub(crate) struct ObjectEvent<'a> {
+    pub(crate) reason: EventReason,
+    pub(crate) message: &'a str,
 }
 
 impl Default for Cluster {
@@ -145,13 +152,13 @@ impl Cluster {
             .collect()
     }
 
-    /// The reason and message of each Event about an object, newest first. `kind` is qualified.
+    /// The Events about an object, newest first. `kind` is qualified.
     pub(crate) fn events<'a>(
         &'a self,
         kind: &'a str,
         namespace: &'a str,
         name: &'a str,
-    ) -> impl Iterator<Item = (&'a str, &'a str)> {
+    ) -> impl Iterator<Item = ObjectEvent<'a>> {
         self.events
             .iter()
             .filter(move |event| {
@@ -160,10 +167,9 @@ impl Cluster {
                     && object.name.as_deref() == Some(name)
                     && object.namespace.as_deref() == Some(namespace)
             })
-            .map(|event| {
-                let reason = event.reason.as_deref().unwrap_or_default();
-                let message = event.message.as_deref().unwrap_or_default();
-                (reason, message)
+            .map(|event| ObjectEvent {
+                reason: EventReason::parse(event.reason.as_deref().unwrap_or_default()),
+                message: event.message.as_deref().unwrap_or_default(),
             })
     }
 
@@ -249,7 +255,7 @@ impl Cluster {
         };
 
         if let Some(ready) = node::ready(node)
-            && ready.status != "True"
+            && !ConditionStatus::True.matches(&ready.status)
             && !lacks_only_pod_network(node, ready)
         {
             let message = ready.message.as_deref().filter(|text| !text.is_empty());
@@ -268,7 +274,8 @@ impl Cluster {
             REASON_PEERS_SILENT,
             REASON_ADDRESS_TAKEN,
         ];
-        if network.status != "False" || !reasons.contains(&network.reason.as_deref()?) {
+        if !ConditionStatus::False.matches(&network.status) || !reasons.contains(&network.reason.as_deref()?)
+        {
             return None;
         }
 
@@ -324,7 +331,8 @@ impl Cluster {
 /// [`Cluster::pod_network_fault`] reports that reason.
 fn lacks_only_pod_network(node: &Node, ready: &NodeCondition) -> bool {
     let network = node::condition(node, CONDITION_POD_NETWORK);
-    ready.status == "False" && network.is_some_and(|network| network.message == ready.message)
+    ConditionStatus::False.matches(&ready.status)
+        && network.is_some_and(|network| network.message == ready.message)
 }
 
 fn contains(nets: &[IpNet], address: IpAddr) -> bool {

@@ -485,7 +485,7 @@ impl Evaluator<'_> {
                 };
                 reason!(ProbeFailed, {to, why}, "{prefix}a connection to {to} failed: {why}").hint(
                     "check that the process in the pod listens on that port, and that no other table \
-                        drops the packets: nft list ruleset",
+                     drops the packets: nft list ruleset",
                 )
             }
         };
@@ -529,7 +529,7 @@ fn not_programmed(
         }
         None => reason.hint(
             "the agent repairs this within a second; if it does not, see its log. svcnet proxy diff shows \
-                all differences",
+             all differences",
         ),
     }
 }

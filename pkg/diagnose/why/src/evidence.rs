@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
+use svcnet_agent_api::QueryError;
 use svcnet_announcer::inspect::State;
 
 use crate::reason::{Reason, ReasonKind};
@@ -110,5 +111,5 @@ pub(crate) struct PathEvidence {
     pub(crate) announcers: Option<Announcers>,
     /// The client's open connections that the fast path of the forwarding node has cached, or why they are
     /// unknown.
-    pub(crate) cached: Option<Result<BTreeSet<SocketAddr>, String>>,
+    pub(crate) cached: Option<Result<BTreeSet<SocketAddr>, QueryError>>,
 }

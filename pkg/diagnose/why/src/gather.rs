@@ -38,7 +38,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::Node;
-use serde::de::DeserializeOwned;
+use serde::Deserialize;
 use svcnet_model::read::node;
 use svcnet_model::wellknown::component;
 use svcnet_netlink::Rtnl;
@@ -78,14 +78,30 @@ pub struct LocalNode {
     pub data_dir: PathBuf,
 }
 
+/// The part of the DNS role's facts that is needed here. The rest may differ between versions of the agent.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct DnsFacts {
+    addresses: Vec<IpAddr>,
+    domain: Option<String>,
+}
+
+/// Like [`DnsFacts`], for the overlay.
+#[derive(Default, Deserialize)]
+struct OverlayFacts {
+    /// The path MTUs that are below the link MTU, by node.
+    limited: BTreeMap<String, u32>,
+}
+
 impl LocalNode {
     /// Builds the settings from the status of an agent that may run no proxy.
     pub fn of_roles(node: &str, data_dir: &Path, status: Status) -> Self {
         let facts = reported::<inspect::Facts>(&status, component::PROXY);
+        let dns: DnsFacts = reported(&status, component::DNS).unwrap_or_default();
         Self {
             node: node.to_string(),
             mode: facts.map(|facts| facts.mode).unwrap_or_default(),
-            dns: reported_field(&status, component::DNS, "addresses").unwrap_or_default(),
+            dns: dns.addresses,
             data_dir: data_dir.to_path_buf(),
             agent: Ok(status),
         }
@@ -111,7 +127,8 @@ impl LocalNode {
         let Ok(status) = &self.agent else {
             return BTreeMap::new();
         };
-        reported_field(status, component::OVERLAY, "limited").unwrap_or_default()
+        let overlay: OverlayFacts = reported(status, component::OVERLAY).unwrap_or_default();
+        overlay.limited
     }
 
     fn agent(&self) -> AgentState {
@@ -130,12 +147,7 @@ impl LocalNode {
 
 /// The cluster domain, from the agent's status.
 pub fn domain(status: &Status) -> Option<String> {
-    reported_field(status, component::DNS, "domain")
-}
-
-/// One field of a component's facts. The other fields may differ between versions of the agent.
-fn reported_field<T: DeserializeOwned>(status: &Status, component: &str, field: &str) -> Option<T> {
-    serde_json::from_value(status.get(component)?.facts.get(field)?.clone()).ok()
+    reported::<DnsFacts>(status, component::DNS)?.domain
 }
 
 /// The Node that has an address of this host.

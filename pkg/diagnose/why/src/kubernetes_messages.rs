@@ -12,6 +12,21 @@ pub(crate) enum WaitingReason {
     Other,
 }
 
+/// The reason of an Event.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum EventReason {
+    /// A controller cannot create a pod.
+    FailedCreate,
+    /// Any other failure, such as one of a kubelet (`k8s.io/kubernetes/pkg/kubelet/events`).
+    Failed,
+    /// A probe has failed.
+    Unhealthy,
+    WaitForFirstConsumer,
+    /// A claim waits for its provisioner.
+    Provisioning,
+    Other,
+}
+
 /// The message of the condition `PodScheduled`, from kube-scheduler (`FitError`) or from svcnet's scheduler.
 pub(crate) struct SchedulingFailure<'a> {
     /// The first sentence. kube-scheduler adds what preemption would change.
@@ -133,6 +148,25 @@ impl WaitingReason {
     }
 }
 
+impl EventReason {
+    pub(crate) fn parse(reason: &str) -> Self {
+        match reason {
+            "FailedCreate" => Self::FailedCreate,
+            "Unhealthy" => Self::Unhealthy,
+            "WaitForFirstConsumer" => Self::WaitForFirstConsumer,
+            "ExternalProvisioning" | "Provisioning" => Self::Provisioning,
+            // The pod's condition has the scheduler's message.
+            "FailedScheduling" => Self::Other,
+            _ if reason.starts_with("Failed") => Self::Failed,
+            _ => Self::Other,
+        }
+    }
+
+    pub(crate) fn is_failure(self) -> bool {
+        matches!(self, Self::FailedCreate | Self::Failed)
+    }
+}
+
 impl<'a> ProbeFailure<'a> {
     pub(crate) fn parse(message: &'a str) -> Option<Self> {
         let (probe, rest) = message.split_once(" probe ")?;
@@ -155,11 +189,6 @@ impl<'a> PodRejection<'a> {
             Self::Other(why)
         }
     }
-}
-
-/// Whether the reason of an Event is one of a kubelet's failures (`k8s.io/kubernetes/pkg/kubelet/events`).
-pub(crate) fn is_failure(reason: &str) -> bool {
-    reason.starts_with("Failed") && reason != "FailedScheduling"
 }
 
 /// Whether a kubelet's Event has the container runtime's pull error.

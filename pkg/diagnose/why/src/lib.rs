@@ -14,7 +14,7 @@
 //! | [`report`] | the result: steps ([`Check`]) and a [`Verdict`] |
 //! | `diagnose` | why a Service has no endpoints: its pods, and what should create them: pure |
 //! | [`findings`] | problems that are visible in the API's objects alone: pure |
-//! | [`gather`] | reads the API and queries the agents, which read the kernel, query DNS and make a real connection |
+//! | [`gather`] | reads the API and queries the agents, which read the kernel, query DNS and connect |
 //!
 //! A [`Reason`] says why a connection does not arrive. It is created where the cause is found, with text,
 //! hint and JSON.

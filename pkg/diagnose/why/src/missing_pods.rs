@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::Service;
 use serde::Serialize;
 
 use crate::cluster::{Cluster, key_of, name_of, namespace_of};
-use crate::kubernetes_messages::PodRejection;
+use crate::kubernetes_messages::{EventReason, PodRejection};
 use crate::reason::{Diagnosis, Reason, labels_text, reason};
 use crate::workload::{Controller, NoPodsReason, Workload, display_kind, is_built_in};
 
@@ -205,8 +205,8 @@ fn no_endpoints(
 fn pod_rejection<'a>(cluster: &'a Cluster, workload: &'a Workload) -> Option<PodRejection<'a>> {
     let from_event = cluster
         .events(workload.kind, &workload.namespace, &workload.name)
-        .find(|(reason, _)| *reason == "FailedCreate")
-        .map(|(_, message)| message);
+        .find(|event| event.reason == EventReason::FailedCreate)
+        .map(|event| event.message);
     let message = workload
         .refusal
         .as_deref()

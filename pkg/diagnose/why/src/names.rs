@@ -145,6 +145,7 @@ fn best_suggestions(name: &str, candidates: impl Iterator<Item = Suggestion>) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::reason::ReasonKind;
 
     fn parsed(text: &str) -> Result<Option<ServiceName>, Reason> {
         parse_dns_name(text, "cluster.local")
@@ -174,7 +175,9 @@ mod tests {
 
     fn suggestion_for(text: &str) -> Option<String> {
         match parsed(text) {
-            Err(reason) if reason.kind == "NotInZone" => reason.details["meant"].as_str().map(str::to_string),
+            Err(reason) if reason.is(ReasonKind::NotInZone) => {
+                reason.details["meant"].as_str().map(str::to_string)
+            }
             other => panic!("{other:?}"),
         }
     }

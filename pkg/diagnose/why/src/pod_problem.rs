@@ -1,14 +1,15 @@
 //! Determines why a pod accepts no connections, from its status and from the Events of the scheduler, its
 //! kubelet and others.
 
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::read::volume::Phase;
 use svcnet_model::read::{node, pod};
 use svcnet_model::types::pod::{ContainerStatus, Terminated, Waiting};
 use svcnet_model::types::{ObjectKey, Pod};
 
-use crate::cluster::{Cluster, key_of, name_of, namespace_of};
+use crate::cluster::{Cluster, ObjectEvent, key_of, name_of, namespace_of};
 use crate::kubernetes_messages::{
-    ProbeFailure, PullFailure, SchedulingFailure, SchedulingObstacle, WaitingReason, is_failure,
+    EventReason, ProbeFailure, PullFailure, SchedulingFailure, SchedulingObstacle, WaitingReason,
     is_pull_failure, missing_object, pull_error, start_error,
 };
 use crate::reason::{Diagnosis, Reason, reason};
@@ -54,7 +55,7 @@ impl<'a> PodCheck<'a> {
         key_of(&self.pod.metadata)
     }
 
-    fn events(&self) -> impl Iterator<Item = (&'a str, &'a str)> {
+    fn events(&self) -> impl Iterator<Item = ObjectEvent<'a>> {
         self.cluster.events("Pod", self.namespace(), self.name())
     }
 
@@ -151,26 +152,28 @@ impl<'a> PodCheck<'a> {
                 return Some(self.missing_object_reason("PersistentVolumeClaim", claim));
             };
 
-            let (event_reason, why) = self
+            let latest = self
                 .cluster
                 .events("PersistentVolumeClaim", self.namespace(), claim)
                 .next()
-                .unwrap_or(("", "it is not bound to a volume"));
+                .unwrap_or(ObjectEvent {
+                    reason: EventReason::Other,
+                    message: "it is not bound to a volume",
+                });
 
             // A claim that waits for its first consumer is bound once its pod has a node.
-            if phase == Phase::Bound.as_str() || event_reason == "WaitForFirstConsumer" {
+            if phase == Phase::Bound.as_str() || latest.reason == EventReason::WaitForFirstConsumer {
                 continue;
             }
 
+            let why = latest.message;
             let reason = reason!(
                 ClaimWaits,
                 {pod: self.key(), claim, why},
                 "{subject} is waiting for the PersistentVolumeClaim {claim}: {why}"
             );
-            let hint = match event_reason {
-                "ExternalProvisioning" | "Provisioning" => {
-                    "check that its provisioner is running, and its log"
-                }
+            let hint = match latest.reason {
+                EventReason::Provisioning => "check that its provisioner is running, and its log",
                 _ => {
                     "set the claim's storageClassName to a class from kubectl get storageclass, or create \
                      a PersistentVolume for it"
@@ -229,7 +232,7 @@ impl<'a> PodCheck<'a> {
         // Later Events only report the back-off.
         let full_message = self
             .events()
-            .map(|(_, message)| message)
+            .map(|event| event.message)
             .find(|message| is_pull_failure(message))
             .or(waiting.message.as_deref())
             .unwrap_or_default();
@@ -349,16 +352,15 @@ impl<'a> PodCheck<'a> {
             );
         }
 
-        if let Some((kind, name)) = self.events().find_map(|(_, message)| missing_object(message)) {
+        if let Some((kind, name)) = self.events().find_map(|event| missing_object(event.message)) {
             return Some(self.missing_object_reason(kind, name));
         }
         if let Some(reason) = self.claim_problem() {
             return Some(reason);
         }
 
-        let failure = self.events().find(|(reason, _)| is_failure(reason));
-        if let Some((_, message)) = failure {
-            return Some(self.start_failure(message));
+        if let Some(failure) = self.events().find(|event| event.reason.is_failure()) {
+            return Some(self.start_failure(failure.message));
         }
 
         let why = if self.cluster.node(node).is_some_and(node::has_kubelet) {
@@ -379,8 +381,8 @@ impl<'a> PodCheck<'a> {
         let subject = self.subject;
         let failed = self
             .events()
-            .filter(|(reason, _)| *reason == "Unhealthy")
-            .find_map(|(_, message)| ProbeFailure::parse(message));
+            .filter(|event| event.reason == EventReason::Unhealthy)
+            .find_map(|event| ProbeFailure::parse(event.message));
         if let Some(ProbeFailure { probe, why }) = failed {
             return reason!(
                 ProbeFails,
@@ -395,7 +397,8 @@ impl<'a> PodCheck<'a> {
 
         let condition = ["Initialized", "Ready"]
             .into_iter()
-            .find_map(|type_| pod::condition(self.pod, type_).filter(|condition| condition.status != "True"));
+            .filter_map(|type_| pod::condition(self.pod, type_))
+            .find(|condition| !ConditionStatus::True.matches(&condition.status));
         let why = condition
             .and_then(|condition| non_empty(&condition.message).or(non_empty(&condition.reason)))
             .unwrap_or("its kubelet has not reported its state");

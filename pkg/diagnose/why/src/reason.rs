@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 
+use serde::Deserialize;
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::{Value, json};
 
@@ -20,7 +21,9 @@ macro_rules! reason {
             text: format!($($text)+),
             hint: None,
             details: serde_json::Value::Object(
-                [$((stringify!($field).to_string(), $crate::reason::reason!(@value $field $(, $value)?))),*].into_iter().collect(),
+                [$((stringify!($field).to_string(), $crate::reason::reason!(@value $field $(, $value)?))),*]
+                    .into_iter()
+                    .collect(),
             ),
         }
     };
@@ -38,6 +41,19 @@ pub struct Reason {
     pub hint: Option<String>,
     /// An object with further fields for JSON.
     pub details: Value,
+}
+
+/// The fields of [`Reason::details`] that have the same meaning in all kinds.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct CommonDetails<'a> {
+    service: Option<&'a str>,
+    /// A Node that another one has replaced.
+    old: Option<&'a str>,
+    node: Option<&'a str>,
+    /// An address, with or without a port.
+    to: Option<&'a str>,
+    suspected: bool,
 }
 
 /// A [`Reason`], with the command in its hint.
@@ -81,24 +97,28 @@ impl Reason {
         self.kind().is_some_and(|kind| kinds.contains(&kind))
     }
 
+    fn common_details(&self) -> CommonDetails<'_> {
+        CommonDetails::deserialize(&self.details).unwrap_or_default()
+    }
+
     /// The Service that the reason concerns, as `NAMESPACE/NAME`.
     pub fn service(&self) -> Option<&str> {
-        self.details.get("service")?.as_str()
+        self.common_details().service
     }
 
     /// The Node that should be deleted, for a result of [`former_nodes`](crate::findings::former_nodes).
     pub fn former_node(&self) -> Option<&str> {
-        self.details.get("old")?.as_str()
+        self.common_details().old
     }
 
     /// The node on which the fault was found.
     pub(crate) fn node(&self) -> Option<&str> {
-        self.details.get("node")?.as_str()
+        self.common_details().node
     }
 
     /// The address that a packet cannot be routed to. `None` for faults that concern a port.
     pub(crate) fn destination(&self) -> Option<IpAddr> {
-        self.details.get("to")?.as_str()?.parse().ok()
+        self.common_details().to?.parse().ok()
     }
 
     pub(crate) fn with_detail(mut self, name: &str, value: Value) -> Self {
@@ -151,7 +171,7 @@ impl Reason {
     }
 
     pub fn is_suspected(&self) -> bool {
-        self.details[SUSPECTED] == true
+        self.common_details().suspected
     }
 
     pub(crate) fn not_checked(why: impl Into<String>) -> Self {

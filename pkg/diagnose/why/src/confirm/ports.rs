@@ -96,7 +96,8 @@ impl NodePort<'_> {
             .hint(self.hint())
     }
 
-    /// Why a LoadBalancer Service that holds the port does not answer on an address that the Node does not list.
+    /// Why a LoadBalancer Service that holds the port does not answer on an address that the Node does not
+    /// list.
     fn omitted_address(&self, cluster: &Cluster, service: &str, withheld: &PortConflicts) -> Option<Reason> {
         let Self { node, address, port } = *self;
         if node::addresses(cluster.node(node)?).any(|listed| listed == address) {

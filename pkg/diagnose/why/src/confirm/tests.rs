@@ -17,6 +17,7 @@ use super::ports::NodePort;
 use crate::evidence::{Announcers, PathEnd, PathEvidence, RoundTrip};
 use crate::observations::{AgentState, FrontendState, Observations};
 use crate::reason::Reason;
+use crate::reason::ReasonKind::{self, *};
 use crate::trace::{TraceResult, plan, plan_with_holder};
 use crate::{Cluster, Report, Verdict};
 
@@ -28,10 +29,19 @@ fn object<T: DeserializeOwned>(value: Value) -> T {
 }
 
 fn node(number: u8) -> Node {
-    let vpn = json!([{"name": "anna", "key": format!("{}=", "A".repeat(43)), "addresses": [format!("10.244.255.{number}")]}]);
+    let vpn = json!([{
+        "name": "anna",
+        "key": format!("{}=", "A".repeat(43)),
+        "addresses": [format!("10.244.255.{number}")],
+    }]);
     object(json!({
-        "metadata": {"name": format!("n{number}"), "annotations": {
-            "svcnet.io/vpn-clients": vpn.to_string(), "svcnet.io/ingress-ports": "80,5432/TCP=default/svcnet-gateway-db"}},
+        "metadata": {
+            "name": format!("n{number}"),
+            "annotations": {
+                "svcnet.io/vpn-clients": vpn.to_string(),
+                "svcnet.io/ingress-ports": "80,5432/TCP=default/svcnet-gateway-db",
+            },
+        },
         "status": {"addresses": [{"type": "InternalIP", "address": format!("192.0.2.{number}")}]},
     }))
 }
@@ -39,7 +49,12 @@ fn node(number: u8) -> Node {
 fn service(name: &str, address: &str, port: u16, status: Value) -> Arc<Service> {
     Arc::new(object(json!({
         "metadata": {"namespace": "default", "name": name},
-        "spec": {"type": "LoadBalancer", "clusterIP": address, "clusterIPs": [address], "ports": [{"port": port}]},
+        "spec": {
+            "type": "LoadBalancer",
+            "clusterIP": address,
+            "clusterIPs": [address],
+            "ports": [{"port": port}],
+        },
         "status": {"loadBalancer": {"ingress": status}},
     })))
 }
@@ -47,16 +62,35 @@ fn service(name: &str, address: &str, port: u16, status: Value) -> Arc<Service> 
 fn slice(name: &str) -> Arc<EndpointSlice> {
     Arc::new(object(json!({
         "metadata": {"namespace": "default", "name": name, "labels": {"kubernetes.io/service-name": name}},
-        "addressType": "IPv4", "ports": [{"name": "", "port": 80}], "endpoints": [{"addresses": ["10.244.2.2"], "nodeName": "n2"}],
+        "addressType": "IPv4",
+        "ports": [{"name": "", "port": 80}],
+        "endpoints": [{"addresses": ["10.244.2.2"], "nodeName": "n2"}],
     })))
 }
 
 fn cluster() -> Cluster {
     let pod = json!({
-        "metadata": {"namespace": "default", "name": "web-5d-x", "labels": {"pod-template-hash": "5d"},
-            "ownerReferences": [{"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web-5d", "uid": "1", "controller": true}]},
-        "spec": {"nodeName": "n2", "containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": 9100}]}]},
-        "status": {"phase": "Running", "podIP": "10.244.2.2", "conditions": [{"type": "Ready", "status": "True"}]},
+        "metadata": {
+            "namespace": "default",
+            "name": "web-5d-x",
+            "labels": {"pod-template-hash": "5d"},
+            "ownerReferences": [{
+                "apiVersion": "apps/v1",
+                "kind": "ReplicaSet",
+                "name": "web-5d",
+                "uid": "1",
+                "controller": true,
+            }],
+        },
+        "spec": {
+            "nodeName": "n2",
+            "containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": 9100}]}],
+        },
+        "status": {
+            "phase": "Running",
+            "podIP": "10.244.2.2",
+            "conditions": [{"type": "Ready", "status": "True"}],
+        },
     });
     Cluster {
         nodes: vec![node(1), node(2)],
@@ -77,25 +111,20 @@ fn cluster() -> Cluster {
 }
 
 /// A round trip whose reply is dropped.
-fn dropped(kind: &'static str) -> RoundTrip {
+fn dropped(kind: ReasonKind) -> RoundTrip {
     interrupted(kind, true)
 }
 
 /// A round trip whose reply cannot be simulated.
-fn inconclusive(kind: &'static str) -> RoundTrip {
+fn inconclusive(kind: ReasonKind) -> RoundTrip {
     interrupted(kind, false)
 }
 
-fn interrupted(kind: &'static str, is_lost: bool) -> RoundTrip {
+fn interrupted(kind: ReasonKind, is_lost: bool) -> RoundTrip {
     let end = PathEnd {
         is_in_reply: true,
         is_lost,
-        reason: Reason {
-            kind,
-            text: kind.to_string(),
-            hint: None,
-            details: json!({}),
-        },
+        reason: Reason::new(kind, kind.as_str(), json!({})),
         packet: None,
     };
 
@@ -131,13 +160,26 @@ fn report(
     assess(cluster, plan, Some(&observed), Some(&evidence))
 }
 
-/// The verdict, its cause, and whether the command exits with status 1.
-fn result(report: &Report) -> (Verdict, &'static str, bool) {
-    (
-        report.verdict(),
-        report.cause().map_or("", |cause| cause.kind),
-        report.has_fault(),
-    )
+/// The verdict with its cause.
+#[derive(Debug, PartialEq)]
+enum Conclusion {
+    Works,
+    Fails(ReasonKind),
+    /// Unverified, with a suspected fault. The command exits with status 1.
+    Suspected(ReasonKind),
+    /// Unverified, without a fault.
+    Unchecked(ReasonKind),
+}
+
+fn conclusion(report: &Report) -> Conclusion {
+    let cause = report.cause().and_then(Reason::kind);
+    match (report.verdict(), cause) {
+        (Verdict::Works, None) if !report.has_fault() => Conclusion::Works,
+        (Verdict::Fails, Some(cause)) if report.has_fault() => Conclusion::Fails(cause),
+        (Verdict::Unverified, Some(cause)) if report.has_fault() => Conclusion::Suspected(cause),
+        (Verdict::Unverified, Some(cause)) => Conclusion::Unchecked(cause),
+        _ => panic!("the verdict does not match its cause: {report}"),
+    }
 }
 
 /// The report of a connection from n1 to the cluster IP of `web`.
@@ -148,47 +190,49 @@ fn cluster_ip_report(cluster: &Cluster, round_trip: RoundTrip) -> Report {
 #[test]
 fn the_return_path_decides_too() {
     assert_eq!(
-        result(&cluster_ip_report(&cluster(), RoundTrip::default())),
-        (Verdict::Works, "", false)
+        conclusion(&cluster_ip_report(&cluster(), RoundTrip::default())),
+        Conclusion::Works
     );
     assert_eq!(
-        result(&cluster_ip_report(&cluster(), inconclusive("AgentSilent"))),
-        (Verdict::Unverified, "AgentSilent", false)
+        conclusion(&cluster_ip_report(&cluster(), inconclusive(AgentSilent))),
+        Conclusion::Unchecked(AgentSilent)
     );
 
-    let lost = cluster_ip_report(&cluster(), dropped("RouteRefuses"));
-    assert_eq!(result(&lost), (Verdict::Fails, "RouteRefuses", true));
+    let lost = cluster_ip_report(&cluster(), dropped(RouteRefuses));
+    assert_eq!(conclusion(&lost), Conclusion::Fails(RouteRefuses));
 
     let text = lost.to_string();
-    let end = "  NO  reply     observed   RouteRefuses\n\nverdict: fails at the step reply\nnot reached: RouteRefuses\n";
+    let end = "  NO  reply     observed   RouteRefuses\n\
+               \nverdict: fails at the step reply\n\
+               not reached: RouteRefuses\n";
     assert!(text.ends_with(end), "{text}");
+}
+
+fn step<'a>(report: &'a Value, name: &str) -> &'a Value {
+    let steps = report["steps"].as_array().unwrap();
+    steps.iter().find(|step| step["name"] == name).unwrap()
 }
 
 #[test]
 fn json_keeps_its_fields_beside_the_verdict() {
-    let report = cluster_ip_report(&cluster(), inconclusive("AgentSilent"));
+    let report = cluster_ip_report(&cluster(), inconclusive(AgentSilent));
 
     let json = serde_json::to_value(&report).unwrap();
     assert_eq!(json["verdict"], "unverified");
     assert_eq!(json["reached"], true);
     assert_eq!(json["unverified"][0]["reason"]["kind"], "AgentSilent");
 
-    let steps = json["steps"].as_array().unwrap().iter();
-    let steps: Vec<String> = steps
-        .map(|step| {
-            ["name", "step", "evidence"]
-                .map(|key| step[key].as_str().unwrap())
-                .join(" ")
-        })
-        .collect();
+    let balance = step(&json, "balance");
+    assert_eq!(balance["step"], "policy");
+    assert_eq!(balance["evidence"], "inferred");
 
-    for step in [
-        "balance policy inferred",
-        "kernel kernel observed",
-        "reply route unchecked",
-    ] {
-        assert!(steps.contains(&step.to_string()), "{steps:?}");
-    }
+    let kernel = step(&json, "kernel");
+    assert_eq!(kernel["step"], "kernel");
+    assert_eq!(kernel["evidence"], "observed");
+
+    let reply = step(&json, "reply");
+    assert_eq!(reply["step"], "route");
+    assert_eq!(reply["evidence"], "unchecked");
 }
 
 #[test]
@@ -198,17 +242,17 @@ fn a_node_without_an_agent_may_still_forward() {
         Some(object(json!([{"type": "Ready", "status": "Unknown"}])));
 
     assert_eq!(
-        result(&cluster_ip_report(&cluster, RoundTrip::default())),
-        (Verdict::Works, "", false)
+        conclusion(&cluster_ip_report(&cluster, RoundTrip::default())),
+        Conclusion::Works
     );
     assert_eq!(
-        result(&cluster_ip_report(&cluster, inconclusive("AgentSilent"))),
-        (Verdict::Unverified, "NodeDown", true)
+        conclusion(&cluster_ip_report(&cluster, inconclusive(AgentSilent))),
+        Conclusion::Suspected(NodeDown)
     );
 
     assert_eq!(
-        result(&cluster_ip_report(&cluster, dropped("NeighbourFailed"))),
-        (Verdict::Fails, "NodeDown", true)
+        conclusion(&cluster_ip_report(&cluster, dropped(NeighbourFailed))),
+        Conclusion::Fails(NodeDown)
     );
 }
 
@@ -218,11 +262,11 @@ fn a_fault_in_the_api_needs_an_agent_that_has_applied_it() {
     cluster.slices.clear();
 
     assert_eq!(
-        cluster_ip_report(&cluster, dropped("DroppedBySvcnet")).verdict(),
+        cluster_ip_report(&cluster, dropped(DroppedBySvcnet)).verdict(),
         Verdict::Fails
     );
     assert_eq!(
-        cluster_ip_report(&cluster, inconclusive("AgentSilent")).verdict(),
+        cluster_ip_report(&cluster, inconclusive(AgentSilent)).verdict(),
         Verdict::Unverified
     );
     assert_eq!(
@@ -231,9 +275,9 @@ fn a_fault_in_the_api_needs_an_agent_that_has_applied_it() {
     );
 }
 
-fn with_announcer(network: &str, state: Value) -> (Verdict, &'static str, bool) {
+fn with_announcer(network: &str, state: Value) -> Conclusion {
     let state = json!({"networks": [network], "addresses": {"192.0.2.240": state}});
-    result(&report(
+    conclusion(&report(
         &cluster(),
         "192.0.2.100",
         LOAD_BALANCER,
@@ -247,43 +291,40 @@ fn the_announcer_is_asked() {
     let lan = "192.0.2.0/24";
     let printer = json!({"mac": "02:00:00:00:00:01", "link": "eth0"});
 
-    assert_eq!(
-        with_announcer(lan, json!({"links": ["eth0"]})),
-        (Verdict::Works, "", false)
-    );
+    assert_eq!(with_announcer(lan, json!({"links": ["eth0"]})), Conclusion::Works);
 
     assert_eq!(
         with_announcer(lan, json!({"foreign": printer})),
-        (Verdict::Fails, "AddressInUse", true)
+        Conclusion::Fails(AddressInUse)
     );
 
     assert_eq!(
         with_announcer(lan, json!({"links": ["eth0"], "foreign": printer})),
-        (Verdict::Unverified, "AddressInUse", true)
+        Conclusion::Suspected(AddressInUse)
     );
 
     assert_eq!(
         with_announcer(lan, json!({"notAnnounced": {"name": "no_link", "text": ""}})),
-        (Verdict::Fails, "NotAnnounced", true)
+        Conclusion::Fails(NotAnnounced)
     );
 
     assert_eq!(
         with_announcer(lan, json!({"notAnnounced": {"name": "other_class", "text": ""}})),
-        (Verdict::Unverified, "NotChecked", false)
+        Conclusion::Unchecked(NotChecked)
     );
 
     assert_eq!(
         with_announcer("172.30.0.0/24", json!({"links": ["eth0"]})),
-        (Verdict::Unverified, "AddressOutsideNetworks", false)
+        Conclusion::Unchecked(AddressOutsideNetworks)
     );
 }
 
 /// The description of a source, or the kind of the reason why it is unknown.
-fn source_text(source: &str) -> String {
+fn describe_source(source: &str) -> Result<String, ReasonKind> {
     let trace = plan(&cluster(), &source.parse().unwrap(), &"web:80".parse().unwrap()).trace;
     match trace.end {
-        TraceResult::Stop(reason) => reason.kind.to_string(),
-        _ => trace.from,
+        TraceResult::Stop(reason) => Err(reason.kind().unwrap()),
+        _ => Ok(trace.from),
     }
 }
 
@@ -295,28 +336,38 @@ fn workloads_and_vpn_clients_are_sources() {
         "default/deployment/web",
         "rs/web-5d",
     ] {
-        assert_eq!(source_text(source), "the pod default/web-5d-x (10.244.2.2) on n2");
+        assert_eq!(
+            describe_source(source).unwrap(),
+            "the pod default/web-5d-x (10.244.2.2) on n2"
+        );
     }
 
     for source in ["deploy/we", "sts/web", "shop/deploy/web", "deploy/web-5d"] {
-        assert_eq!(source_text(source), "WorkloadWithoutPods");
+        assert_eq!(describe_source(source), Err(WorkloadWithoutPods));
     }
 
     for source in ["vpn/anna", "anna", "10.244.255.1"] {
-        assert_eq!(source_text(source), "the VPN client anna (10.244.255.1) at n1");
+        assert_eq!(
+            describe_source(source).unwrap(),
+            "the VPN client anna (10.244.255.1) at n1"
+        );
     }
 
-    assert_eq!(source_text("vpn/ben"), "UnknownSource");
+    assert_eq!(describe_source("vpn/ben"), Err(UnknownSource));
 }
 
-fn server(target: &str) -> Option<SocketAddr> {
-    match plan(&cluster(), &"outside".parse().unwrap(), &target.parse().unwrap())
-        .trace
-        .end
-    {
+/// The first endpoint of a connection from outside. `holder` is a node that has the target's address.
+fn server_in(cluster: &Cluster, target: &str, holder: Option<&str>) -> Option<SocketAddr> {
+    let source = "outside".parse().unwrap();
+    let plan = plan_with_holder(cluster, &source, &target.parse().unwrap(), holder);
+    match plan.trace.end {
         TraceResult::Path(connection) => Some(connection.endpoints[0].at),
         _ => None,
     }
+}
+
+fn server(target: &str) -> Option<SocketAddr> {
+    server_in(&cluster(), target, None)
 }
 
 #[test]
@@ -345,23 +396,14 @@ fn a_further_address_of_a_node_has_its_ports() {
         svcnet_model::node_addresses::ANNOTATION_PORTS.to_string(),
         json!({"default/web": {"ports": ["80/TCP"]}}).to_string(),
     );
-    let server = |target: &str, holder| -> Option<SocketAddr> {
-        let plan = plan_with_holder(
-            &cluster,
-            &"outside".parse().unwrap(),
-            &target.parse().unwrap(),
-            holder,
-        );
-        match plan.trace.end {
-            TraceResult::Path(connection) => Some(connection.endpoints[0].at),
-            _ => None,
-        }
-    };
 
-    assert_eq!(server("100.64.0.1:80", None), None);
-    assert_eq!(server("100.64.0.1:80", Some("n1")), ENDPOINT.parse().ok());
+    assert_eq!(server_in(&cluster, "100.64.0.1:80", None), None);
     assert_eq!(
-        server("100.64.0.1:6443", Some("n1")),
+        server_in(&cluster, "100.64.0.1:80", Some("n1")),
+        ENDPOINT.parse().ok()
+    );
+    assert_eq!(
+        server_in(&cluster, "100.64.0.1:6443", Some("n1")),
         "100.64.0.1:6443".parse().ok()
     );
 }
@@ -392,11 +434,7 @@ fn waiting(holder: Value, port: &str, refusal: Value) -> Value {
 
 #[track_caller]
 fn assert_unavailable(report: &Report, expected: &str) {
-    assert_eq!(
-        result(report),
-        (Verdict::Fails, "PortUnavailable", true),
-        "{report}"
-    );
+    assert_eq!(conclusion(report), Conclusion::Fails(PortUnavailable), "{report}");
     let text = report.to_string();
     assert!(
         text.contains(expected) && text.contains("svcnet ports on n2"),
@@ -462,7 +500,9 @@ fn a_load_balancer_may_omit_a_further_address() {
         svcnet_model::node_addresses::ANNOTATION_PORTS.to_string(),
         json!({"default/web": {"ports": ["80/TCP"]}}).to_string(),
     );
-    let program = json!({"programs": [{"address": "100.64.0.1", "description": "the program nginx", "isListening": true}]});
+    let program = json!({
+        "programs": [{"address": "100.64.0.1", "description": "the program nginx", "isListening": true}],
+    });
     let confined = json!({"confined": ["default/web"]});
 
     let report = with_ports(&cluster, "100.64.0.1:80", program.clone(), false);
@@ -485,7 +525,11 @@ fn is_service(cluster: &Cluster, target: &str) -> bool {
 
 #[test]
 fn an_external_ip_takes_only_the_served_ports_of_a_node() {
-    let spec = json!({"clusterIP": "10.96.0.80", "externalIPs": ["192.0.2.1", "192.0.2.99"], "ports": [{"port": 9999}]});
+    let spec = json!({
+        "clusterIP": "10.96.0.80",
+        "externalIPs": ["192.0.2.1", "192.0.2.99"],
+        "ports": [{"port": 9999}],
+    });
     let mut cluster = with_service(cluster(), spec);
     assert!(!is_service(&cluster, "192.0.2.1:6443"));
     assert!(!is_service(&cluster, "192.0.2.1:9999"));

@@ -16,7 +16,8 @@ pub fn node_address_remedy(cluster: &Cluster, service: &Service) -> &'static str
     });
 
     if has_ports && service::is_external_local(service) {
-        "run a ready pod of the Service on a node where its ports are free, or set externalTrafficPolicy to Cluster"
+        "run a ready pod of the Service on a node where its ports are free, or set externalTrafficPolicy \
+         to Cluster"
     } else {
         "free the port on a node, or change spec.ports"
     }

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Node;
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::read::node;
 
 use crate::cluster::name_of;
@@ -48,5 +49,5 @@ fn former_node(old: &Node, running: &[&Node]) -> Option<Diagnosis> {
 
 /// Whether the node has stopped renewing its Lease.
 fn is_unresponsive(node: &Node) -> bool {
-    node::ready(node).is_some_and(|ready| ready.status == "Unknown")
+    node::ready(node).is_some_and(|ready| ConditionStatus::Unknown.matches(&ready.status))
 }

@@ -153,13 +153,14 @@ impl Collector<'_> {
                 node: None,
             };
             if let Some(path_query) = self.path_query(&plan, &dns_attempt, None) {
-                evidence.dns = Some(self.simulate(cluster, path_query).await.0);
+                let (round_trip, _) = self.simulate(cluster, path_query).await;
+                evidence.dns = Some(round_trip);
             }
         }
 
         if let TraceResult::Path(connection) = &plan.trace.end {
             let query = NodeQuery::of(&plan.trace, connection, any_node, false);
-            evidence.cached = Some(self.cached_flows(&query).await.map_err(|error| error.to_string()));
+            evidence.cached = Some(self.cached_flows(&query).await);
         }
 
         let mut report = assess(cluster, plan.clone(), Some(&observed), Some(&evidence));

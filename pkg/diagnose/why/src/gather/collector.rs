@@ -171,7 +171,7 @@ pub(super) fn not_queried(node: &str, error: &QueryError) -> Reason {
         QueryError::Silent { .. } | QueryError::NoAgent { .. } => reason!(AgentSilent, { node }, "{error}")
             .hint(format!(
                 "check the svcnet agent on {node}. Without it the node keeps forwarding, but applies no \
-             changes and does not serve DNS, the ingress or LoadBalancer addresses"
+                 changes and does not serve DNS, the ingress or LoadBalancer addresses"
             )),
         _ => reason!(NotChecked, { node }, "{node} was not checked: {error}"),
     }

@@ -391,39 +391,38 @@ mod tests {
         ip route add 10.244.2.0/24 via 10.244.2.0 dev svcnet.1 onlink";
 
     /// Runs a script, and converts the route to a pod of another node.
-    fn loss_after(script: &str) -> Option<Loss> {
-        let output = Command::new("sh").args(["-ec", script]).output().unwrap();
+    fn loss_after(netns: &NetNs, script: &str) -> Option<Loss> {
+        let output = netns
+            .run(|| Command::new("sh").args(["-ec", script]).output())
+            .unwrap()
+            .unwrap();
         assert!(output.status.success(), "{script}: {output:?}");
 
         let pod = IpAddr::from([10, 244, 2, 2]);
-        let observed = route(&mut Rtnl::open().unwrap(), Packet::to(pod), 0).unwrap();
+        let observed = route(&mut Rtnl::open_in(netns).unwrap(), Packet::to(pod), 0).unwrap();
         observed.loss(pod)
     }
 
     #[test]
     fn each_missing_part_of_a_vxlan_route_is_a_loss() {
         let netns = NetNs::unnamed().unwrap();
-        let scripts = [
-            NODE,
-            "ip neighbour add 10.244.2.0 lladdr 02:00:00:00:00:02 dev svcnet.1",
-            "bridge fdb add 02:00:00:00:00:02 dev svcnet.1 dst 172.30.0.12",
-            "ip address add 172.30.0.11/24 dev eth0",
-        ];
-        let losses = netns.run(|| scripts.map(loss_after)).unwrap();
-
         let link = VXLAN_NAME.to_string();
+
         let no_neighbour = OverlayFault::NoNeighbourEntry {
             link: link.clone(),
             address: [10, 244, 2, 0].into(),
         };
+        assert_eq!(loss_after(&netns, NODE), Some(Loss::Overlay(no_neighbour)));
+
+        let script = "ip neighbour add 10.244.2.0 lladdr 02:00:00:00:00:02 dev svcnet.1";
         let mac = [2, 0, 0, 0, 0, 2];
+        let no_forwarding = OverlayFault::NoForwardingEntry { link, mac };
+        assert_eq!(loss_after(&netns, script), Some(Loss::Overlay(no_forwarding)));
+
+        let script = "bridge fdb add 02:00:00:00:00:02 dev svcnet.1 dst 172.30.0.12";
         let to = [172, 30, 0, 12].into();
-        let expected = [
-            Some(Loss::Overlay(no_neighbour)),
-            Some(Loss::Overlay(OverlayFault::NoForwardingEntry { link, mac })),
-            Some(Loss::NoRoute { to }),
-            None,
-        ];
-        assert_eq!(losses, expected);
+        assert_eq!(loss_after(&netns, script), Some(Loss::NoRoute { to }));
+
+        assert_eq!(loss_after(&netns, "ip address add 172.30.0.11/24 dev eth0"), None);
     }
 }

@@ -23,7 +23,8 @@ use crate::trace::Plan;
 
 /// The Service in `kube-system` to which routers forward the LAN zone.
 const ZONE_SERVICE: &str = "lan-dns";
-/// The annotations of a Service that list its LAN names, separated by commas. Only the first one that it has counts.
+/// The annotations of a Service that list its LAN names, separated by commas. Only the first one that it has
+/// counts.
 const NAME_ANNOTATIONS: [&str; 2] = ["svcnet.io/hostname", "external-dns.alpha.kubernetes.io/hostname"];
 
 impl Collector<'_> {

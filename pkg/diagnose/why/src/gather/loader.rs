@@ -1,5 +1,5 @@
-//! Lists and decodes [`kinds`](super::kinds). Commands list them once and the dashboard watches them, and both
-//! build their input from [`Listings`].
+//! Lists and decodes [`kinds`](super::kinds). Commands list them once and the dashboard watches them, and
+//! both build their input from [`Listings`].
 //!
 //! An undecodable object is left out of a list. The types of objects are erased, so that the binary contains
 //! the requests only once.

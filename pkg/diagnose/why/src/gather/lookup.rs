@@ -178,7 +178,8 @@ impl Collector<'_> {
         };
 
         let reason = reason!(NameNotResolved, {name, node}, "{resolver} does not resolve {name}: {why}");
-        let hint = "check the entries and their servers: kubectl -n kube-system get configmap coredns-custom -o yaml";
+        let hint = "check the entries and their servers: kubectl -n kube-system get configmap \
+                    coredns-custom -o yaml";
         Some(Lookup::Missing(reason.hint(hint).mark_suspected()))
     }
 
@@ -267,13 +268,15 @@ mod tests {
         })
     }
 
-    #[test]
-    fn a_lan_name_is_unchecked_if_no_node_answers() {
+    fn lookup(responses: Vec<LanResponse>) -> Option<Lookup> {
         let query = LanQuery {
             name: "shop.lab.test".to_string(),
         };
-        let origin = Origin::Outside { address: None };
-        let lookup = |responses| combine_lan_responses(&query, &origin, responses);
+        combine_lan_responses(&query, &Origin::Outside { address: None }, responses)
+    }
+
+    #[test]
+    fn a_lan_name_is_unchecked_if_no_node_answers() {
         let address = IpAddr::from([192, 0, 2, 1]);
 
         assert!(lookup(vec![]).is_none());

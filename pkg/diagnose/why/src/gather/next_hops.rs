@@ -284,9 +284,15 @@ mod tests {
     use crate::reason::ReasonKind;
     use crate::report::Verdict;
 
-    fn report(works: bool) -> Report {
-        let outcome = if works {
-            Outcome::Reaches {
+    #[derive(Clone, Copy)]
+    enum Hop {
+        Delivers,
+        Drops,
+    }
+
+    fn report(hop: Hop) -> Report {
+        let outcome = match hop {
+            Hop::Delivers => Outcome::Reaches {
                 endpoints: vec![Endpoint {
                     at: ([10, 244, 1, 2], 80).into(),
                     pod: None,
@@ -294,9 +300,8 @@ mod tests {
                 }],
                 broken: Vec::new(),
                 stale: Vec::new(),
-            }
-        } else {
-            Outcome::NotReached(Reason::new(ReasonKind::Dropped, "dropped", json!({})))
+            },
+            Hop::Drops => Outcome::NotReached(Reason::new(ReasonKind::Dropped, "dropped", json!({}))),
         };
 
         Report {
@@ -309,8 +314,8 @@ mod tests {
         }
     }
 
-    /// The verdict and whether there is a fault, for `nodes` next hops of which the first ones have `results`.
-    fn merged(nodes: usize, client_port: Option<u16>, results: &[bool]) -> (Verdict, bool) {
+    /// The report for `nodes` next hops, of which the first ones have `results`.
+    fn merged(nodes: usize, client_port: Option<u16>, results: &[Hop]) -> Report {
         let hops = NextHops {
             service: String::new(),
             to: ([10, 45, 0, 1], 80).into(),
@@ -319,22 +324,32 @@ mod tests {
         };
         let mut first = report(results[0]);
         hops.merge(&mut first, results[1..].iter().copied().map(report).collect());
-        (first.verdict(), first.has_fault())
+        first
     }
 
     #[test]
     fn a_connection_works_only_if_every_next_hop_does() {
-        let observed = Some(CLIENT_PORT);
-        assert_eq!(merged(2, observed, &[true, true]), (Verdict::Works, false));
-        assert_eq!(merged(2, observed, &[true, false]), (Verdict::Fails, true));
-        assert_eq!(
-            merged(5, observed, &[true, true, true, true, false]),
-            (Verdict::Fails, true)
-        );
-        assert_eq!(merged(3, observed, &[true, true]), (Verdict::Unverified, false));
+        use Hop::{Delivers, Drops};
 
-        assert_eq!(merged(2, None, &[false, true]), (Verdict::Unverified, true));
-        assert_eq!(merged(2, None, &[false, false]), (Verdict::Fails, true));
+        let observed = Some(CLIENT_PORT);
+        assert_eq!(
+            merged(2, observed, &[Delivers, Delivers]).verdict(),
+            Verdict::Works
+        );
+        assert_eq!(merged(2, observed, &[Delivers, Drops]).verdict(), Verdict::Fails);
+
+        let last_drops = [Delivers, Delivers, Delivers, Delivers, Drops];
+        assert_eq!(merged(5, observed, &last_drops).verdict(), Verdict::Fails);
+
+        let incomplete = merged(3, observed, &[Delivers, Delivers]);
+        assert_eq!(incomplete.verdict(), Verdict::Unverified);
+        assert!(!incomplete.has_fault());
+
+        let avoidable = merged(2, None, &[Drops, Delivers]);
+        assert_eq!(avoidable.verdict(), Verdict::Unverified);
+        assert!(avoidable.has_fault());
+
+        assert_eq!(merged(2, None, &[Drops, Drops]).verdict(), Verdict::Fails);
     }
 
     #[test]
@@ -345,8 +360,8 @@ mod tests {
             nodes: BTreeMap::from([("n1".to_string(), None), ("n2".to_string(), None)]),
             unchecked: Vec::new(),
         };
-        let mut first = report(false);
-        let mut second = report(false);
+        let mut first = report(Hop::Drops);
+        let mut second = report(Hop::Drops);
         second.outcome = mark_faults_suspected(second.outcome);
 
         hops.merge(&mut first, vec![second]);

@@ -128,7 +128,9 @@ mod tests {
         let path = dir.path().join("kubeconfig");
         let urls = ["https://127.0.0.1:6443", "https://127.0.0.2:6443"].map(str::to_string);
         let kubeconfig = json!({
-            "apiVersion": "v1", "kind": "Config", "current-context": "test",
+            "apiVersion": "v1",
+            "kind": "Config",
+            "current-context": "test",
             "clusters": [{"name": "test", "cluster": servers::fields(&urls)}],
             "users": [{"name": "test", "user": {"token": "test"}}],
             "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],

@@ -3,7 +3,7 @@
 macro_rules! reason_kinds {
     ($($kind:ident,)+) => {
         /// The typed form of [`Reason::kind`](super::Reason), which is a public string.
-        #[derive(Clone, Copy, PartialEq, Eq)]
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub(crate) enum ReasonKind {
             $($kind,)+
         }

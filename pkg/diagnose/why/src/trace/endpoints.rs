@@ -60,11 +60,11 @@ impl Tracer<'_> {
         let frontend = match self.find_frontend(frontends, requested_key) {
             Some(frontend) if belongs_to(&frontend, &service_key) => frontend,
             Some(other) => {
+                let other = other.name.to_string();
                 let reason = reason!(
                     TakenBy,
-                    {service: service_key, frontend: requested_key.to_string(), other: other.name.to_string()},
-                    "{service_key} requests {requested_key}, which {} already has",
-                    other.name
+                    {service: service_key, frontend: requested_key.to_string(), other},
+                    "{service_key} requests {requested_key}, which {other} already has"
                 );
                 return Err((Stage::Frontend, reason));
             }
@@ -72,8 +72,8 @@ impl Tracer<'_> {
                 let reason = reason!(
                     NotAccepted,
                     {service: service_key, frontend: requested_key.to_string()},
-                    "the proxy ignores {requested_key} of the Service {service_key}, because its settings do not \
-                     allow it"
+                    "the proxy ignores {requested_key} of the Service {service_key}, because its settings \
+                     do not allow it"
                 )
                 .hint(
                     "--external-ip-range sets the allowed external addresses, and --nodeport-addresses \
@@ -271,7 +271,8 @@ impl Tracer<'_> {
                 let reason = reason!(
                     ListenerWithoutBackend,
                     {service, listener},
-                    "the Gateway behind the Service {service} has no route with a ready endpoint for its listener {listener}"
+                    "the Gateway behind the Service {service} has no route with a ready endpoint for its \
+                     listener {listener}"
                 );
                 Err((
                     Stage::Endpoint,
@@ -334,7 +335,11 @@ impl Tracer<'_> {
         // A terminating pod may still be an endpoint.
         let unused: Vec<String> = problems
             .iter()
-            .filter(|problem| !endpoints.iter().any(|e| e.pod.as_ref() == Some(&problem.pod)))
+            .filter(|problem| {
+                !endpoints
+                    .iter()
+                    .any(|endpoint| endpoint.pod.as_ref() == Some(&problem.pod))
+            })
             .take(LISTED_MAX)
             .map(ToString::to_string)
             .collect();
@@ -375,7 +380,7 @@ impl Tracer<'_> {
             return Some(
                 reason!(NodeDown, {node, why}, "the node {node} is down: {why}").hint(format!(
                     "check the svcnet agent and the network connection of {node}; Services stop using its \
-                 pods once they are marked not ready"
+                     pods once they are marked not ready"
                 )),
             );
         }
@@ -447,7 +452,9 @@ impl Tracer<'_> {
         };
         let endpoints = self.at_requested_port(service, target, &found, v6)?;
         self.describe_endpoints(service, &endpoints);
-        let to = endpoints.first().map_or(SocketAddr::new(*first, 0), |e| e.at);
+        let to = endpoints
+            .first()
+            .map_or(SocketAddr::new(*first, 0), |endpoint| endpoint.at);
         self.direct_path(origin, to, target.protocol, endpoints)
     }
 

@@ -272,7 +272,7 @@ impl Tracer<'_> {
             }
             (None, None) => reason.hint(
                 "check that svcnet server (or svcnet controller) is running: it assigns the \
-                    addresses",
+                 addresses",
             ),
         }
     }

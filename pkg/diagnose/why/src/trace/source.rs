@@ -148,7 +148,8 @@ impl Tracer<'_> {
             );
             let word = kind.to_lowercase();
             return Err(reason.hint(format!(
-                "kubectl -n {namespace} describe {word} {name}; write NAMESPACE/{word}/NAME for another namespace"
+                "kubectl -n {namespace} describe {word} {name}; write NAMESPACE/{word}/NAME for another \
+                 namespace"
             )));
         };
 

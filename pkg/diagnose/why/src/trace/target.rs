@@ -165,7 +165,7 @@ impl Tracer<'_> {
                 Stage::Name,
                 reason.hint(
                     "kubectl get gateways -A; for a Gateway that shares the ingress's address, use a \
-                         URL",
+                     URL",
                 ),
             ));
         };
@@ -266,6 +266,16 @@ pub(super) fn external_target(name: &str) -> TraceResult {
     ))
 }
 
+/// How well a Service matches an address and a port. The best match sorts first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum AddressMatch {
+    Assigned,
+    AcceptedExternalIp,
+    AssignedWithoutPort,
+    IgnoredExternalIp,
+    ExternalIpWithoutPort,
+}
+
 /// The Service that a connection to an address is meant for. Any Service may list any external IP, so the
 /// address of a node or a pod (`is_host`) belongs to a Service only at the ports that the proxy serves there.
 fn service_with_address<'a>(
@@ -280,7 +290,7 @@ fn service_with_address<'a>(
         .iter()
         .any(|net| net.contains(&address));
 
-    let mut candidates: Vec<(u8, &Service)> = Vec::new();
+    let mut candidates: Vec<(AddressMatch, &Service)> = Vec::new();
     for service in &cluster.services {
         let is_assigned = service::cluster_ips(service)
             .chain(service::load_balancer_ips(service))
@@ -290,12 +300,12 @@ fn service_with_address<'a>(
         }
 
         let rank = match (is_assigned, port_of(service, target).is_ok()) {
-            (true, true) => 0,
-            (false, true) if is_accepted => 1,
-            (true, false) => 2,
+            (true, true) => AddressMatch::Assigned,
+            (false, true) if is_accepted => AddressMatch::AcceptedExternalIp,
+            (true, false) => AddressMatch::AssignedWithoutPort,
             (false, _) if is_host => continue,
-            (false, true) => 3,
-            (false, false) => 4,
+            (false, true) => AddressMatch::IgnoredExternalIp,
+            (false, false) => AddressMatch::ExternalIpWithoutPort,
         };
         candidates.push((rank, service));
     }

@@ -190,7 +190,8 @@ impl Loss {
                     "rp_filter on {host} drops packets from {from} that arrive on {link}: {return_route}"
                 )
                 .hint(format!(
-                    "on {host}: route {from} through {link}, or use loose filtering: sysctl -w net.ipv4.conf.all.rp_filter=2"
+                    "on {host}: route {from} through {link}, or use loose filtering: sysctl -w \
+                     net.ipv4.conf.all.rp_filter=2"
                 ))
             }
             Self::LocalSource { from, link } => reason!(

@@ -58,8 +58,8 @@ impl Routing {
             .collect()
     }
 
-    /// The links on which a packet from another host may arrive. `announced_links` holds the links on which the
-    /// announcer replies for its destination; for an address of this host, the kernel replies.
+    /// The links on which a packet from another host may arrive. `announced_links` holds the links on which
+    /// the announcer replies for its destination; for an address of this host, the kernel replies.
     pub(super) fn arrival_links(
         &mut self,
         packet: &Packet,

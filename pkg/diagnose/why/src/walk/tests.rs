@@ -8,13 +8,32 @@ use std::time::Duration;
 
 use serde_json::json;
 use svcnet_netlink::Rtnl;
+use svcnet_netlink::ip_protocol::TCP;
 use svcnet_netlink::link::VethEnd;
 
 use super::*;
+use crate::reason::Reason;
+use crate::reason::ReasonKind::{self, *};
 
 const SERVER: &str = "10.2.0.2:80";
 const CLIENT: usize = 0;
 const ROUTER: usize = 1;
+const SERVER_HOST: usize = 2;
+const FORWARD: &str = "filter hook forward priority 0";
+const PREROUTING: &str = "filter hook prerouting priority 0";
+
+/// The result of a simulated round trip.
+#[derive(Debug, PartialEq)]
+enum Simulation {
+    Passes {
+        unchecked: Vec<String>,
+    },
+    Lost {
+        reason: Reason,
+        route_overrides: Vec<RouteOverride>,
+    },
+    Unknown(String),
+}
 
 /// A client 10.1.0.2, a router with the links `west` and `east`, and a server.
 struct Network {
@@ -27,7 +46,7 @@ impl Network {
         let hosts = [(); 3].map(|()| NetNs::unnamed().unwrap());
 
         let mut rtnl = Rtnl::open_in(&hosts[ROUTER]).unwrap();
-        for (name, host, network) in [("west", &hosts[0], 1), ("east", &hosts[2], 2)] {
+        for (name, host, network) in [("west", &hosts[CLIENT], 1), ("east", &hosts[SERVER_HOST], 2)] {
             rtnl.add_veth(veth_end(name, None), veth_end("eth0", Some(host)), None)
                 .unwrap();
             shell(
@@ -44,10 +63,13 @@ impl Network {
         }
         shell(
             &hosts[ROUTER],
-            "ip link set lo up; cd /proc/sys/net/ipv4; echo 1 >ip_forward; for f in conf/*/rp_filter; do echo 0 >$f; done",
+            "ip link set lo up; cd /proc/sys/net/ipv4; echo 1 >ip_forward
+             for f in conf/*/rp_filter; do echo 0 >$f; done",
         );
 
-        let server = hosts[2].run(|| TcpListener::bind(SERVER).unwrap()).unwrap();
+        let server = hosts[SERVER_HOST]
+            .run(|| TcpListener::bind(SERVER).unwrap())
+            .unwrap();
         Self {
             hosts,
             _server: server,
@@ -64,12 +86,11 @@ impl Network {
             .is_ok()
     }
 
-    /// The unchecked rules of a round trip, or the kind and text of what stops it.
-    fn simulate(&self, to: &str) -> Result<Vec<String>, String> {
+    fn simulate(&self, to: &str) -> Simulation {
         let mut packet = Packet {
             from: SocketAddr::from(([0; 4], CLIENT_PORT)),
             to: to.parse().unwrap(),
-            protocol: 6,
+            protocol: TCP,
             is_reply: false,
         };
         let mut host = CLIENT;
@@ -88,38 +109,43 @@ impl Network {
             states[host] = result.state;
             unchecked.extend(result.details.unchecked);
 
-            (host, start, packet) = match result.end {
-                HopEnd::Delivered { packet, .. } if packet.is_reply => {
-                    assert_eq!((host, packet.from.to_string()), (CLIENT, to.to_string()));
-                    return Ok(unchecked);
+            match result.end {
+                HopEnd::Delivered { packet: reply, .. } if reply.is_reply => {
+                    assert_eq!(host, CLIENT);
+                    assert_eq!(reply.from.to_string(), to);
+                    return Simulation::Passes { unchecked };
                 }
-                HopEnd::Delivered { packet, .. } => (host, HopStart::Host, packet.reversed()),
+                HopEnd::Delivered { packet: request, .. } => {
+                    start = HopStart::Host;
+                    packet = request.reversed();
+                }
                 HopEnd::Transmitted(departure) => {
-                    let arrival = Arrival {
+                    host = receiver(&departure.link);
+                    start = HopStart::Wire(Arrival {
                         mac: departure.mac,
                         ..Arrival::default()
-                    };
-                    let next = ["west", "eth0", "east"]
-                        .iter()
-                        .position(|link| *link == departure.link);
-                    (next.unwrap(), HopStart::Wire(arrival), departure.packet)
+                    });
+                    packet = departure.packet;
                 }
                 HopEnd::Lost { loss, .. } => {
-                    let reason = loss.reason(&DropLocation::on_node("host", packet.to));
-                    let route_overrides = result
-                        .details
-                        .route_overrides
-                        .iter()
-                        .map(|route_override| &*route_override.by);
-                    return Err(format!(
-                        "{}: {reason} {}",
-                        reason.kind,
-                        route_overrides.collect::<String>()
-                    ));
+                    return Simulation::Lost {
+                        reason: loss.reason(&DropLocation::on_node("host", packet.to)),
+                        route_overrides: result.details.route_overrides,
+                    };
                 }
-                HopEnd::Unknown(why) => return Err(format!("Unknown: {why}")),
-            };
+                HopEnd::Unknown(why) => return Simulation::Unknown(why),
+            }
         }
+    }
+}
+
+/// The host at the other end of a link.
+fn receiver(link: &str) -> usize {
+    match link {
+        "west" => CLIENT,
+        "eth0" => ROUTER,
+        "east" => SERVER_HOST,
+        other => panic!("unknown link {other}"),
     }
 }
 
@@ -144,66 +170,130 @@ fn chain(hook: &str, rules: &str) -> String {
     format!("nft 'table inet other {{ chain c {{ type {hook}; {rules}; }}; }}'")
 }
 
-/// `cause` is empty if the connection works. Otherwise its parts, separated by `*`, are in the description of
-/// the loss.
+/// Runs a script on the router, and asserts that both a simulated and a real connection work.
 #[track_caller]
-fn compare(script: &str, to: &str, cause: &str) {
+fn assert_connects(script: &str, to: &str) {
     let network = Network::new();
     shell(&network.hosts[ROUTER], script);
 
-    match network.simulate(to) {
-        Ok(unchecked) => assert!(
-            cause.is_empty() && unchecked.is_empty(),
-            "{script}: passes, with {unchecked:?}"
-        ),
-        Err(loss) => assert!(
-            !cause.is_empty() && cause.split('*').all(|part| loss.contains(part)),
-            "{script}: {loss}"
-        ),
+    assert_eq!(
+        network.simulate(to),
+        Simulation::Passes {
+            unchecked: Vec::new()
+        },
+        "{script}"
+    );
+    assert!(network.connects(to), "{script}");
+}
+
+/// Runs a script on the router, and asserts that both a simulated and a real connection fail. The reason, or
+/// a route that has diverted the packet, must mention each of the `fragments`.
+#[track_caller]
+fn assert_lost(script: &str, to: &str, kind: ReasonKind, fragments: &[&str]) {
+    let network = Network::new();
+    shell(&network.hosts[ROUTER], script);
+
+    let simulation = network.simulate(to);
+    let Simulation::Lost {
+        reason,
+        route_overrides,
+    } = &simulation
+    else {
+        panic!("{script}: {simulation:?}");
+    };
+    assert_eq!(reason.kind(), Some(kind), "{script}: {reason}");
+    for &fragment in fragments {
+        let is_in_route = route_overrides.iter().any(|route| route.by.contains(fragment));
+        assert!(
+            reason.text.contains(fragment) || is_in_route,
+            "{script}: {simulation:?}"
+        );
     }
-    assert_eq!(network.connects(to), cause.is_empty(), "{script}");
+
+    assert!(!network.connects(to), "{script}");
 }
 
 #[test]
 fn routes_rules_and_sysctls_decide_as_in_the_kernel() {
-    #[rustfmt::skip]
-    let cases = [
-        ("true", ""),
-        ("ip route add blackhole 10.2.0.2", "RouteRefuses*the route `blackhole 10.2.0.2`"),
-        ("ip route add unreachable 10.1.0.0/25", "RouteRefuses*packets to 10.1.0.2*unreachable 10.1.0.0/25"),
-        ("ip rule add pref 7 iif west ipproto tcp dport 80 prohibit", "RouteRefuses*the rule `pref 7 "),
-        ("ip rule add pref 7 ipproto tcp dport 81 prohibit; ip rule add pref 8 fwmark 1 blackhole", ""),
-        ("ip rule add pref 7 from 10.2.0.2 lookup 9; ip route add unreachable default table 9", "unreachable default table 9*pref 7"),
-        ("ip route add 10.2.0.2 via 10.2.0.99", "NeighbourFailed*10.2.0.2 via 10.2.0.99 dev east"),
-        ("ip route del 10.2.0.0/24", "RouteMissing*no route to 10.2.0.2"),
-        ("echo 0 >/proc/sys/net/ipv4/ip_forward", "ForwardingDisabled*net.ipv4.ip_forward is 0"),
-        ("echo 0 >/proc/sys/net/ipv4/conf/east/forwarding", "ForwardingDisabled*from 10.2.0.2*net.ipv4.conf.east.forwarding"),
-        ("ip link set east down", "LinkDown*east"),
-        ("echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter", ""),
-    ];
-    for (script, cause) in cases {
-        compare(script, SERVER, cause);
-    }
-    compare("true", "10.2.0.2:81", "PortClosed*port 81/tcp");
+    assert_connects("true", SERVER);
+    assert_lost("true", "10.2.0.2:81", PortClosed, &["port 81/tcp"]);
+
+    let script = "ip route add blackhole 10.2.0.2";
+    assert_lost(script, SERVER, RouteRefuses, &["the route `blackhole 10.2.0.2`"]);
+
+    let script = "ip route add unreachable 10.1.0.0/25";
+    assert_lost(
+        script,
+        SERVER,
+        RouteRefuses,
+        &["packets to 10.1.0.2", "unreachable 10.1.0.0/25"],
+    );
+
+    let script = "ip rule add pref 7 iif west ipproto tcp dport 80 prohibit";
+    assert_lost(script, SERVER, RouteRefuses, &["the rule `pref 7 "]);
+
+    let script = "ip rule add pref 7 ipproto tcp dport 81 prohibit; ip rule add pref 8 fwmark 1 blackhole";
+    assert_connects(script, SERVER);
+
+    let script = "ip rule add pref 7 from 10.2.0.2 lookup 9; ip route add unreachable default table 9";
+    assert_lost(
+        script,
+        SERVER,
+        RouteRefuses,
+        &["unreachable default table 9", "pref 7"],
+    );
+
+    let script = "ip route add 10.2.0.2 via 10.2.0.99";
+    assert_lost(
+        script,
+        SERVER,
+        NeighbourFailed,
+        &["10.2.0.2 via 10.2.0.99 dev east"],
+    );
+
+    let script = "ip route del 10.2.0.0/24";
+    assert_lost(script, SERVER, RouteMissing, &["no route to 10.2.0.2"]);
+
+    let script = "echo 0 >/proc/sys/net/ipv4/ip_forward";
+    assert_lost(script, SERVER, ForwardingDisabled, &["net.ipv4.ip_forward is 0"]);
+
+    let script = "echo 0 >/proc/sys/net/ipv4/conf/east/forwarding";
+    let fragments = ["from 10.2.0.2", "net.ipv4.conf.east.forwarding"];
+    assert_lost(script, SERVER, ForwardingDisabled, &fragments);
+
+    assert_lost("ip link set east down", SERVER, LinkDown, &["east"]);
+    assert_connects("echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter", SERVER);
 }
 
 #[test]
 fn permanent_neighbour_entries_are_verified() {
     let pin = "ip neigh replace 10.2.0.2 lladdr 02:00:00:00:00:99 nud permanent dev east";
-    let cause = "`10.2.0.2 lladdr 02:00:00:00:00:99 dev east` is wrong*ip neigh del 10.2.0.2 dev east";
-    compare(pin, SERVER, cause);
+    let fragments = [
+        "`10.2.0.2 lladdr 02:00:00:00:00:99 dev east` is wrong",
+        "ip neigh del 10.2.0.2 dev east",
+    ];
+    assert_lost(pin, SERVER, OverlayBroken, &fragments);
 
     let network = Network::new();
     shell(&network.hosts[ROUTER], pin);
-    shell(&network.hosts[2], "ip link set eth0 address 02:00:00:00:00:99");
-    assert_eq!(network.simulate(SERVER), Ok(Vec::new()));
+    shell(
+        &network.hosts[SERVER_HOST],
+        "ip link set eth0 address 02:00:00:00:00:99",
+    );
+    assert_eq!(
+        network.simulate(SERVER),
+        Simulation::Passes {
+            unchecked: Vec::new()
+        }
+    );
     assert!(network.connects(SERVER));
 
     shell(
-        &network.hosts[2],
+        &network.hosts[SERVER_HOST],
         "echo 8 >/proc/sys/net/ipv4/conf/eth0/arp_ignore",
     );
     assert!(network.connects(SERVER));
+
     let router = IpAddr::from([10, 2, 0, 1]);
     let server = IpAddr::from([10, 2, 0, 2]);
     let result = reply_query(HopStart::Host, router, server).walk_in(&network.hosts[ROUTER]);
@@ -220,7 +310,7 @@ fn reply_query(start: HopStart, from: IpAddr, to: IpAddr) -> HopQuery {
         packet: Packet {
             from: SocketAddr::new(from, 80),
             to: SocketAddr::new(to, CLIENT_PORT),
-            protocol: 6,
+            protocol: TCP,
             is_reply: true,
         },
         options: Options::default(),
@@ -257,6 +347,7 @@ fn wrong_entries_between_a_pod_and_its_node_are_found() {
             .unwrap()
             .add_veth(veth_end("port", None), veth_end("eth0", Some(&pod)), None)
             .unwrap();
+
         let script = format!(
             "ip link set lo up; ip link add svcnet0 address 02:00:00:00:00:01 up type bridge
              ip link set port address 02:00:00:00:00:02 master svcnet0 up
@@ -303,98 +394,143 @@ fn strict_reverse_path_filtering_is_named() {
     let script = "ip route add 10.1.0.2 dev east; echo 1 >/proc/sys/net/ipv4/conf/west/rp_filter";
     shell(&network.hosts[ROUTER], script);
 
-    let loss = network.simulate(SERVER).unwrap_err();
-    let expected = "ReversePathFilter: rp_filter on host drops packets from 10.1.0.2 that arrive on west: \
-                    replies would take the route `10.1.0.2 dev east`";
-    assert_eq!(loss.trim(), expected);
+    let simulation = network.simulate(SERVER);
+    let Simulation::Lost {
+        reason,
+        route_overrides,
+    } = &simulation
+    else {
+        panic!("{simulation:?}");
+    };
+    assert_eq!(reason.kind(), Some(ReversePathFilter));
+    assert_eq!(
+        reason.text,
+        "rp_filter on host drops packets from 10.1.0.2 that arrive on west: \
+         replies would take the route `10.1.0.2 dev east`"
+    );
+    assert!(route_overrides.is_empty());
     assert!(!network.connects(SERVER));
+}
+
+#[track_caller]
+fn assert_accepted(hook: &str, rules: &str) {
+    assert_connects(&chain(hook, rules), SERVER);
+}
+
+#[track_caller]
+fn assert_dropped(hook: &str, rules: &str, fragments: &[&str]) {
+    assert_lost(&chain(hook, rules), SERVER, Dropped, fragments);
 }
 
 #[test]
 fn firewall_rules_decide_as_in_the_kernel() {
-    const FORWARD: &str = "filter hook forward priority 0";
-    #[rustfmt::skip]
-    let cases = [
-        (FORWARD, "policy drop", "Dropped*inet other c: policy drop"),
-        (FORWARD, "policy drop; ct state established accept; iifname west tcp dport 80 accept", ""),
-        (FORWARD, "policy drop; ct state new accept", "Dropped*replies from"),
-        (FORWARD, "tcp dport { 22, 70-90 } reject", "Dropped*reject"),
-        (FORWARD, "tcp dport { 22, 81-90 } drop; ip saddr { 10.0.0.0/16, 10.3.0.0/16 } drop; tcp dport 81-90 drop", ""),
-        (FORWARD, "ip saddr . tcp dport vmap { 10.1.0.2 . 80 : drop }", "Dropped"),
-        (FORWARD, "ip6 daddr ::/0 drop; udp dport 80 drop; oifname \"ea*\" ip daddr 10.2.0.128/25 drop", ""),
-        (FORWARD, "tcp flags & (syn | ack) == syn | ack drop", "Dropped*replies from"),
-        // Whether the limit matches makes no difference.
-        (FORWARD, "limit rate 5/second log; limit rate 5/second accept", ""),
-        (FORWARD, "limit rate 5/second reject; drop", "Dropped"),
-        ("filter hook prerouting priority -300", "ct state new drop; fib saddr . iif oif missing drop", ""),
-        ("filter hook prerouting priority 0", "ct state new drop", "Dropped"),
-        ("filter hook input priority 0", "policy drop", ""),
-        ("filter hook ingress device west priority 0", "tcp dport 80 drop", "Dropped"),
-    ];
-    for (hook, rules, cause) in cases {
-        compare(&chain(hook, rules), SERVER, cause);
-    }
-
-    let dormant = "nft 'table inet other { flags dormant; chain c { type filter hook forward priority 0; policy drop; }; }'";
-    compare(dormant, SERVER, "");
-
-    let marked = chain(
-        "filter hook prerouting priority 0",
-        "tcp dport 80 meta mark set 7",
+    assert_dropped(FORWARD, "policy drop", &["inet other c: policy drop"]);
+    assert_accepted(
+        FORWARD,
+        "policy drop; ct state established accept; iifname west tcp dport 80 accept",
     );
-    compare(
-        &format!("{marked}; ip rule add pref 7 fwmark 7 blackhole"),
-        SERVER,
-        "RouteRefuses*fwmark 0x7",
+    assert_dropped(FORWARD, "policy drop; ct state new accept", &["replies from"]);
+
+    assert_dropped(FORWARD, "tcp dport { 22, 70-90 } reject", &["reject"]);
+    assert_accepted(
+        FORWARD,
+        "tcp dport { 22, 81-90 } drop; ip saddr { 10.0.0.0/16, 10.3.0.0/16 } drop; tcp dport 81-90 drop",
     );
+    assert_dropped(FORWARD, "ip saddr . tcp dport vmap { 10.1.0.2 . 80 : drop }", &[]);
+    assert_accepted(
+        FORWARD,
+        "ip6 daddr ::/0 drop; udp dport 80 drop; oifname \"ea*\" ip daddr 10.2.0.128/25 drop",
+    );
+    assert_dropped(
+        FORWARD,
+        "tcp flags & (syn | ack) == syn | ack drop",
+        &["replies from"],
+    );
+
+    // Whether the limit matches makes no difference.
+    assert_accepted(FORWARD, "limit rate 5/second log; limit rate 5/second accept");
+    assert_dropped(FORWARD, "limit rate 5/second reject; drop", &[]);
+
+    assert_accepted(
+        "filter hook prerouting priority -300",
+        "ct state new drop; fib saddr . iif oif missing drop",
+    );
+    assert_dropped(PREROUTING, "ct state new drop", &[]);
+    assert_accepted("filter hook input priority 0", "policy drop");
+    assert_dropped(
+        "filter hook ingress device west priority 0",
+        "tcp dport 80 drop",
+        &[],
+    );
+
+    let dormant = "nft 'table inet other { flags dormant; \
+                   chain c { type filter hook forward priority 0; policy drop; }; }'";
+    assert_connects(dormant, SERVER);
+
+    let marked = chain(PREROUTING, "tcp dport 80 meta mark set 7");
+    let script = format!("{marked}; ip rule add pref 7 fwmark 7 blackhole");
+    assert_lost(&script, SERVER, RouteRefuses, &["fwmark 0x7"]);
+}
+
+/// A script that translates 10.9.9.9:8080 to the server with masquerading, and adds a filter chain.
+fn nat_with_filter(hook: &str, rules: &str) -> String {
+    let nat = "nft 'table ip nat {
+        chain pre { type nat hook prerouting priority -100; \
+            ip daddr 10.9.9.9 tcp dport 8080 dnat to 10.2.0.2:80; }
+        chain post { type nat hook postrouting priority 100; oifname east masquerade; }; }'";
+    let filter = chain(&format!("filter hook {hook}"), rules);
+    format!("{nat}; {filter}")
 }
 
 #[test]
 fn addresses_are_translated_in_both_directions() {
-    let nat = "nft 'table ip nat {
-        chain pre { type nat hook prerouting priority -100; ip daddr 10.9.9.9 tcp dport 8080 dnat to 10.2.0.2:80; }
-        chain post { type nat hook postrouting priority 100; oifname east masquerade; }; }'";
-    for (hook, rules, cause) in [
-        ("prerouting priority -150", "ip daddr 10.2.0.2 drop", ""),
-        ("prerouting priority 0", "ip daddr 10.2.0.2 drop", "Dropped"),
-        ("postrouting priority 200", "ip saddr 10.1.0.2 drop", ""),
-        (
-            "postrouting priority 200",
-            "ip saddr 10.9.9.9 ct status dnat drop",
-            "Dropped*replies from",
-        ),
-    ] {
-        let script = format!("{nat}; {}", chain(&format!("filter hook {hook}"), rules));
-        compare(&script, "10.9.9.9:8080", cause);
-    }
+    let frontend = "10.9.9.9:8080";
+
+    let before_dnat = nat_with_filter("prerouting priority -150", "ip daddr 10.2.0.2 drop");
+    assert_connects(&before_dnat, frontend);
+
+    let after_dnat = nat_with_filter("prerouting priority 0", "ip daddr 10.2.0.2 drop");
+    assert_lost(&after_dnat, frontend, Dropped, &[]);
+
+    let after_snat = nat_with_filter("postrouting priority 200", "ip saddr 10.1.0.2 drop");
+    assert_connects(&after_snat, frontend);
+
+    let in_reply = nat_with_filter(
+        "postrouting priority 200",
+        "ip saddr 10.9.9.9 ct status dnat drop",
+    );
+    assert_lost(&in_reply, frontend, Dropped, &["replies from"]);
 }
 
 #[test]
 fn a_rule_that_cannot_be_evaluated_is_a_doubt() {
     let network = Network::new();
+    let router = &network.hosts[ROUTER];
     let rules = "tcp dport 81 ip ttl 3 drop; tcp dport 80 ip ttl 3 drop";
-    shell(
-        &network.hosts[ROUTER],
-        &chain("filter hook forward priority 0", rules),
-    );
+    shell(router, &chain(FORWARD, rules));
 
-    let unchecked = network.simulate(SERVER).unwrap();
+    let simulation = network.simulate(SERVER);
+    let Simulation::Passes { unchecked } = &simulation else {
+        panic!("{simulation:?}");
+    };
+    assert_eq!(unchecked.len(), 1, "{unchecked:?}");
     assert!(
-        matches!(&unchecked[..], [only] if only.starts_with("inet other may drop the packet") && only.contains("dport 80")),
+        unchecked[0].starts_with("inet other may drop the packet"),
         "{unchecked:?}"
     );
+    assert!(unchecked[0].contains("dport 80"), "{unchecked:?}");
     assert!(network.connects(SERVER));
 
-    shell(&network.hosts[ROUTER], "nft flush ruleset");
-    shell(
-        &network.hosts[ROUTER],
-        &chain("filter hook prerouting priority 0", "ip ttl 3 meta mark set 1"),
-    );
+    shell(router, "nft flush ruleset");
+    shell(router, &chain(PREROUTING, "ip ttl 3 meta mark set 1"));
+
+    let simulation = network.simulate(SERVER);
+    let Simulation::Unknown(why) = &simulation else {
+        panic!("{simulation:?}");
+    };
     assert!(
-        network
-            .simulate(SERVER)
-            .unwrap_err()
-            .starts_with("Unknown: a rule of inet other may change the packet")
+        why.starts_with("a rule of inet other may change the packet"),
+        "{why}"
     );
 }
 
@@ -417,5 +553,5 @@ fn losses_keep_the_json_of_the_last_release() {
     let site = DropLocation::on_node("n2", SERVER.parse().unwrap());
     let received: Loss = serde_json::from_value(sent).unwrap();
     assert_eq!(received.reason(&site), loss.reason(&site));
-    assert_eq!(loss.reason(&site).kind, "OverlayBroken");
+    assert_eq!(loss.reason(&site).kind(), Some(OverlayBroken));
 }

@@ -9,7 +9,7 @@ use crate::world::World;
 
 /// A node with a kubelet, and the Service `web`, which selects `app=nginx`.
 fn world() -> World {
-    let mut world = World::new().service("web", "");
+    let mut world = World::new().service("web");
     let mut info = serde_json::to_value(k8s_openapi::api::core::v1::NodeSystemInfo::default()).unwrap();
     info["kubeletVersion"] = json!("v1.34.3");
     for node in &mut world.cluster.nodes {
@@ -21,8 +21,19 @@ fn world() -> World {
 impl World {
     /// A pod of the Deployment `web`.
     fn replica(mut self, name: &str, spec: &Value, status: &Value) -> Self {
-        let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web-1", "uid": "u", "controller": true});
-        let metadata = json!({"namespace": "default", "name": name, "labels": {"app": "nginx"}, "ownerReferences": [owner]});
+        let owner = json!({
+            "apiVersion": "apps/v1",
+            "kind": "ReplicaSet",
+            "name": "web-1",
+            "uid": "u",
+            "controller": true,
+        });
+        let metadata = json!({
+            "namespace": "default",
+            "name": name,
+            "labels": {"app": "nginx"},
+            "ownerReferences": [owner],
+        });
         let pod = json!({"metadata": metadata, "spec": spec, "status": status});
         self.cluster.pods.push(serde_json::from_value(pod).unwrap());
 
@@ -49,7 +60,13 @@ impl World {
         status: &Value,
     ) -> Self {
         let owner = deployment.map(|name| {
-            json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": name, "uid": "u", "controller": true})
+            json!({
+                "apiVersion": "apps/v1",
+                "kind": "Deployment",
+                "name": name,
+                "uid": "u",
+                "controller": true,
+            })
         });
         let owners: Vec<Value> = owner.into_iter().collect();
 
@@ -57,7 +74,9 @@ impl World {
         spec["selector"] = json!({"matchLabels": labels});
         spec["template"] = json!({"metadata": {"labels": labels}});
         let object = json!({
-            "metadata": {"namespace": "default", "name": name, "ownerReferences": owners}, "spec": spec, "status": status,
+            "metadata": {"namespace": "default", "name": name, "ownerReferences": owners},
+            "spec": spec,
+            "status": status,
         });
 
         let workload = Workload::of(kind, &serde_json::from_value(object).unwrap());
@@ -68,7 +87,10 @@ impl World {
     /// Earlier calls are later events.
     fn event(mut self, kind: &str, name: &str, reason: &str, message: &str) -> Self {
         let event = json!({
-            "metadata": {}, "involvedObject": {"kind": kind, "namespace": "default", "name": name}, "reason": reason, "message": message,
+            "metadata": {},
+            "involvedObject": {"kind": kind, "namespace": "default", "name": name},
+            "reason": reason,
+            "message": message,
         });
         self.cluster.events.push(serde_json::from_value(event).unwrap());
         self
@@ -95,16 +117,21 @@ fn spec_on_node(node: &str) -> Value {
 }
 
 fn waiting(reason: &str, message: &str) -> Value {
-    json!({"phase": "Pending", "containerStatuses": [{
-        "name": "app", "image": "ngnix:1", "state": {"waiting": {"reason": reason, "message": message}},
-    }]})
+    json!({
+        "phase": "Pending",
+        "containerStatuses": [{
+            "name": "app",
+            "image": "ngnix:1",
+            "state": {"waiting": {"reason": reason, "message": message}},
+        }],
+    })
 }
 
 fn pull_failure(cause: &str) -> String {
     let back_off = waiting("ImagePullBackOff", "Back-off pulling image \"ngnix:1\"");
     let message = format!(
-        "Failed to pull image \"ngnix:1\": failed to pull and unpack image \"docker.io/library/ngnix:1\": failed to resolve \
-             reference \"docker.io/library/ngnix:1\": {cause}"
+        "Failed to pull image \"ngnix:1\": failed to pull and unpack image \"docker.io/library/ngnix:1\": \
+         failed to resolve reference \"docker.io/library/ngnix:1\": {cause}"
     );
     let world = world().replica("web-1-a", &spec_on_node("n2"), &back_off);
     let world = world.event("Pod", "web-1-a", "Failed", "Error: ImagePullBackOff");
@@ -115,33 +142,40 @@ fn pull_failure(cause: &str) -> String {
 fn an_image_cannot_be_pulled() {
     assert_eq!(
         pull_failure("docker.io/library/ngnix:1: not found"),
-        "has no ready endpoint: its Deployment web cannot pull the image ngnix:1: not found; correct its name: kubectl -n \
-         default set image deployment/web app=IMAGE"
+        "has no ready endpoint: its Deployment web cannot pull the image ngnix:1: not found; correct its \
+         name: kubectl -n default set image deployment/web app=IMAGE"
     );
 
     assert_eq!(
         pull_failure(
-            "pull access denied, repository does not exist or may require authorization: server message: insufficient_scope"
+            "pull access denied, repository does not exist or may require authorization: server message: \
+             insufficient_scope"
         ),
-        "has no ready endpoint: its Deployment web cannot pull the image ngnix:1: pull access denied, repository does not exist or \
-         may require authorization; correct its name: kubectl -n default set image deployment/web app=IMAGE; a private image needs \
-         imagePullSecrets"
+        "has no ready endpoint: its Deployment web cannot pull the image ngnix:1: pull access denied, \
+         repository does not exist or may require authorization; correct its name: kubectl -n default set \
+         image deployment/web app=IMAGE; a private image needs imagePullSecrets"
     );
 
     assert_eq!(
         pull_failure(
             "failed to do request: Head \"https://registry.test/v2/\": dial tcp 192.0.2.1:443: i/o timeout"
         ),
-        "has no ready endpoint: its Deployment web cannot pull the image ngnix:1: dial tcp 192.0.2.1:443: i/o timeout; check that n2 \
-         reaches the registry"
+        "has no ready endpoint: its Deployment web cannot pull the image ngnix:1: dial tcp 192.0.2.1:443: \
+         i/o timeout; check that n2 reaches the registry"
     );
 }
 
 fn crash_loop(reason: &str, code: i32, message: &str) -> String {
-    let status = json!({"phase": "Running", "podIP": "10.244.1.2", "containerStatuses": [{
-        "name": "app", "restartCount": 4, "state": {"waiting": {"reason": "CrashLoopBackOff", "message": "back-off 40s"}},
-        "lastState": {"terminated": {"reason": reason, "exitCode": code, "message": message}},
-    }]});
+    let status = json!({
+        "phase": "Running",
+        "podIP": "10.244.1.2",
+        "containerStatuses": [{
+            "name": "app",
+            "restartCount": 4,
+            "state": {"waiting": {"reason": "CrashLoopBackOff", "message": "back-off 40s"}},
+            "lastState": {"terminated": {"reason": reason, "exitCode": code, "message": message}},
+        }],
+    });
     world().replica("web-1-a", &spec_on_node("n2"), &status).reason()
 }
 
@@ -150,8 +184,7 @@ fn a_container_keeps_ending() {
     assert_eq!(
         crash_loop("Error", 1, ""),
         "has no ready endpoint: its Deployment web keeps exiting with code 1 (container app); check its \
-         log for the cause: kubectl -n \
-         default logs web-1-a -c app --previous"
+         log for the cause: kubectl -n default logs web-1-a -c app --previous"
     );
 
     assert!(
@@ -162,23 +195,24 @@ fn a_container_keeps_ending() {
     assert_eq!(
         crash_loop("OOMKilled", 137, ""),
         "has no ready endpoint: its Deployment web exceeds its memory limit, so its container app is \
-         OOM-killed; raise \
-         resources.limits.memory"
+         OOM-killed; raise resources.limits.memory"
     );
 
-    let start = "failed to create containerd task: OCI runtime create failed: unable to start container process: exec: \"serve\": \
-                 executable file not found in $PATH: unknown";
+    let start = "failed to create containerd task: OCI runtime create failed: unable to start container \
+                 process: exec: \"serve\": executable file not found in $PATH: unknown";
     assert!(crash_loop("StartError", 128, start).contains(
-        "its Deployment web cannot start: exec: \"serve\": executable file not found in $PATH; kubectl -n default describe pod"
+        "its Deployment web cannot start: exec: \"serve\": executable file not found in $PATH; kubectl -n \
+         default describe pod"
     ));
 }
 
 fn pending(message: &str) -> World {
     let condition =
         json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message});
-    let spec = json!({"containers": [{"name": "app"}], "volumes": [
-        {"name": "data", "persistentVolumeClaim": {"claimName": "data"}},
-    ]});
+    let spec = json!({
+        "containers": [{"name": "app"}],
+        "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}],
+    });
     world().replica(
         "web-1-a",
         &spec,
@@ -188,10 +222,12 @@ fn pending(message: &str) -> World {
 
 #[test]
 fn no_node_can_run_the_pod() {
+    let no_cpu = "0/3 nodes are available: 3 Insufficient cpu. \
+                  preemption: 0/3 nodes are available: 3 No preemption victims found.";
     assert_eq!(
-        pending("0/3 nodes are available: 3 Insufficient cpu. preemption: 0/3 nodes are available: 3 No preemption victims found.").reason(),
-        "has no ready endpoint: no node can run its Deployment web: 0/3 nodes are available: 3 Insufficient cpu; lower the requests \
-         of its containers, or add a node"
+        pending(no_cpu).reason(),
+        "has no ready endpoint: no node can run its Deployment web: 0/3 nodes are available: 3 \
+         Insufficient cpu; lower the requests of its containers, or add a node"
     );
 
     let unbound = "0/3 nodes are available: pod has unbound immediate PersistentVolumeClaims.";
@@ -224,9 +260,12 @@ fn no_node_can_run_the_pod() {
 fn a_running_pod_is_not_ready() {
     let ready =
         json!({"type": "Ready", "status": "False", "message": "containers with unready status: [app]"});
-    let status = json!({"phase": "Running", "podIP": "10.244.1.2", "conditions": [ready], "containerStatuses": [{
-        "name": "app", "state": {"running": {}},
-    }]});
+    let status = json!({
+        "phase": "Running",
+        "podIP": "10.244.1.2",
+        "conditions": [ready],
+        "containerStatuses": [{"name": "app", "state": {"running": {}}}],
+    });
     let world = world().replica("web-1-a", &spec_on_node("n2"), &status);
     assert!(
         world
@@ -255,8 +294,8 @@ fn a_config_map_or_secret_is_missing() {
             "configmap \"settings\" not found"
         ))
         .reason(),
-        "has no ready endpoint: its Deployment web needs the ConfigMap settings, which does not exist; create it in the namespace \
-         default, or correct its name in the pod"
+        "has no ready endpoint: its Deployment web needs the ConfigMap settings, which does not exist; \
+         create it in the namespace default, or correct its name in the pod"
     );
 
     let mount = "MountVolume.SetUp failed for volume \"secret\" : secret \"web-secret\" not found";
@@ -278,16 +317,18 @@ fn a_workload_has_no_pods() {
     let empty = json!({});
     assert_eq!(
         single_workload("Deployment", &json!({"replicas": 0}), &empty).reason(),
-        "has no endpoints: its Deployment web is scaled to 0; kubectl -n default scale deployment/web --replicas=1"
+        "has no endpoints: its Deployment web is scaled to 0; kubectl -n default scale deployment/web \
+         --replicas=1"
     );
 
-    let quota = "pods \"web-1-a\" is forbidden: exceeded quota: small, requested: pods=1, used: pods=3, limited: pods=3";
+    let quota = "pods \"web-1-a\" is forbidden: exceeded quota: small, requested: pods=1, used: pods=3, \
+                 limited: pods=3";
     let rejected = json!({"conditions": [{"type": "ReplicaFailure", "status": "True", "message": quota}]});
     assert_eq!(
         single_workload("Deployment", &json!({"replicas": 1}), &rejected).reason(),
         "has no endpoints: the API server rejects the pods of its Deployment web: exceeded quota: small, \
-         requested: pods=1, used: \
-         pods=3, limited: pods=3; raise the quota, or delete other pods: kubectl -n default describe quota"
+         requested: pods=1, used: pods=3, limited: pods=3; raise the quota, or delete other pods: kubectl \
+         -n default describe quota"
     );
 
     let error = format!("create Pod web-0 in StatefulSet web failed error: {quota}");
@@ -365,8 +406,7 @@ fn the_pods_of_the_deployment_have_other_labels() {
     assert_eq!(
         world.reason(),
         "has no endpoints: it selects pods with app=nginx, but the pods of the Deployment web have \
-         app=web; kubectl -n default set \
-         selector service/web app=web,tier=front"
+         app=web; kubectl -n default set selector service/web app=web,tier=front"
     );
 }
 
@@ -388,7 +428,7 @@ fn pods_that_ended_explain_nothing_while_others_should_run() {
 
 #[test]
 fn ports_that_no_container_declares_are_named() {
-    let mut world = World::new().service("web", "").pods();
+    let mut world = World::new().service("web").pods();
     assert_eq!(findings::undeclared_ports(&world.cluster), []);
 
     for pod in &mut world.cluster.pods {
@@ -398,9 +438,8 @@ fn ports_that_no_container_declares_are_named() {
     assert_eq!(
         found.iter().map(svcnet_why::Reason::sentence).collect::<Vec<_>>(),
         [
-            "default/web targets port 8080 of its pods, which declare 80; connections are refused unless \
-             a process listens there: \
-             check spec.ports[].targetPort"
+            "default/web targets port 8080 of its pods, which declare 80; connections are refused unless a \
+             process listens there: check spec.ports[].targetPort"
         ]
     );
 
@@ -410,7 +449,8 @@ fn ports_that_no_container_declares_are_named() {
     assert!(
         text.ends_with(
             "\nreaches web1 on n2 (one of 2)\n\
-             but not web2 on n3: no process in the pod web2 on n3 listens on port 8080/tcp; its open ports: 80\n\
+             but not web2 on n3: no process in the pod web2 on n3 listens on port 8080/tcp; its open \
+             ports: 80\n\
              hint: set the Service's targetPort to 80, or make the process listen on 8080\n"
         ),
         "{text}"
@@ -435,44 +475,57 @@ impl World {
     }
 }
 
+/// The ReplicaSet `web-0`, which is scaled to 0.
+fn with_old_replica_set() -> World {
+    let app = json!({"app": "nginx"});
+    world().workload(
+        "ReplicaSet",
+        "web-0",
+        None,
+        &app,
+        &json!({"replicas": 0}),
+        &json!({}),
+    )
+}
+
+/// Adds the ReplicaSet `web-1`, whose pods the API server rejects.
+fn with_rejected_replica_set() -> World {
+    let app = json!({"app": "nginx"});
+    let condition = json!({"type": "ReplicaFailure", "status": "True", "message": "no such class"});
+    let status = json!({"conditions": [condition]});
+    with_old_replica_set().workload(
+        "ReplicaSet",
+        "web-1",
+        None,
+        &app,
+        &json!({"replicas": 1}),
+        &status,
+    )
+}
+
 #[test]
 fn the_remedy_for_a_workload_with_a_custom_owner_changes_the_owner() {
-    let app = json!({"app": "nginx"});
-    let idle = json!({"replicas": 0});
-    let old = || world().workload("ReplicaSet", "web-0", None, &app, &idle, &json!({}));
-
-    let without_owner = old().in_rollout("ReplicaSet").reason();
+    let without_owner = with_old_replica_set().in_rollout("ReplicaSet").reason();
     assert!(
         without_owner.ends_with("kubectl -n default edit rollout/web"),
         "{without_owner}"
     );
 
-    let scaled = old().workload("Rollout", "web", None, &json!({}), &idle, &json!({}));
+    let empty = json!({});
+    let idle = json!({"replicas": 0});
+    let scaled = with_old_replica_set().workload("Rollout", "web", None, &empty, &idle, &empty);
     assert_eq!(
         scaled.in_rollout("ReplicaSet").reason(),
         "has no endpoints: its Rollout web is scaled to 0; kubectl -n default scale rollout/web --replicas=1"
     );
 
-    let failure =
-        json!({"conditions": [{"type": "ReplicaFailure", "status": "True", "message": "no such class"}]});
-    let rejected = || {
-        old().workload(
-            "ReplicaSet",
-            "web-1",
-            None,
-            &app,
-            &json!({"replicas": 1}),
-            &failure,
-        )
-    };
-    let with_template =
-        rejected().workload("Rollout", "web", None, &app, &json!({"replicas": 1}), &json!({}));
-    for world in [rejected(), with_template] {
+    let app = json!({"app": "nginx"});
+    let active = json!({"replicas": 1});
+    let with_template = with_rejected_replica_set().workload("Rollout", "web", None, &app, &active, &empty);
+    for world in [with_rejected_replica_set(), with_template] {
         let reason = world.in_rollout("ReplicaSet").reason();
-        assert!(
-            reason.contains("no such class") && reason.ends_with("edit rollout/web"),
-            "{reason}"
-        );
+        assert!(reason.contains("no such class"), "{reason}");
+        assert!(reason.ends_with("edit rollout/web"), "{reason}");
     }
 
     let misspelled = world().replica(

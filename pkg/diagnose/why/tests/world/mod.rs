@@ -3,12 +3,10 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{Node, Service};
-use k8s_openapi::api::discovery::v1::EndpointSlice;
-use k8s_openapi::api::networking::v1::NetworkPolicy;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde::de::DeserializeOwned;
-use svcnet_model::types::Pod;
+use serde_json::{Value, json};
+use svcnet_model::read::service;
 use svcnet_netlink::neigh::Resolution;
 use svcnet_why::confirm::confirm;
 use svcnet_why::observations::{
@@ -23,9 +21,8 @@ pub(crate) struct World {
     pub(crate) observed: Observations,
 }
 
-fn object<K: DeserializeOwned>(yaml: &str) -> K {
-    let value: serde_json::Value = serde_saphyr::from_str(yaml).unwrap();
-    serde_json::from_value(value).unwrap_or_else(|error| panic!("{error}: {yaml}"))
+pub(crate) fn object<K: DeserializeOwned>(value: Value) -> K {
+    serde_json::from_value(value.clone()).unwrap_or_else(|error| panic!("{error}: {value}"))
 }
 
 impl World {
@@ -50,24 +47,28 @@ impl World {
         };
 
         for number in 1..=3 {
-            world.cluster.nodes.push(object::<Node>(&format!(
-                "{{metadata: {{name: n{number}}}, status: {{conditions: [{{type: Ready, status: 'True'}}], \
-                 addresses: [{{type: InternalIP, address: 172.30.0.1{number}}}]}}}}"
-            )));
-            world.lease(&format!("n{number}"), "2026-11-26T11:59:58Z");
+            let name = format!("n{number}");
+            world.cluster.nodes.push(object(json!({
+                "metadata": {"name": name},
+                "status": {
+                    "conditions": [{"type": "Ready", "status": "True"}],
+                    "addresses": [{"type": "InternalIP", "address": format!("172.30.0.1{number}")}],
+                },
+            })));
+            world.lease(&name, "2026-11-26T11:59:58Z");
         }
 
         world.observed.frontend = Some(FrontendState::Held(None));
-        world.pod("visitor", "n3", "10.244.2.3", "app: visitor", "")
+        world.pod("visitor", "n3", "10.244.2.3", "visitor")
     }
 
     fn lease(&mut self, node: &str, renewed: &str) {
-        self.cluster
-            .leases
-            .retain(|lease| lease.metadata.name.as_deref() != Some(node));
-        self.cluster.leases.push(object::<Lease>(&format!(
-            "{{metadata: {{name: {node}}}, spec: {{leaseDurationSeconds: 6, renewTime: '{renewed}'}}}}"
-        )));
+        let leases = &mut self.cluster.leases;
+        leases.retain(|lease| lease.metadata.name.as_deref() != Some(node));
+        leases.push(object(json!({
+            "metadata": {"name": node},
+            "spec": {"leaseDurationSeconds": 6, "renewTime": renewed},
+        })));
     }
 
     pub(crate) fn stale_lease(mut self, node: &str) -> Self {
@@ -77,110 +78,117 @@ impl World {
         self
     }
 
-    fn add_service(mut self, yaml: &str) -> Self {
-        self.cluster.services.push(Arc::new(object::<Service>(yaml)));
+    fn add_service(mut self, name: &str, spec: Value, status: Value) -> Self {
+        self.cluster.services.push(Arc::new(object(json!({
+            "metadata": {"namespace": "default", "name": name},
+            "spec": spec,
+            "status": status,
+        }))));
         self
     }
 
-    pub(crate) fn service(self, name: &str, spec: &str) -> Self {
-        let address = if spec.contains("clusterIP: None") {
-            ""
-        } else {
-            "clusterIP: 10.96.0.80, clusterIPs: [10.96.0.80],"
-        };
-        let node_port = if spec.contains("NodePort") {
-            "nodePort: 30080,"
-        } else {
-            ""
-        };
-        self.add_service(&format!(
-            "{{metadata: {{namespace: default, name: {name}}}, spec: {{{spec} {address} selector: {{app: nginx}}, \
-             ports: [{{name: http, port: 80, {node_port} targetPort: 8080}}]}}}}"
-        ))
+    pub(crate) fn service(self, name: &str) -> Self {
+        self.service_with(name, json!({}))
     }
 
-    pub(crate) fn network_policy(mut self, yaml: &str) -> Self {
-        self.cluster.policies.push(object::<NetworkPolicy>(yaml));
-        // The denied endpoint is skipped.
-        self.observed.paths.clear();
-        self
+    /// A Service whose spec has these `fields` besides those of [`service_spec`].
+    pub(crate) fn service_with(self, name: &str, fields: Value) -> Self {
+        self.add_service(name, service_spec(fields), json!({}))
+    }
+
+    /// A Service with the node port 30080.
+    pub(crate) fn node_port_service(self, name: &str, traffic_policy: &str) -> Self {
+        let fields = json!({
+            "type": "NodePort",
+            "externalTrafficPolicy": traffic_policy,
+            "ports": [{"name": "http", "port": 80, "nodePort": 30080, "targetPort": 8080}],
+        });
+        self.service_with(name, fields)
+    }
+
+    pub(crate) fn headless_service(self, name: &str) -> Self {
+        self.service_with(name, json!({"clusterIP": "None", "clusterIPs": null}))
     }
 
     pub(crate) fn service_without_selector(self, name: &str) -> Self {
-        self.add_service(&format!(
-            "{{metadata: {{namespace: default, name: {name}}}, spec: {{clusterIP: 10.96.0.81, \
-             clusterIPs: [10.96.0.81], ports: [{{port: 80}}]}}}}"
-        ))
+        let spec = json!({"clusterIP": "10.96.0.81", "clusterIPs": ["10.96.0.81"], "ports": [{"port": 80}]});
+        self.add_service(name, spec, json!({}))
     }
 
-    pub(crate) fn load_balancer(self, name: &str, spec: &str, address: &str) -> Self {
-        self.add_service(&format!(
-            "{{metadata: {{namespace: default, name: {name}}}, spec: {{type: LoadBalancer, {spec} \
-             clusterIP: 10.96.0.80, clusterIPs: [10.96.0.80], selector: {{app: nginx}}, \
-             ports: [{{name: http, port: 80, targetPort: 8080}}]}}, \
-             status: {{loadBalancer: {{ingress: [{{ip: {address}}}]}}}}}}"
-        ))
+    pub(crate) fn load_balancer(self, name: &str, mut fields: Value, address: &str) -> Self {
+        fields["type"] = json!("LoadBalancer");
+        let status = json!({"loadBalancer": {"ingress": [{"ip": address}]}});
+        self.add_service(name, service_spec(fields), status)
     }
 
     pub(crate) fn external_name(self, name: &str, target: &str) -> Self {
-        self.add_service(&format!(
-            "{{metadata: {{namespace: default, name: {name}}}, spec: {{type: ExternalName, externalName: {target}}}}}"
-        ))
+        let spec = json!({"type": "ExternalName", "externalName": target});
+        self.add_service(name, spec, json!({}))
     }
 
     pub(crate) fn target_port(mut self, name: &str) -> Self {
         for service in &mut self.cluster.services {
             let spec = Arc::make_mut(service).spec.as_mut().unwrap();
             for port in spec.ports.iter_mut().flatten() {
-                port.target_port = Some(k8s_openapi::apimachinery::pkg::util::intstr::IntOrString::String(
-                    name.to_string(),
-                ));
+                port.target_port = Some(IntOrString::String(name.to_string()));
             }
         }
         self
     }
 
-    /// A pod, ready unless `status` says otherwise.
-    pub(crate) fn pod(mut self, name: &str, node: &str, ip: &str, label: &str, status: &str) -> Self {
-        let ready = if status.contains("conditions") {
-            ""
-        } else {
-            "conditions: [{type: Ready, status: 'True'}],"
-        };
-        self.cluster.pods.push(object::<Pod>(&format!(
-            "{{metadata: {{namespace: default, name: {name}, labels: {{{label}}}}}, \
-             spec: {{nodeName: {node}, containers: [{{name: main, ports: [{{name: http, containerPort: 8080}}]}}]}}, \
-             status: {{{status} {ready} phase: Running, podIP: {ip}}}}}"
-        )));
+    pub(crate) fn network_policy(mut self, name: &str, spec: Value) -> Self {
+        let policy = json!({"metadata": {"namespace": "default", "name": name}, "spec": spec});
+        self.cluster.policies.push(object(policy));
+        // The denied endpoint is skipped.
+        self.observed.paths.clear();
+        self
+    }
+
+    /// A ready pod with the label `app`.
+    pub(crate) fn pod(self, name: &str, node: &str, ip: &str, app: &str) -> Self {
+        self.pod_with_condition(name, node, ip, app, json!({"type": "Ready", "status": "True"}))
+    }
+
+    pub(crate) fn pod_with_condition(
+        mut self,
+        name: &str,
+        node: &str,
+        ip: &str,
+        app: &str,
+        condition: Value,
+    ) -> Self {
+        self.cluster.pods.push(object(json!({
+            "metadata": {"namespace": "default", "name": name, "labels": {"app": app}},
+            "spec": {
+                "nodeName": node,
+                "containers": [{"name": "main", "ports": [{"name": "http", "containerPort": 8080}]}],
+            },
+            "status": {"conditions": [condition], "phase": "Running", "podIP": ip},
+        })));
         self
     }
 
     /// Two pods behind the Service, and the paths to them.
     pub(crate) fn pods(self) -> Self {
-        let mut world = self.pod("web1", "n2", "10.244.1.2", "app: nginx", "").pod(
-            "web2",
-            "n3",
-            "10.244.2.2",
-            "app: nginx",
-            "",
-        );
+        let mut world =
+            self.pod("web1", "n2", "10.244.1.2", "nginx")
+                .pod("web2", "n3", "10.244.2.2", "nginx");
 
         let headless = world
             .cluster
             .services
             .iter()
-            .any(|service| service.spec.as_ref().unwrap().cluster_ip.as_deref() == Some("None"));
-        let label = if headless {
-            "service.kubernetes.io/headless: '',"
-        } else {
-            ""
-        };
-        world.cluster.slices.push(Arc::new(object::<EndpointSlice>(&format!(
-            "{{metadata: {{namespace: default, name: web-1, labels: {{{label} kubernetes.io/service-name: web}}}}, \
-             addressType: IPv4, ports: [{{name: http, port: 8080, protocol: TCP}}], endpoints: [{}, {}]}}",
-            endpoint("web1", "n2", "10.244.1.2"),
-            endpoint("web2", "n3", "10.244.2.2"),
-        ))));
+            .any(|found| service::is_headless(found));
+        let mut labels = json!({"kubernetes.io/service-name": "web"});
+        if headless {
+            labels["service.kubernetes.io/headless"] = json!("");
+        }
+        world.cluster.slices.push(Arc::new(object(json!({
+            "metadata": {"namespace": "default", "name": "web-1", "labels": labels},
+            "addressType": "IPv4",
+            "ports": [{"name": "http", "port": 8080, "protocol": "TCP"}],
+            "endpoints": [endpoint("web1", "n2", "10.244.1.2"), endpoint("web2", "n3", "10.244.2.2")],
+        }))));
 
         let remote_hop = Hop {
             tunnel: Some(Tunnel {
@@ -243,11 +251,27 @@ impl World {
     }
 }
 
-fn endpoint(pod: &str, node: &str, ip: &str) -> String {
-    format!(
-        "{{addresses: [{ip}], nodeName: {node}, conditions: {{ready: true}}, \
-                 targetRef: {{kind: Pod, namespace: default, name: {pod}}}}}"
-    )
+/// The spec of a Service that selects `app=nginx`, with `fields` added or replaced.
+fn service_spec(fields: Value) -> Value {
+    let mut spec = json!({
+        "clusterIP": "10.96.0.80",
+        "clusterIPs": ["10.96.0.80"],
+        "selector": {"app": "nginx"},
+        "ports": [{"name": "http", "port": 80, "targetPort": 8080}],
+    });
+    for (name, value) in fields.as_object().unwrap() {
+        spec[name] = value.clone();
+    }
+    spec
+}
+
+fn endpoint(pod: &str, node: &str, ip: &str) -> Value {
+    json!({
+        "addresses": [ip],
+        "nodeName": node,
+        "conditions": {"ready": true},
+        "targetRef": {"kind": "Pod", "namespace": "default", "name": pod},
+    })
 }
 
 pub(crate) fn mac(last: u8) -> Resolution {

@@ -243,7 +243,8 @@ impl Collector<'_> {
         let errors = sum.server_errors();
         let status = latest.status;
         let text = format!(
-            "in the last minute, {errors} of {total} responses were server errors; the latest had the status {status}"
+            "in the last minute, {errors} of {total} responses were server errors; the latest had the \
+             status {status}"
         );
 
         checks.push(if status < 500 {

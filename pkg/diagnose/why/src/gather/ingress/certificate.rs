@@ -6,10 +6,10 @@ use std::net::IpAddr;
 
 use jiff::Timestamp;
 use serde::Deserialize;
-use serde_json::Value;
 use svcnet_ingress::certificate::wildcard;
 use svcnet_ingress::explain::{Resolution, ServedCertificate};
 use svcnet_model::wellknown::component;
+use svcnet_runtime::reported;
 
 use crate::check::{Check, Stage};
 use crate::explain::{Mark, Outcome};
@@ -21,6 +21,15 @@ use crate::report::Report;
 
 const HINT: &str =
     "give the host a tls entry with a valid Secret; svcnet status shows why a Secret is not used";
+
+/// The part of the ingress's facts that is needed here.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct IngressFacts {
+    /// `None` if the certificate is self-signed. The field is required, because an older agent omits it.
+    #[serde(deserialize_with = "Option::deserialize")]
+    default_certificate: Option<DefaultCertificate>,
+}
 
 /// The certificate of `--default-ssl-certificate`, as the ingress reports it.
 #[derive(Deserialize)]
@@ -69,10 +78,8 @@ impl Collector<'_> {
                 for node in nodes {
                     results.push(match self.status(node).await {
                         Ok(status) => {
-                            let reported = status
-                                .get(component::INGRESS)
-                                .and_then(|role| role.facts.get("defaultCertificate"));
-                            check_default(&host, reported, Timestamp::now())
+                            let facts = reported(status, component::INGRESS);
+                            check_default(&host, facts, Timestamp::now())
                         }
                         Err(error) => Ok(Check::unchecked(Stage::Ingress, not_queried(node, &error))),
                     });
@@ -96,13 +103,13 @@ impl Collector<'_> {
     }
 }
 
-/// Checks the default certificate. `reported` is null if it is self-signed, and missing for an older agent.
-fn check_default(host: &str, reported: Option<&Value>, now: Timestamp) -> Result<Check, Reason> {
-    let Some(Ok(certificate)) = reported.map(Option::<DefaultCertificate>::deserialize) else {
+/// Checks the default certificate. `facts` is `None` for an older agent.
+fn check_default(host: &str, facts: Option<IngressFacts>, now: Timestamp) -> Result<Check, Reason> {
+    let Some(facts) = facts else {
         let text = format!("{host} gets the default certificate, which the agent does not report");
         return Ok(Check::not_checked(Stage::Ingress, text));
     };
-    let Some(DefaultCertificate { names, expires }) = certificate else {
+    let Some(DefaultCertificate { names, expires }) = facts.default_certificate else {
         let text = format!("{host} gets the self-signed default certificate, which clients reject");
         return Err(reason!(DefaultCertificate, { host }, "{text}").hint(HINT));
     };
@@ -141,34 +148,43 @@ fn mismatch(host: &str, what: &str, names: &[String]) -> Result<Check, Reason> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
+    use crate::reason::ReasonKind;
 
-    fn result(host: &str, reported: Option<&Value>) -> Result<Mark, &'static str> {
+    fn result(host: &str, facts: Value) -> Result<Mark, ReasonKind> {
         let now = Timestamp::from_second(100).unwrap();
-        let checked = check_default(host, reported, now);
-        checked.map(|check| check.mark).map_err(|reason| reason.kind)
+        match check_default(host, serde_json::from_value(facts).ok(), now) {
+            Ok(check) => Ok(check.mark),
+            Err(reason) => Err(reason.kind().unwrap()),
+        }
     }
 
     fn valid_until(expires: i64) -> Value {
-        json!({"names": ["*.shop.test"], "expires": expires})
+        json!({"defaultCertificate": {"names": ["*.shop.test"], "expires": expires}})
     }
 
     #[test]
     fn the_default_certificate_passes_only_if_it_is_valid_for_the_host() {
-        assert_eq!(result("www.shop.test", Some(&valid_until(200))), Ok(Mark::Ok));
+        assert_eq!(result("www.shop.test", valid_until(200)), Ok(Mark::Ok));
         assert_eq!(
-            result("www.shop.test", Some(&valid_until(50))),
-            Err("CertificateExpired")
+            result("www.shop.test", valid_until(50)),
+            Err(ReasonKind::CertificateExpired)
+        );
+        assert_eq!(
+            result("shop.test", valid_until(200)),
+            Err(ReasonKind::CertificateMismatch)
+        );
+        assert_eq!(result("192.0.2.1", valid_until(200)), Ok(Mark::Unseen));
+
+        let self_signed = json!({"defaultCertificate": null});
+        assert_eq!(
+            result("shop.test", self_signed),
+            Err(ReasonKind::DefaultCertificate)
         );
 
-        assert_eq!(
-            result("shop.test", Some(&valid_until(200))),
-            Err("CertificateMismatch")
-        );
-        assert_eq!(result("192.0.2.1", Some(&valid_until(200))), Ok(Mark::Unseen));
-        assert_eq!(result("shop.test", Some(&Value::Null)), Err("DefaultCertificate"));
-        assert_eq!(result("shop.test", None), Ok(Mark::Unseen));
+        let older_agent = json!({});
+        assert_eq!(result("shop.test", older_agent), Ok(Mark::Unseen));
     }
 }

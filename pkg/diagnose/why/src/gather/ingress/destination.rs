@@ -81,8 +81,9 @@ impl Collector<'_> {
     }
 }
 
-/// The fault of a LAN name whose address belongs to another object, or is outside the cluster (`is_external`).
-/// `published` are the addresses in the status of the Ingress, which may be those of a router or a proxy.
+/// The fault of a LAN name whose address belongs to another object, or is outside the cluster
+/// (`is_external`). `published` are the addresses in the status of the Ingress, which may be those of a
+/// router or a proxy.
 fn name_conflict(host: &str, address: IpAddr, is_external: bool, published: &[IpAddr]) -> Option<Reason> {
     if is_external && published.contains(&address) {
         return None;

@@ -30,8 +30,8 @@ const ROUTE_OVERRIDE_SYMPTOMS: &[ReasonKind] = &[
 ];
 
 impl Simulator<'_> {
-    /// Ends the path at a wrong neighbor entry. The fault is only suspected for a neighbor that is not part of
-    /// the connection, because a router may also accept addresses that it does not announce.
+    /// Ends the path at a wrong neighbor entry. The fault is only suspected for a neighbor that is not part
+    /// of the connection, because a router may also accept addresses that it does not announce.
     pub(super) fn end_at_wrong_neighbour(&self, location: &Location, entry: &WrongNeighbour) -> Box<PathEnd> {
         let address = entry.address();
         let is_known = self.cluster.is_of_pods(address) || self.owner(location, address).is_some();
@@ -110,7 +110,8 @@ impl Simulator<'_> {
         }
     }
 
-    /// Ends the path with a drop. If a route override explains the drop, the override is reported as the cause.
+    /// Ends the path with a drop. If a route override explains the drop, the override is reported as the
+    /// cause.
     pub(super) fn end_with_root_cause(&self, reason: Reason) -> Box<PathEnd> {
         let reason = match &self.route_override {
             Some(route_override) if reason.is_any(ROUTE_OVERRIDE_SYMPTOMS) => Reason {
