@@ -370,20 +370,35 @@ mod tests {
         }
     }
 
-    fn check_counts(nodes: u8) -> [usize; 7] {
-        CheckKind::ALL.map(|kind| targets(nodes).checks(kind).len())
+    fn count(nodes: u8, kind: CheckKind) -> usize {
+        targets(nodes).checks(kind).len()
     }
 
     #[test]
     fn pods_try_each_pair_and_the_rest_the_next_node() {
-        assert_eq!(check_counts(1), [2, 1, 4, 0, 2, 0, 3]);
-        assert_eq!(check_counts(10), [200, 10, 40, 0, 20, 0, 30]);
+        assert_eq!(count(1, CheckKind::PodToPod), 2);
+        assert_eq!(count(10, CheckKind::PodToPod), 200);
+
+        for nodes in [1, 10] {
+            let number = usize::from(nodes);
+            assert_eq!(count(nodes, CheckKind::NodeToPod), number);
+            assert_eq!(count(nodes, CheckKind::Service), 4 * number);
+            assert_eq!(count(nodes, CheckKind::Dns), 0);
+            assert_eq!(count(nodes, CheckKind::NodePort), 2 * number);
+            assert_eq!(count(nodes, CheckKind::LoadBalancer), 0);
+            assert_eq!(count(nodes, CheckKind::Policy), 3 * number);
+        }
 
         let last = targets(3).checks(CheckKind::NodePort).pop().unwrap();
-        assert_eq!(
-            format!("{} to {}", last.from, last.to),
-            "the node n3 to the node port of n1 (192.0.2.1:30080/tcp)"
-        );
+        assert_eq!(last.from.to_string(), "the node n3");
+        assert_eq!(last.to, "the node port of n1 (192.0.2.1:30080/tcp)");
+    }
+
+    /// The checks that start in a pod. Each has a twin that starts on the pod's node.
+    fn pod_checks(targets: &Targets, kind: CheckKind) -> Vec<Check> {
+        let mut checks = targets.checks(kind);
+        checks.retain(|check| check.from.pod.is_some());
+        checks
     }
 
     #[test]
@@ -394,22 +409,18 @@ mod tests {
             is_on_nodes: true,
         };
 
-        let checks = targets.checks(CheckKind::LoadBalancer);
-        let destinations = checks
-            .iter()
-            .step_by(2)
-            .map(|check| format!("{} to {}", check.from.node, check.to));
-        assert_eq!(
-            Vec::from_iter(destinations),
-            [
-                "n1 to the LoadBalancer address (192.0.2.2:7000/tcp)",
-                "n3 to the LoadBalancer address (192.0.2.1:7000/tcp)"
-            ]
-        );
+        let checks = pod_checks(&targets, CheckKind::LoadBalancer);
+        let [first, second] = &checks[..] else {
+            panic!("{checks:?}");
+        };
+        assert_eq!(first.from.node, "n1");
+        assert_eq!(first.to, "the LoadBalancer address (192.0.2.2:7000/tcp)");
+        assert_eq!(second.from.node, "n3");
+        assert_eq!(second.to, "the LoadBalancer address (192.0.2.1:7000/tcp)");
     }
 
-    /// The node whose node port each node tries, if `path` gives the path between two nodes by their numbers.
-    fn node_port_destinations(nodes: u8, path: impl Fn(u8, u8) -> Path) -> Vec<String> {
+    /// The node port that each node tries, if `path` gives the path between two nodes by their numbers.
+    fn node_port_destinations(nodes: u8, path: impl Fn(u8, u8) -> Path) -> Vec<Attempt> {
         let mut targets = targets(nodes);
         assert!(!targets.spans_networks());
 
@@ -419,9 +430,12 @@ mod tests {
         }
         assert!(targets.spans_networks());
 
-        let checks = targets.checks(CheckKind::NodePort);
-        let names = checks.iter().step_by(2).map(|check| check.to.split(' ').nth(4));
-        names.map(|name| name.unwrap().to_string()).collect()
+        let checks = pod_checks(&targets, CheckKind::NodePort);
+        checks.into_iter().map(|check| check.attempt).collect()
+    }
+
+    fn node_port_of(node: u8) -> Attempt {
+        Attempt::Tcp(([192, 0, 2, node], 30080).into())
     }
 
     fn direct(address: [u8; 4]) -> Path {
@@ -438,7 +452,7 @@ mod tests {
             _ => direct([203, 0, 113, to]),
         });
 
-        assert_eq!(destinations, ["n1", "n3", "n1", "n1"]);
+        assert_eq!(destinations, [1, 3, 1, 1].map(node_port_of));
     }
 
     #[test]
@@ -452,7 +466,7 @@ mod tests {
             _ => direct([192, 0, 2, to]),
         });
 
-        assert_eq!(destinations, ["n2", "n3", "n3"]);
+        assert_eq!(destinations, [2, 3, 3].map(node_port_of));
     }
 
     #[test]

@@ -95,7 +95,9 @@ impl Fixture {
         let object = json!({
             "metadata": {"name": name, "namespace": self.namespace},
             "spec": {
-                "type": type_, "ipFamilyPolicy": "PreferDualStack", "ports": ports,
+                "type": type_,
+                "ipFamilyPolicy": "PreferDualStack",
+                "ports": ports,
                 "selector": {LABEL_ROLE: PodRole::Server.name()},
             },
         });
@@ -233,7 +235,10 @@ impl Fixture {
             "metadata": {"name": SERVICE, "namespace": self.namespace},
             "spec": {
                 "podSelector": selector(PodRole::Server),
-                "ingress": [ingress_rule(PodRole::Client, PORT), ingress_rule(PodRole::Server, RESTRICTED_PORT)],
+                "ingress": [
+                    ingress_rule(PodRole::Client, PORT),
+                    ingress_rule(PodRole::Server, RESTRICTED_PORT),
+                ],
             },
         });
         create::<NetworkPolicy>(&self.client, object)
@@ -285,7 +290,11 @@ fn pod_object(pod: &TestPod, node: &str, image: &str) -> Value {
             "terminationGracePeriodSeconds": 1,
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
-            "securityContext": {"runAsNonRoot": true, "runAsUser": 65535, "seccompProfile": {"type": "RuntimeDefault"}},
+            "securityContext": {
+                "runAsNonRoot": true,
+                "runAsUser": 65535,
+                "seccompProfile": {"type": "RuntimeDefault"},
+            },
             "containers": [{
                 "name": "pause",
                 "image": image,
@@ -296,8 +305,8 @@ fn pod_object(pod: &TestPod, node: &str, image: &str) -> Value {
     })
 }
 
-/// Whether Kubernetes' admission plugin `ServiceAccount` has rejected a pod. Only its message distinguishes this
-/// from other refusals: `serviceaccount "default" not found`.
+/// Whether Kubernetes' admission plugin `ServiceAccount` has rejected a pod. Only its message distinguishes
+/// this from other refusals: `serviceaccount "default" not found`.
 fn is_service_account_missing(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.message.contains("serviceaccount"))
 }

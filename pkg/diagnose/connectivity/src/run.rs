@@ -91,6 +91,12 @@ struct TestRun<'a> {
     report: Report,
 }
 
+/// A check with an unexpected result.
+struct FailedCheck {
+    check: Check,
+    error: String,
+}
+
 impl TestRun<'_> {
     async fn nodes(&self) -> anyhow::Result<Vec<Node>> {
         let api = Api::<Node>::all(self.agents.client().clone());
@@ -334,16 +340,19 @@ impl TestRun<'_> {
     }
 
     async fn check(&self, kind: CheckKind, targets: &Targets) -> KindResult {
-        let mut pending = targets.checks(kind);
-        let total = pending.len();
-        let mut errors = Vec::new();
+        let checks = targets.checks(kind);
+        let total = checks.len();
 
-        for round in 0..ROUNDS {
-            if round > 0 && !pending.is_empty() {
-                (self.progress)(&format!("{}: retrying {} of {total}", kind.name(), pending.len()));
-                sleep(RETRY_DELAY).await;
+        let mut failed = self.run_checks(checks).await;
+        for _ in 1..ROUNDS {
+            if failed.is_empty() {
+                break;
             }
-            (pending, errors) = self.run_checks(pending).await.into_iter().unzip();
+
+            (self.progress)(&format!("{}: retrying {} of {total}", kind.name(), failed.len()));
+            sleep(RETRY_DELAY).await;
+            let checks = failed.into_iter().map(|failure| failure.check).collect();
+            failed = self.run_checks(checks).await;
         }
 
         let earlier_failures: usize = self
@@ -354,7 +363,7 @@ impl TestRun<'_> {
             .sum();
         let mut diagnoses_left = DIAGNOSES_MAX.saturating_sub(earlier_failures);
         let mut failures = Vec::new();
-        for (check, error) in pending.into_iter().zip(errors) {
+        for FailedCheck { check, error } in failed {
             let mut cause = None;
             if diagnoses_left > 0 {
                 diagnoses_left -= 1;
@@ -384,8 +393,8 @@ impl TestRun<'_> {
         }
     }
 
-    /// Tries each check once, and returns those that fail, with the error.
-    async fn run_checks(&self, checks: Vec<Check>) -> Vec<(Check, String)> {
+    /// Tries each check once, and returns those that fail.
+    async fn run_checks(&self, checks: Vec<Check>) -> Vec<FailedCheck> {
         let mut by_source: BTreeMap<Source, Vec<Check>> = BTreeMap::new();
         for check in checks {
             by_source.entry(check.from.clone()).or_default().push(check);
@@ -400,19 +409,22 @@ impl TestRun<'_> {
     }
 
     /// Like [`Self::run_checks`], for checks that have the same source and fit into one request.
-    async fn run_batch(&self, checks: &[Check]) -> Vec<(Check, String)> {
+    async fn run_batch(&self, checks: &[Check]) -> Vec<FailedCheck> {
         let attempts = checks.iter().map(|check| check.attempt.clone()).collect();
-        match self.connect(&checks[0].from, attempts).await {
-            Ok(results) => checks
-                .iter()
-                .zip(&results)
-                .filter_map(|(check, result)| Some((check.clone(), check.failure(result)?)))
-                .collect(),
-            Err(reason) => checks
-                .iter()
-                .map(|check| (check.clone(), format!("skipped: {reason}")))
-                .collect(),
+        let results = self.connect(&checks[0].from, attempts).await;
+
+        let mut failed = Vec::new();
+        for (index, check) in checks.iter().enumerate() {
+            let error = match &results {
+                Ok(results) => check.failure(&results[index]),
+                Err(reason) => Some(format!("skipped: {reason}")),
+            };
+            if let Some(error) = error {
+                let check = check.clone();
+                failed.push(FailedCheck { check, error });
+            }
         }
+        failed
     }
 
     async fn connect(&self, from: &Source, attempts: Vec<Attempt>) -> anyhow::Result<Vec<AttemptResult>> {
