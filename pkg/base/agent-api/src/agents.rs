@@ -38,7 +38,7 @@ const RELAY_BUFFER_BYTES: usize = 64 << 10;
 /// No Node can have this name.
 const NO_NODE: &str = "-";
 
-/// How [`QueryError::Silent`] starts for an undecodable response. The released enum cannot get a variant for it.
+/// How [`QueryError::Silent`] starts for an undecodable response. The released enum cannot get a new variant.
 const UNDECODABLE: &str = "its response has an unexpected format, probably from another release";
 
 /// Why a query to an agent failed.
@@ -93,7 +93,8 @@ impl QueryError {
         let response: ErrorStatus = serde_json::from_slice(body).unwrap_or_default();
         let why = response.message.as_deref().unwrap_or(status.as_str());
 
-        // Kubernetes reports a failed webhook as an InternalError, and an unreachable kubelet without a reason.
+        // Kubernetes reports a failed webhook as an InternalError, and an unreachable kubelet without a
+        // reason.
         let is_internal_error = response.reason.as_deref() == Some("InternalError");
         if via_kubelet && status.is_server_error() && !is_internal_error {
             return Self::unresponsive(node, why);

@@ -27,9 +27,23 @@ const CONCURRENCY_MAX: usize = 8;
 /// The maximum size of a request. It fits a query about a Service with 20,000 endpoints.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 
-/// The status and the message of an error response.
-type Rejection = (StatusCode, String);
 type Handler = Arc<dyn Fn(&[u8]) -> Result<Response, Rejection> + Send + Sync>;
+type TextStream = BoxStream<'static, std::io::Result<Bytes>>;
+
+/// An error response.
+struct Rejection {
+    status: StatusCode,
+    message: String,
+}
+
+impl Rejection {
+    fn new(status: StatusCode, message: impl Into<String>) -> Self {
+        Self {
+            status,
+            message: message.into(),
+        }
+    }
+}
 
 #[derive(Clone)]
 struct Route {
@@ -96,7 +110,7 @@ impl Routes {
     pub fn add_stream<P: DeserializeOwned>(
         &self,
         path: &'static str,
-        handler: impl Fn(P) -> anyhow::Result<BoxStream<'static, std::io::Result<Bytes>>> + Send + Sync + 'static,
+        handler: impl Fn(P) -> anyhow::Result<TextStream> + Send + Sync + 'static,
     ) {
         self.insert_raw(path, Access::Full, move |parameters| {
             let body = Body::from_stream(handler(parameters)?);
@@ -111,9 +125,11 @@ impl Routes {
         handler: impl Fn(P) -> anyhow::Result<Response> + Send + Sync + 'static,
     ) {
         let handler: Handler = Arc::new(move |body| {
-            let parameters = serde_json::from_slice(body)
-                .map_err(|error| (StatusCode::BAD_REQUEST, format!("invalid parameters: {error}")))?;
-            handler(parameters).map_err(|error| (StatusCode::UNPROCESSABLE_ENTITY, format!("{error:#}")))
+            let parameters = serde_json::from_slice(body).map_err(|error| {
+                Rejection::new(StatusCode::BAD_REQUEST, format!("invalid parameters: {error}"))
+            })?;
+            handler(parameters)
+                .map_err(|error| Rejection::new(StatusCode::UNPROCESSABLE_ENTITY, format!("{error:#}")))
         });
 
         let mut handlers = self.handlers.write();
@@ -152,7 +168,7 @@ impl Routes {
     async fn handle(&self, request: Request, access: Access) -> Response {
         match self.try_handle(request, access).await {
             Ok(response) => response,
-            Err((status, message)) => (status, format!("{message}\n")).into_response(),
+            Err(Rejection { status, message }) => (status, format!("{message}\n")).into_response(),
         }
     }
 
@@ -162,7 +178,7 @@ impl Routes {
         if required == Access::Full && access != Access::Full {
             // Not 403, which clients report as a local user who is not root.
             let message = "only administrators of the cluster may make this request";
-            return Err((StatusCode::UNAUTHORIZED, message.to_string()));
+            return Err(Rejection::new(StatusCode::UNAUTHORIZED, message));
         }
 
         let body = match *request.method() {
@@ -172,9 +188,9 @@ impl Routes {
                 .map_err(|_| {
                     let message =
                         format!("the parameters are incomplete, or exceed {REQUEST_BYTES_MAX} bytes");
-                    (StatusCode::BAD_REQUEST, message)
+                    Rejection::new(StatusCode::BAD_REQUEST, message)
                 })?,
-            _ => return Err((StatusCode::METHOD_NOT_ALLOWED, "use GET or POST".to_string())),
+            _ => return Err(Rejection::new(StatusCode::METHOD_NOT_ALLOWED, "use GET or POST")),
         };
 
         // The thread keeps the permit, because it continues after the client disconnects.
@@ -184,14 +200,14 @@ impl Routes {
             handler(&body)
         })
         .await
-        .map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?
+        .map_err(|error| Rejection::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?
     }
 
     fn route(&self, path: &str) -> Result<Route, Rejection> {
         let handlers = self.handlers.read();
         handlers.get(path).cloned().ok_or_else(|| {
             let paths: Vec<&str> = handlers.keys().copied().collect();
-            (StatusCode::NOT_FOUND, format!("try {}", paths.join(", ")))
+            Rejection::new(StatusCode::NOT_FOUND, format!("try {}", paths.join(", ")))
         })
     }
 }
