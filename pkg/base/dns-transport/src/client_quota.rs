@@ -15,7 +15,9 @@ const CLIENT_MIN: usize = 16;
 /// A client gets another permit as long as it holds fewer than are free. So a single greedy client gets half
 /// of them, and each of N greedy clients 1/(N + 1), which always leaves one for a new client.
 #[derive(Debug, Clone)]
-pub struct ClientQuota(Arc<Inner>);
+pub struct ClientQuota {
+    inner: Arc<Inner>,
+}
 
 #[derive(Debug)]
 struct Inner {
@@ -34,22 +36,23 @@ pub struct Permit {
 
 impl ClientQuota {
     pub fn new(total: usize) -> Self {
-        Self(Arc::new(Inner {
+        let inner = Arc::new(Inner {
             semaphore: Arc::new(Semaphore::new(total)),
             total,
             permit_counts: Mutex::default(),
-        }))
+        });
+        Self { inner }
     }
 
     /// Acquires a permit; `None` if the client has used its share, or if all permits are taken.
     pub fn take(&self, client: IpAddr) -> Option<Permit> {
-        let mut permit_counts = self.0.permit_counts.lock();
+        let mut permit_counts = self.inner.permit_counts.lock();
         let count = permit_counts.get(&client).copied().unwrap_or_default();
-        if count >= CLIENT_MIN.max(self.0.semaphore.available_permits()) {
+        if count >= CLIENT_MIN.max(self.inner.semaphore.available_permits()) {
             return None;
         }
 
-        let permit = self.0.semaphore.clone().try_acquire_owned().ok()?;
+        let permit = self.inner.semaphore.clone().try_acquire_owned().ok()?;
         permit_counts.insert(client, count + 1);
 
         Some(Permit {
@@ -60,15 +63,15 @@ impl ClientQuota {
     }
 
     pub async fn wait_until_idle(&self) {
-        let all = u32::try_from(self.0.total).unwrap_or(u32::MAX);
+        let all = u32::try_from(self.inner.total).unwrap_or(u32::MAX);
         // Fails only for a closed semaphore, and this one is never closed.
-        _ = self.0.semaphore.acquire_many(all).await;
+        _ = self.inner.semaphore.acquire_many(all).await;
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut permit_counts = self.quota.0.permit_counts.lock();
+        let mut permit_counts = self.quota.inner.permit_counts.lock();
         if let Some(count) = permit_counts.get_mut(&self.client) {
             *count -= 1;
             if *count == 0 {
@@ -98,7 +101,9 @@ mod tests {
         let second = take_all(&quota, 2);
         let third = take_all(&quota, 3);
 
-        assert_eq!([first.len(), second.len(), third.len()], [500, 250, 125]);
+        assert_eq!(first.len(), 500);
+        assert_eq!(second.len(), 250);
+        assert_eq!(third.len(), 125);
         assert!(quota.take(client(4)).is_some());
 
         drop(first);
@@ -106,7 +111,7 @@ mod tests {
 
         drop((second, third));
         quota.wait_until_idle().await;
-        assert!(quota.0.permit_counts.lock().is_empty());
+        assert!(quota.inner.permit_counts.lock().is_empty());
     }
 
     #[test]
