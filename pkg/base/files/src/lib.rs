@@ -180,6 +180,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("socket");
         let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
+
         assert!(rewrite(&socket, b"new", None).is_err());
         assert!(!socket.is_file());
     }

@@ -101,9 +101,12 @@ mod tests {
             panic!("{mounts:?}")
         };
 
-        assert_eq!([&mount.id, &mount.parent_id, &mount.device], ["36", "35", "98:0"]);
+        assert_eq!(mount.id, "36");
+        assert_eq!(mount.parent_id, "35");
+        assert_eq!(mount.device, "98:0");
         assert_eq!(mount.root.as_os_str(), "/a\\b");
         assert_eq!(mount.point.as_os_str().as_bytes(), b"/my caf\xE9");
-        assert_eq!([&mount.fs_type, &mount.super_options], ["cgroup", "rw,memory"]);
+        assert_eq!(mount.fs_type, "cgroup");
+        assert_eq!(mount.super_options, "rw,memory");
     }
 }
