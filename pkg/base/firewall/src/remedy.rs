@@ -292,32 +292,44 @@ mod tests {
         let nftables = table(NfFamily::INet, "filter");
         let policy = table(NfFamily::IP, "svcnet-policy");
 
-        let commands = [
+        assert_eq!(
             command(Owner::Docker, &iptables, "FORWARD", Hook::Forward, pods),
+            "iptables -I DOCKER-USER -s 10.244.0.0/16 -j ACCEPT && \
+             iptables -I DOCKER-USER -d 10.244.0.0/16 -j ACCEPT"
+        );
+        assert_eq!(
             command(Owner::Unknown, &iptables, "INPUT", Hook::Input, tunnel),
+            "iptables -I INPUT -p udp --dport 8472 -j ACCEPT"
+        );
+        assert_eq!(
             command(Owner::Ufw, &iptables, "FORWARD", Hook::Forward, pods),
+            "ufw route allow from 10.244.0.0/16 to any && ufw route allow from any to 10.244.0.0/16"
+        );
+        assert_eq!(
             command(Owner::Ufw, &iptables, "INPUT", Hook::Input, tunnel),
+            "ufw allow from any to any port 8472 proto udp"
+        );
+        assert_eq!(
             command(
                 Owner::Firewalld,
                 &firewalld,
                 "filter_FORWARD",
                 Hook::Forward,
-                pods,
+                pods
             ),
+            "firewall-cmd --permanent --zone=trusted --add-source=10.244.0.0/16 && firewall-cmd --reload"
+        );
+        assert_eq!(
             command(Owner::Firewalld, &firewalld, "filter_INPUT", Hook::Input, tunnel),
+            "firewall-cmd --permanent --add-port=8472/udp && firewall-cmd --reload"
+        );
+        assert_eq!(
             command(Owner::Unknown, &nftables, "input", Hook::Input, tunnel),
+            "nft insert rule inet filter input udp dport 8472 accept"
+        );
+        assert_eq!(
             command(Owner::Svcnet, &policy, "forward", Hook::Forward, pods),
-        ];
-
-        let expected = "\
-iptables -I DOCKER-USER -s 10.244.0.0/16 -j ACCEPT && iptables -I DOCKER-USER -d 10.244.0.0/16 -j ACCEPT
-iptables -I INPUT -p udp --dport 8472 -j ACCEPT
-ufw route allow from 10.244.0.0/16 to any && ufw route allow from any to 10.244.0.0/16
-ufw allow from any to any port 8472 proto udp
-firewall-cmd --permanent --zone=trusted --add-source=10.244.0.0/16 && firewall-cmd --reload
-firewall-cmd --permanent --add-port=8472/udp && firewall-cmd --reload
-nft insert rule inet filter input udp dport 8472 accept
-svcnet why 10.244.1.2 10.244.2.3:8472";
-        assert_eq!(commands.join("\n"), expected);
+            "svcnet why 10.244.1.2 10.244.2.3:8472"
+        );
     }
 }

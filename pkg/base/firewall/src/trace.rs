@@ -39,6 +39,13 @@ pub struct Trace {
     socket: Socket,
 }
 
+struct DroppedPacket {
+    event: TraceEvent,
+    /// The base chain that the packet had entered.
+    base: String,
+    packet: Packet,
+}
+
 impl Trace {
     pub fn start(flows: &[Flow]) -> Result<Self, Error> {
         let tracer = Tracer::open()?;
@@ -100,11 +107,11 @@ impl Trace {
                     && dropped.is_none()
                     && let Some(&packet) = packets.get(&event.id)
                 {
-                    dropped = Some((event, base, packet));
+                    dropped = Some(DroppedPacket { event, base, packet });
                 }
             })?;
 
-            if let Some((event, base, packet)) = dropped {
+            if let Some(DroppedPacket { event, base, packet }) = dropped {
                 return Ok(Some(self.obstacle(&event, &base, &packet)?));
             }
 

@@ -4,6 +4,7 @@
 use std::net::{Ipv6Addr, UdpSocket};
 use std::process::Command;
 
+use ipnet::IpNet;
 use svcnet_firewall::{Flow, Obstacle, Owner, dropped_by};
 use svcnet_netlink::iptables::legacy_drop_policies;
 use svcnet_netlink::netns::OwnedNetNs;
@@ -38,23 +39,35 @@ fn the_policy_or_rule_that_drops_a_packet_is_named_with_its_remedy() {
             assert_eq!(send("::ffff:127.0.0.1"), None);
             assert_eq!(sh("nft list tables"), "", "a trace leaves nothing");
 
-            sh("nft 'add table ip filter; add chain ip filter INPUT { type filter hook input priority 0; policy drop; }
+            sh("nft 'add table ip filter;
+                add chain ip filter INPUT { type filter hook input priority 0; policy drop; }
                 add chain ip filter ufw-user-input'");
             let dropped = send("::ffff:127.0.0.1").unwrap();
-            let expected = "dropped by ip filter INPUT: policy drop (ufw); remedy: ufw allow from any to any port 8472 proto udp";
-            assert_eq!(dropped.to_string(), expected);
+            assert_eq!(
+                dropped.to_string(),
+                "dropped by ip filter INPUT: policy drop (ufw); \
+                 remedy: ufw allow from any to any port 8472 proto udp"
+            );
             assert_eq!(send("::1"), None, "the table is one of IPv4");
 
-            sh("nft 'delete table ip filter; add table inet filter;
-                add chain inet filter input { type filter hook input priority 0; }; add chain inet filter last;
-                add rule inet filter input ip protocol icmp accept; add rule inet filter input ct state new jump last;
+            sh("nft 'delete table ip filter;
+                add table inet filter;
+                add chain inet filter input { type filter hook input priority 0; };
+                add chain inet filter last;
+                add rule inet filter input ip protocol icmp accept;
+                add rule inet filter input ct state new jump last;
                 add rule inet filter last udp dport 8472 counter reject'");
             for to in ["::ffff:127.0.0.1", "::1"] {
                 let dropped = send(to).unwrap();
-                assert_eq!((dropped.family.as_str(), dropped.chain.as_str()), ("inet", "last"));
+                assert_eq!(dropped.family, "inet");
+                assert_eq!(dropped.chain, "last");
                 assert_eq!(dropped.owner, Owner::Unknown);
-                assert!(dropped.rule.contains("th dport 8472") && dropped.rule.ends_with("reject"), "{dropped}");
-                assert_eq!(dropped.remedy, "nft insert rule inet filter input udp dport 8472 accept");
+                assert!(dropped.rule.contains("th dport 8472"), "{dropped}");
+                assert!(dropped.rule.ends_with("reject"), "{dropped}");
+                assert_eq!(
+                    dropped.remedy,
+                    "nft insert rule inet filter input udp dport 8472 accept"
+                );
 
                 // The remedy works.
                 sh(&dropped.remedy);
@@ -105,7 +118,8 @@ fn the_policy_of_legacy_iptables_is_named_too() {
         .run(|| {
             sh("ip link set lo up; iptables-legacy -P INPUT DROP; ip6tables-legacy -P FORWARD DROP");
             let dropped = send("::ffff:127.0.0.1").unwrap();
-            assert_eq!((dropped.family.as_str(), dropped.chain.as_str()), ("ip", "INPUT"));
+            assert_eq!(dropped.family, "ip");
+            assert_eq!(dropped.chain, "INPUT");
             assert_eq!(
                 dropped.remedy,
                 "iptables-legacy -I INPUT -p udp --dport 8472 -j ACCEPT"
@@ -117,10 +131,12 @@ fn the_policy_of_legacy_iptables_is_named_too() {
             assert_eq!(send("::ffff:127.0.0.1"), None);
             assert_eq!(send("::1"), None);
 
-            sh("ip6tables-legacy -A FORWARD -s fd00::/48 -d fd01::/48 -j ACCEPT; ip6tables-legacy -A FORWARD -s fd02::/48 -j DROP");
+            sh("ip6tables-legacy -A FORWARD -s fd00::/48 -d fd01::/48 -j ACCEPT");
+            sh("ip6tables-legacy -A FORWARD -s fd02::/48 -j DROP");
             let forward = legacy_drop_policies(Family::Ip6).unwrap().remove(0);
-            let accepted = vec!["fd00::/48".parse().unwrap()];
-            assert_eq!((forward.chain, forward.accepted), ("FORWARD", accepted));
+            let accepted: IpNet = "fd00::/48".parse().unwrap();
+            assert_eq!(forward.chain, "FORWARD");
+            assert_eq!(forward.accepted, [accepted]);
         })
         .unwrap();
 }

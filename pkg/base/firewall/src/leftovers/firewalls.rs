@@ -51,9 +51,10 @@ fn firewalld(settings: &Settings, chains: &[ObservedChain]) -> Option<Leftover> 
         breaks: true,
         detail: "it rejects pod traffic".to_string(),
         remedy: format!(
-            "firewall-cmd --permanent --zone=trusted {} && firewall-cmd --permanent --add-port={}/udp && firewall-cmd --reload",
+            "firewall-cmd --permanent --zone=trusted {} && firewall-cmd --permanent --add-port={}/udp && \
+             firewall-cmd --reload",
             sources.join(" "),
-            settings.vxlan_port()
+            settings.overlay().port
         ),
     })
 }
@@ -66,10 +67,10 @@ fn dropping_chain(settings: &Settings, chain: &ObservedChain) -> Option<Leftover
         return None;
     }
 
-    // Packets to this host have its own address as destination.
-    let (fields, service): (&[&str], _) = match chain.hook {
-        Some(Hook::Forward) => (&["saddr", "daddr"], None),
-        Some(Hook::Input) => (&["saddr"], Some(format!("udp dport {}", settings.vxlan_port()))),
+    let fields: &[&str] = match chain.hook {
+        Some(Hook::Forward) => &["saddr", "daddr"],
+        // Packets to this host have its own address as destination.
+        Some(Hook::Input) => &["saddr"],
         _ => return None,
     };
 
@@ -88,8 +89,8 @@ fn dropping_chain(settings: &Settings, chain: &ObservedChain) -> Option<Leftover
     if rules.is_empty() {
         return None;
     }
-    if let Some(service) = service {
-        rules.push(service);
+    if chain.hook == Some(Hook::Input) {
+        rules.push(format!("udp dport {}", settings.overlay().port));
     }
 
     let commands: Vec<String> = rules
@@ -125,7 +126,7 @@ fn legacy_policy(settings: &Settings, family: Family, policy: &DropPolicy) -> Op
     let mut rules: Vec<String> = blocked.iter().map(|net| format!("-s {net}")).collect();
     match builtin_hook(chain) {
         Some(Hook::Forward) => rules.extend(blocked.iter().map(|net| format!("-d {net}"))),
-        Some(Hook::Input) => rules.push(format!("-p udp --dport {}", settings.vxlan_port())),
+        Some(Hook::Input) => rules.push(format!("-p udp --dport {}", settings.overlay().port)),
         _ => return None,
     }
 

@@ -36,10 +36,17 @@ pub struct Settings {
 }
 
 impl Settings {
-    fn vxlan_port(&self) -> u16 {
-        let (_vni, port) = self.vxlan;
-        port
+    fn overlay(&self) -> Vxlan {
+        let (vni, port) = self.vxlan;
+        Vxlan { vni, port }
     }
+}
+
+/// The VNI and UDP port of a VXLAN link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Vxlan {
+    vni: u32,
+    port: u16,
 }
 
 /// Other software on the host.
@@ -65,8 +72,7 @@ struct CniConfig {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct ObservedLink {
     name: String,
-    /// VNI and UDP port of a VXLAN link.
-    vxlan: Option<(u32, u16)>,
+    vxlan: Option<Vxlan>,
     /// The link's addresses, with their prefix lengths.
     nets: Vec<IpNet>,
 }
@@ -160,7 +166,8 @@ fn cni_network(settings: &Settings, files: &[CniConfig]) -> Option<Leftover> {
         what: "container network".to_string(),
         breaks: false,
         detail: format!(
-            "container runtimes use {dir}/{first} (plugin {plugin}), which sorts before {}; an agent with --cni-conf-dir renames it",
+            "container runtimes use {dir}/{first} (plugin {plugin}), which sorts before {}; \
+             an agent with --cni-conf-dir renames it",
             settings.cni_conf_file
         ),
         remedy: format!("rm {}", paths.join(" ")),
@@ -182,32 +189,35 @@ fn conflicting_link(settings: &Settings, link: &ObservedLink) -> Option<Leftover
     ];
 
     let name = &link.name;
+    let what = format!("{LINK_PREFIX}{name}");
     let delete = format!("ip link delete {name}");
-    let (detail, remedy) = if link.vxlan == Some(settings.vxlan) {
-        let (vni, port) = settings.vxlan;
-        (
-            format!("it has VNI {vni} on UDP port {port}, which the overlay needs"),
-            delete,
-        )
+
+    if link.vxlan == Some(settings.overlay()) {
+        let Vxlan { vni, port } = settings.overlay();
+        return Some(Leftover {
+            what,
+            breaks: true,
+            detail: format!("it has VNI {vni} on UDP port {port}, which the overlay needs"),
+            remedy: delete,
+        });
+    }
+
+    // A larger network does no harm: routes to pods are more specific.
+    let net = link
+        .nets
+        .iter()
+        .find(|net| settings.pods.iter().any(|pods| pods.contains(*net)))?
+        .trunc();
+    let remedy = if NETWORKS.iter().any(|prefix| name.starts_with(prefix)) {
+        delete
     } else {
-        // A larger network does no harm: routes to pods are more specific.
-        let net = link
-            .nets
-            .iter()
-            .find(|net| settings.pods.iter().any(|pods| pods.contains(*net)))?
-            .trunc();
-        let detail = format!("its network {net} is part of the pod network: pods there are unreachable");
-        if NETWORKS.iter().any(|prefix| name.starts_with(prefix)) {
-            (detail, delete)
-        } else {
-            (detail, "give the cluster another --cluster-cidr".to_string())
-        }
+        "give the cluster another --cluster-cidr".to_string()
     };
 
     Some(Leftover {
-        what: format!("{LINK_PREFIX}{name}"),
+        what,
         breaks: true,
-        detail,
+        detail: format!("its network {net} is part of the pod network: pods there are unreachable"),
         remedy,
     })
 }
@@ -252,7 +262,8 @@ fn dnsmasq_remedy(settings: &Settings, links: &[ObservedLink]) -> String {
     }
 
     format!(
-        "printf 'bind-interfaces\\nlisten-address={}\\n' >/etc/dnsmasq.d/svcnet.conf && systemctl restart dnsmasq",
+        "printf 'bind-interfaces\\nlisten-address={}\\n' >/etc/dnsmasq.d/svcnet.conf && \
+         systemctl restart dnsmasq",
         addresses.join(",")
     )
 }

@@ -4,14 +4,28 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use serde_json::Value;
+use serde::Deserialize;
 use svcnet_netlink::link::Kind;
 use svcnet_netlink::listening_process::{ListeningProcess, listening_processes};
 use svcnet_netlink::nft::{NfFamily, Socket, Table};
 use svcnet_netlink::{Rtnl, nft};
 
-use super::{CniConfig, Observed, ObservedChain, ObservedLink, Settings};
+use super::{CniConfig, Observed, ObservedChain, ObservedLink, Settings, Vxlan};
 use crate::{Error, Owner};
+
+/// A CNI configuration list, or a single configuration.
+#[derive(Deserialize)]
+struct CniFile {
+    plugins: Option<Vec<CniPlugin>>,
+    #[serde(rename = "type")]
+    plugin_type: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct CniPlugin {
+    #[serde(rename = "type")]
+    plugin_type: Option<String>,
+}
 
 pub(super) fn observe(settings: &Settings) -> Result<Observed, Error> {
     Ok(Observed {
@@ -43,8 +57,7 @@ fn cni_configs(dir: &Path) -> io::Result<Vec<CniConfig>> {
         }
 
         let text = svcnet_text::read(&path).unwrap_or_default();
-        let config: Value = serde_json::from_str(&text).unwrap_or_default();
-        let plugin = first_plugin(&config).unwrap_or("unknown").to_string();
+        let plugin = first_plugin(&text).unwrap_or_else(|| "unknown".to_string());
         found.push(CniConfig {
             file_name: name,
             plugin,
@@ -55,9 +68,10 @@ fn cni_configs(dir: &Path) -> io::Result<Vec<CniConfig>> {
 }
 
 /// Returns the type of the first plugin of a CNI configuration list, or that of a single configuration.
-fn first_plugin(config: &Value) -> Option<&str> {
-    let in_list = config.pointer("/plugins/0/type").and_then(Value::as_str);
-    in_list.or_else(|| config.get("type")?.as_str())
+fn first_plugin(text: &str) -> Option<String> {
+    let file: CniFile = serde_json::from_str(text).ok()?;
+    let first = file.plugins.unwrap_or_default().into_iter().next();
+    first.and_then(|plugin| plugin.plugin_type).or(file.plugin_type)
 }
 
 fn links(settings: &Settings) -> Result<Vec<ObservedLink>, Error> {
@@ -71,7 +85,10 @@ fn links(settings: &Settings) -> Result<Vec<ObservedLink>, Error> {
         }
 
         let vxlan = match &link.kind {
-            Kind::Vxlan(vxlan) => Some((vxlan.vni, vxlan.port)),
+            Kind::Vxlan(vxlan) => Some(Vxlan {
+                vni: vxlan.vni,
+                port: vxlan.port,
+            }),
             _ => None,
         };
         let nets = addresses

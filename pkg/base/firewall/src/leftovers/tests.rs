@@ -11,7 +11,7 @@ fn settings() -> Settings {
     }
 }
 
-fn link(name: &str, vxlan: Option<(u32, u16)>, nets: &[&str]) -> ObservedLink {
+fn link(name: &str, vxlan: Option<Vxlan>, nets: &[&str]) -> ObservedLink {
     ObservedLink {
         name: name.to_string(),
         vxlan,
@@ -49,14 +49,20 @@ fn dnsmasq(address: &str) -> ListeningProcess {
     }
 }
 
-/// Formats one leftover per line. Fatal ones are marked with `!`.
-fn report(observed: &Observed) -> String {
-    let mut text = String::new();
-    for leftover in evaluate(&settings(), observed) {
-        let marker = if leftover.breaks { '!' } else { ' ' };
-        text += &format!("{marker} {leftover}\n");
+fn fatal(what: &str, detail: &str, remedy: &str) -> Leftover {
+    Leftover {
+        breaks: true,
+        ..warning(what, detail, remedy)
     }
-    text
+}
+
+fn warning(what: &str, detail: &str, remedy: &str) -> Leftover {
+    Leftover {
+        what: what.to_string(),
+        breaks: false,
+        detail: detail.to_string(),
+        remedy: remedy.to_string(),
+    }
 }
 
 #[test]
@@ -82,10 +88,14 @@ fn leftovers_of_flannel_and_kube_proxy_are_reported_with_a_remedy() {
         ],
         links: vec![
             link("eth0", None, &["10.0.0.5/8"]),
-            link("flannel.1", Some((1, 8472)), &["10.244.1.0/32"]),
+            link(
+                "flannel.1",
+                Some(Vxlan { vni: 1, port: 8472 }),
+                &["10.244.1.0/32"],
+            ),
             link("cni0", None, &["10.244.1.1/24"]),
             link("br-lan", None, &["10.244.7.9/24"]),
-            link("vxlan5", Some((5, 8472)), &[]),
+            link("vxlan5", Some(Vxlan { vni: 5, port: 8472 }), &[]),
         ],
         chains: vec![
             chain(NfFamily::IP, "nat", "KUBE-SERVICES", None),
@@ -96,18 +106,41 @@ fn leftovers_of_flannel_and_kube_proxy_are_reported_with_a_remedy() {
         ..Observed::default()
     };
 
-    let expected = "\
-! link flannel.1: it has VNI 1 on UDP port 8472, which the overlay needs; remedy: ip link delete flannel.1
-! link cni0: its network 10.244.1.0/24 is part of the pod network: pods there are unreachable; remedy: ip link delete cni0
-! link br-lan: its network 10.244.7.0/24 is part of the pod network: pods there are unreachable; remedy: give the cluster another \
---cluster-cidr
-  container network: container runtimes use /etc/cni/net.d/10-flannel.conflist (plugin flannel), which sorts before \
-10-svcnet.conflist; an agent with --cni-conf-dir renames it; remedy: rm /etc/cni/net.d/10-flannel.conflist
-  rules of kube-proxy: they translate Service addresses too; remedy: iptables-save | grep -v KUBE- | iptables-restore && \
-ip6tables-save | grep -v KUBE- | ip6tables-restore
-  rules of kube-proxy: table ip kube-proxy translates or drops packets too; remedy: nft delete table ip kube-proxy
-";
-    assert_eq!(report(&observed), expected);
+    let expected = [
+        fatal(
+            "link flannel.1",
+            "it has VNI 1 on UDP port 8472, which the overlay needs",
+            "ip link delete flannel.1",
+        ),
+        fatal(
+            "link cni0",
+            "its network 10.244.1.0/24 is part of the pod network: pods there are unreachable",
+            "ip link delete cni0",
+        ),
+        fatal(
+            "link br-lan",
+            "its network 10.244.7.0/24 is part of the pod network: pods there are unreachable",
+            "give the cluster another --cluster-cidr",
+        ),
+        warning(
+            "container network",
+            "container runtimes use /etc/cni/net.d/10-flannel.conflist (plugin flannel), which sorts before \
+             10-svcnet.conflist; an agent with --cni-conf-dir renames it",
+            "rm /etc/cni/net.d/10-flannel.conflist",
+        ),
+        warning(
+            "rules of kube-proxy",
+            "they translate Service addresses too",
+            "iptables-save | grep -v KUBE- | iptables-restore && \
+             ip6tables-save | grep -v KUBE- | ip6tables-restore",
+        ),
+        warning(
+            "rules of kube-proxy",
+            "table ip kube-proxy translates or drops packets too",
+            "nft delete table ip kube-proxy",
+        ),
+    ];
+    assert_eq!(evaluate(&settings(), &observed), expected);
 }
 
 #[test]
@@ -129,25 +162,41 @@ fn firewalls_are_reported_where_svcnet_has_no_rules_of_its_own() {
         ..Observed::default()
     };
 
-    let expected = "\
-! firewalld: it rejects pod traffic; remedy: firewall-cmd --permanent --zone=trusted --add-source=10.244.0.0/16 && \
-firewall-cmd --permanent --add-port=8472/udp && firewall-cmd --reload
-! firewall inet filter: chain forward drops packets by default, and no rule accepts the pod network; to keep the new rules, add them \
-to /etc/nftables.conf; remedy: nft insert rule inet filter forward ip saddr 10.244.0.0/16 accept && nft insert rule inet filter \
-forward ip daddr 10.244.0.0/16 accept
-! firewall ip mine: chain in drops packets by default, and no rule accepts the pod network; to keep the new rules, add them to \
-/etc/nftables.conf; remedy: nft insert rule ip mine in ip saddr 10.244.0.0/16 accept && nft insert rule ip mine in udp dport \
-8472 accept
-! iptables-legacy: the policy of FORWARD is DROP, and no rule accepts the pod network; remedy: iptables-legacy -I FORWARD -s \
-10.244.0.0/16 -j ACCEPT && iptables-legacy -I FORWARD -d 10.244.0.0/16 -j ACCEPT
-";
-    assert_eq!(report(&observed), expected);
+    let expected = [
+        fatal(
+            "firewalld",
+            "it rejects pod traffic",
+            "firewall-cmd --permanent --zone=trusted --add-source=10.244.0.0/16 && \
+             firewall-cmd --permanent --add-port=8472/udp && firewall-cmd --reload",
+        ),
+        fatal(
+            "firewall inet filter",
+            "chain forward drops packets by default, and no rule accepts the pod network; \
+             to keep the new rules, add them to /etc/nftables.conf",
+            "nft insert rule inet filter forward ip saddr 10.244.0.0/16 accept && \
+             nft insert rule inet filter forward ip daddr 10.244.0.0/16 accept",
+        ),
+        fatal(
+            "firewall ip mine",
+            "chain in drops packets by default, and no rule accepts the pod network; \
+             to keep the new rules, add them to /etc/nftables.conf",
+            "nft insert rule ip mine in ip saddr 10.244.0.0/16 accept && \
+             nft insert rule ip mine in udp dport 8472 accept",
+        ),
+        fatal(
+            "iptables-legacy",
+            "the policy of FORWARD is DROP, and no rule accepts the pod network",
+            "iptables-legacy -I FORWARD -s 10.244.0.0/16 -j ACCEPT && \
+             iptables-legacy -I FORWARD -d 10.244.0.0/16 -j ACCEPT",
+        ),
+    ];
+    assert_eq!(evaluate(&settings(), &observed), expected);
 
     observed.legacy.clear();
     for chain in &mut observed.chains {
         chain.mentions_pods = true;
     }
-    assert_eq!(report(&observed), "");
+    assert_eq!(evaluate(&settings(), &observed), []);
 }
 
 #[test]
@@ -163,9 +212,14 @@ fn the_process_on_the_dns_port_is_reported() {
         ..Observed::default()
     };
 
-    let expected = "  port 53: in use by pihole-FTL (pid 7, 0.0.0.0:53/udp): svcnet's DNS server uses another port, with a redirect \
-                    in the kernel; remedy: configure pihole-FTL to listen on specific addresses, not on all\n";
-    assert_eq!(report(&observed), expected);
+    let found = evaluate(&settings(), &observed);
+    assert_eq!(found.len(), 1, "{found:?}");
+    assert!(!found[0].breaks);
+    assert_eq!(
+        found[0].to_string(),
+        "port 53: in use by pihole-FTL (pid 7, 0.0.0.0:53/udp): svcnet's DNS server uses another port, with \
+         a redirect in the kernel; remedy: configure pihole-FTL to listen on specific addresses, not on all"
+    );
 
     let observed = Observed {
         dns: vec![dnsmasq("0.0.0.0:53"), dnsmasq("[::]:53")],
@@ -176,9 +230,13 @@ fn the_process_on_the_dns_port_is_reported() {
         ..Observed::default()
     };
 
-    let expected = "port 53: in use by dnsmasq (pid 8, 0.0.0.0:53/udp): svcnet's DNS server uses another port, with a \
-                    redirect in the kernel; remedy: printf \
-                    'bind-interfaces\\nlisten-address=127.0.0.1,192.0.2.7\\n' >/etc/dnsmasq.d/svcnet.conf && systemctl restart \
-                    dnsmasq\n";
-    assert!(report(&observed).contains(expected), "{}", report(&observed));
+    let expected = warning(
+        "port 53",
+        "in use by dnsmasq (pid 8, 0.0.0.0:53/udp): svcnet's DNS server uses another port, with a redirect \
+         in the kernel",
+        "printf 'bind-interfaces\\nlisten-address=127.0.0.1,192.0.2.7\\n' >/etc/dnsmasq.d/svcnet.conf && \
+         systemctl restart dnsmasq",
+    );
+    let found = evaluate(&settings(), &observed);
+    assert!(found.contains(&expected), "{found:?}");
 }
