@@ -46,10 +46,15 @@ impl Keeper {
     ) -> io::Result<Option<Forked>> {
         loop {
             wait_for_threads(deadline, |name| {
-                let is_part = self.0.threads.lock().iter().any(|thread| thread.is_named(name));
-                !is_part && !ended_by_around.contains(&name) && !self.0.all_threads.is_empty()
+                let is_part = self
+                    .shared
+                    .threads
+                    .lock()
+                    .iter()
+                    .any(|thread| thread.is_named(name));
+                !is_part && !ended_by_around.contains(&name) && !self.shared.all_threads.is_empty()
             })?;
-            if self.0.all_threads.is_empty() {
+            if self.shared.all_threads.is_empty() {
                 return Ok(None);
             }
 
@@ -70,7 +75,7 @@ impl Keeper {
     pub fn fork(&self, around: impl FnOnce(Fork) -> io::Result<ForkResult>) -> io::Result<Forked> {
         // The child closes its end of the pipe once it is ready.
         let (mut ready_reader, ready_writer) = io::pipe()?;
-        let threads = self.0.threads.lock().clone();
+        let threads = self.shared.threads.lock().clone();
         let (urgent, normal): (Vec<_>, Vec<_>) = threads
             .into_iter()
             .partition(|thread| thread.priority == Priority::Urgent);
@@ -80,7 +85,7 @@ impl Keeper {
             .and_then(|()| around(fork_when_single_threaded));
         if let Ok(ForkResult::Parent { .. }) = forked {
             // Dropping a socket would remove it from the epoll instance, which the child shares.
-            self.0.threads.lock().clear();
+            self.shared.threads.lock().clear();
             std::mem::forget((urgent, normal));
             drop(ready_writer);
             _ = ready_reader.read(&mut [0]);
@@ -89,7 +94,7 @@ impl Keeper {
 
         if forked.is_ok() {
             // Best effort: the parts can serve even if this fails.
-            _ = svcnet_netlink::descriptors::release_locks_and_listeners(&self.0.retained.lock());
+            _ = svcnet_netlink::descriptors::release_locks_and_listeners(&self.shared.retained.lock());
             self.detach();
         }
 

@@ -159,7 +159,11 @@ impl Handover {
 
         if let Err(error) = self.try_offer(sockets) {
             let part = self.state.part.name();
-            tracing::warn!(part, %error, "cannot hand over to the next process: the restart may lose requests");
+            tracing::warn!(
+                part,
+                %error,
+                "cannot hand over to the next process: the restart may lose requests"
+            );
             self.state.release(Release::Expired);
         }
     }
@@ -337,7 +341,8 @@ mod tests {
         );
         assert_eq!(inherited.claim(Type::DGRAM, udp_address).len(), 1);
         let tcp = TcpListener::from(inherited.claim(Type::STREAM, tcp_address).remove(0));
-        assert_eq!(tcp.accept().unwrap().1, client.local_addr().unwrap());
+        let (_, peer) = tcp.accept().unwrap();
+        assert_eq!(peer, client.local_addr().unwrap());
 
         assert!(new.take().is_none(), "taken once");
     }

@@ -27,15 +27,15 @@ impl Keeper {
     /// Executes this program with [`COMMAND`], passes the offered sockets to it, and briefly drains the
     /// parts. After an error the parts continue to serve.
     pub fn pass_sockets_to_holder(&self) -> io::Result<()> {
-        let run_dir = self.0.run_dir.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+        let run_dir = self.shared.run_dir.as_ref().ok_or(io::ErrorKind::Unsupported)?;
         let mut command = Command::new("/proc/self/exe");
         command
             // The name in `ps`, by which the next process recognizes svcnet's sockets.
             .arg0(std::fs::read_to_string(PROCESS_NAME)?.trim_end())
             .arg(COMMAND)
             .arg(run_dir)
-            .arg(self.0.timeouts.grace.as_millis().to_string());
-        for state in self.0.parts.lock().iter() {
+            .arg(self.shared.timeouts.grace.as_millis().to_string());
+        for state in self.shared.parts.lock().iter() {
             if state.part.has_sockets() && state.is_offered.load(Ordering::SeqCst) {
                 command.arg(state.part.name());
             }
@@ -54,7 +54,7 @@ impl Keeper {
 
         self.terminate();
         let deadline = Instant::now() + DRAIN_TIMEOUT;
-        while !self.0.all_threads.is_empty() && Instant::now() < deadline {
+        while !self.shared.all_threads.is_empty() && Instant::now() < deadline {
             std::thread::sleep(POLL_INTERVAL);
         }
 

@@ -19,12 +19,16 @@ use crate::terminate;
 
 /// A handle to the keeper of this process. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Keeper(pub(crate) Arc<Shared>);
+pub struct Keeper {
+    pub(crate) shared: Arc<Shared>,
+}
 
 impl Keeper {
     /// Processes with the same run directory hand over to each other.
     pub fn new(run_dir: &Path, timeouts: Timeouts) -> Self {
-        Self(Shared::new(Some(run_dir.to_path_buf()), timeouts))
+        Self {
+            shared: Shared::new(Some(run_dir.to_path_buf()), timeouts),
+        }
     }
 
     pub fn handover(&self, part: Part) -> Handover {
@@ -37,14 +41,16 @@ impl Keeper {
     }
 
     pub(crate) fn handover_of(&self, part: PartId) -> Handover {
-        Handover::new(self.0.clone(), part)
+        Handover::new(self.shared.clone(), part)
     }
 
     /// Stops the parts of the previous process for which this one has no [`Handover`], because their roles
     /// are now disabled. Blocks.
     pub fn release_unused_parts(&self) {
-        let used: Vec<PartId> = self.0.parts.lock().iter().map(|state| state.part).collect();
-        let other = Self(Shared::new(self.0.run_dir.clone(), self.0.timeouts));
+        let used: Vec<PartId> = self.shared.parts.lock().iter().map(|state| state.part).collect();
+        let other = Self {
+            shared: Shared::new(self.shared.run_dir.clone(), self.shared.timeouts),
+        };
 
         for part in PartId::ALL.into_iter().filter(|part| !used.contains(part)) {
             drop(other.handover_of(part).take());
@@ -54,20 +60,20 @@ impl Keeper {
     /// Ends the grace period of a part.
     pub fn expire(&self, part: Part) {
         let part = PartId::Basic(part);
-        for state in self.0.parts.lock().iter().filter(|state| state.part == part) {
+        for state in self.shared.parts.lock().iter().filter(|state| state.part == part) {
             state.release(Release::Expired);
         }
     }
 
     /// Ends the grace period of all parts, including those that are offered later.
     pub fn terminate(&self) {
-        self.0.terminating.cancel();
+        self.shared.terminating.cancel();
     }
 
     /// Releases the parts that were not offered, and returns whether any part was offered. Call it after all
     /// roles have stopped.
     pub fn has_offers(&self) -> bool {
-        let parts = self.0.parts.lock();
+        let parts = self.shared.parts.lock();
         for state in parts.iter() {
             if !state.is_offered.load(Ordering::SeqCst) {
                 state.abandoned.cancel();
@@ -83,9 +89,9 @@ impl Keeper {
     pub(crate) fn detach(&self) {
         // Signals from the terminal are meant for the next process.
         _ = setsid();
-        if let Some(run_dir) = &self.0.run_dir {
+        if let Some(run_dir) = &self.shared.run_dir {
             let address = terminate::address(run_dir, std::process::id());
-            *self.0.control.lock() = address.listen().ok().map(|listener| (address, listener));
+            *self.shared.control.lock() = address.listen().ok().map(|listener| (address, listener));
         }
 
         _ = release_pipes();
@@ -97,7 +103,7 @@ impl Keeper {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        let (address, control) = self.0.control.lock().take().unzip();
+        let (address, control) = self.shared.control.lock().take().unzip();
 
         let served = runtime.block_on(async {
             let mut sigterm = signal(SignalKind::terminate())?;
@@ -133,8 +139,8 @@ impl Keeper {
 
     /// Completes when all parts have been released and drained.
     pub async fn finished(&self) {
-        self.0.all_threads.close();
-        self.0.all_threads.wait().await;
+        self.shared.all_threads.close();
+        self.shared.all_threads.wait().await;
     }
 }
 

@@ -96,7 +96,11 @@ impl Thread {
         let deadline = Instant::now() + RESUME_TIMEOUT;
         while let Err(error) = self.start() {
             if Instant::now() >= deadline {
-                tracing::error!(thread = self.name, %error, "cannot resume a thread: closing its connections");
+                tracing::error!(
+                    thread = self.name,
+                    %error,
+                    "cannot resume a thread: closing its connections"
+                );
                 let work = self.parked.lock().take();
                 drop(work);
                 return;
@@ -151,6 +155,12 @@ mod tests {
 
     use super::*;
 
+    #[derive(Debug, PartialEq)]
+    enum Progress {
+        Blocked,
+        Continued,
+    }
+
     fn spawn(future: impl Future<Output = ()> + Send + 'static) -> Arc<Thread> {
         let (thread, _) = Thread::spawn("test", Priority::Normal, Box::pin(future), Vec::new()).unwrap();
         thread
@@ -191,16 +201,19 @@ mod tests {
         let (report, reports) = mpsc::channel();
         let (unblock, blocked) = mpsc::channel();
         let thread = spawn(async move {
-            report.send("blocked").unwrap();
+            report.send(Progress::Blocked).unwrap();
             blocked.recv().unwrap();
             tokio::time::sleep(Duration::from_millis(10)).await;
-            report.send("continued").unwrap();
+            report.send(Progress::Continued).unwrap();
         });
-        assert_eq!(reports.recv(), Ok("blocked"));
+        assert_eq!(reports.recv(), Ok(Progress::Blocked));
 
         thread.pause();
         thread.resume();
         unblock.send(()).unwrap();
-        assert_eq!(reports.recv_timeout(Duration::from_secs(60)), Ok("continued"));
+        assert_eq!(
+            reports.recv_timeout(Duration::from_secs(60)),
+            Ok(Progress::Continued)
+        );
     }
 }

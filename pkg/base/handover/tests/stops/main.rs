@@ -15,6 +15,8 @@ use std::time::Duration;
 use socket2::Type;
 use svcnet_handover::{Inherited, Keeper, Part, holder, terminate_keepers};
 
+use crate::process::Fault;
+
 const TIMEOUT: Duration = Duration::from_secs(60);
 const ROUNDS: usize = 20;
 
@@ -29,7 +31,7 @@ fn main() -> ExitCode {
     match &args[..] {
         [command, rest @ ..] if command == holder::COMMAND => return holder::main(rest),
         [command, run_dir, fault] if command == process::COMMAND => {
-            process::run(Path::new(run_dir), fault.to_str().unwrap());
+            process::run(Path::new(run_dir), Fault::from_arg(fault).unwrap());
             return ExitCode::SUCCESS;
         }
         _ => {}
@@ -58,12 +60,19 @@ struct Server {
     address: SocketAddr,
 }
 
+/// What the process reports about its stop.
+#[derive(Debug, PartialEq)]
+enum Outcome {
+    Forked,
+    NotForked { reason: String },
+}
+
 impl Server {
-    fn start(run_dir: &Path, fault: &str, stderr: Stdio) -> Self {
+    fn start(run_dir: &Path, fault: Fault, stderr: Stdio) -> Self {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .arg(process::COMMAND)
             .arg(run_dir)
-            .arg(fault)
+            .arg(fault.to_arg())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(stderr)
@@ -74,12 +83,15 @@ impl Server {
         Self { child, address }
     }
 
-    /// Returns what the process reports about its stop.
-    fn stop(&mut self) -> String {
+    fn stop(&mut self) -> Outcome {
         drop(self.child.stdin.take());
         let report = read_line(&mut self.child);
         assert!(self.child.wait().unwrap().success());
-        report
+
+        match report.as_str() {
+            process::FORKED => Outcome::Forked,
+            _ => Outcome::NotForked { reason: report },
+        }
     }
 
     fn connect(&self) -> TcpStream {
@@ -107,13 +119,13 @@ fn take_over(run_dir: &Path) -> Inherited {
     next.handover(Part::Ingress).take().unwrap()
 }
 
-fn assert_keeper_serves(fault: &str, stderr: Stdio) {
+fn assert_keeper_serves(fault: Fault, stderr: Stdio) {
     let dir = tempfile::tempdir().unwrap();
     let mut server = Server::start(dir.path(), fault, stderr);
     let connection = server.connect();
     assert_eq!(request(&connection), 1);
 
-    assert_eq!(server.stop(), "forked");
+    assert_eq!(server.stop(), Outcome::Forked);
     for expected in 2..5 {
         assert_eq!(request(&connection), expected);
     }
@@ -125,23 +137,23 @@ fn assert_keeper_serves(fault: &str, stderr: Stdio) {
 
 fn connections_survive_busy_locks() {
     for _ in 0..ROUNDS {
-        assert_keeper_serves("none", Stdio::null());
+        assert_keeper_serves(Fault::None, Stdio::null());
     }
 }
 
 fn connections_survive_a_full_pipe() {
-    assert_keeper_serves(process::FULL_PIPE, Stdio::piped());
+    assert_keeper_serves(Fault::FullPipe, Stdio::piped());
 }
 
 fn clients_wait_if_a_thread_hangs() {
     let dir = tempfile::tempdir().unwrap();
-    let mut server = Server::start(dir.path(), process::HANG, Stdio::null());
+    let mut server = Server::start(dir.path(), Fault::Hang, Stdio::null());
 
-    let report = server.stop();
-    assert!(
-        report.contains("threads are still running") && report.contains("hung"),
-        "{report}"
-    );
+    let Outcome::NotForked { reason } = server.stop() else {
+        panic!("the process has forked");
+    };
+    assert!(reason.contains("threads are still running"), "{reason}");
+    assert!(reason.contains("hung"), "{reason}");
 
     let client = server.connect();
     let socket = take_over(dir.path())
@@ -149,5 +161,7 @@ fn clients_wait_if_a_thread_hangs() {
         .remove(0);
     let listener = TcpListener::from(socket);
     listener.set_nonblocking(false).unwrap();
-    assert_eq!(listener.accept().unwrap().1, client.local_addr().unwrap());
+
+    let (_, peer) = listener.accept().unwrap();
+    assert_eq!(peer, client.local_addr().unwrap());
 }

@@ -1,5 +1,6 @@
 //! The process under test: a part that needs the same locks as the threads that outlast the stop.
 
+use std::ffi::OsStr;
 use std::hint::black_box;
 use std::io::{self, Read as _};
 use std::net::TcpListener;
@@ -16,10 +17,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use crate::TIMEOUT;
 
 pub(crate) const COMMAND: &str = "process-under-test";
-/// The fault of a thread that never exits.
-pub(crate) const HANG: &str = "hang";
-/// The fault of a log that is not read.
-pub(crate) const FULL_PIPE: &str = "full-pipe";
+/// The line that the process prints after a fork.
+pub(crate) const FORKED: &str = "forked";
 pub(crate) const TIMEOUTS: Timeouts = Timeouts {
     grace: TIMEOUT,
     drain: Duration::ZERO,
@@ -40,11 +39,36 @@ const LOCK_USERS: [fn(); 6] = [
     || std::thread::spawn(|| {}).join().unwrap(),
 ];
 
+#[derive(Clone, Copy)]
+pub(crate) enum Fault {
+    None,
+    /// A thread never exits.
+    Hang,
+    /// The log is not read.
+    FullPipe,
+}
+
+impl Fault {
+    pub(crate) fn to_arg(self) -> &'static str {
+        match self {
+            Self::None => "none",
+            Self::Hang => "hang",
+            Self::FullPipe => "full-pipe",
+        }
+    }
+
+    pub(crate) fn from_arg(arg: &OsStr) -> Option<Self> {
+        [Self::None, Self::Hang, Self::FullPipe]
+            .into_iter()
+            .find(|fault| arg == fault.to_arg())
+    }
+}
+
 fn sleep_with<T>(_guard: T) {
     std::thread::sleep(Duration::from_millis(1));
 }
 
-pub(crate) fn run(run_dir: &Path, fault: &str) {
+pub(crate) fn run(run_dir: &Path, fault: Fault) {
     telemetry::log_to_stderr("info", LogFormat::Text).unwrap();
     telemetry::record_metrics().unwrap();
 
@@ -64,12 +88,14 @@ pub(crate) fn run(run_dir: &Path, fault: &str) {
     }
 
     let mut timeout = TIMEOUT;
-    if fault == HANG {
-        let thread = std::thread::Builder::new().name("hung".to_string());
-        thread.spawn(|| std::thread::sleep(10 * TIMEOUT)).unwrap();
-        timeout = 10 * OVERRUN;
-    } else if fault == FULL_PIPE {
-        tracing::warn!("{}", "x".repeat(1 << 20));
+    match fault {
+        Fault::None => {}
+        Fault::Hang => {
+            let thread = std::thread::Builder::new().name("hung".to_string());
+            thread.spawn(|| std::thread::sleep(10 * TIMEOUT)).unwrap();
+            timeout = 10 * OVERRUN;
+        }
+        Fault::FullPipe => tracing::warn!("{}", "x".repeat(1 << 20)),
     }
 
     println!("{}", listener.local_addr().unwrap());
@@ -81,7 +107,7 @@ pub(crate) fn run(run_dir: &Path, fault: &str) {
 
     match keeper.fork_before(Instant::now() + timeout, &[output::THREAD], output::suspend) {
         Ok(Some(Forked::Keeper)) => keeper.serve().unwrap(),
-        Ok(Some(Forked::Parent)) => println!("forked"),
+        Ok(Some(Forked::Parent)) => println!("{FORKED}"),
         Ok(None) => println!("finished"),
         Err(error) => {
             keeper.pass_sockets_to_holder().unwrap();
@@ -96,7 +122,10 @@ async fn serve(handover: Handover, listener: TcpListener) {
     loop {
         tokio::select! {
             _ = handover.released() => return,
-            accepted = listener.accept() => drop(tokio::spawn(count_requests(accepted.unwrap().0))),
+            accepted = listener.accept() => {
+                let (stream, _) = accepted.unwrap();
+                tokio::spawn(count_requests(stream));
+            }
         }
     }
 }
