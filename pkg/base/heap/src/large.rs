@@ -12,7 +12,8 @@ use crate::class::ALIGNMENT;
 /// The smallest request that bypasses the thread's cache.
 const SIZE_MIN: usize = 1033;
 /// From this size on, a block is a mapping of its own. glibc would prefer a gap in its heap, and calloc(3)
-/// would then write to every page. sled has 27 MB of zeroed blocks of this size or more, which it hardly uses.
+/// would then write to every page. sled has 27 MB of zeroed blocks of this size or more, which it hardly
+/// uses.
 const MAPPED_SIZE_MIN: usize = 512 << 10;
 
 const _: () = assert!(align_of::<libc::max_align_t>() >= ALIGNMENT);

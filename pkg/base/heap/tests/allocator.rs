@@ -23,6 +23,25 @@ enum Operation {
     Trim,
 }
 
+/// A block that is filled with one byte.
+struct Block {
+    fill: u8,
+    bytes: Vec<u8>,
+}
+
+impl Block {
+    fn new(fill: u8, size: usize) -> Self {
+        Self {
+            fill,
+            bytes: vec![fill; size],
+        }
+    }
+
+    fn is_intact(&self) -> bool {
+        self.bytes.iter().all(|byte| *byte == self.fill)
+    }
+}
+
 fn operation() -> impl Strategy<Value = Operation> {
     let size = prop_oneof![4 => 1..100_usize, 2 => 1..1100_usize, 1 => 990..5000_usize];
     prop_oneof![
@@ -48,29 +67,29 @@ fn blocks_keep_their_contents() {
     let config = ProptestConfig::with_cases(32);
 
     proptest!(config, |(operations in prop::collection::vec(operation(), 0..2000))| {
-        let mut blocks: Vec<(u8, Vec<u8>)> = Vec::new();
+        let mut blocks: Vec<Block> = Vec::new();
 
         for (number, operation) in operations.into_iter().enumerate() {
-            let byte = number as u8 | 1;
             match operation {
-                Operation::Allocate(size) => blocks.push((byte, vec![byte; size])),
-                Operation::AllocateZeroed(size) => blocks.push((0, vec![0; size])),
+                Operation::Allocate(size) => blocks.push(Block::new(number as u8 | 1, size)),
+                // `vec!` requests zeroed memory for this value.
+                Operation::AllocateZeroed(size) => blocks.push(Block::new(0, size)),
                 Operation::Trim => svcnet_heap::trim(),
                 _ if blocks.is_empty() => {}
                 Operation::Resize(index, size) => {
-                    let (byte, block) = index.get_mut(&mut blocks);
-                    block.resize(size, *byte);
-                    block.shrink_to_fit();
+                    let block = index.get_mut(&mut blocks);
+                    block.bytes.resize(size, block.fill);
+                    block.bytes.shrink_to_fit();
                 }
                 Operation::Free(index) => {
-                    let (byte, block) = blocks.swap_remove(index.index(blocks.len()));
-                    prop_assert!(block.iter().all(|found| *found == byte));
+                    let block = blocks.swap_remove(index.index(blocks.len()));
+                    prop_assert!(block.is_intact());
                 }
             }
         }
 
-        for (byte, block) in blocks {
-            prop_assert!(block.iter().all(|found| *found == byte));
+        for block in blocks {
+            prop_assert!(block.is_intact());
         }
     });
 }
