@@ -40,7 +40,7 @@ pub struct TokenSettings<'a> {
 pub fn remove_token(
     settings: TokenSettings<'_>,
     id: &str,
-    reach: Option<&TokenScope>,
+    scope: Option<&TokenScope>,
 ) -> Option<LeftoverToken> {
     let mut is_removed = false;
     if let Some(path) = settings.file {
@@ -53,8 +53,8 @@ pub fn remove_token(
                 );
             }
             Err(error) => tracing::warn!(
-                "cannot remove the token from {path_text}: {error}. This node has joined and no longer needs it: delete the key \
-                 {KEY} there"
+                "cannot remove the token from {path_text}: {error}. \
+                 This node has joined and no longer needs it: delete the key {KEY} there"
             ),
         }
     }
@@ -64,8 +64,8 @@ pub fn remove_token(
         return None;
     }
 
-    let admits_other_nodes = match reach {
-        Some(reach) => reach.node.is_none(),
+    let admits_other_nodes = match scope {
+        Some(scope) => scope.node.is_none(),
         // Older servers did not report the scope. The server's own token admits any node, and their other
         // tokens expired long ago.
         None => id == SERVER_TOKEN_ID,
@@ -77,7 +77,7 @@ pub fn remove_token(
     Some(LeftoverToken {
         setting: setting.to_string(),
         id: id.to_string(),
-        expires: reach.and_then(|reach| reach.expires),
+        expires: scope.and_then(|scope| scope.expires),
     })
 }
 
@@ -114,11 +114,11 @@ mod tests {
 
     /// Removes a token that admits `node`, or any node. Returns the setting that still contains it.
     fn leftover_setting(settings: TokenSettings<'_>, node: Option<&str>) -> Option<String> {
-        let reach = TokenScope {
+        let scope = TokenScope {
             node: node.map(str::to_string),
             expires: None,
         };
-        remove_token(settings, "ab12", Some(&reach)).map(|token| token.setting)
+        remove_token(settings, "ab12", Some(&scope)).map(|token| token.setting)
     }
 
     fn leftover_token(id: &str, expires: Option<Timestamp>) -> LeftoverToken {

@@ -48,7 +48,7 @@ struct JoinRecord {
 
 pub struct Member {
     pub facts: ClusterFacts,
-    /// The id and reach of a token that the node no longer needs.
+    /// The id and scope of a token that the node no longer needs.
     pub unneeded_token: Option<(String, Option<TokenScope>)>,
     /// Whether the node has just joined, and was not a member of this cluster before.
     pub is_new: bool,
@@ -185,15 +185,17 @@ impl Membership {
                 .context("forget the servers of the former cluster")?;
         }
 
+        let pinned_server = match previous {
+            Some(previous) if previous.ca_hash == ca_hash => previous.pinned_server,
+            _ => None,
+        };
         let joined = JoinRecord {
             server: server.to_string(),
-            pinned_server: previous
-                .filter(|previous| previous.ca_hash == ca_hash)
-                .and_then(|previous| previous.pinned_server),
+            pinned_server,
             ca_hash,
             node: self.node.clone(),
             facts: response.facts,
-            token: response.token.map(|reach| (token.id().to_string(), reach)),
+            token: response.token.map(|scope| (token.id().to_string(), scope)),
         };
 
         joined.write(&self.facts)?;
@@ -205,7 +207,8 @@ impl Membership {
     fn reuse_certificate(&self, server: &str, joined: JoinRecord) -> anyhow::Result<JoinRecord> {
         let node = &self.node;
         let remedy = format!(
-            "To join again, create a token on the server (svcnet token create --role join --node {node}) and pass it with --token-file"
+            "To join again, create a token on the server (svcnet token create --role join --node {node}) and \
+             pass it with --token-file"
         );
 
         if joined.node != *node {
@@ -244,11 +247,11 @@ impl Membership {
 impl JoinRecord {
     fn into_member(self, unneeded_token: Option<&JoinToken>) -> Member {
         let unneeded_token = unneeded_token.map(|token| {
-            let reach = match self.token {
-                Some((id, reach)) if id == token.id() => Some(reach),
+            let scope = match self.token {
+                Some((id, scope)) if id == token.id() => Some(scope),
                 _ => None,
             };
-            (token.id().to_string(), reach)
+            (token.id().to_string(), scope)
         });
 
         Member {
@@ -283,8 +286,8 @@ fn read(path: &Path) -> Option<JoinRecord> {
         Ok(joined) => Some(joined),
         Err(error) => {
             tracing::warn!(
-                "{} is damaged ({error}): using the address ranges of this node's flags until it joins again, \
-                 with a token from `svcnet token create --role join --node NAME`",
+                "{} is damaged ({error}): using the address ranges of this node's flags until it joins \
+                 again, with a token from `svcnet token create --role join --node NAME`",
                 path.display()
             );
             None

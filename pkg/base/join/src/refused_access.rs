@@ -45,12 +45,13 @@ fn describe_credential(user: Option<&str>, kubeconfig: &Path, problem: &str) -> 
                 rejoin_instructions(node)
             ),
             None => format!(
-                "the certificate of {user:?} in {file} {problem}: copy the kubeconfig of the server again (/etc/svcnet/kubeconfig.yaml)"
+                "the certificate of {user:?} in {file} {problem}: \
+                 copy the kubeconfig of the server again (/etc/svcnet/kubeconfig.yaml)"
             ),
         },
         None => format!(
-            "the server refuses the token in {file}, which was revoked or has expired: create another on the server (svcnet token \
-             create -o kubeconfig)"
+            "the server refuses the token in {file}, which was revoked or has expired: \
+             create another on the server (svcnet token create -o kubeconfig)"
         ),
     }
 }
@@ -67,8 +68,8 @@ mod tests {
     fn each_kind_of_user_gets_its_remedy() {
         assert_eq!(
             describe_revoked(Some("system:node:n2")),
-            "the certificate of node \"n2\" was revoked: create a token on the server (svcnet token create --role join --node n2) \
-             and start the agent with it (--token-file)"
+            "the certificate of node \"n2\" was revoked: create a token on the server (svcnet token create \
+             --role join --node n2) and start the agent with it (--token-file)"
         );
         assert!(describe_revoked(Some("svcnet-admin")).contains("copy the kubeconfig of the server again"));
         assert!(describe_revoked(None).contains("the token in /etc/k.yaml"));
