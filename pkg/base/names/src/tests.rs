@@ -7,7 +7,7 @@ use svcnet_model::wellknown::GROUP_GATEWAY;
 use svcnet_runtime::Change;
 
 use crate::tracker::Source;
-use crate::view::Event as ViewEvent;
+use crate::view::{Event as ViewEvent, ROUTES};
 use crate::{Claimant, Event, Holders, Kind, Limit, Refusal, Tracker};
 
 /// Objects and the recorded claims. Each step uses a new tracker, as after a restart.
@@ -37,18 +37,23 @@ impl Cluster {
             ViewEvent::Ingress(self.list("Ingress")),
             ViewEvent::Gateway(self.list("Gateway")),
             ViewEvent::ListenerSet(self.list("ListenerSet")),
-            ViewEvent::Route(0, self.list("HTTPRoute")),
-            ViewEvent::Route(1, self.list("GRPCRoute")),
-            ViewEvent::Route(2, self.list("TLSRoute")),
         ] {
+            tracker.observe(Event(Source::View(event)));
+        }
+        for (index, (kind, _)) in ROUTES.into_iter().enumerate() {
+            let event = ViewEvent::Route(index, self.list(kind.name()));
             tracker.observe(Event(Source::View(event)));
         }
 
         let maps = self.recorded.iter().map(|text| {
-            let metadata = json!({"namespace": "kube-system", "name": "svcnet-names"});
-            Arc::new(serde_json::from_value(json!({"metadata": metadata, "data": {"claims": text}})).unwrap())
+            let map = json!({
+                "metadata": {"namespace": "kube-system", "name": "svcnet-names"},
+                "data": {"claims": text},
+            });
+            Arc::new(serde_json::from_value(map).unwrap())
         });
         tracker.observe(Event(Source::Record(Change::Reset(maps.collect()))));
+
         assert!(tracker.is_synced());
         tracker
     }
@@ -92,14 +97,21 @@ fn metadata(namespace: &str) -> Value {
         "blue" => 2024,
         _ => 2022,
     };
-    json!({"namespace": namespace, "name": "web", "creationTimestamp": format!("{year}-01-01T00:00:00Z")})
+    json!({
+        "namespace": namespace,
+        "name": "web",
+        "creationTimestamp": format!("{year}-01-01T00:00:00Z"),
+    })
 }
 
 fn service(namespace: &str, names: &str, address: &str) -> Value {
     let mut metadata = metadata(namespace);
     metadata["annotations"] = json!({"svcnet.io/hostname": names});
     json!({
-        "apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {"type": "LoadBalancer"},
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": metadata,
+        "spec": {"type": "LoadBalancer"},
         "status": {"loadBalancer": {"ingress": [{"ip": address}]}},
     })
 }
@@ -108,16 +120,24 @@ fn ingress(namespace: &str, host: &str) -> Value {
     let mut metadata = metadata(namespace);
     metadata["annotations"] = json!({"kubernetes.io/tls-acme": "true"});
     json!({
-        "apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": metadata,
-        "spec": {"rules": [{"host": host}], "tls": [{"hosts": [host]}]},
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "Ingress",
+        "metadata": metadata,
+        "spec": {
+            "rules": [{"host": host}],
+            "tls": [{"hosts": [host]}],
+        },
         "status": {"loadBalancer": {"ingress": [{"ip": "10.0.0.80"}]}},
     })
 }
 
 fn gateway(listeners: &Value) -> Value {
     json!({
-        "apiVersion": "gateway.networking.k8s.io/v1", "kind": "Gateway", "metadata": metadata("infra"),
-        "spec": {"listeners": listeners}, "status": {"addresses": [{"value": "10.0.0.81"}]},
+        "apiVersion": "gateway.networking.k8s.io/v1",
+        "kind": "Gateway",
+        "metadata": metadata("infra"),
+        "spec": {"listeners": listeners},
+        "status": {"addresses": [{"value": "10.0.0.81"}]},
     })
 }
 
@@ -127,16 +147,29 @@ fn route(namespace: &str, hostnames: &[&str], accepted: &str) -> Value {
         "conditions": [{"type": "Accepted", "status": accepted}],
     });
     json!({
-        "apiVersion": "gateway.networking.k8s.io/v1", "kind": "HTTPRoute", "metadata": metadata(namespace),
-        "spec": {"hostnames": hostnames, "parentRefs": [parent["parentRef"]]}, "status": {"parents": [parent]},
+        "apiVersion": "gateway.networking.k8s.io/v1",
+        "kind": "HTTPRoute",
+        "metadata": metadata(namespace),
+        "spec": {"hostnames": hostnames, "parentRefs": [parent["parentRef"]]},
+        "status": {"parents": [parent]},
     })
 }
 
 fn listener_set(namespace: &str, hostname: &str, programmed: &str) -> Value {
-    let listener = json!({"name": "https", "port": 443, "protocol": "HTTPS", "hostname": hostname});
+    let listener = json!({
+        "name": "https",
+        "port": 443,
+        "protocol": "HTTPS",
+        "hostname": hostname,
+    });
     json!({
-        "apiVersion": "gateway.networking.k8s.io/v1", "kind": "ListenerSet", "metadata": metadata(namespace),
-        "spec": {"parentRef": {"namespace": "infra", "name": "web"}, "listeners": [listener]},
+        "apiVersion": "gateway.networking.k8s.io/v1",
+        "kind": "ListenerSet",
+        "metadata": metadata(namespace),
+        "spec": {
+            "parentRef": {"namespace": "infra", "name": "web"},
+            "listeners": [listener],
+        },
         "status": {"conditions": [{"type": "Programmed", "status": programmed}]},
     })
 }
@@ -145,11 +178,25 @@ fn claimant(kind: Kind, namespace: &str) -> Claimant {
     Claimant::new(kind, ObjectKey::new(namespace, "web"))
 }
 
-fn published(holders: &Holders) -> Vec<String> {
+/// The names that resolve, each with its object.
+fn published(holders: &Holders) -> Vec<(&str, Claimant)> {
     holders
         .published()
-        .map(|(name, claimant, _)| format!("{name}: {claimant}"))
+        .map(|(name, claimant, _)| (name, claimant.clone()))
         .collect()
+}
+
+#[test]
+fn a_claimant_is_displayed_with_its_kind() {
+    for (kind, expected) in [
+        (Kind::Service, "Service blue/web"),
+        (Kind::Ingress, "Ingress blue/web"),
+        (Kind::Gateway, "Gateway blue/web"),
+        (Kind::ListenerSet, "ListenerSet blue/web"),
+        (Kind::HttpRoute, "HTTPRoute blue/web"),
+    ] {
+        assert_eq!(claimant(kind, "blue").to_string(), expected);
+    }
 }
 
 #[test]
@@ -160,21 +207,30 @@ fn the_first_claim_wins_and_passes_to_the_next_one() {
     cluster.apply(service("green", "shop.local", "10.0.0.3"));
     let holders = cluster.apply(service("red", "shop.local", "10.0.0.1"));
 
-    assert_eq!(published(&holders), ["shop.local: Service blue/web"]);
+    assert_eq!(
+        published(&holders),
+        [("shop.local", claimant(Kind::Service, "blue"))]
+    );
     assert_eq!(
         holders.check_address("shop.local", &claimant(Kind::Service, "red")),
         Err(Refusal::HeldBy(&claimant(Kind::Service, "blue")))
     );
 
     let without_address = cluster.apply(service("blue", "shop.local", ""));
-    assert_eq!(published(&without_address), [""; 0], "the holder keeps its name");
+    assert_eq!(published(&without_address), [], "the holder keeps its name");
 
     cluster.apply(ingress("blue", "shop.local"));
     let replaced = cluster.apply(service("blue", "", "10.0.0.2"));
-    assert_eq!(published(&replaced), ["shop.local: Ingress blue/web"]);
+    assert_eq!(
+        published(&replaced),
+        [("shop.local", claimant(Kind::Ingress, "blue"))]
+    );
 
     cluster.delete(&ingress("blue", ""));
-    assert_eq!(published(&cluster.record()), ["shop.local: Service green/web"]);
+    assert_eq!(
+        published(&cluster.record()),
+        [("shop.local", claimant(Kind::Service, "green"))]
+    );
 }
 
 #[test]
@@ -184,7 +240,7 @@ fn a_claim_has_no_effect_until_it_is_recorded() {
     cluster.put(ingress("blue", "shop.local"));
 
     let holders = cluster.tracker().update();
-    assert_eq!(published(&holders), [""; 0]);
+    assert_eq!(published(&holders), []);
 
     let result = holders.check_certificate("shop.local", &claimant(Kind::Ingress, "blue"));
     assert_eq!(result, Err(Refusal::Pending));
@@ -199,7 +255,10 @@ fn without_a_record_a_node_keeps_the_order_that_it_has_seen() {
 
     cluster.put(service("red", "shop.local", "10.0.0.1"));
     tracker.observe(Event(Source::View(ViewEvent::Service(cluster.list("Service")))));
-    assert_eq!(published(&tracker.update()), ["shop.local: Service blue/web"]);
+    assert_eq!(
+        published(&tracker.update()),
+        [("shop.local", claimant(Kind::Service, "blue"))]
+    );
 }
 
 /// 5000 comma-separated host names.
@@ -254,8 +313,8 @@ fn names_and_certificates_stay_with_their_holders_at_the_upgrade() {
             has_certificates,
             ..Cluster::default()
         };
-        let hosts = Vec::from_iter((0..5000).map(|number| format!("a{number}.test"))).join(",");
-        cluster.put(service("green", &hosts, "10.0.0.3"));
+        let hosts: Vec<String> = (0..5000).map(|number| format!("a{number}.test")).collect();
+        cluster.put(service("green", &hosts.join(","), "10.0.0.3"));
         cluster.put(service("red", "shop.test", ""));
         cluster.put(ingress("green", "shop.test"));
         cluster.put(ingress("blue", "shop.test"));
@@ -263,8 +322,8 @@ fn names_and_certificates_stay_with_their_holders_at_the_upgrade() {
         let holders = cluster.record();
         assert_eq!(holders.published().count(), 5001);
         assert_eq!(
-            published(&holders).last().unwrap(),
-            "shop.test: Ingress green/web"
+            published(&holders).pop().unwrap(),
+            ("shop.test", claimant(Kind::Ingress, "green"))
         );
         let renewal = holders.check_certificate("shop.test", &claimant(Kind::Ingress, "blue"));
         assert_eq!(renewal.is_ok(), has_certificates);
@@ -292,11 +351,18 @@ fn ingresses_share_a_host_but_only_its_holder_gets_a_certificate() {
 
 #[test]
 fn a_route_has_only_the_names_that_a_listener_admits() {
-    let selected = json!({"namespaces": {"from": "Selector", "selector": {"matchLabels": {"team": "blue"}}}});
+    let selected = json!({
+        "namespaces": {
+            "from": "Selector",
+            "selector": {"matchLabels": {"team": "blue"}},
+        },
+    });
     let all = json!({"namespaces": {"from": "All"}});
     let mut cluster = Cluster::default();
     cluster.put(json!({
-        "apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "blue", "labels": {"team": "blue"}},
+        "apiVersion": "v1",
+        "kind": "Namespace",
+        "metadata": {"name": "blue", "labels": {"team": "blue"}},
     }));
 
     cluster.put(gateway(&json!([
@@ -317,16 +383,19 @@ fn a_route_has_only_the_names_that_a_listener_admits() {
     assert_eq!(
         published(&cluster.record()),
         [
-            "*.apps.test: Gateway infra/web",
-            "*.blue.test: Gateway infra/web",
-            "red.apps.test: HTTPRoute red/web",
-            "shop.blue.test: HTTPRoute blue/web",
+            ("*.apps.test", claimant(Kind::Gateway, "infra")),
+            ("*.blue.test", claimant(Kind::Gateway, "infra")),
+            ("red.apps.test", claimant(Kind::HttpRoute, "red")),
+            ("shop.blue.test", claimant(Kind::HttpRoute, "blue")),
         ]
     );
 
     let https = json!([{"protocol": "HTTPS", "hostname": "red.apps.test", "allowedRoutes": all}]);
     let holders = cluster.apply(gateway(&https));
-    assert_eq!(published(&holders), ["red.apps.test: HTTPRoute red/web"]);
+    assert_eq!(
+        published(&holders),
+        [("red.apps.test", claimant(Kind::HttpRoute, "red"))]
+    );
     assert_eq!(
         holders.check_certificate("red.apps.test", &claimant(Kind::Gateway, "infra")),
         Ok(())
@@ -373,7 +442,7 @@ fn a_route_keeps_its_name_while_it_is_not_accepted() {
     cluster.put(ingress("red", "shop.test"));
 
     let holders = cluster.apply(route("blue", &["shop.test"], "False"));
-    assert_eq!(published(&holders), [""; 0]);
+    assert_eq!(published(&holders), []);
     assert_eq!(
         holders.check_certificate("shop.test", &claimant(Kind::Ingress, "red")),
         Err(Refusal::HeldBy(&claimant(Kind::HttpRoute, "blue")))
@@ -392,7 +461,11 @@ fn claim_order(holders: Holders) -> Vec<String> {
 #[test]
 fn a_namespace_keeps_its_position_for_the_name_of_a_listener() {
     let mut cluster = Cluster::default();
-    let listener = json!({"protocol": "HTTP", "hostname": "shop.test", "allowedRoutes": {"namespaces": {"from": "All"}}});
+    let listener = json!({
+        "protocol": "HTTP",
+        "hostname": "shop.test",
+        "allowedRoutes": {"namespaces": {"from": "All"}},
+    });
     cluster.apply(gateway(&json!([listener])));
     cluster.apply(route("blue", &[], "True"));
     cluster.apply(ingress("red", "shop.test"));
@@ -461,20 +534,26 @@ fn a_listener_set_holds_its_hostname_and_publishes_it_once_it_is_served() {
     cluster.put(ingress("red", "shop.test"));
 
     let holders = cluster.apply(gateway(&json!([{"protocol": "HTTPS", "hostname": "shop.test"}])));
-    assert_eq!(published(&holders), [""; 0]);
+    assert_eq!(published(&holders), []);
 
-    for claimant in [claimant(Kind::Ingress, "red"), claimant(Kind::Gateway, "infra")] {
+    for other in [claimant(Kind::Ingress, "red"), claimant(Kind::Gateway, "infra")] {
         assert_eq!(
-            holders.check_certificate("shop.test", &claimant),
+            holders.check_certificate("shop.test", &other),
             Err(Refusal::HeldBy(&blue))
         );
     }
 
     let holders = cluster.apply(listener_set("blue", "shop.test", "True"));
-    assert_eq!(published(&holders), ["shop.test: ListenerSet blue/web"]);
+    assert_eq!(
+        published(&holders),
+        [("shop.test", claimant(Kind::ListenerSet, "blue"))]
+    );
 
     cluster.delete(&listener_set("blue", "", ""));
-    assert_eq!(published(&cluster.record()), ["shop.test: Ingress red/web"]);
+    assert_eq!(
+        published(&cluster.record()),
+        [("shop.test", claimant(Kind::Ingress, "red"))]
+    );
 }
 
 #[test]
@@ -494,8 +573,8 @@ fn a_route_has_the_names_that_its_listener_set_admits() {
     assert_eq!(
         published(&holders),
         [
-            "*.blue.test: ListenerSet blue/web",
-            "shop.blue.test: HTTPRoute blue/web"
+            ("*.blue.test", claimant(Kind::ListenerSet, "blue")),
+            ("shop.blue.test", claimant(Kind::HttpRoute, "blue"))
         ]
     );
     assert_eq!(holders.held().count(), 2);

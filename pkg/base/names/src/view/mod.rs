@@ -27,7 +27,7 @@ const ANNOTATION_WWW: &str = "nginx.ingress.kubernetes.io/from-to-www-redirect";
 const ADDRESSES_MAX: usize = 32;
 /// The maximum number of names per object, which bounds the work. The ConfigMap cannot store more anyway.
 const NAMES_MAX: usize = 12_000;
-const ROUTES: [(Kind, &str); 3] = [
+pub(crate) const ROUTES: [(Kind, &str); 3] = [
     (Kind::HttpRoute, "httproutes"),
     (Kind::GrpcRoute, "grpcroutes"),
     (Kind::TlsRoute, "tlsroutes"),
