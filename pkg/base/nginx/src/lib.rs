@@ -71,8 +71,8 @@ pub fn parse(text: &str) -> Result<Vec<Directive>> {
     .directives(0)
 }
 
-/// Like [`parse`], but resolves every escape in quotes: `\n` and `\t` become a newline and a tab, and any other
-/// escaped character is taken literally.
+/// Like [`parse`], but resolves every escape in quotes: `\n` and `\t` become a newline and a tab, and any
+/// other escaped character is taken literally.
 pub fn parse_unescaped(text: &str) -> Result<Vec<Directive>> {
     Reader {
         rest: text,
@@ -299,37 +299,60 @@ mod tests {
 
     use super::*;
 
-    fn format_directives(directives: &[Directive]) -> String {
-        let formatted: Vec<String> = directives.iter().map(format_directive).collect();
-        formatted.join(" ")
+    fn simple(words: &[&str]) -> Directive {
+        Directive {
+            words: words.iter().map(ToString::to_string).collect(),
+            block: None,
+        }
     }
 
-    fn format_directive(directive: &Directive) -> String {
-        let words = directive.words.join("|");
-        match &directive.block {
-            None => words,
-            Some(Block::Code(code)) => format!("{words}<{code}>"),
-            Some(Block::Directives(inner)) => format!("{words}{{{}}}", format_directives(inner)),
+    /// A directive whose block contains one other directive.
+    fn block(words: &[&str], inner: &[&str]) -> Directive {
+        Directive {
+            block: Some(Block::Directives(vec![simple(inner)])),
+            ..simple(words)
+        }
+    }
+
+    fn lua(name: &str, code: &str) -> Directive {
+        Directive {
+            block: Some(Block::Code(code.to_string())),
+            ..simple(&[name])
         }
     }
 
     #[test]
     fn words_and_blocks_are_those_of_nginx() {
         for (text, expected) in [
-            ("a b 'c d'; # e;\n f;", "a|b|c d f"),
-            ("location = /x {deny all;} b;", "location|=|/x{deny|all} b"),
-            ("a ${b}c;", "a|${b}c"),
-            ("a \"\\.\\\"\";", "a|\\.\""),
-            ("if ($a = 'b c') { c; }", "if|$a|=|b c{c}"),
-            ("if ($a ~* (b|c)$){c;}", "if|$a|~*|(b|c)${c}"),
-            ("if ($a ~ \"^.{2}\\)\") {c;}", "if|$a|~|^.{2}\\){c}"),
-            ("if ( $a ) { b; }", "if|$a{b}"),
+            (
+                "a b 'c d'; # e;\n f;",
+                vec![simple(&["a", "b", "c d"]), simple(&["f"])],
+            ),
+            (
+                "location = /x {deny all;} b;",
+                vec![block(&["location", "=", "/x"], &["deny", "all"]), simple(&["b"])],
+            ),
+            ("a ${b}c;", vec![simple(&["a", "${b}c"])]),
+            (r#"a "\.\"";"#, vec![simple(&["a", r#"\.""#])]),
+            (
+                "if ($a = 'b c') { c; }",
+                vec![block(&["if", "$a", "=", "b c"], &["c"])],
+            ),
+            (
+                "if ($a ~* (b|c)$){c;}",
+                vec![block(&["if", "$a", "~*", "(b|c)$"], &["c"])],
+            ),
+            (
+                r#"if ($a ~ "^.{2}\)") {c;}"#,
+                vec![block(&["if", "$a", "~", r"^.{2}\)"], &["c"])],
+            ),
+            ("if ( $a ) { b; }", vec![block(&["if", "$a"], &["b"])]),
             (
                 "x_by_lua_block { if a then { b } end }",
-                "x_by_lua_block< if a then { b } end >",
+                vec![lua("x_by_lua_block", " if a then { b } end ")],
             ),
         ] {
-            assert_eq!(format_directives(&parse(text).unwrap()), expected, "{text}");
+            assert_eq!(parse(text), Ok(expected), "{text}");
         }
 
         for text in [
