@@ -1,4 +1,4 @@
-//! Lists and releases ports for `svcnet ports`. It works on the ledger's file, with or without a running agent.
+//! Lists and releases ports for `svcnet ports`. It works on the ledger's file, with or without an agent.
 
 use std::path::Path;
 
@@ -53,11 +53,11 @@ impl State {
 }
 
 /// Parses `80`, `80/tcp` or `53/UDP`.
-pub fn parse_port(text: &str) -> Result<Port, String> {
+pub fn parse_port(text: &str) -> anyhow::Result<Port> {
     let (number, protocol) = text.split_once('/').unwrap_or((text, "TCP"));
     match (number.parse(), Protocol::parse(Some(&protocol.to_uppercase()))) {
         (Ok(number @ 1..), Some(protocol)) => Ok(Port(number, protocol)),
-        _ => Err(format!("{text:?} is not a port such as 80, 80/TCP or 53/UDP")),
+        _ => bail!("{text:?} is not a port such as 80, 80/TCP or 53/UDP"),
     }
 }
 
@@ -187,8 +187,8 @@ mod tests {
 
     #[test]
     fn ports_are_parsed_with_or_without_a_protocol() {
-        assert_eq!(parse_port("80"), Ok(Port(80, Protocol::Tcp)));
-        assert_eq!(parse_port("53/udp"), Ok(Port(53, Protocol::Udp)));
+        assert_eq!(parse_port("80").unwrap(), Port(80, Protocol::Tcp));
+        assert_eq!(parse_port("53/udp").unwrap(), Port(53, Protocol::Udp));
         for text in ["", "0", "65536", "http", "80/quic"] {
             parse_port(text).unwrap_err();
         }

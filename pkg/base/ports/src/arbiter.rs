@@ -55,7 +55,9 @@ pub struct Config {
 
 /// A process's access to the ports of its node. Cheap to clone.
 #[derive(Clone)]
-pub struct Arbiter(Arc<Shared>);
+pub struct Arbiter {
+    shared: Arc<Shared>,
+}
 
 struct Shared {
     process: Role,
@@ -122,7 +124,7 @@ impl Arbiter {
         };
         state.storage.create_directory();
 
-        let arbiter = Self(Arc::new(Shared {
+        let shared = Arc::new(Shared {
             process: config.process,
             roles: config.roles,
             listeners: config.listeners,
@@ -132,9 +134,10 @@ impl Arbiter {
             submitted: Notify::new(),
             state: Mutex::new(state),
             ledger: watch::Sender::default(),
-        }));
-        arbiter.0.refresh();
+        });
+        shared.refresh();
 
+        let arbiter = Self { shared };
         let shutdown = context.shutdown.clone();
         let running = arbiter.clone().run();
         spawn(async move { shutdown.run_until_cancelled(running).await });
@@ -142,25 +145,25 @@ impl Arbiter {
     }
 
     pub fn ledger(&self) -> Arc<Ledger> {
-        self.0.ledger.borrow().clone()
+        self.shared.ledger.borrow().clone()
     }
 
     pub fn subscribe(&self) -> watch::Receiver<Arc<Ledger>> {
-        self.0.ledger.subscribe()
+        self.shared.ledger.subscribe()
     }
 
     /// Replaces the claims of a role, which must list the oldest first. They are decided in the background.
     /// `previous_grants` are the grants in the Node's annotation.
     pub fn submit(&self, role: Role, claims: Vec<Claim>, previous_grants: &Grants) {
         if self.enqueue(role, claims, previous_grants) {
-            self.0.submitted.notify_one();
+            self.shared.submitted.notify_one();
         }
     }
 
     /// Like [`Self::submit`], but blocks until the claims are decided.
     pub fn claim_blocking(&self, role: Role, claims: Vec<Claim>) -> Arc<Ledger> {
         if self.enqueue(role, claims, &Grants::new()) {
-            self.0.refresh();
+            self.shared.refresh();
         }
         self.ledger()
     }
@@ -168,7 +171,7 @@ impl Arbiter {
     /// Like [`Self::submit`], but returns once the claims are decided.
     pub async fn claim(&self, role: Role, claims: Vec<Claim>) -> Arc<Ledger> {
         // In a new ledger, the ports that Services have according to the Node's annotation go first.
-        if !self.ledger().knows(role) && self.0.roles.contains(&Role::Services) {
+        if !self.ledger().knows(role) && self.shared.roles.contains(&Role::Services) {
             let mut ledger = self.subscribe();
             _ = timeout(
                 SERVICES_TIMEOUT,
@@ -185,7 +188,7 @@ impl Arbiter {
 
     /// Returns whether the claims need a decision.
     fn enqueue(&self, role: Role, claims: Vec<Claim>, previous_grants: &Grants) -> bool {
-        let mut pending = self.0.pending.lock();
+        let mut pending = self.shared.pending.lock();
         if !pending.contains_key(&role) && self.ledger().has_claims(role, &claims) {
             return false;
         }
@@ -211,7 +214,7 @@ impl Arbiter {
                         continue;
                     }
                 }
-                () = self.0.submitted.notified() => {
+                () = self.shared.submitted.notified() => {
                     if let Some(remaining) = paused_until.checked_duration_since(Instant::now()) {
                         sleep(remaining).await;
                     }
@@ -226,7 +229,7 @@ impl Arbiter {
     }
 
     async fn refresh(&self) {
-        let shared = self.0.clone();
+        let shared = self.shared.clone();
         _ = spawn_blocking(move || shared.refresh()).await;
     }
 }
@@ -281,15 +284,8 @@ impl Shared {
             ledger.submit(self.process, self.process, self.listeners.clone(), &Grants::new());
         }
         let pending = std::mem::take(&mut *self.pending.lock());
-        for (
-            role,
-            Submission {
-                claims,
-                previous_grants,
-            },
-        ) in pending
-        {
-            ledger.submit(self.process, role, claims, &previous_grants);
+        for (role, submission) in pending {
+            ledger.submit(self.process, role, submission.claims, &submission.previous_grants);
         }
     }
 
@@ -350,7 +346,8 @@ impl State {
                 }
             }
             Err(error) => {
-                let what = "cannot save the record of the node's ports, retrying: a reboot would lose recent changes";
+                let what = "cannot save the record of the node's ports, retrying: \
+                    a reboot would lose recent changes";
                 self.save_failures.failed(what, &format!("{error:#}"));
             }
         }
@@ -374,7 +371,11 @@ fn log_refusals(before: &Ledger, after: &Ledger) {
         if let Some(refusal) = &entry.refusal
             && known.get(&entry.claim) != Some(&&entry.refusal)
         {
-            tracing::info!(claimant = %entry.claim.holder, reason = %refusal, "waiting for a port of the node");
+            tracing::info!(
+                claimant = %entry.claim.holder,
+                reason = %refusal,
+                "waiting for a port of the node"
+            );
         }
     }
 }

@@ -42,8 +42,8 @@ pub struct Entry {
     /// Why the claim lacks ports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refusal: Option<Refusal>,
-    /// Whether the LoadBalancer Service is older than the ledger, and so answers only on the Node's InternalIPs:
-    /// an upgrade must not expose it on other addresses.
+    /// Whether the LoadBalancer Service is older than the ledger, and so answers only on the Node's
+    /// InternalIPs: an upgrade must not expose it on other addresses.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_confined: bool,
     /// The generation in which the claim was made, which is its place in the queue.
@@ -112,7 +112,8 @@ impl Ledger {
         &self.reservations
     }
 
-    /// The ports that a new node port would wait for. The proxy serves all others without awaiting a decision.
+    /// The ports that a new node port would wait for. The proxy serves all others without awaiting a
+    /// decision.
     pub fn closed_to_node_ports(&self) -> BTreeSet<Port> {
         let node_port = Claim::new(Holder::NodePort(String::new()), Reach::All, []);
         let mut closed: BTreeSet<Port> = self
@@ -134,8 +135,8 @@ impl Ledger {
     /// Replaces the claims of a role. A new or changed claim starts with the ports that its holder has.
     ///
     /// The first claims of a role, after an upgrade or the loss of the file, describe the ports that it
-    /// already serves. LoadBalancer Services are the exception: their ports come from `previous_grants`, the Node's
-    /// annotation.
+    /// already serves. LoadBalancer Services are the exception: their ports come from `previous_grants`, the
+    /// Node's annotation.
     pub(crate) fn submit(&mut self, process: Role, role: Role, claims: Vec<Claim>, previous_grants: &Grants) {
         let is_first = !self.knows(role);
         if is_first && role == Role::Ingress {
@@ -263,8 +264,8 @@ impl fmt::Display for Refusal {
             Self::Held(port, holder) => write!(f, "port {port} is used by {holder}"),
             Self::Used(port, name) => write!(
                 f,
-                "port {port} is used by {}: to free it, stop the program and run `svcnet ports release {port}` on \
-                 the node",
+                "port {port} is used by {}: to free it, stop the program and run `svcnet ports release \
+                 {port}` on the node",
                 program_text(name.as_deref())
             ),
             Self::Reserved(port, name) => write!(

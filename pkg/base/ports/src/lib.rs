@@ -1,9 +1,9 @@
 //! Decides who gets each port of a node: svcnet's own listeners, the host's programs, or an object of the
 //! cluster.
 //!
-//! Each [`Role`] submits its [`Claim`]s to the [`Arbiter`], and serves only the ports that the [`Ledger`] says
-//! it holds. The ledger is a file in the data directory. It therefore outlives processes, needs no API server,
-//! and connects roles that run as separate processes.
+//! Each [`Role`] submits its [`Claim`]s to the [`Arbiter`], and serves only the ports that the [`Ledger`]
+//! says it holds. The ledger is a file in the data directory. It therefore outlives processes, needs no API
+//! server, and connects roles that run as separate processes.
 //!
 //! | module | job |
 //! |---|---|

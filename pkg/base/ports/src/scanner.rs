@@ -56,8 +56,9 @@ impl Scanner {
         }
     }
 
-    /// Classifies the sockets of the last [`Self::update`] that are still open. `roles` are those of this process.
-    /// `has_keeper` must have been determined before that update, because the keeper's sockets move to this process.
+    /// Classifies the sockets of the last [`Self::update`] that are still open. `roles` are those of this
+    /// process. `has_keeper` must have been determined before that update, because the keeper's sockets move
+    /// to this process.
     pub(crate) fn scan(
         &mut self,
         ledger: &Ledger,
@@ -207,7 +208,8 @@ fn may_belong_to_svcnet(
     roles: &[Role],
 ) -> bool {
     let has_proxy = ledger.knows(Role::Services);
-    // A proxy opens the sockets of node ports before it claims them, so only its own process can classify them.
+    // A proxy opens the sockets of node ports before it claims them, so only its own process can classify
+    // them.
     let mut may_belong_to_svcnet = has_proxy && !roles.contains(&Role::Services);
     for entry in entries {
         let claim = &entry.claim;
@@ -254,8 +256,8 @@ mod tests {
     const PORT: Port = Port(80, Protocol::Tcp);
     const ANY: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
-    /// Whether a foreign socket counts as a program in the process of the proxy, and in that of the ingress.
-    fn counts_as_program(role: Role, claim: Claim) -> [bool; 2] {
+    /// The roles in whose process a foreign socket counts as a program, while `role` has this claim.
+    fn judging_roles(role: Role, claim: Claim) -> Vec<Role> {
         let mut ledger = Ledger::default();
         ledger.submit(Role::ProxyProcess, Role::Services, Vec::new(), &Grants::new());
         ledger.submit(Role::ProxyProcess, role, vec![claim], &Grants::new());
@@ -267,7 +269,9 @@ mod tests {
 
         let entries: Vec<&Entry> = ledger.entries().collect();
         [Role::Services, Role::Ingress]
-            .map(|role| !may_belong_to_svcnet(PORT, ANY, &entries, &ledger, &[role]))
+            .into_iter()
+            .filter(|role| !may_belong_to_svcnet(PORT, ANY, &entries, &ledger, &[*role]))
+            .collect()
     }
 
     fn claim(holder: Holder) -> Claim {
@@ -277,24 +281,22 @@ mod tests {
     #[test]
     fn only_the_process_that_serves_a_port_judges_its_sockets() {
         assert_eq!(
-            counts_as_program(Role::Ingress, claim(Holder::Ingress)),
-            [false, true]
+            judging_roles(Role::Ingress, claim(Holder::Ingress)),
+            [Role::Ingress]
         );
         assert_eq!(
-            counts_as_program(Role::Services, claim(Holder::Service("a/b".into()))),
-            [true, false]
+            judging_roles(Role::Services, claim(Holder::Service("a/b".into()))),
+            [Role::Services]
         );
         assert_eq!(
-            counts_as_program(Role::Cni, claim(Holder::Pod("a/b".into()))),
-            [true, false]
+            judging_roles(Role::Cni, claim(Holder::Pod("a/b".into()))),
+            [Role::Services]
         );
 
         let forwarded = Claim::forwarded(Holder::Gateway("a/b".into()), PORT, "a/c".into());
-        assert_eq!(counts_as_program(Role::Ingress, forwarded), [true, false]);
+        assert_eq!(judging_roles(Role::Ingress, forwarded), [Role::Services]);
+
         // Podman binds the host ports of its containers.
-        assert_eq!(
-            counts_as_program(Role::Cni, claim(Holder::Container("c".into()))),
-            [false, false]
-        );
+        assert_eq!(judging_roles(Role::Cni, claim(Holder::Container("c".into()))), []);
     }
 }

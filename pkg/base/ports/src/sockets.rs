@@ -107,8 +107,8 @@ fn parse(words: &[&str], protocol: Protocol) -> Option<(SocketId, IpAddr)> {
 
 /// The file descriptors of those sockets that this process has open, by inode.
 ///
-/// The descriptors in `low_priority` are read last, and usually not at all. They do not affect which sockets are
-/// found.
+/// The descriptors in `low_priority` are read last, and usually not at all. They do not affect which sockets
+/// are found.
 pub(crate) fn own_descriptors(
     mut inodes: BTreeSet<u32>,
     low_priority: &BTreeSet<u32>,

@@ -1,8 +1,8 @@
 //! The ledger's file, which the processes of a node share.
 //!
-//! A process locks the directory, reads the file if it has changed, and replaces it atomically. While the disk
-//! is full, the ledger goes to the run directory instead, where it still survives a restart. The copy with the
-//! highest generation applies.
+//! A process locks the directory, reads the file if it has changed, and replaces it atomically. While the
+//! disk is full, the ledger goes to the run directory instead, where it still survives a restart. The copy
+//! with the highest generation applies.
 
 use std::fs::{self, File, TryLockError};
 use std::io;

@@ -2,6 +2,7 @@
 
 use proptest::collection::vec;
 use proptest::prelude::*;
+use proptest::sample::select;
 use proptest::test_runner::RngSeed;
 
 use super::tests::{ANY, Node, program, service, tcp};
@@ -21,6 +22,17 @@ enum Step {
     Reboot,
 }
 
+#[derive(Debug, Clone, Copy)]
+enum ClaimKind {
+    Service,
+    NodePort,
+    Ingress,
+    Gateway,
+    ForwardedGateway,
+    Pod,
+    Sandbox,
+}
+
 /// What the test has done, independently of the ledger.
 #[derive(Default)]
 struct Model {
@@ -29,39 +41,52 @@ struct Model {
     reserved: BTreeSet<u16>,
 }
 
-fn toggle(kind: u8, name: u8, first: u16, second: u16) -> Step {
+fn toggle(kind: ClaimKind, name: u8, first: u16, second: u16) -> Step {
     let name = name.to_string();
     let port = tcp(first);
     match kind {
-        0 => Step::Toggle(Role::Services, service(&name, &[first, second])),
-        1 => Step::Toggle(
+        ClaimKind::Service => Step::Toggle(Role::Services, service(&name, &[first, second])),
+        ClaimKind::NodePort => Step::Toggle(
             Role::Services,
             Claim::new(Holder::NodePort(name), Reach::All, [port]),
         ),
-        2 => Step::Toggle(Role::Ingress, Claim::new(Holder::Ingress, Reach::All, [port])),
-        3 => Step::Toggle(
+        ClaimKind::Ingress => Step::Toggle(Role::Ingress, Claim::new(Holder::Ingress, Reach::All, [port])),
+        ClaimKind::Gateway => Step::Toggle(
             Role::Ingress,
             Claim::new(Holder::Gateway(name), Reach::All, [port]),
         ),
-        4 => Step::Toggle(
+        ClaimKind::ForwardedGateway => Step::Toggle(
             Role::Ingress,
             Claim::forwarded(Holder::Gateway(name.clone()), port, name),
         ),
         // The scheduler and the CNI daemon keep two pods off one port.
-        5 => Step::Toggle(
+        ClaimKind::Pod => Step::Toggle(
             Role::Pods,
             Claim::new(Holder::Pod(first.to_string()), Reach::HostPort, [port]),
         ),
-        _ => Step::Toggle(
+        ClaimKind::Sandbox => Step::Toggle(
             Role::Cni,
             Claim::new(Holder::Pod(first.to_string()), Reach::HostPort, [port]),
         ),
     }
 }
 
+fn any_toggle() -> impl Strategy<Value = Step> {
+    let kind = select(vec![
+        ClaimKind::Service,
+        ClaimKind::NodePort,
+        ClaimKind::Ingress,
+        ClaimKind::Gateway,
+        ClaimKind::ForwardedGateway,
+        ClaimKind::Pod,
+        ClaimKind::Sandbox,
+    ]);
+    (kind, 0..2_u8, PORTS, PORTS).prop_map(|(kind, name, first, second)| toggle(kind, name, first, second))
+}
+
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        8 => (0..7_u8, 0..2_u8, PORTS, PORTS).prop_map(|(kind, name, first, second)| toggle(kind, name, first, second)),
+        8 => any_toggle(),
         2 => PORTS.prop_map(Step::Program),
         3 => PORTS.prop_map(Step::Release),
         1 => Just(Step::Restart),
@@ -136,7 +161,8 @@ fn holders(ledger: &Ledger, port: Port) -> BTreeSet<Holder> {
 
 /// Whether a port is reserved, or held by another holder than that of the claim.
 fn is_taken(port: Port, claim: &Claim, ledger: &Ledger, model: &Model) -> bool {
-    model.reserved.contains(&port.0) || holders(ledger, port).iter().any(|other| *other != claim.holder)
+    let Port(number, _) = port;
+    model.reserved.contains(&number) || holders(ledger, port).iter().any(|other| *other != claim.holder)
 }
 
 fn check(before: &Ledger, after: &Ledger, model: &Model) {
@@ -144,7 +170,8 @@ fn check(before: &Ledger, after: &Ledger, model: &Model) {
         let port = tcp(number);
         let now = holders(after, port);
         let claimants = model.claimants(port);
-        assert!(now.len() <= 1 && now.is_subset(&claimants), "{port}: {now:?}");
+        assert!(now.len() <= 1, "{port}: {now:?}");
+        assert!(now.is_subset(&claimants), "{port}: {now:?}");
 
         let mut kept = &holders(before, port) & &claimants;
         if model.reserved.contains(&number) {

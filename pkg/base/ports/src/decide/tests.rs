@@ -76,21 +76,28 @@ impl Node {
         }
     }
 
-    fn holders(&self, number: u16) -> Vec<String> {
+    fn holders(&self, number: u16) -> Vec<Holder> {
         let holding = self
             .ledger
             .entries()
             .filter(|entry| entry.held.contains(&tcp(number)));
-        holding.map(|entry| entry.claim.holder.to_string()).collect()
+        holding.map(|entry| entry.claim.holder.clone()).collect()
     }
 
     fn confined(&self) -> Vec<bool> {
         self.ledger.entries().map(|entry| entry.is_confined).collect()
     }
 
-    fn refusals(&self) -> Vec<String> {
-        let refusals = self.ledger.entries().filter_map(|entry| entry.refusal.as_ref());
-        refusals.map(ToString::to_string).collect()
+    fn refusals(&self) -> Vec<Refusal> {
+        self.ledger
+            .entries()
+            .filter_map(|entry| entry.refusal.clone())
+            .collect()
+    }
+
+    /// The refusals as users read them.
+    fn messages(&self) -> Vec<String> {
+        self.refusals().iter().map(ToString::to_string).collect()
     }
 }
 
@@ -133,6 +140,18 @@ pub(super) fn program(address: IpAddr, number: u16) -> Socket {
 }
 
 #[test]
+fn a_holder_is_displayed_with_its_kind() {
+    for (holder, expected) in [
+        (Holder::Service("a".into()), "the Service a"),
+        (Holder::NodePort("a".into()), "a node port of the Service a"),
+        (Holder::Gateway("a".into()), "the Gateway a"),
+        (Holder::Ingress, "the ingress"),
+    ] {
+        assert_eq!(holder.to_string(), expected);
+    }
+}
+
+#[test]
 fn a_holder_keeps_its_port_and_waiting_claims_get_it_in_order() {
     let mut node = Node::new();
     node.claim(Role::Services, vec![service("new", &[80])]);
@@ -144,12 +163,12 @@ fn a_holder_keeps_its_port_and_waiting_claims_get_it_in_order() {
     node.restart();
     node.decide();
 
-    assert_eq!(node.holders(80), ["the Service new"]);
-    assert_eq!(node.holders(81), [""; 0], "a Service gets its ports together");
-    assert_eq!(node.refusals(), ["port 80/TCP is used by the Service new"; 2]);
+    assert_eq!(node.holders(80), [Holder::Service("new".into())]);
+    assert_eq!(node.holders(81), [], "a Service gets its ports together");
+    assert_eq!(node.messages(), ["port 80/TCP is used by the Service new"; 2]);
 
     node.claim(Role::Services, vec![service("old", &[80, 81])]);
-    assert_eq!(node.holders(80), ["the ingress"]);
+    assert_eq!(node.holders(80), [Holder::Ingress]);
 }
 
 #[test]
@@ -158,28 +177,28 @@ fn a_program_takes_its_port_and_keeps_it_until_it_is_released() {
     node.claim(Role::Services, vec![service("a", &[80, 81])]);
 
     node.listen(vec![program(ANY, 80)]);
-    assert_eq!(node.holders(81), ["the Service a"]);
+    assert_eq!(node.holders(81), [Holder::Service("a".into())]);
     assert_eq!(
-        node.refusals(),
+        node.messages(),
         [
-            "port 80/TCP is used by the program nginx: to free it, stop the program and run `svcnet ports release \
-          80/TCP` on the node"
+            "port 80/TCP is used by the program nginx: to free it, stop the program and run `svcnet ports \
+             release 80/TCP` on the node"
         ]
     );
 
     node.restart();
     node.listen(Vec::new());
     assert_eq!(
-        node.refusals(),
+        node.messages(),
         [
-            "port 80/TCP is reserved for the program nginx, which has stopped listening: to free it, run `svcnet \
-          ports release 80/TCP` on the node"
+            "port 80/TCP is reserved for the program nginx, which has stopped listening: \
+             to free it, run `svcnet ports release 80/TCP` on the node"
         ]
     );
 
     assert!(node.ledger.release(tcp(80)));
     node.decide();
-    assert_eq!(node.holders(80), ["the Service a"]);
+    assert_eq!(node.holders(80), [Holder::Service("a".into())]);
 }
 
 #[test]
@@ -226,14 +245,14 @@ fn a_doubtful_socket_only_delays_new_claims() {
 
     node.listen(vec![ambiguous_socket(80), ambiguous_socket(81)]);
     node.claim(Role::Services, vec![service("a", &[80]), service("b", &[81])]);
-    assert_eq!(node.refusals(), ["port 81/TCP is used by the program nginx"]);
+    assert_eq!(node.messages(), ["port 81/TCP is used by the program nginx"]);
 
     node.host.sockets = None;
     node.decide();
-    assert_eq!(node.refusals(), [Refusal::Unknown.to_string()]);
+    assert_eq!(node.refusals(), [Refusal::Unknown]);
 
     node.listen(Vec::new());
-    assert_eq!(node.refusals(), [""; 0]);
+    assert_eq!(node.refusals(), []);
 }
 
 #[test]
@@ -246,7 +265,7 @@ fn a_node_port_waits_like_any_claim_but_is_never_displaced() {
     claims.extend([service("a", &[30002]), service("b", &[30001])]);
     node.claim(Role::Services, claims);
 
-    assert_eq!(node.holders(30001), ["a node port of the Service n"]);
+    assert_eq!(node.holders(30001), [Holder::NodePort("n".into())]);
     assert_eq!(
         node.ledger.closed_to_node_ports(),
         [tcp(30002), tcp(30003)].into()
@@ -261,7 +280,7 @@ fn listeners_of_svcnet_come_first() {
     node.claim(Role::Services, vec![service("a", &[6443]), service("b", &[53])]);
 
     node.claim(Role::AgentProcess, vec![Claim::own("API server", tcp(6443)), dns]);
-    assert_eq!(node.refusals(), ["port 6443/TCP is used by svcnet's API server"]);
+    assert_eq!(node.messages(), ["port 6443/TCP is used by svcnet's API server"]);
 }
 
 #[test]
@@ -292,10 +311,10 @@ fn what_is_served_at_an_upgrade_stays_with_its_holder() {
     claims.push(gateway);
     node.claim(Role::Ingress, claims);
 
-    assert_eq!(node.holders(81), ["the Service new"]);
-    assert_eq!(node.holders(82), ["the Gateway g"]);
+    assert_eq!(node.holders(81), [Holder::Service("new".into())]);
+    assert_eq!(node.holders(82), [Holder::Gateway("g".into())]);
     for number in [80, 443, 83] {
-        assert_eq!(node.holders(number), ["the ingress"], "{number}");
+        assert_eq!(node.holders(number), [Holder::Ingress], "{number}");
     }
 }
 
@@ -328,7 +347,7 @@ fn a_forwarded_port_that_waited_before_an_upgrade_still_waits() {
         vec![Claim::forwarded(Holder::Gateway("g".into()), tcp(22), "s".into())],
     );
 
-    assert_eq!(node.holders(22), [""; 0]);
+    assert_eq!(node.holders(22), []);
 }
 
 #[test]
@@ -367,6 +386,6 @@ fn a_loopback_listener_only_borrows_a_forwarded_port() {
     assert_eq!(node.refusals().len(), 2);
 
     node.listen(Vec::new());
-    assert_eq!(node.holders(5432), ["the Gateway g"]);
-    assert_eq!(node.holders(6379), [""; 0], "this program was there first");
+    assert_eq!(node.holders(5432), [Holder::Gateway("g".into())]);
+    assert_eq!(node.holders(6379), [], "this program was there first");
 }
