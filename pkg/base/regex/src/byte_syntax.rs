@@ -4,6 +4,7 @@
 use std::fmt::Write as _;
 
 use crate::class::Class;
+use crate::error::Error;
 use crate::parse::parse;
 use crate::tree::{Assertion, Node, Tree};
 
@@ -26,17 +27,17 @@ struct Writer<'a> {
 }
 
 impl ByteSyntax {
-    pub fn with_groups(source: &str) -> Result<Self, String> {
+    pub fn with_groups(source: &str) -> Result<Self, Error> {
         Self::translate(source, true)
     }
 
     /// Translates a pattern and makes all groups non-capturing, so that several results can be combined.
-    pub fn without_groups(source: &str) -> Result<Self, String> {
+    pub fn without_groups(source: &str) -> Result<Self, Error> {
         Self::translate(source, false)
     }
 
-    fn translate(source: &str, keeps_groups: bool) -> Result<Self, String> {
-        let tree = parse(source).tree.map_err(|error| error.to_string())?;
+    fn translate(source: &str, keeps_groups: bool) -> Result<Self, Error> {
+        let tree = parse(source).tree?;
 
         let mut writer = Writer {
             tree: &tree,

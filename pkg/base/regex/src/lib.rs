@@ -15,6 +15,7 @@
 mod byte_syntax;
 mod cached;
 mod class;
+mod error;
 mod parse;
 mod pattern;
 mod program;
@@ -25,6 +26,7 @@ mod tests;
 mod tree;
 
 pub use byte_syntax::ByteSyntax;
+pub use error::Error;
 pub use pattern::Pattern;
 pub use regex::{Captures, Regex};
 pub use search::{OutOfSteps, Steps};

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::cached::{Cached, MemoryBudget};
+use crate::error::Error;
 use crate::parse::{ParseOutput, parse};
 use crate::program::Program;
 use crate::search::{OutOfSteps, SearchMode, Steps, search};
@@ -29,22 +30,22 @@ impl Pattern {
     /// The error is Go's, such as ``error parsing regexp: missing closing ): `(a` ``.
     pub fn new(source: &str) -> Result<Self, String> {
         let (pattern, _) = Self::compile(source);
-        pattern
+        pattern.map_err(|error| error.to_string())
     }
 
     /// Also returns [`Pattern::compiled_bytes`], whether or not the pattern is valid.
-    pub fn compile(source: &str) -> (Result<Self, String>, usize) {
+    pub fn compile(source: &str) -> (Result<Self, Error>, usize) {
         Self::compile_within(source, &PROGRAM_BUDGET)
     }
 
     pub(crate) fn compile_within(
         source: &str,
         budget: &'static MemoryBudget,
-    ) -> (Result<Self, String>, usize) {
+    ) -> (Result<Self, Error>, usize) {
         let ParseOutput { tree, work } = parse(source);
         let program = match tree {
             Ok(tree) => Program::compile(tree),
-            Err(error) => return (Err(error.to_string()), work),
+            Err(error) => return (Err(error.into()), work),
         };
 
         let bytes = program.bytes();

@@ -93,8 +93,8 @@ impl Compiler {
         }
     }
 
-    /// `x{2,4}` becomes `xx(x(x)?)?`, and `x{2,}` becomes `xx+`. As in Go, `x*` becomes `(x+)?` if `x` can match
-    /// the empty text: a plain loop would prefer the wrong match then.
+    /// `x{2,4}` becomes `xx(x(x)?)?`, and `x{2,}` becomes `xx+`. As in Go, `x*` becomes `(x+)?` if `x` can
+    /// match the empty text: a plain loop would prefer the wrong match then.
     fn repeat(&mut self, repetition: Repetition, node: &Node) {
         if repetition.min == 0 && repetition.max.is_none() && !node.can_be_empty() {
             let head = self.reserve();

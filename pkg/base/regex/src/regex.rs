@@ -1,5 +1,6 @@
 //! A regular expression that owns its program.
 
+use crate::error::Error;
 use crate::parse::parse;
 use crate::program::Program;
 use crate::search::{Match, SearchMode, Steps, search};
@@ -21,9 +22,8 @@ pub struct Captures<'a> {
 }
 
 impl Regex {
-    /// The error is Go's, such as ``error parsing regexp: missing closing ): `(a` ``.
-    pub fn new(source: &str) -> Result<Self, String> {
-        let mut tree = parse(source).tree.map_err(|error| error.to_string())?;
+    pub fn new(source: &str) -> Result<Self, Error> {
+        let mut tree = parse(source).tree?;
 
         Ok(Self {
             source: source.into(),

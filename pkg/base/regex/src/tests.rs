@@ -137,6 +137,7 @@ fn size_and_nesting_are_limited() {
 fn a_search_stops_at_its_limit() {
     let pattern = Pattern::new("[ab]{1000}[cd]").unwrap();
     let mut steps = Steps::new(100_000);
+
     assert_eq!(
         pattern.is_match_within(&"a".repeat(1 << 20), &mut steps),
         Err(OutOfSteps)
@@ -147,7 +148,9 @@ fn a_search_stops_at_its_limit() {
 #[test]
 fn a_pattern_beyond_the_allowance_still_matches() {
     static EXHAUSTED: MemoryBudget = MemoryBudget::new(0);
-    let pattern = Pattern::compile_within(r"^\pL{2,200}$", &EXHAUSTED).0.unwrap();
+    let (compiled, _) = Pattern::compile_within(r"^\pL{2,200}$", &EXHAUSTED);
+    let pattern = compiled.unwrap();
+
     assert!(pattern.is_match("éa"));
     assert!(!pattern.is_match("é"));
 }

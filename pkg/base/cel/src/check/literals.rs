@@ -149,7 +149,7 @@ impl Validator {
             Err(_) if call.declaration.function == Function::Matches && call.is_member => {
                 self.report(argument, "invalid matches argument".into());
             }
-            Err(message) => self.report_program_issue(argument, message),
+            Err(error) => self.report_program_issue(argument, error.to_string()),
         }
     }
 
