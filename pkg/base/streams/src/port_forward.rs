@@ -4,6 +4,7 @@
 //! failure, kubectl aborts the whole port-forward.
 
 use std::collections::HashMap;
+use std::fmt::Display;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -18,11 +19,20 @@ use crate::{Protocols, spdy, websocket};
 
 pub const PROTOCOLS: Protocols = Protocols::new(&[PORT_FORWARD_WEBSOCKET], &[PORT_FORWARD_SPDY]);
 
+#[derive(Debug, thiserror::Error)]
+enum ForwardError<E> {
+    #[error("not a port number")]
+    InvalidPort,
+    #[error("{0}")]
+    Connect(E),
+}
+
 /// Serves an upgraded connection until the client disconnects. `connect` opens a port of the pod.
-pub async fn serve<S, F>(client: S, is_websocket: bool, pod: &str, connect: impl Fn(u16) -> F)
+pub async fn serve<S, F, E>(client: S, is_websocket: bool, pod: &str, connect: impl Fn(u16) -> F)
 where
     S: AsyncRead + AsyncWrite,
-    F: Future<Output = Result<TcpStream, String>>,
+    F: Future<Output = Result<TcpStream, E>>,
+    E: Display,
 {
     if is_websocket {
         websocket::serve_tunnel(client, |opened| run(pod, &connect, opened)).await;
@@ -31,9 +41,10 @@ where
     }
 }
 
-async fn run<F>(pod: &str, connect: &impl Fn(u16) -> F, mut opened: mpsc::Receiver<Stream>)
+async fn run<F, E>(pod: &str, connect: &impl Fn(u16) -> F, mut opened: mpsc::Receiver<Stream>)
 where
-    F: Future<Output = Result<TcpStream, String>>,
+    F: Future<Output = Result<TcpStream, E>>,
+    E: Display,
 {
     // The first stream of each connection, by the client's request ID.
     let mut unpaired: HashMap<String, Stream> = HashMap::new();
@@ -62,9 +73,10 @@ where
     }
 }
 
-async fn forward<F>(pod: &str, connect: &impl Fn(u16) -> F, data: Stream, error: Stream)
+async fn forward<F, E>(pod: &str, connect: &impl Fn(u16) -> F, data: Stream, error: Stream)
 where
-    F: Future<Output = Result<TcpStream, String>>,
+    F: Future<Output = Result<TcpStream, E>>,
+    E: Display,
 {
     let Stream {
         headers,
@@ -73,8 +85,8 @@ where
     } = data;
     let port = headers.get("port");
     let connection = match port.parse() {
-        Ok(port @ 1..) => connect(port).await,
-        _ => Err("not a port number".to_string()),
+        Ok(port @ 1..) => connect(port).await.map_err(ForwardError::Connect),
+        _ => Err(ForwardError::InvalidPort),
     };
 
     match connection {

@@ -40,10 +40,15 @@ impl Streams {
         Output {
             stream,
             frames: self.frames.clone(),
-            // A client can only close the connection.
-            is_reset: watch::channel(false).1,
+            is_reset: never_reset(),
         }
     }
+}
+
+/// A WebSocket client cannot reset a stream: it can only close the connection.
+fn never_reset() -> watch::Receiver<bool> {
+    let (_, is_reset) = watch::channel(false);
+    is_reset
 }
 
 /// The destination of incoming messages.
@@ -125,7 +130,7 @@ where
     let output = Output {
         stream: 0,
         frames: frames.clone(),
-        is_reset: watch::channel(false).1,
+        is_reset: never_reset(),
     };
 
     let receiving = receive(reader, Receiver::Tunnel(sender), frames.clone());

@@ -284,6 +284,14 @@ mod tests {
         assert_eq!(encode(Frame::Heartbeat), b"\x80\x03\0\x06\0\0\0\x04\0\0\0\x02");
     }
 
+    fn open_event(stream: u32, headers: Headers) -> Event {
+        Event::Open {
+            stream,
+            headers,
+            is_last: false,
+        }
+    }
+
     fn data_event(bytes: &'static [u8], is_last: bool) -> Event {
         Event::Data {
             stream: 1,
@@ -309,24 +317,21 @@ mod tests {
             frame(GOAWAY, &[0, 0], &[]),
         ];
 
-        let open_event = |stream| Event::Open {
-            stream,
-            headers: Headers::from(headers),
-            is_last: false,
-        };
         let expected = vec![
-            open_event(1),
+            open_event(1, headers.into()),
             Event::Ping(1),
             Event::Other,
             Event::Other,
-            open_event(3),
+            open_event(3, headers.into()),
             data_event(b"ab", false),
             data_event(b"", true),
             Event::Reset(3),
             Event::Leave,
         ];
 
-        assert_eq!(read(&bytes.concat()), (expected, io::ErrorKind::UnexpectedEof));
+        let (events, error) = read(&bytes.concat());
+        assert_eq!(events, expected);
+        assert_eq!(error, io::ErrorKind::UnexpectedEof);
     }
 
     /// A frame with a plausible head.
@@ -341,27 +346,44 @@ mod tests {
         })
     }
 
+    fn config() -> ProptestConfig {
+        ProptestConfig {
+            cases: 100,
+            rng_seed: RngSeed::Fixed(1),
+            failure_persistence: None,
+            ..ProptestConfig::default()
+        }
+    }
+
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 100, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
+        #![proptest_config(config())]
 
         /// Any input is read to its end, or refused.
         #[test]
-        fn any_frames_are_read_without_harm(frames in prop::collection::vec(any_frame(), 0..8), cut in 0..40_usize) {
+        fn any_frames_are_read_without_harm(
+            frames in prop::collection::vec(any_frame(), 0..8),
+            cut in 0..40_usize,
+        ) {
             let bytes = frames.concat();
             read(&bytes[..bytes.len().saturating_sub(cut)]);
         }
 
         #[test]
         fn data_arrives_in_order(lengths in prop::collection::vec(0..40_000_usize, 0..3)) {
-            let parts: Vec<Vec<u8>> = (0_u8..).zip(lengths).map(|(byte, length)| vec![byte; length]).collect();
-            let frames: Vec<Vec<u8>> = parts.iter().map(|part| encode(Frame::Data(1, part.clone().into()))).collect();
+            let mut sent: Vec<u8> = Vec::new();
+            let mut frames: Vec<u8> = Vec::new();
+            for (byte, length) in (0_u8..).zip(lengths) {
+                let part = vec![byte; length];
+                sent.extend_from_slice(&part);
+                frames.extend(encode(Frame::Data(1, part.into())));
+            }
 
-            let (events, _) = read(&frames.concat());
+            let (events, _) = read(&frames);
             let received = events.into_iter().flat_map(|event| match event {
                 Event::Data { bytes, .. } => bytes.to_vec(),
                 other => panic!("{other:?}"),
             });
-            prop_assert_eq!(received.collect::<Vec<u8>>(), parts.concat());
+            prop_assert_eq!(received.collect::<Vec<u8>>(), sent);
         }
     }
 }

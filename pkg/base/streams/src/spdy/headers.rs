@@ -11,17 +11,19 @@ const HEADERS_MAX: usize = 16 << 10;
 
 /// The dictionary with which clients compress (SPDY/3, section 2.6.10.1): these names, each after its length,
 /// then the text.
-const DICTIONARY_NAMES: &str = "options head post put delete trace accept accept-charset accept-encoding accept-language accept-ranges age allow \
-    authorization cache-control connection content-base content-encoding content-language content-length content-location content-md5 \
-    content-range content-type date etag expect expires from host if-match if-modified-since if-none-match if-range \
-    if-unmodified-since last-modified location max-forwards pragma proxy-authenticate proxy-authorization range referer retry-after \
-    server te trailer transfer-encoding upgrade user-agent vary via warning www-authenticate method get status 200\u{a0}OK version \
-    HTTP/1.1 url public set-cookie keep-alive origin";
-const DICTIONARY_TEXT: &str = "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505203 Non-Authoritative \
-    Information204 No Content301 Moved Permanently400 Bad Request401 Unauthorized403 Forbidden404 Not Found500 Internal Server Error501 \
-    Not Implemented503 Service UnavailableJan Feb Mar Apr May Jun Jul Aug Sept Oct Nov Dec 00:00:00 Mon, Tue, Wed, Thu, Fri, Sat, Sun, \
-    GMTchunked,text/html,image/png,image/jpg,image/gif,application/xml,application/xhtml+xml,text/plain,text/javascript,\
-    publicprivatemax-age=gzip,deflate,sdchcharset=utf-8charset=iso-8859-1,utf-,*,enq=0.";
+const DICTIONARY_NAMES: &str = "options head post put delete trace accept accept-charset accept-encoding \
+    accept-language accept-ranges age allow authorization cache-control connection content-base \
+    content-encoding content-language content-length content-location content-md5 content-range content-type \
+    date etag expect expires from host if-match if-modified-since if-none-match if-range if-unmodified-since \
+    last-modified location max-forwards pragma proxy-authenticate proxy-authorization range referer \
+    retry-after server te trailer transfer-encoding upgrade user-agent vary via warning www-authenticate \
+    method get status 200\u{a0}OK version HTTP/1.1 url public set-cookie keep-alive origin";
+const DICTIONARY_TEXT: &str = "100101201202205206300302303304305306307402405406407408409410411412413414415416\
+    417502504505203 Non-Authoritative Information204 No Content301 Moved Permanently400 Bad Request401 \
+    Unauthorized403 Forbidden404 Not Found500 Internal Server Error501 Not Implemented503 Service \
+    UnavailableJan Feb Mar Apr May Jun Jul Aug Sept Oct Nov Dec 00:00:00 Mon, Tue, Wed, Thu, Fri, Sat, Sun, \
+    GMTchunked,text/html,image/png,image/jpg,image/gif,application/xml,application/xhtml+xml,text/plain,\
+    text/javascript,publicprivatemax-age=gzip,deflate,sdchcharset=utf-8charset=iso-8859-1,utf-,*,enq=0.";
 /// The dictionary's checksum, which a client sends if it uses the dictionary.
 const DICTIONARY_ID: [u8; 4] = 0xe3c6_a7c2_u32.to_be_bytes();
 /// In the second byte of a zlib stream: whether such a checksum follows.
@@ -184,7 +186,8 @@ mod tests {
     #[test]
     fn blocks_may_refer_to_the_dictionary() {
         let blocks: [&[u8]; 2] = [
-            b"x\xf9\xe3\xc6\xa7\xc2\x02\xe5\x0e\xace*+X;8\x09\x96\x14\xa5&\xe6BK\x19\xd6TP\x1c\x00\x00\x00\x00\xff\xff",
+            b"x\xf9\xe3\xc6\xa7\xc2\x02\xe5\x0e\xace*+X;8\x09\x96\x14\xa5&\xe6BK\x19\
+              \xd6TP\x1c\x00\x00\x00\x00\xff\xff",
             b"\x22U\x170\x0b\xa4\xe4\x97\x96\x00\x00\x00\x00\xff\xff",
         ];
         let mut reader = HeaderReader::default();

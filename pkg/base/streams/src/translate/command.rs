@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, split};
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
@@ -104,10 +104,10 @@ enum SessionError {
 }
 
 /// Serves a client's WebSocket until the command exits or either side disconnects. `kubelet` is the upgraded
-/// connection, or the Status in JSON that explains why there is none.
+/// connection, or the Status that explains why there is none.
 pub async fn command(
     client: impl AsyncRead + AsyncWrite,
-    kubelet: Result<impl AsyncRead + AsyncWrite, String>,
+    kubelet: Result<impl AsyncRead + AsyncWrite, Value>,
     channels: Channels,
 ) {
     // The session runs outside `serve`, so that it can deliver the input of a client that has disconnected.
@@ -130,7 +130,7 @@ pub async fn command(
     }
 }
 
-async fn run(streams: Streams, kubelet: Result<impl AsyncRead + AsyncWrite, String>, channels: Channels) {
+async fn run(streams: Streams, kubelet: Result<impl AsyncRead + AsyncWrite, Value>, channels: Channels) {
     // Browsers wait for a first message, which may be empty.
     _ = streams.output(channels.first_output()).send(Bytes::new()).await;
 
@@ -139,7 +139,7 @@ async fn run(streams: Streams, kubelet: Result<impl AsyncRead + AsyncWrite, Stri
         Ok(kubelet) => relay(streams, kubelet, channels)
             .await
             .unwrap_or_else(failure_status),
-        Err(status) => status.into_bytes(),
+        Err(status) => status.to_string().into_bytes(),
     };
     _ = error.send(status).await;
 }

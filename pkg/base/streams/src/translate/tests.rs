@@ -107,8 +107,10 @@ async fn read_messages(client: &mut DuplexStream) -> Vec<Vec<u8>> {
 
 async fn read_failure(client: &mut DuplexStream) -> String {
     let last = read_messages(client).await.pop().unwrap();
-    let status: Value = serde_json::from_slice(&last[1..]).unwrap();
-    assert_eq!(last[0], 3);
+    let (&channel, content) = last.split_first().unwrap();
+    assert_eq!(channel, 3);
+
+    let status: Value = serde_json::from_slice(content).unwrap();
     assert_eq!(status["status"], "Failure");
     status["message"].as_str().unwrap().to_string()
 }
@@ -180,7 +182,6 @@ async fn each_direction_waits_for_its_receiver() {
     }
 
     let mut sent = 0;
-
     while let Ok(result) = timeout(HOUR, streams["stdout"].output.send(chunk.clone())).await {
         result.unwrap();
         sent += 1;
@@ -200,6 +201,7 @@ async fn input_arrives_although_its_client_has_closed_the_connection() {
         kubelet,
         task,
     } = session(PIPES);
+
     sleep(Duration::from_secs(1)).await;
     send(&mut client, b"\0last words").await;
     client.write_all(&masked_frame(Frame::Close, &[])).await.unwrap();
@@ -217,6 +219,7 @@ async fn an_idle_session_stays_open() {
         mut client, kubelet, ..
     } = session(PIPES);
     let (streams, _kubelet) = accept(kubelet, 4).await;
+
     let program = async {
         sleep(HOUR).await;
         exit(&streams, SUCCESS).await;

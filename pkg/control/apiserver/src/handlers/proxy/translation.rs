@@ -73,7 +73,7 @@ impl Translation {
             Session::Command(channels) => {
                 let kubelet = connect(&upstream, &path, COMMAND_SPDY)
                     .await
-                    .map_err(|error| error.to_status().to_string());
+                    .map_err(|error| error.to_status());
                 tunnel::serve(server, client, async move |socket| {
                     let _gauge = TunnelGauge::new();
                     translate::command(socket, kubelet, channels).await;
