@@ -211,6 +211,12 @@ server: https://a:6443
         assert_eq!(without_setting("token: x", "token").unwrap(), "");
     }
 
+    /// A file with `middle` between two settings, whose lines end with `end`.
+    fn file_with(middle: &str, end: &str) -> String {
+        let text = format!("# Ours\nserver: a\n\n# Wiki\n{middle}\n# Next\ntoken-file: b");
+        text.replace('\n', end)
+    }
+
     #[test]
     fn values_continue_as_yaml_has_it() {
         // Each is the value of `token`, between two other settings.
@@ -232,16 +238,15 @@ server: https://a:6443
         ] {
             for key in ["token", "\"token\"", "'token'", "token "] {
                 for end in ["\n", "\r\n"] {
-                    let file_with = |middle: &str| {
-                        let text = format!("# Ours\nserver: a\n\n# Wiki\n{middle}\n# Next\ntoken-file: b");
-                        text.replace('\n', end)
-                    };
-
-                    let text = file_with(&format!("{key}:{value}\n"));
-                    assert_eq!(without_setting(&text, "token"), Ok(file_with("")), "{text:?}");
+                    let text = file_with(&format!("{key}:{value}\n"), end);
+                    assert_eq!(
+                        without_setting(&text, "token"),
+                        Ok(file_with("", end)),
+                        "{text:?}"
+                    );
                     assert_eq!(
                         with_setting(&text, "token", "new"),
-                        Ok(file_with("token: \"new\"\n")),
+                        Ok(file_with("token: \"new\"\n", end)),
                         "{text:?}"
                     );
 

@@ -76,10 +76,9 @@ const UNUSUAL_SPACES: [char; 5] = ['\u{a0}', '\u{2007}', '\u{202f}', '\u{200b}',
 
 /// A hint for errors of parsers: the first line with a character that looks like a space.
 pub fn unusual_space_hint(text: &str) -> Option<String> {
-    let (line, found) = text
-        .lines()
-        .enumerate()
-        .find_map(|(index, line)| Some((index + 1, line.chars().find(|c| UNUSUAL_SPACES.contains(c))?)))?;
+    let (offset, found) = text.char_indices().find(|(_, c)| UNUSUAL_SPACES.contains(c))?;
+    let line = line_number(&text.as_bytes()[..offset]);
+
     Some(format!(
         "line {line} contains an unusual space character (U+{:04X}), probably from copied text: replace it \
             with a normal space",
@@ -154,7 +153,8 @@ mod tests {
         assert_eq!(
             unusual_space_hint("a: 1\nb:\u{a0}2\n").as_deref(),
             Some(
-                "line 2 contains an unusual space character (U+00A0), probably from copied text: replace it with a normal space"
+                "line 2 contains an unusual space character (U+00A0), probably from copied text: \
+                 replace it with a normal space"
             )
         );
         assert_eq!(unusual_space_hint("a: 1\n"), None);
@@ -164,6 +164,7 @@ mod tests {
     fn reading_a_binary_file_fails() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), b"\xE9").unwrap();
+
         let error = read(file.path()).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidData);
         assert_eq!(

@@ -57,7 +57,8 @@ impl<W: Write> Write for Escaping<W> {
 /// Includes Unicode's line separators, and the characters that change the text direction.
 fn is_control(c: char) -> bool {
     c.is_control()
-        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}')
+        || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 fn escape(text: &str, needs_escape: fn(char) -> bool, notation: fn(char) -> String) -> Cow<'_, str> {
@@ -106,6 +107,7 @@ mod tests {
     #[test]
     fn json_keeps_its_meaning() {
         let value = serde_json::json!({ "text": UNTRUSTED, "after a backslash": "\\\u{9b}" });
+
         let output = write_escaped(format!("{value:#}").as_bytes());
         assert!(output.is_ascii(), "{output}");
         assert_eq!(serde_json::from_str::<serde_json::Value>(&output).unwrap(), value);
