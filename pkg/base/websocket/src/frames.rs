@@ -252,7 +252,9 @@ mod tests {
             data(true, b""),
         ];
 
-        assert_eq!(read(&frames.concat()), (expected, io::ErrorKind::UnexpectedEof));
+        let (inputs, error) = read(&frames.concat());
+        assert_eq!(inputs, expected);
+        assert_eq!(error, io::ErrorKind::UnexpectedEof);
     }
 
     #[test]
@@ -265,17 +267,31 @@ mod tests {
             &masked_frame(0x8b, b""),
             &long,
         ] {
-            assert_eq!(read(frame), (Vec::new(), io::ErrorKind::InvalidData), "{frame:?}");
+            let (inputs, error) = read(frame);
+            assert_eq!(inputs, [], "{frame:?}");
+            assert_eq!(error, io::ErrorKind::InvalidData, "{frame:?}");
+        }
+    }
+
+    fn config() -> ProptestConfig {
+        ProptestConfig {
+            cases: 30,
+            rng_seed: RngSeed::Fixed(1),
+            failure_persistence: None,
+            ..ProptestConfig::default()
         }
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 30, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
+        #![proptest_config(config())]
 
         /// The length has three forms, and long messages arrive in chunks.
         #[test]
-        fn messages_of_any_length_arrive(length in prop_oneof![0..130_usize, 32_760..32_780_usize, 65_530..65_540_usize]) {
+        fn messages_of_any_length_arrive(
+            length in prop_oneof![0..130_usize, 32_760..32_780_usize, 65_530..65_540_usize],
+        ) {
             let message: Vec<u8> = (0..=250).cycle().take(length).collect();
+
             let (inputs, _) = read(&masked_frame(0x82, &message));
             let bytes = inputs.iter().flat_map(|input| match input {
                 Input::Data { bytes, .. } => bytes.to_vec(),

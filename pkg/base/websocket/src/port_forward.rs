@@ -93,10 +93,14 @@ async fn receive(
     sender: &Sender<impl AsyncWrite + Unpin>,
     reason: &mut Vec<u8>,
 ) -> io::Result<()> {
+    let mut reader = match sender.side {
+        Side::Client => Reader::for_server_frames(socket),
+        Side::Server { .. } => Reader::new(socket),
+    };
     // For each channel, the number of bytes of the port number that have not arrived yet.
-    let (mut reader, mut port_bytes_remaining) = match sender.side {
-        Side::Client => (Reader::for_server_frames(socket), [2, 2]),
-        Side::Server { .. } => (Reader::new(socket), [0, 0]),
+    let mut port_bytes_remaining = match sender.side {
+        Side::Client => [2, 2],
+        Side::Server { .. } => [0, 0],
     };
     let mut channel = None;
 
