@@ -139,14 +139,10 @@ fn packets_wait_until_the_peer_has_the_new_key() {
     b.expect_datagrams(128);
 
     let observed = b.change(&[]).peers.remove(0);
-    assert!(
-        observed.last_handshake.is_some() && observed.received_bytes > 128 * 32,
-        "{observed:?}"
-    );
-    assert_eq!(
-        (observed.endpoint, observed.keepalive_seconds),
-        (Some(([127, 0, 0, 1], 1).into()), 25)
-    );
+    assert!(observed.last_handshake.is_some(), "{observed:?}");
+    assert!(observed.received_bytes > 128 * 32, "{observed:?}");
+    assert_eq!(observed.endpoint, Some(([127, 0, 0, 1], 1).into()));
+    assert_eq!(observed.keepalive_seconds, 25);
 }
 
 #[test]

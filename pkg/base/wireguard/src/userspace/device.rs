@@ -284,7 +284,7 @@ impl Server {
                     .iter()
                     .try_for_each(|change| table.change(change, &self.socket));
                 drop(table);
-                control::send(&stream, &result)?;
+                control::send(&stream, &result.map_err(|error| error.to_string()))?;
             }
             Request::HandOver => return Ok(Some(StopReason::Replaced(stream))),
         }

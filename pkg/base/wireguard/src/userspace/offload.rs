@@ -267,8 +267,12 @@ mod tests {
 
     use super::*;
 
-    /// Builds a TCP GSO packet as the tun device delivers it. Also returns the offset of its TCP header.
-    fn gso_packet(is_v4: bool, payload: &[u8], size: u16) -> (Vec<u8>, usize) {
+    fn ip_header_length(is_v4: bool) -> usize {
+        if is_v4 { 20 } else { 40 }
+    }
+
+    /// Builds a TCP GSO packet as the tun device delivers it.
+    fn gso_packet(is_v4: bool, payload: &[u8], size: u16) -> Vec<u8> {
         let ip = if is_v4 {
             vec![
                 0x45, 0, 0, 0, 0, 7, 0x40, 0, 64, TCP, 0, 0, 10, 0, 0, 1, 10, 0, 0, 2,
@@ -292,7 +296,7 @@ mod tests {
 
         let fields = [start as u16 + 20, size, start as u16, 16].map(u16::to_ne_bytes);
         let kind = [NEEDS_CHECKSUM, if is_v4 { GSO_TCPV4 } else { GSO_TCPV6 }];
-        ([&kind[..], fields.as_flattened(), &packet].concat(), start)
+        [&kind[..], fields.as_flattened(), &packet].concat()
     }
 
     fn segments(read: &[u8]) -> Vec<Vec<u8>> {
@@ -321,7 +325,7 @@ mod tests {
 
     #[test]
     fn segments_after_a_gap_or_of_another_connection_stay_apart() {
-        let mut all = segments(&gso_packet(true, &[7; 500], 100).0);
+        let mut all = segments(&gso_packet(true, &[7; 500], 100));
         all.remove(1);
         assert_eq!(coalesce(&all).len(), 2);
 
@@ -336,7 +340,8 @@ mod tests {
             payload in prop::collection::vec(any::<u8>(), 301..2000),
             size in 50u16..300,
         ) {
-            let (read, start) = gso_packet(is_v4, &payload, size);
+            let read = gso_packet(is_v4, &payload, size);
+            let start = ip_header_length(is_v4);
             let segments = segments(&read);
 
             prop_assert_eq!(segments.len(), payload.len().div_ceil(size.into()));
@@ -350,7 +355,7 @@ mod tests {
 
         #[test]
         fn damaged_packets_cause_no_panic(is_v4: bool, at in 0usize..70, byte: u8, length in 0usize..300) {
-            let (mut read, _) = gso_packet(is_v4, &[7; 250], 100);
+            let mut read = gso_packet(is_v4, &[7; 250], 100);
             let intact = segments(&read);
 
             read[at] = byte;

@@ -64,8 +64,8 @@ impl Socket {
             socket.set_send_buffer_size(BUFFER_BYTES)?;
         }
 
-        // Kernels before 5.0 lack UDP_GRO. The older ones also lack UDP_SEGMENT, and would send a batch as one
-        // datagram.
+        // Kernels before 5.0 lack UDP_GRO. The older ones also lack UDP_SEGMENT, and would send a batch as
+        // one datagram.
         let has_segmentation = setsockopt(&socket, sockopt::UdpGroSegment, &true).is_ok();
         Ok(Self {
             socket,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::{Arc, MutexGuard};
 
+use anyhow::bail;
 use boringtun::noise::handshake::parse_handshake_anon;
 use boringtun::noise::rate_limiter::RateLimiter;
 use boringtun::noise::{Packet, Tunn, TunnResult};
@@ -32,7 +33,7 @@ pub(super) struct Table {
     peers: BTreeMap<Key, Mutex<Peer>>,
     tunnels: HashMap<u32, Key>,
     allowed: BTreeMap<IpNet, Key>,
-    /// The prefix lengths that `allowed` has ever contained, for longest-prefix lookups. There are only a few.
+    /// The prefix lengths that `allowed` has ever contained, for longest-prefix lookups. There are few.
     lengths: BTreeSet<u8>,
 }
 
@@ -180,10 +181,10 @@ impl Table {
         }
     }
 
-    pub(super) fn change(&mut self, change: &Change, socket: &Socket) -> Result<(), String> {
+    pub(super) fn change(&mut self, change: &Change, socket: &Socket) -> anyhow::Result<()> {
         match change {
             Change::PrivateKey(secret) => self.set_key(StaticSecret::from(*secret), socket),
-            Change::Port(_) => return Err("the port of a userspace device cannot be changed".to_string()),
+            Change::Port(_) => bail!("the port of a userspace device cannot be changed"),
             Change::Peer(change) => self.set_peer(change, socket),
             Change::RemovePeer(key) => {
                 self.peers.remove(key);
