@@ -53,6 +53,7 @@ fn a_message_follows_its_flag_and_length() {
 fn a_stream_yields_each_message_and_then_completes() {
     let body = [HI, &[0; PREFIX_LEN], HI].concat();
     let mut reader = reader(&[], &body, OK).unwrap();
+
     let messages = std::iter::from_fn(|| reader.message::<String>().now_or_never().unwrap().unwrap());
     assert_eq!(messages.collect::<Vec<_>>(), ["hi", "", "hi"]);
 }

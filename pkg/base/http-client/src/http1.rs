@@ -82,7 +82,8 @@ mod tests {
         };
 
         let request = Request::new(Body::empty());
-        tokio::join!(fetch(Box::new(client), request, body_bytes_max), serve).0
+        let (response, ()) = tokio::join!(fetch(Box::new(client), request, body_bytes_max), serve);
+        response
     }
 
     #[tokio::test]

@@ -73,8 +73,8 @@ mod tests {
             let mut actual = items.clone();
             let mut expected = items;
 
-            actual.compact_sort_by_key(|item| item.0);
-            expected.sort_by_key(|item| item.0);
+            actual.compact_sort_by_key(|&(key, _)| key);
+            expected.sort_by_key(|&(key, _)| key);
             prop_assert_eq!(&actual, &expected);
 
             actual.compact_sort();

@@ -1,10 +1,11 @@
 //! Locks that ignore poisoning.
 //!
-//! All roles share one process, and a panic in one request must not terminate the others. With the locks of the
-//! standard library, it would spread to every later user of the lock. Code that holds one of these locks must
-//! therefore leave the data usable wherever it can panic.
+//! All roles share one process, and a panic in one request must not terminate the others. With the locks of
+//! the standard library, it would spread to every later user of the lock. Code that holds one of these locks
+//! must therefore leave the data usable wherever it can panic.
 //!
-//! The guards are those of the standard library, so `Condvar` and clippy's `await_holding_lock` work with them.
+//! The guards are those of the standard library, so `Condvar` and clippy's `await_holding_lock` work with
+//! them.
 
 use std::fmt;
 use std::sync::{self, MutexGuard, PoisonError, RwLockReadGuard, RwLockWriteGuard, TryLockError};

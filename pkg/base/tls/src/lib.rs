@@ -1,8 +1,8 @@
 //! TLS configurations for clients.
 //!
-//! Clients differ in which certificates they accept, which a [`Trust`] decides. The cipher suites, the protocol
-//! versions and the proof that the server has the certificate's key are the same for all, and no `Trust` can
-//! disable that proof.
+//! Clients differ in which certificates they accept, which a [`Trust`] decides. The cipher suites, the
+//! protocol versions and the proof that the server has the certificate's key are the same for all, and no
+//! `Trust` can disable that proof.
 
 mod trust;
 mod verifier;
@@ -20,7 +20,8 @@ pub use crate::verifier::Verifier;
 
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(ring::default_provider()));
 
-/// Returns a configuration without ALPN, and with its own session cache. `identity` is the client certificate.
+/// Returns a configuration without ALPN, and with its own session cache. `identity` is the client
+/// certificate.
 pub fn client_config(trust: impl Trust, identity: Option<Arc<CertifiedKey>>) -> ClientConfig {
     build_config(Arc::new(Verifier::from(trust)), identity)
 }

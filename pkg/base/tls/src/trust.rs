@@ -66,7 +66,7 @@ impl<T: Trust> Trust for Arc<T> {
     }
 }
 
-/// Verifies the issuer, validity period and purpose of a server's certificate. The caller must verify its name.
+/// Verifies the issuer, validity period and purpose of a server's certificate. The caller verifies its name.
 pub fn verify_chain(
     certificate: &ParsedCertificate<'_>,
     roots: &RootCertStore,
