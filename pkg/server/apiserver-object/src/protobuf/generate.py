@@ -92,7 +92,11 @@ OMITTED = {
     "apiextensions.JSONSchemaProps":
         "exclusiveMaximum exclusiveMinimum uniqueItems nullable x-kubernetes-embedded-resource x-kubernetes-int-or-string",
     "apiregistration.APIServiceSpec": "caBundle insecureSkipTLSVerify",
-    "certificates.CertificateSigningRequestStatus": "certificate", "CSIPersistentVolumeSource": "readOnly",
+    "certificates.CertificateSigningRequestStatus": "certificate",
+    "ISCSIPersistentVolumeSource": "readOnly chapAuthDiscovery chapAuthSession",
+    "ScaleIOPersistentVolumeSource": "sslEnabled readOnly",
+    **{f"{source}PersistentVolumeSource": "readOnly" for source in (
+        "CSI", "Glusterfs", "RBD", "Flex", "Cinder", "CephFS", "AzureFile", "StorageOS")},
     "GCEPersistentDiskVolumeSource": "partition readOnly", "AWSElasticBlockStoreVolumeSource": "partition readOnly",
     "ISCSIVolumeSource": "readOnly chapAuthDiscovery chapAuthSession", "ScaleIOVolumeSource": "sslEnabled readOnly",
     **{f"{source}VolumeSource": "readOnly" for source in (

@@ -99,11 +99,13 @@ fn a_service_as_kubectl_sends_it() {
     assert_eq!(
         decode(&body("v1", "Service", raw)).unwrap(),
         json!({
-            "apiVersion": "v1", "kind": "Service",
+            "apiVersion": "v1",
+            "kind": "Service",
             "metadata": {"name": "made", "labels": {"app": "made"}},
             "spec": {
                 "ports": [{"name": "80-8080", "protocol": "TCP", "port": 80, "targetPort": 8080}],
-                "type": "NodePort", "allocateLoadBalancerNodePorts": false,
+                "type": "NodePort",
+                "allocateLoadBalancerNodePorts": false,
             },
             "status": {"loadBalancer": {}},
         })
@@ -123,11 +125,32 @@ fn an_attachment_as_an_attacher_sends_it() {
     assert_eq!(
         decode(&body("storage.k8s.io/v1", "VolumeAttachment", raw)).unwrap(),
         json!({
-            "apiVersion": "storage.k8s.io/v1", "kind": "VolumeAttachment",
-            "spec": {"attacher": "disk.example.com", "source": {"persistentVolumeName": "data"}, "nodeName": "n1"},
+            "apiVersion": "storage.k8s.io/v1",
+            "kind": "VolumeAttachment",
+            "spec": {
+                "attacher": "disk.example.com",
+                "source": {"persistentVolumeName": "data"},
+                "nodeName": "n1",
+            },
             "status": {"attached": false, "attachError": {"message": "busy", "errorCode": 9}},
         })
     );
+}
+
+#[test]
+fn unset_flags_of_a_persistent_volume_source_are_omitted() {
+    let iscsi = Writer::default()
+        .bytes(1, "portal")
+        .int(6, 0)
+        .int(8, 0)
+        .int(11, 0);
+    let source = Writer::default().bytes(7, iscsi.0);
+    let spec = Writer::default().bytes(2, source.0);
+    let raw = Writer::default().bytes(2, spec.0);
+
+    let volume = decode(&body("v1", "PersistentVolume", raw)).unwrap();
+
+    assert_eq!(volume["spec"], json!({"iscsi": {"targetPortal": "portal"}}));
 }
 
 #[test]
@@ -178,9 +201,19 @@ fn an_ingress_as_kubectl_sends_it() {
 
     assert_eq!(
         decode(&body("networking.k8s.io/v1", "Ingress", raw)).unwrap()["spec"],
-        json!({"ingressClassName": "nginx", "rules": [{"host": "a.example.com", "http": {"paths": [
-            {"path": "/", "pathType": "Prefix", "backend": {"service": {"name": "web", "port": {"number": 80}}}},
-        ]}}]})
+        json!({
+            "ingressClassName": "nginx",
+            "rules": [{
+                "host": "a.example.com",
+                "http": {
+                    "paths": [{
+                        "path": "/",
+                        "pathType": "Prefix",
+                        "backend": {"service": {"name": "web", "port": {"number": 80}}},
+                    }],
+                },
+            }],
+        })
     );
 }
 
@@ -191,7 +224,12 @@ fn zeros_that_a_client_has_set_are_kept() {
     let options = Writer::default().int(1, 0).int(3, 0);
     assert_eq!(
         decode(&body("v1", "DeleteOptions", options)).unwrap(),
-        json!({"apiVersion": "v1", "kind": "DeleteOptions", "gracePeriodSeconds": 0, "orphanDependents": false})
+        json!({
+            "apiVersion": "v1",
+            "kind": "DeleteOptions",
+            "gracePeriodSeconds": 0,
+            "orphanDependents": false,
+        })
     );
 
     let security = Writer::default().int(4, 0).int(7, 0);
@@ -210,7 +248,10 @@ fn zeros_that_a_client_has_set_are_kept() {
     assert_eq!(
         pod["spec"],
         json!({
-            "containers": [{"name": "c", "securityContext": {"runAsUser": 0, "allowPrivilegeEscalation": false}}],
+            "containers": [{
+                "name": "c",
+                "securityContext": {"runAsUser": 0, "allowPrivilegeEscalation": false},
+            }],
             "tolerations": [{"operator": "Exists", "tolerationSeconds": 0}],
         })
     );

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 use svcnet_api::{FieldPath, Fields as _};
 
-use super::node_labels;
+use super::{node_labels, storage};
 
 /// A port is compared with this many earlier ones of the same number. More warnings would not fit into a
 /// response.
@@ -26,6 +26,14 @@ pub(super) fn of_pod(pod: &Value, _: bool) -> Vec<String> {
 
     warnings.extend(duplicates(spec, &path, "hostAliases", "ip"));
     warnings.extend(duplicates(spec, &path, "imagePullSecrets", "name"));
+
+    for (index, volume) in spec.list("volumes").iter().enumerate() {
+        if let Some(claim) = volume["ephemeral"]["volumeClaimTemplate"].get("spec") {
+            let ephemeral = path.child("volumes").index(index).child("ephemeral");
+            let claim_path = ephemeral.child("volumeClaimTemplate").child("spec");
+            warnings.extend(storage::of_claim_spec(claim, &claim_path));
+        }
+    }
 
     let containers = containers(spec, &path);
     for (field_path, container) in &containers {
@@ -164,21 +172,33 @@ mod tests {
 
     #[test]
     fn pods_get_the_warnings_of_kubernetes() {
-        let pod = json!({"metadata": {}, "spec": {
-            "nodeSelector": {"beta.kubernetes.io/os": "linux", "x": "y"},
-            "terminationGracePeriodSeconds": -1,
-            "hostAliases": [{"ip": "10.0.0.1"}, {"ip": "10.0.0.1"}],
-            "imagePullSecrets": [{"name": "a"}, {"name": "a"}, {"name": "b"}],
-            "initContainers": [{"name": "i", "ports": [{"containerPort": 80, "protocol": "TCP", "name": "web"}]}],
-            "containers": [{"name": "a", "env": [
-                {"name": "X", "value": "1"}, {"name": "X", "value": "$(X)2"}, {"name": "X", "value": "3"},
-            ], "ports": [
-                {"containerPort": 80, "protocol": "TCP", "name": "web"},
-                {"containerPort": 80, "protocol": "TCP", "hostPort": 8080},
-                {"containerPort": 80, "protocol": "TCP", "hostPort": 8080, "hostIP": "10.0.0.1"},
-                {"containerPort": 80, "protocol": "UDP", "hostIP": "10.0.0.1"},
-            ]}],
-        }});
+        let pod = json!({
+            "metadata": {},
+            "spec": {
+                "nodeSelector": {"beta.kubernetes.io/os": "linux", "x": "y"},
+                "terminationGracePeriodSeconds": -1,
+                "hostAliases": [{"ip": "10.0.0.1"}, {"ip": "10.0.0.1"}],
+                "imagePullSecrets": [{"name": "a"}, {"name": "a"}, {"name": "b"}],
+                "initContainers": [{
+                    "name": "i",
+                    "ports": [{"containerPort": 80, "protocol": "TCP", "name": "web"}],
+                }],
+                "containers": [{
+                    "name": "a",
+                    "env": [
+                        {"name": "X", "value": "1"},
+                        {"name": "X", "value": "$(X)2"},
+                        {"name": "X", "value": "3"},
+                    ],
+                    "ports": [
+                        {"containerPort": 80, "protocol": "TCP", "name": "web"},
+                        {"containerPort": 80, "protocol": "TCP", "hostPort": 8080},
+                        {"containerPort": 80, "protocol": "TCP", "hostPort": 8080, "hostIP": "10.0.0.1"},
+                        {"containerPort": 80, "protocol": "UDP", "hostIP": "10.0.0.1"},
+                    ],
+                }],
+            },
+        });
 
         assert_eq!(
             of_pod(&pod, false),
@@ -201,5 +221,22 @@ mod tests {
 
         let plain = json!({"metadata": {}, "spec": {"containers": [{"name": "a", "image": "x"}]}});
         assert!(of_pod(&plain, false).is_empty());
+    }
+
+    #[test]
+    fn an_ephemeral_volume_gets_the_warnings_of_a_claim() {
+        let claim = json!({"spec": {"resources": {"requests": {"storage": "200m"}}}});
+        let volumes = json!([
+            {"name": "a", "emptyDir": {}},
+            {"name": "b", "ephemeral": {"volumeClaimTemplate": claim}},
+        ]);
+
+        assert_eq!(
+            of_pod(&json!({"spec": {"volumes": volumes}}), true),
+            [
+                "spec.volumes[1].ephemeral.volumeClaimTemplate.spec.resources.requests[storage]: fractional \
+                 byte value \"200m\" is invalid, must be an integer"
+            ]
+        );
     }
 }

@@ -2,9 +2,9 @@
 //! pkg/api/persistentvolumeclaim, pkg/api/storage).
 
 use serde_json::Value;
-use svcnet_api::Fields as _;
 use svcnet_api::meta::annotation;
 use svcnet_api::types::Total;
+use svcnet_api::{FieldPath, Fields as _};
 
 use super::fields::{REMOVED_IN_1_16, REMOVED_IN_1_22, REMOVED_IN_1_25, REMOVED_IN_1_26, REMOVED_IN_1_31};
 use super::node_labels::deprecation;
@@ -19,25 +19,56 @@ const MOUNT_OPTIONS_ANNOTATION: (&str, &str) = (
     "deprecated since v1.31; use \"mountOptions\" attribute instead",
 );
 
-const REMOVED_SOURCES: [(&str, &str); 6] = [
-    ("cephfs", REMOVED_IN_1_31),
-    ("photonPersistentDisk", REMOVED_IN_1_16),
-    ("scaleIO", REMOVED_IN_1_22),
-    ("storageos", REMOVED_IN_1_25),
-    ("glusterfs", REMOVED_IN_1_26),
-    ("rbd", REMOVED_IN_1_31),
+const REMOVED_SOURCES: [RemovedSource; 6] = [
+    RemovedSource::new("cephfs", REMOVED_IN_1_31),
+    RemovedSource::new("photonPersistentDisk", REMOVED_IN_1_16),
+    RemovedSource::new("scaleIO", REMOVED_IN_1_22),
+    RemovedSource {
+        field: "storageos",
+        reported_as: "storageOS",
+        warning: REMOVED_IN_1_25,
+    },
+    RemovedSource::new("glusterfs", REMOVED_IN_1_26),
+    RemovedSource::new("rbd", REMOVED_IN_1_31),
 ];
+
+/// A volume source whose plugin Kubernetes has removed.
+struct RemovedSource {
+    field: &'static str,
+    /// The spelling of the field in Kubernetes' warning.
+    reported_as: &'static str,
+    warning: &'static str,
+}
+
+impl RemovedSource {
+    const fn new(field: &'static str, warning: &'static str) -> Self {
+        Self {
+            field,
+            reported_as: field,
+            warning,
+        }
+    }
+}
 
 pub(super) fn of_claim(claim: &Value, _: bool) -> Vec<String> {
     let mut warnings = annotations(claim, &[CLASS_ANNOTATION]);
+    warnings.extend(of_claim_spec(&claim["spec"], &FieldPath::new("spec")));
+    warnings
+}
+
+/// The warnings about the `spec` of a claim, or of the template of a generic ephemeral volume.
+pub(super) fn of_claim_spec(spec: &Value, path: &FieldPath) -> Vec<String> {
+    let mut warnings = Vec::new();
     for part in ["requests", "limits"] {
-        let size = claim["spec"]["resources"][part].text("storage");
+        let size = spec["resources"][part].text("storage");
         if !Total::of(size).millis().is_multiple_of(1000) {
+            let path = path.child("resources").child(part).key("storage");
             warnings.push(format!(
-                "spec.resources.{part}[storage]: fractional byte value {size:?} is invalid, must be an integer"
+                "{path}: fractional byte value {size:?} is invalid, must be an integer"
             ));
         }
     }
+
     warnings
 }
 
@@ -56,9 +87,9 @@ pub(super) fn of_volume(volume: &Value, _: bool) -> Vec<String> {
         warnings.extend(match_expressions(term, &path));
     }
 
-    for (source, warning) in REMOVED_SOURCES {
-        if spec.has(source) {
-            warnings.push(format!("spec.{source}: {warning}"));
+    for source in REMOVED_SOURCES {
+        if spec.has(source.field) {
+            warnings.push(format!("spec.{}: {}", source.reported_as, source.warning));
         }
     }
 
@@ -135,6 +166,16 @@ mod tests {
             ]
         );
         assert!(of_claim(&json!({}), true).is_empty());
+    }
+
+    #[test]
+    fn a_removed_source_is_spelled_as_in_the_warning_of_kubernetes() {
+        let volume = json!({"spec": {"storageos": {"volumeName": "a"}}});
+
+        assert_eq!(
+            of_volume(&volume, true),
+            [format!("spec.storageOS: {REMOVED_IN_1_25}")]
+        );
     }
 
     #[test]
