@@ -166,7 +166,10 @@ mod tests {
     #[test]
     fn the_size_of_a_workload_stays_between_the_limits() {
         let mut cluster = Simulation::new();
-        let template = json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+        let template = json!({
+            "metadata": {"labels": {"app": "web"}},
+            "spec": {"containers": [{"name": "c", "image": "i"}]},
+        });
         let selector = json!({"matchLabels": {"app": "web"}});
         let spec = json!({"replicas": 1, "selector": selector, "template": template});
         cluster.create(

@@ -257,29 +257,38 @@ fn conditions(
 
 #[cfg(test)]
 mod tests {
+    use serde::Deserialize;
     use serde_json::json;
 
     use super::*;
     use crate::simulation::Simulation;
 
-    fn counts(cluster: &Simulation) -> [i64; 4] {
-        let status = &cluster.get(Kind::PodDisruptionBudget, "b")["status"];
-        let fields = [
-            "disruptionsAllowed",
-            "currentHealthy",
-            "desiredHealthy",
-            "expectedPods",
-        ];
-        fields.map(|field| status[field].as_i64().unwrap_or_default())
+    #[derive(Debug, Default, PartialEq, Deserialize)]
+    #[serde(rename_all = "camelCase", default)]
+    struct Counts {
+        disruptions_allowed: i32,
+        current_healthy: i32,
+        desired_healthy: i32,
+        expected_pods: i32,
+    }
+
+    fn counts(cluster: &Simulation) -> Counts {
+        Counts::deserialize(&cluster.get(Kind::PodDisruptionBudget, "b")["status"]).unwrap()
     }
 
     #[test]
     fn a_budget_follows_the_pods_of_its_controller() {
         let mut cluster = Simulation::new();
         let labels = json!({"app": "web"});
-        let template =
-            json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
-        let spec = json!({"replicas": 3, "selector": {"matchLabels": labels}, "template": template});
+        let template = json!({
+            "metadata": {"labels": labels},
+            "spec": {"containers": [{"name": "c", "image": "i"}]},
+        });
+        let spec = json!({
+            "replicas": 3,
+            "selector": {"matchLabels": labels},
+            "template": template,
+        });
         cluster.create(
             Kind::ReplicaSet,
             json!({"metadata": {"name": "web"}, "spec": spec}),
@@ -291,13 +300,25 @@ mod tests {
             json!({"metadata": {"name": "b"}, "spec": spec}),
         );
         cluster.run();
-        assert_eq!(counts(&cluster), [0, 3, 3, 3]);
+        let all_needed = Counts {
+            disruptions_allowed: 0,
+            current_healthy: 3,
+            desired_healthy: 3,
+            expected_pods: 3,
+        };
+        assert_eq!(counts(&cluster), all_needed);
 
-        for (min_available, expected) in [(json!(2), [1, 3, 2, 3]), (json!("1%"), [2, 3, 1, 3])] {
+        for (min_available, desired_healthy, disruptions_allowed) in [(json!(2), 2, 1), (json!("1%"), 1, 2)] {
             cluster.edit(Kind::PodDisruptionBudget.resource(), "b", |budget| {
                 budget["spec"]["minAvailable"] = min_available
             });
             cluster.run();
+
+            let expected = Counts {
+                disruptions_allowed,
+                desired_healthy,
+                ..all_needed
+            };
             assert_eq!(counts(&cluster), expected);
         }
     }

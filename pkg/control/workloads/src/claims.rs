@@ -56,9 +56,9 @@ impl Controller<'_> {
     fn release_patch(&self) -> Value {
         let owner = json!({"$patch": "delete", "uid": self.meta.uid});
         if self.kind == Kind::Job {
-            json!({"metadata": {
-                "ownerReferences": [owner], "$deleteFromPrimitiveList/finalizers": [FINALIZER],
-            }})
+            json!({
+                "metadata": {"ownerReferences": [owner], "$deleteFromPrimitiveList/finalizers": [FINALIZER]},
+            })
         } else {
             json!({"metadata": {"ownerReferences": [owner]}})
         }

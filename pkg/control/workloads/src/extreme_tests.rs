@@ -1,8 +1,10 @@
 //! Objects that are extreme, undecodable or keep failing, for all controllers.
 
 use serde_json::{Value, json};
+use svcnet_model::meta;
 
 use crate::kind::{Kind, POD};
+use crate::operation::Operation;
 use crate::simulation::Simulation;
 
 const WITH_PODS: [Kind; 6] = [
@@ -30,15 +32,14 @@ fn cluster(kind: Kind, mut spec: Value) -> Simulation {
     cluster
 }
 
-fn writes(cluster: &Simulation, prefix: &str) -> usize {
-    cluster.log.iter().filter(|line| line.starts_with(prefix)).count()
-}
-
 #[test]
 fn the_size_of_a_plan_does_not_follow_the_number_of_replicas() {
     let huge = json!({
-        "replicas": i32::MAX, "podManagementPolicy": "Parallel",
-        "parallelism": i32::MAX, "completions": i32::MAX, "completionMode": "Indexed",
+        "replicas": i32::MAX,
+        "podManagementPolicy": "Parallel",
+        "parallelism": i32::MAX,
+        "completions": i32::MAX,
+        "completionMode": "Indexed",
     });
     let mut large = huge.clone();
     large["template"]["metadata"]["annotations"]["padding"] = json!("x".repeat(200_000));
@@ -46,11 +47,11 @@ fn the_size_of_a_plan_does_not_follow_the_number_of_replicas() {
     for kind in [Kind::Job, Kind::ReplicaSet, Kind::StatefulSet] {
         for (spec, expected) in [(&huge, 500), (&large, 2)] {
             let mut cluster = cluster(kind, spec.clone());
-            while writes(&cluster, "create Pod") == 0 {
+            while cluster.pod_creations() == 0 {
                 cluster.deliver(1);
                 assert!(cluster.step());
             }
-            assert_eq!(writes(&cluster, "create Pod"), expected, "{kind:?}");
+            assert_eq!(cluster.pod_creations(), expected, "{kind:?}");
         }
     }
 }
@@ -92,9 +93,11 @@ fn a_workload_whose_spec_does_not_decode_is_reported_once_and_left_alone() {
         cluster.run();
 
         assert_eq!(cluster.log.len(), 1, "{kind:?}: {:?}", cluster.log);
-        assert_eq!(
-            writes(&cluster, "event FailedDecode: Cannot decode spec: invalid type"),
-            1
+        let events = cluster.events("FailedDecode");
+        assert_eq!(events.len(), 1, "{kind:?}");
+        assert!(
+            events[0].starts_with("Cannot decode spec: invalid type"),
+            "{events:?}"
         );
     }
 }
@@ -146,8 +149,18 @@ fn revisions_have_the_encoding_of_go_and_older_ones_are_converted_without_a_rest
         });
         cluster.run();
 
-        let expected = ["delete", "create"].map(|verb| format!("{verb} ControllerRevision {name}"));
-        assert_eq!(cluster.log, expected);
+        let [deletion, creation] = cluster.log.as_slice() else {
+            panic!("{kind:?}: {:?}", cluster.log);
+        };
+        assert!(matches!(
+            deletion,
+            Operation::Delete { resource, key, .. } if *resource == revisions && key.name == name
+        ));
+        assert!(matches!(
+            creation,
+            Operation::Create { resource, object, .. } if *resource == revisions && meta::name(object) == name
+        ));
+
         let converted = cluster.get(Kind::ControllerRevision, name);
         for field in ["/data", "/revision", "/metadata/labels"] {
             assert_eq!(converted.pointer(field), revision.pointer(field));
@@ -180,7 +193,7 @@ fn pods_that_a_kubelet_rejects_are_replaced_with_backoff() {
             cluster.advance_clock(1);
         }
         // The delays double, so five minutes allow about ten attempts.
-        let created = writes(&cluster, "create Pod");
+        let created = cluster.pod_creations();
         assert!((5..=24).contains(&created), "{kind:?}: {created}");
 
         cluster.advance_clock(900);
@@ -223,7 +236,8 @@ fn autoscalers_that_contradict_each_other_rescale_once_in_each_interval() {
 
     for interval in 1..=3 {
         cluster.run();
-        assert!((interval..=2 * interval).contains(&writes(&cluster, "event SuccessfulRescale")));
+        let rescales = cluster.events("SuccessfulRescale").len();
+        assert!((interval..=2 * interval).contains(&rescales));
         cluster.advance_clock(15);
     }
 }

@@ -35,10 +35,8 @@ mod tests {
     #[test]
     fn hashes_have_the_form_of_kubernetes() {
         let hash = name_hash("{}", None);
-        assert!(
-            hash.len() <= 10 && hash.bytes().all(|c| ALPHABET.contains(&c)),
-            "{hash}"
-        );
+        assert!(hash.len() <= 10, "{hash}");
+        assert!(hash.bytes().all(|c| ALPHABET.contains(&c)), "{hash}");
         assert_ne!(hash, name_hash("{}", Some(1)));
     }
 

@@ -214,8 +214,11 @@ fn create(
 ) -> Operation {
     let object = json!({
         "metadata": {
-            "name": name, "namespace": controller.meta.key.namespace,
-            "labels": labels, "annotations": annotations, "ownerReferences": [controller.reference()],
+            "name": name,
+            "namespace": controller.meta.key.namespace,
+            "labels": labels,
+            "annotations": annotations,
+            "ownerReferences": [controller.reference()],
         },
         "data": data(template),
         "revision": number,

@@ -145,8 +145,10 @@ pub(crate) async fn write(
     target: &Target,
     scale: &Scale,
 ) -> Result<Scale, kube::Error> {
-    let patch =
-        json!({"metadata": {"resourceVersion": scale.revision}, "spec": {"replicas": scale.replicas}});
+    let patch = json!({
+        "metadata": {"resourceVersion": scale.revision},
+        "spec": {"replicas": scale.replicas},
+    });
     request_scale(client, target, Some(patch)).await
 }
 

@@ -14,6 +14,7 @@ use http::{Method, Request, Response};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
 use kube::client::Body;
+use proptest::test_runner::{Config, RngSeed};
 use serde_json::{Value, json};
 use svcnet_model::meta;
 use svcnet_model::types::ObjectKey;
@@ -48,7 +49,7 @@ pub(crate) struct Simulation {
     revision: u64,
     pub(crate) now: Timestamp,
     /// The operations of all plans.
-    pub(crate) log: Vec<String>,
+    pub(crate) log: Vec<Operation>,
     /// The API refuses new pods.
     pub(crate) rejects_pods: bool,
 }
@@ -84,8 +85,13 @@ struct Route {
 }
 
 fn failure(code: u16, reason: &str, message: &str) -> Reply {
-    let status =
-        json!({"kind": "Status", "status": "Failure", "code": code, "reason": reason, "message": message});
+    let status = json!({
+        "kind": "Status",
+        "status": "Failure",
+        "code": code,
+        "reason": reason,
+        "message": message,
+    });
     Reply { code, body: status }
 }
 
@@ -111,6 +117,17 @@ fn route(url_path: &str) -> Option<Route> {
         key: ObjectKey::new(namespace, name),
         has_subresource: rest.len() > 2,
     })
+}
+
+/// The configuration of property tests that run a simulation in each case.
+pub(crate) fn proptest_config() -> Config {
+    Config {
+        cases: 30,
+        max_shrink_iters: 100,
+        rng_seed: RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..Config::default()
+    }
 }
 
 impl Simulation {
@@ -227,12 +244,23 @@ impl Simulation {
 
     pub(crate) fn set_node(&mut self, name: &str, spec: Value) {
         let info = json!({
-            "architecture": "", "bootID": "", "containerRuntimeVersion": "", "kernelVersion": "", "kubeProxyVersion": "",
-            "kubeletVersion": "v1.34.3", "machineID": "", "operatingSystem": "", "osImage": "", "systemUUID": "",
+            "architecture": "",
+            "bootID": "",
+            "containerRuntimeVersion": "",
+            "kernelVersion": "",
+            "kubeProxyVersion": "",
+            "kubeletVersion": "v1.34.3",
+            "machineID": "",
+            "operatingSystem": "",
+            "osImage": "",
+            "systemUUID": "",
         });
 
-        let node = json!({"metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}}, "spec": spec,
-            "status": {"nodeInfo": info}});
+        let node = json!({
+            "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}},
+            "spec": spec,
+            "status": {"nodeInfo": info},
+        });
         let node: Node = serde_json::from_value(node).unwrap();
         self.observe(Event::WatchedNode(Change::Apply(Arc::new(node))));
     }
@@ -271,6 +299,14 @@ impl Simulation {
 
     pub(crate) fn pod(&self, name: &str) -> &Value {
         &self.objects[&storage_key(POD, &ObjectKey::new("default", name))]
+    }
+
+    /// The number of pods that are not being deleted.
+    pub(crate) fn non_terminating_pod_count(&self) -> usize {
+        self.list(POD)
+            .into_iter()
+            .filter(|pod| !meta::is_terminating(pod))
+            .count()
     }
 
     /// The number of pods that are running and not being deleted.
@@ -317,7 +353,7 @@ impl Simulation {
             return true;
         };
 
-        self.log.extend(plan.operations.iter().map(Operation::to_string));
+        self.log.extend_from_slice(&plan.operations);
         if !self.apply(plan) {
             self.queue.insert(key);
         }
@@ -326,9 +362,10 @@ impl Simulation {
 
     /// Applies a plan, and lets the controller observe the responses. False if a request failed.
     fn apply(&mut self, plan: Plan) -> bool {
+        let (recorder, _notices) = Recorder::new("test");
         let mut writer = Writer {
             client: self.client.clone(),
-            recorder: Recorder::new("test").0,
+            recorder,
             stored: Vec::new(),
         };
         let result = self.runtime.clone().block_on(async {
@@ -458,7 +495,31 @@ impl Simulation {
     }
 
     fn last_writes(&self) -> String {
-        self.log[self.log.len().saturating_sub(20)..].join("\n")
+        let last = &self.log[self.log.len().saturating_sub(20)..];
+        let lines: Vec<String> = last.iter().map(Operation::to_string).collect();
+        lines.join("\n")
+    }
+
+    /// The number of pod creations in the log.
+    pub(crate) fn pod_creations(&self) -> usize {
+        self.log
+            .iter()
+            .filter(|operation| matches!(operation, Operation::Create { resource, .. } if *resource == POD))
+            .count()
+    }
+
+    /// The messages of the Events in the log that have this reason.
+    pub(crate) fn events(&self, wanted: &str) -> Vec<&str> {
+        let mut messages = Vec::new();
+        for operation in &self.log {
+            if let Operation::Event { reason, message, .. } | Operation::PodWarning { reason, message, .. } =
+                operation
+                && *reason == wanted
+            {
+                messages.push(message.as_str());
+            }
+        }
+        messages
     }
 
     pub(crate) fn advance_clock(&mut self, seconds: i64) {
@@ -479,9 +540,7 @@ impl Simulation {
             }
             pod["gone"] = json!(true);
         } else if pod["spec"]["nodeName"].is_null() {
-            let target = "/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms/0\
-                          /matchFields/0/values/0";
-            pod["spec"]["nodeName"] = pod.pointer(target).cloned().unwrap_or(json!("n1"));
+            pod["spec"]["nodeName"] = json!(target_node(&pod).unwrap_or("n1"));
         } else if pod["status"]["phase"] == "Pending" {
             let ready =
                 json!({"type": "Ready", "status": "True", "lastTransitionTime": self.now.to_string()});
@@ -530,6 +589,12 @@ impl Simulation {
         }
         panic!("the pods never rest; the last writes:\n{}", self.last_writes());
     }
+}
+
+/// The node that the affinity of a DaemonSet's pod selects.
+pub(crate) fn target_node(pod: &Value) -> Option<&str> {
+    let required = &pod["spec"]["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
+    required["nodeSelectorTerms"][0]["matchFields"][0]["values"][0].as_str()
 }
 
 /// A strategic merge patch, as far as the controllers need one.

@@ -6,11 +6,13 @@
 //! removal.
 
 use kube::api::{ListParams, Patch, PatchParams};
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::json;
+use svcnet_model::meta;
 use svcnet_model::read::attachment::{NodeVolumes, VolumeId};
 use svcnet_model::types::ObjectKey;
-use svcnet_model::{Fields as _, meta};
 use svcnet_runtime::controller::Writer;
+use svcnet_runtime::lenient;
 
 use super::{collection, create, decode, execute, get, pod_reference};
 use crate::kind::{Kind, NODE};
@@ -38,6 +40,29 @@ enum NodeResult {
     Unchanged,
     InUse,
     Missing,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct AttachmentList {
+    items: Vec<ListedAttachment>,
+}
+
+#[derive(Deserialize)]
+struct ListedAttachment {
+    metadata: AttachmentMeta,
+    spec: AttachmentSpec,
+}
+
+#[derive(Deserialize)]
+struct AttachmentMeta {
+    name: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct AttachmentSpec {
+    node_name: String,
 }
 
 pub(super) async fn apply(
@@ -92,18 +117,13 @@ pub(super) async fn apply(
 /// Finds another node to which this controller or an earlier leader has attached the volume.
 async fn other_node(client: &kube::Client, id: &VolumeId, node: &str) -> Result<Option<String>, kube::Error> {
     let params = ListParams::default().labels(&format!("{LABEL_VOLUME}={}", label_value(id)));
-    let request = collection(Kind::VolumeAttachment.resource(), "")
-        .list(&params)
-        .map_err(kube::Error::BuildRequest)?;
-    let list = client.request::<Value>(request).await?;
+    let request = collection(Kind::VolumeAttachment.resource(), "").list(&params);
+    let list: AttachmentList = lenient::request(client, request).await?;
 
-    for attachment in list.list("items") {
-        let other = attachment.pointer("/spec/nodeName").and_then(Value::as_str);
-        if let Some(other) = other
-            && other != node
-            && meta::name(attachment) == id.attachment_name(other)
-        {
-            return Ok(Some(other.to_string()));
+    for attachment in list.items {
+        let other = attachment.spec.node_name;
+        if other != node && attachment.metadata.name == id.attachment_name(&other) {
+            return Ok(Some(other));
         }
     }
     Ok(None)
@@ -117,8 +137,15 @@ async fn attach(
     writer: &mut Writer<Event>,
 ) -> Result<(), kube::Error> {
     let attachment = json!({
-        "metadata": {"name": id.attachment_name(node), "labels": {LABEL_VOLUME: label_value(id)}},
-        "spec": {"attacher": id.driver, "nodeName": node, "source": {"persistentVolumeName": volume}},
+        "metadata": {
+            "name": id.attachment_name(node),
+            "labels": {LABEL_VOLUME: label_value(id)},
+        },
+        "spec": {
+            "attacher": id.driver,
+            "nodeName": node,
+            "source": {"persistentVolumeName": volume},
+        },
     });
 
     match create(&writer.client, Kind::VolumeAttachment.resource(), attachment).await {

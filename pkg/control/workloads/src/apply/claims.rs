@@ -1,9 +1,10 @@
 //! The operations on claims that first read from the API what the view lacks, or may have missed.
 
 use kube::api::ListParams;
+use serde::Deserialize;
 use serde_json::Value;
 use svcnet_model::types::{ObjectKey, Pod};
-use svcnet_model::{Fields as _, meta, read};
+use svcnet_model::{meta, read};
 use svcnet_runtime::controller::Writer;
 use svcnet_runtime::lenient;
 
@@ -17,6 +18,21 @@ use crate::view::Event;
 
 /// The number of pods in one page of a list, which is decoded as a whole.
 const PAGE_LENGTH: u32 = 100;
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct PodPage {
+    metadata: PageMeta,
+    items: Vec<Pod>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct PageMeta {
+    /// Empty on the last page.
+    #[serde(rename = "continue")]
+    continue_token: String,
+}
 
 pub(super) async fn create_ephemeral(
     pod: &PodRef,
@@ -85,21 +101,18 @@ async fn unused_claims<'a>(
     let mut unused: Vec<&DeletedClaim> = claims.iter().collect();
     let mut params = ListParams::default().limit(PAGE_LENGTH);
     loop {
-        let request = collection(POD, namespace)
-            .list(&params)
-            .map_err(kube::Error::BuildRequest)?;
-        let page = client.request::<Value>(request).await?;
+        let request = collection(POD, namespace).list(&params);
+        let page: PodPage = lenient::request(client, request).await?;
 
-        for item in page.list("items") {
-            let pod: Pod = lenient::from_str(&item.to_string()).map_err(kube::Error::SerdeError)?;
-            let pod = PodView::of(&pod);
+        for pod in &page.items {
+            let pod = PodView::of(pod);
             unused.retain(|claim| !pod.protects_claim(&claim.name, claim.owner_uid.as_deref()));
         }
 
-        match page.pointer("/metadata/continue").and_then(Value::as_str) {
-            None | Some("") => return Ok(unused),
-            Some(token) => params = params.continue_token(token),
+        if page.metadata.continue_token.is_empty() {
+            return Ok(unused);
         }
+        params = params.continue_token(&page.metadata.continue_token);
     }
 }
 

@@ -111,8 +111,8 @@ async fn apply_batch(
     result
 }
 
-/// The watches may report that the garbage collector has deleted a dependent before they report the deletion of
-/// its owner. A replacement pod would be deleted right after its creation.
+/// The watches may report that the garbage collector has deleted a dependent before they report the deletion
+/// of its owner. A replacement pod would be deleted right after its creation.
 fn needs_live_owner(operation: &Operation) -> bool {
     match operation {
         Operation::VerifyOwner => true,
@@ -347,6 +347,7 @@ fn object_reference(key: &Key, uid: &str) -> ObjectReference {
 mod tests {
     use std::convert::Infallible;
 
+    use http::Method;
     use kube::client::Body;
     use serde_json::json;
     use svcnet_runtime::events::Recorder;
@@ -354,10 +355,11 @@ mod tests {
     use super::*;
 
     /// Applies the creation of a pod while the API has this owner. Returns the methods of the requests.
-    async fn create_pod(owner: Option<Value>) -> Vec<String> {
+    async fn create_pod(owner: Option<Value>) -> Vec<Method> {
         let (sender, requests) = std::sync::mpsc::channel();
         let server = tower::service_fn(move |request: http::Request<Body>| {
-            sender.send(request.method().to_string()).unwrap();
+            sender.send(request.method().clone()).unwrap();
+
             let missing = json!({"kind": "Status", "status": "Failure", "code": 404});
             let code = if owner.is_some() { 200 } else { 404 };
             let body = Body::from(owner.clone().unwrap_or(missing).to_string().into_bytes());
@@ -365,9 +367,10 @@ mod tests {
             std::future::ready(Ok::<_, Infallible>(response))
         });
 
+        let (recorder, _notices) = Recorder::new("test");
         let mut writer = Writer {
             client: kube::Client::new(server, "default"),
-            recorder: Recorder::new("test").0,
+            recorder,
             stored: Vec::new(),
         };
         let plan = Plan {
@@ -388,12 +391,12 @@ mod tests {
     #[tokio::test]
     async fn pods_are_created_only_for_an_owner_that_still_exists() {
         let live = json!({"metadata": {"uid": "1"}});
-        assert_eq!(create_pod(Some(live)).await, ["GET", "POST"]);
+        assert_eq!(create_pod(Some(live)).await, [Method::GET, Method::POST]);
 
         let recreated = json!({"metadata": {"uid": "2"}});
         let terminating = json!({"metadata": {"uid": "1", "deletionTimestamp": "2026-01-01T00:00:00Z"}});
         for owner in [None, Some(recreated), Some(terminating)] {
-            assert_eq!(create_pod(owner).await, ["GET"]);
+            assert_eq!(create_pod(owner).await, [Method::GET]);
         }
     }
 }

@@ -4,10 +4,26 @@ use crate::kind::{Kind, POD};
 use crate::simulation::Simulation;
 
 fn cluster(spec: Value) -> Simulation {
-    let mut cron = json!({"metadata": {"name": "cron"}, "spec": {
-        "schedule": "*/5 * * * *", "concurrencyPolicy": "Allow", "successfulJobsHistoryLimit": 2, "failedJobsHistoryLimit": 1,
-        "jobTemplate": {"spec": {"parallelism": 1, "completions": 1, "selector": {"matchLabels": {"a": "b"}}, "template": {
-            "metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}}}}}});
+    let mut cron = json!({
+        "metadata": {"name": "cron"},
+        "spec": {
+            "schedule": "*/5 * * * *",
+            "concurrencyPolicy": "Allow",
+            "successfulJobsHistoryLimit": 2,
+            "failedJobsHistoryLimit": 1,
+            "jobTemplate": {
+                "spec": {
+                    "parallelism": 1,
+                    "completions": 1,
+                    "selector": {"matchLabels": {"a": "b"}},
+                    "template": {
+                        "metadata": {"labels": {"a": "b"}},
+                        "spec": {"containers": [{"name": "c", "image": "i"}]},
+                    },
+                },
+            },
+        },
+    });
     cron["spec"]
         .as_object_mut()
         .unwrap()
@@ -83,5 +99,6 @@ fn missed_times_start_one_job_within_the_deadline() {
 
     let mut suspended = cluster(json!({"suspend": true}));
     advance_minutes(&mut suspended, 62);
-    assert!(jobs(&suspended).is_empty() && suspended.list(POD).is_empty());
+    assert!(jobs(&suspended).is_empty());
+    assert!(suspended.list(POD).is_empty());
 }

@@ -1,13 +1,12 @@
 //! Which nodes a DaemonSet runs on.
 
 use k8s_openapi::api::core::v1::Toleration;
-use serde_json::json;
 use svcnet_model::read::taint::TaintEffect;
 use svcnet_model::selector::{NodeSelector, tolerates};
 
 use crate::object::manifest::Manifest;
 use crate::object::node::NodeView;
-use crate::object::pod_spec::RawPodSpec;
+use crate::object::pod_spec::TemplateSpec;
 use crate::object::template::Template;
 
 /// Taints that pods of DaemonSets tolerate, with their effects (`AddOrUpdateDaemonPodTolerations`).
@@ -41,11 +40,15 @@ pub(super) struct NodeConstraints {
 
 impl NodeConstraints {
     pub(super) fn of(template: &Template) -> Self {
-        let spec = with_tolerations(template.spec());
+        let spec = template.spec();
+        let selector = spec.node_selector();
+        let mut tolerations = daemon_tolerations(&spec);
+        tolerations.extend(spec.tolerations);
+
         Self {
-            node_name: spec.node_name().map(str::to_string),
-            selector: spec.node_selector(),
-            tolerations: spec.tolerations(),
+            node_name: spec.node_name,
+            selector,
+            tolerations,
         }
     }
 
@@ -74,24 +77,28 @@ impl NodeConstraints {
     }
 }
 
-/// A `PodSpec` with the tolerations that DaemonSet pods get.
-fn with_tolerations(mut spec: RawPodSpec) -> RawPodSpec {
-    for (key, effect) in TOLERATED {
-        spec.tolerate(key, effect);
-    }
-    if spec.is_on_host_network() {
-        let (key, effect) = NETWORK_UNAVAILABLE;
-        spec.tolerate(key, effect);
+/// The tolerations that DaemonSet pods get in addition to those of their template.
+fn daemon_tolerations(spec: &TemplateSpec) -> Vec<Toleration> {
+    let mut taints = TOLERATED.to_vec();
+    if spec.host_network {
+        taints.push(NETWORK_UNAVAILABLE);
     }
 
-    spec
+    taints
+        .into_iter()
+        .map(|(key, effect)| Toleration {
+            key: Some(key.to_string()),
+            operator: Some("Exists".to_string()),
+            effect: Some(effect.as_str().to_string()),
+            ..Toleration::default()
+        })
+        .collect()
 }
 
-/// Pins a pod to this node through its node affinity.
-pub(super) fn bind(manifest: &mut Manifest, node: &str) {
-    manifest.spec = with_tolerations(RawPodSpec(manifest.spec.take())).0;
-
-    let field = json!({"key": "metadata.name", "operator": "In", "values": [node]});
-    manifest.spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
-        json!({"nodeSelectorTerms": [{"matchFields": [field]}]});
+/// Pins a pod of this template to a node through its node affinity.
+pub(super) fn bind(pod: &mut Manifest, template: &Template, node: &str) {
+    for toleration in daemon_tolerations(&template.spec()) {
+        pod.add_toleration(&toleration);
+    }
+    pod.require_node(node);
 }

@@ -214,7 +214,7 @@ impl<'a> Rollout<'a> {
         if let Some(generation) = set.meta.annotation(ANNOTATION_GENERATION) {
             pod.set_label(LABEL_GENERATION, generation);
         }
-        bind(&mut pod, node);
+        bind(&mut pod, &set.spec.template, node);
 
         Operation::create_pod(pod.into_value())
     }

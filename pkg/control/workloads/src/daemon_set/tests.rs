@@ -1,16 +1,23 @@
 use serde_json::{Value, json};
 
 use crate::kind::{Kind, POD};
-use crate::simulation::Simulation;
+use crate::simulation::{Simulation, target_node};
 
 const SETS: Kind = Kind::DaemonSet;
 const IMAGE: &str = "/spec/template/spec/containers/0/image";
-const TARGET_NODE: &str = "/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms/0/matchFields/0/values/0";
 
 fn set(update: Value) -> Value {
-    json!({"metadata": {"name": "log"}, "spec": {
-        "selector": {"matchLabels": {"app": "log"}}, "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": update},
-        "template": {"metadata": {"labels": {"app": "log"}}, "spec": {"containers": [{"name": "c", "image": "v1"}]}}}})
+    json!({
+        "metadata": {"name": "log"},
+        "spec": {
+            "selector": {"matchLabels": {"app": "log"}},
+            "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": update},
+            "template": {
+                "metadata": {"labels": {"app": "log"}},
+                "spec": {"containers": [{"name": "c", "image": "v1"}]},
+            },
+        },
+    })
 }
 
 fn cluster(update: Value) -> Simulation {
@@ -23,16 +30,16 @@ fn cluster(update: Value) -> Simulation {
     cluster
 }
 
-/// `NODE:IMAGE` of each pod.
-fn pods(cluster: &Simulation) -> Vec<String> {
+/// The node and the image of each pod.
+fn pods(cluster: &Simulation) -> Vec<(&str, &str)> {
     let mut pods = Vec::new();
     for pod in cluster.list(POD) {
-        let node = pod["spec"]["nodeName"].as_str().unwrap_or("-");
+        let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();
         let image = pod["spec"]["containers"][0]["image"].as_str().unwrap();
-        pods.push(format!("{node}:{image}"));
+        pods.push((node, image));
     }
 
-    pods.sort();
+    pods.sort_unstable();
     pods
 }
 
@@ -51,7 +58,7 @@ fn pod_for_node(cluster: &Simulation, node: &str) -> String {
     let pod = cluster
         .list(POD)
         .into_iter()
-        .find(|pod| pod.pointer(TARGET_NODE) == Some(&json!(node)))
+        .find(|pod| target_node(pod) == Some(node))
         .unwrap();
     pod["metadata"]["name"].as_str().unwrap().to_string()
 }
@@ -59,7 +66,7 @@ fn pod_for_node(cluster: &Simulation, node: &str) -> String {
 #[test]
 fn each_suitable_node_has_a_pod() {
     let mut cluster = cluster(json!({}));
-    assert_eq!(pods(&cluster), ["n1:v1", "n2:v1", "n3:v1"]);
+    assert_eq!(pods(&cluster), [("n1", "v1"), ("n2", "v1"), ("n3", "v1")]);
 
     cluster.set_node("n2", taint("NoSchedule"));
     cluster.set_node("n3", taint("NoExecute"));
@@ -69,16 +76,13 @@ fn each_suitable_node_has_a_pod() {
         json!({"taints": [{"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}]}),
     );
     cluster.run();
-    assert_eq!(pods(&cluster), ["n1:v1", "n2:v1", "n5:v1"]);
+    assert_eq!(pods(&cluster), [("n1", "v1"), ("n2", "v1"), ("n5", "v1")]);
 
     let status = &cluster.get(SETS, "log")["status"];
-    let counts = [
-        "desiredNumberScheduled",
-        "currentNumberScheduled",
-        "numberMisscheduled",
-        "numberReady",
-    ];
-    assert_eq!(counts.map(|count| status[count].as_i64().unwrap()), [2, 2, 1, 2]);
+    assert_eq!(status["desiredNumberScheduled"], 2);
+    assert_eq!(status["currentNumberScheduled"], 2);
+    assert_eq!(status["numberMisscheduled"], 1);
+    assert_eq!(status["numberReady"], 2);
 }
 
 #[test]
@@ -92,7 +96,7 @@ fn updates_replace_as_many_pods_as_may_be_unavailable() {
         cluster.advance_pods();
     }
 
-    assert_eq!(pods(&cluster), ["n1:v2", "n2:v2", "n3:v2"]);
+    assert_eq!(pods(&cluster), [("n1", "v2"), ("n2", "v2"), ("n3", "v2")]);
     assert_eq!(cluster.list(Kind::ControllerRevision.resource()).len(), 2);
 }
 
@@ -107,7 +111,7 @@ fn a_surge_keeps_all_nodes_served() {
         cluster.advance_pods();
     }
 
-    assert_eq!(pods(&cluster), ["n1:v2", "n2:v2", "n3:v2"]);
+    assert_eq!(pods(&cluster), [("n1", "v2"), ("n2", "v2"), ("n3", "v2")]);
 }
 
 #[test]
@@ -151,7 +155,7 @@ fn pods_follow_the_labels_of_nodes() {
 
     cluster.set_node("n4", json!({}));
     cluster.run();
-    assert_eq!(pods(&cluster), ["n4:v1"]);
+    assert_eq!(pods(&cluster), [("n4", "v1")]);
 }
 
 #[test]
@@ -174,7 +178,7 @@ fn a_rollback_restarts_no_pod_that_has_the_template() {
 
     set_image(&mut cluster, "v1");
     cluster.run();
-    assert_eq!(pods(&cluster), ["n1:v1", "n2:v1", "n3:v1"]);
+    assert_eq!(pods(&cluster), [("n1", "v1"), ("n2", "v1"), ("n3", "v1")]);
     assert!(old.iter().all(|name| cluster.pod_names().contains(name)));
 }
 
@@ -187,8 +191,10 @@ fn a_revision_that_a_user_adds_restarts_no_pod() {
 
     let mut copy = first.clone();
     copy["metadata"] = json!({
-        "name": "log-copy", "ownerReferences": first["metadata"]["ownerReferences"],
-        "labels": {"app": "log", "controller-revision-hash": "copy"}});
+        "name": "log-copy",
+        "ownerReferences": first["metadata"]["ownerReferences"],
+        "labels": {"app": "log", "controller-revision-hash": "copy"},
+    });
     copy["revision"] = json!(2);
     cluster.create(revisions, copy);
     cluster.run();

@@ -191,12 +191,16 @@ fn create(
 
     let object = json!({
         "metadata": {
-            "name": name, "namespace": meta.key.namespace,
-            "labels": template.labels(), "annotations": annotations,
+            "name": name,
+            "namespace": meta.key.namespace,
+            "labels": template.labels(),
+            "annotations": annotations,
             "ownerReferences": [deployment.controller().reference()],
         },
         "spec": {
-            "replicas": replicas, "minReadySeconds": spec.min_ready_seconds, "selector": selector,
+            "replicas": replicas,
+            "minReadySeconds": spec.min_ready_seconds,
+            "selector": selector,
             "template": template.value(),
         },
     });

@@ -1,18 +1,30 @@
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 use serde_json::{Value, json};
+use svcnet_model::Fields as _;
 
 use crate::kind::{Kind, POD};
-use crate::simulation::Simulation;
+use crate::simulation::{self, Simulation};
 
 const REVISION: &str = "deployment.kubernetes.io/revision";
 
 fn deployment(replicas: i32, surge: Value, unavailable: Value) -> Value {
-    json!({"metadata": {"name": "web", "annotations": {"kubernetes.io/change-cause": "first"}}, "spec": {
-        "replicas": replicas, "selector": {"matchLabels": {"app": "web"}}, "progressDeadlineSeconds": 600,
-        "revisionHistoryLimit": 2,
-        "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable}},
-        "template": {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c", "image": "v1"}]}}}})
+    json!({
+        "metadata": {"name": "web", "annotations": {"kubernetes.io/change-cause": "first"}},
+        "spec": {
+            "replicas": replicas,
+            "selector": {"matchLabels": {"app": "web"}},
+            "progressDeadlineSeconds": 600,
+            "revisionHistoryLimit": 2,
+            "strategy": {
+                "type": "RollingUpdate",
+                "rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable},
+            },
+            "template": {
+                "metadata": {"labels": {"app": "web"}},
+                "spec": {"containers": [{"name": "c", "image": "v1"}]},
+            },
+        },
+    })
 }
 
 fn set_image(cluster: &mut Simulation, image: &str) {
@@ -49,41 +61,49 @@ fn terminating_pods_are_counted_until_they_are_gone() {
     );
 }
 
-/// `IMAGE:REVISION:REPLICAS` of each ReplicaSet, by revision.
-fn sets(cluster: &Simulation) -> Vec<String> {
-    let mut sets: Vec<_> = cluster.list(Kind::ReplicaSet.resource());
-    sets.sort_by_key(|set| {
-        set["metadata"]["annotations"][REVISION]
-            .as_str()
-            .unwrap()
-            .parse::<i32>()
-            .unwrap()
-    });
-
-    let mut summaries = Vec::new();
-    for set in sets {
-        let image = set["spec"]["template"]["spec"]["containers"][0]["image"]
-            .as_str()
-            .unwrap();
-        let revision = set["metadata"]["annotations"][REVISION].as_str().unwrap();
-        summaries.push(format!("{image}:{revision}:{}", set["spec"]["replicas"]));
-    }
-    summaries
+#[derive(Debug, PartialEq)]
+struct Set<'a> {
+    image: &'a str,
+    revision: i64,
+    replicas: i64,
 }
 
-fn condition(cluster: &Simulation, type_: &str) -> String {
-    let conditions = cluster.get(Kind::Deployment, "web")["status"]["conditions"]
-        .as_array()
-        .unwrap();
-    let condition = conditions
+fn revision(revision: i64, image: &str, replicas: i64) -> Set<'_> {
+    Set {
+        image,
+        revision,
+        replicas,
+    }
+}
+
+/// The ReplicaSets, ordered by revision.
+fn sets(cluster: &Simulation) -> Vec<Set<'_>> {
+    let mut sets = Vec::new();
+    for set in cluster.list(Kind::ReplicaSet.resource()) {
+        sets.push(Set {
+            image: set["spec"]["template"]["spec"]["containers"][0].text("image"),
+            revision: set["metadata"]["annotations"].text(REVISION).parse().unwrap(),
+            replicas: set["spec"]["replicas"].as_i64().unwrap(),
+        });
+    }
+
+    sets.sort_by_key(|set| set.revision);
+    sets
+}
+
+fn condition<'a>(cluster: &'a Simulation, type_: &str) -> &'a Value {
+    let conditions = cluster.get(Kind::Deployment, "web")["status"].list("conditions");
+    conditions
         .iter()
         .find(|condition| condition["type"] == type_)
-        .unwrap();
-    format!(
-        "{} {}",
-        condition["status"].as_str().unwrap(),
-        condition["reason"].as_str().unwrap()
-    )
+        .unwrap()
+}
+
+#[track_caller]
+fn assert_condition(cluster: &Simulation, type_: &str, status: &str, reason: &str) {
+    let condition = condition(cluster, type_);
+    assert_eq!(condition["status"], status, "{condition}");
+    assert_eq!(condition["reason"], reason, "{condition}");
 }
 
 #[test]
@@ -91,22 +111,16 @@ fn a_rollout_has_revisions_that_return() {
     let mut cluster = Simulation::new();
     cluster.create(Kind::Deployment, deployment(3, json!("25%"), json!("25%")));
     cluster.run();
-    assert_eq!(sets(&cluster), ["v1:1:3"]);
+    assert_eq!(sets(&cluster), [revision(1, "v1", 3)]);
 
     let status = &cluster.get(Kind::Deployment, "web")["status"];
-    let counts = [
-        "replicas",
-        "updatedReplicas",
-        "readyReplicas",
-        "availableReplicas",
-        "observedGeneration",
-    ];
-    assert_eq!(
-        counts.map(|count| status[count].as_i64()),
-        [Some(3), Some(3), Some(3), Some(3), Some(1)]
-    );
-    assert_eq!(condition(&cluster, "Available"), "True MinimumReplicasAvailable");
-    assert_eq!(condition(&cluster, "Progressing"), "True NewReplicaSetAvailable");
+    assert_eq!(status["replicas"], 3);
+    assert_eq!(status["updatedReplicas"], 3);
+    assert_eq!(status["readyReplicas"], 3);
+    assert_eq!(status["availableReplicas"], 3);
+    assert_eq!(status["observedGeneration"], 1);
+    assert_condition(&cluster, "Available", "True", "MinimumReplicasAvailable");
+    assert_condition(&cluster, "Progressing", "True", "NewReplicaSetAvailable");
 
     let set = cluster.list(Kind::ReplicaSet.resource())[0];
     let hash = set["metadata"]["labels"]["pod-template-hash"].as_str().unwrap();
@@ -126,12 +140,12 @@ fn a_rollout_has_revisions_that_return() {
 
     set_image(&mut cluster, "v2");
     cluster.run();
-    assert_eq!(sets(&cluster), ["v1:1:0", "v2:2:3"]);
+    assert_eq!(sets(&cluster), [revision(1, "v1", 0), revision(2, "v2", 3)]);
 
     // `kubectl rollout undo` restores the template.
     set_image(&mut cluster, "v1");
     cluster.run();
-    assert_eq!(sets(&cluster), ["v2:2:0", "v1:3:3"]);
+    assert_eq!(sets(&cluster), [revision(2, "v2", 0), revision(3, "v1", 3)]);
     assert_eq!(
         cluster.get(Kind::Deployment, "web")["metadata"]["annotations"][REVISION],
         "3"
@@ -153,7 +167,7 @@ fn a_rollout_has_revisions_that_return() {
     }
     assert_eq!(
         sets(&cluster),
-        ["v1:3:0", "v3:4:0", "v4:5:3"],
+        [revision(3, "v1", 0), revision(4, "v3", 0), revision(5, "v4", 3)],
         "two old revisions remain"
     );
 }
@@ -174,9 +188,8 @@ fn the_writes_of_a_rollout() {
     let new_name = sets[1 - old_index]["metadata"]["name"].as_str().unwrap();
 
     let events: Vec<String> = cluster
-        .log
-        .iter()
-        .filter_map(|line| line.strip_prefix("event ScalingReplicaSet: "))
+        .events("ScalingReplicaSet")
+        .into_iter()
         .map(|event| event.replace(old_name, "OLD").replace(new_name, "NEW"))
         .collect();
     assert_eq!(
@@ -200,15 +213,15 @@ fn recreation_waits_for_the_end_of_the_old_pods() {
 
     set_image(&mut cluster, "v2");
     cluster.settle();
-    assert_eq!(sets(&cluster), ["v1:1:0"]);
+    assert_eq!(sets(&cluster), [revision(1, "v1", 0)]);
 
     let first = cluster.pod_names()[0].clone();
     cluster.advance_pod(&first);
     cluster.settle();
-    assert_eq!(sets(&cluster), ["v1:1:0"]);
+    assert_eq!(sets(&cluster), [revision(1, "v1", 0)]);
 
     cluster.run();
-    assert_eq!(sets(&cluster), ["v1:1:0", "v2:2:2"]);
+    assert_eq!(sets(&cluster), [revision(1, "v1", 0), revision(2, "v2", 2)]);
 }
 
 #[test]
@@ -221,13 +234,13 @@ fn a_paused_rollout_is_only_scaled() {
     set_image(&mut cluster, "v2");
     set_spec(&mut cluster, "replicas", json!(4));
     cluster.run();
-    assert_eq!(sets(&cluster), ["v1:1:4"]);
-    assert_eq!(condition(&cluster, "Progressing"), "Unknown DeploymentPaused");
+    assert_eq!(sets(&cluster), [revision(1, "v1", 4)]);
+    assert_condition(&cluster, "Progressing", "Unknown", "DeploymentPaused");
 
     set_spec(&mut cluster, "paused", json!(false));
     cluster.run();
-    assert_eq!(sets(&cluster), ["v1:1:0", "v2:2:4"]);
-    assert_eq!(condition(&cluster, "Progressing"), "True NewReplicaSetAvailable");
+    assert_eq!(sets(&cluster), [revision(1, "v1", 0), revision(2, "v2", 4)]);
+    assert_condition(&cluster, "Progressing", "True", "NewReplicaSetAvailable");
 }
 
 #[test]
@@ -270,21 +283,15 @@ fn a_rollout_without_progress_fails_after_its_deadline() {
     let mut cluster = Simulation::new();
     cluster.create(Kind::Deployment, deployment(2, json!(1), json!(0)));
     cluster.settle();
-    assert!(condition(&cluster, "Progressing").starts_with("True "));
-    assert_eq!(
-        condition(&cluster, "Available"),
-        "False MinimumReplicasUnavailable"
-    );
+    assert_eq!(condition(&cluster, "Progressing")["status"], "True");
+    assert_condition(&cluster, "Available", "False", "MinimumReplicasUnavailable");
 
     cluster.advance_clock(602);
     cluster.settle();
-    assert_eq!(
-        condition(&cluster, "Progressing"),
-        "False ProgressDeadlineExceeded"
-    );
+    assert_condition(&cluster, "Progressing", "False", "ProgressDeadlineExceeded");
 
     cluster.run();
-    assert_eq!(condition(&cluster, "Progressing"), "True NewReplicaSetAvailable");
+    assert_condition(&cluster, "Progressing", "True", "NewReplicaSetAvailable");
 }
 
 #[test]
@@ -295,18 +302,18 @@ fn a_rollout_that_is_scaled_keeps_its_proportions() {
 
     set_image(&mut cluster, "v2");
     cluster.settle();
-    assert_eq!(sets(&cluster), ["v1:1:8", "v2:2:5"]);
+    assert_eq!(sets(&cluster), [revision(1, "v1", 8), revision(2, "v2", 5)]);
 
     set_spec(&mut cluster, "replicas", json!(15));
     cluster.settle();
-    assert_eq!(sets(&cluster), ["v1:1:11", "v2:2:7"]);
+    assert_eq!(sets(&cluster), [revision(1, "v1", 11), revision(2, "v2", 7)]);
 
     set_spec(&mut cluster, "replicas", json!(30));
     cluster.settle();
-    assert_eq!(sets(&cluster), ["v1:1:20", "v2:2:13"]);
+    assert_eq!(sets(&cluster), [revision(1, "v1", 20), revision(2, "v2", 13)]);
 
     cluster.run();
-    assert_eq!(sets(&cluster), ["v1:1:0", "v2:2:30"]);
+    assert_eq!(sets(&cluster), [revision(1, "v1", 0), revision(2, "v2", 30)]);
 }
 
 #[test]
@@ -317,19 +324,24 @@ fn a_rollout_that_is_stuck_can_be_overtaken() {
 
     set_image(&mut cluster, "bad");
     cluster.settle();
-    assert_eq!(sets(&cluster), ["v1:1:1", "bad:2:1"]);
+    assert_eq!(sets(&cluster), [revision(1, "v1", 1), revision(2, "bad", 1)]);
 
     set_image(&mut cluster, "v3");
     cluster.run();
-    assert_eq!(sets(&cluster), ["v1:1:0", "bad:2:0", "v3:3:1"]);
+    assert_eq!(
+        sets(&cluster),
+        [revision(1, "v1", 0), revision(2, "bad", 0), revision(3, "v3", 1)]
+    );
 }
 
 #[test]
 fn an_adopted_replica_set_is_an_old_revision() {
     let mut cluster = Simulation::new();
     let labels = json!({"app": "web", "own": "1"});
-    let template =
-        json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "c", "image": "v0"}]}});
+    let template = json!({
+        "metadata": {"labels": labels},
+        "spec": {"containers": [{"name": "c", "image": "v0"}]},
+    });
     let revision = 3_546_343_826_724_305_832_i64;
     let set = json!({
         "metadata": {"name": "old", "labels": labels, "annotations": {REVISION: revision.to_string()}},
@@ -350,8 +362,7 @@ fn an_adopted_replica_set_is_an_old_revision() {
         next
     );
     assert_eq!(cluster.list(Kind::ReplicaSet.resource()).len(), 1);
-    let pod_creations = cluster.log.iter().filter(|line| line.starts_with("create Pod"));
-    assert_eq!(pod_creations.count(), 1);
+    assert_eq!(cluster.pod_creations(), 1);
 }
 
 #[test]
@@ -365,7 +376,10 @@ fn a_taken_name_gets_another_hash() {
         .to_string();
 
     let mut cluster = Simulation::new();
-    let other = json!({"metadata": {"name": name, "labels": {}}, "spec": {"replicas": 0, "template": {}}});
+    let other = json!({
+        "metadata": {"name": name, "labels": {}},
+        "spec": {"replicas": 0, "template": {}},
+    });
     cluster.create(Kind::ReplicaSet, other);
     cluster.create(Kind::Deployment, deployment(1, json!(1), json!(0)));
     cluster.run();
@@ -381,8 +395,47 @@ fn is_available(pod: &Value) -> bool {
     pod["metadata"]["deletionTimestamp"].is_null() && pod["status"]["conditions"][0]["status"] == "True"
 }
 
+#[derive(Debug, Clone)]
+enum Action {
+    SetImage(usize),
+    DeliverEvents(usize),
+    /// Advances the pod with this index, if there is one.
+    AdvancePod(usize),
+    Plan,
+}
+
+fn action() -> impl Strategy<Value = Action> {
+    prop_oneof![
+        1 => (0..9_usize).prop_map(Action::SetImage),
+        2 => (0..9_usize).prop_map(Action::DeliverEvents),
+        2 => (0..9_usize).prop_map(Action::AdvancePod),
+        3 => Just(Action::Plan),
+    ]
+}
+
+fn perform(cluster: &mut Simulation, action: Action) {
+    match action {
+        Action::SetImage(version) => set_image(cluster, &format!("v{version}")),
+        Action::DeliverEvents(count) => cluster.deliver(count),
+        Action::AdvancePod(index) => {
+            if let Some(pod) = cluster.pod_names().get(index) {
+                cluster.advance_pod(pod);
+            }
+        }
+        Action::Plan => _ = cluster.step(),
+    }
+}
+
+fn pod_images(cluster: &Simulation) -> Vec<&str> {
+    cluster
+        .list(POD)
+        .into_iter()
+        .map(|pod| pod["spec"]["containers"][0].text("image"))
+        .collect()
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 30, max_shrink_iters: 100, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(simulation::proptest_config())]
 
     /// In any order of events, a rollout respects `maxSurge` and `maxUnavailable`.
     #[test]
@@ -390,34 +443,26 @@ proptest! {
         replicas in 1..6_i32,
         surge in 0..3_i32,
         unavailable in 0..3_i32,
-        actions in prop::collection::vec((0..8_u8, 0..9_usize), 1..60),
+        actions in prop::collection::vec(action(), 1..60),
     ) {
         prop_assume!(surge + unavailable > 0);
+        let pods_max = usize::try_from(replicas + surge).unwrap();
+        let available_min = usize::try_from(replicas - unavailable).unwrap_or_default();
+
         let mut cluster = Simulation::new();
         cluster.create(Kind::Deployment, deployment(replicas, json!(surge), json!(unavailable)));
         cluster.run();
 
-        for (action, number) in actions {
-            match action {
-                0 => set_image(&mut cluster, &format!("v{number}")),
-                1 | 2 => cluster.deliver(number),
-                3 | 4 => {
-                    if let Some(pod) = cluster.pod_names().get(number) {
-                        cluster.advance_pod(pod);
-                    }
-                }
-                _ => _ = cluster.step(),
-            }
+        for action in actions {
+            perform(&mut cluster, action);
 
-            let non_terminating = cluster.list(POD).into_iter().filter(|pod| pod["metadata"]["deletionTimestamp"].is_null());
-            prop_assert!(non_terminating.count() <= usize::try_from(replicas + surge).unwrap(), "too many pods");
             let available = cluster.list(POD).into_iter().filter(|pod| is_available(pod)).count();
-            prop_assert!(available >= usize::try_from(replicas - unavailable).unwrap_or_default(), "too few pods");
+            prop_assert!(cluster.non_terminating_pod_count() <= pods_max, "too many pods");
+            prop_assert!(available >= available_min, "too few pods");
         }
 
         set_image(&mut cluster, "last");
         cluster.run();
-        let images = cluster.list(POD).into_iter().map(|pod| pod["spec"]["containers"][0]["image"].as_str().unwrap());
-        prop_assert_eq!(images.collect::<Vec<_>>(), vec!["last"; usize::try_from(replicas).unwrap()]);
+        prop_assert_eq!(pod_images(&cluster), vec!["last"; usize::try_from(replicas).unwrap()]);
     }
 }

@@ -14,6 +14,7 @@ use crate::kind::{Kind, POD};
 use crate::object::count;
 use crate::object::job::{COMPLETE, FAILED, FAILURE_TARGET, Job, SUCCESS_CRITERIA_MET, SUSPENDED, Status};
 use crate::object::pod::{Phase, PodView};
+use crate::object::pod_spec::RestartPolicy;
 use crate::object::status::{self, Condition, difference};
 use crate::operation::{Operation, Outcome};
 use crate::view::View;
@@ -223,7 +224,7 @@ fn target_condition(
 
 /// Whether container restarts by the kubelet (`restartPolicy: OnFailure`) have reached the backoff limit.
 fn restarts_exceed_limit(job: &Job, pods: &[&PodView]) -> bool {
-    if !job.spec.template.spec().restarts_on_failure() {
+    if job.spec.template.spec().restart_policy != RestartPolicy::OnFailure {
         return false;
     }
 

@@ -6,10 +6,19 @@ use crate::simulation::Simulation;
 const JOBS: Kind = Kind::Job;
 
 fn cluster(spec: Value) -> Simulation {
-    let mut job = json!({"metadata": {"name": "job"}, "spec": {
-        "parallelism": 1, "completions": 1, "backoffLimit": 6, "selector": {"matchLabels": {"job": "job"}},
-        "template": {"metadata": {"labels": {"job": "job"}}, "spec": {
-            "restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}}}});
+    let mut job = json!({
+        "metadata": {"name": "job"},
+        "spec": {
+            "parallelism": 1,
+            "completions": 1,
+            "backoffLimit": 6,
+            "selector": {"matchLabels": {"job": "job"}},
+            "template": {
+                "metadata": {"labels": {"job": "job"}},
+                "spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]},
+            },
+        },
+    });
     job["spec"]
         .as_object_mut()
         .unwrap()
@@ -161,7 +170,12 @@ fn each_index_runs_once() {
 #[test]
 fn an_index_may_fail_alone() {
     let mut cluster = cluster(json!({
-        "parallelism": 2, "completions": 2, "completionMode": "Indexed", "backoffLimit": i32::MAX, "backoffLimitPerIndex": 1}));
+        "parallelism": 2,
+        "completions": 2,
+        "completionMode": "Indexed",
+        "backoffLimit": i32::MAX,
+        "backoffLimitPerIndex": 1,
+    }));
 
     while let Some(pod) = active_pods(&cluster).first().cloned() {
         cluster.exit_pod(&pod, i32::from(pod.starts_with("job-1-")));
@@ -182,7 +196,12 @@ fn an_index_may_fail_alone() {
 #[test]
 fn a_failed_index_stays_failed_when_its_pod_reports_success_later() {
     let mut cluster = cluster(json!({
-        "parallelism": 2, "completions": 2, "completionMode": "Indexed", "backoffLimit": i32::MAX, "backoffLimitPerIndex": 0}));
+        "parallelism": 2,
+        "completions": 2,
+        "completionMode": "Indexed",
+        "backoffLimit": i32::MAX,
+        "backoffLimitPerIndex": 0,
+    }));
     let pod = active_pods(&cluster)
         .into_iter()
         .find(|pod| pod.starts_with("job-0-"))
@@ -276,7 +295,12 @@ fn pods_outlive_no_job() {
 /// Runs a Job with four indexes and these additional fields until no pod is left. Odd indexes fail.
 fn run_indexed_job(overrides: Value) -> Simulation {
     let mut spec = json!({
-        "parallelism": 1, "completions": 4, "completionMode": "Indexed", "backoffLimit": i32::MAX, "backoffLimitPerIndex": 1});
+        "parallelism": 1,
+        "completions": 4,
+        "completionMode": "Indexed",
+        "backoffLimit": i32::MAX,
+        "backoffLimitPerIndex": 1,
+    });
     spec.as_object_mut()
         .unwrap()
         .extend(overrides.as_object().unwrap().clone());
@@ -301,9 +325,14 @@ fn a_success_policy_ends_a_job_before_all_indexes_have_run() {
         (json!({"succeededIndexes": "0-2", "succeededCount": 2}), 5, "0,2"),
     ] {
         let mut cluster = cluster(json!({
-            "parallelism": 2, "completions": completions, "completionMode": "Indexed", "successPolicy": {"rules": [rule]}}));
+            "parallelism": 2,
+            "completions": completions,
+            "completionMode": "Indexed",
+            "successPolicy": {"rules": [rule]},
+        }));
 
-        // Each round terminates all running pods, so that an index that keeps failing does not block the others.
+        // Each round terminates all running pods, so that an index that keeps failing does not block the
+        // others.
         while let pods @ [_, ..] = active_pods(&cluster).as_slice() {
             for pod in pods {
                 let index = pod.split('-').nth(1).unwrap().parse().unwrap();
@@ -327,8 +356,9 @@ fn a_success_policy_ends_a_job_before_all_indexes_have_run() {
         );
         assert_eq!(status["conditions"][0]["reason"], "SuccessPolicy");
         assert_eq!(status["completedIndexes"], completed, "{rule}");
-        let counts = [&status["active"], &status["ready"], &status["terminating"]];
-        assert_eq!(counts, [&Value::Null, &json!(0), &json!(0)], "{rule}");
+        assert_eq!(status["active"], Value::Null, "{rule}");
+        assert_eq!(status["ready"], 0, "{rule}");
+        assert_eq!(status["terminating"], 0, "{rule}");
     }
 }
 
@@ -356,7 +386,10 @@ fn disruptions_do_not_count_if_the_policy_ignores_them() {
     let condition = json!({"type": "DisruptionTarget", "status": "True"});
     let rule = json!({"action": "Ignore", "onPodConditions": [condition]});
     let mut cluster = cluster(json!({
-        "backoffLimit": 0, "podReplacementPolicy": "Failed", "podFailurePolicy": {"rules": [rule]}}));
+        "backoffLimit": 0,
+        "podReplacementPolicy": "Failed",
+        "podFailurePolicy": {"rules": [rule]},
+    }));
 
     let pod = active_pods(&cluster)[0].clone();
     cluster.edit(POD, &pod, |pod| {

@@ -1,13 +1,14 @@
 //! Objects that a controller creates from a template. Their `spec` stays JSON, so that all its fields are
 //! copied.
 
+use k8s_openapi::api::core::v1::Toleration;
 use serde_json::{Map, Value, json};
 use svcnet_model::Fields as _;
 
 #[derive(Debug)]
 pub(crate) struct Manifest {
     metadata: Map<String, Value>,
-    pub(crate) spec: Value,
+    spec: Value,
 }
 
 impl Manifest {
@@ -63,6 +64,23 @@ impl Manifest {
 
     pub(crate) fn set_spec_field(&mut self, name: &str, value: Value) {
         self.spec[name] = value;
+    }
+
+    /// Appends a toleration to a pod, unless an identical one exists.
+    pub(crate) fn add_toleration(&mut self, toleration: &Toleration) {
+        let toleration = json!(toleration);
+        match &mut self.spec["tolerations"] {
+            Value::Array(tolerations) if tolerations.contains(&toleration) => {}
+            Value::Array(tolerations) => tolerations.push(toleration),
+            other => *other = json!([toleration]),
+        }
+    }
+
+    /// Replaces the required node affinity of a pod by one that selects this node.
+    pub(crate) fn require_node(&mut self, node: &str) {
+        let field = json!({"key": "metadata.name", "operator": "In", "values": [node]});
+        self.spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
+            json!({"nodeSelectorTerms": [{"matchFields": [field]}]});
     }
 
     /// Adds an environment variable from the downward API to each container of a pod that does not define it.

@@ -119,7 +119,11 @@ impl Owner {
 /// An entry of `metadata.ownerReferences` that makes `meta` the controller of an object.
 pub(crate) fn controller_reference(api_version: &str, kind: &str, meta: &Meta) -> Value {
     json!({
-        "apiVersion": api_version, "kind": kind, "name": meta.key.name, "uid": meta.uid,
-        "controller": true, "blockOwnerDeletion": true,
+        "apiVersion": api_version,
+        "kind": kind,
+        "name": meta.key.name,
+        "uid": meta.uid,
+        "controller": true,
+        "blockOwnerDeletion": true,
     })
 }

@@ -101,6 +101,17 @@ pub(crate) fn decode<T: DeserializeOwned + Default>(meta: &mut Meta, name: &str,
     })
 }
 
+/// Decodes `spec.selector` on its own, for a kind whose [`ObjectSpec::finish`] needs it in another form.
+pub(crate) fn decode_selector<T: DeserializeOwned + Default>(meta: &mut Meta, source: &WholeObject) -> T {
+    #[derive(Default, Deserialize)]
+    struct Spec<S> {
+        selector: Option<S>,
+    }
+
+    let spec: Spec<T> = decode(meta, "spec", source.fields.get("spec"));
+    spec.selector.unwrap_or_default()
+}
+
 /// An object that owns others, and its selector.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Controller<'a> {

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use serde::Deserialize;
+use svcnet_model::read;
 use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::types::Pod;
 use svcnet_model::types::pod::{ContainerStatus, PodSpec};
-use svcnet_model::{Fields as _, read};
 
 use super::meta::Meta;
 use super::{Entry, count};
@@ -63,6 +64,39 @@ pub(crate) struct PodClaims {
     pub(crate) is_terminated: bool,
     /// Whether only finalizers keep the pod.
     is_shut_down: bool,
+}
+
+/// The part of `spec.affinity` that binds a DaemonSet's pod to its node.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Affinity {
+    node_affinity: NodeAffinity,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct NodeAffinity {
+    #[serde(rename = "requiredDuringSchedulingIgnoredDuringExecution")]
+    required: RequiredNodes,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct RequiredNodes {
+    node_selector_terms: Vec<NodeTerm>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct NodeTerm {
+    match_fields: Vec<FieldRequirement>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct FieldRequirement {
+    key: String,
+    values: Vec<String>,
 }
 
 static NO_DETAILS: Details = Details {
@@ -126,19 +160,7 @@ impl PodView {
         let restarts_total = count::sum(containers.iter().map(|container| container.restart_count));
 
         let finished = match phase {
-            Phase::Succeeded | Phase::Failed => containers
-                .iter()
-                .filter_map(|container| {
-                    container
-                        .state
-                        .as_ref()?
-                        .terminated
-                        .as_ref()?
-                        .finished_at
-                        .as_ref()
-                })
-                .map(|time| time.0)
-                .max(),
+            Phase::Succeeded | Phase::Failed => containers.iter().filter_map(finished_at).max(),
             Phase::Pending | Phase::Unknown | Phase::Running => None,
         };
 
@@ -252,15 +274,19 @@ impl PodView {
     }
 }
 
+fn finished_at(container: &ContainerStatus) -> Option<Timestamp> {
+    let terminated = container.state.as_ref()?.terminated.as_ref()?;
+    terminated.finished_at.as_ref().map(|time| time.0)
+}
+
 /// The single node that a pod's required node affinity selects by name.
 pub(crate) fn target_node(spec: &PodSpec) -> Option<String> {
-    let terms =
-        "/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms/0/matchFields/0";
-    let field = spec.affinity.as_ref()?.pointer(terms)?;
-    if field.text("key") != "metadata.name" {
+    let affinity = Affinity::deserialize(spec.affinity.as_ref()?).ok()?;
+    let term = affinity.node_affinity.required.node_selector_terms.first()?;
+    let field = term.match_fields.first()?;
+    if field.key != "metadata.name" {
         return None;
     }
 
-    let node = field.list("values").first()?.as_str()?;
-    Some(node.to_string())
+    field.values.first().cloned()
 }

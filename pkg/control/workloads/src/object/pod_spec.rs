@@ -1,47 +1,35 @@
-//! The fields of a pod template's `spec` that the controllers read or extend.
+//! The fields of a pod template's `spec` that the controllers read.
 
 use k8s_openapi::api::core::v1::Toleration;
-use serde::Deserialize as _;
-use serde_json::{Value, json};
-use svcnet_model::Fields as _;
-use svcnet_model::read::taint::TaintEffect;
+use serde::Deserialize;
+use serde_json::Value;
 use svcnet_model::selector::NodeSelector;
 
 use super::meta::Labels;
 
-/// A `PodSpec` as JSON, so that pods get all fields of their template. It is null if the template has none.
-pub(crate) struct RawPodSpec(pub(crate) Value);
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct TemplateSpec {
+    pub(crate) node_name: Option<String>,
+    pub(crate) tolerations: Vec<Toleration>,
+    pub(crate) host_network: bool,
+    pub(crate) restart_policy: RestartPolicy,
+    node_selector: Labels,
+    affinity: Option<Value>,
+}
 
-impl RawPodSpec {
-    pub(crate) fn node_name(&self) -> Option<&str> {
-        self.0["nodeName"].as_str().filter(|name| !name.is_empty())
-    }
+#[derive(Debug, Clone, Copy, Default, PartialEq, Deserialize)]
+pub(crate) enum RestartPolicy {
+    OnFailure,
+    Never,
+    #[default]
+    #[serde(other)]
+    Always,
+}
 
+impl TemplateSpec {
     /// Combines `nodeSelector` with the required node affinity.
     pub(crate) fn node_selector(&self) -> NodeSelector {
-        let labels = Labels::deserialize(&self.0["nodeSelector"]).unwrap_or_default();
-        NodeSelector::new(&labels, self.0.get("affinity"))
-    }
-
-    pub(crate) fn tolerations(&self) -> Vec<Toleration> {
-        Vec::deserialize(&self.0["tolerations"]).unwrap_or_default()
-    }
-
-    pub(crate) fn is_on_host_network(&self) -> bool {
-        self.0.flag("hostNetwork")
-    }
-
-    pub(crate) fn restarts_on_failure(&self) -> bool {
-        self.0.text("restartPolicy") == "OnFailure"
-    }
-
-    /// Appends a toleration for all values of a taint, unless an identical one exists.
-    pub(crate) fn tolerate(&mut self, key: &str, effect: TaintEffect) {
-        let toleration = json!({"key": key, "operator": "Exists", "effect": effect.as_str()});
-        match &mut self.0["tolerations"] {
-            Value::Array(tolerations) if tolerations.contains(&toleration) => {}
-            Value::Array(tolerations) => tolerations.push(toleration),
-            other => *other = json!([toleration]),
-        }
+        NodeSelector::new(&self.node_selector, self.affinity.as_ref())
     }
 }

@@ -1,13 +1,14 @@
 //! The fields of ReplicaSets and ReplicationControllers that the controllers read.
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use svcnet_runtime::WholeObject;
 
 use super::meta::Labels;
 use super::selector::Selector;
 use super::status::{Condition, is_zero};
 use super::template::Template;
-use super::{Controller, Object, ObjectSpec, decode};
+use super::{Controller, Object, ObjectSpec, decode, decode_selector};
 use crate::kind::Kind;
 
 pub(crate) type ReplicaSet = Object<Spec>;
@@ -60,17 +61,17 @@ impl ObjectSpec for Spec {
     type Status = Status;
 
     fn finish(set: &mut ReplicaSet, source: &WholeObject) {
-        let selector = source.fields.get("spec").and_then(|spec| spec.get("selector"));
+        let selector: Value = decode_selector(&mut set.meta, source);
 
         // A ReplicationController's selector is a plain map of labels.
-        if let Some(Ok(labels)) = selector.map(Labels::deserialize)
+        if let Ok(labels) = Labels::deserialize(&selector)
             && !labels.is_empty()
         {
             set.spec.kind = Kind::ReplicationController;
             set.spec.selector = Selector::of_labels(&labels);
         } else {
             set.spec.kind = Kind::ReplicaSet;
-            set.spec.selector = decode(&mut set.meta, "spec.selector", selector);
+            set.spec.selector = decode(&mut set.meta, "spec.selector", Some(&selector));
         }
     }
 }

@@ -9,7 +9,7 @@ use super::meta::Labels;
 use super::selector::Selector;
 use super::status::{Condition, is_zero};
 use super::template::Template;
-use super::{Controller, Object, ObjectSpec, UpdateStrategyType, decode};
+use super::{Controller, Object, ObjectSpec, UpdateStrategyType, decode_selector};
 use crate::kind::Kind;
 
 pub(crate) type StatefulSet = Object<Spec>;
@@ -30,6 +30,12 @@ pub(crate) struct Spec {
     pub(crate) persistent_volume_claim_retention_policy: RetentionPolicy,
     #[serde(skip)]
     pub(crate) match_labels: Labels,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct SelectorLabels {
+    match_labels: Labels,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
@@ -146,11 +152,8 @@ impl ObjectSpec for Spec {
     type Status = Status;
 
     fn finish(set: &mut StatefulSet, source: &WholeObject) {
-        let labels = source
-            .fields
-            .get("spec")
-            .and_then(|spec| spec.pointer("/selector/matchLabels"));
-        set.spec.match_labels = decode(&mut set.meta, "spec.selector.matchLabels", labels);
+        let selector: SelectorLabels = decode_selector(&mut set.meta, source);
+        set.spec.match_labels = selector.match_labels;
     }
 }
 

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 use svcnet_model::read::pod_template::remove_unset;
+use svcnet_runtime::lenient;
 
 use super::manifest::Manifest;
 use super::meta::Labels;
-use super::pod_spec::RawPodSpec;
+use super::pod_spec::TemplateSpec;
 
 /// Maximum number of pods that one plan creates (`burstReplicas` and `MaxPodCreateDeletePerSync` in
 /// Kubernetes).
@@ -22,6 +23,24 @@ const BURST_BYTES_MAX: usize = 512 << 10;
 /// strings.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Template(Arc<str>);
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct WithMetadata {
+    metadata: TemplateMeta,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct TemplateMeta {
+    labels: Labels,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct WithSpec {
+    spec: TemplateSpec,
+}
 
 impl Template {
     pub(crate) fn value(&self) -> Value {
@@ -39,14 +58,13 @@ impl Template {
     }
 
     pub(crate) fn labels(&self) -> Labels {
-        let Some(labels) = self.value().pointer_mut("/metadata/labels").map(Value::take) else {
-            return Labels::new();
-        };
-        serde_json::from_value(labels).unwrap_or_default()
+        let template: WithMetadata = serde_json::from_str(self.text()).unwrap_or_default();
+        template.metadata.labels
     }
 
-    pub(crate) fn spec(&self) -> RawPodSpec {
-        RawPodSpec(self.value().get_mut("spec").map(Value::take).unwrap_or_default())
+    pub(crate) fn spec(&self) -> TemplateSpec {
+        let template: WithSpec = lenient::from_str(self.text()).unwrap_or_default();
+        template.spec
     }
 
     pub(crate) fn with_label(&self, name: &str, label: &str) -> Self {

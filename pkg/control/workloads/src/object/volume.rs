@@ -1,15 +1,15 @@
 //! PersistentVolumeClaims, PersistentVolumes, StorageClasses and VolumeAttributesClasses.
 
 use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use serde_json::Value;
-use svcnet_model::Fields as _;
+use serde::Deserialize;
 use svcnet_model::read::volume as read;
 use svcnet_model::types::nano_quantity;
 use svcnet_runtime::WholeObject;
 
 use super::meta::Meta;
-use super::{Entry, FromObject};
+use super::{Entry, FromObject, decode};
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Claim {
@@ -52,6 +52,49 @@ pub(crate) struct AttributesClass {
     pub(crate) meta: Meta,
 }
 
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct RawClaimStatus {
+    access_modes: Vec<String>,
+    capacity: Capacity,
+    conditions: Vec<ClaimCondition>,
+    current_volume_attributes_class_name: Option<String>,
+    modify_volume_status: Modification,
+}
+
+#[derive(Default, Deserialize)]
+struct Capacity {
+    storage: Option<Quantity>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ClaimCondition {
+    #[serde(rename = "type")]
+    type_: ClaimConditionType,
+}
+
+#[derive(Default, Deserialize)]
+enum ClaimConditionType {
+    Resizing,
+    FileSystemResizePending,
+    #[default]
+    #[serde(other)]
+    Other,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Modification {
+    target_volume_attributes_class_name: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct RawVolumeStatus {
+    last_phase_transition_time: String,
+}
+
 impl Claim {
     /// The uid of the object that controls the claim.
     pub(crate) fn owner_uid(&self) -> Option<&str> {
@@ -60,24 +103,21 @@ impl Claim {
 }
 
 impl ClaimStatus {
-    fn of(status: &Value) -> Self {
-        let access_modes = status.list("accessModes").iter().filter_map(Value::as_str);
-        let capacity = status.pointer("/capacity/storage").and_then(Value::as_str);
-        let attributes_classes = [
-            "/currentVolumeAttributesClassName",
-            "/modifyVolumeStatus/targetVolumeAttributesClassName",
-        ]
-        .into_iter()
-        .filter_map(|path| status.pointer(path)?.as_str());
-        let is_expanding = status
-            .list("conditions")
-            .iter()
-            .any(|condition| matches!(condition.text("type"), "Resizing" | "FileSystemResizePending"));
+    fn of(status: RawClaimStatus) -> Self {
+        let capacity = status.capacity.storage;
+        let current_class = status.current_volume_attributes_class_name;
+        let target_class = status.modify_volume_status.target_volume_attributes_class_name;
+        let is_expanding = status.conditions.iter().any(|condition| {
+            matches!(
+                condition.type_,
+                ClaimConditionType::Resizing | ClaimConditionType::FileSystemResizePending
+            )
+        });
 
         Self {
-            access_modes: access_modes.map(str::to_string).collect(),
-            capacity_nano: capacity.and_then(|size| nano_quantity(size).ok()),
-            attributes_classes: attributes_classes.map(str::to_string).collect(),
+            access_modes: status.access_modes,
+            capacity_nano: capacity.and_then(|Quantity(size)| nano_quantity(&size).ok()),
+            attributes_classes: current_class.into_iter().chain(target_class).collect(),
             is_expanding,
         }
     }
@@ -90,12 +130,13 @@ impl Entry for Claim {
 }
 
 impl FromObject for Claim {
-    fn of(meta: Meta, object: &WholeObject) -> Self {
+    fn of(mut meta: Meta, object: &WholeObject) -> Self {
+        let status = decode(&mut meta, "status", object.fields.get("status"));
         Self {
             meta,
             spec: read::Claim::of(&object.metadata, &object.fields),
             owners: object.metadata.owner_references.clone().unwrap_or_default(),
-            status: ClaimStatus::of(object.fields.get("status").unwrap_or(&Value::Null)),
+            status: ClaimStatus::of(status),
         }
     }
 }
@@ -107,12 +148,12 @@ impl Entry for Volume {
 }
 
 impl FromObject for Volume {
-    fn of(meta: Meta, object: &WholeObject) -> Self {
-        let status = object.fields.get("status");
+    fn of(mut meta: Meta, object: &WholeObject) -> Self {
+        let status: RawVolumeStatus = decode(&mut meta, "status", object.fields.get("status"));
         Self {
             meta,
             spec: read::Volume::of(&object.metadata, &object.fields),
-            phase_since: status.and_then(|status| status.text("lastPhaseTransitionTime").parse().ok()),
+            phase_since: status.last_phase_transition_time.parse().ok(),
         }
     }
 }
@@ -124,11 +165,13 @@ impl Entry for Class {
 }
 
 impl FromObject for Class {
-    fn of(meta: Meta, object: &WholeObject) -> Self {
+    fn of(mut meta: Meta, object: &WholeObject) -> Self {
+        let field = "allowVolumeExpansion";
+        let allows_expansion = decode(&mut meta, field, object.fields.get(field));
         Self {
             meta,
             spec: read::Class::of(&object.metadata, &object.fields),
-            allows_expansion: object.fields.get("allowVolumeExpansion").and_then(Value::as_bool),
+            allows_expansion,
         }
     }
 }

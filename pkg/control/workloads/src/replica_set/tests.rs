@@ -1,19 +1,27 @@
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 use serde_json::{Value, json};
 
 use crate::kind::{Kind, POD};
-use crate::simulation::Simulation;
+use crate::simulation::{self, Simulation};
 
 const SETS: Kind = Kind::ReplicaSet;
 
 fn template(app: &str) -> Value {
-    json!({"metadata": {"labels": {"app": app}}, "spec": {"containers": [{"name": "c", "image": "i"}]}})
+    json!({
+        "metadata": {"labels": {"app": app}},
+        "spec": {"containers": [{"name": "c", "image": "i"}]},
+    })
 }
 
 fn set(name: &str, replicas: i32) -> Value {
-    json!({"metadata": {"name": name}, "spec": {
-        "replicas": replicas, "selector": {"matchLabels": {"app": name}}, "template": template(name)}})
+    json!({
+        "metadata": {"name": name},
+        "spec": {
+            "replicas": replicas,
+            "selector": {"matchLabels": {"app": name}},
+            "template": template(name),
+        },
+    })
 }
 
 fn scale(cluster: &mut Simulation, name: &str, replicas: i32) {
@@ -32,8 +40,13 @@ fn pods_are_created_counted_and_replaced() {
     cluster.create(SETS, set("web", 2));
     cluster.run();
     let status = json!({
-        "replicas": 2, "fullyLabeledReplicas": 2, "readyReplicas": 2, "availableReplicas": 2, "terminatingReplicas": 0,
-        "observedGeneration": 1});
+        "replicas": 2,
+        "fullyLabeledReplicas": 2,
+        "readyReplicas": 2,
+        "availableReplicas": 2,
+        "terminatingReplicas": 0,
+        "observedGeneration": 1,
+    });
     assert_eq!(cluster.get(SETS, "web")["status"], status);
 
     let pods = cluster.pod_names();
@@ -57,8 +70,10 @@ fn pods_are_created_counted_and_replaced() {
 #[test]
 fn replication_controllers_select_by_their_labels() {
     let mut cluster = Simulation::new();
-    let controller = json!({"metadata": {"name": "old"}, "spec": {
-        "replicas": 3, "selector": {"app": "old"}, "template": template("old")}});
+    let controller = json!({
+        "metadata": {"name": "old"},
+        "spec": {"replicas": 3, "selector": {"app": "old"}, "template": template("old")},
+    });
     cluster.create(Kind::ReplicationController, controller);
     cluster.run();
 
@@ -158,35 +173,52 @@ fn pods_that_are_not_ready_are_deleted_first() {
     assert_eq!(cluster.pod_names(), [pods[0].clone()]);
 }
 
+#[derive(Debug, Clone)]
+enum Action {
+    Scale(i32),
+    DeliverEvents(usize),
+    /// Advances the pod with this index, if there is one.
+    AdvancePod(usize),
+    Plan,
+}
+
+fn action() -> impl Strategy<Value = Action> {
+    prop_oneof![
+        1 => (0..6_i32).prop_map(Action::Scale),
+        1 => (0..6_usize).prop_map(Action::DeliverEvents),
+        1 => (0..6_usize).prop_map(Action::AdvancePod),
+        2 => Just(Action::Plan),
+    ]
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 30, max_shrink_iters: 100, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(simulation::proptest_config())]
 
     /// However much the watch lags, the number of pods never exceeds the highest `replicas` so far.
     #[test]
-    fn a_slow_watch_creates_no_surplus(actions in prop::collection::vec((0..5_u8, 0..6_i32), 1..40)) {
+    fn a_slow_watch_creates_no_surplus(actions in prop::collection::vec(action(), 1..40)) {
         let mut cluster = Simulation::new();
         cluster.create(SETS, set("web", 0));
         let mut replicas_max = 0;
         let mut replicas = 0;
 
-        for (action, number) in actions {
+        for action in actions {
             match action {
-                0 => {
+                Action::Scale(number) => {
                     replicas = number;
                     replicas_max = replicas_max.max(number);
                     scale(&mut cluster, "web", number);
                 }
-                1 => cluster.deliver(usize::try_from(number).unwrap()),
-                2 => {
-                    if let Some(pod) = cluster.pod_names().get(usize::try_from(number).unwrap()) {
+                Action::DeliverEvents(count) => cluster.deliver(count),
+                Action::AdvancePod(index) => {
+                    if let Some(pod) = cluster.pod_names().get(index) {
                         cluster.advance_pod(pod);
                     }
                 }
-                _ => _ = cluster.step(),
+                Action::Plan => _ = cluster.step(),
             }
 
-            let non_terminating = cluster.list(POD).into_iter().filter(|pod| pod["metadata"]["deletionTimestamp"].is_null());
-            prop_assert!(non_terminating.count() <= usize::try_from(replicas_max).unwrap());
+            prop_assert!(cluster.non_terminating_pod_count() <= usize::try_from(replicas_max).unwrap());
         }
 
         cluster.run();

@@ -104,9 +104,10 @@ fn volumes(set: &StatefulSet, ordinal: i32, pod: &Manifest) -> Value {
     let mut volumes = Vec::new();
     let mut names = HashSet::new();
     for claim in claims(set, ordinal) {
-        volumes.push(
-            json!({"name": claim.volume_name, "persistentVolumeClaim": {"claimName": claim.claim_name}}),
-        );
+        volumes.push(json!({
+            "name": claim.volume_name,
+            "persistentVolumeClaim": {"claimName": claim.claim_name},
+        }));
         names.insert(claim.volume_name);
     }
 

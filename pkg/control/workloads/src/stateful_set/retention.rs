@@ -111,8 +111,8 @@ pub(super) fn report_conflict(set: &StatefulSet, pod: &str, claim: &Claim, outco
     let deletes = policy.when_deleted == Retention::Delete || policy.when_scaled == Retention::Delete;
     if deletes && has_other_controller(set, pod, claim) {
         let message = format!(
-            "PersistentVolumeClaim {} has a conflicting OwnerReference that acts as a managing controller, the \
-             retention policy is ignored for this claim",
+            "PersistentVolumeClaim {} has a conflicting OwnerReference that acts as a managing controller, \
+             the retention policy is ignored for this claim",
             claim.meta.key.name
         );
         outcome.add(Operation::warning("ConflictingController", message));
@@ -139,6 +139,8 @@ fn is_pod(owner: &OwnerReference, pod: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use svcnet_model::Fields as _;
+
     use super::*;
     use crate::simulation::Simulation;
 
@@ -148,10 +150,17 @@ mod tests {
         let labels = json!({"app": "db"});
         let mut cluster = Simulation::new();
         let spec = json!({
-            "replicas": 1, "selector": {"matchLabels": labels},
+            "replicas": 1,
+            "selector": {"matchLabels": labels},
             "persistentVolumeClaimRetentionPolicy": {"whenScaled": when_scaled, "whenDeleted": when_deleted},
-            "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": {"resources": {"requests": {"storage": "1Gi"}}}}],
-            "template": {"metadata": {"labels": labels}, "spec": {"containers": [{"name": "c", "image": "i"}]}},
+            "volumeClaimTemplates": [{
+                "metadata": {"name": "data"},
+                "spec": {"resources": {"requests": {"storage": "1Gi"}}},
+            }],
+            "template": {
+                "metadata": {"labels": labels},
+                "spec": {"containers": [{"name": "c", "image": "i"}]},
+            },
         });
         cluster.create(
             Kind::StatefulSet,
@@ -175,43 +184,60 @@ mod tests {
         cluster.run();
     }
 
-    fn owners(cluster: &Simulation) -> String {
-        let owners = &cluster.get(Kind::PersistentVolumeClaim, CLAIM)["metadata"]["ownerReferences"];
-        let owners = owners.as_array().into_iter().flatten();
-        let names: Vec<&str> = owners.map(|owner| owner["name"].as_str().unwrap()).collect();
-        names.join(" ")
+    fn owners(cluster: &Simulation) -> Vec<&str> {
+        let metadata = &cluster.get(Kind::PersistentVolumeClaim, CLAIM)["metadata"];
+        metadata
+            .list("ownerReferences")
+            .iter()
+            .map(|owner| owner.text("name"))
+            .collect()
+    }
+
+    fn after_keeper(added: Option<&str>) -> Vec<&str> {
+        let mut owners = vec!["keeper"];
+        owners.extend(added);
+        owners
     }
 
     #[test]
     fn other_owners_stay_and_another_controller_disables_the_policy() {
-        for (when_scaled, when_deleted, is_controller, expected) in [
-            ("Retain", "Retain", false, ["keeper", "keeper"]),
-            ("Retain", "Delete", false, ["keeper db", "keeper db"]),
-            ("Delete", "Retain", false, ["keeper", "keeper db-0"]),
-            ("Delete", "Delete", false, ["keeper db", "keeper db-0"]),
-            ("Retain", "Retain", true, ["keeper", "keeper"]),
-            ("Retain", "Delete", true, ["keeper", "keeper"]),
-            ("Delete", "Retain", true, ["keeper", "keeper"]),
-            ("Delete", "Delete", true, ["keeper", "keeper"]),
+        for (when_scaled, when_deleted, is_controller, added, added_after_scaling) in [
+            ("Retain", "Retain", false, None, None),
+            ("Retain", "Delete", false, Some("db"), Some("db")),
+            ("Delete", "Retain", false, None, Some("db-0")),
+            ("Delete", "Delete", false, Some("db"), Some("db-0")),
+            ("Retain", "Retain", true, None, None),
+            ("Retain", "Delete", true, None, None),
+            ("Delete", "Retain", true, None, None),
+            ("Delete", "Delete", true, None, None),
         ] {
+            let case = format!("{when_scaled} {when_deleted} {is_controller}");
             let mut cluster = cluster(when_scaled, when_deleted);
             let keeper = json!({
-                "apiVersion": "example.com/v1", "kind": "Backup", "name": "keeper", "uid": "k", "controller": is_controller,
+                "apiVersion": "example.com/v1",
+                "kind": "Backup",
+                "name": "keeper",
+                "uid": "k",
+                "controller": is_controller,
             });
 
             set_owner(&mut cluster, keeper);
-            let before = owners(&cluster);
-            scale(&mut cluster, 0);
+            assert_eq!(owners(&cluster), after_keeper(added), "{case}");
 
-            let case = format!("{when_scaled} {when_deleted} {is_controller}");
-            assert_eq!([before, owners(&cluster)], expected, "{case}");
+            scale(&mut cluster, 0);
+            assert_eq!(owners(&cluster), after_keeper(added_after_scaling), "{case}");
         }
     }
 
     #[test]
     fn the_claim_of_an_earlier_set_is_left_alone() {
         let mut cluster = cluster("Delete", "Delete");
-        let earlier = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "uid": "earlier"});
+        let earlier = json!({
+            "apiVersion": "apps/v1",
+            "kind": "StatefulSet",
+            "name": "db",
+            "uid": "earlier",
+        });
 
         set_owner(&mut cluster, earlier.clone());
         scale(&mut cluster, 0);
@@ -233,8 +259,8 @@ mod tests {
             cluster.step();
         }
 
-        assert_eq!(owners(&cluster), "");
-        assert!(cluster.log.contains(&Operation::VerifyOwner.to_string()));
+        assert!(owners(&cluster).is_empty());
+        assert!(cluster.log.contains(&Operation::VerifyOwner));
     }
 
     #[test]
@@ -247,6 +273,6 @@ mod tests {
         cluster.delete(Kind::PersistentVolumeClaim.resource(), CLAIM);
         cluster.run();
         assert_eq!(cluster.pod_names(), ["db-0"]);
-        assert_eq!(owners(&cluster), "");
+        assert!(owners(&cluster).is_empty());
     }
 }

@@ -7,11 +7,24 @@ const SETS: Kind = Kind::StatefulSet;
 const IMAGE: &str = "/spec/template/spec/containers/0/image";
 
 fn set(replicas: i32) -> Value {
-    json!({"metadata": {"name": "db"}, "spec": {
-        "replicas": replicas, "selector": {"matchLabels": {"app": "db"}}, "serviceName": "db",
-        "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": 0}}, "revisionHistoryLimit": 1,
-        "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": {"resources": {"requests": {"storage": "1Gi"}}}}],
-        "template": {"metadata": {"labels": {"app": "db"}}, "spec": {"containers": [{"name": "c", "image": "v1"}]}}}})
+    json!({
+        "metadata": {"name": "db"},
+        "spec": {
+            "replicas": replicas,
+            "selector": {"matchLabels": {"app": "db"}},
+            "serviceName": "db",
+            "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": 0}},
+            "revisionHistoryLimit": 1,
+            "volumeClaimTemplates": [{
+                "metadata": {"name": "data"},
+                "spec": {"resources": {"requests": {"storage": "1Gi"}}},
+            }],
+            "template": {
+                "metadata": {"labels": {"app": "db"}},
+                "spec": {"containers": [{"name": "c", "image": "v1"}]},
+            },
+        },
+    })
 }
 
 fn edit(cluster: &mut Simulation, path: &str, value: Value) {
@@ -20,13 +33,13 @@ fn edit(cluster: &mut Simulation, path: &str, value: Value) {
     });
 }
 
-/// `NAME:IMAGE` of each pod.
-fn pods(cluster: &Simulation) -> Vec<String> {
+/// The name and the image of each pod.
+fn pods(cluster: &Simulation) -> Vec<(&str, &str)> {
     let mut pods = Vec::new();
     for pod in cluster.list(POD) {
         let name = pod["metadata"]["name"].as_str().unwrap();
         let image = pod["spec"]["containers"][0]["image"].as_str().unwrap();
-        pods.push(format!("{name}:{image}"));
+        pods.push((name, image));
     }
     pods
 }
@@ -36,18 +49,21 @@ fn pods_start_and_end_in_order() {
     let mut cluster = Simulation::new();
     cluster.create(SETS, set(2));
     cluster.settle();
-    assert_eq!(pods(&cluster), ["db-0:v1"]);
+    assert_eq!(pods(&cluster), [("db-0", "v1")]);
 
     cluster.run();
-    assert_eq!(pods(&cluster), ["db-0:v1", "db-1:v1"]);
+    assert_eq!(pods(&cluster), [("db-0", "v1"), ("db-1", "v1")]);
 
     let pod = cluster.list(POD)[1];
     let revision = cluster.list(Kind::ControllerRevision.resource())[0]["metadata"]["name"].clone();
     assert_eq!(
         pod["metadata"]["labels"],
         json!({
-        "app": "db", "apps.kubernetes.io/pod-index": "1", "controller-revision-hash": revision,
-        "statefulset.kubernetes.io/pod-name": "db-1"})
+            "app": "db",
+            "apps.kubernetes.io/pod-index": "1",
+            "controller-revision-hash": revision,
+            "statefulset.kubernetes.io/pod-name": "db-1",
+        })
     );
     assert_eq!(pod["spec"]["hostname"], "db-1");
     assert_eq!(pod["spec"]["subdomain"], "db");
@@ -58,8 +74,16 @@ fn pods_start_and_end_in_order() {
     assert_eq!(
         *status,
         json!({
-        "observedGeneration": 1, "replicas": 2, "readyReplicas": 2, "availableReplicas": 2, "currentReplicas": 2,
-        "updatedReplicas": 2, "currentRevision": revision, "updateRevision": revision, "collisionCount": 0})
+            "observedGeneration": 1,
+            "replicas": 2,
+            "readyReplicas": 2,
+            "availableReplicas": 2,
+            "currentReplicas": 2,
+            "updatedReplicas": 2,
+            "currentRevision": revision,
+            "updateRevision": revision,
+            "collisionCount": 0,
+        })
     );
 
     edit(&mut cluster, "/spec/replicas", json!(0));
@@ -92,7 +116,7 @@ fn updates_stop_at_the_partition_and_can_be_undone() {
     );
     edit(&mut cluster, IMAGE, json!("v2"));
     cluster.run();
-    assert_eq!(pods(&cluster), ["db-0:v1", "db-1:v2", "db-2:v2"]);
+    assert_eq!(pods(&cluster), [("db-0", "v1"), ("db-1", "v2"), ("db-2", "v2")]);
     let status = &cluster.get(SETS, "db")["status"];
     assert_eq!(status["currentReplicas"], 1);
     assert_eq!(status["updatedReplicas"], 2);
@@ -100,11 +124,11 @@ fn updates_stop_at_the_partition_and_can_be_undone() {
     // A pod below the partition is recreated with the old template.
     cluster.delete(POD, "db-0");
     cluster.run();
-    assert_eq!(pods(&cluster)[0], "db-0:v1");
+    assert_eq!(pods(&cluster)[0], ("db-0", "v1"));
 
     edit(&mut cluster, IMAGE, json!("v1"));
     cluster.run();
-    assert_eq!(pods(&cluster), ["db-0:v1", "db-1:v1", "db-2:v1"]);
+    assert_eq!(pods(&cluster), [("db-0", "v1"), ("db-1", "v1"), ("db-2", "v1")]);
 
     let revisions = cluster.list(Kind::ControllerRevision.resource());
     let mut numbers: Vec<_> = revisions
@@ -126,7 +150,7 @@ fn parallel_sets_start_at_once() {
 
     edit(&mut cluster, IMAGE, json!("v2"));
     cluster.run();
-    assert_eq!(pods(&cluster), ["db-0:v2", "db-1:v2", "db-2:v2"]);
+    assert_eq!(pods(&cluster), [("db-0", "v2"), ("db-1", "v2"), ("db-2", "v2")]);
 }
 
 #[test]
@@ -139,7 +163,7 @@ fn an_update_replaces_one_pod_at_a_time() {
     loop {
         cluster.settle();
         assert!(cluster.running_pod_count() >= 2);
-        if pods(&cluster) == ["db-0:v2", "db-1:v2", "db-2:v2"] {
+        if pods(&cluster) == [("db-0", "v2"), ("db-1", "v2"), ("db-2", "v2")] {
             return;
         }
         cluster.advance_pods();
@@ -175,8 +199,7 @@ fn set_ready(cluster: &mut Simulation, name: &str, is_ready: bool) {
 
 #[test]
 fn scaling_halts_while_a_pod_is_not_ready_unless_the_set_is_parallel() {
-    for policy in ["OrderedReady", "Parallel"] {
-        let is_parallel = policy == "Parallel";
+    for (policy, is_parallel) in [("OrderedReady", false), ("Parallel", true)] {
         let mut cluster = Simulation::new();
         let mut object = set(1);
         object["spec"]["podManagementPolicy"] = json!(policy);

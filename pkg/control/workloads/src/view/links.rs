@@ -81,6 +81,7 @@ mod tests {
 
         links.set(&key("a"), Vec::new());
         links.set(&key("b"), Vec::new());
-        assert_eq!(links.all_sources().count() + links.all_targets().count(), 0);
+        assert_eq!(links.all_sources().count(), 0);
+        assert_eq!(links.all_targets().count(), 0);
     }
 }

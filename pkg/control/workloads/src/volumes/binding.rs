@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use serde::Serialize;
 use serde_json::{Value, json};
 use svcnet_model::read::volume::{ANNOTATION_BOUND_BY_CONTROLLER, Class, Mismatch, NO_PROVISIONER, Phase};
 use svcnet_model::types::{ObjectKey, nano_quantity};
@@ -19,6 +20,21 @@ use crate::view::View;
 const ANNOTATION_BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 /// Annotation of a volume whose file system has not been expanded yet: its former size.
 const ANNOTATION_PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct BoundStatus<'a> {
+    phase: &'static str,
+    access_modes: &'a [String],
+    capacity: Capacity<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    current_volume_attributes_class_name: Option<&'a str>,
+}
+
+#[derive(Serialize)]
+struct Capacity<'a> {
+    storage: &'a str,
+}
 
 pub(super) fn plan(view: &View, claim: &Claim, outcome: &mut Outcome) {
     if claim.spec.volume_name.is_empty() {
@@ -75,7 +91,8 @@ fn find_volume(view: &View, claim: &Claim, outcome: &mut Outcome) {
 
     for volume in reserved.iter().filter(|volume| volume.spec.is_for(&claim.spec)) {
         let message = format!(
-            "Cannot bind to volume {:?}, which is reserved for this claim: it is too small, has another volumeMode, or is being deleted",
+            "Cannot bind to volume {:?}, which is reserved for this claim: it is too small, has another \
+             volumeMode, or is being deleted",
             volume.meta.key.name
         );
         outcome.add(Operation::warning("VolumeMismatch", message));
@@ -193,8 +210,10 @@ fn bind(claim: &Claim, volume: &Volume, outcome: &mut Outcome) {
             annotations.insert(ANNOTATION_SELECTED_NODE, node);
         }
 
-        let patch =
-            json!({"metadata": {"annotations": annotations}, "spec": {"volumeName": volume.meta.key.name}});
+        let patch = json!({
+            "metadata": {"annotations": annotations},
+            "spec": {"volumeName": volume.meta.key.name},
+        });
         return outcome.add(patch_claim(claim, patch));
     }
 
@@ -217,21 +236,26 @@ fn bound_status(claim: &Claim, volume: &Volume) -> Value {
         Some(size) if nano_quantity(size).is_ok() => size,
         _ => storage.size.as_str(),
     };
+    let attributes_class = match claim.spec.phase {
+        Phase::Pending => storage.attributes_class(),
+        _ => None,
+    };
 
-    let mut status =
-        json!({"phase": "Bound", "accessModes": storage.access_modes, "capacity": {"storage": size}});
-    if claim.spec.phase == Phase::Pending
-        && let Some(class) = storage.attributes_class()
-    {
-        status["currentVolumeAttributesClassName"] = class.into();
-    }
-    status
+    json!(BoundStatus {
+        phase: Phase::Bound.as_str(),
+        access_modes: &storage.access_modes,
+        capacity: Capacity { storage: size },
+        current_volume_attributes_class_name: attributes_class,
+    })
 }
 
 fn mark_lost(claim: &Claim, reason: &'static str, message: String, outcome: &mut Outcome) {
     if claim.spec.phase != Phase::Lost {
         let status = json!({
-            "phase": "Lost", "accessModes": null, "capacity": null, "currentVolumeAttributesClassName": null,
+            "phase": "Lost",
+            "accessModes": null,
+            "capacity": null,
+            "currentVolumeAttributesClassName": null,
         });
         outcome.add(patch_status(claim, status));
         outcome.add(Operation::warning(reason, message));

@@ -146,7 +146,10 @@ fn binding_of(view: &View, volume: &Volume) -> Binding {
 /// Frees a volume whose claim was bound to another one. A reservation that a user made stays.
 fn unbind(volume: &Volume) -> Operation {
     let patch = if volume.meta.annotation(ANNOTATION_BOUND_BY_CONTROLLER).is_some() {
-        json!({"metadata": {"annotations": {ANNOTATION_BOUND_BY_CONTROLLER: null}}, "spec": {"claimRef": null}})
+        json!({
+            "metadata": {"annotations": {ANNOTATION_BOUND_BY_CONTROLLER: null}},
+            "spec": {"claimRef": null},
+        })
     } else {
         json!({"spec": {"claimRef": {"uid": null}}})
     };

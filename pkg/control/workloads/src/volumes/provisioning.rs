@@ -31,8 +31,13 @@ const REPORTED_PODS_MAX: usize = 10;
 /// Creates the default StorageClass, unless it exists.
 pub(crate) async fn create_class(client: &kube::Client) {
     let class = json!({
-        "metadata": {"name": BUILT_IN_CLASS, "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}},
-        "provisioner": BUILT_IN_PROVISIONER, "reclaimPolicy": "Delete", "volumeBindingMode": "WaitForFirstConsumer",
+        "metadata": {
+            "name": BUILT_IN_CLASS,
+            "annotations": {"storageclass.kubernetes.io/is-default-class": "true"},
+        },
+        "provisioner": BUILT_IN_PROVISIONER,
+        "reclaimPolicy": "Delete",
+        "volumeBindingMode": "WaitForFirstConsumer",
         "allowVolumeExpansion": true,
     });
     match create::<StorageClass>(client, class).await {
@@ -157,9 +162,9 @@ fn delegate(claim: &Claim, provisioner: &str) -> Operation {
     }
 
     let message = format!(
-        "Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually by the \
-         system administrator. If volume creation is delayed, please verify that the provisioner is running and \
-         correctly registered."
+        "Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually \
+         by the system administrator. If volume creation is delayed, please verify that the provisioner is \
+         running and correctly registered."
     );
     Operation::normal("ExternalProvisioning", message)
 }
@@ -200,12 +205,16 @@ fn new_volume(view: &View, claim: &Claim, class: &Class, node: &str) -> Operatio
     let storage = &claim.spec.storage;
 
     let volume = json!({
-        "metadata": {"name": name, "annotations": {
-            ANNOTATION_PROVISIONED_BY: BUILT_IN_PROVISIONER, ANNOTATION_SELECTED_NODE: node,
-        }},
+        "metadata": {
+            "name": name,
+            "annotations": {ANNOTATION_PROVISIONED_BY: BUILT_IN_PROVISIONER, ANNOTATION_SELECTED_NODE: node},
+        },
         "spec": {
-            "capacity": {"storage": storage.size}, "accessModes": storage.access_modes, "volumeMode": "Filesystem",
-            "persistentVolumeReclaimPolicy": class.reclaim_policy, "storageClassName": class.name,
+            "capacity": {"storage": storage.size},
+            "accessModes": storage.access_modes,
+            "volumeMode": "Filesystem",
+            "persistentVolumeReclaimPolicy": class.reclaim_policy,
+            "storageClassName": class.name,
             "claimRef": claim.spec.reference(),
             "hostPath": {"path": path, "type": path_type},
             "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [affinity]}]}},

@@ -14,8 +14,14 @@ fn volume_phase(cluster: &Simulation) -> &Value {
 
 /// Creates a claim for the node `n1`, and runs the controllers.
 fn provision(cluster: &mut Simulation, name: &str) {
-    let metadata = json!({"name": name, "annotations": {"volume.kubernetes.io/selected-node": "n1"}});
-    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    let metadata = json!({
+        "name": name,
+        "annotations": {"volume.kubernetes.io/selected-node": "n1"},
+    });
+    let spec = json!({
+        "accessModes": ["ReadWriteOnce"],
+        "resources": {"requests": {"storage": "1Gi"}},
+    });
     cluster.create(
         Kind::PersistentVolumeClaim,
         json!({"metadata": metadata, "spec": spec}),
@@ -36,7 +42,11 @@ fn host_path<'a>(cluster: &'a Simulation, claim: &str) -> &'a Value {
 #[test]
 fn a_bound_claim_reports_the_attributes_class_of_its_volume() {
     let mut cluster = Simulation::new();
-    let shared = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "", "volumeAttributesClassName": "gold"});
+    let shared = json!({
+        "accessModes": ["ReadWriteOnce"],
+        "storageClassName": "",
+        "volumeAttributesClassName": "gold",
+    });
     let mut volume = json!({"metadata": {"name": "disk"}, "spec": shared});
     volume["spec"]["capacity"] = json!({"storage": "1Gi"});
     let mut claim = json!({"metadata": {"name": "data"}, "spec": shared});
@@ -54,14 +64,21 @@ fn a_bound_claim_reports_the_attributes_class_of_its_volume() {
 fn the_directory_of_a_deleted_claim_stays_while_a_pod_uses_it() {
     let mut cluster = Simulation::new();
     cluster.set_node("n1", json!({}));
-    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    let spec = json!({
+        "accessModes": ["ReadWriteOnce"],
+        "resources": {"requests": {"storage": "1Gi"}},
+    });
     cluster.create(
         Kind::PersistentVolumeClaim,
         json!({"metadata": {"name": "data"}, "spec": spec}),
     );
 
     let mount = json!([{"name": "d", "persistentVolumeClaim": {"claimName": "data"}}]);
-    let pod = json!({"nodeName": "n1", "containers": [{"name": "c", "image": "i"}], "volumes": mount});
+    let pod = json!({
+        "nodeName": "n1",
+        "containers": [{"name": "c", "image": "i"}],
+        "volumes": mount,
+    });
     cluster.insert(POD, json!({"metadata": {"name": "db"}, "spec": pod}));
     cluster.run();
     assert_eq!(volume_phase(&cluster), "Bound");
@@ -108,7 +125,11 @@ fn a_new_volume_follows_the_storage_path_and_waits_for_an_agent_that_creates_it(
 }
 
 fn claim_spec(class: Option<&str>) -> Value {
-    json!({"storageClassName": class, "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}})
+    json!({
+        "storageClassName": class,
+        "accessModes": ["ReadWriteOnce"],
+        "resources": {"requests": {"storage": "1Gi"}},
+    })
 }
 
 fn create_claim(cluster: &mut Simulation, name: &str, spec: Value) {
@@ -116,7 +137,11 @@ fn create_claim(cluster: &mut Simulation, name: &str, spec: Value) {
 }
 
 fn create_pod(cluster: &mut Simulation, name: &str, node: Option<&str>, volume: Value) {
-    let spec = json!({"nodeName": node, "containers": [{"name": "c", "image": "i"}], "volumes": [volume]});
+    let spec = json!({
+        "nodeName": node,
+        "containers": [{"name": "c", "image": "i"}],
+        "volumes": [volume],
+    });
     cluster.insert(POD, json!({"metadata": {"name": name}, "spec": spec}));
 }
 
@@ -135,15 +160,41 @@ fn provision_externally(cluster: &mut Simulation) {
     let volume = json!({
         "metadata": {"name": "disk", "annotations": {ANNOTATION_PROVISIONED_BY: "disk.example.com"}},
         "spec": {
-            "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "persistentVolumeReclaimPolicy": "Delete",
+            "accessModes": ["ReadWriteOnce"],
+            "capacity": {"storage": "1Gi"},
+            "persistentVolumeReclaimPolicy": "Delete",
             "claimRef": {"namespace": "default", "name": "data", "uid": uid},
         },
     });
     cluster.insert(VOLUMES, volume);
 }
 
-fn count(cluster: &Simulation, text: &str) -> usize {
-    cluster.log.iter().filter(|line| line.contains(text)).count()
+fn count(cluster: &Simulation, is_counted: impl Fn(&Operation) -> bool) -> usize {
+    cluster
+        .log
+        .iter()
+        .filter(|operation| is_counted(operation))
+        .count()
+}
+
+fn unprotects_data(operation: &Operation) -> bool {
+    let Operation::UnprotectClaims { claims, .. } = operation else {
+        return false;
+    };
+    claims.iter().any(|claim| claim.name == "data")
+}
+
+fn verifies_deletion_of_data(operation: &Operation) -> bool {
+    matches!(operation, Operation::VerifyClaimDeleted { key, .. } if key.name == "data")
+}
+
+fn changes_selected_node(operation: &Operation) -> bool {
+    let Operation::Patch { patch, .. } = operation else {
+        return false;
+    };
+    patch["metadata"]["annotations"]
+        .get("volume.kubernetes.io/selected-node")
+        .is_some()
 }
 
 fn data_claim(cluster: &Simulation) -> &Value {
@@ -186,7 +237,7 @@ fn a_pod_that_the_watch_has_not_reported_protects_its_claim_unless_it_has_no_nod
         cluster.deliver(1);
         while cluster.step() {}
 
-        assert_eq!(count(&cluster, "unprotect claims data"), 1);
+        assert_eq!(count(&cluster, unprotects_data), 1);
         assert_eq!(cluster.list(CLAIMS).len(), remaining, "{node:?}");
     }
 }
@@ -219,7 +270,7 @@ fn a_volume_is_not_released_while_the_watch_of_its_claim_is_behind() {
     cluster.skip_watch_event();
     cluster.run();
 
-    assert_eq!(count(&cluster, "confirm deleted claim data"), 1);
+    assert_eq!(count(&cluster, verifies_deletion_of_data), 1);
     assert_eq!(volume_phase(&cluster), "Bound");
     assert_eq!(data_claim(&cluster)["status"]["phase"], "Bound");
 }
@@ -257,7 +308,9 @@ fn an_ephemeral_volume_never_uses_the_claim_of_another_owner() {
     create_pod(&mut cluster, "web", Some("n1"), ephemeral_volume());
     cluster.run();
 
-    assert!(count(&cluster, "was not created for pod default/web (pod is not owner)") > 0);
+    let conflict = "ephemeral volume tmp: PVC default/web-tmp was not created for pod default/web \
+                    (pod is not owner)";
+    assert!(cluster.events("FailedBinding").contains(&conflict));
     assert!(cluster.list(VOLUMES).is_empty(), "the pod is no consumer");
 
     cluster.delete(CLAIMS, "web-tmp");
@@ -270,13 +323,16 @@ fn an_ephemeral_volume_never_uses_the_claim_of_another_owner() {
 fn an_external_provisioner_gets_its_claim_and_keeps_the_released_volume() {
     let mut cluster = Simulation::new();
     let class = json!({
-        "metadata": {"name": "csi"}, "provisioner": "disk.example.com", "volumeBindingMode": "WaitForFirstConsumer",
+        "metadata": {"name": "csi"},
+        "provisioner": "disk.example.com",
+        "volumeBindingMode": "WaitForFirstConsumer",
     });
     cluster.create(Kind::StorageClass, class);
     create_claim(&mut cluster, "data", claim_spec(Some("csi")));
     create_pod(&mut cluster, "db", None, named_volume("data"));
     cluster.settle();
-    assert!(count(&cluster, "waiting for pod db to be scheduled") > 0);
+    let waiting = cluster.events("WaitForPodScheduled");
+    assert!(waiting.contains(&"waiting for pod db to be scheduled"));
 
     cluster.run();
     let expected = json!({
@@ -285,7 +341,7 @@ fn an_external_provisioner_gets_its_claim_and_keeps_the_released_volume() {
         "volume.beta.kubernetes.io/storage-provisioner": "disk.example.com",
     });
     assert_eq!(data_claim(&cluster)["metadata"]["annotations"], expected);
-    assert!(count(&cluster, "event ExternalProvisioning") > 0);
+    assert!(!cluster.events("ExternalProvisioning").is_empty());
 
     // The provisioner rejects the node.
     cluster.edit(CLAIMS, "data", |claim| {
@@ -293,7 +349,7 @@ fn an_external_provisioner_gets_its_claim_and_keeps_the_released_volume() {
         annotations.remove("volume.kubernetes.io/selected-node");
     });
     cluster.run();
-    assert_eq!(count(&cluster, "selected-node"), 1);
+    assert_eq!(count(&cluster, changes_selected_node), 1);
 
     provision_externally(&mut cluster);
     cluster.run();
@@ -318,11 +374,14 @@ fn the_status_of_an_expansion_or_modification_is_left_to_the_resizer() {
         claim["spec"]["resources"]["requests"]["storage"] = json!("2Gi")
     });
     cluster.run();
-    assert!(count(&cluster, "event ExternalExpanding") > 0);
+    assert!(!cluster.events("ExternalExpanding").is_empty());
 
     let status = json!({
-        "phase": "Bound", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"},
-        "allocatedResources": {"storage": "2Gi"}, "currentVolumeAttributesClassName": "silver",
+        "phase": "Bound",
+        "accessModes": ["ReadWriteOnce"],
+        "capacity": {"storage": "1Gi"},
+        "allocatedResources": {"storage": "2Gi"},
+        "currentVolumeAttributesClassName": "silver",
         "conditions": [{"type": "FileSystemResizePending", "status": "True"}],
     });
     cluster.edit(CLAIMS, "data", |claim| claim["status"] = status.clone());
@@ -351,7 +410,10 @@ fn a_restored_claim_has_the_size_of_its_file_system() {
 #[test]
 fn a_local_path_claim_grows_at_once() {
     let mut cluster = Simulation::new();
-    let class = json!({"metadata": {"name": "local-path"}, "provisioner": "svcnet.io/local-path"});
+    let class = json!({
+        "metadata": {"name": "local-path"},
+        "provisioner": "svcnet.io/local-path",
+    });
     cluster.create(Kind::StorageClass, class);
     cluster.set_node("n1", json!({}));
     provision(&mut cluster, "data");
@@ -367,5 +429,5 @@ fn a_local_path_claim_grows_at_once() {
 
     assert_eq!(data_claim(&cluster)["status"]["capacity"]["storage"], "5Gi");
     assert_eq!(cluster.list(VOLUMES)[0]["spec"]["capacity"]["storage"], "5Gi");
-    assert_eq!(count(&cluster, "event VolumeResizeSuccessful"), 1);
+    assert_eq!(cluster.events("VolumeResizeSuccessful").len(), 1);
 }

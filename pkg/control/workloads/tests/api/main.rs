@@ -170,13 +170,19 @@ impl Cluster {
 }
 
 fn ready() -> Value {
-    json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z"}]})
+    json!({
+        "phase": "Running",
+        "conditions": [{"type": "Ready", "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z"}],
+    })
 }
 
 fn workload(name: &str, extra: &Value) -> Value {
     let mut spec = json!({
         "selector": {"matchLabels": {"app": name}},
-        "template": {"metadata": {"labels": {"app": name}}, "spec": {"containers": [{"name": "c", "image": "v1"}]}},
+        "template": {
+            "metadata": {"labels": {"app": name}},
+            "spec": {"containers": [{"name": "c", "image": "v1"}]},
+        },
     });
     spec.as_object_mut()
         .unwrap()
@@ -261,12 +267,9 @@ async fn deletions_cascade_as_asked() {
             .unwrap();
         cluster
             .wait_until(name, async || {
-                let counts = (
-                    cluster.list("apps", "Deployment").await.len(),
-                    cluster.list("apps", "ReplicaSet").await.len(),
-                    cluster.list("", "Pod").await.len(),
-                );
-                counts == (0, remaining, remaining)
+                cluster.list("apps", "Deployment").await.is_empty()
+                    && cluster.list("apps", "ReplicaSet").await.len() == remaining
+                    && cluster.list("", "Pod").await.len() == remaining
             })
             .await;
     }
@@ -290,7 +293,10 @@ async fn deletions_cascade_as_asked() {
 async fn jobs_count_their_pods_and_sets_number_them() {
     let cluster = Cluster::start().await;
     let template = json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "v1"}]}});
-    let job = json!({"metadata": {"name": "job"}, "spec": {"completions": 3, "parallelism": 2, "template": template}});
+    let job = json!({
+        "metadata": {"name": "job"},
+        "spec": {"completions": 3, "parallelism": 2, "template": template},
+    });
     cluster.create("batch", "Job", job).await;
 
     let succeeded = json!({"phase": "Succeeded"});
@@ -375,7 +381,8 @@ async fn deployments_roll_out_while_most_pods_are_ready() {
     assert_eq!(cluster.images().await, vec!["v2"; 40]);
 }
 
-/// The message of the first condition of the ReplicationController `web`, or null. `None` while its status is stale.
+/// The message of the first condition of the ReplicationController `web`, or null. `None` while its status is
+/// stale.
 async fn condition_message(cluster: &Cluster) -> Option<Value> {
     let controller = cluster.get("", "ReplicationController", "web").await;
     let status = &controller["status"];
@@ -391,8 +398,14 @@ async fn a_quota_that_is_used_up_shows_at_the_controller() {
     let quota = json!({"metadata": {"name": "few"}, "spec": {"hard": {"pods": "2"}}});
     cluster.create("", "ResourceQuota", quota).await;
 
-    let template = json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c", "image": "v1"}]}});
-    let controller = json!({"metadata": {"name": "web"}, "spec": {"replicas": 3, "template": template}});
+    let template = json!({
+        "metadata": {"labels": {"app": "web"}},
+        "spec": {"containers": [{"name": "c", "image": "v1"}]},
+    });
+    let controller = json!({
+        "metadata": {"name": "web"},
+        "spec": {"replicas": 3, "template": template},
+    });
     cluster.create("", "ReplicationController", controller).await;
 
     let message = cluster
@@ -431,10 +444,21 @@ async fn a_quota_that_is_used_up_shows_at_the_controller() {
 async fn define_kind(cluster: &Cluster, kind: &str, subresources: Value) {
     let plural = format!("{}s", kind.to_lowercase());
     let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
-    let version = json!({"name": "v1", "served": true, "storage": true, "schema": schema, "subresources": subresources});
+    let version = json!({
+        "name": "v1",
+        "served": true,
+        "storage": true,
+        "schema": schema,
+        "subresources": subresources,
+    });
     let definition = json!({
         "metadata": {"name": format!("{plural}.example.com")},
-        "spec": {"group": "example.com", "scope": "Namespaced", "names": {"kind": kind, "plural": plural}, "versions": [version]},
+        "spec": {
+            "group": "example.com",
+            "scope": "Namespaced",
+            "names": {"kind": kind, "plural": plural},
+            "versions": [version],
+        },
     });
     let gvk = GroupVersionKind::gvk("apiextensions.k8s.io", "v1", "CustomResourceDefinition");
     let definitions: Api<DynamicObject> = Api::all_with(cluster.client.clone(), &ApiResource::from_gvk(&gvk));
@@ -456,8 +480,13 @@ async fn create_custom_workload(cluster: &Cluster, kind: &str, name: &str) {
     let uid = cluster.get("example.com", kind, name).await["metadata"]["uid"].take();
 
     let labels = json!({"app": name});
-    let owner =
-        json!({"apiVersion": "example.com/v1", "kind": kind, "name": name, "uid": uid, "controller": true});
+    let owner = json!({
+        "apiVersion": "example.com/v1",
+        "kind": kind,
+        "name": name,
+        "uid": uid,
+        "controller": true,
+    });
     for index in 0..3 {
         let metadata =
             json!({"name": format!("{name}-{index}"), "labels": labels, "ownerReferences": [owner]});
@@ -531,14 +560,26 @@ async fn budgets_and_autoscalers_use_the_scale_of_a_custom_kind() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stateful_set_adds_and_removes_only_its_own_reference() {
     let cluster = Cluster::start().await;
-    let keeper = json!({"apiVersion": "example.com/v1", "kind": "Backup", "name": "keeper", "uid": "k"});
-    let storage = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
-    let claim = json!({"metadata": {"name": "data-db-0", "ownerReferences": [keeper]}, "spec": storage});
+    let keeper = json!({
+        "apiVersion": "example.com/v1",
+        "kind": "Backup",
+        "name": "keeper",
+        "uid": "k",
+    });
+    let storage = json!({
+        "accessModes": ["ReadWriteOnce"],
+        "resources": {"requests": {"storage": "1Gi"}},
+    });
+    let claim = json!({
+        "metadata": {"name": "data-db-0", "ownerReferences": [keeper]},
+        "spec": storage,
+    });
     cluster.create("", "PersistentVolumeClaim", claim).await;
 
     let labels = json!({"app": "db"});
     let spec = json!({
-        "selector": {"matchLabels": labels}, "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": storage}],
+        "selector": {"matchLabels": labels},
+        "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": storage}],
         "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete", "whenDeleted": "Delete"},
         "template": {"metadata": {"labels": labels}, "spec": {"containers": [{"name": "c", "image": "i"}]}},
     });

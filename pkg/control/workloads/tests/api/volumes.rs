@@ -18,7 +18,9 @@ const POD: &str = "Pod";
 const VOLUME: &str = "PersistentVolume";
 
 /// A cluster with the nodes `n1` and `n2`, and the class `csi`.
-struct Storage(Cluster);
+struct Storage {
+    cluster: Cluster,
+}
 
 fn resource(kind: &str) -> ApiResource {
     let group = match kind {
@@ -29,7 +31,11 @@ fn resource(kind: &str) -> ApiResource {
 }
 
 fn claim_spec(class: &str) -> Value {
-    json!({"storageClassName": class, "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}})
+    json!({
+        "storageClassName": class,
+        "accessModes": ["ReadWriteOnce"],
+        "resources": {"requests": {"storage": "1Gi"}},
+    })
 }
 
 fn attachment_name(disk: &str, node: &str) -> String {
@@ -42,7 +48,9 @@ fn unique_name(disk: &str) -> String {
 
 impl Storage {
     async fn start() -> Self {
-        let storage = Self(Cluster::start().await);
+        let storage = Self {
+            cluster: Cluster::start().await,
+        };
         // This class appears after the initial lists. The controller pauses the volumes that those contain.
         storage
             .wait_for(CLASS, "local-path", "/allowVolumeExpansion", json!(true))
@@ -60,15 +68,19 @@ impl Storage {
             storage.patch_status(NODE, name, ready).await;
         }
 
-        let class = json!({"metadata": {"name": "csi"}, "provisioner": DRIVER, "allowVolumeExpansion": true});
+        let class = json!({
+            "metadata": {"name": "csi"},
+            "provisioner": DRIVER,
+            "allowVolumeExpansion": true,
+        });
         storage.create(CLASS, class).await;
         storage
     }
 
     fn api(&self, kind: &str) -> Api<DynamicObject> {
         match kind {
-            CLAIM | POD => self.0.api("", kind),
-            _ => Api::all_with(self.0.client.clone(), &resource(kind)),
+            CLAIM | POD => self.cluster.api("", kind),
+            _ => Api::all_with(self.cluster.client.clone(), &resource(kind)),
         }
     }
 
@@ -112,7 +124,7 @@ impl Storage {
     async fn wait_for(&self, kind: &str, name: &str, field: &str, expected: Value) {
         let what = format!("{kind} {name} has {field}: {expected}");
         let check = async || *self.get(kind, name).await.pointer(field).unwrap_or(&Value::Null) == expected;
-        self.0.wait_until(&what, check).await;
+        self.cluster.wait_until(&what, check).await;
     }
 
     async fn wait_until_deleted(&self, kind: &str, name: &str) {
@@ -121,18 +133,22 @@ impl Storage {
 
     async fn wait_for_event(&self, object: &str, reason: &str, text: &str) {
         let check = async || {
-            self.0.list("", "Event").await.iter().any(|event| {
+            self.cluster.list("", "Event").await.iter().any(|event| {
                 let message = event["message"].as_str().unwrap_or_default();
                 event["involvedObject"]["name"] == object
                     && event["reason"] == reason
                     && message.contains(text)
             })
         };
-        self.0.wait_until(reason, check).await;
+        self.cluster.wait_until(reason, check).await;
     }
 
     async fn create_pod(&self, name: &str, node: &str, volumes: Value) {
-        let spec = json!({"nodeName": node, "containers": [{"name": "c", "image": "i"}], "volumes": volumes});
+        let spec = json!({
+            "nodeName": node,
+            "containers": [{"name": "c", "image": "i"}],
+            "volumes": volumes,
+        });
         self.create(POD, json!({"metadata": {"name": name}, "spec": spec}))
             .await;
     }
@@ -156,8 +172,11 @@ impl Storage {
         let volume = json!({
             "metadata": {"name": name, "annotations": {"pv.kubernetes.io/provisioned-by": DRIVER}},
             "spec": {
-                "storageClassName": "csi", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"},
-                "persistentVolumeReclaimPolicy": "Delete", "csi": {"driver": DRIVER, "volumeHandle": name},
+                "storageClassName": "csi",
+                "accessModes": ["ReadWriteOnce"],
+                "capacity": {"storage": "1Gi"},
+                "persistentVolumeReclaimPolicy": "Delete",
+                "csi": {"driver": DRIVER, "volumeHandle": name},
                 "claimRef": {"namespace": "default", "name": name, "uid": uid},
             },
         });
@@ -169,7 +188,11 @@ impl Storage {
     /// Acts as the attacher.
     async fn attach(&self, disk: &str, node: &str) {
         let name = attachment_name(disk, node);
-        let spec = json!({"attacher": DRIVER, "nodeName": node, "source": {"persistentVolumeName": disk}});
+        let spec = json!({
+            "attacher": DRIVER,
+            "nodeName": node,
+            "source": {"persistentVolumeName": disk},
+        });
         self.wait_for(ATTACHMENT, &name, "/spec", spec).await;
 
         let finalizer = json!({"metadata": {"finalizers": ["external-attacher/disk-example-com"]}});
@@ -183,7 +206,7 @@ impl Storage {
         let name = attachment_name(disk, node);
         let is_requested =
             async || self.get(ATTACHMENT, &name).await["metadata"]["deletionTimestamp"].is_string();
-        self.0
+        self.cluster
             .wait_until("the deletion of the attachment", is_requested)
             .await;
 
@@ -277,13 +300,20 @@ async fn volumes_that_are_attached_together_are_all_published() {
         let node = storage.get(NODE, "n1").await;
         node["status"]["volumesAttached"].as_array().map(Vec::len) == Some(disks.len())
     };
-    storage.0.wait_until("all volumes are published", has_all).await;
+    storage
+        .cluster
+        .wait_until("all volumes are published", has_all)
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_claim_its_volume_and_its_class_are_deleted_after_their_pod() {
     let storage = Storage::start().await;
-    let class = json!({"metadata": {"name": "gold"}, "driverName": DRIVER, "parameters": {"iops": "500"}});
+    let class = json!({
+        "metadata": {"name": "gold"},
+        "driverName": DRIVER,
+        "parameters": {"iops": "500"},
+    });
     storage.create(ATTRIBUTES_CLASS, class).await;
     storage.provision("data").await;
     storage

@@ -70,8 +70,13 @@ impl Reply {
     }
 
     pub(super) fn failure(code: u16, reason: &str) -> Self {
-        let body =
-            json!({"kind": "Status", "status": "Failure", "code": code, "reason": reason, "message": reason});
+        let body = json!({
+            "kind": "Status",
+            "status": "Failure",
+            "code": code,
+            "reason": reason,
+            "message": reason,
+        });
         Self { code, body }
     }
 }
@@ -233,10 +238,14 @@ fn decode<K: DeserializeOwned>(change: Change<Value>) -> Option<Change<K>> {
 
 fn decode_or_placeholder<K: DeserializeOwned>(object: &Value) -> Arc<K> {
     let metadata = &object["metadata"];
-    let placeholder = json!({"metadata": {
-        "namespace": metadata["namespace"], "name": metadata["name"], "uid": metadata["uid"],
-        "resourceVersion": "undecodable",
-    }});
+    let placeholder = json!({
+        "metadata": {
+            "namespace": metadata["namespace"],
+            "name": metadata["name"],
+            "uid": metadata["uid"],
+            "resourceVersion": "undecodable",
+        },
+    });
     Arc::new(
         K::deserialize(object)
             .or_else(|_| K::deserialize(&placeholder))

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use futures::channel::mpsc::unbounded;
 use kube::client::Body;
 use svcnet_runtime::controller::{Controller as _, Writer};
-use svcnet_runtime::events::Recorder;
+use svcnet_runtime::events::{Notice, Recorder};
 use svcnet_runtime::{Change, ResourceName};
 use tokio::runtime::Runtime;
 
@@ -29,8 +29,7 @@ pub(super) struct Cluster {
     failed: BTreeSet<Key>,
     client: kube::Client,
     runtime: Runtime,
-    /// The Events, as `POD REASON: MESSAGE`.
-    events: Vec<String>,
+    pub(super) events: Vec<Notice>,
 }
 
 async fn serve(
@@ -47,6 +46,11 @@ async fn serve(
     Ok(http::Response::builder().status(reply.code).body(body).unwrap())
 }
 
+fn new_controller() -> WorkloadController {
+    let (scale_reads, _) = unbounded();
+    WorkloadController::new(scale_reads)
+}
+
 impl Cluster {
     /// The volumes are created after the controller has started, so they are not paused.
     pub(super) fn new(seed: u64) -> Self {
@@ -61,7 +65,7 @@ impl Cluster {
 
         let mut cluster = Self {
             world,
-            controller: WorkloadController::new(unbounded().0),
+            controller: new_controller(),
             queue: BTreeSet::new(),
             failed: BTreeSet::new(),
             client,
@@ -79,13 +83,18 @@ impl Cluster {
         self.world.lock().unwrap()
     }
 
-    pub(super) fn count_events(&self, text: &str) -> usize {
-        self.events.iter().filter(|event| event.contains(text)).count()
+    /// The number of a pod's Events with this reason whose message contains `text`.
+    pub(super) fn count_events(&self, pod: &str, reason: &str, text: &str) -> usize {
+        self.events
+            .iter()
+            .filter(|event| event.about.name.as_deref() == Some(pod))
+            .filter(|event| event.reason == reason && event.message.contains(text))
+            .count()
     }
 
     /// Replaces the controller by a new leader.
     pub(super) fn restart(&mut self) {
-        self.controller = WorkloadController::new(unbounded().0);
+        self.controller = new_controller();
         self.queue.clear();
         self.failed.clear();
         self.world().has_crashed = false;
@@ -151,9 +160,7 @@ impl Cluster {
         };
         let result = self.runtime.block_on(apply(plan, &mut writer));
         while let Some(notice) = notices.try_next() {
-            let pod = notice.about.name.unwrap_or_default();
-            self.events
-                .push(format!("{pod} {}: {}", notice.reason, notice.message));
+            self.events.push(notice);
         }
 
         let has_crashed = self.world().has_crashed;

@@ -11,6 +11,8 @@ use self::world::{DRIVER, Fault, SHARED, World, id};
 use crate::kind::{NODE, POD};
 
 const NOWHERE: [&str; 0] = [];
+const ATTACHED: &str = "SuccessfulAttachVolume";
+const FAILED: &str = "FailedAttachVolume";
 
 /// The pod `old` has mounted the disk `a` on `n1`.
 fn mounted() -> Cluster {
@@ -38,7 +40,11 @@ fn published_on(cluster: &Cluster) -> Vec<&'static str> {
 
 /// Creates an attachment of the disk `a` as someone else.
 fn create_attachment(cluster: &Cluster, name: &str, node: &str, volume: &str) {
-    let spec = json!({"attacher": DRIVER, "nodeName": node, "source": {"persistentVolumeName": volume}});
+    let spec = json!({
+        "attacher": DRIVER,
+        "nodeName": node,
+        "source": {"persistentVolumeName": volume},
+    });
     cluster
         .world()
         .api
@@ -53,20 +59,23 @@ fn a_volume_is_published_once_attached_and_follows_its_pod() {
     let spec = cluster.world().attachment("a", "n1").unwrap()["spec"].clone();
     assert_eq!(
         spec,
-        json!({"attacher": DRIVER, "nodeName": "n1", "source": {"persistentVolumeName": "a"}})
+        json!({
+            "attacher": DRIVER,
+            "nodeName": "n1",
+            "source": {"persistentVolumeName": "a"},
+        })
     );
     assert_eq!(published_on(&cluster), NOWHERE);
 
     cluster.run();
-    assert_eq!(
-        cluster.count_events("old SuccessfulAttachVolume: AttachVolume.Attach succeeded for volume \"a\""),
-        1
-    );
+    let success = "AttachVolume.Attach succeeded for volume \"a\"";
+    assert_eq!(cluster.count_events("old", ATTACHED, success), 1);
 
     move_pod(&cluster);
     cluster.settle();
     assert_eq!(published_on(&cluster), ["n1"], "the kubelet has not unmounted it");
-    assert!(cluster.count_events("Volume is already exclusively attached to one node") > 0);
+    let obstacle = "Volume is already exclusively attached to one node";
+    assert!(cluster.count_events("new", FAILED, obstacle) > 0);
 
     cluster.run();
     assert_eq!(cluster.world().mounted_on("a"), ["n2"]);
@@ -87,8 +96,8 @@ fn only_the_access_modes_allow_a_second_node() {
 
     assert_eq!(attached_to(&cluster), ["n1"]);
     assert_eq!(cluster.world().mounted_on(SHARED), ["n1", "n2"]);
-    let event = "twin FailedAttachVolume: Multi-Attach error for volume \"alias\" Volume is already used by pod(s) old";
-    assert!(cluster.count_events(event) > 0);
+    let event = "Multi-Attach error for volume \"alias\" Volume is already used by pod(s) old";
+    assert!(cluster.count_events("twin", FAILED, event) > 0);
 }
 
 #[test]
@@ -250,15 +259,22 @@ fn pods_learn_why_their_volume_is_not_attached() {
     cluster.world().next_fault = Some(Fault::Refused);
     cluster.world().create_pod("old", "n1", "a");
     cluster.settle();
-    let prefix = "old FailedAttachVolume: AttachVolume.Attach failed for volume \"a\" :";
-    assert_eq!(cluster.count_events(&format!("{prefix} Forbidden")), 1);
+    let prefix = "AttachVolume.Attach failed for volume \"a\" :";
+    assert_eq!(
+        cluster.count_events("old", FAILED, &format!("{prefix} Forbidden")),
+        1
+    );
 
     for seconds in [1, 120] {
         cluster.advance_clock(seconds);
         cluster.settle();
     }
     assert_eq!(
-        cluster.count_events(&format!("{prefix} timed out waiting for external-attacher")),
+        cluster.count_events(
+            "old",
+            FAILED,
+            &format!("{prefix} timed out waiting for external-attacher")
+        ),
         1
     );
 
@@ -268,7 +284,10 @@ fn pods_learn_why_their_volume_is_not_attached() {
         .api
         .patch(ATTACHMENTS, &id("a").attachment_name("n1"), &status);
     cluster.settle();
-    assert_eq!(cluster.count_events(&format!("{prefix} no such disk")), 1);
+    assert_eq!(
+        cluster.count_events("old", FAILED, &format!("{prefix} no such disk")),
+        1
+    );
 }
 
 #[test]
@@ -323,7 +342,7 @@ fn attachments_of_others_stay_unless_a_new_leader_finds_them_dangling() {
     cluster.world().create_pod("blocked", "n2", "b");
     cluster.run_after(3600);
     assert_eq!(cluster.world().request_count, 0);
-    assert!(cluster.count_events("blocked FailedAttachVolume: Multi-Attach error") > 0);
+    assert!(cluster.count_events("blocked", FAILED, "Multi-Attach error") > 0);
 
     cluster.restart();
     cluster.settle();

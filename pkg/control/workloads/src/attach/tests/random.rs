@@ -1,6 +1,7 @@
 //! Random histories with late watches, relists, failed and late requests, crashes, failed nodes, undecodable
 //! objects, and users who delete attachments. [`World`](super::world::World) checks the invariants.
 
+use super::ATTACHED;
 use super::api::RESOURCES;
 use super::cluster::Cluster;
 use super::world::{DISKS, NODES, SHARED};
@@ -46,10 +47,8 @@ fn check_converged(cluster: &Cluster, seed: u64) {
         assert_eq!(attached.len(), expected_count, "{case}");
         assert_eq!(world.published_on(disk), attached, "{case}");
         for node in &attached {
-            assert!(
-                needed.contains(node) && world.mounted_on(disk).contains(node),
-                "{case}"
-            );
+            assert!(needed.contains(node), "{case}");
+            assert!(world.mounted_on(disk).contains(node), "{case}");
         }
     }
 }
@@ -63,7 +62,11 @@ fn volumes_are_never_attached_twice_and_converge() {
         for _ in 0..STEPS {
             take_random_step(&mut cluster);
         }
-        attachment_count += cluster.count_events("SuccessfulAttachVolume");
+        attachment_count += cluster
+            .events
+            .iter()
+            .filter(|event| event.reason == ATTACHED)
+            .count();
 
         cluster.world().is_chaotic = false;
         cluster.world().correct_all();

@@ -96,7 +96,8 @@ impl World {
             }];
             let claim = json!({
                 "metadata": {
-                    "name": name, "finalizers": ["kubernetes.io/pvc-protection"],
+                    "name": name,
+                    "finalizers": ["kubernetes.io/pvc-protection"],
                     "annotations": {"pv.kubernetes.io/bind-completed": "yes"},
                 },
                 "spec": {"volumeName": name, "accessModes": modes},
@@ -107,7 +108,8 @@ impl World {
             let volume = json!({
                 "metadata": {"name": name, "finalizers": ["kubernetes.io/pv-protection"]},
                 "spec": {
-                    "accessModes": modes, "csi": {"driver": DRIVER, "volumeHandle": disk},
+                    "accessModes": modes,
+                    "csi": {"driver": DRIVER, "volumeHandle": disk},
                     "claimRef": {"namespace": "default", "name": name, "uid": meta::uid(&claim)},
                 },
                 "status": {"phase": "Bound"},
@@ -131,7 +133,10 @@ impl World {
 
     pub(super) fn create_pod(&mut self, name: &str, node: &str, claim: &str) {
         let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]);
-        let pod = json!({"metadata": {"name": name}, "spec": {"nodeName": node, "volumes": volumes}});
+        let pod = json!({
+            "metadata": {"name": name},
+            "spec": {"nodeName": node, "volumes": volumes},
+        });
         self.api.create(POD, pod);
     }
 
