@@ -31,7 +31,8 @@ pub struct Options {
     pub node_load_balancer: bool,
     /// Whether one of the tasks orders certificates, and so needs the claims to host names.
     pub orders_certificates: bool,
-    /// Whether one of the tasks runs the workload controllers. A leader without them yields to such a process.
+    /// Whether one of the tasks runs the workload controllers. A leader without them yields to such a
+    /// process.
     pub runs_workloads: bool,
     /// `--disable-scheduler`: another scheduler binds the pods.
     pub disable_scheduler: bool,

@@ -179,7 +179,10 @@ impl Controllers {
                 Some(joined) = self.tasks.join_next() => {
                     if !self.shutdown.is_cancelled() {
                         // This is a bug: controllers run until shutdown.
-                        let reason = joined.err().map_or_else(|| "early".to_string(), |error| error.to_string());
+                        let reason = match joined {
+                            Ok(()) => "early".to_string(),
+                            Err(error) => error.to_string(),
+                        };
                         bail!("a controller stopped: {reason}");
                     }
                 }

@@ -196,13 +196,17 @@ impl Controller for LanZoneController {
             endpoints.push(json!({"addresses": [ip], "nodeName": node, "conditions": {"ready": is_ready}}));
         }
         let slice = json!({
-            "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
+            "apiVersion": "discovery.k8s.io/v1",
+            "kind": "EndpointSlice",
             "metadata": {
-                "namespace": key.namespace, "name": key.name,
+                "namespace": key.namespace,
+                "name": key.name,
                 "labels": {LABEL_SERVICE_NAME: SERVICE, LABEL_MANAGED_BY: "lan-zone.svcnet.io"},
                 "ownerReferences": [{"apiVersion": "v1", "kind": "Service", "name": SERVICE, "uid": uid}],
             },
-            "addressType": family.as_str(), "ports": ports(LAN_ZONE_PORT), "endpoints": endpoints,
+            "addressType": family.as_str(),
+            "ports": ports(LAN_ZONE_PORT),
+            "endpoints": endpoints,
         });
         Some(Plan::WriteSlice {
             name: key.name,
@@ -215,11 +219,15 @@ impl Controller for LanZoneController {
         let created = match plan {
             Plan::CreateService => {
                 let service = json!({
-                    "apiVersion": "v1", "kind": "Service",
+                    "apiVersion": "v1",
+                    "kind": "Service",
                     "metadata": {"namespace": NAMESPACE_SYSTEM, "name": SERVICE},
                     "spec": {
-                        "type": "LoadBalancer", "ports": ports(53), "ipFamilyPolicy": "PreferDualStack",
-                        "externalTrafficPolicy": "Local", "allocateLoadBalancerNodePorts": false,
+                        "type": "LoadBalancer",
+                        "ports": ports(53),
+                        "ipFamilyPolicy": "PreferDualStack",
+                        "externalTrafficPolicy": "Local",
+                        "allocateLoadBalancerNodePorts": false,
                     },
                 });
                 create::<Service>(&writer.client, service).await.map(drop)

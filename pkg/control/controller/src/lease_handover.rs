@@ -20,8 +20,8 @@ use crate::selection::Selection;
 
 /// The name of the Lease that requests a handover.
 const REQUEST: &str = "svcnet-controller-handover";
-/// Follows the node name in the holder identity, which is all that released servers record about themselves in the
-/// Lease. Node names contain no underscore.
+/// Follows the node name in the holder identity, which is all that released servers record about themselves
+/// in the Lease. Node names contain no underscore.
 const CORE_SUFFIX: &str = "_core";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,5 +1,5 @@
-//! Starts recording the claims to host names once a feature needs them: certificates, LAN names, or a Gateway,
-//! whose routes compete with Ingresses.
+//! Starts recording the claims to host names once a feature needs them: certificates, LAN names, or a
+//! Gateway, whose routes compete with Ingresses.
 
 use std::sync::Arc;
 

@@ -336,7 +336,10 @@ mod tests {
         let grants = json!({ "default/web": grant }).to_string();
         let addresses = [format!("10.0.0.{number}"), format!("fd00::{number}")];
         let object = json!({
-            "metadata": {"name": format!("n{number}"), "annotations": {node_addresses::ANNOTATION_PORTS: grants}},
+            "metadata": {
+                "name": format!("n{number}"),
+                "annotations": {node_addresses::ANNOTATION_PORTS: grants},
+            },
             "status": {
                 "addresses": addresses.map(|address| json!({"type": "InternalIP", "address": address})),
                 "conditions": [{"type": "Ready", "status": ready}],

@@ -288,7 +288,8 @@ mod tests {
     /// Why the controller deletes a pod on `node_name`, if the node `n1` has this condition and taint.
     async fn cause(node_name: &str, ready: &str, taint: &str, is_terminating: bool) -> Option<Cause> {
         let node = json!({
-            "metadata": {"name": "n1"}, "spec": {"taints": [{"key": taint, "effect": "NoExecute"}]},
+            "metadata": {"name": "n1"},
+            "spec": {"taints": [{"key": taint, "effect": "NoExecute"}]},
             "status": {"conditions": [{"type": "Ready", "status": ready}]},
         });
         let mut pod = Pod::clone(&pod("one", node_name));

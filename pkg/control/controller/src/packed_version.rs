@@ -103,7 +103,8 @@ mod tests {
 
     #[test]
     fn a_usual_version_needs_no_allocation() {
-        assert!(matches!(both_forms(UUID, "7").1, PackedVersion::Canonical { .. }));
+        let (_, packed) = both_forms(UUID, "7");
+        assert!(matches!(packed, PackedVersion::Canonical { .. }));
     }
 
     #[test]

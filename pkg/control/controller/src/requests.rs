@@ -18,7 +18,10 @@ pub(crate) fn condition(
     message: Option<&str>,
 ) -> Value {
     json!({
-        "type": type_, "status": status.as_str(), "reason": reason, "message": message,
+        "type": type_,
+        "status": status.as_str(),
+        "reason": reason,
+        "message": message,
         "lastTransitionTime": Time(Timestamp::now()),
     })
 }

@@ -120,7 +120,9 @@ mod tests {
     fn controllers_are_selected_by_name() {
         let one: Selection = "loadbalancer".parse().unwrap();
         assert_eq!(Selection::at_server(true, None).unwrap(), one);
-        assert!(one.runs("loadbalancer") && one.runs("pool-usage") && !one.runs("endpoints"));
+        assert!(one.runs("loadbalancer"));
+        assert!(one.runs("pool-usage"));
+        assert!(!one.runs("endpoints"));
         assert_eq!(one.lease(), LEASE_LOADBALANCER);
 
         let two: Selection = " taints, endpoints,".parse().unwrap();
@@ -130,7 +132,8 @@ mod tests {
 
         assert_eq!(Selection::at_server(false, None).unwrap(), Selection::All);
         assert!(Selection::at_server(false, Some(two)).is_err());
-        assert!(Selection::All.runs("endpoints") && !Selection::All.is_external_cluster());
+        assert!(Selection::All.runs("endpoints"));
+        assert!(!Selection::All.is_external_cluster());
         assert_eq!(Selection::All.lease(), "svcnet-controller");
 
         let unknown = "loadbalancer,endpoint".parse::<Selection>().unwrap_err();

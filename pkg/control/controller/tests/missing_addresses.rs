@@ -42,24 +42,30 @@ fn explain(pools: &[IPAddressPool], services: &[Service]) -> Vec<String> {
         .collect()
 }
 
+/// The explanation for a Service that requests nothing specific.
+fn explain_web(pools: &[IPAddressPool]) -> String {
+    explain(pools, &[service("web", json!({}), json!({}), &[])]).concat()
+}
+
 #[test]
 fn a_service_that_names_no_address_learns_about_the_pools() {
-    let web = [service("web", json!({}), json!({}), &[])];
-    let explain_web = |pools: &[IPAddressPool]| explain(pools, &web).concat();
-
     assert_eq!(
         explain_web(&[]),
-        "default/web has no LoadBalancer address: there is no IPAddressPool; create one in the namespace metallb-system, with \
-         free addresses of your network"
+        "default/web has no LoadBalancer address: there is no IPAddressPool; create one in the namespace \
+         metallb-system, with free addresses of your network"
     );
 
     assert_eq!(
         explain_web(&[pool(
             "a",
-            json!({"addresses": ["10.0.0.1/32"], "serviceAllocation": {"namespaces": ["ma"]}})
+            json!({
+                "addresses": ["10.0.0.1/32"],
+                "serviceAllocation": {"namespaces": ["ma"]},
+            })
         )]),
-        "default/web has no LoadBalancer address: the IPAddressPool \"a\" does not admit it (serviceAllocation); add the \
-         namespace \"default\" or the Service's labels there, or create a pool for it"
+        "default/web has no LoadBalancer address: the IPAddressPool \"a\" does not admit it \
+         (serviceAllocation); add the namespace \"default\" or the Service's labels there, or create a pool \
+         for it"
     );
 
     assert_eq!(
@@ -73,8 +79,8 @@ fn a_service_that_names_no_address_learns_about_the_pools() {
 
     assert_eq!(
         explain_web(&[pool("a", json!({"addresses": ["fd00::/120"]}))]),
-        "default/web has no LoadBalancer address: the IPAddressPool \"a\" is without IPv4 addresses; add an IPv4 range to a \
-         pool that admits it"
+        "default/web has no LoadBalancer address: the IPAddressPool \"a\" is without IPv4 addresses; add \
+         an IPv4 range to a pool that admits it"
     );
 
     let free = pool("a", json!({"addresses": ["10.0.0.1-10.0.0.2"]}));
@@ -85,15 +91,15 @@ fn a_service_that_names_no_address_learns_about_the_pools() {
     );
 
     let full = [
-        web[0].clone(),
+        service("web", json!({}), json!({}), &[]),
         service("s0", json!({}), json!({}), &["10.0.0.1"]),
         service("s1", json!({}), json!({}), &["10.0.0.2"]),
     ];
     assert_eq!(
         explain(&[free], &full),
         [
-            "default/web has no LoadBalancer address: all addresses of the IPAddressPool \"a\" are in use; add addresses, or \
-          delete a Service that has one"
+            "default/web has no LoadBalancer address: all addresses of the IPAddressPool \"a\" are in use; \
+             add addresses, or delete a Service that has one"
         ]
     );
 }
@@ -105,8 +111,8 @@ fn the_missing_family_of_a_dual_stack_service_is_named() {
     assert_eq!(
         explain(&[pool("a", json!({"addresses": ["10.0.0.0/24"]}))], &web),
         [
-            "default/web has no IPv6 LoadBalancer address: the IPAddressPool \"a\" is without IPv6 addresses; add an IPv6 range to \
-          a pool that admits it"
+            "default/web has no IPv6 LoadBalancer address: the IPAddressPool \"a\" is without IPv6 \
+             addresses; add an IPv6 range to a pool that admits it"
         ]
     );
 }
@@ -115,25 +121,30 @@ fn sharing_key(value: &str) -> Value {
     json!({"metallb.io/allow-shared-ip": value})
 }
 
+fn one_pool() -> [IPAddressPool; 1] {
+    [pool("a", json!({"addresses": ["10.0.0.0/24"]}))]
+}
+
+/// The explanation for a Service that requests the address of another one. The arguments are their
+/// annotations.
+fn explain_sharing(theirs: Value, ours: Value) -> String {
+    let services = [
+        service("dns-tcp", json!({}), theirs, &["10.0.0.1"]),
+        service("dns-udp", json!({"loadBalancerIP": "10.0.0.1"}), ours, &[]),
+    ];
+    explain(&one_pool(), &services).concat()
+}
+
 #[test]
 fn the_holder_of_a_requested_address_is_named() {
-    let pools = [pool("a", json!({"addresses": ["10.0.0.0/24"]}))];
-    let request = json!({"loadBalancerIP": "10.0.0.1"});
-    let explain_sharing = |theirs: Value, ours: Value| {
-        let all = [
-            service("dns-tcp", json!({}), theirs, &["10.0.0.1"]),
-            service("dns-udp", request.clone(), ours, &[]),
-        ];
-        explain(&pools, &all).concat()
-    };
     let prefix =
         "default/dns-udp has no LoadBalancer address: it requests 10.0.0.1, which default/dns-tcp uses";
 
     assert_eq!(
         explain_sharing(json!({}), sharing_key("dns")),
         format!(
-            "{prefix} without a sharing key; to share it: kubectl -n default annotate service dns-tcp --overwrite \
-             metallb.io/allow-shared-ip=dns"
+            "{prefix} without a sharing key; to share it: kubectl -n default annotate service dns-tcp \
+             --overwrite metallb.io/allow-shared-ip=dns"
         )
     );
     assert!(explain_sharing(sharing_key("dns"), json!({})).contains("annotate service dns-udp --overwrite"));
@@ -150,7 +161,7 @@ fn the_holder_of_a_requested_address_is_named() {
         &[],
     )];
     assert!(
-        explain(&pools, &outside)
+        explain(&one_pool(), &outside)
             .concat()
             .contains("it requests 192.0.2.1, which is in no IPAddressPool")
     );

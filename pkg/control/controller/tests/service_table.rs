@@ -6,8 +6,6 @@
     reason = "a test fails by panicking"
 )]
 
-use std::collections::BTreeSet;
-
 use serde_json::{Value, json};
 use svcnet_api::{Admission, ApiError, Kind, Operation, Request, registry};
 use svcnet_controller::alloc::ServiceAllocator;
@@ -16,7 +14,9 @@ const SINGLE: &str = "10.0.0.0/24";
 const DUAL: &str = "10.0.0.0/24,fd00::/112";
 const PORTS: &str = "30000-32767";
 
-struct Server(ServiceAllocator);
+struct Server {
+    allocator: ServiceAllocator,
+}
 
 fn kind() -> &'static Kind {
     registry::by_kind("v1", "Service").unwrap()
@@ -24,7 +24,8 @@ fn kind() -> &'static Kind {
 
 impl Server {
     fn new(cidrs: &str, ports: &str) -> Self {
-        Self(ServiceAllocator::new(&cidrs.parse().unwrap(), ports.parse().unwrap(), &[]).unwrap())
+        let allocator = ServiceAllocator::new(&cidrs.parse().unwrap(), ports.parse().unwrap(), &[]).unwrap();
+        Self { allocator }
     }
 
     fn write(&self, old: Option<&Value>, spec: &Value, dry_run: bool) -> Result<Value, ApiError> {
@@ -44,7 +45,7 @@ impl Server {
             dry_run,
         };
 
-        let reservation = self.0.admit(&request, Some(&mut new))?;
+        let reservation = self.allocator.admit(&request, Some(&mut new))?;
         let errors = kind().validate(&new, old);
         if !errors.is_empty() {
             return Err(ApiError::invalid(kind(), "a", &errors));
@@ -59,7 +60,7 @@ impl Server {
         self.write(None, &spec, false).unwrap()
     }
 
-    fn update(&self, old: &Value, changes: &Value) -> Result<Value, String> {
+    fn update(&self, old: &Value, changes: &Value) -> Result<Value, ApiError> {
         let mut spec = old["spec"].clone();
         for (key, value) in changes.as_object().unwrap() {
             match value {
@@ -67,7 +68,7 @@ impl Server {
                 value => spec[key] = value.clone(),
             }
         }
-        self.write(Some(old), &spec, false).map_err(|e| e.message)
+        self.write(Some(old), &spec, false)
     }
 
     fn create_error(&self, spec: Value) -> String {
@@ -100,7 +101,8 @@ fn node_port_range_and_its_refusals() {
     assert_eq!(
         server.create_error(node_port_spec(20000)),
         format!(
-            "{prefix}: 20000: provided port is not in the valid range. The range of valid ports is 30000-30017"
+            "{prefix}: 20000: provided port is not in the valid range. The range of valid ports is \
+             30000-30017"
         )
     );
 
@@ -144,15 +146,17 @@ fn the_lower_band_is_left_to_explicit_requests() {
         assert!((17..255).contains(&ip.octets()[3]), "{ip}");
     }
 
-    server.create(
-        json!({"type": "NodePort", "clusterIP": "10.0.0.16", "ports": [{"port": 80, "nodePort": 30085}]}),
-    );
+    server.create(json!({
+        "type": "NodePort",
+        "clusterIP": "10.0.0.16",
+        "ports": [{"port": 80, "nodePort": 30085}],
+    }));
 
     // The lower band of addresses is used when the upper one is full.
-    let lower: BTreeSet<String> = (0..45)
-        .map(|_| server.create(with_one_port("ClusterIP"))["spec"]["clusterIP"].to_string())
+    let lower: Vec<Value> = (0..45)
+        .map(|_| server.create(with_one_port("ClusterIP"))["spec"]["clusterIP"].take())
         .collect();
-    assert!(lower.contains("\"10.0.0.1\""), "{lower:?}");
+    assert!(lower.contains(&json!("10.0.0.1")), "{lower:?}");
 }
 
 fn cluster_ip_spec(ip: &str) -> Value {
@@ -161,7 +165,8 @@ fn cluster_ip_spec(ip: &str) -> Value {
 
 fn allocation_error_prefix(ip: &str) -> String {
     format!(
-        "Service \"a\" is invalid: spec.clusterIPs: Invalid value: []string{{\"{ip}\"}}: failed to allocate IP {ip}"
+        "Service \"a\" is invalid: spec.clusterIPs: Invalid value: []string{{\"{ip}\"}}: failed to \
+         allocate IP {ip}"
     )
 }
 
@@ -206,9 +211,11 @@ fn a_failure_reverts_everything_and_a_dry_run_takes_nothing() {
         let two = json!([{"name": "a", "port": 80}, {"name": "b", "port": 81}]);
         server.create_error(ports("NodePort", two));
         // Allocation succeeds, validation fails.
-        server.create_error(
-            json!({"type": "NodePort", "sessionAffinity": "Sometimes", "ports": [{"port": 80}]}),
-        );
+        server.create_error(json!({
+            "type": "NodePort",
+            "sessionAffinity": "Sometimes",
+            "ports": [{"port": 80}],
+        }));
     }
 
     server.create(with_one_port("NodePort"));
@@ -286,14 +293,18 @@ fn refused_policies_get_the_messages_of_kubernetes() {
     assert_all_rejected([
         (
             "Session affinity",
-            json!({"sessionAffinity": "ClientIP", "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 86401}},
-                   "ports": [{"port": 80}]}),
+            json!({
+                "sessionAffinity": "ClientIP",
+                "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 86401}},
+                "ports": [{"port": 80}],
+            }),
             "must be greater than 0 and less than 86400",
         ),
         (
             "externalTrafficPolicy",
             json!({"externalTrafficPolicy": "Local", "ports": [{"port": 80}]}),
-            "spec.externalTrafficPolicy: Invalid value: \"Local\": may only be set for externally-accessible services",
+            "spec.externalTrafficPolicy: Invalid value: \"Local\": may only be set for \
+             externally-accessible services",
         ),
         (
             "LB source ranges",
@@ -303,8 +314,8 @@ fn refused_policies_get_the_messages_of_kubernetes() {
         (
             "Dual stack",
             json!({"ipFamilyPolicy": "RequireDualStack", "ports": [{"port": 80}]}),
-            "spec.ipFamilyPolicy: Invalid value: \"RequireDualStack\": this cluster is not configured for dual-stack \
-             services",
+            "spec.ipFamilyPolicy: Invalid value: \"RequireDualStack\": this cluster is not configured for \
+             dual-stack services",
         ),
         (
             "trafficDistribution",
@@ -332,7 +343,11 @@ fn defaults_and_accepted_values() {
         server.create(json!({"trafficDistribution": distribution, "ports": [{"port": 80}]}));
     }
 
-    let padded = json!({"type": "LoadBalancer", "loadBalancerSourceRanges": [" 10.0.0.0/8 "], "ports": [{"port": 80}]});
+    let padded = json!({
+        "type": "LoadBalancer",
+        "loadBalancerSourceRanges": [" 10.0.0.0/8 "],
+        "ports": [{"port": 80}],
+    });
     server.create(padded);
 
     let none = json!([{"name": "a", "port": 80}, {"name": "b", "port": 81, "nodePort": 30500}]);
@@ -365,14 +380,19 @@ fn released_node_ports_are_free_for_others() {
 #[test]
 fn a_health_check_port_belongs_to_local_load_balancers_and_stays() {
     let server = Server::new(SINGLE, PORTS);
-    let local = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "ports": [{"port": 80}]});
+    let local = json!({
+        "type": "LoadBalancer",
+        "externalTrafficPolicy": "Local",
+        "ports": [{"port": 80}],
+    });
     let service = server.create(local);
     let port = service["spec"]["healthCheckNodePort"].as_i64().unwrap();
     assert!((30000..=32767).contains(&port));
 
     let moved = server
         .update(&service, &json!({"healthCheckNodePort": port + 1}))
-        .unwrap_err();
+        .unwrap_err()
+        .message;
     assert!(moved.contains("field is immutable"), "{moved}");
 
     let cluster = json!({"externalTrafficPolicy": "Cluster", "healthCheckNodePort": null});
@@ -392,13 +412,17 @@ fn a_refused_change_does_not_depend_on_other_services() {
     let others = json!({"type": "NodePort", "ports": others, "ipFamilyPolicy": "RequireDualStack"});
     let other = server.create(others);
 
-    let local = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "ports": [{"port": 80}],
-                       "ipFamilyPolicy": "RequireDualStack"});
+    let local = json!({
+        "type": "LoadBalancer",
+        "externalTrafficPolicy": "Local",
+        "ports": [{"port": 80}],
+        "ipFamilyPolicy": "RequireDualStack",
+    });
     let service = server.create(local);
 
     let moved = server.update(&service, &json!({"healthCheckNodePort": 30999}));
     assert_eq!(
-        moved.unwrap_err(),
+        moved.unwrap_err().message,
         "Service \"a\" is invalid: spec.healthCheckNodePort: Forbidden: field is immutable"
     );
 
@@ -412,7 +436,7 @@ fn a_refused_change_does_not_depend_on_other_services() {
             go_list(&taken)
         );
         assert_eq!(
-            moved.unwrap_err(),
+            moved.unwrap_err().message,
             format!("Service \"a\" is invalid: {expected}")
         );
     }
@@ -435,14 +459,19 @@ fn go_list(texts: &[Value]) -> String {
 #[test]
 fn a_health_check_port_is_no_node_port_of_its_service() {
     let server = Server::new(SINGLE, PORTS);
-    let local = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "healthCheckNodePort": 30500,
-                       "ports": [{"port": 80, "nodePort": 30501}]});
+    let local = json!({
+        "type": "LoadBalancer",
+        "externalTrafficPolicy": "Local",
+        "healthCheckNodePort": 30500,
+        "ports": [{"port": 80, "nodePort": 30501}],
+    });
     let service = server.create(local);
 
     let refused = server.update(&service, &json!({"ports": [{"port": 80, "nodePort": 30500}]}));
     assert_eq!(
-        refused.unwrap_err(),
-        "Service \"a\" is invalid: spec.ports[0].nodePort: Invalid value: 30500: provided port is already allocated"
+        refused.unwrap_err().message,
+        "Service \"a\" is invalid: spec.ports[0].nodePort: Invalid value: 30500: provided port is already \
+         allocated"
     );
 
     let cluster = json!({"externalTrafficPolicy": "Cluster", "healthCheckNodePort": null});
@@ -452,8 +481,9 @@ fn a_health_check_port_is_no_node_port_of_its_service() {
         &json!({"externalTrafficPolicy": "Local", "healthCheckNodePort": 30501}),
     );
     assert_eq!(
-        refused.unwrap_err(),
-        "Internal error occurred: failed to allocate requested HealthCheck NodePort 30501: provided port is already allocated"
+        refused.unwrap_err().message,
+        "Internal error occurred: failed to allocate requested HealthCheck NodePort 30501: provided port \
+         is already allocated"
     );
 
     // The old health check number is free again, for ports too.
@@ -473,7 +503,8 @@ fn an_update_shares_no_number_between_protocols() {
         let service = server.create(before);
         let changed = server.update(&service, &json!({"type": "NodePort", "externalName": null}));
         let assigned = node_ports(&changed.unwrap());
-        assert!(assigned.len() == 2 && assigned[0] != assigned[1], "{assigned:?}");
+        assert_eq!(assigned.len(), 2, "{assigned:?}");
+        assert_ne!(assigned[0], assigned[1], "{assigned:?}");
     }
 }
 
@@ -486,11 +517,13 @@ fn dual_stack_is_gained_and_given_up_by_policy() {
             .update(&single, &json!({"ipFamilyPolicy": policy}))
             .unwrap();
         let ips = dual["spec"]["clusterIPs"].as_array().unwrap();
-        assert_eq!((ips.len(), &ips[0]), (2, &single["spec"]["clusterIP"]));
+        assert_eq!(ips.len(), 2);
+        assert_eq!(ips[0], single["spec"]["clusterIP"]);
 
         let dropped = server
             .update(&dual, &json!({"clusterIPs": [ips[0]], "ipFamilies": ["IPv4"]}))
-            .unwrap_err();
+            .unwrap_err()
+            .message;
         assert!(
             dropped.contains("must be 'SingleStack' to release the secondary cluster IP"),
             "{dropped}"
@@ -513,24 +546,23 @@ fn repairs_are_reported_and_keep_traffic_working() {
     let server = Server::new(SINGLE, "30000-30010");
     let stored = json!({
         "metadata": {"name": "a", "namespace": "default"},
-        "spec": {"type": "NodePort", "clusterIP": "10.9.0.1", "clusterIPs": ["10.9.0.1"], "ipFamilies": ["IPv4"],
-                 "ipFamilyPolicy": "SingleStack", "ports": [{"port": 80, "protocol": "TCP", "nodePort": 31000}]},
+        "spec": {
+            "type": "NodePort",
+            "clusterIP": "10.9.0.1",
+            "clusterIPs": ["10.9.0.1"],
+            "ipFamilies": ["IPv4"],
+            "ipFamilyPolicy": "SingleStack",
+            "ports": [{"port": 80, "protocol": "TCP", "nodePort": 31000}],
+        },
     });
 
-    server.0.restore(kind(), &stored);
-    let warnings: Vec<(&str, String)> = server
-        .0
-        .take_warnings()
-        .iter()
-        .map(|r| (r.warning.reason(), r.warning.to_string()))
-        .collect();
-    assert_eq!(warnings[0].0, "ClusterIPOutOfRange");
+    server.allocator.restore(kind(), &stored);
+    let restored = server.allocator.take_warnings();
+    assert_eq!(restored[0].warning.reason(), "ClusterIPOutOfRange");
+    assert_eq!(restored[1].warning.reason(), "PortOutOfRange");
     assert_eq!(
-        warnings[1],
-        (
-            "PortOutOfRange",
-            "Port 31000 is not within the port range 30000-30010; please recreate service".to_string()
-        )
+        restored[1].warning.to_string(),
+        "Port 31000 is not within the port range 30000-30010; please recreate service"
     );
 
     // It keeps its numbers, even across updates.
@@ -552,7 +584,7 @@ fn report_host_ports(server: &Server, ports: &str) {
         old: None,
         dry_run: false,
     };
-    let reservation = server.0.admit(&request, Some(&mut object)).unwrap();
+    let reservation = server.allocator.admit(&request, Some(&mut object)).unwrap();
     reservation.unwrap().commit();
 }
 

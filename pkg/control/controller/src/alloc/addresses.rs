@@ -144,7 +144,8 @@ mod tests {
         let assigned: Vec<IpAddr> = std::iter::from_fn(|| small.allocate_next(5).ok()).collect();
 
         assert_eq!(assigned.len(), 6);
-        assert!(!assigned.contains(&address("10.0.0.0")) && !assigned.contains(&address("10.0.0.7")));
+        assert!(!assigned.contains(&address("10.0.0.0")));
+        assert!(!assigned.contains(&address("10.0.0.7")));
 
         assert_eq!(small.allocate_next(0), Err(AllocationError::Full));
         assert_eq!(
@@ -174,7 +175,8 @@ mod tests {
         assert_eq!(subnet.allocate(assigned), Err(AllocationError::AlreadyAllocated));
 
         subnet.release(assigned);
-        assert_eq!((subnet.allocate(assigned), subnet.allocated()), (Ok(()), 1));
+        assert_eq!(subnet.allocate(assigned), Ok(()));
+        assert_eq!(subnet.allocated(), 1);
     }
 
     #[test]
@@ -183,7 +185,8 @@ mod tests {
         let mut range = AddressAllocator::new("10.0.0.0/29".parse().unwrap(), &[dns]).unwrap();
         let assigned: Vec<IpAddr> = std::iter::from_fn(|| range.allocate_next(0).ok()).collect();
 
-        assert!(assigned.len() == 5 && !assigned.contains(&dns));
+        assert_eq!(assigned.len(), 5);
+        assert!(!assigned.contains(&dns));
         assert_eq!(range.allocate(dns), Ok(()));
     }
 

@@ -63,8 +63,8 @@ const PORT_PREFIX: &str = "port-";
 const NETWORK_PREFIX: &str = "net-";
 const LISTENING_PREFIX: &str = "listening-";
 
-/// An allocation in a shared datastore. Servers of different releases exchange these as keys, so their text is
-/// fixed.
+/// An allocation in a shared datastore. Servers of different releases exchange these as keys, so their text
+/// is fixed.
 enum Claim<'a> {
     Address(IpAddr),
     Network(IpNet, Owner),
@@ -409,7 +409,11 @@ impl Allocators {
         if !is_active {
             self.addresses.set_terminating(owner, true);
         } else if let Err(error) = self.addresses.add(owner, net) {
-            tracing::warn!(object.kind = "ServiceCIDR", reason = %error, "cannot allocate from a range added by another server");
+            tracing::warn!(
+                object.kind = "ServiceCIDR",
+                reason = %error,
+                "cannot allocate from a range added by another server"
+            );
         }
     }
 

@@ -204,85 +204,107 @@ mod tests {
         fields
     }
 
-    fn resolve_spec(spec: Value, configured: &[Family]) -> Result<(&'static str, Vec<&'static str>), String> {
+    #[derive(Debug, PartialEq)]
+    struct Resolved {
+        policy: FamilyPolicy,
+        families: Vec<Family>,
+    }
+
+    fn resolved(policy: FamilyPolicy, families: &[Family]) -> Resolved {
+        Resolved {
+            policy,
+            families: families.to_vec(),
+        }
+    }
+
+    fn try_resolve(spec: Value, configured: &[Family]) -> Result<Resolved, Vec<FieldError>> {
         let mut new = fields(spec);
         assert!(is_well_formed(&new), "{new:?}");
 
-        if let Err(errors) = resolve(&mut new, None, configured) {
-            let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
-            return Err(messages.join("; "));
-        }
+        resolve(&mut new, None, configured)?;
+        Ok(resolved(new.policy.unwrap(), &new.families))
+    }
 
-        let families = new.families.iter().map(|family| family.as_str()).collect();
-        Ok((new.policy.unwrap().as_str(), families))
+    fn resolve_spec(spec: Value, configured: &[Family]) -> Resolved {
+        try_resolve(spec, configured).unwrap()
+    }
+
+    /// The message of the only error.
+    fn refusal(spec: Value, configured: &[Family]) -> String {
+        let errors = try_resolve(spec, configured).unwrap_err();
+        assert_eq!(errors.len(), 1, "{errors:?}");
+        errors[0].to_string()
     }
 
     #[test]
     fn missing_fields_get_defaults() {
-        let single = Ok(("SingleStack", vec!["IPv4"]));
+        let single = resolved(FamilyPolicy::Single, V4);
         assert_eq!(resolve_spec(json!({}), V4), single);
         assert_eq!(resolve_spec(json!({}), DUAL), single);
         assert_eq!(
             resolve_spec(json!({"clusterIPs": ["fd00::1"]}), DUAL),
-            Ok(("SingleStack", vec!["IPv6"]))
+            resolved(FamilyPolicy::Single, &[Family::V6])
         );
 
         let prefer = json!({"ipFamilyPolicy": "PreferDualStack"});
         assert_eq!(
             resolve_spec(prefer.clone(), V4),
-            Ok(("PreferDualStack", vec!["IPv4"]))
+            resolved(FamilyPolicy::Prefer, V4)
         );
-        assert_eq!(
-            resolve_spec(prefer, DUAL),
-            Ok(("PreferDualStack", vec!["IPv4", "IPv6"]))
-        );
+        assert_eq!(resolve_spec(prefer, DUAL), resolved(FamilyPolicy::Prefer, DUAL));
 
         let ipv6_first = json!({"ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv6"]});
         assert_eq!(
             resolve_spec(ipv6_first, DUAL),
-            Ok(("RequireDualStack", vec!["IPv6", "IPv4"]))
+            resolved(FamilyPolicy::Require, &[Family::V6, Family::V4])
         );
     }
 
     #[test]
     fn headless_services_without_a_selector_have_both_families() {
         let none = json!({"clusterIPs": ["None"]});
-        assert_eq!(
-            resolve_spec(none, V4),
-            Ok(("RequireDualStack", vec!["IPv4", "IPv6"]))
-        );
+        assert_eq!(resolve_spec(none, V4), resolved(FamilyPolicy::Require, DUAL));
 
         let single = json!({"clusterIPs": ["None"], "ipFamilyPolicy": "SingleStack"});
-        assert_eq!(resolve_spec(single, V4), Ok(("SingleStack", vec!["IPv4"])));
+        assert_eq!(resolve_spec(single, V4), resolved(FamilyPolicy::Single, V4));
 
         let with_selector = json!({"clusterIPs": ["None"], "selector": {"a": "b"}});
-        assert_eq!(resolve_spec(with_selector, V4), Ok(("SingleStack", vec!["IPv4"])));
+        assert_eq!(
+            resolve_spec(with_selector, V4),
+            resolved(FamilyPolicy::Single, V4)
+        );
     }
 
     #[test]
     fn invalid_requests_get_the_errors_of_kubernetes() {
         let require = json!({"ipFamilyPolicy": "RequireDualStack"});
         assert_eq!(
-            resolve_spec(require, V4).unwrap_err(),
-            "spec.ipFamilyPolicy: Invalid value: \"RequireDualStack\": this cluster is not configured for dual-stack services"
+            refusal(require, V4),
+            "spec.ipFamilyPolicy: Invalid value: \"RequireDualStack\": this cluster is not configured for \
+             dual-stack services"
         );
         assert_eq!(
-            resolve_spec(json!({"ipFamilies": ["IPv6"]}), V4).unwrap_err(),
+            refusal(json!({"ipFamilies": ["IPv6"]}), V4),
             "spec.ipFamilies[0]: Invalid value: \"IPv6\": not configured on this cluster"
         );
         assert_eq!(
-            resolve_spec(json!({"clusterIPs": ["fd00::1"]}), V4).unwrap_err(),
-            "spec.clusterIPs[0]: Invalid value: []string{\"fd00::1\"}: IPv6 is not configured on this cluster"
+            refusal(json!({"clusterIPs": ["fd00::1"]}), V4),
+            "spec.clusterIPs[0]: Invalid value: []string{\"fd00::1\"}: IPv6 is not configured on this \
+             cluster"
         );
         assert_eq!(
-            resolve_spec(json!({"ipFamilies": ["IPv4", "IPv6"]}), DUAL).unwrap_err(),
-            "spec.ipFamilyPolicy: Invalid value: \"SingleStack\": must be 'RequireDualStack' or 'PreferDualStack' when \
-             multiple IP families are specified"
+            refusal(json!({"ipFamilies": ["IPv4", "IPv6"]}), DUAL),
+            "spec.ipFamilyPolicy: Invalid value: \"SingleStack\": must be 'RequireDualStack' or \
+             'PreferDualStack' when multiple IP families are specified"
         );
     }
 
     fn dual_stack(policy: &str) -> Value {
-        json!({"ipFamilyPolicy": policy, "ipFamilies": ["IPv4", "IPv6"], "clusterIPs": ["10.0.0.1", "fd00::1"]})
+        json!({
+            "ipFamilyPolicy": policy,
+            "ipFamilies": ["IPv4", "IPv6"],
+            "clusterIPs": ["10.0.0.1", "fd00::1"],
+        })
     }
 
     #[test]
@@ -291,10 +313,8 @@ mod tests {
         let mut new = fields(dual_stack("SingleStack"));
 
         resolve(&mut new, Some(&old), DUAL).unwrap();
-        assert_eq!(
-            (new.cluster_ips, new.families),
-            (vec!["10.0.0.1".to_string()], vec![Family::V4])
-        );
+        assert_eq!(new.cluster_ips, ["10.0.0.1"]);
+        assert_eq!(new.families, V4);
 
         let mut new = fields(
             json!({"ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv4"], "clusterIPs": ["10.0.0.1"]}),
@@ -303,7 +323,8 @@ mod tests {
         let errors = resolve(&mut new, Some(&old), DUAL).unwrap_err();
         assert_eq!(
             errors[0].to_string(),
-            "spec.ipFamilyPolicy: Invalid value: \"RequireDualStack\": must be 'SingleStack' to release the secondary cluster IP"
+            "spec.ipFamilyPolicy: Invalid value: \"RequireDualStack\": must be 'SingleStack' to release \
+             the secondary cluster IP"
         );
         assert_eq!(errors.len(), 2);
     }

@@ -2,8 +2,11 @@
 //!
 //! Allocation runs before validation, so it leaves malformed objects unchanged for validation to reject.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Map, Value, json};
 use svcnet_model::types::legacy;
 use svcnet_sort::CompactSort as _;
@@ -53,6 +56,48 @@ pub(super) struct ServiceFields {
     pub(super) health_check_node_port: i64,
 }
 
+/// A Service before validation, in which any field may be missing or null.
+#[derive(Deserialize)]
+struct RawService {
+    spec: Option<RawSpec>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct RawSpec {
+    #[serde(rename = "type")]
+    type_: Option<String>,
+    #[serde(rename = "clusterIP")]
+    cluster_ip: Option<String>,
+    #[serde(rename = "clusterIPs")]
+    cluster_ips: Option<Vec<String>>,
+    ip_families: Option<Vec<String>>,
+    ip_family_policy: Option<String>,
+    selector: Option<BTreeMap<String, IgnoredAny>>,
+    ports: Option<Vec<RawPort>>,
+    external_traffic_policy: Option<String>,
+    allocate_load_balancer_node_ports: Option<bool>,
+    health_check_node_port: Option<i64>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct RawPort {
+    name: Option<String>,
+    port: Option<i64>,
+    node_port: Option<i64>,
+}
+
+impl From<RawPort> for Port {
+    fn from(port: RawPort) -> Self {
+        Self {
+            name: port.name.unwrap_or_default(),
+            port: port.port.unwrap_or_default(),
+            node_port: port.node_port.unwrap_or_default(),
+        }
+    }
+}
+
 impl FamilyPolicy {
     pub(super) fn as_str(self) -> &'static str {
         match self {
@@ -84,41 +129,29 @@ impl ServiceType {
 impl ServiceFields {
     /// `None` if a field is malformed.
     pub(super) fn read(service: &Value) -> Option<Self> {
-        let empty = Map::new();
-        let spec = match service.get("spec") {
-            None | Some(Value::Null) => &empty,
-            Some(spec) => spec.as_object()?,
+        let spec = RawService::deserialize(service).ok()?.spec.unwrap_or_default();
+
+        let mut families = Vec::new();
+        for family in spec.ip_families.unwrap_or_default() {
+            families.push(Family::parse(&family)?);
+        }
+        let policy = match spec.ip_family_policy.as_deref() {
+            None | Some("") => None,
+            Some(policy) => Some(FamilyPolicy::parse(policy)?),
         };
 
-        let families = texts(spec.get("ipFamilies"))?;
-        let policy = text(spec.get("ipFamilyPolicy"))?;
-
-        let fields = Self {
-            type_: ServiceType::parse(text(spec.get("type"))?)?,
-            cluster_ip: text(spec.get("clusterIP"))?.to_string(),
-            cluster_ips: texts(spec.get("clusterIPs"))?,
-            families: families
-                .iter()
-                .map(|family| Family::parse(family))
-                .collect::<Option<_>>()?,
-            policy: if policy.is_empty() {
-                None
-            } else {
-                Some(FamilyPolicy::parse(policy)?)
-            },
-            has_selector: spec
-                .get("selector")
-                .and_then(Value::as_object)
-                .is_some_and(|s| !s.is_empty()),
-            ports: items(spec.get("ports"))?
-                .iter()
-                .map(port)
-                .collect::<Option<_>>()?,
-            traffic_local: text(spec.get("externalTrafficPolicy"))? == "Local",
-            allocate_node_ports: flag(spec.get("allocateLoadBalancerNodePorts"), true)?,
-            health_check_node_port: number(spec.get("healthCheckNodePort"))?,
-        };
-        Some(fields)
+        Some(Self {
+            type_: ServiceType::parse(spec.type_.as_deref().unwrap_or_default())?,
+            cluster_ip: spec.cluster_ip.unwrap_or_default(),
+            cluster_ips: spec.cluster_ips.unwrap_or_default(),
+            families,
+            policy,
+            has_selector: spec.selector.is_some_and(|selector| !selector.is_empty()),
+            ports: spec.ports.into_iter().flatten().map(Port::from).collect(),
+            traffic_local: spec.external_traffic_policy.as_deref() == Some("Local"),
+            allocate_node_ports: spec.allocate_load_balancer_node_ports.unwrap_or(true),
+            health_check_node_port: spec.health_check_node_port.unwrap_or_default(),
+        })
     }
 
     /// Writes the allocated fields, and leaves all others unchanged.
@@ -235,50 +268,6 @@ fn set_or_remove(object: &mut Map<String, Value>, key: &str, value: Value) {
     }
 }
 
-fn port(value: &Value) -> Option<Port> {
-    let port = value.as_object()?;
-    Some(Port {
-        name: text(port.get("name"))?.to_string(),
-        port: number(port.get("port"))?,
-        node_port: number(port.get("nodePort"))?,
-    })
-}
-
-fn text(value: Option<&Value>) -> Option<&str> {
-    match value {
-        None | Some(Value::Null) => Some(""),
-        Some(value) => value.as_str(),
-    }
-}
-
-fn number(value: Option<&Value>) -> Option<i64> {
-    match value {
-        None | Some(Value::Null) => Some(0),
-        Some(value) => value.as_i64(),
-    }
-}
-
-fn flag(value: Option<&Value>, default: bool) -> Option<bool> {
-    match value {
-        None | Some(Value::Null) => Some(default),
-        Some(value) => value.as_bool(),
-    }
-}
-
-fn items(value: Option<&Value>) -> Option<&[Value]> {
-    match value {
-        None | Some(Value::Null) => Some(&[]),
-        Some(value) => value.as_array().map(Vec::as_slice),
-    }
-}
-
-fn texts(value: Option<&Value>) -> Option<Vec<String>> {
-    items(value)?
-        .iter()
-        .map(|item| item.as_str().map(ToString::to_string))
-        .collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -288,8 +277,12 @@ mod tests {
         let service = json!({
             "metadata": {"name": "a"},
             "spec": {
-                "type": "NodePort", "clusterIP": "10.96.0.9", "clusterIPs": ["10.96.0.9"], "ipFamilies": ["IPv4"],
-                "ipFamilyPolicy": "SingleStack", "selector": {"a": "b"},
+                "type": "NodePort",
+                "clusterIP": "10.96.0.9",
+                "clusterIPs": ["10.96.0.9"],
+                "ipFamilies": ["IPv4"],
+                "ipFamilyPolicy": "SingleStack",
+                "selector": {"a": "b"},
                 "ports": [{"port": 80, "nodePort": 30001, "protocol": "TCP"}, {"name": "x", "port": 81}],
             },
         });

@@ -356,7 +356,8 @@ mod tests {
         networks.add(&more, "10.1.0.0/24".parse().unwrap()).unwrap();
         assert_eq!(networks.allocate(address("10.1.0.7")), Ok(()));
 
-        assert!(networks.set_terminating(&more, true) && !networks.set_terminating(&more, true));
+        assert!(networks.set_terminating(&more, true));
+        assert!(!networks.set_terminating(&more, true));
         assert_eq!(
             networks.allocate(address("10.1.0.8")),
             Err(AllocationError::OutOfRange)

@@ -147,7 +147,8 @@ mod tests {
     #[test]
     fn a_shared_number_is_free_after_both_releases() {
         let mut range = NumberRange::new(0..4, 0, []);
-        assert!(range.restore(1) && !range.restore(1));
+        assert!(range.restore(1));
+        assert!(!range.restore(1));
 
         range.release(1);
         assert_eq!(range.allocate(1), Err(AllocationError::AlreadyAllocated));
@@ -158,7 +159,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_number_is_allocated_twice(steps in proptest::collection::vec((any::<bool>(), any::<u64>()), 0..200)) {
+        fn no_number_is_allocated_twice(
+            steps in proptest::collection::vec((any::<bool>(), any::<u64>()), 0..200),
+        ) {
             let mut range = NumberRange::new(1..40, 9, [20]);
             let mut allocated: Vec<u64> = Vec::new();
 
@@ -166,7 +169,9 @@ mod tests {
                 if is_allocation {
                     match range.allocate_next(random) {
                         Ok(number) => {
-                            prop_assert!(!allocated.contains(&number) && (1..40).contains(&number) && number != 20);
+                            prop_assert!(!allocated.contains(&number));
+                            prop_assert!((1..40).contains(&number));
+                            prop_assert_ne!(number, 20);
                             allocated.push(number);
                         }
                         Err(error) => {
@@ -175,7 +180,8 @@ mod tests {
                         }
                     }
                 } else if !allocated.is_empty() {
-                    range.release(allocated.swap_remove(usize::try_from(random % allocated.len() as u64).unwrap()));
+                    let index = usize::try_from(random % allocated.len() as u64).unwrap();
+                    range.release(allocated.swap_remove(index));
                 }
 
                 prop_assert_eq!(range.allocated(), allocated.len() as u64);

@@ -15,10 +15,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use svcnet_api::{ApiError, Claims, Kind, Operation, Request, Reservation};
 use svcnet_model::wellknown::{ANNOTATION_HOST_PORTS, FINALIZER_SERVICE_CIDR};
-use svcnet_model::{FieldError, FieldPath, Fields as _, meta};
+use svcnet_model::{FieldError, FieldPath, meta};
 use svcnet_sync::Mutex;
 
 use super::addresses::AddressRangeError;
@@ -36,6 +38,35 @@ pub(super) enum AllocationKind {
     ServiceCidr,
     IpAddress,
     Node,
+}
+
+/// An object before validation, in which any field may be missing or null.
+#[derive(Deserialize)]
+struct RawObject<S> {
+    spec: Option<S>,
+}
+
+#[derive(Deserialize)]
+struct CidrSpec {
+    cidrs: Option<Vec<Option<String>>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct AddressSpec {
+    parent_ref: Option<ParentReference>,
+}
+
+#[derive(Deserialize)]
+struct ParentReference {
+    group: Option<String>,
+    resource: Option<String>,
+}
+
+impl ParentReference {
+    fn is_service(&self) -> bool {
+        self.group.as_deref().is_none_or(str::is_empty) && self.resource.as_deref() == Some("services")
+    }
 }
 
 impl AllocationKind {
@@ -87,11 +118,16 @@ pub(super) fn restore(allocators: &mut Allocators, allocation_kind: AllocationKi
             for net in networks(object) {
                 // An earlier release may have stored a range that would now be rejected.
                 if let Err(error) = allocators.addresses.add(&owner, net) {
-                    tracing::warn!(object.kind = "ServiceCIDR", object.name = name, reason = %error, "cannot allocate from a stored range");
+                    tracing::warn!(
+                        object.kind = "ServiceCIDR",
+                        object.name = name,
+                        reason = %error,
+                        "cannot allocate from a stored range"
+                    );
                 }
             }
 
-            if is_terminating(object) {
+            if meta::is_terminating(object) {
                 allocators.addresses.set_terminating(&owner, true);
             }
         }
@@ -121,7 +157,7 @@ fn admit_cidr(
         }
         (_, Some(new)) => new,
     };
-    if is_terminating(new) {
+    if meta::is_terminating(new) {
         return Ok(AllocationChange::Terminate(owner));
     }
 
@@ -163,10 +199,15 @@ fn add_finalizer(cidr: &mut Value) {
 }
 
 fn set_ready(cidr: &mut Value) {
-    cidr["status"] = json!({"conditions": [{
-        "type": "Ready", "status": "True", "reason": "", "message": "Kubernetes Service CIDR is ready",
-        "lastTransitionTime": cidr["metadata"]["creationTimestamp"],
-    }]});
+    cidr["status"] = json!({
+        "conditions": [{
+            "type": "Ready",
+            "status": "True",
+            "reason": "",
+            "message": "Kubernetes Service CIDR is ready",
+            "lastTransitionTime": cidr["metadata"]["creationTimestamp"],
+        }],
+    });
 }
 
 fn admit_address(
@@ -195,28 +236,24 @@ fn admit_address(
     }
 }
 
-fn networks(cidr: &Value) -> Vec<IpNet> {
-    let Some(spec) = cidr.get("spec") else {
-        return Vec::new();
-    };
-    spec.list("cidrs")
-        .iter()
-        .filter_map(|text| text.as_str()?.parse().ok())
-        .collect()
+/// `None` if the spec is missing or malformed.
+fn spec_of<S: DeserializeOwned>(object: &Value) -> Option<S> {
+    RawObject::<S>::deserialize(object).ok()?.spec
 }
 
-fn is_terminating(object: &Value) -> bool {
-    object
-        .pointer("/metadata/deletionTimestamp")
-        .is_some_and(Value::is_string)
+fn networks(cidr: &Value) -> Vec<IpNet> {
+    let cidrs = spec_of::<CidrSpec>(cidr).and_then(|spec| spec.cidrs);
+    cidrs
+        .unwrap_or_default()
+        .into_iter()
+        .filter_map(|text| text?.parse().ok())
+        .collect()
 }
 
 /// The address of an IPAddress, unless a Service owns it.
 fn foreign_address(object: &Value) -> Option<IpAddr> {
-    if let Some(parent) = object.pointer("/spec/parentRef")
-        && parent.text("group").is_empty()
-        && parent.text("resource") == "services"
-    {
+    let parent = spec_of::<AddressSpec>(object).and_then(|spec| spec.parent_ref);
+    if parent.is_some_and(|parent| parent.is_service()) {
         return None;
     }
     meta::name(object).parse().ok()
@@ -305,7 +342,7 @@ fn owner_claim(owner: &Owner, net: IpNet) -> Option<String> {
 pub(super) fn claims(allocation_kind: AllocationKind, object: &Value) -> Vec<String> {
     let name = meta::name(object);
     match allocation_kind {
-        AllocationKind::ServiceCidr if !is_terminating(object) => networks(object)
+        AllocationKind::ServiceCidr if !meta::is_terminating(object) => networks(object)
             .into_iter()
             .map(|net| network_claim(name, net))
             .collect(),

@@ -250,11 +250,7 @@ impl Admission for ServiceAllocator {
             warnings.push(Restored {
                 namespace: meta::namespace(object).to_string(),
                 name: meta::name(object).to_string(),
-                uid: object
-                    .pointer("/metadata/uid")
-                    .and_then(Value::as_str)
-                    .unwrap_or_default()
-                    .to_string(),
+                uid: meta::uid(object).to_string(),
                 warning,
             });
         }

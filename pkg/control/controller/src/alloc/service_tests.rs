@@ -41,20 +41,18 @@ fn admit(
     allocator.admit(&request, new)
 }
 
-fn create(allocator: &ServiceAllocator, spec: Value) -> Result<Value, String> {
+fn create(allocator: &ServiceAllocator, spec: Value) -> Result<Value, ApiError> {
     let mut new = json!({"metadata": {"name": "a"}, "spec": spec});
-    let reservation =
-        admit(allocator, Operation::Create, None, Some(&mut new), false).map_err(|e| e.to_string())?;
+    let reservation = admit(allocator, Operation::Create, None, Some(&mut new), false)?;
     if let Some(reservation) = reservation {
         reservation.commit();
     }
     Ok(new)
 }
 
-fn update(allocator: &ServiceAllocator, old: &Value, spec: Value) -> Result<Value, String> {
+fn update(allocator: &ServiceAllocator, old: &Value, spec: Value) -> Result<Value, ApiError> {
     let mut new = json!({"metadata": {"name": "a"}, "spec": spec});
-    let reservation =
-        admit(allocator, Operation::Update, Some(old), Some(&mut new), false).map_err(|e| e.to_string())?;
+    let reservation = admit(allocator, Operation::Update, Some(old), Some(&mut new), false)?;
     if let Some(reservation) = reservation {
         reservation.commit();
     }
@@ -83,10 +81,8 @@ fn a_plain_service_gets_an_address_and_no_node_port() {
     let address: IpAddr = spec["clusterIP"].as_str().unwrap().parse().unwrap();
     assert!("10.96.0.0/12".parse::<IpNet>().unwrap().contains(&address));
     assert_eq!(spec["clusterIPs"], json!([spec["clusterIP"]]));
-    assert_eq!(
-        (&spec["ipFamilies"], &spec["ipFamilyPolicy"]),
-        (&json!(["IPv4"]), &json!("SingleStack"))
-    );
+    assert_eq!(spec["ipFamilies"], json!(["IPv4"]));
+    assert_eq!(spec["ipFamilyPolicy"], json!("SingleStack"));
     assert_eq!(node_port(&service, 0), 0);
 }
 
@@ -96,17 +92,22 @@ fn refused_addresses_get_the_messages_of_kubernetes() {
     create(&allocator, json!({"clusterIP": "10.0.0.7"})).unwrap();
 
     assert_eq!(
-        create(&allocator, json!({"clusterIP": "10.0.0.7"})).unwrap_err(),
-        "Service \"a\" is invalid: spec.clusterIPs: Invalid value: []string{\"10.0.0.7\"}: failed to allocate IP \
-         10.0.0.7: provided IP is already allocated"
+        create(&allocator, json!({"clusterIP": "10.0.0.7"}))
+            .unwrap_err()
+            .message,
+        "Service \"a\" is invalid: spec.clusterIPs: Invalid value: []string{\"10.0.0.7\"}: failed to \
+         allocate IP 10.0.0.7: provided IP is already allocated"
     );
 
     for outside in ["10.0.1.1", "10.0.0.0", "10.0.0.255"] {
         assert_eq!(
-            create(&allocator, json!({"clusterIP": outside})).unwrap_err(),
+            create(&allocator, json!({"clusterIP": outside}))
+                .unwrap_err()
+                .message,
             format!(
-                "Service \"a\" is invalid: spec.clusterIPs: Invalid value: []string{{\"{outside}\"}}: failed to allocate \
-                 IP {outside}: provided IP is not in the valid range. The range of valid IPs is 10.0.0.0/24"
+                "Service \"a\" is invalid: spec.clusterIPs: Invalid value: []string{{\"{outside}\"}}: \
+                 failed to allocate IP {outside}: provided IP is not in the valid range. The range of valid \
+                 IPs is 10.0.0.0/24"
             )
         );
     }
@@ -115,13 +116,16 @@ fn refused_addresses_get_the_messages_of_kubernetes() {
     create(&tiny, json!({})).unwrap();
     create(&tiny, json!({})).unwrap();
     assert_eq!(
-        create(&tiny, json!({})).unwrap_err(),
+        create(&tiny, json!({})).unwrap_err().message,
         "Internal error occurred: failed to allocate a serviceIP: range is full"
     );
 }
 
 fn node_port_spec(port: i64) -> Value {
-    json!({"type": "NodePort", "ports": [{"port": 80, "protocol": "TCP", "nodePort": port}]})
+    json!({
+        "type": "NodePort",
+        "ports": [{"port": 80, "protocol": "TCP", "nodePort": port}],
+    })
 }
 
 #[test]
@@ -130,22 +134,28 @@ fn refused_node_ports_get_the_messages_of_kubernetes() {
     let prefix = "Service \"a\" is invalid: spec.ports[0].nodePort: Invalid value";
 
     assert_eq!(
-        create(&allocator, node_port_spec(20000)).unwrap_err(),
+        create(&allocator, node_port_spec(20000)).unwrap_err().message,
         format!(
-            "{prefix}: 20000: provided port is not in the valid range. The range of valid ports is 30000-30001"
+            "{prefix}: 20000: provided port is not in the valid range. The range of valid ports is \
+             30000-30001"
         )
     );
 
     create(&allocator, node_port_spec(30000)).unwrap();
-    let udp = json!({"type": "NodePort", "ports": [{"port": 53, "protocol": "UDP", "nodePort": 30000}]});
+    let udp = json!({
+        "type": "NodePort",
+        "ports": [{"port": 53, "protocol": "UDP", "nodePort": 30000}],
+    });
     assert_eq!(
-        create(&allocator, udp).unwrap_err(),
+        create(&allocator, udp).unwrap_err().message,
         format!("{prefix}: 30000: provided port is already allocated")
     );
 
     create(&allocator, json!({"type": "NodePort", "ports": [{"port": 80}]})).unwrap();
     assert_eq!(
-        create(&allocator, json!({"type": "NodePort", "ports": [{"port": 80}]})).unwrap_err(),
+        create(&allocator, json!({"type": "NodePort", "ports": [{"port": 80}]}))
+            .unwrap_err()
+            .message,
         "Internal error occurred: failed to allocate a nodePort: range is full"
     );
 }
@@ -153,7 +163,10 @@ fn refused_node_ports_get_the_messages_of_kubernetes() {
 #[test]
 fn a_refused_write_takes_nothing() {
     let allocator = new_allocator("10.0.0.0/30", "30000-30000");
-    let both = json!({"type": "NodePort", "ports": [{"name": "a", "port": 80}, {"name": "b", "port": 81}]});
+    let both = json!({
+        "type": "NodePort",
+        "ports": [{"name": "a", "port": 80}, {"name": "b", "port": 81}],
+    });
     create(&allocator, both).unwrap_err();
 
     create(&allocator, json!({"type": "NodePort", "ports": [{"port": 80}]})).unwrap();
@@ -165,7 +178,8 @@ fn a_refused_write_takes_nothing() {
 fn tcp_and_udp_of_one_port_share_a_number() {
     let allocator = new_allocator("10.0.0.0/24", "30000-32767");
     let ports = json!([
-        {"name": "t", "port": 53, "protocol": "TCP"}, {"name": "u", "port": 53, "protocol": "UDP"},
+        {"name": "t", "port": 53, "protocol": "TCP"},
+        {"name": "u", "port": 53, "protocol": "UDP"},
         {"name": "m", "port": 9153, "protocol": "TCP"},
     ]);
 
@@ -174,10 +188,12 @@ fn tcp_and_udp_of_one_port_share_a_number() {
     assert_ne!(node_port(&service, 0), node_port(&service, 2));
 
     let requested = json!([
-        {"name": "t", "port": 53, "protocol": "TCP"}, {"name": "u", "port": 53, "protocol": "UDP", "nodePort": 30005},
+        {"name": "t", "port": 53, "protocol": "TCP"},
+        {"name": "u", "port": 53, "protocol": "UDP", "nodePort": 30005},
     ]);
     let service = create(&allocator, json!({"type": "NodePort", "ports": requested})).unwrap();
-    assert_eq!((node_port(&service, 0), node_port(&service, 1)), (30005, 30005));
+    assert_eq!(node_port(&service, 0), 30005);
+    assert_eq!(node_port(&service, 1), 30005);
 }
 
 #[test]
@@ -203,19 +219,25 @@ fn load_balancers_may_do_without_node_ports() {
     let ports = json!([{"name": "a", "port": 80}, {"name": "b", "port": 81, "nodePort": 30500}]);
     let spec = json!({"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": ports});
     let service = create(&allocator, spec).unwrap();
-    assert_eq!((node_port(&service, 0), node_port(&service, 1)), (0, 30500));
+    assert_eq!(node_port(&service, 0), 0);
+    assert_eq!(node_port(&service, 1), 30500);
 
-    let local_spec =
-        json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "ports": [{"port": 80}]});
+    let local_spec = json!({
+        "type": "LoadBalancer",
+        "externalTrafficPolicy": "Local",
+        "ports": [{"port": 80}],
+    });
     let service = create(&allocator, local_spec).unwrap();
     let health = service["spec"]["healthCheckNodePort"].as_i64().unwrap();
-    assert!((30000..=32767).contains(&health) && health != node_port(&service, 0));
+    assert!((30000..=32767).contains(&health));
+    assert_ne!(health, node_port(&service, 0));
 
     let conflicting =
         json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "healthCheckNodePort": 30500});
     assert_eq!(
-        create(&allocator, conflicting).unwrap_err(),
-        "Internal error occurred: failed to allocate requested HealthCheck NodePort 30500: provided port is already allocated"
+        create(&allocator, conflicting).unwrap_err().message,
+        "Internal error occurred: failed to allocate requested HealthCheck NodePort 30500: provided port \
+         is already allocated"
     );
 }
 
@@ -255,10 +277,14 @@ fn an_update_keeps_what_it_has() {
     )
     .unwrap();
 
-    let new = json!({"type": "NodePort", "ports": [{"name": "a", "port": 8080}, {"name": "b", "port": 81}]});
+    let new = json!({
+        "type": "NodePort",
+        "ports": [{"name": "a", "port": 8080}, {"name": "b", "port": 81}],
+    });
     let changed = update(&allocator, &service, new).unwrap();
     assert_eq!(node_port(&changed, 0), node_port(&service, 0));
-    assert!(node_port(&changed, 1) != 0 && node_port(&changed, 1) != node_port(&service, 0));
+    assert_ne!(node_port(&changed, 1), 0);
+    assert_ne!(node_port(&changed, 1), node_port(&service, 0));
     assert_eq!(changed["spec"]["clusterIP"], service["spec"]["clusterIP"]);
 
     // Validation refuses changes of the address.
@@ -284,7 +310,8 @@ fn dual_stack_is_gained_and_given_up() {
     spec["ipFamilyPolicy"] = json!("RequireDualStack");
     let dual = update(&allocator, &service, spec.clone()).unwrap();
     let ips = dual["spec"]["clusterIPs"].as_array().unwrap().clone();
-    assert_eq!((ips.len(), &ips[0]), (2, &service["spec"]["clusterIP"]));
+    assert_eq!(ips.len(), 2);
+    assert_eq!(ips[0], service["spec"]["clusterIP"]);
     assert!(ips[1].as_str().unwrap().starts_with("fd00::"));
     assert_eq!(dual["spec"]["ipFamilies"], json!(["IPv4", "IPv6"]));
 
@@ -308,33 +335,42 @@ fn host_ports_claim(allocator: &ServiceAllocator, ports: &str) -> String {
     claim(allocator, "v1", "Node", node)
 }
 
+fn create_with_address(allocator: &ServiceAllocator, address: &str) -> Result<Value, ApiError> {
+    create(allocator, json!({"ports": [{"port": 80}], "clusterIP": address}))
+}
+
 /// Applies the claims of one server to another.
 #[test]
 fn servers_follow_each_others_ranges_addresses_and_taken_ports() {
     let allocator = new_allocator("10.96.0.0/28", "30000-30010");
-    let with_address =
-        |address: &str| create(&allocator, json!({"ports": [{"port": 80}], "clusterIP": address}));
+
     let v1 = "networking.k8s.io/v1";
 
-    let more = json!({"metadata": {"name": "more-of-it"}, "spec": {"cidrs": ["10.200.0.0/28"]}});
+    let more = json!({
+        "metadata": {"name": "more-of-it"},
+        "spec": {"cidrs": ["10.200.0.0/28"]},
+    });
     let network = claim(&allocator, v1, "ServiceCIDR", more);
-    assert!(with_address("10.200.0.5").is_err());
+    assert!(create_with_address(&allocator, "10.200.0.5").is_err());
 
     allocator.observe(&network, true);
-    with_address("10.200.0.5").unwrap();
+    create_with_address(&allocator, "10.200.0.5").unwrap();
 
     allocator.observe(&network, false);
     assert!(
-        with_address("10.200.0.6").is_err(),
+        create_with_address(&allocator, "10.200.0.6").is_err(),
         "its object is being deleted elsewhere"
     );
 
-    let foreign = json!({"metadata": {"name": "10.96.0.9"}, "spec": {"parentRef": {"group": "x.io", "resource": "things"}}});
+    let foreign = json!({
+        "metadata": {"name": "10.96.0.9"},
+        "spec": {"parentRef": {"group": "x.io", "resource": "things"}},
+    });
     let address = claim(&allocator, v1, "IPAddress", foreign);
     allocator.observe(&address, true);
-    assert!(with_address("10.96.0.9").is_err());
+    assert!(create_with_address(&allocator, "10.96.0.9").is_err());
     allocator.observe(&address, false);
-    with_address("10.96.0.9").unwrap();
+    create_with_address(&allocator, "10.96.0.9").unwrap();
 
     let previous = host_ports_claim(&allocator, "30001");
     let listening = host_ports_claim(&allocator, "30003,30004");
@@ -349,10 +385,9 @@ fn servers_follow_each_others_ranges_addresses_and_taken_ports() {
         let service = create(&allocator, json!({"type": "NodePort", "ports": [{"port": 80}]})).unwrap();
         assigned.push(node_port(&service, 0));
     }
-    assert!(
-        assigned.contains(&30001) && !assigned.contains(&30003) && !assigned.contains(&30004),
-        "{assigned:?}"
-    );
+    assert!(assigned.contains(&30001), "{assigned:?}");
+    assert!(!assigned.contains(&30003), "{assigned:?}");
+    assert!(!assigned.contains(&30004), "{assigned:?}");
 }
 
 #[test]
@@ -370,9 +405,17 @@ fn dry_runs_show_and_take_nothing() {
 }
 
 fn stored_service(ip: &str, port: i64) -> Value {
-    json!({"metadata": {"name": "a", "namespace": "default"}, "spec": {"type": "NodePort",
-           "clusterIP": ip, "clusterIPs": [ip], "ipFamilies": ["IPv4"], "ipFamilyPolicy": "SingleStack",
-           "ports": [{"port": 80, "nodePort": port}]}})
+    json!({
+        "metadata": {"name": "a", "namespace": "default"},
+        "spec": {
+            "type": "NodePort",
+            "clusterIP": ip,
+            "clusterIPs": [ip],
+            "ipFamilies": ["IPv4"],
+            "ipFamilyPolicy": "SingleStack",
+            "ports": [{"port": 80, "nodePort": port}],
+        },
+    })
 }
 
 #[test]
@@ -392,9 +435,11 @@ fn restored_services_keep_what_the_ranges_no_longer_allow() {
     assert_eq!(
         warnings,
         [
-            "ClusterIPOutOfRange: Cluster IP 10.1.0.1 is not within the service CIDR 10.0.0.0/24; please recreate service",
+            "ClusterIPOutOfRange: Cluster IP 10.1.0.1 is not within the service CIDR 10.0.0.0/24; please \
+             recreate service",
             "PortOutOfRange: Port 33333 is not within the port range 30000-30010; please recreate service",
-            "ClusterIPAlreadyAllocated: Cluster IP 10.0.0.1 was assigned to multiple services; please recreate service",
+            "ClusterIPAlreadyAllocated: Cluster IP 10.0.0.1 was assigned to multiple services; please \
+             recreate service",
             "PortAlreadyAllocated: Port 30001 was assigned to multiple services; please recreate service",
         ]
     );

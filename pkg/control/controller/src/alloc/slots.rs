@@ -137,12 +137,14 @@ mod tests {
         let mut slots = Slots::new(130);
         for number in 0..130 {
             assert_eq!(slots.free_from(&(0..130), number), Some(number));
-            assert!(slots.insert(number) && !slots.insert(number));
+            assert!(slots.insert(number));
+            assert!(!slots.insert(number));
         }
 
         assert_eq!(slots.free_from(&(0..130), 7), None);
 
-        assert!(slots.remove(5) && !slots.remove(5));
+        assert!(slots.remove(5));
+        assert!(!slots.remove(5));
         assert_eq!(slots.free_from(&(0..130), 7), Some(5));
         assert_eq!(slots.free_from(&(6..130), 7), None);
         assert!(!slots.insert(130));

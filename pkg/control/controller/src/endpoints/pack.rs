@@ -120,6 +120,15 @@ mod tests {
         }
     }
 
+    /// The inverse of [`endpoint`].
+    fn number_of(endpoint: &Endpoint) -> u16 {
+        let std::net::IpAddr::V4(address) = endpoint.address else {
+            panic!("{endpoint:?}");
+        };
+        let [_, _, high, low] = address.octets();
+        u16::from_be_bytes([high, low])
+    }
+
     type Slices = HashMap<String, Vec<Endpoint>>;
 
     fn pack_slices(slices: &Slices, desired: &BTreeSet<u16>) -> Packing {
@@ -155,7 +164,9 @@ mod tests {
 
         apply(&mut slices, packing, &mut created_count);
         let packing = pack_slices(&slices, &(0..251).collect());
-        assert_eq!((writes(&packing), packing.update[0].1.len()), (1, 51));
+        assert_eq!(writes(&packing), 1);
+        let (_, updated) = &packing.update[0];
+        assert_eq!(updated.len(), 51);
     }
 
     proptest! {
@@ -172,10 +183,7 @@ mod tests {
                 let packing = pack_slices(&slices, &desired);
                 apply(&mut slices, packing, &mut created_count);
 
-                let stored: Vec<u16> = slices.values().flatten().map(|e| match e.address {
-                    std::net::IpAddr::V4(a) => u16::from_be_bytes([a.octets()[2], a.octets()[3]]),
-                    std::net::IpAddr::V6(_) => u16::MAX,
-                }).collect();
+                let stored: Vec<u16> = slices.values().flatten().map(number_of).collect();
                 prop_assert_eq!(stored.len(), desired.len());
                 prop_assert_eq!(stored.into_iter().collect::<BTreeSet<_>>(), desired.clone());
                 prop_assert!(slices.values().all(|endpoints| (1..=SLICE_MAX).contains(&endpoints.len())));

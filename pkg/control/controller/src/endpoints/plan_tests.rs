@@ -30,10 +30,22 @@ fn pod(name: &str, ip: &str, ready: bool, port: i32) -> Pod {
 
 fn pod_in_phase(phase: &str, name: &str, ip: &str, ready: bool, port: i32) -> Pod {
     let object = json!({
-        "metadata": {"name": name, "namespace": "default", "uid": format!("uid-{name}"), "labels": {"app": "nginx"}},
-        "spec": {"nodeName": "n1", "containers": [{"name": "c", "ports": [{"name": "http", "containerPort": port}]}]},
-        "status": {"phase": phase, "podIP": ip, "podIPs": [{"ip": ip}, {"ip": "fd00::9"}],
-                   "conditions": [{"type": "Ready", "status": if ready { "True" } else { "False" }}]},
+        "metadata": {
+            "name": name,
+            "namespace": "default",
+            "uid": format!("uid-{name}"),
+            "labels": {"app": "nginx"},
+        },
+        "spec": {
+            "nodeName": "n1",
+            "containers": [{"name": "c", "ports": [{"name": "http", "containerPort": port}]}],
+        },
+        "status": {
+            "phase": phase,
+            "podIP": ip,
+            "podIPs": [{"ip": ip}, {"ip": "fd00::9"}],
+            "conditions": [{"type": "Ready", "status": if ready { "True" } else { "False" }}],
+        },
     });
     Pod::from_object(&serde_json::from_value(object).unwrap())
 }
@@ -73,16 +85,9 @@ impl FakeServer {
     }
 
     /// Applies a plan like a server that rejects dangling references. Planning again must yield nothing.
-    fn converge(&mut self, desired: &Desired) -> String {
+    fn converge(&mut self, desired: &Desired) -> Vec<Operation> {
         let ops = self.plan(desired);
-        let text = Plan {
-            service: ObjectKey::new("default", "nginx"),
-            trigger: None,
-            ops: ops.clone(),
-        }
-        .to_string();
-
-        for op in ops {
+        for op in ops.clone() {
             self.writes += 1;
             let version = Version {
                 uid: format!("u{}", self.writes),
@@ -125,39 +130,78 @@ impl FakeServer {
         }
 
         assert_eq!(self.plan(desired), vec![], "nothing to do at the fixed point");
-        text
+        ops
     }
 
     fn slice(&self) -> &Slice {
-        &self.slices.values().next().unwrap().1
+        let (_, slice) = self.slices.values().next().unwrap();
+        slice
     }
+
+    fn stored_endpoints(&self) -> &Endpoints {
+        let (_, endpoints) = self.endpoints.as_ref().unwrap();
+        endpoints
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Write {
+    CreateSlice,
+    UpdateSlice,
+    DeleteSlice,
+    CreateEndpoints,
+    UpdateEndpoints,
+    DeleteEndpoints,
+}
+
+impl Write {
+    fn of(operation: &Operation) -> Self {
+        match operation {
+            Operation::WriteSlice { replaces: None, .. } => Self::CreateSlice,
+            Operation::WriteSlice { .. } => Self::UpdateSlice,
+            Operation::DeleteSlice { .. } => Self::DeleteSlice,
+            Operation::WriteEndpoints { replaces: None, .. } => Self::CreateEndpoints,
+            Operation::WriteEndpoints { .. } => Self::UpdateEndpoints,
+            Operation::DeleteEndpoints { .. } => Self::DeleteEndpoints,
+        }
+    }
+}
+
+fn writes(ops: &[Operation]) -> Vec<Write> {
+    ops.iter().map(Write::of).collect()
 }
 
 #[test]
 fn a_service_without_pods_has_one_empty_slice() {
     let mut server = FakeServer::default();
 
-    let text = server.converge(&desired(&service(json!({})), &[]));
-    let (first, rest) = text.split_once(" IPv4").unwrap();
-    assert!(
-        first.starts_with("create slice nginx-") && first.len() == "create slice nginx-".len() + 5,
-        "{first}"
-    );
+    let ops = server.converge(&desired(&service(json!({})), &[]));
+    let name = server.slices.keys().next().unwrap();
+    assert_eq!(name.strip_prefix("nginx-").map(str::len), Some(5), "{name}");
+    let plan = Plan {
+        service: ObjectKey::new("default", "nginx"),
+        trigger: None,
+        ops,
+    };
     assert_eq!(
-        rest,
-        " ports [] endpoints 0; create endpoints ready 0 not ready 0"
+        plan.to_string(),
+        format!("create slice {name} IPv4 ports [] endpoints 0; create endpoints ready 0 not ready 0")
     );
 
-    let text = server.converge(&desired(&service(json!({})), &[pod("a", "10.244.1.5", true, 80)]));
-    assert!(
-        text.starts_with("update slice"),
-        "the empty one is filled: {text}"
+    let ops = server.converge(&desired(&service(json!({})), &[pod("a", "10.244.1.5", true, 80)]));
+    assert_eq!(
+        writes(&ops),
+        [Write::UpdateSlice, Write::UpdateEndpoints],
+        "the empty one is filled"
     );
 }
 
 fn address(ip: &str, name: &str) -> Value {
-    json!({"ip": ip, "nodeName": "n1",
-           "targetRef": {"kind": "Pod", "namespace": "default", "name": name, "uid": format!("uid-{name}")}})
+    json!({
+        "ip": ip,
+        "nodeName": "n1",
+        "targetRef": {"kind": "Pod", "namespace": "default", "name": name, "uid": format!("uid-{name}")},
+    })
 }
 
 #[test]
@@ -175,31 +219,53 @@ fn slices_and_endpoints_are_written_as_kubernetes_does() {
     assert_eq!(
         object,
         json!({
-            "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
+            "apiVersion": "discovery.k8s.io/v1",
+            "kind": "EndpointSlice",
+            "addressType": "IPv4",
             "metadata": {
                 "annotations": {},
-                "labels": {"team": "a", "kubernetes.io/service-name": "nginx",
-                           "endpointslice.kubernetes.io/managed-by": "endpointslice-controller.k8s.io"},
-                "ownerReferences": [{"apiVersion": "v1", "kind": "Service", "name": "nginx", "uid": "svc-uid",
-                                     "controller": true, "blockOwnerDeletion": true}],
+                "labels": {
+                    "team": "a",
+                    "kubernetes.io/service-name": "nginx",
+                    "endpointslice.kubernetes.io/managed-by": "endpointslice-controller.k8s.io",
+                },
+                "ownerReferences": [{
+                    "apiVersion": "v1",
+                    "kind": "Service",
+                    "name": "nginx",
+                    "uid": "svc-uid",
+                    "controller": true,
+                    "blockOwnerDeletion": true,
+                }],
             },
             "endpoints": [
-                {"addresses": ["10.244.1.5"], "conditions": {"ready": true, "serving": true, "terminating": false},
-                 "nodeName": "n1", "zone": "zone-a",
-                 "targetRef": {"kind": "Pod", "namespace": "default", "name": "a", "uid": "uid-a"}},
-                {"addresses": ["10.244.1.6"], "conditions": {"ready": false, "serving": false, "terminating": false},
-                 "nodeName": "n1", "zone": "zone-a",
-                 "targetRef": {"kind": "Pod", "namespace": "default", "name": "b", "uid": "uid-b"}},
+                {
+                    "addresses": ["10.244.1.5"],
+                    "conditions": {"ready": true, "serving": true, "terminating": false},
+                    "nodeName": "n1",
+                    "zone": "zone-a",
+                    "targetRef": {"kind": "Pod", "namespace": "default", "name": "a", "uid": "uid-a"},
+                },
+                {
+                    "addresses": ["10.244.1.6"],
+                    "conditions": {"ready": false, "serving": false, "terminating": false},
+                    "nodeName": "n1",
+                    "zone": "zone-a",
+                    "targetRef": {"kind": "Pod", "namespace": "default", "name": "b", "uid": "uid-b"},
+                },
             ],
             "ports": [{"name": "", "port": 80, "protocol": "TCP"}],
         })
     );
 
-    let object = serde_json::to_value(server.endpoints.unwrap().1.to_object(Default::default())).unwrap();
+    let object = serde_json::to_value(server.stored_endpoints().to_object(Default::default())).unwrap();
     assert_eq!(
         object["subsets"],
-        json!([{"addresses": [address("10.244.1.5", "a")], "notReadyAddresses": [address("10.244.1.6", "b")],
-                "ports": [{"port": 80, "protocol": "TCP"}]}])
+        json!([{
+            "addresses": [address("10.244.1.5", "a")],
+            "notReadyAddresses": [address("10.244.1.6", "b")],
+            "ports": [{"port": 80, "protocol": "TCP"}],
+        }])
     );
     assert_eq!(
         object["metadata"]["labels"],
@@ -215,15 +281,20 @@ fn pods_that_name_their_port_differently_get_slices_of_their_own() {
         pod("b", "10.244.1.6", true, 8080),
     ];
 
-    let text = server.converge(&desired(&service(json!({})), &pods));
-    assert_eq!(text.matches("create slice").count(), 2, "{text}");
+    let ops = server.converge(&desired(&service(json!({})), &pods));
+    assert_eq!(
+        writes(&ops),
+        [Write::CreateSlice, Write::CreateSlice, Write::CreateEndpoints]
+    );
 
     // Both have one port again: the endpoint of one slice moves to the other, and the empty slice is deleted.
     let pods = [pod("a", "10.244.1.5", true, 80), pod("b", "10.244.1.6", true, 80)];
-    let text = server.converge(&desired(&service(json!({})), &pods));
-    let update = text.find("update slice").unwrap();
-    let delete = text.find("delete slice").unwrap();
-    assert!(update < delete && server.slices.len() == 1, "{text}");
+    let ops = server.converge(&desired(&service(json!({})), &pods));
+    assert_eq!(
+        writes(&ops),
+        [Write::UpdateSlice, Write::DeleteSlice, Write::UpdateEndpoints]
+    );
+    assert_eq!(server.slices.len(), 1);
 }
 
 #[test]
@@ -237,16 +308,15 @@ fn publishing_not_ready_addresses_makes_them_ready() {
         &[unready.clone()],
     ));
     let endpoint = &server.slice().endpoints[0];
-    assert_eq!(
-        (endpoint.ready, endpoint.serving, endpoint.terminating),
-        (true, Some(false), Some(true))
-    );
-    assert_eq!(server.endpoints.as_ref().unwrap().1.subsets[0].ready.len(), 1);
+    assert!(endpoint.ready);
+    assert_eq!(endpoint.serving, Some(false));
+    assert_eq!(endpoint.terminating, Some(true));
+    assert_eq!(server.stored_endpoints().subsets[0].ready.len(), 1);
 
     server.converge(&desired(&service(json!({})), &[unready]));
     assert!(!server.slice().endpoints[0].ready);
     assert!(
-        server.endpoints.unwrap().1.subsets.is_empty(),
+        server.stored_endpoints().subsets.is_empty(),
         "Endpoints know no terminating pods"
     );
 }
@@ -257,13 +327,9 @@ fn both_families_have_slices() {
     let dual = service(json!({"ipFamilies": ["IPv4", "IPv6"], "ports": [{"port": 80}]}));
 
     server.converge(&desired(&dual, &[pod("a", "10.244.1.5", true, 80)]));
-    let families: Vec<&str> = server
-        .slices
-        .values()
-        .map(|(_, slice)| slice.family.as_str())
-        .collect();
+    let families: Vec<Family> = server.slices.values().map(|(_, slice)| slice.family).collect();
     assert_eq!(families.len(), 2);
-    assert!(families.contains(&"IPv6"));
+    assert!(families.contains(&Family::V6));
 
     server.converge(&desired(&service(json!({})), &[pod("a", "10.244.1.5", true, 80)]));
     assert_eq!(server.slices.len(), 1);
@@ -304,11 +370,9 @@ fn headless_services_are_marked_and_give_pods_their_names() {
         Some("")
     );
     assert_eq!(server.slice().endpoints[0].hostname.as_deref(), Some("web-0"));
-    let endpoints = &server.endpoints.unwrap().1;
-    assert_eq!(
-        (endpoints.subsets[0].ready.len(), endpoints.subsets[0].ports.len()),
-        (1, 0)
-    );
+    let endpoints = server.stored_endpoints();
+    assert_eq!(endpoints.subsets[0].ready.len(), 1);
+    assert_eq!(endpoints.subsets[0].ports.len(), 0);
 }
 
 #[test]
@@ -331,9 +395,10 @@ fn endpoints_beyond_a_thousand_are_cut_and_say_so() {
         .values()
         .map(|(_, slice)| slice.endpoints.len())
         .collect();
-    assert_eq!((lengths.len(), lengths.iter().sum::<usize>()), (12, 1200));
+    assert_eq!(lengths.len(), 12);
+    assert_eq!(lengths.iter().sum::<usize>(), 1200);
 
-    let endpoints = &server.endpoints.as_ref().unwrap().1;
+    let endpoints = server.stored_endpoints();
     assert_eq!(endpoints.subsets[0].ready.len(), 1000);
     assert_eq!(
         endpoints
@@ -344,9 +409,9 @@ fn endpoints_beyond_a_thousand_are_cut_and_say_so() {
     );
 
     pods.truncate(1000);
-    let text = server.converge(&desired(&service(json!({})), &pods));
-    assert!(!text.contains("create slice"), "{text}");
-    assert!(server.endpoints.unwrap().1.annotations.is_empty());
+    let ops = server.converge(&desired(&service(json!({})), &pods));
+    assert!(!writes(&ops).contains(&Write::CreateSlice));
+    assert!(server.stored_endpoints().annotations.is_empty());
 }
 
 #[test]
@@ -358,15 +423,8 @@ fn one_pod_that_changes_rewrites_one_slice() {
     server.converge(&desired(&service(json!({})), &pods));
 
     pods[7].ready = false;
-    let text = server.converge(&desired(&service(json!({})), &pods));
-    assert_eq!(
-        (
-            text.matches("slice").count(),
-            text.matches("update slice").count()
-        ),
-        (1, 1),
-        "{text}"
-    );
+    let ops = server.converge(&desired(&service(json!({})), &pods));
+    assert_eq!(writes(&ops), [Write::UpdateSlice, Write::UpdateEndpoints]);
 }
 
 fn endpoints(value: Value) -> Endpoints {
@@ -377,11 +435,20 @@ fn endpoints(value: Value) -> Endpoints {
 fn hand_made_endpoints_are_mirrored_and_left_alone() {
     let mut server = FakeServer::default();
     let user_managed = endpoints(json!({
-        "metadata": {"name": "nginx", "labels": {"l": "1"}, "annotations": {"a": "2",
-                     "endpoints.kubernetes.io/last-change-trigger-time": "2026-01-01T00:00:00Z"}},
+        "metadata": {
+            "name": "nginx",
+            "labels": {"l": "1"},
+            "annotations": {
+                "a": "2",
+                "endpoints.kubernetes.io/last-change-trigger-time": "2026-01-01T00:00:00Z",
+            },
+        },
         "subsets": [
-            {"addresses": [{"ip": "192.168.1.23"}, {"ip": "fd00::23"}], "notReadyAddresses": [{"ip": "192.168.1.24"}],
-             "ports": [{"port": 3306}]},
+            {
+                "addresses": [{"ip": "192.168.1.23"}, {"ip": "fd00::23"}],
+                "notReadyAddresses": [{"ip": "192.168.1.24"}],
+                "ports": [{"port": 3306}],
+            },
             {"addresses": [{"ip": "192.168.1.25"}], "ports": [{"port": 3306}]},
         ],
     }));
@@ -394,11 +461,11 @@ fn hand_made_endpoints_are_mirrored_and_left_alone() {
         user_managed.clone(),
     ));
 
-    let text = server.converge(&mirrored("nginx", "e", &user_managed));
-    assert_eq!(text.matches("create slice").count(), 2, "{text}");
-    assert!(
-        !text.contains("endpoints ready"),
-        "the Endpoints are not ours to write: {text}"
+    let ops = server.converge(&mirrored("nginx", "e", &user_managed));
+    assert_eq!(
+        writes(&ops),
+        [Write::CreateSlice, Write::CreateSlice],
+        "the Endpoints are not ours to write"
     );
 
     let (_, v4) = server
@@ -410,21 +477,27 @@ fn hand_made_endpoints_are_mirrored_and_left_alone() {
         v4.labels.get(LABEL_MANAGED_BY).map(String::as_str),
         Some(MANAGER_MIRRORED)
     );
-    assert_eq!((v4.labels.contains_key("l"), v4.annotations.len()), (true, 1));
+    assert!(v4.labels.contains_key("l"));
+    assert_eq!(v4.annotations.len(), 1);
     assert_eq!(v4.owner.as_ref().unwrap().kind, "Endpoints");
     let ready: Vec<bool> = v4.endpoints.iter().map(|endpoint| endpoint.ready).collect();
     assert_eq!(ready, [true, false, true]);
 
     // The Service gets a selector: the mirrored slices are deleted, and the controller owns the Endpoints.
-    let text = server.converge(&desired(&service(json!({})), &[pod("a", "10.244.1.5", true, 80)]));
-    assert!(
-        text.contains("delete slice") && text.contains("update endpoints ready 1"),
-        "{text}"
-    );
+    let ops = server.converge(&desired(&service(json!({})), &[pod("a", "10.244.1.5", true, 80)]));
+    assert!(writes(&ops).contains(&Write::DeleteSlice));
+    assert!(writes(&ops).contains(&Write::UpdateEndpoints));
+    let ready = server
+        .stored_endpoints()
+        .subsets
+        .iter()
+        .flat_map(|subset| &subset.ready);
+    assert_eq!(ready.count(), 1);
 
-    let text = server.converge(&Desired::Nothing);
-    assert_eq!(text.matches("delete").count(), 2, "{text}");
-    assert!(server.slices.is_empty() && server.endpoints.is_none());
+    let ops = server.converge(&Desired::Nothing);
+    assert_eq!(writes(&ops), [Write::DeleteSlice, Write::DeleteEndpoints]);
+    assert!(server.slices.is_empty());
+    assert!(server.endpoints.is_none());
 }
 
 #[test]
@@ -455,37 +528,23 @@ fn names_are_the_same_each_time_and_not_taken() {
     assert!(generate_name(&"x".repeat(63), "u", Family::V4, &HashSet::new()).len() <= 63);
 }
 
-/// Name, zone hints and node hints of each written endpoint.
-fn hints(distribution: &str, pods: &[Pod]) -> Vec<String> {
-    let service = service(json!({ "trafficDistribution": distribution }));
+/// The hints of each written endpoint, by its address.
+fn hints(distribution: &str, pods: &[Pod]) -> Value {
+    let service = service(json!({"trafficDistribution": distribution}));
     let mut server = FakeServer::default();
     server.converge(&desired(&service, pods));
 
-    let slices = server
-        .slices
-        .values()
-        .map(|(_, slice)| slice.to_object(ObjectMeta::default()));
-    let endpoints = slices.flat_map(|slice| slice.endpoints.unwrap_or_default());
-    let mut lines: Vec<String> = endpoints
-        .map(|endpoint| {
-            let hints = endpoint.hints.unwrap_or_default();
-            let zones: Vec<String> = hints
-                .for_zones
-                .into_iter()
-                .flatten()
-                .map(|zone| zone.name)
-                .collect();
-            let nodes: Vec<String> = hints
-                .for_nodes
-                .into_iter()
-                .flatten()
-                .map(|node| node.name)
-                .collect();
-            format!("{} {zones:?} {nodes:?}", endpoint.addresses[0])
-        })
-        .collect();
-    lines.sort();
-    lines
+    let mut hints = json!({});
+    for (_, slice) in server.slices.values() {
+        for endpoint in slice
+            .to_object(ObjectMeta::default())
+            .endpoints
+            .unwrap_or_default()
+        {
+            hints[&endpoint.addresses[0]] = json!(endpoint.hints);
+        }
+    }
+    hints
 }
 
 #[test]
@@ -498,25 +557,26 @@ fn traffic_distribution_becomes_hints_of_ready_endpoints() {
         on_other_node,
     ];
 
-    let same_zone = [
-        "10.244.1.2 [\"zone-a\"] []",
-        "10.244.1.3 [] []",
-        "10.244.2.4 [] []",
-    ];
+    let same_zone = json!({
+        "10.244.1.2": {"forZones": [{"name": "zone-a"}]},
+        "10.244.1.3": null,
+        "10.244.2.4": null,
+    });
     assert_eq!(hints("PreferClose", &pods), same_zone);
     assert_eq!(hints("PreferSameZone", &pods), same_zone);
 
-    let same_node = [
-        "10.244.1.2 [\"zone-a\"] [\"n1\"]",
-        "10.244.1.3 [] []",
-        "10.244.2.4 [] [\"n2\"]",
-    ];
+    let same_node = json!({
+        "10.244.1.2": {
+            "forZones": [{"name": "zone-a"}],
+            "forNodes": [{"name": "n1"}],
+        },
+        "10.244.1.3": null,
+        "10.244.2.4": {"forNodes": [{"name": "n2"}]},
+    });
     assert_eq!(hints("PreferSameNode", &pods), same_node);
 
-    assert_eq!(
-        hints("", &pods),
-        ["10.244.1.2 [] []", "10.244.1.3 [] []", "10.244.2.4 [] []"]
-    );
+    let none = json!({"10.244.1.2": null, "10.244.1.3": null, "10.244.2.4": null});
+    assert_eq!(hints("", &pods), none);
 }
 
 #[test]
@@ -528,8 +588,8 @@ fn outdated_hints_are_removed() {
         &pods,
     ));
 
-    let text = server.converge(&desired(&service(json!({})), &pods));
-    assert!(text.starts_with("update slice"), "{text}");
+    let ops = server.converge(&desired(&service(json!({})), &pods));
+    assert_eq!(writes(&ops), [Write::UpdateSlice]);
 }
 
 /// Servers of different versions must choose the same name for a slice.

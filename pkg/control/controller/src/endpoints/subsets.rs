@@ -122,35 +122,31 @@ mod tests {
         }
     }
 
-    fn entry(last: u16, number: i32, ready: bool) -> SubsetEntry {
-        let [high, low] = last.to_be_bytes();
-        let ip = std::net::IpAddr::from([10, 0, high, low]);
+    fn address(number: u16) -> Address {
+        let [high, low] = number.to_be_bytes();
+        Address {
+            ip: [10, 0, high, low].into(),
+            hostname: None,
+            node: None,
+            target: None,
+        }
+    }
+
+    fn entry(address_number: u16, port_number: i32, ready: bool) -> SubsetEntry {
         SubsetEntry {
-            address: Address {
-                ip,
-                hostname: None,
-                node: None,
-                target: None,
-            },
-            port: Some(port(number)),
+            address: address(address_number),
+            port: Some(port(port_number)),
             ready,
         }
     }
 
-    fn join_ips(addresses: &[Address]) -> String {
-        let ips: Vec<String> = addresses.iter().map(|address| address.ip.to_string()).collect();
-        ips.join(",")
-    }
-
-    fn layout(subsets: &[Subset]) -> Vec<String> {
-        let mut lines = Vec::new();
-        for subset in subsets {
-            let ready = join_ips(&subset.ready);
-            let not_ready = join_ips(&subset.not_ready);
-            let ports: Vec<String> = subset.ports.iter().map(|port| port.number.to_string()).collect();
-            lines.push(format!("{ready}|{not_ready} -> {}", ports.join(",")));
+    /// A subset, with each address given by its number.
+    fn subset(ready: &[u16], not_ready: &[u16], ports: &[i32]) -> Subset {
+        Subset {
+            ready: ready.iter().copied().map(address).collect(),
+            not_ready: not_ready.iter().copied().map(address).collect(),
+            ports: ports.iter().copied().map(port).collect(),
         }
-        lines
     }
 
     #[test]
@@ -165,8 +161,8 @@ mod tests {
             entry(3, 9000, false),
         ]);
         assert_eq!(
-            layout(&subsets),
-            ["10.0.0.1,10.0.0.2|10.0.0.3 -> 443,80", "|10.0.0.3 -> 9000"]
+            subsets,
+            [subset(&[1, 2], &[3], &[443, 80]), subset(&[], &[3], &[9000])]
         );
     }
 
@@ -174,7 +170,7 @@ mod tests {
     fn endpoints_without_ports_are_kept() {
         let mut one = entry(1, 0, true);
         one.port = None;
-        assert_eq!(layout(&repack([one])), ["10.0.0.1| -> "]);
+        assert_eq!(repack([one]), [subset(&[1], &[], &[])]);
     }
 
     #[test]
@@ -185,7 +181,8 @@ mod tests {
         let mut subsets = repack(all);
 
         assert!(truncate(&mut subsets));
-        assert_eq!((subsets[0].ready.len(), subsets[0].not_ready.len()), (800, 200));
+        assert_eq!(subsets[0].ready.len(), 800);
+        assert_eq!(subsets[0].not_ready.len(), 200);
 
         let mut few = repack((0..1000).map(|n| entry(n, 80, true)));
         assert!(!truncate(&mut few));
@@ -197,8 +194,9 @@ mod tests {
             let mut all = Vec::new();
             for (n, (ready, not_ready)) in sizes.iter().enumerate() {
                 let base = u16::try_from(n).unwrap() * 2000;
-                all.extend((0..*ready).map(|i| entry(base + i, 80 + i32::try_from(n).unwrap(), true)));
-                all.extend((0..*not_ready).map(|i| entry(base + 1000 + i, 80 + i32::try_from(n).unwrap(), false)));
+                let number = 80 + i32::try_from(n).unwrap();
+                all.extend((0..*ready).map(|i| entry(base + i, number, true)));
+                all.extend((0..*not_ready).map(|i| entry(base + 1000 + i, number, false)));
             }
 
             let total = all.len();

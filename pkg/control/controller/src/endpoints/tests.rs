@@ -1,4 +1,5 @@
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -16,8 +17,10 @@ fn the_slices_of_an_undecodable_service_are_kept() {
     let placeholder: Arc<core::Service> = Arc::new(serde_json::from_value(placeholder).unwrap());
     let labels =
         json!({LABEL_SERVICE_NAME: "web", "endpointslice.kubernetes.io/managed-by": model::MANAGER_SELECTED});
-    let slice =
-        json!({"metadata": {"name": "web-1", "namespace": "ns", "labels": labels}, "addressType": "IPv4"});
+    let slice = json!({
+        "metadata": {"name": "web-1", "namespace": "ns", "labels": labels},
+        "addressType": "IPv4",
+    });
 
     let mut fixture = Fixture::new();
     let key = ObjectKey::new("ns", "web");
@@ -35,6 +38,34 @@ fn the_slices_of_an_undecodable_service_are_kept() {
         fixture.controller.plan(&key).unwrap().to_string(),
         "delete slice web-1"
     );
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Backend {
+    address: IpAddr,
+    is_ready: bool,
+}
+
+fn backend(address: &str, is_ready: bool) -> Backend {
+    Backend {
+        address: address.parse().unwrap(),
+        is_ready,
+    }
+}
+
+/// The metadata that the server gives an object in the namespace `ns`.
+fn stored_metadata(name: String, replaces: Option<Version>, revision: String) -> ObjectMeta {
+    let uid = match replaces {
+        Some(replaces) => replaces.uid,
+        None => format!("uid-{revision}"),
+    };
+    ObjectMeta {
+        namespace: Some("ns".to_string()),
+        name: Some(name),
+        uid: Some(uid),
+        resource_version: Some(revision),
+        ..ObjectMeta::default()
+    }
 }
 
 /// The controller with a fake server that responds immediately.
@@ -79,7 +110,12 @@ impl Fixture {
     fn service(&mut self, name: &str, app: &str) {
         let revision = self.revision();
         let object = json!({
-            "metadata": {"name": name, "namespace": "ns", "uid": format!("uid-{name}"), "resourceVersion": revision},
+            "metadata": {
+                "name": name,
+                "namespace": "ns",
+                "uid": format!("uid-{name}"),
+                "resourceVersion": revision,
+            },
             "spec": {"selector": {"app": app}, "clusterIP": "10.0.0.1", "ports": [{"port": 80}]},
         });
         self.observe(Event::Service(Change::Apply(Arc::new(
@@ -91,11 +127,18 @@ impl Fixture {
         let revision = self.revision();
         let generation = self.generations.get(&number).copied().unwrap_or_default();
         let object = json!({
-            "metadata": {"name": format!("p{number}"), "namespace": "ns", "uid": format!("pod-{number}-{generation}"),
-                         "resourceVersion": revision, "labels": {"app": app, "tier": "any"}},
+            "metadata": {
+                "name": format!("p{number}"),
+                "namespace": "ns",
+                "uid": format!("pod-{number}-{generation}"),
+                "resourceVersion": revision,
+                "labels": {"app": app, "tier": "any"},
+            },
             "spec": {"nodeName": "n1", "containers": []},
-            "status": {"podIP": format!("10.1.0.{number}"),
-                       "conditions": [{"type": "Ready", "status": if ready { "True" } else { "False" }}]},
+            "status": {
+                "podIP": format!("10.1.0.{number}"),
+                "conditions": [{"type": "Ready", "status": if ready { "True" } else { "False" }}],
+            },
         });
         serde_json::from_value(object).unwrap()
     }
@@ -123,13 +166,6 @@ impl Fixture {
 
     fn write(&mut self, key: &ObjectKey, op: Operation) -> Event {
         let revision = self.revision();
-        let meta = |name: String, replaces: Option<Version>| ObjectMeta {
-            namespace: Some(key.namespace.clone()),
-            uid: Some(replaces.map_or_else(|| format!("uid-{revision}"), |replaces| replaces.uid)),
-            name: Some(name),
-            resource_version: Some(revision.clone()),
-            ..ObjectMeta::default()
-        };
 
         match op {
             Operation::WriteSlice {
@@ -138,22 +174,24 @@ impl Fixture {
                 replaces,
             } => {
                 self.slices.insert(name.clone(), slice.clone());
-                Event::Slice(Change::Apply(Arc::new(slice.to_object(meta(name, replaces)))))
+                Event::Slice(Change::Apply(Arc::new(
+                    slice.to_object(stored_metadata(name, replaces, revision)),
+                )))
             }
             Operation::DeleteSlice { name, version } => {
                 self.slices.remove(&name);
-                let metadata = meta(name, Some(version));
+                let metadata = stored_metadata(name, Some(version), revision);
                 Event::Slice(Change::Delete(Arc::new(EndpointSlice {
                     metadata,
                     ..EndpointSlice::default()
                 })))
             }
             Operation::WriteEndpoints { endpoints, replaces } => {
-                let object = endpoints.to_object(meta(key.name.clone(), replaces));
+                let object = endpoints.to_object(stored_metadata(key.name.clone(), replaces, revision));
                 Event::Endpoints(Change::Apply(Arc::new(object)))
             }
             Operation::DeleteEndpoints { version } => {
-                let metadata = meta(key.name.clone(), Some(version));
+                let metadata = stored_metadata(key.name.clone(), Some(version), revision);
                 Event::Endpoints(Change::Delete(Arc::new(core::Endpoints {
                     metadata,
                     subsets: None,
@@ -162,13 +200,18 @@ impl Fixture {
         }
     }
 
-    fn endpoints_of(&self, service: &str) -> Vec<String> {
+    fn endpoints_of(&self, service: &str) -> Vec<Backend> {
         let slices = self
             .slices
             .values()
             .filter(|slice| slice.labels.get(LABEL_SERVICE_NAME).map(String::as_str) == Some(service));
         let endpoints = slices.flat_map(|slice| &slice.endpoints);
-        let mut found: Vec<String> = endpoints.map(|e| format!("{} {}", e.address, e.ready)).collect();
+        let mut found: Vec<Backend> = endpoints
+            .map(|endpoint| Backend {
+                address: endpoint.address,
+                is_ready: endpoint.ready,
+            })
+            .collect();
         found.sort();
         found
     }
@@ -182,17 +225,13 @@ async fn a_pod_that_changes_its_labels_changes_its_services() {
     fixture.observe_pod(1, "a", true);
 
     fixture.run_until_idle();
-    assert_eq!(
-        (fixture.endpoints_of("a"), fixture.endpoints_of("b")),
-        (vec!["10.1.0.1 true".to_string()], vec![])
-    );
+    assert_eq!(fixture.endpoints_of("a"), [backend("10.1.0.1", true)]);
+    assert_eq!(fixture.endpoints_of("b"), []);
 
     fixture.observe_pod(1, "b", true);
     assert_eq!(fixture.run_until_idle(), 2);
-    assert_eq!(
-        (fixture.endpoints_of("a"), fixture.endpoints_of("b")),
-        (vec![], vec!["10.1.0.1 true".to_string()])
-    );
+    assert_eq!(fixture.endpoints_of("a"), []);
+    assert_eq!(fixture.endpoints_of("b"), [backend("10.1.0.1", true)]);
 }
 
 #[tokio::test]
@@ -215,7 +254,7 @@ async fn an_older_state_changes_nothing() {
 
     fixture.observe(Event::Pod(Change::Apply(Arc::new(old))));
     assert_eq!(fixture.run_until_idle(), 0);
-    assert_eq!(fixture.endpoints_of("a"), ["10.1.0.1 true"]);
+    assert_eq!(fixture.endpoints_of("a"), [backend("10.1.0.1", true)]);
 }
 
 #[tokio::test]
@@ -254,10 +293,15 @@ impl Fixture {
     fn edit_endpoints(&mut self, ip: &str) {
         let revision = self.revision();
         let key = ObjectKey::new("ns", "a");
-        let uid = self.controller.endpoints.get(&key).unwrap().0.uid.clone();
+        let (version, _) = self.controller.endpoints.get(&key).unwrap();
         let object = json!({
-            "metadata": {"name": "a", "namespace": "ns", "uid": uid, "resourceVersion": revision,
-                         "labels": {"endpoints.kubernetes.io/managed-by": "endpoint-controller"}},
+            "metadata": {
+                "name": "a",
+                "namespace": "ns",
+                "uid": version.uid,
+                "resourceVersion": revision,
+                "labels": {"endpoints.kubernetes.io/managed-by": "endpoint-controller"},
+            },
             "subsets": [{"addresses": [{"ip": ip}], "ports": [{"port": 80, "protocol": "TCP"}]}],
         });
         let object = Arc::new(serde_json::from_value(object).unwrap());
@@ -284,15 +328,18 @@ async fn endpoints_outlive_the_selector_until_a_user_edits_them() {
 
     fixture.edit_endpoints("192.0.2.1");
     fixture.run_until_idle();
-    assert_eq!(fixture.endpoints_of("a"), ["192.0.2.1 true"]);
+    assert_eq!(fixture.endpoints_of("a"), [backend("192.0.2.1", true)]);
 
     fixture.edit_endpoints("192.0.2.2");
     fixture.run_until_idle();
-    assert_eq!(fixture.endpoints_of("a"), ["192.0.2.2 true"]);
+    assert_eq!(fixture.endpoints_of("a"), [backend("192.0.2.2", true)]);
 
     fixture.service("a", "a");
     fixture.run_until_idle();
-    assert_eq!(fixture.endpoints_of("a"), ["10.1.0.1 false", "10.1.0.2 true"]);
+    assert_eq!(
+        fixture.endpoints_of("a"),
+        [backend("10.1.0.1", false), backend("10.1.0.2", true)]
+    );
 }
 
 #[tokio::test]
@@ -306,7 +353,7 @@ async fn a_new_service_inherits_nothing_made_from_the_former_selector() {
     fixture.remove_selector("another");
     fixture.run_until_idle();
 
-    assert_eq!(fixture.endpoints_of("a"), [""; 0]);
+    assert_eq!(fixture.endpoints_of("a"), []);
     assert!(
         fixture
             .controller
@@ -364,20 +411,21 @@ proptest! {
                     services.insert(number, app);
                 }
                 Step::Relist => {
-                    let all: Vec<Arc<types::Pod>> = pods
-                        .clone()
-                        .into_iter()
-                        .map(|(number, (app, ready))| Arc::new(fixture.pod(number, &format!("a{app}"), ready)))
-                        .collect();
+                    let mut all = Vec::new();
+                    for (number, (app, ready)) in &pods {
+                        all.push(Arc::new(fixture.pod(*number, &format!("a{app}"), *ready)));
+                    }
                     fixture.observe(Event::Pod(Change::Reset(all)));
                 }
             }
 
             fixture.run_until_idle();
             for (service, app) in &services {
-                let selected = pods.iter().filter(|(_, (other, _))| other == app);
-                let mut expected: Vec<String> = selected.map(|(n, (_, ready))| format!("10.1.0.{n} {ready}")).collect();
-                expected.sort();
+                let expected: Vec<Backend> = pods
+                    .iter()
+                    .filter(|(_, (pod_app, _))| pod_app == app)
+                    .map(|(number, (_, ready))| backend(&format!("10.1.0.{number}"), *ready))
+                    .collect();
                 prop_assert_eq!(fixture.endpoints_of(&format!("s{service}")), expected);
             }
         }

@@ -59,7 +59,8 @@ impl fmt::Display for HintsDisabledReason {
             }
             Self::Overload { endpoints, zones } => write!(
                 f,
-                "Minimum allocation of required endpoints exceeds endpoint overload threshold ({endpoints} endpoints, {zones} zones)"
+                "Minimum allocation of required endpoints exceeds endpoint overload threshold ({endpoints} \
+                 endpoints, {zones} zones)"
             ),
             Self::EndpointWithoutZone => f.write_str("One or more endpoints do not have a zone specified"),
         }
@@ -276,7 +277,6 @@ fn balance(zones: &mut [String], allocations: &BTreeMap<&str, Allocation>) {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-
     use svcnet_model::wellknown::ANNOTATION_ROLES;
 
     use super::*;
@@ -287,8 +287,10 @@ mod tests {
             .map(|label| ((*label).to_string(), json!("")))
             .collect();
         all.insert("topology.kubernetes.io/zone".to_string(), json!(zone));
-        let node = json!({"metadata": {"labels": all}, "status": {"allocatable": {"cpu": cpus},
-            "conditions": [{"type": "Ready", "status": ready}]}});
+        let node = json!({
+            "metadata": {"labels": all},
+            "status": {"allocatable": {"cpu": cpus}, "conditions": [{"type": "Ready", "status": ready}]},
+        });
         NodeZone::of(&serde_json::from_value(node).unwrap())
     }
 
@@ -304,8 +306,7 @@ mod tests {
         IpAddr::from([10, 0, 0, u8::try_from(number).unwrap()])
     }
 
-    /// A ready endpoint in a zone, or without one if the zone is `-`.
-    fn endpoint(number: usize, zone: char) -> Endpoint {
+    fn endpoint(number: usize, zone: Option<&str>) -> Endpoint {
         Endpoint {
             address: address(number),
             ready: true,
@@ -313,69 +314,99 @@ mod tests {
             terminating: Some(false),
             hostname: None,
             node: None,
-            zone: if zone == '-' { None } else { Some(zone.to_string()) },
+            zone: zone.map(str::to_string),
             hints: Hints::default(),
             target: None,
         }
     }
 
-    /// The hints of endpoints in these zones.
-    fn hints_result(
-        zones: &str,
+    /// The zone in the hint of each endpoint. `observed` are the zones of the current hints.
+    fn hints_of(
+        endpoints: Vec<Endpoint>,
         shares: &ZoneCapacity,
-        observed: &str,
-    ) -> Result<String, HintsDisabledReason> {
+        observed: &[&str],
+    ) -> Result<Vec<String>, HintsDisabledReason> {
         let mut groups = [Group {
             family: Family::V4,
             ports: Vec::new(),
-            endpoints: zones
-                .chars()
-                .enumerate()
-                .map(|(number, zone)| endpoint(number, zone))
-                .collect(),
+            endpoints,
         }];
         let observed = observed
-            .chars()
+            .iter()
             .enumerate()
             .map(|(number, zone)| (address(number), zone.to_string()))
             .collect();
 
         assign_hints(&mut groups, Family::V4, shares, &observed)?;
-        Ok(groups[0]
+
+        let [group] = groups;
+        Ok(group
             .endpoints
-            .iter()
-            .map(|e| e.hints.zones.concat())
+            .into_iter()
+            .flat_map(|endpoint| endpoint.hints.zones)
             .collect())
+    }
+
+    /// Like [`hints_of`], for ready endpoints in these zones.
+    fn hints(
+        zones: &[&str],
+        shares: &ZoneCapacity,
+        observed: &[&str],
+    ) -> Result<Vec<String>, HintsDisabledReason> {
+        let endpoints = zones
+            .iter()
+            .enumerate()
+            .map(|(number, zone)| endpoint(number, Some(zone)))
+            .collect();
+        hints_of(endpoints, shares, observed)
+    }
+
+    /// Repeats each zone as often as given.
+    fn repeated<'a>(counts: &[(&'a str, usize)]) -> Vec<&'a str> {
+        counts
+            .iter()
+            .flat_map(|&(zone, count)| std::iter::repeat_n(zone, count))
+            .collect()
     }
 
     #[test]
     fn zones_get_endpoints_in_proportion_to_their_cpus() {
         let even = shares(&[("a", "4"), ("b", "3500m"), ("b", "0.5")]);
-        assert_eq!(hints_result("aabb", &even, "").unwrap(), "aabb");
-        assert_eq!(hints_result("aaab", &even, "").unwrap(), "baab");
+        assert_eq!(
+            hints(&["a", "a", "b", "b"], &even, &[]).unwrap(),
+            ["a", "a", "b", "b"]
+        );
+        assert_eq!(
+            hints(&["a", "a", "a", "b"], &even, &[]).unwrap(),
+            ["b", "a", "a", "b"]
+        );
 
         let uneven = shares(&[("a", "6"), ("b", "2")]);
-        assert_eq!(hints_result("aaaabbbb", &uneven, "").unwrap(), "aaaaaabb");
+        let zones = repeated(&[("a", 4), ("b", 4)]);
+        assert_eq!(
+            hints(&zones, &uneven, &[]).unwrap(),
+            repeated(&[("a", 6), ("b", 2)])
+        );
 
         let three = shares(&[("a", "1"), ("b", "1"), ("c", "1")]);
-        assert_eq!(hints_result("aaa", &three, "").unwrap(), "bca");
+        assert_eq!(hints(&["a", "a", "a"], &three, &[]).unwrap(), ["b", "c", "a"]);
     }
 
     #[test]
     fn hints_within_the_threshold_stay() {
         let even = shares(&[("a", "4"), ("b", "4")]);
-        // 15 endpoints: each zone needs 7.5, and 7 are enough.
-        let zones = "aaaaaaaaaabbbbb";
-        let first = "bbaaaaaaaabbbbb";
-        assert_eq!(hints_result(zones, &even, "").unwrap(), first);
-        assert_eq!(
-            hints_result(zones, &even, first).unwrap(),
-            first,
-            "the fixed point"
-        );
 
-        assert_eq!(hints_result("aaaabbbb", &even, "bbbbaaaa").unwrap(), "bbbbaaaa");
-        assert_eq!(hints_result("aaaabbbb", &even, "aaaaaabb").unwrap(), "aaaabbbb");
+        // 15 endpoints: each zone needs 7.5, and 7 are enough.
+        let zones = repeated(&[("a", 10), ("b", 5)]);
+        let first = repeated(&[("b", 2), ("a", 8), ("b", 5)]);
+        assert_eq!(hints(&zones, &even, &[]).unwrap(), first);
+        assert_eq!(hints(&zones, &even, &first).unwrap(), first, "the fixed point");
+
+        let zones = repeated(&[("a", 4), ("b", 4)]);
+        let swapped = repeated(&[("b", 4), ("a", 4)]);
+        let overloaded = repeated(&[("a", 6), ("b", 2)]);
+        assert_eq!(hints(&zones, &even, &swapped).unwrap(), swapped);
+        assert_eq!(hints(&zones, &even, &overloaded).unwrap(), zones);
     }
 
     #[test]
@@ -383,23 +414,31 @@ mod tests {
         let even = shares(&[("a", "4"), ("b", "4")]);
         let zones = 2;
         assert_eq!(
-            hints_result("a", &even, ""),
+            hints(&["a"], &even, &[]),
             Err(HintsDisabledReason::InsufficientEndpoints { endpoints: 1, zones })
         );
         assert_eq!(
-            hints_result("aab", &even, ""),
+            hints(&["a", "a", "b"], &even, &[]),
             Err(HintsDisabledReason::Overload { endpoints: 3, zones })
         );
+
+        let one_without_zone = vec![
+            endpoint(0, Some("a")),
+            endpoint(1, Some("a")),
+            endpoint(2, Some("b")),
+            endpoint(3, None),
+        ];
         assert_eq!(
-            hints_result("aab-", &even, ""),
+            hints_of(one_without_zone, &even, &[]),
             Err(HintsDisabledReason::EndpointWithoutZone)
         );
+
         assert_eq!(
-            hints_result("aabb", &shares(&[("a", "4")]), ""),
+            hints(&["a", "a", "b", "b"], &shares(&[("a", "4")]), &[]),
             Err(HintsDisabledReason::OneZone)
         );
         assert_eq!(
-            hints_result("aabb", &shares(&[("a", "4"), ("b", "0")]), ""),
+            hints(&["a", "a", "b", "b"], &shares(&[("a", "4"), ("b", "0")]), &[]),
             Err(HintsDisabledReason::InsufficientNodeInfo)
         );
 
@@ -422,9 +461,9 @@ mod tests {
             ("proxy,server", "", true),
             ("proxy", "true", true),
         ] {
-            let node = serde_json::json!({"metadata": {
-                "labels": {LABELS_EXCLUDED[0]: value}, "annotations": {ANNOTATION_ROLES: roles},
-            }});
+            let node = serde_json::json!({
+                "metadata": {"labels": {LABELS_EXCLUDED[0]: value}, "annotations": {ANNOTATION_ROLES: roles}},
+            });
             assert_eq!(
                 is_excluded(&serde_json::from_value(node).unwrap()),
                 excluded,

@@ -393,11 +393,19 @@ mod tests {
         );
         assert_eq!(allocate(&mut all, &pools, "c", &usage(80, "", "")), None);
 
-        assert!(all.release(&service("a")) && !all.release(&service("a")));
+        assert!(all.release(&service("a")));
+        assert!(!all.release(&service("a")));
         assert_eq!(
             allocate(&mut all, &pools, "c", &usage(80, "", "")),
             Some("10.0.0.1".to_string())
         );
+    }
+
+    /// Why the Service `b` cannot have 10.0.0.1.
+    fn assign_error(all: &mut Addresses, pools: &PoolSet, usage: &Usage) -> String {
+        let address = IpAddr::from([10, 0, 0, 1]);
+        let error = all.assign(&service("b"), &[address], usage, pools).unwrap_err();
+        error.to_string()
     }
 
     #[test]
@@ -409,27 +417,22 @@ mod tests {
         all.assign(&service("a"), &address, &usage(80, "k", ""), &pools)
             .unwrap();
 
-        let mut assign_error = |name: &str, usage: Usage| {
-            all.assign(&service(name), &address, &usage, &pools)
-                .unwrap_err()
-                .to_string()
-        };
         assert_eq!(
-            assign_error("b", usage(80, "k", "")),
+            assign_error(&mut all, &pools, &usage(80, "k", "")),
             "port tcp/80 is already in use on \"10.0.0.1\""
         );
 
         let prefix = "can't change sharing key for \"default/b\", address also in use by default/a: ";
         assert_eq!(
-            assign_error("b", usage(81, "", "")),
+            assign_error(&mut all, &pools, &usage(81, "", "")),
             format!("{prefix}new service does not allow sharing")
         );
         assert_eq!(
-            assign_error("b", usage(81, "x", "")),
+            assign_error(&mut all, &pools, &usage(81, "x", "")),
             format!("{prefix}sharing key \"x\" does not match existing sharing key \"k\"")
         );
         assert_eq!(
-            assign_error("b", usage(81, "k", "app=b")),
+            assign_error(&mut all, &pools, &usage(81, "k", "app=b")),
             format!("{prefix}backend key \"app=b\" does not match existing sharing key \"\"")
         );
 
@@ -463,29 +466,52 @@ mod tests {
         assert_eq!(error.to_string(), "[\"10.9.0.1\"] is not allowed in config");
     }
 
+    /// Releases the address of a Service, and allocates a new one unless `is_release`.
+    #[derive(Debug, Clone)]
+    struct Step {
+        service: usize,
+        port: u16,
+        sharing: &'static str,
+        is_release: bool,
+    }
+
+    struct Held {
+        address: String,
+        port: u16,
+        sharing: &'static str,
+    }
+
+    fn step() -> impl Strategy<Value = Step> {
+        let sharing = prop::sample::select(vec!["", "k", "m"]);
+        (0usize..6, 1u16..4, sharing, any::<bool>()).prop_map(|(service, port, sharing, is_release)| Step {
+            service,
+            port,
+            sharing,
+            is_release,
+        })
+    }
+
     proptest! {
         #[test]
-        fn ports_of_one_address_have_one_owner(
-            steps in prop::collection::vec((0usize..6, 1u16..4, prop::sample::select(vec!["", "k", "m"]), any::<bool>()), 0..60),
-        ) {
+        fn ports_of_one_address_have_one_owner(steps in prop::collection::vec(step(), 0..60)) {
             let pools = pools(&["10.0.0.1-10.0.0.3"]);
             let mut all = Addresses::default();
-            let mut holders: BTreeMap<usize, (String, u16, &str)> = BTreeMap::new();
+            let mut holders: BTreeMap<usize, Held> = BTreeMap::new();
 
-            for (number, port, sharing, release) in steps {
+            for Step { service: number, port, sharing, is_release } in steps {
                 let name = format!("s{number}");
-                if release {
-                    prop_assert_eq!(all.release(&service(&name)), holders.remove(&number).is_some());
+                prop_assert_eq!(all.release(&service(&name)), holders.remove(&number).is_some());
+                if is_release {
                     continue;
                 }
 
-                all.release(&service(&name));
-                holders.remove(&number);
                 if let Some(address) = allocate(&mut all, &pools, &name, &usage(port, sharing, "")) {
-                    for (other, other_port, other_key) in holders.values().filter(|(a, _, _)| *a == address) {
-                        prop_assert!(!sharing.is_empty() && *other_key == sharing && *other_port != port, "{}", other);
+                    for other in holders.values().filter(|other| other.address == address) {
+                        prop_assert!(!sharing.is_empty(), "{}", address);
+                        prop_assert_eq!(other.sharing, sharing, "{}", address);
+                        prop_assert_ne!(other.port, port, "{}", address);
                     }
-                    holders.insert(number, (address, port, sharing));
+                    holders.insert(number, Held { address, port, sharing });
                 }
             }
         }

@@ -83,7 +83,10 @@ fn patch(record: &Record, before: &Record, ingress: Option<Value>, now: Timestam
     if record.refusal != before.refusal {
         let condition = match &record.refusal {
             Some(reason) => json!({
-                "type": CONDITION_ADDRESS, "status": "False", "reason": FAILED, "message": reason,
+                "type": CONDITION_ADDRESS,
+                "status": "False",
+                "reason": FAILED,
+                "message": reason,
                 "lastTransitionTime": now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
             }),
             None => json!({"$patch": "delete", "type": CONDITION_ADDRESS}),
@@ -122,10 +125,17 @@ mod tests {
 
         assert_eq!(
             patch(&refused, &Record::default(), None, Timestamp::UNIX_EPOCH),
-            json!({"status": {"conditions": [{
-                "type": "svcnet.io/LoadBalancerAddress", "status": "False", "reason": "AllocationFailed",
-                "message": "no available IPs", "lastTransitionTime": "1970-01-01T00:00:00Z",
-            }]}})
+            json!({
+                "status": {
+                    "conditions": [{
+                        "type": "svcnet.io/LoadBalancerAddress",
+                        "status": "False",
+                        "reason": "AllocationFailed",
+                        "message": "no available IPs",
+                        "lastTransitionTime": "1970-01-01T00:00:00Z",
+                    }],
+                },
+            })
         );
         assert_eq!(
             patch(&assigned, &refused, None, Timestamp::UNIX_EPOCH),

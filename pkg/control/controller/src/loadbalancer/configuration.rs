@@ -1,11 +1,12 @@
 //! The objects that configure pools.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::DynamicObject;
-use svcnet_model::Fields as _;
+use serde::Deserialize;
 use svcnet_model::metallb::{CONFIG_MAP_NAME, LegacyConfig, NamespaceEffect};
 use svcnet_model::reserved_addresses::{self, Reserved};
 use svcnet_model::types::ObjectKey;
@@ -37,6 +38,11 @@ pub(super) struct Validated<T> {
     uid: Option<String>,
     pub(super) valid: Option<T>,
     pub(super) error: Option<ConfigError>,
+}
+
+#[derive(Deserialize)]
+struct ConfigMapFields {
+    data: Option<BTreeMap<String, Option<String>>>,
 }
 
 impl<T: Clone> Validated<T> {
@@ -166,5 +172,11 @@ fn read_legacy(map: &ConfigMap) -> Result<Vec<Pool>, ConfigError> {
 }
 
 fn read_reserved(map: &DynamicObject) -> Result<Reserved, ConfigError> {
-    Reserved::read(map.data.entries("data")).map_err(|error| ConfigError(error.to_string()))
+    let fields = ConfigMapFields::deserialize(&map.data).map_err(|error| ConfigError(error.to_string()))?;
+    let entries = fields
+        .data
+        .iter()
+        .flatten()
+        .map(|(server, entry)| (server, entry.as_deref().unwrap_or_default()));
+    Reserved::read(entries).map_err(|error| ConfigError(error.to_string()))
 }

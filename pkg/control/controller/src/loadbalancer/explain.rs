@@ -379,7 +379,8 @@ fn explain_sharing_conflict(
     Some(match (new.sharing.as_str(), old.sharing.as_str()) {
         ("", "") => explanation(
             conflict,
-            "request another address, or set the annotation metallb.io/allow-shared-ip to the same value on both",
+            "request another address, or set the annotation metallb.io/allow-shared-ip to the same value \
+             on both",
         ),
         ("", theirs) => explanation(
             format!("{conflict} with the sharing key {theirs:?}"),

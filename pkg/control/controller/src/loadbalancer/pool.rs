@@ -186,8 +186,10 @@ mod tests {
     use super::*;
 
     fn pool(addresses: &[&str], avoid: bool) -> Pool {
-        let object =
-            json!({"metadata": {"name": "a"}, "spec": {"addresses": addresses, "avoidBuggyIPs": avoid}});
+        let object = json!({
+            "metadata": {"name": "a"},
+            "spec": {"addresses": addresses, "avoidBuggyIPs": avoid},
+        });
         Pool::read(&serde_json::from_value(object).unwrap()).unwrap()
     }
 
@@ -202,7 +204,8 @@ mod tests {
         assert!(!contains(&pool, "10.0.0.255"));
         assert!(!contains(&pool, "10.0.1.0"));
         assert!(contains(&pool, "10.0.1.1"));
-        assert_eq!((pool.size(Family::V4), pool.size(Family::V6)), (508, 1 << 64));
+        assert_eq!(pool.size(Family::V4), 508);
+        assert_eq!(pool.size(Family::V6), 1 << 64);
     }
 
     proptest! {

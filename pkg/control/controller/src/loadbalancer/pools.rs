@@ -389,11 +389,17 @@ mod tests {
             pool("all", json!({"addresses": ["10.0.0.0/28"]})),
             pool(
                 "late",
-                json!({"addresses": ["10.0.1.0/28"], "serviceAllocation": {"namespaces": ["a"]}}),
+                json!({
+                    "addresses": ["10.0.1.0/28"],
+                    "serviceAllocation": {"namespaces": ["a"]},
+                }),
             ),
             pool(
                 "first",
-                json!({"addresses": ["10.0.2.0/28"], "serviceAllocation": {"priority": 5, "namespaces": ["a"]}}),
+                json!({
+                    "addresses": ["10.0.2.0/28"],
+                    "serviceAllocation": {"priority": 5, "namespaces": ["a"]},
+                }),
             ),
             pool(
                 "named",
@@ -401,8 +407,13 @@ mod tests {
             ),
             pool(
                 "labelled",
-                json!({"addresses": ["10.0.4.0/28"], "serviceAllocation": {
-                "priority": 9, "serviceSelectors": [{"matchLabels": {"tier": "front"}}]}}),
+                json!({
+                    "addresses": ["10.0.4.0/28"],
+                    "serviceAllocation": {
+                        "priority": 9,
+                        "serviceSelectors": [{"matchLabels": {"tier": "front"}}],
+                    },
+                }),
             ),
         ]);
 
@@ -440,11 +451,11 @@ mod tests {
         assert_eq!(
             warnings,
             [
-                "IPAddressPool metallb-system/second: CIDR \"172.30.0.225-172.30.0.240\" in pool \"second\" overlaps with \
-                 already defined CIDR \"172.30.0.220-172.30.0.229\" of pool \"first\"; it assigns no new addresses, and \
-                  Services keep those they already have from it",
-                "IPAddressPool metallb-system/broken: parsing address pool broken: invalid CIDR \"x\"; Services keep their \
-                 addresses, but no new ones are assigned from it",
+                "IPAddressPool metallb-system/second: CIDR \"172.30.0.225-172.30.0.240\" in pool \
+                 \"second\" overlaps with already defined CIDR \"172.30.0.220-172.30.0.229\" of pool \
+                 \"first\"; it assigns no new addresses, and Services keep those they already have from it",
+                "IPAddressPool metallb-system/broken: parsing address pool broken: invalid CIDR \"x\"; \
+                 Services keep their addresses, but no new ones are assigned from it",
             ]
         );
         assert!(
@@ -466,8 +477,8 @@ mod tests {
         let set = set_of(&[older.clone(), ignored_pool]);
         assert_eq!(candidates(&set, &requester("a", &BTreeMap::new())), ["lan"]);
         assert_eq!(owner(&set, "10.0.1.1"), None);
-        let reasons: Vec<&str> = set.warnings().iter().map(|r| r.reason.as_str()).collect();
-        assert_eq!(reasons, ["WrongNamespace", "WrongNamespace"]);
+        let reasons: Vec<WarningReason> = set.warnings().iter().map(|warning| warning.reason).collect();
+        assert_eq!(reasons, [WarningReason::WrongNamespace; 2]);
 
         let moved = set_of(&[older, pool("lan", json!({"addresses": ["10.0.0.0/28"]}))]);
         assert_eq!(

@@ -59,7 +59,12 @@ impl Fixture {
     fn meta(&mut self, name: &str) -> Value {
         self.revision += 1;
         let revision = self.revision.to_string();
-        json!({"name": name, "namespace": "default", "uid": format!("uid-{name}"), "resourceVersion": revision})
+        json!({
+            "name": name,
+            "namespace": "default",
+            "uid": format!("uid-{name}"),
+            "resourceVersion": revision,
+        })
     }
 
     fn store(&mut self, name: &str, record: &Record) {
@@ -74,8 +79,13 @@ impl Fixture {
         let ingress: Vec<Value> = record.addresses.iter().map(|ip| json!({"ip": ip})).collect();
         let condition = record.refusal.as_ref().map(|reason| {
             let time = "2026-01-01T00:00:00Z";
-            json!({"type": "svcnet.io/LoadBalancerAddress", "status": "False", "reason": "x", "message": reason,
-                   "lastTransitionTime": time})
+            json!({
+                "type": "svcnet.io/LoadBalancerAddress",
+                "status": "False",
+                "reason": "x",
+                "message": reason,
+                "lastTransitionTime": time,
+            })
         });
         let conditions: Vec<Value> = condition.into_iter().collect();
         let status = json!({"loadBalancer": {"ingress": ingress}, "conditions": conditions});
@@ -87,7 +97,11 @@ impl Fixture {
     }
 
     fn service(&mut self, name: &str, annotations: Value, overrides: Value) {
-        let mut spec = json!({"type": "LoadBalancer", "clusterIPs": ["10.96.0.9"], "ports": [{"port": 80}]});
+        let mut spec = json!({
+            "type": "LoadBalancer",
+            "clusterIPs": ["10.96.0.9"],
+            "ports": [{"port": 80}],
+        });
         spec.as_object_mut()
             .unwrap()
             .extend(overrides.as_object().unwrap().clone());
@@ -206,8 +220,8 @@ async fn an_address_follows_the_request() {
     assert_eq!(
         fixture.run_until_idle(),
         [
-            "a: keep the address; report: requested loadBalancer IP(s) [\"172.30.0.240\"] is not compatible with requested \
-          address pool q"
+            "a: keep the address; report: requested loadBalancer IP(s) [\"172.30.0.240\"] is not \
+             compatible with requested address pool q"
         ]
     );
 
@@ -228,7 +242,8 @@ async fn an_invalid_pool_keeps_its_last_valid_state() {
     assert_eq!(
         fixture.warnings(),
         [
-            "p: parsing address pool p: invalid CIDR \"172.31.0.0/33\"; the last valid configuration stays in use"
+            "p: parsing address pool p: invalid CIDR \"172.31.0.0/33\"; the last valid configuration stays \
+             in use"
         ]
     );
 
@@ -353,8 +368,10 @@ async fn the_older_form_gives_addresses_too() {
     let mut fixture = Fixture::new();
     let text =
         "address-pools:\n- {name: default, protocol: layer2, addresses: [172.30.0.240-172.30.0.250]}\n";
-    let object =
-        json!({"metadata": {"name": "config", "namespace": "metallb-system"}, "data": {"config": text}});
+    let object = json!({
+        "metadata": {"name": "config", "namespace": "metallb-system"},
+        "data": {"config": text},
+    });
     fixture.observe(Event::ConfigMap(Change::Apply(Arc::new(
         serde_json::from_value(object).unwrap(),
     ))));
@@ -387,7 +404,10 @@ async fn a_guest_leaves_statuses_of_other_controllers_alone() {
 }
 
 fn dns_spec(protocol: &str) -> Value {
-    json!({"loadBalancerIP": "192.0.2.21", "ports": [{"port": 53, "protocol": protocol}]})
+    json!({
+        "loadBalancerIP": "192.0.2.21",
+        "ports": [{"port": 53, "protocol": protocol}],
+    })
 }
 
 /// TCP and UDP on one address, in the wrong order.
@@ -466,7 +486,10 @@ async fn a_pool_that_is_closed_to_a_service_takes_its_address_back() {
 
     let mut metadata = fixture.meta("a");
     metadata["namespace"] = json!("metallb-system");
-    let spec = json!({"addresses": ["192.0.2.1-192.0.2.9"], "serviceAllocation": {"namespaces": ["other"]}});
+    let spec = json!({
+        "addresses": ["192.0.2.1-192.0.2.9"],
+        "serviceAllocation": {"namespaces": ["other"]},
+    });
     let pool = serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap();
     fixture.observe(Event::Pool(Change::Apply(Arc::new(pool))));
 

@@ -258,16 +258,26 @@ mod tests {
         ]);
         let addresses = ["10.0.0.1", "10.0.0.2", "fd00::1", "192.0.2.1"].map(|text| text.parse().unwrap());
 
-        let statuses: Vec<String> = usage(&pools, &addresses.into())
+        let statuses: Vec<(&str, IPAddressPoolStatus)> = usage(&pools, &addresses.into())
             .into_iter()
-            .map(|(entry, status)| format!("{}: {}", entry.pool.name(), json!(status)))
+            .map(|(entry, status)| (entry.pool.name(), status))
             .collect();
+
+        let used = IPAddressPoolStatus {
+            assigned_ipv4: 2,
+            assigned_ipv6: 1,
+            available_ipv4: 14,
+            available_ipv6: i64::MAX,
+        };
+        assert_eq!(statuses, [("a", used), ("b", IPAddressPoolStatus::default())]);
         assert_eq!(
-            statuses,
-            [
-                "a: {\"assignedIPv4\":2,\"assignedIPv6\":1,\"availableIPv4\":14,\"availableIPv6\":9223372036854775807}",
-                "b: {\"assignedIPv4\":0,\"assignedIPv6\":0,\"availableIPv4\":0,\"availableIPv6\":0}",
-            ]
+            json!(used),
+            json!({
+                "assignedIPv4": 2,
+                "assignedIPv6": 1,
+                "availableIPv4": 14,
+                "availableIPv6": i64::MAX,
+            })
         );
     }
 }

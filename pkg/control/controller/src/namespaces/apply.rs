@@ -83,7 +83,8 @@ async fn discover(client: &Client) -> Result<Discovery, kube::Error> {
     let core = client.list_core_api_versions_aggregated().await?;
     let others = client.list_api_groups_aggregated().await?;
 
-    // A server without aggregated discovery returns a document without items. The namespace is not empty then.
+    // A server without aggregated discovery returns a document without items. The namespace is not empty
+    // then.
     if core.items.is_empty() {
         let status = Status::failure(
             "the API server does not serve aggregated discovery",

@@ -108,7 +108,8 @@ impl RemainingContent {
             .map(|version| format!("{version}: stale GroupVersion discovery: {version}"))
             .collect();
         let message = format!(
-            "Discovery failed for some groups, {} failing: unable to retrieve the complete list of server APIs: {}",
+            "Discovery failed for some groups, {} failing: unable to retrieve the complete list of server \
+             APIs: {}",
             failures.len(),
             failures.join(", ")
         );
@@ -180,7 +181,8 @@ mod tests {
 
         let condition = &remaining.conditions(&[], Timestamp::UNIX_EPOCH).unwrap()[0];
 
-        assert!(!remaining.is_empty() && !remaining.has_content());
+        assert!(!remaining.is_empty());
+        assert!(!remaining.has_content());
         assert_eq!(condition.status, "True");
         assert!(condition.message.as_ref().unwrap().contains("1 failing"));
     }
@@ -201,8 +203,14 @@ mod tests {
         assert_eq!(written[0], foreign);
         let reasons: Vec<&str> = written.iter().filter_map(|c| c.reason.as_deref()).collect();
         assert_eq!(
-            reasons.join(" "),
-            "ResourcesDiscovered ParsedGroupVersions ContentDeleted ContentRemoved ContentHasNoFinalizers"
+            reasons,
+            [
+                "ResourcesDiscovered",
+                "ParsedGroupVersions",
+                "ContentDeleted",
+                "ContentRemoved",
+                "ContentHasNoFinalizers"
+            ]
         );
         assert_eq!(remaining.conditions(&written, Timestamp::MAX), None);
     }
@@ -228,7 +236,8 @@ mod tests {
         assert_eq!(
             problems,
             [
-                "NamespaceContentRemaining: Some resources are remaining: configmaps. has 2 resource instances",
+                "NamespaceContentRemaining: Some resources are remaining: configmaps. has 2 resource \
+                 instances",
                 "NamespaceFinalizersRemaining: Some content in the namespace has finalizers remaining: \
                  example.com/hold in 2 resource instances",
             ]

@@ -95,10 +95,13 @@ mod tests {
     #[test]
     fn each_kind_is_found_once_and_unavailable_versions_are_reported() {
         let groups = json!([
-            {"metadata": {"name": "a.test"}, "versions": [
-                version("v1", "Current", &["widgets"]),
-                version("v1alpha1", "Current", &["widgets", "gadgets"]),
-            ]},
+            {
+                "metadata": {"name": "a.test"},
+                "versions": [
+                    version("v1", "Current", &["widgets"]),
+                    version("v1alpha1", "Current", &["widgets", "gadgets"]),
+                ],
+            },
             {"metadata": {"name": "b.test"}, "versions": [version("v1", "Stale", &["fish"])]},
             {"metadata": {}, "versions": [version("v1", "Current", &["pods"])]},
         ]);

@@ -128,6 +128,7 @@ mod tests {
         assert!(marked.is_empty());
 
         controller.tick(controller.next_tick().unwrap(), &mut |key| marked.push(key.name));
-        assert_eq!((marked, controller.next_tick()), (vec!["a".to_string()], None));
+        assert_eq!(marked, ["a"]);
+        assert_eq!(controller.next_tick(), None);
     }
 }

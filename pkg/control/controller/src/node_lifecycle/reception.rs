@@ -66,7 +66,14 @@ mod tests {
 
     #[test]
     fn only_links_to_other_hosts_count() {
-        let local = "Inter-|   Receive\n face |bytes    packets errs\n    lo: 900 9 0\nsvcnet0: 800 8 0\nveth12: 700 7 0\n";
+        let local = concat!(
+            "Inter-|   Receive\n",
+            " face |bytes    packets errs\n",
+            "    lo: 900 9 0\n",
+            "svcnet0: 800 8 0\n",
+            "veth12: 700 7 0\n",
+        );
+
         assert_eq!(received_packets(local), None);
         assert_eq!(
             received_packets(&format!("{local}  eth0: 500 5 0\n wlan0:300 3 0\n")),

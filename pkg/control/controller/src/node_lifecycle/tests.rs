@@ -26,7 +26,12 @@ impl Fixture {
 
     fn meta(&mut self, name: &str) -> serde_json::Value {
         self.revision += 1;
-        json!({"name": name, "namespace": "ns", "uid": format!("uid-{name}"), "resourceVersion": self.revision.to_string()})
+        json!({
+            "name": name,
+            "namespace": "ns",
+            "uid": format!("uid-{name}"),
+            "resourceVersion": self.revision.to_string(),
+        })
     }
 
     fn node(&mut self, status: &str, reason: &str) {
@@ -36,16 +41,21 @@ impl Fixture {
     fn named_node(&mut self, name: &str, status: &str, reason: &str) {
         let mut metadata = self.meta(name);
         metadata["namespace"].take();
-        let object = json!({"metadata": metadata,
-            "status": {"conditions": [{"type": "Ready", "status": status, "reason": reason}]}});
+        let object = json!({
+            "metadata": metadata,
+            "status": {"conditions": [{"type": "Ready", "status": status, "reason": reason}]},
+        });
         self.observe(Event::Node(Change::Apply(Arc::new(
             serde_json::from_value(object).unwrap(),
         ))));
     }
 
     fn pod(&mut self, name: &str, status: &str, reason: &str) {
-        let object = json!({"metadata": self.meta(name), "spec": {"nodeName": "n1", "containers": []},
-            "status": {"conditions": [{"type": "Ready", "status": status, "reason": reason}]}});
+        let object = json!({
+            "metadata": self.meta(name),
+            "spec": {"nodeName": "n1", "containers": []},
+            "status": {"conditions": [{"type": "Ready", "status": status, "reason": reason}]},
+        });
         self.observe(Event::Pod(Change::Apply(Arc::new(
             serde_json::from_value(object).unwrap(),
         ))));
@@ -57,8 +67,10 @@ impl Fixture {
 
     fn lease_of(&mut self, node: &str, second: i64) {
         let time = jiff::Timestamp::from_second(second).unwrap();
-        let object =
-            json!({"metadata": self.meta(node), "spec": {"leaseDurationSeconds": 6, "renewTime": time}});
+        let object = json!({
+            "metadata": self.meta(node),
+            "spec": {"leaseDurationSeconds": 6, "renewTime": time},
+        });
         self.observe(Event::Lease(Change::Apply(Arc::new(
             serde_json::from_value(object).unwrap(),
         ))));
@@ -152,8 +164,10 @@ async fn pods_of_a_deleted_node_are_not_ready_unless_it_registers_again() {
     fixture.pod("a", "False", "NodeNotReady");
     assert!(fixture.plans_after(2).await.is_empty());
 
-    let recreated = json!({"metadata": {"name": "n1", "uid": "another", "resourceVersion": "91"},
-        "status": {"conditions": [{"type": "Ready", "status": "True", "reason": "KubeletReady"}]}});
+    let recreated = json!({
+        "metadata": {"name": "n1", "uid": "another", "resourceVersion": "91"},
+        "status": {"conditions": [{"type": "Ready", "status": "True", "reason": "KubeletReady"}]},
+    });
     let recreated = Arc::new(serde_json::from_value(recreated).unwrap());
     fixture.observe(Event::Node(Change::Apply(recreated)));
     assert!(

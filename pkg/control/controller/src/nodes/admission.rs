@@ -2,15 +2,36 @@
 //! divert other traffic.
 
 use ipnet::IpNet;
+use serde::Deserialize;
 use serde_json::Value;
 use svcnet_api::{Admission, ApiError, Kind, Request, Reservation};
 use svcnet_model::types::{CidrList, legacy};
-use svcnet_model::{FieldError, FieldPath, Fields as _};
+use svcnet_model::{FieldError, FieldPath};
 
 /// Rejects Nodes with a pod CIDR outside the cluster's.
 #[derive(Debug, Clone)]
 pub struct PodNetworkAdmission {
     cluster: CidrList,
+}
+
+/// A Node before validation, in which any field may be missing or null.
+#[derive(Deserialize)]
+struct RawNode {
+    spec: Option<RawSpec>,
+}
+
+#[derive(Default, Deserialize)]
+struct RawSpec {
+    #[serde(rename = "podCIDR")]
+    pod_cidr: Option<String>,
+    #[serde(rename = "podCIDRs")]
+    pod_cidrs: Option<Vec<Option<String>>>,
+}
+
+/// A pod CIDR as written, and its field.
+struct PodNetwork {
+    path: FieldPath,
+    text: String,
 }
 
 impl PodNetworkAdmission {
@@ -21,33 +42,20 @@ impl PodNetworkAdmission {
 
     /// Validates the networks that the old Node did not have. Stored ones stay valid if the flag changes.
     fn errors(&self, old: Option<&Value>, new: &Value) -> Vec<FieldError> {
-        let Some(spec) = new.get("spec") else {
-            return Vec::new();
+        let networks = match pod_networks(new) {
+            Ok(networks) => networks,
+            Err(error) => return vec![FieldError::invalid(FieldPath::new("spec"), "", error.to_string())],
         };
-        let single = spec.text("podCIDR");
-        let list = spec.list("podCIDRs");
-
-        let path = FieldPath::new("spec");
-        let mut candidates = Vec::new();
-        for (index, net) in list.iter().enumerate() {
-            candidates.push((
-                path.child("podCIDRs").index(index),
-                net.as_str().unwrap_or_default(),
-            ));
-        }
-        // `podCIDR` contains the first of `podCIDRs`.
-        if list.first().is_none_or(|first| first != single) {
-            candidates.push((path.child("podCIDR"), single));
-        }
+        let stored = old.and_then(|old| pod_networks(old).ok()).unwrap_or_default();
 
         let mut errors = Vec::new();
-        for (path, text) in candidates {
-            if old.is_some_and(|old| has_network(old, text)) {
+        for PodNetwork { path, text } in networks {
+            if stored.iter().any(|network| network.text == text) {
                 continue;
             }
 
             // Validation rejects malformed networks.
-            if let Some(net) = legacy::network(text)
+            if let Some(net) = legacy::network(&text)
                 && !self.contains(&net)
             {
                 let message = format!(
@@ -65,10 +73,27 @@ impl PodNetworkAdmission {
     }
 }
 
-fn has_network(node: &Value, net: &str) -> bool {
-    node.get("spec").is_some_and(|spec| {
-        spec.text("podCIDR") == net || spec.list("podCIDRs").iter().any(|listed| listed == net)
-    })
+fn pod_networks(node: &Value) -> serde_json::Result<Vec<PodNetwork>> {
+    let spec = RawNode::deserialize(node)?.spec.unwrap_or_default();
+
+    let mut networks = Vec::new();
+    for (index, text) in spec.pod_cidrs.into_iter().flatten().enumerate() {
+        networks.push(PodNetwork {
+            path: FieldPath::new("spec").child("podCIDRs").index(index),
+            text: text.unwrap_or_default(),
+        });
+    }
+
+    // `podCIDR` contains the first of `podCIDRs`.
+    if let Some(text) = spec.pod_cidr
+        && networks.first().is_none_or(|first| first.text != text)
+    {
+        networks.push(PodNetwork {
+            path: FieldPath::new("spec").child("podCIDR"),
+            text,
+        });
+    }
+    Ok(networks)
 }
 
 impl Admission for PodNetworkAdmission {

@@ -155,7 +155,12 @@ impl Controller for NodeNetworkController {
                 for net in &nets {
                     let was_free = self.networks.occupy(*net);
                     if !was_free {
-                        tracing::warn!(node = key.name, net = %net, reason = "Overlap", "two nodes have the same pod network");
+                        tracing::warn!(
+                            node = key.name,
+                            net = %net,
+                            reason = "Overlap",
+                            "two nodes have the same pod network"
+                        );
                     }
                 }
                 self.assigned.insert(key.clone(), nets);

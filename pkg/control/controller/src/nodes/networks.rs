@@ -240,7 +240,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_network_is_assigned_twice(steps in prop::collection::vec(any::<(bool, prop::sample::Index)>(), 0..100)) {
+        fn no_network_is_assigned_twice(
+            steps in prop::collection::vec(any::<(bool, prop::sample::Index)>(), 0..100),
+        ) {
             let mut all = networks("10.244.0.0/20");
             let mut allocated: Vec<IpNet> = Vec::new();
 

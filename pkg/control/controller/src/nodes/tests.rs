@@ -35,7 +35,8 @@ impl Fixture {
 fn node(name: &str, revision: u32, spec: Value, conditions: Value) -> Arc<Node> {
     let object = json!({
         "metadata": {"name": name, "uid": format!("uid-{name}"), "resourceVersion": revision.to_string()},
-        "spec": spec, "status": {"conditions": conditions},
+        "spec": spec,
+        "status": {"conditions": conditions},
     });
     Arc::new(serde_json::from_value(object).unwrap())
 }

@@ -1,5 +1,6 @@
 //! Selects a node for a pod: among the feasible nodes, the one with the fewest pods of the same controller,
-//! then the fewest pods. The filters run in the order of kube-scheduler's, so that a node gets the same reason.
+//! then the fewest pods. The filters run in the order of kube-scheduler's, so that a node gets the same
+//! reason.
 
 use std::collections::BTreeMap;
 

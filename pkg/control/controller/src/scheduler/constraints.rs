@@ -283,12 +283,20 @@ mod tests {
     const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
     fn pod_info(spec: Value) -> PodInfo {
-        let pod = json!({"metadata": {"name": "p", "namespace": "a", "labels": {"app": "web", "hash": "1"}}, "spec": spec});
+        let pod = json!({
+            "metadata": {"name": "p", "namespace": "a", "labels": {"app": "web", "hash": "1"}},
+            "spec": spec,
+        });
         PodInfo::of(&serde_json::from_value(pod).unwrap())
     }
 
     fn host_ports_on(ip: &str) -> Vec<HostPort> {
-        let port = json!({"containerPort": 80, "hostPort": 80, "hostIP": ip, "protocol": "TCP"});
+        let port = json!({
+            "containerPort": 80,
+            "hostPort": 80,
+            "hostIP": ip,
+            "protocol": "TCP",
+        });
         pod_info(json!({"containers": [{"name": "c", "ports": [port, {"containerPort": 81}]}]})).host_ports
     }
 
@@ -299,7 +307,9 @@ mod tests {
         let other = host_ports_on("192.0.2.2");
 
         assert_eq!(any.len(), 1);
-        assert!(any[0].conflicts(&one[0]) && one[0].conflicts(&any[0]) && !one[0].conflicts(&other[0]));
+        assert!(any[0].conflicts(&one[0]));
+        assert!(one[0].conflicts(&any[0]));
+        assert!(!one[0].conflicts(&other[0]));
     }
 
     fn term(more: Value) -> PodTerm {
@@ -325,19 +335,20 @@ mod tests {
         });
 
         let mut other = pod_info(json!({"containers": []}));
-        let matches = |other: &PodInfo, more: Value| term(more).matches(other, &namespaces);
-        assert!(matches(&other, json!({})));
+
+        assert!(term(json!({})).matches(&other, &namespaces));
 
         let mut labels = Labels::clone(&other.labels);
         labels.insert("hash".to_string(), "2".to_string());
         other.labels = SharedLabels::new(Some(&labels));
-        assert!(!matches(&other, json!({"matchLabelKeys": ["hash"]})));
+        assert!(!term(json!({"matchLabelKeys": ["hash"]})).matches(&other, &namespaces));
 
         other.namespace = "b".to_string();
-        assert!(!matches(&other, json!({})));
-        assert!(matches(&other, json!({"namespaces": ["b"]})));
-        assert!(matches(&other, json!({"namespaceSelector": {}})));
+        assert!(!term(json!({})).matches(&other, &namespaces));
+        assert!(term(json!({"namespaces": ["b"]})).matches(&other, &namespaces));
+        assert!(term(json!({"namespaceSelector": {}})).matches(&other, &namespaces));
 
-        assert!(matches(&other, team("x")) && !matches(&other, team("y")));
+        assert!(term(team("x")).matches(&other, &namespaces));
+        assert!(!term(team("y")).matches(&other, &namespaces));
     }
 }

@@ -357,8 +357,8 @@ impl Controller for SchedulerController {
         }
     }
 
-    /// Retries the pods that are not reported yet, or whose timer has expired. The others wait for a change in
-    /// the cluster.
+    /// Retries the pods that are not reported yet, or whose timer has expired. The others wait for a change
+    /// in the cluster.
     fn tick(&mut self, now: Instant, mark: Mark<'_, ObjectKey>) {
         for (pod, pending) in &self.pending {
             if pending.is_due(self.view.assignments.contains_key(pod), now) {

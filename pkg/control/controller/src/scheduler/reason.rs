@@ -91,9 +91,10 @@ impl fmt::Display for UnschedulableReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoKubelet => f.write_str(
-                "svcnet runs no containers, and no kubelet has registered a node: `install.sh server --with-kubelet` starts one. Run a \
-                 process as a pod with `svcnet pod run NAME` (in a lab: `svcnet lab pod run NAME --node n2`), or a container with \
-                 containerd, CRI-O or podman: its Pod appears by itself",
+                "svcnet runs no containers, and no kubelet has registered a node: `install.sh server \
+                 --with-kubelet` starts one. Run a process as a pod with `svcnet pod run NAME` (in a lab: \
+                 `svcnet lab pod run NAME --node n2`), or a container with containerd, CRI-O or podman: its \
+                 Pod appears by itself",
             ),
             Self::Claim(nodes, problem) => write!(f, "0/{nodes} nodes are available: {problem}."),
             Self::NoFeasibleNode(nodes, unfit_reasons) => {
@@ -106,7 +107,8 @@ impl fmt::Display for UnschedulableReason {
             }
             Self::ProvisioningFailed(claim) => write!(
                 f,
-                "running PreBind plugin \"VolumeBinding\": binding volumes: provisioning failed for PVC {claim:?}"
+                "running PreBind plugin \"VolumeBinding\": binding volumes: provisioning failed for PVC \
+                 {claim:?}"
             ),
         }
     }
@@ -169,7 +171,8 @@ impl fmt::Display for VolumeConflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::InExclusiveUse => {
-                "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod"
+                "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode \
+                 already in-use by another pod"
             }
             Self::Limit => "node(s) exceed max volume count",
             Self::UnknownLimit => "node(s) had a CSINode that cannot be decoded",

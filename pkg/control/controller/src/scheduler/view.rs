@@ -258,7 +258,8 @@ impl View {
             .collect()
     }
 
-    /// The nominated pods with at least this priority. As in Kubernetes, a pod may take the room of the others.
+    /// The nominated pods with at least this priority. As in Kubernetes, a pod may take the room of the
+    /// others.
     fn nominees_from(&self, priority_min: i64) -> Vec<(&str, &PodInfo)> {
         let mut nominees = Vec::new();
         for key in &self.nominees {

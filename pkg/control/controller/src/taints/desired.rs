@@ -165,8 +165,11 @@ mod tests {
     use super::*;
 
     fn desired_taints(spec: Value, ready: &str) -> Option<Vec<String>> {
-        let object = json!({"metadata": {}, "spec": spec,
-            "status": {"conditions": [{"type": "Ready", "status": ready}]}});
+        let object = json!({
+            "metadata": {},
+            "spec": spec,
+            "status": {"conditions": [{"type": "Ready", "status": ready}]},
+        });
         let node = NodeState::of(&serde_json::from_value(object).unwrap());
         let taints = node.desired_taints(true, Timestamp::UNIX_EPOCH)?;
         Some(taints.iter().map(|t| format!("{}:{}", t.key, t.effect)).collect())
@@ -204,8 +207,10 @@ mod tests {
             ["node.kubernetes.io/unschedulable:NoSchedule"]
         );
 
-        let current = json!([{"key": "node.kubernetes.io/not-ready", "effect": "NoExecute"},
-            {"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"}]);
+        let current = json!([
+            {"key": "node.kubernetes.io/not-ready", "effect": "NoExecute"},
+            {"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"},
+        ]);
         assert_eq!(
             desired_taints(json!({"taints": current}), "False"),
             None,

@@ -3,32 +3,67 @@ use k8s_openapi::api::networking::v1::{IPAddress, ServiceCIDR};
 use kube::Api;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
+use svcnet_model::types::ObjectKey;
 
 use crate::harness::{Cluster, eventually, wait_for_value};
 
 const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
 
 fn service(name: &str, spec: Value) -> Value {
-    let mut object = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec});
+    let mut object = json!({
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": {"name": name},
+        "spec": spec,
+    });
     object["spec"]["ports"] = json!([{"port": 80}]);
     object
 }
 
 fn range(name: &str, cidrs: &[&str]) -> Value {
     json!({
-        "apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR", "metadata": {"name": name}, "spec": {"cidrs": cidrs},
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "ServiceCIDR",
+        "metadata": {"name": name},
+        "spec": {"cidrs": cidrs},
     })
 }
 
-async fn list_addresses(addresses: &Api<IPAddress>) -> Vec<String> {
+/// An IPAddress of a Service.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Owned {
+    address: String,
+    service: ObjectKey,
+}
+
+fn owned(address: &str, namespace: &str, service: &str) -> Owned {
+    Owned {
+        address: address.to_string(),
+        service: ObjectKey::new(namespace, service),
+    }
+}
+
+/// The IPAddresses of the built-in Services, followed by this one.
+fn system_and(address: Option<Owned>) -> Vec<Owned> {
+    let mut all = vec![
+        owned("10.96.0.1", "default", "kubernetes"),
+        owned("10.96.0.10", "kube-system", "kube-dns"),
+    ];
+    all.extend(address);
+    all
+}
+
+async fn list_addresses(addresses: &Api<IPAddress>) -> Vec<Owned> {
     let list = addresses.list(&ListParams::default()).await.unwrap();
 
     let mut all = Vec::new();
     for address in &list.items {
         let parent = &address.spec.parent_ref;
+        assert_eq!(parent.resource, "services");
+
         let namespace = parent.namespace.as_deref().unwrap_or_default();
         let name = address.metadata.name.as_deref().unwrap_or_default();
-        all.push(format!("{name} {} {namespace}/{}", parent.resource, parent.name));
+        all.push(owned(name, namespace, &parent.name));
     }
 
     all.sort();
@@ -47,12 +82,8 @@ async fn every_cluster_ip_has_its_object() {
         .create(service("none", json!({"clusterIP": "None"})))
         .await;
 
-    let system = [
-        "10.96.0.1 services default/kubernetes",
-        "10.96.0.10 services kube-system/kube-dns",
-    ];
-    let with_web = [system[0], system[1], "10.96.7.7 services default/web"].map(str::to_string);
-    wait_for_value(with_web.to_vec(), async || list_addresses(&addresses).await).await;
+    let with_web = system_and(Some(owned("10.96.7.7", "default", "web")));
+    wait_for_value(with_web.clone(), async || list_addresses(&addresses).await).await;
     let labels = addresses.get("10.96.7.7").await.unwrap().metadata.labels.unwrap();
     assert_eq!(labels["ipaddress.kubernetes.io/ip-family"], "IPv4");
 
@@ -73,7 +104,7 @@ async fn every_cluster_ip_has_its_object() {
         .delete("10.96.7.7", &DeleteParams::default())
         .await
         .unwrap();
-    wait_for_value(with_web.to_vec(), async || list_addresses(&addresses).await).await;
+    wait_for_value(with_web.clone(), async || list_addresses(&addresses).await).await;
 
     // While the controllers are stopped, another Service takes the address. They update the object once
     // restarted.
@@ -85,27 +116,26 @@ async fn every_cluster_ip_has_its_object() {
         .create(service("other", json!({"clusterIP": "10.96.7.7"})))
         .await;
     cluster.start_controllers().await;
-    let other = [system[0], system[1], "10.96.7.7 services default/other"].map(str::to_string);
-    wait_for_value(other.to_vec(), async || list_addresses(&addresses).await).await;
+    let with_other = system_and(Some(owned("10.96.7.7", "default", "other")));
+    wait_for_value(with_other, async || list_addresses(&addresses).await).await;
 
     services.delete("other", &DeleteParams::default()).await.unwrap();
-    wait_for_value(system.map(str::to_string).to_vec(), async || {
-        list_addresses(&addresses).await
-    })
-    .await;
+    wait_for_value(system_and(None), async || list_addresses(&addresses).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_address_of_others_is_kept_from_services() {
     let cluster = Cluster::start().await;
     let gateway = json!({
-        "apiVersion": "networking.k8s.io/v1", "kind": "IPAddress", "metadata": {"name": "10.96.5.5"},
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "IPAddress",
+        "metadata": {"name": "10.96.5.5"},
         "spec": {"parentRef": {"group": "gateway.networking.k8s.io", "resource": "gateways", "name": "edge"}},
     });
     cluster.create(gateway.clone()).await;
 
     let request = service("web", json!({"clusterIP": "10.96.5.5"}));
-    let error = cluster.try_create(request.clone()).await.unwrap_err();
+    let error = cluster.create_error(request.clone()).await;
     assert!(
         error.contains("failed to allocate IP 10.96.5.5: provided IP is already allocated"),
         "{error}"
@@ -118,7 +148,7 @@ async fn an_address_of_others_is_kept_from_services() {
         .unwrap();
     cluster.create(request).await;
 
-    let error = cluster.try_create(gateway).await.unwrap_err();
+    let error = cluster.create_error(gateway).await;
     assert!(error.contains("already exists"), "{error}");
 }
 
@@ -133,7 +163,7 @@ async fn ranges_are_extended_live_and_deleted_when_empty() {
     let default = cidrs.get("kubernetes").await.unwrap();
     assert_eq!(default.spec.unwrap().cidrs.unwrap(), ["10.96.0.0/12"]);
 
-    let error = cluster.try_create(service_in_new_range("web")).await.unwrap_err();
+    let error = cluster.create_error(service_in_new_range("web")).await;
     assert!(
         error.contains("The range of valid IPs is 10.96.0.0/12"),
         "{error}"
@@ -147,14 +177,15 @@ async fn ranges_are_extended_live_and_deleted_when_empty() {
     for (invalid, expected) in [
         (
             range("wide", &["fd00::/56"]),
-            "spec.cidrs[0]: Invalid value: \"fd00::/56\": shortest allowed prefix length for service CIDR is 64, got 56",
+            "spec.cidrs[0]: Invalid value: \"fd00::/56\": shortest allowed prefix length for service CIDR \
+             is 64, got 56",
         ),
         (
             range("small", &["10.201.0.0/32"]),
             "service network 10.201.0.0/32 has no usable address; use a larger one, such as 10.96.0.0/12",
         ),
     ] {
-        let error = cluster.try_create(invalid).await.unwrap_err();
+        let error = cluster.create_error(invalid).await;
         assert!(error.contains(expected), "{error}");
     }
 
@@ -163,17 +194,14 @@ async fn ranges_are_extended_live_and_deleted_when_empty() {
         let conditions = cidrs.get("more").await.unwrap().status?.conditions?;
         conditions
             .into_iter()
-            .find(|c| c.status == "False")
-            .map(|c| (c.reason, c.message))
+            .find(|condition| condition.status == "False")
     })
     .await;
+    assert_eq!(condition.reason, "Terminating");
     assert_eq!(
-        condition,
-        (
-            "Terminating".to_string(),
-            "There are still IPAddresses referencing the ServiceCIDR, please remove them or create a new ServiceCIDR"
-                .to_string()
-        )
+        condition.message,
+        "There are still IPAddresses referencing the ServiceCIDR, please remove them or create a new \
+         ServiceCIDR"
     );
 
     // The finalizer cannot be forced off, and the range hands out no new addresses.
@@ -184,9 +212,8 @@ async fn ranges_are_extended_live_and_deleted_when_empty() {
     let late = service("late", json!({"clusterIP": "10.200.0.8"}));
     assert!(
         cluster
-            .try_create(late)
+            .create_error(late)
             .await
-            .unwrap_err()
             .contains("not in the valid range")
     );
 

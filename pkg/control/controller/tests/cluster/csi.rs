@@ -11,7 +11,11 @@ const DRIVER: &str = "disk.example.com";
 const FAILED: &str = "FailedScheduling";
 
 fn object(api_version: &str, kind: &str, name: &str) -> Value {
-    json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": name}})
+    json!({
+        "apiVersion": api_version,
+        "kind": kind,
+        "metadata": {"name": name},
+    })
 }
 
 /// Has the nodes n1 and n2, and the class `csi`.

@@ -6,30 +6,64 @@ use serde_json::{Value, json};
 use crate::harness::{Cluster, eventually, wait_for_value};
 
 fn service(name: &str, spec: Value) -> Value {
-    json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec})
+    json!({
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": {"name": name},
+        "spec": spec,
+    })
 }
 
-/// `address port ready` of each endpoint in the slices of a Service.
-async fn slices(cluster: &Cluster, service: &str) -> Vec<String> {
+/// An endpoint in a slice.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Backend {
+    address: String,
+    ports: Vec<i32>,
+    is_ready: bool,
+}
+
+/// The addresses in an Endpoints object.
+#[derive(Debug, Default, PartialEq)]
+struct Addresses {
+    ready: Vec<String>,
+    not_ready: Vec<String>,
+}
+
+fn ready(address: &str, port: i32) -> Backend {
+    Backend {
+        address: address.to_string(),
+        ports: vec![port],
+        is_ready: true,
+    }
+}
+
+fn addresses(ready: &[&str], not_ready: &[&str]) -> Addresses {
+    Addresses {
+        ready: ready.iter().map(ToString::to_string).collect(),
+        not_ready: not_ready.iter().map(ToString::to_string).collect(),
+    }
+}
+
+/// The endpoints in the slices of a Service.
+async fn slices(cluster: &Cluster, service: &str) -> Vec<Backend> {
     let selector = ListParams::default().labels(&format!("kubernetes.io/service-name={service}"));
     let list = cluster.api::<EndpointSlice>().list(&selector).await.unwrap();
 
     let mut found = Vec::new();
     for slice in list.items {
-        let ports: Vec<String> = slice
+        let ports: Vec<i32> = slice
             .ports
             .iter()
             .flatten()
-            .filter_map(|p| p.port)
-            .map(|p| p.to_string())
+            .filter_map(|port| port.port)
             .collect();
         for endpoint in slice.endpoints.iter().flatten() {
-            let ready = endpoint
-                .conditions
-                .as_ref()
-                .and_then(|conditions| conditions.ready)
-                .unwrap();
-            found.push(format!("{} {} {ready}", endpoint.addresses[0], ports.join(",")));
+            let conditions = endpoint.conditions.as_ref().unwrap();
+            found.push(Backend {
+                address: endpoint.addresses[0].clone(),
+                ports: ports.clone(),
+                is_ready: conditions.ready.unwrap(),
+            });
         }
     }
 
@@ -37,34 +71,33 @@ async fn slices(cluster: &Cluster, service: &str) -> Vec<String> {
     found
 }
 
-/// Ready and not-ready addresses in the Endpoints of a Service.
-async fn endpoints(cluster: &Cluster, service: &str) -> Option<(Vec<String>, Vec<String>)> {
+async fn endpoints(cluster: &Cluster, service: &str) -> Option<Addresses> {
     let object = cluster.api::<Endpoints>().get_opt(service).await.unwrap()?;
-    let mut ready = Vec::new();
-    let mut not_ready = Vec::new();
-    for subset in object.subsets.iter().flatten() {
-        ready.extend(
-            subset
-                .addresses
-                .iter()
-                .flatten()
-                .map(|address| address.ip.clone()),
-        );
-        not_ready.extend(
-            subset
-                .not_ready_addresses
-                .iter()
-                .flatten()
-                .map(|address| address.ip.clone()),
-        );
+
+    let mut found = Addresses::default();
+    for subset in object.subsets.unwrap_or_default() {
+        for address in subset.addresses.unwrap_or_default() {
+            found.ready.push(address.ip);
+        }
+        for address in subset.not_ready_addresses.unwrap_or_default() {
+            found.not_ready.push(address.ip);
+        }
     }
-    Some((ready, not_ready))
+    Some(found)
+}
+
+async fn wait_until_without_endpoints(cluster: &Cluster, service: &str) {
+    wait_for_value(Vec::new(), async || slices(cluster, service).await).await;
+    wait_for_value(None, async || endpoints(cluster, service).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn endpoints_follow_pods_and_the_service() {
     let cluster = Cluster::start().await;
-    let spec = json!({"selector": {"app": "nginx"}, "ports": [{"port": 80, "targetPort": "http"}]});
+    let spec = json!({
+        "selector": {"app": "nginx"},
+        "ports": [{"port": 80, "targetPort": "http"}],
+    });
     let created = cluster.create(service("nginx", spec)).await;
     assert!(created["spec"]["clusterIP"].as_str().unwrap().starts_with("10."));
 
@@ -72,30 +105,23 @@ async fn endpoints_follow_pods_and_the_service() {
     cluster.pod("b", "nginx", "n2", "10.244.2.5").await;
     cluster.pod("c", "other", "n2", "10.244.2.6").await;
     wait_for_value(
-        vec![
-            "10.244.1.5 8080 true".to_string(),
-            "10.244.2.5 8080 true".to_string(),
-        ],
+        vec![ready("10.244.1.5", 8080), ready("10.244.2.5", 8080)],
         async || slices(&cluster, "nginx").await,
     )
     .await;
-    let both = vec!["10.244.1.5".to_string(), "10.244.2.5".to_string()];
-    wait_for_value(Some((both, vec![])), async || endpoints(&cluster, "nginx").await).await;
+    let both = addresses(&["10.244.1.5", "10.244.2.5"], &[]);
+    wait_for_value(Some(both), async || endpoints(&cluster, "nginx").await).await;
 
     cluster.pod_ready("a", None, false).await;
-    let ready = vec!["10.244.2.5".to_string()];
-    let not_ready = vec!["10.244.1.5".to_string()];
-    wait_for_value(Some((ready, not_ready)), async || {
-        endpoints(&cluster, "nginx").await
-    })
-    .await;
+    let one_ready = addresses(&["10.244.2.5"], &["10.244.1.5"]);
+    wait_for_value(Some(one_ready), async || endpoints(&cluster, "nginx").await).await;
 
     cluster
         .api::<Pod>()
         .delete("a", &DeleteParams::default().grace_period(0))
         .await
         .unwrap();
-    wait_for_value(vec!["10.244.2.5 8080 true".to_string()], async || {
+    wait_for_value(vec![ready("10.244.2.5", 8080)], async || {
         slices(&cluster, "nginx").await
     })
     .await;
@@ -105,13 +131,7 @@ async fn endpoints_follow_pods_and_the_service() {
         .delete("nginx", &DeleteParams::default())
         .await
         .unwrap();
-    wait_for_value((vec![], None), async || {
-        (
-            slices(&cluster, "nginx").await,
-            endpoints(&cluster, "nginx").await,
-        )
-    })
-    .await;
+    wait_until_without_endpoints(&cluster, "nginx").await;
     wait_for_value(0, async || {
         let selector = ListParams::default().labels("kubernetes.io/service-name=nginx");
         cluster
@@ -134,11 +154,13 @@ async fn hand_made_endpoints_are_mirrored() {
 
     cluster
         .create(json!({
-            "apiVersion": "v1", "kind": "Endpoints", "metadata": {"name": "db"},
+            "apiVersion": "v1",
+            "kind": "Endpoints",
+            "metadata": {"name": "db"},
             "subsets": [{"addresses": [{"ip": "192.168.1.23"}], "ports": [{"port": 3306}]}],
         }))
         .await;
-    wait_for_value(vec!["192.168.1.23 3306 true".to_string()], async || {
+    wait_for_value(vec![ready("192.168.1.23", 3306)], async || {
         slices(&cluster, "db").await
     })
     .await;
@@ -149,7 +171,7 @@ async fn hand_made_endpoints_are_mirrored() {
         .patch("db", &PatchParams::default(), &Patch::Merge(&change))
         .await
         .unwrap();
-    wait_for_value(vec!["192.168.1.24 3306 true".to_string()], async || {
+    wait_for_value(vec![ready("192.168.1.24", 3306)], async || {
         slices(&cluster, "db").await
     })
     .await;
@@ -159,10 +181,7 @@ async fn hand_made_endpoints_are_mirrored() {
         .delete("db", &DeleteParams::default())
         .await
         .unwrap();
-    wait_for_value((vec![], None), async || {
-        (slices(&cluster, "db").await, endpoints(&cluster, "db").await)
-    })
-    .await;
+    wait_until_without_endpoints(&cluster, "db").await;
 
     let own = cluster.api::<EndpointSlice>().get("kubernetes").await.unwrap();
     assert_eq!(
@@ -197,13 +216,19 @@ async fn zone_hints(cluster: &Cluster) -> Vec<String> {
 async fn a_service_keeps_its_endpoints_without_a_selector() {
     let cluster = Cluster::start().await;
     for (name, zone) in [("n1", "a"), ("n2", "b")] {
-        let node = json!({"apiVersion": "v1", "kind": "Node",
+        let node = json!({
+            "apiVersion": "v1",
+            "kind": "Node",
             "metadata": {"name": name, "labels": {"topology.kubernetes.io/zone": zone}},
-            "status": {"allocatable": {"cpu": "2"}, "conditions": [{"type": "Ready", "status": "True"}]}});
+            "status": {"allocatable": {"cpu": "2"}, "conditions": [{"type": "Ready", "status": "True"}]},
+        });
         cluster.create(node).await;
     }
 
-    let spec = json!({"selector": {"app": "nginx"}, "ports": [{"port": 80, "targetPort": "http"}]});
+    let spec = json!({
+        "selector": {"app": "nginx"},
+        "ports": [{"port": 80, "targetPort": "http"}],
+    });
     let mut object = service("nginx", spec);
     object["metadata"]["annotations"] = json!({"service.kubernetes.io/topology-mode": "Auto"});
     cluster.create(object).await;
@@ -222,10 +247,7 @@ async fn a_service_keeps_its_endpoints_without_a_selector() {
         .await
         .unwrap();
 
-    let both = vec![
-        "10.244.1.5 8080 true".to_string(),
-        "10.244.2.5 8080 true".to_string(),
-    ];
+    let both = vec![ready("10.244.1.5", 8080), ready("10.244.2.5", 8080)];
     // The next Service is planned after this one.
     cluster
         .create(service(
@@ -242,7 +264,7 @@ async fn a_service_keeps_its_endpoints_without_a_selector() {
         .patch("nginx", &params, &Patch::Merge(&change))
         .await
         .unwrap();
-    wait_for_value(vec!["192.168.1.24 3306 true".to_string()], async || {
+    wait_for_value(vec![ready("192.168.1.24", 3306)], async || {
         slices(&cluster, "nginx").await
     })
     .await;
@@ -255,7 +277,7 @@ async fn controllers_that_were_away_catch_up() {
     cluster.create(service("nginx", spec.clone())).await;
     cluster.create(service("gone", spec)).await;
     cluster.pod("a", "nginx", "n1", "10.244.1.5").await;
-    wait_for_value(vec!["10.244.1.5 80 true".to_string()], async || {
+    wait_for_value(vec![ready("10.244.1.5", 80)], async || {
         slices(&cluster, "gone").await
     })
     .await;
@@ -270,14 +292,11 @@ async fn controllers_that_were_away_catch_up() {
     cluster.start_controllers().await;
 
     wait_for_value(
-        vec!["10.244.1.5 80 true".to_string(), "10.244.1.6 80 true".to_string()],
+        vec![ready("10.244.1.5", 80), ready("10.244.1.6", 80)],
         async || slices(&cluster, "nginx").await,
     )
     .await;
-    wait_for_value((vec![], None), async || {
-        (slices(&cluster, "gone").await, endpoints(&cluster, "gone").await)
-    })
-    .await;
+    wait_until_without_endpoints(&cluster, "gone").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -304,7 +323,7 @@ async fn changes_by_other_clients_are_repaired() {
         .delete(&name, &DeleteParams::default())
         .await
         .unwrap();
-    wait_for_value(vec!["10.244.1.5 80 true".to_string()], async || {
+    wait_for_value(vec![ready("10.244.1.5", 80)], async || {
         slices(&cluster, "nginx").await
     })
     .await;
@@ -315,7 +334,7 @@ async fn changes_by_other_clients_are_repaired() {
         .patch("nginx", &PatchParams::default(), &Patch::Merge(&emptied))
         .await
         .unwrap();
-    wait_for_value(Some((vec!["10.244.1.5".to_string()], vec![])), async || {
+    wait_for_value(Some(addresses(&["10.244.1.5"], &[])), async || {
         endpoints(&cluster, "nginx").await
     })
     .await;
@@ -340,7 +359,12 @@ async fn updates_keep_the_owners_and_finalizers_of_others() {
         .remove(0);
     let name = slice.metadata.name.unwrap();
 
-    let owner = json!({"apiVersion": "example.com/v1", "kind": "Mesh", "name": "m", "uid": "m"});
+    let owner = json!({
+        "apiVersion": "example.com/v1",
+        "kind": "Mesh",
+        "name": "m",
+        "uid": "m",
+    });
     let patch = Patch::Strategic(
         json!({"metadata": {"ownerReferences": [owner], "finalizers": ["example.com/hold"]}}),
     );
@@ -358,15 +382,13 @@ async fn updates_keep_the_owners_and_finalizers_of_others() {
 
     cluster.pod("b", "web", "n1", "10.244.0.3").await;
     wait_for_value(2, async || slices(&cluster, "web").await.len()).await;
-    wait_for_value(2, async || endpoints(&cluster, "web").await.unwrap().0.len()).await;
+    wait_for_value(2, async || endpoints(&cluster, "web").await.unwrap().ready.len()).await;
 
     for (object, owners) in [(json!(slice), 2), (json!(legacy), 1)] {
         let metadata = cluster.reload(&object).await["metadata"].take();
         let references = metadata["ownerReferences"].as_array().unwrap();
-        assert!(
-            references.len() == owners && references.contains(&owner),
-            "{metadata}"
-        );
+        assert_eq!(references.len(), owners, "{metadata}");
+        assert!(references.contains(&owner), "{metadata}");
         assert_eq!(metadata["finalizers"], json!(["example.com/hold"]));
     }
 }

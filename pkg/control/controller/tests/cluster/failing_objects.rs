@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use http::Method;
 use serde_json::{Value, json};
 use svcnet_api::admission::{Admission, Operation, Request, Reservation};
 use svcnet_api::error::ApiError;
@@ -13,29 +14,6 @@ use svcnet_model::Fields as _;
 
 use crate::harness::Cluster;
 
-/// A write that each controller must attempt, as `KIND NAME FIELD`.
-const EXPECTED: [(&str, &str); 20] = [
-    ("addresses", "IPAddress 10.96.0.77 create"),
-    ("endpoints", "EndpointSlice web"),
-    ("loadbalancer", "Service balanced"),
-    ("namespaces", "ConfigMap kept delete"),
-    ("node-life", "Node silent status.conditions"),
-    ("node networks", "Node bare spec.podCIDR"),
-    ("orphans", "Pod orphan"),
-    ("pool usage", "IPAddressPool pool"),
-    ("scheduler", "Pod pending spec.nodeName"),
-    ("taints", "Node down spec.taints"),
-    ("CronJob", "Job cronjob"),
-    ("DaemonSet", "Pod daemonset"),
-    ("Deployment", "ReplicaSet blocked"),
-    ("HorizontalPodAutoscaler", "Deployment blocked spec.replicas"),
-    ("Job", "Pod job"),
-    ("PersistentVolumeClaim", "PersistentVolume pvc"),
-    ("PodDisruptionBudget", "PodDisruptionBudget budget"),
-    ("ReplicaSet", "Pod deployment"),
-    ("ReplicationController", "Pod replicationcontroller"),
-    ("StatefulSet", "Pod statefulset"),
-];
 /// Each change of a failing object justifies one more attempt.
 const CHANGES: usize = 10;
 /// Twelve attempts until the delay reaches a minute, one a minute until the timeout, and some after changes.
@@ -45,11 +23,101 @@ const IDLE_PERIOD: Duration = Duration::from_secs(3);
 /// The first attempt to delete an orphaned pod comes after up to a minute.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Write {
+    kind: &'static str,
+    /// The name, or the prefix of a generated one.
+    name: String,
+    action: Action,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Action {
+    Create,
+    Delete,
+    /// With the first field that changes.
+    Update(Part, String),
+    /// Changes no field of `spec` or `status`.
+    UpdateOther,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Part {
+    Spec,
+    Status,
+}
+
+/// A write that a controller must attempt.
+#[derive(Debug)]
+struct Expected {
+    controller: &'static str,
+    kind: &'static str,
+    name_prefix: &'static str,
+    /// `None` for any.
+    action: Option<Action>,
+}
+
+impl Action {
+    fn update(part: Part, field: &str) -> Self {
+        Self::Update(part, field.to_string())
+    }
+}
+
+impl Expected {
+    fn new(controller: &'static str, kind: &'static str, name_prefix: &'static str) -> Self {
+        Self {
+            controller,
+            kind,
+            name_prefix,
+            action: None,
+        }
+    }
+
+    fn with(self, action: Action) -> Self {
+        Self {
+            action: Some(action),
+            ..self
+        }
+    }
+
+    fn matches(&self, write: &Write) -> bool {
+        write.kind == self.kind
+            && write.name.starts_with(self.name_prefix)
+            && self.action.as_ref().is_none_or(|action| *action == write.action)
+    }
+}
+
+fn expected_writes() -> Vec<Expected> {
+    vec![
+        Expected::new("addresses", "IPAddress", "10.96.0.77").with(Action::Create),
+        Expected::new("endpoints", "EndpointSlice", "web"),
+        Expected::new("loadbalancer", "Service", "balanced"),
+        Expected::new("namespaces", "ConfigMap", "kept").with(Action::Delete),
+        Expected::new("node-life", "Node", "silent").with(Action::update(Part::Status, "conditions")),
+        Expected::new("node networks", "Node", "bare").with(Action::update(Part::Spec, "podCIDR")),
+        Expected::new("orphans", "Pod", "orphan"),
+        Expected::new("pool usage", "IPAddressPool", "pool"),
+        Expected::new("scheduler", "Pod", "pending").with(Action::update(Part::Spec, "nodeName")),
+        Expected::new("taints", "Node", "down").with(Action::update(Part::Spec, "taints")),
+        Expected::new("CronJob", "Job", "cronjob"),
+        Expected::new("DaemonSet", "Pod", "daemonset"),
+        Expected::new("Deployment", "ReplicaSet", "blocked"),
+        Expected::new("HorizontalPodAutoscaler", "Deployment", "blocked")
+            .with(Action::update(Part::Spec, "replicas")),
+        Expected::new("Job", "Pod", "job"),
+        Expected::new("PersistentVolumeClaim", "PersistentVolume", "pvc"),
+        Expected::new("PodDisruptionBudget", "PodDisruptionBudget", "budget"),
+        Expected::new("ReplicaSet", "Pod", "deployment"),
+        Expected::new("ReplicationController", "Pod", "replicationcontroller"),
+        Expected::new("StatefulSet", "Pod", "statefulset"),
+    ]
+}
+
 /// Refuses and counts writes, once it is enabled.
 #[derive(Default)]
 struct RejectingAdmission {
     is_enabled: AtomicBool,
-    attempts: Mutex<BTreeMap<String, usize>>,
+    attempts: Mutex<BTreeMap<Write, usize>>,
 }
 
 impl Admission for RejectingAdmission {
@@ -78,10 +146,10 @@ impl Admission for RejectingAdmission {
 }
 
 /// Workloads may write their status and intermediate objects, so that they get as far as creating pods.
-fn is_permitted(request: &Request<'_>, write: &str) -> bool {
+fn is_permitted(request: &Request<'_>, write: &Write) -> bool {
     match request.kind.kind {
         "ConfigMap" => request.name != "kept",
-        "Deployment" => !write.contains("spec.replicas"),
+        "Deployment" => write.action != Action::update(Part::Spec, "replicas"),
         "Job" => request.name == "job",
         "ReplicaSet" => !request.name.starts_with("blocked"),
         "EndpointSlice"
@@ -96,33 +164,38 @@ fn is_permitted(request: &Request<'_>, write: &str) -> bool {
     }
 }
 
-/// The first field of `spec` or `status` that an update changes.
-fn changed_field(old: Option<&Value>, new: Option<&Value>, part: &str) -> Option<String> {
-    let old = old?;
-    let fields = new?[part].as_object()?;
-    let (field, _) = fields.iter().find(|(field, value)| old[part][field] != **value)?;
-    Some(format!("{part}.{field}"))
-}
-
-fn describe(request: &Request<'_>, new: Option<&Value>) -> String {
-    let prefix = new.and_then(|new| new["metadata"]["generateName"].as_str());
-    let field = match request.operation {
-        Operation::Create => Some("create".to_string()),
-        Operation::Delete => Some("delete".to_string()),
-        Operation::Update => {
-            changed_field(request.old, new, "spec").or_else(|| changed_field(request.old, new, "status"))
-        }
+/// The update of the first field that changes in a part of an object.
+fn changed_field(old: Option<&Value>, new: Option<&Value>, part: Part) -> Option<Action> {
+    let key = match part {
+        Part::Spec => "spec",
+        Part::Status => "status",
     };
-    format!(
-        "{} {} {}",
-        request.kind.kind,
-        prefix.unwrap_or(request.name),
-        field.unwrap_or_default()
-    )
+    let old = &old?[key];
+    let fields = new?[key].as_object()?;
+
+    let (field, _) = fields.iter().find(|(field, value)| old[field] != **value)?;
+    Some(Action::update(part, field))
 }
 
-async fn send(cluster: &Cluster, method: &str, path: &str, body: Value) -> Value {
-    let type_ = if method == "PATCH" {
+fn describe(request: &Request<'_>, new: Option<&Value>) -> Write {
+    let prefix = new.and_then(|new| new["metadata"]["generateName"].as_str());
+    let action = match request.operation {
+        Operation::Create => Action::Create,
+        Operation::Delete => Action::Delete,
+        Operation::Update => changed_field(request.old, new, Part::Spec)
+            .or_else(|| changed_field(request.old, new, Part::Status))
+            .unwrap_or(Action::UpdateOther),
+    };
+
+    Write {
+        kind: request.kind.kind,
+        name: prefix.unwrap_or(request.name).to_string(),
+        action,
+    }
+}
+
+async fn send(cluster: &Cluster, method: Method, path: &str, body: Value) -> Value {
+    let type_ = if method == Method::PATCH {
         "application/merge-patch+json"
     } else {
         "application/json"
@@ -161,11 +234,11 @@ async fn create(cluster: &Cluster, kind: &str, name: &str, mut object: Value) ->
     object["apiVersion"] = json!(kind.api_version());
     object["kind"] = json!(kind.kind);
 
-    send(cluster, "POST", &collection, object.clone()).await;
+    send(cluster, Method::POST, &collection, object.clone()).await;
     if let Some(status) = object.get("status") {
         send(
             cluster,
-            "PATCH",
+            Method::PATCH,
             &format!("{path}/status"),
             json!({"status": status}),
         )
@@ -180,10 +253,15 @@ fn pod_spec() -> Value {
 
 fn node(cidr: &str, ready: &str) -> Value {
     let resources = json!({"cpu": "1", "memory": "1Gi", "pods": "110"});
-    json!({"spec": {"podCIDR": cidr}, "status": {
-        "nodeInfo": {"kubeletVersion": "v1.36.0"}, "capacity": resources, "allocatable": resources,
-        "conditions": [{"type": "Ready", "status": ready, "lastTransitionTime": "2026-01-01T00:00:00Z"}],
-    }})
+    json!({
+        "spec": {"podCIDR": cidr},
+        "status": {
+            "nodeInfo": {"kubeletVersion": "v1.36.0"},
+            "capacity": resources,
+            "allocatable": resources,
+            "conditions": [{"type": "Ready", "status": ready, "lastTransitionTime": "2026-01-01T00:00:00Z"}],
+        },
+    })
 }
 
 async fn create_cluster_objects(cluster: &Cluster) {
@@ -210,8 +288,10 @@ async fn create_cluster_objects(cluster: &Cluster) {
     )
     .await;
 
-    let pool =
-        json!({"metadata": {"namespace": "metallb-system"}, "spec": {"addresses": ["192.0.2.128/28"]}});
+    let pool = json!({
+        "metadata": {"namespace": "metallb-system"},
+        "spec": {"addresses": ["192.0.2.128/28"]},
+    });
     create(cluster, "IPAddressPool", "pool", pool).await;
 
     let namespace = create(cluster, "Namespace", "doomed", json!({})).await;
@@ -222,7 +302,7 @@ async fn create_cluster_objects(cluster: &Cluster) {
         json!({"metadata": {"namespace": "doomed"}}),
     )
     .await;
-    send(cluster, "DELETE", &namespace, Value::Null).await;
+    send(cluster, Method::DELETE, &namespace, Value::Null).await;
 }
 
 fn workload(name: &str) -> Value {
@@ -258,7 +338,11 @@ async fn create_workloads(cluster: &Cluster) {
 
     let claim = json!({
         "metadata": {"annotations": {"volume.kubernetes.io/selected-node": "silent"}},
-        "spec": {"storageClassName": "local-path", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
+        "spec": {
+            "storageClassName": "local-path",
+            "accessModes": ["ReadWriteOnce"],
+            "resources": {"requests": {"storage": "1Gi"}},
+        },
     });
     create(cluster, "PersistentVolumeClaim", "claim", claim).await;
 
@@ -273,19 +357,19 @@ struct Activity {
     /// The revision of the store.
     revision: Value,
     /// The number of rejected attempts of each write.
-    attempts: BTreeMap<String, usize>,
+    attempts: BTreeMap<Write, usize>,
 }
 
 impl Activity {
-    fn has_retried(&self, write: &str) -> bool {
+    fn has_retried(&self, expected: &Expected) -> bool {
         self.attempts
             .iter()
-            .any(|(seen, count)| seen.starts_with(write) && *count >= 4)
+            .any(|(seen, count)| expected.matches(seen) && *count >= 4)
     }
 }
 
 async fn activity(cluster: &Cluster, admission: &RejectingAdmission) -> Activity {
-    let mut list = send(cluster, "GET", "/api/v1/namespaces", Value::Null).await;
+    let mut list = send(cluster, Method::GET, "/api/v1/namespaces", Value::Null).await;
     Activity {
         revision: list["metadata"]["resourceVersion"].take(),
         attempts: admission.attempts.lock().unwrap().clone(),
@@ -307,7 +391,7 @@ async fn an_object_that_keeps_failing_comes_to_rest_in_each_controller() {
         let patch = json!({"metadata": {"annotations": {"change": change.to_string()}}});
         send(
             &cluster,
-            "PATCH",
+            Method::PATCH,
             "/apis/apps/v1/namespaces/default/statefulsets/statefulset",
             patch,
         )
@@ -326,9 +410,10 @@ async fn an_object_that_keeps_failing_comes_to_rest_in_each_controller() {
             "too many attempts: {attempts:#?}"
         );
 
-        let missing: Vec<_> = EXPECTED
+        let missing: Vec<&str> = expected_writes()
             .iter()
-            .filter(|(_, write)| !after.has_retried(write))
+            .filter(|expected| !after.has_retried(expected))
+            .map(|expected| expected.controller)
             .collect();
         if missing.is_empty() && before == after {
             break;
@@ -339,14 +424,12 @@ async fn an_object_that_keeps_failing_comes_to_rest_in_each_controller() {
         );
     }
 
-    let events = send(&cluster, "GET", "/api/v1/events", Value::Null).await;
-    let mut counts: BTreeMap<String, i64> = BTreeMap::new();
+    let events = send(&cluster, Method::GET, "/api/v1/events", Value::Null).await;
+    let mut counts: BTreeMap<(&str, &str), i64> = BTreeMap::new();
     for event in events.list("items") {
-        let key = format!("{} {}", event["involvedObject"]["name"], event["type"]);
+        let key = (event["involvedObject"].text("name"), event.text("type"));
         *counts.entry(key).or_default() += event.number("count");
     }
-    assert!(
-        !counts.is_empty() && counts.values().all(|count| *count <= 26),
-        "{counts:#?}"
-    );
+    assert!(!counts.is_empty(), "{counts:#?}");
+    assert!(counts.values().all(|count| *count <= 26), "{counts:#?}");
 }

@@ -150,17 +150,20 @@ impl Cluster {
         self.try_create(object).await.unwrap()
     }
 
-    pub(crate) async fn try_create(&self, object: Value) -> Result<Value, String> {
+    pub(crate) async fn try_create(&self, object: Value) -> kube::Result<Value> {
         let namespace = object["metadata"]["namespace"]
             .as_str()
             .unwrap_or("default")
             .to_string();
         let api = self.dynamic(&object, &namespace);
         let object: DynamicObject = serde_json::from_value(object).unwrap();
-        match api.create(&PostParams::default(), &object).await {
-            Ok(stored) => Ok(serde_json::to_value(stored).unwrap()),
-            Err(error) => Err(error.to_string()),
-        }
+        let stored = api.create(&PostParams::default(), &object).await?;
+        Ok(json!(stored))
+    }
+
+    /// The message with which the server refuses to create an object.
+    pub(crate) async fn create_error(&self, object: Value) -> String {
+        self.try_create(object).await.unwrap_err().to_string()
     }
 
     /// Applies a JSON merge patch to an object.
@@ -202,17 +205,27 @@ impl Cluster {
     /// A pod with this address.
     pub(crate) async fn pod(&self, name: &str, app: &str, node: &str, ip: &str) {
         self.create(json!({
-            "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": app}},
-            "spec": {"nodeName": node, "containers": [{
-                "name": "c", "image": "none", "ports": [{"name": "http", "containerPort": 8080, "protocol": "TCP"}]}]},
+            "apiVersion": "v1",
+            "kind": "Pod",
+            "metadata": {"name": name, "labels": {"app": app}},
+            "spec": {
+                "nodeName": node,
+                "containers": [{
+                    "name": "c",
+                    "image": "none",
+                    "ports": [{"name": "http", "containerPort": 8080, "protocol": "TCP"}],
+                }],
+            },
         }))
         .await;
         self.pod_ready(name, Some(ip), true).await;
     }
 
     pub(crate) async fn pod_ready(&self, name: &str, ip: Option<&str>, ready: bool) {
-        let mut status = json!({"phase": "Running", "conditions": [{
-            "type": "Ready", "status": if ready { "True" } else { "False" }, "reason": null}]});
+        let mut status = json!({
+            "phase": "Running",
+            "conditions": [{"type": "Ready", "status": if ready { "True" } else { "False" }, "reason": null}],
+        });
         if let Some(ip) = ip {
             status["podIP"] = json!(ip);
             status["podIPs"] = json!([{"ip": ip}]);

@@ -11,12 +11,20 @@ async fn address(cluster: &Cluster, name: &str) -> Option<String> {
 }
 
 fn load_balancer(name: &str) -> Value {
-    json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
-           "spec": {"type": "LoadBalancer", "selector": {"app": "nginx"}, "ports": [{"port": 80}]}})
+    json!({
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": {"name": name},
+        "spec": {"type": "LoadBalancer", "selector": {"app": "nginx"}, "ports": [{"port": 80}]},
+    })
 }
 
 async fn create_metallb_namespace(cluster: &Cluster) {
-    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "metallb-system"}});
+    let namespace = json!({
+        "apiVersion": "v1",
+        "kind": "Namespace",
+        "metadata": {"name": "metallb-system"},
+    });
     // The server may have created it.
     _ = cluster.try_create(namespace).await;
 }
@@ -36,8 +44,10 @@ async fn addresses_come_from_pools_and_stay() {
 
     cluster
         .create(json!({
-            "apiVersion": "metallb.io/v1beta1", "kind": "IPAddressPool",
-            "metadata": {"name": "p", "namespace": "metallb-system"}, "spec": {"addresses": ["172.30.0.240-172.30.0.241"]},
+            "apiVersion": "metallb.io/v1beta1",
+            "kind": "IPAddressPool",
+            "metadata": {"name": "p", "namespace": "metallb-system"},
+            "spec": {"addresses": ["172.30.0.240-172.30.0.241"]},
         }))
         .await;
     wait_for_value(Some("172.30.0.240".to_string()), async || {
@@ -83,8 +93,10 @@ async fn the_older_configuration_works_too() {
         "address-pools:\n- name: default\n  protocol: layer2\n  addresses:\n  - 172.30.0.240-172.30.0.250\n";
     cluster
         .create(json!({
-            "apiVersion": "v1", "kind": "ConfigMap",
-            "metadata": {"name": "config", "namespace": "metallb-system"}, "data": {"config": text},
+            "apiVersion": "v1",
+            "kind": "ConfigMap",
+            "metadata": {"name": "config", "namespace": "metallb-system"},
+            "data": {"config": text},
         }))
         .await;
 
@@ -106,8 +118,10 @@ async fn selected_controllers_touch_only_their_class() {
     create_metallb_namespace(&cluster).await;
     cluster
         .create(json!({
-            "apiVersion": "metallb.io/v1beta1", "kind": "IPAddressPool",
-            "metadata": {"name": "p", "namespace": "metallb-system"}, "spec": {"addresses": ["172.30.0.240-172.30.0.241"]},
+            "apiVersion": "metallb.io/v1beta1",
+            "kind": "IPAddressPool",
+            "metadata": {"name": "p", "namespace": "metallb-system"},
+            "spec": {"addresses": ["172.30.0.240-172.30.0.241"]},
         }))
         .await;
 

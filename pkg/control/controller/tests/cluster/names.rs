@@ -6,7 +6,12 @@ use svcnet_controller::Selection;
 use crate::harness::{Cluster, wait_for_value};
 
 fn of_gateway_api(kind: &str, spec: &Value) -> Value {
-    json!({"apiVersion": "gateway.networking.k8s.io/v1", "kind": kind, "metadata": {"name": "web"}, "spec": spec})
+    json!({
+        "apiVersion": "gateway.networking.k8s.io/v1",
+        "kind": kind,
+        "metadata": {"name": "web"},
+        "spec": spec,
+    })
 }
 
 fn listeners(hostname: &str) -> Value {

@@ -10,16 +10,31 @@ async fn a_namespace_goes_with_all_that_is_in_it() {
     let cluster = Cluster::start().await;
     let namespaces: Api<Namespace> = Api::all(cluster.client.clone());
     cluster
-        .create(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "gone"}}))
+        .create(json!({
+            "apiVersion": "v1",
+            "kind": "Namespace",
+            "metadata": {"name": "gone"},
+        }))
         .await;
 
     for object in [
-        json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "s", "namespace": "gone"},
-               "spec": {"selector": {"a": "b"}, "ports": [{"port": 80}]}}),
-        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "held", "namespace": "gone",
-               "finalizers": ["example.com/hold"]}}),
-        json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "namespace": "gone", "labels": {"a": "b"}},
-               "spec": {"containers": [{"name": "c", "image": "none"}]}}),
+        json!({
+            "apiVersion": "v1",
+            "kind": "Service",
+            "metadata": {"name": "s", "namespace": "gone"},
+            "spec": {"selector": {"a": "b"}, "ports": [{"port": 80}]},
+        }),
+        json!({
+            "apiVersion": "v1",
+            "kind": "ConfigMap",
+            "metadata": {"name": "held", "namespace": "gone", "finalizers": ["example.com/hold"]},
+        }),
+        json!({
+            "apiVersion": "v1",
+            "kind": "Pod",
+            "metadata": {"name": "p", "namespace": "gone", "labels": {"a": "b"}},
+            "spec": {"containers": [{"name": "c", "image": "none"}]},
+        }),
     ] {
         cluster.create(object).await;
     }
@@ -53,7 +68,8 @@ async fn a_namespace_goes_with_all_that_is_in_it() {
         reasons,
         [
             "Some resources are remaining: configmaps. has 1 resource instances",
-            "Some content in the namespace has finalizers remaining: example.com/hold in 1 resource instances",
+            "Some content in the namespace has finalizers remaining: example.com/hold in 1 resource \
+             instances",
         ]
     );
 
@@ -66,7 +82,11 @@ async fn a_namespace_goes_with_all_that_is_in_it() {
 
     // The name can be reused; the new namespace holds only the default certificate ConfigMap.
     cluster
-        .create(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "gone"}}))
+        .create(json!({
+            "apiVersion": "v1",
+            "kind": "Namespace",
+            "metadata": {"name": "gone"},
+        }))
         .await;
     let mut remaining = configs.list(&Default::default()).await.unwrap().items;
     remaining.retain(|config| config.metadata.name.as_deref() != Some("kube-root-ca.crt"));
@@ -76,15 +96,27 @@ async fn a_namespace_goes_with_all_that_is_in_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_other_objects_of_a_namespace_outlive_its_pods() {
     let cluster = Cluster::start().await;
-    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}});
+    let namespace = json!({
+        "apiVersion": "v1",
+        "kind": "Namespace",
+        "metadata": {"name": "shop"},
+    });
     let metadata = json!({"name": "a", "namespace": "shop"});
     let mut pod = json!({
-        "apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {"containers": [{"name": "c", "image": "none"}]},
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": metadata,
+        "spec": {"containers": [{"name": "c", "image": "none"}]},
     });
     pod["metadata"]["finalizers"] = json!(["example.com/hold"]);
     let others = [
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}),
-        json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": metadata, "spec": {"podSelector": {}}}),
+        json!({
+            "apiVersion": "networking.k8s.io/v1",
+            "kind": "NetworkPolicy",
+            "metadata": metadata,
+            "spec": {"podSelector": {}},
+        }),
     ];
 
     for object in [&namespace, &pod].into_iter().chain(&others) {
@@ -114,10 +146,13 @@ async fn the_other_objects_of_a_namespace_outlive_its_pods() {
 async fn define_notes(cluster: &Cluster) -> Value {
     let schema = json!({"openAPIV3Schema": {"type": "object"}});
     let definition = json!({
-        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": "CustomResourceDefinition",
         "metadata": {"name": "notes.example.com"},
         "spec": {
-            "group": "example.com", "scope": "Namespaced", "names": {"kind": "Note", "plural": "notes"},
+            "group": "example.com",
+            "scope": "Namespaced",
+            "names": {"kind": "Note", "plural": "notes"},
             "versions": [
                 {"name": "v1", "served": true, "storage": true, "schema": schema},
                 {"name": "v2", "served": true, "storage": false, "schema": schema},
@@ -137,7 +172,11 @@ async fn define_notes(cluster: &Cluster) -> Value {
 }
 
 async fn create_namespace(cluster: &Cluster, name: &str) -> Value {
-    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
+    let namespace = json!({
+        "apiVersion": "v1",
+        "kind": "Namespace",
+        "metadata": {"name": name},
+    });
     cluster.create(namespace).await
 }
 
@@ -168,7 +207,9 @@ async fn custom_resources_are_deleted_and_a_broken_conversion_holds_only_their_n
     let note = json!({"apiVersion": "example.com/v1", "kind": "Note", "metadata": metadata});
     let note = cluster.create(note).await;
     let role = json!({
-        "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role", "metadata": {"name": "a", "namespace": "used"},
+        "apiVersion": "rbac.authorization.k8s.io/v1",
+        "kind": "Role",
+        "metadata": {"name": "a", "namespace": "used"},
     });
     let role = cluster.create(role).await;
 
@@ -185,10 +226,8 @@ async fn custom_resources_are_deleted_and_a_broken_conversion_holds_only_their_n
     let message = wait_for_condition(&cluster, &used, "ContentDeletionFailed").await;
     let expected =
         "Failed to delete all resource types, 1 remaining: notes.example.com: conversion webhook for";
-    assert!(
-        message.starts_with(expected) && !message.contains("Status {"),
-        "{message}"
-    );
+    assert!(message.starts_with(expected), "{message}");
+    assert!(!message.contains("Status {"), "{message}");
     assert!(cluster.reload(&role).await.is_null(), "other kinds are deleted");
 
     let conversion = json!({"strategy": "None", "webhook": null});
@@ -210,17 +249,25 @@ async fn custom_resources_are_deleted_and_a_broken_conversion_holds_only_their_n
 async fn an_unavailable_api_holds_an_emptied_namespace() {
     let cluster = Cluster::start().await;
     let api_service = json!({
-        "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService", "metadata": {"name": "v1.fish.example.com"},
+        "apiVersion": "apiregistration.k8s.io/v1",
+        "kind": "APIService",
+        "metadata": {"name": "v1.fish.example.com"},
         "spec": {
-            "group": "fish.example.com", "version": "v1", "groupPriorityMinimum": 100, "versionPriority": 10,
+            "group": "fish.example.com",
+            "version": "v1",
+            "groupPriorityMinimum": 100,
+            "versionPriority": 10,
             "service": {"namespace": "default", "name": "missing"},
         },
     });
     cluster.create(api_service.clone()).await;
 
     let namespace = create_namespace(&cluster, "shop").await;
-    let map =
-        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "namespace": "shop"}});
+    let map = json!({
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {"name": "a", "namespace": "shop"},
+    });
     let map = cluster.create(map).await;
 
     delete_namespace(&cluster, "shop").await;

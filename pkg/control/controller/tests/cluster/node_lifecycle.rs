@@ -8,17 +8,34 @@ use tokio_util::sync::CancellationToken;
 
 use crate::harness::{Cluster, wait_for_value};
 
-/// Status and reason of the Ready condition of the server's own node.
-async fn node_ready(cluster: &Cluster) -> Option<String> {
+/// The condition `Ready` of a node or a pod.
+#[derive(Debug, Clone, PartialEq)]
+struct Readiness {
+    status: String,
+    reason: Option<String>,
+}
+
+fn readiness(status: &str, reason: Option<&str>) -> Readiness {
+    Readiness {
+        status: status.to_string(),
+        reason: reason.map(str::to_string),
+    }
+}
+
+/// The readiness of the server's own node.
+async fn node_ready(cluster: &Cluster) -> Option<Readiness> {
     let nodes: Api<Node> = Api::all(cluster.client.clone());
     let conditions = nodes.get_opt("server").await.unwrap()?.status?.conditions?;
     let ready = conditions
         .into_iter()
         .find(|condition| condition.type_ == "Ready")?;
-    Some(format!("{} {}", ready.status, ready.reason.unwrap_or_default()))
+    Some(Readiness {
+        status: ready.status,
+        reason: ready.reason,
+    })
 }
 
-async fn pod_ready(cluster: &Cluster, name: &str) -> String {
+async fn pod_ready(cluster: &Cluster, name: &str) -> Readiness {
     let conditions = cluster
         .api::<Pod>()
         .get(name)
@@ -32,7 +49,10 @@ async fn pod_ready(cluster: &Cluster, name: &str) -> String {
         .into_iter()
         .find(|condition| condition.type_ == "Ready")
         .unwrap();
-    format!("{} {}", ready.status, ready.reason.unwrap_or_default())
+    Readiness {
+        status: ready.status,
+        reason: ready.reason.filter(|reason| !reason.is_empty()),
+    }
 }
 
 /// The node role of the server's own agent, until the token is cancelled.
@@ -64,7 +84,7 @@ async fn node_taints(nodes: &Api<Node>) -> Vec<String> {
 async fn a_node_dies_with_its_lease_and_comes_back_with_it() {
     let cluster = Cluster::start().await;
     let stop = start_role(&cluster).await;
-    let ready = Some("True KubeletReady".to_string());
+    let ready = Some(readiness("True", Some("KubeletReady")));
     wait_for_value(ready.clone(), async || node_ready(&cluster).await).await;
 
     let nodes: Api<Node> = Api::all(cluster.client.clone());
@@ -81,26 +101,27 @@ async fn a_node_dies_with_its_lease_and_comes_back_with_it() {
     cluster.pod("elsewhere", "nginx", "other", "10.244.1.5").await;
 
     stop.cancel();
-    wait_for_value(Some("Unknown NodeStatusUnknown".to_string()), async || {
-        node_ready(&cluster).await
-    })
+    wait_for_value(
+        Some(readiness("Unknown", Some("NodeStatusUnknown"))),
+        async || node_ready(&cluster).await,
+    )
     .await;
-    wait_for_value("False NodeNotReady".to_string(), async || {
+    wait_for_value(readiness("False", Some("NodeNotReady")), async || {
         pod_ready(&cluster, "a").await
     })
     .await;
-    assert_eq!(pod_ready(&cluster, "elsewhere").await, "True ");
+    assert_eq!(pod_ready(&cluster, "elsewhere").await, readiness("True", None));
 
     let unreachable =
         ["NoSchedule", "NoExecute"].map(|effect| format!("node.kubernetes.io/unreachable:{effect}"));
     wait_for_value(unreachable.to_vec(), async || node_taints(&nodes).await).await;
-    assert_eq!(pod_ready(&cluster, "down").await, "False ");
+    assert_eq!(pod_ready(&cluster, "down").await, readiness("False", None));
 
     start_role(&cluster).await;
     wait_for_value(ready, async || node_ready(&cluster).await).await;
     wait_for_value(vec![], async || node_taints(&nodes).await).await;
-    wait_for_value("True ".to_string(), async || pod_ready(&cluster, "a").await).await;
-    assert_eq!(pod_ready(&cluster, "down").await, "False ");
+    wait_for_value(readiness("True", None), async || pod_ready(&cluster, "a").await).await;
+    assert_eq!(pod_ready(&cluster, "down").await, readiness("False", None));
 }
 
 async fn node_addresses(nodes: &Api<Node>) -> Vec<String> {
@@ -113,7 +134,7 @@ async fn node_addresses(nodes: &Api<Node>) -> Vec<String> {
 async fn a_deleted_node_that_runs_registers_again() {
     let cluster = Cluster::start().await;
     start_role(&cluster).await;
-    wait_for_value(Some("True KubeletReady".to_string()), async || {
+    wait_for_value(Some(readiness("True", Some("KubeletReady"))), async || {
         node_ready(&cluster).await
     })
     .await;
@@ -138,7 +159,7 @@ async fn a_deleted_node_that_runs_registers_again() {
         again.is_some_and(|node| node.metadata.uid != first.metadata.uid)
     })
     .await;
-    wait_for_value(Some("True KubeletReady".to_string()), async || {
+    wait_for_value(Some(readiness("True", Some("KubeletReady"))), async || {
         node_ready(&cluster).await
     })
     .await;
@@ -151,7 +172,12 @@ async fn tainting_a_failed_node_out_of_service_removes_its_pods() {
         json!([{"key": "node.kubernetes.io/out-of-service", "value": "nodeshutdown", "effect": "NoExecute"}]);
     let status = json!({"conditions": [{"type": "Ready", "status": "Unknown"}]});
     cluster
-        .create(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "off"}, "status": status}))
+        .create(json!({
+            "apiVersion": "v1",
+            "kind": "Node",
+            "metadata": {"name": "off"},
+            "status": status,
+        }))
         .await;
 
     cluster.pod("a", "db", "off", "10.244.0.5").await;

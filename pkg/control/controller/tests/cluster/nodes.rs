@@ -3,30 +3,34 @@ use kube::Api;
 use kube::api::DeleteParams;
 use serde_json::json;
 
-use crate::harness::{Cluster, wait_for_value};
+use crate::harness::{Cluster, eventually, wait_for_value};
 
-fn describe(node: Node) -> String {
-    let spec = node.spec.unwrap_or_default();
-    assert_eq!(
-        spec.pod_cidr.as_ref(),
-        spec.pod_cidrs.as_ref().and_then(|nets| nets.first())
-    );
-    format!(
-        "{} {}",
-        node.metadata.name.unwrap(),
-        spec.pod_cidrs.unwrap_or_default().join(",")
-    )
+/// The pod networks of a node.
+async fn networks(cluster: &Cluster, name: &str) -> Vec<String> {
+    let nodes: Api<Node> = Api::all(cluster.client.clone());
+    let spec = nodes.get(name).await.unwrap().spec.unwrap_or_default();
+
+    let networks = spec.pod_cidrs.unwrap_or_default();
+    assert_eq!(spec.pod_cidr.as_ref(), networks.first());
+    networks
 }
 
-async fn networks(cluster: &Cluster) -> Vec<String> {
-    let nodes: Api<Node> = Api::all(cluster.client.clone());
-    let list = nodes.list(&Default::default()).await.unwrap();
-    list.items.into_iter().map(describe).collect()
+/// Waits until a node has networks, and returns them.
+async fn assigned_networks(cluster: &Cluster, name: &str) -> Vec<String> {
+    eventually("the node has networks", async || {
+        let networks = networks(cluster, name).await;
+        if networks.is_empty() { None } else { Some(networks) }
+    })
+    .await
 }
 
 async fn create_node(cluster: &Cluster, name: &str) {
     cluster
-        .create(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}}))
+        .create(json!({
+            "apiVersion": "v1",
+            "kind": "Node",
+            "metadata": {"name": name},
+        }))
         .await;
 }
 
@@ -34,22 +38,17 @@ async fn create_node(cluster: &Cluster, name: &str) {
 async fn each_node_has_a_network_of_its_own() {
     let mut cluster = Cluster::start_with("10.244.0.0/23,fd00:244::/48").await;
     create_node(&cluster, "n1").await;
-    wait_for_value(vec!["n1 10.244.0.0/24,fd00:244::/64".to_string()], async || {
-        networks(&cluster).await
-    })
-    .await;
+    let first = ["10.244.0.0/24", "fd00:244::/64"];
+    assert_eq!(assigned_networks(&cluster, "n1").await, first);
 
     cluster.stop_controllers().await;
     cluster.start_controllers().await;
     create_node(&cluster, "n2").await;
-    let both = [
-        "n1 10.244.0.0/24,fd00:244::/64",
-        "n2 10.244.1.0/24,fd00:244:0:1::/64",
-    ];
-    wait_for_value(both.map(str::to_string).to_vec(), async || {
-        networks(&cluster).await
-    })
-    .await;
+    assert_eq!(
+        assigned_networks(&cluster, "n2").await,
+        ["10.244.1.0/24", "fd00:244:0:1::/64"]
+    );
+    assert_eq!(networks(&cluster, "n1").await, first);
 
     create_node(&cluster, "n3").await;
     wait_for_value(
@@ -60,12 +59,9 @@ async fn each_node_has_a_network_of_its_own() {
 
     let nodes: Api<Node> = Api::all(cluster.client.clone());
     nodes.delete("n1", &DeleteParams::default()).await.unwrap();
+
     // The second family continues where it was: only an exhausted family reuses networks at once.
-    wait_for_value(true, async || {
-        networks(&cluster)
-            .await
-            .iter()
-            .any(|n| n.starts_with("n3 10.244.0.0/24,fd00:"))
-    })
-    .await;
+    let third = assigned_networks(&cluster, "n3").await;
+    assert_eq!(third[0], "10.244.0.0/24");
+    assert!(third[1].starts_with("fd00:"), "{third:?}");
 }

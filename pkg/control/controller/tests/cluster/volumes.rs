@@ -11,17 +11,25 @@ use crate::harness::{Cluster, eventually, wait_for_value};
 pub(crate) async fn start() -> Cluster {
     let cluster = Cluster::start().await;
     cluster.start_workloads();
+
     let mut info = json!(NodeSystemInfo::default());
     info["kubeletVersion"] = json!("v1.34.3");
 
     for name in ["n1", "n2"] {
         let metadata = json!({"name": name, "labels": {"kubernetes.io/hostname": name}});
         let status = json!({"nodeInfo": info, "conditions": [{"type": "Ready", "status": "True"}]});
-        cluster
-            .create(json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata, "status": status}))
-            .await;
+        let node = json!({
+            "apiVersion": "v1",
+            "kind": "Node",
+            "metadata": metadata,
+            "status": status,
+        });
+        cluster.create(node).await;
+
         let lease = json!({
-            "apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": name, "namespace": "kube-node-lease"},
+            "apiVersion": "coordination.k8s.io/v1",
+            "kind": "Lease",
+            "metadata": {"name": name, "namespace": "kube-node-lease"},
             "spec": {"leaseDurationSeconds": 86400},
         });
         cluster.create(lease).await;
@@ -38,31 +46,57 @@ fn merged(mut object: Value, fields: Value) -> Value {
 }
 
 pub(crate) async fn claim(cluster: &Cluster, name: &str, spec: Value) -> Value {
-    let base = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
-    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}, "spec": merged(base, spec)});
+    let base = json!({
+        "accessModes": ["ReadWriteOnce"],
+        "resources": {"requests": {"storage": "1Gi"}},
+    });
+    let claim = json!({
+        "apiVersion": "v1",
+        "kind": "PersistentVolumeClaim",
+        "metadata": {"name": name},
+        "spec": merged(base, spec),
+    });
     cluster.create(claim).await
 }
 
 async fn volume(cluster: &Cluster, name: &str, spec: Value) -> Value {
-    let base = json!({"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "5Gi"}, "hostPath": {"path": "/mnt"}});
+    let base = json!({
+        "accessModes": ["ReadWriteOnce"],
+        "capacity": {"storage": "5Gi"},
+        "hostPath": {"path": "/mnt"},
+    });
     let metadata = json!({"name": name, "labels": {"disk": name}});
-    let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata, "spec": merged(base, spec)});
+    let volume = json!({
+        "apiVersion": "v1",
+        "kind": "PersistentVolume",
+        "metadata": metadata,
+        "spec": merged(base, spec),
+    });
     cluster.create(volume).await
 }
 
 pub(crate) async fn class(cluster: &Cluster, name: &str, fields: Value) {
-    let base = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": name}});
+    let base = json!({
+        "apiVersion": "storage.k8s.io/v1",
+        "kind": "StorageClass",
+        "metadata": {"name": name},
+    });
     cluster.create(merged(base, fields)).await;
 }
 
 pub(crate) async fn consumer(cluster: &Cluster, name: &str, claim: &str, node: Option<&str>) -> Value {
     let spec = json!({
-        "nodeName": node, "containers": [{"name": "c", "image": "none"}],
+        "nodeName": node,
+        "containers": [{"name": "c", "image": "none"}],
         "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": claim}}],
     });
-    cluster
-        .create(json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}))
-        .await
+    let pod = json!({
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {"name": name},
+        "spec": spec,
+    });
+    cluster.create(pod).await
 }
 
 pub(crate) async fn node_of(cluster: &Cluster, pod: &Value) -> String {
@@ -78,10 +112,14 @@ async fn volume_of(cluster: &Cluster, claim: &Value) -> Value {
         cluster.reload(claim).await["status"]["phase"].take()
     })
     .await;
+
     let name = cluster.reload(claim).await["spec"]["volumeName"].take();
-    cluster
-        .reload(&json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}}))
-        .await
+    let volume = json!({
+        "apiVersion": "v1",
+        "kind": "PersistentVolume",
+        "metadata": {"name": name},
+    });
+    cluster.reload(&volume).await
 }
 
 fn affinity(node: &str) -> Value {
@@ -101,6 +139,7 @@ pub(crate) async fn wait_for_event(cluster: &Cluster, reason: &str, text: &str) 
 #[tokio::test(flavor = "multi_thread")]
 async fn pods_that_share_a_claim_run_on_the_node_of_its_directory() {
     let mut cluster = start().await;
+
     // All pods are waiting when a new leader starts.
     cluster.stop_controllers().await;
     let shared = claim(&cluster, "shared", json!({})).await;
@@ -115,6 +154,7 @@ async fn pods_that_share_a_claim_run_on_the_node_of_its_directory() {
         nodes.insert(node_of(&cluster, pod).await);
     }
     assert_eq!(nodes.len(), 1, "{nodes:?}");
+
     let selected_node = nodes.first().unwrap();
     assert_eq!(
         volume_of(&cluster, &shared).await["spec"]["nodeAffinity"],
@@ -132,6 +172,7 @@ async fn pods_that_share_a_claim_run_on_the_node_of_its_directory() {
 async fn static_volumes_bind_by_class_name_and_selector() {
     let cluster = start().await;
     volume(&cluster, "other", json!({})).await;
+
     for (name, class, fields) in [
         ("by-class", "manual", json!({})),
         ("by-name", "", json!({"volumeName": "by-name"})),
@@ -162,20 +203,16 @@ async fn static_volumes_bind_by_class_name_and_selector() {
     )
     .await;
 
-    claim(
-        &cluster,
-        "thief",
-        json!({"storageClassName": "", "volumeName": "by-name"}),
-    )
-    .await;
+    let taken = json!({"storageClassName": "", "volumeName": "by-name"});
+    claim(&cluster, "thief", taken).await;
     wait_for_event(&cluster, "FailedBinding", "already bound to a different claim").await;
 
-    claim(
-        &cluster,
-        "block",
-        json!({"storageClassName": "", "volumeName": "other", "volumeMode": "Block"}),
-    )
-    .await;
+    let block = json!({
+        "storageClassName": "",
+        "volumeName": "other",
+        "volumeMode": "Block",
+    });
+    claim(&cluster, "block", block).await;
     wait_for_event(&cluster, "VolumeMismatch", "incompatible volumeMode").await;
 
     claim(&cluster, "typo", json!({"storageClassName": "typo"})).await;
@@ -188,6 +225,7 @@ async fn a_local_volume_is_bound_for_its_first_consumer() {
     let fields =
         json!({"provisioner": "kubernetes.io/no-provisioner", "volumeBindingMode": "WaitForFirstConsumer"});
     class(&cluster, "disks", fields).await;
+
     let pinned = claim(&cluster, "pinned", json!({"storageClassName": "disks"})).await;
     let free = claim(&cluster, "free", json!({"storageClassName": "disks"})).await;
     wait_for_event(&cluster, "WaitForFirstConsumer", "waiting for first consumer").await;
@@ -216,20 +254,24 @@ async fn further_classes_are_provisioned() {
     let cluster = start().await;
     let topologies =
         json!([{"matchLabelExpressions": [{"key": "kubernetes.io/hostname", "values": ["n2"]}]}]);
-    let fields = json!({"provisioner": "svcnet.io/local-path", "reclaimPolicy": "Retain", "allowedTopologies": topologies});
+    let fields = json!({
+        "provisioner": "svcnet.io/local-path",
+        "reclaimPolicy": "Retain",
+        "allowedTopologies": topologies,
+    });
     class(&cluster, "kept", fields).await;
+
     let kept = claim(&cluster, "kept", json!({"storageClassName": "kept"})).await;
 
     let spec = volume_of(&cluster, &kept).await["spec"].take();
     assert_eq!(spec["nodeAffinity"], affinity("n2"));
-    assert_eq!(
-        [&spec["storageClassName"], &spec["persistentVolumeReclaimPolicy"]],
-        ["kept", "Retain"]
-    );
+    assert_eq!(spec["storageClassName"], "kept");
+    assert_eq!(spec["persistentVolumeReclaimPolicy"], "Retain");
 
     class(&cluster, "nfs", json!({"provisioner": "example.com/nfs"})).await;
     let external = claim(&cluster, "external", json!({"storageClassName": "nfs"})).await;
     wait_for_event(&cluster, "ExternalProvisioning", "example.com/nfs").await;
+
     let annotations = cluster.reload(&external).await["metadata"]["annotations"].take();
     assert_eq!(
         annotations["volume.kubernetes.io/storage-provisioner"],

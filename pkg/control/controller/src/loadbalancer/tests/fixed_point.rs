@@ -10,11 +10,24 @@ use proptest::test_runner::RngSeed;
 
 use super::*;
 
-/// The addresses of each pool.
-const POOLS: [(&str, &[&str]); 3] = [
-    ("a", &["10.0.0.1", "10.0.0.2"]),
-    ("b", &["10.0.1.1", "fd00:1::1", "fd00:1::2"]),
-    ("c", &["10.0.2.1", "fd00:2::1"]),
+struct PoolSpec {
+    name: &'static str,
+    addresses: &'static [&'static str],
+}
+
+const POOLS: [PoolSpec; 3] = [
+    PoolSpec {
+        name: "a",
+        addresses: &["10.0.0.1", "10.0.0.2"],
+    },
+    PoolSpec {
+        name: "b",
+        addresses: &["10.0.1.1", "fd00:1::1", "fd00:1::2"],
+    },
+    PoolSpec {
+        name: "c",
+        addresses: &["10.0.2.1", "fd00:2::1"],
+    },
 ];
 const NAMESPACES: [&str; 2] = ["x", "y"];
 const SERVICES: usize = 6;
@@ -60,10 +73,15 @@ fn service_spec() -> impl Strategy<Value = ServiceSpec> {
         &["fd00:96::9", "10.96.0.9"],
     ]);
     let ports = subsequence(vec![("TCP", 53), ("UDP", 53), ("TCP", 80)], 1..3);
-    let addresses = prop_oneof![
-        4 => Just(None),
-        1 => select(vec!["10.0.0.1", "10.0.1.1", "fd00:1::1", "10.0.1.1,fd00:1::1", "10.9.9.9", "bad"]).prop_map(Some),
-    ];
+    let requests = select(vec![
+        "10.0.0.1",
+        "10.0.1.1",
+        "fd00:1::1",
+        "10.0.1.1,fd00:1::1",
+        "10.9.9.9",
+        "bad",
+    ]);
+    let addresses = prop_oneof![4 => Just(None), 1 => requests.prop_map(Some)];
     let pool = prop_oneof![3 => Just(None), 1 => select(vec!["a", "b", "none"]).prop_map(Some)];
     let flags = (
         prop::bool::weighted(0.9),
@@ -99,13 +117,29 @@ fn step() -> impl Strategy<Value = Step> {
         Access::NamespaceLabel,
         Access::ServiceLabel,
     ]);
+    let spec = prop::option::weighted(0.8, service_spec());
+    let access = prop::option::weighted(0.8, access);
+
     prop_oneof![
-        12 => (0..SERVICES, prop::option::weighted(0.8, service_spec())).prop_map(|(n, spec)| Step::Service(n, spec)),
-        3 => (0..POOLS.len(), prop::option::weighted(0.8, access)).prop_map(|(n, access)| Step::Pool(n, access)),
+        12 => (0..SERVICES, spec).prop_map(|(n, spec)| Step::Service(n, spec)),
+        3 => (0..POOLS.len(), access).prop_map(|(n, access)| Step::Pool(n, access)),
         1 => (0..NAMESPACES.len(), any::<bool>()).prop_map(|(n, team)| Step::Team(n, team)),
         1 => prop::option::of(select(vec!["10.0.0.1", "10.0.1.1"])).prop_map(Step::Node),
         1 => Just(Step::Restart),
     ]
+}
+
+/// A rule that the addresses of a Service break.
+#[derive(Debug, PartialEq)]
+enum Violation {
+    HasUnrequestedAddress,
+    PoolDoesNotAdmit,
+    AddressNotShared,
+    DiffersFromRequest,
+    LacksFamily,
+    CouldHaveBothFamilies,
+    CouldHaveRequestedAddress,
+    CouldHaveAddress,
 }
 
 struct Cluster {
@@ -131,7 +165,9 @@ macro_rules! object {
 
 fn pool_of(ip: &IpAddr) -> Option<usize> {
     let text = ip.to_string();
-    POOLS.iter().position(|(_, all)| all.contains(&text.as_str()))
+    POOLS
+        .iter()
+        .position(|pool| pool.addresses.contains(&text.as_str()))
 }
 
 impl Cluster {
@@ -186,13 +222,20 @@ impl Cluster {
 
         object!({
             "metadata": {
-                "name": key.name, "namespace": key.namespace, "uid": uid, "resourceVersion": self.revision.to_string(),
-                "annotations": annotations, "labels": if spec.is_front { json!({"tier": "front"}) } else { json!({}) },
+                "name": key.name,
+                "namespace": key.namespace,
+                "uid": uid,
+                "resourceVersion": self.revision.to_string(),
+                "annotations": annotations,
+                "labels": if spec.is_front { json!({"tier": "front"}) } else { json!({}) },
                 "creationTimestamp": format!("2026-01-01T00:00:0{n}Z"),
             },
             "spec": {
                 "type": if spec.is_load_balancer { "LoadBalancer" } else { "ClusterIP" },
-                "clusterIPs": spec.families, "ipFamilyPolicy": policy, "ports": ports, "selector": {"app": key.name},
+                "clusterIPs": spec.families,
+                "ipFamilyPolicy": policy,
+                "ports": ports,
+                "selector": {"app": key.name},
                 "externalTrafficPolicy": if spec.is_local { "Local" } else { "Cluster" },
             },
             "status": {"loadBalancer": {"ingress": ingress}},
@@ -200,7 +243,7 @@ impl Cluster {
     }
 
     fn pool(&self, n: usize) -> Arc<IPAddressPool> {
-        let (name, addresses) = POOLS[n];
+        let PoolSpec { name, addresses } = &POOLS[n];
         let team = json!([{"matchLabels": {"team": "yes"}}]);
         let allocation = match self.pools[&n] {
             Access::All | Access::Named => Value::Null,
@@ -211,7 +254,11 @@ impl Cluster {
         let ranges: Vec<String> = addresses.iter().map(|ip| format!("{ip}-{ip}")).collect();
         object!({
             "metadata": {"name": name, "namespace": "metallb-system", "uid": name},
-            "spec": {"addresses": ranges, "autoAssign": self.pools[&n] != Access::Named, "serviceAllocation": allocation},
+            "spec": {
+                "addresses": ranges,
+                "autoAssign": self.pools[&n] != Access::Named,
+                "serviceAllocation": allocation,
+            },
         })
     }
 
@@ -300,7 +347,8 @@ impl Cluster {
             }) = plan
             {
                 let n: usize = key.name[1..].parse().unwrap();
-                self.services.get_mut(&n).unwrap().1 = record;
+                let (_, stored) = self.services.get_mut(&n).unwrap();
+                *stored = record;
                 let service = self.service(n);
                 self.observe(Event::Service(Change::Apply(service)));
             }
@@ -315,7 +363,10 @@ impl Cluster {
             Some(Access::All | Access::Named) => true,
             Some(Access::Namespace) => service.is_multiple_of(2),
             Some(Access::NamespaceLabel) => self.teams[service % 2],
-            Some(Access::ServiceLabel) => self.services[&service].0.is_front,
+            Some(Access::ServiceLabel) => {
+                let (spec, _) = &self.services[&service];
+                spec.is_front
+            }
         }
     }
 
@@ -334,40 +385,44 @@ impl Cluster {
     }
 
     /// The families of which the pool has an address for the Service.
-    fn free_families(&self, pool: usize, service: usize) -> BTreeSet<bool> {
-        let addresses = POOLS[pool].1.iter().filter(|ip| self.node != Some(**ip));
+    fn free_families(&self, pool: usize, service: usize) -> BTreeSet<Family> {
+        let addresses = POOLS[pool].addresses.iter().filter(|ip| self.node != Some(**ip));
         let addresses = addresses.map(|ip| ip.parse::<IpAddr>().unwrap());
         addresses
             .filter(|ip| self.admits(pool, service) && self.is_shareable(service, *ip))
-            .map(|ip| ip.is_ipv6())
+            .map(Family::of)
             .collect()
     }
 
     /// The rule that a Service's addresses violate, if any.
-    fn violation(&self, service: usize) -> Option<&'static str> {
+    fn violation(&self, service: usize) -> Option<Violation> {
         let (spec, record) = &self.services[&service];
-        let families: BTreeSet<bool> = spec.families.iter().map(|ip| ip.contains(':')).collect();
+        let families: BTreeSet<Family> = spec
+            .families
+            .iter()
+            .map(|ip| Family::of(ip.parse().unwrap()))
+            .collect();
         let requested: Option<Vec<IpAddr>> = spec.addresses.map_or(Some(Vec::new()), |list| {
             list.split(',').map(|ip| ip.parse().ok()).collect()
         });
         let requested = requested.filter(|all| {
-            all.is_empty() || all.iter().map(IpAddr::is_ipv6).collect::<BTreeSet<_>>() == families
+            all.is_empty() || all.iter().copied().map(Family::of).collect::<BTreeSet<_>>() == families
         });
-        let assigned_families: BTreeSet<bool> = record.addresses.iter().map(IpAddr::is_ipv6).collect();
+        let assigned_families: BTreeSet<Family> = record.addresses.iter().copied().map(Family::of).collect();
 
         if !spec.is_load_balancer {
             if assigned_families.is_empty() {
                 return None;
             }
-            return Some("has an address without asking for one");
+            return Some(Violation::HasUnrequestedAddress);
         }
 
         for ip in &record.addresses {
             if !pool_of(ip).is_some_and(|pool| self.admits(pool, service)) {
-                return Some("has an address of a pool that is not for it");
+                return Some(Violation::PoolDoesNotAdmit);
             }
             if !self.is_shareable(service, *ip) {
-                return Some("has an address that another Service does not share");
+                return Some(Violation::AddressNotShared);
             }
         }
 
@@ -377,11 +432,11 @@ impl Cluster {
             let is_other_address = !requested.is_empty() && !requested.contains(ip);
             let is_other_pool = spec
                 .pool
-                .is_some_and(|name| pool_of(ip).is_none_or(|pool| POOLS[pool].0 != name));
+                .is_some_and(|name| pool_of(ip).is_none_or(|pool| POOLS[pool].name != name));
             is_other_address || is_other_pool
         });
         if violates_request {
-            return Some("has another address than requested");
+            return Some(Violation::DiffersFromRequest);
         }
 
         if assigned_families == families {
@@ -393,24 +448,30 @@ impl Cluster {
             let free_families = self.free_families(pool_of(first)?, service);
             let could_have = missing.into_iter().any(|family| free_families.contains(family));
             if !spec.prefers_dual_stack {
-                return Some("lacks a family");
+                return Some(Violation::LacksFamily);
             }
-            return could_have.then_some("could have both families");
+            if could_have {
+                return Some(Violation::CouldHaveBothFamilies);
+            }
+            return None;
         }
 
         if !requested.is_empty() {
             let are_all_free = requested.iter().all(|ip| {
                 let is_admitted = pool_of(ip).is_some_and(|pool| {
-                    spec.pool.is_none_or(|name| name == POOLS[pool].0) && self.admits(pool, service)
+                    spec.pool.is_none_or(|name| name == POOLS[pool].name) && self.admits(pool, service)
                 });
                 is_admitted && self.is_shareable(service, *ip) && self.node != Some(ip.to_string().as_str())
             });
-            return are_all_free.then_some("could have the requested address");
+            if are_all_free {
+                return Some(Violation::CouldHaveRequestedAddress);
+            }
+            return None;
         }
 
         let could_have = (0..POOLS.len()).any(|pool| {
             let is_eligible = match spec.pool {
-                Some(name) => name == POOLS[pool].0,
+                Some(name) => name == POOLS[pool].name,
                 None => self.pools.get(&pool) != Some(&Access::Named),
             };
             let free_families = self.free_families(pool, service);
@@ -418,21 +479,29 @@ impl Cluster {
                 && (families.is_subset(&free_families)
                     || spec.prefers_dual_stack && !families.is_disjoint(&free_families))
         });
-        could_have.then_some("could have an address")
+        if could_have {
+            Some(Violation::CouldHaveAddress)
+        } else {
+            None
+        }
     }
 }
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 400, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default()
+        cases: 400,
+        rng_seed: RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..ProptestConfig::default()
     })]
 
     #[test]
-    fn no_service_waits_for_what_it_could_have(steps in prop::collection::vec((step(), any::<bool>()), 1..40)) {
+    fn no_service_waits_for_what_it_could_have(
+        steps in prop::collection::vec((step(), any::<bool>()), 1..40),
+    ) {
         let mut cluster = Cluster::new();
         for (step, reconciles) in steps {
-            let text = format!("{step:?}");
-            cluster.apply(step);
+            cluster.apply(step.clone());
 
             // Changes may come faster than the controller works.
             if !reconciles {
@@ -441,7 +510,8 @@ proptest! {
 
             cluster.run_until_idle();
             for n in cluster.services.keys() {
-                prop_assert_eq!(cluster.violation(*n), None, "s{} after {}: {:?}", n, text, cluster.services);
+                let violation = cluster.violation(*n);
+                prop_assert_eq!(violation, None, "s{} after {:?}: {:?}", n, step, cluster.services);
             }
         }
     }

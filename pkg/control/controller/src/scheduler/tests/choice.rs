@@ -10,20 +10,35 @@ use crate::scheduler::choice::{Request, choose};
 use crate::scheduler::cluster::{Cluster, NodeInfo};
 use crate::scheduler::constraints::{Constraints, PodInfo};
 use crate::scheduler::node::{Candidate, Usage};
+use crate::scheduler::reason::UnschedulableReason;
 use crate::scheduler::volumes::PodVolumes;
 
 fn node(name: &str, more: Value) -> Candidate {
     let node_info = json!({
-        "architecture": "", "bootID": "", "containerRuntimeVersion": "", "kernelVersion": "", "kubeProxyVersion": "",
-        "kubeletVersion": "v1.34.3", "machineID": "", "operatingSystem": "", "osImage": "", "systemUUID": "",
+        "architecture": "",
+        "bootID": "",
+        "containerRuntimeVersion": "",
+        "kernelVersion": "",
+        "kubeProxyVersion": "",
+        "kubeletVersion": "v1.34.3",
+        "machineID": "",
+        "operatingSystem": "",
+        "osImage": "",
+        "systemUUID": "",
     });
     let zone = if name < "c" { "west" } else { "east" };
     let mut node = json!({
-        "metadata": {"name": name, "labels": {"zone": zone, "host": name, "disk": "ssd"}}, "spec": more,
+        "metadata": {"name": name, "labels": {"zone": zone, "host": name, "disk": "ssd"}},
+        "spec": more,
         "status": {"nodeInfo": node_info, "conditions": [{"type": "Ready", "status": "True"}]},
     });
     node["status"]["allocatable"] = json!({
-        "cpu": "1", "memory": "1Gi", "pods": "3", "example.com/card": "2", "hugepages-2Mi": "2", "ephemeral-storage": "2",
+        "cpu": "1",
+        "memory": "1Gi",
+        "pods": "3",
+        "example.com/card": "2",
+        "hugepages-2Mi": "2",
+        "ephemeral-storage": "2",
     });
 
     Candidate::of(&serde_json::from_value::<Node>(node).unwrap()).unwrap()
@@ -31,7 +46,11 @@ fn node(name: &str, more: Value) -> Candidate {
 
 fn pod(spec: Value) -> (PodInfo, Constraints) {
     let mut pod = json!({
-        "metadata": {"name": "p", "namespace": "default", "labels": {"app": spec["app"].as_str().unwrap_or("web")}},
+        "metadata": {
+            "name": "p",
+            "namespace": "default",
+            "labels": {"app": spec["app"].as_str().unwrap_or("web")},
+        },
         "spec": spec,
     });
     if !pod["spec"]["containers"].is_array() {
@@ -49,19 +68,36 @@ fn restarting_all_containers_needs_a_node_that_declares_it() {
         json!({"containers": [{"name": "c", "restartPolicyRules": [{"action": "RestartAllContainers"}]}]});
     let mut nodes = [("a", node("a", json!({}))), ("b", node("b", json!({})))];
     assert_eq!(
-        schedule(spec.clone(), &nodes, &[]),
+        why_unschedulable(spec.clone(), &nodes, &[]),
         "0/2 nodes are available: 2 node(s) didn't match Pod's required features."
     );
 
-    nodes[1].1.declared_features = vec!["RestartAllContainersOnContainerExits".to_string()];
+    let (_, second) = &mut nodes[1];
+    second.declared_features = vec!["RestartAllContainersOnContainerExits".to_string()];
     assert_eq!(schedule(spec, &nodes, &[]), "b");
 }
 
-/// The node for a pod, or why there is none. `others` are the existing pods, each with its node.
 fn schedule(spec: Value, nodes: &[(&str, Candidate)], others: &[(&str, Value)]) -> String {
+    try_schedule(spec, nodes, others).unwrap()
+}
+
+/// The message that users get.
+fn why_unschedulable(spec: Value, nodes: &[(&str, Candidate)], others: &[(&str, Value)]) -> String {
+    try_schedule(spec, nodes, others).unwrap_err().to_string()
+}
+
+/// The node for a pod. `others` are the existing pods, each with its node.
+fn try_schedule(
+    spec: Value,
+    nodes: &[(&str, Candidate)],
+    others: &[(&str, Value)],
+) -> Result<String, UnschedulableReason> {
     let others: Vec<(&str, PodInfo)> = others
         .iter()
-        .map(|(node, spec)| (*node, pod(spec.clone()).0))
+        .map(|(node, spec)| {
+            let (pod_info, _) = pod(spec.clone());
+            (*node, pod_info)
+        })
         .collect();
 
     let mut usage: BTreeMap<&str, Usage> = BTreeMap::new();
@@ -95,10 +131,7 @@ fn schedule(spec: Value, nodes: &[(&str, Candidate)], others: &[(&str, Value)]) 
         assumed_node: None,
         provisioning_failures: &BTreeMap::new(),
     };
-    match choose(&request, &cluster) {
-        Ok(node) => node.to_string(),
-        Err(reason) => reason.to_string(),
-    }
+    choose(&request, &cluster).map(str::to_string)
 }
 
 fn three_nodes() -> Vec<(&'static str, Candidate)> {
@@ -118,18 +151,19 @@ fn the_emptiest_node_that_fits_is_chosen() {
         "a"
     );
     assert_eq!(
-        schedule(requests("2", "1Mi"), &three_nodes(), &others),
+        why_unschedulable(requests("2", "1Mi"), &three_nodes(), &others),
         "0/3 nodes are available: 3 Insufficient cpu."
     );
     assert_eq!(
-        schedule(requests("500m", "2Gi"), &three_nodes(), &others),
+        why_unschedulable(requests("500m", "2Gi"), &three_nodes(), &others),
         "0/3 nodes are available: 1 Insufficient cpu, 3 Insufficient memory."
     );
     assert_eq!(
-        schedule(json!({"nodeSelector": {"disk": "tape"}}), &three_nodes(), &[]),
+        why_unschedulable(json!({"nodeSelector": {"disk": "tape"}}), &three_nodes(), &[]),
         "0/3 nodes are available: 3 node(s) didn't match Pod's node affinity/selector."
     );
-    assert!(schedule(json!({}), &[], &[]).starts_with("svcnet runs no containers, and no kubelet"));
+    let message = why_unschedulable(json!({}), &[], &[]);
+    assert!(message.starts_with("svcnet runs no containers, and no kubelet"));
 }
 
 fn limits(name: &str, amount: &str) -> Value {
@@ -147,13 +181,13 @@ fn every_resource_is_counted() {
         ];
         assert_eq!(schedule(limits(name, "1"), &nodes, &others), "b");
         assert_eq!(
-            schedule(limits(name, "2"), &nodes, &others),
+            why_unschedulable(limits(name, "2"), &nodes, &others),
             format!("0/3 nodes are available: 3 Insufficient {name}.")
         );
     }
 
     assert_eq!(
-        schedule(limits("example.com/absent", "1"), &nodes, &[]),
+        why_unschedulable(limits("example.com/absent", "1"), &nodes, &[]),
         "0/3 nodes are available: 3 Insufficient example.com/absent."
     );
     assert_eq!(schedule(limits("example.com/absent", "0"), &nodes, &[]), "a");
@@ -168,13 +202,16 @@ fn ports_and_the_number_of_pods_are_limited() {
     let full = ["c"; 3].map(|node| (node, json!({})));
     let others: Vec<(&str, Value)> = others.into_iter().chain(full).collect();
     assert_eq!(
-        schedule(port, &three_nodes(), &others),
-        "0/3 nodes are available: 1 Too many pods, 2 node(s) didn't have free ports for the requested pod ports."
+        why_unschedulable(port, &three_nodes(), &others),
+        "0/3 nodes are available: 1 Too many pods, 2 node(s) didn't have free ports for the requested pod \
+         ports."
     );
 }
 
 fn iscsi(is_read_only: bool) -> Value {
-    json!({"volumes": [{"name": "v", "iscsi": {"iqn": "iqn.2026-01.com.example:a", "readOnly": is_read_only}}]})
+    json!({
+        "volumes": [{"name": "v", "iscsi": {"iqn": "iqn.2026-01.com.example:a", "readOnly": is_read_only}}],
+    })
 }
 
 #[test]
@@ -182,7 +219,7 @@ fn a_writer_does_not_share_its_disk_on_a_node() {
     let nodes = &three_nodes()[..1];
     assert_eq!(schedule(iscsi(true), nodes, &[("a", iscsi(true))]), "a");
     assert_eq!(
-        schedule(iscsi(false), nodes, &[("a", iscsi(true))]),
+        why_unschedulable(iscsi(false), nodes, &[("a", iscsi(true))]),
         "0/1 nodes are available: 1 node(s) had no available disk."
     );
 }
@@ -196,7 +233,7 @@ fn taints_keep_pods_away() {
         ("b", node("b", json!({"unschedulable": true}))),
     ];
     assert_eq!(
-        schedule(json!({}), &nodes, &[]),
+        why_unschedulable(json!({}), &nodes, &[]),
         "0/2 nodes are available: 1 node(s) had untolerated taint(s), 1 node(s) were unschedulable."
     );
     assert_eq!(
@@ -216,9 +253,12 @@ fn taints_keep_pods_away() {
 }
 
 fn term(key: &str, app: &str) -> Value {
-    json!({"requiredDuringSchedulingIgnoredDuringExecution": [
-        {"topologyKey": key, "labelSelector": {"matchLabels": {"app": app}}},
-    ]})
+    json!({
+        "requiredDuringSchedulingIgnoredDuringExecution": [{
+            "topologyKey": key,
+            "labelSelector": {"matchLabels": {"app": app}},
+        }],
+    })
 }
 
 fn anti_affinity(key: &str, app: &str) -> Value {
@@ -239,17 +279,17 @@ fn pods_join_and_avoid_others() {
     // The first one of a group.
     assert_eq!(schedule(affinity("zone", "web"), &three_nodes(), &db), "b");
     assert_eq!(
-        schedule(affinity("zone", "cache"), &three_nodes(), &db),
+        why_unschedulable(affinity("zone", "cache"), &three_nodes(), &db),
         "0/3 nodes are available: 3 node(s) didn't match pod affinity rules."
     );
 
     let on_each_node = ["a", "b", "c"].map(|node| (node, json!({})));
     assert_eq!(
-        schedule(anti_affinity("host", "web"), &three_nodes(), &on_each_node),
+        why_unschedulable(anti_affinity("host", "web"), &three_nodes(), &on_each_node),
         "0/3 nodes are available: 3 node(s) didn't match pod anti-affinity rules."
     );
     assert_eq!(
-        schedule(
+        why_unschedulable(
             json!({}),
             &three_nodes()[..2],
             &[("b", anti_affinity("zone", "web"))]
@@ -259,10 +299,14 @@ fn pods_join_and_avoid_others() {
 }
 
 fn spread_over(key: &str) -> Value {
-    json!({"topologySpreadConstraints": [{
-        "maxSkew": 1, "topologyKey": key, "whenUnsatisfiable": "DoNotSchedule",
-        "labelSelector": {"matchLabels": {"app": "web"}},
-    }]})
+    json!({
+        "topologySpreadConstraints": [{
+            "maxSkew": 1,
+            "topologyKey": key,
+            "whenUnsatisfiable": "DoNotSchedule",
+            "labelSelector": {"matchLabels": {"app": "web"}},
+        }],
+    })
 }
 
 #[test]
@@ -274,8 +318,9 @@ fn pods_are_spread_over_zones() {
     ];
     assert_eq!(schedule(spread_over("zone"), &three_nodes(), &others), "c");
     assert_eq!(
-        schedule(spread_over("rack"), &three_nodes(), &others),
-        "0/3 nodes are available: 3 node(s) didn't match pod topology spread constraints (missing required label)."
+        why_unschedulable(spread_over("rack"), &three_nodes(), &others),
+        "0/3 nodes are available: 3 node(s) didn't match pod topology spread constraints (missing required \
+         label)."
     );
 }
 
@@ -283,25 +328,32 @@ fn cpu(milli: u64) -> Value {
     requests(&format!("{milli}m"), "0")
 }
 
+/// Whether a pod fits on a node. `placed` has the node and the CPU request of each other pod.
+fn fits(requested: u64, node: &str, placed: &[(&str, u64)]) -> bool {
+    let used: Vec<u64> = placed
+        .iter()
+        .filter(|(other, _)| *other == node)
+        .map(|(_, milli)| *milli)
+        .collect();
+    used.len() < 3 && used.iter().sum::<u64>() + requested <= 1000
+}
+
 proptest! {
     /// A pod gets a node if and only if its requests fit on one, and then they do.
     #[test]
     fn no_node_is_overcommitted(
-        placed in proptest::collection::vec((0_usize..3, 0_u64..700), 0..8),
+        placed in prop::collection::vec((prop::sample::select(vec!["a", "b", "c"]), 0_u64..700), 0..8),
         requested in 1_u64..1200,
     ) {
-        let names = ["a", "b", "c"];
-        let others: Vec<(&str, Value)> = placed.iter().map(|(node, milli)| (names[*node], cpu(*milli))).collect();
-        let fits = |name: &str| {
-            let on_node = placed.iter().filter(|(node, _)| names[*node] == name);
-            on_node.clone().count() < 3 && on_node.map(|(_, milli)| milli).sum::<u64>() + requested <= 1000
-        };
+        let nodes = three_nodes();
+        let others: Vec<(&str, Value)> = placed.iter().map(|(node, milli)| (*node, cpu(*milli))).collect();
 
-        let node = schedule(cpu(requested), &three_nodes(), &others);
-        if names.iter().any(|name| fits(name)) {
-            prop_assert!(fits(&node), "{}", node);
-        } else {
-            prop_assert!(node.starts_with("0/3 nodes are available: "), "{}", node);
+        match try_schedule(cpu(requested), &nodes, &others) {
+            Ok(node) => prop_assert!(fits(requested, &node, &placed), "{}", node),
+            Err(reason) => {
+                prop_assert!(matches!(reason, UnschedulableReason::NoFeasibleNode(3, _)), "{}", reason);
+                prop_assert!(!nodes.iter().any(|(node, _)| fits(requested, node, &placed)), "{}", reason);
+            }
         }
     }
 }

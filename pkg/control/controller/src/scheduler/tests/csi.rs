@@ -13,7 +13,11 @@ const DRIVER: &str = "disk.example.com";
 const NODES: [&str; 2] = ["n1", "n2"];
 
 fn class() -> Value {
-    json!({"metadata": {"name": "csi"}, "provisioner": DRIVER, "volumeBindingMode": "WaitForFirstConsumer"})
+    json!({
+        "metadata": {"name": "csi"},
+        "provisioner": DRIVER,
+        "volumeBindingMode": "WaitForFirstConsumer",
+    })
 }
 
 /// Has the class `csi`, and two nodes whose zones are named after them.
@@ -33,7 +37,10 @@ fn cluster(pods: &[Arc<PodWithRequests>]) -> SchedulerController {
 fn unbound_claim(name: &str, version: u32, selected_node: Option<&str>) -> Value {
     let mut claim = claim(name);
     claim["metadata"]["resourceVersion"] = json!(version.to_string());
-    claim["spec"] = json!({"storageClassName": "csi", "resources": {"requests": {"storage": "1Gi"}}});
+    claim["spec"] = json!({
+        "storageClassName": "csi",
+        "resources": {"requests": {"storage": "1Gi"}},
+    });
     if let Some(node) = selected_node {
         claim["metadata"]["annotations"] = json!({ANNOTATION_SELECTED_NODE: node});
     }
@@ -69,7 +76,11 @@ fn set_limit(controller: &mut SchedulerController, limit: usize) {
 }
 
 fn attachment(volume: &str, node: &str) -> Value {
-    let spec = json!({"attacher": DRIVER, "nodeName": node, "source": {"persistentVolumeName": volume}});
+    let spec = json!({
+        "attacher": DRIVER,
+        "nodeName": node,
+        "source": {"persistentVolumeName": volume},
+    });
     json!({"metadata": {"name": format!("{volume}-{node}")}, "spec": spec})
 }
 
@@ -83,7 +94,10 @@ fn capacity(node: &str, size: &str) -> Value {
 }
 
 fn driver(publishes_capacity: bool) -> Value {
-    json!({"metadata": {"name": DRIVER}, "spec": {"storageCapacity": publishes_capacity}})
+    json!({
+        "metadata": {"name": DRIVER},
+        "spec": {"storageCapacity": publishes_capacity},
+    })
 }
 
 fn applied(kind: StorageKind, object: Value) -> Event {
@@ -354,50 +368,71 @@ async fn a_volume_with_a_zone_label_stays_in_its_zone() {
     assert_binds(&mut controller, "a", "n2");
 }
 
+struct UndecodableCase {
+    kind: StorageKind,
+    namespace: Option<&'static str>,
+    name: &'static str,
+    /// A claim that is stored before the undecodable object is listed.
+    claim: Value,
+    /// The kind as the message spells it.
+    reported_kind: &'static str,
+}
+
 #[tokio::test(start_paused = true)]
 async fn an_undecodable_object_of_a_claim_is_not_taken_for_absent() {
-    for (kind, namespace, name, claim, expected) in [
-        (
-            StorageKind::Claim,
-            Some("default"),
-            "data",
-            claim("other"),
-            "persistentvolumeclaim",
-        ),
-        (
-            StorageKind::Volume,
-            None,
-            "data",
-            bound_claim("data"),
-            "persistentvolume",
-        ),
-        (
-            StorageKind::Class,
-            None,
-            "csi",
-            unbound_claim("data", 1, None),
-            "storageclass",
-        ),
-        (
-            StorageKind::Driver,
-            None,
-            DRIVER,
-            unbound_claim("data", 1, None),
-            "csidriver",
-        ),
-    ] {
+    let cases = [
+        UndecodableCase {
+            kind: StorageKind::Claim,
+            namespace: Some("default"),
+            name: "data",
+            claim: claim("other"),
+            reported_kind: "persistentvolumeclaim",
+        },
+        UndecodableCase {
+            kind: StorageKind::Volume,
+            namespace: None,
+            name: "data",
+            claim: bound_claim("data"),
+            reported_kind: "persistentvolume",
+        },
+        UndecodableCase {
+            kind: StorageKind::Class,
+            namespace: None,
+            name: "csi",
+            claim: unbound_claim("data", 1, None),
+            reported_kind: "storageclass",
+        },
+        UndecodableCase {
+            kind: StorageKind::Driver,
+            namespace: None,
+            name: DRIVER,
+            claim: unbound_claim("data", 1, None),
+            reported_kind: "csidriver",
+        },
+    ];
+
+    for case in cases {
+        let UndecodableCase {
+            kind,
+            namespace,
+            name,
+            ..
+        } = case;
         let mut controller = controller(&[node("n1", "v1.34.3")], &[consumer("a", "", &["data"])]);
         if kind != StorageKind::Class {
             store(&mut controller, StorageKind::Class, class());
         }
-        store(&mut controller, StorageKind::Claim, claim);
+        store(&mut controller, StorageKind::Claim, case.claim);
         tokio::time::advance(REPORT_DELAY).await;
 
         assert_eq!(
             marked_by(&mut controller, undecodable(kind, namespace, name)),
             ["a"]
         );
-        let message = format!("{expected} {name:?} cannot be decoded, correct or recreate it.");
+        let message = format!(
+            "{} {name:?} cannot be decoded, correct or recreate it.",
+            case.reported_kind
+        );
         assert_reported(&mut controller, &message);
     }
 }

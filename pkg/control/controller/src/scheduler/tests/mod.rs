@@ -13,7 +13,8 @@ mod volumes;
 fn pod(name: &str, node: &str, phase: &str) -> Arc<PodWithRequests> {
     let pod = json!({
         "metadata": {"name": name, "namespace": "default", "uid": name},
-        "spec": {"nodeName": node, "containers": []}, "status": {"phase": phase},
+        "spec": {"nodeName": node, "containers": []},
+        "status": {"phase": phase},
     });
     Arc::new(serde_json::from_value(pod).unwrap())
 }
@@ -24,11 +25,21 @@ fn node(name: &str, version: &str) -> Arc<Node> {
 
 fn node_with(name: &str, version: &str, allocatable: Value) -> Arc<Node> {
     let info = json!({
-        "architecture": "", "bootID": "", "containerRuntimeVersion": "", "kernelVersion": "", "kubeProxyVersion": "",
-        "kubeletVersion": version, "machineID": "", "operatingSystem": "", "osImage": "", "systemUUID": "",
+        "architecture": "",
+        "bootID": "",
+        "containerRuntimeVersion": "",
+        "kernelVersion": "",
+        "kubeProxyVersion": "",
+        "kubeletVersion": version,
+        "machineID": "",
+        "operatingSystem": "",
+        "osImage": "",
+        "systemUUID": "",
     });
     let status = json!({
-        "nodeInfo": info, "allocatable": allocatable, "conditions": [{"type": "Ready", "status": "True"}],
+        "nodeInfo": info,
+        "allocatable": allocatable,
+        "conditions": [{"type": "Ready", "status": "True"}],
     });
     Arc::new(serde_json::from_value(json!({"metadata": {"name": name}, "status": status})).unwrap())
 }
@@ -180,7 +191,8 @@ async fn a_pod_that_replaces_a_reported_one_is_reported_too() {
 fn pod_with_cpu(name: &str, node: &str, cpu: &str) -> Arc<PodWithRequests> {
     let container = json!({"name": "c", "resources": {"requests": {"cpu": cpu}}});
     let pod = json!({
-        "metadata": {"name": name, "namespace": "default", "uid": name}, "spec": {"nodeName": node, "containers": [container]},
+        "metadata": {"name": name, "namespace": "default", "uid": name},
+        "spec": {"nodeName": node, "containers": [container]},
     });
     Arc::new(serde_json::from_value(pod).unwrap())
 }
@@ -237,7 +249,8 @@ fn is_tracked(spec: Value) -> bool {
 
 #[test]
 fn pods_of_other_schedulers_are_left_to_them() {
-    assert!(is_tracked(json!({})) && is_tracked(json!({"schedulerName": "default-scheduler"})));
+    assert!(is_tracked(json!({})));
+    assert!(is_tracked(json!({"schedulerName": "default-scheduler"})));
     assert!(!is_tracked(json!({"schedulerName": "volcano"})));
     assert!(!is_tracked(json!({"schedulingGates": [{"name": "later"}]})));
 }
@@ -245,18 +258,23 @@ fn pods_of_other_schedulers_are_left_to_them() {
 proptest::proptest! {
     /// Incremental accounting gives the same usage as a fresh controller.
     #[test]
-    fn usage_follows_the_pods(steps in proptest::collection::vec((0_usize..6, 0_usize..4, 0_u32..5), 0..40)) {
+    fn usage_follows_the_pods(
+        steps in proptest::collection::vec(
+            (0_usize..6, 0_usize..4, 0_u32..4, proptest::bool::weighted(0.2)),
+            0..40,
+        ),
+    ) {
         let nodes = ["", "n1", "n2", "n3"];
         let mut incremental = controller(&[], &[]);
-        let mut pods: std::collections::BTreeMap<String, Arc<PodWithRequests>> = std::collections::BTreeMap::new();
+        let mut pods = BTreeMap::new();
 
-        for (name, node, cpu) in steps {
-            let pod = pod_with_cpu(&format!("p{name}"), nodes[node], &cpu.to_string());
-            let change = if cpu == 4 {
-                pods.remove(&format!("p{name}"));
+        for (number, node, cpu, is_deletion) in steps {
+            let pod = pod_with_cpu(&format!("p{number}"), nodes[node], &cpu.to_string());
+            let change = if is_deletion {
+                pods.remove(&number);
                 Change::Delete(pod)
             } else {
-                pods.insert(format!("p{name}"), pod.clone());
+                pods.insert(number, pod.clone());
                 Change::Apply(pod)
             };
             incremental.observe(Event::Pod(change), &mut |_| {});

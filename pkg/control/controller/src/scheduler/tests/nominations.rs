@@ -61,7 +61,10 @@ fn the_end_of_a_nomination_frees_the_room() {
 
 #[tokio::test(start_paused = true)]
 async fn a_nominated_pod_repels_others_but_attracts_none() {
-    let term = json!({"topologyKey": "host", "labelSelector": {"matchLabels": {"app": "nominee"}}});
+    let term = json!({
+        "topologyKey": "host",
+        "labelSelector": {"matchLabels": {"app": "nominee"}},
+    });
     for (affinity, expected) in [
         (
             "podAntiAffinity",

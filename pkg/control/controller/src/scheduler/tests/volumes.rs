@@ -13,7 +13,10 @@ pub(super) fn consumer(name: &str, node: &str, claims: &[&str]) -> Arc<PodWithRe
 }
 
 pub(super) fn claim(name: &str) -> Value {
-    json!({"metadata": {"name": name, "namespace": "default", "uid": name, "resourceVersion": "1"}, "spec": {}})
+    json!({
+        "metadata": {"name": name, "namespace": "default", "uid": name, "resourceVersion": "1"},
+        "spec": {},
+    })
 }
 
 pub(super) fn bound_claim(name: &str) -> Value {
@@ -27,9 +30,14 @@ pub(super) fn bound_claim(name: &str) -> Value {
 fn volume(name: &str, node: &str) -> Value {
     let term =
         json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]});
-    let spec =
-        json!({"storageClassName": "disks", "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}});
-    json!({"metadata": {"name": name, "uid": name, "resourceVersion": "1"}, "spec": spec})
+    let spec = json!({
+        "storageClassName": "disks",
+        "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
+    });
+    json!({
+        "metadata": {"name": name, "uid": name, "resourceVersion": "1"},
+        "spec": spec,
+    })
 }
 
 pub(super) fn bound_volume(name: &str, node: &str) -> Value {
@@ -56,8 +64,11 @@ fn the_node_of_a_claim_is_stored_before_any_pod_is_bound() {
     let Some(Plan::Reserve { reservations, .. }) = first.plan(&ObjectKey::new("default", "a")) else {
         panic!("the claim has no node yet");
     };
-    let metadata =
-        json!({"uid": "data", "resourceVersion": "1", "annotations": {ANNOTATION_SELECTED_NODE: "n1"}});
+    let metadata = json!({
+        "uid": "data",
+        "resourceVersion": "1",
+        "annotations": {ANNOTATION_SELECTED_NODE: "n1"},
+    });
     assert_eq!(reservations[0].conditional_patch(), json!({"metadata": metadata}));
     assert_eq!(plan(&mut first, "b"), None);
 
@@ -112,7 +123,9 @@ fn a_pod_with_a_node_name_decides_where_its_claim_is() {
 async fn a_static_volume_is_reserved_for_one_claim() {
     let mut controller = two_nodes(&[consumer("a", "", &["x"]), consumer("b", "", &["y"])]);
     let class = json!({
-        "metadata": {"name": "disks"}, "provisioner": "kubernetes.io/no-provisioner", "volumeBindingMode": "WaitForFirstConsumer",
+        "metadata": {"name": "disks"},
+        "provisioner": "kubernetes.io/no-provisioner",
+        "volumeBindingMode": "WaitForFirstConsumer",
     });
     store(&mut controller, StorageKind::Class, class);
     store(&mut controller, StorageKind::Volume, volume("disk", "n2"));
@@ -172,7 +185,8 @@ async fn a_pod_reports_why_its_claim_is_unusable() {
     );
     assert_reported(
         &mut controller,
-        "2 node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod.",
+        "2 node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already \
+         in-use by another pod.",
     );
 
     let mut terminating = bound_claim("data");
@@ -204,7 +218,13 @@ fn an_exclusive_claim_goes_to_one_of_two_pending_pods() {
 
 fn claim_owned_by(name: &str, uid: &str) -> Value {
     let mut claim = bound_claim(name);
-    let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "a", "uid": uid, "controller": true});
+    let owner = json!({
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "name": "a",
+        "uid": uid,
+        "controller": true,
+    });
     claim["metadata"]["ownerReferences"] = json!([owner]);
     claim
 }
@@ -251,8 +271,10 @@ fn the_smallest_claim_of_a_pod_gets_the_smallest_volume() {
 
     for (name, requested, offered) in [("large", "2Gi", "9Gi"), ("small", "1Gi", "5Gi")] {
         let mut claim = claim(name);
-        claim["spec"] =
-            json!({"storageClassName": "disks", "resources": {"requests": {"storage": requested}}});
+        claim["spec"] = json!({
+            "storageClassName": "disks",
+            "resources": {"requests": {"storage": requested}},
+        });
         store(&mut controller, StorageKind::Claim, claim);
 
         let mut volume = volume(name, "n1");

@@ -46,8 +46,8 @@ impl PodVolumes<'_> {
         self.awaited_claim
     }
 
-    /// Why a node cannot provide the volumes. As in kube-scheduler, only the conflicts of bound and of unbound
-    /// claims are listed together.
+    /// Why a node cannot provide the volumes. As in kube-scheduler, only the conflicts of bound and of
+    /// unbound claims are listed together.
     pub(in crate::scheduler) fn conflicts(
         &self,
         NodeInfo { name, node, usage }: NodeInfo<'_>,

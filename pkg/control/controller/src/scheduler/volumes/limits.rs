@@ -1,8 +1,8 @@
 //! Enforces the number of volumes that a CSI driver supports on a node.
 //!
 //! A volume occupies one slot, however many pods use it. It does so from the moment a pod is assumed on the
-//! node, even before it is provisioned, and until it is detached. An undecodable object may be a volume of any
-//! driver, so it counts toward every limit.
+//! node, even before it is provisioned, and until it is detached. An undecodable object may be a volume of
+//! any driver, so it counts toward every limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
