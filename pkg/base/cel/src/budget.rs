@@ -4,9 +4,9 @@
 //! comparable amounts for the nodes and items that it visits. An expression is charged the larger of its cost
 //! and its work divided by [`WORK_PER_COST`]. For ordinary expressions, the cost is the larger one.
 //!
-//! *Memory* is an upper bound of the bytes that an evaluation still holds. It includes allocations that are too
-//! small to affect the cost. The limit is shared with the outer evaluations that are suspended while this one
-//! runs, and with the earlier results that the caller retains.
+//! *Memory* is an upper bound of the bytes that an evaluation still holds. It includes allocations that are
+//! too small to affect the cost. The limit is shared with the outer evaluations that are suspended while this
+//! one runs, and with the earlier results that the caller retains.
 
 use std::cell::Cell;
 
@@ -155,7 +155,8 @@ impl Meter {
         self.memory
     }
 
-    /// Resets the memory to an earlier value of [`Meter::memory`], once all later allocations have been freed.
+    /// Resets the memory to an earlier value of [`Meter::memory`], once all later allocations have been
+    /// freed.
     pub(crate) fn release_to(&mut self, memory: usize) {
         self.memory = memory;
     }
@@ -207,7 +208,8 @@ impl Meter {
     }
 }
 
-/// Multiplies a size by one of Kubernetes' cost factors. Its rounding of floating-point numbers is observable.
+/// Multiplies a size by one of Kubernetes' cost factors. Its rounding of floating-point numbers is
+/// observable.
 pub(crate) fn scale_cost(size: u64, factor: f64) -> u64 {
     (size as f64 * factor).ceil() as u64
 }

@@ -38,8 +38,8 @@ pub(crate) struct Issue {
 pub(crate) const ISSUES_MAX: usize = 100;
 /// Longer lines are not quoted, so that the message is not many times as large as the source.
 const QUOTED_BYTES_MAX: usize = 16384;
-/// The message of an evaluation error is truncated to this length. It may quote a value of any size, and callers
-/// collect many messages.
+/// The message of an evaluation error is truncated to this length. It may quote a value of any size, and
+/// callers collect many messages.
 const MESSAGE_BYTES_MAX: usize = 4096;
 /// How cel-go begins the message for operands that fit no overload of a function.
 pub(crate) const NO_OVERLOAD: &str = "no such overload";
@@ -140,8 +140,8 @@ impl EvalError {
     /// Whether a function or operator was applied to operands of the wrong types. The message may go on to
     /// name the function and the types.
     pub fn is_no_overload(&self) -> bool {
-        // The enum is public and exhaustive, so a new variant would break its users. Only the message can carry
-        // this fact, and every writer begins it with the same constant.
+        // The enum is public and exhaustive, so a new variant would break its users. Only the message can
+        // carry this fact, and every writer begins it with the same constant.
         matches!(self, Self::Failed(message) if message.starts_with(NO_OVERLOAD))
     }
 

@@ -30,7 +30,8 @@ impl<'a> Activation<'a> for Vec<(&str, Value<'a>)> {
     }
 }
 
-/// The stack that may be in use when a lazy field starts another evaluation. Nothing else limits that nesting.
+/// The stack that may be in use when a lazy field starts another evaluation. Nothing else limits that
+/// nesting.
 const NESTED_STACK_BYTES_MAX: usize = 512 << 10;
 
 thread_local! {
@@ -229,8 +230,8 @@ impl<'a> Evaluator<'_, 'a> {
         library::accumulate(accumulator, arguments, &mut self.context.meter)
     }
 
-    /// Evaluates `&&` or `||`. An operand with the `short_circuit` value determines the result, even if an earlier
-    /// operand has failed.
+    /// Evaluates `&&` or `||`. An operand with the `short_circuit` value determines the result, even if an
+    /// earlier operand has failed.
     fn eval_logical(&mut self, short_circuit: bool, operands: &[Expr]) -> Result<Value<'a>> {
         let mut failure = None;
         for operand in operands {
@@ -255,18 +256,18 @@ impl<'a> Evaluator<'_, 'a> {
     }
 
     fn eval_list(&mut self, expr: &Expr, optional: &[bool]) -> Result<Value<'a>> {
-        self.context
-            .meter
-            .charge_cost(if expr.is_constant { 0 } else { 10 })?;
+        let cost = if expr.is_constant { 0 } else { 10 };
+        self.context.meter.charge_cost(cost)?;
         self.context.meter.charge_items(optional.len() + 2)?;
+
         let values = self.eval_arguments(&expr.operands)?;
         library::build_list(values, optional)
     }
 
     fn eval_map(&mut self, expr: &Expr, optional: &[bool]) -> Result<Value<'a>> {
-        self.context
-            .meter
-            .charge_cost(if expr.is_constant { 0 } else { 30 })?;
+        let cost = if expr.is_constant { 0 } else { 30 };
+        self.context.meter.charge_cost(cost)?;
+
         let values = self.eval_arguments(&expr.operands)?;
         library::build_map(values, optional, &mut self.context.meter)
     }
@@ -278,15 +279,19 @@ impl<'a> Evaluator<'_, 'a> {
     }
 
     fn eval_comprehension(&mut self, operands: &[Expr], variables: usize) -> Result<Value<'a>> {
-        let range = self.eval_range(&operands[0])?;
-        let initial = self.eval(&operands[1]);
+        let [range, initial, condition, step, result] = operands else {
+            return Err(EvalError::no_overload());
+        };
+
+        let range = self.eval_range(range)?;
+        let initial = self.eval(initial);
 
         let outer = self.locals.len();
         self.locals.push(initial);
 
         let result = self
-            .run_loop(&range, operands, variables)
-            .and_then(|()| self.eval(&operands[4]));
+            .run_loop(&range, condition, step, variables)
+            .and_then(|()| self.eval(result));
         self.locals.truncate(outer);
         result
     }
@@ -299,19 +304,20 @@ impl<'a> Evaluator<'_, 'a> {
         }))
     }
 
-    fn run_loop(&mut self, range: &Range<'a>, operands: &[Expr], variables: usize) -> Result<()> {
+    fn run_loop(&mut self, range: &Range<'a>, condition: &Expr, step: &Expr, variables: usize) -> Result<()> {
         let accumulator = self.locals.len() - 1;
         for index in 0..range.len() {
-            if self.eval(&operands[2])?.as_bool() == Some(false) {
+            if self.eval(condition)?.as_bool() == Some(false) {
                 break;
             }
 
             range.bind(index, variables, &mut self.locals, &mut self.context.meter)?;
-            let next = self.eval(&operands[3]);
+            let next = self.eval(step);
             self.locals.truncate(accumulator);
+
             // Only `all` and `exists` can recover from an error.
             match next {
-                Err(error) if error.is_fatal() || !matches!(operands[3].kind, Kind::Logical { .. }) => {
+                Err(error) if error.is_fatal() || !matches!(step.kind, Kind::Logical { .. }) => {
                     return Err(error);
                 }
                 _ => self.locals.push(next),

@@ -1,12 +1,14 @@
 //! The body of the fuzz target `cel`.
 
-use crate::{Budget, Env, Pattern, Program, Type, Value};
+use serde_json::Value as Json;
+
+use crate::{Budget, Env, EvalError, Pattern, Program, Type, Value};
 
 /// Small enough for thousands of runs per second.
 const BUDGET: u64 = 20_000;
 
-/// Compiles the input as a regular expression and as an expression, and evaluates it. Nothing may panic or hang, and a
-/// second evaluation must have the same result and cost.
+/// Compiles the input as a regular expression and as an expression, and evaluates it. Nothing may panic or
+/// hang, and a second evaluation must have the same result and cost.
 pub fn expression(data: &[u8]) {
     let Ok(source) = str::from_utf8(data) else { return };
     if let Ok(pattern) = Pattern::new(source) {
@@ -26,25 +28,29 @@ pub fn expression(data: &[u8]) {
 
 #[derive(Debug, PartialEq)]
 struct Evaluation {
-    /// The result and its conversions to patches, formatted with `Debug`.
-    output: String,
+    /// The result as error messages quote it. Values have no equality that works without a budget.
+    result: Result<String, EvalError>,
+    apply_configuration: Option<Result<Json, EvalError>>,
+    json_patch: Option<Result<Vec<Json>, EvalError>>,
     remaining_budget: u64,
 }
 
 fn evaluate(program: &Program) -> Evaluation {
     let object = serde_json::json!({
-        "name": "wéb", "count": 3, "ratio": 0.5, "tags": ["a", "b"], "labels": {"a": null},
+        "name": "wéb",
+        "count": 3,
+        "ratio": 0.5,
+        "tags": ["a", "b"],
+        "labels": {"a": null},
     });
     let mut budget = Budget::new(BUDGET);
 
     let result = program.eval(&[("self", Value::json(&object))], &mut budget);
-    let patches = result
-        .as_ref()
-        .ok()
-        .map(|value| (value.to_apply_configuration(), value.to_json_patch()));
 
     Evaluation {
-        output: format!("{result:?} {patches:?}"),
+        apply_configuration: result.as_ref().ok().map(Value::to_apply_configuration),
+        json_patch: result.as_ref().ok().map(Value::to_json_patch),
+        result: result.map(|value| value.to_string()),
         remaining_budget: budget.remaining(),
     }
 }

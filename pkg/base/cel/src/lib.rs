@@ -15,18 +15,20 @@
 //!
 //! # Why not a library
 //!
-//! An API server evaluates its clients' expressions. It must reject those that are ill-typed or too expensive when
-//! they are stored, and interrupt them at run time. The crate `cel` (0.15), on which `kube-cel` builds, has no type
-//! checker, no cost estimate and no evaluation budget, and it links an ANTLR runtime.
+//! An API server evaluates its clients' expressions. It must reject those that are ill-typed or too expensive
+//! when they are stored, and interrupt them at run time. The crate `cel` (0.15), on which `kube-cel` builds,
+//! has no type checker, no cost estimate and no evaluation budget, and it links an ANTLR runtime.
 //!
 //! # Design
 //!
-//! `syntax` parses an expression and expands its macros. `check` resolves names and overloads against the table in
-//! `functions`. `estimate` computes the worst-case cost, and `eval` walks the tree and calls `library`.
+//! `syntax` parses an expression and expands its macros. `check` resolves names and overloads against the
+//! table in `functions`. `estimate` computes the worst-case cost, and `eval` walks the tree and calls
+//! `library`.
 //!
-//! Cost has the units of Kubernetes, so that the same expressions fit the same limits. Those units undercount some
-//! operations, such as comparing nested lists. A second measure, work, therefore counts what is really visited and
-//! allocated (see `budget`). The nesting of expressions, types and values is limited, so that a 2 MB stack suffices.
+//! Cost has the units of Kubernetes, so that the same expressions fit the same limits. Those units undercount
+//! some operations, such as comparing nested lists. A second measure, work, therefore counts what is really
+//! visited and allocated (see `budget`). The nesting of expressions, types and values is limited, so that a
+//! 2 MB stack suffices.
 
 mod authorizer;
 mod budget;

@@ -39,7 +39,8 @@ impl Env {
         }
     }
 
-    /// Declares a variable, or replaces its type. The name may have dots, as `authorizer.requestResource` does.
+    /// Declares a variable, or replaces its type. The name may have dots, as `authorizer.requestResource`
+    /// does.
     #[must_use]
     pub fn variable(mut self, name: &str, declared: Type) -> Self {
         self.variables.retain(|(known, _)| known != name);
@@ -47,8 +48,8 @@ impl Env {
         self
     }
 
-    /// Declares the names that the mutations of an admission policy may use: `Object{...}`, `JSONPatch{...}` and
-    /// `jsonpatch.escapeKey`.
+    /// Declares the names that the mutations of an admission policy may use: `Object{...}`, `JSONPatch{...}`
+    /// and `jsonpatch.escapeKey`.
     #[must_use]
     pub fn patch_types(mut self) -> Self {
         self.has_patch_types = true;
@@ -112,7 +113,8 @@ impl Program {
         uses(&self.root, variable)
     }
 
-    /// The sum of [`Pattern::compiled_bytes`] over the constant regular expressions, which the program retains.
+    /// The sum of [`Pattern::compiled_bytes`] over the constant regular expressions, which the program
+    /// retains.
     pub fn pattern_bytes(&self) -> usize {
         let mut bytes = 0;
         let mut pending = vec![&self.root];

@@ -50,7 +50,8 @@ pub enum ListKind {
     Atomic,
     /// Order is ignored, and `+` is the union.
     Set,
-    /// Order is ignored, and `+` replaces the items that have the same values in these (unescaped) properties.
+    /// Order is ignored, and `+` replaces the items that have the same values in these (unescaped)
+    /// properties.
     Map(Arc<[String]>),
 }
 

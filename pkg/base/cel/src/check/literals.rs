@@ -34,7 +34,8 @@ pub(super) fn validate(root: &mut Expr) -> Result<Option<Issue>, Vec<Issue>> {
 
 struct Validator {
     issues: Vec<Issue>,
-    /// The first issue that cel-go would find when it builds the program. It is reported only if `issues` is empty.
+    /// The first issue that cel-go would find when it builds the program. It is reported only if `issues` is
+    /// empty.
     program_issue: Option<Issue>,
     pattern_bytes: usize,
 }
@@ -67,7 +68,8 @@ impl Validator {
         }
     }
 
-    /// cel-go converts constants and prepares constant keys in advance, and rejects the expression if that fails.
+    /// cel-go converts constants and prepares constant keys in advance, and rejects the expression if that
+    /// fails.
     fn check_constant_operand(&mut self, call: &Call, operands: &[Expr]) {
         let Some(operand) = operands.last() else { return };
 

@@ -16,7 +16,8 @@ use crate::types::{Opaque, Type};
 /// No variable, type or function has a name with more parts.
 const NAME_PARTS_MAX: usize = 4;
 
-/// Type-checks an expression. `Ok(Some(_))` is an issue that cel-go would find only when it builds the program.
+/// Type-checks an expression. `Ok(Some(_))` is an issue that cel-go would find only when it builds the
+/// program.
 pub(crate) fn check(
     root: &mut Expr,
     variables: &[(String, Type)],

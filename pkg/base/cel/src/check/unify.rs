@@ -2,7 +2,8 @@
 
 use crate::types::Type;
 
-/// Types can double in size with each macro in a chain, so the checker counts the steps that it spends on them.
+/// Types can double in size with each macro in a chain, so the checker counts the steps that it spends on
+/// them.
 const STEPS_PER_NODE: usize = 1000;
 const DEPTH_MAX: usize = 64;
 

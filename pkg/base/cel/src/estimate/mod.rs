@@ -1,8 +1,9 @@
 //! The worst-case cost of an expression, computed as Kubernetes does for the rules of a CRD.
 //!
-//! Kubernetes finds the size of a value by following its path, such as `self.items.@items.name`, through the schema.
-//! It ignores the first step, assuming that it is `self`. A path that begins elsewhere, at the result of a function
-//! for example, therefore has the size of `self`. That is reproduced here, because CRDs depend on the low estimates.
+//! Kubernetes finds the size of a value by following its path, such as `self.items.@items.name`, through the
+//! schema. It ignores the first step, assuming that it is `self`. A path that begins elsewhere, at the result
+//! of a function for example, therefore has the size of `self`. That is reproduced here, because CRDs depend
+//! on the low estimates.
 
 mod calls;
 mod size;
@@ -135,17 +136,22 @@ impl<'e> Estimator<'e> {
     }
 
     fn comprehension(&mut self, expr: &Expr, variables: usize) -> Box<NodeEstimate<'e>> {
-        let range = self.visit(&expr.operands[0]);
-        let initial = self.visit(&expr.operands[1]);
+        let [range, initial, condition, step, result] = &expr.operands[..] else {
+            return Box::new(NodeEstimate::with_cost(0));
+        };
+
+        let range_type = &range.ty;
+        let range = self.visit(range);
+        let initial = self.visit(initial);
 
         let outer = self.locals.len();
         self.locals.push(*initial);
-        self.declare_loop_variables(&range, &expr.operands[0].ty, variables);
+        self.declare_loop_variables(&range, range_type, variables);
 
-        let condition = self.visit(&expr.operands[2]);
-        let step = self.visit(&expr.operands[3]);
+        let condition = self.visit(condition);
+        let step = self.visit(step);
         self.locals.truncate(outer + 1);
-        let mut result = self.visit(&expr.operands[4]);
+        let mut result = self.visit(result);
         self.locals.truncate(outer);
 
         let repeated = range

@@ -1,5 +1,5 @@
-//! The declarations of functions. Signatures are text that is parsed when a call is checked, so that they take no
-//! memory and little code.
+//! The declarations of functions. Signatures are text that is parsed when a call is checked, so that they
+//! take no memory and little code.
 
 mod declaration;
 mod table;
@@ -163,6 +163,10 @@ impl SignatureReader {
 mod tests {
     use super::*;
 
+    fn is_known(ty: &Type) -> bool {
+        *ty != Type::Error && ty.parameters().all(is_known)
+    }
+
     #[test]
     fn every_signature_has_known_types() {
         for declaration in table::DECLARATIONS {
@@ -171,8 +175,8 @@ mod tests {
             assert!(!signatures.is_empty(), "{}", declaration.name);
 
             for signature in signatures {
-                let text = format!("{:?} {:?}", signature.parameters, signature.result);
-                assert!(!text.contains("Error"), "{}: {text}", declaration.name);
+                assert!(signature.parameters.iter().all(is_known), "{}", declaration.name);
+                assert!(is_known(&signature.result), "{}", declaration.name);
             }
         }
     }

@@ -1,15 +1,17 @@
 //! The names and signatures of all functions.
 //!
-//! A signature is written `parameter,parameter>result`, with a leading dot if the first parameter is the receiver.
-//! `?T` is an optional, `A` and `B` are type variables, and a signature with `C` is repeated for each ordered type.
+//! A signature is written `parameter,parameter>result`, with a leading dot if the first parameter is the
+//! receiver. `?T` is an optional, `A` and `B` are type variables, and a signature with `C` is repeated for
+//! each ordered type.
 
 use super::declaration::{Declaration, Function as F, Library as L};
 
 const ORDER: &str =
     "C,C>bool int,uint>bool int,double>bool uint,int>bool uint,double>bool double,int>bool double,uint>bool";
 const ARITHMETIC: &str = "int,int>int uint,uint>uint double,double>double";
-const ADD: &str = "bytes,bytes>bytes double,double>double duration,duration>duration duration,timestamp>timestamp \
-                   timestamp,duration>timestamp int,int>int list(A),list(A)>list(A) string,string>string uint,uint>uint";
+const ADD: &str = "bytes,bytes>bytes double,double>double duration,duration>duration \
+                   duration,timestamp>timestamp timestamp,duration>timestamp int,int>int \
+                   list(A),list(A)>list(A) string,string>string uint,uint>uint";
 const SUBTRACT: &str = "int,int>int uint,uint>uint double,double>double duration,duration>duration \
                         timestamp,duration>timestamp timestamp,timestamp>duration";
 const SIZE: &str =
@@ -45,7 +47,12 @@ pub(super) static DECLARATIONS: &[Declaration] = &[
     declare("_/_", L::Operator, F::Divide, ARITHMETIC),
     declare("_%_", L::Operator, F::Remainder, "int,int>int uint,uint>uint"),
     declare("_[_]", L::Operator, F::Index, "list(A),int>A map(A,B),A>B ?list(A),int>?A ?map(A,B),A>?B"),
-    declare("_[?_]", L::Operator, F::OptionalIndex, "list(A),int>?A map(A,B),A>?B ?list(A),int>?A ?map(A,B),A>?B"),
+    declare(
+        "_[?_]",
+        L::Operator,
+        F::OptionalIndex,
+        "list(A),int>?A map(A,B),A>?B ?list(A),int>?A ?map(A,B),A>?B",
+    ),
     declare("@in", L::Operator, F::In, "A,list(A)>bool A,map(A,B)>bool"),
     declare("size", L::Operator, F::Size, SIZE),
     declare("cel.@mapInsert", L::Operator, F::MapInsert, "map(A,B),A,B>map(A,B) map(A,B),map(A,B)>map(A,B)"),
@@ -53,7 +60,12 @@ pub(super) static DECLARATIONS: &[Declaration] = &[
     declare("bool", L::Conversion, F::ToBool, "bool>bool string>bool"),
     declare("bytes", L::Conversion, F::ToBytes, "bytes>bytes string>bytes"),
     declare("double", L::Conversion, F::ToDouble, "double>double int>double uint>double string>double"),
-    declare("int", L::Conversion, F::ToInt, "int>int uint>int double>int string>int duration>int timestamp>int"),
+    declare(
+        "int",
+        L::Conversion,
+        F::ToInt,
+        "int>int uint>int double>int string>int duration>int timestamp>int",
+    ),
     declare("uint", L::Conversion, F::ToUint, "uint>uint int>uint double>uint string>uint"),
     declare("string", L::Conversion, F::ToString, "C>string ip>string cidr>string"),
     declare("duration", L::Conversion, F::ToDuration, "duration>duration string>duration"),
@@ -92,7 +104,12 @@ pub(super) static DECLARATIONS: &[Declaration] = &[
     declare("lastIndexOf", L::String, F::LastIndexOf, INDEX_OF),
     declare("lowerAscii", L::String, F::LowerAscii, ".string>string"),
     declare("upperAscii", L::String, F::UpperAscii, ".string>string"),
-    declare("replace", L::String, F::Replace, ".string,string,string>string .string,string,string,int>string"),
+    declare(
+        "replace",
+        L::String,
+        F::Replace,
+        ".string,string,string>string .string,string,string,int>string",
+    ),
     declare("split", L::String, F::Split, ".string,string>list(string) .string,string,int>list(string)"),
     declare("substring", L::String, F::Substring, ".string,int>string .string,int,int>string"),
     declare("trim", L::String, F::Trim, ".string>string"),
@@ -106,7 +123,12 @@ pub(super) static DECLARATIONS: &[Declaration] = &[
     declare("findAll", L::Regex, F::FindAll, ".string,string>list(string) .string,string,int>list(string)"),
 
     declare("isSorted", L::List, F::IsSorted, ".list(C)>bool"),
-    declare("sum", L::List, F::Sum, ".list(int)>int .list(uint)>uint .list(double)>double .list(duration)>duration"),
+    declare(
+        "sum",
+        L::List,
+        F::Sum,
+        ".list(int)>int .list(uint)>uint .list(double)>double .list(duration)>duration",
+    ),
     declare("min", L::List, F::Min, ".list(C)>C"),
     declare("max", L::List, F::Max, ".list(C)>C"),
     declare("slice", L::List, F::Slice, ".list(A),int,int>list(A)"),
@@ -136,8 +158,18 @@ pub(super) static DECLARATIONS: &[Declaration] = &[
     declare("asInteger", L::QuantityOrSemver, F::AsInteger, ".quantity>int"),
     declare("isInteger", L::QuantityOrSemver, F::IsInteger, ".quantity>bool"),
     declare("add", L::QuantityOrSemver, F::AddQuantity, ".quantity,quantity>quantity .quantity,int>quantity"),
-    declare("sub", L::QuantityOrSemver, F::SubtractQuantity, ".quantity,quantity>quantity .quantity,int>quantity"),
-    declare("isGreaterThan", L::QuantityOrSemver, F::IsGreaterThan, ".quantity,quantity>bool .semver,semver>bool"),
+    declare(
+        "sub",
+        L::QuantityOrSemver,
+        F::SubtractQuantity,
+        ".quantity,quantity>quantity .quantity,int>quantity",
+    ),
+    declare(
+        "isGreaterThan",
+        L::QuantityOrSemver,
+        F::IsGreaterThan,
+        ".quantity,quantity>bool .semver,semver>bool",
+    ),
     declare("isLessThan", L::QuantityOrSemver, F::IsLessThan, ".quantity,quantity>bool .semver,semver>bool"),
     declare("compareTo", L::QuantityOrSemver, F::CompareTo, ".quantity,quantity>int .semver,semver>int"),
     declare("semver", L::QuantityOrSemver, F::ToSemver, "string>semver string,bool>semver"),

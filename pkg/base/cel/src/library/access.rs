@@ -64,7 +64,7 @@ pub(super) fn index<'a>(
                 Value::Int(position) => i128::from(*position),
                 Value::Uint(position) => i128::from(*position),
                 Value::Double(position) if position.fract() == 0.0 => *position as i128,
-                Value::Double(_) => fail!("unsupported index value {key:?} in list"),
+                Value::Double(_) => fail!("unsupported index value {key} in list"),
                 _ => fail!("unsupported index type '{}' in list", key.type_name()),
             };
 
@@ -80,7 +80,7 @@ pub(super) fn index<'a>(
     match found {
         _ if is_optional => Ok(Value::optional(found)),
         Some(value) => Ok(value),
-        None => fail!("no such key: {key:?}"),
+        None => fail!("no such key: {key}"),
     }
 }
 
@@ -89,7 +89,7 @@ fn literal_element(value: Value<'_>, is_optional: bool) -> Result<Option<Value<'
     match value {
         _ if !is_optional => Ok(Some(value)),
         Value::Optional(inner) => Ok(inner.as_deref().cloned()),
-        _ => fail!("cannot initialize optional element from non-optional value {value:?}"),
+        _ => fail!("cannot initialize optional element from non-optional value {value}"),
     }
 }
 
@@ -171,7 +171,7 @@ pub(crate) fn accumulate<'a>(
 
 fn insert_new<'a>(map: &mut Map<'a>, key: &Value<'a>, value: Value<'a>, meter: &mut Meter) -> Result<()> {
     if !map.insert(key.clone(), value, meter)? {
-        fail!("insert failed: key {key:?} already exists");
+        fail!("insert failed: key {key} already exists");
     }
     Ok(())
 }
@@ -200,7 +200,7 @@ fn unwrap_all(items: Vec<Value<'_>>) -> Result<Value<'_>> {
             Value::Optional(Some(value)) => present.push((*value).clone()),
             Value::Optional(None) => {}
             _ if index == 0 => return Err(EvalError::no_overload()),
-            _ => fail!("value {item:?} is not optional"),
+            _ => fail!("value {item} is not optional"),
         }
     }
 

@@ -1,4 +1,5 @@
-//! Kubernetes' library for authorization checks. Each step returns a copy of the request with one more attribute.
+//! Kubernetes' library for authorization checks. Each step returns a copy of the request with one more
+//! attribute.
 
 use svcnet_model::names;
 

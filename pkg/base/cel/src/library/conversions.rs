@@ -73,7 +73,7 @@ fn parse<'a>(function: F, text: &str) -> Result<Value<'a>> {
 pub(super) fn to_string(value: &Value<'_>) -> Result<String> {
     Ok(match value {
         Value::Bool(_) | Value::Int(_) | Value::Uint(_) | Value::Double(_) | Value::String(_) => {
-            format!("{value:?}")
+            value.to_string()
         }
         Value::Bytes(bytes) => match str::from_utf8(bytes) {
             Ok(text) => text.to_owned(),
@@ -107,8 +107,8 @@ pub(super) fn time_part<'a>(
         _ => return Err(EvalError::no_overload()),
     };
 
-    // An offset can reach the year 10000, which `jiff` does not support. The calendar repeats every 400 years, so
-    // late times are moved back by one cycle.
+    // An offset can reach the year 10000, which `jiff` does not support. The calendar repeats every 400
+    // years, so late times are moved back by one cycle.
     let cycles = if timestamp.seconds() > 0 { 1 } else { 0 };
     let time = timestamp.civil(offset - cycles * CALENDAR_CYCLE_SECONDS);
 

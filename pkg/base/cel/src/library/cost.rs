@@ -32,7 +32,8 @@ pub(super) fn charge(call: &Call, arguments: &[Value<'_>], meter: &mut Meter) ->
             deep_traversal_cost(first, meter)?
         }
         (F::Equal | F::NotEqual, [left, right]) => comparison_cost(left, right, meter)?,
-        // cel-go charges the standard functions by overload, so a call that is dispatched at run time costs 1.
+        // cel-go charges the standard functions by overload, so a call that is dispatched at run time costs
+        // 1.
         _ if call.overloads.len() > 1
             && matches!(call.declaration.library, Library::Operator | Library::Conversion) =>
         {

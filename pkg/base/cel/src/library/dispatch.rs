@@ -7,7 +7,8 @@ use crate::syntax::Call;
 use crate::types::Type;
 use crate::value::Value;
 
-/// The work of parsing the signatures of a function. `all` and `exists` can absorb the error in each iteration.
+/// The work of parsing the signatures of a function. `all` and `exists` can absorb the error in each
+/// iteration.
 const SIGNATURES_WORK: usize = 256;
 
 pub(super) fn no_overload(call: &Call, arguments: &[Value<'_>], meter: &mut Meter) -> Result<EvalError> {
@@ -44,8 +45,8 @@ pub(super) fn no_overload(call: &Call, arguments: &[Value<'_>], meter: &mut Mete
     )))
 }
 
-/// Whether cel-go passes an operator to its first operand, which does not know the operator's name (`traitMask` in
-/// common/types/types.go).
+/// Whether cel-go passes an operator to its first operand, which does not know the operator's name
+/// (`traitMask` in common/types/types.go).
 fn supports_operator(first: &Value<'_>, function: F) -> bool {
     use Value::{Bool, Bytes, Double, Duration, Int, List, String, Timestamp, Uint};
 

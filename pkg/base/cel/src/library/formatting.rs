@@ -107,11 +107,11 @@ impl Output<'_> {
             Value::String(text) => self.quote(text)?,
             Value::Bytes(_) => format!("b{}", self.quote(&to_string(value)?)?),
             Value::Double(number) if number.is_finite() => format!("{number:.6}"),
-            Value::Double(_) => format!("\"{value:?}\""),
+            Value::Double(_) => format!("\"{value}\""),
             Value::Duration(_) => format!("duration(\"{}\")", to_string(value)?),
             Value::Timestamp(timestamp) => format!("timestamp(\"{timestamp}\")"),
             Value::Type(name) => format!("type({name})"),
-            Value::Bool(_) | Value::Int(_) | Value::Uint(_) => format!("{value:?}"),
+            Value::Bool(_) | Value::Int(_) | Value::Uint(_) => value.to_string(),
             _ => fail!(
                 "error during formatting: no formatting function for {}",
                 value.type_name()

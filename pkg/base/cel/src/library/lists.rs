@@ -108,7 +108,7 @@ fn join<'a>(list: &List<'a>, separator: &str, meter: &mut Meter) -> Result<Value
     for index in 0..list.len() {
         let item = list.get(index, meter)?;
         let Some(text) = item.as_str() else {
-            fail!("join: invalid input: {item:?}")
+            fail!("join: invalid input: {item}")
         };
 
         meter.charge_work(2 * (text.len() + separator.len()))?;

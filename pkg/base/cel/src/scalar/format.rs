@@ -44,7 +44,8 @@ impl Format {
         })
     }
 
-    /// The length of the regular expression with which Kubernetes validates the format, which determines the cost.
+    /// The length of the regular expression with which Kubernetes validates the format, which determines the
+    /// cost.
     pub(crate) fn pattern_size(self) -> u64 {
         match self.syntax {
             Syntax::Name(NameFormat::Label | NameFormat::Label1035) => 30,

@@ -16,7 +16,8 @@ pub struct Quantity {
     is_negative: bool,
     /// The magnitude in billionths, least significant digit first, without leading zeros.
     digits: Vec<u8>,
-    /// Set if Kubernetes holds the value as a 64-bit integer times this power of ten. `isInteger` depends on that.
+    /// Set if Kubernetes holds the value as a 64-bit integer times this power of ten. `isInteger` depends on
+    /// that.
     scale: Option<i32>,
 }
 

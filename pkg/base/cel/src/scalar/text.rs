@@ -145,8 +145,8 @@ pub(crate) fn check_clause(verb: char, type_name: &str) -> Result<(), ScalarErro
         ),
         _ => (
             &STRING_CLAUSE_TYPES,
-            "string clause can only be used on strings, bools, bytes, ints, doubles, maps, lists, types, durations, \
-             and timestamps",
+            "string clause can only be used on strings, bools, bytes, ints, doubles, maps, lists, types, \
+             durations, and timestamps",
         ),
     };
 

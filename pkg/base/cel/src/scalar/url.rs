@@ -1,4 +1,5 @@
-//! URLs as Go's `net/url` parses them. The WHATWG rules of the crate `url` accept and normalize different ones.
+//! URLs as Go's `net/url` parses them. The WHATWG rules of the crate `url` accept and normalize different
+//! ones.
 
 use std::fmt::Write as _;
 

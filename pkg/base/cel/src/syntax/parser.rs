@@ -9,8 +9,8 @@ use crate::escape::is_reserved;
 /// In code points, as in cel-go.
 const LENGTH_MAX: usize = 100_000;
 
-const OPERAND: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, \
-                       BYTES, IDENTIFIER}";
+const OPERAND: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, \
+                       STRING, BYTES, IDENTIFIER}";
 
 /// Boxed, because each level of nesting has several frames with many such temporaries.
 type ParseResult = Result<Box<Expr>, Issue>;
@@ -56,7 +56,7 @@ fn precedence(symbol: &str) -> Option<u8> {
     })
 }
 
-#[expect(clippy::boxed_local, reason = "see `Parsed`")]
+#[expect(clippy::boxed_local, reason = "see `ParseResult`")]
 impl<'s> Parser<'s> {
     fn parse_to_end(&mut self) -> ParseResult {
         let root = self.expression()?;

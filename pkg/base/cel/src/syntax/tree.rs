@@ -20,8 +20,8 @@ pub(crate) struct Expr {
     /// The byte of the source that errors point to.
     pub(crate) offset: u32,
     height: u8,
-    /// A literal, or a list, map or conversion of constants. cel-go builds these in advance, so they have no cost at
-    /// run time. Set by the checker.
+    /// A literal, or a list, map or conversion of constants. cel-go builds these in advance, so they have no
+    /// cost at run time. Set by the checker.
     pub(crate) is_constant: bool,
     /// Set by the checker.
     pub(crate) ty: Type,
@@ -42,20 +42,20 @@ pub(crate) enum Kind {
         is_member: bool,
     },
     Call(Box<Call>),
-    /// `&&` or `||` of any number of operands. An operand with the `short_circuit` value determines the result: it is
-    /// true for `||`.
+    /// `&&` or `||` of any number of operands. An operand with the `short_circuit` value determines the
+    /// result: it is true for `||`.
     Logical {
         short_circuit: bool,
     },
     /// A list literal. Each flag is whether the item is marked with `?`.
     List(Box<[bool]>),
-    /// A map literal, whose operands alternate between keys and values. Each flag is whether the entry is marked
-    /// with `?`.
+    /// A map literal, whose operands alternate between keys and values. Each flag is whether the entry is
+    /// marked with `?`.
     Map(Box<[bool]>),
     /// `Name{field: value}`. The operands are the values of the fields.
     Message(Box<Message>),
-    /// A comprehension with its one or two variables. The operands are the range, the initial accumulator, the
-    /// condition, the step and the result.
+    /// A comprehension with its one or two variables. The operands are the range, the initial accumulator,
+    /// the condition, the step and the result.
     Loop(Box<[Box<str>]>),
     /// Evaluates the second operand, with a variable for the first.
     Bind(Box<str>),

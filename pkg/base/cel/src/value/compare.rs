@@ -140,7 +140,8 @@ pub(crate) fn concatenate<'a>(left: &List<'a>, right: &List<'a>, meter: &mut Met
     List::build(index.items, left.kind())
 }
 
-/// The items of a set or map list, which can be found by their identity: the item itself, or its key properties.
+/// The items of a set or map list, which can be found by their identity: the item itself, or its key
+/// properties.
 struct ItemIndex<'a> {
     kind: &'a ListKind,
     items: Vec<Value<'a>>,

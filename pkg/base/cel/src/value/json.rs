@@ -23,8 +23,9 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Reads JSON as a declared type, like Kubernetes' `UnstructuredToVal`: fields have escaped names, a null field is
-    /// absent, lists have their [`crate::ListKind`], and strings become bytes, durations and timestamps.
+    /// Reads JSON as a declared type, like Kubernetes' `UnstructuredToVal`: fields have escaped names, a null
+    /// field is absent, lists have their [`crate::ListKind`], and strings become bytes, durations and
+    /// timestamps.
     /// A mismatch below the top level is an error of the expression that reads it.
     pub fn typed(json: &'a Json, declared: &'a Type) -> Result<Self, EvalError> {
         let declared = declared.unbounded();

@@ -199,7 +199,8 @@ impl<'a> Map<'a> {
         })
     }
 
-    /// Sets a key of a map that [`Map::empty`] or [`Map::message`] created, and returns whether the key is new.
+    /// Sets a key of a map that [`Map::empty`] or [`Map::message`] created, and returns whether the key is
+    /// new.
     pub(crate) fn insert(&mut self, key: Value<'a>, value: Value<'a>, meter: &mut Meter) -> Result<bool> {
         let Storage::Owned(owned) = &mut self.0 else {
             return Err(EvalError::no_overload());

@@ -63,7 +63,8 @@ pub enum Extension<'a> {
     Decision(Decision),
 }
 
-/// The most levels of lists, maps and optionals that an evaluation may build. Comparing and dropping them recurses.
+/// The most levels of lists, maps and optionals that an evaluation may build. Comparing and dropping them
+/// recurses.
 const DEPTH_MAX: u8 = 64;
 
 impl<'a> Value<'a> {
@@ -182,7 +183,8 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// The bytes that a new value allocates, excluding its text or items. Functions account for those themselves.
+    /// The bytes that a new value allocates, excluding its text or items. Functions account for those
+    /// themselves.
     pub(crate) fn header_bytes(&self) -> usize {
         // Two reference counts, and the rounding of the allocator.
         const OVERHEAD: usize = 32;
@@ -240,7 +242,7 @@ impl Extension<'_> {
 }
 
 /// Shows scalars as Go does, and only the type of other values, which can be arbitrarily large.
-impl std::fmt::Debug for Value<'_> {
+impl std::fmt::Display for Value<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Bool(value) => write!(f, "{value}"),
@@ -250,6 +252,12 @@ impl std::fmt::Debug for Value<'_> {
             Self::String(text) => f.write_str(text),
             other => f.write_str(other.type_name()),
         }
+    }
+}
+
+impl std::fmt::Debug for Value<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        std::fmt::Display::fmt(self, f)
     }
 }
 

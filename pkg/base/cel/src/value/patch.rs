@@ -94,8 +94,8 @@ impl Writer {
             && found != expected
         {
             fail!(
-                "type mismatch: unexpected type name {found:?}, expected {expected:?}, which matches field name \
-                 path from root Object type"
+                "type mismatch: unexpected type name {found:?}, expected {expected:?}, which matches field \
+                 name path from root Object type"
             );
         }
 
@@ -103,7 +103,7 @@ impl Writer {
         let mut fields = serde_json::Map::new();
         for key in map.keys(&mut self.meter)? {
             let Some(name) = key.as_str() else {
-                fail!("map key {key:?} is of type {}, not string", key.go_type());
+                fail!("map key {key} is of type {}, not string", key.go_type());
             };
             self.meter
                 .charge_work(name.len() + expected.map_or(0, str::len))?;
@@ -142,7 +142,7 @@ impl Writer {
             }
             Value::Duration(nanoseconds) => scalar::format_duration(*nanoseconds).into(),
             Value::Timestamp(timestamp) => timestamp.to_string().into(),
-            other => fail!("cannot convert {other:?} to JSON"),
+            other => fail!("cannot convert {other} to JSON"),
         })
     }
 }

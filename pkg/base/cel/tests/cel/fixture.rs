@@ -1,7 +1,34 @@
 //! The variable `self` of the tests.
 
+use std::fmt;
+use std::sync::LazyLock;
+
 use serde_json::json;
-use svcnet_cel::{Budget, Env, ListKind, Program, Type, Value};
+use svcnet_cel::{Budget, CompileError, Env, EvalError, ListKind, Program, Type, Value};
+
+static SELF_TYPE: LazyLock<Type> = LazyLock::new(self_type);
+static SELF_OBJECT: LazyLock<serde_json::Value> = LazyLock::new(self_object);
+
+/// Why an expression has no value.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Failure {
+    Compile(CompileError),
+    Eval(EvalError),
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Compile(error) => write!(f, "{error}"),
+            Self::Eval(error) => write!(f, "{error}"),
+        }
+    }
+}
+
+pub(crate) struct Evaluation {
+    pub(crate) result: Result<Value<'static>, EvalError>,
+    pub(crate) cost: u64,
+}
 
 fn object<const N: usize>(name: &str, fields: [(&str, Type); N]) -> Type {
     Type::object(name, fields.map(|(name, field)| (name.to_owned(), field)))
@@ -12,7 +39,7 @@ fn bounded_string() -> Type {
 }
 
 /// With the bounds that Kubernetes derives from `maxLength: 10` (four bytes each) and `maxItems: 5`.
-pub(crate) fn self_type() -> Type {
+fn self_type() -> Type {
     let port = object("Port", [("name", bounded_string()), ("port", Type::Int)]);
     let by_name = ListKind::Map(["name".to_owned()].into());
 
@@ -39,38 +66,40 @@ pub(crate) fn self_type() -> Type {
     )
 }
 
-pub(crate) fn compile(source: &str) -> Result<Program, String> {
-    let env = Env::kubernetes().variable("self", self_type());
-    env.compile(source).map_err(|error| error.to_string())
+fn self_object() -> serde_json::Value {
+    json!({
+        "name": "web",
+        "count": 3,
+        "ratio": 2,
+        "either": "5%",
+        "data": "aGk=",
+        "timeout": "2d",
+        "since": "2020-02-03T04:05:06Z",
+        "max-age": 1,
+        "namespace": "n",
+        "labels": {"a": "b"},
+        "tags": ["a", "b"],
+        "ports": [{"name": "http", "port": 80}, {"name": "https", "port": 443}],
+    })
 }
 
-pub(crate) struct Evaluation {
-    /// The value or the error, as text.
-    pub(crate) result: Result<String, String>,
-    pub(crate) cost: u64,
+pub(crate) fn compile(source: &str) -> Result<Program, CompileError> {
+    Env::kubernetes().variable("self", self_type()).compile(source)
 }
 
 pub(crate) fn run(program: &Program) -> Evaluation {
-    let object = json!({
-        "name": "web", "count": 3, "ratio": 2, "either": "5%", "data": "aGk=", "timeout": "2d",
-        "since": "2020-02-03T04:05:06Z", "max-age": 1, "namespace": "n", "labels": {"a": "b"}, "tags": ["a", "b"],
-        "ports": [{"name": "http", "port": 80}, {"name": "https", "port": 443}],
-    });
-    let declared = self_type();
-    let variables = [("self", Value::typed(&object, &declared).unwrap())];
-
+    let variables = [("self", Value::typed(&SELF_OBJECT, &SELF_TYPE).unwrap())];
     let mut budget = Budget::new(Budget::PER_REQUEST);
+
     let result = program.eval(&variables, &mut budget);
-    let text = result
-        .map(|value| format!("{value:?}"))
-        .map_err(|error| error.to_string());
 
     Evaluation {
-        result: text,
+        result,
         cost: Budget::PER_REQUEST - budget.remaining(),
     }
 }
 
-pub(crate) fn evaluate(source: &str) -> Result<String, String> {
-    run(&compile(source)?).result
+pub(crate) fn evaluate(source: &str) -> Result<Value<'static>, Failure> {
+    let program = compile(source).map_err(Failure::Compile)?;
+    run(&program).result.map_err(Failure::Eval)
 }

@@ -14,6 +14,7 @@ fn run<'a>(program: &Program, variables: &dyn Activation<'a>) -> Result<Value<'a
 fn expressions_share_a_budget() {
     let program = Env::kubernetes().compile("lists.range(600).size() > 0").unwrap();
     let mut budget = Budget::new(1000);
+
     assert!(program.eval(&[], &mut budget).is_ok());
     assert_eq!(
         program.eval(&[], &mut budget).unwrap_err(),
@@ -25,12 +26,11 @@ fn expressions_share_a_budget() {
 #[test]
 fn a_macro_variable_is_not_a_use() {
     let env = Env::kubernetes().variable("oldSelf", Type::Int);
-    assert!(env.compile("[1].all(x, x == oldSelf)").unwrap().uses("oldSelf"));
-    assert!(
-        !env.compile("[1].all(oldSelf, oldSelf == 1)")
-            .unwrap()
-            .uses("oldSelf")
-    );
+    let reading = env.compile("[1].all(x, x == oldSelf)").unwrap();
+    let shadowing = env.compile("[1].all(oldSelf, oldSelf == 1)").unwrap();
+
+    assert!(reading.uses("oldSelf"));
+    assert!(!shadowing.uses("oldSelf"));
 }
 
 /// Its field evaluates a program that reads the field.
@@ -53,6 +53,7 @@ fn lazy_fields_cannot_overflow_the_stack() {
     let program = env
         .compile(&format!("variables.next{}", " + 1".repeat(240)))
         .unwrap();
+
     let error = Cycle(&program).field("next").unwrap_err();
 
     assert_eq!(error.to_string(), "variables are nested too deeply");

@@ -1,17 +1,35 @@
 //! Hostile expressions. A test's thread has 2 MB of stack, like those of the server.
 
-use crate::fixture::evaluate;
+use svcnet_cel::{EvalError, Value};
 
-const COST_LIMIT: &str = "actual cost limit exceeded";
+use crate::fixture::{Failure, evaluate};
 
 #[track_caller]
 fn assert_fails(source: &str, expected: &str) {
-    let outcome = evaluate(source);
-    assert!(
-        outcome.as_ref().is_err_and(|error| error.contains(expected)),
-        "{source:.100}: {:.200}",
-        format!("{outcome:?}")
+    let Err(failure) = evaluate(source) else {
+        panic!("{source:.100} succeeded");
+    };
+
+    let message = failure.to_string();
+    assert!(message.contains(expected), "{source:.100}: {message:.200}");
+}
+
+#[track_caller]
+fn assert_exceeds_cost_limit(source: &str) {
+    assert_eq!(
+        evaluate(source).err(),
+        Some(Failure::Eval(EvalError::CostLimit)),
+        "{source:.100}"
     );
+}
+
+#[track_caller]
+fn evaluate_condition(source: &str) -> bool {
+    evaluate(source).unwrap().as_bool().unwrap()
+}
+
+fn nested(before: &str, after: &str, depth: usize) -> String {
+    format!("{}dyn(0){}", before.repeat(depth), after.repeat(depth))
 }
 
 /// Applies `step` to `x` repeatedly, and then evaluates `end`.
@@ -40,15 +58,17 @@ fn nesting_is_limited() {
         ("[1].sortBy(x,", ")[0]"),
         ("optional.of(1).optMap(x,", ").value()"),
     ] {
-        let nested = |depth: usize| format!("{}dyn(0){}", before.repeat(depth), after.repeat(depth));
         // Near the limits, any outcome but a stack overflow is acceptable.
         for depth in [40, 49, 60, 82, 122, 245] {
-            drop(evaluate(&nested(depth)));
+            drop(evaluate(&nested(before, after, depth)));
         }
-        assert_fails(&nested(2000), "recursion");
+
+        assert_fails(&nested(before, after, 2000), "recursion");
     }
 
-    assert_eq!(evaluate(&format!("0{}", "+1".repeat(245))).unwrap(), "245");
+    let sum = evaluate(&format!("0{}", "+1".repeat(245))).unwrap();
+    assert!(matches!(sum, Value::Int(245)), "{sum}");
+
     assert_fails(
         &map_chain("dyn(1)", "dyn([x])", 100, "x == x"),
         "nested too deeply",
@@ -63,13 +83,15 @@ fn long_expressions_are_accepted_up_to_a_limit() {
         format!("size([{}]) == 40000", "1,".repeat(40_000)),
         format!("size('{}') == 99000", "é".repeat(99_000)),
     ] {
-        assert_eq!(evaluate(&source).unwrap(), "true");
+        assert!(evaluate_condition(&source));
     }
 
     assert_fails(&" ".repeat(100_001), "code point size exceeds limit");
     assert_fails(&"9".repeat(99_000), "invalid int literal");
     assert_fails("quantity('1e2000000000')", "too many digits");
-    assert!(evaluate(&format!("[{}]", "a,".repeat(40_000))).unwrap_err().len() < 10_000);
+
+    let undeclared = evaluate(&format!("[{}]", "a,".repeat(40_000))).unwrap_err();
+    assert!(undeclared.to_string().len() < 10_000);
 }
 
 #[test]
@@ -94,23 +116,20 @@ fn time_and_memory_are_limited() {
         map_chain("dyn(1)", "dyn([x, x])", 50, "'%s'.format([x]) == ''"),
         map_chain("dyn(1)", "dyn([x, x])", 50, "x.flatten(99) == []"),
     ] {
-        assert_fails(&source, COST_LIMIT);
+        assert_exceeds_cost_limit(&source);
     }
 
-    assert_fails("lists.range(9223372036854775807)", "running out of cost budget");
+    assert_eq!(
+        evaluate("lists.range(9223372036854775807)").err(),
+        Some(Failure::Eval(EvalError::OutOfBudget))
+    );
 }
 
 #[test]
 fn regular_expressions_are_limited() {
-    assert_eq!(
-        evaluate(&format!("'{}!'.matches('^(a+)+$')", "a".repeat(5000))).unwrap(),
-        "false"
-    );
-
-    assert_eq!(
-        evaluate(r"'é٣'.matches(r'^[\p{L}\p{N}]{1,1000}$')").unwrap(),
-        "true"
-    );
+    let backtracking = format!("'{}!'.matches('^(a+)+$')", "a".repeat(5000));
+    assert!(!evaluate_condition(&backtracking));
+    assert!(evaluate_condition(r"'é٣'.matches(r'^[\p{L}\p{N}]{1,1000}$')"));
 
     for pattern in [
         "((a{1000}){1000}){1000}".to_owned(),
@@ -121,32 +140,29 @@ fn regular_expressions_are_limited() {
         assert_fails(&format!("'a'.matches(r'{pattern}')"), "invalid matches argument");
     }
 
-    assert_fails(
-        &map_chain("'ab'", "x + x", 18, "x.matches('[ab]{1000}[cd]')"),
-        COST_LIMIT,
-    );
-    assert_fails("lists.range(9000).all(i, !'a'.matches(string(i)))", COST_LIMIT);
+    assert_exceeds_cost_limit(&map_chain("'ab'", "x + x", 18, "x.matches('[ab]{1000}[cd]')"));
+    assert_exceeds_cost_limit("lists.range(9000).all(i, !'a'.matches(string(i)))");
 }
 
 #[test]
 fn values_that_cost_little_count_against_the_memory_limit() {
     // Each address costs 1, and takes some 200 bytes.
     let addresses = vec!["ip(x)"; 500].join(",");
-    assert_fails(
-        &format!("['::1'].all(x, size(lists.range(500).map(i, [{addresses}])) > 0)"),
-        COST_LIMIT,
-    );
+    assert_exceeds_cost_limit(&format!(
+        "['::1'].all(x, size(lists.range(500).map(i, [{addresses}])) > 0)"
+    ));
 
     // Values that are dropped do not count.
     let dropped = format!("['::1'].all(x, lists.range(500).all(i, size([{addresses}]) > 0))");
-    assert_eq!(evaluate(&dropped).unwrap(), "true");
+    assert!(evaluate_condition(&dropped));
 }
 
 #[test]
 fn errors_do_not_repeat_large_values() {
-    let error = evaluate(&map_chain("'é'", "x + x", 18, "{'a': true}[x]")).unwrap_err();
-    assert!(
-        error.starts_with("no such key: é") && error.len() < 5000,
-        "{error:.100}"
-    );
+    let source = map_chain("'é'", "x + x", 18, "{'a': true}[x]");
+
+    let message = evaluate(&source).unwrap_err().to_string();
+
+    assert!(message.starts_with("no such key: é"), "{message:.100}");
+    assert!(message.len() < 5000, "{message:.100}");
 }

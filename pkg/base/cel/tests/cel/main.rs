@@ -5,6 +5,8 @@ mod fixture;
 mod host;
 mod limits;
 
+use svcnet_cel::Value;
+
 fn cases(file: &str) -> impl Iterator<Item = &str> {
     file.lines()
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
@@ -19,11 +21,12 @@ fn check(file: &str) {
         };
 
         match (fixture::evaluate(source), expected) {
-            (Ok(value), None) if value == "true" => {}
-            (Err(error), Some(expected)) if error.contains(expected) => {}
+            (Ok(Value::Bool(true)), None) => {}
+            (Err(error), Some(expected)) if error.to_string().contains(expected) => {}
             (outcome, _) => failures.push(format!("{line}\n    {outcome:?}")),
         }
     }
+
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
@@ -42,14 +45,17 @@ fn estimates_are_those_of_kubernetes() {
     for line in cases(include_str!("cases/estimates.txt")) {
         let (expected, source) = line.split_once(' ').unwrap();
         let estimate = fixture::compile(source).unwrap().estimated_cost();
-        assert_eq!(estimate.to_string(), expected, "{source}");
+
+        assert_eq!(estimate, expected.parse::<u64>().unwrap(), "{source}");
     }
 }
 
 #[test]
 fn a_compile_error_quotes_its_line() {
+    let error = fixture::compile("true &&\n  self.x").unwrap_err();
+
     assert_eq!(
-        fixture::compile("true &&\n  self.x").unwrap_err(),
+        error.to_string(),
         "ERROR: <input>:2:7: undefined field 'x'\n |   self.x\n | ......^"
     );
 }
@@ -63,10 +69,7 @@ fn costs_are_those_of_kubernetes() {
         ("self.ports.filter(p, p.port > 1).size() <= 5", 37),
         ("self.name.replace('e', 'xyz').contains('x')", 4),
     ] {
-        assert_eq!(
-            fixture::run(&fixture::compile(source).unwrap()).cost,
-            expected,
-            "{source}"
-        );
+        let program = fixture::compile(source).unwrap();
+        assert_eq!(fixture::run(&program).cost, expected, "{source}");
     }
 }
