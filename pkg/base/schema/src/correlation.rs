@@ -48,8 +48,8 @@ fn is_scalar(value: &Value) -> bool {
     value.is_string() || value.is_number() || value.is_boolean()
 }
 
-/// Whether a value is unchanged, so that ratcheting tolerates its errors. The order of a map list is irrelevant.
-/// As in Kubernetes, an object with a field that has no schema counts as changed.
+/// Whether a value is unchanged, so that ratcheting tolerates its errors. The order of a map list is
+/// irrelevant. As in Kubernetes, an object with a field that has no schema counts as changed.
 pub(crate) fn is_unchanged(shape: &Shape, new: &Value, old: &Value) -> bool {
     match (new, old, shape.items.as_deref()) {
         (Value::Object(new), Value::Object(old), _) => {

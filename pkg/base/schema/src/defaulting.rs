@@ -16,7 +16,8 @@ impl fmt::Display for DefaultsTooLarge {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "the defaults of the schema add more than {} MiB to the object: use fewer items or smaller defaults",
+            "the defaults of the schema add more than {} MiB to the object: use fewer items or smaller \
+             defaults",
             DEFAULTS_BYTES_MAX >> 20
         )
     }

@@ -227,7 +227,8 @@ fn validate_owners(metadata: &Value, location: &Location<'_>, report: &mut Repor
             };
 
             let detail = format!(
-                "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {name}"
+                "Only one reference can have Controller set to true. Found \"true\" in references for \
+                 {first} and {name}"
             );
             // One error is enough: each prints the whole list.
             return report.invalid(path, &metadata["ownerReferences"], detail);

@@ -11,7 +11,8 @@ use crate::shape::{RULES, subschemas};
 const DEPTH_MAX: usize = 56;
 /// Schemas within the schema of one version.
 const NODES_MAX: usize = 100_000;
-/// Schemas that rules can access, summed over the schemas that have rules. Each of those has its own CEL types.
+/// Schemas that rules can access, summed over the schemas that have rules. Each of those has its own CEL
+/// types.
 const RULE_SCOPE_MAX: usize = 500_000;
 /// Errors or warnings per request.
 pub const ERRORS_MAX: usize = 100;

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use serde_json::Number;
 
 use crate::report::go_float;
-use crate::shape::{Bound, Constraints};
+use crate::shape::{Bound, Constraints, JsonType};
 
 /// The largest integer that every JSON parser represents exactly.
 pub(crate) const INTEGER_MAX: f64 = 9_007_199_254_740_991.0;
@@ -24,16 +24,17 @@ pub(crate) fn is_integer(number: f64) -> bool {
 }
 
 /// Whether a number is too large for its type and format. The check of the type covers 64 bits.
-pub(crate) fn exceeds_format(type_: &str, format: &str, number: &Number) -> bool {
+pub(crate) fn exceeds_format(type_: JsonType, format: &str, number: &Number) -> bool {
     let float = number.as_f64().unwrap_or_default();
     match (type_, format) {
-        ("integer", "int32") => float < f64::from(i32::MIN) || float > f64::from(i32::MAX),
-        ("number", "float") => (float as f32).is_infinite(),
+        (JsonType::Integer, "int32") => float < f64::from(i32::MIN) || float > f64::from(i32::MAX),
+        (JsonType::Number, "float") => (float as f32).is_infinite(),
         _ => false,
     }
 }
 
-/// Checks `multipleOf`, `minimum` and `maximum`. For an integer, their values are truncated to integers first.
+/// Checks `multipleOf`, `minimum` and `maximum`. For an integer, their values are truncated to integers
+/// first.
 pub(crate) fn check(constraints: &Constraints, number: &Number) -> Vec<Violation> {
     let integer = number.as_i64();
     let float = number.as_f64().unwrap_or_default();

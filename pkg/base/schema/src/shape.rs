@@ -1,17 +1,18 @@
 //! The compiled form of a schema.
 //!
-//! Generated schemas repeat large subtrees (label selectors, containers, TLS settings), so equal subtrees share
-//! one node, and with it their compiled patterns and rules.
+//! Generated schemas repeat large subtrees (label selectors, containers, TLS settings), so equal subtrees
+//! share one node, and with it their compiled patterns and rules.
 
-use std::collections::HashMap;
-use std::fmt::{self, Write as _};
+mod builder;
+
+use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use serde_json::Value;
 use svcnet_cel::{Pattern, Program, Type};
 use svcnet_model::Fields;
-use svcnet_sort::CompactSort;
 
+pub(crate) use self::builder::build;
 use crate::formats::Format;
 use crate::host::Host;
 
@@ -127,9 +128,19 @@ pub(crate) struct Rule {
     pub expression: Box<str>,
     pub message: Box<str>,
     pub message_expression: Box<str>,
-    pub reason: Box<str>,
+    /// `None` if it is missing or unknown.
+    pub reason: Option<Reason>,
     pub field_path: Box<str>,
     pub optional_old_self: Option<bool>,
+}
+
+/// The type of the error that a violated rule causes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reason {
+    Duplicate,
+    Forbidden,
+    Invalid,
+    Required,
 }
 
 pub(crate) struct CompiledRules {
@@ -157,7 +168,7 @@ pub(crate) struct InvalidRule {
 }
 
 /// A keyword that has subschemas.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Keyword {
     AdditionalProperties,
     Properties,
@@ -171,11 +182,20 @@ pub(crate) enum Keyword {
 }
 
 /// The position of a subschema under its keyword.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Slot<'a> {
     Only,
     Name(&'a str),
     Index(usize),
+}
+
+impl DeclType {
+    pub(crate) fn new(type_: Type, json_bytes_min: u64) -> Self {
+        Self {
+            type_,
+            json_bytes_min,
+        }
+    }
 }
 
 impl InvalidRule {
@@ -374,20 +394,42 @@ impl LazyPattern {
     }
 }
 
+impl Reason {
+    const ALL: [Self; 4] = [Self::Duplicate, Self::Forbidden, Self::Invalid, Self::Required];
+
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|reason| reason.name() == name)
+    }
+
+    pub(crate) fn names() -> [&'static str; 4] {
+        Self::ALL.map(Self::name)
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Duplicate => "FieldValueDuplicate",
+            Self::Forbidden => "FieldValueForbidden",
+            Self::Invalid => "FieldValueInvalid",
+            Self::Required => "FieldValueRequired",
+        }
+    }
+}
+
 impl Rule {
     pub(crate) fn parse(rule: &Value) -> Self {
         Self {
             expression: rule.text("rule").into(),
             message: rule.text("message").into(),
             message_expression: rule.text("messageExpression").into(),
-            reason: rule.text("reason").into(),
+            reason: Reason::from_name(rule.text("reason")),
             field_path: rule.text("fieldPath").into(),
             optional_old_self: rule["optionalOldSelf"].as_bool(),
         }
     }
 }
 
-/// The schemas directly within a schema, with their keywords, in the order in which Kubernetes validates them.
+/// The schemas directly within a schema, with their keywords, in the order in which Kubernetes validates
+/// them.
 pub(crate) fn subschemas(schema: &Value) -> impl Iterator<Item = (Keyword, Slot<'_>, &Value)> {
     let mut children = Vec::new();
     for keyword in Keyword::ALL {
@@ -412,203 +454,6 @@ pub(crate) fn subschemas(schema: &Value) -> impl Iterator<Item = (Keyword, Slot<
     children.into_iter()
 }
 
-/// Compiles a schema whose size has been checked.
-pub(crate) fn build(schema: &Value, host: &'static dyn Host) -> Arc<Shape> {
-    let mut builder = Builder {
-        host,
-        shapes: HashMap::new(),
-        patterns: HashMap::new(),
-    };
-
-    // The root is never shared: it is larger than each of its subtrees.
-    builder.build_shape(schema)
-}
-
-struct Builder<'a> {
-    host: &'static dyn Host,
-    /// The shapes built so far, keyed by their keywords and the addresses of their children.
-    shapes: HashMap<String, Arc<Shape>>,
-    patterns: HashMap<&'a str, Arc<LazyPattern>>,
-}
-
-/// A compiled subschema, and its position in its parent.
-struct Child<'a> {
-    keyword: Keyword,
-    slot: Slot<'a>,
-    shape: Arc<Shape>,
-}
-
-impl<'a> Builder<'a> {
-    fn build_shape(&mut self, schema: &'a Value) -> Arc<Shape> {
-        let mut identity = String::new();
-        let mut has_constraints = false;
-        for (keyword, value) in schema.as_object().into_iter().flatten() {
-            match keyword.as_str() {
-                "description" | "title" | "example" | "externalDocs" | "properties" | "items" => continue,
-                "additionalProperties" if value.is_object() => continue,
-                "allOf" | "anyOf" | "oneOf" | "not" => {
-                    has_constraints = true;
-                    continue;
-                }
-                "type" | "nullable" | "required" | "additionalProperties" => {}
-                PRESERVE | EMBEDDED | INT_OR_STRING | LIST_TYPE | MAP_TYPE => {}
-                _ => has_constraints = true,
-            }
-            _ = write!(identity, "{keyword:?}{value},");
-        }
-
-        let mut children = Vec::new();
-        for (keyword, slot, child) in subschemas(schema) {
-            let child = self.build_shape(child);
-            let name = if let Slot::Name(name) = slot { name } else { "" };
-            _ = write!(identity, "{keyword}{name:?}{:p},", Arc::as_ptr(&child));
-            children.push(Child {
-                keyword,
-                slot,
-                shape: child,
-            });
-        }
-
-        if let Some(shape) = self.shapes.get(&identity) {
-            return shape.clone();
-        }
-
-        let mut shape = build_structure(schema, &children, self.host);
-        if has_constraints {
-            shape.constraints = Some(Box::new(self.constraints(schema, &children)));
-        }
-        shape.summarize();
-
-        let shape = Arc::new(shape);
-        self.shapes.insert(identity, shape.clone());
-        shape
-    }
-
-    fn constraints(&mut self, schema: &'a Value, children: &[Child<'_>]) -> Constraints {
-        let default = match &schema["default"] {
-            Value::Null => None,
-            value => Some(DefaultValue {
-                value: value.clone(),
-                json_bytes: value.to_string().len(),
-            }),
-        };
-        let pattern = match schema.text("pattern") {
-            "" => None,
-            text => Some(self.pattern(text)),
-        };
-
-        Constraints {
-            default,
-            format_name: schema.text("format").into(),
-            format: Format::from_name(schema.text("format")),
-            pattern,
-            allowed: schema.list("enum").into(),
-            minimum: Bound::parse(schema, "minimum", "exclusiveMinimum"),
-            maximum: Bound::parse(schema, "maximum", "exclusiveMaximum"),
-            multiple_of: schema["multipleOf"].as_f64(),
-            length: Range::parse(schema, "minLength", "maxLength"),
-            items: Range::parse(schema, "minItems", "maxItems"),
-            properties: Range::parse(schema, "minProperties", "maxProperties"),
-            list_keys: strings(schema, LIST_KEYS),
-            all_of: shapes_of(children, Keyword::AllOf).collect(),
-            any_of: shapes_of(children, Keyword::AnyOf).collect(),
-            one_of: shapes_of(children, Keyword::OneOf).collect(),
-            not: shapes_of(children, Keyword::Not).next(),
-            rules: schema.list(RULES).iter().map(Rule::parse).collect(),
-            compiled: OnceLock::new(),
-        }
-    }
-
-    fn pattern(&mut self, text: &'a str) -> Arc<LazyPattern> {
-        let pattern = self.patterns.entry(text).or_insert_with(|| {
-            Arc::new(LazyPattern {
-                text: text.into(),
-                compiled: OnceLock::new(),
-            })
-        });
-        pattern.clone()
-    }
-}
-
 pub(crate) fn is_atomic_map(schema: &Value) -> bool {
     schema.text(MAP_TYPE) == "atomic"
-}
-
-fn build_structure(schema: &Value, children: &[Child<'_>], host: &'static dyn Host) -> Shape {
-    let mut properties: Vec<(Box<str>, Arc<Shape>)> = Vec::new();
-    for child in children {
-        if child.keyword == Keyword::Properties
-            && let Slot::Name(name) = child.slot
-        {
-            properties.push((name.into(), child.shape.clone()));
-        }
-    }
-    properties.compact_sort_by(|(a, _), (b, _)| a.cmp(b));
-
-    let allowed = schema["additionalProperties"].as_bool();
-
-    Shape {
-        host,
-        type_: JsonType::of(schema),
-        list_type: ListType::of(schema),
-        is_nullable: schema.flag("nullable"),
-        is_int_or_string: schema.flag(INT_OR_STRING),
-        is_embedded: schema.flag(EMBEDDED),
-        is_atomic_map: is_atomic_map(schema),
-        preserves_unknown: schema.flag(PRESERVE),
-        properties: properties.into(),
-        additional: match shapes_of(children, Keyword::AdditionalProperties).next() {
-            Some(shape) => AdditionalProperties::Schema(shape),
-            None => allowed.map_or(AdditionalProperties::Unspecified, AdditionalProperties::Allowed),
-        },
-        items: shapes_of(children, Keyword::Items).next(),
-        required: strings(schema, "required"),
-        has_defaults: false,
-        has_embedded: false,
-        has_unique_lists: false,
-        has_rules: false,
-        defaulted: Box::default(),
-        constraints: None,
-    }
-}
-
-fn shapes_of(children: &[Child<'_>], keyword: Keyword) -> impl Iterator<Item = Arc<Shape>> {
-    children
-        .iter()
-        .filter(move |child| child.keyword == keyword)
-        .map(|child| child.shape.clone())
-}
-
-fn strings(schema: &Value, keyword: &str) -> Box<[String]> {
-    schema
-        .list(keyword)
-        .iter()
-        .filter_map(Value::as_str)
-        .map(str::to_string)
-        .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    fn string_schema(description: &str, max: u32) -> Value {
-        json!({"type": "string", "description": description, "maxLength": max})
-    }
-
-    #[test]
-    fn equal_subtrees_are_stored_once() {
-        let properties =
-            json!({"a": string_schema("A", 1), "b": string_schema("B", 1), "c": string_schema("A", 2)});
-        let root = build(
-            &json!({"type": "object", "properties": properties}),
-            crate::STANDALONE,
-        );
-
-        let [a, b, c] = ["a", "b", "c"].map(|name| root.property(name).unwrap());
-        assert!(std::ptr::eq(a, b));
-        assert!(!std::ptr::eq(a, c));
-    }
 }

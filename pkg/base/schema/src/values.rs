@@ -25,7 +25,8 @@ const SEARCH_STEPS_PER_STEP: usize = 16;
 pub(crate) enum Subject<'a> {
     Object,
     Status,
-    /// A default in a schema. Kubernetes validates it with all formats, and without `x-kubernetes-int-or-string`.
+    /// A default in a schema. Kubernetes validates it with all formats, and without
+    /// `x-kubernetes-int-or-string`.
     Default(&'a Location<'a>),
 }
 
@@ -62,8 +63,8 @@ pub(crate) fn validate(
 struct Validator<'a> {
     subject: Subject<'a>,
     errors: Vec<FieldError>,
-    /// The limit on `errors`. It is lower within a branch, so that nested branches together hold not many more
-    /// errors than a response does.
+    /// The limit on `errors`. It is lower within a branch, so that nested branches together hold not many
+    /// more errors than a response does.
     errors_max: usize,
     steps: usize,
 }
@@ -234,8 +235,8 @@ impl Validator<'_> {
         matches
     }
 
-    /// Counts valid alternatives, and stops at `valid_max`. Also returns the first valid branch, or else the failed
-    /// branch with the most matches.
+    /// Counts valid alternatives, and stops at `valid_max`. Also returns the first valid branch, or else the
+    /// failed branch with the most matches.
     fn validate_alternatives(
         &mut self,
         shapes: &[Arc<Shape>],
@@ -339,9 +340,9 @@ impl Validator<'_> {
     }
 
     fn validate_number(&mut self, shape: &Shape, number: &Number, location: &Location<'_>) -> usize {
-        let type_ = shape.type_.name();
         let format = &shape.constraints().format_name;
-        if numbers::exceeds_format(type_, format, number) {
+        if numbers::exceeds_format(shape.type_, format, number) {
+            let type_ = shape.type_.name();
             let detail = format!("Checked value must be of type {type_} with format {format} in {location}");
             self.push(FieldError::invalid(self.path(&Location::Root), "", detail), 0);
         }
@@ -400,7 +401,8 @@ impl Validator<'_> {
         let mut matches = 1;
         for (name, value) in fields {
             if let Some(child) = shape.child(name) {
-                // The old object was converted to the version of the request, so these always appear unchanged.
+                // The old object was converted to the version of the request, so these always appear
+                // unchanged.
                 let is_type = matches!(location, Location::Root) && (name == "apiVersion" || name == "kind");
                 let old = if is_type {
                     None

@@ -28,8 +28,8 @@ struct Checker<'a> {
 }
 
 impl Checker<'_> {
-    /// `in_meta` is set below a resource's `apiVersion`, `kind` or `metadata`, and is the path from that resource.
-    /// As in Kubernetes, the defaults of a map's values are not checked.
+    /// `in_meta` is set below a resource's `apiVersion`, `kind` or `metadata`, and is the path from that
+    /// resource. As in Kubernetes, the defaults of a map's values are not checked.
     fn walk(&mut self, shape: &Shape, location: &Location<'_>, in_meta: Option<&Location<'_>>) {
         if !shape.has_defaults || self.report.is_full() {
             return;

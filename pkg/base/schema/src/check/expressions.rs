@@ -8,7 +8,7 @@ use svcnet_sort::CompactSort;
 
 use crate::report::{Location, Report, go_json};
 use crate::rules::{self, REQUEST_BYTES_MAX, field_path};
-use crate::shape::{InvalidRule, RULES, Rule, Shape};
+use crate::shape::{InvalidRule, RULES, Reason, Rule, Shape};
 
 /// StaticEstimatedCostLimit
 const EXPRESSION_COST_MAX: u64 = 10_000_000;
@@ -16,12 +16,6 @@ const EXPRESSION_COST_MAX: u64 = 10_000_000;
 const SCHEMA_COST_MAX: u64 = 100_000_000;
 /// The maximum number of expressions that are reported as contributors to an excessive total cost.
 const CONTRIBUTORS_MAX: usize = 4;
-const REASONS: [&str; 4] = [
-    "FieldValueDuplicate",
-    "FieldValueForbidden",
-    "FieldValueInvalid",
-    "FieldValueRequired",
-];
 
 /// The position of a schema within the whole, as far as it affects the schema's rules.
 #[derive(Clone, Copy)]
@@ -88,8 +82,8 @@ fn cost_message(name: &str, cost: u64, limit: u64) -> String {
     };
 
     format!(
-        "{name} exceeds budget by factor of {factor}x (try simplifying the rule, or adding maxItems, maxProperties, \
-         and maxLength where arrays, maps, and strings are declared)"
+        "{name} exceeds budget by factor of {factor}x (try simplifying the rule, or adding maxItems, \
+         maxProperties, and maxLength where arrays, maps, and strings are declared)"
     )
 }
 
@@ -105,12 +99,12 @@ pub(super) fn check_fields(
         check_texts(rule, &location, report);
 
         if let Some(reason) = rule["reason"].as_str()
-            && !REASONS.contains(&reason)
+            && Reason::from_name(reason).is_none()
         {
             report.push(FieldError::not_supported(
                 location.child("reason"),
                 reason,
-                &REASONS,
+                &Reason::names(),
             ));
         }
 
@@ -182,8 +176,8 @@ pub(super) fn check_programs(
 
     let Some(compiled) = rules::compiled_rules(shape, placement.is_root) else {
         let detail = format!(
-            "internal error: failed to construct type information for {RULES} rules: unable to convert structural \
-             schema to CEL declarations"
+            "internal error: failed to construct type information for {RULES} rules: unable to convert \
+             structural schema to CEL declarations"
         );
         return report.push(FieldError::internal(location.child(RULES), detail));
     };
@@ -233,15 +227,11 @@ fn compile_error(path: FieldPath, rule: &Rule, error: &InvalidRule) -> FieldErro
 
 /// Formats a rule like Kubernetes, which prints its internal struct as JSON.
 fn format_rule(rule: &Rule) -> String {
-    let reason = match &*rule.reason {
-        "" => Value::Null,
-        reason => reason.into(),
-    };
     let fields = [
         ("Rule", json!(rule.expression)),
         ("Message", json!(rule.message)),
         ("MessageExpression", json!(rule.message_expression)),
-        ("Reason", reason),
+        ("Reason", json!(rule.reason.map(Reason::name))),
         ("FieldPath", json!(rule.field_path)),
         ("OptionalOldSelf", json!(rule.optional_old_self)),
     ];

@@ -13,8 +13,8 @@ use crate::shape::{
     Slot, is_atomic_map, subschemas,
 };
 
-/// Checks the keywords of all schemas. Rules are compiled only if `costs` is set, and their errors are reported
-/// last.
+/// Checks the keywords of all schemas. Rules are compiled only if `costs` is set, and their errors are
+/// reported last.
 pub(super) fn check(
     schema: &Value,
     root: &Shape,

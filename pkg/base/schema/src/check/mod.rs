@@ -115,9 +115,9 @@ fn check_root_with_status(schema: &Value, location: &Location<'_>, report: &mut 
     }
 
     if !offending.is_empty() {
-        let allowed = "Description Type Format Title Maximum ExclusiveMaximum Minimum ExclusiveMinimum MaxLength \
-                       MinLength Pattern MaxItems MinItems UniqueItems MultipleOf Required Items Properties \
-                       ExternalDocs Example XPreserveUnknownFields XValidations";
+        let allowed = "Description Type Format Title Maximum ExclusiveMaximum Minimum ExclusiveMinimum \
+                       MaxLength MinLength Pattern MaxItems MinItems UniqueItems MultipleOf Required Items \
+                       Properties ExternalDocs Example XPreserveUnknownFields XValidations";
         let detail = format!("only [{allowed}] fields are allowed {suffix}");
         report.invalid(location.path(), &offending.into(), detail);
     }

@@ -1,4 +1,5 @@
-//! The rules that make a schema structural: every field has a type outside of `allOf`, `anyOf`, `oneOf` and `not`.
+//! The rules that make a schema structural: every field has a type outside of `allOf`, `anyOf`, `oneOf` and
+//! `not`.
 
 use std::collections::HashSet;
 

@@ -26,15 +26,15 @@ struct DeclTypeBuilder {
 impl DeclTypeBuilder {
     fn declare(&mut self, shape: &Shape, name: &str, is_root: bool) -> Option<DeclType> {
         let constraints = shape.constraints();
-        let (type_, json_bytes_min) = match (shape.type_, shape.values()) {
-            _ if shape.is_int_or_string => (
-                Type::Dyn.bounded(string_bytes_max(shape).unwrap_or(CONTENT_BYTES_MAX)),
-                1,
-            ),
+        Some(match (shape.type_, shape.values()) {
+            _ if shape.is_int_or_string => {
+                let size_max = string_bytes_max(shape).unwrap_or(CONTENT_BYTES_MAX);
+                DeclType::new(Type::Dyn.bounded(size_max), 1)
+            }
             (JsonType::Unspecified, _) => return None,
-            (JsonType::Boolean, _) => (Type::Bool, 4),
-            (JsonType::Integer, _) => (Type::Int, 1),
-            (JsonType::Number, _) => (Type::Double, 1),
+            (JsonType::Boolean, _) => DeclType::new(Type::Bool, 4),
+            (JsonType::Integer, _) => DeclType::new(Type::Int, 1),
+            (JsonType::Number, _) => DeclType::new(Type::Double, 1),
             (JsonType::String, _) => declare_string(shape),
             (JsonType::Array, _) => {
                 let items = self.declare_child(shape.items.as_deref()?, name, "@idx")?;
@@ -45,21 +45,16 @@ impl DeclTypeBuilder {
                     _ => ListKind::Atomic,
                 };
                 let size_max = constraints.items.limit().unwrap_or(count_max);
-                (Type::list_of_kind(items.type_, kind).bounded(size_max), 2)
+                DeclType::new(Type::list_of_kind(items.type_, kind).bounded(size_max), 2)
             }
             (JsonType::Object, Some(values)) => {
                 let values = self.declare_child(values, name, "@elem")?;
                 // Each entry has a key of two characters in quotes, a colon and a comma.
                 let count_max = CONTENT_BYTES_MAX / (values.json_bytes_min + 6);
                 let size_max = constraints.properties.limit().unwrap_or(count_max);
-                (Type::map(Type::String, values.type_).bounded(size_max), 2)
+                DeclType::new(Type::map(Type::String, values.type_).bounded(size_max), 2)
             }
             (JsonType::Object, None) => self.declare_object(shape, name, is_root || shape.is_embedded),
-        };
-
-        Some(DeclType {
-            type_,
-            json_bytes_min,
         })
     }
 
@@ -74,7 +69,7 @@ impl DeclTypeBuilder {
         self.declare(shape, &name, false)
     }
 
-    fn declare_object(&mut self, shape: &Shape, name: &str, is_resource: bool) -> (Type, u64) {
+    fn declare_object(&mut self, shape: &Shape, name: &str, is_resource: bool) -> DeclType {
         let adds_meta = is_resource && !specifies_meta(shape);
         let mut object = ObjectBuilder::new(shape);
 
@@ -93,15 +88,11 @@ impl DeclTypeBuilder {
             let names = ["name", "generateName"].map(|field| (field.to_string(), text.clone()));
             let metadata = Type::object(format!("{name}.metadata"), names);
             for (property, type_) in META_FIELDS.into_iter().zip([text.clone(), text, metadata]) {
-                let declared = DeclType {
-                    type_,
-                    json_bytes_min: 2,
-                };
-                object.add(property, declared, false);
+                object.add(property, DeclType::new(type_, 2), false);
             }
         }
 
-        (Type::object(name, object.fields), object.json_bytes_min)
+        DeclType::new(Type::object(name, object.fields), object.json_bytes_min)
     }
 }
 
@@ -150,16 +141,16 @@ fn has_string(object: &Shape, name: &str) -> bool {
 }
 
 /// The sizes are those of k8s.io/apiserver, pkg/cel/limits.go.
-fn declare_string(shape: &Shape) -> (Type, u64) {
+fn declare_string(shape: &Shape) -> DeclType {
     let constraints = shape.constraints();
     match &*constraints.format_name {
-        "byte" => (
+        "byte" => DeclType::new(
             Type::Bytes.bounded(constraints.length.limit().unwrap_or(CONTENT_BYTES_MAX)),
             2,
         ),
-        "duration" => (Type::Duration.bounded(32), 3),
-        "date" => (Type::Timestamp.bounded(12), 12),
-        "date-time" => (Type::Timestamp.bounded(32), 21),
+        "duration" => DeclType::new(Type::Duration.bounded(32), 3),
+        "date" => DeclType::new(Type::Timestamp.bounded(12), 12),
+        "date-time" => DeclType::new(Type::Timestamp.bounded(32), 21),
         _ => {
             let longest_allowed = constraints
                 .allowed
@@ -167,7 +158,7 @@ fn declare_string(shape: &Shape) -> (Type, u64) {
                 .map(|entry| entry.as_str().map_or(0, str::len) as u64)
                 .max();
             let size_max = string_bytes_max(shape).or(longest_allowed);
-            (Type::String.bounded(size_max.unwrap_or(CONTENT_BYTES_MAX)), 2)
+            DeclType::new(Type::String.bounded(size_max.unwrap_or(CONTENT_BYTES_MAX)), 2)
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::correlation::{OldItems, is_unchanged};
 use crate::host::Host;
 use crate::limits::{ERRORS_MAX, FAILED_REGEX_BYTES, RegexBudget};
 use crate::report::{Location, Report, truncate_error};
-use crate::shape::{CompiledRules, InvalidRule, Programs, Rule, Shape};
+use crate::shape::{CompiledRules, InvalidRule, Programs, Reason, Rule, Shape};
 
 /// MaxEvaluatedMessageExpressionSizeBytes
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;
@@ -189,8 +189,8 @@ struct Evaluator<'a> {
 }
 
 impl Evaluator<'_> {
-    /// `parent_unchanged` is whether the nearest ancestor that has an old value is unchanged. It applies to values
-    /// without an old counterpart, such as the items of an atomic list.
+    /// `parent_unchanged` is whether the nearest ancestor that has an old value is unchanged. It applies to
+    /// values without an old counterpart, such as the items of an atomic list.
     fn walk(
         &mut self,
         shape: &Shape,
@@ -215,7 +215,8 @@ impl Evaluator<'_> {
                 for (name, value) in fields {
                     let Some(child) = shape.child(name) else { continue };
                     let old = old.and_then(|old| old.get(name));
-                    // The old object was converted to the version of the request, so these always appear unchanged.
+                    // The old object was converted to the version of the request, so these always appear
+                    // unchanged.
                     if matches!(location, Location::Root) && (name == "apiVersion" || name == "kind") {
                         let is_ratcheting = std::mem::replace(&mut self.is_ratcheting, false);
                         self.walk(child, value, old, &location.field(name), false);
@@ -264,7 +265,8 @@ impl Evaluator<'_> {
 
             let programs = match programs {
                 Ok(programs) => programs,
-                // The check of the rule's fields reports a missing expression. Do not report it again for a default.
+                // The check of the rule's fields reports a missing expression. Do not report it again for a
+                // default.
                 Err(_) if rule.expression.trim().is_empty() => continue,
                 Err(error) => {
                     let detail = format!("rule compile error: {}", error.detail);
@@ -362,11 +364,11 @@ impl Evaluator<'_> {
             Message::Aborted(detail) => return self.report.abort(FieldError::invalid(path, type_, detail)),
         };
 
-        let error = match &*rule.reason {
-            "FieldValueForbidden" => FieldError::forbidden(path, detail),
-            "FieldValueRequired" => FieldError::required(path, detail),
-            "FieldValueDuplicate" => FieldError::duplicate(path, type_),
-            _ => FieldError::invalid(path, type_, detail),
+        let error = match rule.reason {
+            Some(Reason::Forbidden) => FieldError::forbidden(path, detail),
+            Some(Reason::Required) => FieldError::required(path, detail),
+            Some(Reason::Duplicate) => FieldError::duplicate(path, type_),
+            Some(Reason::Invalid) | None => FieldError::invalid(path, type_, detail),
         };
 
         if !is_tolerated {
