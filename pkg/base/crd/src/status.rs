@@ -7,8 +7,9 @@ use crate::definition::approval::Approval;
 use crate::definition::conversion::ca_bundle_error;
 use crate::definition::{Definition, Names, is_condition_true};
 
-/// The complete status that a definition should have. `others_of_group` are the other definitions of its group,
-/// whose accepted names are unavailable. `now` is an RFC 3339 timestamp, for conditions whose status changes.
+/// The complete status that a definition should have. `others_of_group` are the other definitions of its
+/// group, whose accepted names are unavailable. `now` is an RFC 3339 timestamp, for conditions whose status
+/// changes.
 ///
 /// Conditions of other types and `storedVersions` are kept. Applied to its own result, it changes nothing.
 pub fn desired(definition: &Value, others_of_group: &[&Definition], now: &str) -> Value {
@@ -176,7 +177,11 @@ impl Conditions<'_> {
     fn set(&mut self, type_: &str, is_true: bool, reason: &str, message: &str) {
         let status = if is_true { "True" } else { "False" };
         let mut condition = json!({
-            "type": type_, "status": status, "reason": reason, "message": message, "lastTransitionTime": self.now,
+            "type": type_,
+            "status": status,
+            "reason": reason,
+            "message": message,
+            "lastTransitionTime": self.now,
         });
 
         let Some(existing) = self.all.iter_mut().find(|existing| existing["type"] == type_) else {
@@ -196,20 +201,35 @@ mod tests {
     use super::*;
     use crate::definition::tests::{established_widgets, parse, widgets};
 
-    fn reason_and_status(condition: &Value) -> String {
-        format!("{} {}", condition.text("reason"), condition.text("status"))
+    /// The status of a condition, with its reason.
+    #[derive(Debug, PartialEq)]
+    enum Condition<'a> {
+        True(&'a str),
+        False(&'a str),
     }
 
-    fn reasons(status: &Value) -> Vec<String> {
-        status.list("conditions").iter().map(reason_and_status).collect()
+    fn conditions(status: &Value) -> Vec<Condition<'_>> {
+        status
+            .list("conditions")
+            .iter()
+            .map(|condition| match condition.text("status") {
+                "True" => Condition::True(condition.text("reason")),
+                "False" => Condition::False(condition.text("reason")),
+                other => panic!("unexpected status {other:?}"),
+            })
+            .collect()
     }
 
     #[test]
     fn free_names_are_accepted_and_the_status_converges() {
         let definition = established_widgets();
+
         assert_eq!(
-            reasons(&definition["status"]),
-            ["NoConflicts True", "InitialNamesAccepted True"]
+            conditions(&definition["status"]),
+            [
+                Condition::True("NoConflicts"),
+                Condition::True("InitialNamesAccepted")
+            ]
         );
         assert_eq!(definition["status"]["acceptedNames"], definition["spec"]["names"]);
         assert_eq!(desired(&definition, &[], "later"), definition["status"]);
@@ -223,8 +243,8 @@ mod tests {
         second["status"] = desired(&second, &[&parse(&established_widgets())], "first");
 
         assert_eq!(
-            reasons(&second["status"]),
-            ["KindConflict False", "NotAccepted False"]
+            conditions(&second["status"]),
+            [Condition::False("KindConflict"), Condition::False("NotAccepted")]
         );
         assert_eq!(
             second["status"]["conditions"][0]["message"],
@@ -234,8 +254,11 @@ mod tests {
 
         let status = desired(&second, &[], "later");
         assert_eq!(
-            reasons(&status),
-            ["NoConflicts True", "InitialNamesAccepted True"]
+            conditions(&status),
+            [
+                Condition::True("NoConflicts"),
+                Condition::True("InitialNamesAccepted")
+            ]
         );
         assert_eq!(status["conditions"][1]["lastTransitionTime"], "later");
     }
@@ -249,8 +272,11 @@ mod tests {
 
         let status = desired(&definition, &[&other], "later");
         assert_eq!(
-            reasons(&status),
-            ["ShortNamesConflict False", "InitialNamesAccepted True"]
+            conditions(&status),
+            [
+                Condition::False("ShortNamesConflict"),
+                Condition::True("InitialNamesAccepted")
+            ]
         );
         assert_eq!(status["acceptedNames"], definition["status"]["acceptedNames"]);
     }
@@ -262,16 +288,17 @@ mod tests {
         definition["spec"]["conversion"] = json!({"webhook": {"clientConfig": {"caBundle": "Cg=="}}});
         definition["metadata"] = json!({
             "annotations": {"api-approved.kubernetes.io": "https://example.com/1"},
-            "deletionTimestamp": "now", "finalizers": [CLEANUP_FINALIZER],
+            "deletionTimestamp": "now",
+            "finalizers": [CLEANUP_FINALIZER],
         });
 
         assert_eq!(
-            reasons(&desired(&definition, &[], "now")),
+            conditions(&desired(&definition, &[], "now")),
             [
-                "ApprovedAnnotation True",
-                "NoConflicts True",
-                "InvalidCABundle False",
-                "InstanceDeletionInProgress True"
+                Condition::True("ApprovedAnnotation"),
+                Condition::True("NoConflicts"),
+                Condition::False("InvalidCABundle"),
+                Condition::True("InstanceDeletionInProgress")
             ]
         );
     }

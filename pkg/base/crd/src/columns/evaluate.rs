@@ -6,7 +6,8 @@ use serde_json::Value;
 
 use super::path::{Operator, Path, Step};
 
-/// Maximum number of values that one cell may visit. Unions and recursive descent multiply them with each step.
+/// Maximum number of values that one cell may visit. Unions and recursive descent multiply them with each
+/// step.
 const VISITS_MAX: usize = 100_000;
 /// Comparing this many bytes of a string counts as one visit.
 const BYTES_PER_VISIT: usize = 256;
@@ -165,7 +166,8 @@ fn position(index: i64, items: &[Value]) -> Option<usize> {
     }
 }
 
-/// Compares like Go's templates, in which integers and floats are different types, and booleans have no order.
+/// Compares like Go's templates, in which integers and floats are different types, and booleans have no
+/// order.
 fn compare(left: &Value, operator: Operator, right: &Value) -> Option<bool> {
     let is_equality = matches!(operator, Operator::Equal | Operator::NotEqual);
     let order: Ordering = match (left, right) {

@@ -59,12 +59,14 @@ impl Column {
             name: "Age".to_string(),
             type_: "date".to_string(),
             format: String::new(),
-            description: "CreationTimestamp is a timestamp representing the server time when this object was \
-                created. It is not guaranteed to be set in happens-before order across separate operations. \
-                Clients may not set this value. It is represented in RFC3339 form and is in UTC.\n\nPopulated \
-                by the system. Read-only. Null for lists. More info: \
+            description:
+                "CreationTimestamp is a timestamp representing the server time when this object was \
+                created. It is not guaranteed to be set in happens-before order across separate \
+                operations. Clients may not set this value. It is represented in RFC3339 form and \
+                is in UTC.\n\n\
+                Populated by the system. Read-only. Null for lists. More info: \
                 https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#metadata"
-                .to_string(),
+                    .to_string(),
             priority: 0,
             path: Arc::new(Path::from_fields(&["metadata", "creationTimestamp"])),
         }

@@ -108,7 +108,8 @@ fn is_operator(character: char) -> bool {
     "!<>=".contains(character)
 }
 
-// Each of the following functions parses one step after its opening characters, and returns the remaining text.
+// Each of the following functions parses one step after its opening characters, and returns the remaining
+// text.
 
 fn parse_dot<'a>(mut rest: &'a str, steps: &mut Vec<Step>) -> Option<&'a str> {
     if let Some(after) = rest.strip_prefix('.') {

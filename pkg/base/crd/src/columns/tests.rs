@@ -92,6 +92,7 @@ fn malformed_paths_do_not_parse() {
 #[test]
 fn a_path_that_multiplies_its_matches_is_cut_off() {
     let object = json!({"a": (0..60).fold(json!(1), |inner, _| json!([inner]))});
+
     assert_eq!(cell("integer", &format!(".a{}", "[0]".repeat(60)), &object), 1);
     assert_eq!(
         cell("integer", &format!(".a{}", "[0,0]".repeat(60)), &object),

@@ -1,4 +1,5 @@
-//! The API approval annotation, which definitions in the protected groups `*.k8s.io` and `*.kubernetes.io` need.
+//! The API approval annotation, which definitions in the protected groups `*.k8s.io` and `*.kubernetes.io`
+//! need.
 
 use serde_json::Value;
 use svcnet_api::{FieldError, FieldPath, Fields};

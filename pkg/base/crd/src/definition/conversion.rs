@@ -65,8 +65,8 @@ pub(super) fn validate(spec: &Value, old: Option<&Value>, errors: &mut Vec<Field
     if webhook.has("clientConfig") {
         client_config::validate(&webhook["clientConfig"], &config_path, errors);
 
-        // Charts install a placeholder that a CA injector replaces. So an invalid bundle is rejected only if the
-        // definition is already being served.
+        // Charts install a placeholder that a CA injector replaces. So an invalid bundle is rejected only if
+        // the definition is already being served.
         if let Some(detail) = ca_bundle_error(spec)
             && old.is_some_and(is_serving)
         {

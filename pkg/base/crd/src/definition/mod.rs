@@ -1,4 +1,5 @@
-//! CustomResourceDefinitions: their defaults, their validation, and the parsed form from which kinds are built.
+//! CustomResourceDefinitions: their defaults, their validation, and the parsed form from which kinds are
+//! built.
 
 pub(crate) mod approval;
 mod client_config;

@@ -1,5 +1,5 @@
-//! Parses one value of a JSON document and skips the rest. As a `Value`, a schema takes ten times the memory of
-//! its text.
+//! Parses one value of a JSON document and skips the rest. As a `Value`, a schema takes ten times the memory
+//! of its text.
 
 use std::fmt;
 

@@ -1,20 +1,30 @@
 use serde_json::{Value, json};
+use svcnet_api::FieldError;
+use svcnet_api::field::Problem;
 
 use super::*;
 use crate::status;
 
 /// A valid definition with defaults.
 pub(crate) fn widgets() -> Value {
-    let schema = json!({"type": "object", "properties": {
-        "spec": {"type": "object", "properties": {"color": {"type": "string"}}},
-    }});
+    let schema = json!({
+        "type": "object",
+        "properties": {"spec": {"type": "object", "properties": {"color": {"type": "string"}}}},
+    });
     let mut definition = json!({
         "metadata": {"name": "widgets.example.com"},
         "spec": {
-            "group": "example.com", "scope": "Namespaced", "names": {"plural": "widgets", "kind": "Widget"},
+            "group": "example.com",
+            "scope": "Namespaced",
+            "names": {"plural": "widgets", "kind": "Widget"},
             "versions": [
                 {"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}},
-                {"name": "v1beta1", "served": true, "deprecated": true, "schema": {"openAPIV3Schema": schema}},
+                {
+                    "name": "v1beta1",
+                    "served": true,
+                    "deprecated": true,
+                    "schema": {"openAPIV3Schema": schema},
+                },
             ],
         },
     });
@@ -32,23 +42,22 @@ pub(crate) fn parse(definition: &Value) -> Definition {
     Definition::parse(definition.to_string().as_bytes()).unwrap()
 }
 
-fn errors(mut new: Value, old: Option<&Value>) -> Vec<String> {
+fn errors(mut new: Value, old: Option<&Value>) -> Vec<FieldError> {
     default(&mut new, old);
-    validate(&new, old).iter().map(ToString::to_string).collect()
-}
-
-fn error_path(error: &str) -> String {
-    error.split(':').next().unwrap().to_string()
+    validate(&new, old)
 }
 
 fn paths(new: Value, old: Option<&Value>) -> Vec<String> {
-    errors(new, old).iter().map(|error| error_path(error)).collect()
+    errors(new, old)
+        .iter()
+        .map(|error| error.path.to_string())
+        .collect()
 }
 
 #[test]
 fn defaults_complete_the_names_and_drop_empty_values() {
     let mut definition = widgets();
-    assert_eq!(errors(definition.clone(), None), [""; 0]);
+    assert_eq!(errors(definition.clone(), None), []);
     assert_eq!(definition["spec"]["names"]["listKind"], "WidgetList");
     assert_eq!(definition["spec"]["conversion"], json!({"strategy": "None"}));
     assert_eq!(definition["status"]["storedVersions"], json!(["v1"]));
@@ -69,16 +78,23 @@ fn the_parsed_form_has_everything_but_the_schemas() {
     let mut definition = established_widgets();
     definition["spec"]["versions"][1]["schema"]["openAPIV3Schema"] = json!({"type": "object"});
     definition["spec"]["versions"][0]["selectableFields"] = json!([{"jsonPath": ".spec.color"}]);
-    definition["spec"]["versions"][0]["additionalPrinterColumns"] = json!([{"name": "A", "jsonPath": ".a"}, {"name": "B", "jsonPath": ".b["}, {"name": "C", "jsonPath": ".c"}]);
+    definition["spec"]["versions"][0]["additionalPrinterColumns"] = json!([
+        {"name": "A", "jsonPath": ".a"},
+        {"name": "B", "jsonPath": ".b["},
+        {"name": "C", "jsonPath": ".c"},
+    ]);
 
     let parsed = parse(&definition);
-    assert!(parsed.is_established && parsed.namespaced && parsed.accepted == parsed.names);
+    assert!(parsed.is_established);
+    assert!(parsed.namespaced);
+    assert_eq!(parsed.accepted, parsed.names);
 
     let [v1, beta] = &parsed.versions[..] else {
         panic!("{parsed:?}")
     };
     assert_eq!(v1.selectable_fields, ["spec.color"]);
-    assert_eq!((v1.columns.len(), beta.columns[0].name.as_str()), (1, "Age"));
+    assert_eq!(v1.columns.len(), 1);
+    assert_eq!(beta.columns[0].name, "Age");
 
     let warning = "example.com/v1beta1 Widget is deprecated; use example.com/v1 Widget";
     assert_eq!(beta.deprecation.as_deref(), Some(warning));
@@ -124,6 +140,7 @@ fn scope_and_kind_are_immutable_once_established() {
         let mut new = old.clone();
         new["spec"]["scope"] = json!("Cluster");
         new["spec"]["names"]["kind"] = json!("Other");
+
         assert_eq!(paths(new, Some(&old)), expected);
     }
 }
@@ -148,7 +165,7 @@ fn a_stored_version_stays_until_a_status_update_removes_it() {
 
     let mut migrated = second.clone();
     migrated["status"]["storedVersions"] = json!(["v1beta1"]);
-    assert_eq!(errors(migrated.clone(), Some(&second)), [""; 0]);
+    assert_eq!(errors(migrated.clone(), Some(&second)), []);
     assert_eq!(errors_without_v1(&migrated), [""; 0]);
 }
 
@@ -170,12 +187,18 @@ fn a_storage_version_with_a_repeated_name_is_not_stored() {
 fn a_placeholder_ca_bundle_is_rejected_only_in_an_established_definition() {
     let old = established_widgets();
     let mut new = old.clone();
-    new["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": {
-        "conversionReviewVersions": ["v1"],
-        "clientConfig": {"caBundle": "Cg==", "service": {"name": "a", "namespace": "b", "path": "/convert"}},
-    }});
+    new["spec"]["conversion"] = json!({
+        "strategy": "Webhook",
+        "webhook": {
+            "conversionReviewVersions": ["v1"],
+            "clientConfig": {
+                "caBundle": "Cg==",
+                "service": {"name": "a", "namespace": "b", "path": "/convert"},
+            },
+        },
+    });
 
-    assert_eq!(errors(new.clone(), None), [""; 0]);
+    assert_eq!(errors(new.clone(), None), []);
     assert_eq!(
         paths(new, Some(&old)),
         ["spec.conversion.webhookClientConfig.caBundle"]
@@ -185,9 +208,10 @@ fn a_placeholder_ca_bundle_is_rejected_only_in_an_established_definition() {
 #[test]
 fn a_missing_service_name_has_the_path_that_kubernetes_reports() {
     let mut new = widgets();
-    new["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": {
-        "conversionReviewVersions": ["v1"], "clientConfig": {"service": {"namespace": "b"}},
-    }});
+    new["spec"]["conversion"] = json!({
+        "strategy": "Webhook",
+        "webhook": {"conversionReviewVersions": ["v1"], "clientConfig": {"service": {"namespace": "b"}}},
+    });
 
     assert_eq!(
         paths(new, None),
@@ -205,9 +229,12 @@ fn long_lists_yield_one_error() {
     ] {
         let mut definition = widgets();
         definition.pointer_mut(pointer).unwrap()[field] = vec![json!({}); 10_000].into();
+
         let errors = errors(definition, None);
+
+        assert_eq!(errors.len(), 1, "{field}: {errors:?}");
         assert!(
-            errors.len() == 1 && errors[0].contains("Too many: 10000"),
+            matches!(errors[0].problem, Problem::TooMany(10_000, _)),
             "{field}: {errors:?}"
         );
     }
@@ -223,6 +250,7 @@ fn only_new_unrecognized_formats_are_reported() {
         "d": {"type": "string", "format": "k8s-short-name"},
         "e": {"type": "integer", "format": "uint8"},
     });
+
     let mut found = warnings(&definition, None);
     found.sort_unstable();
 

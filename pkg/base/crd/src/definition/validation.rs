@@ -16,8 +16,8 @@ const NAMES_MAX: usize = 128;
 /// Warnings are response headers, whose size clients limit.
 const WARNINGS_MAX: usize = 64;
 
-/// Validates a definition with defaults, on creation, update or status update. Of the metadata, it checks only
-/// what is specific to definitions.
+/// Validates a definition with defaults, on creation, update or status update. Of the metadata, it checks
+/// only what is specific to definitions.
 pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let accepted = Names::of(&new["status"]["acceptedNames"]);
@@ -257,8 +257,8 @@ fn validate_stored_versions(definition: &Value, errors: &mut Vec<FieldError>) {
         if !versions.iter().any(|version| version.text("name") == name) {
             let detail = format!(
                 "missing from spec.versions; {name} was previously a storage version, and must remain in \
-                 spec.versions until a storage migration ensures no data remains persisted in {name} and removes \
-                 {name} from status.storedVersions"
+                 spec.versions until a storage migration ensures no data remains persisted in {name} and \
+                 removes {name} from status.storedVersions"
             );
             errors.push(FieldError::invalid(path.index(index), name, detail));
         }

@@ -1,7 +1,7 @@
 //! The validation of `spec.versions`.
 //!
-//! kube-apiserver validates an internal type, in which a field that is equal in all versions has moved to `spec`.
-//! It reports errors in such a field once, under that path, and so does this module.
+//! kube-apiserver validates an internal type, in which a field that is equal in all versions has moved to
+//! `spec`. It reports errors in such a field once, under that path, and so does this module.
 
 use serde_json::Value;
 use svcnet_api::{FieldError, FieldPath, Fields, names};
@@ -16,7 +16,8 @@ const VERSIONS_MAX: usize = 64;
 const COLUMNS_MAX: usize = 128;
 /// Kubernetes allows 8 distinct fields. This bounds the errors that a longer list yields.
 const SELECTABLE_MAX: usize = 128;
-/// Scaling creates the objects along its path, and they must stay within the nesting that JSON parsers accept.
+/// Scaling creates the objects along its path, and they must stay within the nesting that JSON parsers
+/// accept.
 const SCALE_DEPTH_MAX: usize = 32;
 
 const WARNING_BYTES_MAX: usize = 256;

@@ -1,4 +1,5 @@
-//! The schemas of custom resources: those of `svcnet-schema`, with the metadata and time zones of `svcnet-api`.
+//! The schemas of custom resources: those of `svcnet-schema`, with the metadata and time zones of
+//! `svcnet-api`.
 
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
@@ -39,8 +40,8 @@ impl Schema {
         self.0.default(object)
     }
 
-    /// Validates a pruned and defaulted object, except for the generic rules of its metadata. On update, values
-    /// that have not changed may remain invalid (validation ratcheting).
+    /// Validates a pruned and defaulted object, except for the generic rules of its metadata. On update,
+    /// values that have not changed may remain invalid (validation ratcheting).
     pub fn validate(&self, new: &Value, old: Option<&Value>, part: Part) -> Vec<FieldError> {
         let (errors, _) = self.validate_with_warnings(new, old, part);
         errors

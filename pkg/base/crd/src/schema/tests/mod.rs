@@ -36,6 +36,12 @@ fn messages(errors: &[FieldError]) -> Vec<String> {
     messages
 }
 
+#[track_caller]
+fn only(messages: &[String]) -> &str {
+    assert_eq!(messages.len(), 1, "{messages:?}");
+    &messages[0]
+}
+
 fn check_messages(schema: &Value, old: Option<&Value>, has_status: bool) -> Vec<String> {
     messages(&check(schema, old, &FieldPath::new("root"), has_status))
 }
@@ -53,11 +59,18 @@ fn schemas_are_checked_like_in_kubernetes() {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
-fn decode(schema: &Schema, spec: &Value) -> (Value, Vec<String>) {
+struct Decoded {
+    object: Value,
+    /// The paths of the pruned fields.
+    unknown: Vec<String>,
+}
+
+fn decode(schema: &Schema, spec: &Value) -> Decoded {
     let mut object = json!({"apiVersion": "a/v1", "kind": "A", "metadata": {"name": "a"}, "spec": spec});
     let unknown = schema.prune(&mut object);
     schema.default(&mut object);
-    (object, unknown)
+
+    Decoded { object, unknown }
 }
 
 #[test]
@@ -73,8 +86,8 @@ fn resources_are_pruned_defaulted_and_validated_like_in_kubernetes() {
             continue;
         }
 
-        let (new, unknown) = decode(&schema, &row["new"]);
-        let old = row.get("old").map(|old| decode(&schema, old).0);
+        let Decoded { object: new, unknown } = decode(&schema, &row["new"]);
+        let old = row.get("old").map(|old| decode(&schema, old).object);
         let (errors, mut warnings) = schema.validate_with_warnings(&new, old.as_ref(), Part::Object);
         warnings.extend(unknown.iter().map(|path| format!("unknown field \"{path}\"")));
         warnings.sort_unstable();
@@ -89,6 +102,7 @@ fn resources_are_pruned_defaulted_and_validated_like_in_kubernetes() {
             differences.push(format!("{row}\n  got {errors:?} {warnings:?} {new}"));
         }
     }
+
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
@@ -129,6 +143,7 @@ fn a_status_update_validates_only_the_values_of_the_status() {
 #[test]
 fn the_status_subresource_restricts_the_root() {
     let schema = json!({"type": "object", "minProperties": 1});
+
     assert_eq!(check_messages(&schema, None, false), [""; 0]);
     assert!(check_messages(&schema, None, true)[0].ends_with("if the status subresource is enabled"));
 }
@@ -136,17 +151,17 @@ fn the_status_subresource_restricts_the_root() {
 #[test]
 fn an_empty_rule_is_not_evaluated_for_a_default() {
     let schema = with_spec(&json!({"type": "boolean", "default": true, RULES: [{"rule": ""}]}));
+
     let errors = check_messages(&schema, None, false);
-    assert!(
-        errors.len() == 1 && errors[0].ends_with("rule is not specified"),
-        "{errors:?}"
-    );
+
+    assert!(only(&errors).ends_with("rule is not specified"), "{errors:?}");
 }
 
 #[test]
 fn an_unchanged_schema_may_keep_an_expensive_rule() {
     let text = json!({"type": "string", RULES: [{"rule": "self.contains('a')"}]});
     let schema = with_spec(&json!({"type": "array", "maxItems": 100, "items": text}));
+
     assert!(check_messages(&schema, None, false)[0].contains("estimated rule cost exceeds budget"));
     assert_eq!(check_messages(&schema, Some(&schema), false), [""; 0]);
 }
@@ -165,7 +180,7 @@ fn rules_stop_at_their_cost_limits() {
         (json!(vec![vec![0; 300]; 100]), "running out of cost budget"),
     ] {
         let errors = messages(&schema.validate(&json!({"spec": spec}), None, Part::Object));
-        assert!(errors.len() == 1 && errors[0].contains(expected), "{errors:?}");
+        assert!(only(&errors).contains(expected), "{errors:?}");
     }
 }
 
@@ -208,6 +223,7 @@ fn check_with_small_budget(keyword: &str, list: Value) -> Vec<String> {
     let regexes = RegexBudget::default();
     regexes.charge(246 << 20);
     let schema = with_spec(&json!({"type": "string", "maxLength": 9, keyword: list}));
+
     messages(&svcnet_schema::check(
         &schema,
         None,
@@ -227,16 +243,16 @@ fn regular_expressions_cannot_take_unbounded_memory() {
         assert_eq!(check_with_small_budget(keyword, few), [""; 0]);
 
         let errors = check_with_small_budget(keyword, many);
-        assert!(
-            errors.len() == 1 && errors[0].contains("at most 256 MiB"),
-            "{errors:?}"
-        );
+        assert!(only(&errors).contains("at most 256 MiB"), "{errors:?}");
     }
 }
 
 #[test]
 fn long_lists_yield_bounded_errors_and_defaults() {
-    let properties = json!({"key": {"type": "integer", "maximum": 0}, "text": {"type": "string", "default": "x".repeat(1000)}});
+    let properties = json!({
+        "key": {"type": "integer", "maximum": 0},
+        "text": {"type": "string", "default": "x".repeat(1000)},
+    });
     let item = json!({"type": "object", "required": ["key"], "properties": properties});
     let list = json!({"type": "array", "items": item, LIST_TYPE: "map", LIST_KEYS: ["key"]});
     let schema = Schema::compile(&with_spec(&list)).unwrap();
@@ -271,12 +287,22 @@ fn alternatives_cannot_multiply_the_work_without_bound() {
     let item = json!({"type": "string", "allOf": vec![json!({"minLength": 1}); 20_000]});
     let schema = Schema::compile(&with_spec(&json!({"type": "array", "items": item}))).unwrap();
     let object = json!({"spec": vec!["x".repeat(1600); 1000]});
+
     let errors = messages(&schema.validate(&object, None, Part::Object));
 
-    assert!(
-        errors.len() == 1 && errors[0].contains("more than 20000000 steps"),
-        "{errors:?}"
-    );
+    assert!(only(&errors).contains("more than 20000000 steps"), "{errors:?}");
+}
+
+/// A linear congruential generator, so that every run has the same inputs.
+struct Random {
+    state: u64,
+}
+
+impl Random {
+    fn pick(&mut self, from: &[&Value]) -> Value {
+        self.state = self.state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        from[(self.state >> 33) as usize % from.len()].clone()
+    }
 }
 
 /// Combines the schemas and values of the tables, with parts swapped between them.
@@ -285,11 +311,7 @@ fn pruning_and_defaulting_are_idempotent_and_nothing_panics() {
     let all: Vec<Value> = rows(DEFINITIONS).chain(rows(RESOURCES)).collect();
     let schemas: Vec<&Value> = all.iter().filter_map(|row| row.get("schema")).collect();
     let values: Vec<&Value> = all.iter().filter_map(|row| row.get("new")).collect();
-    let mut state: u64 = 1;
-    let mut pick = |from: &[&Value]| {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        from[(state >> 33) as usize % from.len()].clone()
-    };
+    let mut random = Random { state: 1 };
 
     for round in 0..3000 {
         let keywords = [
@@ -303,13 +325,14 @@ fn pruning_and_defaulting_are_idempotent_and_nothing_panics() {
             "properties",
             RULES,
         ];
-        let mut spec = pick(&schemas);
-        spec[keywords[round % keywords.len()]] = if round % 2 == 0 {
-            pick(&schemas)
-        } else {
-            pick(&values)
-        };
-        let input = json!([with_spec(&spec), {"spec": pick(&values)}, {"spec": pick(&values)}]);
+        let mut spec = random.pick(&schemas);
+        let donors = if round % 2 == 0 { &schemas } else { &values };
+        spec[keywords[round % keywords.len()]] = random.pick(donors);
+
+        let new = json!({"spec": random.pick(&values)});
+        let old = json!({"spec": random.pick(&values)});
+        let input = json!([with_spec(&spec), new, old]);
+
         fuzzing::custom_schema(input.to_string().as_bytes());
     }
 }
