@@ -75,7 +75,8 @@ impl Criteria {
         }
     }
 
-    /// Whether a rule lists this resource or one of its subresources explicitly, rather than through a wildcard.
+    /// Whether a rule lists this resource or one of its subresources explicitly, rather than through a
+    /// wildcard.
     pub fn names(&self, resource: &str) -> bool {
         self.rules
             .iter()

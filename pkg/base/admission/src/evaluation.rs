@@ -99,7 +99,8 @@ impl<'a> Scope<'a> {
         let mut budget = Budget::new(before).retaining(self.retained_bytes.get());
         let result = program.eval(self, &mut budget);
 
-        // `self.remaining` may be lower than `before` by now: variables are evaluated and charged on first use.
+        // `self.remaining` may be lower than `before` by now: variables are evaluated and charged on first
+        // use.
         let remaining = self.remaining.get().checked_sub(before - budget.remaining());
         self.remaining.set(remaining.unwrap_or(0));
         let result = match remaining {
@@ -174,7 +175,8 @@ impl<'a> Fields<'a> for Scope<'a> {
             return cached.clone().map(Some);
         }
 
-        // A variable can refer to itself through `dyn(variables)`. Cache an error first to stop that recursion.
+        // A variable can refer to itself through `dyn(variables)`. Cache an error first to stop that
+        // recursion.
         let cycle = EvalError::new(format!("composited variable {name:?} depends on itself"));
         self.values.borrow_mut()[index] = Some(Err(cycle));
 

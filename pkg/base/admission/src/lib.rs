@@ -2,7 +2,8 @@
 //!
 //! [`default`] and [`validate`] apply to writes of the kinds of `admissionregistration.k8s.io`. Stored
 //! objects are parsed into [`Webhook`], [`Policy`] and [`Binding`], whose expressions compile on first use.
-//! The API server matches them against a request with [`Criteria`], converts its objects, and makes the calls.
+//! The API server matches them against a request with [`Criteria`], converts its objects, and makes the
+//! calls.
 
 mod criteria;
 mod defaults;

@@ -138,8 +138,8 @@ impl Policy {
         match_conditions(&self.compiled().conditions, inputs, &request).map_err(Fault::into_message)
     }
 
-    /// Evaluates one mutation. Each has its own budget, and computes the variables again, because the previous
-    /// one may have changed the object.
+    /// Evaluates one mutation. Each has its own budget, and computes the variables again, because the
+    /// previous one may have changed the object.
     pub fn patch(&self, index: usize, inputs: Inputs<'_>) -> Result<Patch, String> {
         let compiled = self.compiled();
         let mutation = compiled.mutations.get(index).ok_or("no such mutation")?;

@@ -36,7 +36,8 @@ pub struct Request<'a> {
     pub dry_run: bool,
 }
 
-/// The objects of a request. For some subresources, they are of another kind than the resource, such as Scale.
+/// The objects of a request. For some subresources, they are of another kind than the resource, such as
+/// Scale.
 #[derive(Debug, Clone, Copy)]
 pub struct Objects<'a> {
     /// The version of the resource that a rule has matched.

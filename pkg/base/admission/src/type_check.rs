@@ -110,8 +110,8 @@ fn type_of(kind: &'static Kind, schemas: &dyn Schemas) -> Option<Type> {
     })
 }
 
-/// The CEL type of a built-in schema. `enclosing` lists the structs around the node, to cut off recursive types
-/// such as `JSONSchemaProps`.
+/// The CEL type of a built-in schema. `enclosing` lists the structs around the node, to cut off recursive
+/// types such as `JSONSchemaProps`.
 fn built_in_type(node: SchemaNode, name: &str, enclosing: &mut Vec<&'static str>) -> Type {
     match node.type_() {
         schema::Type::List => Type::list(built_in_child(node.items(), name, "@idx", enclosing)),

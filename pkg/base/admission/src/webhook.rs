@@ -331,7 +331,8 @@ fn decode_patch(encoded: &str) -> Result<Vec<Value>, Box<dyn Error>> {
     };
 
     for operation in &mut operations {
-        // In Kubernetes, `replace` adds a missing key. Skip keys that may be list indexes, where `add` would insert.
+        // In Kubernetes, `replace` adds a missing key. Skip keys that may be list indexes, where `add` would
+        // insert.
         let key = operation.text("path").rsplit_once('/').map(|(_, key)| key);
         if operation["op"] == "replace" && key.is_some_and(|key| key != "-" && key.parse::<i64>().is_err()) {
             operation["op"] = "add".into();

@@ -15,15 +15,16 @@ impl Authorizer for DenyAll {
 
 /// The messages of the violations, for an object with a text of 1 MB.
 fn violations(variables: &[String], validations: &[&str]) -> Vec<String> {
-    let variables = variables
+    let variables: Value = variables
         .iter()
         .enumerate()
-        .map(|(number, source)| json!({"name": format!("v{number}"), "expression": source}));
-    let validations = validations.iter().map(|source| json!({"expression": source}));
-    let policy = Policy::parse(&json!({"spec": {
-        "variables": variables.collect::<Value>(),
-        "validations": validations.collect::<Value>(),
-    }}));
+        .map(|(number, source)| json!({"name": format!("v{number}"), "expression": source}))
+        .collect();
+    let validations: Value = validations
+        .iter()
+        .map(|source| json!({"expression": source}))
+        .collect();
+    let policy = Policy::parse(&json!({"spec": {"variables": variables, "validations": validations}}));
 
     let kind = by_kind("v1", "ConfigMap").unwrap();
     let request = Request {
@@ -83,8 +84,12 @@ fn the_variables_of_a_policy_share_the_memory_limit() {
 #[test]
 fn variables_that_wait_for_others_share_the_memory_limit() {
     let mut chain = vec!["0".to_string()];
-    chain
-        .extend((0..10).map(|earlier| format!("size([dyn({LARGE_EXPRESSION}), dyn(variables.v{earlier})])")));
+    for earlier in 0..10 {
+        chain.push(format!(
+            "size([dyn({LARGE_EXPRESSION}), dyn(variables.v{earlier})])"
+        ));
+    }
+
     assert_eq!(violations(&chain, &["variables.v5 == 2"]), [""; 0]);
 
     let messages = violations(&chain, &["variables.v10 == 2"]);
@@ -94,6 +99,7 @@ fn variables_that_wait_for_others_share_the_memory_limit() {
 #[test]
 fn violations_are_limited_in_number_and_size() {
     let messages = violations(&[], &["object[object.text] == 1"; 300]);
+
     assert_eq!(messages.len(), VIOLATIONS_MAX);
     assert!(messages[0].len() < 5000);
 }

@@ -106,8 +106,8 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// Reports the errors of the expression that was compiled from the text. `missing` is the error's detail if the
-    /// text is blank.
+    /// Reports the errors of the expression that was compiled from the text. `missing` is the error's detail
+    /// if the text is blank.
     pub(super) fn check_expression(&self, compiled: &Expression, missing: &str) {
         if self.text().trim().is_empty() {
             self.required(missing);

@@ -1,5 +1,5 @@
-//! Validation with the messages of kube-apiserver (pkg/apis/admissionregistration/validation). Label selectors
-//! and conditions are validated by [`Kind::validate`].
+//! Validation with the messages of kube-apiserver (pkg/apis/admissionregistration/validation). Label
+//! selectors and conditions are validated by [`Kind::validate`].
 
 mod field;
 mod mutation;

@@ -119,8 +119,8 @@ pub(super) fn validate_binding(spec: &Field<'_>) {
 
     if seen.contains("Deny") && seen.contains("Warn") {
         actions.invalid(
-            "must not contain both Deny and Warn (repeating the same validation failure information in the API \
-             response and headers serves no purpose)",
+            "must not contain both Deny and Warn (repeating the same validation failure information in the \
+             API response and headers serves no purpose)",
         );
     }
     if seen.is_empty() {
