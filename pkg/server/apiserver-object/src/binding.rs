@@ -12,8 +12,9 @@ pub struct Binding {
     node: String,
     /// The Pod's UID. Empty matches any Pod with the name.
     uid: String,
-    /// Annotations and labels for the Pod.
-    metadata: [(&'static str, Map<String, Value>); 2],
+    /// The annotations and labels are added to the Pod.
+    annotations: Map<String, Value>,
+    labels: Map<String, Value>,
 }
 
 impl Binding {
@@ -47,14 +48,11 @@ impl Binding {
             return Err(invalid(name, "target.name: Required value"));
         }
 
-        let metadata = ["annotations", "labels"].map(|field| {
-            let entries = body["metadata"][field].as_object().cloned();
-            (field, entries.unwrap_or_default())
-        });
         Ok(Self {
             node: node.to_string(),
             uid: meta_text(body, "uid").to_string(),
-            metadata,
+            annotations: metadata_map(body, "annotations"),
+            labels: metadata_map(body, "labels"),
         })
     }
 
@@ -76,11 +74,11 @@ impl Binding {
             status.remove("nominatedNodeName");
         }
 
-        for (field, entries) in &self.metadata {
+        for (field, entries) in [("annotations", &self.annotations), ("labels", &self.labels)] {
             if entries.is_empty() {
                 continue;
             }
-            let existing = metadata(&mut pod).entry(*field).or_insert_with(|| json!({}));
+            let existing = metadata(&mut pod).entry(field).or_insert_with(|| json!({}));
             if let Some(existing) = existing.as_object_mut() {
                 existing.extend(entries.clone());
             }
@@ -115,6 +113,10 @@ impl Binding {
     }
 }
 
+fn metadata_map(body: &Value, field: &str) -> Map<String, Value> {
+    body["metadata"][field].as_object().cloned().unwrap_or_default()
+}
+
 fn invalid(name: &str, problem: &str) -> ApiError {
     ApiError::new(
         Reason::Invalid,
@@ -128,22 +130,29 @@ mod tests {
 
     use super::*;
 
-    fn bind(binding: Value, pod: &Value) -> Result<Value, String> {
-        let binding = Binding::parse(&binding, "web").map_err(|error| error.message)?;
+    fn bind(binding: Value, pod: &Value) -> Result<Value, ApiError> {
+        let binding = Binding::parse(&binding, "web")?;
         let kind = by_kind("v1", "Pod").unwrap();
-        binding.apply(kind, pod).map_err(|error| error.message)
+        binding.apply(kind, pod)
     }
 
     #[test]
     fn a_pod_gets_its_node_once() {
         let pod = json!({
             "metadata": {"name": "web", "uid": "u", "annotations": {"a": "1"}},
-            "spec": {}, "status": {"nominatedNodeName": "n1", "conditions": [{"type": "PodScheduled", "status": "False", "reason": "Unschedulable"}]},
+            "spec": {},
+            "status": {
+                "nominatedNodeName": "n1",
+                "conditions": [{"type": "PodScheduled", "status": "False", "reason": "Unschedulable"}],
+            },
         });
         let binding = json!({
-            "apiVersion": "v1", "kind": "Binding", "target": {"kind": "Node", "name": "n2"},
+            "apiVersion": "v1",
+            "kind": "Binding",
+            "target": {"kind": "Node", "name": "n2"},
             "metadata": {"name": "web", "uid": "u", "annotations": {"b": "2"}},
         });
+
         let bound = bind(binding.clone(), &pod).unwrap();
 
         assert_eq!(bound["spec"]["nodeName"], "n2");
@@ -155,8 +164,9 @@ mod tests {
         assert_eq!(conditions[0]["status"], "True");
 
         assert_eq!(
-            bind(binding, &bound).unwrap_err(),
-            "Operation cannot be fulfilled on pods/binding \"web\": pod web is already assigned to node \"n2\""
+            bind(binding, &bound).unwrap_err().message,
+            "Operation cannot be fulfilled on pods/binding \"web\": pod web is already assigned to node \
+             \"n2\""
         );
     }
 
@@ -166,7 +176,10 @@ mod tests {
 
     #[test]
     fn bindings_that_make_no_sense_are_refused() {
-        let pod = json!({"metadata": {"name": "web", "uid": "u"}, "spec": {"schedulingGates": [{"name": "later"}]}});
+        let pod = json!({
+            "metadata": {"name": "web", "uid": "u"},
+            "spec": {"schedulingGates": [{"name": "later"}]},
+        });
         for (binding, expected) in [
             (
                 binding_to(json!({"kind": "Node"})),
@@ -174,19 +187,21 @@ mod tests {
             ),
             (
                 binding_to(json!({"kind": "Pod", "name": "n1"})),
-                "Binding \"web\" is invalid: target.kind: Unsupported value: \"Pod\": supported values: \"Node\", \"<empty>\"",
+                "Binding \"web\" is invalid: target.kind: Unsupported value: \"Pod\": supported values: \
+                 \"Node\", \"<empty>\"",
             ),
             (
                 binding_to(json!({"name": "n1"})),
-                "Operation cannot be fulfilled on pods/binding \"web\": pod web has non-empty .spec.schedulingGates",
+                "Operation cannot be fulfilled on pods/binding \"web\": pod web has non-empty \
+                 .spec.schedulingGates",
             ),
             (
                 json!({"target": {"name": "n1"}, "metadata": {"uid": "v"}}),
-                "Operation cannot be fulfilled on pods/binding \"web\": Precondition failed: UID in precondition: v, UID in object \
-                 meta: u",
+                "Operation cannot be fulfilled on pods/binding \"web\": Precondition failed: UID in \
+                 precondition: v, UID in object meta: u",
             ),
         ] {
-            assert_eq!(bind(binding, &pod).unwrap_err(), expected);
+            assert_eq!(bind(binding, &pod).unwrap_err().message, expected);
         }
     }
 }

@@ -12,9 +12,31 @@ const KIND: &str = "ConversionReview";
 
 #[derive(Debug)]
 pub struct Review<'a> {
-    version: &'a str,
+    version: Version,
     uid: &'a str,
     target: &'a Kind,
+}
+
+/// The API version of a review.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Version {
+    V1,
+    V1Beta1,
+}
+
+impl Version {
+    fn from_name(name: &str) -> Option<Self> {
+        [Self::V1, Self::V1Beta1]
+            .into_iter()
+            .find(|version| version.name() == name)
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::V1 => "v1",
+            Self::V1Beta1 => "v1beta1",
+        }
+    }
 }
 
 impl<'a> Review<'a> {
@@ -26,7 +48,7 @@ impl<'a> Review<'a> {
             .list("conversionReviewVersions")
             .iter()
             .filter_map(Value::as_str)
-            .find(|version| matches!(*version, "v1" | "v1beta1"))?;
+            .find_map(Version::from_name)?;
         Some(Self { version, uid, target })
     }
 
@@ -41,7 +63,7 @@ impl<'a> Review<'a> {
 
         format!(
             r#"{{"apiVersion":"{GROUP}/{}","kind":"{KIND}","request":{request}}}"#,
-            self.version
+            self.version.name()
         )
         .into_bytes()
     }
@@ -71,7 +93,7 @@ impl<'a> Review<'a> {
     }
 
     fn check_response(&self, review: &Value) -> anyhow::Result<()> {
-        let is_strict = self.version == "v1";
+        let is_strict = self.version == Version::V1;
         let version = review.text("apiVersion");
         let kind = review.text("kind");
         if is_strict && (version.strip_prefix(GROUP) != Some("/v1") || kind != KIND) {

@@ -47,7 +47,8 @@ pub fn is_yaml(media: &str) -> bool {
 
 /// Decodes YAML as Go does: the last of duplicate keys wins, and the first strict decoding error is returned.
 fn yaml(body: &[u8]) -> Result<(Value, Vec<String>), ApiError> {
-    // Most clients apply JSON, which its own parser reads five times as fast. Errors come from the YAML parser.
+    // Most clients apply JSON, which its own parser reads five times as fast. Errors come from the YAML
+    // parser.
     if let Ok((value, duplicates)) = schema::decode(body)
         && duplicates.is_empty()
     {

@@ -29,7 +29,8 @@ pub fn decide(pod: &Value, budgets: impl Iterator<Item = Value>) -> Result<Decis
     };
     if matching.next().is_some() {
         return Err(ApiError::internal(
-            "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.",
+            "This pod has more than one PodDisruptionBudget, which the eviction subresource does not \
+             support.",
         ));
     }
 
@@ -78,7 +79,8 @@ pub fn consume_disruption(budget: &Value, pod: &Value) -> Result<Value, ApiError
         });
         if let Some(failed) = failed {
             return Err(budget_violation(format!(
-                "The disruption budget {name} does not allow evicting pods currently because it failed sync: {}",
+                "The disruption budget {name} does not allow evicting pods currently because it failed sync: \
+                 {}",
                 text(failed, "/message")
             )));
         }
@@ -124,16 +126,27 @@ mod tests {
 
     fn budget(selector: Value, allowed: i64) -> Value {
         json!({
-            "metadata": {"name": "b", "generation": 1}, "spec": {"selector": selector},
-            "status": {"observedGeneration": 1, "disruptionsAllowed": allowed, "desiredHealthy": 2, "currentHealthy": 1},
+            "metadata": {"name": "b", "generation": 1},
+            "spec": {"selector": selector},
+            "status": {
+                "observedGeneration": 1,
+                "disruptionsAllowed": allowed,
+                "desiredHealthy": 2,
+                "currentHealthy": 1,
+            },
         })
     }
 
-    fn decision(pod: &Value, budgets: &[Value]) -> Result<Decision, String> {
-        decide(pod, budgets.iter().cloned()).map_err(|error| match &error.details {
-            Some(details) => text(details, "/causes/0/message").to_string(),
-            None => error.message,
-        })
+    fn decision(pod: &Value, budgets: &[Value]) -> Result<Decision, ApiError> {
+        decide(pod, budgets.iter().cloned())
+    }
+
+    fn violation(cause: &str) -> ApiError {
+        let message = "Cannot evict pod as it would violate the pod's disruption budget.";
+        ApiError {
+            details: Some(json!({"causes": [{"reason": "DisruptionBudget", "message": cause}]})),
+            ..ApiError::new(Reason::TooManyRequests, message)
+        }
     }
 
     #[test]
@@ -154,20 +167,16 @@ mod tests {
         );
         assert_eq!(
             decision(&pod, &[budget(select_all.clone(), 0)]),
-            Err(exhausted.to_string())
+            Err(violation(exhausted))
         );
-        assert!(
-            decision(
-                &pod,
-                &[budget(select_all.clone(), 1), budget(select_all.clone(), 1)]
-            )
-            .is_err()
-        );
+
+        let overlapping = [budget(select_all.clone(), 1), budget(select_all.clone(), 1)];
+        assert!(decision(&pod, &overlapping).is_err());
 
         let mut changed = budget(select_all, 1);
         changed["metadata"]["generation"] = json!(2);
         let cause = "The disruption budget b is still being processed by the server.";
-        assert_eq!(decision(&pod, &[changed]), Err(cause.to_string()));
+        assert_eq!(decision(&pod, &[changed]), Err(violation(cause)));
     }
 
     #[test]

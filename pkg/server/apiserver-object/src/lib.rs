@@ -49,8 +49,8 @@ pub fn check_depth(object: &Value) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Whether arrays and objects nest deeper than this. Recurses at most `levels` times, so that no depth exhausts
-/// the stack.
+/// Whether arrays and objects nest deeper than this. Recurses at most `levels` times, so that no depth
+/// exhausts the stack.
 pub(crate) fn nests_deeper(value: &Value, levels: usize) -> bool {
     match value {
         Value::Array(items) => levels == 0 || items.iter().any(|item| nests_deeper(item, levels - 1)),
@@ -74,6 +74,12 @@ pub fn corrupt_object_error(error: serde_json::Error) -> ApiError {
 
 /// The object's bytes, with a placeholder for the revision that the store assigns.
 pub fn template(object: &Value) -> Template {
+    let (before, after) = split_at_revision(object);
+    Template::new(before, after)
+}
+
+/// The object's JSON before and after the digits of its revision.
+fn split_at_revision(object: &Value) -> (Vec<u8>, Vec<u8>) {
     let empty = Map::new();
     let fields = object.as_object().unwrap_or(&empty);
     let metadata = object["metadata"].as_object().unwrap_or(&empty);
@@ -105,7 +111,7 @@ pub fn template(object: &Value) -> Template {
     }
     after.push(b'}');
 
-    Template::new(before, after)
+    (before, after)
 }
 
 fn write_entry(json: &mut Vec<u8>, name: &str, value: &Value) {
@@ -242,30 +248,21 @@ mod tests {
             data in ".*",
         ) {
             let object = json!({
-                "apiVersion": "v1", "kind": "ConfigMap", "data": {"\"k": data}, "x\"y": 1,
+                "apiVersion": "v1",
+                "kind": "ConfigMap",
+                "data": {"\"k": data},
+                "x\"y": 1,
                 "metadata": {"name": name, "labels": labels, "resourceVersion": "7", "uid": "u"},
             });
-            let Ok(bytes) = fill(&object, 42) else { panic!("not JSON") };
+
+            let (before, after) = split_at_revision(&object);
+            let stored = [before.as_slice(), b"42".as_slice(), after.as_slice()].concat();
+            prop_assert_eq!(template(&object), Template::new(before, after));
+
             let mut expected = object;
             expected["metadata"]["resourceVersion"] = "42".into();
-
-            prop_assert_eq!(bytes, expected);
+            prop_assert_eq!(parse_bytes(&stored).unwrap(), expected);
         }
-    }
-
-    fn fill(object: &Value, revision: u64) -> Result<Value, serde_json::Error> {
-        let text = format!("{:?}", template(object));
-        // The template's parts are private to the store; its Debug output shows them as lists of bytes.
-        let parts: Vec<Vec<u8>> = text
-            .split('[')
-            .skip(1)
-            .map(|p| p.split(']').next().unwrap_or_default())
-            .map(|p| p.split(", ").filter_map(|n| n.parse().ok()).collect())
-            .collect();
-        let mut bytes = parts[0].clone();
-        bytes.extend_from_slice(revision.to_string().as_bytes());
-        bytes.extend_from_slice(&parts[1]);
-        serde_json::from_slice(&bytes)
     }
 
     #[test]
@@ -285,7 +282,8 @@ mod tests {
         assert_eq!(generated_name(&long).len(), 63);
 
         let name = generated_name("web-");
-        assert!(name.starts_with("web-") && name.len() == 9, "{name}");
+        assert!(name.starts_with("web-"), "{name}");
+        assert_eq!(name.len(), 9, "{name}");
         assert_ne!(generated_name("web-"), generated_name("web-"));
     }
 

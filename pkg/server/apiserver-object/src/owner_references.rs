@@ -39,8 +39,9 @@ pub fn dedup(object: &mut Value, source: DuplicateSource) -> Option<String> {
         DuplicateSource::InPatched => " after mutating admission happens",
     };
     Some(format!(
-        ".metadata.ownerReferences contains duplicate entries{phase}; API server dedups owner references in 1.20+, and may \
-         reject such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: {}",
+        ".metadata.ownerReferences contains duplicate entries{phase}; API server dedups owner references in \
+         1.20+, and may reject such requests as early as 1.24; please fix your requests; duplicate UID(s) \
+         observed: {}",
         duplicates.join(", ")
     ))
 }
@@ -65,8 +66,9 @@ mod tests {
 
         assert_eq!(
             warning,
-            ".metadata.ownerReferences contains duplicate entries; API server dedups owner references in 1.20+, and may reject such \
-             requests as early as 1.24; please fix your requests; duplicate UID(s) observed: 1, 2"
+            ".metadata.ownerReferences contains duplicate entries; API server dedups owner references in \
+             1.20+, and may reject such requests as early as 1.24; please fix your requests; duplicate \
+             UID(s) observed: 1, 2"
         );
         assert_eq!(
             object["metadata"]["ownerReferences"],

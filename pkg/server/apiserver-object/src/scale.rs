@@ -39,8 +39,11 @@ pub fn of(workload: &Value, paths: Option<&Paths>) -> Value {
     };
 
     json!({
-        "kind": SCALE.kind, "apiVersion": SCALE.api_version(), "metadata": metadata,
-        "spec": spec, "status": status,
+        "kind": SCALE.kind,
+        "apiVersion": SCALE.api_version(),
+        "metadata": metadata,
+        "spec": spec,
+        "status": status,
     })
 }
 
@@ -221,7 +224,8 @@ mod tests {
     fn workload_with_selector(selector: Value) -> Value {
         json!({
             "metadata": {"name": "web", "labels": {"a": "b"}, "resourceVersion": "7"},
-            "spec": {"replicas": 3, "selector": selector}, "status": {"replicas": 2},
+            "spec": {"replicas": 3, "selector": selector},
+            "status": {"replicas": 2},
         })
     }
 
@@ -235,8 +239,11 @@ mod tests {
         assert_eq!(
             scale,
             json!({
-                "kind": "Scale", "apiVersion": "autoscaling/v1", "metadata": {"name": "web", "resourceVersion": "7"},
-                "spec": {"replicas": 3}, "status": {"replicas": 2, "selector": "app=web,tier=a"},
+                "kind": "Scale",
+                "apiVersion": "autoscaling/v1",
+                "metadata": {"name": "web", "resourceVersion": "7"},
+                "spec": {"replicas": 3},
+                "status": {"replicas": 2, "selector": "app=web,tier=a"},
             })
         );
 
@@ -257,7 +264,8 @@ mod tests {
         let error = apply(&workload, &json!({"spec": {"replicas": -1}}), None).unwrap_err();
         assert_eq!(
             error.message,
-            "Scale.autoscaling \"web\" is invalid: spec.replicas: Invalid value: -1: must be greater than or equal to 0"
+            "Scale.autoscaling \"web\" is invalid: spec.replicas: Invalid value: -1: must be greater than or \
+             equal to 0"
         );
     }
 }

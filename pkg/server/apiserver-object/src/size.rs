@@ -79,14 +79,14 @@ fn check_size(kind: &Kind, old: Option<&Value>, new: &Value) -> Result<(), ApiEr
     Err(ApiError::new(
         Reason::RequestEntityTooLarge,
         format!(
-            "Request entity too large: the object has {size} bytes, and the limit is {OBJECT_BYTES_MAX} (a larger \
-             one that is already stored can only shrink); split it, or keep its data in a volume"
+            "Request entity too large: the object has {size} bytes, and the limit is {OBJECT_BYTES_MAX} (a \
+             larger one that is already stored can only shrink); split it, or keep its data in a volume"
         ),
     ))
 }
 
-/// Refuses an object that is more than `slack` bytes heavier than both the limit and the stored object. Returns
-/// its weight.
+/// Refuses an object that is more than `slack` bytes heavier than both the limit and the stored object.
+/// Returns its weight.
 pub fn check_weight(
     old: Option<&Value>,
     new: &Value,
@@ -105,15 +105,16 @@ pub fn too_heavy(weight_max: usize) -> ApiError {
     ApiError::new(
         Reason::RequestEntityTooLarge,
         format!(
-            "Request entity too large: the object has so many fields and items that it needs more than {} MiB when \
-             decoded; split it, or raise the server's --max-object-memory (pods and workloads get a quarter of it)",
+            "Request entity too large: the object has so many fields and items that it needs more than {} \
+             MiB when decoded; split it, or raise the server's --max-object-memory (pods and workloads get a \
+             quarter of it)",
             weight_max as f64 / f64::from(1 << 20)
         ),
     )
 }
 
-/// The size of the object in Kubernetes' store, or a little less. Built-in kinds are stored as protobuf there,
-/// which has no field names and no escapes.
+/// The size of the object in Kubernetes' store, or a little less. Built-in kinds are stored as protobuf
+/// there, which has no field names and no escapes.
 fn stored_size(kind: &Kind, object: &Value) -> usize {
     if kind.is_custom() {
         return json_size(object);

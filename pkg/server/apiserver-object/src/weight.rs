@@ -20,10 +20,11 @@ const ALLOCATION_BYTES: usize = 24;
 const LIST_BYTES: usize = 80;
 /// A `Value`, in a `Vec` that may be half empty.
 const ITEM_BYTES: usize = 64;
-/// The minimum for each key, string and number. A write reserves a multiple of the weight, which then has room
-/// for the managed fields of all of them, or for validation errors about all of them.
+/// The minimum for each key, string and number. A write reserves a multiple of the weight, which then has
+/// room for the managed fields of all of them, or for validation errors about all of them.
 const FIELD_BYTES_MIN: usize = 256;
-/// That minimum does not apply to the first ones, so that it does not limit the concurrency of ordinary writes.
+/// That minimum does not apply to the first ones, so that it does not limit the concurrency of ordinary
+/// writes.
 const FIELDS_EXEMPT: usize = 1000;
 
 /// Adds up the weight of a document, and stops once it exceeds a limit.

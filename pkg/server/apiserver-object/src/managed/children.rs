@@ -131,7 +131,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_behaves_like_a_tree(entries in prop::collection::vec((0..100_u8, 0..9_u32, any::<bool>()), 0..200)) {
+        fn it_behaves_like_a_tree(
+            entries in prop::collection::vec((0..100_u8, 0..9_u32, any::<bool>()), 0..200),
+        ) {
             let mut children = Children::default();
             let mut tree = BTreeMap::new();
             for (key, value, replaces) in entries {

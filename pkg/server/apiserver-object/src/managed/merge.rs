@@ -65,8 +65,8 @@ pub(crate) fn compare(old: &Value, new: &Value, schema: Option<Shape>) -> Compar
     nested
 }
 
-/// The change of a field, and the changes below it. The former is only valid if the values differ: callers skip
-/// equal ones, which are most of an object.
+/// The change of a field, and the changes below it. The former is only valid if the values differ: callers
+/// skip equal ones, which are most of an object.
 fn compare_values(pair: [Option<&Value>; 2], schema: Option<Shape>) -> (Option<Change>, Comparison) {
     let [old, new] = pair;
     let is_leaf = match merge_type(schema, pair) {
@@ -213,8 +213,8 @@ fn merge_lists(live: &[Value], applied: &[Value], schema: Option<Shape>) -> Vec<
 
     let mut shared: VecDeque<&PathElement> = applied
         .iter()
-        .map(|(s, _)| s)
-        .filter(|s| live_items.contains_key(s))
+        .map(|(element, _)| element)
+        .filter(|element| live_items.contains_key(element))
         .collect();
     let mut next_shared = shared.pop_front();
 

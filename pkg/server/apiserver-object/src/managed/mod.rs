@@ -27,6 +27,8 @@ mod updater;
 mod walk;
 
 #[cfg(test)]
+mod custom_kind_tests;
+#[cfg(test)]
 mod properties;
 #[cfg(test)]
 mod tests;
@@ -238,7 +240,7 @@ pub fn apply(writer: Writer<'_>, live: &Value, applied: &Value, force: bool) -> 
     strip_metadata(&mut outcome.owners, &manager);
     let mut new = match outcome.object {
         Some(object) => {
-            if let Some(entry) = outcome.owners.0.get_mut(&manager) {
+            if let Some(entry) = outcome.owners.entries.get_mut(&manager) {
                 entry.time = Some(writer.now.to_string());
             }
             object
@@ -290,7 +292,7 @@ impl<'a> Writer<'a> {
 
     fn updater<'u>(&'u self, api_version: &'u str, owners: &Owners) -> Updater<'u> {
         let other_schemas = owners
-            .0
+            .entries
             .values()
             .map(|entry| &entry.api_version)
             .filter(|other| *other != api_version)
@@ -320,15 +322,19 @@ impl<'a> Writer<'a> {
         let mut owners = updater.update(live, new, owners, &temporary);
         strip_metadata(&mut owners, &temporary);
 
-        if let Some(written) = owners.0.remove(&temporary) {
-            let mut fields = owners.0.remove(&manager).map(|o| o.fields).unwrap_or_default();
+        if let Some(written) = owners.entries.remove(&temporary) {
+            let mut fields = owners
+                .entries
+                .remove(&manager)
+                .map(|entry| entry.fields)
+                .unwrap_or_default();
             fields.append(written.fields);
             let entry = ManagedFieldsEntry {
                 fields,
                 time: Some(self.now.to_string()),
                 ..written
             };
-            owners.0.insert(manager, entry);
+            owners.entries.insert(manager, entry);
         }
 
         cap_update_managers(&mut owners);
@@ -362,10 +368,10 @@ static NEVER_OWNED: LazyLock<Set> = LazyLock::new(|| {
 
 /// Removes [`NEVER_OWNED`] from a manager's fields (`stripMetaManager`).
 fn strip_metadata(owners: &mut Owners, manager: &Manager) {
-    if let Some(entry) = owners.0.get_mut(manager) {
+    if let Some(entry) = owners.entries.get_mut(manager) {
         entry.fields.remove_all(&NEVER_OWNED);
         if entry.fields.is_empty() {
-            owners.0.remove(manager);
+            owners.entries.remove(manager);
         }
     }
 }
@@ -391,7 +397,7 @@ fn reset_fields(kind: &Kind, subresource: &Subresource) -> Set {
 }
 
 fn has_path(object: &Value, path: &Path) -> bool {
-    path.0
+    path.elements
         .iter()
         .try_fold(object, |value, element| match element {
             path::PathElement::Field(name) => value.get(name),
@@ -402,12 +408,12 @@ fn has_path(object: &Value, path: &Path) -> bool {
 
 /// Merges the oldest update managers if there are too many (`capManagersManager`).
 fn cap_update_managers(owners: &mut Owners) {
-    if owners.0.len() <= UPDATERS_MAX {
+    if owners.entries.len() <= UPDATERS_MAX {
         return;
     }
 
     let mut updaters: Vec<(Option<String>, Manager)> = owners
-        .0
+        .entries
         .iter()
         .filter(|(manager, _)| manager.operation == Operation::Update)
         .map(|(manager, entry)| (entry.time.clone(), manager.clone()))
@@ -427,14 +433,14 @@ fn cap_update_managers(owners: &mut Owners) {
             oldest_by_version.insert(manager.api_version.clone(), manager);
             continue;
         };
-        if !owners.0.contains_key(&bucket)
-            && let Some(entry) = owners.0.remove(&first)
+        if !owners.entries.contains_key(&bucket)
+            && let Some(entry) = owners.entries.remove(&first)
         {
-            owners.0.insert(bucket.clone(), entry);
+            owners.entries.insert(bucket.clone(), entry);
         }
 
-        if let Some(old) = owners.0.remove(&manager)
-            && let Some(merged) = owners.0.get_mut(&bucket)
+        if let Some(old) = owners.entries.remove(&manager)
+            && let Some(merged) = owners.entries.get_mut(&bucket)
         {
             merged.fields.add_all(&old.fields);
             merged.time = time;

@@ -39,7 +39,9 @@ pub(crate) struct ManagedFieldsEntry {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Owners(pub(crate) BTreeMap<Manager, ManagedFieldsEntry>);
+pub(crate) struct Owners {
+    pub(crate) entries: BTreeMap<Manager, ManagedFieldsEntry>,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum OwnersError {
@@ -124,14 +126,14 @@ impl Owners {
                 api_version: api_version.to_string(),
                 time,
             };
-            owners.0.insert(manager, entry);
+            owners.entries.insert(manager, entry);
         }
 
         Ok(owners)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.entries.is_empty()
     }
 
     /// Writes the owners into an object's metadata, in the order of Kubernetes: appliers first, each by time.
@@ -141,7 +143,7 @@ impl Owners {
             return;
         }
 
-        let mut sorted: Vec<(&Manager, &ManagedFieldsEntry)> = self.0.iter().collect();
+        let mut sorted: Vec<(&Manager, &ManagedFieldsEntry)> = self.entries.iter().collect();
         sorted.sort_by_key(|(manager, entry)| {
             let order = (&manager.name, &manager.api_version, &manager.subresource);
             (manager.operation, entry.seconds(), order)
@@ -157,7 +159,7 @@ impl Owners {
     /// All fields that have an owner.
     pub(crate) fn fields(&self) -> Set {
         let mut all = Set::default();
-        for entry in self.0.values() {
+        for entry in self.entries.values() {
             all.add_all(&entry.fields);
         }
         all
@@ -169,13 +171,13 @@ impl Owners {
         fields: &dyn Fn(&ManagedFieldsEntry) -> &'a Set,
         except: Option<&Manager>,
     ) {
-        for (manager, entry) in &mut self.0 {
+        for (manager, entry) in &mut self.entries {
             if Some(manager) != except {
                 let removed = fields(entry);
                 entry.fields.remove_all(removed);
             }
         }
-        self.0.retain(|_, entry| !entry.fields.is_empty());
+        self.entries.retain(|_, entry| !entry.fields.is_empty());
     }
 
     /// The subset of `fields` that other managers own.
@@ -184,7 +186,7 @@ impl Owners {
         manager: &Manager,
         fields: impl Fn(&ManagedFieldsEntry) -> Set,
     ) -> Vec<Conflict> {
-        self.0
+        self.entries
             .iter()
             .filter(|(other, _)| *other != manager)
             .map(|(other, entry)| Conflict {
@@ -268,7 +270,7 @@ pub(crate) fn equal_except_times(a: &Value, b: &Value) -> bool {
 
 fn without_times(object: &Value) -> Option<Owners> {
     let mut owners = Owners::of(object).ok()?;
-    for entry in owners.0.values_mut() {
+    for entry in owners.entries.values_mut() {
         entry.time = None;
     }
     Some(owners)

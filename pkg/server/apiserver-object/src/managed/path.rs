@@ -34,7 +34,8 @@ pub(crate) enum PathElementError {
     #[error("associative list with keys may not have non-map elements")]
     NotAMap,
     #[error(
-        "associative list with keys has an element that omits key field {0:?} (and doesn't have default value)"
+        "associative list with keys has an element that omits key field {0:?} (and doesn't have default \
+         value)"
     )]
     KeyMissing(String),
     #[error("associative list without keys has an element that's a map type")]
@@ -159,30 +160,33 @@ impl fmt::Display for PathElement {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Path(pub(crate) Vec<PathElement>);
+pub(crate) struct Path {
+    pub(crate) elements: Vec<PathElement>,
+}
 
 impl Path {
     pub(crate) fn fields(names: &[&str]) -> Self {
-        Self(
-            names
-                .iter()
-                .map(|name| PathElement::Field((*name).to_string()))
-                .collect(),
-        )
+        let elements = names
+            .iter()
+            .map(|name| PathElement::Field((*name).to_string()))
+            .collect();
+        Self { elements }
     }
 
     /// Calls `visit` with the path extended by an element.
     pub(crate) fn with_element<T>(&mut self, element: PathElement, visit: impl FnOnce(&mut Self) -> T) -> T {
-        self.0.push(element);
+        self.elements.push(element);
         let result = visit(self);
-        self.0.pop();
+        self.elements.pop();
         result
     }
 }
 
 impl fmt::Display for Path {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|element| write!(f, "{element}"))
+        self.elements
+            .iter()
+            .try_for_each(|element| write!(f, "{element}"))
     }
 }
 

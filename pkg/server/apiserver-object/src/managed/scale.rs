@@ -1,5 +1,5 @@
-//! The owners of the replica count after an update of the subresource `scale`. Kubernetes tracks the write on the
-//! Scale, whose only owners are those of the count (`ScaleHandler`).
+//! The owners of the replica count after an update of the subresource `scale`. Kubernetes tracks the write on
+//! the Scale, whose only owners are those of the count (`ScaleHandler`).
 
 use serde_json::Value;
 
@@ -29,7 +29,7 @@ pub fn rescale(writer: Writer<'_>, path: &str, live: &Value, new: &mut Value) {
                 time: Some(writer.now.to_string()),
             };
             let manager = writer.manager(writer.manager, Operation::Update);
-            owners.0.insert(manager, entry);
+            owners.entries.insert(manager, entry);
             cap_update_managers(&mut owners);
         }
     }

@@ -10,7 +10,9 @@ use super::shape::Shape;
 
 /// A set of paths, as a tree. A path does not include the paths below it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Set(Children<PathElement, Node>);
+pub(crate) struct Set {
+    children: Children<PathElement, Node>,
+}
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Node {
@@ -34,12 +36,12 @@ impl Node {
 
 impl Set {
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.children.is_empty()
     }
 
     /// Adds a path. The empty path, which is the whole object, has no owner and is ignored.
     pub(crate) fn insert(&mut self, path: &Path) {
-        self.insert_elements(&path.0);
+        self.insert_elements(&path.elements);
     }
 
     fn insert_elements(&mut self, elements: &[PathElement]) {
@@ -47,7 +49,7 @@ impl Set {
             return;
         };
 
-        let node = self.0.get_or_default(first);
+        let node = self.children.get_or_default(first);
         if rest.is_empty() {
             node.member = true;
         } else {
@@ -59,17 +61,17 @@ impl Set {
     /// below it.
     pub(crate) fn attach(&mut self, element: &PathElement, member: bool, subtree: Self) {
         if let Some(node) = (Node { member, subtree }).non_empty() {
-            self.0.insert(element.clone(), node);
+            self.children.insert(element.clone(), node);
         }
     }
 
     /// Whether it contains the path of this single element.
     pub(crate) fn has(&self, element: &PathElement) -> bool {
-        self.0.get(element).is_some_and(|node| node.member)
+        self.children.get(element).is_some_and(|node| node.member)
     }
 
     pub(crate) fn has_path(&self, path: &Path) -> bool {
-        let Some((last, before)) = path.0.split_last() else {
+        let Some((last, before)) = path.elements.split_last() else {
             return false;
         };
 
@@ -81,7 +83,7 @@ impl Set {
 
     /// The members below an element.
     pub(crate) fn subtree(&self, element: &PathElement) -> Option<&Self> {
-        self.0
+        self.children
             .get(element)
             .map(|node| &node.subtree)
             .filter(|subtree| !subtree.is_empty())
@@ -95,8 +97,8 @@ impl Set {
     }
 
     pub(crate) fn add_all(&mut self, other: &Self) {
-        for (element, theirs) in other.0.iter() {
-            let node = self.0.get_or_default(element);
+        for (element, theirs) in other.children.iter() {
+            let node = self.children.get_or_default(element);
             node.member |= theirs.member;
             node.subtree.add_all(&theirs.subtree);
         }
@@ -109,8 +111,8 @@ impl Set {
             return;
         }
 
-        for (element, theirs) in other.0.into_entries() {
-            let node = self.0.get_or_default(&element);
+        for (element, theirs) in other.children.into_entries() {
+            let node = self.children.get_or_default(&element);
             node.member |= theirs.member;
             node.subtree.append(theirs.subtree);
         }
@@ -118,15 +120,17 @@ impl Set {
 
     #[must_use]
     pub(crate) fn intersection(&self, other: &Self) -> Self {
-        let intersection = self.0.iter().filter_map(|(element, ours)| {
-            let theirs = other.0.get(element)?;
+        let intersection = self.children.iter().filter_map(|(element, ours)| {
+            let theirs = other.children.get(element)?;
             let node = Node {
                 member: ours.member && theirs.member,
                 subtree: ours.subtree.intersection(&theirs.subtree),
             };
             Some((element.clone(), node.non_empty()?))
         });
-        Self(intersection.collect())
+        Self {
+            children: intersection.collect(),
+        }
     }
 
     /// The members that are not in `other`.
@@ -156,8 +160,8 @@ impl Set {
             return;
         }
 
-        self.0.retain(|element, ours| {
-            let Some(theirs) = other.0.get(element) else {
+        self.children.retain(|element, ours| {
+            let Some(theirs) = other.children.get(element) else {
                 return true;
             };
             if recursive && theirs.member {
@@ -171,8 +175,8 @@ impl Set {
     }
 
     fn without(&self, other: &Self, recursive: bool) -> Self {
-        let remaining = self.0.iter().filter_map(|(element, ours)| {
-            let Some(theirs) = other.0.get(element) else {
+        let remaining = self.children.iter().filter_map(|(element, ours)| {
+            let Some(theirs) = other.children.get(element) else {
                 return Some((element.clone(), ours.clone()));
             };
             if recursive && theirs.member {
@@ -185,14 +189,16 @@ impl Set {
             };
             Some((element.clone(), node.non_empty()?))
         });
-        Self(remaining.collect())
+        Self {
+            children: remaining.collect(),
+        }
     }
 
     /// Adds the struct fields that have members below them (`EnsureNamedFieldsAreMembers`): the owner of
     /// `.spec.type` also owns `.spec`, but the owner of one label does not own the map of labels.
     #[must_use]
     pub(crate) fn with_named_members(&self, schema: Option<Shape>) -> Self {
-        let all = self.0.iter().map(|(element, node)| {
+        let all = self.children.iter().map(|(element, node)| {
             let (is_named, child_schema) = match element {
                 PathElement::Field(name) => (
                     schema.and_then(|s| s.property(name)).is_some(),
@@ -206,13 +212,19 @@ impl Set {
             };
             (element.clone(), node)
         });
-        Self(all.collect())
+        Self {
+            children: all.collect(),
+        }
     }
 
     /// Replaces the members inside atomic maps and lists with those maps and lists. They date from before a
     /// change of the schema (typed/reconcile_schema.go).
     pub(crate) fn collapse_atomic(&mut self, schema: Shape) {
-        for (element, node) in self.0.iter_mut().filter(|(_, node)| !node.subtree.is_empty()) {
+        for (element, node) in self
+            .children
+            .iter_mut()
+            .filter(|(_, node)| !node.subtree.is_empty())
+        {
             let child_schema = match element {
                 PathElement::Field(name) => schema.child(name),
                 _ => schema.items(),
@@ -231,7 +243,7 @@ impl Set {
     /// The number of members.
     pub(crate) fn len(&self) -> usize {
         let mut count = 0;
-        for (_, node) in self.0.iter() {
+        for (_, node) in self.children.iter() {
             if node.member {
                 count += 1;
             }
@@ -257,7 +269,7 @@ impl Set {
         path: &mut Path,
         visit: &mut dyn FnMut(&Path) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
-        for (element, node) in self.0.iter() {
+        for (element, node) in self.children.iter() {
             path.with_element(element.clone(), |path| {
                 if node.member {
                     visit(path)?;
@@ -271,7 +283,7 @@ impl Set {
     /// Writes `fieldsV1`.
     pub(crate) fn encode(&self) -> Value {
         let mut fields = Map::new();
-        for (element, node) in self.0.iter() {
+        for (element, node) in self.children.iter() {
             let mut subtree = node.subtree.encode();
             if node.member && !node.subtree.is_empty() {
                 subtree["."] = json!({});
@@ -297,7 +309,7 @@ impl Set {
                 .as_object()
                 .is_some_and(|fields| fields.is_empty() || fields.contains_key("."));
             if let Some(node) = (Node { member, subtree }).non_empty() {
-                set.0.insert(element, node);
+                set.children.insert(element, node);
             }
         }
 
@@ -327,7 +339,7 @@ mod tests {
             (1..3_i64).prop_map(|n| PathElement::Key(json!({"port": n}).to_string())),
             "[a-b]".prop_map(|v| PathElement::Value(json!(v).to_string())),
         ];
-        let path = prop::collection::vec(element, 1..4).prop_map(Path);
+        let path = prop::collection::vec(element, 1..4).prop_map(|elements| Path { elements });
         prop::collection::vec(path, 0..8).prop_map(Set::from_iter)
     }
 
@@ -339,7 +351,10 @@ mod tests {
     fn sets_are_encoded_as_in_kubernetes() {
         let encoded = json!({
             "f:metadata": {"f:labels": {".": {}, "f:app": {}}},
-            "f:spec": {"f:ports": {"k:{\"port\":80,\"protocol\":\"TCP\"}": {".": {}, "f:port": {}}}, "f:type": {}},
+            "f:spec": {
+                "f:ports": {"k:{\"port\":80,\"protocol\":\"TCP\"}": {".": {}, "f:port": {}}},
+                "f:type": {},
+            },
         });
         let set = Set::decode(&encoded).unwrap();
         let paths: Vec<String> = set.paths().iter().map(ToString::to_string).collect();
@@ -388,11 +403,11 @@ mod tests {
                 let in_a = has(&a, &path);
                 let in_b = has(&b, &path);
                 prop_assert!(in_a || in_b);
-                prop_assert_eq!(union.has_path(&path), true);
+                prop_assert!(union.has_path(&path));
                 prop_assert_eq!(has(&intersection, &path), in_a && in_b);
                 prop_assert_eq!(has(&difference, &path), in_a && !in_b);
 
-                let covered = (1..=path.0.len()).any(|n| has(&b, &Path(path.0[..n].to_vec())));
+                let covered = b.paths().iter().any(|prefix| path.elements.starts_with(&prefix.elements));
                 prop_assert_eq!(has(&recursive_difference, &path), in_a && !covered);
             }
 

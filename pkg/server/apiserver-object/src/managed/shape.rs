@@ -28,6 +28,14 @@ pub(crate) enum Shape<'a> {
     Unknown,
 }
 
+/// `x-kubernetes-list-type`
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ListType {
+    Atomic,
+    Set,
+    Map,
+}
+
 impl<'a> Shape<'a> {
     pub(crate) fn root(kind: &Kind, custom: Option<&'a Schema>) -> Option<Self> {
         let Some(node) = custom.map(Schema::root) else {
@@ -104,7 +112,8 @@ impl<'a> Shape<'a> {
         match self {
             Self::BuiltIn(node) => node.type_(),
             Self::Custom { node, .. } => match node.type_() {
-                // The schema has no `type`, so only validation rejects a list or map (kube-openapi, schemaconv).
+                // The schema has no `type`, so only validation rejects a list or map (kube-openapi,
+                // schemaconv).
                 Type::IntOrString => Type::Any,
                 // Likewise for any scalar in a string with a format other than `byte`.
                 Type::String | Type::Time if node.has_format() => Type::IntOrString,
@@ -114,11 +123,17 @@ impl<'a> Shape<'a> {
         }
     }
 
-    pub(crate) fn list_type(self) -> Option<&'a str> {
-        match self {
+    pub(crate) fn list_type(self) -> ListType {
+        let name = match self {
             Self::BuiltIn(node) => node.list_type(),
             Self::Custom { node, .. } => node.list_type(),
             Self::Unknown => None,
+        };
+
+        match name {
+            Some("set") => ListType::Set,
+            Some("map") => ListType::Map,
+            _ => ListType::Atomic,
         }
     }
 
@@ -133,7 +148,7 @@ impl<'a> Shape<'a> {
     /// Whether this is a map or list that is owned as a whole.
     pub(crate) fn is_atomic(self) -> bool {
         match (self.type_(), self) {
-            (Type::List, _) => !matches!(self.list_type(), Some("set" | "map")),
+            (Type::List, _) => self.list_type() == ListType::Atomic,
             (Type::Object | Type::Map, Self::BuiltIn(node)) => node.atomic_map(),
             (Type::Object | Type::Map, Self::Custom { node, .. }) => node.atomic_map(),
             _ => false,

@@ -11,6 +11,24 @@ pub(super) struct Object {
     minute: u32,
 }
 
+/// An entry of the object's managed fields.
+#[derive(Debug, PartialEq)]
+pub(super) struct Owner {
+    name: String,
+    operation: Operation,
+    paths: Vec<String>,
+}
+
+impl Owner {
+    fn new(name: &str, operation: Operation, paths: &[&str]) -> Self {
+        Self {
+            name: name.to_string(),
+            operation,
+            paths: paths.iter().map(ToString::to_string).collect(),
+        }
+    }
+}
+
 impl Object {
     fn new(api_version: &str, kind: &str) -> Self {
         Self {
@@ -32,7 +50,7 @@ impl Object {
     pub(super) fn apply_to(
         &mut self,
         manager: &str,
-        subresource: &str,
+        subresource: &Subresource,
         configuration: &Value,
         force: bool,
     ) -> Result<(), ApiError> {
@@ -41,13 +59,14 @@ impl Object {
             kind: self.kind,
             schema: None,
             versions: None,
-            subresource: &crate::Subresource::from_name(subresource),
+            subresource,
             manager,
             now: &now,
         };
 
         let mut applied = json!({
-            "apiVersion": self.kind.api_version(), "kind": self.kind.kind,
+            "apiVersion": self.kind.api_version(),
+            "kind": self.kind.kind,
             "metadata": {"name": "web", "namespace": "default"},
         });
         json_patch::merge(&mut applied, configuration);
@@ -60,7 +79,7 @@ impl Object {
     }
 
     pub(super) fn apply(&mut self, manager: &str, configuration: &Value) -> Result<(), ApiError> {
-        self.apply_to(manager, "", configuration, false)
+        self.apply_to(manager, &Subresource::None, configuration, false)
     }
 
     pub(super) fn update(&mut self, manager: &str, change: impl FnOnce(&mut Value)) {
@@ -69,13 +88,17 @@ impl Object {
             kind: self.kind,
             schema: None,
             versions: None,
-            subresource: &crate::Subresource::None,
+            subresource: &Subresource::None,
             manager,
             now: &now,
         };
 
         let mut new = self.stored.clone().unwrap_or_else(|| {
-            json!({"apiVersion": "v1", "kind": self.kind.kind, "metadata": {"name": "web", "namespace": "default"}})
+            json!({
+                "apiVersion": "v1",
+                "kind": self.kind.kind,
+                "metadata": {"name": "web", "namespace": "default"},
+            })
         });
         change(&mut new);
         match &self.stored {
@@ -94,23 +117,25 @@ impl Object {
             .unwrap_or_default()
     }
 
-    /// Each owner with its fields.
-    pub(super) fn owners(&self) -> Vec<(String, Vec<String>)> {
-        let owners = Owners::of(self.stored.as_ref().unwrap()).unwrap().0;
-        let rows = owners.iter().map(|(manager, entry)| {
-            let operation = match manager.operation {
-                Operation::Apply => "applies",
-                Operation::Update => "updates",
-            };
-            let paths = entry.fields.paths().iter().map(ToString::to_string).collect();
-            (format!("{} {operation}", manager.name), paths)
-        });
-        rows.collect()
+    pub(super) fn owners(&self) -> Vec<Owner> {
+        let owners = Owners::of(self.stored.as_ref().unwrap()).unwrap();
+        owners
+            .entries
+            .into_iter()
+            .map(|(manager, entry)| Owner {
+                name: manager.name,
+                operation: manager.operation,
+                paths: entry.fields.paths().iter().map(ToString::to_string).collect(),
+            })
+            .collect()
     }
 
-    fn owned_by(&self, name: &str) -> Vec<String> {
-        let found = self.owners().into_iter().find(|(owner, _)| owner == name);
-        found.map(|(_, paths)| paths).unwrap_or_default()
+    fn owned_by(&self, name: &str, operation: Operation) -> Vec<String> {
+        self.owners()
+            .into_iter()
+            .find(|owner| owner.name == name && owner.operation == operation)
+            .map(|owner| owner.paths)
+            .unwrap_or_default()
     }
 }
 
@@ -125,7 +150,9 @@ fn a_created_object_has_managed_fields_as_in_kubernetes() {
         new["metadata"]["labels"] = json!({"app": "web"});
         new["metadata"]["creationTimestamp"] = json!("2026-11-27T00:00:00Z");
         new["spec"] = json!({
-            "type": "ClusterIP", "selector": {"app": "web"}, "sessionAffinity": "None",
+            "type": "ClusterIP",
+            "selector": {"app": "web"},
+            "sessionAffinity": "None",
             "ports": [{"name": "http", "port": 80, "protocol": "TCP", "targetPort": 8080}],
         });
         new["status"] = json!({"loadBalancer": {}});
@@ -134,15 +161,27 @@ fn a_created_object_has_managed_fields_as_in_kubernetes() {
     assert_eq!(
         object.at("/metadata/managedFields"),
         json!([{
-            "manager": "kubectl-create", "operation": "Update", "apiVersion": "v1", "time": "2026-11-27T00:01:00Z",
+            "manager": "kubectl-create",
+            "operation": "Update",
+            "apiVersion": "v1",
+            "time": "2026-11-27T00:01:00Z",
             "fieldsType": "FieldsV1",
             "fieldsV1": {
                 "f:metadata": {"f:labels": {".": {}, "f:app": {}}},
                 "f:spec": {
-                    "f:ports": {".": {}, "k:{\"port\":80,\"protocol\":\"TCP\"}": {
-                        ".": {}, "f:name": {}, "f:port": {}, "f:protocol": {}, "f:targetPort": {},
-                    }},
-                    "f:selector": {}, "f:sessionAffinity": {}, "f:type": {},
+                    "f:ports": {
+                        ".": {},
+                        "k:{\"port\":80,\"protocol\":\"TCP\"}": {
+                            ".": {},
+                            "f:name": {},
+                            "f:port": {},
+                            "f:protocol": {},
+                            "f:targetPort": {},
+                        },
+                    },
+                    "f:selector": {},
+                    "f:sessionAffinity": {},
+                    "f:type": {},
                 },
             },
         }])
@@ -158,7 +197,7 @@ fn creators_do_not_own_fields_that_every_object_has() {
     let container = ".spec.containers[name=\"c\"]";
 
     assert_eq!(
-        pod.owned_by("kubelet updates"),
+        pod.owned_by("kubelet", Operation::Update),
         [
             container.to_string(),
             format!("{container}.image"),
@@ -172,7 +211,10 @@ fn creators_do_not_own_fields_that_every_object_has() {
         new["spec"] = json!({"addresses": ["10.0.0.0/24"]})
     });
 
-    assert_eq!(pool.owned_by("kubectl updates"), [".spec", ".spec.addresses"]);
+    assert_eq!(
+        pool.owned_by("kubectl", Operation::Update),
+        [".spec", ".spec.addresses"]
+    );
 }
 
 #[test]
@@ -185,17 +227,17 @@ fn an_update_takes_changed_fields_and_drops_removed_ones() {
     object.update("b", |new| new["metadata"]["labels"]["x"] = json!("2"));
 
     assert_eq!(
-        object.owned_by("a updates"),
+        object.owned_by("a", Operation::Update),
         [".metadata.labels", ".metadata.labels.y", ".spec.type"]
     );
-    assert_eq!(object.owned_by("b updates"), [".metadata.labels.x"]);
+    assert_eq!(object.owned_by("b", Operation::Update), [".metadata.labels.x"]);
 
     object.update("c", |new| {
         _ = new["metadata"].as_object_mut().unwrap().remove("labels")
     });
     assert_eq!(
         object.owners(),
-        [("a updates".to_string(), vec![".spec.type".to_string()])]
+        [Owner::new("a", Operation::Update, &[".spec.type"])]
     );
 
     let before = object.at("/metadata/managedFields");
@@ -217,7 +259,7 @@ fn managed_fields_survive_clients_that_omit_them_and_can_be_reset() {
     });
 
     assert_eq!(
-        object.owned_by("a updates"),
+        object.owned_by("a", Operation::Update),
         [".metadata.labels", ".metadata.labels.x"]
     );
 
@@ -225,7 +267,7 @@ fn managed_fields_survive_clients_that_omit_them_and_can_be_reset() {
         new["metadata"]["managedFields"] = json!([{"manager": "x", "operation": "Steal"}])
     });
     assert_eq!(
-        object.owned_by("b updates"),
+        object.owned_by("b", Operation::Update),
         [".metadata.labels.y"],
         "nonsense changes nothing"
     );
@@ -245,11 +287,12 @@ fn managed_fields_survive_clients_that_omit_them_and_can_be_reset() {
             [],
             "owners are not tracked before the next apply"
         );
+
         object
             .apply("c", &json!({"metadata": {"labels": {"new": "1"}}}))
             .unwrap();
         assert_eq!(
-            object.owned_by("before-first-apply updates"),
+            object.owned_by("before-first-apply", Operation::Update),
             [
                 ".metadata.labels",
                 ".metadata.labels.x",
@@ -268,17 +311,19 @@ fn writers_of_the_object_do_not_own_its_status() {
         new["status"] = json!({"loadBalancer": {"ingress": [{"ip": "1.2.3.4"}]}});
     });
 
-    assert_eq!(object.owned_by("a updates"), [".spec.type"]);
+    assert_eq!(object.owned_by("a", Operation::Update), [".spec.type"]);
 
     let status = json!({
         "spec": {"type": "NodePort"},
         "status": {"conditions": [{"type": "Ready", "status": "True"}]},
     });
-    object.apply_to("b", "status", &status, false).unwrap();
+    object
+        .apply_to("b", &Subresource::Status, &status, false)
+        .unwrap();
     let ready = ".status.conditions[type=\"Ready\"]";
 
     assert_eq!(
-        object.owned_by("b applies"),
+        object.owned_by("b", Operation::Apply),
         [
             ready.to_string(),
             format!("{ready}.status"),
@@ -308,12 +353,14 @@ fn fields_no_longer_applied_are_removed_unless_others_own_them() {
     object.apply("b", &json!({})).unwrap();
     assert_eq!(object.at("/metadata/labels"), json!({"z": "1"}));
 
-    let owners: Vec<String> = object.owners().into_iter().map(|(name, _)| name).collect();
-    assert_eq!(
-        owners,
-        ["a applies", "c updates"],
-        "a manager that applies nothing owns nothing"
-    );
+    let owners = object.owners();
+    let [applier, updater] = &owners[..] else {
+        panic!("a manager that applies nothing owns nothing: {owners:?}");
+    };
+    assert_eq!(applier.name, "a");
+    assert_eq!(applier.operation, Operation::Apply);
+    assert_eq!(updater.name, "c");
+    assert_eq!(updater.operation, Operation::Update);
     assert_eq!(object.at("/spec/type"), "NodePort");
 }
 
@@ -335,9 +382,13 @@ fn conflicts_are_refused_in_kubernetes_words_unless_forced() {
     assert_eq!(error.reason, Reason::Conflict);
     assert_eq!(
         error.details.unwrap(),
-        json!({"causes": [{
-            "reason": "FieldManagerConflict", "message": "conflict with \"kubectl-edit\" using v1", "field": path,
-        }]})
+        json!({
+            "causes": [{
+                "reason": "FieldManagerConflict",
+                "message": "conflict with \"kubectl-edit\" using v1",
+                "field": path,
+            }],
+        })
     );
 
     let mut two_changes = desired.clone();
@@ -349,14 +400,16 @@ fn conflicts_are_refused_in_kubernetes_words_unless_forced() {
         )
     );
 
-    object.apply_to("kubectl", "", &two_changes, true).unwrap();
+    object
+        .apply_to("kubectl", &Subresource::None, &two_changes, true)
+        .unwrap();
     assert_eq!(
         object.at("/spec/ports"),
         json!([{"port": 80, "protocol": "TCP", "targetPort": 81}])
     );
     assert!(
         !object
-            .owned_by("kubectl-edit updates")
+            .owned_by("kubectl-edit", Operation::Update)
             .contains(&path.to_string())
     );
 
@@ -374,13 +427,13 @@ fn equal_values_are_shared_and_an_update_takes_them_from_appliers() {
     let mut object = Object::service();
     object.apply("a", &json!({"spec": {"type": "NodePort"}})).unwrap();
     object.apply("b", &json!({"spec": {"type": "NodePort"}})).unwrap();
-    assert_eq!(object.owned_by("a applies"), vec![".spec.type".to_string()]);
-    assert_eq!(object.owned_by("b applies"), vec![".spec.type".to_string()]);
+    assert_eq!(object.owned_by("a", Operation::Apply), [".spec.type"]);
+    assert_eq!(object.owned_by("b", Operation::Apply), [".spec.type"]);
 
     object.update("c", |new| new["spec"]["type"] = json!("ClusterIP"));
     assert_eq!(
         object.owners(),
-        [("c updates".to_string(), vec![".spec.type".to_string()])]
+        [Owner::new("c", Operation::Update, &[".spec.type"])]
     );
 }
 
@@ -420,8 +473,8 @@ fn items_with_keys_are_merged_and_keep_an_order() {
         .unwrap_err();
     assert_eq!(
         error.message,
-        "failed to create typed patch object (default/web; /v1, Kind=Service): .spec.ports: duplicate entries for key \
-         [port=7,protocol=\"TCP\"]"
+        "failed to create typed patch object (default/web; /v1, Kind=Service): .spec.ports: duplicate \
+         entries for key [port=7,protocol=\"TCP\"]"
     );
 
     let mut finalized = Object::service();
@@ -434,6 +487,7 @@ fn items_with_keys_are_merged_and_keep_an_order() {
     finalized.apply("a", &json!({})).unwrap();
 
     assert_eq!(finalized.at("/metadata/finalizers"), json!(["x/b", "x/a"]));
+
     finalized
         .apply("b", &json!({"metadata": {"finalizers": ["x/b"]}}))
         .unwrap();
@@ -451,7 +505,7 @@ fn atomic_values_have_one_owner() {
         .unwrap();
 
     assert_eq!(
-        object.owned_by("a applies"),
+        object.owned_by("a", Operation::Apply),
         [".spec.externalIPs", ".spec.selector"]
     );
 
@@ -462,6 +516,7 @@ fn atomic_values_have_one_owner() {
         error.message.ends_with("conflict with \"a\": .spec.selector"),
         "{error}"
     );
+
     object
         .apply("a", &json!({"spec": {"selector": {"b": "1"}}}))
         .unwrap();
@@ -483,8 +538,8 @@ fn invalid_configurations_are_refused_in_kubernetes_words() {
         ),
         (
             ports(json!([{"name": "x"}])),
-            ".spec.ports: element 0: associative list with keys has an element that omits key field \"port\" (and \
-             doesn't have default value)",
+            ".spec.ports: element 0: associative list with keys has an element that omits key field \"port\" \
+             (and doesn't have default value)",
         ),
         (
             ports(json!([{"port": "80"}])),
@@ -517,7 +572,9 @@ fn kubectl_migrates_from_client_side_apply_and_updates_its_annotation() {
     let mut object = Object::service();
     let annotation = "kubectl.kubernetes.io/last-applied-configuration";
     let last = json!({
-        "apiVersion": "v1", "kind": "Service", "metadata": {"name": "web", "namespace": "default"},
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": {"name": "web", "namespace": "default"},
         "spec": {"type": "ClusterIP", "ports": [{"port": 80, "protocol": "TCP", "targetPort": 80}]},
     });
     object.update("kubectl-client-side-apply", |new| {
@@ -533,15 +590,8 @@ fn kubectl_migrates_from_client_side_apply_and_updates_its_annotation() {
     );
 
     object.apply("kubectl", &desired).unwrap();
-    let last_applied: Value = serde_json::from_str(
-        object
-            .at("/metadata/annotations")
-            .get(annotation)
-            .unwrap()
-            .as_str()
-            .unwrap(),
-    )
-    .unwrap();
+    let annotations = object.at("/metadata/annotations");
+    let last_applied: Value = serde_json::from_str(annotations[annotation].as_str().unwrap()).unwrap();
 
     assert_eq!(last_applied["spec"], desired["spec"]);
 
@@ -566,85 +616,10 @@ fn the_oldest_updaters_are_merged() {
         });
     }
 
-    let owners: Vec<String> = object.owners().into_iter().map(|(name, _)| name).collect();
+    let owners = object.owners();
     assert_eq!(owners.len(), 10);
-    assert_eq!(owners[0].as_str(), "ancient-changes updates");
-    assert_eq!(owners[9].as_str(), "m14 updates");
-    assert_eq!(object.owned_by("ancient-changes updates").len(), 7);
-}
-
-fn status_owner(version: &str, field: &str) -> Value {
-    json!({"manager": version, "operation": "Update", "apiVersion": version, "fieldsType": "FieldsV1",
-               "fieldsV1": {"f:status": {format!("f:{field}"): {}}}})
-}
-
-#[test]
-fn a_custom_kind_protects_the_owners_of_status_only_in_the_written_version() {
-    let metadata = json!({"managedFields": [status_owner("v1", "a"), status_owner("v2", "b")]});
-    let live = json!({"metadata": metadata, "status": {"a": 1, "b": 2}});
-    let writer = Manager::new("", Operation::Update, "v1", "");
-
-    for (resets_one_version, expected) in [(true, &["v1"][..]), (false, &["v1", "v2"])] {
-        let updater = Updater {
-            schema: None,
-            api_version: "v1",
-            other_schemas: BTreeMap::new(),
-            reset: [Path::fields(&["status"])].into_iter().collect(),
-            resets_one_version,
-        };
-        let owners = updater.update(
-            &live,
-            &json!({"metadata": metadata}),
-            Owners::of(&live).unwrap(),
-            &writer,
-        );
-        let names: Vec<&str> = owners.0.keys().map(|manager| manager.name.as_str()).collect();
-
-        assert_eq!(names, expected);
-    }
-}
-
-#[test]
-fn an_untyped_field_that_becomes_a_map_has_new_entries() {
-    let scalar = json!({"a": 1});
-    let map = json!({"a": {"b": 1}});
-    let field = Set::from_iter([Path::fields(&["a"])]);
-    let entry = Set::from_iter([Path::fields(&["a", "b"])]);
-
-    let changes = super::merge::compare(&scalar, &map, None);
-    assert_eq!(changes.modified, field);
-    assert_eq!(changes.added, entry);
-
-    let changes = super::merge::compare(&map, &scalar, None);
-    assert_eq!(changes.modified, field);
-    assert_eq!(changes.removed, entry);
-}
-
-#[test]
-fn some_types_of_custom_kinds_are_left_to_validation() {
-    let spec = json!({"type": "object", "properties": {
-        "port": {"x-kubernetes-int-or-string": true}, "address": {"type": "string", "format": "ipv4"},
-    }});
-    let schema = Schema::compile(&json!({"type": "object", "properties": {"spec": spec}})).unwrap();
-    let kind = Object::service().kind;
-
-    for (spec, is_accepted) in [
-        (json!({"port": []}), true),
-        (json!({"port": {"a": 1}}), true),
-        (json!({"address": 7}), true),
-        (json!({"address": []}), false),
-    ] {
-        assert_eq!(
-            check(kind, Some(&schema), &json!({"spec": spec})).is_ok(),
-            is_accepted
-        );
-    }
-
-    let built_in = check(
-        kind,
-        None,
-        &json!({"spec": {"ports": [{"port": 1, "targetPort": []}]}}),
-    );
-
-    assert!(built_in.unwrap_err().message.contains("expected any scalar"));
+    assert!(owners.iter().all(|owner| owner.operation == Operation::Update));
+    assert_eq!(owners[0].name, "ancient-changes");
+    assert_eq!(owners[9].name, "m14");
+    assert_eq!(object.owned_by("ancient-changes", Operation::Update).len(), 7);
 }

@@ -67,7 +67,7 @@ impl Updater<'_> {
         let changed = changes.filtered.into_changed();
         if !changed.is_empty() {
             let entry = owners
-                .0
+                .entries
                 .entry(manager.clone())
                 .or_insert_with(|| ManagedFieldsEntry {
                     fields: Set::default(),
@@ -96,14 +96,14 @@ impl Updater<'_> {
         self.reconcile(&mut owners);
         let merged = merge(live, applied, self.schema);
         let fields = fields_of(applied, self.schema).recursive_difference(&self.reset);
-        let time = owners.0.get(manager).and_then(|o| o.time.clone());
+        let time = owners.entries.get(manager).and_then(|entry| entry.time.clone());
         let entry = ManagedFieldsEntry {
             fields,
             api_version: self.api_version.to_string(),
             time,
         };
 
-        let last = owners.0.insert(manager.clone(), entry);
+        let last = owners.entries.insert(manager.clone(), entry);
         let new = match last {
             Some(last) if !last.fields.is_empty() => self.prune(merged, &owners, &last),
             _ => merged,
@@ -159,7 +159,7 @@ impl Updater<'_> {
             return;
         };
 
-        for entry in owners.0.values_mut() {
+        for entry in owners.entries.values_mut() {
             let schema = self
                 .other_schemas
                 .get(&entry.api_version)

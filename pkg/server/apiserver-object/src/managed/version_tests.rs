@@ -16,10 +16,13 @@ fn schema(is_atomic: bool) -> Schema {
         ("granular", "set")
     };
     let text = json!({"type": "string"});
-    let spec = json!({"type": "object", "properties": {
-        "labels": {"type": "object", "additionalProperties": text, "x-kubernetes-map-type": map},
-        "tags": {"type": "array", "items": text, "x-kubernetes-list-type": list},
-    }});
+    let spec = json!({
+        "type": "object",
+        "properties": {
+            "labels": {"type": "object", "additionalProperties": text, "x-kubernetes-map-type": map},
+            "tags": {"type": "array", "items": text, "x-kubernetes-list-type": list},
+        },
+    });
     Schema::compile(&json!({"type": "object", "properties": {"spec": spec}})).unwrap()
 }
 

@@ -9,7 +9,7 @@ use svcnet_api::schema::Type;
 
 use super::path::{Path, PathElement, PathElementError};
 use super::set::Set;
-use super::shape::Shape;
+use super::shape::{ListType, Shape};
 
 /// How a value is owned and merged.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -62,7 +62,7 @@ pub(crate) fn items(value: Option<&Value>) -> &[Value] {
 /// The path element of an item of an associative list.
 pub(crate) fn element_of(list: Option<Shape>, item: &Value) -> Result<PathElement, PathElementError> {
     match list {
-        Some(list) if list.list_type() == Some("map") => PathElement::keyed(list, item),
+        Some(list) if list.list_type() == ListType::Map => PathElement::keyed(list, item),
         _ => PathElement::of_set(item),
     }
 }
@@ -187,7 +187,7 @@ fn check(value: &Value, schema: Option<Shape>, path: &mut Path, errors: &mut Err
 }
 
 fn check_list(items: &[Value], schema: Shape, path: &mut Path, errors: &mut Errors) {
-    let associative = matches!(schema.list_type(), Some("set" | "map"));
+    let associative = schema.list_type() != ListType::Atomic;
     let mut seen = BTreeSet::new();
     for (index, item) in items.iter().enumerate() {
         let element = if associative {

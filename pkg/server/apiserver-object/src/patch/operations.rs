@@ -1,6 +1,6 @@
 //! Applies the operations of a JSON patch with the behaviour and messages of kube-apiserver's library
-//! (evanphx/json-patch v4). Unlike RFC 6902, it treats a missing member as null, and counts negative indices from
-//! the end of a list.
+//! (evanphx/json-patch v4). Unlike RFC 6902, it treats a missing member as null, and counts negative indices
+//! from the end of a list.
 
 use anyhow::{anyhow, bail};
 use serde_json::Value;
@@ -148,7 +148,8 @@ fn transfer(
             copied.weight += weight::of(value);
             if copied.weight > OBJECT_MEMORY_MAX {
                 bail!(
-                    "Unable to complete the copy, the copies need more than {OBJECT_MEMORY_MAX} bytes of memory"
+                    "Unable to complete the copy, the copies need more than {OBJECT_MEMORY_MAX} bytes of \
+                     memory"
                 );
             }
             value.clone()
@@ -161,8 +162,8 @@ fn transfer(
     if copied.bytes > COPIED_MAX {
         let copied = copied.bytes;
         bail!(
-            "Unable to complete the copy, the accumulated size increase of copy is {copied}, exceeding the limit \
-             {COPIED_MAX}"
+            "Unable to complete the copy, the accumulated size increase of copy is {copied}, exceeding the \
+             limit {COPIED_MAX}"
         );
     }
 

@@ -58,9 +58,9 @@ fn an_order_alone_sorts_and_leaves_other_items_in_place() {
 
 #[test]
 fn items_out_of_the_given_order_are_refused() {
-    let patch = json!({"spec": {
-        "$setElementOrder/ports": [{"port": 1}, {"port": 2}], "ports": [{"port": 2}, {"port": 1}],
-    }});
+    let patch = json!({
+        "spec": {"$setElementOrder/ports": [{"port": 1}, {"port": 2}], "ports": [{"port": 2}, {"port": 1}]},
+    });
     assert!(apply(service(), PatchKind::Strategic, &patch, &ports(json!([]))).is_err());
 }
 
@@ -100,9 +100,13 @@ fn nulls_delete_and_lists_without_a_key_are_replaced() {
 #[test]
 fn lists_of_plain_values_are_sets() {
     let current = json!({"metadata": {"finalizers": ["a", "b"]}});
-    let patch = json!({"metadata": {
-        "$deleteFromPrimitiveList/finalizers": ["a"], "$setElementOrder/finalizers": ["c", "b"], "finalizers": ["c"],
-    }});
+    let patch = json!({
+        "metadata": {
+            "$deleteFromPrimitiveList/finalizers": ["a"],
+            "$setElementOrder/finalizers": ["c", "b"],
+            "finalizers": ["c"],
+        },
+    });
 
     assert_eq!(
         strategic(current.clone(), patch),
@@ -245,7 +249,13 @@ proptest::proptest! {
     /// Hostile patches do not crash the server.
     #[test]
     fn no_patch_panics(text in r#"[\[\]{}:,"$a-z/0-9 ]{0,80}"#, directive in 0..4usize) {
-        let directives = ["$patch", "$retainKeys", "$setElementOrder/ports", "$deleteFromPrimitiveList/ports"];
+        let directives = [
+            "$patch",
+            "$retainKeys",
+            "$setElementOrder/ports",
+            "$deleteFromPrimitiveList/ports",
+        ];
+
         if let Ok(value) = serde_json::from_str::<Value>(&text) {
             for patch_kind in [PatchKind::Json, PatchKind::Merge, PatchKind::Strategic] {
                 _ = apply(service(), patch_kind, &value, &ports(json!([{"port": 1}])));

@@ -24,7 +24,7 @@ pub(super) enum Level {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Version {
+pub(super) enum Version {
     #[default]
     Latest,
     /// The `x` of `v1.x`.
@@ -35,7 +35,7 @@ enum Version {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Standard {
     pub(super) level: Level,
-    version: Version,
+    pub(super) version: Version,
 }
 
 #[derive(Debug, Clone, PartialEq)]

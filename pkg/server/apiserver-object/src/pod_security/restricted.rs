@@ -97,7 +97,8 @@ pub(super) fn seccomp(pod: Pod<'_>) -> Option<Violation> {
     baseline::seccomp(pod).or_else(|| {
         let containers = containers_without(pod, "seccompProfile")?;
         let detail = format!(
-            "pod or {containers} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\""
+            "pod or {containers} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \
+             \"Localhost\""
         );
         Some(Violation::new("seccompProfile", detail))
     })

@@ -21,7 +21,8 @@ pub(super) fn of_address(path: &FieldPath, text: &str) -> Option<String> {
             ))
         }
         _ => Some(format!(
-            "{path}: non-standard IP address {text:?} will be considered invalid in a future Kubernetes release: use \"{parsed}\""
+            "{path}: non-standard IP address {text:?} will be considered invalid in a future Kubernetes \
+             release: use \"{parsed}\""
         )),
     }
 }
@@ -50,7 +51,8 @@ pub(super) fn of_network(path: &FieldPath, text: &str) -> Vec<String> {
     let has_leading_zeros = length.len() > 1 && length.starts_with('0');
     if is_mapped || has_leading_zeros || strict.is_none() {
         warnings.push(format!(
-            "{path}: non-standard CIDR value {text:?} will be considered invalid in a future Kubernetes release: use \"{}\"",
+            "{path}: non-standard CIDR value {text:?} will be considered invalid in a future Kubernetes \
+             release: use \"{}\"",
             net.trunc()
         ));
     }
@@ -78,13 +80,15 @@ mod tests {
             (
                 "010.0.0.1",
                 Some(
-                    "non-standard IP address \"010.0.0.1\" will be considered invalid in a future Kubernetes release: use \"10.0.0.1\"",
+                    "non-standard IP address \"010.0.0.1\" will be considered invalid in a future Kubernetes \
+                     release: use \"10.0.0.1\"",
                 ),
             ),
             (
                 "::ffff:10.0.0.1",
                 Some(
-                    "non-standard IP address \"::ffff:10.0.0.1\" will be considered invalid in a future Kubernetes release: use \"10.0.0.1\"",
+                    "non-standard IP address \"::ffff:10.0.0.1\" will be considered invalid in a future \
+                     Kubernetes release: use \"10.0.0.1\"",
                 ),
             ),
             (
@@ -105,26 +109,31 @@ mod tests {
             (
                 "10.0.0.1/8",
                 &[
-                    "CIDR value \"10.0.0.1/8\" is ambiguous in this context (should be \"10.0.0.0/8\" or \"10.0.0.1/32\"?)",
+                    "CIDR value \"10.0.0.1/8\" is ambiguous in this context (should be \"10.0.0.0/8\" or \
+                     \"10.0.0.1/32\"?)",
                 ],
             ),
             (
                 "10.0.0.0/08",
                 &[
-                    "non-standard CIDR value \"10.0.0.0/08\" will be considered invalid in a future Kubernetes release: use \"10.0.0.0/8\"",
+                    "non-standard CIDR value \"10.0.0.0/08\" will be considered invalid in a future \
+                     Kubernetes release: use \"10.0.0.0/8\"",
                 ],
             ),
             (
                 "010.0.0.1/8",
                 &[
-                    "CIDR value \"010.0.0.1/8\" is ambiguous in this context (should be \"10.0.0.0/8\" or \"10.0.0.1/32\"?)",
-                    "non-standard CIDR value \"010.0.0.1/8\" will be considered invalid in a future Kubernetes release: use \"10.0.0.0/8\"",
+                    "CIDR value \"010.0.0.1/8\" is ambiguous in this context (should be \"10.0.0.0/8\" or \
+                     \"10.0.0.1/32\"?)",
+                    "non-standard CIDR value \"010.0.0.1/8\" will be considered invalid in a future \
+                     Kubernetes release: use \"10.0.0.0/8\"",
                 ],
             ),
             (
                 "::ffff:10.0.0.0/104",
                 &[
-                    "non-standard CIDR value \"::ffff:10.0.0.0/104\" will be considered invalid in a future Kubernetes release: use \"10.0.0.0/8\"",
+                    "non-standard CIDR value \"::ffff:10.0.0.0/104\" will be considered invalid in a future \
+                     Kubernetes release: use \"10.0.0.0/8\"",
                 ],
             ),
             (

@@ -10,8 +10,25 @@ use svcnet_api::{registry, schema};
 
 use super::fields::{ROWS, Row, Rule};
 
-const CLIENTS: &str = "clients";
-const NO_EFFECT: &str = "no effect";
+/// Who acts on a field.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Consumer {
+    /// The module that implements the field, as in `proxy::health::status`.
+    Module(String),
+    Clients,
+    /// The field has no effect.
+    None,
+}
+
+impl Consumer {
+    /// Parses the first word of a line of `coverage.txt`.
+    fn parse(word: &str) -> Self {
+        match word {
+            "clients" => Self::Clients,
+            module => Self::Module(module.to_string()),
+        }
+    }
+}
 
 /// A line of `coverage.txt`, or a row of `fields` that warns about a field without effect.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,8 +36,7 @@ struct Entry {
     /// `*` is every kind.
     kind: String,
     field: String,
-    /// The module that implements the field, [`CLIENTS`] or [`NO_EFFECT`].
-    consumer: String,
+    consumer: Consumer,
 }
 
 impl Entry {
@@ -28,7 +44,7 @@ impl Entry {
     fn specificity(&self, kind: &str, field: &str) -> Option<(usize, bool)> {
         let prefix = self.field.strip_suffix(".*").unwrap_or(&self.field);
         let rest = field.strip_prefix(prefix)?;
-        let is_subtree = prefix.len() < self.field.len() || self.consumer == NO_EFFECT;
+        let is_subtree = prefix.len() < self.field.len() || self.consumer == Consumer::None;
         let covers = rest.is_empty() || is_subtree && rest.starts_with(['.', '[']);
         let is_same_kind = self.kind == kind;
         if !covers || !(is_same_kind || self.kind == "*") {
@@ -71,13 +87,13 @@ fn entries() -> Vec<Entry> {
             is_section_start = false;
             kinds = words.collect();
         } else {
-            let consumer = words.next().unwrap();
+            let consumer = Consumer::parse(words.next().unwrap());
             for field in words {
                 for kind in &kinds {
                     entries.push(Entry {
                         kind: (*kind).to_string(),
                         field: field.to_string(),
-                        consumer: consumer.to_string(),
+                        consumer: consumer.clone(),
                     });
                 }
             }
@@ -88,7 +104,7 @@ fn entries() -> Vec<Entry> {
     entries.extend(no_effect_rows.map(|row| Entry {
         kind: row.kind.to_string(),
         field: row.path.to_string(),
-        consumer: NO_EFFECT.to_string(),
+        consumer: Consumer::None,
     }));
     entries
 }
@@ -202,7 +218,8 @@ fn every_field_is_accounted_for() {
 
     assert!(
         missing.is_empty() && unused.is_empty(),
-        "coverage.txt and fields.rs lack these fields: {missing:#?}\nand these rows match no field: {unused:#?}"
+        "coverage.txt and fields.rs lack these fields: {missing:#?}\n\
+         and these rows match no field: {unused:#?}"
     );
 }
 
@@ -210,10 +227,10 @@ fn every_field_is_accounted_for() {
 fn modules_name_the_fields_that_they_implement() {
     let mut mismatches = Vec::new();
     for entry in entries() {
-        if entry.consumer != CLIENTS && entry.consumer != NO_EFFECT {
-            let source = source(&entry.consumer);
+        if let Consumer::Module(module) = &entry.consumer {
+            let source = source(module);
             if !entry.names().iter().any(|name| source.contains(name)) {
-                mismatches.push(format!("{} {}.{}", entry.consumer, entry.kind, entry.field));
+                mismatches.push(format!("{module} {}.{}", entry.kind, entry.field));
             }
         }
     }
@@ -234,16 +251,18 @@ fn the_documentation_lists_fields_without_effect() {
     let mut ignored = 0;
 
     for entry in coverage.values().flatten() {
-        match entry.consumer.as_str() {
-            CLIENTS => for_clients += 1,
-            NO_EFFECT => ignored += 1,
-            _ => implemented += 1,
+        match entry.consumer {
+            Consumer::Clients => for_clients += 1,
+            Consumer::None => ignored += 1,
+            Consumer::Module(_) => implemented += 1,
         }
     }
 
     let mut text = format!(
-        "The API has {} fields. svcnet acts on {}, stores {} for clients, and ignores {}: the following, and their subfields.\n\n\
-         | Field | Warning |\n|---|---|\n",
+        "The API has {} fields. svcnet acts on {}, stores {} for clients, and ignores {}: the following, and \
+         their subfields.\n\n\
+         | Field | Warning |\n\
+         |---|---|\n",
         coverage.len(),
         implemented,
         for_clients,

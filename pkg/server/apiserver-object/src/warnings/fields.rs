@@ -120,7 +120,8 @@ pub(super) static ROWS: &[Row] = &[
         "Pod",
         "spec.resourceClaims",
         Rule::NoEffect(
-            "svcnet has no Dynamic Resource Allocation, so a kubelet does not start the pod: use a device plugin",
+            "svcnet has no Dynamic Resource Allocation, so a kubelet does not start the pod: use a device \
+             plugin",
         ),
     ),
     Row::new("Pod", "spec.dnsConfig.nameservers[]", Rule::Address),
@@ -234,7 +235,7 @@ fn is_empty(value: &Value) -> bool {
     }
 }
 
-/// Calls `found` with the path and value of each field at `path`.
+/// Calls `visitor` with the path and value of each field at `path`.
 fn visit(value: &Value, path: &str, field_path: &FieldPath, visitor: &mut dyn FnMut(&FieldPath, &Value)) {
     if path.is_empty() {
         return visitor(field_path, value);

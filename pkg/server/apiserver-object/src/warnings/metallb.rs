@@ -45,33 +45,40 @@ mod tests {
 
     use super::*;
 
-    fn range_warnings(range: &str) -> String {
+    fn range_warnings(range: &str) -> Vec<String> {
         let pool = json!({"metadata": {"namespace": "metallb-system"}, "spec": {"addresses": [range]}});
-        of_pool(&pool, true).concat()
+        of_pool(&pool, true)
     }
 
     #[test]
     fn a_pool_with_special_addresses_gets_a_warning() {
-        assert_eq!(range_warnings("169.254.0.0/16"), "");
+        assert!(range_warnings("169.254.0.0/16").is_empty());
         assert_eq!(
             range_warnings("223.255.255.250-224.0.0.1"),
-            "spec.addresses: the range 223.255.255.250-224.0.0.1 contains a multicast address: such \
+            [
+                "spec.addresses: the range 223.255.255.250-224.0.0.1 contains a multicast address: such \
              addresses are not assigned to any Service"
+            ]
         );
     }
 
-    fn namespace_warnings(metadata: Value) -> String {
+    fn namespace_warnings(metadata: Value) -> Vec<String> {
         let pool = json!({"kind": "IPAddressPool", "metadata": metadata});
-        of_metallb(&pool, true).concat()
+        of_metallb(&pool, true)
     }
 
     #[test]
     fn the_warning_names_the_right_namespace() {
-        assert_eq!(namespace_warnings(json!({"namespace": "metallb-system"})), "");
+        assert!(namespace_warnings(json!({"namespace": "metallb-system"})).is_empty());
         assert_eq!(
             namespace_warnings(json!({"namespace": "default", "annotations": {ANNOTATION_IGNORED: "x"}})),
-            "metadata.namespace: this IPAddressPool has no effect: create it in the namespace \"metallb-system\""
+            [
+                "metadata.namespace: this IPAddressPool has no effect: create it in the namespace \
+                 \"metallb-system\""
+            ]
         );
-        assert!(namespace_warnings(json!({"namespace": "default"})).contains("create it there"));
+
+        let predating = namespace_warnings(json!({"namespace": "default"}));
+        assert!(predating[0].contains("create it there"), "{predating:?}");
     }
 }

@@ -165,8 +165,8 @@ fn finalizers(object: &Value) -> Vec<String> {
     {
         if !name.contains('/') && !STANDARD_FINALIZERS.contains(&name) {
             warnings.push(format!(
-                "metadata.finalizers: {name:?}: prefer a domain-qualified finalizer name including a path (/) to \
-                 avoid accidental conflicts with other finalizer writers"
+                "metadata.finalizers: {name:?}: prefer a domain-qualified finalizer name including a path \
+                 (/) to avoid accidental conflicts with other finalizer writers"
             ));
         }
     }
@@ -205,8 +205,8 @@ fn of_csi_driver(driver: &Value, _: bool) -> Vec<String> {
         return Vec::new();
     }
 
-    let warning = "spec.serviceAccountTokenInSecrets is unset; if supported by this CSI driver, set to true to prevent \
-                   possible logging of tokens in volume attributes";
+    let warning = "spec.serviceAccountTokenInSecrets is unset; if supported by this CSI driver, set to true \
+                   to prevent possible logging of tokens in volume attributes";
     vec![warning.to_string()]
 }
 
@@ -250,22 +250,31 @@ mod tests {
         let service = json!({
             "metadata": {"annotations": {"service.kubernetes.io/topology-aware-hints": "auto"}},
             "spec": {
-                "clusterIPs": ["10.0.0.1", "2001:db8:0:0::2"], "externalIPs": ["::ffff:1.2.3.4", "010.0.0.1"],
-                "loadBalancerIP": "2001:DB8::3", "loadBalancerSourceRanges": ["192.12.2.8/24", " 10.0.0.0/8 ", "fd00:0::/64"],
+                "clusterIPs": ["10.0.0.1", "2001:db8:0:0::2"],
+                "externalIPs": ["::ffff:1.2.3.4", "010.0.0.1"],
+                "loadBalancerIP": "2001:DB8::3",
+                "loadBalancerSourceRanges": ["192.12.2.8/24", " 10.0.0.0/8 ", "fd00:0::/64"],
             },
         });
 
         assert_eq!(
             warnings_of("v1", "Service", &service, false),
             [
-                "annotation service.kubernetes.io/topology-aware-hints is deprecated, please use service.kubernetes.io/topology-mode instead",
+                "annotation service.kubernetes.io/topology-aware-hints is deprecated, please use \
+                 service.kubernetes.io/topology-mode instead",
                 "spec.externalIPs is deprecated and may no longer be implemented in some clusters",
-                "spec.clusterIPs[1]: IPv6 address \"2001:db8:0:0::2\" should be in RFC 5952 canonical format (\"2001:db8::2\")",
-                "spec.externalIPs[0]: non-standard IP address \"::ffff:1.2.3.4\" will be considered invalid in a future Kubernetes release: use \"1.2.3.4\"",
-                "spec.externalIPs[1]: non-standard IP address \"010.0.0.1\" will be considered invalid in a future Kubernetes release: use \"10.0.0.1\"",
-                "spec.loadBalancerIP: IPv6 address \"2001:DB8::3\" should be in RFC 5952 canonical format (\"2001:db8::3\")",
-                "spec.loadBalancerSourceRanges[0]: CIDR value \"192.12.2.8/24\" is ambiguous in this context (should be \"192.12.2.0/24\" or \"192.12.2.8/32\"?)",
-                "spec.loadBalancerSourceRanges[2]: IPv6 CIDR value \"fd00:0::/64\" should be in RFC 5952 canonical format (\"fd00::/64\")",
+                "spec.clusterIPs[1]: IPv6 address \"2001:db8:0:0::2\" should be in RFC 5952 canonical format \
+                 (\"2001:db8::2\")",
+                "spec.externalIPs[0]: non-standard IP address \"::ffff:1.2.3.4\" will be considered invalid \
+                 in a future Kubernetes release: use \"1.2.3.4\"",
+                "spec.externalIPs[1]: non-standard IP address \"010.0.0.1\" will be considered invalid in a \
+                 future Kubernetes release: use \"10.0.0.1\"",
+                "spec.loadBalancerIP: IPv6 address \"2001:DB8::3\" should be in RFC 5952 canonical format \
+                 (\"2001:db8::3\")",
+                "spec.loadBalancerSourceRanges[0]: CIDR value \"192.12.2.8/24\" is ambiguous in this context \
+                 (should be \"192.12.2.0/24\" or \"192.12.2.8/32\"?)",
+                "spec.loadBalancerSourceRanges[2]: IPv6 CIDR value \"fd00:0::/64\" should be in RFC 5952 \
+                 canonical format (\"fd00::/64\")",
             ]
         );
 
@@ -288,7 +297,8 @@ mod tests {
         assert_eq!(
             ingress_warnings(&old, true),
             [
-                "annotation \"kubernetes.io/ingress.class\" is deprecated, please use 'spec.ingressClassName' instead"
+                "annotation \"kubernetes.io/ingress.class\" is deprecated, please use \
+                 'spec.ingressClassName' instead"
             ]
         );
         assert!(ingress_warnings(&old, false).is_empty());
@@ -297,7 +307,9 @@ mod tests {
 
     #[test]
     fn finalizers_of_custom_resources_should_have_a_domain() {
-        let object = json!({"metadata": {"namespace": "metallb-system", "finalizers": ["foo", "orphan", "example.com/x"]}});
+        let object = json!({
+            "metadata": {"namespace": "metallb-system", "finalizers": ["foo", "orphan", "example.com/x"]},
+        });
         let warnings = warnings_of("metallb.io/v1beta1", "IPAddressPool", &object, false);
         assert_eq!(warnings.len(), 1, "{warnings:?}");
         assert!(
@@ -307,7 +319,8 @@ mod tests {
         assert!(warnings_of("v1", "ConfigMap", &object, true).is_empty());
     }
 
-    const NOT_STANDARD: &str = "non-standard IP address \"010.0.0.1\" will be considered invalid in a future Kubernetes release: use \"10.0.0.1\"";
+    const NOT_STANDARD: &str = "non-standard IP address \"010.0.0.1\" will be considered invalid in a future \
+        Kubernetes release: use \"10.0.0.1\"";
 
     fn endpoints_warnings(object: &Value) -> Vec<String> {
         warnings_of("v1", "Endpoints", object, true)
@@ -320,9 +333,14 @@ mod tests {
     #[test]
     fn addresses_are_checked_in_all_kinds() {
         let block = json!({"ipBlock": {"cidr": "10.0.0.0/08", "except": ["10.0.0.0/16", "10.1.0.1/16"]}});
-        let policy = json!({"metadata": {}, "spec": {"ingress": [{"from": [{"podSelector": {}}, block]}], "egress": [{"to": [block]}]}});
-        let cidr = "non-standard CIDR value \"10.0.0.0/08\" will be considered invalid in a future Kubernetes release: use \"10.0.0.0/8\"";
-        let except = "CIDR value \"10.1.0.1/16\" is ambiguous in this context (should be \"10.1.0.0/16\" or \"10.1.0.1/32\"?)";
+        let policy = json!({
+            "metadata": {},
+            "spec": {"ingress": [{"from": [{"podSelector": {}}, block]}], "egress": [{"to": [block]}]},
+        });
+        let cidr = "non-standard CIDR value \"10.0.0.0/08\" will be considered invalid in a future \
+                    Kubernetes release: use \"10.0.0.0/8\"";
+        let except = "CIDR value \"10.1.0.1/16\" is ambiguous in this context (should be \"10.1.0.0/16\" or \
+                      \"10.1.0.1/32\"?)";
 
         assert_eq!(
             warnings_of("networking.k8s.io/v1", "NetworkPolicy", &policy, false),
@@ -380,7 +398,8 @@ mod tests {
     #[test]
     fn a_status_write_gets_warnings_only_about_the_status() {
         let service = json!({
-            "metadata": {}, "spec": {"externalIPs": ["010.0.0.1"]},
+            "metadata": {},
+            "spec": {"externalIPs": ["010.0.0.1"]},
             "status": {"loadBalancer": {"ingress": [{"hostname": "x"}, {"ip": "010.0.0.1"}]}},
         });
 
@@ -389,7 +408,11 @@ mod tests {
             [format!("status.loadBalancer.ingress[1]: {NOT_STANDARD}")]
         );
 
-        let pod = json!({"metadata": {}, "spec": {"imagePullSecrets": [{}]}, "status": {"podIPs": [{"ip": "010.0.0.1"}]}});
+        let pod = json!({
+            "metadata": {},
+            "spec": {"imagePullSecrets": [{}]},
+            "status": {"podIPs": [{"ip": "010.0.0.1"}]},
+        });
         assert_eq!(
             status_warnings("Pod", pod),
             [format!("status.podIPs[0].ip: {NOT_STANDARD}")]
@@ -438,7 +461,11 @@ mod tests {
 
     #[test]
     fn quotas_and_csi_drivers_get_advice() {
-        let quota = json!({"spec": {"hard": {"cpu": "2", "limits.cpu": "1", "requests.memory": "1Gi", "limits.memory": "2Gi"}}});
+        let quota = json!({
+            "spec": {
+                "hard": {"cpu": "2", "limits.cpu": "1", "requests.memory": "1Gi", "limits.memory": "2Gi"},
+            },
+        });
         assert_eq!(
             warnings_of("v1", "ResourceQuota", &quota, true),
             ["ResourceQuota cpu (2) should be less than limits.cpu (1)"]

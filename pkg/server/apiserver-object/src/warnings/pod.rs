@@ -114,7 +114,8 @@ fn ports(containers: &[(FieldPath, &Value)]) -> Vec<String> {
             if !ip.is_empty() && host_port == 0 {
                 let name = port.text("name");
                 warnings.push(format!(
-                    "{field_path}: hostIP set without hostPort: {{Name:{name} HostPort:0 ContainerPort:{container_port} Protocol:{protocol} HostIP:{ip}}}"
+                    "{field_path}: hostIP set without hostPort: {{Name:{name} HostPort:0 \
+                     ContainerPort:{container_port} Protocol:{protocol} HostIP:{ip}}}"
                 ));
             }
 
@@ -154,7 +155,8 @@ fn port_names(containers: &[(FieldPath, &Value)]) -> Vec<String> {
             let field_path = path.child("ports").index(index);
             if let Some(other) = seen.get(name) {
                 warnings.push(format!(
-                    "{field_path}: duplicate port name {name:?} with {other}, services and probes that select ports by name will use {other}"
+                    "{field_path}: duplicate port name {name:?} with {other}, services and probes that \
+                     select ports by name will use {other}"
                 ));
             } else {
                 seen.insert(name, field_path);
@@ -203,19 +205,28 @@ mod tests {
         assert_eq!(
             of_pod(&pod, false),
             [
-                "spec.nodeSelector[beta.kubernetes.io/os]: deprecated since v1.14; use \"kubernetes.io/os\" instead",
+                "spec.nodeSelector[beta.kubernetes.io/os]: deprecated since v1.14; use \"kubernetes.io/os\" \
+                 instead",
                 "spec.hostAliases[1].ip: duplicate ip \"10.0.0.1\"",
                 "spec.imagePullSecrets[1].name: duplicate name \"a\"",
-                "spec.containers[0].env[2]: hides previous definition of \"X\", which may be dropped when using apply",
+                "spec.containers[0].env[2]: hides previous definition of \"X\", which may be dropped when \
+                 using apply",
                 "spec.containers[0].ports[0]: duplicate port definition with spec.initContainers[0].ports[0]",
-                "spec.containers[0].ports[1]: overlapping port definition with spec.initContainers[0].ports[0]",
+                "spec.containers[0].ports[1]: overlapping port definition with \
+                 spec.initContainers[0].ports[0]",
                 "spec.containers[0].ports[1]: overlapping port definition with spec.containers[0].ports[0]",
-                "spec.containers[0].ports[2]: overlapping port definition with spec.initContainers[0].ports[0]",
+                "spec.containers[0].ports[2]: overlapping port definition with \
+                 spec.initContainers[0].ports[0]",
                 "spec.containers[0].ports[2]: overlapping port definition with spec.containers[0].ports[0]",
-                "spec.containers[0].ports[2]: dangerously ambiguous port definition with spec.containers[0].ports[1]",
-                "spec.containers[0].ports[3]: hostIP set without hostPort: {Name: HostPort:0 ContainerPort:80 Protocol:UDP HostIP:10.0.0.1}",
-                "spec.containers[0].ports[0]: duplicate port name \"web\" with spec.initContainers[0].ports[0], services and probes that select ports by name will use spec.initContainers[0].ports[0]",
-                "spec.terminationGracePeriodSeconds: must be >= 0; negative values are invalid and will be treated as 1",
+                "spec.containers[0].ports[2]: dangerously ambiguous port definition with \
+                 spec.containers[0].ports[1]",
+                "spec.containers[0].ports[3]: hostIP set without hostPort: {Name: HostPort:0 \
+                 ContainerPort:80 Protocol:UDP HostIP:10.0.0.1}",
+                "spec.containers[0].ports[0]: duplicate port name \"web\" with \
+                 spec.initContainers[0].ports[0], services and probes that select ports by name will use \
+                 spec.initContainers[0].ports[0]",
+                "spec.terminationGracePeriodSeconds: must be >= 0; negative values are invalid and will be \
+                 treated as 1",
             ]
         );
 

@@ -99,12 +99,13 @@ fn no_certificate(labels: &[String]) -> String {
     match labels {
         [] => "tls: failed to find any PEM data in certificate input".to_string(),
         [only] if only.ends_with("PRIVATE KEY") => {
-            "tls: failed to find certificate PEM data in certificate input, but did find a private key; PEM inputs may have been \
-             switched"
+            "tls: failed to find certificate PEM data in certificate input, but did find a private key; PEM \
+             inputs may have been switched"
                 .to_string()
         }
         _ => format!(
-            "tls: failed to find \"CERTIFICATE\" PEM block in certificate input after skipping PEM blocks of the following types: [{}]",
+            "tls: failed to find \"CERTIFICATE\" PEM block in certificate input after skipping PEM blocks of \
+             the following types: [{}]",
             labels.join(" ")
         ),
     }
@@ -117,8 +118,8 @@ fn no_key(labels: &[String]) -> String {
             "tls: found a certificate rather than a key in the PEM for the private key".to_string()
         }
         _ => format!(
-            "tls: failed to find PEM block with type ending in \"PRIVATE KEY\" in key input after skipping PEM blocks of the following \
-             types: [{}]",
+            "tls: failed to find PEM block with type ending in \"PRIVATE KEY\" in key input after skipping \
+             PEM blocks of the following types: [{}]",
             labels.join(" ")
         ),
     }
@@ -178,17 +179,20 @@ mod tests {
             (
                 &key,
                 &key,
-                "tls: failed to find certificate PEM data in certificate input, but did find a private key; PEM inputs may have been switched",
+                "tls: failed to find certificate PEM data in certificate input, but did find a private key; \
+                 PEM inputs may have been switched",
             ),
             (
                 block,
                 &key,
-                "tls: failed to find \"CERTIFICATE\" PEM block in certificate input after skipping PEM blocks of the following types: [X]",
+                "tls: failed to find \"CERTIFICATE\" PEM block in certificate input after skipping PEM \
+                 blocks of the following types: [X]",
             ),
             (
                 &certificate,
                 block,
-                "tls: failed to find PEM block with type ending in \"PRIVATE KEY\" in key input after skipping PEM blocks of the following types: [X]",
+                "tls: failed to find PEM block with type ending in \"PRIVATE KEY\" in key input after \
+                 skipping PEM blocks of the following types: [X]",
             ),
         ] {
             assert_eq!(tls_warnings(certificate, key), [expected]);

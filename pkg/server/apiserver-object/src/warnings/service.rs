@@ -86,7 +86,9 @@ mod tests {
             ),
         ] {
             let warnings = of_service(&json!({"spec": spec}), true);
-            assert!(warnings.len() == 1 && warnings[0].contains(part), "{warnings:?}");
+
+            assert_eq!(warnings.len(), 1, "{warnings:?}");
+            assert!(warnings[0].contains(part), "{warnings:?}");
         }
     }
 }

@@ -76,8 +76,8 @@ pub(super) fn of_volume(volume: &Value, _: bool) -> Vec<String> {
     let spec = &volume["spec"];
     let mut warnings = annotations(volume, &[CLASS_ANNOTATION, MOUNT_OPTIONS_ANNOTATION]);
     if spec.text("persistentVolumeReclaimPolicy") == "Recycle" {
-        let warning = "spec.persistentVolumeReclaimPolicy: The Recycle reclaim policy is deprecated. Instead, the \
-                       recommended approach is to use dynamic provisioning.";
+        let warning = "spec.persistentVolumeReclaimPolicy: The Recycle reclaim policy is deprecated. \
+                       Instead, the recommended approach is to use dynamic provisioning.";
         warnings.push(warning.to_string());
     }
 
@@ -161,8 +161,10 @@ mod tests {
         assert_eq!(
             of_claim(&claim, true),
             [
-                "metadata.annotations[volume.beta.kubernetes.io/storage-class]: deprecated since v1.8; use \"storageClassName\" attribute instead",
-                "spec.resources.requests[storage]: fractional byte value \"200m\" is invalid, must be an integer",
+                "metadata.annotations[volume.beta.kubernetes.io/storage-class]: deprecated since v1.8; use \
+                 \"storageClassName\" attribute instead",
+                "spec.resources.requests[storage]: fractional byte value \"200m\" is invalid, must be an \
+                 integer",
             ]
         );
         assert!(of_claim(&json!({}), true).is_empty());
@@ -202,7 +204,8 @@ mod tests {
             of_volume(&volume, true),
             [
                 format!(
-                    "spec.nodeAffinity.required.nodeSelectorTerms[0].matchExpressions[1].key: {OLD_LABEL} is {ADVICE}"
+                    "spec.nodeAffinity.required.nodeSelectorTerms[0].matchExpressions[1].key: {OLD_LABEL} is \
+                     {ADVICE}"
                 ),
                 format!("spec.rbd: {REMOVED_IN_1_31}"),
             ]

@@ -16,8 +16,8 @@ fn message(number: u32, bytes: impl AsRef<[u8]>) -> Writer {
 }
 
 fn double(mut writer: Writer, number: u32, value: f64) -> Writer {
-    encode_key(number, WireType::SixtyFourBit, &mut writer.0);
-    writer.0.extend(value.to_le_bytes());
+    encode_key(number, WireType::SixtyFourBit, &mut writer.encoded);
+    writer.encoded.extend(value.to_le_bytes());
     writer
 }
 
@@ -34,19 +34,17 @@ fn schema(type_: &str) -> Writer {
     schema
 }
 
-fn property(name: &str, schema: Writer) -> Vec<u8> {
-    message(1, name).bytes(2, schema.0).0
+fn property(name: &str, schema: Writer) -> Writer {
+    message(1, name).bytes(2, schema)
 }
 
 fn definition(schema: Writer) -> Vec<u8> {
     let version = message(1, "v1").int(2, 0).int(3, 1).int(7, 0);
-    let version = version
-        .bytes(4, message(1, schema.0).0)
-        .bytes(5, message(1, "").0);
-    body(VERSION, KIND, message(2, message(7, version.0).int(10, 0).0))
+    let version = version.bytes(4, message(1, schema)).bytes(5, message(1, ""));
+    body(VERSION, KIND, message(2, message(7, version).int(10, 0)))
 }
 
-fn decode_definition(media: &str, body: &[u8]) -> Result<(Value, Vec<String>), String> {
+fn decode_definition(media: &str, body: &[u8]) -> Result<(Value, Vec<String>), ApiError> {
     object(
         by_kind(VERSION, KIND).unwrap(),
         None,
@@ -54,13 +52,16 @@ fn decode_definition(media: &str, body: &[u8]) -> Result<(Value, Vec<String>), S
         body,
         FieldValidation::Warn,
     )
-    .map_err(|error| error.message)
 }
 
-fn from_json(schema: &Value) -> Result<(Value, Vec<String>), String> {
+fn from_json(schema: &Value) -> Result<(Value, Vec<String>), ApiError> {
     let version = json!({
-        "name": "v1", "served": false, "storage": true, "deprecated": false,
-        "schema": {"openAPIV3Schema": schema}, "subresources": {"status": {}},
+        "name": "v1",
+        "served": false,
+        "storage": true,
+        "deprecated": false,
+        "schema": {"openAPIV3Schema": schema},
+        "subresources": {"status": {}},
     });
     let definition = json!({"spec": {"versions": [version], "preserveUnknownFields": false}});
     decode_definition("application/json", definition.to_string().as_bytes())
@@ -70,8 +71,8 @@ fn schema_of(definition: &Value) -> &Value {
     &definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
 }
 
-fn raw_json(text: &str) -> Vec<u8> {
-    message(1, text).0
+fn raw_json(text: &str) -> Writer {
+    message(1, text)
 }
 
 #[test]
@@ -80,18 +81,15 @@ fn a_schema_is_the_same_in_protobuf_and_json() {
     let text = schema("string").int(14, 0).int(37, 1).bytes(8, raw_json(r#""""#));
     let text = text.bytes(20, raw_json(r#""""#)).bytes(20, "");
 
-    let closed = schema("object").bytes(30, Writer::default().int(1, 0).0);
+    let closed = schema("object").bytes(30, Writer::default().int(1, 0));
     let closed = closed
         .bytes(8, raw_json("{}"))
         .bytes(36, raw_json(r#"{"a":null,"b":[]}"#));
 
-    let map = schema("object").bytes(
-        30,
-        Writer::default().int(1, 1).bytes(2, schema("").int(38, 1).0).0,
-    );
-    let list = schema("array").bytes(24, message(1, schema("boolean").bytes(8, raw_json("false")).0).0);
+    let map = schema("object").bytes(30, Writer::default().int(1, 1).bytes(2, schema("").int(38, 1)));
+    let list = schema("array").bytes(24, message(1, schema("boolean").bytes(8, raw_json("false"))));
     let tuple = schema("array")
-        .bytes(24, message(2, schema("string").0).0)
+        .bytes(24, message(2, schema("string")))
         .bytes(42, "set");
 
     let root = schema("object")
@@ -102,15 +100,21 @@ fn a_schema_is_the_same_in_protobuf_and_json() {
         .bytes(29, property("list", list))
         .bytes(29, property("tuple", tuple))
         .bytes(32, property("map", message(2, "list")))
-        .bytes(44, message(1, "true").bytes(2, "").int(6, 0).0);
+        .bytes(44, message(1, "true").bytes(2, "").int(6, 0));
 
     let expected = json!({
-        "type": "object", "dependencies": {"map": ["list"]},
+        "type": "object",
+        "dependencies": {"map": ["list"]},
         "x-kubernetes-validations": [{"rule": "true", "optionalOldSelf": false}],
         "properties": {
             "number": {"type": "number", "minimum": 0, "maximum": 1.5, "default": 0},
             "text": {"type": "string", "minLength": 0, "nullable": true, "default": "", "enum": ["", null]},
-            "closed": {"type": "object", "additionalProperties": false, "default": {}, "example": {"a": null, "b": []}},
+            "closed": {
+                "type": "object",
+                "additionalProperties": false,
+                "default": {},
+                "example": {"a": null, "b": []},
+            },
             "map": {"type": "object", "additionalProperties": {"x-kubernetes-preserve-unknown-fields": true}},
             "list": {"type": "array", "items": {"type": "boolean", "default": false}},
             "tuple": {"type": "array", "items": [{"type": "string"}], "x-kubernetes-list-type": "set"},
@@ -118,7 +122,9 @@ fn a_schema_is_the_same_in_protobuf_and_json() {
     });
 
     let decoded = decode_definition(PROTOBUF, &definition(root)).unwrap();
-    assert_eq!(schema_of(&decoded.0), &expected);
+    let (from_protobuf, _) = &decoded;
+
+    assert_eq!(schema_of(from_protobuf), &expected);
     assert_eq!(decoded, from_json(&expected).unwrap());
 }
 
@@ -126,8 +132,16 @@ fn a_schema_is_the_same_in_protobuf_and_json() {
 #[test]
 fn schemas_in_json_are_decoded_as_in_go() {
     let items = json!({
-        "type": "number", "bar": 1, "minimum": 0.0, "nullable": false, "description": "", "required": [],
-        "properties": {}, "enum": [], "default": null, "items": "x",
+        "type": "number",
+        "bar": 1,
+        "minimum": 0.0,
+        "nullable": false,
+        "description": "",
+        "required": [],
+        "properties": {},
+        "enum": [],
+        "default": null,
+        "items": "x",
     });
     let (definition, warnings) = from_json(&json!({"foo": 1, "items": items})).unwrap();
 
@@ -164,7 +178,7 @@ fn schemas_in_json_are_decoded_as_in_go() {
         ),
     ] {
         let error = from_json(&schema).unwrap_err();
-        assert!(error.ends_with(&suffix), "{error}");
+        assert!(error.message.ends_with(&suffix), "{error}");
     }
 }
 
@@ -194,16 +208,22 @@ fn schemas_have_a_limited_depth_and_finite_numbers() {
 #[test]
 fn rules_of_policies_embed_two_structs() {
     let rule = message(1, "").bytes(2, "v1").bytes(3, "pods");
-    let named = message(1, "web").bytes(2, message(1, "CREATE").bytes(2, rule.0).0);
-    let spec = message(2, message(3, named.0).0);
+    let named = message(1, "web").bytes(2, message(1, "CREATE").bytes(2, rule));
+    let spec = message(2, message(3, named));
     let body = body(
         "admissionregistration.k8s.io/v1",
         "ValidatingAdmissionPolicy",
-        message(2, spec.0),
+        message(2, spec),
     );
 
     assert_eq!(
         decode(&body).unwrap()["spec"]["matchConstraints"]["resourceRules"],
-        json!([{"resourceNames": ["web"], "operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]}])
+        json!([{
+            "resourceNames": ["web"],
+            "operations": ["CREATE"],
+            "apiGroups": [""],
+            "apiVersions": ["v1"],
+            "resources": ["pods"],
+        }])
     );
 }
