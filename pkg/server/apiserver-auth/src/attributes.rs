@@ -91,7 +91,8 @@ impl<'a> Attributes<'a> {
         let colon = if reason.is_empty() { "" } else { ": " };
 
         self.forbidden(&format!(
-            "User \"{}\" cannot {verb} resource \"{resource}{slash}{subresource}\" in API group \"{group}\" {scope}{colon}{reason}",
+            "User \"{}\" cannot {verb} resource \"{resource}{slash}{subresource}\" in API group \"{group}\" \
+             {scope}{colon}{reason}",
             user.name
         ))
     }

@@ -78,7 +78,10 @@ pub fn authenticate(
 /// Schemes are case-insensitive (RFC 9110, section 11.1).
 fn bearer_token(header: &str) -> Option<&str> {
     let (scheme, token) = header.split_once(' ')?;
-    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+    if !scheme.eq_ignore_ascii_case("bearer") {
+        return None;
+    }
+    Some(token.trim())
 }
 
 fn unauthorized(reason: String) -> Box<AuthFailure> {

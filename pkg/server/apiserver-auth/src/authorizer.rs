@@ -50,13 +50,18 @@ impl Authorizer {
             return Ok(());
         }
 
-        let node_decision = match user.node() {
-            Some(node) => self.nodes.decide(node, attributes),
-            None => Err(String::new()),
+        let reason = match user.node() {
+            Some(node) => match self.nodes.decide(node, attributes) {
+                Ok(()) => return Ok(()),
+                Err(denial) => denial.reason(node),
+            },
+            None => String::new(),
         };
-        match node_decision {
-            Err(_) if self.rbac.allows(user, attributes) => Ok(()),
-            decision => decision,
+
+        if self.rbac.allows(user, attributes) {
+            Ok(())
+        } else {
+            Err(reason)
         }
     }
 

@@ -24,26 +24,35 @@ const GRACE_PERIOD_SECONDS: i64 = 600;
 /// Retries when other servers revoke at the same time.
 const ATTEMPTS_MAX: usize = 10;
 
-/// Start times of the generations, in order. A new cluster has generation 0.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Generations(Vec<i64>);
+#[derive(Debug, Clone)]
+struct Generations {
+    /// The start times, in order.
+    starts: Vec<i64>,
+}
+
+/// A new cluster has generation 0.
+impl Default for Generations {
+    fn default() -> Self {
+        Self { starts: vec![0] }
+    }
+}
 
 impl Generations {
     /// The generation to sign with.
     fn signing(&self, now: i64) -> i64 {
         let distributed = self
-            .0
+            .starts
             .iter()
             .rev()
             .find(|start| *start + SIGNING_DELAY_SECONDS <= now);
-        distributed.or(self.0.first()).copied().unwrap_or_default()
+        distributed.or(self.starts.first()).copied().unwrap_or_default()
     }
 
     /// The generations whose signatures are accepted.
     fn accepted(&self, now: i64) -> Vec<i64> {
         let mut accepted = Vec::new();
-        for (index, start) in self.0.iter().enumerate() {
-            let next = self.0.get(index + 1);
+        for (index, start) in self.starts.iter().enumerate() {
+            let next = self.starts.get(index + 1);
             if next.is_none_or(|next| next + GRACE_PERIOD_SECONDS > now) {
                 accepted.push(*start);
             }
@@ -57,7 +66,7 @@ impl Generations {
         // Two revocations within one second need two generations.
         let start = starts.last().map_or(now, |last| now.max(last + 1));
         starts.push(start);
-        Self(starts)
+        Self { starts }
     }
 }
 
@@ -82,7 +91,7 @@ impl Tokens {
     pub(super) async fn rotate_heartbeat_key(&self) -> Result<(), ApiError> {
         for _ in 0..ATTEMPTS_MAX {
             let (generations, revision) = self.generations();
-            let Generations(starts) = generations.rotate(Timestamp::now().as_second());
+            let Generations { starts } = generations.rotate(Timestamp::now().as_second());
             let record = json!({"generations": starts});
             match self.records.put(RECORD, &record, revision).await {
                 Err(CommitError::Conflict { .. }) => {
@@ -103,7 +112,12 @@ impl Tokens {
         let revision = record.as_ref().map(|(_, revision)| *revision);
         let starts =
             record.and_then(|(record, _)| serde_json::from_value(record["generations"].clone()).ok());
-        (Generations(starts.unwrap_or_else(|| vec![0])), revision)
+        let generations = match starts {
+            Some(starts) => Generations { starts },
+            None => Generations::default(),
+        };
+
+        (generations, revision)
     }
 }
 
@@ -125,7 +139,7 @@ mod tests {
         let first_rotation = 1_000_000;
         // Several revocations in a row, at various intervals.
         for interval in [0, 1, 100, 299, 300, 301, 599, 600, 601, 2000] {
-            let mut generations = Generations(vec![0]);
+            let mut generations = Generations::default();
             let rotations: Vec<i64> = (0..4).map(|i| first_rotation + i * interval).collect();
             let mut history = vec![(0, generations.clone())];
             for time in &rotations {
@@ -151,17 +165,17 @@ mod tests {
 
     #[test]
     fn the_previous_key_expires() {
-        let generations = Generations(vec![0]).rotate(1000);
-        assert_eq!(generations, Generations(vec![0, 1000]));
+        let generations = Generations::default().rotate(1000);
+        assert_eq!(generations.starts, [0, 1000]);
         assert_eq!(generations.signing(1000), 0);
         assert_eq!(generations.accepted(1000), [0, 1000]);
 
         assert_eq!(generations.signing(1000 + SIGNING_DELAY_SECONDS), 1000);
         assert_eq!(generations.accepted(1000 + GRACE_PERIOD_SECONDS), [1000]);
         assert_eq!(
-            generations.rotate(1000 + GRACE_PERIOD_SECONDS).0,
+            generations.rotate(1000 + GRACE_PERIOD_SECONDS).starts,
             [1000, 1000 + GRACE_PERIOD_SECONDS]
         );
-        assert_eq!(generations.rotate(1000).0, [0, 1000, 1001]);
+        assert_eq!(generations.rotate(1000).starts, [0, 1000, 1001]);
     }
 }

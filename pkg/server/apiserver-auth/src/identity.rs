@@ -271,7 +271,10 @@ impl User {
     /// The node name, if the user is a node, regardless of its other groups.
     pub fn node(&self) -> Option<&str> {
         let node = self.name.strip_prefix(NODE_PREFIX)?;
-        (!node.is_empty() && self.is_in(GROUP_NODES)).then_some(node)
+        if node.is_empty() || !self.is_in(GROUP_NODES) {
+            return None;
+        }
+        Some(node)
     }
 }
 

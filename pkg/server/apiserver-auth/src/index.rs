@@ -3,7 +3,8 @@
 //!
 //! An index is built by its first lookup. Every lookup first applies the changes that the store has committed
 //! since the previous one, so it reflects all acknowledged writes, and an index that is never used costs
-//! nothing. For a collection that changes all the time, [`Synced::follow`] does that work in the background.
+//! nothing. For a collection that changes all the time, [`Reflector::follow`] does that work in the
+//! background.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, MutexGuard};
@@ -277,6 +278,7 @@ mod tests {
         assert!(index.contains("blue"));
         assert!(!index.contains("green"));
         assert_eq!(PARSE_COUNT.load(Ordering::Relaxed), 101);
+
         records
             .delete("7", revision(&records, "7").unwrap())
             .await
@@ -297,9 +299,10 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
+        let waiting = tokio::time::timeout(Duration::from_secs(60), parsed_without_a_lookup);
         tokio::select! {
             () = index.follow() => panic!("the store is open"),
-            parsed = tokio::time::timeout(Duration::from_secs(60), parsed_without_a_lookup) => parsed.unwrap(),
+            parsed = waiting => parsed.unwrap(),
         }
 
         assert!(index.contains("black"));

@@ -24,8 +24,8 @@ impl Tokens {
         Err(ApiError::new(
             Reason::Forbidden,
             format!(
-                "node {node:?} was revoked, and this token does not admit it again; create one for the node on the \
-                 server: `svcnet token create --role join --node {node}`"
+                "node {node:?} was revoked, and this token does not admit it again; create one for the node \
+                 on the server: `svcnet token create --role join --node {node}`"
             ),
         ))
     }

@@ -111,10 +111,17 @@ impl SigningKey {
         // An uncompressed point is the byte 4, followed by x and y (SEC 1, section 2.3.3).
         let point = self.pair.public_key().as_ref();
         let (x, y) = point[1..].split_at(point.len() / 2);
-        json!({"keys": [{
-            "use": "sig", "kty": "EC", "kid": self.id, "crv": "P-256", "alg": ALGORITHM,
-            "x": URL_SAFE_NO_PAD.encode(x), "y": URL_SAFE_NO_PAD.encode(y),
-        }]})
+        json!({
+            "keys": [{
+                "use": "sig",
+                "kty": "EC",
+                "kid": self.id,
+                "crv": "P-256",
+                "alg": ALGORITHM,
+                "x": URL_SAFE_NO_PAD.encode(x),
+                "y": URL_SAFE_NO_PAD.encode(y),
+            }],
+        })
     }
 }
 
@@ -147,7 +154,8 @@ mod tests {
     use super::*;
 
     fn generate_key() -> SigningKey {
-        SigningKey::parse(&generate(&[1; 32]).unwrap().0).unwrap()
+        let (plain, _) = generate(&[1; 32]).unwrap();
+        SigningKey::parse(&plain).unwrap()
     }
 
     #[test]
@@ -193,13 +201,8 @@ mod tests {
         let public = generate_key().public();
         let key = &public["keys"][0];
         for coordinate in ["x", "y"] {
-            assert_eq!(
-                URL_SAFE_NO_PAD
-                    .decode(key[coordinate].as_str().unwrap())
-                    .unwrap()
-                    .len(),
-                32
-            );
+            let bytes = decode(key[coordinate].as_str().unwrap()).unwrap();
+            assert_eq!(bytes.len(), 32);
         }
     }
 }

@@ -81,11 +81,14 @@ fn summarize(stored: &[u8]) -> Option<Arc<Value>> {
 
     Some(Arc::new(json!({
         "metadata": {
-            "name": metadata.name, "uid": metadata.uid, "deletionTimestamp": metadata.deletion_timestamp,
+            "name": metadata.name,
+            "uid": metadata.uid,
+            "deletionTimestamp": metadata.deletion_timestamp,
             "annotations": markers,
         },
         "spec": {
-            "nodeName": spec.node_name, "serviceAccount": spec.service_account,
+            "nodeName": spec.node_name,
+            "serviceAccount": spec.service_account,
             "serviceAccountName": spec.service_account_name,
         },
     })))

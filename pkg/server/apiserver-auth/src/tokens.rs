@@ -115,8 +115,8 @@ impl Tokens {
         }
     }
 
-    /// Deletes the published hash of the servers' token, so that the next server publishes its own. The hash in
-    /// a snapshot may be of another token than the one that decrypts the keys in a new datastore.
+    /// Deletes the published hash of the servers' token, so that the next server publishes its own. The hash
+    /// in a snapshot may be of another token than the one that decrypts the keys in a new datastore.
     pub async fn unshare(records: &Records) -> Result<(), CommitError> {
         match records.get::<Value>(SERVER_ID) {
             Some((_, revision)) => records.delete(SERVER_ID, revision).await,
@@ -200,8 +200,11 @@ impl Tokens {
         let mut all = self.all();
         all.compact_sort_by_key(|token| token.created);
         let server = json!({
-            "id": SERVER_ID, "role": TokenRole::Join, "user": format!("system:bootstrap:{SERVER_TOKEN_HOLDER}"),
-            "description": "in DATA-DIR/token of the server", "nodes": self.joined_with_server_token(),
+            "id": SERVER_ID,
+            "role": TokenRole::Join,
+            "user": format!("system:bootstrap:{SERVER_TOKEN_HOLDER}"),
+            "description": "in DATA-DIR/token of the server",
+            "nodes": self.joined_with_server_token(),
         });
         let items: Vec<Value> = std::iter::once(server)
             .chain(all.iter().map(Token::to_json))
@@ -335,8 +338,13 @@ impl Token {
     /// The token as listed, without its hash.
     fn to_json(&self) -> Value {
         json!({
-            "id": self.id, "role": self.role, "user": self.user, "node": self.node,
-            "created": self.created, "expires": self.expires, "description": self.description,
+            "id": self.id,
+            "role": self.role,
+            "user": self.user,
+            "node": self.node,
+            "created": self.created,
+            "expires": self.expires,
+            "description": self.description,
         })
     }
 }
@@ -406,7 +414,7 @@ impl NewToken {
             user,
             node,
             created,
-            expires: (self.ttl_seconds > 0).then_some(expiry),
+            expires: if self.ttl_seconds > 0 { Some(expiry) } else { None },
             description: self.description,
             hash,
         })
@@ -441,7 +449,7 @@ mod tests {
     use super::*;
     use crate::Role;
 
-    fn request(role: &str, node: &str, user: &str) -> Result<Token, String> {
+    fn request(role: &str, node: &str, user: &str) -> Result<Token, ApiError> {
         let new = NewToken {
             role: role.to_string(),
             node: node.to_string(),
@@ -449,7 +457,6 @@ mod tests {
             ..NewToken::default()
         };
         new.into_token("ab".to_string(), hash("secret"))
-            .map_err(|e| e.message)
     }
 
     fn holder(role: &str, node: &str, user: &str) -> User {
@@ -477,7 +484,7 @@ mod tests {
             ("viewer", "", "system:node:n1", "user: Invalid value"),
             ("join", "", "alice", "user: Invalid value"),
         ] {
-            let message = request(role, node, user).unwrap_err();
+            let message = request(role, node, user).unwrap_err().message;
             assert!(message.starts_with(expected), "{message}");
         }
     }

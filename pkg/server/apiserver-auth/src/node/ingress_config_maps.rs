@@ -113,7 +113,10 @@ mod tests {
             let validation =
                 json!({"validation": {"caCertificateRefs": [{"group": group, "kind": kind, "name": "ca"}]}});
             let policy = json!({"metadata": {"namespace": "d"}, "spec": validation});
-            let gateway = json!({"metadata": {"namespace": "d"}, "spec": {"tls": {"frontend": {"default": validation}}}});
+            let gateway = json!({
+                "metadata": {"namespace": "d"},
+                "spec": {"tls": {"frontend": {"default": validation}}},
+            });
 
             assert_eq!(lists_backend_ca(&policy, "d", "ca"), expected, "{policy}");
             assert_eq!(lists_client_ca(&gateway, "d", "ca"), expected, "{gateway}");

@@ -200,13 +200,21 @@ mod tests {
     /// `from` is the Gateway's `allowedListeners.namespaces.from`.
     fn is_needed_with_listener_set(from: &str, namespace: &str, name: &str) -> bool {
         let class = json!({"metadata": {"name": "c"}, "spec": {"controllerName": "svcnet.io/gateway"}});
-        let gateway = json!({"metadata": {"namespace": "d", "name": "g"}, "spec": {
-            "gatewayClassName": "c", "allowedListeners": {"namespaces": {"from": from}},
-            "tls": {"backend": {"clientCertificateRef": {"name": "client"}}},
-        }});
-        let set = json!({"metadata": {"namespace": "e"}, "spec": {
-            "parentRef": {"namespace": "d", "name": "g"}, "listeners": [{"tls": {"certificateRefs": [{"name": "s"}]}}],
-        }});
+        let gateway = json!({
+            "metadata": {"namespace": "d", "name": "g"},
+            "spec": {
+                "gatewayClassName": "c",
+                "allowedListeners": {"namespaces": {"from": from}},
+                "tls": {"backend": {"clientCertificateRef": {"name": "client"}}},
+            },
+        });
+        let set = json!({
+            "metadata": {"namespace": "e"},
+            "spec": {
+                "parentRef": {"namespace": "d", "name": "g"},
+                "listeners": [{"tls": {"certificateRefs": [{"name": "s"}]}}],
+            },
+        });
         is_certificate(
             [gateway].into_iter(),
             [set].into_iter(),
@@ -229,19 +237,23 @@ mod tests {
     #[test]
     fn references_of_another_group_grant_no_access() {
         let class = json!({"metadata": {"name": "c"}, "spec": {"controllerName": gateway::CONTROLLER}});
-        let gateway = json!({"metadata": {"namespace": "d", "name": "g"}, "spec": {
-            "gatewayClassName": "c", "allowedListeners": {"namespaces": {"from": "Same"}},
-        }});
+        let gateway = json!({
+            "metadata": {"namespace": "d", "name": "g"},
+            "spec": {"gatewayClassName": "c", "allowedListeners": {"namespaces": {"from": "Same"}}},
+        });
 
         for (parent_group, secret_group, expected) in [
             (gateway::GROUP, "", true),
             ("example.com", "", false),
             (gateway::GROUP, "example.com", false),
         ] {
-            let set = json!({"metadata": {"namespace": "d"}, "spec": {
-                "parentRef": {"group": parent_group, "name": "g"},
-                "listeners": [{"tls": {"certificateRefs": [{"group": secret_group, "name": "s"}]}}],
-            }});
+            let set = json!({
+                "metadata": {"namespace": "d"},
+                "spec": {
+                    "parentRef": {"group": parent_group, "name": "g"},
+                    "listeners": [{"tls": {"certificateRefs": [{"group": secret_group, "name": "s"}]}}],
+                },
+            });
             let is_needed = is_certificate(
                 [gateway.clone()].into_iter(),
                 [set.clone()].into_iter(),
@@ -258,7 +270,10 @@ mod tests {
     #[test]
     fn only_ingresses_without_the_name_are_ruled_out() {
         let ingress = json!({
-            "metadata": {"namespace": "d", "annotations": {"nginx.ingress.kubernetes.io/auth-secret": "d/users"}},
+            "metadata": {
+                "namespace": "d",
+                "annotations": {"nginx.ingress.kubernetes.io/auth-secret": "d/users"},
+            },
             "spec": {"tls": [{"secretName": "web.tls-1"}, {"secretName": "a\"b"}]},
         });
         let stored = ingress.to_string();

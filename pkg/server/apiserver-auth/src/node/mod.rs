@@ -104,6 +104,33 @@ impl IngressSecrets {
     }
 }
 
+/// Why a node lacks a permission.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Denial {
+    /// No rule for nodes covers the request.
+    NoRule,
+    /// Access depends on the object, and the request is not for a single one.
+    NoName,
+    Unrelated,
+    OtherLeaseNamespace,
+    OtherLease,
+    OtherCsiNode,
+}
+
+impl Denial {
+    /// The reason in kube-apiserver's words. Empty if there is no specific one.
+    pub(super) fn reason(self, node: &str) -> String {
+        match self {
+            Self::NoRule => String::new(),
+            Self::NoName => "No Object name found".to_string(),
+            Self::Unrelated => format!("no relationship found between node '{node}' and this object"),
+            Self::OtherLeaseNamespace => restriction::OWN_LEASE_NAMESPACE.to_string(),
+            Self::OtherLease => restriction::OWN_LEASE.to_string(),
+            Self::OtherCsiNode => restriction::OWN_CSI_NODE.to_string(),
+        }
+    }
+}
+
 /// Relates nodes to the objects that their pods and their ingress use.
 #[derive(Debug)]
 pub(super) struct NodeAuthorizer {
@@ -148,9 +175,8 @@ impl NodeAuthorizer {
         self.volumes.refresh();
     }
 
-    /// Whether the node has the permission. The error is the reason for the denial, if there is a specific
-    /// one.
-    pub(super) fn decide(&self, node: &str, attributes: &Attributes<'_>) -> Result<(), String> {
+    /// Whether the node has the permission.
+    pub(super) fn decide(&self, node: &str, attributes: &Attributes<'_>) -> Result<(), Denial> {
         if RULES.iter().any(|rule| rule.allows(attributes)) {
             return Ok(());
         }
@@ -193,24 +219,22 @@ impl NodeAuthorizer {
             ("", "serviceaccounts", Subresource::Token) if verb == Some(Verb::Create) => {
                 self.is_used(node, resource, namespace, name)
             }
-            (STORAGE, "volumeattachments", Subresource::None) if verb == Some(Verb::Get) => self
-                .object("volumeattachments.storage.k8s.io", namespace, name)
-                .is_some_and(|attachment| attachment["spec"].text("nodeName") == node),
+            (STORAGE, "volumeattachments", Subresource::None) if verb == Some(Verb::Get) => {
+                self.is_attached_to(node, namespace, name)
+            }
             (LEASES, "leases", Subresource::None) => return decide_lease(node, attributes),
             (STORAGE, "csinodes", Subresource::None) => {
-                return decide_own_object(node, attributes, restriction::OWN_CSI_NODE);
+                return decide_own_object(node, attributes, Denial::OtherCsiNode);
             }
-            _ => return Err(String::new()),
+            _ => return Err(Denial::NoRule),
         };
 
         if is_related {
             Ok(())
         } else if name.is_empty() {
-            Err("No Object name found".to_string())
+            Err(Denial::NoName)
         } else {
-            Err(format!(
-                "no relationship found between node '{node}' and this object"
-            ))
+            Err(Denial::Unrelated)
         }
     }
 
@@ -255,7 +279,8 @@ impl NodeAuthorizer {
 
         Some(serde_json::json!({
             "reason": svcnet_api::wellknown::CAUSE_SECRET_NOT_REFERENCED,
-            "message": "no pod of the node, Ingress, Gateway or --default-ssl-certificate of the server refers to the Secret",
+            "message": "no pod of the node, Ingress, Gateway or --default-ssl-certificate of the server \
+                        refers to the Secret",
         }))
     }
 
@@ -312,6 +337,12 @@ impl NodeAuthorizer {
             )
     }
 
+    /// Whether the VolumeAttachment is for the node.
+    fn is_attached_to(&self, node: &str, namespace: &str, name: &str) -> bool {
+        self.object("volumeattachments.storage.k8s.io", namespace, name)
+            .is_some_and(|attachment| attachment["spec"].text("nodeName") == node)
+    }
+
     fn has_released(&self, node: &str, volume: &str) -> bool {
         self.object("persistentvolumes", "", volume)
             .is_some_and(|volume| restriction::is_released_on(&volume, node))
@@ -347,22 +378,22 @@ impl NodeAuthorizer {
 }
 
 /// `svcnet status` on a node reads the Leases of all nodes.
-fn decide_lease(node: &str, attributes: &Attributes<'_>) -> Result<(), String> {
+fn decide_lease(node: &str, attributes: &Attributes<'_>) -> Result<(), Denial> {
     if attributes.namespace != NAMESPACE_NODE_LEASE {
-        return Err(restriction::OWN_LEASE_NAMESPACE.to_string());
+        return Err(Denial::OtherLeaseNamespace);
     }
     if attributes.is_read() {
         return Ok(());
     }
-    decide_own_object(node, attributes, restriction::OWN_LEASE)
+    decide_own_object(node, attributes, Denial::OtherLease)
 }
 
 /// Allows requests for the one object with the node's name. The name of a new object is checked with its
 /// body.
-fn decide_own_object(node: &str, attributes: &Attributes<'_>, reason: &str) -> Result<(), String> {
+fn decide_own_object(node: &str, attributes: &Attributes<'_>, denial: Denial) -> Result<(), Denial> {
     match Verb::from_name(attributes.verb) {
         Some(Verb::Create) => Ok(()),
         Some(Verb::Delete | Verb::Get | Verb::Patch | Verb::Update) if attributes.name == node => Ok(()),
-        _ => Err(reason.to_string()),
+        _ => Err(denial),
     }
 }

@@ -147,7 +147,10 @@ mod tests {
     fn a_node_sets_labels_of_kubelets_and_its_own() {
         let plain = node(json!({"kubernetes.io/os": "linux"}), Value::Null);
         let labels = json!({
-            "kubernetes.io/os": "linux", "topology.kubernetes.io/zone": "a", "disk": "ssd", "example.com/x": "1",
+            "kubernetes.io/os": "linux",
+            "topology.kubernetes.io/zone": "a",
+            "disk": "ssd",
+            "example.com/x": "1",
             "node.kubernetes.io/exclude-from-external-load-balancers": "",
         });
         let labelled = node(labels, json!([]));
@@ -157,7 +160,10 @@ mod tests {
         assert_eq!(denial_reason("n1", Some(&labelled), None), None);
 
         let with_roles = node(
-            json!({"node-role.kubernetes.io/control-plane": "", "node-restriction.kubernetes.io/tenant": "a"}),
+            json!({
+                "node-role.kubernetes.io/control-plane": "",
+                "node-restriction.kubernetes.io/tenant": "a",
+            }),
             json!([]),
         );
         let names = "node-restriction.kubernetes.io/tenant, node-role.kubernetes.io/control-plane";

@@ -41,8 +41,12 @@ fn annotations(pod: &Value) -> &Value {
 /// Whether an agent registered the pod. Agents of the first release set no annotation.
 fn is_registered(pod: &Value) -> bool {
     let containers = pod["spec"].list("containers");
-    let is_from_first_release = pod["metadata"]["labels"][LABEL_CREATED_BY] == "cni"
-        || matches!(containers, [only] if only["name"] == "main" && only.text("image").starts_with("process/"));
+    let is_process = match containers {
+        [only] => only["name"] == "main" && only.text("image").starts_with("process/"),
+        _ => false,
+    };
+    let is_from_first_release = is_process || pod["metadata"]["labels"][LABEL_CREATED_BY] == "cni";
+
     annotations(pod).has(ANNOTATION_NOT_FOR_KUBELETS) || is_from_first_release
 }
 
@@ -51,7 +55,8 @@ pub(super) fn check_create(node: &str, node_uid: Option<&str>, pod: &Value) -> a
     let is_registered = is_registered(pod);
     if !is_registered && !annotations(pod).has(ANNOTATION_MIRROR) {
         bail!(
-            "pod does not have \"{ANNOTATION_MIRROR}\" annotation, node \"{node}\" can only create mirror pods"
+            "pod does not have \"{ANNOTATION_MIRROR}\" annotation, node \"{node}\" can only create mirror \
+             pods"
         );
     }
     if pod["spec"].text("nodeName") != node {
@@ -192,11 +197,17 @@ mod tests {
     }
 
     fn registered_pod() -> Value {
-        json!({"metadata": {"annotations": {ANNOTATION_NOT_FOR_KUBELETS: "true"}}, "spec": {"nodeName": "n1"}})
+        json!({
+            "metadata": {"annotations": {ANNOTATION_NOT_FOR_KUBELETS: "true"}},
+            "spec": {"nodeName": "n1"},
+        })
     }
 
     fn scheduled_pod() -> Value {
-        json!({"metadata": {"labels": {"app": "web"}}, "spec": {"nodeName": "n1", "serviceAccount": "default"}})
+        json!({
+            "metadata": {"labels": {"app": "web"}},
+            "spec": {"nodeName": "n1", "serviceAccount": "default"},
+        })
     }
 
     fn spec_with_volume(source: Value) -> Value {

@@ -249,7 +249,10 @@ mod tests {
     fn a_stored_pod_of_a_node_grants_it_nothing_new() {
         let spec = json!({
             "serviceAccountName": "x",
-            "volumes": [{"csi": {"nodePublishSecretRef": {"name": "x"}}}, {"persistentVolumeClaim": {"claimName": "x"}}],
+            "volumes": [
+                {"csi": {"nodePublishSecretRef": {"name": "x"}}},
+                {"persistentVolumeClaim": {"claimName": "x"}},
+            ],
         });
 
         for resource in ["serviceaccounts", "secrets", "persistentvolumeclaims"] {

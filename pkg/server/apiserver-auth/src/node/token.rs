@@ -45,7 +45,8 @@ pub(crate) fn restrict_token(
     }
 
     bail!(
-        "audience {audience:?} not found in pod spec volume, system:node:{node} is not authorized to request tokens for this audience"
+        "audience {audience:?} not found in pod spec volume, system:node:{node} is not authorized to request \
+         tokens for this audience"
     )
 }
 

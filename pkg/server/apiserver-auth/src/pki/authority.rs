@@ -111,8 +111,7 @@ impl Authority {
 
     pub(super) fn open_with(dir: &Path, lifetime: Duration, time: TimeSource) -> anyhow::Result<Self> {
         if !Self::exists(dir)? {
-            let (now, _) = time();
-            Self::create(dir, now)?;
+            Self::create(dir, time().now)?;
         }
 
         let CaFiles { pem, der, issuer } = load(dir)?;
@@ -447,9 +446,11 @@ mod tests {
         };
         authority.client_pair("u", name, None).unwrap();
         std::fs::write(dir.path().join("u.key"), "").unwrap();
+
         let (_, key) = authority.client_pair("u", name, None).unwrap();
+        let (_, reused_key) = authority.client_pair("u", name, None).unwrap();
 
         assert!(KeyPair::from_pem(&key).is_ok());
-        assert_eq!(authority.client_pair("u", name, None).unwrap().1, key);
+        assert_eq!(reused_key, key);
     }
 }

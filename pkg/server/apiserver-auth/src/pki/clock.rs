@@ -32,8 +32,15 @@ const STEP_MIN: u64 = 60;
 const TRUST_AFTER: Duration = Duration::from_secs(60 * 60);
 const JUMPS_MAX: usize = 16;
 
-/// Returns the Unix time in seconds, and the monotonic time.
-pub(super) type TimeSource = Box<dyn Fn() -> (i64, Instant) + Send + Sync>;
+pub(super) type TimeSource = Box<dyn Fn() -> HostTime + Send + Sync>;
+
+/// The host's clocks at one moment.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct HostTime {
+    /// Unix time in seconds.
+    pub(super) now: i64,
+    pub(super) monotonic: Instant,
+}
 
 pub(crate) struct Clock {
     path: PathBuf,
@@ -68,26 +75,29 @@ struct Jump {
 struct State {
     history: History,
     saved: Option<History>,
-    previous: (i64, Instant),
+    previous: HostTime,
     behind_since: Option<Instant>,
     /// Whether the warning that the clock is behind has been logged.
     is_reported: bool,
 }
 
 pub(super) fn system_time() -> TimeSource {
-    Box::new(|| (jiff::Timestamp::now().as_second(), Instant::now()))
+    Box::new(|| HostTime {
+        now: jiff::Timestamp::now().as_second(),
+        monotonic: Instant::now(),
+    })
 }
 
 impl Clock {
     /// Writes nothing yet. `last_issued` is the date of the newest certificate in the directory.
     pub(super) fn open(dir: &Path, lifetime: Duration, last_issued: i64, source: TimeSource) -> Self {
         let path = dir.join(FILE);
-        let (now, monotonic) = source();
+        let time = source();
 
         let text = files::read(&path).ok().flatten();
         let saved: Option<History> = text.and_then(|text| serde_json::from_str(&text).ok());
         let history = saved.clone().unwrap_or_else(|| {
-            let latest = now.max(last_issued).max(PLAUSIBLE_TIME_MIN);
+            let latest = time.now.max(last_issued).max(PLAUSIBLE_TIME_MIN);
             let jump = Jump {
                 from: PLAUSIBLE_TIME_MIN,
                 to: latest,
@@ -101,7 +111,7 @@ impl Clock {
         let state = State {
             history,
             saved,
-            previous: (now, monotonic),
+            previous: time,
             behind_since: None,
             is_reported: false,
         };
@@ -117,10 +127,12 @@ impl Clock {
     /// Reads the clock, and records a jump since the last reading.
     pub(crate) fn read(&self) -> Reading {
         let mut state = self.state.lock();
-        let (now, monotonic) = (self.source)();
-        let (previous_now, previous_monotonic) = std::mem::replace(&mut state.previous, (now, monotonic));
-        let elapsed = monotonic - previous_monotonic;
-        let expected = previous_now.saturating_add_unsigned(elapsed.as_secs());
+        let time = (self.source)();
+        let HostTime { now, monotonic } = time;
+
+        let previous = std::mem::replace(&mut state.previous, time);
+        let elapsed = monotonic - previous.monotonic;
+        let expected = previous.now.saturating_add_unsigned(elapsed.as_secs());
         if now.abs_diff(expected) > STEP_MIN {
             self.changed.notify_one();
         }

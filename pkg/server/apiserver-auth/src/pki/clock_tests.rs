@@ -8,7 +8,7 @@ use rcgen::{CertificateParams, CertificateSigningRequestParams, KeyPair};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, UnixTime};
 
-use super::clock::PLAUSIBLE_TIME_MIN;
+use super::clock::{HostTime, PLAUSIBLE_TIME_MIN};
 use super::{Authority, ClientName, KUBELET_CLIENT, Serving};
 use crate::from_certificate;
 use crate::pki::DEFAULT_CERTIFICATE_LIFETIME;
@@ -28,7 +28,7 @@ const ADMIN: ClientName<'_> = ClientName {
 
 struct Host {
     dir: tempfile::TempDir,
-    time: Arc<Mutex<(i64, Instant)>>,
+    time: Arc<Mutex<HostTime>>,
     authority: Arc<Authority>,
 }
 
@@ -48,7 +48,10 @@ impl Host {
     }
 
     fn open(dir: tempfile::TempDir, now: i64) -> Self {
-        let time = Arc::new(Mutex::new((now, Instant::now())));
+        let time = Arc::new(Mutex::new(HostTime {
+            now,
+            monotonic: Instant::now(),
+        }));
         let source = time.clone();
         let source = Box::new(move || *source.lock().unwrap());
         let authority =
@@ -58,14 +61,15 @@ impl Host {
     }
 
     fn set_clock(&self, now: i64) {
-        self.time.lock().unwrap().0 = now;
+        self.time.lock().unwrap().now = now;
         self.authority.clock.read();
     }
 
     fn run_for(&self, days: i64) {
         for _ in 0..days {
             let mut time = self.time.lock().unwrap();
-            *time = (time.0 + DAY, time.1 + Duration::from_secs(DAY.unsigned_abs()));
+            time.now += DAY;
+            time.monotonic += Duration::from_secs(DAY.unsigned_abs());
             drop(time);
             self.authority.clock.read();
         }
@@ -80,7 +84,8 @@ impl Host {
     /// Whether the handshake and the authentication accept a certificate.
     fn accepts(&self, pem: &str) -> bool {
         let der = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
-        let now = UnixTime::since_unix_epoch(Duration::from_secs(self.time.lock().unwrap().0.unsigned_abs()));
+        let seconds = self.time.lock().unwrap().now.unsigned_abs();
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
         let verifier = self.authority.client_verifier().unwrap();
         let is_verified = verifier.verify_client_cert(&der, &[], now).is_ok();
 
@@ -97,7 +102,8 @@ impl Host {
     }
 
     fn admin_certificate(&self) -> String {
-        self.authority.client_pair("admin", ADMIN, None).unwrap().0
+        let (certificate, _) = self.authority.client_pair("admin", ADMIN, None).unwrap();
+        certificate
     }
 }
 

@@ -24,10 +24,10 @@ const SECRETS: &str = "secrets";
 /// Retries when other servers write at the same time.
 const ATTEMPTS_MAX: usize = 5;
 
-const NO_TOKEN: &str = "the datastore already belongs to a cluster: start this server with the cluster's token (--token or \
-    --token-file), which is in DATA-DIR/token of a running server";
-const WRONG_TOKEN: &str = "the token cannot decrypt the cluster's keys in the datastore: use the one in DATA-DIR/token of a running \
-    server (--token)";
+const NO_TOKEN: &str = "the datastore already belongs to a cluster: start this server with the cluster's \
+                        token (--token or --token-file), which is in DATA-DIR/token of a running server";
+const WRONG_TOKEN: &str = "the token cannot decrypt the cluster's keys in the datastore: use the one in \
+                           DATA-DIR/token of a running server (--token)";
 const TOO_MANY_CONFLICTS: &str = "other servers keep changing the keys in the datastore; try again";
 
 /// The contents of the key files, which the datastore holds encrypted.
@@ -116,7 +116,8 @@ fn key_of(line: &str) -> &str {
 
 impl ClusterKeys {
     /// Fetches the datastore's keys into the data directory. An empty datastore is initialized with the keys
-    /// of the data directory, or with new ones. `configured_token` is the token that the server was started with.
+    /// of the data directory, or with new ones. `configured_token` is the token that the server was started
+    /// with.
     pub async fn join(
         config: &EtcdConfig,
         data_dir: &Path,

@@ -1,9 +1,9 @@
 //! The front-proxy CA, and the client certificate with which this server asserts a caller's identity to
 //! extension API servers.
 //!
-//! The CA is separate from the cluster's, whose certificates must not be able to assert other users. Its key is
-//! derived from that of the cluster's CA, and Ed25519 signatures are deterministic. All servers of a cluster
-//! therefore have the same certificate without storing it, also after a restore.
+//! The CA is separate from the cluster's, whose certificates must not be able to assert other users. Its key
+//! is derived from that of the cluster's CA, and Ed25519 signatures are deterministic. All servers of a
+//! cluster therefore have the same certificate without storing it, also after a restore.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Limits the addresses for which one node gets certificates.
 //!
-//! A node could otherwise collect certificates for all unused addresses of its network, and wait until a server
-//! takes one. The count is in memory, so it restarts with the server.
+//! A node could otherwise collect certificates for all unused addresses of its network, and wait until a
+//! server takes one. The count is in memory, so it restarts with the server.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;

@@ -41,8 +41,9 @@ fn invalid_file(path: &Path, what: &str) -> anyhow::Error {
 /// The error for a file of the CA that is missing or invalid.
 pub fn ca_file_error(path: &Path, problem: &str) -> anyhow::Error {
     anyhow::anyhow!(
-        "{} {problem}: restore the directory pki from a backup. If it is lost, `svcnet store new-ca` creates a new CA; all nodes \
-         must then join again, and all kubeconfigs and ServiceAccount tokens become invalid",
+        "{} {problem}: restore the directory pki from a backup. If it is lost, `svcnet store new-ca` creates \
+         a new CA; all nodes must then join again, and all kubeconfigs and ServiceAccount tokens become \
+         invalid",
         path.display()
     )
 }

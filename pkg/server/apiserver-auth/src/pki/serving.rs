@@ -226,7 +226,8 @@ mod tests {
 
     fn current_names(serving: &Serving) -> BTreeSet<String> {
         let key = serving.current.read().clone();
-        names(&X509Certificate::from_der(&key.cert[0]).unwrap().1)
+        let (_, certificate) = X509Certificate::from_der(&key.cert[0]).unwrap();
+        names(&certificate)
     }
 
     #[test]

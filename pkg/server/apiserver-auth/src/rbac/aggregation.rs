@@ -83,7 +83,8 @@ mod tests {
         let rule = selects.map(|label| json!({"clusterRoleSelectors": [{"matchLabels": {"to": label}}]}));
         json!({
             "metadata": {"name": name, "labels": {"to": label}},
-            "aggregationRule": rule, "rules": [PolicyRule::new(&["get"], "", &[resource])],
+            "aggregationRule": rule,
+            "rules": [PolicyRule::new(&["get"], "", &[resource])],
         })
     }
 

@@ -92,7 +92,8 @@ pub(super) fn viewer() -> Vec<PolicyRule> {
     rules
 }
 
-/// The rule of metrics-server's ClusterRole `system:aggregated-metrics-reader`, whose name is left to its chart.
+/// The rule of metrics-server's ClusterRole `system:aggregated-metrics-reader`, whose name is left to its
+/// chart.
 pub(super) fn metrics_reader() -> PolicyRule {
     PolicyRule::new(READ, "metrics.k8s.io", &["nodes", "pods"])
 }

@@ -139,8 +139,8 @@ fn confirm_no_escalation(user: &User, held: &[PolicyRule], granted: &[PolicyRule
     }
     if !is_complete {
         bail!(
-            "the role has too many combinations of verbs, resources and names to compare with the permissions of user {:?}: split it, \
-             or grant the user the verb escalate or bind",
+            "the role has too many combinations of verbs, resources and names to compare with the \
+             permissions of user {:?}: split it, or grant the user the verb escalate or bind",
             user.name
         );
     }
@@ -319,7 +319,8 @@ mod tests {
                 PolicyRule::new(&["get", "list", "watch"], "", &["pods", "secrets"])
             )
             .unwrap(),
-            "user \"alice\" (groups=[\"system:authenticated\"]) is attempting to grant RBAC permissions not currently held:\n\
+            "user \"alice\" (groups=[\"system:authenticated\"]) is attempting to grant RBAC permissions not \
+             currently held:\n\
              {APIGroups:[\"\"], Resources:[\"pods\"], Verbs:[\"list\" \"watch\"]}\n\
              {APIGroups:[\"\"], Resources:[\"secrets\"], Verbs:[\"get\" \"list\" \"watch\"]}"
         );

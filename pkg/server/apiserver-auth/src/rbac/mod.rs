@@ -45,6 +45,13 @@ struct RoleRef {
     key: Arc<str>,
 }
 
+/// The kind of a subject in the index. A ServiceAccount is indexed as its user.
+#[derive(Clone, Copy)]
+enum SubjectKind {
+    User,
+    Group,
+}
+
 impl Rbac {
     pub(super) fn new(store: &Store) -> Self {
         Self {
@@ -95,8 +102,8 @@ impl Rbac {
             return false;
         }
 
-        let groups = user.groups.iter().map(|group| ("Group", group));
-        std::iter::once(("User", &user.name))
+        let groups = user.groups.iter().map(|group| (SubjectKind::Group, group));
+        std::iter::once((SubjectKind::User, &user.name))
             .chain(groups)
             .any(|(kind, name)| {
                 self.any_bound_rule(&self.cluster_bindings, &subject_key("", kind, name), matches)
@@ -153,7 +160,11 @@ impl RoleRef {
 
 /// A review may specify any namespace. The length prefix prevents key collisions if it contains the
 /// separator.
-fn subject_key(namespace: &str, kind: &str, name: &str) -> String {
+fn subject_key(namespace: &str, kind: SubjectKind, name: &str) -> String {
+    let kind = match kind {
+        SubjectKind::User => "User",
+        SubjectKind::Group => "Group",
+    };
     format!("{}/{namespace}/{kind}/{name}", namespace.len())
 }
 
@@ -173,14 +184,15 @@ fn by_subject(binding: &Value) -> Vec<(String, RoleRef)> {
 fn key_of_subject(namespace: &str, subject: &Value) -> Option<String> {
     let name = subject.text("name");
     match subject.text("kind") {
-        kind @ ("User" | "Group") => Some(subject_key(namespace, kind, name)),
+        "User" => Some(subject_key(namespace, SubjectKind::User, name)),
+        "Group" => Some(subject_key(namespace, SubjectKind::Group, name)),
         "ServiceAccount" => {
             // The namespace of an account defaults to that of the RoleBinding.
             let user = match subject.text("namespace") {
                 "" => account_user(namespace, name),
                 account_namespace => account_user(account_namespace, name),
             };
-            Some(subject_key(namespace, "User", &user))
+            Some(subject_key(namespace, SubjectKind::User, &user))
         }
         _ => None,
     }

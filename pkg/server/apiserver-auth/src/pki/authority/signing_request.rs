@@ -121,8 +121,8 @@ impl SigningRequest {
             .map_or("", String::as_str)
     }
 
-    /// The groups of that user. Fails for a subject that a kubelet would read differently than this server: Go
-    /// knows more string types, and uses the last common name instead of the first.
+    /// The groups of that user. Fails for a subject that a kubelet would read differently than this server:
+    /// Go knows more string types, and uses the last common name instead of the first.
     pub fn groups(&self) -> Result<&[String], String> {
         match &self.names {
             Some(names) if names.users.len() <= 1 => Ok(&names.groups),
@@ -145,8 +145,8 @@ fn alternative_name(name: &GeneralName<'_>) -> Option<SanType> {
     })
 }
 
-/// Validates `status.certificate`, which is PEM in base64. Returns when the first certificate expires, as Unix
-/// time in seconds.
+/// Validates `status.certificate`, which is PEM in base64. Returns when the first certificate expires, as
+/// Unix time in seconds.
 pub fn expiry_of_chain(encoded: &str) -> Result<i64, String> {
     let pem = STANDARD.decode(encoded).unwrap_or_default();
     let mut expiry = None;
@@ -223,8 +223,8 @@ impl Authority {
         ))
     }
 
-    /// Replaces the subject of a certificate, and signs it again. rcgen cannot represent a subject with several
-    /// groups.
+    /// Replaces the subject of a certificate, and signs it again. rcgen cannot represent a subject with
+    /// several groups.
     fn with_subject(&self, certificate: &[u8], subject: &[u8]) -> anyhow::Result<Vec<u8>> {
         let [content, algorithm, _] = der_children(certificate)?[..] else {
             bail!(CREATE_FAILED);

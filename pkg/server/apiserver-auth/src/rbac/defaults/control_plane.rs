@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use svcnet_api::wellknown::NAMESPACE_SYSTEM;
 
 use super::table::{CORE_EVENTS, EVENTS, READ, Rule, Rules, allow, rules};
-use super::{binding, role, subject};
+use super::{Scope, binding, role, user};
 use crate::rbac::PolicyRule;
 
 const SCHEDULER: &str = "system:kube-scheduler";
@@ -111,25 +111,21 @@ fn cluster_objects() -> Vec<Value> {
 
     let mut objects = Vec::new();
     for (name, granted, holder) in [
-        (SCHEDULER, scheduler, subject("User", SCHEDULER)),
+        (SCHEDULER, scheduler, user(SCHEDULER)),
         (
             "system:volume-scheduler",
             rules(VOLUME_SCHEDULER_RULES),
-            subject("User", SCHEDULER),
+            user(SCHEDULER),
         ),
-        (
-            CONTROLLER_MANAGER,
-            controller_manager,
-            subject("User", CONTROLLER_MANAGER),
-        ),
+        (CONTROLLER_MANAGER, controller_manager, user(CONTROLLER_MANAGER)),
         (
             "system:controller:horizontal-pod-autoscaler",
             rules(AUTOSCALER_RULES),
             account("horizontal-pod-autoscaler"),
         ),
     ] {
-        objects.push(role("ClusterRole", name, &granted));
-        objects.push(binding("ClusterRole", name, name, &[holder]));
+        objects.push(role(Scope::Cluster, name, &granted));
+        objects.push(binding(Scope::Cluster, name, name, &[holder]));
     }
     objects
 }
@@ -138,20 +134,20 @@ fn cluster_objects() -> Vec<Value> {
 fn namespaced_objects() -> Vec<Value> {
     let reader = PolicyRule::new(READ, "", &["configmaps"]).with_name("extension-apiserver-authentication");
     let mut objects = vec![
-        role("Role", AUTHENTICATION_READER, &[reader]),
+        role(Scope::Namespace, AUTHENTICATION_READER, &[reader]),
         binding(
-            "Role",
+            Scope::Namespace,
             AUTHENTICATION_READER,
             &format!("system::{AUTHENTICATION_READER}"),
-            &[subject("User", CONTROLLER_MANAGER), subject("User", SCHEDULER)],
+            &[user(CONTROLLER_MANAGER), user(SCHEDULER)],
         ),
     ];
 
     for program in ["kube-controller-manager", "kube-scheduler"] {
         let name = format!("system::leader-locking-{program}");
-        let subjects = [subject("User", &format!("system:{program}")), account(program)];
-        objects.push(role("Role", &name, &rules(LEADER_LOCKING_RULES)));
-        objects.push(binding("Role", &name, &name, &subjects));
+        let subjects = [user(&format!("system:{program}")), account(program)];
+        objects.push(role(Scope::Namespace, &name, &rules(LEADER_LOCKING_RULES)));
+        objects.push(binding(Scope::Namespace, &name, &name, &subjects));
     }
     objects
 }

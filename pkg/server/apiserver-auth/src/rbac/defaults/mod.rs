@@ -17,85 +17,89 @@ use crate::identity::{GROUP_ADMINS, GROUP_AUTHENTICATED, GROUP_CONTROLLERS, GROU
 /// Setting this annotation to `false` disables reconciliation of a default object.
 const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 
-/// A ClusterRoleBinding that grants the ClusterRole of the same name to one subject.
-struct Binding {
-    role: &'static str,
-    subject_kind: &'static str,
-    subject: &'static str,
+/// Where a role and its bindings apply.
+#[derive(Clone, Copy)]
+enum Scope {
+    Cluster,
+    Namespace,
 }
 
-impl Binding {
-    const fn group(role: &'static str, subject: &'static str) -> Self {
-        Self {
-            role,
-            subject_kind: "Group",
-            subject,
+impl Scope {
+    fn role_kind(self) -> &'static str {
+        match self {
+            Self::Cluster => "ClusterRole",
+            Self::Namespace => "Role",
         }
     }
 
-    const fn user(role: &'static str, subject: &'static str) -> Self {
-        Self {
-            role,
-            subject_kind: "User",
-            subject,
+    fn binding_kind(self) -> &'static str {
+        match self {
+            Self::Cluster => "ClusterRoleBinding",
+            Self::Namespace => "RoleBinding",
         }
     }
 }
-
-const BINDINGS: [Binding; 9] = [
-    Binding::group("cluster-admin", GROUP_ADMINS),
-    Binding::group("svcnet:controller", GROUP_CONTROLLERS),
-    Binding::group("svcnet:viewer", GROUP_VIEWERS),
-    Binding::group("system:basic-user", GROUP_AUTHENTICATED),
-    Binding::group("system:discovery", GROUP_AUTHENTICATED),
-    Binding::group("system:monitoring", "system:monitoring"),
-    Binding::user("system:node-proxier", "system:kube-proxy"),
-    Binding::group("system:public-info-viewer", GROUP_AUTHENTICATED),
-    Binding::group(
-        "system:service-account-issuer-discovery",
-        "system:serviceaccounts",
-    ),
-];
 
 /// All default objects.
 pub fn objects() -> Vec<Value> {
     let mut objects = user_facing::roles();
     for (name, rules) in system::roles() {
-        objects.push(role("ClusterRole", name, &rules));
+        objects.push(role(Scope::Cluster, name, &rules));
     }
 
-    for default in BINDINGS {
-        let subjects = [subject(default.subject_kind, default.subject)];
-        objects.push(binding("ClusterRole", default.role, default.role, &subjects));
+    // Each of these bindings grants the ClusterRole of the same name.
+    for (name, subject) in [
+        ("cluster-admin", group(GROUP_ADMINS)),
+        ("svcnet:controller", group(GROUP_CONTROLLERS)),
+        ("svcnet:viewer", group(GROUP_VIEWERS)),
+        ("system:basic-user", group(GROUP_AUTHENTICATED)),
+        ("system:discovery", group(GROUP_AUTHENTICATED)),
+        ("system:monitoring", group("system:monitoring")),
+        ("system:node-proxier", user("system:kube-proxy")),
+        ("system:public-info-viewer", group(GROUP_AUTHENTICATED)),
+        (
+            "system:service-account-issuer-discovery",
+            group("system:serviceaccounts"),
+        ),
+    ] {
+        objects.push(binding(Scope::Cluster, name, name, &[subject]));
     }
 
     objects.extend(control_plane::objects());
     objects
 }
 
-/// A binding with the scope of its role. `role_kind` is `Role` or `ClusterRole`.
-fn binding(role_kind: &str, role: &str, name: &str, subjects: &[Value]) -> Value {
-    let mut binding = object(&format!("{role_kind}Binding"), name);
-    binding["roleRef"] = json!({"apiGroup": GROUP, "kind": role_kind, "name": role});
+/// A binding with the scope of its role.
+fn binding(scope: Scope, role: &str, name: &str, subjects: &[Value]) -> Value {
+    let mut binding = object(scope.binding_kind(), name);
+    binding["roleRef"] = json!({"apiGroup": GROUP, "kind": scope.role_kind(), "name": role});
     binding["subjects"] = subjects.into();
     binding
 }
 
-/// A user or a group.
-fn subject(kind: &str, name: &str) -> Value {
-    json!({"apiGroup": GROUP, "kind": kind, "name": name})
+fn user(name: &str) -> Value {
+    json!({"apiGroup": GROUP, "kind": "User", "name": name})
 }
 
-fn role(kind: &str, name: &str, rules: &[PolicyRule]) -> Value {
-    let mut role = object(kind, name);
+fn group(name: &str) -> Value {
+    json!({"apiGroup": GROUP, "kind": "Group", "name": name})
+}
+
+fn role(scope: Scope, name: &str, rules: &[PolicyRule]) -> Value {
+    let mut role = object(scope.role_kind(), name);
     role["rules"] = json!(rules);
     role
 }
 
 fn object(kind: &str, name: &str) -> Value {
     json!({
-        "apiVersion": format!("{GROUP}/v1"), "kind": kind,
-        "metadata": {"name": name, "labels": {"kubernetes.io/bootstrapping": "rbac-defaults"}, "annotations": {AUTOUPDATE: "true"}},
+        "apiVersion": format!("{GROUP}/v1"),
+        "kind": kind,
+        "metadata": {
+            "name": name,
+            "labels": {"kubernetes.io/bootstrapping": "rbac-defaults"},
+            "annotations": {AUTOUPDATE: "true"},
+        },
     })
 }
 

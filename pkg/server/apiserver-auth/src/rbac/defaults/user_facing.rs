@@ -5,7 +5,7 @@ use svcnet_api::wellknown::GROUP_GATEWAY;
 use svcnet_api::{Fields as _, registry};
 
 use super::table::{READ, READ_WRITE, Rules, WRITE, allow, rules};
-use super::{AUTOUPDATE, object, role};
+use super::{AUTOUPDATE, Scope, object, role};
 use crate::rbac::{GROUP, PolicyRule, built_in};
 
 const VIEW: Rules = &[
@@ -202,7 +202,7 @@ pub fn legacy_roles(view: &Value) -> Vec<Value> {
     LEGACY_RULES
         .iter()
         .map(|(target, table)| {
-            let mut role = role("ClusterRole", &format!("svcnet:legacy-{target}"), &rules(table));
+            let mut role = role(Scope::Cluster, &format!("svcnet:legacy-{target}"), &rules(table));
             role["metadata"]["labels"] = json!({label(target): "true"});
             role["metadata"]["annotations"] = json!({});
             role
@@ -248,7 +248,7 @@ pub(super) fn roles() -> Vec<Value> {
 
 /// A ClusterRole whose rules are aggregated into the role `target`.
 fn aggregated_part(owner: &str, target: &str, rules: &[PolicyRule]) -> Value {
-    let mut role = role("ClusterRole", &format!("{owner}:aggregate-to-{target}"), rules);
+    let mut role = role(Scope::Cluster, &format!("{owner}:aggregate-to-{target}"), rules);
     role["metadata"]["labels"][label(target)] = "true".into();
     role
 }
