@@ -1,6 +1,8 @@
 //! Requests whose cost is not in their own body: reads and small changes of large objects, and clients that
 //! stall.
 
+use std::fmt;
+
 use http::Method;
 use serde_json::json;
 
@@ -51,6 +53,13 @@ pub(super) enum Action {
 pub(super) struct StoredObject {
     pub(super) target: Target,
     pub(super) name: String,
+}
+
+/// The name in the report, and in `SVCNET_OVERLOAD_ONLY`.
+impl fmt::Display for Action {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(self, out)
+    }
 }
 
 impl Action {
@@ -119,8 +128,11 @@ impl Action {
             }
             Self::SmallApply => {
                 let base = stored.target.base(&stored.name);
-                let applied = json!({"apiVersion": base["apiVersion"], "kind": base["kind"],
-                    "metadata": {"name": stored.name, "annotations": {"a": "b"}}});
+                let applied = json!({
+                    "apiVersion": base["apiVersion"],
+                    "kind": base["kind"],
+                    "metadata": {"name": stored.name, "annotations": {"a": "b"}},
+                });
                 Request::new(Method::PATCH, dry_run)
                     .with_body("application/apply-patch+yaml", applied.to_string())
             }

@@ -211,10 +211,18 @@ impl Bystanders<'_> {
         let user = Api::new(fixtures::create_user(client, admin, "shop", "deployer", &["edit"]).await?);
 
         let labels = json!({"app": "web"});
-        let deployment = json!({"metadata": {"name": "web"}, "spec": {
-            "replicas": REPLICAS, "revisionHistoryLimit": 1, "selector": {"matchLabels": labels},
-            "template": {"metadata": {"labels": labels}, "spec": {"containers": [{"name": "c", "image": "web"}]}},
-        }});
+        let deployment = json!({
+            "metadata": {"name": "web"},
+            "spec": {
+                "replicas": REPLICAS,
+                "revisionHistoryLimit": 1,
+                "selector": {"matchLabels": labels},
+                "template": {
+                    "metadata": {"labels": labels},
+                    "spec": {"containers": [{"name": "c", "image": "web"}]},
+                },
+            },
+        });
         until("the role applies", async || user.get(DEPLOYMENTS).await).await?;
         user.create(DEPLOYMENTS, &deployment).await?;
 
@@ -283,6 +291,7 @@ impl Node {
         parameters
             .distinguished_name
             .push(DnType::CommonName, format!("system:node:{name}"));
+
         let request = json!({"node": name, "csr": parameters.serialize_request(&key)?.pem()?});
         let bootstrap_api = Api::new(client.with_token(token.text("token")));
         let joined = bootstrap_api.create("/svcnet/v1/join", &request).await?;
@@ -290,16 +299,26 @@ impl Node {
         let certificate = joined.text("certificate").as_bytes();
         let api = Api::new(client.with_certificate(certificate, key.serialize_pem().as_bytes())?);
 
-        let lease = json!({"metadata": {"name": name}, "spec": {
-            "holderIdentity": name, "leaseDurationSeconds": NODE_LEASE.as_secs(), "renewTime": micro_time(),
-        }});
+        let lease = json!({
+            "metadata": {"name": name},
+            "spec": {
+                "holderIdentity": name,
+                "leaseDurationSeconds": NODE_LEASE.as_secs(),
+                "renewTime": micro_time(),
+            },
+        });
         api.create(NODE_LEASES, &lease).await?;
 
         let capacity = json!({"cpu": "4", "memory": "4Gi", "pods": "110"});
-        let node = json!({"metadata": {"name": name}, "status": {
-            "capacity": capacity, "allocatable": capacity, "nodeInfo": {"kubeletVersion": "v1.36.0"},
-            "conditions": [{"type": "Ready", "status": "True", "reason": "KubeletReady"}],
-        }});
+        let node = json!({
+            "metadata": {"name": name},
+            "status": {
+                "capacity": capacity,
+                "allocatable": capacity,
+                "nodeInfo": {"kubeletVersion": "v1.36.0"},
+                "conditions": [{"type": "Ready", "status": "True", "reason": "KubeletReady"}],
+            },
+        });
         api.create("/api/v1/nodes", &node).await?;
         Ok(Self { name, api })
     }

@@ -52,6 +52,7 @@ impl Extensions {
             patches: Mutex::default(),
             listed: Mutex::default(),
         });
+
         let handler = extensions.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -95,7 +96,11 @@ impl Extensions {
                 let verbs = ["get", "list", "delete"];
                 let reports =
                     json!({"name": "reports", "namespaced": true, "kind": "Report", "verbs": verbs});
-                let list = json!({"kind": "APIResourceList", "groupVersion": "remote.test/v1", "resources": [reports]});
+                let list = json!({
+                    "kind": "APIResourceList",
+                    "groupVersion": "remote.test/v1",
+                    "resources": [reports],
+                });
                 list.to_string().into_bytes()
             }
             Some(collection) if collection.ends_with("/reports") => self.list(collection),
@@ -116,8 +121,8 @@ impl Extensions {
         ))
     }
 
-    /// An empty list. Only the first response for a namespace is large, so that its deletion completes even if
-    /// the server refuses that one.
+    /// An empty list. Only the first response for a namespace is large, so that its deletion completes even
+    /// if the server refuses that one.
     fn list(&self, collection: &str) -> Vec<u8> {
         let is_first = self.listed.lock().unwrap().insert(collection.to_string());
         let bytes = if is_first { self.list_bytes } else { 0 };
@@ -132,8 +137,11 @@ impl Extensions {
             return b"{}".to_vec();
         };
 
-        let mut response = json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview",
-            "response": {"uid": request["uid"], "allowed": true}});
+        let mut response = json!({
+            "apiVersion": "admission.k8s.io/v1",
+            "kind": "AdmissionReview",
+            "response": {"uid": request["uid"], "allowed": true},
+        });
         if shape.target == Target::WebhookResponse {
             response["response"]["x"] = json!("@");
             return shape.fill(&response.to_string(), bytes);
@@ -144,6 +152,7 @@ impl Extensions {
             let patch = shape.fill(r#"[{"op":"add","path":"/x","value":"@"}]"#, bytes / 4 * 3);
             encode_base64(patch).as_str().unwrap().to_string().into()
         });
+
         response["response"]["patchType"] = json!("JSONPatch");
         response["response"]["patch"] = json!("@");
         let text = response.to_string();
@@ -153,29 +162,46 @@ impl Extensions {
 }
 
 async fn register(admin: &Api, port: u16, ca_bundle: &Value) -> Result<()> {
-    let webhooks = json!({"metadata": {"name": "load"}, "webhooks": [{
-        "name": "mutate.load.test",
-        "clientConfig": {"url": format!("https://127.0.0.1:{port}/mutate"), "caBundle": ca_bundle},
-        "rules": [{"operations": ["CREATE"], "apiGroups": ["load.test"], "apiVersions": ["v1"],
-            "resources": ["blobs"]}],
-        "objectSelector": {"matchLabels": {"webhook": "yes"}},
-        "sideEffects": "None",
-        "admissionReviewVersions": ["v1"],
-        "timeoutSeconds": 30,
-    }]});
+    let webhooks = json!({
+        "metadata": {"name": "load"},
+        "webhooks": [{
+            "name": "mutate.load.test",
+            "clientConfig": {"url": format!("https://127.0.0.1:{port}/mutate"), "caBundle": ca_bundle},
+            "rules": [{
+                "operations": ["CREATE"],
+                "apiGroups": ["load.test"],
+                "apiVersions": ["v1"],
+                "resources": ["blobs"],
+            }],
+            "objectSelector": {"matchLabels": {"webhook": "yes"}},
+            "sideEffects": "None",
+            "admissionReviewVersions": ["v1"],
+            "timeoutSeconds": 30,
+        }],
+    });
     let collection = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations";
     admin.create(collection, &webhooks).await?;
 
     // Endpoints cannot have a loopback address.
-    let service = json!({"metadata": {"name": "remote"},
-        "spec": {"type": "ExternalName", "externalName": "localhost"}});
+    let service = json!({
+        "metadata": {"name": "remote"},
+        "spec": {"type": "ExternalName", "externalName": "localhost"},
+    });
     admin
         .create("/api/v1/namespaces/default/services", &service)
         .await?;
-    let api_service = json!({"metadata": {"name": "v1.remote.test"}, "spec": {
-        "group": "remote.test", "version": "v1", "groupPriorityMinimum": 100, "versionPriority": 10,
-        "service": {"namespace": "default", "name": "remote", "port": port}, "caBundle": ca_bundle,
-    }});
+
+    let api_service = json!({
+        "metadata": {"name": "v1.remote.test"},
+        "spec": {
+            "group": "remote.test",
+            "version": "v1",
+            "groupPriorityMinimum": 100,
+            "versionPriority": 10,
+            "service": {"namespace": "default", "name": "remote", "port": port},
+            "caBundle": ca_bundle,
+        },
+    });
     let collection = "/apis/apiregistration.k8s.io/v1/apiservices";
     admin.create(collection, &api_service).await?;
 

@@ -43,6 +43,7 @@ pub(super) async fn create_user(
     admin
         .create(&accounts, &json!({"metadata": {"name": name}}))
         .await?;
+
     for role in roles {
         let binding = json!({
             "metadata": {"name": format!("{name}-{role}")},
@@ -63,10 +64,17 @@ pub(super) async fn create_user(
 
 /// Tenants have the role `edit`, and may also write endpoints and use the test's own kinds.
 pub(super) async fn create_workers(client: &Client, admin: &Api, count: usize) -> Result<Vec<Worker>> {
-    let role = json!({"metadata": {"name": "load"}, "rules": [
-        {"apiGroups": ["load.test", "remote.test"], "resources": ["*"], "verbs": ["*"]},
-        {"apiGroups": ["", "discovery.k8s.io"], "resources": ["endpoints", "endpointslices"], "verbs": ["*"]},
-    ]});
+    let role = json!({
+        "metadata": {"name": "load"},
+        "rules": [
+            {"apiGroups": ["load.test", "remote.test"], "resources": ["*"], "verbs": ["*"]},
+            {
+                "apiGroups": ["", "discovery.k8s.io"],
+                "resources": ["endpoints", "endpointslices"],
+                "verbs": ["*"],
+            },
+        ],
+    });
     admin.create(&format!("{RBAC}/clusterroles"), &role).await?;
 
     let mut users = Vec::new();
@@ -94,15 +102,37 @@ pub(super) async fn create_workers(client: &Client, admin: &Api, count: usize) -
 /// Returns the resourceVersions of the custom objects, which cannot be updated without them.
 pub(super) async fn create_objects(admin: &Api) -> Result<BTreeMap<Target, Value>> {
     let blob = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
-    let port_list = json!({"type": "object", "properties": {"groups": {"type": "array", "maxItems": 10, "items": {
-        "type": "array", "maxItems": 400, "items": {"type": "integer"},
-        "x-kubernetes-validations": [{"rule": "self.all(a, self.exists_one(b, a == b))"}],
-    }}}});
+    let port_list = json!({
+        "type": "object",
+        "properties": {
+            "groups": {
+                "type": "array",
+                "maxItems": 10,
+                "items": {
+                    "type": "array",
+                    "maxItems": 400,
+                    "items": {"type": "integer"},
+                    "x-kubernetes-validations": [{"rule": "self.all(a, self.exists_one(b, a == b))"}],
+                },
+            },
+        },
+    });
+
     for (kind, plural, schema) in [("Blob", "blobs", blob), ("PortList", "portlists", port_list)] {
-        let definition = json!({"metadata": {"name": format!("{plural}.load.test")}, "spec": {
-            "group": "load.test", "scope": "Namespaced", "names": {"kind": kind, "plural": plural},
-            "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}],
-        }});
+        let definition = json!({
+            "metadata": {"name": format!("{plural}.load.test")},
+            "spec": {
+                "group": "load.test",
+                "scope": "Namespaced",
+                "names": {"kind": kind, "plural": plural},
+                "versions": [{
+                    "name": "v1",
+                    "served": true,
+                    "storage": true,
+                    "schema": {"openAPIV3Schema": schema},
+                }],
+            },
+        });
         admin
             .create(
                 "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",

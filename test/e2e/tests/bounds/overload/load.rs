@@ -79,7 +79,7 @@ impl<'a> Load<'a> {
 
         let mut random = StdRng::seed_from_u64(settings.seed);
         let mut actions = Action::ALL.to_vec();
-        actions.retain(|action| settings.selects(&format!("{action:?}")));
+        actions.retain(|action| settings.selects(&action.to_string()));
         actions.shuffle(&mut random);
         Ok(Self {
             settings,
@@ -194,7 +194,7 @@ impl<'a> Load<'a> {
             join_all(clients.map(|(worker, choice)| self.run(worker, Job::Act(action, choice)))).await;
 
             // The server may have refused the whole burst while it was still busy with the previous one.
-            let name = format!("{action:?}");
+            let name = action.to_string();
             let deadline = Instant::now() + crate::TIMEOUT;
             while !self.statistics.is_accepted(&name)
                 && self.is_applicable(action)
@@ -307,7 +307,7 @@ impl<'a> Load<'a> {
     }
 
     async fn run_action(&self, worker: &Worker, action: Action, choice: usize) {
-        let name = format!("{action:?}");
+        let name = action.to_string();
         if action == Action::DeleteNamespace {
             match self.delete_namespace().await {
                 Ok(()) => self
@@ -322,8 +322,12 @@ impl<'a> Load<'a> {
         {
             if action.stalls_reading() {
                 self.stall_reads(worker, &name, &request).await;
-            } else {
-                self.count(&name, exchange(worker, &request)).await;
+            } else if let Some(reply) = self.statistics.count(&name, exchange(worker, &request)).await {
+                // The first apply gives every field an owner, for which an object at the limit has no room.
+                let lacks_room = action == Action::SmallApply && reply.status == 413;
+                if !lacks_room {
+                    self.check_reply(&name, &reply).await;
+                }
             }
         }
     }
@@ -331,16 +335,18 @@ impl<'a> Load<'a> {
     /// Counts a request that must succeed unless the server is busy.
     async fn count(&self, name: &str, exchange: impl Future<Output = Result<Reply>>) -> Option<Reply> {
         let reply = self.statistics.count(name, exchange).await?;
+        self.check_reply(name, &reply).await;
+        Some(reply)
+    }
+
+    async fn check_reply(&self, name: &str, reply: &Reply) {
         if reply.is_success() {
             self.statistics.accept(name, reply.length);
         } else if reply.is_busy() {
             back_off().await;
-        } else if reply.status == 413 && name == format!("{:?}", Action::SmallApply) {
-            // The first apply gives every field an owner, for which an object at the limit has no room.
         } else {
             self.statistics.fail(name, reply.summary());
         }
-        Some(reply)
     }
 
     /// Repeats a write while it is throttled. One that timed out may have been applied.
@@ -365,17 +371,18 @@ impl<'a> Load<'a> {
             return;
         };
 
+        let row = Action::Churn.to_string();
         let name = self.unique_name();
         let path = format!("{}/{name}", case.shape.target.collection());
         let created = self
-            .send_with_retries(worker, "Churn", &case.creation(&name, *bytes))
+            .send_with_retries(worker, &row, &case.creation(&name, *bytes))
             .await;
         if created.is_some_and(|reply| reply.is_success()) {
             // Each revision is another copy for the watches and their history.
             for revision in 0..5 {
                 let patch = json!({"metadata": {"labels": {"revision": revision.to_string()}}});
                 self.count(
-                    "Churn",
+                    &row,
                     exchange(worker, &Request::json(Method::PATCH, &path, &patch)),
                 )
                 .await;
@@ -388,8 +395,8 @@ impl<'a> Load<'a> {
             .await;
         match deleted {
             Ok(reply) if reply.is_success() || reply.status == 404 => {}
-            Ok(reply) => self.statistics.fail("Churn", reply.summary()),
-            Err(error) => self.statistics.fail("Churn", format!("{error:#}")),
+            Ok(reply) => self.statistics.fail(&row, reply.summary()),
+            Err(error) => self.statistics.fail(&row, format!("{error:#}")),
         }
     }
 
@@ -398,6 +405,7 @@ impl<'a> Load<'a> {
         fixtures::create_namespace(&self.admin, &name).await?;
         let deletion = Request::new(Method::DELETE, format!("/api/v1/namespaces/{name}"));
         self.admin.call(&deletion).await?;
+
         crate::until("the server lists the objects of the APIService", async || {
             ensure!(self.extensions.has_listed(&name), "not in {name}");
             Ok(())
@@ -431,7 +439,7 @@ impl<'a> Load<'a> {
 
     /// Sends several reviews except for their last byte, waits, and completes them.
     async fn stall_uploads(&self, worker: &Worker, action: Action) {
-        let name = format!("{action:?}");
+        let name = action.to_string();
         // Trailing spaces make a large body that no limit on its content refuses.
         let review = Target::Review.base("").to_string();
         let spaces = shapes::repeat(b" ", shapes::BODY_BYTES_MAX.min(self.settings.bytes_max));

@@ -1,9 +1,9 @@
 //! Many clients send the most expensive requests that the limits allow to a server with 256 MB. It must
 //! survive, and keep serving its nodes, its controllers and other users.
 //!
-//! The load has three phases. First the clients find the largest accepted size of each shape and verb. Then all
-//! of them send the same request at once, in bursts. Finally each sends a random mix. The seed determines the
-//! requests, but not how they interleave. test/README.md lists the variables.
+//! The load has three phases. First the clients find the largest accepted size of each shape and verb. Then
+//! all of them send the same request at once, in bursts. Finally each sends a random mix. The seed determines
+//! the requests, but not how they interleave. test/README.md lists the variables.
 
 mod actions;
 mod bystanders;
@@ -85,11 +85,13 @@ impl Trial {
 
         load.find_limits().await;
         self.report(observations, "search for the limits");
+
         let stored_bytes = load.store_objects().await;
         self.report(
             observations,
             &format!("storing {:.1} MB", stored_bytes as f64 / MB as f64),
         );
+
         load.burst(|name| self.report(observations, &format!("burst of {name}")))
             .await;
 
@@ -164,6 +166,7 @@ fn expensive_requests_do_not_exhaust_a_small_server() {
         statistics: Statistics::default(),
         started: Instant::now(),
     };
+
     let liveness = block_on(until("the server responds", async || {
         bystanders::livez(&trial.server.administrator()?).await
     }));
@@ -189,6 +192,7 @@ fn expensive_requests_do_not_exhaust_a_small_server() {
         failures.push(format!("{error:#}"));
     }
     failures.extend(observations.failures);
+
     let log = trial.server.log();
     let symptoms = ["panicked", "lost the controllers' Lease"];
     let lines = log

@@ -102,24 +102,39 @@ impl Target {
         let containers = json!([{"name": "c", "image": "i"}]);
         let mut base = match self {
             Self::ConfigMap => json!({"apiVersion": "v1", "kind": "ConfigMap"}),
-            Self::Deployment => json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": {
-                "replicas": 0, "selector": {"matchLabels": {"app": "load"}},
-                "template": {"metadata": {"labels": {"app": "load"}}, "spec": {"containers": containers}},
-            }}),
+            Self::Deployment => json!({
+                "apiVersion": "apps/v1",
+                "kind": "Deployment",
+                "spec": {
+                    "replicas": 0,
+                    "selector": {"matchLabels": {"app": "load"}},
+                    "template": {"metadata": {"labels": {"app": "load"}}, "spec": {"containers": containers}},
+                },
+            }),
             // No node has this label, so the scheduler retains the pod.
-            Self::Pod => json!({"apiVersion": "v1", "kind": "Pod",
-                "spec": {"nodeSelector": {"pool": "none"}, "containers": containers}}),
+            Self::Pod => json!({
+                "apiVersion": "v1",
+                "kind": "Pod",
+                "spec": {"nodeSelector": {"pool": "none"}, "containers": containers},
+            }),
             Self::Endpoints => json!({"apiVersion": "v1", "kind": "Endpoints"}),
-            Self::EndpointSlice => json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
-                "addressType": "IPv4", "endpoints": []}),
+            Self::EndpointSlice => json!({
+                "apiVersion": "discovery.k8s.io/v1",
+                "kind": "EndpointSlice",
+                "addressType": "IPv4",
+                "endpoints": [],
+            }),
             Self::Blob | Self::WebhookResponse | Self::WebhookPatch => {
                 json!({"apiVersion": "load.test/v1", "kind": "Blob"})
             }
             Self::PortList => json!({"apiVersion": "load.test/v1", "kind": "PortList"}),
             Self::AggregatedResponse => json!({"apiVersion": "remote.test/v1", "kind": "Report"}),
             Self::Review => {
-                return json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
-                    "spec": {"nonResourceAttributes": {"path": "/", "verb": "get"}}});
+                return json!({
+                    "apiVersion": "authorization.k8s.io/v1",
+                    "kind": "SelfSubjectAccessReview",
+                    "spec": {"nonResourceAttributes": {"path": "/", "verb": "get"}},
+                });
             }
             Self::DeleteOptions => {
                 return json!({"apiVersion": "v1", "kind": "DeleteOptions", "dryRun": ["All"]});

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::Method;
 use serde_json::json;
@@ -66,6 +66,7 @@ impl Soak {
                 "no scene has a {kind}"
             );
         }
+
         for (number, scene) in script.scenes.iter().enumerate() {
             if kinds.is_empty() || kinds.iter().any(|kind| scene.has_kind(kind)) {
                 tokio::select! {
@@ -165,6 +166,7 @@ impl Soak {
             })
             .await?;
         }
+
         if let Some(traffic) = scene.traffic {
             for_each(&instances, async |instance| {
                 until("traffic passes", async || {
@@ -181,6 +183,7 @@ impl Soak {
             .iter()
             .map(|template| self.delete(template, &selector, &instances));
         futures::future::try_join_all(deletions).await?;
+
         if !scene.lingers {
             for template in &scene.objects {
                 let path = format!("{}?{selector}&limit=1", template.collection);
@@ -258,13 +261,11 @@ impl Soak {
                 }
                 let reply = self.api.send_with_retries(&list).await?;
                 ensure!(reply.is_success(), "{}", reply.summary());
+
                 let text = String::from_utf8(reply.body)?;
-                let found = text.split_once(&format!("\"{NAME_PREFIX}"));
-                ensure!(
-                    found.is_none(),
-                    "{NAME_PREFIX}{:.300}",
-                    found.unwrap_or_default().1
-                );
+                if let Some((_, rest)) = text.split_once(&format!("\"{NAME_PREFIX}")) {
+                    bail!("{NAME_PREFIX}{rest:.300}");
+                }
                 Ok(())
             })
             .await?;
@@ -305,7 +306,9 @@ impl Soak {
 
         for (source, text) in self.scrape().await? {
             ensure!(text.contains("# TYPE"), "the {source} has no metrics");
-            for (count, example) in series_of_deleted_objects(&text).values() {
+            for series in series_of_deleted_objects(&text).values() {
+                let count = series.len();
+                let example = series[0];
                 problems.push(format!("the {source} has {count} series like {example:.240}"));
             }
         }
@@ -314,10 +317,10 @@ impl Soak {
     }
 }
 
-/// Their number and an example, for each metric.
-fn series_of_deleted_objects(metrics: &str) -> BTreeMap<&str, (usize, &str)> {
+/// Their lines, by metric.
+fn series_of_deleted_objects(metrics: &str) -> BTreeMap<&str, Vec<&str>> {
     let gateway = format!("\"{}\"", traffic::GATEWAY);
-    let mut found = BTreeMap::new();
+    let mut found: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for line in metrics.lines() {
         if let Some((metric, labels)) = line.split_once('{')
             && DELETED_OBJECT_MARKERS
@@ -325,7 +328,7 @@ fn series_of_deleted_objects(metrics: &str) -> BTreeMap<&str, (usize, &str)> {
                 .any(|marker| labels.contains(marker))
             && !labels.contains(&gateway)
         {
-            found.entry(metric).or_insert((0, line)).0 += 1;
+            found.entry(metric).or_default().push(line);
         }
     }
     found

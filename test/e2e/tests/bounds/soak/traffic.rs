@@ -49,8 +49,12 @@ impl Traffic {
             Self::Gateway => request(GATEWAY, &host).await,
             Self::CustomKind => {
                 let collection = format!("/apis/example.com/v1/namespaces/soak/{name}s");
-                let object = json!({"apiVersion": "example.com/v1", "kind": format!("K{name}"),
-                    "metadata": {"name": name}, "a": name});
+                let object = json!({
+                    "apiVersion": "example.com/v1",
+                    "kind": format!("K{name}"),
+                    "metadata": {"name": name},
+                    "a": name,
+                });
                 let reply = api
                     .send(&Request::json(http::Method::POST, collection, &object))
                     .await?;
