@@ -91,10 +91,11 @@ impl Fixture {
             })
             .collect();
         let slice = json!({
-            "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
-            "metadata": { "name": name, "labels": { "kubernetes.io/service-name": "web" } },
+            "apiVersion": "discovery.k8s.io/v1",
+            "kind": "EndpointSlice",
+            "metadata": {"name": name, "labels": {"kubernetes.io/service-name": "web"}},
             "addressType": if v6 { "IPv6" } else { "IPv4" },
-            "ports": [{ "name": "", "port": port, "protocol": "TCP" }],
+            "ports": [{"name": "", "port": port, "protocol": "TCP"}],
             "endpoints": endpoints,
         });
         self.api.apply(SLICES, &slice);
@@ -102,43 +103,12 @@ impl Fixture {
 
     /// Waits until all nodes' kernels send connections to an endpoint, or none does.
     fn wait_for_rules(&self, address: SocketAddr, should_exist: bool) {
-        let family = if address.is_ipv6() { "ip6" } else { "ip" };
-        let element_suffix = format!(": {} . {}", address.ip(), address.port());
+        let verb = if should_exist { "knows" } else { "forgets" };
         for node in NODES {
             let netns = self.netns(node);
-            until(
-                &format!(
-                    "{node} {} {address}",
-                    if should_exist { "knows" } else { "forgets" }
-                ),
-                || {
-                    let listed = netns
-                        .run(|| {
-                            Command::new("nft")
-                                .args(["list", "table", family, "svcnet"])
-                                .output()
-                        })
-                        .unwrap()
-                        .unwrap();
-                    // nft lists a table in several requests, and fails if a set is deleted between two of
-                    // them.
-                    if !listed.status.success() {
-                        eprintln!("asking again: {listed:?}");
-                        return None;
-                    }
-                    let text = String::from_utf8_lossy(&listed.stdout);
-                    let exists = text.lines().any(|line| {
-                        let mut elements = line.split(',').map(str::trim_end);
-                        elements.any(|element| {
-                            element
-                                .trim_end_matches('}')
-                                .trim_end()
-                                .ends_with(&element_suffix)
-                        })
-                    });
-                    (exists == should_exist).then_some(())
-                },
-            );
+            until(&format!("{node} {verb} {address}"), || {
+                (has_endpoint(&netns, address)? == should_exist).then_some(())
+            });
         }
     }
 
@@ -155,19 +125,18 @@ impl Fixture {
         entries
     }
 
-    /// Takes endpoints through their lifecycle one by one: added, drained, removed, and refusing connections from
-    /// then on.
+    /// Takes endpoints through their lifecycle one by one: added, drained, removed, and refusing connections
+    /// from then on.
     fn cycle_endpoints(&self, worker: usize, ports: std::ops::Range<u16>, clients: &[Client]) -> usize {
         let v6 = worker % 2 == 1;
         let pod = if worker < 2 { "web2" } else { "web3" };
         let name = format!("web-{worker}");
         let ip = self.address(pod, v6);
-        let has_failed = || clients.iter().any(Client::has_failed);
         let mut cycles = 0;
         let mut drained = VecDeque::<DrainedEndpoint>::new();
 
         for port in ports {
-            if has_failed() {
+            if clients.iter().any(Client::has_failed) {
                 break;
             }
 
@@ -190,10 +159,31 @@ impl Fixture {
         // Close the remaining endpoints too, while other workers continue.
         until("the clients' connections end", || {
             let can_close = drained.iter().all(|last| last.can_close(clients));
-            (can_close || has_failed()).then_some(())
+            (can_close || clients.iter().any(Client::has_failed)).then_some(())
         });
         cycles
     }
+}
+
+/// Whether a node's rules have an endpoint, or `None` if they could not be listed.
+fn has_endpoint(node: &NetNs, address: SocketAddr) -> Option<bool> {
+    let family = if address.is_ipv6() { "ip6" } else { "ip" };
+    let mut nft = Command::new("nft");
+    nft.args(["list", "table", family, "svcnet"]);
+    let listed = node.run(|| nft.output()).unwrap().unwrap();
+    // nft lists a table in several requests, and fails if a set is deleted between two of them.
+    if !listed.status.success() {
+        eprintln!("asking again: {listed:?}");
+        return None;
+    }
+
+    let suffix = format!(": {} . {}", address.ip(), address.port());
+    let text = String::from_utf8_lossy(&listed.stdout);
+    let exists = text
+        .split([',', '\n'])
+        .map(|element| element.trim_end().trim_end_matches('}').trim_end())
+        .any(|element| element.ends_with(&suffix));
+    Some(exists)
 }
 
 #[test]
@@ -203,10 +193,13 @@ fn no_connection_fails_while_endpoints_come_drain_and_go() {
     let fixture = Fixture::up();
 
     let service = json!({
-        "apiVersion": "v1", "kind": "Service", "metadata": { "name": "web" },
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": {"name": "web"},
         "spec": {
-            "type": "NodePort", "ipFamilyPolicy": "RequireDualStack",
-            "ports": [{ "port": 80, "protocol": "TCP", "nodePort": NODE_PORT }],
+            "type": "NodePort",
+            "ipFamilyPolicy": "RequireDualStack",
+            "ports": [{"port": 80, "protocol": "TCP", "nodePort": NODE_PORT}],
         },
     });
     fixture.api.apply(SERVICES, &service);
@@ -233,15 +226,19 @@ fn no_connection_fails_while_endpoints_come_drain_and_go() {
     let nodes: [IpAddr; 2] = ["172.30.0.11", "fd00:172:30::11"].map(|ip| ip.parse().unwrap());
 
     let mut clients = Vec::new();
-    for member in ["near", "n1", "client"] {
+    for member in ["near", "n1"] {
         let netns = fixture.netns(member);
-        for (vip, node) in vips.iter().zip(nodes) {
-            let to = match member {
-                "client" => SocketAddr::new(node, NODE_PORT),
-                _ => SocketAddr::new(*vip, 80),
-            };
-            clients.push(Client::start(member, &netns, to));
+        for vip in &vips {
+            clients.push(Client::start(member, &netns, SocketAddr::new(*vip, 80)));
         }
+    }
+    let outside = fixture.netns("client");
+    for node in nodes {
+        clients.push(Client::start(
+            "client",
+            &outside,
+            SocketAddr::new(node, NODE_PORT),
+        ));
     }
 
     let cycles_per_worker = cycles.div_ceil(WORKERS);
@@ -271,6 +268,7 @@ fn no_connection_fails_while_endpoints_come_drain_and_go() {
 
     assert!(done >= usize::from(cycles));
     println!(
-        "{done} endpoints came, drained and went under {connections} connections, the slowest took {slowest:?}"
+        "{done} endpoints came, drained and went under {connections} connections, \
+         the slowest took {slowest:?}"
     );
 }

@@ -80,9 +80,15 @@ fn request(stream: &mut BufReader<TcpStream>) -> io::Result<()> {
 fn ingress(name: &str, host: &str, annotations: &Value) -> Value {
     let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
     json!({
-        "apiVersion": "networking.k8s.io/v1", "kind": "Ingress",
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "Ingress",
         "metadata": {"name": name, "annotations": annotations},
-        "spec": {"rules": [{"host": host, "http": {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]}}]},
+        "spec": {
+            "rules": [{
+                "host": host,
+                "http": {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]},
+            }],
+        },
     })
 }
 

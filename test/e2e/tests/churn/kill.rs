@@ -2,6 +2,7 @@
 //! to the state that a new proxy would derive from the API alone.
 
 use std::collections::HashSet;
+use std::fmt;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,14 +29,16 @@ const WRITERS: u64 = 4;
 const LIFETIME_MS_MAX: u64 = 700;
 
 /// Marsaglia's xorshift, which picks moments and changes. A failure prints the seed.
-struct Random(u64);
+struct Random {
+    state: u64,
+}
 
 impl Random {
     fn below(&mut self, bound: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0 % bound
+        self.state ^= self.state << 13;
+        self.state ^= self.state >> 7;
+        self.state ^= self.state << 17;
+        self.state % bound
     }
 
     fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
@@ -88,12 +91,13 @@ fn service(name: &str, random: &mut Random) -> Value {
         ServiceType::LoadBalancer,
     ]);
     let mut spec = json!({
-        "type": kind.as_str(), "ipFamilyPolicy": "RequireDualStack",
+        "type": kind.as_str(),
+        "ipFamilyPolicy": "RequireDualStack",
         "internalTrafficPolicy": random.pick(&["Cluster", "Local"]),
         "sessionAffinity": random.pick(&["None", "None", "ClientIP"]),
         "ports": [
-            { "name": "tcp", "port": 80, "protocol": "TCP" },
-            { "name": "udp", "port": 53, "protocol": "UDP" },
+            {"name": "tcp", "port": 80, "protocol": "TCP"},
+            {"name": "udp", "port": 53, "protocol": "UDP"},
         ],
     });
     if kind != ServiceType::ClusterIp {
@@ -115,34 +119,42 @@ fn slice(name: &str, service: &str, family: u8, random: &mut Random) -> Value {
             format!("fd00:10:244:77::{host}")
         };
         endpoints.push(json!({
-            "addresses": [address], "nodeName": random.pick(&["n1", "n2", "n3"]),
-            "conditions": { "ready": state > 5, "serving": state > 4, "terminating": state <= 5 },
+            "addresses": [address],
+            "nodeName": random.pick(&["n1", "n2", "n3"]),
+            "conditions": {"ready": state > 5, "serving": state > 4, "terminating": state <= 5},
         }));
     }
     json!({
-        "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
-        "metadata": { "name": name, "labels": { "kubernetes.io/service-name": service } },
+        "apiVersion": "discovery.k8s.io/v1",
+        "kind": "EndpointSlice",
+        "metadata": {"name": name, "labels": {"kubernetes.io/service-name": service}},
         "addressType": format!("IPv{family}"),
         "ports": [
-            { "name": "tcp", "port": 8080, "protocol": "TCP" },
-            { "name": "udp", "port": 5353, "protocol": "UDP" },
+            {"name": "tcp", "port": 8080, "protocol": "TCP"},
+            {"name": "udp", "port": 5353, "protocol": "UDP"},
         ],
         "endpoints": endpoints,
     })
 }
 
-/// Writes a Service and its slice, and waits until they are in the target node's kernel: its agent has then seen
-/// all earlier changes.
+/// Writes a Service and its slice, and waits until they are in the target node's kernel: its agent has then
+/// seen all earlier changes.
 fn wait_for_marker(lab: &Lab, api: &Api, number: usize) {
     let name = format!("marker-{number}");
     let ports = json!([{ "name": "tcp", "port": 80, "protocol": "TCP" }]);
     let service = json!({
-        "apiVersion": "v1", "kind": "Service", "metadata": { "name": name }, "spec": { "ports": ports },
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": {"name": name},
+        "spec": {"ports": ports},
     });
     let slice = json!({
-        "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
-        "metadata": { "name": name, "labels": { "kubernetes.io/service-name": name } },
-        "addressType": "IPv4", "ports": ports, "endpoints": [{ "addresses": ["10.244.77.200"] }],
+        "apiVersion": "discovery.k8s.io/v1",
+        "kind": "EndpointSlice",
+        "metadata": {"name": name, "labels": {"kubernetes.io/service-name": name}},
+        "addressType": "IPv4",
+        "ports": ports,
+        "endpoints": [{"addresses": ["10.244.77.200"]}],
     });
 
     api.apply(SERVICES, &service);
@@ -198,10 +210,23 @@ impl Drop for PauseGuard {
     }
 }
 
-/// What a newly started proxy changes: the number of operations, and the lines that differ. The kernel's
-/// state is read in several requests, between which the agent must change nothing: it still cleans up a
-/// second after a change.
-fn diff_with_new_proxy(lab: &Lab, api: &Api) -> (usize, String) {
+/// What a newly started proxy changes in the kernel.
+#[derive(Debug)]
+struct Diff {
+    operations: usize,
+    removed_lines: Vec<String>,
+    added_lines: Vec<String>,
+}
+
+impl fmt::Display for Diff {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "gone: {:#?}\nnew: {:#?}", self.removed_lines, self.added_lines)
+    }
+}
+
+/// The kernel's state is read in several requests, between which the agent must change nothing: it still
+/// cleans up a second after a change.
+fn diff_with_new_proxy(lab: &Lab, api: &Api) -> Diff {
     let _paused = PauseGuard::pause_agent(lab);
 
     let services = parse_items(&api.get("/api/v1/services"));
@@ -226,6 +251,7 @@ fn diff_with_new_proxy(lab: &Lab, api: &Api) -> (usize, String) {
     let backend = netns
         .run(|| Nftables::open(&pods, &settings.service_cidrs).unwrap())
         .unwrap();
+
     let mut engine = Engine::new(TARGET_NODE, settings, Box::new(backend));
     engine.apply_change(Update::Node(Change::Reset(node)));
     engine.apply_change(Update::Services(Change::Reset(services)));
@@ -233,12 +259,11 @@ fn diff_with_new_proxy(lab: &Lab, api: &Api) -> (usize, String) {
     let report = engine.sync().unwrap();
     let after = rules(lab);
 
-    let differences = format!(
-        "gone: {:#?}\nnew: {:#?}",
-        missing_lines(&before, &after),
-        missing_lines(&after, &before)
-    );
-    (report.operations, differences)
+    Diff {
+        operations: report.operations,
+        removed_lines: missing_lines(&before, &after),
+        added_lines: missing_lines(&after, &before),
+    }
 }
 
 fn parse_items<K: serde::de::DeserializeOwned>(list: &Value) -> Vec<Arc<K>> {
@@ -276,7 +301,7 @@ fn a_killed_agent_leaves_nothing_wrong() {
 
     let lab = Lab::up(&["--dual-stack"]);
     let api = Api::connect(&lab);
-    let mut random = Random(seed);
+    let mut random = Random { state: seed };
     for number in 0..SERVICE_COUNT {
         api.apply(SERVICES, &service(&format!("s{number}"), &mut random));
     }
@@ -284,7 +309,7 @@ fn a_killed_agent_leaves_nothing_wrong() {
     let mut changes = 0;
     for round in 0..kills {
         let stop = AtomicBool::new(false);
-        let seed = random.0;
+        let seed = random.state;
         changes += std::thread::scope(|scope| {
             let api = &api;
             let stop = &stop;
@@ -307,25 +332,31 @@ fn a_killed_agent_leaves_nothing_wrong() {
         });
 
         wait_for_marker(&lab, &api, round);
-        let (operations, differences) = diff_with_new_proxy(&lab, &api);
-        assert_eq!(operations, 0, "kill {round}, seed {seed}: {differences}");
+        let diff = diff_with_new_proxy(&lab, &api);
+        assert_eq!(diff.operations, 0, "kill {round}, seed {seed}: {diff}");
     }
     println!("{kills} kills during {changes} changes");
 
     // Check that the comparison does detect a difference.
     kill_agent(&lab);
     api.apply(SERVICES, &service("unheard-of", &mut random));
-    let (operations, differences) = diff_with_new_proxy(&lab, &api);
+    let diff = diff_with_new_proxy(&lab, &api);
+    assert!(diff.operations > 0, "{diff}");
     assert!(
-        operations > 0 && differences.contains("default/unheard-of"),
-        "{differences}"
+        diff.added_lines
+            .iter()
+            .any(|line| line.contains("default/unheard-of")),
+        "{diff}"
     );
+
     start_agent(&lab);
 }
 
 /// Makes changes until `stop` is set; returns their number.
 fn write_until_stopped(api: &Api, stop: &AtomicBool, writer: u64, seed: u64) -> usize {
-    let mut random = Random(seed.wrapping_add(writer) | 1 << 63);
+    let mut random = Random {
+        state: seed.wrapping_add(writer) | 1 << 63,
+    };
     let mut changes = 0;
     while !stop.load(Ordering::SeqCst) {
         make_change(api, writer, &mut random);

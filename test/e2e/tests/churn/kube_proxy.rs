@@ -10,6 +10,15 @@ use crate::load::{Client, Endpoint};
 /// Connections that the client must make in each state.
 const CONNECTIONS: usize = 100;
 
+const SERVICE: &str = "
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec:
+  selector: {app: web}
+  ports: [{port: 80, targetPort: 8080}]
+";
+
 /// What kube-proxy 1.34 writes in iptables mode for a Service with one endpoint, without its comments.
 fn rules(service: &str, endpoint: SocketAddr) -> String {
     let pod = endpoint.ip();
@@ -36,6 +45,14 @@ COMMIT"
     )
 }
 
+#[track_caller]
+fn wait_for_connections(client: &Client, how: &str) {
+    let before = client.connections();
+    until(&format!("the client keeps connecting {how}"), || {
+        (client.has_failed() || client.connections() >= before + CONNECTIONS).then_some(())
+    });
+}
+
 #[test]
 fn a_node_moves_from_kube_proxy_and_back_without_a_failed_connection() {
     let lab = Lab::up(&["--agent-arg=--disable=proxy"]);
@@ -43,9 +60,7 @@ fn a_node_moves_from_kube_proxy_and_back_without_a_failed_connection() {
     lab.pod("client1", "n2", "app=client");
     let endpoint = format!("{}:8080", lab.pod_ip("web")).parse().unwrap();
     let _server = Endpoint::open(NetNs::open(&lab.namespace("web")).unwrap(), endpoint);
-    lab.apply(
-        "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}}",
-    );
+    lab.apply(SERVICE);
     let service = lab.cluster_ip("web");
 
     let mut node = Machine::of(&lab, "n2");
@@ -67,21 +82,15 @@ fn a_node_moves_from_kube_proxy_and_back_without_a_failed_connection() {
     let netns = NetNs::open(&lab.namespace("client1")).unwrap();
     let client = Client::start("client1", &netns, SocketAddr::new(service.parse().unwrap(), 80));
 
-    let wait_for_connections = |what: &str| {
-        let before = client.connections();
-        until(&format!("the client keeps connecting {what}"), || {
-            (client.has_failed() || client.connections() >= before + CONNECTIONS).then_some(())
-        });
-    };
-
-    wait_for_connections("through kube-proxy");
+    wait_for_connections(&client, "through kube-proxy");
 
     node.run(&format!(
-        "{svcnet} proxy --kubeconfig /run/kubeconfig --node-name n2 --run-dir /run/proxy --data-dir /run/data \
-         --metrics-bind-address 127.0.0.1:10261 --healthz-bind-address '' >/run/log 2>&1 & echo $! >/run/pid
+        "{svcnet} proxy --kubeconfig /run/kubeconfig --node-name n2 --run-dir /run/proxy \
+         --data-dir /run/data --metrics-bind-address 127.0.0.1:10261 --healthz-bind-address '' \
+         >/run/log 2>&1 & echo $! >/run/pid
         for i in $(seq 600); do curl -sf 127.0.0.1:10261/readyz && break; sleep 0.1; done"
     ));
-    wait_for_connections("with both");
+    wait_for_connections(&client, "with both");
 
     let removed = node.run(&format!("{svcnet} cleanup --foreign kube-proxy"));
     assert!(
@@ -89,14 +98,14 @@ fn a_node_moves_from_kube_proxy_and_back_without_a_failed_connection() {
         "{removed}"
     );
     assert!(!node.run("iptables-save").contains("KUBE-"));
-    wait_for_connections("through svcnet");
+    wait_for_connections(&client, "through svcnet");
 
     node.run(&restore);
     node.run(&format!(
         "kill $(cat /run/pid); while kill -0 $(cat /run/pid); do sleep 0.1; done
         {svcnet} proxy --cleanup --run-dir /run/proxy"
     ));
-    wait_for_connections("through kube-proxy again");
+    wait_for_connections(&client, "through kube-proxy again");
 
     if let Err(failure) = client.end() {
         panic!("{}", failure.why);

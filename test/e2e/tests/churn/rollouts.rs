@@ -1,10 +1,12 @@
 //! Deployments roll out all at once, and no request through their Services fails.
 
+use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
 use svcnet_e2e::{Lab, until};
 use svcnet_netlink::netns::NetNs;
@@ -22,7 +24,8 @@ const PODS_PER_NODE: usize = 50;
 
 fn application(name: &str, replicas: usize) -> [Value; 2] {
     let container = json!({
-        "name": "web", "image": "nginx",
+        "name": "web",
+        "image": "nginx",
         "readinessProbe": {"httpGet": {"port": 80}, "timeoutSeconds": 30},
         "lifecycle": {"preStop": {"sleep": {"seconds": PRE_STOP_SECONDS}}},
     });
@@ -31,11 +34,15 @@ fn application(name: &str, replicas: usize) -> [Value; 2] {
     let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [container]}});
     [
         json!({
-            "apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata,
+            "apiVersion": "apps/v1",
+            "kind": "Deployment",
+            "metadata": metadata,
             "spec": {"replicas": replicas, "selector": {"matchLabels": labels}, "template": template},
         }),
         json!({
-            "apiVersion": "v1", "kind": "Service", "metadata": metadata,
+            "apiVersion": "v1",
+            "kind": "Service",
+            "metadata": metadata,
             "spec": {"type": "NodePort", "selector": labels, "ports": [{"port": 80}]},
         }),
     ]
@@ -55,11 +62,11 @@ fn request(to: SocketAddr) -> io::Result<()> {
 }
 
 /// Requests each address in turn until `stop`. Returns the number of requests.
-fn request_until(stop: &AtomicBool, addresses: &[SocketAddr]) -> Result<usize, String> {
+fn request_until(stop: &AtomicBool, addresses: &[SocketAddr]) -> Result<usize> {
     let mut done = 0;
     while !stop.load(Ordering::SeqCst) {
         for address in addresses {
-            request(*address).map_err(|error| format!("request {done}, to {address}: {error}"))?;
+            request(*address).with_context(|| format!("request {done}, to {address}"))?;
             done += 1;
             std::thread::sleep(REQUEST_INTERVAL);
         }
@@ -76,6 +83,30 @@ impl Drop for StopGuard<'_> {
     }
 }
 
+fn wait_for_rollout(lab: &Lab) {
+    let status = [
+        "rollout",
+        "status",
+        "deployment",
+        "--selector=shop",
+        "--timeout=20m",
+    ];
+    lab.kubectl(&status).text();
+}
+
+/// The result of a JSONPath template for each Service.
+fn service_addresses(lab: &Lab, template: &str) -> Vec<SocketAddr> {
+    let output = format!("--output=jsonpath={{range .items[*]}}{template} {{end}}");
+    let listed = lab.kubectl(&["get", "services", "--selector=shop", &output]);
+    let words = listed.text().split_whitespace();
+    words.map(|address| address.parse().unwrap()).collect()
+}
+
+fn pod_names(lab: &Lab) -> BTreeSet<String> {
+    let listed = lab.kubectl(&["get", "pods", "--output=name"]);
+    listed.text().lines().map(str::to_string).collect()
+}
+
 #[test]
 fn no_request_fails_while_deployments_roll_out() {
     let deployments = env_count("SVCNET_DEPLOYMENTS", 2);
@@ -89,28 +120,14 @@ fn no_request_fails_while_deployments_roll_out() {
         .flat_map(|name| application(name, replicas))
         .collect();
     lab.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string());
+    wait_for_rollout(&lab);
 
-    let wait_for_rollout = || {
-        let status = [
-            "rollout",
-            "status",
-            "deployment",
-            "--selector=shop",
-            "--timeout=20m",
-        ];
-        lab.kubectl(&status).text();
-    };
-    wait_for_rollout();
-
-    let addresses = |template: &str| -> Vec<SocketAddr> {
-        let output = format!("--output=jsonpath={{range .items[*]}}{template} {{end}}");
-        let listed = lab.kubectl(&["get", "services", "--selector=shop", &output]);
-        let words = listed.text().split_whitespace();
-        words.map(|address| address.parse().unwrap()).collect()
-    };
     let clients = [
-        ("n2", addresses("{.spec.clusterIP}:80")),
-        ("client", addresses("172.30.0.11:{.spec.ports[0].nodePort}")),
+        ("n2", service_addresses(&lab, "{.spec.clusterIP}:80")),
+        (
+            "client",
+            service_addresses(&lab, "172.30.0.11:{.spec.ports[0].nodePort}"),
+        ),
     ]
     .map(|(member, addresses)| (NetNs::open(&lab.namespace(member)).unwrap(), addresses));
     for (netns, addresses) in &clients {
@@ -119,8 +136,7 @@ fn no_request_fails_while_deployments_roll_out() {
         until("all Services answer", || netns.run(request_all).unwrap().ok());
     }
 
-    let pods = || lab.kubectl(&["get", "pods", "--output=name"]).text().to_string();
-    let old = pods();
+    let old = pod_names(&lab);
 
     let stop = AtomicBool::new(false);
     let started = Instant::now();
@@ -132,11 +148,10 @@ fn no_request_fails_while_deployments_roll_out() {
 
         lab.kubectl(&["rollout", "restart", "deployment", "--selector=shop"])
             .text();
-        wait_for_rollout();
+        wait_for_rollout(&lab);
         until("the old pods are gone", || {
-            let now = pods();
-            let is_old = |pod: &str| old.lines().any(|old| old == pod);
-            (!now.lines().any(is_old)).then_some(())
+            let now = pod_names(&lab);
+            now.is_disjoint(&old).then_some(())
         });
 
         drop(stop_guard);
@@ -145,6 +160,6 @@ fn no_request_fails_while_deployments_roll_out() {
     });
 
     assert!(requests >= 2 * deployments);
-    assert_eq!(pods().lines().count(), deployments * replicas);
+    assert_eq!(pod_names(&lab).len(), deployments * replicas);
     println!("{requests} requests in {:.0?}", started.elapsed());
 }

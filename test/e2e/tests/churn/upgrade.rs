@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::{Result, ensure};
 use serde_json::json;
 use tokio::net::TcpStream;
 
@@ -64,14 +65,15 @@ fn upgrade(topology: Topology, logs: &Path, release: &Release, old: &Path, hosts
         trial.run_fault(&planned_fault(Kind::Upgrade, target), &tolerance);
 
         trial.poll(|_| {
-            match wireguard_processes(target.name)
-                .iter()
-                .find(|pid| devices.contains(pid))
-            {
-                Some(pid) => Err(format!("the old WireGuard process {pid} still runs")),
-                None => Ok(()),
+            for pid in wireguard_processes(target.name) {
+                ensure!(
+                    !devices.contains(&pid),
+                    "the old WireGuard process {pid} still runs"
+                );
             }
+            Ok(())
         });
+
         let new = start_pod(&mut trial, &format!("after-{}", target.name), &target);
         for node in &nodes {
             trial.poll(|trial| connect(trial, node, new));
@@ -87,12 +89,16 @@ fn upgrade(topology: Topology, logs: &Path, release: &Release, old: &Path, hosts
     // upgrade.
     trial.run_fault(&planned_fault(Kind::Restart, nodes[1]), &Tolerance::default());
     for node in &nodes {
-        trial.poll(|_| match run_svcnet(node.name, &["status"]) {
-            status if status.ok => Ok(()),
-            status => Err(format!(
+        trial.poll(|_| {
+            let status = run_svcnet(node.name, &["status"]);
+            ensure!(
+                status.ok,
                 "svcnet status on {}: {}{}",
-                node.name, status.out, status.err
-            )),
+                node.name,
+                status.out,
+                status.err
+            );
+            Ok(())
         });
     }
     trial.finish();
@@ -121,21 +127,26 @@ fn start_isolated_pod(trial: &mut Trial, node: &Host) -> Ipv4Addr {
     trial.poll(|trial| connect(trial, &other, address));
 
     let policy = json!({
-        "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "isolated"},
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "NetworkPolicy",
+        "metadata": {"name": "isolated"},
         "spec": {"podSelector": {"matchLabels": {"app": "isolated"}}, "policyTypes": ["Ingress"]},
     });
     trial.api.create(
         "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies",
         &policy,
     );
-    trial.poll(|trial| match connect(trial, &other, address) {
-        Ok(()) => Err("the policy has no effect".to_string()),
-        Err(_) => Ok(()),
+    trial.poll(|trial| {
+        ensure!(
+            connect(trial, &other, address).is_err(),
+            "the policy has no effect"
+        );
+        Ok(())
     });
     address
 }
 
-fn connect(trial: &Trial, from: &Host, pod: Ipv4Addr) -> Result<(), String> {
+fn connect(trial: &Trial, from: &Host, pod: Ipv4Addr) -> Result<()> {
     let to = SocketAddr::from((pod, backend::PORT));
     trial.traffic.check_from(from.name, async move {
         TcpStream::connect(to).await?;

@@ -14,7 +14,7 @@ const CONTAINERS_MAX: usize = 10;
 const DEPTH_MAX: usize = 100;
 /// An unused address in the lab's own network.
 const ADDRESS: &str = "172.30.0.99";
-/// The step of a path that selects the first item of a list.
+/// The field name that selects the first item of a list.
 const ITEM: &str = "0";
 
 pub(super) struct Schemas(Map<String, Value>);
@@ -23,9 +23,15 @@ pub(super) struct Schemas(Map<String, Value>);
 pub(super) struct Case<'a> {
     pub(super) base: &'a Value,
     root: &'a Value,
-    /// The fields down to the changed one, with their schemas.
-    path: Vec<(&'a str, &'a Value)>,
+    /// The fields down to the changed one.
+    path: Vec<Field<'a>>,
     change: Change,
+}
+
+#[derive(Clone, Copy)]
+struct Field<'a> {
+    name: &'a str,
+    schema: &'a Value,
 }
 
 enum Change {
@@ -57,16 +63,22 @@ impl Schemas {
     /// All cases for a valid object.
     pub(super) fn cases<'a>(&'a self, kind: &Kind, base: &'a Value) -> Vec<Case<'a>> {
         let identity = json!({"group": kind.group, "version": kind.version, "kind": kind.kind});
-        let is_root = |schema: &&Value| schema.list("x-kubernetes-group-version-kind").contains(&identity);
-        let root = self.0.values().find(is_root).unwrap();
+        let root = self
+            .0
+            .values()
+            .find(|schema| schema.list("x-kubernetes-group-version-kind").contains(&identity))
+            .unwrap();
 
         let mut cases = Vec::new();
-        let mut pending: Vec<Vec<(&str, &Value)>> = vec![Vec::new()];
+        let mut pending: Vec<Vec<Field<'a>>> = vec![Vec::new()];
         while let Some(path) = pending.pop() {
-            let schema = path.last().map_or(root, |(_, schema)| schema);
+            let schema = path.last().map_or(root, |field| field.schema);
             for child in self.children(schema) {
                 // The schema of a CustomResourceDefinition is recursive.
-                if !path.iter().any(|(_, ancestor)| std::ptr::eq(*ancestor, child.1)) {
+                if !path
+                    .iter()
+                    .any(|ancestor| std::ptr::eq(ancestor.schema, child.schema))
+                {
                     pending.push([&path[..], &[child]].concat());
                 }
             }
@@ -88,7 +100,7 @@ impl Schemas {
         reference.map_or(schema, |reference| &self.0[reference.rsplit('/').next().unwrap()])
     }
 
-    fn children<'a>(&'a self, schema: &'a Value) -> Vec<(&'a str, &'a Value)> {
+    fn children<'a>(&'a self, schema: &'a Value) -> Vec<Field<'a>> {
         let mut children: Vec<(&str, &Value)> = Vec::new();
         if let Some(fields) = schema["properties"].as_object() {
             children.extend(fields.iter().map(|(name, schema)| (name.as_str(), schema)));
@@ -104,14 +116,18 @@ impl Schemas {
         }
         children
             .into_iter()
-            .map(|(name, schema)| (name, self.resolve(schema)))
+            .map(|(name, schema)| Field {
+                name,
+                schema: self.resolve(schema),
+            })
             .collect()
     }
 
-    fn changes(&self, base: &Value, path: &[(&str, &Value)]) -> Vec<Change> {
-        let Some((step, schema)) = path.last() else {
+    fn changes(&self, base: &Value, path: &[Field<'_>]) -> Vec<Change> {
+        let Some(&Field { name, schema }) = path.last() else {
             return Vec::new();
         };
+
         let mut values = extremes(field_name(path), schema);
         let mut changes = Vec::new();
         match schema.text("type") {
@@ -122,7 +138,7 @@ impl Schemas {
             "object" if schema["additionalProperties"].is_object() => changes.push(Change::Lengthen),
             // Without any optional field, and without any field.
             "object" if schema.has("properties") => {
-                values.extend([self.sample(step, schema, false), json!({})])
+                values.extend([self.sample(name, schema, false), json!({})])
             }
             "object" => {
                 values.extend([json!("text"), json!({"spec": 1})]);
@@ -133,8 +149,8 @@ impl Schemas {
 
         // The API server treats null as omitted. Required fields are omitted too, since it does not enforce
         // all of them.
-        let pointer: String = path.iter().map(|(step, _)| format!("/{step}")).collect();
-        if base.pointer(&pointer).is_some() || path[0].0 == "status" {
+        let pointer: String = path.iter().map(|field| format!("/{}", field.name)).collect();
+        if base.pointer(&pointer).is_some() || path[0].name == "status" {
             values.push(Value::Null);
         }
         values.dedup();
@@ -149,15 +165,15 @@ impl Schemas {
                 let required = schema.list("required");
 
                 let mut fields = self.children(schema);
-                fields.retain(|(name, field)| {
+                fields.retain(|field| {
                     // Validation requires the image of a container, but the schema does not.
-                    *name == "image" && schema.text("title").ends_with("Container")
-                        || required.contains(&json!(name))
-                        || is_full && schema.has("properties") && is_scalar(field)
+                    let is_image = field.name == "image" && schema.text("title").ends_with("Container");
+                    let is_scalar_property = schema.has("properties") && is_scalar(field.schema);
+                    is_image || required.contains(&json!(field.name)) || (is_full && is_scalar_property)
                 });
                 let sampled = fields
                     .into_iter()
-                    .map(|(name, field)| (name, self.sample(name, field, is_full)));
+                    .map(|field| (field.name, self.sample(field.name, field.schema, is_full)));
                 sampled.collect()
             }
             ("array", _) => json!([self.sample(name, self.resolve(&schema["items"]), is_full)]),
@@ -181,15 +197,15 @@ impl Schemas {
         let mut object = case.base.clone();
         let mut value = &mut object;
         let mut schema = case.root;
-        for (depth, (step, child)) in case.path.iter().enumerate() {
+        for (depth, field) in case.path.iter().enumerate() {
             value = match value {
                 Value::Array(items) => {
                     items.resize(items.len().max(1), Value::Null);
                     &mut items[0]
                 }
-                fields => &mut fields[*step],
+                fields => &mut fields[field.name],
             };
-            schema = child;
+            schema = field.schema;
             if value.is_null() {
                 *value = self.sample(
                     field_name(&case.path[..=depth]),
@@ -215,7 +231,7 @@ impl Schemas {
         } else {
             LONG_LENGTH
         };
-        let (_, item_schema) = self.children(schema)[0];
+        let item_schema = self.children(schema)[0].schema;
         let sample = self.sample(name, item_schema, false);
         match value.clone() {
             Value::Object(mut entries) => {
@@ -232,12 +248,12 @@ impl Schemas {
 
 impl Case<'_> {
     pub(super) fn is_in_status(&self) -> bool {
-        self.path[0].0 == "status"
+        self.path[0].name == "status"
     }
 
     /// As in `StatefulSet spec.replicas=2147483647`.
     pub(super) fn name(&self) -> String {
-        let path: Vec<&str> = self.path.iter().map(|(step, _)| *step).collect();
+        let path: Vec<&str> = self.path.iter().map(|field| field.name).collect();
         let change = match &self.change {
             Change::Set(value) => value.to_string(),
             Change::Lengthen => "long".to_string(),
@@ -248,10 +264,10 @@ impl Case<'_> {
 }
 
 /// The innermost field of a path: items of a list use the name of the list.
-fn field_name<'a>(path: &[(&'a str, &Value)]) -> &'a str {
+fn field_name<'a>(path: &[Field<'a>]) -> &'a str {
     path.iter()
-        .map(|(step, _)| *step)
-        .rfind(|step| *step != ITEM)
+        .map(|field| field.name)
+        .rfind(|name| *name != ITEM)
         .unwrap()
 }
 

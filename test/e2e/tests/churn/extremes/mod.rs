@@ -14,6 +14,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 use std::time::Duration;
 
+use anyhow::{Result, bail};
+use http::Method;
 use serde_json::{Value, json};
 use svcnet_api::kind::Kind;
 use svcnet_api::{Fields as _, registry};
@@ -21,7 +23,7 @@ use svcnet_e2e::{Lab, until};
 use svcnet_netlink::netns::NetNs;
 
 use self::cases::{Case, Schemas};
-use crate::api::Api;
+use crate::api::{Api, Response};
 use crate::env_count;
 
 /// The limit of the server's heap and stacks (`RLIMIT_DATA`). It aborts when an allocation fails.
@@ -76,22 +78,23 @@ impl Cluster {
     }
 
     /// Returns the body, or why the request is invalid. The server must not fail.
-    fn send(&self, method: &str, path: &str, body: &Value) -> Result<Value, String> {
-        let (status, response) = self.api.send_json(method, path, body);
+    fn send(&self, method: Method, path: &str, body: &Value) -> Result<Value> {
+        let Response { status, body } = self.api.send_json(&method, path, body);
         // Kubernetes also reports some failed allocations as internal errors.
         assert!(
-            status < 500 || response.contains("failed to allocate"),
-            "{method} {path}: {status} {response}"
+            status < 500 || body.contains("failed to allocate"),
+            "{method} {path}: {status} {body}"
         );
+
         if status >= 300 {
-            let status: Value = serde_json::from_str(&response).unwrap_or_default();
-            return Err(format!("rejected: {}", status.text("message")));
+            let status: Value = serde_json::from_str(&body).unwrap_or_default();
+            bail!("rejected: {}", status.text("message"));
         }
-        Ok(serde_json::from_str(&svcnet_runtime::lenient::limit_nesting(&response)).unwrap())
+        Ok(serde_json::from_str(&svcnet_runtime::lenient::limit_nesting(&body)).unwrap())
     }
 
     /// Creates an object, and then writes its status. Returns its path.
-    fn create(&mut self, object: &Value, kind: &Kind) -> Result<String, String> {
+    fn create(&mut self, object: &Value, kind: &Kind) -> Result<String> {
         self.created += 1;
         let name = format!("x{}", self.created);
         let mut object: Value = serde_json::from_str(&object.to_string().replace("NAME", &name)).unwrap();
@@ -108,12 +111,19 @@ impl Cluster {
             String::new()
         };
         let collection = format!("/{root}/{}{scope}/{}", kind.api_version(), kind.plural);
-        let stored = self.send("POST", &collection, &object)?;
+        let stored = self.send(Method::POST, &collection, &object)?;
         let path = format!("{collection}/{}", stored["metadata"].text("name"));
 
         if let Some(status) = object.get("status") {
-            let patched = self.send("PATCH", &format!("{path}/status"), &json!({"status": status}));
-            patched.inspect_err(|_| self.delete(&path))?;
+            let patched = self.send(
+                Method::PATCH,
+                &format!("{path}/status"),
+                &json!({"status": status}),
+            );
+            if let Err(error) = patched {
+                self.delete(&path);
+                return Err(error);
+            }
         }
         Ok(path)
     }
@@ -125,9 +135,9 @@ impl Cluster {
     }
 
     fn delete_with(&self, path: &str, options: &Value) {
-        let deleted = self.send("DELETE", path, options);
+        let deleted = self.send(Method::DELETE, path, options);
         if deleted.is_ok_and(|object| object["metadata"].has("finalizers")) {
-            _ = self.send("PATCH", path, &json!({"metadata": {"finalizers": null}}));
+            _ = self.send(Method::PATCH, path, &json!({"metadata": {"finalizers": null}}));
         }
     }
 
@@ -143,12 +153,13 @@ impl Cluster {
     fn free_quota(&self) {
         let scaled = format!("/apis/apps/v1/namespaces/{NAMESPACE}/deployments/scaled");
         until("only the two pods of the fixtures remain", || {
-            self.send("PATCH", &scaled, &json!({"spec": {"replicas": 1}}))
+            self.send(Method::PATCH, &scaled, &json!({"spec": {"replicas": 1}}))
                 .unwrap();
+
             let mut remaining = 0;
             for plural in ["pods", "persistentvolumeclaims"] {
                 let collection = format!("/api/v1/namespaces/{NAMESPACE}/{plural}");
-                let list = self.send("GET", &collection, &Value::Null).unwrap();
+                let list = self.send(Method::GET, &collection, &Value::Null).unwrap();
                 let names = list
                     .list("items")
                     .iter()
@@ -170,6 +181,7 @@ impl Cluster {
                 .map(|at| log[at..].lines().take(3).collect::<Vec<_>>());
             assert_eq!(found, None, "in the server's log");
         }
+
         let command = std::fs::read(format!("/proc/{}/cmdline", self.server_pid));
         assert!(!command.unwrap_or_default().is_empty(), "the server has exited");
     }
@@ -177,20 +189,24 @@ impl Cluster {
     /// A new Deployment must get a pod, and a new Service must route to it.
     fn check(&mut self) {
         let labels = json!({"app": format!("canary-{}", self.created)});
-        let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "c", "image": "nginx"}]}});
-        let objects = [
-            (
-                "Deployment",
-                json!({"selector": {"matchLabels": labels}, "template": template}),
-            ),
-            ("Service", json!({"selector": labels, "ports": [{"port": 80}]})),
-        ];
-        let paths = objects.map(|(kind, spec)| {
-            let object = json!({"kind": kind, "metadata": {"namespace": "default"}, "spec": spec});
-            self.create(&object, kind_of(&object)).unwrap()
+        let template = json!({
+            "metadata": {"labels": labels},
+            "spec": {"containers": [{"name": "c", "image": "nginx"}]},
         });
+        let deployment = json!({
+            "kind": "Deployment",
+            "metadata": {"namespace": "default"},
+            "spec": {"selector": {"matchLabels": labels}, "template": template},
+        });
+        let service = json!({
+            "kind": "Service",
+            "metadata": {"namespace": "default"},
+            "spec": {"selector": labels, "ports": [{"port": 80}]},
+        });
+        let deployment_path = self.create(&deployment, kind_of(&deployment)).unwrap();
+        let service_path = self.create(&service, kind_of(&service)).unwrap();
 
-        let service = self.api.get(&paths[1]);
+        let service = self.api.get(&service_path);
         let address = SocketAddr::new(service["spec"].text("clusterIP").parse().unwrap(), 80);
         let node = NetNs::open(&self.lab.namespace("n1")).unwrap();
         until("a new Deployment answers through a new Service", || {
@@ -206,7 +222,9 @@ impl Cluster {
             status.out.contains("Service") && !status.err.contains("panicked"),
             "{status:?}"
         );
-        paths.iter().for_each(|path| self.delete(path));
+
+        self.delete(&deployment_path);
+        self.delete(&service_path);
     }
 }
 
@@ -223,21 +241,24 @@ fn probe(address: SocketAddr) -> Option<()> {
 /// All cases in the order of the seed. The bases take turns, because most fields belong to the few kinds with
 /// pod templates.
 fn shuffled_cases<'a>(schemas: &'a Schemas, bases: &'a [Value], seed: usize) -> Vec<Case<'a>> {
-    let hash = |case: &Case<'_>, base: usize| {
-        let mut hasher = DefaultHasher::new();
-        (seed, case.name(), base).hash(&mut hasher);
-        hasher.finish()
-    };
-
     let mut ranked = Vec::new();
     for (index, base) in bases.iter().enumerate() {
-        let cases = schemas.cases(kind_of(base), base).into_iter();
-        let mut cases: Vec<_> = cases.map(|case| (hash(&case, index), case)).collect();
-        cases.sort_by_key(|(hash, _)| *hash);
-        ranked.extend(cases.into_iter().enumerate());
+        let mut cases = schemas.cases(kind_of(base), base);
+        cases.sort_by_cached_key(|case| hash_case(seed, case, index));
+        for (turn, case) in cases.into_iter().enumerate() {
+            let rank = (turn, hash_case(seed, &case, index));
+            ranked.push((rank, case));
+        }
     }
-    ranked.sort_by_key(|(turn, (hash, _))| (*turn, *hash));
-    ranked.into_iter().map(|(_, (_, case))| case).collect()
+
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, case)| case).collect()
+}
+
+fn hash_case(seed: usize, case: &Case<'_>, base_index: usize) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (seed, case.name(), base_index).hash(&mut hasher);
+    hasher.finish()
 }
 
 #[test]
@@ -276,6 +297,7 @@ fn no_extreme_object_hurts_the_cluster() {
     let stored_max = env_count("SVCNET_EXTREMES", 20);
     let batch_size = env_count("SVCNET_EXTREMES_BATCH", 1);
     cluster.set_quota(batch_size);
+
     let mut cases = cases.iter().peekable();
     let mut stored = 0;
     while stored < stored_max && cases.peek().is_some() {
@@ -284,15 +306,19 @@ fn no_extreme_object_hurts_the_cluster() {
             && let Some(case) = cases.next()
         {
             eprint!("{}: ", case.name());
-            let created = cluster.create(&schemas.object(case), kind_of(case.base));
-            eprintln!("{:.250}", created.as_deref().unwrap_or_else(String::as_str));
-            if let Ok(path) = created {
-                batch.push(path);
+            match cluster.create(&schemas.object(case), kind_of(case.base)) {
+                Ok(path) => {
+                    eprintln!("{path:.250}");
+                    batch.push(path);
+                }
+                Err(error) => eprintln!("{:.250}", error.to_string()),
             }
         }
 
         cluster.check();
-        batch.iter().for_each(|path| cluster.delete(path));
+        for path in &batch {
+            cluster.delete(path);
+        }
         cluster.free_quota();
         stored += batch.len();
     }

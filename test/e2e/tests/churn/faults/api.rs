@@ -5,6 +5,8 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use anyhow::{Context as _, Result, bail};
+use http::Method;
 use serde_json::{Value, json};
 use svcnet_api::Fields as _;
 use svcnet_e2e::until;
@@ -19,14 +21,19 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const WRITE_INTERVAL: Duration = Duration::from_secs(2);
 /// As for the heartbeats of `--api-address`.
 const PROBE_INTERVAL: Duration = Duration::from_millis(400);
-/// The shortest stall that can delay such a heartbeat beyond its timeout of 1.7 seconds. Two successful probes
-/// are at least that far apart then.
+/// The shortest stall that can delay such a heartbeat beyond its timeout of 1.7 seconds. Two successful
+/// probes are at least that far apart then.
 const STALL_MIN: Duration = Duration::from_millis(1300);
 /// Also how long after a stall its effect on the API address may appear.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The periods without a successful `/readyz`, with their server.
-type Stalls = Arc<Mutex<Vec<(Name, Range<Instant>)>>>;
+/// A period without a successful `/readyz`.
+struct Stall {
+    server: Name,
+    period: Range<Instant>,
+}
+
+type Stalls = Arc<Mutex<Vec<Stall>>>;
 
 pub(crate) struct Api {
     runtime: Handle,
@@ -36,14 +43,14 @@ pub(crate) struct Api {
 }
 
 /// Connects for each request, so that no connection from before a fault delays the test.
-async fn send(server: Name, method: &str, path: &str, body: &Value) -> Result<Value, String> {
+async fn send(server: Name, method: Method, path: &str, body: &Value) -> Result<Value> {
     let body = if body.is_null() {
         String::new()
     } else {
         body.to_string()
     };
     let request = http::Request::builder()
-        .method(method)
+        .method(&method)
         .uri(path)
         .header("content-type", "application/json")
         .body(body.into_bytes())
@@ -55,14 +62,14 @@ async fn send(server: Name, method: &str, path: &str, body: &Value) -> Result<Va
 
     let response = tokio::time::timeout(TIMEOUT, response).await;
     let response = response.unwrap_or_else(|elapsed| Err(elapsed.into()));
-    response.map_err(|error| format!("{method} {path} at {server}: {error:#}"))
+    response.with_context(|| format!("{method} {path} at {server}"))
 }
 
 async fn write_loop(server: Name, acknowledged: Arc<Mutex<Vec<String>>>) {
     for number in 0..u64::MAX {
         let name = format!("{server}-{number}");
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
-        if send(server, "POST", CONFIG_MAPS, &object).await.is_ok() {
+        if send(server, Method::POST, CONFIG_MAPS, &object).await.is_ok() {
             acknowledged.lock().unwrap().push(name);
         }
         tokio::time::sleep(WRITE_INTERVAL).await;
@@ -78,10 +85,10 @@ async fn probe_loop(server: Name, stalls: Stalls) {
         let request = http::Request::get("/readyz").body(Vec::new()).unwrap();
         if let Ok(Ok(_)) = tokio::time::timeout(PROBE_TIMEOUT, client.request_text(request)).await {
             if last_ready.elapsed() >= STALL_MIN {
-                stalls
-                    .lock()
-                    .unwrap()
-                    .push((server, last_ready..Instant::now() + PROBE_TIMEOUT));
+                stalls.lock().unwrap().push(Stall {
+                    server,
+                    period: last_ready..Instant::now() + PROBE_TIMEOUT,
+                });
             }
             last_ready = Instant::now();
         }
@@ -107,17 +114,18 @@ impl Api {
         }
     }
 
-    /// Whether a server was unresponsive at that time, at its own address, for long enough to lose the API address.
+    /// Whether a server was unresponsive at that time, at its own address, for long enough to lose the API
+    /// address.
     pub(crate) fn was_stalled(&self, server: Name, at: Instant) -> bool {
         let stalls = self.stalls.lock().unwrap();
         stalls
             .iter()
-            .any(|(name, period)| *name == server && period.contains(&at))
+            .any(|stall| stall.server == server && stall.period.contains(&at))
     }
 
-    pub(crate) fn get(&self, path: &str) -> Result<Value, String> {
+    pub(crate) fn get(&self, path: &str) -> Result<Value> {
         self.runtime
-            .block_on(send(FIRST_SERVER, "GET", path, &Value::Null))
+            .block_on(send(FIRST_SERVER, Method::GET, path, &Value::Null))
     }
 
     /// Repeats the request until the object exists.
@@ -126,10 +134,15 @@ impl Api {
         until(&format!("{path} exists"), || {
             let created = self
                 .runtime
-                .block_on(send(FIRST_SERVER, "POST", collection, object));
-            created
-                .or_else(|error| self.get(&path).inspect_err(|_| eprintln!("{error}")))
-                .ok()
+                .block_on(send(FIRST_SERVER, Method::POST, collection, object));
+            // The response to an earlier attempt may have been lost.
+            if let Err(error) = created
+                && self.get(&path).is_err()
+            {
+                eprintln!("{error:#}");
+                return None;
+            }
+            Some(())
         });
     }
 
@@ -142,13 +155,13 @@ impl Api {
     }
 
     /// The acknowledged writes that a server does not return.
-    pub(crate) fn lost_writes(&self, server: Name) -> Result<Vec<String>, String> {
+    pub(crate) fn lost_writes(&self, server: Name) -> Result<Vec<String>> {
         let names = self.acknowledged.values();
         let mut names: Vec<String> = names.flat_map(|names| names.lock().unwrap().clone()).collect();
 
         let list = self
             .runtime
-            .block_on(send(server, "GET", CONFIG_MAPS, &Value::Null))?;
+            .block_on(send(server, Method::GET, CONFIG_MAPS, &Value::Null))?;
         let items = list["items"].as_array().unwrap().iter();
         let stored: BTreeSet<&str> = items
             .filter_map(|item| item["metadata"]["name"].as_str())
@@ -158,7 +171,7 @@ impl Api {
     }
 
     /// Since when each object of a collection has the condition `Ready`; an error if one does not have it.
-    pub(crate) fn ready_since(&self, collection: &str) -> Result<BTreeMap<String, String>, String> {
+    pub(crate) fn ready_since(&self, collection: &str) -> Result<BTreeMap<String, String>> {
         let mut since = BTreeMap::new();
         for item in self.get(collection)?["items"].as_array().unwrap() {
             let name = item["metadata"]["name"].as_str().unwrap();
@@ -167,7 +180,7 @@ impl Api {
                 Some(ready) if ready["status"] == "True" => {
                     since.insert(name.to_string(), ready["lastTransitionTime"].to_string());
                 }
-                other => return Err(format!("{name} is not ready: {}", other.unwrap_or(&Value::Null))),
+                other => bail!("{name} is not ready: {}", other.unwrap_or(&Value::Null)),
             }
         }
         Ok(since)

@@ -80,8 +80,8 @@ pub(crate) async fn exchange(
 }
 
 async fn open(flow: &Flow, tls: &rustls::ClientConfig) -> Result<Option<OpenConnection>> {
-    if let Some((name, address)) = &flow.record {
-        resolve(flow.transport, flow.to, name, *address).await?;
+    if let Some(record) = &flow.record {
+        resolve(flow.transport, flow.to, &record.name, record.address).await?;
         return Ok(None);
     }
     if flow.route.via == Via::Api {

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, SystemTime};
 
+use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
@@ -121,7 +122,7 @@ pub(crate) fn run_svcnet(host: &str, args: &[&str]) -> CommandOutput {
 }
 
 /// The body of a successful response from a loopback port of a host.
-fn get(host: &str, port: u16, path: &str) -> Result<String, String> {
+fn get(host: &str, port: u16, path: &str) -> Result<String> {
     let exchange = || {
         let timeout = Duration::from_secs(10);
         let mut stream = TcpStream::connect_timeout(&SocketAddr::from(([127, 0, 0, 1], port)), timeout)?;
@@ -130,22 +131,24 @@ fn get(host: &str, port: u16, path: &str) -> Result<String, String> {
         std::io::read_to_string(stream)
     };
     let response = NetNs::open(host).unwrap().run(exchange).unwrap();
-    let response = response.map_err(|error| format!("{path} of {host}: {error}"))?;
+    let response = response.with_context(|| format!("{path} of {host}"))?;
 
-    match response.split_once("\r\n\r\n") {
-        Some((head, body)) if head.split(' ').nth(1) == Some("200") => Ok(body.to_string()),
-        other => Err(format!("{path} of {host}: {:?}", other.unwrap_or_default().1)),
-    }
+    let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
+    ensure!(
+        head.split(' ').nth(1) == Some("200"),
+        "{path} of {host}: {body:?}"
+    );
+    Ok(body.to_string())
 }
 
 /// The WireGuard peers in a node's `/status`.
-pub(crate) fn wireguard_peers(node: &str) -> Result<Value, String> {
+pub(crate) fn wireguard_peers(node: &str) -> Result<Value> {
     let status: Value = serde_json::from_str(&get(node, OPS_PORT, "/status")?).unwrap();
     Ok(status["overlay"]["facts"]["wireguard"]["peers"].clone())
 }
 
 /// The number of packets that a node's fast path has forwarded since the start of its agent.
-pub(crate) fn cached_packets(node: &str) -> Result<u64, String> {
+pub(crate) fn cached_packets(node: &str) -> Result<u64> {
     let metrics = get(node, OPS_PORT, "/metrics")?;
     let mut lines = metrics.lines();
     let value = lines.find_map(|line| line.strip_prefix("svcnet_fast_path_packets_total "));
@@ -225,6 +228,7 @@ impl Cluster {
             };
             write_token(host.name, &token);
         }
+
         cluster.start_all(|host| host.is_server() && host.name != FIRST_SERVER);
         cluster.start_all(|host| host.role == Role::Agent);
 
@@ -404,6 +408,7 @@ impl Cluster {
             }
             command
         };
+
         let child = self.launch(host.name, host.name, command);
         self.processes.insert(host.name, child);
     }
@@ -486,7 +491,7 @@ impl Cluster {
     }
 
     /// Whether all started processes are ready. Panics if one has exited by itself.
-    pub(crate) fn check_ready(&mut self) -> Result<(), String> {
+    pub(crate) fn check_ready(&mut self) -> Result<()> {
         for (name, child) in &mut self.processes {
             if let Some(status) = child.try_wait().unwrap() {
                 let log = fs::read_to_string(self.logs.join(format!("{name}.log"))).unwrap();
@@ -494,6 +499,7 @@ impl Cluster {
                 panic!("{name} exited by itself ({status}): {last}");
             }
         }
+
         for name in self.processes.keys() {
             if self.topology.host(name).is_etcd() {
                 get(name, ETCD_PORT, "/health")?;

@@ -72,10 +72,25 @@ impl Kind {
     ];
 
     /// As in `SVCNET_FAULT_KINDS`.
-    pub(crate) fn name(self) -> String {
+    pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::Change(change) => format!("{change:?}"),
-            _ => format!("{self:?}"),
+            Self::Restart => "Restart",
+            Self::Upgrade => "Upgrade",
+            Self::RestartWithoutOperator => "RestartWithoutOperator",
+            Self::Kill => "Kill",
+            Self::Pause => "Pause",
+            Self::KillWireGuard => "KillWireGuard",
+            Self::PauseWireGuard => "PauseWireGuard",
+            Self::KillEtcd => "KillEtcd",
+            Self::PauseEtcd => "PauseEtcd",
+            Self::Partition => "Partition",
+            Self::Unplug => "Unplug",
+            Self::PartitionSite => "PartitionSite",
+            Self::PartitionFromEtcd => "PartitionFromEtcd",
+            Self::DeleteObject => "DeleteObject",
+            Self::RestartBgpRouter => "RestartBgpRouter",
+            Self::PartitionEtcd => "PartitionEtcd",
+            Self::Change(change) => change.name(),
         }
     }
 
@@ -205,11 +220,10 @@ impl Fault {
     /// Whether a node may turn NotReady: it has failed, or lost the uplink of its site.
     pub(crate) fn isolates(&self, node: &Host) -> bool {
         let failed = self.failed_components();
-        let names: [Option<Name>; 2] = [Some(node.name), node.site];
-        names
-            .into_iter()
-            .flatten()
-            .any(|name| failed.contains(&Component::Host(name)))
+        failed.contains(&Component::Host(node.name))
+            || node
+                .site
+                .is_some_and(|router| failed.contains(&Component::Host(router)))
     }
 
     pub(crate) fn inject(&self, cluster: &mut Cluster) -> Injection {
@@ -228,7 +242,7 @@ impl Fault {
                 until("all processes are ready without the operator", || {
                     cluster
                         .check_ready()
-                        .inspect_err(|reason| eprintln!("{reason}"))
+                        .inspect_err(|reason| eprintln!("{reason:#}"))
                         .ok()
                 });
             }

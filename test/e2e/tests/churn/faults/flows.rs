@@ -44,11 +44,16 @@ pub(crate) struct Flow {
     pub(crate) transport: Transport,
     pub(crate) pattern: Pattern,
     pub(crate) route: Route,
-    /// For a DNS client: the name that it queries, and the expected address.
+    /// Set for a DNS client.
     pub(crate) record: Option<Record>,
 }
 
-pub(crate) type Record = (String, Ipv4Addr);
+/// The name that a DNS client queries, and the address that it expects.
+#[derive(Debug, Clone)]
+pub(crate) struct Record {
+    pub(crate) name: String,
+    pub(crate) address: Ipv4Addr,
+}
 
 impl fmt::Display for Flow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -56,8 +61,8 @@ impl fmt::Display for Flow {
         let frontend = self.frontend;
         let to = self.to;
         write!(f, "{from} -> {frontend} {to}")?;
-        if let Some((name, _)) = &self.record {
-            write!(f, " for {name}")?;
+        if let Some(record) = &self.record {
+            write!(f, " for {}", record.name)?;
         } else if !self.route.backends.is_empty() {
             write!(f, " -> pod on {}", self.route.backends.join("|"))?;
         }
@@ -65,19 +70,30 @@ impl fmt::Display for Flow {
     }
 }
 
-type Style = (Transport, Pattern);
-const REQUESTS: Style = (Transport::Tcp, Pattern::Requests);
-const DATAGRAMS: Style = (Transport::Udp, Pattern::Requests);
-const ECHO: Style = (Transport::Tcp, Pattern::Echo);
-const BUSY: Style = (Transport::Tcp, Pattern::Busy);
+#[derive(Clone, Copy)]
+struct Style {
+    transport: Transport,
+    pattern: Pattern,
+}
+
+impl Style {
+    const fn new(transport: Transport, pattern: Pattern) -> Self {
+        Self { transport, pattern }
+    }
+}
+
+const REQUESTS: Style = Style::new(Transport::Tcp, Pattern::Requests);
+const DATAGRAMS: Style = Style::new(Transport::Udp, Pattern::Requests);
+const ECHO: Style = Style::new(Transport::Tcp, Pattern::Echo);
+const BUSY: Style = Style::new(Transport::Tcp, Pattern::Busy);
 const INGRESS: [Style; 7] = [
     REQUESTS,
     ECHO,
-    (Transport::Tcp, Pattern::KeepAlive),
-    (Transport::Tcp, Pattern::Stream),
-    (Transport::Tls, Pattern::Requests),
-    (Transport::Tls, Pattern::Echo),
-    (Transport::Http2, Pattern::Stream),
+    Style::new(Transport::Tcp, Pattern::KeepAlive),
+    Style::new(Transport::Tcp, Pattern::Stream),
+    Style::new(Transport::Tls, Pattern::Requests),
+    Style::new(Transport::Tls, Pattern::Echo),
+    Style::new(Transport::Http2, Pattern::Stream),
 ];
 
 /// Adds the flows of one client through one entry node.
@@ -89,20 +105,21 @@ struct Client<'a> {
 
 impl Client<'_> {
     fn add(&mut self, frontend: &'static str, via: Via, to: SocketAddr, backends: &[Host], styles: &[Style]) {
-        self.flows.extend(styles.iter().map(|&(transport, pattern)| Flow {
-            from: self.from.to_string(),
-            to,
-            frontend,
-            transport,
-            pattern,
-            route: Route {
-                entry: self.entry,
-                via,
-                backends: backends.iter().map(|node| node.name).collect(),
-                is_udp: transport == Transport::Udp,
-            },
-            record: None,
-        }));
+        self.flows
+            .extend(styles.iter().map(|&Style { transport, pattern }| Flow {
+                from: self.from.to_string(),
+                to,
+                frontend,
+                transport,
+                pattern,
+                route: Route {
+                    entry: self.entry,
+                    via,
+                    backends: backends.iter().map(|node| node.name).collect(),
+                    is_udp: transport == Transport::Udp,
+                },
+                record: None,
+            }));
     }
 
     fn add_dns(&mut self, frontend: &'static str, record: &Record, styles: &[Style]) {
@@ -119,7 +136,11 @@ impl Client<'_> {
 
     fn add_ingress(&mut self, address: Ipv4Addr, backend: Host) {
         for style in INGRESS {
-            let port = if style.0 == Transport::Tcp { 80 } else { 443 };
+            let port = if style.transport == Transport::Tcp {
+                80
+            } else {
+                443
+            };
             self.add(
                 "ingress",
                 Via::Ingress,
@@ -143,10 +164,14 @@ fn service_address(node: Host) -> SocketAddr {
 /// endpoint, so that the path of a failed connection is known.
 pub(crate) fn all(topology: &Topology, workload: &Workload) -> Vec<Flow> {
     let nodes = topology.nodes();
-    let service_record = ("all.default.svc.cluster.local".to_string(), ALL_CLUSTER_IP);
+    let service_record = Record {
+        name: "all.default.svc.cluster.local".to_string(),
+        address: ALL_CLUSTER_IP,
+    };
     let mut flows = Vec::new();
     for (index, &node) in nodes.iter().enumerate() {
-        let [next, far] = [1, 2].map(|step| nodes[(index + step) % nodes.len()]);
+        let next = nodes[(index + 1) % nodes.len()];
+        let far = nodes[(index + 2) % nodes.len()];
         let entry = Entry::Node(node.name);
 
         let name = pod_name(&node);
@@ -192,7 +217,7 @@ pub(crate) fn all(topology: &Topology, workload: &Workload) -> Vec<Flow> {
         );
         host.add_dns("DNS", &service_record, &[DATAGRAMS]);
 
-        add_outside_clients(&mut flows, topology, workload, [node, next, far]);
+        add_outside_clients(&mut flows, topology, workload, node, next, far);
         if workload.is_lived_in {
             add_names(&mut flows, topology, node, next);
         }
@@ -217,7 +242,9 @@ fn add_outside_clients(
     flows: &mut Vec<Flow>,
     topology: &Topology,
     workload: &Workload,
-    [node, next, far]: [Host; 3],
+    node: Host,
+    next: Host,
+    far: Host,
 ) {
     let entry = Entry::Node(node.name);
     let mut outside = client(flows, topology.client_beside(&node).name, entry);
@@ -258,7 +285,10 @@ fn add_gateway_and_bgp(flows: &mut Vec<Flow>, backend: Host) {
 /// Adds the clients of the names that `node` serves, and of the mDNS name of its Service.
 fn add_names(flows: &mut Vec<Flow>, topology: &Topology, node: Host, next: Host) {
     let entry = Entry::Node(node.name);
-    let own_entry = (lived_in::OWN_NAME.to_string(), OBSERVER_ADDRESS);
+    let own_entry = Record {
+        name: lived_in::OWN_NAME.to_string(),
+        address: OBSERVER_ADDRESS,
+    };
     client(flows, &pod_name(&node), entry).add_dns("own DNS entry", &own_entry, &[DATAGRAMS]);
 
     // With `--node-load-balancer`, the zone's Service is on each node's address, and uses only that node.
@@ -273,7 +303,10 @@ fn add_names(flows: &mut Vec<Flow>, topology: &Topology, node: Host, next: Host)
     );
     outside.set_record(
         styles.len(),
-        &(lived_in::zone_name(&next), load_balancer_ip(&next)),
+        &Record {
+            name: lived_in::zone_name(&next),
+            address: load_balancer_ip(&next),
+        },
     );
 
     let address = load_balancer_ip(&node);
@@ -285,12 +318,18 @@ fn add_names(flows: &mut Vec<Flow>, topology: &Topology, node: Host, next: Host)
         &[node],
         &[DATAGRAMS],
     );
-    public.set_record(1, &(lived_in::mdns_name(&node), address));
+    public.set_record(
+        1,
+        &Record {
+            name: lived_in::mdns_name(&node),
+            address,
+        },
+    );
 }
 
 fn add_api(flows: &mut Vec<Flow>) {
     let address = lived_in::API_ADDRESS;
     let mut public = client(flows, "client", Entry::HolderOf(address));
-    let style = (Transport::Tls, Pattern::Requests);
+    let style = Style::new(Transport::Tls, Pattern::Requests);
     public.add("API address", Via::Api, (address, 6443).into(), &[], &[style]);
 }

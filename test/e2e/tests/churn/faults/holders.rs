@@ -19,7 +19,14 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) struct Holders {
     addresses: Vec<Ipv4Addr>,
-    claims: Arc<Mutex<Vec<(Ipv4Addr, Name, Instant)>>>,
+    claims: Arc<Mutex<Vec<Claim>>>,
+}
+
+/// An ARP packet in which a host gives an address as its own.
+struct Claim {
+    address: Ipv4Addr,
+    host: Name,
+    time: Instant,
 }
 
 impl Holders {
@@ -53,8 +60,11 @@ impl Holders {
                 let length = socket.receive(&mut frame).await.unwrap();
                 if let Some(arp) = Arp::parse(&frame[..length]).filter(|arp| watched.contains(&arp.sender)) {
                     let host = hosts.iter().find(|host| mac(host.number) == arp.sender_mac);
-                    let name = host.map_or("an unknown host", |host| host.name);
-                    recorded.lock().unwrap().push((arp.sender, name, Instant::now()));
+                    recorded.lock().unwrap().push(Claim {
+                        address: arp.sender,
+                        host: host.map_or("an unknown host", |host| host.name),
+                        time: Instant::now(),
+                    });
                 }
             }
         });
@@ -75,15 +85,15 @@ impl Holders {
     ) -> Option<Instant> {
         let claims = self.claims.lock().unwrap();
         let mut later = claims[mark..].iter();
-        let found = later.find(|(claimed, host, _)| *claimed == address && hosts.contains(host));
-        found.map(|(_, _, time)| *time)
+        let found = later.find(|claim| claim.address == address && hosts.contains(&claim.host));
+        found.map(|claim| claim.time)
     }
 
     /// The hosts that have claimed each address since a mark.
     pub(crate) fn since(&self, mark: usize) -> BTreeMap<Ipv4Addr, BTreeSet<Name>> {
         let mut holders: BTreeMap<_, _> = self.addresses.iter().map(|ip| (*ip, BTreeSet::new())).collect();
-        for (address, host, _) in &self.claims.lock().unwrap()[mark..] {
-            holders.entry(*address).or_default().insert(*host);
+        for claim in &self.claims.lock().unwrap()[mark..] {
+            holders.entry(claim.address).or_default().insert(claim.host);
         }
         holders
     }

@@ -1,5 +1,6 @@
 //! Lists the kernel objects that svcnet has created on a node, each as the command that deletes it.
 
+use anyhow::{Result, bail};
 use serde_json::Value;
 
 use super::network::shell;
@@ -7,13 +8,12 @@ use super::network::shell;
 /// The objects by class, sorted. A class may be empty. The links of pods belong to their sandboxes, and are
 /// not listed.
 pub(crate) fn objects(node: &str) -> Vec<Vec<String>> {
-    let list = |command: &str| -> Vec<Value> { serde_json::from_str(&shell(Some(node), command)).unwrap() };
     let mut links = Vec::new();
     let mut addresses = Vec::new();
     let mut routes = Vec::new();
     let mut rules = Vec::new();
 
-    for link in list("ip -json address") {
+    for link in list(node, "ip -json address") {
         let name = text(&link["ifname"]);
         if name.starts_with("svcnet") {
             links.push(format!("ip link delete {name}"));
@@ -28,7 +28,7 @@ pub(crate) fn objects(node: &str) -> Vec<Vec<String>> {
     }
 
     for ip in ["ip -4", "ip -6"] {
-        for route in list(&format!("{ip} -json route show table all")) {
+        for route in list(node, &format!("{ip} -json route show table all")) {
             // svcnet's protocols have numbers, not names.
             if text(&route["protocol"]).parse::<u8>().is_ok() {
                 let kind = route["type"].as_str().unwrap_or("unicast");
@@ -39,7 +39,7 @@ pub(crate) fn objects(node: &str) -> Vec<Vec<String>> {
                 ));
             }
         }
-        for rule in list(&format!("{ip} -json rule")) {
+        for rule in list(node, &format!("{ip} -json rule")) {
             if !matches!(rule["priority"].as_u64(), Some(0 | 32766 | 32767)) {
                 rules.push(format!("{ip} rule delete priority {}", rule["priority"]));
             }
@@ -47,14 +47,14 @@ pub(crate) fn objects(node: &str) -> Vec<Vec<String>> {
     }
 
     let mut neighbours = Vec::new();
-    for entry in list("ip -json neighbour show nud permanent") {
+    for entry in list(node, "ip -json neighbour show nud permanent") {
         neighbours.push(format!(
             "ip neighbour delete {} dev {}",
             text(&entry["dst"]),
             text(&entry["dev"])
         ));
     }
-    for entry in list("bridge -json fdb show")
+    for entry in list(node, "bridge -json fdb show")
         .iter()
         .filter(|entry| entry["dst"].is_string())
     {
@@ -79,15 +79,21 @@ pub(crate) fn objects(node: &str) -> Vec<Vec<String>> {
 }
 
 /// Whether all objects of an earlier list exist.
-pub(crate) fn check_restored(node: &str, earlier: &[String]) -> Result<(), String> {
+pub(crate) fn check_restored(node: &str, earlier: &[String]) -> Result<()> {
     let mut present = objects(node).concat();
     for object in earlier {
         // Rules may share a priority, so each entry counts once.
-        let index = present.iter().position(|other| other == object);
-        present
-            .swap_remove(index.ok_or_else(|| format!("{node} has not restored the object of `{object}`"))?);
+        let Some(index) = present.iter().position(|other| other == object) else {
+            bail!("{node} has not restored the object of `{object}`");
+        };
+        present.swap_remove(index);
     }
     Ok(())
+}
+
+/// Runs a command that prints a JSON array.
+fn list(node: &str, command: &str) -> Vec<Value> {
+    serde_json::from_str(&shell(Some(node), command)).unwrap()
 }
 
 fn text(value: &Value) -> &str {

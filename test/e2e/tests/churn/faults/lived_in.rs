@@ -119,8 +119,10 @@ pub(crate) fn start_router(cluster: &mut Cluster) {
 
 fn load_balancer(backend: &Host, port: u16) -> Value {
     json!({
-        "type": "LoadBalancer", "allocateLoadBalancerNodePorts": false,
-        "selector": {"node": backend.name}, "ports": [{"port": port, "targetPort": PORT}],
+        "type": "LoadBalancer",
+        "allocateLoadBalancerNodePorts": false,
+        "selector": {"node": backend.name},
+        "ports": [{"port": port, "targetPort": PORT}],
     })
 }
 

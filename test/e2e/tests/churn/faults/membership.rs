@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, bail, ensure};
 use nix::sys::signal::Signal;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::seq::IndexedRandom as _;
@@ -60,6 +61,21 @@ struct Choices {
 }
 
 impl Change {
+    /// As in `SVCNET_FAULT_KINDS`.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::AbortConversion => "AbortConversion",
+            Self::InterruptConversion => "InterruptConversion",
+            Self::Convert => "Convert",
+            Self::JoinServer => "JoinServer",
+            Self::InterruptJoin => "InterruptJoin",
+            Self::RemoveServer => "RemoveServer",
+            Self::InterruptRemoval => "InterruptRemoval",
+            Self::ReplaceServer => "ReplaceServer",
+            Self::InterruptReplacement => "InterruptReplacement",
+        }
+    }
+
     pub(crate) fn applies_to(self, host: &Host) -> bool {
         match self {
             // A cluster is converted once, at the start of the run.
@@ -205,7 +221,7 @@ pub(crate) fn complete(cluster: &mut Cluster, change: Change, target: Name, seed
 }
 
 /// Whether each server is a healthy voter, and there is no other member or etcd process.
-pub(crate) fn check(topology: &Topology) -> Result<(), String> {
+pub(crate) fn check(topology: &Topology) -> Result<()> {
     let is_converted = managed_etcd(FIRST_SERVER).phase() == Some(Phase::Member);
     let mut members = Vec::new();
     for host in topology.select(|host| host.manages_etcd) {
@@ -213,26 +229,27 @@ pub(crate) fn check(topology: &Topology) -> Result<(), String> {
         if is_converted && host.is_server() {
             members.push(host.name);
         } else if let Some(pid) = etcd.pid() {
-            return Err(format!("{} is not a member, but runs the etcd {pid}", host.name));
+            bail!("{} is not a member, but runs the etcd {pid}", host.name);
         }
     }
 
     for server in &members {
         let report = report(server)?;
-        if !report.consists_of(&members) {
-            return Err(format!("the members are not {members:?}: {report:?}"));
-        }
+        ensure!(
+            report.consists_of(&members),
+            "the members are not {members:?}: {report:?}"
+        );
     }
     Ok(())
 }
 
-fn report(server: &str) -> Result<Report, String> {
+fn report(server: &str) -> Result<Report> {
     let data_dir = data_dir(server).display().to_string();
     let output = run_svcnet(
         server,
         &["etcd", "members", "-o", "json", "--data-dir", &data_dir],
     );
-    serde_json::from_str(&output.out).map_err(|_| format!("svcnet etcd members on {server}: {output:?}"))
+    serde_json::from_str(&output.out).with_context(|| format!("svcnet etcd members on {server}: {output:?}"))
 }
 
 /// Runs `svcnet etcd ARGS…`, and returns whether it has succeeded.

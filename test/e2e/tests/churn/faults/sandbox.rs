@@ -20,8 +20,8 @@ exit"#;
 /// The number of clusters that fit on two cores, with debug binaries.
 const CONCURRENT_MAX: usize = 4;
 
-/// Calls `body` with each topology and a directory for logs, with several at the same time. `test` is the full
-/// name of the calling test.
+/// Calls `body` with each topology and a directory for logs, with several at the same time. `test` is the
+/// full name of the calling test.
 pub(crate) fn run(test: &str, topologies: &[&str], body: impl FnOnce(Topology, &Path)) {
     if let (Ok(topology), Some(logs)) = (std::env::var(TOPOLOGY), std::env::var_os(LOGS)) {
         let logs = PathBuf::from(logs);

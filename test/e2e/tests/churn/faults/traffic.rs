@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use anyhow::anyhow;
+use anyhow::{Context as _, Result, anyhow};
 use jiff::Timestamp;
 use svcnet_netlink::netns::NetNs;
 use tokio::runtime::Runtime;
@@ -29,8 +29,8 @@ pub(crate) struct FlowState {
     /// Whether the current fault is on its path.
     pub(crate) is_affected: AtomicBool,
     pub(crate) is_fast: AtomicBool,
-    /// Rounds in which the recovery from the current fault has failed. Each extends the timeout of an affected
-    /// flow, because the machine may just be slow.
+    /// Rounds in which the recovery from the current fault has failed. Each extends the timeout of an
+    /// affected flow, because the machine may just be slow.
     pub(crate) failed_rounds: AtomicU32,
     /// Finished exchanges, including those that failed.
     pub(crate) attempts: AtomicU64,
@@ -97,14 +97,14 @@ impl Traffic {
     pub(crate) fn check_from(
         &self,
         netns: &str,
-        check: impl Future<Output = anyhow::Result<()>> + Send + 'static,
-    ) -> Result<(), String> {
+        check: impl Future<Output = Result<()>> + Send + 'static,
+    ) -> Result<()> {
         let runtime = &self.runtimes[netns];
         let task = runtime.spawn(async { tokio::time::timeout(AFFECTED_TIMEOUT, check).await? });
         runtime
             .block_on(task)
             .unwrap()
-            .map_err(|error| format!("from {netns}: {error:#}"))
+            .with_context(|| format!("from {netns}"))
     }
 
     /// Waits until each selected flow has started and finished an exchange, successfully or not.

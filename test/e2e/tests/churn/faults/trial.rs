@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
+use anyhow::{Result, bail, ensure};
 use jiff::Timestamp;
 use serde_json::json;
 use tokio::runtime::Runtime;
@@ -81,6 +82,7 @@ impl Trial {
         for node in &nodes {
             backend::start(&runtime, &workload::pod_name(node), node.name);
         }
+
         let mut addresses: Vec<Ipv4Addr> = nodes.iter().map(workload::load_balancer_ip).collect();
         if let Some(ingress_ip) = workload.ingress_ip {
             addresses.push(ingress_ip);
@@ -104,6 +106,7 @@ impl Trial {
             log_offsets: BTreeMap::new(),
             violations: Vec::new(),
         };
+
         trial.recover();
         trial
             .traffic
@@ -125,8 +128,8 @@ impl Trial {
         println!("{time} [{}] {text}", self.cluster.topology.name);
     }
 
-    /// Injects a fault, reverts it, and reports what violated the guarantees. Panics only if the cluster does not
-    /// recover, so that a long run finds more than one violation.
+    /// Injects a fault, reverts it, and reports what violated the guarantees. Panics only if the cluster does
+    /// not recover, so that a long run finds more than one violation.
     pub(crate) fn run_fault(&mut self, fault: &Fault, tolerance: &Tolerance) {
         self.layout.relays = self.poll(|trial| trial.relays());
         let before = self.layout.clone();
@@ -140,6 +143,7 @@ impl Trial {
             let length = std::fs::read(&path).unwrap_or_default().len();
             self.log_offsets.insert(path, length);
         }
+
         let injection = fault.inject(&mut self.cluster);
         if !injection.detail.is_empty() {
             self.log(&format!("  {}", injection.detail));
@@ -157,6 +161,7 @@ impl Trial {
                 self.await_writes(|server| !fault.hits_server(server));
             }
         }
+
         fault.revert(&mut self.cluster, &injection);
         self.log("  reverted");
         if !injection.objects.is_empty() {
@@ -193,12 +198,13 @@ impl Trial {
     }
 
     /// Repeats a check until it succeeds.
-    pub(crate) fn poll<T>(&mut self, mut check: impl FnMut(&mut Self) -> Result<T, String>) -> T {
+    pub(crate) fn poll<T>(&mut self, mut check: impl FnMut(&mut Self) -> Result<T>) -> T {
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
         loop {
             match check(self) {
                 Ok(found) => return found,
-                Err(reason) if Instant::now() > deadline => {
+                Err(error) if Instant::now() > deadline => {
+                    let reason = format!("{error:#}");
                     self.report(std::slice::from_ref(&reason));
                     let earlier = self.violations.join("\n");
                     panic!("no recovery from {}: {reason}\n{earlier}", self.label);
@@ -227,7 +233,7 @@ impl Trial {
                     return Ok(());
                 }
                 flow_state.failed_rounds.fetch_add(1, SeqCst);
-                Err(format!("{} does not fail over", flow_state.flow))
+                bail!("{} does not fail over", flow_state.flow)
             });
         }
     }
@@ -241,11 +247,9 @@ impl Trial {
 
         for (node, before) in counts {
             self.poll(|_| {
-                if cached_packets(node)? > before {
-                    Ok(())
-                } else {
-                    Err(format!("the fast path of {node} forwards nothing"))
-                }
+                let now = cached_packets(node)?;
+                ensure!(now > before, "the fast path of {node} forwards nothing");
+                Ok(())
             });
         }
     }
@@ -258,13 +262,11 @@ impl Trial {
         let before = self.api.writes();
         self.poll(|trial| {
             let writes = trial.api.writes();
-            match servers
-                .iter()
-                .find(|server| writes[server.name] == before[server.name])
-            {
-                Some(server) => Err(format!("{} acknowledges no write", server.name)),
-                None => Ok(()),
+            for server in &servers {
+                let name = server.name;
+                ensure!(writes[name] != before[name], "{name} acknowledges no write");
             }
+            Ok(())
         });
     }
 
@@ -305,7 +307,7 @@ impl Trial {
     }
 
     /// Whether every flow works for a round in which the layout does not change.
-    fn check_steady(&mut self) -> Result<Layout, String> {
+    fn check_steady(&mut self) -> Result<Layout> {
         self.cluster.check_ready()?;
         self.api.ready_since(NODES)?;
         self.api.ready_since(PODS)?;
@@ -318,42 +320,31 @@ impl Trial {
             for flow_state in &self.traffic.flows {
                 flow_state.failed_rounds.fetch_add(1, SeqCst);
             }
-            return Err(format!(
-                "{}: {}",
-                self.traffic.flows[failure.flow].flow, failure.error
-            ));
+            bail!("{}: {}", self.traffic.flows[failure.flow].flow, failure.error);
         }
-        if self.relays()? != relays {
-            return Err("the relays keep changing".to_string());
-        }
+        ensure!(self.relays()? == relays, "the relays keep changing");
 
         let mut holders = BTreeMap::new();
         for (address, hosts) in self.holders.since(mark) {
-            match Vec::from_iter(hosts)[..] {
-                [holder] => holders.insert(address, holder),
-                ref hosts => return Err(format!("{address} has the holders {hosts:?}")),
-            };
+            let hosts = Vec::from_iter(hosts);
+            ensure!(hosts.len() == 1, "{address} has the holders {hosts:?}");
+            holders.insert(address, hosts[0]);
         }
         self.steady_mark = mark;
         Ok(Layout { holders, relays })
     }
 
-    fn relays(&self) -> Result<BTreeMap<(Name, Name), Name>, String> {
+    fn relays(&self) -> Result<BTreeMap<(Name, Name), Name>> {
         let topology = &self.cluster.topology;
         let mut relays = BTreeMap::new();
         for node in topology.select(|host| host.is_node() && topology.wireguard) {
             let peers = wireguard_peers(node.name)?;
             for peer in topology.select(|peer| peer.is_node() && peer.name != node.name) {
                 let path = &peers[peer.name]["path"];
-                match path["relay"].as_str() {
-                    Some(relay) => _ = relays.insert((node.name, peer.name), topology.host(relay).name),
-                    None if path["kind"] == "direct" => {}
-                    None => {
-                        return Err(format!(
-                            "{} has no path to {}: {}",
-                            node.name, peer.name, peers[peer.name]
-                        ));
-                    }
+                if let Some(relay) = path["relay"].as_str() {
+                    relays.insert((node.name, peer.name), topology.host(relay).name);
+                } else if path["kind"] != "direct" {
+                    bail!("{} has no path to {}: {}", node.name, peer.name, peers[peer.name]);
                 }
             }
         }
@@ -399,8 +390,10 @@ impl Trial {
             let mut holder = before.holders[&address];
             let mut held_since = mark;
             // Nodes withdraw the address of a Service without ready endpoints.
-            let is_its_backend = |node: &Host| workload::load_balancer_ip(node) == address;
-            let backend = self.cluster.topology.nodes().into_iter().find(is_its_backend);
+            let nodes = self.cluster.topology.nodes();
+            let backend = nodes
+                .into_iter()
+                .find(|node| workload::load_balancer_ip(node) == address);
 
             let may_move = if address == lived_in::API_ADDRESS {
                 fault.may_move_api_address(holder)
@@ -445,7 +438,10 @@ impl Trial {
         let servers = self.cluster.topology.select(Host::is_server);
         let server = servers[usize::from(self.faults) % servers.len()].name;
         let lost = self.poll(|trial| trial.api.lost_writes(server));
-        (!lost.is_empty()).then(|| format!("{server} lacks the acknowledged ConfigMaps {lost:?}"))
+        if lost.is_empty() {
+            return None;
+        }
+        Some(format!("{server} lacks the acknowledged ConfigMaps {lost:?}"))
     }
 
     fn check_flows(
@@ -536,6 +532,7 @@ impl Trial {
             );
             total += successes;
         }
+
         assert!(self.faults > 0, "no fault was injected");
         let writes: usize = self.api.writes().values().sum();
         self.log(&format!(

@@ -95,6 +95,7 @@ impl Workload {
                 .add(CertificateDer::from_pem_file(ca_certificate_path()).unwrap())
                 .unwrap();
         }
+
         let mut tls =
             rustls::ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
                 .with_safe_default_protocol_versions()
@@ -104,7 +105,8 @@ impl Workload {
         // A resumed session would not show the certificate.
         tls.resumption = rustls::client::Resumption::disabled();
 
-        let ingress_ip = release.has_ingress.then(|| {
+        let mut ingress_ip = None;
+        if release.has_ingress {
             create_ingress(
                 api,
                 &nodes,
@@ -112,8 +114,9 @@ impl Workload {
                 &certified.signing_key.serialize_pem(),
             );
             let service = "/api/v1/namespaces/ingress-nginx/services/ingress-nginx-controller";
-            address_at(api, service, "/status/loadBalancer/ingress/0/ip")
-        });
+            ingress_ip = Some(address_at(api, service, "/status/loadBalancer/ingress/0/ip"));
+        }
+
         Self {
             pod_ips: nodes
                 .iter()
@@ -139,7 +142,12 @@ fn create_pool(api: &Api, namespace: &str) {
     ] {
         api.create(
             &format!("/apis/metallb.io/v1beta1/namespaces/{namespace}/{resource}"),
-            &json!({"apiVersion": "metallb.io/v1beta1", "kind": kind, "metadata": {"name": "lan"}, "spec": spec}),
+            &json!({
+                "apiVersion": "metallb.io/v1beta1",
+                "kind": kind,
+                "metadata": {"name": "lan"},
+                "spec": spec,
+            }),
         );
     }
 }
@@ -151,11 +159,20 @@ fn create_services(api: &Api, nodes: &[Host]) {
 
     for node in nodes {
         let ports = [("tcp", "TCP"), ("udp", "UDP")].map(|(name, protocol)| {
-            json!({"name": name, "protocol": protocol, "port": 80, "targetPort": PORT, "nodePort": node_port(node)})
+            json!({
+                "name": name,
+                "protocol": protocol,
+                "port": 80,
+                "targetPort": PORT,
+                "nodePort": node_port(node),
+            })
         });
         let spec = json!({
-            "type": "LoadBalancer", "clusterIP": cluster_ip(node), "loadBalancerIP": load_balancer_ip(node),
-            "selector": {"node": node.name}, "ports": ports,
+            "type": "LoadBalancer",
+            "clusterIP": cluster_ip(node),
+            "loadBalancerIP": load_balancer_ip(node),
+            "selector": {"node": node.name},
+            "ports": ports,
         });
         let mut object = service(&pod_name(node), &spec);
         let names = format!("{},{}", lived_in::mdns_name(node), lived_in::zone_name(node));
@@ -166,16 +183,23 @@ fn create_services(api: &Api, nodes: &[Host]) {
 
 fn create_ingress(api: &Api, nodes: &[Host], certificate: &str, key: &str) {
     let secret = json!({
-        "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "web"}, "type": "kubernetes.io/tls",
+        "apiVersion": "v1",
+        "kind": "Secret",
+        "metadata": {"name": "web"},
+        "type": "kubernetes.io/tls",
         "stringData": {"tls.crt": certificate, "tls.key": key},
     });
     api.create("/api/v1/namespaces/default/secrets", &secret);
 
     let hosts: Vec<String> = nodes.iter().map(|node| host_name(node.name)).collect();
     let ingress = json!({
-        "apiVersion": "networking.k8s.io/v1", "kind": "Ingress",
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "Ingress",
         "metadata": {"name": "web", "annotations": {"nginx.ingress.kubernetes.io/ssl-redirect": "false"}},
-        "spec": {"tls": [{"hosts": hosts, "secretName": "web"}], "rules": Vec::from_iter(nodes.iter().map(ingress_rule))},
+        "spec": {
+            "tls": [{"hosts": hosts, "secretName": "web"}],
+            "rules": Vec::from_iter(nodes.iter().map(ingress_rule)),
+        },
     });
     api.create(
         "/apis/networking.k8s.io/v1/namespaces/default/ingresses",
