@@ -99,9 +99,11 @@ fn a_first_day_with_kubernetes() {
 
 fn deploy(shell: &Shell<'_>) {
     let created = shell.output(
-        "kubectl create deployment nginx --image=nginx --replicas=2 && kubectl get pods -o wide --show-labels",
+        "kubectl create deployment nginx --image=nginx --replicas=2 && \
+         kubectl get pods -o wide --show-labels",
     );
     assert!(created.contains("app=nginx,pod-template-hash="), "{created}");
+
     shell.output("kubectl rollout status deployment nginx");
     shell.output("kubectl expose deployment nginx --port=80 --type=NodePort");
     let port = "$(kubectl get service nginx -o jsonpath='{.spec.ports[0].nodePort}')";
@@ -139,7 +141,8 @@ fn exec_and_logs(shell: &Shell<'_>) {
             .contains("GET / HTTP/1.1")
     );
     shell.output(
-        "kubectl run counter --image=busybox --restart=Never -- sh -c 'for i in 1 2 3; do echo line $i; sleep 0.3; done'",
+        "kubectl run counter --image=busybox --restart=Never -- \
+         sh -c 'for i in 1 2 3; do echo line $i; sleep 0.3; done'",
     );
     // It follows the container to its end.
     shell.until("kubectl logs -f counter", "line 1\nline 2\nline 3\n");
@@ -185,27 +188,38 @@ fn update_deployment(shell: &Shell<'_>) {
 /// Pods that are deleted or evicted come back.
 fn delete_and_evict_pods(shell: &Shell<'_>) {
     shell.output("kubectl scale deployment nginx --replicas=1");
-    let pods =
-        "kubectl get pods -l app=nginx -o jsonpath='{range .items[*]}{.status.podIP} {.spec.nodeName}{end}'";
-    let wait_for_single_pod = |is_excluded: &dyn Fn(&str, &str) -> bool| {
-        until("one other pod runs", || {
-            match shell.output(pods).split(' ').collect::<Vec<_>>()[..] {
-                [address, node] if !address.is_empty() && !is_excluded(address, node) => {
-                    Some((address.to_string(), node.to_string()))
-                }
-                _ => None,
-            }
-        })
-    };
+    let first = wait_for_single_pod(shell, |_| true);
 
-    let (first, _) = wait_for_single_pod(&|_, _| false);
     shell.output("kubectl delete pod -l app=nginx");
-    let (_, node) = wait_for_single_pod(&|address, _| address == first);
+    let node = wait_for_single_pod(shell, |pod| pod.address != first.address).node;
 
     let drain = format!("kubectl drain {node} --ignore-daemonsets --pod-selector app=nginx");
     assert!(shell.output(&drain).contains("drained"));
-    wait_for_single_pod(&|_, other| other == node);
+    wait_for_single_pod(shell, |pod| pod.node != node);
     shell.output(&format!("kubectl uncordon {node}"));
+}
+
+struct Pod {
+    address: String,
+    node: String,
+}
+
+fn wait_for_single_pod(shell: &Shell<'_>, is_expected: impl Fn(&Pod) -> bool) -> Pod {
+    let line =
+        "kubectl get pods -l app=nginx -o jsonpath='{range .items[*]}{.status.podIP} {.spec.nodeName}{end}'";
+    until("one other pod runs", || {
+        let output = shell.output(line);
+        let words: Vec<&str> = output.split(' ').collect();
+        let [address, node] = words[..] else {
+            return None;
+        };
+
+        let pod = Pod {
+            address: address.to_string(),
+            node: node.to_string(),
+        };
+        (!address.is_empty() && is_expected(&pod)).then_some(pod)
+    })
 }
 
 /// Runs one-off pods, attaches to them, and reads the logs of a crashed one.

@@ -9,9 +9,14 @@ use serde_json::Value;
 use svcnet_e2e::{CommandOutput, Lab, binary, until};
 
 const POOL: &str = "
-{apiVersion: metallb.io/v1beta1, kind: IPAddressPool, metadata: {name: pool, namespace: metallb-system}, spec: {addresses: [172.30.0.200/32]}}
+apiVersion: metallb.io/v1beta1
+kind: IPAddressPool
+metadata: {name: pool, namespace: metallb-system}
+spec: {addresses: [172.30.0.200/32]}
 ---
-{apiVersion: metallb.io/v1beta1, kind: L2Advertisement, metadata: {name: all, namespace: metallb-system}}
+apiVersion: metallb.io/v1beta1
+kind: L2Advertisement
+metadata: {name: all, namespace: metallb-system}
 ";
 
 /// Runs on the machine outside the cluster.
@@ -68,6 +73,7 @@ fn every_connection_is_tried_and_a_firewall_is_named() {
     let rule = "add table ip other; add chain ip other guard { type filter hook forward priority 0; }; \
                 add rule ip other guard iifname svcnet.1 tcp dport 7000 reject with tcp reset";
     assert!(lab.exec("n3", &["nft", rule]).ok);
+
     let ran = run_test(
         &lab,
         &["--skip=node-to-pod,service,dns,node-port,load-balancer,policy"],

@@ -39,24 +39,27 @@ fn control_groups(pids: &[i64]) -> Vec<PathBuf> {
         .collect()
 }
 
+/// The output of kubectl with the words of `line`, which must succeed.
+#[track_caller]
+fn kubectl(lab: &Lab, line: &str) -> String {
+    let words: Vec<&str> = line.split(' ').collect();
+    lab.kubectl(&words).text().to_string()
+}
+
 #[test]
 fn a_deployment_runs_a_stand_in_then_an_own_program_and_leaves_nothing() {
     let lab = Lab::up(&["--nodes", "2"]);
-    let kubectl = |line: &str| {
-        let words: Vec<&str> = line.split(' ').collect();
-        lab.kubectl(&words).text().to_string()
-    };
 
-    kubectl("create deployment web --image=nginx:1.29 --replicas=2");
-    kubectl("expose deployment web --port=80");
+    kubectl(&lab, "create deployment web --image=nginx:1.29 --replicas=2");
+    kubectl(&lab, "expose deployment web --port=80");
     wait_for_response(&lab, "web", "Welcome to nginx!");
-    kubectl("rollout status deployment/web");
+    kubectl(&lab, "rollout status deployment/web");
     assert!(
-        kubectl("describe pods")
+        kubectl(&lab, "describe pods")
             .contains("nginx:1.29 is a stand-in: svcnet serves /usr/share/nginx/html on port 80")
     );
 
-    for pod in kubectl("get pods -o name").lines() {
+    for pod in kubectl(&lab, "get pods -o name").lines() {
         let write = "echo written >/usr/share/nginx/html/index.html";
         assert!(lab.kubectl(&["exec", pod, "--", "sh", "-c", write]).ok);
     }
@@ -64,8 +67,8 @@ fn a_deployment_runs_a_stand_in_then_an_own_program_and_leaves_nothing() {
     tasks_with_unknown_images_complete_with_a_warning(&lab);
 
     // An unknown image, until the lab gets a program for it.
-    kubectl("create deployment api --image=shop/api:1.2 --port=8080");
-    kubectl("expose deployment api");
+    kubectl(&lab, "create deployment api --image=shop/api:1.2 --port=8080");
+    kubectl(&lab, "expose deployment api");
     wait_for_response(&lab, "api", "shop/api:1.2 in pod api-");
 
     let dir = tempfile::tempdir().unwrap();
@@ -97,6 +100,7 @@ fn a_deployment_runs_a_stand_in_then_an_own_program_and_leaves_nothing() {
     let members = state["members"].as_array().unwrap();
     let pods: Vec<_> = members.iter().filter(|member| member["kind"] == "pod").collect();
     assert_eq!(pods.len(), 3, "{state}");
+
     let pids = pods.iter().flat_map(|pod| pod["pids"].as_array().unwrap());
     let groups = control_groups(&pids.filter_map(serde_json::Value::as_i64).collect::<Vec<_>>());
     let names: Vec<PathBuf> = pods
@@ -156,9 +160,11 @@ fn tasks_with_unknown_images_complete_with_a_warning(lab: &Lab) {
             "events",
             "--field-selector=type=Warning,reason=StandInSkipped",
         ]);
-        let is_skipped =
-            ["wait", "migrate", "test", "proxy"].map(|name| events.out.contains(&format!("shop/{name}")));
-        (is_skipped == [true, true, true, false]).then_some(())
+        let has_warnings = ["shop/wait", "shop/migrate", "shop/test"]
+            .iter()
+            .all(|image| events.out.contains(image));
+        // A sidecar is not skipped.
+        (has_warnings && !events.out.contains("shop/proxy")).then_some(())
     });
 
     lab.kubectl(&["delete", "job/migrate", "pod/hook", "--cascade=foreground"])

@@ -59,7 +59,7 @@ fn an_empty_manifest_is_an_error_instead_of_a_clean_result() {
     let file = tempfile::NamedTempFile::new().unwrap();
     for text in ["", "\u{feff}\r\n", "---\n# Source: chart/templates/policy.yaml\n"] {
         std::fs::write(file.path(), text).unwrap();
-        for [group, command] in [["policy", "audit"], ["ingress", "report"]] {
+        for (group, command) in [("policy", "audit"), ("ingress", "report")] {
             let ran = svcnet(&[group, command, "-f", file.path().to_str().unwrap()]);
             assert!(!ran.ok && ran.err.contains("contains no objects"), "{ran:?}");
         }

@@ -6,12 +6,38 @@ use std::process::Stdio;
 use svcnet_e2e::{Lab, until};
 
 const CHART_PODS: &str = "
-{apiVersion: v1, kind: Pod, metadata: {name: podinfo}, spec: {containers: [
-  {name: c, image: 'stefanprodan/podinfo:6', command: [./podinfo, --port=9898], readinessProbe: {httpGet: {port: 9898}}}]}}
+apiVersion: v1
+kind: Pod
+metadata: {name: podinfo}
+spec:
+  containers:
+  - name: c
+    image: stefanprodan/podinfo:6
+    command: [./podinfo, --port=9898]
+    readinessProbe: {httpGet: {port: 9898}}
 ---
-{apiVersion: v1, kind: Pod, metadata: {name: till, labels: {app: till}}, spec: {containers: [
-  {name: c, image: 'example.test/till:1', args: [--port=7000], ports: [{containerPort: 7000}],
-   startupProbe: {httpGet: {port: 7001, scheme: HTTPS}}, readinessProbe: {grpc: {port: 7002}}}]}}
+apiVersion: v1
+kind: Pod
+metadata: {name: till, labels: {app: till}}
+spec:
+  containers:
+  - name: c
+    image: example.test/till:1
+    args: [--port=7000]
+    ports: [{containerPort: 7000}]
+    startupProbe: {httpGet: {port: 7001, scheme: HTTPS}}
+    readinessProbe: {grpc: {port: 7002}}
+";
+
+const FORGED_INGRESS_POD: &str = "
+apiVersion: v1
+kind: Pod
+metadata:
+  name: forged
+  annotations: {svcnet.io/not-for-kubelets: 'true', kubernetes.io/config.mirror: svcnet}
+spec:
+  nodeName: n2
+  containers: [{name: c, image: x}]
 ";
 
 fn words(line: &str) -> Vec<&str> {
@@ -74,11 +100,13 @@ fn processes_have_logs(lab: &Lab) {
         &["--", "sh", "-c", "echo first; echo second; exec sleep 1000"],
     );
     until_output(lab, "logs talker", "first\nsecond\n");
+
     let last = lab.kubectl(&words("logs talker --tail 1 --timestamps"));
     assert!(
         last.text().ends_with("Z second") && !last.out.contains("first"),
         "{last:?}"
     );
+
     let exec = lab.kubectl(&words("exec talker -- true"));
     assert!(exec.err.contains("svcnet lab exec POD"), "{exec:?}");
 }
@@ -104,17 +132,16 @@ fn the_ingress_has_its_access_log(lab: &Lab) {
         .unwrap();
     let mut lines = BufReader::new(follower.stdout.take().unwrap()).lines();
     assert!(lines.next().unwrap().unwrap().contains("GET /one"));
+
     request("/two");
     assert!(lines.any(|line| line.unwrap().contains("GET /two")));
+
     let pid = nix::unistd::Pid::from_raw(follower.id().cast_signed());
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM).unwrap();
     follower.wait().unwrap();
 
     // The marks of the ingress's Pod do not give other namespaces its log.
-    lab.apply(
-        "{apiVersion: v1, kind: Pod, spec: {nodeName: n2, containers: [{name: c, image: x}]}, metadata: {name: forged,
-          annotations: {svcnet.io/not-for-kubelets: 'true', kubernetes.io/config.mirror: svcnet}}}",
-    );
+    lab.apply(FORGED_INGRESS_POD);
     let forged = lab.kubectl(&words("logs forged"));
     assert!(
         !forged.ok && forged.err.contains("is not the ingress of its node"),

@@ -16,10 +16,12 @@ fn leftovers(lab: &str) -> Vec<String> {
     let mut leftovers = Vec::new();
     for dir in ["/run/netns", "/etc/netns", "/run/svcnet/labs"] {
         let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-        leftovers.extend(entries.map(|entry| entry.path()).filter_map(|path| {
-            let name = path.file_name()?.to_string_lossy().into_owned();
-            (name == lab || name.starts_with(&format!("{lab}-"))).then(|| path.display().to_string())
-        }));
+        for entry in entries {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if name == lab || name.starts_with(&format!("{lab}-")) {
+                leftovers.push(entry.path().display().to_string());
+            }
+        }
     }
 
     for process in std::fs::read_dir("/proc").unwrap().flatten() {
@@ -185,6 +187,11 @@ fn pods_reach_each_other_across_nodes() {
     outside.wait().unwrap();
 }
 
+fn pod_ipv6(lab: &Lab, pod: &str) -> String {
+    lab.value(&format!("pod/{pod}"), "{.status.podIPs[1].ip}")
+        .unwrap()
+}
+
 /// Dual-stack: IPv6 between pods on one node and on two, for names, and towards the outside.
 #[test]
 fn a_dual_stack_lab_has_both_families_everywhere() {
@@ -201,21 +208,19 @@ fn a_dual_stack_lab_has_both_families_everywhere() {
          spec: {ipFamilyPolicy: RequireDualStack, selector: {app: nginx}, ports: [{port: 80}]}\n",
     );
 
-    let pod_ipv6 = |pod: &str| {
-        lab.value(&format!("pod/{pod}"), "{.status.podIPs[1].ip}")
-            .unwrap()
-    };
     for (from, to) in [("web1", "web2"), ("web1", "neighbour"), ("n1", "web2")] {
         // Several times: a first packet may take another path than later ones.
         for _ in 0..5 {
-            let response = lab.curl(from, &format!("http://[{}]/hostname", pod_ipv6(to)));
+            let response = lab.curl(from, &format!("http://[{}]/hostname", pod_ipv6(&lab, to)));
             assert_eq!(response.text(), to, "from {from}");
         }
     }
 
-    let client_ip = lab.curl("web1", &format!("http://[{}]/clientip", pod_ipv6("web2")));
+    let client_ip = lab.curl("web1", &format!("http://[{}]/clientip", pod_ipv6(&lab, "web2")));
     assert!(
-        client_ip.text().starts_with(&format!("[{}]:", pod_ipv6("web1"))),
+        client_ip
+            .text()
+            .starts_with(&format!("[{}]:", pod_ipv6(&lab, "web1"))),
         "{client_ip:?}"
     );
 
@@ -250,7 +255,8 @@ fn a_cni_call_makes_a_pod() {
     let path = svcnet_netlink::netns::path_of(sandbox.name()).unwrap();
     let call_with = |command: &str, config: &serde_json::Value| {
         let script = format!(
-            "CNI_COMMAND={command} CNI_CONTAINERID=abc123 CNI_NETNS={} CNI_IFNAME=eth0 CNI_PATH=/opt/cni/bin \
+            "CNI_COMMAND={command} CNI_CONTAINERID=abc123 CNI_NETNS={} CNI_IFNAME=eth0 \
+             CNI_PATH=/opt/cni/bin \
              CNI_ARGS='IgnoreUnknown=1;K8S_POD_NAMESPACE=default;K8S_POD_NAME=made' {bin} cni <<<'{config}'",
             path.display()
         );

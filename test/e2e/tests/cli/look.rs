@@ -51,7 +51,8 @@ fn a_fresh_cluster_looks_like_kubernetes() {
             .map(words)
             .find(|line| line[0] == node)
             .unwrap();
-        assert_eq!((line[1], line[5]), ("Ready", address));
+        assert_eq!(line[1], "Ready");
+        assert_eq!(line[5], address);
     }
 }
 

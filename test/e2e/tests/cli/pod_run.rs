@@ -109,8 +109,14 @@ fn a_crashing_program_backs_off(lab: &Lab) {
     );
     assert!(!ran.ok && ran.err.contains("restarts with back-off"), "{ran:?}");
 
-    let status = "{.status.containerStatuses[0]['state.waiting.reason','lastState.terminated.exitCode']}";
-    wait_for(lab, "crash", status, "CrashLoopBackOff 3");
+    until("the container backs off after its exit code 3", || {
+        let reason = lab.value("pod/crash", "{.status.containerStatuses[0].state.waiting.reason}")?;
+        let code = lab.value(
+            "pod/crash",
+            "{.status.containerStatuses[0].lastState.terminated.exitCode}",
+        )?;
+        (reason == "CrashLoopBackOff" && code == "3").then_some(())
+    });
     assert_eq!(lab.kubectl(&["logs", "crash", "--previous"]).text(), "oops");
 
     lab.kubectl(&["delete", "pod", "crash"]).text();

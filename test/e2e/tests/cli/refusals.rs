@@ -117,15 +117,9 @@ fn taken_addresses_and_ports_are_refused() {
     let bin = bin.to_str().unwrap();
 
     let state = lab.state();
-    let member = |name: &str| {
-        let members = state["members"].as_array().unwrap();
-        members
-            .iter()
-            .find(|member| member["name"] == name)
-            .unwrap()
-            .clone()
-    };
-    let data = member("n1")["dataDir"].as_str().unwrap().to_string();
+    let members = state["members"].as_array().unwrap();
+    let n1 = members.iter().find(|member| member["name"] == "n1").unwrap();
+    let data = n1["dataDir"].as_str().unwrap().to_string();
 
     let scratch = tempfile::tempdir().unwrap();
     let path = |name: &str| scratch.path().join(name).to_str().unwrap().to_string();

@@ -64,6 +64,7 @@ fn config_set_refuses_an_invalid_value_but_accepts_one_half_of_a_pair() {
     let path = file.to_str().unwrap();
     let data_dir = format!("data-dir: {}\n", dir.path().join("data").display());
     fs::write(&file, &data_dir).unwrap();
+
     assert!(
         !svcnet(&[
             "config",
@@ -104,7 +105,8 @@ fn check_reports_errors_in_the_files_that_the_configuration_names() {
         "mirrors: {docker.io: {endpoints: [m.example]}}\n",
     );
     let settings = format!(
-        "kubelet-config: /nonexistent\nprivate-registry: {registries}\ncri-socket: /run/svcnet-containerd/containerd.sock\n"
+        "kubelet-config: /nonexistent\nprivate-registry: {registries}\n\
+         cri-socket: /run/svcnet-containerd/containerd.sock\n"
     );
 
     let output = std::process::Command::new(svcnet_e2e::binary())

@@ -18,6 +18,19 @@ impl Step {
             expected: Vec::new(),
         }
     }
+
+    fn accepts(&self, ran: &CommandOutput) -> bool {
+        // `svcnet why` fails if the connection would.
+        if !ran.ok && !self.command.starts_with("svcnet why ") {
+            return false;
+        }
+
+        let output = normalize_spaces(&ran.out);
+        self.expected
+            .iter()
+            .filter(|line| is_constant(line))
+            .all(|line| output.contains(&normalize_spaces(line)))
+    }
 }
 
 fn page(name: &str) -> String {
@@ -57,66 +70,71 @@ fn is_constant(line: &str) -> bool {
     !line.contains(|c: char| c.is_ascii_digit() || c == '…')
 }
 
-/// Runs the steps in a lab of their own.
-fn run(steps: &[Step]) {
-    let dir = tempfile::tempdir().unwrap();
-    std::os::unix::fs::symlink(binary(), dir.path().join("svcnet")).unwrap();
-    let path = format!("{}:{}", dir.path().display(), std::env::var("PATH").unwrap());
-    let lab = format!("tour{}", std::process::id());
-    let _guard = LabGuard::new(&lab);
+/// A shell whose `svcnet lab` commands apply to a lab of its own.
+struct Shell {
+    _guard: LabGuard,
+    lab: String,
+    dir: tempfile::TempDir,
+}
 
-    let run = |command: &str, node: Option<&str>| {
+impl Shell {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink(binary(), dir.path().join("svcnet")).unwrap();
+        let lab = format!("tour{}", std::process::id());
+        Self {
+            _guard: LabGuard::new(&lab),
+            lab,
+            dir,
+        }
+    }
+
+    fn run(&self, command: &str, node: Option<&str>) -> CommandOutput {
         let inside = node.map(|node| format!("svcnet lab exec {node} "));
         let script = format!("{}bash -c \"$0\"", inside.unwrap_or_default());
-        let in_lab = |text: &str| text.replace("svcnet lab ", &format!("svcnet lab --lab {lab} "));
-        let mut shell = Command::new("bash");
-        shell
-            .args(["-c", &in_lab(&script), &in_lab(command)])
-            .current_dir(dir.path())
-            .env("PATH", &path);
-        CommandOutput::from(shell.output().unwrap())
-    };
+        let path = format!("{}:{}", self.dir.path().display(), std::env::var("PATH").unwrap());
 
+        let output = Command::new("bash")
+            .args(["-c", &self.in_lab(&script), &self.in_lab(command)])
+            .current_dir(self.dir.path())
+            .env("PATH", path)
+            .output();
+        CommandOutput::from(output.unwrap())
+    }
+
+    fn in_lab(&self, text: &str) -> String {
+        text.replace("svcnet lab ", &format!("svcnet lab --lab {} ", self.lab))
+    }
+}
+
+fn run(steps: &[Step]) {
+    let shell = Shell::new();
     // The node on which the tour has opened a shell.
     let mut node = None;
 
-    for Step { command, expected } in steps {
-        match command.strip_prefix("svcnet lab exec ") {
-            Some(member) if !member.contains(' ') => {
-                node = Some(member);
-                continue;
-            }
-            _ if command == "exit" => {
-                node = None;
-                continue;
-            }
-            _ => {}
+    for step in steps {
+        let Step { command, expected } = step;
+        if let Some(member) = command.strip_prefix("svcnet lab exec ")
+            && !member.contains(' ')
+        {
+            node = Some(member);
+            continue;
+        }
+        if command == "exit" {
+            node = None;
+            continue;
         }
 
-        let has_expected_output = |ran: &CommandOutput| {
-            let output = normalize_spaces(&ran.out);
-            let mut fixed = expected.iter().filter(|line| is_constant(line));
-            // `svcnet why` fails if the connection would.
-            let is_expected = ran.ok || command.starts_with("svcnet why ");
-            is_expected && fixed.all(|line| output.contains(&normalize_spaces(line)))
-        };
-
         // Changes take a moment to be programmed.
-        let ran = if ["curl", "arping", "svcnet why"]
+        let is_polled = ["curl", "arping", "svcnet why"]
             .iter()
-            .any(|program| command.contains(program))
-        {
-            until(command, || {
-                let ran = run(command, node);
-                has_expected_output(&ran).then_some(ran)
-            })
+            .any(|program| command.contains(program));
+        if is_polled {
+            until(command, || step.accepts(&shell.run(command, node)).then_some(()));
         } else {
-            run(command, node)
-        };
-        assert!(
-            has_expected_output(&ran),
-            "{command}: {expected:?}, and not {ran:?}"
-        );
+            let ran = shell.run(command, node);
+            assert!(step.accepts(&ran), "{command}: {expected:?}, and not {ran:?}");
+        }
     }
 }
 

@@ -18,7 +18,11 @@ spec: {clusterIP: None, selector: {app: nginx}, ports: [{name: http, port: 80}]}
 apiVersion: v1
 kind: Service
 metadata: {name: far}
-spec: {type: NodePort, externalTrafficPolicy: Local, selector: {app: nginx}, ports: [{port: 80, nodePort: 30081}]}
+spec:
+  type: NodePort
+  externalTrafficPolicy: Local
+  selector: {app: nginx}
+  ports: [{port: 80, nodePort: 30081}]
 ---
 apiVersion: v1
 kind: Service
@@ -164,8 +168,8 @@ fn a_working_connection_is_explained() {
 
     // The client address, as the pod reports it.
     let url = format!("http://{}/clientip", lab.cluster_ip("web"));
-    for (client, source) in [("visitor", "visitor"), ("n3", "n3")] {
-        let text = expect_reachable(&lab, "n3", source, "web:80", both);
+    for client in ["visitor", "n3"] {
+        let text = expect_reachable(&lab, "n3", client, "web:80", both);
         let seen = lab.curl(client, &url);
         let address = seen.text().split(':').next().unwrap();
         assert!(
@@ -219,7 +223,8 @@ fn errors_of_the_api_are_named() {
     an_open_connection_to_a_lost_pod_is_named(&lab);
 
     lab.apply(
-        "apiVersion: v1\nkind: Service\nmetadata: {name: mongo}\nspec: {ports: [{name: mongodb, port: 27017}]}\n---\n\
+        "apiVersion: v1\nkind: Service\nmetadata: {name: mongo}\n\
+         spec: {ports: [{name: mongodb, port: 27017}]}\n---\n\
          apiVersion: v1\nkind: Endpoints\nmetadata: {name: mongo}\n\
          subsets: [{addresses: [{ip: 10.244.0.2}], ports: [{port: 27017}]}]\n",
     );
@@ -262,7 +267,8 @@ fn errors_of_the_api_are_named() {
 fn an_open_connection_to_a_lost_pod_is_named(lab: &Lab) {
     lab.pod("lost", "n3", "app=lost");
     lab.apply(
-        "apiVersion: v1\nkind: Service\nmetadata: {name: lost}\nspec: {selector: {app: lost}, ports: [{port: 80}]}\n",
+        "apiVersion: v1\nkind: Service\nmetadata: {name: lost}\n\
+         spec: {selector: {app: lost}, ports: [{port: 80}]}\n",
     );
     expect_reachable(lab, "n3", "visitor", "lost:80", "reaches lost on n3");
 
@@ -428,7 +434,7 @@ fn the_proxy_of_a_node_is_shown() {
         ],
     );
     let mut connection = connection.spawn().unwrap();
-    let is_counted = || {
+    until("the connection is counted", || {
         let json = svcnet_on(&lab, "n3", &["proxy", "services", "web", "-o", "json"]);
         let json: Value = serde_json::from_str(&json.out).unwrap_or_default();
         let endpoints = json[0]["endpoints"].as_array().cloned().unwrap_or_default();
@@ -436,8 +442,7 @@ fn the_proxy_of_a_node_is_shown() {
             .iter()
             .filter_map(|endpoint| endpoint["connections"].as_u64());
         (counts.sum::<u64>() == 1).then_some(())
-    };
-    until("the connection is counted", is_counted);
+    });
     connection.kill().unwrap();
     connection.wait().unwrap();
 

@@ -23,14 +23,16 @@ const LIFETIME_MS_MAX: u64 = 900;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Marsaglia's xorshift. A failure prints the seed.
-struct Random(u64);
+struct Random {
+    state: u64,
+}
 
 impl Random {
     fn below(&mut self, bound: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0 % bound
+        self.state ^= self.state << 13;
+        self.state ^= self.state >> 7;
+        self.state ^= self.state << 17;
+        self.state % bound
     }
 
     fn one_in(&mut self, n: u64) -> bool {
@@ -79,7 +81,7 @@ fn killed_agents_lose_and_leak_nothing() {
         let lab = &lab;
         let ledger = &ledger;
         let done = &done;
-        let killer = scope.spawn(move || kill_loop(lab, ledger, done, Random(seed)));
+        let killer = scope.spawn(move || kill_loop(lab, ledger, done, Random { state: seed }));
         let workers: Vec<_> = (0..NODES.len() * WORKERS)
             .map(|n| {
                 scope.spawn(move || {
@@ -88,7 +90,9 @@ fn killed_agents_lose_and_leak_nothing() {
                         ledger,
                         NODES[n % NODES.len()],
                         pods,
-                        Random(seed + n as u64 + 1),
+                        Random {
+                            state: seed + n as u64 + 1,
+                        },
                     )
                 })
             })
@@ -97,13 +101,15 @@ fn killed_agents_lose_and_leak_nothing() {
         let results: Vec<_> = workers.into_iter().map(thread::ScopedJoinHandle::join).collect();
         done.store(true, Ordering::SeqCst);
         killer.join().unwrap();
-        results.into_iter().for_each(|result| result.unwrap());
+        for result in results {
+            result.unwrap();
+        }
     });
 
-    let kills = &ledger.kills;
-    let failed_calls = &ledger.failed_calls;
-    println!("{pods} pods, {kills:?} kills, {failed_calls:?} calls that found no agent or lost it");
-    assert!(kills.load(Ordering::SeqCst) > 0);
+    let kills = ledger.kills.load(Ordering::SeqCst);
+    let failed_calls = ledger.failed_calls.load(Ordering::SeqCst);
+    println!("{pods} pods, {kills} kills, {failed_calls} calls that found no agent or lost it");
+    assert!(kills > 0);
 
     for (node, before) in NODES.iter().zip(before) {
         // The agent finds forgotten containers when it starts.
@@ -138,19 +144,29 @@ fn killed_agents_lose_and_leak_nothing() {
     });
 }
 
+/// The kernel objects of a node, as sorted lines.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct NodeState {
+    links: String,
+    ipv4_routes: String,
+    tables: String,
+    ipv6_local_routes: String,
+}
+
 /// Like [`observe`], once the node has settled: it has its routes to Services and to all other nodes' pods,
 /// which appear after its bridge and their Nodes.
-fn wait_until_stable(lab: &Lab, node: &str) -> [String; 4] {
+fn wait_until_stable(lab: &Lab, node: &str) -> NodeState {
     let mut previous = None;
     until(&format!("{node} has its routes and has settled"), || {
         let listed = lab.kubectl(&["get", "nodes", "-o", "jsonpath={.items[*].spec.podCIDR}"]);
         let now = observe(lab, node);
         let cidrs: Vec<&str> = listed.out.split_whitespace().collect();
-        let pods = cidrs.len() == 3 && cidrs.iter().all(|cidr| now[1].contains(cidr));
-        let is_complete = pods && now[1].contains("10.96.0.0/12");
+        let pods = cidrs.len() == 3 && cidrs.iter().all(|cidr| now.ipv4_routes.contains(cidr));
+        let is_complete = pods && now.ipv4_routes.contains("10.96.0.0/12");
         let is_unchanged = previous
             .replace(now.clone())
             .is_some_and(|previous| previous == now);
+
         if is_complete && is_unchanged {
             return Some(now);
         }
@@ -160,30 +176,30 @@ fn wait_until_stable(lab: &Lab, node: &str) -> [String; 4] {
     })
 }
 
-/// Links, addresses, routes and tables of a node.
-fn observe(lab: &Lab, node: &str) -> [String; 4] {
+fn observe(lab: &Lab, node: &str) -> NodeState {
     let chain = Chain::of(lab, node, "1.0.0");
-    let output = |words: &str| {
-        let mut words = words.split(' ');
-        let output = chain
-            .node
-            .run(|| Command::new(words.next().unwrap()).args(words).output());
-        String::from_utf8(output.unwrap().unwrap().stdout).unwrap()
-    };
-
-    let links = output("ip -br link");
+    let links = output(&chain, "ip -br link");
     let mut links: Vec<&str> = links
         .lines()
-        .filter_map(|l| l.split_whitespace().next())
+        .filter_map(|line| line.split_whitespace().next())
         .collect();
     links.sort_unstable();
 
-    [
-        links.join("\n"),
-        sort_lines(&output("ip -4 route show table all")),
-        sort_lines(&output("nft list tables")),
-        sort_lines(&output("ip -6 route show table local proto 117")),
-    ]
+    NodeState {
+        links: links.join("\n"),
+        ipv4_routes: sort_lines(&output(&chain, "ip -4 route show table all")),
+        tables: sort_lines(&output(&chain, "nft list tables")),
+        ipv6_local_routes: sort_lines(&output(&chain, "ip -6 route show table local proto 117")),
+    }
+}
+
+/// Runs a command on the node of a chain.
+fn output(chain: &Chain, command: &str) -> String {
+    let mut words = command.split(' ');
+    let output = chain
+        .node
+        .run(|| Command::new(words.next().unwrap()).args(words).output());
+    String::from_utf8(output.unwrap().unwrap().stdout).unwrap()
 }
 
 fn sort_lines(text: &str) -> String {

@@ -62,8 +62,10 @@ fn transcript(lab: &Lab, version: &str) -> String {
     let mut container = Attached::pod("golden", netns.path());
     // Fixed addresses for all versions, whatever was allocated before.
     let ips = json!(["10.244.0.77", "fd00:10:244::77"]);
-    container.runtime =
-        json!({ "ips": ips, "portMappings": [{ "hostPort": 8080, "containerPort": 80, "protocol": "tcp" }] });
+    container.runtime = json!({
+        "ips": ips,
+        "portMappings": [{ "hostPort": 8080, "containerPort": 80, "protocol": "tcp" }],
+    });
 
     let mut added = chain.add(&container);
     // The cluster's search domains are followed by those of the host that runs the test.

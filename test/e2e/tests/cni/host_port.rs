@@ -29,8 +29,8 @@ fn get_api_version() -> Output {
 fn host_ports_do_not_capture_services_in_userspace_mode() {
     let lab = Lab::up_with_proxy_mode("userspace", &["--nodes", "1"]);
     let chain = Chain::of(&lab, "n1", "1.0.0");
-    let namespaces = ["ingress", "client"].map(|name| OwnedNetNs::unique(&format!("e2e-{name}")).unwrap());
-    let [ingress, client] = &namespaces;
+    let ingress = OwnedNetNs::unique("e2e-ingress").unwrap();
+    let client = OwnedNetNs::unique("e2e-client").unwrap();
 
     let mut with_port = Attached::pod("ingress", ingress.path());
     with_port.runtime =
@@ -39,7 +39,7 @@ fn host_ports_do_not_capture_services_in_userspace_mode() {
     chain.add(&Attached::pod("client", client.path())).unwrap();
 
     // Nothing listens in the ingress pod: a captured connection would be refused.
-    for netns in [client, &chain.node] {
+    for netns in [&*client, &chain.node] {
         let response = netns.run(get_api_version).unwrap();
         assert!(
             String::from_utf8_lossy(&response.stdout).contains("gitVersion"),
