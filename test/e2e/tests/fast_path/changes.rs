@@ -8,10 +8,13 @@ use crate::cluster::Cluster;
 use crate::traffic::{self, Client};
 
 fn deny_policy(direction: &str, pod: &str) -> String {
-    let spec = json!({"podSelector": {"matchLabels": {"app": pod}}, "policyTypes": [direction]});
-    let metadata = json!({"name": "deny"});
-    json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": metadata, "spec": spec})
-        .to_string()
+    let policy = json!({
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "NetworkPolicy",
+        "metadata": {"name": "deny"},
+        "spec": {"podSelector": {"matchLabels": {"app": pod}}, "policyTypes": [direction]},
+    });
+    policy.to_string()
 }
 
 #[test]
@@ -20,11 +23,13 @@ fn a_new_policy_stops_cached_connections_with_the_next_packet() {
     cluster.wait_for_self_test();
     let to = cluster.service("far")[0];
     let visitor = cluster.netns("visitor");
-    let [tcp, udp] = [Type::STREAM, Type::DGRAM].map(|kind| cluster.connect(kind, to));
+    let tcp = cluster.connect(Type::STREAM, to);
+    let udp = cluster.connect(Type::DGRAM, to);
 
     for (direction, pod, node) in [("Ingress", "far", "n2"), ("Egress", "visitor", "n1")] {
         cluster.wait_until_cached(&tcp);
         cluster.wait_until_cached(&udp);
+
         cluster.lab.apply(&deny_policy(direction, pod));
         let list_isolated_pods = format!("nft list set ip svcnet-policy {}-pods", direction.to_lowercase());
         until("the policy is in the kernel", || {
@@ -33,12 +38,15 @@ fn a_new_policy_stops_cached_connections_with_the_next_packet() {
                 .contains("elements")
                 .then_some(())
         });
-        assert!(!tcp.gets_response() && !udp.gets_response(), "{direction}");
+        assert!(!tcp.gets_response(), "{direction}");
+        assert!(!udp.gets_response(), "{direction}");
 
         // The connection stays busy, and conntrack still has it, but that must not return it to the cache.
         let received = cluster.packets("far", "eth0");
         for _ in 0..5 {
-            (0..200).for_each(|_| _ = udp.0.send(b"?"));
+            for _ in 0..200 {
+                _ = udp.socket.send(b"?");
+            }
             assert!(!udp.gets_response(), "{direction}");
         }
         assert!(cluster.packets("far", "eth0") - received < 20, "{direction}");
@@ -60,15 +68,18 @@ fn a_new_policy_stops_cached_connections_with_the_next_packet() {
     cluster.wait_until_cached(&tcp);
 }
 
+/// Whether a client's round trips pass the link of a pod.
+fn reaches(cluster: &Cluster, client: &Client, pod: &str) -> bool {
+    let before = cluster.packets(pod, "eth0");
+    (0..50).all(|_| client.gets_response()) && cluster.packets(pod, "eth0") - before >= 100
+}
+
 #[test]
 fn a_removed_endpoint_keeps_its_tcp_connections_and_loses_its_udp_flows() {
     let cluster = Cluster::up(&[]);
     let to = cluster.service("far")[0];
-    let [tcp, udp] = [Type::STREAM, Type::DGRAM].map(|kind| cluster.connect_cached(kind, to));
-    let reaches = |client: &Client, pod: &str| {
-        let before = cluster.packets(pod, "eth0");
-        (0..50).all(|_| client.gets_response()) && cluster.packets(pod, "eth0") - before >= 100
-    };
+    let tcp = cluster.connect_cached(Type::STREAM, to);
+    let udp = cluster.connect_cached(Type::DGRAM, to);
 
     let selector = r#"{"spec": {"selector": {"app": "near"}}}"#;
     cluster
@@ -76,16 +87,19 @@ fn a_removed_endpoint_keeps_its_tcp_connections_and_loses_its_udp_flows() {
         .kubectl(&["patch", "svc", "far", "-p", selector])
         .text();
     until("UDP moves to the new endpoint", || {
-        reaches(&udp, "near").then_some(())
+        reaches(&cluster, &udp, "near").then_some(())
     });
     cluster.wait_until_cached(&udp);
     cluster.wait_until_cached(&tcp);
-    assert!(reaches(&udp, "near") && reaches(&tcp, "far"));
+    assert!(reaches(&cluster, &udp, "near"));
+    assert!(reaches(&cluster, &tcp, "far"));
 
     // A pod that replaces the endpoint has another link.
     cluster.lab.lab(&["pod", "rm"], &["near"]).text();
     cluster.lab.pod_with("next", "n1", "app=near", &[]);
     traffic::serve(&cluster.netns("next"));
-    until("UDP moves to the new pod", || reaches(&udp, "next").then_some(()));
+    until("UDP moves to the new pod", || {
+        reaches(&cluster, &udp, "next").then_some(())
+    });
     cluster.wait_until_cached(&udp);
 }

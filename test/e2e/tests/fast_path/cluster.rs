@@ -64,14 +64,26 @@ impl Cluster {
         if !has_tcx() {
             // Otherwise the agents add them during a test, which can drop a datagram.
             let add = for_pod_links("tc qdisc replace dev $link clsact");
-            NODES.iter().for_each(|node| _ = cluster.shell(node, &add));
+            for node in NODES {
+                cluster.shell(node, &add);
+            }
         }
+
         let services = ["near", "far"].map(|name| {
             traffic::serve(&cluster.netns(name));
             let ports = ["TCP", "UDP"].map(|protocol| {
-                json!({"name": protocol.to_lowercase(), "protocol": protocol, "port": SERVICE_PORT, "targetPort": PORT})
+                json!({
+                    "name": protocol.to_lowercase(),
+                    "protocol": protocol,
+                    "port": SERVICE_PORT,
+                    "targetPort": PORT,
+                })
             });
-            let spec = json!({"selector": {"app": name}, "ports": ports, "ipFamilyPolicy": "PreferDualStack"});
+            let spec = json!({
+                "selector": {"app": name},
+                "ports": ports,
+                "ipFamilyPolicy": "PreferDualStack",
+            });
             json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec})
         });
         cluster
@@ -128,11 +140,15 @@ impl Cluster {
         self.passes_per_trip(client) == [0, 0]
     }
 
-    /// How often the packets of a round trip pass each node's bridge, rounded: twice without the cache, or four
-    /// times between pods of one node.
+    /// How often the packets of a round trip pass each node's bridge, rounded: twice without the cache, or
+    /// four times between pods of one node.
     #[track_caller]
     pub(crate) fn passes_per_trip(&self, client: &Client) -> [u64; 2] {
-        let passes = self.count_bridge_packets(|| (0..TRIPS).for_each(|_| client.echo(b"ping")));
+        let passes = self.count_bridge_packets(|| {
+            for _ in 0..TRIPS {
+                client.echo(b"ping");
+            }
+        });
         passes.map(|passes| (passes + TRIPS / 2) / TRIPS)
     }
 
@@ -151,7 +167,9 @@ impl Cluster {
             .split_whitespace()
             .map_while(|word| word.parse().ok())
             .collect();
-        counters[1] + counters[9]
+        let received = counters[1];
+        let sent = counters[9];
+        received + sent
     }
 
     pub(crate) fn read(&self, member: &str, path: &str) -> String {

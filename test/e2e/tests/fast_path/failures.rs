@@ -56,7 +56,9 @@ fn a_cached_connection_outlives_conntrack_timeouts_and_its_agent() {
     let mut trips = 0;
     let passes = cluster.count_bridge_packets(|| {
         while started.elapsed() < 30 * Duration::from_secs(4) {
-            clients.iter().for_each(|client| client.echo(b"ping"));
+            for client in &clients {
+                client.echo(b"ping");
+            }
             trips += 2;
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -75,7 +77,9 @@ fn a_cached_connection_outlives_conntrack_timeouts_and_its_agent() {
             traffic::PORT
         );
         until("the UDP entry has the long timeout", || {
-            clients.iter().for_each(|client| client.echo(b"ping"));
+            for client in &clients {
+                client.echo(b"ping");
+            }
             let entries = cluster.shell(node, &list);
             let mut seconds = entries
                 .lines()
@@ -115,7 +119,7 @@ fn conntrack_sees_the_end_of_a_cached_connection() {
         client.stream(8 << 10);
 
         let port = client.local().port();
-        client.0.set_linger(linger).unwrap();
+        client.socket.set_linger(linger).unwrap();
         drop(client);
         until(&format!("the entry expires within {timeout} s"), || {
             let entry = entry(&cluster, port);
@@ -128,7 +132,7 @@ fn conntrack_sees_the_end_of_a_cached_connection() {
     let client = cluster.connect_cached(Type::STREAM, to);
     // With unacknowledged data, a loss probe would repeat the FIN, and conntrack would count both.
     client.echo(traffic::HOLD);
-    client.0.shutdown(Shutdown::Write).unwrap();
+    client.socket.shutdown(Shutdown::Write).unwrap();
     until("the entry has the timeout for half-closed connections", || {
         let entry = entry(&cluster, client.local().port());
         let seconds: u32 = entry.split_whitespace().nth(2)?.parse().unwrap();
@@ -151,7 +155,7 @@ fn a_reset_arrives_after_gibibytes_that_conntrack_has_not_seen() {
     client.stream(2100 << 10);
     assert_ne!(cluster.shell("far", &peer), "");
 
-    client.0.set_linger(Some(Duration::ZERO)).unwrap();
+    client.socket.set_linger(Some(Duration::ZERO)).unwrap();
     drop(client);
     until("the server's socket is closed", || {
         cluster.shell("far", &peer).is_empty().then_some(())
@@ -200,13 +204,13 @@ fn a_reset_ends_the_entry_of_a_busy_connection() {
         let client = cluster.connect_cached(Type::STREAM, to);
         client.stream(256 << round.min(5));
         let port = client.local().port();
-        client.0.set_linger(Some(Duration::ZERO)).unwrap();
+        client.socket.set_linger(Some(Duration::ZERO)).unwrap();
         drop(client);
 
         std::thread::sleep(Duration::from_millis(2200));
         let entry = entry(&cluster, port);
-        // If the reset's sequence number is not the expected one, conntrack keeps the state, and may choose its
-        // timeout for unacknowledged data (nf_conntrack_tcp_packet). The agent's refresh would set a day.
+        // If the reset's sequence number is not the expected one, conntrack keeps the state, and may choose
+        // its timeout for unacknowledged data (nf_conntrack_tcp_packet). The agent's refresh would set a day.
         let seconds_max = if entry.contains("ESTABLISHED") { 300 } else { 10 };
         let seconds = entry.split_whitespace().nth(2);
         assert!(
@@ -222,9 +226,11 @@ fn a_thousand_flows_stay_cached() {
     let to = cluster.service("far")[0];
     let clients: Vec<Client> = (0..500).map(|_| cluster.connect(Type::DGRAM, to)).collect();
     let round = || {
-        clients
-            .iter()
-            .for_each(|client| (0..8).for_each(|_| client.echo(b"ping")))
+        for client in &clients {
+            for _ in 0..8 {
+                client.echo(b"ping");
+            }
+        }
     };
 
     for _ in 0..3 {
@@ -265,15 +271,15 @@ fn a_full_cache_leaves_connections_on_the_normal_path() {
     let has_passes = |client: &Client, passes| {
         first.echo(b"ping");
         second.echo(b"ping");
-        (cluster.passes_per_trip(client) == [passes; 2]).then_some(())
+        cluster.passes_per_trip(client) == [passes; 2]
     };
-    until("one direction is cached", || has_passes(&second, 1));
+    until("one direction is cached", || has_passes(&second, 1).then_some(()));
 
     let third = cluster.connect(Type::STREAM, to);
     for client in [&first, &second, &third] {
         client.stream(8 << 10);
     }
-    assert!(has_passes(&third, 2).is_some());
+    assert!(has_passes(&third, 2));
     assert!(
         cluster
             .ops("n1", "/metrics")
@@ -316,12 +322,12 @@ fn a_failed_self_test_disables_the_fast_path_and_says_why() {
         }
     });
     for node in ["n1", "n2"] {
-        let has_failed = || {
-            cluster
-                .ops(node, "/status")
+        until("the self-test has failed", || {
+            let status = cluster.ops(node, "/status");
+            status
                 .contains("packets from the cache do not arrive")
-        };
-        until("the self-test has failed", || has_failed().then_some(()));
+                .then_some(())
+        });
     }
 
     let status = cluster.lab.exec("n1", &["svcnet", "status"]);

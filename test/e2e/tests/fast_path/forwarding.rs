@@ -13,24 +13,32 @@ use crate::traffic::{Client, PORT, pattern};
 
 /// Sends data of all sizes over each kind of connection. Receivers drop packets with wrong checksums.
 fn every_connection_carries_data(cluster: &Cluster) {
-    let targets = ["near", "far"].map(|name| [cluster.pod(name), cluster.service(name)].concat());
-    let connect = |to| [Type::STREAM, Type::DGRAM].map(|kind| cluster.connect_cached(kind, to));
-    let clients: Vec<[Client; 2]> = targets.concat().into_iter().map(connect).collect();
+    let mut clients = Vec::new();
+    for name in ["near", "far"] {
+        for to in [cluster.pod(name), cluster.service(name)].concat() {
+            let tcp = cluster.connect_cached(Type::STREAM, to);
+            let udp = cluster.connect_cached(Type::DGRAM, to);
+            clients.push((tcp, udp));
+        }
+    }
     assert_eq!(clients.len(), 8, "both address families");
 
-    // Without offload, a link completes the checksums and segments the packets, and the receiver verifies them.
+    // Without offload, a link completes the checksums and segments the packets, and the receiver verifies
+    // them.
     for without_offload in [&[][..], &["n1", "n2"], &["visitor", "near", "far"]] {
         for member in without_offload {
             let ethtool = cluster.netns(member).run(Ethtool::open).unwrap().unwrap();
             ethtool.set_tx_checksum("eth0", false).unwrap();
         }
-        for [tcp, udp] in &clients {
+        for (tcp, udp) in &clients {
             cluster.wait_until_cached(tcp);
             tcp.stream(1024);
             cluster.wait_until_cached(udp);
             // The largest ones are fragmented.
             for length in [1, 2, 17, 1000, 1001, 1400, 1401, 1430, 5000] {
-                (0..3).for_each(|_| udp.echo(&pattern(length)));
+                for _ in 0..3 {
+                    udp.echo(&pattern(length));
+                }
             }
             if without_offload.len() < 3 {
                 segmented_datagrams_arrive(udp);
@@ -50,9 +58,9 @@ fn every_connection_carries_data(cluster: &Cluster) {
 /// As QUIC sends them.
 fn segmented_datagrams_arrive(udp: &Client) {
     let data = pattern(4500);
-    setsockopt(&udp.0, sockopt::UdpGsoSegment, &1000).unwrap();
+    setsockopt(&udp.socket, sockopt::UdpGsoSegment, &1000).unwrap();
     let arrives_in_order = || {
-        udp.0.send(&data).unwrap();
+        udp.socket.send(&data).unwrap();
         let mut sent: Vec<&[u8]> = data.chunks(1000).collect();
         let mut echoes: Vec<Vec<u8>> = sent.iter().map(|_| udp.receive()).collect();
         let is_in_order = echoes == sent;
@@ -66,7 +74,7 @@ fn segmented_datagrams_arrive(udp: &Client) {
     until("three bursts in a row arrive in order", || {
         (0..3).all(|_| arrives_in_order()).then_some(())
     });
-    setsockopt(&udp.0, sockopt::UdpGsoSegment, &0).unwrap();
+    setsockopt(&udp.socket, sockopt::UdpGsoSegment, &0).unwrap();
 }
 
 #[test]
@@ -77,7 +85,9 @@ fn every_kind_of_connection_is_cached_with_vxlan() {
     let client = cluster.connect_cached(Type::STREAM, cluster.service("far")[0]);
     until("packets bypass the VXLAN link", || {
         let before = cluster.packets("n1", "svcnet.1");
-        (0..100).for_each(|_| client.echo(b"ping"));
+        for _ in 0..100 {
+            client.echo(b"ping");
+        }
         (cluster.packets("n1", "svcnet.1") - before < 20).then_some(())
     });
 
@@ -113,8 +123,8 @@ fn headers_arrive_as_by_the_normal_path() {
     let client = cluster.connect_cached(Type::DGRAM, cluster.service("far")[0]);
 
     // DSCP 10 with ECT(0). Two nodes decrement the TTL.
-    client.0.set_tos_v4(0x2a).unwrap();
-    client.0.set_ttl_v4(9).unwrap();
+    client.socket.set_tos_v4(0x2a).unwrap();
+    client.socket.set_ttl_v4(9).unwrap();
     let source = client.local();
     let expected = format!(
         "ip saddr {} udp sport {} ip ttl 7 ip dscp 10",
@@ -143,10 +153,12 @@ fn headers_arrive_as_by_the_normal_path() {
     cluster.wait_until_cached(&client);
 
     // The second node reports the expired TTL.
-    setsockopt(&client.0, sockopt::Ipv4RecvErr, &true).unwrap();
-    client.0.set_ttl_v4(2).unwrap();
-    client.0.send(b"?").unwrap();
-    let error = until("the sender gets an ICMP error", || client.0.take_error().unwrap());
+    setsockopt(&client.socket, sockopt::Ipv4RecvErr, &true).unwrap();
+    client.socket.set_ttl_v4(2).unwrap();
+    client.socket.send(b"?").unwrap();
+    let error = until("the sender gets an ICMP error", || {
+        client.socket.take_error().unwrap()
+    });
     assert_eq!(error.kind(), std::io::ErrorKind::HostUnreachable);
 }
 

@@ -37,8 +37,8 @@ fn network_address(range: &str) -> Ipv4Addr {
     range.split('/').next().unwrap().parse().unwrap()
 }
 
-/// Sets up the lab's client as flannel's backend `vxlan` does, and returns the address of an echo server in its pod
-/// range.
+/// Sets up the lab's client as flannel's backend `vxlan` does, and returns the address of an echo server in
+/// its pod range.
 fn join_as_flannel(cluster: &Cluster) -> SocketAddr {
     // flannel's address is random, while those of svcnet's nodes derive from their names.
     const MAC: &str = "5e:11:22:33:44:55";
@@ -65,14 +65,16 @@ fn join_as_flannel(cluster: &Cluster) -> SocketAddr {
     let data: serde_json::Value = serde_json::from_str(&annotation("backend-data")).unwrap();
     let peer = annotation("public-ip");
     let peer_mac = data["VtepMAC"].as_str().unwrap();
-    let [range, peer_range] = ["flannel", "n1"].map(|node| value(node, "{.spec.podCIDR}"));
+    let range = value("flannel", "{.spec.podCIDR}");
+    let peer_range = value("n1", "{.spec.podCIDR}");
 
     let gateway = network_address(&peer_range);
     let pod = Ipv4Addr::from(u32::from(network_address(&range)) + 2);
 
     // `remote` replaces flannel's forwarding entry for n1, because the test VM has no `bridge` program.
     let commands = format!(
-        "ip link add flannel.1 address {MAC} up type vxlan id 1 local {local_ip} remote {peer} dstport 8472 nolearning
+        "ip link add flannel.1 address {MAC} up type vxlan id 1 \
+           local {local_ip} remote {peer} dstport 8472 nolearning
          ip address add {pod}/32 dev flannel.1
          ip neighbour add {gateway} lladdr {peer_mac} dev flannel.1 nud permanent
          ip route replace {peer_range} via {gateway} dev flannel.1 onlink"
@@ -92,7 +94,9 @@ fn a_peer_may_run_flannel() {
     let client = cluster.connect_cached(Type::STREAM, pod);
     until("the cache encapsulates the packets itself", || {
         let before = cluster.packets("n1", "svcnet.1");
-        (0..100).for_each(|_| client.echo(b"ping"));
+        for _ in 0..100 {
+            client.echo(b"ping");
+        }
         (cluster.packets("n1", "svcnet.1") - before < 50).then_some(())
     });
 }

@@ -27,12 +27,16 @@ fn checksum(bytes: &[u8]) -> [u8; 2] {
     (!((folded + (folded >> 16)) as u16)).to_be_bytes()
 }
 
+fn octets(address: SocketAddr) -> [u8; 4] {
+    match address.ip() {
+        IpAddr::V4(ip) => ip.octets(),
+        IpAddr::V6(ip) => panic!("{ip} is not IPv4"),
+    }
+}
+
 /// An IPv4 datagram with [`FORGED`].
 fn datagram(from: SocketAddr, to: SocketAddr) -> Vec<u8> {
-    let (IpAddr::V4(source), IpAddr::V4(destination)) = (from.ip(), to.ip()) else {
-        panic!("not IPv4");
-    };
-    let addresses = [source.octets(), destination.octets()].concat();
+    let addresses = [octets(from), octets(to)].concat();
     let mut ip = [&[0x45, 0, 0, 32, 0, 0, 0, 0, 64, 17, 0, 0], &addresses[..]].concat();
     let ip_checksum = checksum(&ip);
     ip[10..12].copy_from_slice(&ip_checksum);
@@ -49,6 +53,7 @@ fn imitating_a_cached_flow_gains_nothing() {
     let to = cluster.pod("far")[0];
     let victim = cluster.connect_cached(Type::DGRAM, to);
     let from = victim.local();
+
     // The server would echo a forged datagram to the victim, ahead of the next real one.
     let assert_ignored = || {
         for _ in 0..20 {
@@ -61,6 +66,7 @@ fn imitating_a_cached_flow_gains_nothing() {
     let attacker = cluster.netns("near");
     let attacker_client = until("far responds", || Client::try_connect(&attacker, Type::DGRAM, to));
     cluster.wait_until_cached(&attacker_client);
+
     let victims_mac = mac_text(mac(&cluster, "visitor", "eth0"));
     let gateway = mac_text(mac(&cluster, "n1", "svcnet0"));
     let spoofed_mac = format!(
@@ -74,8 +80,11 @@ fn imitating_a_cached_flow_gains_nothing() {
             .unwrap()
             .unwrap();
         socket.bind(&from.into()).unwrap();
+
         let sent = cluster.packets("near", "eth0");
-        (0..100).for_each(|_| _ = socket.send_to(FORGED, &to.into()).unwrap());
+        for _ in 0..100 {
+            _ = socket.send_to(FORGED, &to.into()).unwrap();
+        }
         assert!(cluster.packets("near", "eth0") - sent >= 100);
         assert_ignored();
     }
@@ -91,8 +100,11 @@ fn imitating_a_cached_flow_gains_nothing() {
             .unwrap();
         socket.send_to(&vxlan, "172.30.0.12:8472").unwrap();
     };
-    (0..20).for_each(|_| send_from("client"));
+    for _ in 0..20 {
+        send_from("client");
+    }
     assert_ignored();
+
     send_from("n1");
     victim.expect(FORGED);
 }

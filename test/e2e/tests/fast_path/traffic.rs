@@ -18,8 +18,8 @@ const NO_RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Echoes TCP and UDP on [`PORT`], until the process exits.
 pub(crate) fn serve(netns: &NetNs) {
     let any = SocketAddr::from((Ipv6Addr::UNSPECIFIED, PORT));
-    let bind = || (TcpListener::bind(any).unwrap(), UdpSocket::bind(any).unwrap());
-    let (listener, socket) = netns.run(bind).unwrap();
+    let listener = netns.run(|| TcpListener::bind(any)).unwrap().unwrap();
+    let socket = netns.run(|| UdpSocket::bind(any)).unwrap().unwrap();
 
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
@@ -45,36 +45,43 @@ pub(crate) fn serve(netns: &NetNs) {
 
 /// A connected TCP or UDP socket.
 #[derive(Debug)]
-pub(crate) struct Client(pub(crate) Socket);
+pub(crate) struct Client {
+    pub(crate) socket: Socket,
+}
 
 impl Client {
     /// `None` until the server responds.
     pub(crate) fn try_connect(netns: &NetNs, kind: Type, to: SocketAddr) -> Option<Self> {
         let socket = netns.run(|| Socket::new(Domain::for_address(to), kind, None));
-        let client = Self(socket.unwrap().unwrap());
-        client.0.connect_timeout(&to.into(), NO_RESPONSE_TIMEOUT).ok()?;
+        let client = Self {
+            socket: socket.unwrap().unwrap(),
+        };
+        client
+            .socket
+            .connect_timeout(&to.into(), NO_RESPONSE_TIMEOUT)
+            .ok()?;
         if kind == Type::STREAM {
-            client.0.set_tcp_nodelay(true).unwrap();
+            client.socket.set_tcp_nodelay(true).unwrap();
         }
         client.gets_response().then_some(client)
     }
 
     pub(crate) fn local(&self) -> SocketAddr {
-        self.0.local_addr().unwrap().as_socket().unwrap()
+        self.socket.local_addr().unwrap().as_socket().unwrap()
     }
 
     /// Sends a message and checks its echo.
     #[track_caller]
     pub(crate) fn echo(&self, message: &[u8]) {
-        (&self.0).write_all(message).unwrap();
+        (&self.socket).write_all(message).unwrap();
         self.expect(message);
     }
 
     #[track_caller]
     pub(crate) fn expect(&self, message: &[u8]) {
-        self.0.set_read_timeout(Some(TIMEOUT)).unwrap();
+        self.socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut echo = vec![0; message.len()];
-        let read = (&self.0).read_exact(&mut echo);
+        let read = (&self.socket).read_exact(&mut echo);
         read.unwrap_or_else(|error| panic!("{self:?} got no echo of {} bytes: {error}", message.len()));
         assert!(echo == message, "{self:?} got a different echo");
     }
@@ -82,17 +89,17 @@ impl Client {
     /// The next datagram.
     #[track_caller]
     pub(crate) fn receive(&self) -> Vec<u8> {
-        self.0.set_read_timeout(Some(TIMEOUT)).unwrap();
+        self.socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut datagram = vec![0; 1 << 16];
-        let length = (&self.0).read(&mut datagram);
+        let length = (&self.socket).read(&mut datagram);
         datagram.truncate(length.unwrap_or_else(|error| panic!("{self:?} got no datagram: {error}")));
         datagram
     }
 
     /// Sends `?`, and returns whether its echo arrives promptly.
     pub(crate) fn gets_response(&self) -> bool {
-        self.0.set_read_timeout(Some(NO_RESPONSE_TIMEOUT)).unwrap();
-        self.0.send(b"?").is_ok() && (&self.0).read(&mut [0]).is_ok_and(|length| length == 1)
+        self.socket.set_read_timeout(Some(NO_RESPONSE_TIMEOUT)).unwrap();
+        self.socket.send(b"?").is_ok() && (&self.socket).read(&mut [0]).is_ok_and(|length| length == 1)
     }
 
     /// Streams data to a TCP server while it checks the echo.
@@ -101,8 +108,10 @@ impl Client {
         let block = pattern(kibibytes.min(256) << 10);
         let blocks = (kibibytes << 10) / block.len();
         std::thread::scope(|scope| {
-            scope.spawn(|| (0..blocks).try_for_each(|_| (&self.0).write_all(&block)));
-            (0..blocks).for_each(|_| self.expect(&block));
+            scope.spawn(|| (0..blocks).try_for_each(|_| (&self.socket).write_all(&block)));
+            for _ in 0..blocks {
+                self.expect(&block);
+            }
         });
     }
 }
