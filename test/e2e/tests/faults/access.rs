@@ -4,6 +4,9 @@ use svcnet_e2e::{CommandOutput, Lab, binary};
 
 use crate::Observers;
 
+const ROOT: u32 = 0;
+const NOBODY: u32 = 65534;
+
 pub(crate) fn commands_agree(observers: &Observers<'_>) {
     for (arguments, expected) in [
         ("proxy services web --node n2", "web on n2 (here)"),
@@ -19,36 +22,28 @@ pub(crate) fn commands_agree(observers: &Observers<'_>) {
         !ran.ok && ran.err.contains(unknown)
     });
 
-    let outside = &observers.run("status")[0];
+    let outside = observers.run_on("client", "status");
     assert!(outside.ok && outside.out.starts_with("NODE "), "{outside:?}");
-    let outside = &observers.run("proxy diff")[0];
+    let outside = observers.run_on("client", "proxy diff");
     assert!(
         outside.err.contains("this host is not a node of the cluster"),
         "{outside:?}"
     );
 }
 
-pub(crate) fn inspection_requires_authorization(lab: &Lab) {
-    let get = |user: &str, path: &str| {
-        let url = format!("http://127.0.0.1:10249{path}");
-        let curl = [
-            "curl",
-            "-sS",
-            "--noproxy",
-            "*",
-            "-o",
-            "/dev/null",
-            "-w",
-            "%{http_code}",
-            &url,
-        ];
-        lab.exec("n2", &[&["setpriv", "--reuid", user], &curl[..]].concat())
-            .out
-    };
+/// The HTTP status that a local user gets from the operations port of n2.
+fn status_for_user(lab: &Lab, uid: u32, path: &str) -> u16 {
+    let script = format!(
+        "setpriv --reuid {uid} curl -sS --noproxy '*' -o /dev/null -w '%{{http_code}}' \
+         http://127.0.0.1:10249{path}"
+    );
+    lab.exec("n2", &["sh", "-c", &script]).out.parse().unwrap()
+}
 
-    assert_eq!(get("0", "/inspect/connections"), "200");
-    assert_eq!(get("65534", "/inspect/connections"), "403");
-    assert_eq!(get("65534", "/status"), "200");
+pub(crate) fn inspection_requires_authorization(lab: &Lab) {
+    assert_eq!(status_for_user(lab, ROOT, "/inspect/connections"), 200);
+    assert_eq!(status_for_user(lab, NOBODY, "/inspect/connections"), 403);
+    assert_eq!(status_for_user(lab, NOBODY, "/status"), 200);
 
     let script = r#"
         config=$(mktemp); trap 'rm "$config"' EXIT

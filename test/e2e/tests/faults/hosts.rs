@@ -107,7 +107,8 @@ fn check_pod_faults(lab: &Lab, observers: &Observers<'_>) {
 
     let inject = "ip link set eth0 mtu 9000";
     let revert = "ip link set eth0 mtu 1450";
-    let cause = "large packets of the pod default/web are dropped: its eth0 has MTU 9000, but the node's end has MTU 1450";
+    let cause = "large packets of the pod default/web are dropped: its eth0 has MTU 9000, \
+                 but the node's end has MTU 1450";
     check_fault(observers, "web", inject, revert, "visitor web:80", cause);
 
     lab.pod("broken", "n1", "app=broken");
@@ -123,27 +124,26 @@ fn check_pod_faults(lab: &Lab, observers: &Observers<'_>) {
 fn check_node_faults(lab: &Lab, observers: &Observers<'_>) {
     let web = lab.pod_ip("web");
     let routes = [
+        (format!("throw {web}"), format!("n3 has no route to {web}")),
         (
-            format!("route # throw {web}"),
-            format!("n3 has no route to {web}"),
-        ),
-        (
-            format!("route # {web} via 172.30.0.99"),
+            format!("{web} via 172.30.0.99"),
             format!("n3 sends packets for {web} along the route `{web} via 172.30.0.99 dev eth0`"),
         ),
-        (
-            format!("rule # to {web} prohibit"),
-            format!("a route on n3 rejects packets to {web}"),
-        ),
     ];
-    for (command, cause) in routes {
-        let [inject, revert] = ["add", "del"].map(|verb| format!("ip {}", command.replace('#', verb)));
+    for (route, cause) in routes {
+        let inject = format!("ip route add {route}");
+        let revert = format!("ip route del {route}");
         check_fault(observers, "n3", &inject, &revert, "visitor web:80", &cause);
     }
 
+    let inject = format!("ip rule add to {web} prohibit");
+    let revert = format!("ip rule del to {web} prohibit");
+    let cause = format!("a route on n3 rejects packets to {web}");
+    check_fault(observers, "n3", &inject, &revert, "visitor web:80", &cause);
+
     let visitor = lab.pod_ip("visitor");
-    let [inject, revert] =
-        ["add", "del"].map(|verb| format!("ip rule {verb} pref 100 to {visitor} blackhole"));
+    let inject = format!("ip rule add pref 100 to {visitor} blackhole");
+    let revert = format!("ip rule del pref 100 to {visitor} blackhole");
     let cause = format!(
         "at the step reply\nnot reached: a route on n2 rejects packets to {visitor}: the rule `pref 100 "
     );
@@ -231,7 +231,8 @@ fn check_node_failures(lab: &Lab, observers: &Observers<'_>) {
         lab,
         "n4",
         "sysctl -qw net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2; ip link set eth0 up
-         ip link add nat up type veth peer name router; ip link set router up; ip address add 172.30.0.13/32 dev nat",
+         ip link add nat up type veth peer name router; ip link set router up
+         ip address add 172.30.0.13/32 dev nat",
     );
 
     let config = Path::new(&data_dir(lab, "n4")).with_file_name("etc/config.yaml");

@@ -11,49 +11,73 @@ use std::thread;
 
 use svcnet_e2e::{CommandOutput, Lab, binary, until};
 
-/// The hosts that run the commands: the nodes, each with its agent's credentials, and one outside the cluster.
+/// The hosts that run the commands: the nodes, each with its agent's credentials, and one outside the
+/// cluster.
 struct Observers<'a> {
     lab: &'a Lab,
-    /// Each member, and the kubeconfig of its agent.
-    members: Vec<(&'static str, Option<String>)>,
+    hosts: Vec<Observer>,
+}
+
+struct Observer {
+    member: &'static str,
+    /// The kubeconfig of its agent, or `None` for the administrator's.
+    kubeconfig: Option<String>,
+}
+
+impl Observer {
+    fn administrator(member: &'static str) -> Self {
+        Self {
+            member,
+            kubeconfig: None,
+        }
+    }
+
+    fn agent(lab: &Lab, node: &'static str) -> Self {
+        Self {
+            member: node,
+            kubeconfig: Some(format!("{}/agent/kubeconfig.yaml", data_dir(lab, node))),
+        }
+    }
+
+    fn run(&self, lab: &Lab, arguments: &str) -> CommandOutput {
+        let binary = binary().to_string_lossy().into_owned();
+        let mut words = vec![binary.as_str()];
+        words.extend(arguments.split(' '));
+        if let Some(path) = &self.kubeconfig {
+            words.extend(["--kubeconfig", path]);
+        }
+        lab.exec(self.member, &words)
+    }
 }
 
 impl<'a> Observers<'a> {
     fn new(lab: &'a Lab) -> Self {
-        let agent_kubeconfig = |node| Some(format!("{}/agent/kubeconfig.yaml", data_dir(lab, node)));
         Self {
             lab,
-            members: vec![
-                ("client", None),
-                ("n1", None),
-                ("n2", agent_kubeconfig("n2")),
-                ("n3", agent_kubeconfig("n3")),
+            hosts: vec![
+                Observer::administrator("client"),
+                Observer::administrator("n1"),
+                Observer::agent(lab, "n2"),
+                Observer::agent(lab, "n3"),
             ],
         }
     }
 
     /// What a command prints on each host.
     fn run(&self, arguments: &str) -> Vec<CommandOutput> {
-        let binary = binary().to_string_lossy().into_owned();
-        let run = |member, kubeconfig: &Option<String>| {
-            let mut words = vec![binary.as_str()];
-            words.extend(arguments.split(' '));
-            if let Some(path) = kubeconfig {
-                words.extend(["--kubeconfig", path]);
-            }
-            self.lab.exec(member, &words)
-        };
         thread::scope(|scope| {
-            let threads = self
-                .members
+            let threads: Vec<_> = self
+                .hosts
                 .iter()
-                .map(|(member, kubeconfig)| scope.spawn(move || run(member, kubeconfig)));
-            threads
-                .collect::<Vec<_>>()
-                .into_iter()
-                .map(|thread| thread.join().unwrap())
-                .collect()
+                .map(|host| scope.spawn(move || host.run(self.lab, arguments)))
+                .collect();
+            threads.into_iter().map(|thread| thread.join().unwrap()).collect()
         })
+    }
+
+    fn run_on(&self, member: &str, arguments: &str) -> CommandOutput {
+        let host = self.hosts.iter().find(|host| host.member == member).unwrap();
+        host.run(self.lab, arguments)
     }
 
     /// Waits until all hosts print the same, and `is_expected` accepts it.
@@ -67,7 +91,7 @@ impl<'a> Observers<'a> {
         let mut previous = Vec::new();
         until(&format!("svcnet {arguments} says everywhere: {expected}"), || {
             let mut outputs = self.run(arguments);
-            outputs.dedup_by(|a, b| (a.ok, stable_lines(a)) == (b.ok, stable_lines(b)));
+            outputs.dedup_by(|a, b| a.ok == b.ok && stable_lines(a) == stable_lines(b));
             if let [only] = &outputs[..]
                 && is_expected(only)
             {
@@ -138,25 +162,37 @@ fn service(name: &str, spec: &str) -> String {
 
 /// The pool `name` with one address, announced by these nodes.
 fn pool(name: &str, address: &str, nodes: &str) -> String {
-    let header = |kind| {
-        format!(
-            "apiVersion: metallb.io/v1beta1, kind: {kind}, metadata: {{name: {name}, namespace: metallb-system}}"
-        )
-    };
-    let selector =
-        format!("{{matchExpressions: [{{key: kubernetes.io/hostname, operator: In, values: [{nodes}]}}]}}");
     format!(
-        "---\n{{{}, spec: {{addresses: [{address}/32], autoAssign: false}}}}\n\
-         ---\n{{{}, spec: {{ipAddressPools: [{name}], nodeSelectors: [{selector}]}}}}\n",
-        header("IPAddressPool"),
-        header("L2Advertisement")
+        "---
+apiVersion: metallb.io/v1beta1
+kind: IPAddressPool
+metadata: {{name: {name}, namespace: metallb-system}}
+spec: {{addresses: [{address}/32], autoAssign: false}}
+---
+apiVersion: metallb.io/v1beta1
+kind: L2Advertisement
+metadata: {{name: {name}, namespace: metallb-system}}
+spec:
+  ipAddressPools: [{name}]
+  nodeSelectors:
+  - matchExpressions: [{{key: kubernetes.io/hostname, operator: In, values: [{nodes}]}}]
+"
     )
 }
 
 /// A LoadBalancer Service for the pods `app=web`, without node ports.
 fn load_balancer(name: &str, pool: &str, extra_spec: &str) -> String {
     format!(
-        "---\n{{apiVersion: v1, kind: Service, metadata: {{name: {name}, annotations: {{metallb.io/address-pool: {pool}}}}}, spec: \
-         {{type: LoadBalancer, allocateLoadBalancerNodePorts: false, selector: {{app: web}}, ports: [{{port: 80}}], {extra_spec}}}}}\n"
+        "---
+apiVersion: v1
+kind: Service
+metadata: {{name: {name}, annotations: {{metallb.io/address-pool: {pool}}}}}
+spec:
+  type: LoadBalancer
+  allocateLoadBalancerNodePorts: false
+  selector: {{app: web}}
+  ports: [{{port: 80}}]
+  {extra_spec}
+"
     )
 }

@@ -7,30 +7,76 @@ use svcnet_e2e::{Lab, until};
 use crate::{Observers, load_balancer, pool, service, shell};
 
 const WORKLOADS: &str = r"
-{apiVersion: v1, kind: Pod, metadata: {name: unready, labels: {app: unready}},
- spec: {containers: [{name: c, image: nginx, readinessProbe: {tcpSocket: {port: 81}, periodSeconds: 1}}]}}
+apiVersion: v1
+kind: Pod
+metadata: {name: unready, labels: {app: unready}}
+spec:
+  containers:
+  - name: c
+    image: nginx
+    readinessProbe: {tcpSocket: {port: 81}, periodSeconds: 1}
 ---
-{apiVersion: v1, kind: Pod, metadata: {name: crash, labels: {app: crash}},
- spec: {containers: [{name: c, image: busybox, command: [sh, -c, exit 3]}]}}
+apiVersion: v1
+kind: Pod
+metadata: {name: crash, labels: {app: crash}}
+spec:
+  containers: [{name: c, image: busybox, command: [sh, -c, exit 3]}]
 ---
-{apiVersion: v1, kind: Pod, metadata: {name: nowhere, labels: {app: nowhere}},
- spec: {nodeSelector: {disk: ssd}, containers: [{name: c, image: nginx}]}}
+apiVersion: v1
+kind: Pod
+metadata: {name: nowhere, labels: {app: nowhere}}
+spec:
+  nodeSelector: {disk: ssd}
+  containers: [{name: c, image: nginx}]
 ---
-{apiVersion: v1, kind: Pod, metadata: {name: unset, labels: {app: unset}},
- spec: {containers: [{name: c, image: nginx, envFrom: [{configMapRef: {name: settings}}]}]}}
+apiVersion: v1
+kind: Pod
+metadata: {name: unset, labels: {app: unset}}
+spec:
+  containers:
+  - name: c
+    image: nginx
+    envFrom: [{configMapRef: {name: settings}}]
 ---
-{apiVersion: apps/v1, kind: Deployment, metadata: {name: zero}, spec: {replicas: 0, selector: {matchLabels: {app: zero}},
- template: {metadata: {labels: {app: zero}}, spec: {containers: [{name: c, image: nginx}]}}}}
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: zero}
+spec:
+  replicas: 0
+  selector: {matchLabels: {app: zero}}
+  template:
+    metadata: {labels: {app: zero}}
+    spec:
+      containers: [{name: c, image: nginx}]
 ---
-{apiVersion: v1, kind: Endpoints, metadata: {name: mongo}, subsets: [{addresses: [{ip: 192.0.2.7}], ports: [{port: 27017}]}]}
+apiVersion: v1
+kind: Endpoints
+metadata: {name: mongo}
+subsets:
+- addresses: [{ip: 192.0.2.7}]
+  ports: [{port: 27017}]
 ---
-{apiVersion: v1, kind: Service, metadata: {name: foreign, labels: {service.kubernetes.io/service-proxy-name: other}},
- spec: {selector: {app: web}, ports: [{port: 80}]}}
+apiVersion: v1
+kind: Service
+metadata:
+  name: foreign
+  labels: {service.kubernetes.io/service-proxy-name: other}
+spec:
+  selector: {app: web}
+  ports: [{port: 80}]
 ---
-{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: closed}, spec: {podSelector: {matchLabels: {app: vault}}}}
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: closed}
+spec:
+  podSelector: {matchLabels: {app: vault}}
 ---
-{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: jail},
- spec: {podSelector: {matchLabels: {app: jailed}}, policyTypes: [Egress]}}
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: jail}
+spec:
+  podSelector: {matchLabels: {app: jailed}}
+  policyTypes: [Egress]
 ";
 
 /// The arguments of `svcnet why`, and the cause.
@@ -66,12 +112,21 @@ const FAULTS: [(&str, &str); 27] = [
 ];
 
 fn ingress(host: &str, path: &str, backend: &str, extra_spec: &str) -> String {
-    let path = format!(
-        "{{path: {path}, pathType: Prefix, backend: {{service: {{name: {backend}, port: {{number: 80}}}}}}}}"
-    );
     format!(
-        "---\n{{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {{name: {host}}}, \
-         spec: {{rules: [{{host: {host}.test, http: {{paths: [{path}]}}}}], {extra_spec}}}}}\n"
+        "---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {{name: {host}}}
+spec:
+  rules:
+  - host: {host}.test
+    http:
+      paths:
+      - path: {path}
+        pathType: Prefix
+        backend: {{service: {{name: {backend}, port: {{number: 80}}}}}}
+  {extra_spec}
+"
     )
 }
 
@@ -121,7 +176,8 @@ fn create_faulty_objects(lab: &Lab) {
         service("near", &format!("internalTrafficPolicy: Local, {web}")),
         service(
             "far",
-            "type: NodePort, externalTrafficPolicy: Local, selector: {app: web}, ports: [{port: 80, nodePort: 30081}]",
+            "type: NodePort, externalTrafficPolicy: Local, selector: {app: web}, \
+             ports: [{port: 80, nodePort: 30081}]",
         ),
         service("external", &format!("externalIPs: [192.0.2.50], {web}")),
         pool("one", "172.30.0.200", "n1"),
@@ -151,9 +207,9 @@ fn faults_in_objects_are_named_everywhere() {
     observers.expect_reachable("outside http://shop.test/api");
 
     // Only administrators may send a request. The pod has no page /api, but it answers.
-    let probed = observers.run("why visitor shop.test/api --probe --via n2");
-    let admin = probed[1].text();
-    let agent = probed[2].text();
+    let probe = "why visitor shop.test/api --probe --via n2";
+    let admin = observers.run_on("n1", probe).text().to_string();
+    let agent = observers.run_on("n2", probe).text().to_string();
     assert!(
         admin.contains("at 172.30.0.12:80: status 404") && admin.contains("verdict: works"),
         "{admin}"

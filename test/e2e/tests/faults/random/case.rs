@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
 use rand::SeedableRng as _;
+use serde::Deserialize;
 use serde_json::Value;
 use svcnet_api::Fields as _;
 
@@ -11,7 +12,7 @@ use super::Random;
 use super::catalog::random_faults;
 use super::connection::Connection;
 use super::fault::{Class, Fault, Impact, perform};
-use super::world::Fixture;
+use super::world::{Fixture, JsonOutput};
 
 /// A connection without a response within this time has probably failed.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(700);
@@ -51,9 +52,18 @@ pub(super) struct Outcome {
     pub(super) report: String,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Verdict {
+    Works,
+    Fails,
+    Unverified,
+}
+
 /// A verdict, and the result of the connections before and after it.
 struct Comparison {
-    connection: Result<(), String>,
+    connection: anyhow::Result<()>,
+    verdict: Verdict,
     why: Value,
 }
 
@@ -70,7 +80,9 @@ pub(super) fn run(fixture: &Fixture, seed: u64) -> Outcome {
     let connection = Connection::random(&mut random);
     let faults = random_faults(&mut random, fixture, &connection);
     let mut report = format!("case {seed}: {connection}\n");
-    faults.iter().for_each(|fault| _ = writeln!(report, "  {fault}"));
+    for fault in &faults {
+        _ = writeln!(report, "  {fault}");
+    }
     let mut case = Case {
         fixture,
         connection,
@@ -79,9 +91,9 @@ pub(super) fn run(fixture: &Fixture, seed: u64) -> Outcome {
     };
 
     case.await_health(false);
-    case.faults
-        .iter()
-        .for_each(|fault| perform(fixture, &fault.inject));
+    for fault in &case.faults {
+        perform(fixture, &fault.inject);
+    }
     std::thread::sleep(PROPAGATION_DELAY);
 
     let mut comparison = case.compare(SHORT_TIMEOUT);
@@ -106,7 +118,11 @@ pub(super) fn run(fixture: &Fixture, seed: u64) -> Outcome {
 
 impl Comparison {
     fn is_wrong(&self) -> bool {
-        self.why["verdict"] == if self.connection.is_ok() { "fails" } else { "works" }
+        match self.verdict {
+            Verdict::Works => self.connection.is_err(),
+            Verdict::Fails => self.connection.is_ok(),
+            Verdict::Unverified => false,
+        }
     }
 
     /// The cause that the verdict gives, without the steps that lead to it.
@@ -123,19 +139,21 @@ impl Case<'_> {
     /// Repeats until the connection has the same result before and after the query: a fault may take
     /// effect late.
     fn compare(&self, timeout: Duration) -> Comparison {
-        let [source, target] = self.connection.query(self.fixture);
+        let source = self.connection.member();
+        let target = self.connection.why_target(self.fixture);
         let mut before = self.connection.attempt(self.fixture, timeout);
         for _ in 0..COMPARISONS_MAX {
-            let (ran, why) = self.fixture.svcnet(&["why", &source, &target]);
-            assert!(
-                why["verdict"] == "unverified" || ran.ok == (why["verdict"] == "works"),
-                "{ran:?}"
-            );
+            let JsonOutput { ran, json: why } = self.fixture.svcnet(&["why", &source, &target]);
+            let verdict = Verdict::deserialize(&why["verdict"]).unwrap_or_else(|_| panic!("{ran:?}"));
+            if verdict != Verdict::Unverified {
+                assert_eq!(ran.ok, verdict == Verdict::Works, "{ran:?}");
+            }
 
             let after = self.connection.attempt(self.fixture, timeout);
             if after.is_ok() == before.is_ok() {
                 return Comparison {
                     connection: after,
+                    verdict,
                     why,
                 };
             }
@@ -145,17 +163,21 @@ impl Case<'_> {
     }
 
     fn record(&mut self, comparison: &Comparison) {
-        _ = writeln!(self.report, "  connection: {:?}", comparison.connection);
+        match &comparison.connection {
+            Ok(()) => _ = writeln!(self.report, "  connection: works"),
+            Err(error) => _ = writeln!(self.report, "  connection: {error:#}"),
+        }
         for step in comparison.why.list("checks") {
-            let [mark, kind, text] =
-                ["mark", "name", "text"].map(|key| step[key].as_str().unwrap_or_default());
+            let mark = step.text("mark");
+            let kind = step.text("name");
+            let text = step.text("text");
             _ = writeln!(self.report, "    {mark:6} {kind:9} {text}");
         }
         _ = writeln!(self.report, "  why: {}", comparison.cause());
     }
 
     fn grade(&mut self, comparison: &Comparison) -> Grade {
-        let is_unverified = comparison.why["verdict"] == "unverified";
+        let is_unverified = comparison.verdict == Verdict::Unverified;
         match comparison.connection {
             _ if comparison.is_wrong() => Grade::WrongVerdict,
             Ok(()) if is_unverified => Grade::WorksUnverified,
@@ -205,16 +227,16 @@ impl Case<'_> {
     fn check_status(&mut self, grade: Grade) -> Option<bool> {
         let all_have_impact = |impact| self.faults.iter().all(|fault| fault.impact == impact);
         if all_have_impact(Impact::Harmless) {
-            let (ran, status) = self.fixture.svcnet(&["status"]);
-            _ = writeln!(self.report, "  status: {}", status["findings"]);
-            return Some(ran.ok);
+            let status = self.fixture.svcnet(&["status"]);
+            _ = writeln!(self.report, "  status: {}", status.json["findings"]);
+            return Some(status.ran.ok);
         }
         if !grade.has_true_cause() || !all_have_impact(Impact::Broken) {
             return None;
         }
 
         let deadline = Instant::now() + STATUS_TIMEOUT;
-        while self.fixture.svcnet(&["status"]).0.ok {
+        while self.fixture.svcnet(&["status"]).ran.ok {
             // The agent has repaired it.
             if self.connection.attempt(self.fixture, SHORT_TIMEOUT).is_ok() {
                 return None;
@@ -233,13 +255,13 @@ impl Case<'_> {
         let deadline = Instant::now() + STATUS_TIMEOUT * 2;
         loop {
             let problem = match self.connection.attempt(self.fixture, LONG_TIMEOUT) {
-                Err(error) => error,
+                Err(error) => format!("{error:#}"),
                 Ok(()) if with_status => {
-                    let (ran, status) = self.fixture.svcnet(&["status"]);
-                    if ran.ok {
+                    let status = self.fixture.svcnet(&["status"]);
+                    if status.ran.ok {
                         return;
                     }
-                    status["findings"].to_string()
+                    status.json["findings"].to_string()
                 }
                 Ok(()) => return,
             };

@@ -14,7 +14,7 @@ use svcnet_e2e::lived_in::OPERATOR_PORT;
 
 use super::Random;
 use super::connection::{Connection, Source, Target};
-use super::fault::{Action, Class, Fault, Impact};
+use super::fault::{Action, Class, Fault, Impact, Subject};
 use super::world::{FIXTURE_POOL, Fixture, NODES, Node, OWN_POOL, Site, advertisement};
 
 /// An address on the LAN that no host has.
@@ -123,12 +123,13 @@ impl FaultGenerator<'_> {
             9..=11 => Some(self.nftables()),
             12 => Some(self.iptables()),
             13..=15 => Some(self.policy()),
-            16..=18 => uses_service.then(|| self.service()),
+            16..=18 if uses_service => Some(self.service()),
             19..=25 => self.feature(),
-            26..=27 => is_on_lan.then(|| self.lan()),
+            26..=27 if is_on_lan => Some(self.lan()),
             28 => Some(self.harmless()),
             29..=31 => self.neighbour(),
-            _ => Some(self.stopped_agent()),
+            32 => Some(self.stopped_agent()),
+            _ => None,
         }
     }
 
@@ -165,15 +166,19 @@ impl FaultGenerator<'_> {
         [inject, revert]: [String; 2],
         words: &[&str],
     ) -> Fault {
-        let node = node.name();
+        let member = node.name();
         Fault {
             class,
-            subject: format!("{node} {} {subject}", class.as_str()),
-            inject: vec![Action::Shell(node.clone(), inject)],
-            revert: vec![Action::Shell(node.clone(), revert)],
+            subject: Subject::OnNode {
+                node,
+                class,
+                name: subject.to_string(),
+            },
+            inject: vec![Action::shell(&member, inject)],
+            revert: vec![Action::shell(&member, revert)],
             names: words
                 .iter()
-                .map(|word| vec![node.clone(), word.to_string()])
+                .map(|word| vec![member.clone(), word.to_string()])
                 .collect(),
             impact: Impact::Partial,
         }
@@ -303,7 +308,8 @@ impl FaultGenerator<'_> {
         let priority = self.pick(&[-300, 0, 0, 200]);
         let scripts = [
             format!(
-                "nft 'table {family} {table} {{ chain c {{ type filter hook {hook} priority {priority}; {body} }}; }}'"
+                "nft 'table {family} {table} {{ \
+                 chain c {{ type filter hook {hook} priority {priority}; {body} }}; }}'"
             ),
             format!("nft delete table {family} {table}"),
         ];
@@ -345,12 +351,21 @@ impl FaultGenerator<'_> {
             json!([{peers: [{"ipBlock": {"cidr": "172.30.0.0/24"}}]}]),
         ]);
         let policy = json!({
-            "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": name},
-            "spec": {"podSelector": {"matchLabels": {"pod": pod}}, "policyTypes": [direction], direction.to_lowercase(): rules},
+            "apiVersion": "networking.k8s.io/v1",
+            "kind": "NetworkPolicy",
+            "metadata": {"name": name},
+            "spec": {
+                "podSelector": {"matchLabels": {"pod": pod}},
+                "policyTypes": [direction],
+                direction.to_lowercase(): rules,
+            },
         });
         Fault {
             class: Class::Policy,
-            subject: format!("{pod} {direction}"),
+            subject: Subject::Isolation {
+                pod,
+                policy_type: direction,
+            },
             inject: vec![Action::Apply(policy.to_string())],
             revert: vec![Action::Delete(format!("networkpolicy {name}"))],
             names: names(&[&[&name]]),
@@ -371,7 +386,7 @@ impl FaultGenerator<'_> {
         edited.pointer_mut(parent).unwrap()[key] = value;
         Fault {
             class,
-            subject: class.as_str().to_string(),
+            subject: Subject::Any(class),
             inject: vec![Action::Apply(edited.to_string())],
             revert: vec![Action::Apply(object.to_string())],
             names: names(words),
@@ -461,7 +476,7 @@ impl FaultGenerator<'_> {
     fn without_advertisement(kind: &str, name: &str, pool: &str) -> Fault {
         Fault {
             class: Class::Advertisement,
-            subject: "advertisement".to_string(),
+            subject: Subject::Any(Class::Advertisement),
             inject: vec![Action::Delete(format!("{kind} {name} -n metallb-system"))],
             revert: vec![Action::Apply(advertisement(kind, name, pool).to_string())],
             names: names(&[&[kind]]),
@@ -493,12 +508,8 @@ impl FaultGenerator<'_> {
 
         // The lab's switch simulates another device with the same address.
         let address = self.connection.address(self.fixture).ip();
-        let [add, delete] = ["add", "delete"].map(|verb| {
-            Action::Shell(
-                "lan".to_string(),
-                format!("ip address {verb} {address}/24 dev lan"),
-            )
-        });
+        let add = Action::shell("lan", format!("ip address add {address}/24 dev lan"));
+        let delete = Action::shell("lan", format!("ip address delete {address}/24 dev lan"));
         let mut inject = vec![add];
         if self.random.random_bool(0.6) {
             // Announce the address again, so that the device is its first holder.
@@ -517,11 +528,21 @@ impl FaultGenerator<'_> {
     /// Routes and rules of other programs that do not affect the connection.
     fn harmless(&mut self) -> Fault {
         let scripts = self.pick(&[
-            ["ip route add blackhole 192.0.2.0/24", "ip route delete blackhole 192.0.2.0/24"],
-            ["ip rule add priority 5270 lookup 52", "ip rule delete priority 5270"],
-            ["iptables -A INPUT -p tcp --dport 23 -j DROP", "iptables -D INPUT -p tcp --dport 23 -j DROP"],
             [
-                "nft 'table inet bans { chain c { type filter hook forward priority 0; ip saddr 192.0.2.7 drop; }; }'",
+                "ip route add blackhole 192.0.2.0/24",
+                "ip route delete blackhole 192.0.2.0/24",
+            ],
+            [
+                "ip rule add priority 5270 lookup 52",
+                "ip rule delete priority 5270",
+            ],
+            [
+                "iptables -A INPUT -p tcp --dport 23 -j DROP",
+                "iptables -D INPUT -p tcp --dport 23 -j DROP",
+            ],
+            [
+                "nft 'table inet bans { \
+                 chain c { type filter hook forward priority 0; ip saddr 192.0.2.7 drop; }; }'",
                 "nft delete table inet bans",
             ],
         ]);
@@ -537,7 +558,7 @@ impl FaultGenerator<'_> {
         let name = node.name();
         Fault {
             class: Class::Agent,
-            subject: "agent".to_string(),
+            subject: Subject::Any(Class::Agent),
             inject: vec![Action::Signal(node, Signal::SIGSTOP)],
             revert: vec![Action::Signal(node, Signal::SIGCONT)],
             names: names(&[&[&name, "agent"], &[&name, "NodeDown"]]),

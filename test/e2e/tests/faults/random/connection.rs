@@ -69,7 +69,10 @@ pub(super) struct Connection {
 
 impl Connection {
     pub(super) fn random(random: &mut Random) -> Self {
-        let [from, entry, backend] = [(); 3].map(|()| *NODES.choose(random).unwrap());
+        let from = *NODES.choose(random).unwrap();
+        let entry = *NODES.choose(random).unwrap();
+        let backend = *NODES.choose(random).unwrap();
+
         let sources = [
             Source::Pod(from),
             Source::Pod(from),
@@ -113,11 +116,14 @@ impl Connection {
                 }
             }
         }
+
         Self {
             source,
             target: *targets.choose(random).unwrap(),
             backend,
-            service: Service(random.random_bool(0.8).then_some(backend)),
+            service: Service {
+                node: random.random_bool(0.8).then_some(backend),
+            },
         }
     }
 
@@ -183,7 +189,7 @@ impl Connection {
 
     /// Whether successive connections can take different paths.
     fn has_several_paths(&self) -> bool {
-        let has_several_endpoints = self.uses_service() && self.service.0.is_none();
+        let has_several_endpoints = self.uses_service() && self.service.node.is_none();
         match self.target {
             Target::Routed => true,
             // From inside the cluster, the address routes to the ingress of any node.
@@ -229,7 +235,7 @@ impl Connection {
         }
     }
 
-    fn member(&self) -> String {
+    pub(super) fn member(&self) -> String {
         match self.source {
             Source::Pod(node) => node.pod(),
             Source::Node(node) => node.name(),
@@ -258,27 +264,25 @@ impl Connection {
         })
     }
 
-    /// The arguments of `svcnet why`.
-    pub(super) fn query(&self, fixture: &Fixture) -> [String; 2] {
-        let target = match self.target {
+    /// The target as an argument of `svcnet why`.
+    pub(super) fn why_target(&self, fixture: &Fixture) -> String {
+        match self.target {
             Target::Name => format!("{}:80", self.service.name()),
             Target::Alias | Target::Record | Target::LanName(_) => format!("{}:80", self.host()),
             _ if self.is_through_ingress() && self.has_tls() => format!("https://{}/", self.host()),
             _ if self.is_through_ingress() => format!("http://{}/", self.host()),
             _ => self.address(fixture).to_string(),
-        };
-        [self.member(), target]
+        }
     }
 
     /// Makes new connections with an HTTP request each, and returns the first error.
-    pub(super) fn attempt(&self, fixture: &Fixture, timeout: Duration) -> Result<(), String> {
+    pub(super) fn attempt(&self, fixture: &Fixture, timeout: Duration) -> anyhow::Result<()> {
         // The verdict of `why` does not depend on the client's ARP cache.
         if self.source == Source::Client {
             crate::shell(&fixture.lab, "client", "ip neighbour flush dev eth0");
         }
         let netns = NetNs::open(&fixture.lab.namespace(&self.member())).unwrap();
-        let result = netns.run(|| self.attempt_in_netns(fixture, timeout));
-        result.unwrap().map_err(|error| format!("{error:#}"))
+        netns.run(|| self.attempt_in_netns(fixture, timeout)).unwrap()
     }
 
     fn attempt_in_netns(&self, fixture: &Fixture, timeout: Duration) -> anyhow::Result<()> {

@@ -13,7 +13,10 @@ use super::world::{Fixture, Node};
 #[derive(Debug, Clone)]
 pub(super) enum Action {
     /// A script in a member of the lab.
-    Shell(String, String),
+    Shell {
+        member: String,
+        script: String,
+    },
     Apply(String),
     /// The arguments of `kubectl delete`.
     Delete(String),
@@ -26,6 +29,15 @@ pub(super) enum Action {
         name: String,
         namespace: &'static str,
     },
+}
+
+impl Action {
+    pub(super) fn shell(member: &str, script: String) -> Self {
+        Self::Shell {
+            member: member.to_string(),
+            script,
+        }
+    }
 }
 
 /// The kind of object or component that a fault changes.
@@ -93,11 +105,31 @@ pub(super) enum Impact {
     Broken,
 }
 
+/// What a fault changes. Two faults of a case never have the same subject.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Subject {
+    /// Any object of this class.
+    Any(Class),
+    OnNode {
+        node: Node,
+        class: Class,
+        name: String,
+    },
+    /// The isolation of a pod, for one of the `policyTypes`.
+    Isolation {
+        pod: String,
+        policy_type: &'static str,
+    },
+    Neighbour {
+        member: String,
+        address: Ipv4Addr,
+    },
+}
+
 #[derive(Debug, Clone)]
 pub(super) struct Fault {
     pub(super) class: Class,
-    /// What it changes. Two faults of a case never change the same thing.
-    pub(super) subject: String,
+    pub(super) subject: Subject,
     pub(super) inject: Vec<Action>,
     pub(super) revert: Vec<Action>,
     /// A diagnosis names the fault if it contains all words of one of these lists.
@@ -107,8 +139,9 @@ pub(super) struct Fault {
 
 impl Fault {
     pub(super) fn is_named_in(&self, text: &str) -> bool {
-        let is_named = |words: &Vec<String>| words.iter().all(|word| text.contains(word));
-        self.names.iter().any(is_named)
+        self.names
+            .iter()
+            .any(|words| words.iter().all(|word| text.contains(word)))
     }
 
     pub(super) fn stops_agent(&self) -> bool {
@@ -131,7 +164,7 @@ pub(super) fn perform(fixture: &Fixture, actions: &[Action]) {
     let lab = &fixture.lab;
     for action in actions {
         match action {
-            Action::Shell(member, script) => crate::shell(lab, member, script),
+            Action::Shell { member, script } => crate::shell(lab, member, script),
             Action::Apply(manifest) => lab.apply(&format!("---\n{manifest}")),
             Action::Delete(object) => {
                 let words: Vec<&str> = ["delete", "--wait=false"]

@@ -60,12 +60,12 @@ fn diagnoses_agree_with_real_connections() {
         *grades.entry(outcome.grade).or_default() += 1;
     }
     let repeated = outcomes.iter().filter(|outcome| outcome.was_repeated).count();
-    let [right, wrong] = [true, false].map(|expected| {
-        outcomes
-            .iter()
-            .filter(|outcome| outcome.is_status_correct == Some(expected))
-            .count()
-    });
+    let statuses: Vec<bool> = outcomes
+        .iter()
+        .filter_map(|outcome| outcome.is_status_correct)
+        .collect();
+    let right = statuses.iter().filter(|is_correct| **is_correct).count();
+    let wrong = statuses.len() - right;
     println!(
         "{grades:?}; {repeated} comparisons repeated; status was right {right} times, and wrong {wrong} times"
     );

@@ -29,8 +29,6 @@ pub(super) const GATEWAY_HOSTS: &str = "*.gateway.test";
 pub(super) const OWN_POOL: &str = "lan";
 /// The fixture's pool, which has the address of the ingress, and its advertisements.
 pub(super) const FIXTURE_POOL: &str = "lived-in";
-const POOL: &str = "{apiVersion: metallb.io/v1beta1, kind: IPAddressPool, metadata: {name: lan, namespace: metallb-system}, \
-                    spec: {addresses: [172.30.0.230-172.30.0.250]}}";
 
 impl Node {
     pub(super) fn name(self) -> String {
@@ -100,11 +98,13 @@ impl Site {
 
 /// A LoadBalancer Service and its other frontends, for the pod of one node or of all nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Service(pub(super) Option<Node>);
+pub(super) struct Service {
+    pub(super) node: Option<Node>,
+}
 
 impl Service {
     fn number(self) -> u8 {
-        self.0.map_or(9, |node| node.0)
+        self.node.map_or(9, |Node(number)| number)
     }
 
     pub(super) fn name(self) -> String {
@@ -176,11 +176,15 @@ impl Service {
     }
 
     fn all() -> impl Iterator<Item = Self> {
-        NODES.map(Some).into_iter().chain([None]).map(Self)
+        NODES
+            .map(Some)
+            .into_iter()
+            .chain([None])
+            .map(|node| Self { node })
     }
 
     fn selector(self) -> Value {
-        match self.0 {
+        match self.node {
             Some(node) => json!({"pod": node.pod()}),
             None => json!({"app": "web"}),
         }
@@ -202,10 +206,15 @@ impl Service {
 
     fn sibling(self, prefix: &str, port: u16) -> Value {
         json!({
-            "apiVersion": "v1", "kind": "Service", "metadata": {"name": format!("{prefix}{}", self.number())},
+            "apiVersion": "v1",
+            "kind": "Service",
+            "metadata": {"name": format!("{prefix}{}", self.number())},
             "spec": {
-                "type": "LoadBalancer", "selector": self.selector(), "allocateLoadBalancerNodePorts": false,
-                "externalTrafficPolicy": "Cluster", "internalTrafficPolicy": "Cluster",
+                "type": "LoadBalancer",
+                "selector": self.selector(),
+                "allocateLoadBalancerNodePorts": false,
+                "externalTrafficPolicy": "Cluster",
+                "internalTrafficPolicy": "Cluster",
                 "ports": [{"port": port, "targetPort": 80}],
             },
         })
@@ -213,9 +222,12 @@ impl Service {
 
     pub(super) fn route(self) -> Value {
         json!({
-            "apiVersion": "gateway.networking.k8s.io/v1", "kind": "HTTPRoute", "metadata": {"name": self.name()},
+            "apiVersion": "gateway.networking.k8s.io/v1",
+            "kind": "HTTPRoute",
+            "metadata": {"name": self.name()},
             "spec": {
-                "parentRefs": [{"name": "shops"}], "hostnames": [self.gateway_host()],
+                "parentRefs": [{"name": "shops"}],
+                "hostnames": [self.gateway_host()],
                 "rules": [{"backendRefs": [{"name": self.name(), "port": 80}]}],
             },
         })
@@ -224,11 +236,16 @@ impl Service {
     pub(super) fn manifest(self) -> Value {
         let names = [Lan::Mdns, Lan::Zone].map(|lan| self.lan_name(lan)).join(",");
         json!({
-            "apiVersion": "v1", "kind": "Service",
+            "apiVersion": "v1",
+            "kind": "Service",
             "metadata": {"name": self.name(), "annotations": {"svcnet.io/hostname": names}},
             "spec": {
-                "type": "LoadBalancer", "selector": self.selector(), "clusterIP": self.cluster_ip(), "loadBalancerIP": self.external_ip(),
-                "externalTrafficPolicy": "Cluster", "internalTrafficPolicy": "Cluster",
+                "type": "LoadBalancer",
+                "selector": self.selector(),
+                "clusterIP": self.cluster_ip(),
+                "loadBalancerIP": self.external_ip(),
+                "externalTrafficPolicy": "Cluster",
+                "internalTrafficPolicy": "Cluster",
                 "ports": [{"port": 80, "targetPort": 80, "nodePort": self.node_port()}],
             },
         })
@@ -237,10 +254,15 @@ impl Service {
     pub(super) fn ingress(self, site: Site) -> Value {
         let backend = json!({"service": {"name": self.name(), "port": {"number": 80}}});
         let mut ingress = json!({
-            "apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": self.site_name(site)},
+            "apiVersion": "networking.k8s.io/v1",
+            "kind": "Ingress",
+            "metadata": {"name": self.site_name(site)},
             "spec": {
                 "ingressClassName": "nginx",
-                "rules": [{"host": self.host(site), "http": {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]}}],
+                "rules": [{
+                    "host": self.host(site),
+                    "http": {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]},
+                }],
             },
         });
         if site.has_tls() {
@@ -263,13 +285,19 @@ pub(super) struct Fixture {
     pub(super) tls: Arc<rustls::ClientConfig>,
 }
 
+/// The result of a command with `-o json`.
+pub(super) struct JsonOutput {
+    pub(super) ran: CommandOutput,
+    pub(super) json: Value,
+}
+
 impl Fixture {
     pub(super) fn start() -> Self {
         let lab = Lab::lived_in(Variant::Ingress, &[]);
         let authority = Authority::new();
         let mut objects = vec![
             authority.secret(GATEWAY_SECRET, GATEWAY_HOSTS).to_string(),
-            POOL.to_string(),
+            pool().to_string(),
             advertisement("L2Advertisement", OWN_POOL, OWN_POOL).to_string(),
             gateway().to_string(),
             dns_entries().to_string(),
@@ -332,32 +360,49 @@ impl Fixture {
     }
 
     /// Runs a command on the server's node, whose connection to the API no fault affects.
-    pub(super) fn svcnet(&self, arguments: &[&str]) -> (CommandOutput, Value) {
+    pub(super) fn svcnet(&self, arguments: &[&str]) -> JsonOutput {
         let binary = binary().to_string_lossy().into_owned();
         let ran = self
             .lab
             .exec("n1", &[&[binary.as_str()], arguments, &["-o", "json"]].concat());
         let json = serde_json::from_str(&ran.out).unwrap_or_else(|_| panic!("{arguments:?}: {ran:?}"));
-        (ran, json)
+        JsonOutput { ran, json }
     }
+}
+
+fn pool() -> Value {
+    json!({
+        "apiVersion": "metallb.io/v1beta1",
+        "kind": "IPAddressPool",
+        "metadata": {"name": OWN_POOL, "namespace": "metallb-system"},
+        "spec": {"addresses": ["172.30.0.230-172.30.0.250"]},
+    })
 }
 
 pub(super) fn advertisement(kind: &str, name: &str, pool: &str) -> Value {
     json!({
-        "apiVersion": "metallb.io/v1beta1", "kind": kind,
-        "metadata": {"name": name, "namespace": "metallb-system"}, "spec": {"ipAddressPools": [pool]},
+        "apiVersion": "metallb.io/v1beta1",
+        "kind": kind,
+        "metadata": {"name": name, "namespace": "metallb-system"},
+        "spec": {"ipAddressPools": [pool]},
     })
 }
 
 fn gateway() -> Value {
     json!({
-        "apiVersion": "gateway.networking.k8s.io/v1", "kind": "Gateway", "metadata": {"name": "shops"},
+        "apiVersion": "gateway.networking.k8s.io/v1",
+        "kind": "Gateway",
+        "metadata": {"name": "shops"},
         "spec": {
-            "gatewayClassName": "svcnet", "addresses": [{"value": GATEWAY_ADDRESS}],
+            "gatewayClassName": "svcnet",
+            "addresses": [{"value": GATEWAY_ADDRESS}],
             "listeners": [
                 {"name": "http", "port": 80, "protocol": "HTTP"},
                 {
-                    "name": "https", "port": 443, "protocol": "HTTPS", "hostname": GATEWAY_HOSTS,
+                    "name": "https",
+                    "port": 443,
+                    "protocol": "HTTPS",
+                    "hostname": GATEWAY_HOSTS,
                     "tls": {"certificateRefs": [{"name": GATEWAY_SECRET}]},
                 },
             ],
@@ -368,7 +413,9 @@ fn gateway() -> Value {
 /// One key for each Service's alias and record. Applying it keeps the fixture's entries.
 pub(super) fn dns_entries() -> Value {
     let mut map = json!({
-        "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "coredns-custom", "namespace": "kube-system"},
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {"name": "coredns-custom", "namespace": "kube-system"},
     });
     for service in Service::all() {
         let name = service.name();
@@ -386,7 +433,9 @@ fn host_port_pod(node: Node) -> Value {
     let name = node.host_port_pod();
     let ports = json!([{"containerPort": 80, "hostPort": HOST_PORT}]);
     json!({
-        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"pod": name}},
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {"name": name, "labels": {"pod": name}},
         "spec": {"nodeName": node.name(), "containers": [{"name": "web", "image": "nginx", "ports": ports}]},
     })
 }

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::{FaultGenerator, names};
 use crate::random::connection::{Source, Target};
-use crate::random::fault::{Action, Class, Fault, Impact};
+use crate::random::fault::{Action, Class, Fault, Impact, Subject};
 use crate::random::world::{
     API_ADDRESS, FIXTURE_POOL, GATEWAY_HOSTS, GATEWAY_SECRET, Lan, NODES, Node, Site, dns_entries,
 };
@@ -116,8 +116,13 @@ impl FaultGenerator<'_> {
     /// A Service of another namespace, which has no endpoints, claims the name while it is free.
     fn taken_name(&self) -> Fault {
         let rival = json!({
-            "apiVersion": "v1", "kind": "Service",
-            "metadata": {"name": "rival", "namespace": "kube-system", "annotations": {"svcnet.io/hostname": self.connection.host()}},
+            "apiVersion": "v1",
+            "kind": "Service",
+            "metadata": {
+                "name": "rival",
+                "namespace": "kube-system",
+                "annotations": {"svcnet.io/hostname": self.connection.host()},
+            },
             "spec": {"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": [{"port": 80}]},
         });
         let release = self.misspelled_name();
@@ -147,7 +152,8 @@ impl FaultGenerator<'_> {
         let table = format!("guard{}", self.index);
         let scripts = [
             format!(
-                "nft 'table ip {table} {{ chain c {{ type filter hook input priority 0; {matches} drop; }}; }}'"
+                "nft 'table ip {table} {{ \
+                 chain c {{ type filter hook input priority 0; {matches} drop; }}; }}'"
             ),
             format!("nft delete table ip {table}"),
         ];
@@ -169,7 +175,7 @@ impl FaultGenerator<'_> {
         };
         Fault {
             class: Class::Certificate,
-            subject: "certificate".to_string(),
+            subject: Subject::Any(Class::Certificate),
             inject: vec![inject],
             revert: vec![Action::Apply(authority.secret(secret, host).to_string())],
             names: names(&[&[cause], &["Secret", secret]]),
@@ -202,7 +208,7 @@ impl FaultGenerator<'_> {
         Some(Fault {
             class: Class::Port,
             // A stopped agent would not notice the program.
-            subject: "agent".to_string(),
+            subject: Subject::Any(Class::Agent),
             inject: vec![Action::Reserve(node, port)],
             revert: vec![Action::Release(node, port)],
             names: names(&[&["PortUnavailable", &node.name()]]),
@@ -212,15 +218,11 @@ impl FaultGenerator<'_> {
 
     /// The lab's switch simulates another device with the same address.
     fn device_with_api_address() -> Fault {
-        let [add, delete] = ["add", "delete"].map(|verb| {
-            Action::Shell(
-                "lan".to_string(),
-                format!("ip address {verb} {API_ADDRESS}/24 dev lan"),
-            )
-        });
+        let add = Action::shell("lan", format!("ip address add {API_ADDRESS}/24 dev lan"));
+        let delete = Action::shell("lan", format!("ip address delete {API_ADDRESS}/24 dev lan"));
         Fault {
             class: Class::Device,
-            subject: "device".to_string(),
+            subject: Subject::Any(Class::Device),
             inject: vec![add],
             revert: vec![delete],
             names: names(&[&["ApiAddressUnavailable"], &["ForeignNeighbour"]]),

@@ -6,7 +6,7 @@ use rand::RngExt as _;
 
 use super::{FaultGenerator, names};
 use crate::random::connection::{Source, Target};
-use crate::random::fault::{Action, Class, Fault, Impact};
+use crate::random::fault::{Action, Class, Fault, Impact, Subject};
 use crate::random::world::NODES;
 
 const ABSENT_MAC: &str = "02:00:00:00:00:99";
@@ -28,8 +28,8 @@ impl FaultGenerator<'_> {
         }
     }
 
-    /// Never involves the server, because `why` and `status` need its API. The entry also drops the heartbeats
-    /// of the announcers, so the connection must not depend on their election.
+    /// Never involves the server, because `why` and `status` need its API. The entry also drops the
+    /// heartbeats of the announcers, so the connection must not depend on their election.
     fn wrong_entry_for_node(&mut self) -> Option<Fault> {
         let is_announced = self.connection.is_through_ingress()
             || matches!(self.connection.target, Target::LoadBalancer | Target::LanName(_));
@@ -48,10 +48,13 @@ fn wrong_entry(member: &str, address: Ipv4Addr, link: &str) -> Fault {
     let revert = format!("ip neigh del {address} dev {link}");
     Fault {
         class: Class::Neighbour,
-        subject: format!("{member} neighbor {address}"),
+        subject: Subject::Neighbour {
+            member: member.to_string(),
+            address,
+        },
         names: names(&[&[member, format!("{address} lladdr {ABSENT_MAC}").as_str()]]),
-        inject: vec![Action::Shell(member.to_string(), inject)],
-        revert: vec![Action::Shell(member.to_string(), revert)],
+        inject: vec![Action::shell(member, inject)],
+        revert: vec![Action::shell(member, revert)],
         impact: Impact::Broken,
     }
 }
