@@ -9,8 +9,8 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use http::StatusCode;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
+use http::{Method, StatusCode};
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use svcnet_netlink::netns::OwnedNetNs;
@@ -30,7 +30,7 @@ struct Attributes {
 
 impl Attributes {
     /// `None` for discovery and other paths without objects.
-    fn parse(method: &str, path: &str, query: &str) -> Option<Self> {
+    fn parse(method: &Method, path: &str, query: &str) -> Option<Self> {
         let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
         let (group, mut rest) = match parts[..] {
             ["api", _, ref rest @ ..] => ("", rest),
@@ -63,27 +63,27 @@ impl Attributes {
             .split(',')
             .find_map(|field| field.strip_prefix("metadata.name="));
 
-        let verb = match method {
-            "GET" if query.split('&').any(|pair| pair == "watch=true") => "watch",
-            "GET" if name.is_empty() => "list",
-            "GET" => "get",
-            "POST" => "create",
-            "PUT" => "update",
-            "PATCH" => "patch",
-            "DELETE" if name.is_empty() => "deletecollection",
+        let verb = match *method {
+            Method::GET if query.split('&').any(|pair| pair == "watch=true") => "watch",
+            Method::GET if name.is_empty() => "list",
+            Method::GET => "get",
+            Method::POST => "create",
+            Method::PUT => "update",
+            Method::PATCH => "patch",
+            Method::DELETE if name.is_empty() => "deletecollection",
             _ => "delete",
+        };
+        let name = if name.is_empty() {
+            by_field.unwrap_or_default()
+        } else {
+            name
         };
         Some(Self {
             verb,
             group: group.to_string(),
             resource: subresource.map_or_else(|| plural.to_string(), |sub| format!("{plural}/{sub}")),
             namespace: namespace.to_string(),
-            name: if name.is_empty() {
-                by_field.unwrap_or_default()
-            } else {
-                name
-            }
-            .to_string(),
+            name: name.to_string(),
         })
     }
 }
@@ -91,12 +91,12 @@ impl Attributes {
 /// One permission of an account, as a manifest grants it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Permission {
-    account: String,
+    pub(crate) account: String,
     /// Empty for the whole cluster.
     namespace: String,
-    verb: String,
+    pub(crate) verb: String,
     group: String,
-    resource: String,
+    pub(crate) resource: String,
     /// Empty for all.
     names: Vec<String>,
 }
@@ -105,8 +105,9 @@ impl Permission {
     fn allows(&self, account: &str, attributes: &Attributes) -> bool {
         self.account == account
             && (self.namespace.is_empty() || self.namespace == attributes.namespace)
-            && (self.verb.as_str(), &self.group, &self.resource)
-                == (attributes.verb, &attributes.group, &attributes.resource)
+            && self.verb == attributes.verb
+            && self.group == attributes.group
+            && self.resource == attributes.resource
             && (self.names.is_empty() || self.names.contains(&attributes.name))
     }
 }
@@ -131,15 +132,15 @@ pub(crate) fn permissions(objects: &[Value]) -> BTreeSet<Permission> {
             .is_some_and(|kind| kind.ends_with("Binding"))
     });
     for binding in bindings {
-        let is_role = |object: &&Value| {
-            object["kind"] == binding["roleRef"]["kind"]
-                && object["metadata"]["name"] == binding["roleRef"]["name"]
-                && object["metadata"]["namespace"] == binding["metadata"]["namespace"]
-        };
         let role = objects
             .iter()
-            .find(is_role)
+            .find(|object| {
+                object["kind"] == binding["roleRef"]["kind"]
+                    && object["metadata"]["name"] == binding["roleRef"]["name"]
+                    && object["metadata"]["namespace"] == binding["metadata"]["namespace"]
+            })
             .expect("a binding names a role of the manifest");
+
         for rule in role["rules"].as_array().unwrap() {
             let account = binding["subjects"][0]["name"].as_str().unwrap();
             let namespace = binding["metadata"]["namespace"].as_str().unwrap_or_default();
@@ -223,17 +224,9 @@ impl Server {
     }
 
     /// Permissions that no request has needed yet.
-    pub(crate) fn unused(&self) -> Vec<String> {
+    pub(crate) fn unused(&self) -> Vec<Permission> {
         let audit_log = self.audit_log.lock().unwrap();
-        let unused = self.permissions.difference(&audit_log.used);
-        unused
-            .map(|permission| {
-                format!(
-                    "{}: {} {}",
-                    permission.account, permission.verb, permission.resource
-                )
-            })
-            .collect()
+        self.permissions.difference(&audit_log.used).cloned().collect()
     }
 }
 
@@ -252,13 +245,20 @@ async fn handle_request(State(access): State<Access>, request: Request) -> Respo
     let path = head.uri.path();
     if path == "/version" {
         let version = json!({
-            "major": "1", "minor": "34", "gitVersion": "v1.34.3", "gitCommit": "", "gitTreeState": "clean", "buildDate": "",
-            "goVersion": "", "compiler": "gc", "platform": "linux/amd64",
+            "major": "1",
+            "minor": "34",
+            "gitVersion": "v1.34.3",
+            "gitCommit": "",
+            "gitTreeState": "clean",
+            "buildDate": "",
+            "goVersion": "",
+            "compiler": "gc",
+            "platform": "linux/amd64",
         });
         return as_json(StatusCode::OK, &version);
     }
 
-    let attributes = Attributes::parse(head.method.as_str(), path, head.uri.query().unwrap_or_default());
+    let attributes = Attributes::parse(&head.method, path, head.uri.query().unwrap_or_default());
     let permission = attributes.as_ref().and_then(|attributes| {
         access
             .permissions
@@ -269,8 +269,13 @@ async fn handle_request(State(access): State<Access>, request: Request) -> Respo
         let refused = format!("{account}: {} {path}: {attributes:?}", head.method);
         access.audit_log.lock().unwrap().refused.insert(refused.clone());
         let status = json!({
-            "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure", "message": refused,
-            "reason": "Forbidden", "code": 403,
+            "kind": "Status",
+            "apiVersion": "v1",
+            "metadata": {},
+            "status": "Failure",
+            "message": refused,
+            "reason": "Forbidden",
+            "code": 403,
         });
         return as_json(StatusCode::FORBIDDEN, &status);
     };
@@ -306,43 +311,58 @@ fn record_creation(access: &Access, account: &str, mut attributes: Attributes) {
     };
 }
 
-fn describe_request(method: &str, path: &str, query: &str) -> String {
-    let Attributes {
+/// A request for all objects of a resource in the core group.
+fn core_request(verb: &'static str, resource: &str) -> Attributes {
+    Attributes {
         verb,
-        group,
-        resource,
-        namespace,
-        name,
-    } = Attributes::parse(method, path, query).unwrap();
-    format!("{verb} {group}/{resource} {namespace}/{name}")
+        group: String::new(),
+        resource: resource.to_string(),
+        namespace: String::new(),
+        name: String::new(),
+    }
 }
 
 #[test]
 fn requests_have_the_attributes_that_rules_name() {
     let by_name = "watch=true&fieldSelector=metadata.namespace%3Da%2Cmetadata.name%3Dconfig";
     assert_eq!(
-        describe_request("GET", "/api/v1/configmaps", by_name),
-        "watch /configmaps /config"
+        Attributes::parse(&Method::GET, "/api/v1/configmaps", by_name),
+        Some(Attributes {
+            name: "config".to_string(),
+            ..core_request("watch", "configmaps")
+        })
     );
     assert_eq!(
-        describe_request("GET", "/api/v1/namespaces", ""),
-        "list /namespaces /"
+        Attributes::parse(&Method::GET, "/api/v1/namespaces", ""),
+        Some(core_request("list", "namespaces"))
     );
     assert_eq!(
-        describe_request("GET", "/api/v1/namespaces/a", ""),
-        "get /namespaces /a"
+        Attributes::parse(&Method::GET, "/api/v1/namespaces/a", ""),
+        Some(Attributes {
+            name: "a".to_string(),
+            ..core_request("get", "namespaces")
+        })
     );
     assert_eq!(
-        describe_request("PATCH", "/api/v1/nodes/n1/status", ""),
-        "patch /nodes/status /n1"
+        Attributes::parse(&Method::PATCH, "/api/v1/nodes/n1/status", ""),
+        Some(Attributes {
+            name: "n1".to_string(),
+            ..core_request("patch", "nodes/status")
+        })
     );
+
+    let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
     assert_eq!(
-        describe_request(
-            "POST",
-            "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases",
-            ""
-        ),
-        "create coordination.k8s.io/leases kube-system/"
+        Attributes::parse(&Method::POST, leases, ""),
+        Some(Attributes {
+            group: "coordination.k8s.io".to_string(),
+            namespace: "kube-system".to_string(),
+            ..core_request("create", "leases")
+        })
     );
-    assert_eq!(Attributes::parse("GET", "/svcnet/v1/heartbeat-key", ""), None);
+
+    assert_eq!(
+        Attributes::parse(&Method::GET, "/svcnet/v1/heartbeat-key", ""),
+        None
+    );
 }

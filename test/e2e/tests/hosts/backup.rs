@@ -29,7 +29,9 @@ apiVersion: v1
 kind: PersistentVolume
 metadata:
   name: pvc-0
-  annotations: {pv.kubernetes.io/provisioned-by: svcnet.io/local-path, volume.kubernetes.io/selected-node: old}
+  annotations:
+    pv.kubernetes.io/provisioned-by: svcnet.io/local-path
+    volume.kubernetes.io/selected-node: old
 spec:
   accessModes: [ReadWriteOnce]
   capacity: {storage: 1Gi}
@@ -174,6 +176,7 @@ fn objects_are_deleted_only_when_that_is_safe(machine: &mut Machine) {
     machine.until("kubectl get configmap removed || true", "NotFound");
     wait_for_status(machine, "emptied.yaml: the file has no objects");
     wait_for_status(machine, "ConfigMap moved is kept");
+
     write_manifest(machine, "bad.yaml", &config_maps(&["valid", "moved"]));
     machine.run(&format!("rm {MANIFESTS}/emptied.yaml"));
     wait_for_status(machine, "Manifests on old: 4 of 4");
@@ -186,6 +189,7 @@ fn snapshots_are_rotated(machine: &mut Machine) {
         &format!("test ! -e /run/snapshots/{first} && echo $(ls /run/snapshots | wc -l) files"),
         "2 files",
     );
+
     let metrics = "curl -s --noproxy '*' 127.0.0.1:10249/metrics";
     machine.run(&format!(
         "{metrics} | grep '^svcnet_snapshot_last_success_timestamp_seconds [1-9]'"
@@ -243,6 +247,7 @@ fn bad_restores_change_nothing(machine: &mut Machine) {
         "svcnet restore $OUTSIDE/of-agent --role server",
         "of the role agent",
     );
+
     machine.run("mount -o remount,size=16m /var/lib");
     assert_fails(machine, "svcnet restore $OUTSIDE/backup", "is full");
     machine.run("mount -o remount,size=1g /var/lib && svcnet restore $OUTSIDE/backup --dry-run");

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use svcnet_e2e::{binary, until};
 use svcnet_netlink::netns::{OwnedNetNs, path_of};
 
-use crate::access::{Server, permissions};
+use crate::access::{Permission, Server, permissions};
 use crate::host::Host;
 use crate::{AGENT, SERVER, connect};
 
@@ -55,6 +55,27 @@ metadata: {name: direct}
 spec: {type: LoadBalancer, loadBalancerClass: svcnet.io/node, ports: [{port: 8080}]}
 ";
 
+const SANDBOX_POD: &str = "
+apiVersion: v1
+kind: Pod
+metadata: {name: made}
+spec: {nodeName: g1, containers: [{name: c, image: i}]}
+";
+
+const SECOND_LOAD_BALANCER: &str = "
+apiVersion: v1
+kind: Service
+metadata: {name: b}
+spec: {type: LoadBalancer, ports: [{port: 80}]}
+";
+
+const SERVICE_WITHOUT_PODS: &str = "
+apiVersion: v1
+kind: Service
+metadata: {name: idle}
+spec: {selector: {app: idle}, ports: [{port: 80}]}
+";
+
 struct Guest {
     host: Host,
     admin: String,
@@ -88,10 +109,12 @@ impl Guest {
             .as_str()
             .unwrap();
         let mut config: Value = serde_saphyr::from_str(text).unwrap();
+
         let token = self.host.path(account);
         fs::write(&token, account).unwrap();
         config["clusters"][0]["cluster"] = json!({"server": self.server.url});
         config["users"][0]["user"]["tokenFile"] = json!(token);
+
         let path = self.host.path(&format!("{account}.yaml"));
         fs::write(&path, config.to_string()).unwrap();
         path
@@ -180,9 +203,7 @@ fn start(mut host: Host) -> Guest {
 
 /// Attaches a sandbox whose address only the agent reports. `svcnet pod run` may report its own first.
 fn attach_sandbox(guest: &Guest) -> OwnedNetNs {
-    guest.apply(
-        "{apiVersion: v1, kind: Pod, metadata: {name: made}, spec: {nodeName: g1, containers: [{name: c, image: i}]}}",
-    );
+    guest.apply(SANDBOX_POD);
     let sandbox = OwnedNetNs::unique("guest").unwrap();
     let socket = guest.host.path("run/cni.sock");
     let config = json!({"cniVersion": "1.1.0", "name": "svcnet", "type": "svcnet", "socket": socket});
@@ -223,8 +244,23 @@ fn check_names_and_node_address(guest: &Guest, client: &Host, address: &str) {
 }
 
 /// Whether only `svcnet status` may need the permission.
-fn is_for_status(permission: &str) -> bool {
-    permission.starts_with("svcnet: list ")
+fn is_for_status(permission: &Permission) -> bool {
+    permission.account == "svcnet" && permission.verb == "list"
+}
+
+/// Only a repeated Event is patched.
+fn is_optional(permission: &Permission) -> bool {
+    ["svcnet", "svcnet-controller"].contains(&permission.account.as_str())
+        && permission.verb == "patch"
+        && permission.resource == "events"
+}
+
+/// The permissions that a request should have needed by the end of the test, but none has yet.
+fn unused_permissions(guest: &Guest) -> Vec<Permission> {
+    let mut unused = guest.server.unused();
+    unused.retain(|permission| !is_optional(permission));
+    eprintln!("unused: {unused:?}");
+    unused
 }
 
 #[test]
@@ -259,8 +295,12 @@ fn the_rights_in_the_manifest_are_those_that_svcnet_needs() {
 
     // As kube-controller-manager would.
     guest.apply(&format!(
-        "{{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, metadata: {{name: web, labels: {{kubernetes.io/service-name: \
-         web}}}}, addressType: IPv4, ports: [{{port: 80}}], endpoints: [{{addresses: [{pod}], nodeName: g1}}]}}"
+        "apiVersion: discovery.k8s.io/v1
+kind: EndpointSlice
+metadata: {{name: web, labels: {{kubernetes.io/service-name: web}}}}
+addressType: IPv4
+ports: [{{port: 80}}]
+endpoints: [{{addresses: [{pod}], nodeName: g1}}]"
     ));
     for (from, url) in [
         (&guest.host, "http://10.96.7.7/".to_string()),
@@ -277,7 +317,7 @@ fn the_rights_in_the_manifest_are_those_that_svcnet_needs() {
 
     // The other replica takes over.
     guest.host.stop("controller", Signal::SIGTERM);
-    guest.apply("{apiVersion: v1, kind: Service, metadata: {name: b}, spec: {type: LoadBalancer, ports: [{port: 80}]}}");
+    guest.apply(SECOND_LOAD_BALANCER);
     guest.wait_for_external_ip("b");
     // The endpoints of `b` and the deletion of namespaces are left to the controllers of the cluster.
     let slices = guest.kubectl(&["get", "endpointslices", "-o", "name"]);
@@ -293,27 +333,18 @@ fn the_rights_in_the_manifest_are_those_that_svcnet_needs() {
     // The agent deletes its status.
     guest.kubectl(&["delete", "svc", "web"]);
 
-    // Only a repeated Event is patched.
-    let optional = ["svcnet: patch events", "svcnet-controller: patch events"];
-    let all_used_except = |is_exempt: fn(&str) -> bool| {
-        let unused = guest.server.unused();
-        eprintln!("unused: {unused:?}");
-        let mut unused = unused
-            .iter()
-            .filter(|permission| !optional.contains(&permission.as_str()));
-        unused.all(|permission| is_exempt(permission)).then_some(())
-    };
-
     until("the roles have needed their rights", || {
-        all_used_except(is_for_status)
+        unused_permissions(&guest).iter().all(is_for_status).then_some(())
     });
     assert_eq!(guest.server.refused(), BTreeSet::new());
 
     // `svcnet status` looks there for the reason why a Service has no endpoints.
-    guest.apply("{apiVersion: v1, kind: Service, metadata: {name: idle}, spec: {selector: {app: idle}, ports: [{port: 80}]}}");
+    guest.apply(SERVICE_WITHOUT_PODS);
     let status = guest
         .host
         .svcnet(&["status", "--kubeconfig", &guest.kubeconfig("svcnet")]);
     assert!(status.out.contains("default/idle"), "{status:?}");
-    until("every right has been needed", || all_used_except(|_| false));
+    until("every right has been needed", || {
+        unused_permissions(&guest).is_empty().then_some(())
+    });
 }

@@ -23,6 +23,27 @@ pub(crate) struct Host {
     processes: Vec<(&'static str, Child)>,
 }
 
+/// A line of [`Host::snapshot`].
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Item {
+    pub(crate) kind: ItemKind,
+    line: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ItemKind {
+    Link,
+    Address,
+    Neighbour,
+    Rule,
+    Ipv4Route,
+    Ipv6Route,
+    ForwardingEntry,
+    Nftables,
+    Sysctl,
+    File,
+}
+
 impl Host {
     pub(crate) fn new(name: &'static str, root: &Path) -> Self {
         let dir = root.join(name);
@@ -77,10 +98,14 @@ impl Host {
 
     /// Arguments common to all roles.
     pub(crate) fn directory_flags(&self) -> Vec<String> {
-        let [data, run] = [self.path("data"), self.path("run")];
-        let mut directory_flags = vec!["--data-dir".to_string(), data, "--run-dir".to_string(), run];
-        directory_flags.extend(["--config".to_string(), self.path("home/config.yaml")]);
-        directory_flags
+        vec![
+            "--data-dir".to_string(),
+            self.path("data"),
+            "--run-dir".to_string(),
+            self.path("run"),
+            "--config".to_string(),
+            self.path("home/config.yaml"),
+        ]
     }
 
     pub(crate) fn start(&mut self, what: &'static str, arguments: &[String]) {
@@ -101,16 +126,17 @@ impl Host {
         let mut arguments = vec![role.to_string()];
         arguments.extend(self.directory_flags());
 
-        let cni_dirs = [self.path("net.d"), self.path("bin")];
+        let conf_dir = self.path("net.d");
+        let bin_dir = self.path("bin");
         let ips = ips.join(",");
         let ip_flags: &[&str] = if ips.is_empty() { &[] } else { &["--node-ip", &ips] };
         let fixed = [
             "--node-name",
             self.name,
             "--cni-conf-dir",
-            &cni_dirs[0],
+            &conf_dir,
             "--cni-bin-dir",
-            &cni_dirs[1],
+            &bin_dir,
         ];
         arguments.extend(
             fixed
@@ -150,9 +176,7 @@ impl Host {
 
     /// Signals the processes with this name, and waits for their exit.
     pub(crate) fn stop(&mut self, what: &str, signal: Signal) {
-        let (stopped, kept) = self.processes.drain(..).partition(|(name, _)| *name == what);
-        self.processes = kept;
-        for (_, mut child) in Vec::from_iter(stopped) {
+        for (_, mut child) in self.processes.extract_if(.., |(name, _)| *name == what) {
             kill(Pid::from_raw(i32::try_from(child.id()).unwrap()), signal).unwrap();
             child.wait().unwrap();
         }
@@ -202,34 +226,29 @@ impl Host {
         settings_changed: bool,
         start: impl FnOnce(&[&str]) -> CommandOutput,
     ) -> CommandOutput {
-        let paths = ["data", "run", "net.d", "bin", "kubeconfig.yaml"].map(|part| match part {
-            "data" => self.path(part),
-            _ if settings_changed => self.path("elsewhere"),
-            _ => self.path(part),
-        });
+        let path = |part: &str| self.path(if settings_changed { "elsewhere" } else { part });
         let dns = if settings_changed {
             "10.43.0.10"
         } else {
             "10.96.0.10,fd00:10:96::a"
         };
-        let [data, run, conf, bin, kubeconfig] = &paths;
-        let words = [
+
+        start(&[
             "cleanup",
             "--data",
             "--data-dir",
-            data,
+            &self.path("data"),
             "--run-dir",
-            run,
+            &path("run"),
             "--cni-conf-dir",
-            conf,
+            &path("net.d"),
             "--cni-bin-dir",
-            bin,
+            &path("bin"),
             "--kubeconfig-out",
-            kubeconfig,
+            &path("kubeconfig.yaml"),
             "--cluster-dns",
             dns,
-        ];
-        start(&words)
+        ])
     }
 
     /// The reader closes the pipe early, which must not stop the cleanup.
@@ -242,47 +261,45 @@ impl Host {
             )
         });
         assert!(cleaned.ok, "{cleaned:?}");
+
         let again = self.try_cleanup(settings_changed);
         assert!(again.text().contains("no traces of svcnet remain"), "{again:?}");
     }
 
-    /// The host's whole network state, one line per item.
-    pub(crate) fn snapshot(&self) -> BTreeSet<String> {
-        let mut lines = BTreeSet::new();
-        let mut record = |kind: &str, text: String| {
-            lines.extend(text.lines().map(|line| format!("{kind}: {}", line.trim_end())));
-        };
-
-        record(
-            "link",
-            links(&serde_json::from_str(&self.ip("-j -d link")).unwrap()),
-        );
-        record(
-            "address",
-            addresses(&serde_json::from_str(&self.ip("-j address")).unwrap()),
-        );
-
-        for family in ["-4", "-6"] {
+    /// The host's whole network state.
+    pub(crate) fn snapshot(&self) -> BTreeSet<Item> {
+        let link_list: Value = serde_json::from_str(&self.ip("-j -d link")).unwrap();
+        let address_list: Value = serde_json::from_str(&self.ip("-j address")).unwrap();
+        let listings = [
+            (ItemKind::Link, links(&link_list)),
+            (ItemKind::Address, addresses(&address_list)),
             // Learned neighbours expire by themselves.
-            record(
-                "neighbour",
-                self.ip(&format!("{family} neighbour show nud permanent")),
-            );
-            record("rule", self.ip(&format!("{family} rule")));
-            record(
-                &format!("route {family}"),
-                self.ip(&format!("{family} route show table all")),
-            );
-        }
-        record(
-            "forwarding entry",
-            self.run("bridge", &["fdb"]).text().to_string(),
-        );
+            (ItemKind::Neighbour, self.ip("-4 neighbour show nud permanent")),
+            (ItemKind::Neighbour, self.ip("-6 neighbour show nud permanent")),
+            (ItemKind::Rule, self.ip("-4 rule")),
+            (ItemKind::Rule, self.ip("-6 rule")),
+            (ItemKind::Ipv4Route, self.ip("-4 route show table all")),
+            (ItemKind::Ipv6Route, self.ip("-6 route show table all")),
+            (
+                ItemKind::ForwardingEntry,
+                self.run("bridge", &["fdb"]).text().to_string(),
+            ),
+            (
+                ItemKind::Nftables,
+                self.run("nft", &["list", "ruleset"]).text().to_string(),
+            ),
+            (ItemKind::Sysctl, self.ns.run(sysctls).unwrap()),
+            (ItemKind::File, files(&self.dir)),
+        ];
 
-        record("nft", self.run("nft", &["list", "ruleset"]).text().to_string());
-        record("sysctl", self.ns.run(sysctls).unwrap());
-        record("file", files(&self.dir));
-        lines
+        let mut items = BTreeSet::new();
+        for (kind, text) in listings {
+            for line in text.lines() {
+                let line = line.trim_end().to_string();
+                items.insert(Item { kind, line });
+            }
+        }
+        items
     }
 }
 

@@ -13,11 +13,22 @@ use svcnet_programs::Server;
 use crate::host::Host;
 use crate::{SERVER, connect};
 
-/// The other architecture, by its names in the kernel and in release files.
-const OTHER_ARCH: [&str; 2] = if cfg!(target_arch = "aarch64") {
-    ["x86_64", "amd64"]
+/// The names of an architecture in the kernel and in release files.
+struct Arch {
+    kernel: &'static str,
+    release: &'static str,
+}
+
+const OTHER_ARCH: Arch = if cfg!(target_arch = "aarch64") {
+    Arch {
+        kernel: "x86_64",
+        release: "amd64",
+    }
 } else {
-    ["aarch64", "arm64"]
+    Arch {
+        kernel: "aarch64",
+        release: "arm64",
+    }
 };
 const STAND_IN: &str = "#!/bin/sh\necho \"${SVCNET_SERVER:-} ${SVCNET_TOKEN:-} $*\"\n";
 
@@ -72,7 +83,7 @@ fn install_tools(host: &Host) {
     }
     fs::write(
         bin.join("uname"),
-        format!("#!/bin/sh\necho Linux {}\n", OTHER_ARCH[0]),
+        format!("#!/bin/sh\necho Linux {}\n", OTHER_ARCH.kernel),
     )
     .unwrap();
     fs::set_permissions(bin.join("uname"), fs::Permissions::from_mode(0o755)).unwrap();
@@ -129,7 +140,7 @@ fn a_pasted_command_verifies_the_server_and_runs_its_binary() {
     );
 
     fs::create_dir_all(&folder).unwrap();
-    fs::write(folder.join(format!("svcnet-{}", OTHER_ARCH[1])), STAND_IN).unwrap();
+    fs::write(folder.join(format!("svcnet-{}", OTHER_ARCH.release)), STAND_IN).unwrap();
     assert_eq!(
         paste(&second, &format!("{line} --full --iface 'e 0'")).text(),
         format!(

@@ -28,7 +28,7 @@ use svcnet_netlink::link::{Change, VethEnd};
 use svcnet_netlink::netns::OwnedNetNs;
 use svcnet_netlink::{Rtnl, sysctl};
 
-use self::host::Host;
+use self::host::{Host, Item, ItemKind};
 
 const SERVER: [&str; 2] = ["172.30.9.11", "fd00:172:30::911"];
 const AGENT: [&str; 2] = ["172.30.9.12", "fd00:172:30::912"];
@@ -78,7 +78,11 @@ const OBJECTS: &str = r#"
 apiVersion: v1
 kind: Service
 metadata: {name: web}
-spec: {type: LoadBalancer, selector: {app: web}, ipFamilyPolicy: PreferDualStack, ports: [{port: 80, nodePort: 30080}]}
+spec:
+  type: LoadBalancer
+  selector: {app: web}
+  ipFamilyPolicy: PreferDualStack
+  ports: [{port: 80, nodePort: 30080}]
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -96,7 +100,7 @@ metadata: {name: first, namespace: metallb-system}
 "#;
 
 /// A snapshot of a host that has settled: IPv6 addresses and carriers take a moment to appear.
-fn stable_snapshot(host: &Host) -> BTreeSet<String> {
+fn stable_snapshot(host: &Host) -> BTreeSet<Item> {
     let mut previous = BTreeSet::new();
     until("a host has settled", || {
         let now = host.snapshot();
@@ -133,14 +137,13 @@ fn reaches_web_pod(host: &Host, url: &str) -> bool {
 /// Makes the hosts nodes of a cluster with some objects; returns the administrator's kubeconfig.
 fn create_cluster(first: &mut Host, second: &mut Host) -> String {
     let kubeconfig = first.path("kubeconfig.yaml");
-    let networks = ["10.96.0.0/12,fd00:10:96::/112", "10.244.0.0/16,fd00:10:244::/56"];
     let server_flags = [
         "--kubeconfig-out",
         &kubeconfig,
         "--service-cluster-ip-range",
-        networks[0],
+        "10.96.0.0/12,fd00:10:96::/112",
         "--cluster-cidr",
-        networks[1],
+        "10.244.0.0/16,fd00:10:244::/56",
     ];
     first.start_node("server", &SERVER, &server_flags);
 
@@ -190,28 +193,26 @@ fn hosts_are_restored_after_leaving_the_cluster() {
 
     for (host, before) in [&first, &second].into_iter().zip(&before) {
         let now = host.snapshot();
-        for kind in ["link", "address", "route -4", "route -6", "nft", "sysctl", "file"] {
-            let of_kind = |lines: &BTreeSet<String>| -> Vec<String> {
-                lines
-                    .iter()
-                    .filter(|line| line.starts_with(kind))
-                    .cloned()
-                    .collect()
-            };
-            assert_ne!(
-                of_kind(&now),
-                of_kind(before),
-                "{kind} of {}: the test sees what svcnet does",
+        let changed: Vec<ItemKind> = now.symmetric_difference(before).map(|item| item.kind).collect();
+        for kind in [
+            ItemKind::Link,
+            ItemKind::Address,
+            ItemKind::Ipv4Route,
+            ItemKind::Ipv6Route,
+            ItemKind::Nftables,
+            ItemKind::Sysctl,
+            ItemKind::File,
+        ] {
+            assert!(
+                changed.contains(&kind),
+                "{kind:?} of {}: the test sees what svcnet does",
                 host.name
             );
         }
     }
 
-    assert!(
-        cleanup_error(&first).contains("svcnet server (pid "),
-        "{}",
-        cleanup_error(&first)
-    );
+    let refused = cleanup_error(&first);
+    assert!(refused.contains("svcnet server (pid "), "{refused}");
 
     first.stop("web1", Signal::SIGTERM);
     second.stop("web2", Signal::SIGTERM);

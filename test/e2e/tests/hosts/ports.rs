@@ -25,8 +25,8 @@ fn kubectl(host: &Host, arguments: &[&str]) -> CommandOutput {
 /// Starts a server with directories of its own.
 fn start_server(host: &mut Host) {
     let line = format!(
-        "server --disable-agent --node-ip {} --metrics-bind-address 127.0.0.1:10300 --data-dir {} --run-dir {} \
-         --config {} --kubeconfig-out {}",
+        "server --disable-agent --node-ip {} --metrics-bind-address 127.0.0.1:10300 --data-dir {} \
+         --run-dir {} --config {} --kubeconfig-out {}",
         SERVER[0],
         host.path("server"),
         host.path("server-run"),
@@ -86,11 +86,13 @@ fn a_service_does_not_get_the_port_of_a_restarting_server() {
         &host,
         "6443/TCP * waiting the Service default/api port 6443/TCP is reserved for",
     );
+
     start_server(&mut host);
     wait_for_row(
         &host,
         "6443/TCP * waiting the Service default/api port 6443/TCP is used by",
     );
+
     let version = neighbour.run(
         "curl",
         &[

@@ -58,10 +58,8 @@ fn the_second_node_with_an_address_is_not_ready_and_both_are_named() {
         });
     }
 
-    assert_eq!(
-        (node_field(&first, "v1", ready), node_field(&first, "v2", ready)),
-        ("True".into(), "False".into())
-    );
+    assert_eq!(node_field(&first, "v1", ready), "True");
+    assert_eq!(node_field(&first, "v2", ready), "False");
 
     // With an address of its own for the server, an agent that joins finds the common network by itself.
     first.stop("server", Signal::SIGTERM);
