@@ -16,7 +16,12 @@ mod secrets;
 #[path = "ingress/upstream.rs"]
 mod upstream;
 
+use std::collections::BTreeSet;
+
 use svcnet_e2e::{Lab, binary, until};
+
+/// What curl reports as the status if there is no response.
+const NO_RESPONSE: u16 = 0;
 
 const POOL: &str = "
 apiVersion: metallb.io/v1beta1
@@ -31,7 +36,8 @@ metadata: {name: first, namespace: metallb-system}
 
 /// The response to a request for `w.test` at an address.
 fn get(lab: &Lab, address: &str, arguments: &[&str]) -> String {
-    let resolve = [80, 443].map(|port| format!("w.test:{port}:{address}"));
+    let http = format!("w.test:80:{address}");
+    let https = format!("w.test:443:{address}");
     let base = [
         "curl",
         "-sSk",
@@ -40,14 +46,27 @@ fn get(lab: &Lab, address: &str, arguments: &[&str]) -> String {
         "--noproxy",
         "*",
         "--resolve",
-        &resolve[0],
+        &http,
         "--resolve",
-        &resolve[1],
+        &https,
     ];
     lab.exec("client", &[&base[..], arguments].concat())
         .out
         .trim()
         .to_string()
+}
+
+/// The status of that response.
+fn status(lab: &Lab, address: &str, arguments: &[&str]) -> u16 {
+    let only_status = ["-o", "/dev/null", "-w", "%{http_code}"];
+    get(lab, address, &[&only_status[..], arguments].concat())
+        .parse()
+        .unwrap()
+}
+
+/// Where the response to a URL redirects to.
+fn location(lab: &Lab, address: &str, url: &str) -> String {
+    get(lab, address, &["-o", "/dev/null", "-w", "%{redirect_url}", url])
 }
 
 fn addresses(lab: &Lab) -> Option<String> {
@@ -94,14 +113,7 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
     for node in ["172.30.0.11", "172.30.0.12", "172.30.0.13"] {
         assert_eq!(get(&lab, node, &["http://w.test/"]), "a", "at {node}");
     }
-    assert_eq!(
-        get(
-            &lab,
-            "172.30.0.11",
-            &["-o", "/dev/null", "-w", "%{http_code}", "http://172.30.0.11/"]
-        ),
-        "404"
-    );
+    assert_eq!(status(&lab, "172.30.0.11", &["http://172.30.0.11/"]), 404);
 
     // Only svcnet's own Pod is there.
     let drained = lab.kubectl(&["drain", "n3", "--timeout=60s"]);
@@ -178,22 +190,17 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
         (output == "a").then_some(())
     });
 
-    let redirect = get(
-        &lab,
-        "172.30.0.12",
-        &[
-            "-o",
-            "/dev/null",
-            "-w",
-            "%{http_code} %{redirect_url}",
-            "http://w.test/hostname?y=1",
-        ],
+    let plain = "http://w.test/hostname?y=1";
+    assert_eq!(status(&lab, "172.30.0.12", &[plain]), 308);
+    assert_eq!(
+        location(&lab, "172.30.0.12", plain),
+        "https://w.test/hostname?y=1"
     );
-    assert_eq!(redirect, "308 https://w.test/hostname?y=1");
 
     // A viewer may not read that Secret.
     let as_viewer = |url: &str| {
-        let script = r#""$1" token create --role viewer -o kubeconfig > "$2" && "$1" why outside "$3" --kubeconfig "$2""#;
+        let script = r#""$1" token create --role viewer -o kubeconfig > "$2" &&
+            "$1" why outside "$3" --kubeconfig "$2""#;
         lab.exec(
             "n1",
             &[
@@ -307,7 +314,11 @@ metadata: {{name: {name}, annotations: {{{}}}}}
 spec:
   rules:
   - host: {host}.test
-    http: {{paths: [{{path: /, pathType: Prefix, backend: {{service: {{name: {service}, port: {{number: 80}}}}}}}}]}}
+    http:
+      paths:
+      - path: /
+        pathType: Prefix
+        backend: {{service: {{name: {service}, port: {{number: 80}}}}}}
 ---",
         annotations.join(", ")
     )
@@ -349,6 +360,7 @@ fn annotations_and_flags_work_end_to_end() {
         &["--container-port", "80", "--", "python3", "-c", ECHO],
     );
     assert!(lab.kubectl(&["expose", "pod", "echo", "--port=80"]).ok);
+
     let password = "--from-literal=auth=u:{PLAIN}p";
     assert!(
         lab.kubectl(&["create", "secret", "generic", "passwords", password])
@@ -364,19 +376,18 @@ fn annotations_and_flags_work_end_to_end() {
         let connect = ["--connect-to", "::172.30.0.11:"];
         lab.exec("client", &[&base[..], &connect, arguments].concat()).out
     };
-    let status = |arguments: &[&str]| curl(&[&["-o", "/dev/null", "-w", "%{http_code}"], arguments].concat());
-    for (host, expected) in [
-        ("main", "200"),
-        ("echo", "200"),
-        ("office", "403"),
-        ("login", "401"),
-    ] {
+    let status_of = |arguments: &[&str]| -> u16 {
+        let only_status = ["-o", "/dev/null", "-w", "%{http_code}"];
+        curl(&[&only_status[..], arguments].concat()).parse().unwrap()
+    };
+
+    for (host, expected) in [("main", 200), ("echo", 200), ("office", 403), ("login", 401)] {
         let url = format!("http://{host}.test/");
         until(&format!("{url} gets {expected}"), || {
-            (status(&[&url]) == expected).then_some(())
+            (status_of(&[&url]) == expected).then_some(())
         });
     }
-    assert_eq!(status(&["-u", "u:p", "http://login.test/"]), "200");
+    assert_eq!(status_of(&["-u", "u:p", "http://login.test/"]), 200);
 
     let headers = curl(&["-H", "X-Forwarded-For: 1.2.3.4", "http://echo.test/"]).to_lowercase();
     let client = lab.exec("client", &["hostname", "-I"]);
@@ -403,7 +414,7 @@ fn annotations_and_flags_work_end_to_end() {
         "http://hash.test/?same",
         "http://hash.test/?same",
     ]);
-    let pods: std::collections::BTreeSet<&str> = same.split_whitespace().collect();
+    let pods: BTreeSet<&str> = same.split_whitespace().collect();
     assert_eq!(pods.len(), 1, "{same}");
 
     let dir = tempfile::tempdir().unwrap();
@@ -416,14 +427,15 @@ fn annotations_and_flags_work_end_to_end() {
             &jar,
             &format!("http://sticky.test/?[{requests}]"),
         ]);
-        let pods: std::collections::BTreeSet<String> =
-            responses.split_whitespace().map(str::to_string).collect();
-        pods.into_iter().collect::<Vec<_>>().join(" ")
+        responses
+            .split_whitespace()
+            .map(str::to_string)
+            .collect::<BTreeSet<_>>()
     };
     let first = sticky("1-50");
-    assert_eq!(first.len(), 1, "one pod serves the client: {first}");
+    assert_eq!(first.len(), 1, "one pod serves the client: {first:?}");
 
-    assert!(lab.lab(&["pod", "rm"], &[&first]).ok);
+    assert!(lab.lab(&["pod", "rm"], &[first.first().unwrap().as_str()]).ok);
     until("another pod serves the client", || {
         let next = sticky("1-5");
         (next.len() == 1 && next != first).then_some(())
@@ -440,12 +452,10 @@ fn annotations_and_flags_work_end_to_end() {
     let path = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
     std::fs::write(path("crt"), pair.cert.pem()).unwrap();
     std::fs::write(path("key"), pair.signing_key.serialize_pem()).unwrap();
-    let files = [
-        format!("--cert={}", path("crt")),
-        format!("--key={}", path("key")),
-    ];
+    let certificate = format!("--cert={}", path("crt"));
+    let key = format!("--key={}", path("key"));
     assert!(
-        lab.kubectl(&["create", "secret", "tls", "wild", &files[0], &files[1]])
+        lab.kubectl(&["create", "secret", "tls", "wild", &certificate, &key])
             .ok
     );
 

@@ -2,7 +2,7 @@
 
 use svcnet_e2e::{Lab, binary, until};
 
-use super::get;
+use super::{get, location, status};
 
 const ROUTES: &str = "
 apiVersion: gateway.networking.k8s.io/v1
@@ -78,29 +78,19 @@ fn an_http_route_is_served_and_reported() {
         (request(&["http://w.test/"]) == "a").then_some(())
     });
     assert_eq!(request(&["-H", "X-Version: two", "http://w.test/"]), "b");
-    let location = [
-        "-o",
-        "/dev/null",
-        "-w",
-        "%{http_code} %{redirect_url}",
-        "http://w.test/old?x=1",
-    ];
-    assert_eq!(request(&location), "301 https://w.test/old?x=1");
+
+    let old = "http://w.test/old?x=1";
+    assert_eq!(status(&lab, "172.30.0.11", &[old]), 301);
+    assert_eq!(location(&lab, "172.30.0.11", old), "https://w.test/old?x=1");
 
     let why = lab.exec(
         "n1",
         &[&binary().to_string_lossy(), "why", "outside", "http://w.test/"],
     );
-    assert!(
-        why.ok
-            && why
-                .out
-                .contains(
-                    "Gateway default/web, HTTPRoute default/w: w.test/\n  ok  ingress   inferred   \
-                     listener https: certificateRefs: Secret default/cert: it does not exist\n  ok  ingress   inferred   Service default/a:80: "
-                ),
-        "{why:?}"
-    );
+    let steps = "Gateway default/web, HTTPRoute default/w: w.test/
+  ok  ingress   inferred   listener https: certificateRefs: Secret default/cert: it does not exist
+  ok  ingress   inferred   Service default/a:80: ";
+    assert!(why.ok && why.out.contains(steps), "{why:?}");
 
     serves_https_with_its_certificate(&lab);
 
@@ -138,7 +128,10 @@ fn serves_https_with_its_certificate(lab: &Lab) {
 
     let pair = rcgen::generate_simple_self_signed(["w.test".to_string()]).unwrap();
     let secret = serde_json::json!({
-        "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "cert"}, "type": "kubernetes.io/tls",
+        "apiVersion": "v1",
+        "kind": "Secret",
+        "metadata": {"name": "cert"},
+        "type": "kubernetes.io/tls",
         "stringData": {"tls.crt": pair.cert.pem(), "tls.key": pair.signing_key.serialize_pem()},
     });
     lab.apply(&secret.to_string());
@@ -148,12 +141,8 @@ fn serves_https_with_its_certificate(lab: &Lab) {
     std::fs::write(&path, pair.cert.pem()).unwrap();
     let path = path.to_string_lossy();
     until("the certificate is used", || {
-        (get(
-            lab,
-            "172.30.0.11",
-            &["--cacert", &path, "--no-insecure", "https://w.test/"],
-        ) == "a")
-            .then_some(())
+        let verified = ["--cacert", &path, "--no-insecure", "https://w.test/"];
+        (get(lab, "172.30.0.11", &verified) == "a").then_some(())
     });
 }
 
@@ -190,16 +179,8 @@ fn an_older_ingress_does_not_take_the_host_of_a_route() {
     );
     await_claims(&lab, "w.test HTTPRoute/default/w Ingress/red/old");
     until("the node has the changed Ingress", || {
-        let alias = [
-            "-o",
-            "/dev/null",
-            "-w",
-            "%{http_code}",
-            "-H",
-            "Host: after.test",
-            "http://w.test/",
-        ];
-        (get(&lab, "172.30.0.11", &alias) == "503").then_some(())
+        let alias = ["-H", "Host: after.test", "http://w.test/"];
+        (status(&lab, "172.30.0.11", &alias) == 503).then_some(())
     });
     until("the route is served", || {
         (get(&lab, "172.30.0.11", &["http://w.test/"]) == "a").then_some(())

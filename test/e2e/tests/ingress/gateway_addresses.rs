@@ -106,10 +106,18 @@ fn create_certificates(lab: &Lab, directory: &std::path::Path) -> String {
     let certificate = pair.cert.pem();
     let key = pair.signing_key.serialize_pem();
     let secret = json!({
-        "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "cert"}, "type": "kubernetes.io/tls",
+        "apiVersion": "v1",
+        "kind": "Secret",
+        "metadata": {"name": "cert"},
+        "type": "kubernetes.io/tls",
         "stringData": {"tls.crt": certificate, "tls.key": key},
     });
-    let clients = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "clients"}, "data": {"ca.crt": certificate}});
+    let clients = json!({
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {"name": "clients"},
+        "data": {"ca.crt": certificate},
+    });
     lab.apply(&format!("{secret}\n---\n{clients}"));
 
     let path = directory.join("client");
@@ -150,6 +158,13 @@ fn await_programmed_message(lab: &Lab, gateway: &str, text: &str) {
         )?;
         message.contains(text).then_some(())
     });
+}
+
+fn await_pool_address(lab: &Lab, gateway: &str) -> String {
+    until("the Gateway has an address of the pool", || {
+        lab.value(gateway, "{.status.addresses[0].value}")
+            .filter(|address| address.starts_with("172.30.0.24"))
+    })
 }
 
 #[test]
@@ -196,12 +211,8 @@ fn all_protocols_are_served_at_the_nodes_and_then_at_addresses_of_a_pool() {
     );
 
     lab.apply(POOL);
-    let [one, two] = ["gateway/one", "gateway/two"].map(|gateway| {
-        until("the Gateway has an address of the pool", || {
-            lab.value(gateway, "{.status.addresses[0].value}")
-                .filter(|address| address.starts_with("172.30.0.24"))
-        })
-    });
+    let one = await_pool_address(&lab, "gateway/one");
+    let two = await_pool_address(&lab, "gateway/two");
     assert_serves_all_ports(&lab, &one, &certificate);
     lab.reaches("client", &format!("http://{two}:8080/"), &["b"]);
 

@@ -11,26 +11,36 @@ metadata: {name: ingress-nginx-controller, namespace: ingress-nginx}
 data: {global-allowed-response-headers: X-Team}
 ";
 
+const NODE: &str = "172.30.0.13";
+
+struct Response {
+    status: u16,
+    /// The value of the header `X-Team`.
+    team: String,
+}
+
+fn request(lab: &Lab) -> Response {
+    let format = "%{http_code}:%header{x-team}";
+    let output = get(lab, NODE, &["-o", "/dev/null", "-w", format, "http://w.test/"]);
+    let (status, team) = output.split_once(':').unwrap();
+    Response {
+        status: status.parse().unwrap(),
+        team: team.to_string(),
+    }
+}
+
 #[test]
 fn headers_follow_their_config_map() {
     let lab = Lab::up(&[]);
     lab.pod("a", "n2", "app=a");
     assert!(lab.kubectl(&["expose", "pod", "a", "--port=80"]).ok);
-    let node = "172.30.0.13";
-    let header = || {
-        get(
-            &lab,
-            node,
-            &["-w", " %{http_code} %header{x-team}", "http://w.test/"],
-        )
-    };
 
     lab.apply(&format!(
         "{ALLOWED}---{}",
         ingress("w", "w", "custom-headers: team", "a")
     ));
     until("the paths are closed without the ConfigMap", || {
-        header().ends_with(" 503").then_some(())
+        (request(&lab).status == 503).then_some(())
     });
 
     let svcnet = binary();
@@ -48,7 +58,8 @@ fn headers_follow_their_config_map() {
             "apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: team}}\ndata: {{X-Team: {team}}}\n"
         ));
         until("responses have the header", || {
-            header().ends_with(&format!(" 200 {team}")).then_some(())
+            let response = request(&lab);
+            (response.status == 200 && response.team == team).then_some(())
         });
     }
 }

@@ -3,7 +3,7 @@
 use serde_json::json;
 use svcnet_e2e::{Lab, until};
 
-use super::get;
+use super::{NO_RESPONSE, status};
 
 const NODE: &str = "172.30.0.12";
 
@@ -12,7 +12,10 @@ fn a_node_without_its_certificates_is_not_ready_and_presents_no_other() {
     let lab = Lab::up(&["--nodes", "2"]);
     let pair = rcgen::generate_simple_self_signed(["w.test".to_string()]).unwrap();
     let secret = json!({
-        "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "cert"}, "type": "kubernetes.io/tls",
+        "apiVersion": "v1",
+        "kind": "Secret",
+        "metadata": {"name": "cert"},
+        "type": "kubernetes.io/tls",
         "stringData": {"tls.crt": pair.cert.pem(), "tls.key": pair.signing_key.serialize_pem()},
     });
     lab.apply(&secret.to_string());
@@ -28,7 +31,6 @@ fn a_node_without_its_certificates_is_not_ready_and_presents_no_other() {
     ];
     assert!(lab.kubectl(&ingress).ok);
 
-    let status = |url: &str| get(&lab, NODE, &["-o", "/dev/null", "-w", "%{http_code}", url]);
     let reports = |text: &str| {
         let readiness = lab.exec(
             "n2",
@@ -47,7 +49,7 @@ fn a_node_without_its_certificates_is_not_ready_and_presents_no_other() {
             .status()
             .unwrap()
             .success();
-        (is_saved && copy.exists() && status("https://w.test/") == "200").then_some(())
+        (is_saved && copy.exists() && status(&lab, NODE, &["https://w.test/"]) == 200).then_some(())
     });
 
     // A reboot empties the run directory.
@@ -57,12 +59,12 @@ fn a_node_without_its_certificates_is_not_ready_and_presents_no_other() {
     std::fs::remove_file(copy).unwrap();
     assert!(lab.lab(&["node", "start"], &["n2", "--no-wait"]).ok);
     until("the node serves other hosts", || {
-        (status(&format!("https://{NODE}/")) == "404").then_some(())
+        (status(&lab, NODE, &[&format!("https://{NODE}/")]) == 404).then_some(())
     });
     until("the ingress is not ready", || {
         reports("[-]ingress failed: waiting for the Secret default/cert")
     });
-    assert_eq!(status("https://w.test/"), "000");
+    assert_eq!(status(&lab, NODE, &["https://w.test/"]), NO_RESPONSE);
 
     assert!(lab.lab(&["node", "start"], &["n1", "--no-wait"]).ok);
     until("the ingress is ready", || reports("[+]ingress ok"));

@@ -20,25 +20,61 @@ const WRITE: &str = "for i in $(seq 1000); do
       sleep 0.2
     done & writer=$!";
 
-/// The switch causes this fault.
-const PARTITION: &str = "a partition";
-/// A name, the command that causes the fault on the holder, and the one that ends it.
-const FAULTS: [(&str, &str, &str); 6] = [
-    ("SIGTERM", "kill $server; sleep 0.1", ""),
-    ("SIGKILL", "kill -KILL $server", ""),
-    ("a hang", "kill -STOP $server", "kill -CONT $server"),
-    (
-        "the loss of etcd",
-        "nft 'add table fault; add chain fault out { type filter hook output priority 0; }; add rule fault out tcp dport 2379 drop'",
-        "nft delete table fault",
-    ),
-    (
-        "the loss of the link",
-        "ip link set eth0 down",
-        "ip link set eth0 up && ip route add default via 192.168.1.1",
-    ),
-    (PARTITION, ":", ":"),
-];
+const BLOCK_ETCD: &str = "nft 'add table fault;
+    add chain fault out { type filter hook output priority 0; };
+    add rule fault out tcp dport 2379 drop'";
+
+/// What happens to the holder of the address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Fault {
+    Terminate,
+    Kill,
+    Hang,
+    EtcdLoss,
+    LinkLoss,
+    Partition,
+}
+
+impl Fault {
+    const ALL: [Self; 6] = [
+        Self::Terminate,
+        Self::Kill,
+        Self::Hang,
+        Self::EtcdLoss,
+        Self::LinkLoss,
+        Self::Partition,
+    ];
+
+    fn inject(self, network: &mut Network, name: &str, server: &mut Machine) {
+        let script = match self {
+            Self::Terminate => "kill $server; sleep 0.1",
+            Self::Kill => "kill -KILL $server",
+            Self::Hang => "kill -STOP $server",
+            Self::EtcdLoss => BLOCK_ETCD,
+            Self::LinkLoss => "ip link set eth0 down",
+            Self::Partition => {
+                network.set_connected(name, false);
+                return;
+            }
+        };
+        server.run(script);
+    }
+
+    fn revert(self, network: &mut Network, name: &str, server: &mut Machine) {
+        let restart = format!("wait $server; {START}");
+        let script = match self {
+            Self::Terminate | Self::Kill => restart.as_str(),
+            Self::Hang => "kill -CONT $server",
+            Self::EtcdLoss => "nft delete table fault",
+            Self::LinkLoss => "ip link set eth0 up && ip route add default via 192.168.1.1",
+            Self::Partition => {
+                network.set_connected(name, true);
+                return;
+            }
+        };
+        server.run(script);
+    }
+}
 
 /// Starts etcd, and servers that use it. Returns the host of etcd, and the servers.
 fn start<const N: usize>(network: &mut Network) -> (Machine, [Machine; N]) {
@@ -67,7 +103,10 @@ fn holder(servers: &mut [Machine]) -> usize {
         let holders: Vec<usize> = (0..servers.len())
             .filter(|index| has_address(&mut servers[*index]))
             .collect();
-        (holders.len() == 1).then(|| holders[0])
+        match holders[..] {
+            [only] => Some(only),
+            _ => None,
+        }
     })
 }
 
@@ -84,30 +123,30 @@ fn the_api_address_moves_after_each_kind_of_failure() {
     ));
     client.run(WRITE);
 
-    for (name, fault, repair) in FAULTS {
+    for fault in Fault::ALL {
         let failed = holder(&mut servers);
+        let name = format!("s{failed}");
         // kubectl verifies that each holder's certificate has the address.
         client.until("kubectl --request-timeout 5s get --raw /readyz", "ok");
-        network.set_connected(&format!("s{failed}"), name != PARTITION);
-        servers[failed].run(fault);
+
+        fault.inject(&mut network, &name, &mut servers[failed]);
         let started = Instant::now();
         client.run(UNTIL_SERVED);
-        println!("the API is served again {:.1?} after {name}", started.elapsed());
+        println!(
+            "the API is served again {:.1?} after {fault:?}",
+            started.elapsed()
+        );
 
         // Its kernel drops the address even if the process cannot. An isolated server keeps it.
-        if name != PARTITION {
+        if fault != Fault::Partition {
             servers[failed].until(&format!("! ip -o address show to {ADDRESS} | grep ."), "");
         }
-        network.set_connected(&format!("s{failed}"), true);
-        if repair.is_empty() {
-            servers[failed].run(&format!("wait $server; {START}"));
-        } else {
-            servers[failed].run(repair);
-        }
+
+        fault.revert(&mut network, &name, &mut servers[failed]);
         assert_ne!(
             holder(&mut servers),
             failed,
-            "the address moved back after {name}"
+            "the address moved back after {fault:?}"
         );
     }
 

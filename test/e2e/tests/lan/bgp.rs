@@ -108,6 +108,7 @@ fn bird_gets_the_routes_and_gets_them_again_after_its_restart() {
         &["why", "outside", "10.45.0.1:80"],
         &["the BGP session with 172.30.0.100 is down"],
     );
+
     lab.lab(&["up"], &["--bgp"]).text();
     await_next_hops(&lab, ADDRESS, &NODES);
     await_healthy_status(&lab);
@@ -118,6 +119,7 @@ fn bird_gets_the_routes_and_gets_them_again_after_its_restart() {
     );
     await_next_hops(&lab, ADDRESS, &NODES[1..2]);
     lab.reaches("client", "http://10.45.0.1", &["web"]);
+
     kubectl(&lab, "delete service web");
     await_next_hops(&lab, ADDRESS, &[]);
 }
@@ -203,7 +205,11 @@ apiVersion: metallb.io/v1beta2
 kind: BGPPeer
 metadata: {name: internal, namespace: metallb-system, annotations: {svcnet.io/advertise-pod-network: 'true'}}
 spec:
-  {myASN: 4200000001, peerASN: 4200000001, peerAddress: 172.30.0.100, connectTime: 2s, passwordSecret: {name: bgp}}
+  myASN: 4200000001
+  peerASN: 4200000001
+  peerAddress: 172.30.0.100
+  connectTime: 2s
+  passwordSecret: {name: bgp}
 ---
 apiVersion: metallb.io/v1beta2
 kind: BGPPeer
@@ -216,32 +222,37 @@ metadata: {name: web}
 spec: {type: LoadBalancer, selector: {app: web}, ipFamilyPolicy: RequireDualStack, ports: [{port: 80}]}
 ";
 
+fn set_password(lab: &Lab, password: &str) {
+    lab.apply(&format!(
+        "apiVersion: v1
+kind: Secret
+metadata: {{name: bgp, namespace: metallb-system}}
+type: kubernetes.io/basic-auth
+stringData: {{password: {password}}}"
+    ));
+}
+
 #[test]
 fn frr_gets_both_families_with_four_byte_numbers_a_password_and_attributes() {
     let lab = Lab::up(&["--nodes=1", "--dual-stack"]);
     let mut router = Machine::of(&lab, "client");
     let start = "/usr/lib/frr/bgpd -d -f /run/frr/bgpd.conf";
     router.run(&format!(
-        "mount -t tmpfs tmpfs /var/tmp && install -d -o frr -g frr /run/frr && echo '{FRR}' >/run/frr/bgpd.conf &&
+        "mount -t tmpfs tmpfs /var/tmp && install -d -o frr -g frr /run/frr &&
+        echo '{FRR}' >/run/frr/bgpd.conf &&
         /usr/lib/frr/zebra -d -f /dev/null && {start}"
     ));
 
     lab.pod("web", "n1", "app=web");
-    let password = |text| {
-        lab.apply(&format!(
-            "{{apiVersion: v1, kind: Secret, metadata: {{name: bgp, namespace: metallb-system}},
-              type: kubernetes.io/basic-auth, stringData: {{password: {text}}}}}"
-        ));
-    };
 
-    password("wrong");
+    set_password(&lab, "wrong");
     lab.apply(FRR_OBJECTS);
     await_output(
         &lab,
         &["status"],
         &["[BgpSessionDown]", "BGP session with internal", "password"],
     );
-    password("a-secret");
+    set_password(&lab, "a-secret");
 
     await_next_hops(&lab, "10.45.0.0/24", &NODES[..1]);
     await_next_hops(&lab, "10.244.0.0/24", &NODES[..1]);
@@ -250,6 +261,7 @@ fn frr_gets_both_families_with_four_byte_numbers_a_password_and_attributes() {
     for attribute in ["localpref 250", "no-export", "4200000002"] {
         assert!(route.contains(attribute), "{route}");
     }
+
     let ipv6 = lab
         .value("svc/web", "{.status.loadBalancer.ingress[1].ip}")
         .unwrap();
@@ -295,6 +307,7 @@ fn routers_that_hang_flood_or_send_garbage_affect_only_their_bgp_sessions() {
             (0..2000).try_for_each(|_| stream.write_all(&updates))
         }),
     ];
+
     let lab = Lab::up(&["--nodes=1", "--bgp"]);
     let netns = NetNs::open(&lab.namespace("client")).unwrap();
     let mut peers = String::new();
@@ -319,6 +332,7 @@ fn routers_that_hang_flood_or_send_garbage_affect_only_their_bgp_sessions() {
     await_output(&lab, &["status"], &["hangs (172.30.0.100) is down"]);
     await_next_hops(&lab, ADDRESS, &NODES[..1]);
     lab.reaches("client", "http://10.45.0.1", &["web"]);
+
     let log = lab.lab(&["logs"], &["n1"]).out;
     let repeats = log.lines().filter(|line| line.contains("172.30.0.100:1790"));
     assert_eq!(repeats.count(), 1, "{log}");

@@ -22,7 +22,11 @@ metadata: {name: door, annotations: {kubernetes.io/tls-acme: 'true'}}
 spec:
   gatewayClassName: svcnet
   listeners:
-  - {name: https, hostname: door.test, port: 8443, protocol: HTTPS, tls: {certificateRefs: [{name: door-tls}]}}
+  - name: https
+    hostname: door.test
+    port: 8443
+    protocol: HTTPS
+    tls: {certificateRefs: [{name: door-tls}]}
 ---
 apiVersion: v1
 kind: Secret
@@ -91,7 +95,8 @@ impl Pebble {
         let root = self.path("root.crt");
         machine.run(&format!(
             "echo '{config}' >/run/pebble.json
-            PEBBLE_VA_NOSLEEP=1 pebble -config /run/pebble.json -dnsserver {resolver} >/run/pebble.log 2>&1 & ca=$!"
+            PEBBLE_VA_NOSLEEP=1 pebble -config /run/pebble.json -dnsserver {resolver} \
+              >/run/pebble.log 2>&1 & ca=$!"
         ));
         machine.until(
             &format!("curl -fsSk --noproxy '*' -o {root} https://127.0.0.1:15000/roots/0"),
@@ -101,7 +106,8 @@ impl Pebble {
     }
 }
 
-/// A lab of two nodes. The names resolve to `n2`, so the node that answers challenges is not the one that orders.
+/// A lab of two nodes. The names resolve to `n2`, so the node that answers challenges is not the one that
+/// orders.
 fn lab_with(pebble: &Pebble) -> (Lab, Machine) {
     let lab = Lab::up(&[
         "--nodes=2",
@@ -111,7 +117,8 @@ fn lab_with(pebble: &Pebble) -> (Lab, Machine) {
     ]);
     let mut ca = Machine::of(&lab, "client");
     ca.run(
-        "dnsmasq -C /dev/null --no-resolv --local=/test/ --host-record=shop.test,www.shop.test,door.test,172.30.0.12 \
+        "dnsmasq -C /dev/null --no-resolv --local=/test/ \
+          --host-record=shop.test,www.shop.test,door.test,172.30.0.12 \
           --host-record=elsewhere.test,172.30.0.100",
     );
     lab.pod("web", "n1", "app=web");
@@ -121,7 +128,8 @@ fn lab_with(pebble: &Pebble) -> (Lab, Machine) {
 
 fn curl(root: &str, host: &str, port: u16) -> String {
     format!(
-        "curl -sS --max-time 5 --noproxy '*' --cacert {root} --resolve {host}:{port}:172.30.0.12 https://{host}:{port}"
+        "curl -sS --max-time 5 --noproxy '*' --cacert {root} \
+         --resolve {host}:{port}:172.30.0.12 https://{host}:{port}"
     )
 }
 
@@ -178,7 +186,8 @@ fn certificates_are_issued_after_an_outage_and_failures_are_explained() {
 fn a_rate_limit_outlasts_a_restart_and_certificates_are_renewed() {
     let pebble = Pebble::new(CA);
     let (lab, mut ca) = lab_with(&pebble);
-    let [certificate, key] = ["server.crt", "server.key"].map(|name| pebble.path(name));
+    let certificate = pebble.path("server.crt");
+    let key = pebble.path("server.key");
     ca.run(&format!(
         "python3 -c '{RATE_LIMITER}' {certificate} {key} >/run/requests 2>/dev/null & ca=$!"
     ));

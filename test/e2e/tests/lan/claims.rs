@@ -105,10 +105,13 @@ fn holders_and_readiness_outlast_a_restart_with_a_dead_webhook() {
         "is the address of the API",
     );
 
-    let programmed = r#"{.status.conditions[?(@.type=="Programmed")].status} {.status.addresses[*].value}"#;
     until("the Gateway has its address", || {
-        lab.value("gateway/door", programmed)
-            .filter(|status| status == "True 172.30.0.250")
+        let programmed = lab.value(
+            "gateway/door",
+            r#"{.status.conditions[?(@.type=="Programmed")].status}"#,
+        )?;
+        let addresses = lab.value("gateway/door", "{.status.addresses[*].value}")?;
+        (programmed == "True" && addresses == "172.30.0.250").then_some(())
     });
 
     claim(&lab, "blue", "shop.lab.test");
@@ -149,7 +152,8 @@ fn holders_and_readiness_outlast_a_restart_with_a_dead_webhook() {
 
 fn a_pool_with_the_api_address_is_rejected(lab: &Lab) {
     let pool = serde_json::json!({
-        "apiVersion": "metallb.io/v1beta1", "kind": "IPAddressPool",
+        "apiVersion": "metallb.io/v1beta1",
+        "kind": "IPAddressPool",
         "metadata": {"name": "api", "namespace": "metallb-system"},
         "spec": {"addresses": [format!("{API}/32")]},
     });

@@ -10,22 +10,38 @@ use svcnet_e2e::{Lab, Machine, binary, until};
 use crate::{await_output, kubectl, svcnet};
 
 const ROUTED: &str = "
-{apiVersion: metallb.io/v1beta1, kind: IPAddressPool, metadata: {name: routed, namespace: metallb-system},
- spec: {addresses: [10.45.0.1-10.45.0.9], autoAssign: false}}
+apiVersion: metallb.io/v1beta1
+kind: IPAddressPool
+metadata: {name: routed, namespace: metallb-system}
+spec: {addresses: [10.45.0.1-10.45.0.9], autoAssign: false}
 ---
-{apiVersion: metallb.io/v1beta2, kind: BGPPeer, metadata: {name: router, namespace: metallb-system},
- spec: {myASN: 64500, peerASN: 64501, peerAddress: 172.30.0.100, connectTime: 2s}}
+apiVersion: metallb.io/v1beta2
+kind: BGPPeer
+metadata: {name: router, namespace: metallb-system}
+spec: {myASN: 64500, peerASN: 64501, peerAddress: 172.30.0.100, connectTime: 2s}
 ---
-{apiVersion: metallb.io/v1beta1, kind: BGPAdvertisement, metadata: {name: all, namespace: metallb-system}}
+apiVersion: metallb.io/v1beta1
+kind: BGPAdvertisement
+metadata: {name: all, namespace: metallb-system}
 ---
-{apiVersion: v1, kind: Service,
- metadata: {name: web, annotations: {metallb.io/loadBalancerIPs: 10.45.0.1, svcnet.io/hostname: web.lab.home.arpa}},
- spec: {type: LoadBalancer, selector: {app: web}, ports: [{port: 80, nodePort: 30080}]}}
+apiVersion: v1
+kind: Service
+metadata:
+  name: web
+  annotations: {metallb.io/loadBalancerIPs: 10.45.0.1, svcnet.io/hostname: web.lab.home.arpa}
+spec: {type: LoadBalancer, selector: {app: web}, ports: [{port: 80, nodePort: 30080}]}
 ";
-const ENTRIES: &str = r#"
-{apiVersion: v1, kind: ConfigMap, metadata: {name: coredns-custom, namespace: kube-system},
- data: {a.override: "hosts {\n172.30.0.11 first.home.test\n}\nrewrite name api.test web.default.svc.cluster.local"}}
-"#;
+const ENTRIES: &str = "
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: coredns-custom, namespace: kube-system}
+data:
+  a.override: |-
+    hosts {
+    172.30.0.11 first.home.test
+    }
+    rewrite name api.test web.default.svc.cluster.local
+";
 /// A claim whose volume is on `n1`, and whose pod runs on `n2`. Only the PersistentVolume reveals that.
 const SPLIT_CLAIM: &str = "
 apiVersion: v1
@@ -41,7 +57,11 @@ spec:
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: data}
-spec: {storageClassName: '', volumeName: pvc-1, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
+spec:
+  storageClassName: ''
+  volumeName: pvc-1
+  accessModes: [ReadWriteOnce]
+  resources: {requests: {storage: 1Mi}}
 ---
 apiVersion: v1
 kind: Pod
@@ -89,7 +109,7 @@ fn why_knows_next_hops_addresses_names_and_certificates() {
     ]);
     lab.pod("web", "n1", "app=web");
     lab.pod("beta", "n2", "app=beta");
-    lab.apply(&format!("---{ROUTED}---{ENTRIES}"));
+    lab.apply(&format!("{ROUTED}---{ENTRIES}"));
     kubectl(&lab, "expose pod beta --port 80");
     kubectl(&lab, "create ingress shop --rule shop.local/*=web:80");
     kubectl(
@@ -257,7 +277,7 @@ fn status_knows_extensions_and_the_watch_agrees() {
 
     start_deletions(&lab);
     follows_custom_workloads(&lab);
-    lab.apply(&format!("---{ENTRIES}"));
+    lab.apply(ENTRIES);
     lab.apply(SPLIT_CLAIM);
     await_output(&lab, &["status"], &["[ClaimSplit]"]);
     let stuck = [
@@ -270,10 +290,14 @@ fn status_knows_extensions_and_the_watch_agrees() {
 
     let rule = json!({"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["*"], "resources": ["*/*"]});
     let webhook = json!({
-        "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration",
+        "apiVersion": "admissionregistration.k8s.io/v1",
+        "kind": "ValidatingWebhookConfiguration",
         "metadata": {"name": "all"},
         "webhooks": [{
-            "name": "check.mall.test", "admissionReviewVersions": ["v1"], "sideEffects": "None", "rules": [rule],
+            "name": "check.mall.test",
+            "admissionReviewVersions": ["v1"],
+            "sideEffects": "None",
+            "rules": [rule],
             "clientConfig": {"service": {"namespace": "default", "name": "none"}},
         }],
     });

@@ -8,7 +8,9 @@ use crate::{await_healthy_status, await_output, kubectl};
 
 fn apply(lab: &Lab, overrides: &str) {
     let map = serde_json::json!({
-        "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "coredns-custom", "namespace": "kube-system"},
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {"name": "coredns-custom", "namespace": "kube-system"},
         "data": {"a.override": overrides, "corp.server": "corp.test {\nforward . 172.30.0.100\n}"},
     });
     lab.apply(&map.to_string());
@@ -28,7 +30,8 @@ fn entries_apply_at_once_and_the_last_valid_ones_survive_a_restart() {
 
     apply(
         &lab,
-        "hosts {\n192.168.1.20 nas.home.test\n}\nrewrite name api.test kubernetes.default.svc.cluster.local\ndnssec",
+        "hosts {\n192.168.1.20 nas.home.test\n}\n\
+         rewrite name api.test kubernetes.default.svc.cluster.local\ndnssec",
     );
     await_resolution(&lab, "nas.home.test", &["192.168.1.20"]);
     await_resolution(&lab, "api.test", &["10.96.0.1"]);

@@ -1,6 +1,6 @@
-//! The guides in docs/: each shell block runs on the machines that its first line names. The tests set up only
-//! what a guide lists as prerequisites. These machines have no container runtime, so `svcnet pod run` replaces
-//! the Deployment. `test/hosts/run guides` follows the guides unchanged.
+//! The guides in docs/: each shell block runs on the machines that its first line names. The tests set up
+//! only what a guide lists as prerequisites. These machines have no container runtime, so `svcnet pod run`
+//! replaces the Deployment. `test/hosts/run guides` follows the guides unchanged.
 
 use std::collections::BTreeMap;
 
@@ -45,7 +45,8 @@ fn follow(page: &str, machines: &mut Machines) -> usize {
     let mut checked = 0;
     let mut printed = String::new();
     for block in page.split("```sh\n").skip(1) {
-        let (names, script) = block.split_once("\n```").unwrap().0.split_once('\n').unwrap();
+        let (block, _) = block.split_once("\n```").unwrap();
+        let (names, script) = block.split_once('\n').unwrap();
         let script = if script.starts_with(JOIN_LINE) {
             let line = printed.lines().find(|line| line.starts_with(JOIN_LINE));
             line.unwrap().to_string()
@@ -90,6 +91,7 @@ fn the_guide_for_one_box_works() {
         pebble.url(),
         pebble.path("server.crt")
     ));
+
     let page = without_containers(
         "guide-one-box.md",
         "kubectl create deployment web --image nginx",
@@ -112,6 +114,7 @@ fn the_guide_for_three_servers_works() {
         let server = machines.get_mut(name).unwrap();
         server.run("export KUBECONFIG=/etc/svcnet/kubeconfig.yaml");
     }
+
     let page = without_containers(
         "guide-three-servers.md",
         "# on s2\nkubectl create deployment web --image nginx --replicas 3",

@@ -1,5 +1,6 @@
 //! mDNS with Avahi, and the LAN zone with dnsmasq.
 
+use serde_json::json;
 use svcnet_e2e::{Lab, Machine, until};
 
 use crate::{await_healthy_status, await_output, kubectl};
@@ -26,7 +27,8 @@ pub(crate) fn start_avahi(machine: &mut Machine, host_name: &str) {
     machine.run(&format!(
         "[ -S /run/dbus/system_bus_socket ] || dbus-daemon --system --nopidfile
         printf '[server]\\nhost-name={host_name}\\nuse-ipv6=no\\nallow-interfaces=eth0\\n' >/run/avahi.conf
-        avahi-daemon -f /run/avahi.conf --no-drop-root --no-chroot --no-rlimits >/run/avahi.log 2>&1 & avahi=$!"
+        avahi-daemon -f /run/avahi.conf --no-drop-root --no-chroot --no-rlimits \
+          >/run/avahi.log 2>&1 & avahi=$!"
     ));
     machine.until("cat /run/avahi.log", &format!("Host name is {host_name}.local"));
 }
@@ -51,16 +53,18 @@ fn ingress_address(lab: &Lab) -> String {
 #[test]
 fn avahi_resolves_names_and_the_first_host_keeps_a_contested_one() {
     let lab = lab();
-    let [mut client, mut node] = ["client", "n2"].map(|member| Machine::of(&lab, member));
+    let mut client = Machine::of(&lab, "client");
+    let mut node = Machine::of(&lab, "n2");
     start_avahi(&mut client, "nas");
     start_avahi(&mut node, "n2");
 
     lab.apply(OBJECTS);
     // The node that runs Avahi announces the addresses.
+    let preferred = json!({"weight": 1, "preference": {"matchLabels": {"kubernetes.io/hostname": "n2"}}});
+    let patch = json!({"spec": {"preferredNodeSelectors": [preferred]}});
     kubectl(
         &lab,
-        r#"-n metallb-system patch l2advertisement first --type merge -p
-          {"spec":{"preferredNodeSelectors":[{"weight":1,"preference":{"matchLabels":{"kubernetes.io/hostname":"n2"}}}]}}"#,
+        &format!("-n metallb-system patch l2advertisement first --type merge -p {patch}"),
     );
     kubectl(
         &lab,
@@ -83,9 +87,7 @@ fn avahi_resolves_names_and_the_first_host_keeps_a_contested_one() {
     );
     node.until(&resolve("nas.local"), "172.30.0.100");
     client.run("! grep -i conflict /run/avahi.log");
-    let late = client
-        .try_run("timeout 60 avahi-publish -a -R web.local 172.30.0.100")
-        .1;
+    let (_, late) = client.try_run("timeout 60 avahi-publish -a -R web.local 172.30.0.100");
     assert!(late.contains("collision"), "{late}");
 
     // Malformed datagrams, and then the failure of the responder's node.
@@ -135,6 +137,7 @@ fn dnsmasq_forwards_the_lan_zone() {
             );
         }
     }
+
     router.until("dig @127.0.0.1 none.lab.home.arpa", "status: NXDOMAIN");
     for outside in ["example.com", "kubernetes.default.svc.cluster.local"] {
         let response = router.run(&format!("dig @{server} {outside}"));

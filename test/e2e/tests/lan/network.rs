@@ -22,7 +22,8 @@ impl Network {
         Self { netns, switch }
     }
 
-    /// A machine at 192.168.1.`number`, with `install.sh` in its working directory and a stub for `systemctl`.
+    /// A machine at 192.168.1.`number`, with `install.sh` in its working directory and a stub for
+    /// `systemctl`.
     pub(crate) fn machine(&mut self, name: &str, number: u8) -> Machine {
         let own = NetNs::unnamed().unwrap();
         let end = |name, netns| VethEnd {
@@ -36,8 +37,8 @@ impl Network {
             .unwrap();
         self.set_connected(name, true);
 
-        let [script, systemctl] =
-            ["../../install.sh", "systemctl"].map(|path| std::path::absolute(path).unwrap());
+        let script = std::path::absolute("../../install.sh").unwrap();
+        let systemctl = std::path::absolute("systemctl").unwrap();
         let mut machine = Machine::in_namespace(&own);
         machine.run(&format!(
             "hostname {name} && ip link set lo up && ip link set eth0 up &&

@@ -7,17 +7,29 @@ use svcnet_netlink::netns::NetNs;
 
 use crate::{await_healthy_status, await_output, kubectl, restart, svcnet};
 
-const POOL: &str = "---
-{apiVersion: metallb.io/v1beta1, kind: IPAddressPool, metadata: {name: lan, namespace: metallb-system},
- spec: {addresses: [172.30.0.240-172.30.0.250]}}
+const POOL: &str = "
+apiVersion: metallb.io/v1beta1
+kind: IPAddressPool
+metadata: {name: lan, namespace: metallb-system}
+spec: {addresses: [172.30.0.240-172.30.0.250]}
 ---
-{apiVersion: metallb.io/v1beta1, kind: L2Advertisement, metadata: {name: lan, namespace: metallb-system}}
+apiVersion: metallb.io/v1beta1
+kind: L2Advertisement
+metadata: {name: lan, namespace: metallb-system}
 ";
 
-fn service(name: &str, port: u16, extra_fields: &str) -> String {
+/// `extra_fields` are further lines of the spec.
+fn service(name: &str, port: u16, extra_fields: &[&str]) -> String {
     format!(
-        "{{apiVersion: v1, kind: Service, metadata: {{name: {name}}},
-          spec: {{type: LoadBalancer, selector: {{app: {name}}}, ports: [{{port: {port}, targetPort: 80}}], {extra_fields}}}}}"
+        "apiVersion: v1
+kind: Service
+metadata: {{name: {name}}}
+spec:
+  type: LoadBalancer
+  selector: {{app: {name}}}
+  ports: [{{port: {port}, targetPort: 80}}]
+  {}",
+        extra_fields.join("\n  ")
     )
 }
 
@@ -37,7 +49,8 @@ fn one_node_shares_its_address_but_no_port_that_is_in_use() {
     for name in ["one", "two"] {
         lab.pod(name, "n1", &format!("app={name}"));
     }
-    lab.apply(&service("one", 8080, ""));
+
+    lab.apply(&service("one", 8080, &[]));
     await_addresses(&lab, "one", "172.30.0.11");
     for member in ["client", "n1", "two"] {
         lab.reaches(member, "http://172.30.0.11:8080", &["one"]);
@@ -45,7 +58,7 @@ fn one_node_shares_its_address_but_no_port_that_is_in_use() {
     assert!(await_output(&lab, &["why", "outside", "172.30.0.11:8080"], &["default/one"]).ok);
 
     for (port, user) in [(8080, "the Service default/one"), (6443, ""), (2222, "")] {
-        lab.apply(&service("two", port, ""));
+        lab.apply(&service("two", port, &[]));
         await_output(
             &lab,
             &["status"],
@@ -53,6 +66,7 @@ fn one_node_shares_its_address_but_no_port_that_is_in_use() {
         );
         lab.assert_unset("svc/two", "{.status.loadBalancer.ingress}");
     }
+
     restart(&lab, "n1");
     lab.reaches("client", "http://172.30.0.11:8080", &["one"]);
 
@@ -60,6 +74,7 @@ fn one_node_shares_its_address_but_no_port_that_is_in_use() {
     svcnet(&lab, &["ports", "release", "2222"]).text();
     await_addresses(&lab, "two", "172.30.0.11");
     lab.reaches("client", "http://172.30.0.11:2222", &["two"]);
+
     kubectl(&lab, "delete service one");
     until("the port is closed", || {
         lab.curl("client", "http://172.30.0.11:8080")
@@ -74,26 +89,18 @@ fn a_class_requests_the_addresses_of_the_nodes_that_can_serve() {
     let lab = Lab::up(&["--nodes=2"]);
     lab.pod("web", "n2", "app=web");
     let class = "loadBalancerClass: svcnet.io/node";
-    lab.apply(&service("web", 8080, class));
+    lab.apply(&service("web", 8080, &[class]));
     await_addresses(&lab, "web", "172.30.0.11 172.30.0.12");
     lab.reaches("client", "http://172.30.0.11:8080", &["web"]);
 
-    lab.apply(&service(
-        "web",
-        8080,
-        &format!("{class}, externalTrafficPolicy: Local"),
-    ));
+    lab.apply(&service("web", 8080, &[class, "externalTrafficPolicy: Local"]));
     await_addresses(&lab, "web", "172.30.0.12");
     until("the pod sees the client's address", || {
         let response = lab.curl("client", "http://172.30.0.12:8080/clientip");
         response.out.starts_with("172.30.0.100:").then_some(())
     });
 
-    lab.apply(&service(
-        "web",
-        8080,
-        &format!("{class}, externalTrafficPolicy: Cluster"),
-    ));
+    lab.apply(&service("web", 8080, &[class, "externalTrafficPolicy: Cluster"]));
     lab.lab(&["node", "cut"], &["n2"]).text();
     await_addresses(&lab, "web", "172.30.0.11");
 }
@@ -103,14 +110,14 @@ fn adding_the_flag_moves_no_service_off_its_pool_address() {
     let lab = Lab::up(&["--nodes=1"]);
     lab.pod("old", "n1", "app=old");
     lab.apply(POOL);
-    lab.apply(&service("old", 8080, ""));
+    lab.apply(&service("old", 8080, &[]));
     lab.reaches("client", "http://172.30.0.240:8080", &["old"]);
 
     lab.lab(&["node", "stop"], &["n1", "--keep-pods"]).text();
     lab.lab(&["node", "start"], &["n1", "--server-arg=--node-load-balancer"])
         .text();
     // The older Service would get the node's port first if it requested it.
-    lab.apply(&service("new", 8080, ""));
+    lab.apply(&service("new", 8080, &[]));
     await_addresses(&lab, "new", "172.30.0.11");
     await_addresses(&lab, "old", "172.30.0.240");
     lab.reaches("client", "http://172.30.0.240:8080", &["old"]);

@@ -9,9 +9,15 @@ use crate::{await_output, kubectl, restart, svcnet};
 
 fn service(name: &str, port: u16) -> String {
     format!(
-        "{{apiVersion: v1, kind: Service, metadata: {{name: {name}}},
-          spec: {{type: LoadBalancer, loadBalancerClass: svcnet.io/node, ipFamilyPolicy: PreferDualStack,
-                  selector: {{app: one}}, ports: [{{port: {port}, targetPort: 80}}]}}}}"
+        "apiVersion: v1
+kind: Service
+metadata: {{name: {name}}}
+spec:
+  type: LoadBalancer
+  loadBalancerClass: svcnet.io/node
+  ipFamilyPolicy: PreferDualStack
+  selector: {{app: one}}
+  ports: [{{port: {port}, targetPort: 80}}]"
     )
 }
 
@@ -69,6 +75,7 @@ fn lab_with_two_pods() -> Lab {
 fn an_ingress_waits_for_a_service(lab: &Lab) {
     lab.apply(&service("proxy", 80));
     lab.reaches("client", "http://172.30.0.11", &["one"]);
+
     kubectl(lab, "create ingress two --rule=/*=two:80");
     await_event(
         lab,
@@ -99,6 +106,7 @@ fn a_gateway_waits_for_a_program_that_has_stopped(lab: &Lab) {
 fn an_older_gateway_waits_for_a_newer_one(lab: &Lab) {
     lab.apply(&gateway("two", 8080));
     lab.reaches("client", "http://172.30.0.11:8080", &["two"]);
+
     lab.apply(&gateway("one", 8080));
     until("the older Gateway reports the holder", || {
         let message = lab.value(
@@ -201,6 +209,7 @@ fn a_load_balancer_answers_on_every_address_and_yields_to_a_program_without_the_
     ] {
         lab.exec(node, &line.split(' ').collect::<Vec<_>>()).text();
     }
+
     for mode in ["userspace", "nftables"] {
         lab.set_proxy_mode(mode);
         for node in ["n1", "n2"] {
@@ -250,7 +259,8 @@ fn why_and_status_name_the_holders_of_ports() {
     lab.apply(&service("web", 8084));
     lab.apply(
         "{apiVersion: v1, kind: Pod, metadata: {name: host-port},
-          spec: {nodeName: n2, containers: [{name: web, image: nginx, ports: [{containerPort: 80, hostPort: 8085}]}]}}",
+          spec: {nodeName: n2,
+                 containers: [{name: web, image: nginx, ports: [{containerPort: 80, hostPort: 8085}]}]}}",
     );
     let why = |target: &[&str], parts: &[&str]| {
         await_output(&lab, &[&["why", "172.30.0.100"], target].concat(), parts)
