@@ -175,6 +175,7 @@ mod tests {
         let name = ifb_name(&Attachment::new("c1", "eth0").unwrap());
         assert!(is_ifb_name(&name), "{name}");
         assert!(name.parse::<svcnet_model::types::IfName>().is_ok());
-        assert!(!is_ifb_name("ifb0") && !is_ifb_name("ifb-of-another"));
+        assert!(!is_ifb_name("ifb0"));
+        assert!(!is_ifb_name("ifb-of-another"));
     }
 }

@@ -343,7 +343,9 @@ mod tests {
         drifted.addresses = ["10.9.9.1/24".parse().unwrap()].into();
         assert_eq!(
             plan_text(&desired, &drifted),
-            "delete address 10.9.9.1/24 dev svcnet0\nset address 10.244.1.1/24 dev svcnet0\nattach v1 to svcnet0\n"
+            "delete address 10.9.9.1/24 dev svcnet0\n\
+             set address 10.244.1.1/24 dev svcnet0\n\
+             attach v1 to svcnet0\n"
         );
     }
 }

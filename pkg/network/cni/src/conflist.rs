@@ -7,13 +7,14 @@ use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use svcnet_files::{READABLE, remove, rename, temporary_path};
 use svcnet_sort::CompactSort as _;
 
 pub use crate::compat::conflist::*;
 use crate::loopback;
-use crate::protocol::{CAPABILITIES, Version};
+use crate::protocol::{CAPABILITIES, PluginConf, Version};
 
 /// The plugin's type in a network configuration, and its file name.
 pub const PLUGIN: &str = "svcnet-cni";
@@ -42,7 +43,10 @@ pub fn text(socket: &Path, data_dir: &Path) -> String {
         // Several runtimes may share this file, and none of them knows the containers of the others.
         "disableGC": true,
         "plugins": [{
-            "type": PLUGIN, "socket": socket, "dataDir": data_dir, "capabilities": capabilities,
+            "type": PLUGIN,
+            "socket": socket,
+            "dataDir": data_dir,
+            "capabilities": capabilities,
         }],
     });
     format!("{value:#}\n")
@@ -67,17 +71,22 @@ fn precedes_ours(path: &Path) -> bool {
         && name.is_some_and(|name| name < FILE_NAME && name != LEGACY_TEMP_FILE)
 }
 
+/// A configuration with a chain of plugins.
+#[derive(Default, Deserialize)]
+struct ConfList {
+    plugins: Vec<Value>,
+}
+
 /// Whether the configuration calls Multus or svcnet's plugin.
 fn delegates_to_us(path: &Path) -> bool {
     let text = fs::read(path).unwrap_or_default();
     let config: Value = serde_json::from_slice(&text).unwrap_or_default();
 
-    let plugins = config.get("plugins").and_then(Value::as_array);
-    plugins
-        .into_iter()
-        .flatten()
+    let list = ConfList::deserialize(&config).unwrap_or_default();
+    list.plugins
+        .iter()
         .chain([&config])
-        .filter_map(|plugin| plugin.get("type")?.as_str())
+        .filter_map(|plugin| PluginConf::of(plugin).plugin)
         .any(|plugin| plugin.starts_with("multus") || plugin == PLUGIN)
 }
 
@@ -268,41 +277,42 @@ mod tests {
     #[test]
     fn networks_that_runtimes_would_prefer_are_set_aside() {
         let dir = tempfile::TempDir::new().unwrap();
-        let files = [
+        let flannel_config = r#"{"plugins": [{"type": "flannel"}]}"#;
+        let competing = [("10-broken.conf", "{"), ("10-flannel.conflist", flannel_config)];
+        let harmless = [
             ("00-multus.conf", r#"{"type": "multus"}"#),
             (
                 "05-tuned.conflist",
                 r#"{"plugins": [{"type": "svcnet-cni"}, {"type": "tuning"}]}"#,
             ),
-            ("10-broken.conf", "{"),
-            ("10-flannel.conflist", r#"{"plugins": [{"type": "flannel"}]}"#),
             ("10-notes.txt", ""),
             (
                 "87-podman-bridge.conflist",
                 r#"{"plugins": [{"type": "bridge"}]}"#,
             ),
         ];
-        for (name, text) in files {
+        for (name, text) in competing.into_iter().chain(harmless) {
             fs::write(dir.path().join(name), text).unwrap();
         }
 
         install(dir.path());
-        let disabled = ["10-broken.conf", "10-flannel.conflist"].map(|name| {
+        let disabled = competing.map(|(name, _)| {
             let path = dir.path().join(name);
             (dir.path().join(format!("{name}.svcnet-off")), path)
         });
         assert_eq!(disabled_configs(dir.path()), disabled);
-        assert!(disabled.iter().all(|(_, original)| !original.exists()));
-        assert!(
-            files[..2]
-                .iter()
-                .chain(&files[4..])
-                .all(|(name, _)| dir.path().join(name).exists())
-        );
+        for (name, _) in competing {
+            assert!(!dir.path().join(name).exists(), "{name}");
+        }
+        for (name, _) in harmless {
+            assert!(dir.path().join(name).exists(), "{name}");
+        }
 
         // flannel writes its file again at each start.
-        fs::write(&disabled[1].1, files[3].1).unwrap();
-        assert_eq!(competing_configs(dir.path()), [disabled[1].1.clone()]);
+        let flannel = dir.path().join("10-flannel.conflist");
+        fs::write(&flannel, flannel_config).unwrap();
+        assert_eq!(competing_configs(dir.path()), [flannel]);
+
         install(dir.path());
         assert_eq!(disabled_configs(dir.path()), disabled);
         assert!(competing_configs(dir.path()).is_empty());
@@ -386,7 +396,8 @@ mod tests {
         );
         let program = fs::metadata(std::env::current_exe().unwrap()).unwrap();
         let copy = fs::metadata(&expected[0]).unwrap();
-        assert_eq!((copy.len(), copy.mode()), (program.len(), program.mode()));
+        assert_eq!(copy.len(), program.len());
+        assert_eq!(copy.mode(), program.mode());
         assert_eq!(fs::read_dir(&bin).unwrap().count(), 2);
         assert_eq!(installed(&conf, &bin), expected);
 

@@ -51,8 +51,8 @@ impl<'a> From<&'a Lease> for IsolatedContainer<'a> {
 
 /// Enforces policies on containers. The daemon calls it from threads that may block.
 pub trait Isolation: fmt::Debug + Send + Sync {
-    /// Whether the API has this pod with this uid. If so, it is not [late](IsolatedContainer::late), and the daemon
-    /// need not query the API.
+    /// Whether the API has this pod with this uid. If so, it is not [late](IsolatedContainer::late), and the
+    /// daemon need not query the API.
     fn knows(&self, pod: &PodRef) -> bool;
 
     /// Returns once the kernel enforces the policies on the container's addresses. Called before its link

@@ -238,8 +238,8 @@ pub struct CreatedLink {
     pub host_mac: MacAddr,
 }
 
-/// Deletes the bridge's neighbour entries for the pod's addresses. While an address does not resolve, its entry
-/// queues packets, which have passed the filter before the pod's policies applied.
+/// Deletes the bridge's neighbour entries for the pod's addresses. While an address does not resolve, its
+/// entry queues packets, which have passed the filter before the pod's policies applied.
 fn drop_queued_packets(rt: &mut Rtnl, link: &PodLink, bridge: &Link) -> Result<(), rt::Error> {
     for (address, _) in &link.addresses {
         rt.delete_neighbour(Neighbour {
@@ -413,6 +413,7 @@ mod tests {
             name,
             host_name(&Attachment::new(&"a".repeat(64), "eth1").unwrap())
         );
+
         assert_eq!(
             mac_of("10.244.1.7".parse().unwrap()).to_string(),
             "0a:58:0a:f4:01:07"

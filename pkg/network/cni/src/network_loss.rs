@@ -73,13 +73,16 @@ mod tests {
 
     /// Writes the lease of a running pod, and returns the name of its link.
     fn write_lease(leases: &Path, name: &str, address: &str) -> String {
-        let text = format!(
-            r#"{{"serial": 1, "attachment": {{"container": "{name}", "ifname": "eth0"}}, "addresses": ["{address}"],
-                "netns": "/proc/self/ns/net", "pod": {{"namespace": "default", "name": "{name}"}}}}"#
-        );
-        std::fs::write(leases.join(name), &text).unwrap();
+        let stored = serde_json::json!({
+            "serial": 1,
+            "attachment": { "container": name, "ifname": "eth0" },
+            "addresses": [address],
+            "netns": "/proc/self/ns/net",
+            "pod": { "namespace": "default", "name": name },
+        });
+        std::fs::write(leases.join(name), stored.to_string()).unwrap();
 
-        let lease: Lease = serde_json::from_str(&text).unwrap();
+        let lease: Lease = serde_json::from_value(stored).unwrap();
         link::host_name(&lease.attachment)
     }
 

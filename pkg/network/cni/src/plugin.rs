@@ -15,7 +15,7 @@ use svcnet_runtime::backoff::Backoff;
 use crate::client::{Client, Error};
 use crate::daemon::{delete_links, detach_without_daemon};
 use crate::ipam::{self, Ipam};
-use crate::protocol::{Attachment, CniError, Command, Context, Invocation, Version, code};
+use crate::protocol::{Attachment, CniError, Command, Context, Invocation, PluginConf, Version, code};
 use crate::{leases_dir, loopback, socket_path};
 
 /// How long STATUS waits for an agent that is restarting. Otherwise, a kubelet would report the node as not
@@ -52,30 +52,29 @@ pub fn main() -> ExitCode {
 /// The CNI version in which to report errors.
 fn version_of(stdin: &[u8]) -> String {
     let config: Value = serde_json::from_slice(stdin).unwrap_or_default();
-    string_field(&config, "cniVersion")
-        .unwrap_or(Version::V1_0_0.as_str())
-        .to_string()
-}
-
-/// A field of a configuration that has not been validated.
-fn string_field<'a>(config: &'a Value, key: &str) -> Option<&'a str> {
-    config.get(key)?.as_str()
+    PluginConf::of(&config)
+        .cni_version
+        .unwrap_or_else(|| Version::V1_0_0.to_string())
 }
 
 /// Handles a call, and returns the value to print, or null for none.
 pub fn run(env: impl Fn(&str) -> Option<String>, stdin: &[u8]) -> Result<Value, CniError> {
     let invocation = Invocation::from_env(&env, stdin)?;
+    let config = PluginConf::of(&invocation.config);
     if invocation.command == Command::Version {
-        let version = string_field(&invocation.config, "cniVersion").unwrap_or(Version::V1_1_0.as_str());
-        return Ok(json!({ "cniVersion": version, "supportedVersions": Version::ALL.map(Version::as_str) }));
+        let version = config.cni_version.as_deref().unwrap_or(Version::V1_1_0.as_str());
+        return Ok(json!({
+            "cniVersion": version,
+            "supportedVersions": Version::ALL.map(Version::as_str),
+        }));
     }
 
     let request = invocation.parse()?;
-    if string_field(&invocation.config, "type") == Some(loopback::NAME) {
+    if config.plugin.as_deref() == Some(loopback::NAME) {
         return loopback::serve(&request);
     }
 
-    let paths = Paths::of(&invocation.config, &env);
+    let paths = Paths::of(config, &env);
     if request.command == Command::Del
         && let Some(attachment) = &request.attachment
     {
@@ -114,13 +113,10 @@ struct Paths {
 }
 
 impl Paths {
-    fn of(config: &Value, env: impl Fn(&str) -> Option<String>) -> Self {
-        let data_dir = string_field(config, "dataDir").map(PathBuf::from);
-        if let Some(socket) = string_field(config, "socket") {
-            return Self {
-                socket: socket.into(),
-                data_dir,
-            };
+    fn of(config: PluginConf, env: impl Fn(&str) -> Option<String>) -> Self {
+        let PluginConf { socket, data_dir, .. } = config;
+        if let Some(socket) = socket {
+            return Self { socket, data_dir };
         }
 
         let run_dir = env("SVCNET_RUN_DIR").map_or(DEFAULT_RUN_DIR.into(), PathBuf::from);

@@ -17,7 +17,8 @@ use std::time::{Duration, Instant};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, Preconditions};
-use serde_json::{Map, Value, json};
+use serde::Serialize;
+use serde_json::{Value, json};
 use svcnet_model::types::{ObjectKey, Pod};
 use svcnet_model::wellknown::{
     ANNOTATION_ALIASES, ANNOTATION_NOT_FOR_KUBELETS, ANNOTATION_RUNTIME_UID, LABEL_CREATED_BY,
@@ -191,8 +192,13 @@ impl Registrar {
         entry.due = Instant::now() + entry.backoff.next_jittered_delay();
         if entry.backoff.should_log(&error.to_string()) {
             let ObjectKey { namespace, name } = key;
-            tracing::warn!(object.kind = "Pod", object.ns = %namespace, object.name = %name, reason = reason(error),
-                "cannot register a pod's address, retrying");
+            tracing::warn!(
+                object.kind = "Pod",
+                object.ns = %namespace,
+                object.name = %name,
+                reason = reason(error),
+                "cannot register a pod's address, retrying"
+            );
         }
     }
 
@@ -353,8 +359,13 @@ impl Reporter {
 
             let annotations = uid.map_or_else(|| json!({}), |uid| json!({ ANNOTATION_RUNTIME_UID: uid }));
             // The uid prevents patching a newer pod with the same name.
-            let metadata = json!({ "uid": object_uid, "labels": labels, "annotations": annotations });
-            let patch = Patch::Merge(json!({ "metadata": metadata }));
+            let patch = Patch::Merge(json!({
+                "metadata": {
+                    "uid": object_uid,
+                    "labels": labels,
+                    "annotations": annotations,
+                },
+            }));
 
             let mut backoff = Backoff::default();
             while let Err(error) = ignore_gone(api.patch(&name, &PatchParams::default(), &patch).await) {
@@ -403,32 +414,61 @@ pub(crate) fn is_ours(pod: &Pod) -> bool {
         .is_some_and(|value| value == "cni")
 }
 
-fn addresses_status(addresses: &[IpAddr], host: Option<IpAddr>) -> Map<String, Value> {
-    let pod_ips = addresses.iter().map(|ip| json!({ "ip": ip })).collect();
+/// The fields of a Pod's status that the daemon sets.
+#[derive(Serialize)]
+struct StatusPatch {
+    #[serde(rename = "podIP")]
+    pod_ip: Option<IpAddr>,
+    #[serde(rename = "podIPs")]
+    pod_ips: Vec<IpEntry>,
+    #[serde(rename = "hostIP", skip_serializing_if = "Option::is_none")]
+    host_ip: Option<IpAddr>,
+    #[serde(rename = "hostIPs", skip_serializing_if = "Option::is_none")]
+    host_ips: Option<[IpEntry; 1]>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    phase: Option<&'static str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    conditions: Vec<Condition>,
+}
 
-    let mut status = Map::new();
-    status.insert("podIP".into(), json!(addresses.first()));
-    status.insert("podIPs".into(), pod_ips);
-    if let Some(host) = host {
-        status.insert("hostIP".into(), json!(host));
-        status.insert("hostIPs".into(), json!([{ "ip": host }]));
+#[derive(Serialize)]
+struct IpEntry {
+    ip: IpAddr,
+}
+
+#[derive(Serialize)]
+struct Condition {
+    #[serde(rename = "type")]
+    kind: &'static str,
+    status: &'static str,
+}
+
+fn addresses_status(addresses: &[IpAddr], host: Option<IpAddr>) -> StatusPatch {
+    StatusPatch {
+        pod_ip: addresses.first().copied(),
+        pod_ips: addresses.iter().map(|&ip| IpEntry { ip }).collect(),
+        host_ip: host,
+        host_ips: host.map(|ip| [IpEntry { ip }]),
+        phase: None,
+        conditions: Vec::new(),
     }
-    status
 }
 
 /// The complete status of a pod without a kubelet.
-fn running_status(addresses: &[IpAddr], host: Option<IpAddr>) -> Map<String, Value> {
-    let mut status = addresses_status(addresses, host);
-    status.insert("phase".into(), json!("Running"));
-    status.insert(
-        "conditions".into(),
-        json!([{ "type": "Ready", "status": "True" }]),
-    );
-    status
+fn running_status(addresses: &[IpAddr], host: Option<IpAddr>) -> StatusPatch {
+    let ready = Condition {
+        kind: "Ready",
+        status: "True",
+    };
+    StatusPatch {
+        phase: Some("Running"),
+        conditions: vec![ready],
+        ..addresses_status(addresses, host)
+    }
 }
 
 /// The status to patch; `None` if the object is up to date.
-fn changed_status(pod: &Pod, addresses: &[IpAddr], host: Option<IpAddr>) -> Option<Map<String, Value>> {
+fn changed_status(pod: &Pod, addresses: &[IpAddr], host: Option<IpAddr>) -> Option<StatusPatch> {
     let status = pod.status.clone().unwrap_or_default();
     let current: Vec<String> = status
         .pod_ips

@@ -11,7 +11,7 @@ mod traffic;
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -21,6 +21,7 @@ use serde_json::{Value, json};
 use socket2::{Domain, Protocol, Socket, Type};
 use svcnet_cni::isolation::{IsolatedContainer, Isolation};
 use svcnet_cni::protocol::PodRef;
+use svcnet_model::types::MacAddr;
 use svcnet_netlink::netns::NetNs;
 
 fn config(node: &Node, version: &str, runtime: Value) -> Value {
@@ -33,12 +34,16 @@ fn add(node: &Node, container: &Container, runtime: Value) -> Result<Value, Valu
     node.plugin("ADD", container, &config(node, "1.0.0", runtime))
 }
 
-fn code_and_message(result: Result<Value, Value>) -> (u64, String) {
+/// Asserts the code of an error, and its message as runtimes print it.
+#[track_caller]
+fn assert_fails(result: Result<Value, Value>, code: u64, message: &str) {
     let error = result.unwrap_err();
     let msg = error["msg"].as_str().unwrap_or_default();
     let details = error["details"].as_str().unwrap_or_default();
     let colon = if details.is_empty() { "" } else { ": " };
-    (error["code"].as_u64().unwrap(), format!("{msg}{colon}{details}"))
+
+    assert_eq!(format!("{msg}{colon}{details}"), message);
+    assert_eq!(error["code"], code);
 }
 
 #[test]
@@ -102,10 +107,7 @@ fn address_mac_and_resolver_are_those_asked_for() {
             "invalid MAC address: \"nonsense\" is not a unicast MAC address such as 02:00:00:00:00:01",
         ),
     ] {
-        assert_eq!(
-            code_and_message(add(&node, &other, runtime)),
-            (code, message.to_string())
-        );
+        assert_fails(add(&node, &other, runtime), code, message);
     }
     assert_eq!(node.lease_count(), 1);
 }
@@ -126,10 +128,7 @@ fn addresses_come_from_the_configured_ranges() {
 
     let exhausted =
         "failed to allocate for range 0: no IP addresses available in range set: 10.244.1.100-10.244.1.101";
-    assert_eq!(
-        code_and_message(node.plugin("ADD", &containers[2], &config)),
-        (101, exhausted.into())
-    );
+    assert_fails(node.plugin("ADD", &containers[2], &config), 101, exhausted);
 
     let no_container = Container::at("", "");
     // A kubelet would make the whole node unready.
@@ -142,12 +141,9 @@ fn addresses_come_from_the_configured_ranges() {
     assert!(!node.status().contains(exhausted), "{}", node.status());
 
     config["ipam"] = json!({ "ranges": [[{ "subnet": "10.9.0.0/24" }]] });
-    let outside = "invalid network configuration: ipam.ranges: 10.9.0.0/24 is not within this node's pod networks \
-                   (10.244.1.0/24)";
-    assert_eq!(
-        code_and_message(node.plugin("ADD", &containers[2], &config)),
-        (7, outside.into())
-    );
+    let outside = "invalid network configuration: ipam.ranges: 10.9.0.0/24 is not within this node's \
+                   pod networks (10.244.1.0/24)";
+    assert_fails(node.plugin("ADD", &containers[2], &config), 7, outside);
 }
 
 #[test]
@@ -157,24 +153,22 @@ fn the_result_of_a_previous_plugin_comes_first() {
     let mut config = node.config("1.1.0");
     config["prevResult"] = json!({
         "cniVersion": "1.1.0",
-        "interfaces": [{ "name": "lo", "mac": "00:00:00:00:00:00", "sandbox": container.path(), "socketPath": "/x" }],
-        "ips": [{ "interface": 0, "address": "127.0.0.1/8" }],
-        "routes": [{ "dst": "192.0.2.0/24", "priority": 7 }],
-        "dns": { "nameservers": ["192.0.2.53"] },
+        "interfaces": [{
+            "name": "lo",
+            "mac": "00:00:00:00:00:00",
+            "sandbox": container.path(),
+            "socketPath": "/x",
+        }],
+        "ips": [{"interface": 0, "address": "127.0.0.1/8"}],
+        "routes": [{"dst": "192.0.2.0/24", "priority": 7}],
+        "dns": {"nameservers": ["192.0.2.53"]},
     });
 
     let result = node.plugin("ADD", &container, &config).unwrap();
 
-    let names: Vec<&Value> = result["interfaces"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|i| &i["name"])
-        .collect();
-    assert_eq!(
-        (names[0], names[1], names[3]),
-        (&json!("lo"), &json!("svcnet0"), &json!("eth0"))
-    );
+    assert_eq!(result["interfaces"][0]["name"], "lo");
+    assert_eq!(result["interfaces"][1]["name"], "svcnet0");
+    assert_eq!(result["interfaces"][3]["name"], "eth0");
     assert_eq!(
         result["interfaces"][0]["socketPath"], "/x",
         "unknown fields are kept"
@@ -188,7 +182,10 @@ fn the_result_of_a_previous_plugin_comes_first() {
     );
     assert_eq!(
         result["routes"],
-        json!([{ "dst": "192.0.2.0/24", "priority": 7 }, { "dst": "0.0.0.0/0", "gw": "10.244.1.1" }])
+        json!([
+            { "dst": "192.0.2.0/24", "priority": 7 },
+            { "dst": "0.0.0.0/0", "gw": "10.244.1.1" },
+        ])
     );
     assert_eq!(result["dns"]["nameservers"], json!(["10.96.0.10"]));
 
@@ -232,10 +229,8 @@ fn what_containers_left_behind_is_found() {
 
     node.restart();
     let remaining = list_links(&node);
-    assert!(
-        !remaining.contains("0123456789") && remaining.contains("vethabc"),
-        "{remaining}"
-    );
+    assert!(!remaining.contains("0123456789"), "{remaining}");
+    assert!(remaining.contains("vethabc"), "{remaining}");
     assert!(second.run("ping -c 1 -W 5 10.244.1.1").success);
 
     // Containers whose leases were lost keep running.
@@ -354,9 +349,14 @@ fn limits_hold_in_each_direction() {
     let node = Node::start(FakeApi::default());
     let slow = Container::new("slow");
     let free = Container::new("free");
-    let limits = json!({ "bandwidth": {
-        "ingressRate": 40_000_000, "ingressBurst": 2_000_000, "egressRate": 20_000_000, "egressBurst": 2_000_000,
-    } });
+    let limits = json!({
+        "bandwidth": {
+            "ingressRate": 40_000_000,
+            "ingressBurst": 2_000_000,
+            "egressRate": 20_000_000,
+            "egressBurst": 2_000_000,
+        },
+    });
 
     let result = add(&node, &slow, limits.clone()).unwrap();
     add(&node, &free, json!({})).unwrap();
@@ -387,14 +387,39 @@ fn limits_hold_in_each_direction() {
     assert_eq!(node.run("ip -br link show type ifb").stdout, "");
 }
 
+/// A call of [`Isolation::enforce`].
+#[derive(Debug, PartialEq)]
+struct Enforced {
+    container: String,
+    addresses: Vec<IpAddr>,
+    late: bool,
+}
+
+fn enforced(container: &str, address: &str) -> Enforced {
+    Enforced {
+        container: container.to_string(),
+        addresses: vec![address.parse().unwrap()],
+        late: false,
+    }
+}
+
+/// A container in a call of [`Isolation::restore`].
+#[derive(Debug, PartialEq)]
+struct Restored {
+    container: String,
+    addresses: Vec<IpAddr>,
+    link: String,
+    mac: MacAddr,
+}
+
 /// A fake policy role that records its calls, and rejects the container `refused`.
 #[derive(Debug, Default)]
 struct FakeIsolation {
     /// Uids of pods that it knows.
     known: Mutex<BTreeSet<String>>,
-    enforced: Mutex<Vec<String>>,
+    enforced: Mutex<Vec<Enforced>>,
     released: Mutex<BTreeSet<String>>,
-    restored: Mutex<Vec<String>>,
+    restored: Mutex<Vec<Restored>>,
 }
 
 impl Isolation for FakeIsolation {
@@ -408,11 +433,12 @@ impl Isolation for FakeIsolation {
         if container == "refused" {
             return Err("no policy table".into());
         }
-        self.enforced.lock().unwrap().push(format!(
-            "{container} {:?}{}",
-            subject.addresses,
-            if subject.late { " late" } else { "" }
-        ));
+
+        self.enforced.lock().unwrap().push(Enforced {
+            container,
+            addresses: subject.addresses.to_vec(),
+            late: subject.late,
+        });
         Ok(())
     }
 
@@ -424,13 +450,12 @@ impl Isolation for FakeIsolation {
     fn restore(&self, all: &[IsolatedContainer<'_>]) {
         let mut restored = self.restored.lock().unwrap();
         for subject in all {
-            let container = subject.attachment.container();
-            let mac = subject.mac.unwrap();
-            restored.push(format!(
-                "{container} {:?} {} {mac}",
-                subject.addresses,
-                subject.link()
-            ));
+            restored.push(Restored {
+                container: subject.attachment.container().to_string(),
+                addresses: subject.addresses.to_vec(),
+                link: subject.link(),
+                mac: subject.mac.unwrap(),
+            });
         }
     }
 }
@@ -445,13 +470,13 @@ fn isolation_precedes_the_link_and_is_restored_at_start() {
 
     add(&node, &pod, json!({})).unwrap();
     let message = "failed to isolate the container: no policy table";
-    assert_eq!(
-        code_and_message(add(&node, &refused, json!({}))),
-        (106, message.into())
-    );
+    assert_fails(add(&node, &refused, json!({})), 106, message);
     assert!(!refused.run("ip link show eth0").success);
     assert_eq!(node.lease_count(), 1);
-    assert_eq!(*policies.enforced.lock().unwrap(), ["pod [10.244.1.2]"]);
+    assert_eq!(
+        *policies.enforced.lock().unwrap(),
+        [enforced("pod", "10.244.1.2")]
+    );
 
     let links = node.json("ip -j link show master svcnet0");
     // The agent's probe link is a port of the bridge too.
@@ -463,15 +488,18 @@ fn isolation_precedes_the_link_and_is_restored_at_start() {
         .find(|name| name.starts_with("veth"))
         .unwrap()
         .to_string();
-    let mac = pod.json("ip -j link show eth0")[0]["address"]
-        .as_str()
-        .unwrap()
-        .to_string();
+    let pod_links = pod.json("ip -j link show eth0");
+    let expected = [Restored {
+        container: "pod".to_string(),
+        addresses: vec!["10.244.1.2".parse().unwrap()],
+        link,
+        mac: pod_links[0]["address"].as_str().unwrap().parse().unwrap(),
+    }];
 
     policies.restored.lock().unwrap().clear();
     node.restart();
     eventually("the attached containers are reported", || {
-        *policies.restored.lock().unwrap() == [format!("pod [10.244.1.2] {link} {mac}")]
+        *policies.restored.lock().unwrap() == expected
     });
 
     node.plugin("DEL", &pod, &node.config("1.0.0")).unwrap();
@@ -500,15 +528,15 @@ fn the_api_is_asked_only_for_pods_that_the_policy_role_does_not_know() {
         add(&node, &Container::new(name).of_pod(uid), json!({})).unwrap();
     }
 
-    let enforced = policies.enforced.lock().unwrap();
-    assert_eq!(
-        *enforced,
-        [
-            "heard-of [10.244.1.2]",
-            "told [10.244.1.3]",
-            "untold [10.244.1.4] late"
-        ]
-    );
+    let expected = [
+        enforced("heard-of", "10.244.1.2"),
+        enforced("told", "10.244.1.3"),
+        Enforced {
+            late: true,
+            ..enforced("untold", "10.244.1.4")
+        },
+    ];
+    assert_eq!(*policies.enforced.lock().unwrap(), expected);
 }
 
 #[test]
@@ -539,16 +567,18 @@ fn bind_udp(ns: &NetNs, port: u16) -> UdpSocket {
     ns.run(|| UdpSocket::bind(("::", port))).unwrap().unwrap()
 }
 
+/// Sends a datagram to both addresses that the container asks for.
+fn send_to_both(sender: &UdpSocket, text: &str) {
+    for address in ["::ffff:10.244.1.50", "fd00:10:244:1::50"] {
+        sender.send_to(text.as_bytes(), (address, 7000)).unwrap();
+    }
+}
+
 #[test]
 fn datagrams_that_waited_for_a_free_address_do_not_reach_its_container() {
     let node = Node::start_with(FakeApi::default(), &["10.244.1.0/24", "fd00:10:244:1::/64"]);
     let addresses = ["10.244.1.50", "fd00:10:244:1::50"];
     let sender = bind_udp(node.ns(), 0);
-    let send = |text: &str| {
-        for address in ["::ffff:10.244.1.50", addresses[1]] {
-            sender.send_to(text.as_bytes(), (address, 7000)).unwrap();
-        }
-    };
 
     // Queued packets wait for as long as the test may take.
     for family in ["arp_cache", "ndisc_cache"] {
@@ -564,9 +594,11 @@ fn datagrams_that_waited_for_a_free_address_do_not_reach_its_container() {
         let container = Container::new(name);
         let receiver = bind_udp(container.ns(), 7000);
         receiver.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
-        send("early");
+
+        send_to_both(&sender, "early");
         add(&node, &container, json!({ "ips": addresses })).unwrap();
-        send("late");
+        send_to_both(&sender, "late");
+
         for _ in addresses {
             let mut buffer = [0; 8];
             let length = receiver.recv(&mut buffer).unwrap();

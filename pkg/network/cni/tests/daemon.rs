@@ -8,6 +8,7 @@
 )]
 
 mod node;
+mod registration;
 mod repair;
 
 use std::collections::BTreeSet;
@@ -26,7 +27,9 @@ fn programs_ask_without_the_plugin() {
     assert_eq!(result.ips[0].address.to_string(), "10.244.1.2/32");
     assert_eq!(
         result.dns.resolv_conf(),
-        "search default.svc.cluster.local svc.cluster.local cluster.local lan.example\nnameserver 10.96.0.10\noptions ndots:5\n"
+        "search default.svc.cluster.local svc.cluster.local cluster.local lan.example\n\
+         nameserver 10.96.0.10\n\
+         options ndots:5\n"
     );
 
     node.client().del("direct", path, None).unwrap();
@@ -42,7 +45,7 @@ fn is_up(links: &Value, name: &str) -> bool {
         .as_array()
         .unwrap()
         .iter()
-        .any(|link| link["ifname"] == name && link["flags"].to_string().contains("UP"))
+        .any(|link| link["ifname"] == name && link["flags"].as_array().unwrap().contains(&json!("UP")))
 }
 
 #[test]
@@ -77,17 +80,13 @@ fn add_attaches_check_verifies_and_del_detaches() {
         "the gateway answers"
     );
     let links = container.json("ip -j link");
-    assert!(is_up(&links, "lo") && is_up(&links, "eth0"), "{links}");
+    assert!(is_up(&links, "lo"), "{links}");
+    assert!(is_up(&links, "eth0"), "{links}");
     assert_eq!(container.json("ip -j link show eth0")[0]["mtu"], 1450);
 
     let port = node.json(&format!("ip -j -d link show {host}"));
-    assert_eq!(
-        (
-            &port[0]["master"],
-            &port[0]["linkinfo"]["info_slave_data"]["isolated"]
-        ),
-        (&json!("svcnet0"), &json!(true))
-    );
+    assert_eq!(port[0]["master"], "svcnet0");
+    assert_eq!(port[0]["linkinfo"]["info_slave_data"]["isolated"], true);
 
     let mut config = node.config("1.0.0");
     config["prevResult"] = result;
@@ -103,8 +102,8 @@ fn add_attaches_check_verifies_and_del_detaches() {
     assert_eq!(error["details"], "prevResult lacks the address 10.244.1.2");
 
     // With a link of its own, the container is not repaired.
-    let faults = ["ip link add tun0 up type veth", "ip route del default"];
-    assert!(faults.iter().all(|command| container.run(command).success));
+    assert!(container.run("ip link add tun0 up type veth").success);
+    assert!(container.run("ip route del default").success);
     let error = node.plugin("CHECK", &container, &config).unwrap_err();
     assert_eq!(error["code"], 103);
     assert_eq!(error["details"], "there is no route to 0.0.0.0/0");
@@ -216,10 +215,9 @@ fn every_version_gets_its_own_shape() {
 
     let container = Container::new("shape");
     let error = node.plugin("ADD", &container, &node.config("0.2.0")).unwrap_err();
-    assert_eq!(
-        (&error["code"], &error["msg"], &error["cniVersion"]),
-        (&json!(1), &json!("incompatible CNI versions"), &json!("0.2.0"))
-    );
+    assert_eq!(error["code"], 1);
+    assert_eq!(error["msg"], "incompatible CNI versions");
+    assert_eq!(error["cniVersion"], "0.2.0");
 
     let versions = node
         .plugin("VERSION", &container, &json!({ "cniVersion": "1.0.0" }))
@@ -237,10 +235,8 @@ fn a_second_add_is_refused_without_side_effects() {
     let first = add(&node, &container);
 
     let error = node.plugin("ADD", &container, &node.config("1.0.0")).unwrap_err();
-    assert_eq!(
-        (&error["code"], &error["details"]),
-        (&json!(102), &json!("interface eth0 already exists"))
-    );
+    assert_eq!(error["code"], 102);
+    assert_eq!(error["details"], "interface eth0 already exists");
     assert!(container.run("ping -c 1 -W 5 10.244.1.1").success);
 
     let other = add(&node, &Container::new("other"));
@@ -311,10 +307,8 @@ fn what_is_missing_or_wrong_is_named() {
     let container = Container::new("bad/name");
     let config = node.config("1.0.0");
     let error = node.plugin("ADD", &container, &config).unwrap_err();
-    assert_eq!(
-        (&error["code"], &error["msg"]),
-        (&json!(4), &json!("invalid characters in containerID"))
-    );
+    assert_eq!(error["code"], 4);
+    assert_eq!(error["msg"], "invalid characters in containerID");
 
     let no_container = Container::at("", "");
     let error = node.plugin("ADD", &no_container, &config).unwrap_err();
@@ -327,16 +321,12 @@ fn what_is_missing_or_wrong_is_named() {
     let error = node
         .plugin("ADD", &container, &json!({ "cniVersion": "1.0.0" }))
         .unwrap_err();
-    assert_eq!(
-        (&error["code"], &error["msg"]),
-        (&json!(7), &json!("missing network name"))
-    );
+    assert_eq!(error["code"], 7);
+    assert_eq!(error["msg"], "missing network name");
 
     let error = node.plugin("GC", &container, &config).unwrap_err();
-    assert_eq!(
-        (&error["code"], &error["msg"]),
-        (&json!(1), &json!("config version does not allow GC"))
-    );
+    assert_eq!(error["code"], 1);
+    assert_eq!(error["msg"], "config version does not allow GC");
     assert_eq!(node.plugin("FLY", &container, &config).unwrap_err()["code"], 4);
 }
 
@@ -360,7 +350,8 @@ fn gc_keeps_containers_of_other_runtimes() {
             assert_eq!(node.plugin("GC", &no_container, &config), Ok(Value::Null));
             node.lease_count() == 2
         });
-        assert!(mine.run("ip link show eth0").success && others.run("ip link show eth0").success);
+        assert!(mine.run("ip link show eth0").success);
+        assert!(others.run("ip link show eth0").success);
     }
 
     assert_eq!(node.plugin("STATUS", &no_container, &config), Ok(Value::Null));
@@ -407,22 +398,6 @@ fn other_bridges_keep_their_filters_while_pods_need_the_hosts_off() {
         });
     }
     assert!(!is_filtered(&node, "svcnet0"));
-}
-
-#[test]
-fn no_pod_object_is_created_on_a_node_with_a_kubelet() {
-    let api = FakeApi::default();
-    let node = Node::start_with_kubelet(api.clone());
-    api.put_pod("shop", "known", json!({ "metadata": { "uid": "known" } }));
-
-    add(&node, &Container::new("unknown"));
-    add(&node, &Container::new("known"));
-
-    eventually("the API has both addresses", || {
-        api.pod("shop", "known")
-            .is_some_and(|pod| pod["status"]["podIP"] == "10.244.1.3")
-    });
-    assert_eq!(api.pod("shop", "unknown"), None);
 }
 
 #[test]
@@ -479,10 +454,8 @@ fn without_the_daemon_add_waits_and_del_still_works() {
 
     let other = Container::new("later");
     let error = node.plugin("ADD", &other, &node.config("1.0.0")).unwrap_err();
-    assert_eq!(
-        (&error["code"], &error["msg"]),
-        (&json!(11), &json!("the svcnet agent is not available"))
-    );
+    assert_eq!(error["code"], 11);
+    assert_eq!(error["msg"], "the svcnet agent is not available");
 
     assert_eq!(
         node.plugin("DEL", &container, &node.config("1.0.0")),
@@ -520,22 +493,6 @@ fn concurrent_dels_succeed_without_the_daemon() {
     assert!(!node.run("nft list tables").stdout.contains("svcnet-hostport"));
 }
 
-#[test]
-fn the_pod_of_a_container_that_a_power_cut_terminated_is_deleted() {
-    let api = FakeApi::default();
-    let mut node = Node::start(api.clone());
-    let container = Container::new("lost");
-    add(&node, &container);
-    eventually("the Pod exists", || api.pod("shop", "lost").is_some());
-
-    node.stop();
-    assert!(container.run("ip link delete eth0").success);
-    drop(container);
-    node.restart();
-
-    eventually("the Pod is deleted", || api.pod("shop", "lost").is_none());
-}
-
 fn networks_in_use() -> Vec<ipnet::IpNet> {
     svcnet_cni::bridge::networks_in_use(&mut svcnet_netlink::Rtnl::open().unwrap()).unwrap()
 }
@@ -563,61 +520,13 @@ fn the_bridge_is_repaired_with_its_ports() {
 }
 
 #[test]
-fn pods_are_registered_once_the_api_is_back_and_created_objects_are_deleted() {
-    let api = FakeApi::default();
-    api.set_unavailable(true);
-    let node = Node::start(api.clone());
-    let known = Container::new("web-1");
-    let unknown = Container::new("web-2");
-    api.put_pod(
-        "shop",
-        "web-1",
-        json!({ "metadata": { "labels": { "app": "web" } } }),
-    );
-
-    add(&node, &known);
-    add(&node, &unknown);
-
-    api.set_unavailable(false);
-    eventually("both are registered", || {
-        api.pod("shop", "web-2")
-            .is_some_and(|p| !p["status"]["podIP"].is_null())
-    });
-    eventually("both are registered", || {
-        !api.pod("shop", "web-1").unwrap()["status"]["podIP"].is_null()
-    });
-    let status = &api.pod("shop", "web-1").unwrap()["status"];
-    assert_eq!(
-        status,
-        &json!({
-            "podIP": "10.244.1.2", "podIPs": [{ "ip": "10.244.1.2" }],
-            "hostIP": "172.30.0.11", "hostIPs": [{ "ip": "172.30.0.11" }],
-        }),
-        "a pod of another client gets nothing else"
-    );
-
-    let created = api.pod("shop", "web-2").unwrap();
-    assert_eq!(
-        (&created["spec"]["nodeName"], &created["status"]["phase"]),
-        (&json!("n1"), &json!("Running"))
-    );
-
-    for container in [&known, &unknown] {
-        node.plugin("DEL", container, &node.config("1.0.0")).unwrap();
-    }
-    eventually("the created object is deleted", || {
-        api.pod("shop", "web-2").is_none()
-    });
-    assert!(api.pod("shop", "web-1").is_some());
-}
-
-#[test]
 fn runtimes_find_configuration_and_plugin() {
     let node = Node::start(FakeApi::default());
     let written = node.read("net.d/10-svcnet.conflist");
     let written: Value = serde_json::from_str(&written).unwrap();
     assert_eq!(written["plugins"][0]["type"], "svcnet-cni");
-    assert!(node.exists("bin/svcnet-cni") && node.exists("bin/loopback"));
+    assert!(node.exists("bin/svcnet-cni"));
+    assert!(node.exists("bin/loopback"));
 }
 
 #[test]
@@ -637,7 +546,10 @@ fn loopback_is_set_up_without_the_daemon() {
         json!({
             "cniVersion": "1.0.0",
             "interfaces": [{ "name": "lo", "mac": "00:00:00:00:00:00", "sandbox": container.path() }],
-            "ips": [{ "interface": 0, "address": "127.0.0.1/8" }, { "interface": 0, "address": "::1/128" }],
+            "ips": [
+                { "interface": 0, "address": "127.0.0.1/8" },
+                { "interface": 0, "address": "::1/128" },
+            ],
             "routes": [],
             "dns": {},
         })
@@ -655,8 +567,10 @@ fn loopback_is_set_up_without_the_daemon() {
     );
 
     let chained = json!({
-        "cniVersion": "1.0.0", "name": "n", "type": "loopback",
-        "prevResult": { "cniVersion": "1.0.0", "ips": [{ "address": "10.9.9.9/32" }] },
+        "cniVersion": "1.0.0",
+        "name": "n",
+        "type": "loopback",
+        "prevResult": {"cniVersion": "1.0.0", "ips": [{"address": "10.9.9.9/32"}]},
     });
     assert_eq!(
         node.plugin("ADD", &container, &chained).unwrap(),
@@ -700,7 +614,8 @@ fn an_exhausted_node_reports_it_and_reuses_freed_addresses() {
     let error = node.plugin("ADD", &second, &node.config("1.0.0")).unwrap_err();
     let expected =
         "failed to allocate for range 0: no IP addresses available in range set: 10.244.1.1-10.244.1.2";
-    assert_eq!((&error["code"], &error["msg"]), (&json!(101), &json!(expected)));
+    assert_eq!(error["code"], 101);
+    assert_eq!(error["msg"], expected);
 
     node.plugin("DEL", &first, &node.config("1.0.0")).unwrap();
     assert_eq!(add(&node, &second)["ips"][0]["address"], "10.244.1.2/32");

@@ -172,13 +172,11 @@ fn a_taken_host_port_is_refused_without_side_effects() {
         &[mapping(81, 80, Transport::Tcp), mapping(8080, 80, Transport::Tcp)],
     );
     let error = node.plugin("ADD", &second, &second_config).unwrap_err();
+    assert_eq!(error["code"], 105);
+    assert_eq!(error["msg"], "host port 8080/tcp is already in use");
     assert_eq!(
-        (&error["code"], &error["msg"], &error["details"]),
-        (
-            &json!(105),
-            &json!("host port 8080/tcp is already in use"),
-            &json!("it is mapped to eth0 of container first (pod shop/first)")
-        )
+        error["details"],
+        "it is mapped to eth0 of container first (pod shop/first)"
     );
     assert_eq!(node.lease_count(), 1);
 
@@ -190,10 +188,8 @@ fn a_taken_host_port_is_refused_without_side_effects() {
     assert!(node.plugin("ADD", &second, &second_config).is_ok());
     assert_eq!(node.lease_count(), 1);
     let listed = node.host_ports();
-    assert!(
-        listed.contains("tcp . 81") && listed.contains(": 10.244.1.3 . 80"),
-        "{listed}"
-    );
+    assert!(listed.contains("tcp . 81"), "{listed}");
+    assert!(listed.contains(": 10.244.1.3 . 80"), "{listed}");
 }
 
 #[test]
@@ -322,10 +318,13 @@ fn changes_by_other_programs_are_repaired_and_del_needs_no_agent() {
 
     node.stop();
     del(&node, &one);
-    let listed = node.host_ports();
-    assert!(!listed.contains("8081") && listed.contains("8082"), "{listed}");
-    let listed6 = node.run("nft list table ip6 svcnet-hostport").stdout;
-    assert!(!listed6.contains("8081") && listed6.contains("8082"), "{listed6}");
+    for listed in [
+        node.host_ports(),
+        node.run("nft list table ip6 svcnet-hostport").stdout,
+    ] {
+        assert!(!listed.contains("8081"), "{listed}");
+        assert!(listed.contains("8082"), "{listed}");
+    }
 
     del(&node, &two);
     assert_eq!(tables(&node), "");

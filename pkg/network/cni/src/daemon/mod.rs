@@ -433,8 +433,10 @@ impl BridgeMaintainer {
         let desired = bridge::desired(&local_node.cidrs, mtu, ports);
         let preserved = other_bridges::preserve_filters(&mut self.rt, &self.sysctls).await;
         for op in preserved.context("keep iptables filtering on other bridges")? {
-            tracing::info!(%op, "enabled iptables filtering on another bridge, because svcnet disables the host-wide \
-                 setting");
+            tracing::info!(
+                %op,
+                "enabled iptables filtering on another bridge, because svcnet disables the host-wide setting"
+            );
         }
 
         let observed = bridge::observe(&mut self.rt, &desired).await?;

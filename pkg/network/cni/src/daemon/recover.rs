@@ -73,7 +73,11 @@ impl Server {
                 .cloned()
                 .unwrap_or_default();
 
-            tracing::warn!(link = host.name, address = ?lease.addresses, "rebuilt the lost lease of a running container");
+            tracing::warn!(
+                link = host.name,
+                address = ?lease.addresses,
+                "rebuilt the lost lease of a running container"
+            );
             if let Err(error) = self.ipam().adopt(lease) {
                 tracing::warn!(%error, "cannot write a rebuilt lease: the next start rebuilds it again");
             }

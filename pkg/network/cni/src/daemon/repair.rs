@@ -38,9 +38,15 @@ struct DirtyLinks {
     namespaces: BTreeSet<i32>,
 }
 
-/// The repairs to retry, by the suffix of the link's name, with the error. It is `None` if the repair was
-/// skipped because a request for the container was in progress.
-type Failures = BTreeMap<String, Option<String>>;
+/// Why a repair must be retried.
+enum Failure {
+    /// A request for the container was in progress.
+    Busy,
+    Error(anyhow::Error),
+}
+
+/// The repairs to retry, by the suffix of the link's name.
+type Failures = BTreeMap<String, Failure>;
 
 /// Collects the links that may be damaged, and repairs them on a blocking thread.
 pub(super) struct LinkRepairer {
@@ -55,7 +61,10 @@ pub(super) struct LinkRepairer {
 impl LinkRepairer {
     pub(super) fn new(server: Arc<Server>) -> Self {
         let peers = PeerMonitor::open().inspect_err(|error| {
-            tracing::info!(%error, "cannot watch the namespaces of pods (needs CAP_NET_BROADCAST): checking them once a minute");
+            tracing::info!(
+                %error,
+                "cannot watch the namespaces of pods (needs CAP_NET_BROADCAST): checking them once a minute"
+            );
         });
         Self {
             server,
@@ -117,7 +126,10 @@ impl LinkRepairer {
                 }
                 Ok(PeerDeletion::Anywhere) => self.check_all(),
                 Err(error) => {
-                    tracing::warn!(%error, "cannot watch the namespaces of pods: checking them once a minute");
+                    tracing::warn!(
+                        %error,
+                        "cannot watch the namespaces of pods: checking them once a minute"
+                    );
                     self.peers = None;
                 }
             },
@@ -135,25 +147,29 @@ impl LinkRepairer {
     }
 
     fn retry(&mut self, result: anyhow::Result<Failures>) {
-        let reason = match result {
+        let error = match result {
             Ok(failures) if failures.is_empty() => {
                 self.backoff.reset();
                 return;
             }
             Ok(failures) => {
                 self.dirty.hashes.extend(failures.keys().cloned());
-                failures.into_values().flatten().next()
+                failures.into_values().find_map(|failure| match failure {
+                    Failure::Busy => None,
+                    Failure::Error(error) => Some(error),
+                })
             }
             Err(error) => {
                 self.dirty.all = true;
-                Some(format!("{error:#}"))
+                Some(error)
             }
         };
 
-        let delay = match reason {
-            Some(reason) => self
-                .backoff
-                .failed("cannot repair the link of a container, retrying", &reason),
+        let delay = match error {
+            Some(error) => self.backoff.failed(
+                "cannot repair the link of a container, retrying",
+                &format!("{error:#}"),
+            ),
             None => DEBOUNCE,
         };
         self.schedule(delay.max(DEBOUNCE));
@@ -185,7 +201,7 @@ impl Server {
             }
 
             let Some(_lock) = self.container_locks.try_lock(attachment.container()) else {
-                failures.insert(hash, None);
+                failures.insert(hash, Failure::Busy);
                 continue;
             };
             let Some(lease) = self.ipam().get(&attachment).cloned() else {
@@ -195,11 +211,16 @@ impl Server {
             match self.repair_link(&mut rt, &lease, &network) {
                 Ok(false) => {}
                 Ok(true) => {
-                    tracing::info!(%attachment, address = ?lease.addresses, "repaired the link of a container");
+                    tracing::info!(
+                        %attachment,
+                        address = ?lease.addresses,
+                        "repaired the link of a container"
+                    );
                     self.repaired.lock().insert(attachment);
                 }
                 Err(error) => {
-                    failures.insert(hash, Some(format!("{attachment}: {error:#}")));
+                    let error = anyhow!("{attachment}: {error:#}");
+                    failures.insert(hash, Failure::Error(error));
                 }
             }
         }

@@ -181,8 +181,8 @@ pub fn forget(addresses: &[IpAddr]) -> Result<(), Error> {
 
     let mut desired = BTreeMap::new();
     for (family, contents) in &observed {
-        let mut remaining = contents.clone().unwrap_or_default();
-        remaining.0.retain(|(set, key), value| {
+        let Contents(mut remaining) = contents.clone().unwrap_or_default();
+        remaining.retain(|(set, key), value| {
             let container = match &**set {
                 HAIRPIN => Fields(key).ip(*family == Family::Ip6),
                 _ => Target::read(*family, value).map(|target| target.address),
@@ -192,16 +192,13 @@ pub fn forget(addresses: &[IpAddr]) -> Result<(), Error> {
 
         // A loopback element is only kept with the port that it belongs to.
         let ports = remaining.clone();
-        remaining
-            .0
-            .retain(|(set, key), _| set != LOOPBACK || ports.0.contains_key(&(PORTS.into(), key.clone())));
+        remaining.retain(|(set, key), _| set != LOOPBACK || ports.contains_key(&(PORTS.into(), key.clone())));
 
         let has_ports = remaining
-            .0
             .values()
             .any(|value| Target::read(*family, value).is_some());
         if has_ports {
-            desired.insert(*family, remaining);
+            desired.insert(*family, Contents(remaining));
         }
     }
 

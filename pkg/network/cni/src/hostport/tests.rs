@@ -50,9 +50,8 @@ fn observed(desired: &Desired) -> Observed {
 }
 
 fn plan_text(desired: &Desired, observed: &Observed) -> String {
-    plan(&contents(desired), observed, EmptyTables::Remove)
-        .0
-        .to_string()
+    let (plan, _) = plan(&contents(desired), observed, EmptyTables::Remove);
+    plan.to_string()
 }
 
 #[test]
@@ -128,8 +127,14 @@ fn host_addresses_choose_the_family() {
     assert_eq!(loopback, ["ip6 + loopback *:2/tcp"]);
 }
 
-/// Describes the conflict between an existing lease and a new one with these mappings.
-fn find_conflict(existing: &Lease, mappings: serde_json::Value, pod: &str) -> Option<String> {
+#[derive(Debug, Clone, PartialEq)]
+struct Conflict {
+    mapping: PortMapping,
+    holder: Attachment,
+}
+
+/// The conflict between an existing lease and a new one with these mappings.
+fn find_conflict(existing: &Lease, mappings: serde_json::Value, pod: &str) -> Option<Conflict> {
     let next = lease(2, pod, &["10.244.1.3"], mappings);
     let request = AddressRequest {
         attachment: &next.attachment,
@@ -141,17 +146,25 @@ fn find_conflict(existing: &Lease, mappings: serde_json::Value, pod: &str) -> Op
     };
 
     let (mapping, holder) = conflict(&request, [existing, &next].into_iter())?;
-    Some(format!("{mapping} {}", holder.attachment))
+    Some(Conflict {
+        mapping,
+        holder: holder.attachment.clone(),
+    })
 }
 
 #[test]
 fn a_host_port_belongs_to_one_pod_and_may_move_to_its_successor() {
     let first = lease(1, "web", &["10.244.1.2"], json!([mapping(8080, "tcp")]));
-    let taken = Some("8080/tcp eth0 of container c1".to_string());
+    let taken = Conflict {
+        mapping: first.runtime.port_mappings[0],
+        holder: first.attachment.clone(),
+    };
+    let mut taken_for_ipv4 = taken.clone();
+    taken_for_ipv4.mapping.host_ip = Some(HostIp::All4);
 
     assert_eq!(
         find_conflict(&first, json!([mapping(81, "tcp"), mapping(8080, "tcp")]), "other"),
-        taken
+        Some(taken)
     );
     assert_eq!(
         find_conflict(&first, json!([mapping(8080, "udp")]), "other"),
@@ -162,8 +175,8 @@ fn a_host_port_belongs_to_one_pod_and_may_move_to_its_successor() {
         None
     );
     assert_eq!(
-        find_conflict(&first, json!([mapping_on("0.0.0.0", 8080)]), "other").as_ref(),
-        taken.as_ref()
+        find_conflict(&first, json!([mapping_on("0.0.0.0", 8080)]), "other"),
+        Some(taken_for_ipv4)
     );
     assert_eq!(find_conflict(&first, json!([mapping(8080, "tcp")]), "web"), None);
 
@@ -193,14 +206,13 @@ fn apply_to_model(plan: &Plan, mut kernel: Observed) -> Observed {
                 true
             }
             Operation::Change(Change::Delete(element)) => {
-                contents.as_mut().unwrap().0.remove(element).is_some()
+                let Contents(elements) = contents.as_mut().unwrap();
+                elements.remove(element).is_some()
             }
-            Operation::Change(Change::Add(element, value)) => contents
-                .as_mut()
-                .unwrap()
-                .0
-                .insert(element.clone(), value.clone())
-                .is_none(),
+            Operation::Change(Change::Add(element, value)) => {
+                let Contents(elements) = contents.as_mut().unwrap();
+                elements.insert(element.clone(), value.clone()).is_none()
+            }
         };
         assert!(valid, "the kernel would refuse {op:?}");
     }

@@ -119,8 +119,9 @@ pub enum Error {
     Exhausted { index: usize, set: String },
     /// A requested address is already assigned.
     #[error(
-        "failed to allocate for range {index}: requested IP address {address} is not available in range set {set}{}",
-        owner.as_ref().map(|o| format!(": allocated to {o}")).unwrap_or_default()
+        "failed to allocate for range {index}: requested IP address {address} is not available in range set \
+         {set}{}",
+        allocated_to(owner.as_ref())
     )]
     Taken {
         index: usize,
@@ -129,8 +130,20 @@ pub enum Error {
         owner: Option<Attachment>,
     },
     /// Requested addresses are in no range set, or several are in the same one.
-    #[error("failed to allocate all requested IPs: {}", .0.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(" "))]
+    #[error("failed to allocate all requested IPs: {}", list(.0))]
     NotAll(Vec<IpAddr>),
+}
+
+fn allocated_to(owner: Option<&Attachment>) -> String {
+    match owner {
+        Some(owner) => format!(": allocated to {owner}"),
+        None => String::new(),
+    }
+}
+
+fn list(addresses: &[IpAddr]) -> String {
+    let texts: Vec<String> = addresses.iter().map(IpAddr::to_string).collect();
+    texts.join(" ")
 }
 
 /// The leases of a node.

@@ -185,11 +185,13 @@ mod tests {
     use super::*;
     use crate::protocol::NetConf;
 
-    fn next(set: &RangeSet, after: Option<&str>, taken: &[&str]) -> Option<String> {
-        let taken: Vec<IpAddr> = taken.iter().map(|t| t.parse().unwrap()).collect();
-        let after = after.map(|a| a.parse().unwrap());
-        set.next_free(after, |a| taken.contains(&a))
-            .map(|a| a.to_string())
+    fn ip(text: &str) -> IpAddr {
+        text.parse().unwrap()
+    }
+
+    fn next(set: &RangeSet, after: Option<&str>, taken: &[&str]) -> Option<IpAddr> {
+        let taken: Vec<IpAddr> = taken.iter().copied().map(ip).collect();
+        set.next_free(after.map(ip), |address| taken.contains(&address))
     }
 
     fn whole(cidr: &str) -> RangeSet {
@@ -199,12 +201,12 @@ mod tests {
     #[test]
     fn the_ring_excludes_network_gateway_and_broadcast() {
         let v4 = whole("10.244.1.0/29");
-        assert_eq!(next(&v4, None, &[]).as_deref(), Some("10.244.1.2"));
-        assert_eq!(next(&v4, Some("10.244.1.5"), &[]).as_deref(), Some("10.244.1.6"));
-        assert_eq!(next(&v4, Some("10.244.1.6"), &[]).as_deref(), Some("10.244.1.2"));
+        assert_eq!(next(&v4, None, &[]), Some(ip("10.244.1.2")));
+        assert_eq!(next(&v4, Some("10.244.1.5"), &[]), Some(ip("10.244.1.6")));
+        assert_eq!(next(&v4, Some("10.244.1.6"), &[]), Some(ip("10.244.1.2")));
         assert_eq!(
-            next(&v4, Some("10.244.1.6"), &["10.244.1.2"]).as_deref(),
-            Some("10.244.1.3")
+            next(&v4, Some("10.244.1.6"), &["10.244.1.2"]),
+            Some(ip("10.244.1.3"))
         );
 
         let all = [
@@ -215,27 +217,28 @@ mod tests {
             "10.244.1.6",
         ];
         assert_eq!(next(&v4, Some("10.244.1.4"), &all), None);
-        assert_eq!(
-            next(&v4, Some("10.244.1.4"), &all[..4]).as_deref(),
-            Some("10.244.1.6")
-        );
+        assert_eq!(next(&v4, Some("10.244.1.4"), &all[..4]), Some(ip("10.244.1.6")));
 
         assert_eq!(next(&whole("10.244.1.0/31"), None, &[]), None);
         assert_eq!(next(&whole("10.244.1.0/32"), None, &[]), None);
 
         let v6 = whole("fd00:10:244:1::/64");
         assert_eq!(
-            next(&v6, Some("fd00:10:244:1::ff"), &[]).as_deref(),
-            Some("fd00:10:244:1::100")
+            next(&v6, Some("fd00:10:244:1::ff"), &[]),
+            Some(ip("fd00:10:244:1::100"))
         );
         assert_eq!(
-            next(&v6, Some("fd00:10:244:1:ffff:ffff:ffff:ffff"), &[]).as_deref(),
-            Some("fd00:10:244:1::2")
+            next(&v6, Some("fd00:10:244:1:ffff:ffff:ffff:ffff"), &[]),
+            Some(ip("fd00:10:244:1::2"))
         );
     }
 
     fn sets(ranges: serde_json::Value) -> anyhow::Result<Vec<RangeSet>> {
-        let conf = json!({ "cniVersion": "1.0.0", "name": "pods", "ipam": { "ranges": ranges } });
+        let conf = json!({
+            "cniVersion": "1.0.0",
+            "name": "pods",
+            "ipam": { "ranges": ranges },
+        });
         let conf = NetConf::parse(&conf).unwrap().range_sets;
         let cidrs = ["10.244.1.0/24", "fd00:10:244:1::/64"].map(|c| c.parse().unwrap());
         RangeSet::of(&conf, &cidrs)
@@ -256,8 +259,8 @@ mod tests {
         let mut allocated = Vec::new();
         let mut after = None;
         for _ in 0..5 {
-            let address = next(&sets[0], after.as_deref(), &[]).unwrap();
-            allocated.push(address.clone());
+            let address = sets[0].next_free(after, |_| false).unwrap();
+            allocated.push(address);
             after = Some(address);
         }
 
@@ -268,14 +271,14 @@ mod tests {
             "10.244.1.33",
             "10.244.1.10",
         ];
-        assert_eq!(allocated, expected);
+        assert_eq!(allocated, expected.map(ip));
 
         assert_eq!(
-            next(&sets[0], Some("10.244.1.32"), &expected[1..4]).as_deref(),
-            Some("10.244.1.10")
+            next(&sets[0], Some("10.244.1.32"), &expected[1..4]),
+            Some(ip("10.244.1.10"))
         );
         assert_eq!(next(&sets[0], None, &expected), None);
-        assert!(!sets[0].contains("10.244.1.12".parse().unwrap()));
+        assert!(!sets[0].contains(ip("10.244.1.12")));
     }
 
     #[test]
@@ -283,10 +286,15 @@ mod tests {
         for (ranges, message) in [
             (
                 json!([[{ "subnet": "10.9.0.0/24" }]]),
-                "ipam.ranges: 10.9.0.0/24 is not within this node's pod networks (10.244.1.0/24, fd00:10:244:1::/64)",
+                "ipam.ranges: 10.9.0.0/24 is not within this node's pod networks \
+                 (10.244.1.0/24, fd00:10:244:1::/64)",
             ),
             (
-                json!([[{ "subnet": "10.244.1.0/24", "rangeStart": "10.244.1.9", "rangeEnd": "10.244.1.3" }]]),
+                json!([[{
+                    "subnet": "10.244.1.0/24",
+                    "rangeStart": "10.244.1.9",
+                    "rangeEnd": "10.244.1.3",
+                }]]),
                 "ipam.ranges: 10.244.1.9-10.244.1.3 is not a range within 10.244.1.0/24",
             ),
             (

@@ -10,6 +10,10 @@ fn attachment(n: u8) -> Attachment {
     Attachment::new(&format!("c{n}"), "eth0").unwrap()
 }
 
+fn ip(text: &str) -> IpAddr {
+    text.parse().unwrap()
+}
+
 fn cidrs() -> Vec<PodCidr> {
     vec![
         "10.244.1.0/28".parse().unwrap(),
@@ -39,13 +43,12 @@ fn reserve(ipam: &mut Ipam, n: u8) -> Result<Lease, Error> {
     reserve_with(ipam, n, &RuntimeConfig::default())
 }
 
-fn reserve_addresses(ipam: &mut Ipam, n: u8, ips: &[&str]) -> Result<Vec<String>, String> {
+fn reserve_addresses(ipam: &mut Ipam, n: u8, ips: &[&str]) -> Result<Vec<IpAddr>, Error> {
     let runtime = RuntimeConfig {
-        ips: ips.iter().map(|ip| ip.parse().unwrap()).collect(),
+        ips: ips.iter().copied().map(ip).collect(),
         ..RuntimeConfig::default()
     };
-    let lease = reserve_with(ipam, n, &runtime).map_err(|e| e.to_string())?;
-    Ok(lease.addresses.iter().map(ToString::to_string).collect())
+    Ok(reserve_with(ipam, n, &runtime)?.addresses)
 }
 
 #[test]
@@ -54,24 +57,21 @@ fn addresses_are_reused_after_all_others() {
     let mut ipam = Ipam::open(dir.path()).unwrap();
 
     let first = reserve(&mut ipam, 0).unwrap();
-    assert_eq!(first.addresses[0].to_string(), "10.244.1.2");
-    assert_eq!(first.addresses[1].to_string(), "fd00:10:244:1::2");
+    assert_eq!(first.addresses[0], ip("10.244.1.2"));
+    assert_eq!(first.addresses[1], ip("fd00:10:244:1::2"));
 
     for n in 3..15 {
         ipam.release(&attachment(0)).unwrap();
         drop(ipam);
         ipam = Ipam::open(dir.path()).unwrap();
         assert_eq!(
-            reserve(&mut ipam, 0).unwrap().addresses[0].to_string(),
-            format!("10.244.1.{n}")
+            reserve(&mut ipam, 0).unwrap().addresses[0],
+            IpAddr::from([10, 244, 1, n])
         );
     }
 
     ipam.release(&attachment(0)).unwrap();
-    assert_eq!(
-        reserve(&mut ipam, 0).unwrap().addresses[0].to_string(),
-        "10.244.1.2"
-    );
+    assert_eq!(reserve(&mut ipam, 0).unwrap().addresses[0], ip("10.244.1.2"));
 }
 
 #[test]
@@ -101,10 +101,7 @@ fn exhaustion_is_reported_like_host_local() {
     assert_eq!(error, expected);
 
     ipam.release(&attachment(7)).unwrap();
-    assert_eq!(
-        reserve(&mut ipam, 13).unwrap().addresses[0].to_string(),
-        "10.244.1.9"
-    );
+    assert_eq!(reserve(&mut ipam, 13).unwrap().addresses[0], ip("10.244.1.9"));
 }
 
 #[test]
@@ -114,17 +111,19 @@ fn requested_addresses() {
 
     assert_eq!(
         reserve_addresses(&mut ipam, 1, &["10.244.1.9"]).unwrap(),
-        ["10.244.1.9", "fd00:10:244:1::2"]
+        ["10.244.1.9", "fd00:10:244:1::2"].map(ip)
     );
     assert_eq!(
         reserve_addresses(&mut ipam, 2, &["fd00:10:244:1::77", "10.244.1.10"]).unwrap(),
-        ["10.244.1.10", "fd00:10:244:1::77"]
+        ["10.244.1.10", "fd00:10:244:1::77"].map(ip)
     );
 
-    let taken = "failed to allocate for range 0: requested IP address 10.244.1.9 is not available in range set \
-                 10.244.1.1-10.244.1.14: allocated to eth0 of container c1";
+    let taken = "failed to allocate for range 0: requested IP address 10.244.1.9 is not available in \
+                 range set 10.244.1.1-10.244.1.14: allocated to eth0 of container c1";
     assert_eq!(
-        reserve_addresses(&mut ipam, 3, &["10.244.1.9"]).unwrap_err(),
+        reserve_addresses(&mut ipam, 3, &["10.244.1.9"])
+            .unwrap_err()
+            .to_string(),
         taken
     );
 
@@ -134,7 +133,9 @@ fn requested_addresses() {
         (&["10.244.1.12", "10.244.1.13"], "10.244.1.13"),
     ] {
         assert_eq!(
-            reserve_addresses(&mut ipam, 3, requested).unwrap_err(),
+            reserve_addresses(&mut ipam, 3, requested)
+                .unwrap_err()
+                .to_string(),
             format!("failed to allocate all requested IPs: {unallocated}")
         );
     }
@@ -142,10 +143,7 @@ fn requested_addresses() {
 
     // Automatic allocation skips a requested address after its release.
     ipam.release(&attachment(2)).unwrap();
-    assert_ne!(
-        reserve(&mut ipam, 4).unwrap().addresses[0].to_string(),
-        "10.244.1.10"
-    );
+    assert_ne!(reserve(&mut ipam, 4).unwrap().addresses[0], ip("10.244.1.10"));
 }
 
 #[test]
@@ -162,9 +160,9 @@ fn the_address_that_was_free_for_longest_comes_first() {
 
     let mut assigned = Vec::new();
     for n in [20, 21, 22] {
-        assigned.push(reserve(&mut ipam, n).unwrap().addresses[0].to_string());
+        assigned.push(reserve(&mut ipam, n).unwrap().addresses[0]);
     }
-    assert_eq!(assigned, ["10.244.1.9", "10.244.1.5", "10.244.1.11"]);
+    assert_eq!(assigned, ["10.244.1.9", "10.244.1.5", "10.244.1.11"].map(ip));
     assert!(ipam.check_free(&sets()).is_err());
 }
 
@@ -175,15 +173,18 @@ fn a_lease_of_an_older_version_is_read() {
     reserve(&mut ipam, 1).unwrap();
     drop(ipam);
 
-    let old = r#"{"serial":1,"attachment":{"container":"c1","ifname":"eth0"},"addresses":["10.244.1.2"],"netns":"/run/netns/x"}"#;
+    let old = r#"{
+        "serial": 1,
+        "attachment": { "container": "c1", "ifname": "eth0" },
+        "addresses": ["10.244.1.2"],
+        "netns": "/run/netns/x"
+    }"#;
     fs::write(dir.path().join("leases/c1@eth0"), old).unwrap();
 
     let ipam = Ipam::open(dir.path()).unwrap();
     let lease = ipam.get(&attachment(1)).unwrap();
-    assert_eq!(
-        (lease.network.as_str(), &lease.runtime),
-        ("svcnet", &RuntimeConfig::default())
-    );
+    assert_eq!(lease.network, "svcnet");
+    assert_eq!(lease.runtime, RuntimeConfig::default());
 }
 
 #[test]
@@ -240,7 +241,8 @@ fn a_lease_that_was_not_synced_can_be_synced_by_the_next_process() {
 
     let mut ipam = Ipam::open(dir.path()).unwrap();
     let (reserved, unsynced) = ipam.reserve(&request, &sets()).unwrap();
-    drop((ipam, unsynced));
+    drop(ipam);
+    drop(unsynced);
 
     let mut ipam = Ipam::open(dir.path()).unwrap();
     let (second, unsynced) = ipam.reserve(&request, &sets()).unwrap();

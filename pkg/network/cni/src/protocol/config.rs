@@ -1,9 +1,11 @@
 //! The network configuration that a runtime passes on standard input.
 
 use std::net::IpAddr;
+use std::path::PathBuf;
 
 use ipnet::IpNet;
-use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use super::runtime::read;
@@ -38,6 +40,36 @@ pub struct RangeConf {
     pub gateway: Option<IpAddr>,
 }
 
+/// The fields that are needed even if the configuration is invalid.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct PluginConf {
+    #[serde(deserialize_with = "or_default")]
+    pub(crate) cni_version: Option<String>,
+    #[serde(rename = "type", deserialize_with = "or_default")]
+    pub(crate) plugin: Option<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub(crate) socket: Option<PathBuf>,
+    #[serde(deserialize_with = "or_default")]
+    pub(crate) data_dir: Option<PathBuf>,
+}
+
+impl PluginConf {
+    pub(crate) fn of(config: &Value) -> Self {
+        Self::deserialize(config).unwrap_or_default()
+    }
+}
+
+/// Deserializes a field that counts as absent if it has another type.
+pub(super) fn or_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
+where
+    D: Deserializer<'de>,
+    T: DeserializeOwned + Default,
+{
+    let value = Value::deserialize(deserializer)?;
+    Ok(serde_json::from_value(value).unwrap_or_default())
+}
+
 /// The configuration in its JSON form.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -48,6 +80,9 @@ struct RawConfig {
     #[serde(rename = "cni.dev/valid-attachments")]
     valid_attachments: Option<Vec<Attachment>>,
     macspoofchk: Option<bool>,
+    /// An [`Ipam`], whose field names are case-insensitive.
+    #[serde(default)]
+    ipam: Value,
 }
 
 /// Address ranges, and the older form with a single range (host-local, allocator/config.go).
@@ -84,7 +119,7 @@ impl NetConf {
             name,
             prev_result: parsed.prev_result,
             valid_attachments: parsed.valid_attachments.unwrap_or_default(),
-            range_sets: read::<Ipam>(raw, "ipam")?.range_sets()?,
+            range_sets: read::<Ipam>(&parsed.ipam, "ipam")?.range_sets()?,
             macspoofchk: parsed.macspoofchk.unwrap_or(true),
         })
     }
@@ -123,30 +158,37 @@ mod tests {
 
     use super::*;
 
-    fn describe_range(range: &RangeConf) -> String {
-        let start = range.range_start.map_or_else(String::new, |ip| ip.to_string());
-        format!("{} {start}", range.subnet)
+    fn range(subnet: &str) -> RangeConf {
+        RangeConf {
+            subnet: subnet.parse().unwrap(),
+            range_start: None,
+            range_end: None,
+            gateway: None,
+        }
     }
 
-    fn ranges(ipam: Value) -> Result<Vec<Vec<String>>, CniError> {
-        let sets = NetConf::parse(&json!({"cniVersion": "1.0.0", "name": "n", "ipam": ipam}))?.range_sets;
-        Ok(sets
-            .iter()
-            .map(|set| set.iter().map(describe_range).collect())
-            .collect())
+    fn ranges(ipam: Value) -> Result<Vec<Vec<RangeConf>>, CniError> {
+        let config = json!({ "cniVersion": "1.0.0", "name": "n", "ipam": ipam });
+        Ok(NetConf::parse(&config)?.range_sets)
     }
 
     #[test]
     fn the_older_form_is_one_more_range_set_and_comes_first() {
-        let one = json!({"type": "host-local", "subnet": "10.244.0.0/24", "rangeStart": "10.244.0.200", "rangeEnd": ""});
-        assert_eq!(ranges(one.clone()).unwrap(), [["10.244.0.0/24 10.244.0.200"]]);
+        let one = json!({
+            "type": "host-local",
+            "subnet": "10.244.0.0/24",
+            "rangeStart": "10.244.0.200",
+            "rangeEnd": "",
+        });
+        let older = RangeConf {
+            range_start: Some("10.244.0.200".parse().unwrap()),
+            ..range("10.244.0.0/24")
+        };
+        assert_eq!(ranges(one.clone()).unwrap(), [[older.clone()]]);
 
         let mut both = one;
         both["ranges"] = json!([[{"subnet": "fd00::/64"}]]);
-        assert_eq!(
-            ranges(both).unwrap(),
-            [["10.244.0.0/24 10.244.0.200"], ["fd00::/64 "]]
-        );
+        assert_eq!(ranges(both).unwrap(), [[older], [range("fd00::/64")]]);
 
         assert!(ranges(json!({"type": "host-local"})).unwrap().is_empty());
         assert!(ranges(json!({"rangeStart": "10.244.0.200"})).is_err());

@@ -72,9 +72,18 @@ impl CniError {
     /// The JSON to print.
     pub fn render(&self, version: &str) -> Value {
         if self.details.is_empty() {
-            json!({ "cniVersion": version, "code": self.code, "msg": self.msg })
+            json!({
+                "cniVersion": version,
+                "code": self.code,
+                "msg": self.msg,
+            })
         } else {
-            json!({ "cniVersion": version, "code": self.code, "msg": self.msg, "details": self.details })
+            json!({
+                "cniVersion": version,
+                "code": self.code,
+                "msg": self.msg,
+                "details": self.details,
+            })
         }
     }
 }

@@ -8,6 +8,7 @@ mod invocation;
 mod result;
 mod runtime;
 
+pub(crate) use config::PluginConf;
 pub use config::{NetConf, RangeConf};
 pub use error::{CniError, Context, code};
 pub use invocation::{Attachment, Command, Invocation, PodRef, Request};

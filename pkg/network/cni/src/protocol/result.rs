@@ -4,10 +4,11 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use svcnet_runtime::resolv_conf::ResolvConf;
 
 use super::Version;
+use super::config::or_default;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 pub struct AddResult {
@@ -113,19 +114,22 @@ impl Dns {
 impl AddResult {
     /// The JSON of a version, appended to the result of the previous plugin in the chain.
     pub fn render(&self, version: Version, previous: Option<&Value>) -> Value {
-        let mut interfaces = previous_list(previous, "interfaces");
-        let mut ips = previous_list(previous, "ips");
-        let mut routes = previous_list(previous, "routes");
+        let PreviousResult {
+            mut interfaces,
+            mut ips,
+            mut routes,
+            mut dns,
+        } = previous
+            .and_then(|result| PreviousResult::deserialize(result).ok())
+            .unwrap_or_default();
 
         let before = interfaces.len();
         interfaces.extend(self.interfaces.iter().map(|i| i.render(version)));
         ips.extend(self.ips.iter().map(|ip| ip.render(version, before)));
         routes.extend(self.routes.iter().map(Route::render));
-
-        let dns = match previous.and_then(|p| p.get("dns")) {
-            Some(previous) if self.dns == Dns::default() => previous.clone(),
-            _ => json!(self.dns),
-        };
+        if self.dns != Dns::default() {
+            dns = json!(self.dns);
+        }
 
         json!({
             "cniVersion": version.as_str(),
@@ -137,48 +141,83 @@ impl AddResult {
     }
 }
 
-/// A list in the result of the previous plugin.
-fn previous_list(previous: Option<&Value>, field: &str) -> Vec<Value> {
-    match previous.and_then(|result| result.get(field)) {
-        Some(Value::Array(items)) => items.clone(),
-        _ => Vec::new(),
+/// The result of the previous plugin. Its entries are passed on with the fields that svcnet does not know.
+#[derive(Deserialize)]
+#[serde(default)]
+struct PreviousResult {
+    #[serde(deserialize_with = "or_default")]
+    interfaces: Vec<Value>,
+    #[serde(deserialize_with = "or_default")]
+    ips: Vec<Value>,
+    #[serde(deserialize_with = "or_default")]
+    routes: Vec<Value>,
+    dns: Value,
+}
+
+impl Default for PreviousResult {
+    fn default() -> Self {
+        Self {
+            interfaces: Vec::new(),
+            ips: Vec::new(),
+            routes: Vec::new(),
+            dns: json!(Dns::default()),
+        }
     }
+}
+
+/// An [`Interface`] with the fields of one version.
+#[derive(Serialize)]
+struct VersionedInterface<'a> {
+    name: &'a str,
+    mac: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sandbox: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mtu: Option<u32>,
 }
 
 impl Interface {
     fn render(&self, version: Version) -> Value {
-        let mut fields = Map::new();
-        fields.insert("name".into(), json!(self.name));
-        fields.insert("mac".into(), json!(self.mac));
-        if let Some(sandbox) = &self.sandbox {
-            fields.insert("sandbox".into(), json!(sandbox));
-        }
-        if let Some(mtu) = self.mtu
-            && version >= Version::V1_1_0
-        {
-            fields.insert("mtu".into(), json!(mtu));
-        }
-
-        Value::Object(fields)
+        let interface = VersionedInterface {
+            name: &self.name,
+            mac: &self.mac,
+            sandbox: self.sandbox.as_deref(),
+            mtu: if version >= Version::V1_1_0 {
+                self.mtu
+            } else {
+                None
+            },
+        };
+        json!(interface)
     }
+}
+
+/// An [`IpConfig`] with the fields of one version.
+#[derive(Serialize)]
+struct VersionedIpConfig {
+    address: IpNet,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    interface: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    gateway: Option<IpAddr>,
+    #[serde(rename = "version", skip_serializing_if = "Option::is_none")]
+    family: Option<&'static str>,
 }
 
 impl IpConfig {
     fn render(&self, version: Version, interfaces_before: usize) -> Value {
-        let mut fields = Map::new();
-        fields.insert("address".into(), json!(self.address.to_string()));
-        if let Some(interface) = self.interface {
-            fields.insert("interface".into(), json!(interfaces_before + interface));
-        }
-        if let Some(gateway) = self.gateway {
-            fields.insert("gateway".into(), json!(gateway));
-        }
-        if version < Version::V1_0_0 {
-            let family = if self.address.addr().is_ipv4() { "4" } else { "6" };
-            fields.insert("version".into(), json!(family));
-        }
-
-        Value::Object(fields)
+        let family = if self.address.addr().is_ipv4() { "4" } else { "6" };
+        let config = VersionedIpConfig {
+            address: self.address,
+            interface: self.interface.map(|index| interfaces_before + index),
+            gateway: self.gateway,
+            family: if version < Version::V1_0_0 {
+                Some(family)
+            } else {
+                None
+            },
+        };
+        json!(config)
     }
 }
 

@@ -15,6 +15,7 @@ use serde_json::Value;
 use svcnet_model::types::{MacAddr, Protocol};
 
 use super::args::Args;
+use super::config::or_default;
 use super::{CniError, Dns, code};
 
 /// A pod annotation with its labels, `app=web,tier=front`, for runtimes that pass annotations but no labels.
@@ -136,6 +137,24 @@ pub struct Rate {
     pub burst_bits: u64,
 }
 
+/// The parts of a configuration that have a runtime's settings, before [`normalize`].
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Sections {
+    /// The network's name.
+    #[serde(deserialize_with = "or_default")]
+    name: String,
+    runtime_config: Value,
+    #[serde(deserialize_with = "or_default")]
+    args: ArgsSection,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ArgsSection {
+    cni: Value,
+}
+
 /// `runtimeConfig` as a runtime passes it, with field names in lower case.
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -190,16 +209,19 @@ struct RawLabel {
 impl RuntimeConfig {
     /// Reads the settings from a configuration and `CNI_ARGS`; `runtimeConfig` takes precedence.
     pub(super) fn parse(config: &Value, args: &Args) -> Result<Self, CniError> {
-        let mut raw: RawRuntimeConfig = read(config, "runtimeConfig")?;
-        let legacy: RawRuntimeConfig = read(config, "args/cni")?;
+        let sections = Sections::deserialize(config).unwrap_or_default();
+        let mut raw: RawRuntimeConfig = read(&sections.runtime_config, "runtimeConfig")?;
+        let legacy: RawRuntimeConfig = read(&sections.args.cni, "args/cni")?;
 
         let ips = [raw.ips, legacy.ips, args.ips()]
             .into_iter()
             .find(|ips| !ips.is_empty())
             .unwrap_or_default();
         let mac = raw.mac.or(legacy.mac).or_else(|| args.mac.clone());
+
         let mut labels = annotated_labels(&raw.annotations);
         labels.extend(legacy.labels.into_iter().map(|label| (label.key, label.value)));
+
         let ports = raw.portmappings.iter().filter(|port| port.hostport != 0);
         let dns = Dns {
             nameservers: raw.dns.servers,
@@ -207,7 +229,7 @@ impl RuntimeConfig {
             search: raw.dns.searches,
             options: raw.dns.options,
         };
-        let network = config.get("name").and_then(Value::as_str).unwrap_or_default();
+        let network = sections.name.to_lowercase();
 
         Ok(Self {
             ips: ips.iter().map(|ip| address(ip)).collect::<Result<_, _>>()?,
@@ -218,19 +240,20 @@ impl RuntimeConfig {
                 egress: rate(raw.bandwidth.egressrate, raw.bandwidth.egressburst)?,
             },
             dns: if dns == Dns::default() { None } else { Some(dns) },
-            aliases: raw.aliases.remove(&network.to_lowercase()).unwrap_or_default(),
+            aliases: raw.aliases.remove(&network).unwrap_or_default(),
             labels,
             by_kubelet: raw.annotations.contains_key(ANNOTATION_KUBELET),
         })
     }
 }
 
-/// Reads a part of the configuration in its [`normalize`] form.
-pub(super) fn read<T: Default + DeserializeOwned>(config: &Value, path: &str) -> Result<T, CniError> {
-    match config.pointer(&format!("/{path}")).map(normalize) {
-        None | Some(Value::Null) => Ok(T::default()),
-        Some(value) => serde_path_to_error::deserialize(value).map_err(|e| invalid(path, e)),
+/// Reads a part of the configuration in its [`normalize`] form. `path` names it in errors.
+pub(super) fn read<T: Default + DeserializeOwned>(section: &Value, path: &str) -> Result<T, CniError> {
+    if section.is_null() {
+        return Ok(T::default());
     }
+
+    serde_path_to_error::deserialize(normalize(section)).map_err(|e| invalid(path, e))
 }
 
 /// Converts names to lower case, and removes fields that are null or empty, which is how runtimes write

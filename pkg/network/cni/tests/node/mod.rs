@@ -15,11 +15,12 @@ use kube::client::Body;
 use serde_json::{Value, json};
 use svcnet_cni::isolation::Isolation;
 use svcnet_cni::{CniDaemon, Config, client, plugin, socket_path};
+use svcnet_model::types::ObjectKey;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::addr::Address;
 use svcnet_netlink::link::VethEnd;
 use svcnet_netlink::netns::{NetNs, OwnedNetNs};
-use svcnet_runtime::{Change, Context, Health, Informers};
+use svcnet_runtime::{Change, Context, Health, Informers, Status};
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -56,7 +57,7 @@ fn run_in(ns: &NetNs, command: &str) -> Output {
 /// A fake API server that stores Pods by namespace and name, and can simulate an outage.
 #[derive(Clone, Default)]
 pub(crate) struct FakeApi {
-    pods: Arc<Mutex<BTreeMap<(String, String), Value>>>,
+    pods: Arc<Mutex<BTreeMap<ObjectKey, Value>>>,
     unavailable: Arc<AtomicBool>,
 }
 
@@ -71,14 +72,14 @@ impl FakeApi {
         self.pods
             .lock()
             .unwrap()
-            .insert((namespace.into(), name.into()), pod);
+            .insert(ObjectKey::new(namespace, name), pod);
     }
 
     pub(crate) fn pod(&self, namespace: &str, name: &str) -> Option<Value> {
         self.pods
             .lock()
             .unwrap()
-            .get(&(namespace.to_string(), name.to_string()))
+            .get(&ObjectKey::new(namespace, name))
             .cloned()
     }
 
@@ -105,7 +106,13 @@ impl FakeApi {
     fn handle(&self, method: &Method, path: &str, body: Value) -> (StatusCode, Value) {
         let mut pods = self.pods.lock().unwrap();
         let parts: Vec<&str> = path.trim_start_matches("/api/v1/").split('/').collect();
-        let not_found = json!({ "kind": "Status", "status": "Failure", "code": 404, "reason": "NotFound", "message": path });
+        let not_found = json!({
+            "kind": "Status",
+            "status": "Failure",
+            "code": 404,
+            "reason": "NotFound",
+            "message": path,
+        });
 
         match parts.as_slice() {
             ["pods"] => {
@@ -114,20 +121,23 @@ impl FakeApi {
                     .filter(|p| p["metadata"]["labels"]["svcnet.io/created-by"] == "cni")
                     .cloned()
                     .collect();
-                (
-                    StatusCode::OK,
-                    json!({ "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items }),
-                )
+                let list = json!({
+                    "kind": "PodList",
+                    "apiVersion": "v1",
+                    "metadata": {},
+                    "items": items,
+                });
+                (StatusCode::OK, list)
             }
             ["namespaces", namespace, "pods"] if *method == Method::POST => {
                 let mut pod = body;
                 pod["metadata"]["uid"] = json!("made");
-                let name = pod["metadata"]["name"].as_str().unwrap().to_string();
-                pods.insert(((*namespace).to_string(), name), pod.clone());
+                let name = pod["metadata"]["name"].as_str().unwrap();
+                pods.insert(ObjectKey::new(*namespace, name), pod.clone());
                 (StatusCode::CREATED, pod)
             }
             ["namespaces", namespace, "pods", name, rest @ ..] => {
-                let key = ((*namespace).to_string(), (*name).to_string());
+                let key = ObjectKey::new(*namespace, *name);
                 if *method == Method::DELETE {
                     return pods
                         .remove(&key)
@@ -280,8 +290,9 @@ impl Node {
                 .unwrap();
         }
 
-        let drop_redirects = "nft add table ip6 quiet ; add chain ip6 quiet output { type filter hook output priority 0 ; } ; \
-                     add rule ip6 quiet output icmpv6 type nd-redirect drop";
+        let drop_redirects = "nft add table ip6 quiet ; \
+            add chain ip6 quiet output { type filter hook output priority 0 ; } ; \
+            add rule ip6 quiet output icmpv6 type nd-redirect drop";
         assert!(run_in(&ns, drop_redirects).success);
 
         let mut node = Self {
@@ -402,7 +413,12 @@ impl Node {
             shutdown,
             thread: Some(thread),
         });
-        eventually("the daemon is ready", || health.report().1.contains("[+]cni ok"));
+        eventually("the daemon is ready", || {
+            let status: Status = serde_json::from_str(&health.status()).unwrap();
+            status
+                .get("cni")
+                .is_some_and(|cni| cni.ready && cni.reason.is_none())
+        });
     }
 
     /// The response of the daemon's `/status`.

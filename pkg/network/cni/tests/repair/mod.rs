@@ -18,8 +18,13 @@ type Corruption = fn(&Path);
 fn add_with_settings(node: &Node, container: &Container, host_port: u16) -> Value {
     let mut config = node.config("1.0.0");
     config["runtimeConfig"] = json!({
-        "portMappings": [{ "hostPort": host_port, "containerPort": 80, "protocol": "tcp" }],
-        "bandwidth": { "ingressRate": 8_000_000, "ingressBurst": 8_000_000, "egressRate": 16_000_000, "egressBurst": 16_000_000 },
+        "portMappings": [{"hostPort": host_port, "containerPort": 80, "protocol": "tcp"}],
+        "bandwidth": {
+            "ingressRate": 8_000_000,
+            "ingressBurst": 8_000_000,
+            "egressRate": 16_000_000,
+            "egressBurst": 16_000_000,
+        },
     });
     config["prevResult"] = node.plugin("ADD", container, &config).unwrap();
     config
@@ -33,6 +38,10 @@ fn leases(node: &Node) -> Vec<Lease> {
     let mut leases = leases_of(&node.dir().join("data"));
     leases.sort_by_key(|lease| lease.addresses.clone());
     leases
+}
+
+fn is_intact(node: &Node, container: &Container, config: &Value) -> bool {
+    node.plugin("CHECK", container, config).is_ok() && container.run("ping -c 1 -W 1 10.244.1.1").success
 }
 
 #[test]
@@ -54,18 +63,14 @@ fn the_link_of_a_container_is_repaired() {
         "ip address flush dev eth0",
         "ip -6 route delete default",
     ];
-    let is_intact = || {
-        node.plugin("CHECK", &container, &config).is_ok()
-            && container.run("ping -c 1 -W 1 10.244.1.1").success
-    };
 
     for fault in &on_node {
         assert!(node.run(fault).success, "{fault}");
-        eventually(fault, is_intact);
+        eventually(fault, || is_intact(&node, &container, &config));
     }
     for fault in inside {
         assert!(container.run(fault).success, "{fault}");
-        eventually(fault, is_intact);
+        eventually(fault, || is_intact(&node, &container, &config));
     }
 }
 

@@ -12,16 +12,21 @@ fn containerd_and_podman_are_understood_alike() {
         "name": "svcnet",
         "runtimeConfig": {
             "portMappings": [
-                { "HostPort": 8080, "ContainerPort": 80, "Protocol": "TCP", "HostIP": "" },
-                { "HostPort": 0, "ContainerPort": 81, "Protocol": "TCP", "HostIP": "" },
-                { "HostPort": 53, "ContainerPort": 5353, "Protocol": "udp", "HostIP": "172.30.0.11" },
+                {"HostPort": 8080, "ContainerPort": 80, "Protocol": "TCP", "HostIP": ""},
+                {"HostPort": 0, "ContainerPort": 81, "Protocol": "TCP", "HostIP": ""},
+                {"HostPort": 53, "ContainerPort": 5353, "Protocol": "udp", "HostIP": "172.30.0.11"},
             ],
-            "bandwidth": { "IngressRate": 8_000_000u64, "IngressBurst": 4_294_967_295u64, "EgressRate": 0, "EgressBurst": 0 },
-            "dns": { "Servers": ["9.9.9.9"], "Searches": ["example.org"], "Options": ["ndots:2"] },
+            "bandwidth": {
+                "IngressRate": 8_000_000u64,
+                "IngressBurst": 4_294_967_295u64,
+                "EgressRate": 0,
+                "EgressBurst": 0,
+            },
+            "dns": {"Servers": ["9.9.9.9"], "Searches": ["example.org"], "Options": ["ndots:2"]},
             "ips": null,
             "mac": "02:11:22:33:44:55",
-            "aliases": { "svcnet": ["db", "postgres"], "other": ["x"] },
-            "io.kubernetes.cri.pod-annotations": { "svcnet.io/labels": "app=web, tier = front,nonsense" },
+            "aliases": {"svcnet": ["db", "postgres"], "other": ["x"]},
+            "io.kubernetes.cri.pod-annotations": {"svcnet.io/labels": "app=web, tier = front,nonsense"},
         },
     });
 
@@ -68,12 +73,20 @@ fn containerd_and_podman_are_understood_alike() {
 #[test]
 fn addresses_come_in_three_ways() {
     let expected: [IpAddr; 1] = ["10.244.1.50".parse().unwrap()];
-    let capability =
-        json!({ "runtimeConfig": { "ips": ["10.244.1.50/24"] }, "args": { "cni": { "ips": ["10.9.9.9"] } } });
+    let capability = json!({
+        "runtimeConfig": { "ips": ["10.244.1.50/24"] },
+        "args": { "cni": { "ips": ["10.9.9.9"] } },
+    });
     assert_eq!(parse(capability).unwrap().ips, expected);
 
-    let convention =
-        json!({ "args": { "cni": { "ips": ["10.244.1.50"], "labels": [{ "key": "a", "value": "b" }] } } });
+    let convention = json!({
+        "args": {
+            "cni": {
+                "ips": ["10.244.1.50"],
+                "labels": [{ "key": "a", "value": "b" }],
+            },
+        },
+    });
     let parsed = parse(convention).unwrap();
     assert_eq!(parsed.ips, expected);
     assert_eq!(parsed.labels, [("a".to_string(), "b".to_string())].into());
@@ -117,10 +130,12 @@ fn what_is_wrong_is_named() {
         ),
         (
             json!({ "mac": "01:00:5e:00:00:01" }),
-            "invalid MAC address: \"01:00:5e:00:00:01\" is not a unicast MAC address such as 02:00:00:00:00:01",
+            "invalid MAC address: \"01:00:5e:00:00:01\" is not a unicast MAC address such as \
+             02:00:00:00:00:01",
         ),
     ] {
         let error = parse(json!({ "runtimeConfig": runtime })).unwrap_err();
-        assert_eq!((error.code, error.to_string().as_str()), (code::CONFIG, message));
+        assert_eq!(error.to_string(), message);
+        assert_eq!(error.code, code::CONFIG, "{message}");
     }
 }
