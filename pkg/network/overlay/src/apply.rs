@@ -162,7 +162,10 @@ async fn apply_op(
         Operation::SolicitRouters(name) => {
             if let Some(link) = rt.link(name).await? {
                 solicit::routers(link.index).map_err(|error| {
-                    anyhow!("solicit routers on {name}: {error}; the IPv6 default route returns with their next advertisement")
+                    anyhow!(
+                        "solicit routers on {name}: {error}; the IPv6 default route returns with their next \
+                         advertisement"
+                    )
                 })?;
             }
         }
@@ -203,7 +206,8 @@ async fn add_link(link: &VxlanLink, rt: &mut Rtnl<Shared>) -> anyhow::Result<()>
     });
     Err(match other {
         Some(other) => anyhow!(
-            "VNI {} on UDP port {} is in use by link {}: remove it ({}), or choose another --vxlan-vni on all nodes",
+            "VNI {} on UDP port {} is in use by link {}: remove it ({}), or choose another --vxlan-vni on \
+             all nodes",
             vxlan.vni,
             vxlan.port,
             other.name,

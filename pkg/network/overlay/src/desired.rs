@@ -301,10 +301,14 @@ fn flannel_vni(vni: Vni) -> u16 {
 /// address in each family that it uses.
 pub(crate) fn announcement(config: &Config, view: &View, facts: &Facts) -> Option<Announcement> {
     let own = view.own()?;
-    let vtep = has_vxlan(config, view).then(|| Vtep {
-        mac: vxlan_mac(&view.own_name),
-        vni: Some(flannel_vni(config.vni)),
-    });
+    let vtep = if has_vxlan(config, view) {
+        Some(Vtep {
+            mac: vxlan_mac(&view.own_name),
+            vni: Some(flannel_vni(config.vni)),
+        })
+    } else {
+        None
+    };
 
     Some(Announcement {
         v4: flannel_endpoint(own, facts, vtep, Family::Ip),
@@ -339,7 +343,8 @@ pub(crate) fn vxlan_mtu(config: &Config, facts: &Facts) -> u32 {
 /// Returns an error if the pod MTU is too small for IPv6.
 pub(crate) fn ipv6_mtu_error(config: &Config, facts: &Facts) -> Option<TooSmallForIpv6> {
     if config.mode == Mode::Wireguard {
-        return facts.underlay.with_wireguard(config.mtu).1;
+        let (_, error) = facts.underlay.with_wireguard(config.mtu);
+        return error;
     }
 
     let underlay = &facts.underlay;
@@ -396,6 +401,25 @@ fn tunnel_entries(tunnels: &Tunnels) -> impl Iterator<Item = Entry> {
     })
 }
 
+fn vxlan_link(config: &Config, view: &View, facts: &Facts) -> Option<VxlanLink> {
+    if !has_vxlan(config, view) {
+        return None;
+    }
+
+    Some(VxlanLink {
+        vxlan: Vxlan {
+            vni: config.vni.get(),
+            port: config.port,
+            local: Some(facts.underlay.address),
+            device: Some(facts.underlay.link),
+            learning: false,
+        },
+        mac: vxlan_mac(&view.own_name),
+        mtu: vxlan_mtu(config, facts),
+        has_checksum_offload: !facts.corrupts,
+    })
+}
+
 pub fn desired(config: &Config, view: &View, facts: &Facts) -> Result<Desired, Waiting> {
     let own = own_node(view)?;
     let services = service_ranges(config, view);
@@ -444,18 +468,7 @@ pub fn desired(config: &Config, view: &View, facts: &Facts) -> Result<Desired, W
     };
 
     Ok(Desired {
-        link: encapsulates.then(|| VxlanLink {
-            vxlan: Vxlan {
-                vni: config.vni.get(),
-                port: config.port,
-                local: Some(facts.underlay.address),
-                device: Some(facts.underlay.link),
-                learning: false,
-            },
-            mac: vxlan_mac(&view.own_name),
-            mtu: vxlan_mtu(config, facts),
-            has_checksum_offload: !facts.corrupts,
-        }),
+        link: vxlan_link(config, view, facts),
         entries,
         sysctls: sysctls(&pods, facts, encapsulates, tunnels),
         nodes: view

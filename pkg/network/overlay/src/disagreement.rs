@@ -16,8 +16,8 @@ pub fn disagreement(config: &Config, view: &View) -> Option<String> {
     }
 }
 
-/// Reports a Service range that differs from the cluster's. The cluster's DNS address is usually in that range,
-/// so `--cluster-dns` may be wrong too.
+/// Reports a Service range that differs from the cluster's. The cluster's DNS address is usually in that
+/// range, so `--cluster-dns` may be wrong too.
 fn service_cidr_mismatch(config: &Config, view: &View) -> Option<String> {
     let mut known = view.service_cidrs.iter().flat_map(|(_, nets)| nets).peekable();
     let first = *known.peek()?;
@@ -27,8 +27,8 @@ fn service_cidr_mismatch(config: &Config, view: &View) -> Option<String> {
     }
 
     Some(format!(
-        "--service-cluster-ip-range {configured} does not match the cluster's {first}; pods may not reach the \
-         cluster DNS either (--cluster-dns)"
+        "--service-cluster-ip-range {configured} does not match the cluster's {first}; pods may not reach \
+         the cluster DNS either (--cluster-dns)"
     ))
 }
 

@@ -7,7 +7,8 @@
 //! the pod CIDR.
 //!
 //! flannel does the same, except that a node's MAC address is random and announced in annotations on its
-//! Node. The overlay honours the annotations of flannel nodes, and writes its own ([`svcnet_model::flannel`]).
+//! Node. The overlay honours the annotations of flannel nodes, and writes its own
+//! ([`svcnet_model::flannel`]).
 //!
 //! Peers on the same link can be reached by a route via the node itself, without encapsulation; see [`Mode`].
 //! [`wireguard`] encrypts the packets instead, and supplies the routes to the peers that it serves.

@@ -146,7 +146,10 @@ async fn links_needing_advertisements(
 pub(crate) fn on_link_net(route: &Route) -> Option<IpNet> {
     let net = route.destination;
     let is_on_link = route.gateway.is_none() && route.protocol != PROTOCOL_SVCNET && net.prefix_len() > 0;
-    (is_on_link && !is_link_local(net)).then_some(net)
+    if !is_on_link || is_link_local(net) {
+        return None;
+    }
+    Some(net)
 }
 
 /// Indices of the links that entries are on.
@@ -194,7 +197,10 @@ impl Links {
             source: route.source,
             mtu: route.mtu,
         };
-        (crate::apply::route(&entry, route.link) == Some(*route)).then_some(entry)
+        if crate::apply::route(&entry, route.link) != Some(*route) {
+            return None;
+        }
+        Some(entry)
     }
 }
 

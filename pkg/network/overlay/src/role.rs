@@ -179,7 +179,7 @@ impl Overlay {
 
         tokio::select! {
             () = reconcile(&mut self, &component, &shutdown) => {}
-            // The task exits if it is not allowed to write the Node, and the overlay then continues without it.
+            // The task exits if it is not allowed to write the Node, and the overlay continues without it.
             () = async { annotation_writer.await; std::future::pending().await } => {}
         }
 
@@ -210,7 +210,9 @@ impl Reconciler for Overlay {
                 Some(if updates.is_empty() { Trigger::Nothing } else { SYNC_NOW })
             }
             events = self.monitor.next() => match events {
-                Ok(events) if events.iter().any(|event| self.is_relevant(event)) => Some(Trigger::SyncWithin(DEBOUNCE)),
+                Ok(events) if events.iter().any(|event| self.is_relevant(event)) => {
+                    Some(Trigger::SyncWithin(DEBOUNCE))
+                }
                 Ok(_) => Some(Trigger::Nothing),
                 Err(error) => {
                     self.monitor_error = Some(error);
@@ -340,8 +342,8 @@ impl Overlay {
             tracing::warn!(
                 link,
                 mtu,
-                "--mtu {configured} plus the VXLAN header exceeds the MTU of the nodes' link: pods get a smaller \
-                    MTU"
+                "--mtu {configured} plus the VXLAN header exceeds the MTU of the nodes' link: pods get a \
+                 smaller MTU"
             );
         }
     }

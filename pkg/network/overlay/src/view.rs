@@ -196,14 +196,17 @@ mod tests {
 
     fn has_announcement(roles: Option<&str>, condition: &str) -> bool {
         let mut node = json!({
-            "metadata": { "name": "n2", "annotations": {
-                "flannel.alpha.coreos.com/backend-data": r#"{"VNI":1,"VtepMAC":"c6:3e:32:b2:0a:7f"}"#,
-                "flannel.alpha.coreos.com/backend-type": "vxlan",
-                "flannel.alpha.coreos.com/kube-subnet-manager": "true",
-                "flannel.alpha.coreos.com/public-ip": "172.30.0.12",
-                "svcnet.io/roles": roles,
-            } },
-            "status": { "conditions": [{ "type": condition, "status": "True" }] },
+            "metadata": {
+                "name": "n2",
+                "annotations": {
+                    "flannel.alpha.coreos.com/backend-data": r#"{"VNI":1,"VtepMAC":"c6:3e:32:b2:0a:7f"}"#,
+                    "flannel.alpha.coreos.com/backend-type": "vxlan",
+                    "flannel.alpha.coreos.com/kube-subnet-manager": "true",
+                    "flannel.alpha.coreos.com/public-ip": "172.30.0.12",
+                    "svcnet.io/roles": roles,
+                },
+            },
+            "status": {"conditions": [{"type": condition, "status": "True"}]},
         });
         if roles.is_none() {
             node["metadata"]["annotations"]

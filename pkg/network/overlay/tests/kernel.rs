@@ -9,7 +9,7 @@ mod flannel;
 mod world;
 
 use std::io::Read;
-use std::net::SocketAddrV6;
+use std::net::{SocketAddr, SocketAddrV6, UdpSocket};
 use std::process::Command;
 use std::sync::Arc;
 
@@ -18,6 +18,7 @@ use serde_json::json;
 use socket2::{Domain, Protocol, Socket, Type};
 use svcnet_firewall::{Flow, dropped_by};
 use svcnet_netlink::link::{Change as LinkChange, Port};
+use svcnet_netlink::netns::NetNs;
 use svcnet_netlink::route::{PROTOCOL_SVCNET, Route, RouteFilter};
 use svcnet_netlink::{Rtnl, sysctl};
 use svcnet_runtime::Change;
@@ -43,10 +44,8 @@ fn pods_of_two_nodes_reach_each_other_and_full_packets_pass() {
     assert_eq!(link[0]["linkinfo"]["info_data"]["port"], 8472);
 
     let route = pair.a.json("ip -j route get 10.96.0.10");
-    assert_eq!(
-        (route[0]["dev"].as_str(), route[0]["prefsrc"].as_str()),
-        (Some("svcnet0"), Some("10.244.1.1"))
-    );
+    assert_eq!(route[0]["dev"], "svcnet0");
+    assert_eq!(route[0]["prefsrc"], "10.244.1.1");
 
     // Pods see the source address of other pods: there is no masquerading within the cluster.
     let nft = pair.a.run("nft list ruleset").stdout;
@@ -156,7 +155,8 @@ fn the_overlay_waits_for_a_pod_cidr_and_stays_after_shutdown() {
     let overlay = OverlayThread::start(&a.ns, 1);
     overlay.send(Change::Reset(vec![node(1, "172.30.0.11", false)]));
     eventually("the reason is reported", || {
-        overlay.health.report().1.contains("waiting for a pod CIDR")
+        let (_, readyz) = overlay.health.report();
+        readyz.contains("waiting for a pod CIDR")
     });
 
     overlay.send(Change::Apply(node(1, "172.30.0.11", true)));
@@ -179,19 +179,37 @@ fn peer(n: u32) -> Arc<Node> {
     Arc::new(serde_json::from_value(node).unwrap())
 }
 
-/// The numbers of routes, neighbours and forwarding entries of the VXLAN link.
-fn entry_counts(machine: &mut Machine) -> [usize; 3] {
+/// The numbers of entries of the VXLAN link.
+#[derive(Debug, PartialEq)]
+struct EntryCounts {
+    routes: usize,
+    neighbours: usize,
+    fdb: usize,
+}
+
+impl EntryCounts {
+    fn for_peers(peers: usize) -> Self {
+        Self {
+            routes: peers,
+            neighbours: peers,
+            fdb: peers,
+        }
+    }
+}
+
+fn entry_counts(machine: &mut Machine) -> EntryCounts {
     let rt = &mut machine.rt;
     let link = rt.link("svcnet.1").unwrap().unwrap().index;
     let filter = RouteFilter {
         link: Some(link),
         protocol: Some(PROTOCOL_SVCNET),
     };
-    [
-        rt.routes(filter).unwrap().len(),
-        rt.neighbours(link).unwrap().len(),
-        rt.fdb(link).unwrap().len(),
-    ]
+
+    EntryCounts {
+        routes: rt.routes(filter).unwrap().len(),
+        neighbours: rt.neighbours(link).unwrap().len(),
+        fdb: rt.fdb(link).unwrap().len(),
+    }
 }
 
 #[test]
@@ -207,10 +225,12 @@ fn a_thousand_peers_are_set_up_and_one_more_is_three_entries() {
     nodes.push(node(1, "172.16.0.1", true));
     overlay.send(Change::Reset(nodes));
     eventually("it is ready", || overlay.is_ready());
-    assert_eq!(entry_counts(&mut a), [1000; 3]);
+    assert_eq!(entry_counts(&mut a), EntryCounts::for_peers(1000));
 
     overlay.send(Change::Apply(peer(1000)));
-    eventually("one more", || entry_counts(&mut a) == [1001; 3]);
+    eventually("one more", || {
+        entry_counts(&mut a) == EntryCounts::for_peers(1001)
+    });
 }
 
 /// A node with pod networks of both families.
@@ -251,6 +271,14 @@ fn ipv6_forwarding(machine: &Machine) -> String {
         .unwrap()
 }
 
+fn default_route(machine: &Machine) -> String {
+    machine.run("ip -6 route show default").stdout
+}
+
+fn has_advertised_route(machine: &Machine) -> bool {
+    default_route(machine).contains("proto ra")
+}
+
 #[test]
 fn a_default_route_learnt_from_a_router_stays() {
     let mut a = Machine::new("a");
@@ -265,22 +293,22 @@ fn a_default_route_learnt_from_a_router_stays() {
         .ns
         .run(|| sysctl::set("net/ipv6/conf/all/forwarding", "1").unwrap())
         .unwrap();
-    let has_route = || a.run("ip -6 route show default").stdout.contains("proto ra");
     eventually("the kernel learns the route", || {
         advertise(&router);
-        has_route()
+        has_advertised_route(&a)
     });
 
     let overlay = OverlayThread::start(&a.ns, 1);
     overlay.send(Change::Reset(vec![dual_stack_node(1, "172.30.0.11")]));
     eventually("the node forwards", || ipv6_forwarding(&a) == "1");
-    assert!(has_route());
+    assert!(has_advertised_route(&a));
 
     // The state that an older agent leaves. The new one solicits the router.
     drop(overlay);
     a.ns.run(|| sysctl::set("net/ipv6/conf/eth0/accept_ra", "1").unwrap())
         .unwrap();
-    assert!(a.run("ip -6 route del default").success && !has_route());
+    assert!(a.run("ip -6 route del default").success);
+    assert!(!has_advertised_route(&a));
 
     let solicitations = router.ns.run(|| {
         let socket = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6)).unwrap();
@@ -297,7 +325,7 @@ fn a_default_route_learnt_from_a_router_stays() {
                 advertise(&router);
             }
         }
-        has_route()
+        has_advertised_route(&a)
     });
 }
 
@@ -312,31 +340,35 @@ fn a_default_route_learnt_on_another_uplink_stays() {
     connect(&mut a, "wan", &mut router, "eth0", None, None);
     a.add_address("eth0", "172.30.0.11/24");
     assert!(a.run("ip -4 route add default via 172.30.0.12").success);
-    let route = || a.run("ip -6 route show default").stdout;
     eventually("the kernel learns the route", || {
         advertise(&router);
-        route().contains("dev wan proto ra")
+        default_route(&a).contains("dev wan proto ra")
     });
 
     let overlay = OverlayThread::start(&a.ns, 1);
     overlay.send(Change::Reset(vec![dual_stack_node(1, "172.30.0.11")]));
     eventually("it is ready", || overlay.is_ready());
     assert_eq!(ipv6_forwarding(&a), "1");
-    assert!(route().contains("dev wan proto ra"), "{}", route());
+
+    let route = default_route(&a);
+    assert!(route.contains("dev wan proto ra"), "{route}");
 }
 
 #[test]
 fn a_route_of_another_program_that_takes_packets_for_pods_is_reported() {
     let pair = pair();
-    let unreachable = || pair.overlay_a.status()["unreachable"]["n2"].to_string();
 
     assert!(pair.a.run("ip route add 10.244.2.128/25 dev eth0").success);
     eventually("it is named, with the command that removes it", || {
-        unreachable().contains("remedy: ip route delete 10.244.2.128/25 dev eth0")
+        let status = pair.overlay_a.status();
+        let reason = status["unreachable"]["n2"].as_str().unwrap_or_default();
+        reason.contains("remedy: ip route delete 10.244.2.128/25 dev eth0")
     });
 
     assert!(pair.a.run("ip route delete 10.244.2.128/25 dev eth0").success);
-    eventually("all is well", || unreachable() == "null");
+    eventually("all is well", || {
+        pair.overlay_a.status()["unreachable"]["n2"].is_null()
+    });
 }
 
 #[test]
@@ -407,46 +439,54 @@ fn pods_of_both_families_cross_the_overlay() {
     );
 }
 
+fn iptables(machine: &Machine, arguments: &str) -> String {
+    let output = machine.run(&format!("iptables {arguments}"));
+    assert!(output.success, "iptables {arguments}");
+    output.stdout
+}
+
+fn drop_by_default(machine: &Machine) {
+    iptables(machine, "-P FORWARD DROP");
+    iptables(machine, "-P INPUT DROP");
+}
+
+/// The overlay's rules, as `iptables -S` prints them.
+const FILTER_RULES: [&str; 8] = [
+    "-A INPUT -m comment --comment svcnet -j SVCNET-INPUT",
+    "-A FORWARD -m comment --comment svcnet -j SVCNET-FORWARD",
+    "-A SVCNET-FORWARD -s 10.244.0.0/16 -m comment --comment \"svcnet: from pods\" -j ACCEPT",
+    "-A SVCNET-FORWARD -d 10.244.0.0/16 -m comment --comment \"svcnet: to pods\" -j ACCEPT",
+    "-A SVCNET-INPUT -s 10.244.0.0/16 -i svcnet0 \
+     -m comment --comment \"svcnet: from pods to this node\" -j ACCEPT",
+    "-A SVCNET-INPUT -s 10.244.0.0/16 -i svcnet.1 \
+     -m comment --comment \"svcnet: from pods to this node\" -j ACCEPT",
+    "-A SVCNET-INPUT -d 10.96.0.0/12 -m comment --comment \"svcnet: Services and DNS\" -j ACCEPT",
+    "-A SVCNET-INPUT -p udp -m udp --dport 8472 \
+     -m comment --comment \"svcnet: VXLAN; table svcnet-overlay allows only nodes\" -j ACCEPT",
+];
+
+fn has_filter_rules(machine: &Machine) -> bool {
+    let all = iptables(machine, "-S");
+    let rules: Vec<&str> = all.lines().filter(|line| line.starts_with("-A")).collect();
+    rules == FILTER_RULES
+}
+
 #[test]
 fn pods_pass_the_filter_that_docker_and_ufw_close() {
     let pair = pair();
-    let iptables = |arguments: &str| {
-        let output = pair.a.run(&format!("iptables {arguments}"));
-        assert!(output.success, "iptables {arguments}");
-        output.stdout
-    };
+    drop_by_default(&pair.a);
 
-    iptables("-P FORWARD DROP");
-    iptables("-P INPUT DROP");
-
-    let rules = "\
--A INPUT -m comment --comment svcnet -j SVCNET-INPUT
--A FORWARD -m comment --comment svcnet -j SVCNET-FORWARD
--A SVCNET-FORWARD -s 10.244.0.0/16 -m comment --comment \"svcnet: from pods\" -j ACCEPT
--A SVCNET-FORWARD -d 10.244.0.0/16 -m comment --comment \"svcnet: to pods\" -j ACCEPT
--A SVCNET-INPUT -s 10.244.0.0/16 -i svcnet0 -m comment --comment \"svcnet: from pods to this node\" -j ACCEPT
--A SVCNET-INPUT -s 10.244.0.0/16 -i svcnet.1 -m comment --comment \"svcnet: from pods to this node\" -j ACCEPT
--A SVCNET-INPUT -d 10.96.0.0/12 -m comment --comment \"svcnet: Services and DNS\" -j ACCEPT
--A SVCNET-INPUT -p udp -m udp --dport 8472 -m comment --comment \"svcnet: VXLAN; table svcnet-overlay allows only nodes\" -j ACCEPT
-";
-    let is_intact = || {
-        let all = iptables("-S");
-        let ours = all.lines().filter(|line| line.starts_with("-A"));
-        let ours: String = ours.map(|line| format!("{line}\n")).collect();
-        ours == rules
-    };
-
-    eventually("iptables prints the rules", is_intact);
+    eventually("iptables prints the rules", || has_filter_rules(&pair.a));
     eventually("pod to pod", || pings(&pair.pod_a, "10.244.2.2"));
     eventually("in the other direction", || pings(&pair.pod_b, "10.244.1.2"));
     eventually("pod to its node", || pings(&pair.pod_a, "10.244.1.1"));
 
-    for command in [
-        "iptables -F",
-        "iptables -F SVCNET-FORWARD",
-        "iptables -D FORWARD 1",
-        "nft delete table ip filter",
-        "iptables-save | iptables-restore",
+    for (command, resets_policies) in [
+        ("iptables -F", false),
+        ("iptables -F SVCNET-FORWARD", false),
+        ("iptables -D FORWARD 1", false),
+        ("nft delete table ip filter", true),
+        ("iptables-save | iptables-restore", false),
     ] {
         let status = pair
             .a
@@ -454,57 +494,85 @@ fn pods_pass_the_filter_that_docker_and_ufw_close() {
             .run(|| Command::new("sh").args(["-c", command]).status().unwrap());
         assert!(status.unwrap().success(), "{command}");
 
-        if command.starts_with("nft") {
-            iptables("-P FORWARD DROP");
-            iptables("-P INPUT DROP");
+        if resets_policies {
+            drop_by_default(&pair.a);
         }
-        eventually(command, is_intact);
+        eventually(command, || has_filter_rules(&pair.a));
         eventually(command, || pings(&pair.pod_a, "10.244.2.2"));
     }
 }
 
-/// Sends a datagram, and returns the table and chain on `at` that drop it.
-fn dropping_chain(at: &Machine, from: &Machine, bind: &str, to: (&str, u16)) -> Option<String> {
-    let send = || {
-        let bound = from.ns.run(|| std::net::UdpSocket::bind((bind, 0)).unwrap());
-        bound.unwrap().send_to(b"no VXLAN packet", to).unwrap();
-    };
-    let flow = Flow::any().udp(to.1);
-    let found = at.ns.run(|| dropped_by(&[flow], send).unwrap()).unwrap();
-    found.map(|obstacle| format!("{} {}", obstacle.table, obstacle.chain))
+#[derive(Debug, PartialEq)]
+struct Chain {
+    table: String,
+    name: String,
+}
+
+fn overlay_chain(name: &str) -> Chain {
+    Chain {
+        table: "svcnet-overlay".to_string(),
+        name: name.to_string(),
+    }
+}
+
+/// Sends a datagram, and returns the chain on `at` that drops it.
+fn dropping_chain(at: &Machine, from: &Machine, bind: &str, to: &str) -> Option<Chain> {
+    let to: SocketAddr = to.parse().unwrap();
+    let flow = Flow::any().udp(to.port());
+
+    let found = at
+        .ns
+        .run(|| dropped_by(&[flow], || send_datagram(&from.ns, bind, to)).unwrap());
+    found.unwrap().map(|obstacle| Chain {
+        table: obstacle.table,
+        name: obstacle.chain,
+    })
+}
+
+fn send_datagram(from: &NetNs, bind: &str, to: SocketAddr) {
+    let socket = from.run(|| UdpSocket::bind((bind, 0)).unwrap()).unwrap();
+    socket.send_to(b"no VXLAN packet", to).unwrap();
+}
+
+/// The chain on the first node that drops a VXLAN packet from this address of the second.
+fn vxlan_from(pair: &Pair, address: &str) -> Option<Chain> {
+    dropping_chain(&pair.a, &pair.b, address, "172.30.0.11:8472")
+}
+
+/// The chain on the second node that drops a datagram of its pod.
+fn from_pod(pair: &Pair, to: &str) -> Option<Chain> {
+    dropping_chain(&pair.b, &pair.pod_b, "10.244.2.2", to)
 }
 
 #[test]
 fn only_nodes_reach_the_ports_that_nodes_use_among_themselves() {
     let pair = pair();
+    let input = Some(overlay_chain("input"));
+    let postrouting = Some(overlay_chain("postrouting"));
 
     // Neither another host on the segment nor a pod can inject packets into the pod network.
     pair.b.run("ip addr add 172.30.0.99/24 dev eth0");
-    const INPUT: Option<&str> = Some("svcnet-overlay input");
-    const POSTROUTING: Option<&str> = Some("svcnet-overlay postrouting");
-
-    let vxlan_from = |bind: &str| dropping_chain(&pair.a, &pair.b, bind, ("172.30.0.11", 8472));
-    assert_eq!(vxlan_from("172.30.0.12"), None);
-    assert_eq!(vxlan_from("172.30.0.99").as_deref(), INPUT);
-
-    let from_pod = |to| dropping_chain(&pair.b, &pair.pod_b, "10.244.2.2", to);
-    assert_eq!(from_pod(("172.30.0.11", 8472)).as_deref(), POSTROUTING);
+    assert_eq!(vxlan_from(&pair, "172.30.0.12"), None);
+    assert_eq!(vxlan_from(&pair, "172.30.0.99"), input);
+    assert_eq!(from_pod(&pair, "172.30.0.11:8472"), postrouting);
 
     // Pods cannot take part in the announcers' elections, but can use port 7946 among themselves.
-    assert_eq!(from_pod(("172.30.0.11", 7946)).as_deref(), POSTROUTING);
-    assert_eq!(from_pod(("172.30.0.12", 7946)).as_deref(), INPUT);
-    assert_eq!(from_pod(("10.244.1.2", 7946)), None);
+    assert_eq!(from_pod(&pair, "172.30.0.11:7946"), postrouting);
+    assert_eq!(from_pod(&pair, "172.30.0.12:7946"), input);
+    assert_eq!(from_pod(&pair, "10.244.1.2:7946"), None);
 
     // The guard follows the nodes.
     pair.overlay_a.send(Change::Apply(node(2, "172.30.0.99", true)));
-    eventually("a node's new address", || vxlan_from("172.30.0.99").is_none());
-    assert_eq!(vxlan_from("172.30.0.12").as_deref(), INPUT);
+    eventually("a node's new address", || {
+        vxlan_from(&pair, "172.30.0.99").is_none()
+    });
+    assert_eq!(vxlan_from(&pair, "172.30.0.12"), input);
 
     pair.overlay_a.send(Change::Apply(node(3, "172.30.0.12", true)));
-    eventually("a new node", || vxlan_from("172.30.0.12").is_none());
+    eventually("a new node", || vxlan_from(&pair, "172.30.0.12").is_none());
 
     pair.overlay_a.send(Change::Delete(node(2, "172.30.0.99", true)));
-    eventually("a deleted node", || vxlan_from("172.30.0.99").as_deref() == INPUT);
+    eventually("a deleted node", || vxlan_from(&pair, "172.30.0.99") == input);
 }
 
 /// As over Tailscale.
@@ -531,7 +599,8 @@ fn pods_keep_ipv4_on_a_link_that_is_too_small_for_ipv6() {
     });
     eventually("IPv4", || pings(&pods[0], "10.244.2.2"));
     eventually("the status names the cause and the remedy", || {
-        let reason = running[0].status()["lacksIpv6"].to_string();
+        let status = running[0].status();
+        let reason = status["lacksIpv6"].as_str().unwrap_or_default();
         reason.contains("eth0 with its MTU of 1280 has room for 1230: set that MTU to 1330 or more")
     });
 

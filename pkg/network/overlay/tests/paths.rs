@@ -7,13 +7,13 @@
 
 mod world;
 
-use std::net::UdpSocket;
+use std::net::{IpAddr, UdpSocket};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use svcnet_netlink::ethtool::Ethtool;
 use svcnet_netlink::link::Change as LinkChange;
-use svcnet_netlink::sysctl;
+use svcnet_netlink::{Rtnl, sysctl};
 use svcnet_overlay::Mode;
 use svcnet_runtime::Change;
 use world::{Machine, OverlayThread, Pair, connect, eventually, node, pair, pair_of, pings};
@@ -58,7 +58,8 @@ impl Pair {
             overlay_a,
             overlay_b,
         } = self;
-        drop((overlay_a, overlay_b));
+        drop(overlay_a);
+        drop(overlay_b);
 
         let overlay_a = OverlayThread::start_in(&a.ns, 1, mode);
         let overlay_b = OverlayThread::start_in(&b.ns, 2, mode);
@@ -107,10 +108,8 @@ fn the_mode_changes_without_losing_packets() {
 
     let pair = pair.restart_in(Mode::Auto).restart_in(Mode::Vxlan);
     let routes = pair.a.run("ip route show proto 115").stdout;
-    assert!(
-        routes.contains("via 10.244.2.0 dev svcnet.1") && !routes.contains("eth0"),
-        "{routes}"
-    );
+    assert!(routes.contains("via 10.244.2.0 dev svcnet.1"), "{routes}");
+    assert!(!routes.contains("eth0"), "{routes}");
 
     let output = pinging.output();
     assert!(
@@ -187,6 +186,7 @@ fn assert_mss_clamped(site: &Site) {
         "tcpdump",
         &["-l", "-c", "2", "-nni", "eth0", filter],
     );
+
     eventually("both directions are seen", || {
         site.pods[0].run("nc -zw 1 10.244.3.2 8080");
         tcpdump.0.try_wait().unwrap().is_some()
@@ -198,13 +198,12 @@ fn assert_mss_clamped(site: &Site) {
         "{segments}"
     );
     assert!(listening.0.try_wait().unwrap().is_none());
+
     let rules = site.nodes[0]
         .run("nft list chain ip svcnet-overlay forward")
         .stdout;
-    assert!(
-        rules.contains("ip saddr 10.244.1.0/24") && rules.contains("tcp option maxseg size set rt mtu"),
-        "{rules}"
-    );
+    assert!(rules.contains("ip saddr 10.244.1.0/24"), "{rules}");
+    assert!(rules.contains("tcp option maxseg size set rt mtu"), "{rules}");
 }
 
 /// The overlay's routes on the first node.
@@ -247,12 +246,11 @@ fn auto_mode_routes_or_encapsulates_and_finds_smaller_paths() {
     });
 
     set_router_mtu(&mut site, 1400);
-    for node in [0, 2] {
-        let peer = if node == 0 { "10.244.3.0" } else { "10.244.1.0" };
+    // A veth accepts packets that exceed its MTU by a VLAN tag (`is_skb_forwardable`).
+    for (node, peer, mtu) in [(0, "10.244.3.0", "mtu 1350"), (2, "10.244.1.0", "mtu 1354")] {
         eventually("the route has the MTU", || {
             let route = site.nodes[node].run(&format!("ip route show {peer}/24")).stdout;
-            // A veth accepts packets that exceed its MTU by a VLAN tag (`is_skb_forwardable`).
-            route.contains(if node == 0 { "mtu 1350" } else { "mtu 1354" })
+            route.contains(mtu)
         });
     }
 
@@ -274,11 +272,8 @@ fn auto_mode_routes_or_encapsulates_and_finds_smaller_paths() {
             .success
     });
     let ping = site.pods[0].run("ping -c 1 -W 2 -M do -s 1323 10.244.3.2");
-    assert!(
-        !ping.success && ping.stdout.contains("mtu = 1350"),
-        "{}",
-        ping.stdout
-    );
+    assert!(!ping.success, "{}", ping.stdout);
+    assert!(ping.stdout.contains("mtu = 1350"), "{}", ping.stdout);
     assert_mss_clamped(&site);
 
     set_router_mtu(&mut site, 1500);
@@ -298,7 +293,8 @@ fn direct_mode_reports_unreachable_nodes() {
     let site = site(Mode::Direct);
     eventually("to the pod on the link", || pings(&site.pods[0], "10.244.2.2"));
     eventually("the status is updated", || {
-        let reason = site.overlays[0].status()["unreachable"]["n3"].to_string();
+        let status = site.overlays[0].status();
+        let reason = status["unreachable"]["n3"].as_str().unwrap_or_default();
         reason.contains("--overlay direct") && reason.contains("10.244.3.0/24")
     });
     assert!(site.nodes[0].run("ip route show 10.244.3.0/24").stdout.is_empty());
@@ -334,32 +330,29 @@ fn vxlan_over_ipv6_leaves_room_for_the_larger_header() {
     });
 
     // A smaller MTU of the peer's link is found without an ICMP error.
-    let index = pair
-        .b
-        .ns
-        .run(|| {
-            svcnet_netlink::Rtnl::open()
-                .unwrap()
-                .link("eth0")
-                .unwrap()
-                .unwrap()
-                .index
-        })
-        .unwrap();
+    let mut rt = Rtnl::open_in(&pair.b.ns).unwrap();
+    let index = rt.link("eth0").unwrap().unwrap().index;
     let change = LinkChange {
         mtu: Some(1380),
         ..LinkChange::default()
     };
-    svcnet_netlink::Rtnl::open_in(&pair.b.ns)
-        .unwrap()
-        .change_link(index, &change)
-        .unwrap();
+    rt.change_link(index, &change).unwrap();
     eventually("the route has the MTU", || {
         // 1380, and the 4 bytes by which a veth exceeds its MTU.
         pair.a
             .run("ip route show 10.244.2.0/24")
             .stdout
             .contains("mtu 1314")
+    });
+}
+
+/// Waits until the datagrams of a pod reach the second node from `source`.
+fn assert_source(pod: &UdpSocket, node: &UdpSocket, source: &str) {
+    let source: IpAddr = source.parse().unwrap();
+    eventually("a pod's flow to another node has its own node's address", || {
+        _ = pod.send_to(b"x", "172.30.0.12:7000");
+        node.recv_from(&mut [0])
+            .is_ok_and(|(_, from)| from.ip() == source)
     });
 }
 
@@ -371,16 +364,7 @@ fn a_new_address_of_a_node_is_used_by_all_nodes() {
     let [pod, other] =
         [&pair.pod_a, &pair.b].map(|on| on.ns.run(|| UdpSocket::bind("0.0.0.0:7000")).unwrap().unwrap());
     other.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
-    let assert_source = |source: &str| {
-        eventually("a pod's flow to another node has its own node's address", || {
-            _ = pod.send_to(b"x", "172.30.0.12:7000");
-            other
-                .recv_from(&mut [0])
-                .is_ok_and(|(_, from)| from.ip().to_string() == source)
-        });
-    };
-
-    assert_source("172.30.0.11");
+    assert_source(&pod, &other, "172.30.0.11");
 
     assert!(pair.a.run("ip addr del 172.30.0.11/24 dev eth0").success);
     assert!(pair.a.run("ip addr add 172.30.0.21/24 dev eth0").success);
@@ -401,7 +385,7 @@ fn a_new_address_of_a_node_is_used_by_all_nodes() {
     });
     eventually("pod to pod", || pings(&pair.pod_a, "10.244.2.2"));
     eventually("in the other direction", || pings(&pair.pod_b, "10.244.1.2"));
-    assert_source("172.30.0.21");
+    assert_source(&pod, &other, "172.30.0.21");
 }
 
 #[test]

@@ -5,15 +5,13 @@
     reason = "a test fails by panicking"
 )]
 
-use std::collections::BTreeMap;
-
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::addr::Address;
 use svcnet_netlink::link::Change;
 use svcnet_netlink::netns::OwnedNetNs;
 use svcnet_netlink::sysctls::Sysctls;
 use svcnet_netlink::underlay::Choice;
-use svcnet_overlay::desired::desired;
+use svcnet_overlay::desired::{Desired, Facts, desired};
 use svcnet_overlay::plan::{Plan, plan};
 use svcnet_overlay::view::{NodeNet, View};
 use svcnet_overlay::{Config, Kernel, Mode, VERIFY_EVERY, apply, observe};
@@ -58,67 +56,108 @@ fn view_with(peers: u32) -> View {
     view
 }
 
-/// The number of requests for each kind of change with this many peers.
-fn requests(mode: Mode, peers: u32) -> BTreeMap<&'static str, u32> {
-    let config = config(mode);
+/// An overlay in the current namespace that counts the netlink requests of each change.
+struct CountingOverlay {
+    config: Config,
+    view: View,
+    facts: Facts,
+    desired: Desired,
+    kernel: Kernel,
+    underlay: u32,
+    sysctls: Sysctls,
+}
+
+impl CountingOverlay {
+    fn start(config: Config, view: View, sysctls: Sysctls) -> Self {
+        let mut kernel = Kernel::open().unwrap();
+        let underlay = add_underlay(&mut kernel.rt);
+        let facts = observe::facts(&config, &mut kernel.rt).unwrap().unwrap();
+        let desired = desired(&config, &view, &facts).unwrap();
+        let (observed, _) = observe::observe(&mut kernel, &facts, &desired).unwrap();
+        let first_plan = plan(&desired, &observed);
+
+        let mut overlay = Self {
+            config,
+            view,
+            facts,
+            desired,
+            kernel,
+            underlay,
+            sysctls,
+        };
+        overlay.apply(&first_plan);
+        overlay
+    }
+
+    fn update_node(&mut self, name: &str, next: Option<NodeNet>) -> u32 {
+        let plan = self
+            .desired
+            .update_node(&self.config, &mut self.view, &self.facts, name, next);
+        self.apply(&plan)
+    }
+
+    fn update_path_mtu(&mut self, name: &str, mtu: u32) -> u32 {
+        let plan = self
+            .desired
+            .update_path_mtu(&self.config, &mut self.view, &self.facts, name, Some(mtu));
+        self.apply(&plan)
+    }
+
+    fn apply(&mut self, plan: &Plan) -> u32 {
+        let before = self.kernel.rt.requests_sent();
+        let errors = apply::apply(plan, &mut self.kernel, self.underlay, &self.sysctls);
+        assert!(errors.is_empty(), "{errors:?}");
+
+        self.kernel.rt.requests_sent() - before
+    }
+}
+
+/// The number of requests for each kind of change.
+#[derive(Debug, PartialEq)]
+struct Requests {
+    added: u32,
+    moved: u32,
+    removed: u32,
+    moved_in_the_middle: u32,
+    smaller_path_mtu: u32,
+}
+
+fn requests(mode: Mode, peers: u32) -> Requests {
     let run_dir = tempfile::tempdir().unwrap();
-    let sysctls = Sysctls::new(run_dir.path(), "overlay");
     let netns = OwnedNetNs::unique("svcnet-ov-scale").unwrap();
 
-    let count = || {
-        let mut kernel = Kernel::open().unwrap();
-        let link = add_underlay(&mut kernel.rt);
-        let mut view = view_with(peers);
-        let facts = observe::facts(&config, &mut kernel.rt).unwrap().unwrap();
-        let mut desired_state = desired(&config, &view, &facts).unwrap();
-        let (observed, _) = observe::observe(&mut kernel, &facts, &desired_state).unwrap();
-
-        let mut apply_and_count = |plan: &Plan| {
-            let before = kernel.rt.requests_sent();
-            let errors = apply::apply(plan, &mut kernel, link, &sysctls);
-            assert!(errors.is_empty(), "{errors:?}");
-            kernel.rt.requests_sent() - before
-        };
-        apply_and_count(&plan(&desired_state, &observed));
-
-        let mut counts = BTreeMap::new();
-        let mut update = |what, name: &str, next| {
-            let plan = desired_state.update_node(&config, &mut view, &facts, name, next);
-            counts.insert(what, apply_and_count(&plan));
-        };
-        update("a node comes", "another", Some(peer(1500, 9)));
-        update("it moves", "another", Some(peer(1500, 10)));
-        update("it goes", "another", None);
-        update("one in the middle moves", "peer-5", Some(peer(5, 11)));
-
-        let path_mtu_plan = desired_state.update_path_mtu(&config, &mut view, &facts, "peer-6", Some(1400));
-        counts.insert("less passes to one", apply_and_count(&path_mtu_plan));
-        counts
-    };
-    netns.run(count).unwrap()
+    let requests = netns.run(|| {
+        let sysctls = Sysctls::new(run_dir.path(), "overlay");
+        let mut overlay = CountingOverlay::start(config(mode), view_with(peers), sysctls);
+        Requests {
+            added: overlay.update_node("another", Some(peer(1500, 9))),
+            moved: overlay.update_node("another", Some(peer(1500, 10))),
+            removed: overlay.update_node("another", None),
+            moved_in_the_middle: overlay.update_node("peer-5", Some(peer(5, 11))),
+            smaller_path_mtu: overlay.update_path_mtu("peer-6", 1400),
+        }
+    });
+    requests.unwrap()
 }
 
 #[test]
 fn changes_take_as_many_requests_with_a_thousand_nodes_as_with_ten() {
-    for (mode, expected) in [
-        // The link is looked up, then come forwarding entry, neighbour and route.
-        (
-            Mode::Vxlan,
-            [("a node comes", 4), ("it moves", 2), ("it goes", 4)],
-        ),
-        // A route.
-        (Mode::Auto, [("a node comes", 1), ("it moves", 1), ("it goes", 1)]),
-    ] {
-        let few = requests(mode, 10);
-        assert_eq!(few, requests(mode, 1000), "{mode}");
+    // The link is looked up, then come forwarding entry, neighbour and route.
+    let vxlan = requests(Mode::Vxlan, 10);
+    assert_eq!(vxlan.added, 4);
+    assert_eq!(vxlan.moved, 2);
+    assert_eq!(vxlan.removed, 4);
 
-        for (what, count) in expected {
-            assert_eq!(few[what], count, "{mode}: {what}");
-        }
-        assert!(
-            few["one in the middle moves"] <= 2 && few["less passes to one"] <= 2,
-            "{few:?}"
-        );
+    // A route.
+    let auto = requests(Mode::Auto, 10);
+    assert_eq!(auto.added, 1);
+    assert_eq!(auto.moved, 1);
+    assert_eq!(auto.removed, 1);
+
+    for (mode, few) in [(Mode::Vxlan, vxlan), (Mode::Auto, auto)] {
+        assert!(few.moved_in_the_middle <= 2, "{mode}: {few:?}");
+        assert!(few.smaller_path_mtu <= 2, "{mode}: {few:?}");
+        assert_eq!(few, requests(mode, 1000), "{mode}");
     }
 }
 

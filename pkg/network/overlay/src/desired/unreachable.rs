@@ -40,8 +40,8 @@ impl fmt::Display for Unreachable {
             ),
             Self::SameMac(mac) => write!(
                 f,
-                "its flannel announces the MAC address {mac}, which belongs to another node: on one of them, delete \
-                 flannel's interface and restart flannel"
+                "its flannel announces the MAC address {mac}, which belongs to another node: on one of \
+                 them, delete flannel's interface and restart flannel"
             ),
             Self::NotOnLink(cidr) => write!(
                 f,

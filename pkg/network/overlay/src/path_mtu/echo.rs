@@ -96,24 +96,24 @@ mod tests {
     #[test]
     fn probes_have_the_requested_size() {
         // Headers of IP and UDP around the datagram.
-        for (nodes, outer) in [(("172.30.0.11", "172.30.0.12"), 28), (("fd00::1", "fd00::2"), 48)] {
-            for inner in [("10.244.1.0", "10.244.2.0"), ("fd00:1::", "fd00:2::")] {
+        for (local, remote, outer) in [("172.30.0.11", "172.30.0.12", 28), ("fd00::1", "fd00::2", 48)] {
+            for (inner_local, inner_remote) in [("10.244.1.0", "10.244.2.0"), ("fd00:1::", "fd00:2::")] {
                 let path = VxlanPath {
-                    local: endpoint("n1", nodes.0, inner.0),
-                    remote: endpoint("n2", nodes.1, inner.1),
+                    local: endpoint("n1", local, inner_local),
+                    remote: endpoint("n2", remote, inner_remote),
                     port: 8472,
                     vni: Vni::new(0x0001_0203).unwrap(),
                 };
                 let request = ProbePath::Encapsulated(path.clone()).request(7, [1; 8], 1500);
                 let datagram = path.datagram(&request);
 
-                assert_eq!(datagram.len() + outer, 1500, "{nodes:?} {inner:?}");
+                assert_eq!(datagram.len() + outer, 1500, "{path:?}");
                 assert_eq!(datagram[..8], [8, 0, 0, 0, 1, 2, 3, 0]);
                 assert_eq!(datagram[8..14], vxlan_mac("n2").octets());
             }
 
-            let from = nodes.0.parse().unwrap();
-            let to = nodes.1.parse().unwrap();
+            let from = local.parse().unwrap();
+            let to = remote.parse().unwrap();
             let path = ProbePath::Direct { from, to };
             let header = if path.size_min() == 576 { 20 } else { 40 };
             assert_eq!(path.request(7, [1; 8], 1500).len() + header, 1500);

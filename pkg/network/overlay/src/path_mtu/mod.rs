@@ -167,11 +167,24 @@ impl Prober {
 struct Peer {
     target: Target,
     due: Instant,
-    /// The running search, with the number of its current round.
-    search: Option<(u32, Search)>,
+    /// The current round of the running search.
+    round: Option<Round>,
     reported: Option<Outcome>,
     /// The next interval if the peer does not reply.
     backoff: Duration,
+}
+
+struct Round {
+    /// Identifies the round in the tokens of its probes.
+    number: u32,
+    search: Search,
+}
+
+/// The addresses of probes inside a VXLAN tunnel.
+#[derive(Clone, Copy)]
+struct InnerAddresses {
+    local: IpAddr,
+    remote: IpAddr,
 }
 
 struct Task {
@@ -185,8 +198,8 @@ struct Task {
     due: BTreeSet<(Instant, String)>,
     /// The peers with running searches, by the number in their tokens.
     rounds: HashMap<u32, String>,
-    /// Peers that have replied over VXLAN, with the inner source and destination of their probes.
-    test_peers: BTreeMap<String, (IpAddr, IpAddr)>,
+    /// Peers that have replied over VXLAN.
+    test_peers: BTreeMap<String, InnerAddresses>,
     checksum_tests_left: u8,
     results: mpsc::Sender<ProbeResult>,
 }
@@ -204,7 +217,9 @@ impl Task {
                     self.set_targets(targets);
                 }
                 reply = self.v4.receive() => self.handle_reply(reply),
-                reply = await_or_pending(self.v6.as_ref().map(EchoSocket::receive)) => self.handle_reply(reply),
+                reply = await_or_pending(self.v6.as_ref().map(EchoSocket::receive)) => {
+                    self.handle_reply(reply);
+                }
                 () = await_or_pending(due) => {
                     self.probe().await;
                     sleep(PAUSE).await;
@@ -229,7 +244,7 @@ impl Task {
                 Peer {
                     target,
                     due: now,
-                    search: None,
+                    round: None,
                     reported: None,
                     backoff: NO_REPLY_BACKOFF_FIRST,
                 }
@@ -259,15 +274,18 @@ impl Task {
         if let ProbePath::Encapsulated(path) = &peer.target.path
             && self.test_peers.len() < TEST_PEERS_MAX
         {
-            self.test_peers
-                .insert(name.clone(), (path.local.inner, path.remote.inner));
+            let addresses = InnerAddresses {
+                local: path.local.inner,
+                remote: path.remote.inner,
+            };
+            self.test_peers.insert(name.clone(), addresses);
         }
 
-        if let Some((current, search)) = &mut peer.search
-            && *current == number
+        if let Some(round) = &mut peer.round
+            && round.number == number
         {
-            search.record_reply(size);
-            if search.is_round_complete() {
+            round.search.record_reply(size);
+            if round.search.is_round_complete() {
                 self.due.remove(&(peer.due, name.clone()));
                 peer.due = Instant::now();
                 self.due.insert((peer.due, name.clone()));
@@ -289,9 +307,9 @@ impl Task {
                 continue;
             };
 
-            let step = match peer.search.take() {
+            let step = match peer.round.take() {
                 None => SearchProgress::Round(Search::new(peer.target.size, peer.target.path.size_min())),
-                Some((number, search)) => {
+                Some(Round { number, search }) => {
                     self.rounds.remove(&number);
                     search.end_round()
                 }
@@ -340,7 +358,7 @@ impl Task {
         }
 
         self.rounds.insert(number, name.to_string());
-        peer.search = Some((number, search));
+        peer.round = Some(Round { number, search });
     }
 
     /// Reports an outcome if it is new, and returns the time until the next probe.
@@ -375,17 +393,17 @@ impl Task {
         self.interval
     }
 
-    /// Tests checksum offloading. Probe replies queue in their sockets in the meantime; if some are lost, those
-    /// peers are probed again.
+    /// Tests checksum offloading. Probe replies queue in their sockets in the meantime; if some are lost,
+    /// those peers are probed again.
     async fn test_checksums(&mut self) {
-        let Some((own, _)) = self.test_peers.values().next().copied() else {
+        let Some(own) = self.test_peers.values().next().map(|addresses| addresses.local) else {
             return;
         };
         let peers: Vec<IpAddr> = self
             .test_peers
             .values()
-            .filter(|(from, _)| *from == own)
-            .map(|(_, peer)| *peer)
+            .filter(|addresses| addresses.local == own)
+            .map(|addresses| addresses.remote)
             .collect();
         let result = checksum_offload::test(&self.ethtool, own, &peers).await;
 

@@ -134,8 +134,14 @@ mod tests {
 
     use super::*;
 
+    struct Finished {
+        outcome: Outcome,
+        /// The number of packets.
+        sent: usize,
+    }
+
     /// Searches a path with this MTU. `is_lost` selects further packets to lose, by their number.
-    fn search(expected: u32, path_mtu: u32, is_lost: impl Fn(usize) -> bool) -> (Outcome, usize) {
+    fn search(expected: u32, path_mtu: u32, is_lost: impl Fn(usize) -> bool) -> Finished {
         let mut search = Search::new(expected, 576);
         let mut sent = 0;
         loop {
@@ -146,7 +152,7 @@ mod tests {
                 }
             }
             match search.end_round() {
-                SearchProgress::Done(outcome) => return (outcome, sent),
+                SearchProgress::Done(outcome) => return Finished { outcome, sent },
                 SearchProgress::Round(next) => search = next,
             }
         }
@@ -154,15 +160,23 @@ mod tests {
 
     #[test]
     fn a_path_of_full_size_costs_one_packet() {
-        assert_eq!(search(1500, 1500, |_| false), (Outcome::Full, 1));
-        assert_eq!(search(1500, 9000, |sent| sent == 1), (Outcome::Full, 2));
-        assert_eq!(search(1500, 0, |_| false), (Outcome::NoReply, 4));
+        let lossless = search(1500, 1500, |_| false);
+        assert_eq!(lossless.outcome, Outcome::Full);
+        assert_eq!(lossless.sent, 1);
+
+        let first_lost = search(1500, 9000, |sent| sent == 1);
+        assert_eq!(first_lost.outcome, Outcome::Full);
+        assert_eq!(first_lost.sent, 2);
+
+        let all_lost = search(1500, 0, |_| false);
+        assert_eq!(all_lost.outcome, Outcome::NoReply);
+        assert_eq!(all_lost.sent, 4);
     }
 
     #[test]
     fn a_peer_that_starts_during_the_search_has_a_path_of_full_size() {
         for lost in 0..8 {
-            let (outcome, _) = search(1500, 1500, |sent| sent <= lost);
+            let outcome = search(1500, 1500, |sent| sent <= lost).outcome;
             let expected = if lost < 4 { Outcome::Full } else { Outcome::NoReply };
             assert_eq!(outcome, expected, "{lost} packets lost");
         }
@@ -173,14 +187,16 @@ mod tests {
         fn a_smaller_path_is_found_to_the_byte(expected in 600..9100u32, less in 1..8000u32) {
             let path_mtu = expected.saturating_sub(less).max(576);
             prop_assume!(path_mtu < expected);
-            let (outcome, sent) = search(expected, path_mtu, |_| false);
+
+            let Finished { outcome, sent } = search(expected, path_mtu, |_| false);
+
             prop_assert_eq!(outcome, Outcome::Limited(path_mtu));
             prop_assert!(sent < 150, "{} packets", sent);
         }
 
         #[test]
         fn packet_loss_never_leads_to_a_larger_result(path_mtu in 576..1499u32, odd in 3..9usize) {
-            match search(1500, path_mtu, |sent| sent % odd == 0).0 {
+            match search(1500, path_mtu, |sent| sent % odd == 0).outcome {
                 Outcome::Limited(found) => prop_assert!(found <= path_mtu),
                 other => prop_assert_eq!(other, Outcome::NoReply),
             }

@@ -1,12 +1,13 @@
+mod properties;
+
 use k8s_openapi::api::networking::v1::ServiceCIDR;
-use proptest::prelude::*;
 use svcnet_model::flannel::{Announcement, FlannelEndpoint, Vtep};
 use svcnet_model::types::PodCidr;
 use svcnet_netlink::underlay::{Choice, Underlay};
 
 use super::*;
 use crate::Mode;
-use crate::desired::{RouteLink, Unreachable, Waiting, announcement, desired, disagreement};
+use crate::desired::{Unreachable, Waiting, announcement, desired, disagreement};
 use crate::disagreement::route_conflict;
 
 fn config() -> Config {
@@ -209,7 +210,10 @@ fn a_node_under_a_new_name_may_go_on_sending() {
     let mut desired = desired(&config(), &view, &facts).unwrap();
     let deleted = desired.update_node(&config(), &mut view, &facts, "n2", None);
 
-    assert!(!deleted.to_string().contains("node addresses"), "{deleted}");
+    assert!(
+        !deleted.ops.iter().any(|op| matches!(op, Operation::Nodes { .. })),
+        "{deleted}"
+    );
     assert!(desired.nodes.contains(&"172.30.0.12".parse().unwrap()));
 }
 
@@ -218,10 +222,14 @@ fn the_port_stays_open_where_nodes_send_from_addresses_that_their_objects_do_not
     let mut view = view(&[("n2", net("172.30.0.12", &["10.244.2.0/24"]))]);
     view.set("n1", Some(net("192.168.0.1", &["10.244.1.0/24"])));
     let desired = desired(&config(), &view, &facts(false)).unwrap();
-    assert_eq!(
-        (desired.masquerade.guard, desired.shared_filter.port),
-        (None, None)
-    );
+
+    assert_eq!(desired.masquerade.guard, None);
+    assert_eq!(desired.shared_filter.port, None);
+}
+
+fn has_route(view: &View, pods: PodCidr) -> bool {
+    let desired = desired(&config(), view, &facts(false)).unwrap();
+    desired.entries.contains_key(&Key::Route(pods.net()))
 }
 
 #[test]
@@ -229,19 +237,15 @@ fn a_pod_network_outside_the_clusters_gets_no_route() {
     let outside: PodCidr = "198.51.100.0/24".parse().unwrap();
     let n2 = net("172.30.0.12", &["198.51.100.0/24"]);
     let mut view = view(&[("n2", n2.clone())]);
-    let has_route = |view: &View| {
-        let desired = desired(&config(), view, &facts(false)).unwrap();
-        desired.entries.contains_key(&Key::Route(outside.net()))
-    };
 
-    assert!(has_route(&view), "--cluster-cidr may be wrong");
+    assert!(has_route(&view, outside), "--cluster-cidr may be wrong");
     assert_eq!(
         disagreement(&config(), &view).as_deref(),
         Some("the pod CIDR 198.51.100.0/24 of n2 is outside --cluster-cidr 10.244.0.0/16")
     );
 
     view.is_range_certain = true;
-    assert!(!has_route(&view));
+    assert!(!has_route(&view, outside));
     assert_eq!(disagreement(&config(), &view), None);
 
     let ignored = peer(&config(), &view, &facts(false), "n2", &n2);
@@ -253,7 +257,10 @@ fn a_pod_network_outside_the_clusters_gets_no_route() {
 }
 
 fn add_service_cidr(view: &mut View, name: &str, net: &str) {
-    let object = serde_json::json!({ "metadata": { "name": name }, "spec": { "cidrs": [net] } });
+    let object = serde_json::json!({
+        "metadata": { "name": name },
+        "spec": { "cidrs": [net] },
+    });
     let object = std::sync::Arc::new(serde_json::from_value::<ServiceCIDR>(object).unwrap());
     view.service_cidrs
         .take(svcnet_runtime::Change::Apply(object), |_| {
@@ -298,25 +305,28 @@ fn in_mode(mode: Mode) -> Config {
     Config { mode, ..config() }
 }
 
+/// The desired routes in a mode, as a plan prints them.
+fn routes(view: &View, mode: Mode) -> Vec<String> {
+    let desired = desired(&in_mode(mode), view, &facts(false)).unwrap();
+    desired
+        .entries
+        .values()
+        .filter(|entry| matches!(entry, Entry::Route { .. }))
+        .map(Entry::to_string)
+        .collect()
+}
+
 #[test]
 fn nodes_on_the_link_are_reached_directly_and_the_others_as_the_mode_says() {
     let view = view(&[
         ("n2", net("172.30.0.12", &["10.244.2.0/24"])),
         ("n3", net("172.31.0.13", &["10.244.3.0/24"])),
     ]);
-    let routes = |mode| {
-        let desired = desired(&in_mode(mode), &view, &facts(false)).unwrap();
-        let routes = desired
-            .entries
-            .values()
-            .filter(|e| matches!(e, Entry::Route { .. }));
-        routes.map(Entry::to_string).collect::<Vec<_>>()
-    };
 
     let direct = "route 10.244.2.0/24 via 172.30.0.12 onlink dev the nodes' link";
     let encapsulated = "route 10.244.3.0/24 via 10.244.3.0 onlink dev svcnet.1";
-    assert_eq!(routes(Mode::Auto), [direct, encapsulated]);
-    assert_eq!(routes(Mode::Direct), [direct]);
+    assert_eq!(routes(&view, Mode::Auto), [direct, encapsulated]);
+    assert_eq!(routes(&view, Mode::Direct), [direct]);
 
     let off_link = peer(
         &in_mode(Mode::Direct),
@@ -348,10 +358,12 @@ fn another_mode_takes_the_routes_over_before_it_leaves_the_link() {
          accept 10.244.0.0/16 in iptables' table filter\n\
          delete link svcnet.1\n"
     );
+
     let back = plan(&vxlan, &kernel_with(&direct)).to_string();
     let first = back.find("add link").unwrap();
     let last = back.find("set route 10.244.2.0/24 via 10.244.2.0").unwrap();
-    assert!(first < last && !back.contains("delete route"), "{back}");
+    assert!(first < last, "{back}");
+    assert!(!back.contains("delete route"), "{back}");
 }
 
 #[test]
@@ -367,11 +379,12 @@ fn a_smaller_path_mtu_reaches_routes_and_tcp() {
          masquerade 10.244.1.0/24 except to 10.244.0.0/16 10.96.0.0/12, clamp MSS\n\
          node addresses: add 172.30.0.12\n"
     );
-    let restored = vxlan.update_path_mtu(&config(), &mut view, &facts, "n2", None);
-    assert!(
-        restored.to_string().contains("onlink dev svcnet.1\nmasquerade")
-            && !restored.to_string().contains("clamp")
-    );
+
+    let restored = vxlan
+        .update_path_mtu(&config(), &mut view, &facts, "n2", None)
+        .to_string();
+    assert!(restored.contains("onlink dev svcnet.1\nmasquerade"), "{restored}");
+    assert!(!restored.contains("clamp"), "{restored}");
 
     let mut direct = desired(&in_mode(Mode::Direct), &view, &facts).unwrap();
     let smaller = direct.update_path_mtu(&in_mode(Mode::Direct), &mut view, &facts, "n2", Some(1400));
@@ -490,6 +503,10 @@ fn flannel_node(n: u8, mac: &str, vni: u16) -> NodeNet {
     with_flannel(&format!("172.30.0.{n}"), &format!("10.244.{n}.0/24"), mac, vni)
 }
 
+fn why_unreachable(view: &View, name: &str) -> Option<Unreachable> {
+    peer(&config(), view, &facts(false), name, view.node(name).unwrap()).unreachable
+}
+
 #[test]
 fn a_node_with_flannel_cannot_take_over_the_packets_of_another() {
     let flannel_mac = "c6:3e:32:b2:0a:7f";
@@ -501,20 +518,18 @@ fn a_node_with_flannel_cannot_take_over_the_packets_of_another() {
         ("a7", flannel_node(7, "c6:3e:32:b2:0a:80", 9)),
         ("n3", net("172.30.0.3", &["10.244.3.0/24"])),
     ]);
-    let unreachable =
-        |name: &str| peer(&config(), &view, &facts(false), name, view.node(name).unwrap()).unreachable;
 
-    assert_eq!(unreachable("n3"), None);
+    assert_eq!(why_unreachable(&view, "n3"), None);
     assert_eq!(
-        unreachable("a4"),
+        why_unreachable(&view, "a4"),
         Some(Unreachable::SameMac(n3_mac.parse().unwrap()))
     );
-    assert_eq!(unreachable("a5"), None);
+    assert_eq!(why_unreachable(&view, "a5"), None);
     assert_eq!(
-        unreachable("a6"),
+        why_unreachable(&view, "a6"),
         Some(Unreachable::SameMac(flannel_mac.parse().unwrap()))
     );
-    assert_eq!(unreachable("a7"), Some(Unreachable::OtherVni(9)));
+    assert_eq!(why_unreachable(&view, "a7"), Some(Unreachable::OtherVni(9)));
 }
 
 /// This node's flannel annotations, as lines of `name=value`.
@@ -530,17 +545,23 @@ fn annotations(view: &View, config: &Config) -> String {
 #[test]
 fn this_node_announces_every_family_of_its_pods() {
     let mut view = view(&[]);
-    let v4 = "backend-data={\"VNI\":1,\"VtepMAC\":\"66:6b:8b:b8:4c:e7\"}\nbackend-type=vxlan\nkube-subnet-manager=true\n\
+    let v4 = "backend-data={\"VNI\":1,\"VtepMAC\":\"66:6b:8b:b8:4c:e7\"}\n\
+              backend-type=vxlan\n\
+              kube-subnet-manager=true\n\
               public-ip=172.30.0.11\n";
 
     assert_eq!(annotations(&view, &config()), v4);
+
     let direct = Config {
         mode: Mode::Direct,
         ..config()
     };
     assert_eq!(
         annotations(&view, &direct),
-        "backend-data=null\nbackend-type=host-gw\nkube-subnet-manager=true\npublic-ip=172.30.0.11\n"
+        "backend-data=null\n\
+         backend-type=host-gw\n\
+         kube-subnet-manager=true\n\
+         public-ip=172.30.0.11\n"
     );
 
     let mut dual = net("172.30.0.11", &["10.244.1.0/24", "fd00:10:244:1::/64"]);
@@ -549,214 +570,4 @@ fn this_node_announces_every_family_of_its_pods() {
     let both = annotations(&view, &config());
     assert!(both.contains("backend-v6-data={\"VNI\":1,"), "{both}");
     assert!(both.contains("public-ipv6=fd00::11\n"), "{both}");
-}
-
-fn any_net() -> impl Strategy<Value = NodeNet> {
-    let address = prop::option::of(11..16u8);
-    // Few networks for several nodes, so that their claims conflict.
-    let cidrs = prop::collection::btree_set(1..5u8, 0..3);
-    (address, cidrs, any_announcement()).prop_map(|(address, cidrs, announced)| NodeNet {
-        announced,
-        addresses: address
-            .iter()
-            // Half of them are behind NAT.
-            .map(|a| std::net::Ipv4Addr::new(172, 30, a % 2, *a).into())
-            .collect(),
-        pod_cidrs: cidrs
-            .iter()
-            .map(|c| format!("10.244.{c}.0/24").parse().unwrap())
-            .collect(),
-    })
-}
-
-/// Few MAC addresses, some of which belong to nodes with svcnet.
-fn any_announcement() -> impl Strategy<Value = Option<Announcement>> {
-    let vtep = (2..8u8, 1..3u16).prop_map(|(n, vni)| Vtep {
-        mac: crate::desired::vxlan_mac(&format!("n{n}")),
-        vni: Some(vni),
-    });
-    let end = (11..16u8, vtep).prop_map(|(host, vtep)| Announcement {
-        v4: Some(FlannelEndpoint {
-            address: [172, 30, 0, host].into(),
-            vtep: Some(vtep),
-        }),
-        v6: None,
-    });
-    prop::option::weighted(0.3, end)
-}
-
-fn any_mode() -> impl Strategy<Value = Mode> {
-    prop_oneof![Just(Mode::Vxlan), Just(Mode::Direct), Just(Mode::Auto)]
-}
-
-#[derive(Debug, Clone)]
-enum Change {
-    Node(Option<NodeNet>),
-    Path(Option<u32>),
-}
-
-fn any_change() -> impl Strategy<Value = Change> {
-    prop_oneof![
-        3 => prop::option::weighted(0.8, any_net()).prop_map(Change::Node),
-        1 => prop::option::of(1300..1500u32).prop_map(Change::Path),
-    ]
-}
-
-fn node_address(a: u8, b: u8) -> std::net::IpAddr {
-    std::net::IpAddr::from([172, 30, a, b])
-}
-
-fn any_entry() -> impl Strategy<Value = Entry> {
-    let node = (2..6u8).prop_map(|n| crate::desired::vxlan_mac(&format!("n{n}")));
-    prop_oneof![
-        (node.clone(), 11..16u8).prop_map(|(mac, b)| Entry::Fdb {
-            mac,
-            destination: node_address(0, b)
-        }),
-        (node, 1..6u8).prop_map(|(mac, c)| Entry::Neighbour {
-            address: [10, 244, c, 0].into(),
-            mac
-        }),
-        (1..6u8, 1..6u8).prop_map(|(c, g)| Entry::Route {
-            destination: format!("10.244.{c}.0/24").parse().unwrap(),
-            over: RouteLink::Vxlan,
-            gateway: Some([10, 244, g, 0].into()),
-            source: None,
-            mtu: (g == 3).then_some(1300),
-        }),
-        (1..6u8, 1..6u8).prop_map(|(c, g)| Entry::Route {
-            destination: format!("10.244.{c}.0/24").parse().unwrap(),
-            over: RouteLink::Underlay,
-            gateway: Some(node_address(0, g)),
-            source: None,
-            mtu: None,
-        }),
-        (0..4u8).prop_map(|c| Entry::Address(format!("10.244.{c}.0/32").parse().unwrap())),
-    ]
-}
-
-/// Whether the VXLAN link exists, and has a neighbour and a forwarding entry for the gateway.
-fn is_resolved(kernel: &Observed, gateway: std::net::IpAddr) -> bool {
-    kernel.link.is_some()
-        && kernel.entries.iter().any(|entry| match *entry {
-            Entry::Neighbour { address, mac } if address == gateway => {
-                kernel.entries.iter().any(|other| other.key() == Key::Fdb(mac))
-            }
-            _ => false,
-        })
-}
-
-/// The pod networks of peers that packets reach.
-fn reachable_networks(kernel: &Observed) -> BTreeSet<ipnet::IpNet> {
-    let routes = kernel.entries.iter().filter_map(|entry| match entry {
-        Entry::Route {
-            destination,
-            over,
-            gateway: Some(gateway),
-            ..
-        } if *over == RouteLink::Underlay || is_resolved(kernel, *gateway) => Some(*destination),
-        _ => None,
-    });
-    routes.collect()
-}
-
-/// Applies a plan step by step. Networks that are reachable before and after must be reachable in between.
-fn applied_without_outage(plan: &Plan, before: &Observed) -> Observed {
-    let after = applied(plan, before);
-    let preserved: BTreeSet<_> = reachable_networks(before)
-        .intersection(&reachable_networks(&after))
-        .copied()
-        .collect();
-    let mut kernel = before.clone();
-    for op in &plan.ops {
-        kernel = applied(
-            &Plan {
-                ops: vec![op.clone()],
-            },
-            &kernel,
-        );
-        let now = reachable_networks(&kernel);
-        assert!(
-            preserved.is_subset(&now),
-            "{op} leaves {now:?} of {preserved:?}:\n{plan}"
-        );
-    }
-    after
-}
-
-proptest! {
-    /// Incremental updates produce the same state as starting from scratch, in the model and in the kernel.
-    #[test]
-    fn changes_add_up_to_the_answer_from_scratch(
-        mode in any_mode(),
-        changes in prop::collection::vec((2..7u8, any_change()), 1..40),
-    ) {
-        let facts = facts(true);
-        let config = Config { mode, ..config() };
-        let mut view = view(&[]);
-        let mut current = desired(&config, &view, &facts).unwrap();
-        let mut kernel = applied(&plan(&current, &Observed::default()), &Observed::default());
-
-        for (n, next) in changes {
-            let name = format!("n{n}");
-            let change = match next {
-                Change::Node(next) => current.update_node(&config, &mut view, &facts, &name, next),
-                Change::Path(_) if view.node(&name).is_none() => continue,
-                Change::Path(path) => current.update_path_mtu(&config, &mut view, &facts, &name, path),
-            };
-            kernel = applied_without_outage(&change, &kernel);
-            let scratch = desired(&config, &view, &facts).unwrap();
-            prop_assert_eq!(&current, &scratch);
-            prop_assert!(plan(&scratch, &kernel).is_empty());
-        }
-    }
-
-    /// Nodes that are reachable in both modes stay reachable during the change.
-    #[test]
-    fn another_mode_leaves_no_gap(
-        modes in (any_mode(), any_mode()),
-        nets in prop::collection::vec(any_net(), 0..5),
-    ) {
-        let mut view = view(&[]);
-        for (n, net) in nets.into_iter().enumerate() {
-            view.set(&format!("n{}", n + 2), Some(net));
-        }
-        let [from, to] = [modes.0, modes.1].map(|mode| desired(&in_mode(mode), &view, &facts(true)).unwrap());
-        let kernel = applied(&plan(&from, &Observed::default()), &Observed::default());
-        let after = applied_without_outage(&plan(&to, &kernel), &kernel);
-        prop_assert!(plan(&to, &after).is_empty());
-    }
-
-    /// One plan is enough, whatever the kernel holds.
-    #[test]
-    fn one_plan_is_enough(
-        mode in any_mode(),
-        nets in prop::collection::vec(any_net(), 0..5),
-        entries in prop::collection::btree_set(any_entry(), 0..12),
-        link in prop::option::of((any::<bool>(), any::<bool>())),
-    ) {
-        let mut view = view(&[]);
-        for (n, net) in nets.into_iter().enumerate() {
-            view.set(&format!("n{}", n + 2), Some(net));
-        }
-
-        let config = Config { mode, ..config() };
-        let converged = crate::desired::desired(&self::config(), &view, &facts(false)).unwrap().link.unwrap();
-        let desired = desired(&config, &view, &facts(false)).unwrap();
-        let observed = Observed {
-            link: link.map(|(matches_desired, up)| ObservedLink {
-                vxlan: matches_desired.then(|| converged.vxlan.clone()),
-                mac: None,
-                mtu: 1500,
-                up,
-                has_checksum_offload: true,
-            }),
-            entries: entries.into_iter().filter(|e| link.is_some() || !e.is_over_vxlan()).collect(),
-            ..Observed::default()
-        };
-
-        let next = applied(&plan(&desired, &observed), &observed);
-        let again = plan(&desired, &next);
-        prop_assert!(again.is_empty(), "{}", again);
-    }
 }

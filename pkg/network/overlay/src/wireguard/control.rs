@@ -8,7 +8,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::anyhow;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::rt::Shared;
 use svcnet_netlink::wireguard::{Change, Device};
@@ -21,6 +20,12 @@ use tokio::time::timeout;
 const TIMEOUT: Duration = Duration::from_secs(4);
 /// The timeout after a call has timed out, until one completes.
 const STALLED_TIMEOUT: Duration = Duration::from_millis(200);
+
+#[derive(Debug, thiserror::Error)]
+#[error("the process of {device} (svcnet wireguard-device) does not respond: resume or kill it")]
+struct Unresponsive {
+    device: &'static str,
+}
 
 pub(super) struct Control {
     name: &'static str,
@@ -94,10 +99,7 @@ impl Control {
     }
 
     fn unresponsive(&self) -> anyhow::Error {
-        anyhow!(
-            "the process of {} (svcnet wireguard-device) does not respond: resume or kill it",
-            self.name
-        )
+        Unresponsive { device: self.name }.into()
     }
 }
 
@@ -128,14 +130,14 @@ mod tests {
         assert!(first.await.unwrap_err().to_string().contains("does not respond"));
 
         let second = control.read(device).now_or_never().unwrap();
-        assert!(second.unwrap_err().to_string().contains("does not respond"));
+        assert!(second.unwrap_err().is::<Unresponsive>());
 
         // The process is killed: the next error is a different one.
         drop(listener);
         drop(control.devices.lock().await);
         let error = loop {
             let error = control.read(device).await.unwrap_err();
-            if !error.to_string().contains("does not respond") {
+            if !error.is::<Unresponsive>() {
                 break error;
             }
             drop(control.devices.lock().await);

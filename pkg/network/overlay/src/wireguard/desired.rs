@@ -174,7 +174,8 @@ pub(super) fn clients(cluster: &Cluster) -> BTreeMap<&str, Vec<&VpnClient>> {
     valid
 }
 
-/// Adds a client's addresses to `reserved`. Stops and returns false at the first address that is invalid or taken.
+/// Adds a client's addresses to `reserved`. Stops and returns false at the first address that is invalid or
+/// taken.
 fn reserve_addresses(
     cluster: &Cluster,
     members: &BTreeMap<&str, &Member>,
@@ -261,7 +262,10 @@ impl Peer<'_> {
         } = self;
         let is_leaving = cluster.host.is_leaving;
         if member.key().is_none() {
-            return (member.has_vxlan || is_leaving).then_some(Transport::Unencrypted);
+            if member.has_vxlan || is_leaving {
+                return Some(Transport::Unencrypted);
+            }
+            return None;
         }
 
         let peer_is_leaving = member

@@ -1,5 +1,6 @@
 //! Keeps this node's WireGuard devices in their desired state, and probes the paths through them.
 
+mod announcement;
 mod probing;
 mod replacement;
 
@@ -11,10 +12,9 @@ use anyhow::Context as _;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::jiff::Timestamp;
-use svcnet_model::flannel::WireguardAnnouncement;
 use svcnet_model::types::ObjectKey;
 use svcnet_model::wellknown::VXLAN_NAME;
-use svcnet_model::wireguard::{ANNOTATION, ANNOTATION_REPLACE_KEY, Announcement, PublicKey};
+use svcnet_model::wireguard::PublicKey;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::nft::{self, Batch, Family, Ruleset};
 use svcnet_netlink::route::{PROTOCOL_SVCNET, Route, RouteFilter};
@@ -27,9 +27,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::control::Control;
-use super::desired::{
-    Desired, RELAY_OVERHEAD, States, ambiguous_addresses, can_remove_wireguard, desired, observations,
-};
+use super::desired::{Desired, RELAY_OVERHEAD, States, ambiguous_addresses, can_remove_wireguard, desired};
 use super::keys::Keys;
 use super::local_hosts::LocalHosts;
 use super::peer_state::{HandshakeAttempt, PeerState, Transport};
@@ -325,6 +323,7 @@ impl Mesh {
             .into_iter()
             .partition(|route| route.protocol == PROTOCOL_SVCNET);
 
+        let (mtu, _) = facts.underlay.with_wireguard(config.mtu);
         let host = Host {
             name: self.name.clone(),
             settings: self.settings.clone(),
@@ -344,7 +343,7 @@ impl Mesh {
                 .collect(),
             api: self.api_addresses(),
             cluster_cidr: config.cluster_cidr.clone(),
-            mtu: facts.underlay.with_wireguard(config.mtu).0,
+            mtu,
         };
 
         let mut peers = BTreeMap::new();
@@ -451,7 +450,8 @@ impl Mesh {
             let handle = control.ensure(rt, port, cluster.host.mtu).await?;
             let previous = self.handles.insert(channel, handle);
             if previous != Some(handle) {
-                tracing::info!(link = handle.name, port, implementation = ?handle.implementation, "WireGuard is up");
+                let implementation = handle.implementation;
+                tracing::info!(link = handle.name, port, ?implementation, "WireGuard is up");
             }
 
             apply::addresses(rt, handle.index, &device.addresses).await?;
@@ -475,68 +475,6 @@ impl Mesh {
             .iter()
             .flat_map(|current| &current.rulesets)
             .all(|ruleset| ruleset.holds(nft, |_| false).unwrap_or(true))
-    }
-
-    /// Adds WireGuard's annotations to those of this node. `vxlan` is what it would announce to flannel
-    /// without WireGuard.
-    pub(crate) fn announce(
-        &self,
-        vxlan: &svcnet_model::flannel::Announcement,
-        annotations: &mut BTreeMap<&'static str, Option<String>>,
-    ) {
-        let Some(SyncedState {
-            cluster,
-            desired,
-            key,
-            vpn_key,
-            ..
-        }) = &self.current
-        else {
-            return;
-        };
-
-        let host = &cluster.host;
-        let announcement = Announcement {
-            key: *key,
-            port: host.settings.port,
-            address: host.address,
-            endpoint: host.settings.endpoint,
-            time: self.clock.wall.as_second(),
-            relay: host
-                .settings
-                .is_relay
-                .then(|| observations(cluster, &self.states)),
-            vxlan_to: desired
-                .tunnels
-                .unencrypted
-                .iter()
-                .filter(|name| {
-                    cluster
-                        .peers
-                        .get(*name)
-                        .is_some_and(|member| member.announced.is_some())
-                })
-                .cloned()
-                .collect(),
-            leaving: host.is_leaving,
-            vpn_key: *vpn_key,
-        };
-
-        annotations.insert(ANNOTATION, Some(announcement.text()));
-        if self.has_replaced_key {
-            annotations.insert(ANNOTATION_REPLACE_KEY, None);
-        }
-
-        if !host.is_leaving && !desired.tunnels.needs_vxlan {
-            let [v4, v6] = [vxlan.v4, vxlan.v6].map(|end| {
-                let address = end?.address;
-                match host.settings.endpoint {
-                    Some(outer) if outer.is_ipv4() == address.is_ipv4() => Some(outer.ip()),
-                    _ => Some(address),
-                }
-            });
-            annotations.extend(WireguardAnnouncement { key: *key, v4, v6 }.annotations());
-        }
     }
 
     /// Rereads the wall clock if it was stepped, and returns whether it was.

@@ -103,7 +103,8 @@ impl fmt::Display for Cause {
                 has_relay: false,
             } => write!(
                 f,
-                "no answer from UDP {}, and no relay connects the two: start a node that both reach with --wireguard-relay",
+                "no answer from UDP {}, and no relay connects the two: start a node that both reach with \
+                 --wireguard-relay",
                 list(tried)
             ),
             Self::FirstAttempts { tried } => {
@@ -111,7 +112,8 @@ impl fmt::Display for Cause {
             }
             Self::OwnPortBlocked { port } => write!(
                 f,
-                "its packets do not arrive at this node's UDP port {port}, although the node is up: a firewall or router blocks that port"
+                "its packets do not arrive at this node's UDP port {port}, although the node is up: a \
+                 firewall or router blocks that port"
             ),
             Self::PortBlocked { tried } => write!(
                 f,

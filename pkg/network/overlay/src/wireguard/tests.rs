@@ -1,7 +1,9 @@
 //! The pure parts together, on a server `n1` with nodes `n2` and `n3` at home and `n4` in a shop.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 use std::net::{IpAddr, SocketAddr};
+use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
 use ipnet::IpNet;
@@ -16,15 +18,19 @@ use super::desired::{
     observations,
 };
 use super::endpoints::{candidates, own_port};
-use super::peer_state::{ChannelState, PeerState, Transport};
+use super::peer_state::{ChannelState, HandshakeAttempt, PeerState, Transport};
 use super::plan::plan;
 use super::view::{Cluster, Host, Member};
-use super::{Channel, Settings, report};
+use super::{Channel, Settings, TunnelRoute, report};
 
 type Members = BTreeMap<String, Member>;
 
-fn parse<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {
+fn parse<T: FromStr<Err: Debug>>(text: &str) -> T {
     text.parse().unwrap()
+}
+
+fn parse_all<T: FromStr<Err: Debug>>(texts: &[&str]) -> Vec<T> {
+    texts.iter().map(|text| parse(text)).collect()
 }
 
 fn member(number: u8, address: &str) -> Member {
@@ -119,21 +125,25 @@ fn states(cluster: &Cluster, silent: &[&str]) -> States {
     states
 }
 
-fn texts(items: impl IntoIterator<Item = impl ToString>) -> String {
-    items
-        .into_iter()
-        .map(|item| item.to_string())
-        .collect::<Vec<_>>()
-        .join(" ")
+fn endpoints(from: &str, to: &str) -> Vec<SocketAddr> {
+    let members = members();
+    candidates(&cluster(from, &members), to, &members[to])
 }
 
 #[test]
 fn neighbours_take_the_short_way_and_others_the_address_of_the_router() {
-    let members = members();
-    let endpoints = |from, to: &str| texts(candidates(&cluster(from, &members), to, &members[to]));
-    assert_eq!(endpoints("n2", "n3"), "192.168.1.13:51820");
-    assert_eq!(endpoints("n4", "n3"), "198.51.100.1:4000");
-    assert_eq!(endpoints("n2", "n1"), "203.0.113.1:51820 10.0.0.5:51820");
+    assert_eq!(
+        endpoints("n2", "n3"),
+        parse_all::<SocketAddr>(&["192.168.1.13:51820"])
+    );
+    assert_eq!(
+        endpoints("n4", "n3"),
+        parse_all::<SocketAddr>(&["198.51.100.1:4000"])
+    );
+    assert_eq!(
+        endpoints("n2", "n1"),
+        parse_all::<SocketAddr>(&["203.0.113.1:51820", "10.0.0.5:51820"])
+    );
 }
 
 fn ports(members: &Members) -> [u16; 4] {
@@ -144,6 +154,7 @@ fn ports(members: &Members) -> [u16; 4] {
 fn nodes_behind_one_router_take_different_ports_and_keep_them() {
     let mut members = members();
     assert_eq!(ports(&members), [51820, 51820, 51828, 51820]);
+
     announced(&mut members, "n3").port = 51828;
     members.get_mut("n2").unwrap().created = Timestamp::MAX;
     assert_eq!(ports(&members), [51820, 51820, 51828, 51820]);
@@ -156,19 +167,35 @@ fn a_silent_direct_channel_moves_only_routes() {
     let relayed = desired(&cluster, &states(&cluster, &["n4"]));
 
     assert_eq!(direct.devices, relayed.devices);
-    let routes = relayed.tunnels.routes.iter();
-    let routes = routes.map(|(to, route)| format!("{to}:{:?}:{:?}", route.channel, route.mtu));
-    assert_eq!(
-        texts(routes),
-        "10.0.0.5/32:Direct:None 10.244.1.0/24:Direct:None 10.244.3.0/24:Direct:None 10.244.4.0/24:Relayed:Some(1360) \
-         192.168.7.14/32:Relayed:Some(1360)"
-    );
+
+    let direct_route = TunnelRoute {
+        channel: Channel::Direct,
+        source: parse("10.244.2.0"),
+        mtu: None,
+    };
+    let relayed_route = TunnelRoute {
+        channel: Channel::Relayed,
+        mtu: Some(1360),
+        ..direct_route
+    };
+    let routes: BTreeMap<IpNet, TunnelRoute> = BTreeMap::from([
+        (parse("10.0.0.5/32"), direct_route),
+        (parse("10.244.1.0/24"), direct_route),
+        (parse("10.244.3.0/24"), direct_route),
+        (parse("10.244.4.0/24"), relayed_route),
+        (parse("192.168.7.14/32"), relayed_route),
+    ]);
+    assert_eq!(relayed.tunnels.routes, routes);
 
     let relay = &relayed.devices[&Channel::Direct].peers[&PublicKey([1; 32])];
-    assert_eq!(
-        texts(&relay.allowed),
-        "10.0.0.5/32 10.244.1.0/24 254.10.244.2/32 254.138.244.4/32 254.138.244.5/32"
-    );
+    let allowed = [
+        "10.0.0.5/32",
+        "10.244.1.0/24",
+        "254.10.244.2/32",
+        "254.138.244.4/32",
+        "254.138.244.5/32",
+    ];
+    assert_eq!(relay.allowed, BTreeSet::from(allowed.map(parse::<IpNet>)));
 }
 
 #[test]
@@ -176,9 +203,18 @@ fn an_address_of_two_nodes_leads_to_neither() {
     let mut members = members();
     members.get_mut("n4").unwrap().internal_ips = vec![parse("192.168.1.13")];
     let cluster = cluster("n1", &members);
+
     let desired = desired(&cluster, &states(&cluster, &[]));
-    assert_eq!(texts(desired.pod_routes.keys()), "192.168.1.12/32");
+
+    let destinations: Vec<IpNet> = desired.pod_routes.keys().copied().collect();
+    assert_eq!(destinations, [parse::<IpNet>("192.168.1.12/32")]);
     assert_eq!(desired.devices[&Channel::Direct].peers.len(), 3);
+}
+
+fn is_tunnelled(cluster: &Cluster, states: &States, address: IpAddr) -> bool {
+    desired(cluster, states)
+        .pod_routes
+        .contains_key(&IpNet::from(address))
 }
 
 #[test]
@@ -194,12 +230,11 @@ fn pods_reach_a_node_of_another_site_unless_a_local_machine_has_its_address() {
     let mut states = states(&cluster, &[]);
     states.get_mut("n4").unwrap().direct.endpoint = Some(parse("198.51.100.2:51820"));
 
-    let is_tunnelled = |cluster: &Cluster| desired(cluster, &states).pod_routes.contains_key(&address.into());
-    assert_eq!(texts(ambiguous_addresses(&cluster, &states)), "192.168.1.14");
-    assert!(!is_tunnelled(&cluster));
+    assert_eq!(ambiguous_addresses(&cluster, &states), BTreeSet::from([address]));
+    assert!(!is_tunnelled(&cluster, &states, address));
 
     cluster.absent_locally.insert(address);
-    assert!(is_tunnelled(&cluster));
+    assert!(is_tunnelled(&cluster, &states, address));
 }
 
 /// The relays that n2 and n4 choose for each other.
@@ -235,8 +270,8 @@ fn a_relay_keeps_its_observations_over_a_restart() {
         cluster.own.relay()
     );
     assert_eq!(
-        texts(observations(&cluster, &states(&cluster, &["n4"])).silent),
-        "n4"
+        observations(&cluster, &states(&cluster, &["n4"])).silent,
+        BTreeSet::from(["n4".to_string()])
     );
 }
 
@@ -258,9 +293,10 @@ fn clients_cannot_take_addresses_of_pods_or_of_other_networks() {
         .map(|(number, address)| client(number, address))
         .collect();
     let cluster = cluster("n1", &members);
+
     assert_eq!(
-        texts(desired(&cluster, &states(&cluster, &[])).tunnels.clients),
-        "10.244.255.254/32"
+        desired(&cluster, &states(&cluster, &[])).tunnels.clients,
+        [parse::<IpNet>("10.244.255.254/32")]
     );
 }
 
@@ -296,7 +332,10 @@ fn an_encrypted_pair_never_falls_back_to_vxlan() {
     assert!(!desired(&cluster, &states).tunnels.needs_vxlan);
 
     states.get_mut("n3").unwrap().transport = Some(Transport::Unencrypted);
-    assert_eq!(texts(desired(&cluster, &states).tunnels.unencrypted), "n3");
+    assert_eq!(
+        desired(&cluster, &states).tunnels.unencrypted,
+        BTreeSet::from(["n3".to_string()])
+    );
 }
 
 /// The cause that n2 reports for a peer whose channels are both unresponsive.
@@ -352,50 +391,84 @@ fn the_cause_of_a_missing_path_is_named() {
         cause("n1", &|_| (), &never_replied(17)),
         "no answer yet from UDP 203.0.113.1:51820 or 10.0.0.5:51820: still trying"
     );
+
     let blocked = "no answer from UDP 203.0.113.1:51820 or 10.0.0.5:51820, although the node is up";
     assert!(cause("n1", &|_| (), &never_replied(18)).starts_with(blocked));
     assert!(cause_after("n1", &|_| ()).starts_with(blocked));
+
+    let shared_key = cause_after("n4", &|all| announced(all, "n4").key = PublicKey([3; 32]));
+    assert!(shared_key.contains("the same key as n3"), "{shared_key}");
+
+    let unknown_key = cause_after("n4", &|all| announced(all, "n2").key = PublicKey([9; 32]));
     assert!(
-        cause_after("n4", &|all| announced(all, "n4").key = PublicKey([3; 32]))
-            .contains("the same key as n3")
+        unknown_key.contains("do not know this node's key"),
+        "{unknown_key}"
     );
+
+    let down = cause_after("n4", &|all| all.get_mut("n4").unwrap().is_alive = false);
+    assert!(down.contains("the node is down"), "{down}");
+
+    let no_key = cause_after("n4", &|all| all.get_mut("n4").unwrap().announced = None);
+    assert!(no_key.contains("--overlay wireguard"), "{no_key}");
+
+    let clock = cause("n4", &|_| (), &set_clock_back);
     assert!(
-        cause_after("n4", &|all| announced(all, "n2").key = PublicKey([9; 32]))
-            .contains("do not know this node's key")
+        clock.contains("its clock was set back by 3600 seconds"),
+        "{clock}"
     );
-    assert!(
-        cause_after("n4", &|all| all.get_mut("n4").unwrap().is_alive = false).contains("the node is down")
-    );
-    assert!(
-        cause_after("n4", &|all| all.get_mut("n4").unwrap().announced = None).contains("--overlay wireguard")
-    );
-    assert!(cause("n4", &|_| (), &set_clock_back).contains("its clock was set back by 3600 seconds"));
-    assert!(cause("n4", &|_| (), &complete_handshake).contains("handshakes succeed"));
+
+    let dropped = cause("n4", &|_| (), &complete_handshake);
+    assert!(dropped.contains("handshakes succeed"), "{dropped}");
 }
 
-/// Loses one probe per second, and lists the ports that are tried. `!` marks a restart.
-fn attempts(state: &mut PeerState, seconds: u32) -> String {
-    let mut ports = Vec::new();
+/// Loses one probe per second, and returns the attempts that have an endpoint.
+fn attempts(state: &mut PeerState, seconds: u32) -> Vec<HandshakeAttempt> {
+    let mut attempts = Vec::new();
     for _ in 0..seconds {
         lose_probes(&mut state.direct, 1);
         if let Some(attempt) = state.direct.next_attempt()
-            && let Some(endpoint) = attempt.endpoint
+            && attempt.endpoint.is_some()
         {
-            let mark = if attempt.restarts { "!" } else { "" };
-            ports.push(format!("{}{mark}", endpoint.port()));
+            attempts.push(attempt);
         }
     }
-    texts(ports)
+    attempts
+}
+
+fn restart(endpoint: SocketAddr) -> HandshakeAttempt {
+    HandshakeAttempt {
+        endpoint: Some(endpoint),
+        restarts: true,
+    }
+}
+
+fn retry(endpoint: SocketAddr) -> HandshakeAttempt {
+    HandshakeAttempt {
+        endpoint: Some(endpoint),
+        restarts: false,
+    }
 }
 
 #[test]
 fn a_silent_channel_tries_each_endpoint_and_forgets_the_clock_of_a_restarted_peer() {
-    let endpoints: Vec<SocketAddr> = vec![parse("192.0.2.1:1"), parse("192.0.2.2:2")];
+    let first: SocketAddr = parse("192.0.2.1:1");
+    let second: SocketAddr = parse("192.0.2.2:2");
     let mut state = PeerState::default();
-    state.direct.set_candidates(endpoints);
-    assert_eq!(attempts(&mut state, 18), "1! 2! 1! 2 1");
+    state.direct.set_candidates(vec![first, second]);
+
+    assert_eq!(
+        attempts(&mut state, 18),
+        [
+            restart(first),
+            restart(second),
+            restart(first),
+            retry(second),
+            retry(first)
+        ]
+    );
+
     set_clock_back(&mut state);
-    assert_eq!(attempts(&mut state, 6), "1! 2");
+    assert_eq!(attempts(&mut state, 6), [restart(first), retry(second)]);
 }
 
 /// A device, with WireGuard's rule that a network has one peer.
@@ -457,12 +530,17 @@ fn tunnel_address(subnet: u16, is_ipv6: bool) -> IpAddr {
 
 proptest! {
     #[test]
-    fn a_plan_converges_and_leaves_no_kept_network_without_a_peer(before in any_device(), after in any_device()) {
+    fn a_plan_converges_and_leaves_no_kept_network_without_a_peer(
+        before in any_device(),
+        after in any_device(),
+    ) {
         let mut device = Device::default();
         for change in plan(&before, &device) {
             apply(&mut device, &change);
         }
-        let desired_networks: BTreeSet<IpNet> = after.peers.values().flat_map(|peer| peer.allowed.clone()).collect();
+
+        let desired_networks: BTreeSet<IpNet> =
+            after.peers.values().flat_map(|peer| peer.allowed.clone()).collect();
         let kept = &networks(&device) & &desired_networks;
         for change in plan(&after, &device) {
             apply(&mut device, &change);
@@ -470,7 +548,8 @@ proptest! {
         }
 
         prop_assert!(plan(&after, &device).is_empty());
-        prop_assert_eq!((networks(&device), device.peers.len()), (desired_networks, after.peers.len()));
+        prop_assert_eq!(networks(&device), desired_networks);
+        prop_assert_eq!(device.peers.len(), after.peers.len());
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! A node with the overlay and one that is configured manually as flannel does it (pkg/backend/vxlan in flannel's
-//! source): packets between their pods.
+//! A node with the overlay and one that is configured manually as flannel does it (pkg/backend/vxlan in
+//! flannel's source): packets between their pods.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};

@@ -14,7 +14,7 @@ use svcnet_netlink::netns::{NetNs, OwnedNetNs};
 use svcnet_netlink::route::Route;
 use svcnet_netlink::underlay::Choice;
 use svcnet_overlay::{Config, Mode, Overlay};
-use svcnet_runtime::{Change, Context, Health, Informers};
+use svcnet_runtime::{Change, Context, Health, Informers, Status};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -107,7 +107,10 @@ impl OverlayThread {
     }
 
     pub(crate) fn is_ready(&self) -> bool {
-        self.health.report().1.contains("[+]overlay ok")
+        let status: Status = serde_json::from_str(&self.health.status()).unwrap();
+        status
+            .get("overlay")
+            .is_some_and(|overlay| overlay.ready && overlay.reason.is_none())
     }
 
     /// The overlay's part of `/status`.
