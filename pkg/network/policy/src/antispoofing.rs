@@ -9,7 +9,8 @@
 //!                    iifname . arp saddr ether . arp saddr ip @addresses accept
 //!                    icmpv6 type { nd-router-advert, nd-redirect } drop
 //!                    icmpv6 type nd-neighbor-advert iifname . @th,64,128 != @targets6 drop
-//!                    ip6 saddr :: icmpv6 type { nd-neighbor-solicit, nd-router-solicit, mld2-listener-report } accept
+//!                    ip6 saddr :: icmpv6 type { nd-neighbor-solicit, nd-router-solicit,
+//!                                               mld2-listener-report } accept
 //!                    iifname . ether saddr . ip6 saddr @addresses6 accept
 //!                    drop
 //! ```

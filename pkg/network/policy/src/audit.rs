@@ -233,7 +233,10 @@ mod tests {
     fn newly_denied_connections_are_listed() {
         let spec = json!({
             "podSelector": {"matchLabels": {"app": "web"}},
-            "ingress": [{"from": [{"podSelector": {"matchLabels": {"app": "till"}}}], "ports": [{"port": 80}]}],
+            "ingress": [{
+                "from": [{"podSelector": {"matchLabels": {"app": "till"}}}],
+                "ports": [{"port": 80}],
+            }],
         });
         let before = view(&[]);
         let after = view(&[("only-till", spec)]);

@@ -284,7 +284,10 @@ fn peer_matches(
     if !blocks.is_empty() {
         let v4 = ranges::union(Family::Ip, &blocks);
         let v6 = ranges::union(Family::Ip6, &blocks);
-        let name = hashed_name("blocks", &format!("{v4:?} {v6:?}"));
+        let name = hashed_name(
+            "blocks",
+            &format!("{} {}", format_ranges(&v4), format_ranges(&v6)),
+        );
         let texts: Vec<String> = blocks.iter().map(ToString::to_string).collect();
         matches.push((
             PeerMatch::In(name.clone()),
@@ -296,6 +299,16 @@ fn peer_matches(
     }
 
     matches
+}
+
+/// Address ranges as `[(1, 2), (5, 9)]`. The names of sets are hashes of this text, so a change would rebuild
+/// the tables during an upgrade.
+fn format_ranges(ranges: &[Range]) -> String {
+    let texts: Vec<String> = ranges
+        .iter()
+        .map(|(first, last)| format!("({first}, {last})"))
+        .collect();
+    format!("[{}]", texts.join(", "))
 }
 
 /// The ports of a rule, with their part of the comment. Each protocol has one match for all port numbers, and

@@ -6,16 +6,17 @@
 //! next packet of open connections.
 //!
 //! ```text
-//! chain egress   ct original ip saddr @egress-pods goto egress-pods     # for pods that are not isolated: two lookups
+//! chain egress   # for pods that are not isolated: two lookups
+//!                ct original ip saddr @egress-pods goto egress-pods
 //!                ct state invalid,untracked ip saddr @egress-pods goto egress-pods
 //! chain egress-pods
-//!                ct original ip saddr vmap @egress                      # address : jump to the chain of its policies
-//!                ct original ip saddr @relays accept                    # only ingress: relays of other nodes, which enforce policies themselves
-//!                fib saddr type local accept                            # the node itself: kubelet's probes
+//!                ct original ip saddr vmap @egress    # address : jump to the chain of its policies
+//!                ct original ip saddr @relays accept  # only ingress: relays enforce policies themselves
+//!                fib saddr type local accept          # the node itself: kubelet's probes
 //!                ct original ip saddr . ct reply ip saddr @egress-selves accept  # a pod reaches itself
 //!                jump egress-drops
 //!                drop
-//! chain egress-drops                                                    # no verdict: only records, see `crate::drops`
+//! chain egress-drops                                  # no verdict: only records, see `crate::drops`
 //!                ct protocol tcp update @egress-drops { client . server . protocol . port timeout 1m }
 //! chain out/default/web
 //!                ct reply ip saddr @pods-1f… ct protocol tcp ct reply proto-src 80 accept
@@ -40,8 +41,8 @@
 //!
 //! Every packet of the host passes the base chains, so each exists only while it isolates a pod. The chains
 //! that they jump to always exist: they make the kernel track connections, so that the client of a connection
-//! is known even if it predates a policy. The sets of drops exist only with their base chain, because the kernel
-//! scans every set with timeouts once a second.
+//! is known even if it predates a policy. The sets of drops exist only with their base chain, because the
+//! kernel scans every set with timeouts once a second.
 
 use std::net::IpAddr;
 use std::time::Duration;

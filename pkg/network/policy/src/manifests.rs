@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use anyhow::{anyhow, bail};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
-use serde::Deserialize as _;
+use serde::Deserialize;
 use serde_json::Value;
 use svcnet_api::manifest;
 use svcnet_api::{ApiError, Kind, registry, schema};
 
 pub use crate::compat::manifests::*;
 use crate::model::{ObjectKey, ParseError, Policy};
-use crate::view::View;
+use crate::view::{Labels, View};
 
 const VERSION: &str = "networking.k8s.io/v1";
 const KIND: &str = "NetworkPolicy";
@@ -24,6 +24,27 @@ pub struct Manifests {
     pub namespaces: BTreeMap<String, BTreeMap<String, String>>,
     /// The number of objects of other kinds.
     pub skipped: BTreeMap<String, usize>,
+}
+
+/// The metadata of an object of any kind, or of a pod template.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Metadata {
+    pub(crate) name: Option<String>,
+    pub(crate) namespace: Option<String>,
+    /// The labels, which may be invalid.
+    pub(crate) labels: Value,
+}
+
+impl Metadata {
+    pub(crate) fn of(object: &Value) -> Self {
+        #[derive(Default, Deserialize)]
+        struct Object {
+            metadata: Metadata,
+        }
+
+        Object::deserialize(object).unwrap_or_default().metadata
+    }
 }
 
 /// Reads a manifest, and fails where `kubectl apply` would. `namespace` is the default for policies.
@@ -41,18 +62,16 @@ pub fn read(text: &str, namespace: &str) -> anyhow::Result<Manifests> {
                 manifests.policies.push(policy(known, &value)?);
             }
             (Some(known), "Namespace") => {
-                let value = object.check(known, "")?;
-                let name = metadata_text(&value, "name").unwrap_or_default().to_string();
-                let mut labels: BTreeMap<String, String> = value
-                    .pointer("/metadata/labels")
-                    .and_then(|labels| BTreeMap::deserialize(labels).ok())
-                    .unwrap_or_default();
+                let metadata = Metadata::of(&object.check(known, "")?);
+                let name = metadata.name.unwrap_or_default();
+                let mut labels = Labels::deserialize(&metadata.labels).unwrap_or_default();
                 labels.insert(LABEL_NAME.to_string(), name.clone());
                 manifests.namespaces.insert(name, labels);
             }
             _ if kind.eq_ignore_ascii_case(KIND) && ["networking.k8s.io", "extensions"].contains(&group) => {
                 bail!(
-                    "no matches for kind \"{kind}\" in version \"{version}\": NetworkPolicies are of version {VERSION}"
+                    "no matches for kind \"{kind}\" in version \"{version}\": NetworkPolicies are of \
+                     version {VERSION}"
                 );
             }
             _ => *manifests.skipped.entry(kind).or_default() += 1,
@@ -63,9 +82,10 @@ pub fn read(text: &str, namespace: &str) -> anyhow::Result<Manifests> {
 }
 
 fn policy(kind: &Kind, value: &Value) -> anyhow::Result<(ObjectKey, Policy)> {
+    let metadata = Metadata::of(value);
     let key = ObjectKey::new(
-        metadata_text(value, "namespace").unwrap_or_default(),
-        metadata_text(value, "name").unwrap_or_default(),
+        metadata.namespace.unwrap_or_default(),
+        metadata.name.unwrap_or_default(),
     );
     let object =
         NetworkPolicy::deserialize(value).map_err(|error| schema::encode_error(kind, &error.to_string()))?;
@@ -81,11 +101,6 @@ fn policy(kind: &Kind, value: &Value) -> anyhow::Result<(ObjectKey, Policy)> {
 
 fn invalid_policy(key: &ObjectKey, problem: &ParseError) -> anyhow::Error {
     anyhow!("the NetworkPolicy {key}: {problem}")
-}
-
-/// A string field in the metadata of an object of any kind.
-pub(crate) fn metadata_text<'a>(object: &'a Value, field: &str) -> Option<&'a str> {
-    object.get("metadata")?.get(field)?.as_str()
 }
 
 impl Manifests {
@@ -127,7 +142,8 @@ spec: {podSelector: {matchLabels: {app: back}}, ingress: []}
     #[test]
     fn a_chart_is_audited_with_its_namespaces() {
         let manifests = read(CHART, "default").unwrap();
-        assert_eq!(manifests.policies[0].0, ObjectKey::new("shop", "back"));
+        let (key, _) = &manifests.policies[0];
+        assert_eq!(*key, ObjectKey::new("shop", "back"));
         assert_eq!(manifests.skipped, [("Service".to_string(), 1)].into());
         assert_eq!(manifests.namespaces["shop"]["team"], "shop");
 
@@ -147,7 +163,10 @@ spec: {podSelector: {matchLabels: {app: back}}, ingress: []}
 
     #[test]
     fn errors_are_those_of_the_server() {
-        let policy = "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {name: a}\nspec: {podSelector: {}}\n";
+        let policy = "apiVersion: networking.k8s.io/v1\n\
+                      kind: NetworkPolicy\n\
+                      metadata: {name: a}\n\
+                      spec: {podSelector: {}}\n";
         assert_eq!(error_of(policy), "namespaces \"default\" not found");
 
         let older = policy.replace("networking.k8s.io/v1", "extensions/v1beta1");

@@ -3,12 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+use serde::Deserialize;
 use serde_json::{Value, json};
 use svcnet_model::manifest;
 use svcnet_model::read::pod;
 use svcnet_model::types::{Pod, PodCidr};
 
-use crate::manifests::{LABEL_NAME, Manifests, metadata_text};
+use crate::manifests::{LABEL_NAME, Manifests, Metadata};
 use crate::model::{ObjectKey, Protocol};
 use crate::view::{PodFacts, View};
 
@@ -92,21 +93,55 @@ impl Target<'_> {
     }
 }
 
+/// An object or a template with a spec of this type.
+#[derive(Deserialize)]
+struct WithSpec<S> {
+    spec: S,
+}
+
+#[derive(Deserialize)]
+struct WorkloadSpec {
+    template: Value,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct CronJobSpec {
+    job_template: WithSpec<WorkloadSpec>,
+}
+
+/// The pod template of a workload. A Pod is its own template.
+fn template_of(kind: &str, object: &Value) -> Option<Value> {
+    let workload = match kind {
+        "Pod" => return Some(object.clone()),
+        "CronJob" => {
+            WithSpec::<CronJobSpec>::deserialize(object)
+                .ok()?
+                .spec
+                .job_template
+        }
+        _ => WithSpec::<WorkloadSpec>::deserialize(object).ok()?,
+    };
+    Some(workload.spec.template)
+}
+
 /// A pod with the name of its workload. Policies do not apply to pods on the host's network.
 fn pod_of(kind: &str, object: &Value, default: &str) -> Option<Pod> {
-    let template = match kind {
-        "Pod" => object,
-        "CronJob" => object.pointer("/spec/jobTemplate/spec/template")?,
-        _ => object.pointer("/spec/template")?,
-    };
-    let metadata = json!({
-        "name": metadata_text(object, "name")?,
-        "namespace": metadata_text(object, "namespace").unwrap_or(default),
-        "labels": template.pointer("/metadata/labels"),
+    let template = template_of(kind, object)?;
+    let WithSpec { spec } = WithSpec::<Value>::deserialize(&template).ok()?;
+    let metadata = Metadata::of(object);
+    let name = metadata.name?;
+    let planned = json!({
+        "metadata": {
+            "name": name,
+            "namespace": metadata.namespace.as_deref().unwrap_or(default),
+            "labels": Metadata::of(&template).labels,
+        },
+        "spec": spec,
     });
 
     // Decode from text, as everywhere else: another source would add a second decoder to the binary.
-    let text = json!({"metadata": metadata, "spec": template.get("spec")?}).to_string();
+    let text = planned.to_string();
     serde_json::from_str(&text)
         .ok()
         .filter(|planned| !pod::is_on_host_network(planned))
@@ -118,15 +153,46 @@ mod tests {
     use crate::{audit, manifests};
 
     const CHART: &str = "
-{apiVersion: apps/v1, kind: Deployment, metadata: {name: back},
- spec: {template: {metadata: {labels: {app: back}}, spec: {containers: [{name: c, ports: [{containerPort: 80}]}]}}}}
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: back}
+spec:
+  template:
+    metadata:
+      labels: {app: back}
+    spec:
+      containers:
+      - name: c
+        ports: [{containerPort: 80}]
 ---
-{apiVersion: v1, kind: Pod, metadata: {name: front, labels: {app: front}}, spec: {containers: [{name: c}]}}
+apiVersion: v1
+kind: Pod
+metadata:
+  name: front
+  labels: {app: front}
+spec:
+  containers: [{name: c}]
 ---
-{apiVersion: batch/v1, kind: CronJob, metadata: {name: backup}, spec: {jobTemplate: {spec: {template: {spec: {containers: [{name: c}]}}}}}}
+apiVersion: batch/v1
+kind: CronJob
+metadata: {name: backup}
+spec:
+  jobTemplate:
+    spec:
+      template:
+        spec:
+          containers: [{name: c}]
 ---
-{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: back},
- spec: {podSelector: {matchLabels: {app: back}}, ingress: [{from: [{podSelector: {matchLabels: {app: front}}}]}]}}
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: back}
+spec:
+  podSelector:
+    matchLabels: {app: back}
+  ingress:
+  - from:
+    - podSelector:
+        matchLabels: {app: front}
 ";
 
     #[test]

@@ -84,28 +84,24 @@ mod tests {
 
     use super::*;
 
+    /// Few addresses, so that exceptions overlap, including at both ends of the address space.
+    fn any_address() -> impl Strategy<Value = IpAddr> {
+        let base = prop_oneof![Just(0u32), Just(0xffff_ff00), Just(0x0a00_0000)];
+        (base, any::<u8>()).prop_map(|(base, low)| IpAddr::V4(Ipv4Addr::from_bits(base | u32::from(low))))
+    }
+
     fn net() -> impl Strategy<Value = IpNet> {
-        // Few addresses, so that exceptions overlap, including at both ends of the address space.
-        (
-            prop_oneof![Just(0u32), Just(0xffff_ff00), Just(0x0a00_0000)],
-            any::<u8>(),
-            24u8..=32,
-        )
-            .prop_map(|(base, low, len)| {
-                let address = Ipv4Addr::from_bits(base | u32::from(low));
-                IpNet::new(address.into(), len).unwrap().trunc()
-            })
+        (any_address(), 24u8..=32).prop_map(|(address, length)| IpNet::new(address, length).unwrap().trunc())
     }
 
     proptest! {
         #[test]
         fn ranges_contain_exactly_the_addresses_of_the_blocks(
             blocks in prop::collection::vec((net(), prop::collection::vec(net(), 0..4)), 0..4),
-            probe in (prop_oneof![Just(0u32), Just(0xffff_ff00), Just(0x0a00_0000)], any::<u8>()),
+            address in any_address(),
         ) {
             let blocks: Vec<Block> = blocks.into_iter().map(|(net, except)| Block { net, except }).collect();
             let ranges = union(Family::Ip, &blocks.iter().collect::<Vec<_>>());
-            let address = IpAddr::V4(Ipv4Addr::from_bits(probe.0 | u32::from(probe.1)));
 
             let expected = blocks.iter().any(|block| {
                 block.net.contains(&address) && !block.except.iter().any(|net| net.contains(&address))
@@ -114,7 +110,9 @@ mod tests {
             prop_assert_eq!(is_in_ranges, expected);
 
             prop_assert!(ranges.iter().all(|(first, last)| first <= last));
-            prop_assert!(ranges.windows(2).all(|pair| pair[0].1 + 1 < pair[1].0));
+            for ((_, last), (next_first, _)) in ranges.iter().zip(ranges.iter().skip(1)) {
+                prop_assert!(last + 1 < *next_first);
+            }
         }
     }
 

@@ -40,26 +40,22 @@ mod tests {
         serde_json::from_value(object).unwrap()
     }
 
-    fn networks_in_mode(mode: &str, range: Option<&CidrList>) -> Vec<String> {
-        let networks = accepted_networks(&node_with_mode(mode), range);
-        networks.iter().map(ToString::to_string).collect()
+    fn networks_in_mode(mode: &str, range: Option<&CidrList>) -> Vec<PodCidr> {
+        accepted_networks(&node_with_mode(mode), range)
     }
 
     #[test]
     fn only_relays_in_the_pod_range_are_accepted() {
         let range: CidrList = "10.244.0.0/16".parse().unwrap();
-        assert_eq!(networks_in_mode("nftables", None), [""; 0]);
-        assert_eq!(
-            networks_in_mode("userspace", None),
-            ["10.244.2.0/24", "198.51.100.0/24"]
-        );
-        assert_eq!(networks_in_mode("userspace", Some(&range)), ["10.244.2.0/24"]);
+        let inside: PodCidr = "10.244.2.0/24".parse().unwrap();
+        let outside: PodCidr = "198.51.100.0/24".parse().unwrap();
+
+        assert_eq!(networks_in_mode("nftables", None), []);
+        assert_eq!(networks_in_mode("userspace", None), [inside, outside]);
+        assert_eq!(networks_in_mode("userspace", Some(&range)), [inside]);
 
         assert_eq!(accepted_networks(&Node::default(), None), []);
         assert_eq!(accepted_networks(&node_with_ingress("False"), None), []);
-        assert_eq!(
-            accepted_networks(&node_with_ingress("True"), None),
-            ["10.244.2.0/24".parse().unwrap()]
-        );
+        assert_eq!(accepted_networks(&node_with_ingress("True"), None), [inside]);
     }
 }

@@ -412,7 +412,10 @@ impl PolicyRole {
             Err(error) if error.is_unsupported() => {
                 if !self.reported_no_bridge_tables {
                     self.reported_no_bridge_tables = true;
-                    tracing::warn!(%error, "anti-spoofing is disabled: the kernel lacks nf_tables support for bridges");
+                    tracing::warn!(
+                        %error,
+                        "anti-spoofing is disabled: the kernel lacks nf_tables support for bridges"
+                    );
                 }
                 0
             }

@@ -7,8 +7,8 @@ use svcnet_model::types::Protocol;
 use svcnet_netlink::conntrack::{self, Entry};
 use svcnet_netlink::nft::{Error, Family, Socket};
 
-/// Deletes the connections of these addresses. A dump of the conntrack table takes milliseconds, so there is only
-/// one for each address family.
+/// Deletes the connections of these addresses. A dump of the conntrack table takes milliseconds, so there is
+/// only one for each address family.
 pub(crate) fn delete(socket: &mut Socket, addresses: &[IpAddr]) -> Result<(), Error> {
     let protocols = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].map(Protocol::number);
     for family in [Family::Ip, Family::Ip6] {

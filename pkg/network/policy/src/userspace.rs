@@ -195,11 +195,11 @@ mod tests {
     fn engine() -> Engine {
         let mut engine = Engine::new(&[Family::Ip]);
         engine.set_namespace("default", Some([].into()));
-        for (name, address) in [("near", LOCAL_POD), ("far", REMOTE_POD)] {
+        for (name, address, local) in [("near", LOCAL_POD, true), ("far", REMOTE_POD, false)] {
             let facts = PodFacts {
                 labels: [("app".to_string(), name.to_string())].into(),
                 addresses: vec![ip(address)],
-                local: name == "near",
+                local,
                 ..PodFacts::default()
             };
             engine.set_pod(&ObjectKey::new("default", name), Some(facts));
@@ -300,8 +300,11 @@ mod tests {
         engine.set_namespace("edge", Some([("zone".to_string(), "edge".to_string())].into()));
 
         let client = ObjectKey::new("edge", "controller");
-        let from_edge =
-            json!({"ingress": [{"from": [{"namespaceSelector": {"matchLabels": {"zone": "edge"}}}]}]});
+        let from_edge = json!({
+            "ingress": [{
+                "from": [{"namespaceSelector": {"matchLabels": {"zone": "edge"}}}],
+            }],
+        });
         let other = ObjectKey::new("default", "other");
 
         isolate(&mut engine, "near", &from_edge);

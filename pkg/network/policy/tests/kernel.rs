@@ -21,6 +21,7 @@ use svcnet_netlink::conntrack;
 use svcnet_netlink::netns::{NetNs, OwnedNetNs};
 use svcnet_netlink::nft::{Family, Socket};
 use svcnet_policy::attach::{AttachError, Attacher, Attachment, PodId};
+use svcnet_policy::drops::DroppedFlow;
 use svcnet_policy::model::ObjectKey;
 use svcnet_policy::userspace::Evaluator;
 use svcnet_policy::{Config, PolicyRole};
@@ -100,18 +101,26 @@ impl RunningRole {
     }
 
     /// Sends the initial lists, and waits until the role is ready.
-    fn with_objects(self, namespaces: &[Value], pods: &[Value], policies: &[Value]) -> Self {
+    fn with_objects(self, cluster: &Cluster) -> Self {
         self.namespaces
-            .blocking_send(Change::Reset(objects(namespaces)))
+            .blocking_send(Change::Reset(objects(&cluster.namespaces)))
             .unwrap();
-        self.pods.blocking_send(Change::Reset(objects(pods))).unwrap();
+        self.pods
+            .blocking_send(Change::Reset(objects(&cluster.pods)))
+            .unwrap();
         self.policies
-            .blocking_send(Change::Reset(objects(policies)))
+            .blocking_send(Change::Reset(objects(&cluster.policies)))
             .unwrap();
 
-        let health = self.health.clone();
-        wait_until("the role is ready", || health.report().0);
+        wait_until("the role is ready", || {
+            let (is_ready, _) = self.health.report();
+            is_ready
+        });
         self
+    }
+
+    fn knows(&self, name: &str, uid: &str) -> bool {
+        self.attacher.knows(&ObjectKey::new("default", name), uid)
     }
 
     fn apply_pod(&self, pod: &Value) {
@@ -143,23 +152,43 @@ fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-fn run(ns: &NetNs, command: &str) -> (bool, String) {
+struct Output {
+    success: bool,
+    /// Standard output, and then standard error.
+    text: String,
+}
+
+fn run(ns: &NetNs, command: &str) -> Output {
     ns.run(|| {
         let output = Command::new("sh").args(["-c", command]).output().unwrap();
         let text =
             String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-        (output.status.success(), text)
+        Output {
+            success: output.status.success(),
+            text,
+        }
     })
     .unwrap()
 }
 
+#[track_caller]
+fn run_successfully(ns: &NetNs, command: &str) -> String {
+    let Output { success, text } = run(ns, command);
+    assert!(success, "{command}: {text}");
+    text
+}
+
 fn nft_list(ns: &NetNs, object: &str) -> String {
-    run(ns, &format!("nft list {object}")).1
+    run(ns, &format!("nft list {object}")).text
+}
+
+fn is_in_set(ns: &NetNs, set: &str, address: &str) -> bool {
+    nft_list(ns, &format!("set ip svcnet-policy {set}")).contains(address)
 }
 
 /// The first line of the IPv4 table's listing, with the handle that changes when the table is rebuilt.
 fn table_handle(ns: &NetNs) -> String {
-    run(ns, "nft -a list table ip svcnet-policy | head -1").1
+    run(ns, "nft -a list table ip svcnet-policy | head -1").text
 }
 
 fn base_chain_count(listing: &str) -> usize {
@@ -169,8 +198,16 @@ fn base_chain_count(listing: &str) -> usize {
 fn pod(name: &str, labels: &Value, addresses: &[&str], node: &str) -> Value {
     let ips: Vec<Value> = addresses.iter().map(|ip| json!({"ip": ip})).collect();
     json!({
-        "metadata": {"name": name, "namespace": "default", "labels": labels, "uid": format!("uid-{name}")},
-        "spec": {"nodeName": node, "containers": [{"name": "c", "ports": [{"name": "http", "containerPort": 8080}]}]},
+        "metadata": {
+            "name": name,
+            "namespace": "default",
+            "labels": labels,
+            "uid": format!("uid-{name}"),
+        },
+        "spec": {
+            "nodeName": node,
+            "containers": [{"name": "c", "ports": [{"name": "http", "containerPort": 8080}]}],
+        },
         "status": {"phase": "Running", "podIPs": ips},
     })
 }
@@ -186,30 +223,50 @@ fn web_policy() -> Value {
             "podSelector": {"matchLabels": {"app": "web"}},
             "policyTypes": ["Ingress", "Egress"],
             "ingress": [
-                {"from": [{"podSelector": {"matchLabels": {"app": "till"}}}], "ports": [{"port": "http"}, {"port": 80}]},
-                {"from": [{"ipBlock": {"cidr": "192.0.2.0/24", "except": ["192.0.2.128/25"]}},
-                          {"ipBlock": {"cidr": "fd00::/64"}}],
-                 "ports": [{"port": 80, "endPort": 90}, {"port": 443}, {"protocol": "SCTP", "port": 5060, "endPort": 5061},
-                           {"protocol": "UDP"}]},
+                {
+                    "from": [{"podSelector": {"matchLabels": {"app": "till"}}}],
+                    "ports": [{"port": "http"}, {"port": 80}],
+                },
+                {
+                    "from": [
+                        {"ipBlock": {"cidr": "192.0.2.0/24", "except": ["192.0.2.128/25"]}},
+                        {"ipBlock": {"cidr": "fd00::/64"}},
+                    ],
+                    "ports": [
+                        {"port": 80, "endPort": 90},
+                        {"port": 443},
+                        {"protocol": "SCTP", "port": 5060, "endPort": 5061},
+                        {"protocol": "UDP"},
+                    ],
+                },
             ],
-            "egress": [{"to": [{"namespaceSelector": {}}]}, {"to": [{"ipBlock": {"cidr": "0.0.0.0/0"}}]}],
+            "egress": [
+                {"to": [{"namespaceSelector": {}}]},
+                {"to": [{"ipBlock": {"cidr": "0.0.0.0/0"}}]},
+            ],
         }),
     )
 }
 
-fn cluster() -> [Vec<Value>; 3] {
-    [
-        vec![json!({"metadata": {"name": "default", "labels": {"team": "a"}}})],
-        vec![
+struct Cluster {
+    namespaces: Vec<Value>,
+    pods: Vec<Value>,
+    policies: Vec<Value>,
+}
+
+fn cluster() -> Cluster {
+    Cluster {
+        namespaces: vec![json!({"metadata": {"name": "default", "labels": {"team": "a"}}})],
+        pods: vec![
             pod("web", &json!({"app": "web"}), &["10.0.0.1", "fd00::1"], "n1"),
             pod("both", &json!({"app": "web", "more": "yes"}), &["10.0.0.2"], "n1"),
             pod("till", &json!({"app": "till"}), &["10.0.1.1", "fd00::2"], "n2"),
         ],
-        vec![
+        policies: vec![
             web_policy(),
             policy("more", &json!({"podSelector": {"matchLabels": {"more": "yes"}}})),
         ],
-    ]
+    }
 }
 
 fn namespace() -> OwnedNetNs {
@@ -219,14 +276,13 @@ fn namespace() -> OwnedNetNs {
 #[test]
 fn nft_prints_what_the_kernel_holds() {
     let ns = namespace();
-    let [namespaces, pods, policies] = cluster();
-    let _running = RunningRole::start(&ns).with_objects(&namespaces, &pods, &policies);
+    let cluster = cluster();
+    let _running = RunningRole::start(&ns).with_objects(&cluster);
 
-    let (ok, text) = run(
+    let text = run_successfully(
         &ns,
         "nft list table ip svcnet-policy && nft -j list ruleset | jq -e .nftables > /dev/null",
     );
-    assert!(ok, "{text}");
     for line in [
         "type filter hook postrouting priority filter; policy accept;",
         "type filter hook postrouting priority filter + 1; policy accept;",
@@ -248,11 +304,9 @@ fn nft_prints_what_the_kernel_holds() {
         assert!(text.contains(line), "{line}\n{text}");
     }
 
-    let (ok, text) = run(&ns, "nft list table ip6 svcnet-policy");
-    assert!(
-        ok && text.contains("elements = { fd00::/64 }") && text.contains("fd00::1 : jump in/default/web"),
-        "{text}"
-    );
+    let text = run_successfully(&ns, "nft list table ip6 svcnet-policy");
+    assert!(text.contains("elements = { fd00::/64 }"), "{text}");
+    assert!(text.contains("fd00::1 : jump in/default/web"), "{text}");
 }
 
 fn send_denied_datagrams() {
@@ -261,15 +315,28 @@ fn send_denied_datagrams() {
     }
 }
 
+/// A connection that the ingress rules of the policy `web` have denied.
+fn denied_by_web(client: &str, protocol: Protocol, server: &str) -> DroppedFlow {
+    DroppedFlow {
+        client: client.parse().unwrap(),
+        is_from_ingress: false,
+        server: server.parse().unwrap(),
+        protocol,
+        is_egress: false,
+        age_ms: 0,
+        policies: vec!["default/web".to_string()],
+    }
+}
+
 #[test]
 fn denied_connections_are_reported_with_their_policies() {
     let ns = namespace();
     let peer = namespace();
-    let [namespaces, pods, policies] = cluster();
-    let running = RunningRole::start(&ns).with_objects(&namespaces, &pods, &policies);
+    let cluster = cluster();
+    let running = RunningRole::start(&ns).with_objects(&cluster);
 
     // The node forwards what a client sends to the pod `web`.
-    let (ok, text) = run(
+    run_successfully(
         &ns,
         &format!(
             "ip link add in type veth peer name out netns {} && ip link add pod type veth peer name pod-end \
@@ -280,13 +347,11 @@ fn denied_connections_are_reported_with_their_policies() {
             peer.path().display()
         ),
     );
-    assert!(ok, "{text}");
-    let (ok, text) = run(
+    run_successfully(
         &peer,
         "ip link set out up && ip addr add 10.9.0.2/24 dev out && ip addr add fd09::2/64 dev out nodad \
          && ip route add default via 10.9.0.1 && ip route add default via fd09::1",
     );
-    assert!(ok, "{text}");
 
     // As a relay evaluates its clients: one is denied, the other allowed.
     for client in ["10.9.0.3", "10.0.1.1"] {
@@ -296,48 +361,47 @@ fn denied_connections_are_reported_with_their_policies() {
             .decide(client, "10.0.0.1:80".parse().unwrap(), Protocol::Tcp);
     }
 
-    let mut lines = Vec::new();
+    let mut drops = Vec::new();
     wait_until("both families have a drop", || {
         peer.run(send_denied_datagrams).unwrap();
-        let recent = ns.run(|| running.evaluator.recent_drops()).unwrap().unwrap();
-        lines.clear();
-        for flow in recent.drops {
-            assert!(!flow.is_egress && !flow.is_from_ingress, "{flow:?}");
-            lines.push(format!(
-                "{} {} {} {:?}",
-                flow.client, flow.protocol, flow.server, flow.policies
-            ));
-        }
-        lines.len() >= 3
+        drops = ns
+            .run(|| running.evaluator.recent_drops())
+            .unwrap()
+            .unwrap()
+            .drops;
+        drops.len() >= 3
     });
 
+    // The age depends on the machine's speed.
+    for flow in &mut drops {
+        flow.age_ms = 0;
+    }
     assert_eq!(
-        lines,
+        drops,
         [
-            r#"10.9.0.3 tcp 10.0.0.1:80 ["default/web"]"#,
-            r#"10.9.0.2 udp 10.0.0.1:53 ["default/web"]"#,
-            r#"fd09::2 udp [fd00::1]:54 ["default/web"]"#,
+            denied_by_web("10.9.0.3", Protocol::Tcp, "10.0.0.1:80"),
+            denied_by_web("10.9.0.2", Protocol::Udp, "10.0.0.1:53"),
+            denied_by_web("fd09::2", Protocol::Udp, "[fd00::1]:54"),
         ]
     );
 
     // Recorded drops are no reason to rebuild the table, and do not break a saved ruleset.
     let first = table_handle(&ns);
     drop(running);
-    drop(RunningRole::start(&ns).with_objects(&namespaces, &pods, &policies));
+    drop(RunningRole::start(&ns).with_objects(&cluster));
     assert_eq!(table_handle(&ns), first);
-    let (ok, text) = run(
+    run_successfully(
         &ns,
         "saved=$(nft list ruleset) && printf 'flush ruleset\\n%s\\n' \"$saved\" | nft -f -",
     );
-    assert!(ok, "{text}");
 }
 
 /// Otherwise a host that loads its saved ruleset at boot would start without any firewall rule.
 #[test]
 fn a_saved_ruleset_loads_again() {
     let ns = namespace();
-    let [namespaces, pods, policies] = cluster();
-    let running = RunningRole::start(&ns).with_objects(&namespaces, &pods, &policies);
+    let cluster = cluster();
+    let running = RunningRole::start(&ns).with_objects(&cluster);
 
     let addresses = ["10.0.0.1", "fd00::1"].map(|ip| ip.parse().unwrap());
     running.attacher.restore(vec![Attachment {
@@ -345,29 +409,27 @@ fn a_saved_ruleset_loads_again() {
         ..attachment("web", None, "10.0.0.1")
     }]);
     wait_until("frames of the pod are checked", || {
-        let (_, text) = run(&ns, "nft list set bridge svcnet-policy targets6");
-        text.contains("veth-web")
+        nft_list(&ns, "set bridge svcnet-policy targets6").contains("veth-web")
     });
 
-    let (ok, text) = run(
+    run_successfully(
         &ns,
         "saved=$(nft list ruleset) && printf 'flush ruleset\\n%s\\n' \"$saved\" | nft -f -",
     );
-    assert!(ok, "{text}");
 }
 
 #[test]
 fn broken_tables_are_rebuilt_and_intact_ones_are_kept() {
     let ns = namespace();
-    let [namespaces, pods, policies] = cluster();
-    let running = RunningRole::start(&ns).with_objects(&namespaces, &pods, &policies);
+    let cluster = cluster();
+    let running = RunningRole::start(&ns).with_objects(&cluster);
     let first = table_handle(&ns);
     let complete = nft_list(&ns, "ruleset");
 
     drop(running);
     assert_eq!(table_handle(&ns), first, "the table stays when the role ends");
 
-    let running = RunningRole::start(&ns).with_objects(&namespaces, &pods, &policies);
+    let running = RunningRole::start(&ns).with_objects(&cluster);
     assert_eq!(table_handle(&ns), first, "intact tables are not rebuilt");
 
     for change in [
@@ -381,8 +443,7 @@ fn broken_tables_are_rebuilt_and_intact_ones_are_kept() {
         "nft add chain ip svcnet-policy mine",
         "nft insert rule ip svcnet-policy ingress-drops accept",
     ] {
-        let (ok, text) = run(&ns, change);
-        assert!(ok, "{change}: {text}");
+        run_successfully(&ns, change);
         assert_ne!(nft_list(&ns, "ruleset"), complete, "{change}");
         wait_until(change, || nft_list(&ns, "ruleset") == complete);
     }
@@ -399,7 +460,7 @@ fn broken_tables_are_rebuilt_and_intact_ones_are_kept() {
     running.apply_pod(&till2);
     wait_until("till2 is there", || nft_list(&ns, "ruleset").contains("10.0.1.2"));
 
-    for policy in &policies {
+    for policy in &cluster.policies {
         running
             .policies
             .blocking_send(Change::Delete(object(policy)))
@@ -432,8 +493,11 @@ fn attachment(name: &str, uid: Option<&str>, address: &str) -> Attachment {
 #[test]
 fn a_late_pod_starts_and_cannot_communicate_until_the_api_knows_it() {
     let ns = namespace();
-    let [namespaces, _, policies] = cluster();
-    let running = RunningRole::start(&ns).with_objects(&namespaces, &[], &policies);
+    let cluster = Cluster {
+        pods: Vec::new(),
+        ..cluster()
+    };
+    let running = RunningRole::start(&ns).with_objects(&cluster);
     running.attacher.restore(Vec::new());
 
     let mut late = attachment("late", Some("uid-of-runtime"), "10.0.0.9");
@@ -441,14 +505,9 @@ fn a_late_pod_starts_and_cannot_communicate_until_the_api_knows_it() {
         pod.late = true;
     }
     running.attacher.attach(late).unwrap();
-    let is_in_set = |set: &str| nft_list(&ns, &format!("set ip svcnet-policy {set}")).contains("10.0.0.9");
-    assert!(is_in_set("ingress-pods") && is_in_set("egress-pods"));
-    let has_pod = || {
-        running
-            .attacher
-            .knows(&ObjectKey::new("default", "late"), "uid-of-runtime")
-    };
-    assert!(!has_pod());
+    assert!(is_in_set(&ns, "ingress-pods", "10.0.0.9"));
+    assert!(is_in_set(&ns, "egress-pods", "10.0.0.9"));
+    assert!(!running.knows("late", "uid-of-runtime"));
 
     // The object that the CNI daemon creates has a uid of its own, and gets the runtime's once its labels are
     // complete.
@@ -460,26 +519,31 @@ fn a_late_pod_starts_and_cannot_communicate_until_the_api_knows_it() {
     wait_until("its policy is in force", || {
         nft_list(&ns, "map ip svcnet-policy ingress").contains("10.0.0.9 : jump in/default/web")
     });
-    assert!(has_pod());
+    assert!(running.knows("late", "uid-of-runtime"));
 
     created["metadata"]["labels"] = json!({"app": "free"});
     running.apply_pod(&created);
     wait_until("no policy is about it", || {
-        !is_in_set("ingress-pods") && !is_in_set("egress-pods")
+        !is_in_set(&ns, "ingress-pods", "10.0.0.9") && !is_in_set(&ns, "egress-pods", "10.0.0.9")
     });
 }
 
 #[test]
 fn a_pod_is_isolated_before_it_starts() {
     let ns = namespace();
-    let [namespaces, _, policies] = cluster();
     let mut pending = pod("web", &json!({"app": "web"}), &[], "n1");
-    let running = RunningRole::start(&ns).with_objects(&namespaces, &[pending.clone()], &policies);
+    let cluster = Cluster {
+        pods: vec![pending.clone()],
+        ..cluster()
+    };
+    let running = RunningRole::start(&ns).with_objects(&cluster);
     running.attacher.restore(Vec::new());
 
     // The API knows the pod, but not its address.
-    let has_pod = |name: &str, uid: &str| running.attacher.knows(&ObjectKey::new("default", name), uid);
-    assert!(has_pod("web", "uid-web") && !has_pod("web", "uid-earlier") && !has_pod("late", "uid-late"));
+    assert!(running.knows("web", "uid-web"));
+    assert!(!running.knows("web", "uid-earlier"));
+    assert!(!running.knows("late", "uid-late"));
+
     running
         .attacher
         .attach(attachment("web", Some("uid-web"), "10.0.0.1"))
@@ -506,7 +570,8 @@ fn a_pod_is_isolated_before_it_starts() {
     wait_until("the late pod is held", || {
         nft_list(&ns, "set ip svcnet-policy egress-pods").contains("10.0.0.9")
     });
-    assert!(!nft_list(&ns, "map ip svcnet-policy egress").contains("10.0.0.9") && !waiting.is_finished());
+    assert!(!nft_list(&ns, "map ip svcnet-policy egress").contains("10.0.0.9"));
+    assert!(!waiting.is_finished());
 
     // An earlier pod of the same name does not count.
     let mut late = pod("late", &json!({"app": "web"}), &[], "n1");
@@ -567,21 +632,21 @@ fn create_flows(ns: &NetNs) {
     }
 }
 
-/// The numbers of UDP conntrack entries for IPv4 and IPv6.
-fn flow_counts(ns: &NetNs) -> [usize; 2] {
+/// The number of UDP conntrack entries.
+fn flow_count(ns: &NetNs, family: Family) -> usize {
     let mut socket = ns.run(Socket::open).unwrap().unwrap();
-    [Family::Ip, Family::Ip6].map(|family| {
-        let entries = conntrack::list(&mut socket, family, conntrack::UDP, |_| true);
-        entries.unwrap().len()
-    })
+    let entries = conntrack::list(&mut socket, family, conntrack::UDP, |_| true);
+    entries.unwrap().len()
 }
 
 #[test]
 fn an_isolated_pod_inherits_no_connection_of_its_address() {
     let ns = namespace();
-    let [namespaces, _, policies] = cluster();
-    let pending = pod("web", &json!({"app": "web"}), &[], "n1");
-    let running = RunningRole::start(&ns).with_objects(&namespaces, &[pending], &policies);
+    let cluster = Cluster {
+        pods: vec![pod("web", &json!({"app": "web"}), &[], "n1")],
+        ..cluster()
+    };
+    let running = RunningRole::start(&ns).with_objects(&cluster);
     running.attacher.restore(Vec::new());
     running
         .attacher
@@ -589,18 +654,22 @@ fn an_isolated_pod_inherits_no_connection_of_its_address() {
         .unwrap();
     let setup = "ip link set lo up && ip address add 10.0.0.1/24 dev lo &&
         ip address add fd00::1 dev lo nodad && ip address add fd00::2 dev lo nodad";
-    assert!(run(&ns, setup).0);
+    run_successfully(&ns, setup);
 
     let mut web = attachment("web", Some("uid-web"), "10.0.0.1");
     web.addresses.push("fd00::1".parse().unwrap());
 
     create_flows(&ns);
-    assert_eq!(flow_counts(&ns), [3, 2]);
+    assert_eq!(flow_count(&ns, Family::Ip), 3);
+    assert_eq!(flow_count(&ns, Family::Ip6), 2);
+
     running.attacher.attach(web.clone()).unwrap();
-    assert_eq!(flow_counts(&ns), [1, 0]);
+    assert_eq!(flow_count(&ns, Family::Ip), 1);
+    assert_eq!(flow_count(&ns, Family::Ip6), 0);
 
     // The repair of its link attaches a running pod again.
     create_flows(&ns);
     running.attacher.attach(web).unwrap();
-    assert_eq!(flow_counts(&ns), [3, 2]);
+    assert_eq!(flow_count(&ns, Family::Ip), 3);
+    assert_eq!(flow_count(&ns, Family::Ip6), 2);
 }

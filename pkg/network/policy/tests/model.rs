@@ -29,12 +29,18 @@ struct Tables {
 
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 struct Table {
-    sets: BTreeMap<Name, (SetSpec, BTreeSet<Element>)>,
+    sets: BTreeMap<Name, Set>,
     chains: BTreeMap<Name, Vec<RuleSpec>>,
     isolated: BTreeSet<(Direction, IpAddr)>,
     chain_of: BTreeMap<(Direction, IpAddr), Name>,
     /// The directions that have a base chain.
     hooked: BTreeSet<Direction>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Set {
+    spec: SetSpec,
+    elements: BTreeSet<Element>,
 }
 
 impl Tables {
@@ -67,13 +73,15 @@ impl Table {
     fn apply(&mut self, op: &Operation) {
         match op {
             Operation::AddSet(set) => {
-                let previous = self
-                    .sets
-                    .insert(set.name.clone(), (set.as_ref().clone(), BTreeSet::new()));
+                let empty = Set {
+                    spec: set.as_ref().clone(),
+                    elements: BTreeSet::new(),
+                };
+                let previous = self.sets.insert(set.name.clone(), empty);
                 assert!(previous.is_none(), "{op}");
             }
             Operation::AddElement(set, element) => {
-                assert!(self.sets.get_mut(set).unwrap().1.insert(*element), "{op}")
+                assert!(self.sets.get_mut(set).unwrap().elements.insert(*element), "{op}")
             }
             Operation::AddChain(chain) => {
                 assert!(self.chains.insert(chain.clone(), Vec::new()).is_none(), "{op}")
@@ -123,7 +131,7 @@ impl Table {
                 assert_eq!(self.chains.remove(chain), Some(Vec::new()), "{op}");
             }
             Operation::DeleteElement(set, element) => {
-                assert!(self.sets.get_mut(set).unwrap().1.remove(element), "{op}");
+                assert!(self.sets.get_mut(set).unwrap().elements.remove(element), "{op}");
             }
             Operation::DeleteSet(set) => {
                 assert!(!self.is_referenced(set), "{op}");
@@ -136,13 +144,13 @@ impl Table {
     fn allows(&self, from: IpAddr, to: IpAddr, target: Target) -> bool {
         [(Direction::Egress, from), (Direction::Ingress, to)]
             .into_iter()
-            .all(|key| {
-                !self.hooked.contains(&key.0)
-                    || !self.isolated.contains(&key)
+            .all(|(direction, address)| {
+                !self.hooked.contains(&direction)
+                    || !self.isolated.contains(&(direction, address))
                     || from == to
                     || self
                         .chain_of
-                        .get(&key)
+                        .get(&(direction, address))
                         .is_some_and(|chain| self.accepts(chain, from, to, target))
             })
     }
@@ -168,7 +176,7 @@ impl Table {
 
     fn matches_peer(&self, peer: &PeerMatch, address: IpAddr) -> bool {
         let PeerMatch::In(set) = peer else { return true };
-        let (spec, elements) = &self.sets[set];
+        let Set { spec, elements } = &self.sets[set];
         match (&spec.content, address) {
             (Content::Blocks(ranges, _), IpAddr::V4(address)) => {
                 let number = u128::from(address.to_bits());
@@ -184,18 +192,17 @@ impl Table {
     }
 
     fn matches_port(&self, port: &PortsMatch, to: IpAddr, target: Target) -> bool {
-        let is_protocol = |protocol: &Protocol| target.protocol == Some(*protocol);
         match port {
             PortsMatch::Any => true,
-            PortsMatch::Protocol(protocol) => is_protocol(protocol),
+            PortsMatch::Protocol(protocol) => target.protocol == Some(*protocol),
             PortsMatch::Range(protocol, first, last) => {
-                is_protocol(protocol) && (*first..=*last).contains(&target.port)
+                target.protocol == Some(*protocol) && (*first..=*last).contains(&target.port)
             }
             PortsMatch::In(protocol, set) => {
-                let Content::Ports(ranges) = &self.sets[set].0.content else {
+                let Content::Ports(ranges) = &self.sets[set].spec.content else {
                     return false;
                 };
-                is_protocol(protocol)
+                target.protocol == Some(*protocol)
                     && ranges
                         .iter()
                         .any(|(first, last)| (*first..=*last).contains(&target.port))
@@ -205,7 +212,7 @@ impl Table {
                     address: to,
                     port: Some(target.port),
                 };
-                is_protocol(protocol) && self.sets[set].1.contains(&element)
+                target.protocol == Some(*protocol) && self.sets[set].elements.contains(&element)
             }
         }
     }
@@ -285,7 +292,12 @@ fn policy(namespace: &str) -> impl Strategy<Value = Policy> + use<> {
         json!(["Ingress", "Egress"]),
     ]);
     (selector(), rules("from"), rules("to"), types).prop_map(move |(pods, ingress, egress, types)| {
-        let spec = json!({"podSelector": pods, "ingress": ingress, "egress": egress, "policyTypes": types});
+        let spec = json!({
+            "podSelector": pods,
+            "ingress": ingress,
+            "egress": egress,
+            "policyTypes": types,
+        });
         let object = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
         let (policy, problems) = Policy::parse(&namespace, &object).unwrap();
         assert_eq!(problems, []);
@@ -497,12 +509,16 @@ fn web_policy() -> Policy {
     let spec = json!({
         "podSelector": {"matchLabels": {"app": "web"}},
         "ingress": [
-            {"from": [{"podSelector": {"matchLabels": {"app": "till"}}}], "ports": [{"port": 80}, {"port": 443}]},
+            {
+                "from": [{"podSelector": {"matchLabels": {"app": "till"}}}],
+                "ports": [{"port": 80}, {"port": 443}],
+            },
             {"from": [{"ipBlock": {"cidr": "192.0.2.0/24", "except": ["192.0.2.128/25"]}}]},
         ],
     });
     let object = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
-    Policy::parse("default", &object).unwrap().0
+    let (policy, _) = Policy::parse("default", &object).unwrap();
+    policy
 }
 
 fn app_pod(app: &str, address: &str, local: bool) -> PodFacts {
@@ -543,11 +559,8 @@ fn plans_are_readable() {
 
     let text = engine.take_plan().to_string();
     let pods = pod_set_hash(&text);
-    assert!(
-        text.contains(&format!("ip + pods-{pods} 10.0.0.2\n"))
-            && text.contains("ip + chain in/default/web\n"),
-        "{text}"
-    );
+    assert!(text.contains(&format!("ip + pods-{pods} 10.0.0.2\n")), "{text}");
+    assert!(text.contains("ip + chain in/default/web\n"), "{text}");
     assert!(
         text.contains(
             "ip + rules of in/default/web; from pods app=till in default, tcp 80,443; \
@@ -573,10 +586,7 @@ fn plans_are_readable() {
     engine.set_policy(&key, None);
 
     let text = engine.take_plan().to_string();
-    assert!(
-        text.starts_with("ip - rules of in/default/web\n")
-            && text.contains(&format!("ip - set pods-{pods}\n")),
-        "{text}"
-    );
+    assert!(text.starts_with("ip - rules of in/default/web\n"), "{text}");
+    assert!(text.contains(&format!("ip - set pods-{pods}\n")), "{text}");
     assert_eq!(engine.entries(), BTreeSet::<Entry>::new());
 }
