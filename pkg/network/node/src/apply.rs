@@ -10,6 +10,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use kube::Api;
 use kube::api::{Patch, PatchParams, PostParams};
+use serde::Serialize;
 use serde_json::{Value, json};
 use svcnet_model::read::node;
 use svcnet_model::wellknown::{
@@ -60,20 +61,36 @@ pub(crate) async fn apply(
     nodes.patch(name, &params, &patch).await
 }
 
+/// A status as a strategic merge patch.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct StatusPatch {
+    /// The addresses, followed by a directive.
+    addresses: Vec<Value>,
+    /// `None` removes the endpoints.
+    daemon_endpoints: Option<NodeDaemonEndpoints>,
+    #[serde(flatten)]
+    other_fields: Value,
+}
+
 /// The patch that replaces the status of an existing Node.
 fn status_patch(desired: &DesiredNode, now: Timestamp) -> Value {
-    let mut status = json!(status(desired, now));
-    if let Value::Object(fields) = &mut status {
-        // Without this directive, a strategic merge keeps old addresses.
-        if let Some(Value::Array(addresses)) = fields.get_mut("addresses") {
-            addresses.push(json!({"$patch": "replace"}));
-        }
-        if !desired.machine.runs_pods {
-            fields.insert("daemonEndpoints".to_string(), Value::Null);
-        }
-    }
+    let mut status = status(desired, now);
+    let daemon_endpoints = status.daemon_endpoints.take();
 
-    json!({"status": status})
+    let mut addresses = Vec::new();
+    for address in status.addresses.take().unwrap_or_default() {
+        addresses.push(json!(address));
+    }
+    // Without this directive, a strategic merge keeps old addresses.
+    addresses.push(json!({"$patch": "replace"}));
+
+    let patch = StatusPatch {
+        addresses,
+        daemon_endpoints,
+        other_fields: json!(status),
+    };
+    json!({"status": patch})
 }
 
 /// The Node as it is registered.

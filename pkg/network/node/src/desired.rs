@@ -177,7 +177,11 @@ mod tests {
     #[test]
     fn the_machine_is_described() {
         let machine = Machine::this();
-        assert!(!machine.kernel_version.is_empty() && !machine.architecture.is_empty());
+        assert!(!machine.kernel_version.is_empty());
+        assert!(!machine.architecture.is_empty());
+        assert!(machine.cpus > 0);
+        assert!(machine.memory_kib > 0);
+
         assert_eq!(
             pretty_name("ID=x\nPRETTY_NAME=\"Debian GNU/Linux 12\"\n").as_deref(),
             Some("Debian GNU/Linux 12")
@@ -187,7 +191,6 @@ mod tests {
             memory_kib("MemTotal:       24689876 kB\nMemFree: 1 kB"),
             Some(24_689_876)
         );
-        assert!(machine.cpus > 0 && machine.memory_kib > 0);
     }
 
     #[test]
@@ -195,14 +198,13 @@ mod tests {
         let ips = ["172.30.0.11".parse().unwrap(), "fd00::11".parse().unwrap()];
         let node = desired("n1", &ips, &Machine::default());
 
-        let addresses: Vec<String> = node
-            .addresses
-            .iter()
-            .map(|(type_, address)| format!("{} {address}", type_.as_str()))
-            .collect();
         assert_eq!(
-            addresses,
-            ["InternalIP 172.30.0.11", "InternalIP fd00::11", "Hostname n1"]
+            node.addresses,
+            [
+                (AddressType::InternalIp, "172.30.0.11".to_string()),
+                (AddressType::InternalIp, "fd00::11".to_string()),
+                (AddressType::Hostname, "n1".to_string()),
+            ]
         );
     }
 }

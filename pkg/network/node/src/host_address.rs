@@ -117,6 +117,12 @@ mod tests {
 
     use super::*;
 
+    fn is_other_link(rt: &mut Rtnl, server: &str, own: &str) -> bool {
+        let server = server.parse().unwrap();
+        let own = own.parse().unwrap();
+        rt.run(|mut rt| async move { is_on_another_link(&mut rt, server, own).await.unwrap() })
+    }
+
     #[test]
     fn a_server_beside_this_host_is_told_from_one_behind_a_router() {
         let netns = OwnedNetNs::unique("svcnet-beside").unwrap();
@@ -128,18 +134,12 @@ mod tests {
         assert!(status.unwrap().unwrap().success());
 
         let mut rt = Rtnl::open_in(&netns).unwrap();
-        let mut is_other_link = |server: &str, own: &str| {
-            let server = server.parse().unwrap();
-            let own = own.parse().unwrap();
-            rt.run(|mut rt| async move { is_on_another_link(&mut rt, server, own).await.unwrap() })
-        };
-
-        assert!(is_other_link("192.168.56.11", "10.0.2.15"));
-        assert!(!is_other_link("192.168.56.11", "192.168.56.12"));
-        assert!(!is_other_link("203.0.113.1", "10.0.2.15"));
+        assert!(is_other_link(&mut rt, "192.168.56.11", "10.0.2.15"));
+        assert!(!is_other_link(&mut rt, "192.168.56.11", "192.168.56.12"));
+        assert!(!is_other_link(&mut rt, "203.0.113.1", "10.0.2.15"));
         // This host has the server's address too, so the server is not reachable on any link.
-        assert!(!is_other_link("10.0.2.15", "10.0.2.15"));
-        assert!(!is_other_link("10.0.2.15", "192.168.56.12"));
+        assert!(!is_other_link(&mut rt, "10.0.2.15", "10.0.2.15"));
+        assert!(!is_other_link(&mut rt, "10.0.2.15", "192.168.56.12"));
     }
 
     #[tokio::test]
@@ -156,6 +156,8 @@ mod tests {
                 .await
                 .is_err()
         );
-        assert!(health.report().1.contains("no interface has 203.0.113.1"));
+
+        let (_, readyz) = health.report();
+        assert!(readyz.contains("no interface has 203.0.113.1"), "{readyz}");
     }
 }

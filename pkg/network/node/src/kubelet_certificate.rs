@@ -18,15 +18,21 @@ const READ_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(crate) struct KubeletCertificate {
-    cached: Option<(Instant, String)>,
+    cached: Option<CachedHash>,
+}
+
+#[derive(Debug)]
+struct CachedHash {
+    hash: String,
+    read_at: Instant,
 }
 
 impl KubeletCertificate {
     /// The hash of the certificate; `None` if there is no kubelet, or it does not respond.
     pub(crate) async fn hash(&mut self, node: Option<&Node>, address: Option<IpAddr>) -> Option<String> {
         let node = node.filter(|node| is_managed_by_kubelet(node))?;
-        if let Some((at, hash)) = &self.cached
-            && at.elapsed() < READ_INTERVAL
+        if let Some(CachedHash { hash, read_at }) = &self.cached
+            && read_at.elapsed() < READ_INTERVAL
         {
             return Some(hash.clone());
         }
@@ -34,13 +40,16 @@ impl KubeletCertificate {
         let kubelet = SocketAddr::new(address?, kubelet_port(node));
         let hash = timeout(READ_TIMEOUT, any_certificate::hash_of_server(kubelet)).await;
         match hash {
-            Ok(Ok(hash)) => self.cached = Some((Instant::now(), hash)),
+            Ok(Ok(hash)) => {
+                let read_at = Instant::now();
+                self.cached = Some(CachedHash { hash, read_at });
+            }
             Ok(Err(error)) => {
                 tracing::debug!(dst.addr = %kubelet, reason = %error, "cannot read the kubelet's certificate")
             }
             Err(_) => tracing::debug!(dst.addr = %kubelet, "the kubelet does not respond"),
         }
 
-        self.cached.as_ref().map(|(_, hash)| hash.clone())
+        self.cached.as_ref().map(|cached| cached.hash.clone())
     }
 }

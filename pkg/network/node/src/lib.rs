@@ -4,8 +4,8 @@
 //! ports that other programs use ([`host_ports`]), and renews the node's Lease ([`heartbeat`]). If two hosts
 //! use the same name, one of them waits ([`node_ownership`], [`clone_guard`]). The role does not run where
 //! another program registers the node, such as the kubelet of an existing cluster. There, [`RolesAnnotation`]
-//! annotates the roles that svcnet provides. [`HostAddresses`] reports the host's other addresses in both cases.
-//! [`volumes`] maintains the directories of `local-path` volumes.
+//! annotates the roles that svcnet provides. [`HostAddresses`] reports the host's other addresses in both
+//! cases. [`volumes`] maintains the directories of `local-path` volumes.
 //!
 //! Before a node starts, it needs a name ([`NodeName`]) and an address ([`host_address`]).
 

@@ -153,7 +153,6 @@ mod tests {
     fn a_second_host_with_the_same_name_is_refused_while_the_first_one_runs() {
         let start = Instant::now();
         let other = "b m2 192.0.2.12";
-        let after = |seconds| start + Duration::from_secs(seconds);
         let mut ownership = NodeOwnership::new(host("a m1 192.0.2.11"));
 
         assert_eq!(
@@ -163,17 +162,17 @@ mod tests {
 
         let other_host = Owner::Other(Some(host(other)));
         assert_eq!(
-            ownership.owner(renewal(Some(other), 3), after(2), DURATION),
+            ownership.owner(renewal(Some(other), 3), start + Duration::from_secs(2), DURATION),
             other_host
         );
         assert_eq!(
-            ownership.owner(renewal(Some(other), 3), after(4), DURATION),
+            ownership.owner(renewal(Some(other), 3), start + Duration::from_secs(4), DURATION),
             other_host
         );
 
         // The other host has stopped renewing.
         assert_eq!(
-            ownership.owner(renewal(Some(other), 3), after(9), DURATION),
+            ownership.owner(renewal(Some(other), 3), start + Duration::from_secs(9), DURATION),
             Owner::ThisHost
         );
     }

@@ -71,7 +71,8 @@ mod tests {
         let mut overlap = Overlap::at_start(Some(&new));
         for has_succeeded in [true, true, false, true, true] {
             overlap.record_renewal(has_succeeded);
-            assert!(overlap.is_possible() && new.has_predecessor());
+            assert!(overlap.is_possible());
+            assert!(new.has_predecessor());
         }
 
         overlap.record_renewal(true);

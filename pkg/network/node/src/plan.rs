@@ -30,7 +30,9 @@ pub(crate) enum StatusPart {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Plan(pub(crate) Vec<Operation>);
+pub(crate) struct Plan {
+    pub(crate) ops: Vec<Operation>,
+}
 
 impl Operation {
     /// Whether other nodes need this operation to reach this node's pods.
@@ -56,7 +58,7 @@ impl StatusPart {
 impl Plan {
     /// Whether the plan only updates the ports in use, which change frequently.
     pub(crate) fn is_routine(&self) -> bool {
-        self.0.iter().all(|op| matches!(op, Operation::HostPorts(_)))
+        self.ops.iter().all(|op| matches!(op, Operation::HostPorts(_)))
     }
 }
 
@@ -80,14 +82,16 @@ impl fmt::Display for Operation {
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ops: Vec<String> = self.0.iter().map(ToString::to_string).collect();
+        let ops: Vec<String> = self.ops.iter().map(ToString::to_string).collect();
         f.write_str(&ops.join("; "))
     }
 }
 
 pub(crate) fn plan(desired: &DesiredNode, observed: Option<&Node>) -> Plan {
     let Some(node) = observed else {
-        return Plan(vec![Operation::Register]);
+        return Plan {
+            ops: vec![Operation::Register],
+        };
     };
 
     let mut ops = Vec::new();
@@ -98,7 +102,7 @@ pub(crate) fn plan(desired: &DesiredNode, observed: Option<&Node>) -> Plan {
         if let Some(op) = kubelet_certificate(desired, node) {
             ops.push(op);
         }
-        return Plan(ops);
+        return Plan { ops };
     }
 
     let labels = node.metadata.labels.as_ref();
@@ -124,7 +128,7 @@ pub(crate) fn plan(desired: &DesiredNode, observed: Option<&Node>) -> Plan {
         ops.push(Operation::Status(outdated));
     }
 
-    Plan(ops)
+    Plan { ops }
 }
 
 fn host_ports(desired: &DesiredNode, node: &Node) -> Option<Operation> {
@@ -346,9 +350,13 @@ mod tests {
 
     #[test]
     fn the_status_is_complete() {
-        let text = serde_json::to_string_pretty(&status(&desired_node(), Timestamp::UNIX_EPOCH)).unwrap();
-        for part in ["172.30.0.11", "\"KubeletReady\"", "v1.36.0+svcnet", "\"6.1\""] {
-            assert!(text.contains(part), "{part} in {text}");
-        }
+        let status = serde_json::to_value(status(&desired_node(), Timestamp::UNIX_EPOCH)).unwrap();
+
+        assert_eq!(status["addresses"][0]["type"], "InternalIP");
+        assert_eq!(status["addresses"][0]["address"], "172.30.0.11");
+        assert_eq!(status["addresses"][1]["type"], "Hostname");
+        assert_eq!(status["conditions"][0]["reason"], "KubeletReady");
+        assert_eq!(status["nodeInfo"]["kubeletVersion"], "v1.36.0+svcnet");
+        assert_eq!(status["nodeInfo"]["kernelVersion"], "6.1");
     }
 }

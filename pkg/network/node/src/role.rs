@@ -252,9 +252,9 @@ impl Reconciler for Registration {
             .or_else(|| self.node.as_deref().and_then(fault));
 
         let plan = plan(&self.desired, self.node.as_deref());
-        if owner == Owner::Unknown && !plan.0.is_empty() {
+        if owner == Owner::Unknown && !plan.ops.is_empty() {
             // A node that starts from its cache is ready, although its boot ID or its ports have changed.
-            if !plan.0.iter().any(Operation::is_essential) && self.is_server_down().await {
+            if !plan.ops.iter().any(Operation::is_essential) && self.is_server_down().await {
                 return Ok(());
             }
             // Two hosts with the same name would overwrite each other's Node.
@@ -278,7 +278,8 @@ impl Reconciler for Registration {
                 Trigger::Sync
             }
             Err(error) => {
-                tracing::debug!(node = self.desired.name, reason = %error, "cannot read the host's open ports");
+                let node = &self.desired.name;
+                tracing::debug!(node, reason = %error, "cannot read the host's open ports");
                 Trigger::Nothing
             }
         }
@@ -291,11 +292,11 @@ impl Registration {
     async fn write(&mut self, plan: Plan) -> Result<Vec<Denial>, kube::Error> {
         let mut applied = Plan::default();
         let mut denied = Vec::new();
-        for operation in plan.0 {
+        for operation in plan.ops {
             match apply(&self.api, &self.desired, operation.clone(), Timestamp::now()).await {
                 Ok(node) => {
                     self.node = Some(Arc::new(node));
-                    applied.0.push(operation);
+                    applied.ops.push(operation);
                 }
                 Err(kube::Error::Api(status)) if !operation.is_essential() && is_policy_denial(&status) => {
                     let message = status.message;
@@ -314,7 +315,7 @@ impl Registration {
         let node = &self.desired.name;
         if !applied.is_routine() {
             tracing::info!(node, plan = applied.to_string(), "updated the Node");
-        } else if !applied.0.is_empty() {
+        } else if !applied.ops.is_empty() {
             tracing::debug!(node, plan = applied.to_string(), "updated the Node");
         }
         Ok(denied)

@@ -1,8 +1,8 @@
 //! The serving certificate of the kubelet that `svcnet kubelet` starts.
 //!
-//! The kubelet reads its certificate and key from one file. `svcnet kubelet` creates the file, with a self-signed
-//! certificate if the API issues none ([`configure`]). While the file exists, the agent keeps a certificate from
-//! the cluster's CA in it ([`Renewal`]).
+//! The kubelet reads its certificate and key from one file. `svcnet kubelet` creates the file, with a
+//! self-signed certificate if the API issues none ([`configure`]). While the file exists, the agent keeps a
+//! certificate from the cluster's CA in it ([`Renewal`]).
 //!
 //! The kubelet reloads the file when it changes. Before 1.36, it does so only for clients that send a server
 //! name: those that connect to an address, such as metrics-server, get the certificate with which it started.
@@ -16,7 +16,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use serde_json::Value;
+use serde::Deserialize;
+use serde_json::{Map, Value};
 use svcnet_files::PRIVATE;
 use tokio::time::timeout;
 
@@ -30,6 +31,16 @@ const DEFAULT_DIRECTORY: &str = "/var/lib/kubelet/pki";
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// The fields of a KubeletConfiguration with the paths of the certificate and of its key.
 const FILE_FIELDS: [&str; 2] = ["tlsCertFile", "tlsPrivateKeyFile"];
+
+/// The fields of a KubeletConfiguration with which a user provides the certificate.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct TlsSettings {
+    tls_cert_file: Option<String>,
+    tls_private_key_file: Option<String>,
+    #[serde(rename = "serverTLSBootstrap")]
+    server_tls_bootstrap: Option<bool>,
+}
 
 fn path(data_dir: &Path) -> PathBuf {
     data_dir.join("kubelet/serving.pem")
@@ -56,7 +67,7 @@ pub async fn configure(
     Ok(config)
 }
 
-fn configure_with(mut config: Value, data_dir: &Path, node: &str, defaults: &Path) -> anyhow::Result<Value> {
+fn configure_with(config: Value, data_dir: &Path, node: &str, defaults: &Path) -> anyhow::Result<Value> {
     let path = std::path::absolute(path(data_dir))?;
     let previous = default_pair(defaults);
     let is_user_provided = previous
@@ -78,18 +89,21 @@ fn configure_with(mut config: Value, data_dir: &Path, node: &str, defaults: &Pat
             .with_context(|| format!("write {}", path.display()))?;
     }
 
+    let mut fields = match config {
+        Value::Object(fields) => fields,
+        _ => Map::new(),
+    };
     for field in FILE_FIELDS {
-        config[field] = path.to_string_lossy().into();
+        fields.insert(field.to_string(), path.to_string_lossy().into());
     }
-    Ok(config)
+    Ok(Value::Object(fields))
 }
 
 fn is_configured(config: &Value) -> bool {
-    let has_file = FILE_FIELDS
-        .iter()
-        .filter_map(|field| config.get(field)?.as_str())
-        .any(|file| !file.is_empty());
-    has_file || config.get("serverTLSBootstrap") == Some(&Value::Bool(true))
+    let settings = TlsSettings::deserialize(config).unwrap_or_default();
+    settings.tls_cert_file.is_some_and(|file| !file.is_empty())
+        || settings.tls_private_key_file.is_some_and(|file| !file.is_empty())
+        || settings.server_tls_bootstrap == Some(true)
 }
 
 /// The certificate that the kubelet would use by default, and its PEM with the key.
@@ -123,42 +137,49 @@ mod tests {
         pem
     }
 
+    /// `directory` is both the data directory and the kubelet's default directory.
+    fn configure_in(directory: &Path, config: Value) -> Value {
+        configure_with(config, directory, "n1", directory).unwrap()
+    }
+
+    /// Asserts that the configuration gets svcnet's file, and returns the file's content.
+    fn configured_pair(directory: &Path) -> String {
+        let file = path(directory);
+        let config = configure_in(directory, json!({"maxPods": 1}));
+        assert_eq!(
+            config,
+            json!({"maxPods": 1, "tlsCertFile": file, "tlsPrivateKeyFile": file})
+        );
+
+        fs::read_to_string(&file).unwrap()
+    }
+
     #[test]
     fn the_kubelet_always_has_a_certificate_to_start_with() {
         let dir = tempfile::tempdir().unwrap();
         let file = path(dir.path());
-        let run_configure = || {
-            let config = configure_with(json!({"maxPods": 1}), dir.path(), "n1", dir.path()).unwrap();
-            assert_eq!(
-                config,
-                json!({"maxPods": 1, "tlsCertFile": file, "tlsPrivateKeyFile": file})
-            );
-            fs::read_to_string(&file).unwrap()
-        };
 
-        let first = run_configure();
-        assert_eq!(run_configure(), first);
+        let first = configured_pair(dir.path());
+        assert_eq!(configured_pair(dir.path()), first);
 
         fs::write(&file, &first[..first.len() - 40]).unwrap();
-        assert!(Certificate::parse(run_configure().as_bytes()).is_some());
+        assert!(Certificate::parse(configured_pair(dir.path()).as_bytes()).is_some());
 
         fs::remove_file(&file).unwrap();
         let generated = write_default_pair(dir.path(), "n1@1767225600");
-        assert!(run_configure().starts_with(&generated));
+        assert!(configured_pair(dir.path()).starts_with(&generated));
     }
 
     #[test]
     fn a_certificate_of_the_user_is_left_alone() {
         let dir = tempfile::tempdir().unwrap();
-        let run_configure =
-            |config: &Value| configure_with(config.clone(), dir.path(), "n1", dir.path()).unwrap();
         for config in [json!({"tlsCertFile": "/a"}), json!({"serverTLSBootstrap": true})] {
-            run_configure(&json!({}));
-            assert_eq!(run_configure(&config), config);
+            configure_in(dir.path(), json!({}));
+            assert_eq!(configure_in(dir.path(), config.clone()), config);
             assert!(!path(dir.path()).exists());
         }
 
         write_default_pair(dir.path(), "n1.example");
-        assert_eq!(run_configure(&json!({})), json!({}));
+        assert_eq!(configure_in(dir.path(), json!({})), json!({}));
     }
 }

@@ -1,5 +1,5 @@
-//! Requests a certificate when the kubelet has none from the cluster's CA, when the Node's addresses change, and
-//! before it expires.
+//! Requests a certificate when the kubelet has none from the cluster's CA, when the Node's addresses change,
+//! and before it expires.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -256,7 +256,8 @@ impl Renewer {
                     .into_bytes(),
             )?;
 
-        // A server recognizes the agent on its host by the current certificate, which an older connection lacks.
+        // A server recognizes the agent on its host by the current certificate, which an older connection
+        // lacks.
         let client = connect::client(&self.kubeconfig).await?;
         match client.request(request).await {
             Ok(response) => Ok(Some(response)),
@@ -295,20 +296,19 @@ fn covers(current: &Names, issued: &Names, desired: &Names) -> bool {
 mod tests {
     use super::*;
 
+    const MINUTE: Duration = Duration::from_secs(60);
+
     #[test]
     fn a_kubelet_that_does_not_reload_is_reported_once() {
         let start = Instant::now();
         let mut hint = RestartHint::default();
-        let checks = [
-            (0, true),
-            (1, false),
-            (6, true),
-            (10, true),
-            (11, true),
-            (12, true),
-        ];
-        let due = checks
-            .map(|(minute, is_outdated)| hint.is_due(is_outdated, start + Duration::from_secs(60 * minute)));
-        assert_eq!(due, [false, false, false, false, true, false]);
+
+        assert!(!hint.is_due(true, start));
+        assert!(!hint.is_due(false, start + MINUTE));
+
+        assert!(!hint.is_due(true, start + 6 * MINUTE));
+        assert!(!hint.is_due(true, start + 10 * MINUTE));
+        assert!(hint.is_due(true, start + 11 * MINUTE));
+        assert!(!hint.is_due(true, start + 12 * MINUTE));
     }
 }

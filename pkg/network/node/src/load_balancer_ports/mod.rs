@@ -1,5 +1,6 @@
 //! Claims the ports of this node that Services and pods request, and reports the arbiter's decision: in the
-//! Node's annotation for LoadBalancer Services ([`svcnet_model::node_addresses`]), and in Events for the others.
+//! Node's annotation for LoadBalancer Services ([`svcnet_model::node_addresses`]), and in Events for the
+//! others.
 
 mod view;
 
@@ -153,7 +154,9 @@ impl LoadBalancerPorts {
     async fn observe(&mut self) -> bool {
         let name = self.context.node_name.as_str();
         tokio::select! {
-            Some(change) = self.services.recv() => self.view.observe_services(change, self.has_load_balancers),
+            Some(change) = self.services.recv() => {
+                self.view.observe_services(change, self.has_load_balancers)
+            }
             Some(change) = self.slices.recv() => self.view.observe_slices(change, name),
             Some(change) = await_or_pending(self.pods.as_mut().map(mpsc::Receiver::recv)) => {
                 self.view.observe_pods(change, name)

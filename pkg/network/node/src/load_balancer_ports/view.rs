@@ -73,7 +73,8 @@ struct Candidate<'a> {
 }
 
 impl View {
-    /// Applies a change. Like the other `observe_` methods, it returns whether the claims or grants may change.
+    /// Applies a change. Like the other `observe_` methods, it returns whether the claims or grants may
+    /// change.
     pub(super) fn observe_services(&mut self, change: Change<Service>, has_load_balancers: bool) -> bool {
         let is_list = matches!(change, Change::Reset(_));
         let ports = self.node_ports.take(change.clone(), node_ports);

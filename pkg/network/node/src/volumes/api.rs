@@ -78,33 +78,49 @@ mod tests {
     use std::convert::Infallible;
 
     use kube::client::Body;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
+
+    fn claim() -> Value {
+        json!({
+            "metadata": {
+                "namespace": "default",
+                "name": "web-scratch",
+                "ownerReferences": [{
+                    "apiVersion": "v1",
+                    "kind": "Pod",
+                    "name": "web",
+                    "uid": "u-1",
+                    "controller": true,
+                }],
+            },
+            "spec": {"volumeName": "pvc-1"},
+        })
+    }
+
+    fn volume() -> Value {
+        json!({
+            "metadata": {
+                "name": "pvc-1",
+                "annotations": {
+                    "pv.kubernetes.io/provisioned-by": "svcnet.io/local-path",
+                    "volume.kubernetes.io/selected-node": "n1",
+                },
+            },
+            "spec": {
+                "claimRef": {"namespace": "default", "name": "web-scratch"},
+                "hostPath": {"path": "/d"},
+            },
+        })
+    }
 
     /// An API with the claim `web-scratch` of the pod `u-1`, and its volume on the node `n1`.
     fn api() -> kube::Client {
         let service = tower::service_fn(|request: http::Request<Body>| {
-            let owner =
-                json!({"apiVersion": "v1", "kind": "Pod", "name": "web", "uid": "u-1", "controller": true});
-            let annotations = json!({
-                "pv.kubernetes.io/provisioned-by": "svcnet.io/local-path", "volume.kubernetes.io/selected-node": "n1",
-            });
             let (code, object): (u16, _) = match request.uri().path().rsplit('/').next().unwrap() {
-                "web-scratch" => (
-                    200,
-                    json!({
-                        "metadata": {"namespace": "default", "name": "web-scratch", "ownerReferences": [owner]},
-                        "spec": {"volumeName": "pvc-1"},
-                    }),
-                ),
-                "pvc-1" => (
-                    200,
-                    json!({
-                        "metadata": {"name": "pvc-1", "annotations": annotations},
-                        "spec": {"claimRef": {"namespace": "default", "name": "web-scratch"}, "hostPath": {"path": "/d"}},
-                    }),
-                ),
+                "web-scratch" => (200, claim()),
+                "pvc-1" => (200, volume()),
                 _ => (404, json!({"kind": "Status", "status": "Failure", "code": 404})),
             };
 

@@ -277,9 +277,10 @@ mod tests {
         }
         assert!(prepare(dir.path(), &parent.join("pvc-5_replaced")).is_err());
 
-        let modes = ["pvc-1_new", "pvc-1_new/config", "pvc-2_used", "pvc-4_private"]
-            .map(|name| mode(&parent.join(name)));
-        assert_eq!(modes, [0o777, 0o777, 0o755, 0o700]);
+        assert_eq!(mode(&parent.join("pvc-1_new")), 0o777);
+        assert_eq!(mode(&parent.join("pvc-1_new/config")), 0o777);
+        assert_eq!(mode(&parent.join("pvc-2_used")), 0o755);
+        assert_eq!(mode(&parent.join("pvc-4_private")), 0o700);
         assert_eq!(mode(&parent), 0o700);
         assert_eq!(mode(&victim), 0o755);
         let origin = Record::read(dir.path()).unwrap().parents[&parent];

@@ -1,8 +1,8 @@
 //! The directories of `local-path` volumes on this node.
 //!
 //! A directory is created when a pod of this node refers to its claim. The node announces this with
-//! [`ROLE_VOLUMES`](svcnet_model::wellknown::ROLE_VOLUMES), so that the provisioner makes the kubelet wait for
-//! the directory instead of creating it with the wrong mode.
+//! [`ROLE_VOLUMES`](svcnet_model::wellknown::ROLE_VOLUMES), so that the provisioner makes the kubelet wait
+//! for the directory instead of creating it with the wrong mode.
 
 mod api;
 mod directory;
@@ -191,17 +191,17 @@ impl VolumeDirectories {
 
         if prepared.is_recreated {
             let message = format!(
-                "the directory of claim {claim} was missing from {parent}, so its volume is empty now. To get \
-                 the data back, stop the pod, and mount the disk or restore the directory"
+                "the directory of claim {claim} was missing from {parent}, so its volume is empty now. To \
+                 get the data back, stop the pod, and mount the disk or restore the directory"
             );
             tracing::warn!("{message}");
             events.warning(pod.clone(), "VolumeRecreated", message);
         }
         if prepared.access == Access::OtherUsers {
             let message = format!(
-                "other users of the node can access the volume of claim {claim}: {parent} has another owner or \
-                 other uses, so svcnet does not make it private. Run `chown root` and `chmod 700` on it, or set \
-                 --default-local-storage-path to a directory only for volumes"
+                "other users of the node can access the volume of claim {claim}: {parent} has another owner \
+                 or other uses, so svcnet does not make it private. Run `chown root` and `chmod 700` on it, \
+                 or set --default-local-storage-path to a directory only for volumes"
             );
             tracing::warn!("{message}");
             events.warning(pod, "VolumeNotPrivate", message);

@@ -52,8 +52,8 @@ impl Record {
         };
         parsed.map_err(|error| {
             let message = format!(
-                "cannot read {}: {error}. Repair the file, or delete it and restart svcnet, which then records \
-                 the volumes that pods use",
+                "cannot read {}: {error}. Repair the file, or delete it and restart svcnet, which then \
+                 records the volumes that pods use",
                 path.display()
             );
             io::Error::new(error.kind(), message)

@@ -42,7 +42,11 @@ pub(super) async fn delete_released(
                 tracing::info!(path = display_path, "deleted the directory of a deleted claim");
                 // An older server refuses this, and deletes the volume itself after a delay.
                 if let Err(error) = delete_volume(client, volume).await {
-                    tracing::debug!(path = display_path, %error, "cannot delete the volume of a deleted directory");
+                    tracing::debug!(
+                        path = display_path,
+                        %error,
+                        "cannot delete the volume of a deleted directory"
+                    );
                 }
             }
             Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => {}
@@ -101,10 +105,12 @@ mod tests {
 
     fn volume(name: &str, phase: &str, policy: &str, path: &str) -> Value {
         let annotations = json!({
-            "pv.kubernetes.io/provisioned-by": "svcnet.io/local-path", "volume.kubernetes.io/selected-node": "n1",
+            "pv.kubernetes.io/provisioned-by": "svcnet.io/local-path",
+            "volume.kubernetes.io/selected-node": "n1",
         });
         json!({
-            "metadata": {"name": name, "annotations": annotations}, "status": {"phase": phase},
+            "metadata": {"name": name, "annotations": annotations},
+            "status": {"phase": phase},
             "spec": {"persistentVolumeReclaimPolicy": policy, "hostPath": {"path": path}},
         })
     }

@@ -1,7 +1,7 @@
 //! Removes a directory tree, and can stop between its entries.
 //!
-//! Pods control the content. As in `fs::remove_dir_all`, each step is relative to an open directory and follows
-//! no symbolic link, so replacing an entry meanwhile cannot lead out of the tree.
+//! Pods control the content. As in `fs::remove_dir_all`, each step is relative to an open directory and
+//! follows no symbolic link, so replacing an entry meanwhile cannot lead out of the tree.
 
 use std::ffi::{CStr, CString};
 use std::io;
