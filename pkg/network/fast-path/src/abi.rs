@@ -1,4 +1,5 @@
-//! Encodes and decodes the structs of `bpf/flow_cache.c`. The loader rejects maps whose sizes differ from these.
+//! Encodes and decodes the structs of `bpf/flow_cache.c`. The loader rejects maps whose sizes differ from
+//! these.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 

@@ -141,11 +141,11 @@ impl Cache {
 
     pub(crate) fn set_encapsulation_scope(&mut self, encapsulation_scope: EncapsulationScope) {
         self.encapsulation_scope = encapsulation_scope;
-        if let Some((vxlan, _)) = &self.links.vxlan
+        if let Some(vxlan) = &self.links.vxlan
             && !self.observes_vxlan()
         {
             self.programs
-                .retain(|link, program| (link, program) != (vxlan.index, Program::Observe));
+                .retain(|link, program| link != vxlan.interface.index || program != Program::Observe);
         }
 
         self.remove_where(|cached| {
@@ -183,11 +183,11 @@ impl Cache {
             self.programs
                 .attach(&mut self.rt, Program::Observe, bridge.index)?;
         }
-        if let Some((vxlan, _)) = &self.links.vxlan
+        if let Some(vxlan) = &self.links.vxlan
             && self.observes_vxlan()
         {
             self.programs
-                .attach(&mut self.rt, Program::Observe, vxlan.index)?;
+                .attach(&mut self.rt, Program::Observe, vxlan.interface.index)?;
         }
         if let Some(underlay) = self.links.underlay {
             self.programs
@@ -299,8 +299,8 @@ impl Cache {
         self.flows.insert(flow.tuple, cached);
         self.exits.insert(flow.observed.tuple, flow.tuple);
 
-        // From now on, the flow records when its connection closes. Check that no other connection has replaced
-        // it in the meantime.
+        // From now on, the flow records when its connection closes. Check that no other connection has
+        // replaced it in the meantime.
         if let Some(current) = offload::find(&mut self.conntrack, &flow.tuple)?
             && Connection::of(&current) == Connection::of(entry)
             && offload::update(&mut self.conntrack, &current, None)?

@@ -1,5 +1,5 @@
-//! The global state of the eBPF programs. Starting a new epoch invalidates all flows. Other roles do that from
-//! their own threads, through [`svcnet_netlink::forwarding`], before they report a change as applied.
+//! The global state of the eBPF programs. Starting a new epoch invalidates all flows. Other roles do that
+//! from their own threads, through [`svcnet_netlink::forwarding`], before they report a change as applied.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,8 +54,8 @@ impl Epoch {
     pub(crate) fn set_links(&self, links: &Links) {
         self.update(|state| {
             state.underlay = links.underlay.map_or(0, |underlay| underlay.index);
-            state.vni = links.vxlan.as_ref().map_or(0, |(_, vxlan)| vxlan.vni);
-            state.vxlan_port = links.vxlan.as_ref().map_or(0, |(_, vxlan)| vxlan.port);
+            state.vni = links.vxlan.as_ref().map_or(0, |vxlan| vxlan.settings.vni);
+            state.vxlan_port = links.vxlan.as_ref().map_or(0, |vxlan| vxlan.settings.port);
         });
     }
 

@@ -3,13 +3,13 @@
 //!
 //! The cache repeats decisions of the normal path and never makes one. Conntrack entries do not prove that a
 //! connection is allowed, because policies apply to each packet. So the programs count packets where they
-//! *leave* the node, and a flow is used only after one of its packets has left exactly as the cache would send
-//! it (`bpf/flow_cache.c`). Any change to rules or routes revokes that verification for all flows, with one
-//! write.
+//! *leave* the node, and a flow is used only after one of its packets has left exactly as the cache would
+//! send it (`bpf/flow_cache.c`). Any change to rules or routes revokes that verification for all flows, with
+//! one write.
 //!
 //! A flow is one direction of a connection. The agent completes an observed packet with conntrack and the
-//! locations of both ends (`view`), turns that into a flow (`plan`), and keeps the connection's conntrack entry
-//! as the normal path would (`cache`).
+//! locations of both ends (`view`), turns that into a flow (`plan`), and keeps the connection's conntrack
+//! entry as the normal path would (`cache`).
 
 mod abi;
 mod cache;

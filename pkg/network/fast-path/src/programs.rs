@@ -115,8 +115,8 @@ impl Programs {
             TcAttachOptions::TcxOrder(LinkOrder::last())
         } else {
             let qdiscs = rt.qdiscs(link)?;
-            // An `ingress` qdisc takes the place of `clsact` and has no egress hook, so the link's flows take the
-            // normal path.
+            // An `ingress` qdisc takes the place of `clsact` and has no egress hook, so the link's flows
+            // take the normal path.
             if qdiscs.iter().any(|qdisc| qdisc.is(QdiscKind::Ingress)) {
                 return Ok(());
             }

@@ -1,5 +1,5 @@
-//! Tests whether packets with the cache's own VXLAN header reach a peer. Some drivers compute wrong checksums or
-//! segment wrongly inside VXLAN, and some firewalls drop datagrams without a UDP checksum.
+//! Tests whether packets with the cache's own VXLAN header reach a peer. Some drivers compute wrong
+//! checksums or segment wrongly inside VXLAN, and some firewalls drop datagrams without a UDP checksum.
 //!
 //! The test sends large HTTP requests from the pod network to the health port of a peer's proxy, which
 //! kube-proxy has too: first by the normal path, then through the cache. Only a failure of the second part
@@ -24,7 +24,8 @@ const PORT: u16 = 10256;
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The padding of a request. It fills several segments, even with jumbo frames.
 const PADDING: usize = 24 << 10;
-/// The first request after the cache takes over may still take the normal path, because its segments are larger.
+/// The first request after the cache takes over may still take the normal path, because its segments are
+/// larger.
 const REQUESTS: usize = 3;
 const ATTEMPTS: usize = 3;
 const PEERS_MAX: usize = 3;

@@ -18,7 +18,7 @@ pub(crate) const FILTER_PRIORITY: u16 = 0x7376;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Links {
     pub(crate) bridge: Option<Interface>,
-    pub(crate) vxlan: Option<(Interface, Vxlan)>,
+    pub(crate) vxlan: Option<VxlanLink>,
     /// `None` unless the underlay is an Ethernet link.
     pub(crate) underlay: Option<Interface>,
     /// Whether another program filters or shapes the packets that arrive on the underlay. The cache would
@@ -30,6 +30,12 @@ pub(crate) struct Links {
 pub(crate) struct Interface {
     pub(crate) index: u32,
     pub(crate) mac: Mac,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct VxlanLink {
+    pub(crate) interface: Interface,
+    pub(crate) settings: Vxlan,
 }
 
 /// How the node reaches an address.
@@ -84,7 +90,9 @@ impl Links {
     /// The VXLAN link, if the cache can do its encapsulation.
     pub(crate) fn offloadable_vxlan(&self) -> Option<Interface> {
         match &self.vxlan {
-            Some((interface, vxlan)) if self.underlay.is_some() && vxlan.local?.is_ipv4() => Some(*interface),
+            Some(vxlan) if self.underlay.is_some() && vxlan.settings.local?.is_ipv4() => {
+                Some(vxlan.interface)
+            }
             _ => None,
         }
     }
@@ -95,7 +103,10 @@ impl Links {
             Err(_) => None,
         };
         let vxlan = rt.link(VXLAN_NAME)?.and_then(|link| match &link.kind {
-            Kind::Vxlan(settings) => Some((Interface::of(&link)?, settings.clone())),
+            Kind::Vxlan(settings) => Some(VxlanLink {
+                interface: Interface::of(&link)?,
+                settings: settings.clone(),
+            }),
             _ => None,
         });
 
@@ -175,7 +186,7 @@ impl<'a> Locator<'a> {
         }
 
         let underlay = underlay.map(|underlay| underlay.index);
-        if vxlan.as_ref().is_some_and(|(vxlan, _)| vxlan.index == link) {
+        if vxlan.as_ref().is_some_and(|vxlan| vxlan.interface.index == link) {
             let Some(peer) = self.rt.tunnel_endpoint(link, neighbour.mac)? else {
                 return Ok(None);
             };

@@ -9,7 +9,7 @@ use std::time::Duration;
 use svcnet_netlink::conntrack::{Entry, Tuple};
 
 use crate::abi::{Exit, Flow, Ingress, Macs, Observation, Tunnel, Usage};
-use crate::view::{Interface, Links, Location, Neighbour};
+use crate::view::{Interface, Links, Location, Neighbour, VxlanLink};
 
 /// A flow without packets leaves the cache after this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -89,8 +89,8 @@ pub(crate) fn flow(
     })
 }
 
-/// Packets must arrive on the path by which replies leave. That keeps anti-spoofing and the guard on the VXLAN
-/// port in effect.
+/// Packets must arrive on the path by which replies leave. That keeps anti-spoofing and the guard on the
+/// VXLAN port in effect.
 fn ingress(from: Location, links: &Links) -> Option<Ingress> {
     let (link, interface, neighbour, tunnel) = match from {
         Location::Pod { link, neighbour } => (link, links.bridge?, neighbour, None),
@@ -104,7 +104,7 @@ fn ingress(from: Location, links: &Links) -> Option<Ingress> {
             peer,
             next_hop,
         } => {
-            let (vxlan, settings) = links.vxlan.as_ref()?;
+            let VxlanLink { interface, settings } = links.vxlan.as_ref()?;
             let tunnel = match (peer, settings.local, next_hop) {
                 (IpAddr::V4(peer), Some(IpAddr::V4(local)), Some(_)) if !links.is_underlay_filtered => {
                     Some(Tunnel {
@@ -114,7 +114,7 @@ fn ingress(from: Location, links: &Links) -> Option<Ingress> {
                 }
                 _ => None,
             };
-            (vxlan.index, *vxlan, neighbour, tunnel)
+            (interface.index, *interface, neighbour, tunnel)
         }
     };
 
@@ -142,7 +142,7 @@ fn exit(observed: &Observation, to: Location, links: &Links, encapsulation: Enca
             peer,
             next_hop,
         } => {
-            let (vxlan, _) = links.vxlan.as_ref()?;
+            let vxlan = &links.vxlan.as_ref()?.interface;
             // Over IPv6 the outer UDP header needs a checksum, which the cache cannot compute.
             match next_hop {
                 Some(next_hop) if encapsulation == Encapsulation::ByCache && peer.is_ipv4() => {
@@ -160,11 +160,14 @@ fn exit(observed: &Observation, to: Location, links: &Links, encapsulation: Enca
     let matches_observation = observed.link == link.index
         && observed.header.macs() == macs(&link, neighbour)
         && observed.is_encapsulated == (exit == Exit::Encapsulated);
-    matches_observation.then_some(exit)
+    if !matches_observation {
+        return None;
+    }
+    Some(exit)
 }
 
-/// Decides whether a flow stays in the cache. `connection` is `None` if conntrack no longer has it. `idle` is the
-/// time since `before` was read.
+/// Decides whether a flow stays in the cache. `connection` is `None` if conntrack no longer has it. `idle`
+/// is the time since `before` was read.
 pub(crate) fn renewal(
     flow: &Flow,
     connection: Option<&Connection>,

@@ -37,7 +37,10 @@ fn links() -> Links {
     };
     Links {
         bridge: Some(BRIDGE),
-        vxlan: Some((VXLAN, settings)),
+        vxlan: Some(VxlanLink {
+            interface: VXLAN,
+            settings,
+        }),
         underlay: Some(UNDERLAY),
         is_underlay_filtered: false,
     }
@@ -125,7 +128,8 @@ fn usage(packets: u64, is_closing: bool) -> Usage {
 fn both_directions_of_a_service_connection_are_translated() {
     let request = plan(&request(), pod(), remote(), Encapsulation::ByCache).unwrap();
     assert_eq!(request.tuple, connection().original);
-    assert_eq!((request.ingress.link, request.ingress.macs.source), (20, [20; 6]));
+    assert_eq!(request.ingress.link, 20);
+    assert_eq!(request.ingress.macs.source, [20; 6]);
     assert_eq!(request.exit, Exit::Encapsulated);
 
     let reply = plan(&reply(), remote(), pod(), Encapsulation::ByCache).unwrap();
@@ -179,12 +183,16 @@ fn transit_traffic_is_not_cached() {
     assert_eq!(plan(&request(), remote(), remote(), Encapsulation::ByCache), None);
 }
 
+/// Renews the flow of [`request`], which had one packet at the last renewal.
+fn renew(connection: Option<&Connection>, now: Usage, idle: Duration) -> Renewal {
+    let flow = plan(&request(), pod(), remote(), Encapsulation::ByCache).unwrap();
+    renewal(&flow, connection, usage(1, false), now, idle)
+}
+
 #[test]
 fn a_flow_lasts_as_long_as_its_connection_is_open_unchanged_and_in_use() {
-    let flow = plan(&request(), pod(), remote(), Encapsulation::ByCache).unwrap();
     let same = connection();
     let second = Duration::from_secs(1);
-    let renew = |connection, now, idle| renewal(&flow, connection, usage(1, false), now, idle);
 
     assert_eq!(
         renew(Some(&same), usage(2, false), IDLE_TIMEOUT),
