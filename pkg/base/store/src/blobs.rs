@@ -14,7 +14,7 @@
 //! |---|---|
 //! | before the flush | drops the batch, deletes its files (`gc_blobs`) |
 //! | during the flush | does the same, or finds the complete batch: its files are on the disk |
-//! | after `fdatasync` of the log, before the acknowledgement | finds the batch, although it was never acknowledged |
+//! | after `fdatasync` of the log, before the acknowledgement | finds the unacknowledged batch |
 //!
 //! sled deletes the file of a replaced item when two later segments of the log are on the disk, so after the
 //! batch that replaced it was acknowledged. Deletions need no sync: nothing refers to a file that reappears.

@@ -341,7 +341,10 @@ impl Disk {
         self.compaction_failed = Some(Instant::now());
 
         if is_first_failure {
-            tracing::warn!(reason = %error, "cannot compact the store, retrying: its files keep growing until then");
+            tracing::warn!(
+                reason = %error,
+                "cannot compact the store, retrying: its files keep growing until then"
+            );
         }
     }
 }

@@ -12,7 +12,10 @@ pub enum OpenError {
         #[source]
         source: std::io::Error,
     },
-    #[error("{path} is in use by another server{}; stop that server, or use another --data-dir", process_suffix(.pid))]
+    #[error(
+        "{path} is in use by another server{}; stop that server, or use another --data-dir",
+        process_suffix(.pid)
+    )]
     Locked {
         path: PathBuf,
         /// The process id of the other server, if known.
@@ -37,7 +40,8 @@ pub enum OpenError {
     },
     #[error(
         "{what} in {path} is encrypted with a key (fingerprint {id}) that is not in {}; restore the key file \
-            that belongs to this data. If it is lost, `svcnet store salvage FILE` saves all other objects to a snapshot",
+         that belongs to this data. If it is lost, `svcnet store salvage FILE` saves all other objects to a \
+         snapshot",
         keys.as_ref().map_or_else(|| "use".to_string(), |keys| keys.display().to_string())
     )]
     Key {
@@ -49,17 +53,18 @@ pub enum OpenError {
         what: String,
     },
     #[error(
-        "the store in {path} is damaged ({why}); it was not changed. Restore a snapshot (svcnet store restore FILE --force) \
-         or the directory from a backup. `svcnet store salvage FILE` saves what is readable to a snapshot, and lists what is lost"
+        "the store in {path} is damaged ({why}); it was not changed. Restore a snapshot (svcnet store \
+         restore FILE --force) or the directory from a backup. `svcnet store salvage FILE` saves what is \
+         readable to a snapshot, and lists what is lost"
     )]
     Damaged { path: PathBuf, why: String },
     /// The readable data is consistent, but ends before the last acknowledged write.
     #[error(
         "the store in {path} has lost acknowledged writes (batches missing at the end of its log: \
-            {missing}): the disk lost them, or the files were copied while a server was running. Restore a \
-            snapshot (svcnet store restore FILE --force) or the directory from a backup. `svcnet store salvage FILE` \
-            saves what is readable to a snapshot, including writes after a damaged part. To discard those and continue without \
-            the lost writes, delete {tip}"
+         {missing}): the disk lost them, or the files were copied while a server was running. Restore a \
+         snapshot (svcnet store restore FILE --force) or the directory from a backup. `svcnet store salvage \
+         FILE` saves what is readable to a snapshot, including writes after a damaged part. To discard those \
+         and continue without the lost writes, delete {tip}"
     )]
     Cut {
         path: PathBuf,

@@ -25,7 +25,9 @@ use crate::aead::{self, Cipher, KEY_LEN};
 const MAGIC: &[u8] = b"\0s1";
 const ID_LEN: usize = 4;
 const HEAD_LEN: usize = MAGIC.len() + ID_LEN;
-const FILE_HEADER: &str = "# Encryption keys of the Secrets in this store, one per line: NAME BASE64. Keep a copy with each backup of the data.
+const FILE_HEADER: &str = "\
+# Encryption keys of the Secrets in this store, one per line: NAME BASE64. Keep a copy with each backup of \
+the data.
 # The first key encrypts, all keys decrypt. To rotate keys, insert a new first line, with a key from
 #   echo \"NAME $(head -c 32 /dev/urandom | base64)\"
 # and restart the server: it encrypts everything again with the first key. Then delete the old lines.
@@ -242,7 +244,9 @@ mod tests {
     fn values_decrypt_only_under_their_own_key() {
         let keys = keyring(&line(1)).unwrap();
         let sealed = keys.seal(b"secrets/default/a", b"{\"x\":1}").unwrap();
-        assert!(is_sealed(&sealed) && !sealed.windows(5).any(|w| w == b"\"x\":1"));
+        assert!(is_sealed(&sealed));
+        assert!(!sealed.windows(5).any(|w| w == b"\"x\":1"));
+
         assert_eq!(keys.unseal(b"secrets/default/a", &sealed).unwrap(), b"{\"x\":1}");
         assert_eq!(
             keys.unseal(b"secrets/default/b", &sealed),
@@ -277,7 +281,8 @@ mod tests {
         let both = keyring(&(line(2) + &line(1))).unwrap();
         let sealed = old.seal(b"p", b"text").unwrap();
         assert_eq!(both.unseal(b"p", &sealed).unwrap(), b"text");
-        assert!(old.is_current(&sealed) && !both.is_current(&sealed));
+        assert!(old.is_current(&sealed));
+        assert!(!both.is_current(&sealed));
 
         let new = both.seal(b"p", b"text").unwrap();
         assert!(matches!(old.unseal(b"p", &new), Err(DecryptError::Unknown(_))));

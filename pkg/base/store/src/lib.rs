@@ -9,7 +9,7 @@
 //! | `o` COLLECTION `\0` NAMESPACE `/` NAME | revision (8 bytes, big endian), then the object's bytes |
 //! | `r` COLLECTION | revision of the collection's last durable change |
 //! | `m` `limit` | a revision that no write has reached yet |
-//! | `m` `count` | the number of objects, the number of the batch that wrote this, and a checksum of all revisions |
+//! | `m` `count` | the number of objects, the number of the last batch, and a checksum of all revisions |
 //!
 //! # Update protocol
 //! A single writer thread commits writes in groups. It drains the queue, validates each write against the

@@ -1,7 +1,8 @@
 //! Values that the store's memory and sled's cache share.
 //!
-//! sled keeps nearly every page that it has written, whatever the configured size of its cache: each of its 256
-//! shards evicts only after 64 accesses (`lru.rs`). A copy for sled would double the memory of each object.
+//! sled keeps nearly every page that it has written, whatever the configured size of its cache: each of its
+//! 256 shards evicts only after 64 accesses (`lru.rs`). A copy for sled would double the memory of each
+//! object.
 
 use bytes::Bytes;
 use sled::IVec;

@@ -122,12 +122,10 @@ fn append(
     revision: u64,
     value: Bytes,
 ) -> anyhow::Result<()> {
-    let lens = (
-        u16::try_from(collection.len()),
-        u16::try_from(path.len()),
-        u32::try_from(value.len()),
-    );
-    let (Ok(collection_len), Ok(path_len), Ok(value_len)) = lens else {
+    let collection_len = u16::try_from(collection.len());
+    let path_len = u16::try_from(path.len());
+    let value_len = u32::try_from(value.len());
+    let (Ok(collection_len), Ok(path_len), Ok(value_len)) = (collection_len, path_len, value_len) else {
         bail!("{collection} {path} is too long for a snapshot");
     };
 

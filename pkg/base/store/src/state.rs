@@ -214,13 +214,12 @@ mod tests {
         for path in ["a:/x", "a:n/x", "a:o/x", "a.b:n/x", "ab:n/x", "b:n/x"] {
             apply_change(&mut state, path, false);
         }
-        let list = |namespace, after| list_paths(&state, "a:", namespace, after);
 
-        assert_eq!(list(None, None), ["a:/x", "a:n/x", "a:o/x"]);
-        assert_eq!(list(Some("n"), None), ["a:n/x"]);
-        assert_eq!(list(None, Some("a:n/x")), ["a:o/x"]);
-        assert_eq!(list(None, Some("/")).len(), 3);
-        assert_eq!(list(None, Some("ab:")), [""; 0]);
+        assert_eq!(list_paths(&state, "a:", None, None), ["a:/x", "a:n/x", "a:o/x"]);
+        assert_eq!(list_paths(&state, "a:", Some("n"), None), ["a:n/x"]);
+        assert_eq!(list_paths(&state, "a:", None, Some("a:n/x")), ["a:o/x"]);
+        assert_eq!(list_paths(&state, "a:", None, Some("/")).len(), 3);
+        assert_eq!(list_paths(&state, "a:", None, Some("ab:")), [""; 0]);
     }
 
     fn apply_change(state: &mut State, path: &str, deleted: bool) {
@@ -250,22 +249,29 @@ mod tests {
                 apply_change(&mut state, &format!("n{ns}/{name}"), deleted);
                 snapshots.push(state.list(COLLECTION, "", &Range::default(), None).unwrap());
             }
+
             for snapshot in snapshots {
-                let replayed = state.list(COLLECTION, "", &Range::default(), Some(snapshot.revision)).unwrap();
+                let at = Some(snapshot.revision);
+                let replayed = state.list(COLLECTION, "", &Range::default(), at).unwrap();
                 prop_assert_eq!(replayed, snapshot);
             }
         }
 
         /// All pages together are the whole list.
         #[test]
-        fn pages_add_up_to_the_full_list(names in prop::collection::btree_set((0..3u8, 0..9u8), 0..20), limit in 1..5usize) {
+        fn pages_add_up_to_the_full_list(
+            names in prop::collection::btree_set((0..3u8, 0..9u8), 0..20),
+            limit in 1..5usize,
+        ) {
             let mut state = empty_state();
             for (ns, name) in &names {
                 apply_change(&mut state, &format!("n{ns}/{name}"), false);
             }
+
             for namespace in [None, Some("n1".to_string()), Some("n".to_string())] {
                 let all = Range { namespace, ..Range::default() };
                 let full_list = state.list(COLLECTION, "", &all, None).unwrap().entries;
+
                 let mut pages = Vec::new();
                 let mut after = None;
                 loop {
@@ -287,11 +293,10 @@ mod tests {
         for path in ["a/x", "a-b/x", "ab/x", "/x"] {
             apply_change(&mut state, path, false);
         }
-        let list = |namespace, after| list_paths(&state, "", Some(namespace), after);
 
-        assert_eq!(list("a", None), ["a/x"]);
-        assert_eq!(list("", None), ["/x"]);
-        assert_eq!(list("a", Some("zzz/x")), [] as [&str; 0]);
-        assert_eq!(list("ab", Some("a/x")), ["ab/x"]);
+        assert_eq!(list_paths(&state, "", Some("a"), None), ["a/x"]);
+        assert_eq!(list_paths(&state, "", Some(""), None), ["/x"]);
+        assert_eq!(list_paths(&state, "", Some("a"), Some("zzz/x")), [] as [&str; 0]);
+        assert_eq!(list_paths(&state, "", Some("ab"), Some("a/x")), ["ab/x"]);
     }
 }

@@ -25,7 +25,8 @@ use crate::writer::{Request, Writer, stored_size};
 
 /// The maximum number of queued writes. Further writers wait.
 const QUEUE_MAX: usize = 4096;
-/// The maximum size of the large writes in the queue, in bytes. They stay there even if their callers give up.
+/// The maximum size of the large writes in the queue, in bytes. They stay there even if their callers give
+/// up.
 const QUEUE_BYTES_MAX: u32 = 4 << 20;
 /// Smaller writes, such as heartbeats, do not wait for that space, and so overtake large ones.
 const LARGE_WRITE_BYTES: u32 = 16 << 10;
@@ -250,8 +251,8 @@ impl Store {
         self.list_prefixed(collection, "", range, at)
     }
 
-    /// Like [`list`](Self::list), for the objects whose namespace starts with `prefix`. The namespace of `range`
-    /// is the part after the prefix.
+    /// Like [`list`](Self::list), for the objects whose namespace starts with `prefix`. The namespace of
+    /// `range` is the part after the prefix.
     pub fn list_prefixed(
         &self,
         collection: Collection,

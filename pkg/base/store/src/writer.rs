@@ -97,8 +97,8 @@ pub(crate) fn stored_size(path: &str, entry: &Entry) -> u64 {
     (path.len() + entry.value.len() + OVERHEAD) as u64
 }
 
-/// Waits for more writes if some have arrived during a flush, because a flush takes more processor time than a
-/// write. It waits no longer than that flush took, and never for a single writer.
+/// Waits for more writes if some have arrived during a flush, because a flush takes more processor time than
+/// a write. It waits no longer than that flush took, and never for a single writer.
 fn linger(requests: &mpsc::Receiver<Request>, last_flush: Duration) {
     if (1..LINGER_QUEUE_LIMIT).contains(&requests.len()) {
         std::thread::sleep(last_flush.min(LINGER_MAX));

@@ -207,7 +207,8 @@ async fn a_watch_sees_every_change_once_and_in_order(backend: Backend) {
     );
 
     let pending = watcher.pending().unwrap();
-    assert_eq!((pending.events.len(), pending.revision), (0, store.revision()));
+    assert!(pending.events.is_empty());
+    assert_eq!(pending.revision, store.revision());
 
     store.compact(store.revision());
     assert!(matches!(
@@ -225,8 +226,10 @@ async fn a_watcher_that_falls_behind_is_told(backend: Backend) {
     let store = backend.open().await;
     let services = store.collection("services").unwrap();
     let mut watcher = store.watch(services, store.revision()).unwrap();
+
     commit(&store, put(key(&store, "services", "a"), "x", None)).await;
     store.compact(store.revision());
+
     assert!(matches!(watcher.next().await, Err(WatchError::Compacted(_))));
 }
 
@@ -235,8 +238,11 @@ async fn lists_are_of_one_moment(backend: Backend) {
     let services = store.collection("services").unwrap();
     let a = commit(&store, put(key(&store, "services", "a"), "one", None)).await;
     commit(&store, put(key(&store, "services", "a"), "two", Some(a.revision))).await;
+
     let snapshot = store.list(services, &Range::default(), Some(a.revision)).unwrap();
-    assert_eq!(snapshot.entries[0].1.value, a.value);
+    let (_, entry) = &snapshot.entries[0];
+    assert_eq!(entry.value, a.value);
+
     assert!(
         store
             .list(services, &Range::default(), Some(store.revision() + 1))
@@ -264,10 +270,8 @@ async fn a_transaction_is_done_whole_or_not_at_all(backend: Backend) {
     );
 
     let pending = watcher.next().await.unwrap();
-    assert_eq!(
-        (pending.events.len(), pending.revision),
-        (2, committed[0].revision)
-    );
+    assert_eq!(pending.events.len(), 2);
+    assert_eq!(pending.revision, committed[0].revision);
 
     // Lists and watches never see half of it.
     let before = store
@@ -294,10 +298,8 @@ async fn a_transaction_is_done_whole_or_not_at_all(backend: Backend) {
 
     for (key, value) in [(&a, "a"), (&b, "b"), (&c, "c")] {
         let stored = store.get(key).unwrap();
-        assert_eq!(
-            (Some(stored.revision), stored.value),
-            (at, format!("{value}@{}", committed[0].revision).into())
-        );
+        assert_eq!(stored.revision, committed[0].revision);
+        assert_eq!(stored.value, format!("{value}@{}", committed[0].revision));
     }
 
     // A watcher takes all changes of one revision together, even beyond its limit.
@@ -320,7 +322,8 @@ async fn what_was_acknowledged_is_there_for_the_next_opener(backend: Backend) {
 
     let store = backend.open().await;
     let stored = store.get(&a).unwrap();
-    assert_eq!((stored.revision, stored.value), (kept.revision, kept.value));
+    assert_eq!(stored.revision, kept.revision);
+    assert_eq!(stored.value, kept.value);
     assert_eq!(store.get(&b), None);
     assert!(store.sync().await.unwrap() >= kept.revision);
 

@@ -99,11 +99,17 @@ impl Drop for KillOnDrop {
     }
 }
 
+/// An acknowledged change.
+struct Acknowledgement {
+    is_deletion: bool,
+    revision: u64,
+}
+
 /// The output of the children for each name.
 #[derive(Default)]
 struct WriterLog {
-    /// Whether the last acknowledged change was a deletion, and its revision.
-    acknowledged: BTreeMap<String, (bool, u64)>,
+    /// The last acknowledged change.
+    acknowledged: BTreeMap<String, Acknowledgement>,
     /// Names with an unacknowledged deletion.
     deleting: BTreeSet<String>,
     count: usize,
@@ -121,10 +127,12 @@ impl WriterLog {
                 self.deleting.insert(name.to_string());
             }
             "put" | "delete" => {
-                let revision = revision.parse().ok()?;
+                let change = Acknowledgement {
+                    is_deletion: verb == "delete",
+                    revision: revision.parse().ok()?,
+                };
                 self.deleting.remove(name);
-                self.acknowledged
-                    .insert(name.to_string(), (verb == "delete", revision));
+                self.acknowledged.insert(name.to_string(), change);
                 self.count += 1;
             }
             _ => {}
@@ -142,14 +150,15 @@ fn run(dir: &Path, acknowledgements: usize) -> WriterLog {
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    let mut child = KillOnDrop(child);
-    let mut lines = BufReader::new(child.0.stdout.take().unwrap()).lines();
+    let mut guard = KillOnDrop(child);
+    let KillOnDrop(child) = &mut guard;
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
 
     let mut log = WriterLog::default();
     while let Some(Ok(line)) = lines.next() {
         _ = log.record(&line);
         if log.count == acknowledgements {
-            child.0.kill().unwrap();
+            child.kill().unwrap();
         }
     }
     assert!(log.count >= acknowledgements, "the child ended by itself");
@@ -173,15 +182,20 @@ fn acknowledged_writes_survive_kill_9_and_revisions_never_go_back() {
             .map(|(path, e)| (path.trim_start_matches("default/").to_string(), e.revision))
             .collect();
 
-        for (name, (deleted, revision)) in &log.acknowledged {
+        for (name, change) in &log.acknowledged {
             assert!(
-                *revision > last_revision,
+                change.revision > last_revision,
                 "{name} got a revision of an earlier life"
             );
+
             // A later, unacknowledged change may exist too.
             match stored.get(name) {
-                Some(found) => assert!(found >= revision && !(*deleted && found == revision), "{name}"),
-                None => assert!(*deleted || log.deleting.contains(name), "{name} is lost"),
+                Some(found) if change.is_deletion => assert!(*found > change.revision, "{name}"),
+                Some(found) => assert!(*found >= change.revision, "{name}"),
+                None => assert!(
+                    change.is_deletion || log.deleting.contains(name),
+                    "{name} is lost"
+                ),
             }
         }
 

@@ -113,12 +113,11 @@ async fn child_fills_the_disk() {
         let mut mount = Command::new("mount");
         mount.args(["-o", &format!("remount,bind,{mode}")]).arg(disk);
         assert!(mount.status().unwrap().success());
+
         let checked = svcnet_store::check(&dir, &specs(), None, |_, _, _| Ok(())).unwrap();
         let salvaged = svcnet_store::salvage(&dir, &specs(), None, |_, _, _| Ok(())).unwrap();
-        assert_eq!(
-            [checked.objects(), salvaged.contents.objects()],
-            [acknowledged.len() as u64; 2]
-        );
+        assert_eq!(checked.objects(), acknowledged.len() as u64);
+        assert_eq!(salvaged.contents.objects(), acknowledged.len() as u64);
     }
 
     std::fs::remove_file(filler).unwrap();
@@ -144,7 +143,8 @@ async fn child_fills_the_disk() {
 #[test]
 fn a_full_disk_loses_nothing_acknowledged() {
     let dir = tempfile::tempdir().unwrap();
-    let script = "mount -t tmpfs -o size=64m svcnet-test \"$0\" && exec \"$1\" --exact child_fills_the_disk --nocapture";
+    let script = "mount -t tmpfs -o size=64m svcnet-test \"$0\" && \
+                  exec \"$1\" --exact child_fills_the_disk --nocapture";
     let output = Command::new("unshare")
         .args(["--mount", "--propagation", "private", "sh", "-c", script])
         .arg(dir.path())

@@ -32,8 +32,8 @@ async fn a_client_passes_a_hanging_member_and_returns_to_the_first() {
     let values = SharedValues::new(&config(&etcd, &members)).unwrap();
     values.set("member", "second".into()).await.unwrap();
 
-    // Another etcd stands for the first member, so that a read shows which one has served it. The client reads
-    // its files for each connection.
+    // Another etcd stands for the first member, so that a read shows which one has served it. The client
+    // reads its files for each connection.
     let first = Etcd::start().await;
     let direct = SharedValues::new(&config_of_one(&first)).unwrap();
     direct.set("member", "first".into()).await.unwrap();
@@ -58,26 +58,26 @@ async fn a_learner_is_added_listed_and_removed() {
     let admin = EtcdAdmin::new(&config_of_one(&etcd)).unwrap();
     let status = admin.status().await.unwrap();
     assert_eq!(status.leader, Some(status.member_id));
-    assert!(status.version.starts_with("3.") && status.alarms.is_empty());
+    assert!(status.version.starts_with("3."));
+    assert_eq!(status.alarms, []);
     assert!((1..=status.size_bytes).contains(&status.used_bytes));
 
-    // The learner never starts. Its ports stay reserved, so that etcd dials nothing else.
-    let before = TcpListener::bind("127.0.0.1:0").unwrap();
-    let after = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://{}", after.local_addr().unwrap());
-    let first_url = format!("http://{}", before.local_addr().unwrap());
-    let id = admin.add_learner(&first_url).await.unwrap();
-    admin.set_peer_url(id, &url).await.unwrap();
+    // The learner never starts. Its port stays reserved, so that etcd dials nothing else.
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let id = admin.add_learner(&url).await.unwrap();
     admin.set_api_port(id, 6443).await.unwrap();
 
     let members = admin.current_members().await.unwrap();
     let learner = members.iter().find(|member| member.id == id).unwrap();
-    assert!(learner.is_learner && learner.name.is_empty());
+    assert!(learner.is_learner);
+    assert_eq!(learner.name, "");
     assert_eq!(learner.peer_url, url);
     assert_eq!(learner.api_port, Some(6443));
 
     let error = admin.promote(id).await.unwrap_err();
     assert!(error.to_string().contains("in sync with leader"), "{error}");
+
     admin.remove(id).await.unwrap();
     assert_eq!(admin.current_members().await.unwrap().len(), 1);
 
@@ -86,6 +86,21 @@ async fn a_learner_is_added_listed_and_removed() {
         .await
         .unwrap();
     admin.defragment().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_voter_gets_another_peer_url() {
+    let etcd = Etcd::start().await;
+    let admin = EtcdAdmin::new(&config_of_one(&etcd)).unwrap();
+    let id = admin.status().await.unwrap().member_id;
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+
+    admin.set_peer_url(id, &url).await.unwrap();
+
+    let members = admin.current_members().await.unwrap();
+    assert_eq!(members[0].peer_url, url);
+    assert!(!members[0].is_learner);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -93,9 +93,9 @@ fn run(command: &str) {
 async fn child_cuts_the_power() {
     let Some(dir) = std::env::var_os(DIR) else { return };
     std::env::set_current_dir(dir).unwrap();
-    run(
-        "mkdir live cut; truncate -s 256M image; PATH=$PATH:/sbin:/usr/sbin mke2fs -q -t ext4 image; mount -o loop image live",
-    );
+    run("mkdir live cut; truncate -s 256M image");
+    run("PATH=$PATH:/sbin:/usr/sbin mke2fs -q -t ext4 image");
+    run("mount -o loop image live");
 
     let (mut child, revisions) = spawn_writer(Path::new("live/store"));
     for cut in 0..CUTS {
@@ -108,6 +108,7 @@ async fn child_cuts_the_power() {
             assert!(child.try_wait().unwrap().is_none(), "the writer has ended");
             std::thread::sleep(Duration::from_millis(2));
         }
+
         // At another moment of a write each time. Everything acknowledged by then is on the disk.
         std::thread::sleep(Duration::from_millis(3 * cut as u64));
         run(&format!("kill -STOP {}", child.id()));

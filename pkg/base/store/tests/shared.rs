@@ -235,10 +235,8 @@ async fn an_unreachable_etcd_is_named() {
         .await
         .unwrap_err()
         .to_string();
-    assert!(
-        refused.contains("--datastore-endpoint") && refused.contains("https://127.0.0.1:9"),
-        "{refused}"
-    );
+    assert!(refused.contains("--datastore-endpoint"), "{refused}");
+    assert!(refused.contains("https://127.0.0.1:9"), "{refused}");
 
     // If another endpoint responds, it is used.
     config.endpoints.extend(good);
@@ -280,6 +278,7 @@ fn assert_compacted(store: &Store, revisions: &[u64]) {
             matches!(watch, Err(ListError::Compacted(_))),
             "{revision}: {watch:?}"
         );
+
         let list = store
             .list(services, &Range::default(), Some(revision))
             .map(|_| ());
@@ -328,7 +327,8 @@ async fn watchers_relist_after_etcd_was_restored() {
     // Restored objects have their new revision, and any server can write them with it.
     let s0 = key(&one, "services", "s0");
     let entry = one.get(&s0).unwrap();
-    assert!(entry.revision > observed[6] && entry.value == format!("x@{}", entry.revision));
+    assert!(entry.revision > observed[6]);
+    assert_eq!(entry.value, format!("x@{}", entry.revision));
 
     let mut watcher = two
         .watch(two.collection("services").unwrap(), two.revision())
@@ -345,13 +345,12 @@ async fn watchers_relist_after_etcd_was_restored() {
         .commit(put(s0.clone(), "y", Some(entry.revision)))
         .await
         .unwrap();
-    assert!(committed.revision > restored_at && two.sync().await.unwrap() >= committed.revision);
+    assert!(committed.revision > restored_at);
+    assert!(two.sync().await.unwrap() >= committed.revision);
 
     let events = watcher.next().await.unwrap().events;
-    assert_eq!(
-        (events[0].revision, &events[0].value),
-        (committed.revision, &committed.value)
-    );
+    assert_eq!(events[0].revision, committed.revision);
+    assert_eq!(events[0].value, committed.value);
 
     // Restored again over existing objects, revisions do not go back.
     for store in [&one, &two] {

@@ -251,14 +251,17 @@ async fn a_missing_or_outdated_marker_is_written_again() {
         )
         .await;
         store.close().await;
+
         let marker = std::fs::read_to_string(&tip).unwrap();
         assert!(marker > last, "{marker} {last}");
         last = marker;
+
         match content {
             None => std::fs::remove_file(&tip).unwrap(),
             Some(content) => std::fs::write(&tip, content).unwrap(),
         }
     }
+
     let store = open(dir.path());
     assert!(store.get(&key(&store, "services", "s3")).is_some());
 
@@ -301,6 +304,7 @@ async fn files_copied_in_the_middle_of_writing_hold_all_that_was_acknowledged() 
         let before = acknowledged.lock().unwrap().clone();
         let copy = tempfile::tempdir().unwrap();
         copy_files(dir.path(), copy.path());
+
         let copied = open(copy.path());
         for (name, revision) in before {
             let stored = copied.get(&key(&copied, "services", &name)).map(|e| e.revision);
@@ -351,6 +355,7 @@ async fn disk_use_stays_within_a_multiple_of_the_live_data() {
             revision = Some(store.commit_all(writes.collect()).await.unwrap()[0].revision);
             peak = peak.max(disk_use(dir.path()));
         }
+
         // Five times the live data and 32 MiB, and what sled writes for one round.
         let live = (objects * size) as u64;
         assert!(peak < 8 * live + (32 << 20), "{objects} of {size} bytes: {peak}");
@@ -364,6 +369,7 @@ async fn disk_use_stays_within_a_multiple_of_the_live_data() {
         assert!(store.get(&key(&store, "leases", "durable")).is_some());
         assert!(store.get(&key(&store, "leases", "volatile")).is_none());
         store.close().await;
+
         let store = Store::open(dir.path(), &pods).unwrap();
         assert!(store.get(&key(&store, "pods", "p")).is_some());
         store.close().await;
@@ -424,7 +430,8 @@ async fn a_watcher_takes_few_large_changes_at_a_time_until_they_are_trimmed() {
     }
 
     let pending = watcher.pending().unwrap();
-    assert_eq!((pending.events.len(), pending.more), (1, true));
+    assert_eq!(pending.events.len(), 1);
+    assert!(pending.more);
 
     store.trim_history(store.revision());
     assert!(watcher.pending().is_err());

@@ -2,7 +2,7 @@
 //! the number of histories.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::{fmt, fs};
 
 use super::tests::copy;
 use super::*;
@@ -20,8 +20,9 @@ struct Random(u64);
 
 impl Random {
     fn below(&mut self, limit: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let Self(state) = self;
+        *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (*state ^ (*state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         usize::try_from((mixed ^ (mixed >> 31)) % limit as u64).unwrap()
     }
@@ -63,6 +64,11 @@ fn open(dir: &Path) -> Result<(Disk, Model), OpenError> {
         }
     }
     Ok((disk, model))
+}
+
+fn stored_objects(dir: &Path) -> Model {
+    let (_, model) = open(dir).unwrap();
+    model
 }
 
 /// The objects according to sled.
@@ -175,8 +181,19 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found
 }
 
-/// Damages one file, most often the log. Returns a description.
-fn damage(dir: &Path, random: &mut Random) -> String {
+struct Damage {
+    path: PathBuf,
+    description: String,
+}
+
+impl fmt::Display for Damage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.path.display(), self.description)
+    }
+}
+
+/// Damages one file, most often the log.
+fn damage(dir: &Path, random: &mut Random) -> Damage {
     let mut files = files(dir);
     let path = match random.below(3) {
         0 => files.keys().nth(random.below(files.len())).unwrap().clone(),
@@ -190,7 +207,8 @@ fn damage(dir: &Path, random: &mut Random) -> String {
         _ if at == bytes.len() => "unchanged",
         0 if !path.ends_with(LOG_FILE) || random.below(8) == 0 => {
             fs::remove_file(&path).unwrap();
-            return format!("{} removed", path.display());
+            let description = "removed".to_string();
+            return Damage { path, description };
         }
         // A lower number is valid: it is what a power failure leaves.
         _ if path.ends_with("TIP") => {
@@ -218,7 +236,8 @@ fn damage(dir: &Path, random: &mut Random) -> String {
     };
 
     fs::write(&path, bytes).unwrap();
-    format!("{} {description} at {at}", path.display())
+    let description = format!("{description} at {at}");
+    Damage { path, description }
 }
 
 /// Restores a salvaged snapshot, and returns the content of the new store.
@@ -280,12 +299,15 @@ fn random_damage_is_never_made_worse_and_salvage_reports_every_difference() {
             let damages: Vec<_> = (0..=random.below(2))
                 .map(|_| damage(&image, &mut random))
                 .collect();
-            let case = format!("seed {seed}, {damages:?}");
+            let descriptions: Vec<String> = damages.iter().map(Damage::to_string).collect();
+            let case = format!("seed {seed}, {descriptions:?}");
+
             let before = files(&image);
             if !image.join("FORMAT").exists() && !image.join(LOG_FILE).exists() {
                 // There is no store left to salvage.
                 let checked = snapshot::check(&image, &specs(), None, validate_name);
-                assert!(checked.is_err() && files(&image) == before, "{case}");
+                assert!(checked.is_err(), "{case}");
+                assert!(files(&image) == before, "{case}");
                 continue;
             }
 
@@ -295,6 +317,7 @@ fn random_damage_is_never_made_worse_and_salvage_reports_every_difference() {
                 is_intact,
                 "{case}"
             );
+
             let salvaged = salvage(&image, &specs(), None, validate_name).unwrap();
             let found = restore_salvaged(&salvaged, dir.path());
             assert_differences_are_reported(&salvaged, &found, &model, &case);
@@ -304,8 +327,10 @@ fn random_damage_is_never_made_worse_and_salvage_reports_every_difference() {
                 assert!(files(&image) == before, "{case}");
                 let (disk, loaded) = open(&image).unwrap_or_else(|error| panic!("{case}: {error}"));
                 assert!(objects_in_sled(&disk) == loaded, "{case}");
+
                 // Without the marker, a shorter log is accepted.
-                assert!(loaded == model || case.contains("TIP"), "{case}");
+                let is_marker_damaged = damages.iter().any(|damage| damage.path.ends_with("TIP"));
+                assert!(loaded == model || is_marker_damaged, "{case}");
                 accepted += 1;
             } else {
                 let error = open(&image).err().unwrap_or_else(|| panic!("{case} opens"));
@@ -318,7 +343,9 @@ fn random_damage_is_never_made_worse_and_salvage_reports_every_difference() {
             }
         }
     }
-    assert!(accepted > 0 && lossy > 0, "{accepted} {lossy}");
+
+    assert!(accepted > 0);
+    assert!(lossy > 0);
 }
 
 #[test]
@@ -399,7 +426,7 @@ fn a_crash_at_any_step_of_a_compaction_loses_nothing() {
         recovered.write(&mut random, 30, 20);
         assert!(objects_in_sled(&recovered.disk) == recovered.model, "{step}");
         drop(recovered.disk);
-        assert!(open(&image).unwrap().1 == recovered.model, "{step}");
+        assert!(stored_objects(&image) == recovered.model, "{step}");
     };
 
     compaction
@@ -454,7 +481,8 @@ fn sled_can_change_a_built_tree_of_three_levels() {
     crate::restore(&file, &store, &specs(), false).unwrap();
 
     let (mut disk, model) = open(&store).unwrap();
-    assert!(model.len() == 2500 && objects_in_sled(&disk) == model);
+    assert_eq!(model.len(), 2500);
+    assert!(objects_in_sled(&disk) == model);
 
     let mut batch = Batch::default();
     for number in 101..=2500 {
@@ -462,5 +490,5 @@ fn sled_can_change_a_built_tree_of_three_levels() {
     }
     disk.write(batch).unwrap();
     drop(disk);
-    assert_eq!(open(&store).unwrap().1.len(), 100);
+    assert_eq!(stored_objects(&store).len(), 100);
 }

@@ -35,6 +35,11 @@ fn open(dir: &Path) -> Result<(Disk, Objects), OpenError> {
     Ok((disk, entries.collect()))
 }
 
+fn stored_objects(dir: &Path) -> Objects {
+    let (_, objects) = open(dir).unwrap();
+    objects
+}
+
 /// Writes an object. It is acknowledged when this returns.
 fn put(disk: &mut Disk, objects: &mut Objects, name: &str, revision: u64, size: usize) {
     let mut batch = Batch::default();
@@ -68,6 +73,7 @@ fn large_items_are_on_the_disk_when_a_write_is_acknowledged() {
     let dir = tempfile::tempdir().unwrap();
     let (mut disk, mut objects) = open(dir.path()).unwrap();
     disk.mark_complete(dir.path()).unwrap();
+
     for (revision, size) in (1..).zip(SIZES.into_iter().cycle().take(60)) {
         put(
             &mut disk,
@@ -76,6 +82,7 @@ fn large_items_are_on_the_disk_when_a_write_is_acknowledged() {
             revision,
             size,
         );
+
         let newest = crate::blobs::files(dir.path())
             .unwrap()
             .last()
@@ -88,7 +95,7 @@ fn large_items_are_on_the_disk_when_a_write_is_acknowledged() {
     assert!(!blob_paths(dir.path()).is_empty());
 
     drop(disk);
-    assert_eq!(open(dir.path()).unwrap().1, objects);
+    assert_eq!(stored_objects(dir.path()), objects);
 }
 
 #[test]
@@ -154,10 +161,11 @@ fn an_interrupted_write_loses_nothing_acknowledged() {
                 open(&image).unwrap_or_else(|e| panic!("{phase}, at {at}, {blob_state:?}: {e}"));
             let expected = if at == end { &objects } else { &acknowledged };
             assert_eq!(found, *expected, "{phase}, at {at}, {blob_state:?}");
+
             // The store can reuse the numbers of lost files.
             put(&mut disk, &mut found, "default/c9", 60, 500_000);
             drop(disk);
-            assert_eq!(open(&image).unwrap().1, found);
+            assert_eq!(stored_objects(&image), found);
         }
     }
 }
@@ -192,5 +200,5 @@ fn an_interrupted_start_does_not_prevent_the_next_one() {
 
     // A snapshot of the page table that sled was writing.
     fs::write(dir.path().join("snap.00000000000FFFFF.generating"), [0; 5]).unwrap();
-    assert_eq!(open(dir.path()).unwrap().1, objects);
+    assert_eq!(stored_objects(dir.path()), objects);
 }

@@ -1,6 +1,7 @@
 //! etcd's membership and maintenance calls, for an etcd that svcnet manages.
 //!
-//! A client stands for one member. No call is retried: callers observe the cluster again and decide from that.
+//! A client stands for one member. No call is retried: callers observe the cluster again and decide from
+//! that.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +25,6 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
 const REWRITE_TIMEOUT: Duration = Duration::from_secs(300);
 /// The shared values below this name have the API port of each member's server, by member ID.
 const API_PORTS: &str = "api-port";
-const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
 /// DEACTIVATE of `AlarmRequest.AlarmAction`.
 const DEACTIVATE: i32 = 2;
 
@@ -82,8 +82,8 @@ impl EtcdAlarm {
         Self { member_id, kind }
     }
 
-    /// Parses an error of a status, such as `memberID:42 alarm:NOSPACE`. The call for alarms is no alternative:
-    /// it needs a quorum, and writes to the log of every member.
+    /// Parses an error of a status, such as `memberID:42 alarm:NOSPACE`. The call for alarms is no
+    /// alternative: it needs a quorum, and writes to the log of every member.
     fn parse(text: &str) -> Option<Self> {
         let (member, kind) = text.strip_prefix("memberID:")?.split_once("alarm:")?;
         let kind = match kind.trim() {
@@ -153,20 +153,10 @@ impl EtcdAdmin {
             range_end,
             ..RangeRequest::default()
         };
-        let read = self
-            .channel
-            .call_once::<RangeResponse>("/etcdserverpb.KV/Range", &request, READ_TIMEOUT)
-            .await;
-
-        let ports: BTreeMap<u64, u16> = match read {
-            Ok(response) => response.kvs.iter().filter_map(parse_api_port).collect(),
-            // The alarm CORRUPT makes etcd refuse reads. Listing the alarms passes through the log.
-            Err(CallError::Refused { .. }) => {
-                let _: Empty = self.call(ALARM, &AlarmRequest::default(), READ_TIMEOUT).await?;
-                BTreeMap::new()
-            }
-            Err(error) => return Err(plain_error(error)),
-        };
+        let response: RangeResponse = self
+            .call("/etcdserverpb.KV/Range", &request, READ_TIMEOUT)
+            .await?;
+        let ports: BTreeMap<u64, u16> = response.kvs.iter().filter_map(parse_api_port).collect();
 
         let mut members = self.known_members().await?;
         for member in &mut members {
@@ -217,6 +207,7 @@ impl EtcdAdmin {
         Ok(())
     }
 
+    /// Only for voters: older releases of etcd also clear the mark of a learner, without promoting it.
     pub async fn set_peer_url(&self, id: u64, peer_url: &str) -> anyhow::Result<()> {
         let request = MemberRequest {
             id,
@@ -257,7 +248,7 @@ impl EtcdAdmin {
             member_id: alarm.member_id,
             alarm: alarm.kind as i32,
         };
-        self.change(ALARM, &request).await
+        self.change("/etcdserverpb.Maintenance/Alarm", &request).await
     }
 
     async fn change(&self, method: &'static str, request: &impl Message) -> anyhow::Result<()> {

@@ -100,8 +100,8 @@ impl fmt::Debug for EtcdConfig {
 }
 
 impl EtcdConfig {
-    /// The configuration for an etcd that svcnet manages. Each new connection calls `members` for their client
-    /// addresses, the preferred one first, and reads the files again.
+    /// The configuration for an etcd that svcnet manages. Each new connection calls `members` for their
+    /// client addresses, the preferred one first, and reads the files again.
     pub fn managed(
         ca_file: PathBuf,
         client_files: (PathBuf, PathBuf),

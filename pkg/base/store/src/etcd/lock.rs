@@ -1,5 +1,5 @@
-//! The lock that serializes changes to the members of a managed etcd: a key on a lease, which expires with its
-//! holder. It cannot be taken while an alarm is raised, because etcd then grants no leases.
+//! The lock that serializes changes to the members of a managed etcd: a key on a lease, which expires with
+//! its holder. It cannot be taken while an alarm is raised, because etcd then grants no leases.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -164,7 +164,10 @@ impl ServerRecord {
                 () = sleep(KEEP_ALIVE_INTERVAL) => {}
                 () = self.stop.cancelled() => {
                     let request = LeaseRevokeRequest { id: lease.id };
-                    let _: LeaseRevokeResponse = self.channel.call("/etcdserverpb.Lease/LeaseRevoke", &request).await?;
+                    let _: LeaseRevokeResponse = self
+                        .channel
+                        .call("/etcdserverpb.Lease/LeaseRevoke", &request)
+                        .await?;
                     return Ok(());
                 }
             }

@@ -1,7 +1,7 @@
 //! Connections to the members of an etcd that svcnet manages.
 //!
-//! The first member is the one on the server's own host. A channel that has failed over returns to it, because
-//! requests through another member would fail with that host too.
+//! The first member is the one on the server's own host. A channel that has failed over returns to it,
+//! because requests through another member would fail with that host too.
 
 use std::io;
 use std::net::SocketAddr;

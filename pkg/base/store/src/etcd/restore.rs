@@ -72,7 +72,8 @@ pub async fn restore_etcd(
         // The objects of running servers would vanish.
         ExistingData::Servers => {
             bail!(
-                "servers are running on this etcd: stop all of them first (the record of a killed server expires after {LEASE_TTL_SECS} seconds)"
+                "servers are running on this etcd: stop all of them first (the record of a killed server \
+                 expires after {LEASE_TTL_SECS} seconds)"
             )
         }
         ExistingData::Objects if !force => bail!(

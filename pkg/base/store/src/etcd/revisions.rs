@@ -35,7 +35,8 @@ impl Revisions {
         })
     }
 
-    /// An offset with which etcd's next revisions, from `current` on, are at least `first`. It never decreases.
+    /// An offset with which etcd's next revisions, from `current` on, are at least `first`. It never
+    /// decreases.
     pub(super) fn advanced_to(self, first: u64, current: u64) -> Self {
         Self {
             offset: self.offset.max(first.saturating_sub(current)),
@@ -69,15 +70,18 @@ mod tests {
     #[test]
     fn revisions_never_decrease_after_a_restore() {
         let initial = Revisions::default();
-        assert_eq!((initial.to_client(7), initial.to_etcd(7)), (7, 7));
+        assert_eq!(initial.to_client(7), 7);
+        assert_eq!(initial.to_etcd(7), 7);
 
         let advanced = initial.advanced_to(1000, 10);
-        assert_eq!((advanced.to_client(11), advanced.to_etcd(1001)), (1001, 11));
+        assert_eq!(advanced.to_client(11), 1001);
+        assert_eq!(advanced.to_etcd(1001), 11);
 
         // A snapshot of this store is restored to a third one, and an older one to this, whose offset does
         // not decrease.
         assert_eq!(advanced.advanced_to(500, 12), advanced);
         assert_eq!(advanced.advanced_to(5000, 12).to_client(13), 5001);
+
         assert_eq!(Revisions::parse(advanced.encode().as_bytes()), Some(advanced));
         assert_eq!(Revisions::parse(b"x"), None);
     }

@@ -358,7 +358,8 @@ impl EtcdWatcher {
         let value = match stored.map(|stored| self.codec.decode(&kv.key, stored, revision)) {
             Some(Ok(value)) => Some(value),
             Some(Err(error)) => {
-                tracing::error!(key = %String::from_utf8_lossy(&kv.key), reason = ?error, "an object in etcd cannot be read");
+                let key = String::from_utf8_lossy(&kv.key);
+                tracing::error!(%key, reason = ?error, "an object in etcd cannot be read");
                 None
             }
             None => None,

@@ -272,7 +272,8 @@ mod tests {
         assert_eq!(leaf_lengths(&[]), [0]);
 
         for index in [0, 34] {
-            records[index].1.payload = vec![0; 2 << 20].into();
+            let (_, record) = &mut records[index];
+            record.payload = vec![0; 2 << 20].into();
         }
         assert_eq!(leaf_lengths(&records), [4, 4, 4, 12, 6, 5]);
     }

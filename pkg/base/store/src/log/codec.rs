@@ -393,9 +393,14 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(prop_oneof![0..12_u8, any::<u8>()], 0..64)) {
+        fn arbitrary_bytes_do_not_panic(
+            bytes in prop::collection::vec(prop_oneof![0..12_u8, any::<u8>()], 0..64),
+        ) {
             _ = Message::decode(&bytes).map(|message| message.syndrome());
-            _ = (Node::decode(&bytes), Link::decode(&bytes), decode_blob(&bytes), SegmentHeader::decode(&bytes));
+            _ = Node::decode(&bytes);
+            _ = Link::decode(&bytes);
+            _ = decode_blob(&bytes);
+            _ = SegmentHeader::decode(&bytes);
         }
     }
 }

@@ -235,7 +235,8 @@ impl Replayed {
 
     /// The LSN from which changes of a key may be missing.
     fn uncertain_since(&self, key: &[u8]) -> Option<Lsn> {
-        *self.uncertain_ranges.range(..=key.to_vec()).next_back()?.1
+        let (_, since) = self.uncertain_ranges.range(..=key.to_vec()).next_back()?;
+        *since
     }
 
     /// Whether a collection may have changed from this LSN on.

@@ -273,11 +273,11 @@ impl Replay<'_> {
     }
 
     fn origin_of(&self, key: &[u8]) -> Option<Origin> {
-        *self
+        let (_, origin) = self
             .origins
             .range::<[u8], _>((Unbounded, Included(key)))
-            .next_back()?
-            .1
+            .next_back()?;
+        *origin
     }
 
     fn version(&self, lsn: Lsn, record: Record, is_corrected: bool) -> Version {
