@@ -137,7 +137,7 @@ impl Cluster {
 
     async fn probe(&self, record: &Record, peer: Peer) -> Observed {
         let health = match self.status(record, &peer).await {
-            Ok(status) => Health::Responding(status),
+            Ok(status) => health_of(&peer, status),
             Err(_) if self.is_starting(record, &peer).await => Health::Starting,
             Err(error) => Health::Unreachable(format!("{error:#}")),
         };
@@ -155,9 +155,7 @@ impl Cluster {
 
     async fn status(&self, record: &Record, peer: &Peer) -> anyhow::Result<MemberStatus> {
         let admin = self.admin(record, peer)?;
-        let status = admin.status().await?;
-        ensure!(status.member_id == peer.id, "another member has its address");
-        Ok(status)
+        admin.status().await
     }
 
     /// Whether a member accepts connections of clients without serving them, while it serves its peers.
@@ -215,6 +213,15 @@ impl Cluster {
     }
 }
 
+/// A server that has been replaced may have left its address to the new member.
+fn health_of(peer: &Peer, status: MemberStatus) -> Health {
+    if status.member_id == peer.id {
+        Health::Responding(status)
+    } else {
+        Health::Unreachable("another member has its address".to_string())
+    }
+}
+
 fn peer_of(member: EtcdMember, known: &View) -> Peer {
     let known_port = known
         .get(Some(member.id))
@@ -251,7 +258,22 @@ mod tests {
         record.members[2].is_learner = true;
 
         let endpoints = voter_endpoints(&record, &record.members);
-        let endpoints: Vec<String> = endpoints.iter().map(ToString::to_string).collect();
-        assert_eq!(endpoints, ["127.0.0.1:2379", "10.0.0.1:2379"]);
+
+        let own = SocketAddr::from(([127, 0, 0, 1], 2379));
+        let other = SocketAddr::from(([10, 0, 0, 1], 2379));
+        assert_eq!(endpoints, [own, other]);
+    }
+
+    #[test]
+    fn a_member_whose_address_another_one_has_is_unreachable() {
+        let record = test_record(Phase::Member, 2);
+        let mut status = MemberStatus::default();
+        status.member_id = 2;
+
+        let replaced = health_of(&record.members[0], status.clone());
+        assert!(matches!(replaced, Health::Unreachable(_)));
+
+        let same = health_of(&record.members[1], status.clone());
+        assert_eq!(same, Health::Responding(status));
     }
 }

@@ -15,7 +15,8 @@ use crate::{CLIENT_PORT, PEER_PORT};
 
 pub(crate) const DEFAULT_CERTIFICATE_LIFETIME: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
-/// The API server's part of a data directory. The commands that only inspect or stop etcd do not depend on it.
+/// The API server's part of a data directory. The commands that only inspect or stop etcd do not depend on
+/// it.
 pub trait ServerData: Send + Sync {
     /// A token in the format of join tokens that all servers of this cluster accept, and that is never
     /// rotated. `None` if the directory has no CA.

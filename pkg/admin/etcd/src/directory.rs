@@ -13,8 +13,8 @@ use crate::record::{Phase, Record};
 
 /// The name in DATA-DIR of the snapshot that `svcnet restore` leaves for an etcd.
 pub const RESTORED_SNAPSHOT: &str = "restored.snapshot";
-/// The content of `DATA-DIR/store/FORMAT` after a conversion. No release opens a store of this format, so none
-/// starts an empty cluster in its place.
+/// The content of `DATA-DIR/store/FORMAT` after a conversion. No release opens a store of this format, so
+/// none starts an empty cluster in its place.
 const RETIRED_FORMAT: &str = "svcnet-store etcd\n";
 
 #[derive(Debug, Clone)]
@@ -228,8 +228,8 @@ impl Directory {
     pub(crate) fn require_record(&self) -> anyhow::Result<Record> {
         self.record()?.with_context(|| {
             format!(
-                "{} has no managed etcd: run this on a server that was started with --cluster-init or --server, \
-                 or pass its --data-dir",
+                "{} has no managed etcd: run this on a server that was started with --cluster-init or \
+                 --server, or pass its --data-dir",
                 self.data_dir.display()
             )
         })
@@ -336,7 +336,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let directory = Directory::new(dir.path());
 
-        assert!(!directory.is_member() && !directory.is_excluded() && !directory.is_running());
+        assert!(!directory.is_member());
+        assert!(!directory.is_excluded());
+        assert!(!directory.is_running());
+
         directory.set_service(false).unwrap();
         assert!(!directory.root().exists());
     }

@@ -1,7 +1,9 @@
-//! Founds a cluster of one in the staging directory, and moves it into place. The crate's header has the protocol.
+//! Founds a cluster of one in the staging directory, and moves it into place. The crate's header has the
+//! protocol.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::sync::Arc;
@@ -128,6 +130,28 @@ impl Drop for PrivateEtcd {
     }
 }
 
+/// Fails if the installation could not replace this host's etcd. After the commit, it would fail at every
+/// start.
+pub(crate) fn check_movable(directory: &Directory) -> anyhow::Result<()> {
+    for entry in ENTRIES {
+        let path = directory.root().join(entry);
+        ensure!(
+            !is_mount_point(&path),
+            "{} is a mount point, so it cannot be replaced: mount its disk at {} instead",
+            path.display(),
+            directory.root().display()
+        );
+    }
+    Ok(())
+}
+
+fn is_mount_point(path: &Path) -> bool {
+    let Ok(own) = fs::symlink_metadata(path) else {
+        return false;
+    };
+    fs::metadata(path.parent().unwrap_or(path)).is_ok_and(|parent| parent.dev() != own.dev())
+}
+
 /// Puts the objects for the next cluster into the staging directory.
 pub(crate) fn stage_snapshot(directory: &Directory, snapshot: &[u8]) -> anyhow::Result<()> {
     let staging = directory.staging();
@@ -148,8 +172,8 @@ pub(crate) fn read_snapshot(path: &Path) -> anyhow::Result<Vec<u8>> {
     Ok(snapshot)
 }
 
-/// Creates a cluster with the staged snapshot, if there is one. Nothing outside the staging directory changes.
-/// `record` has the identity and the generation.
+/// Creates a cluster with the staged snapshot, if there is one. Nothing outside the staging directory
+/// changes. `record` has the identity and the generation.
 pub(crate) async fn stage(
     directory: &Directory,
     program: &Program,

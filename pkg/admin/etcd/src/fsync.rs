@@ -9,31 +9,44 @@ const WINDOW: usize = 20;
 const OUTLIERS: u64 = 2;
 const SYNCS_MIN: u64 = 20;
 
-/// The upper bound of each bucket in milliseconds, and the number of syncs within it since etcd's start. The last
-/// bucket has all syncs.
+/// The syncs since etcd's start.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Histogram(Vec<(u64, u64)>);
+pub(crate) struct Histogram {
+    /// The buckets are cumulative, so the last one has all syncs.
+    buckets: Vec<Bucket>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Bucket {
+    bound_millis: u64,
+    /// The number of syncs that took no longer than the bound.
+    count: u64,
+}
 
 /// The recent histograms of each member.
 #[derive(Debug, Default)]
-pub(crate) struct Samples(BTreeMap<u64, VecDeque<Histogram>>);
+pub(crate) struct Samples {
+    by_member: BTreeMap<u64, VecDeque<Histogram>>,
+}
 
 impl Histogram {
     /// Finds the histogram in Prometheus' text format.
     pub(crate) fn parse(metrics: &str) -> Self {
-        Self(metrics.lines().filter_map(parse_bucket).collect())
+        Self {
+            buckets: metrics.lines().filter_map(parse_bucket).collect(),
+        }
     }
 
     fn syncs(&self) -> u64 {
-        self.0.last().map_or(0, |(_, count)| *count)
+        self.buckets.last().map_or(0, |bucket| bucket.count)
     }
 
     fn since(&self, earlier: &Self) -> Self {
-        let mut buckets = self.0.clone();
-        for ((_, count), (_, before)) in buckets.iter_mut().zip(&earlier.0) {
-            *count = count.saturating_sub(*before);
+        let mut buckets = self.buckets.clone();
+        for (bucket, before) in buckets.iter_mut().zip(&earlier.buckets) {
+            bucket.count = bucket.count.saturating_sub(before.count);
         }
-        Self(buckets)
+        Self { buckets }
     }
 
     /// The highest bound that more than 1% of the syncs exceed.
@@ -45,25 +58,28 @@ impl Histogram {
 
         let tolerated = (syncs / 100).max(OUTLIERS);
         let exceeded = self
-            .0
+            .buckets
             .iter()
-            .rfind(|(_, count)| syncs.saturating_sub(*count) > tolerated);
-        Some(exceeded.map_or(0, |(bound, _)| *bound))
+            .rfind(|bucket| syncs.saturating_sub(bucket.count) > tolerated);
+        Some(exceeded.map_or(0, |bucket| bucket.bound_millis))
     }
 }
 
-fn parse_bucket(line: &str) -> Option<(u64, u64)> {
+fn parse_bucket(line: &str) -> Option<Bucket> {
     let (bound, count) = line.strip_prefix(BUCKET)?.split_once("\"} ")?;
     // Large counts have an exponent. The conversion of `+Inf` saturates.
     let seconds: f64 = bound.parse().ok()?;
     let count: f64 = count.parse().ok()?;
-    Some(((seconds * 1000.0).round() as u64, count as u64))
+    Some(Bucket {
+        bound_millis: (seconds * 1000.0).round() as u64,
+        count: count as u64,
+    })
 }
 
 impl Samples {
     /// Adds a sample for each responding member, and forgets all others.
     pub(crate) fn add(&mut self, histograms: Vec<(u64, Histogram)>) {
-        let mut previous = std::mem::take(&mut self.0);
+        let mut previous = std::mem::take(&mut self.by_member);
         for (id, histogram) in histograms {
             let mut samples = previous.remove(&id).unwrap_or_default();
             let has_restarted = samples
@@ -77,12 +93,12 @@ impl Samples {
             if samples.len() > WINDOW {
                 samples.pop_front();
             }
-            self.0.insert(id, samples);
+            self.by_member.insert(id, samples);
         }
     }
 
     pub(crate) fn p99_millis(&self, id: u64) -> Option<u64> {
-        let samples = self.0.get(&id)?;
+        let samples = self.by_member.get(&id)?;
         samples.back()?.since(samples.front()?).p99_millis()
     }
 }
@@ -91,10 +107,21 @@ impl Samples {
 mod tests {
     use super::*;
 
+    fn bucket(bound_millis: u64, count: u64) -> Bucket {
+        Bucket { bound_millis, count }
+    }
+
     /// Fast syncs take up to 1 ms, and slow ones between 128 and 256 ms.
     fn histogram(fast: u64, slow: u64) -> Histogram {
         let all = fast + slow;
-        Histogram(vec![(1, fast), (128, fast), (256, all), (u64::MAX, all)])
+        Histogram {
+            buckets: vec![
+                bucket(1, fast),
+                bucket(128, fast),
+                bucket(256, all),
+                bucket(u64::MAX, all),
+            ],
+        }
     }
 
     #[test]
@@ -106,8 +133,8 @@ mod tests {
             etcd_disk_wal_fsync_duration_seconds_count 1.234568e+06\n";
 
         assert_eq!(
-            Histogram::parse(metrics),
-            Histogram(vec![(1, 5), (8192, 1_234_567), (u64::MAX, 1_234_568)])
+            Histogram::parse(metrics).buckets,
+            [bucket(1, 5), bucket(8192, 1_234_567), bucket(u64::MAX, 1_234_568)]
         );
         assert_eq!(Histogram::parse("404 page not found").p99_millis(), None);
     }

@@ -41,8 +41,8 @@ pub async fn inspect(data_dir: &Path) -> anyhow::Result<Option<Report>> {
     Ok(Some(view.report(&record, &fsyncs)))
 }
 
-/// The configuration for the store of a member's host. `None` without managed etcd, and an error if that has no
-/// quorum.
+/// The configuration for the store of a member's host. `None` without managed etcd, and an error if that has
+/// no quorum.
 pub async fn datastore(data_dir: &Path) -> anyhow::Result<Option<EtcdConfig>> {
     let directory = Directory::new(data_dir);
     let Some(record) = directory.record()? else {
@@ -53,8 +53,8 @@ pub async fn datastore(data_dir: &Path) -> anyhow::Result<Option<EtcdConfig>> {
         Phase::Member => {}
         Phase::Founding => return Ok(None),
         Phase::Joining | Phase::Excluded | Phase::Restored => bail!(
-            "this server is no member of its managed etcd at present: run this on another server; `svcnet etcd \
-             reset` makes this one a new cluster"
+            "this server is no member of its managed etcd at present: run this on another server; `svcnet \
+             etcd reset` makes this one a new cluster"
         ),
     }
 

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use crate::cluster::Cluster;
 use crate::config::Config;
-use crate::directory::{Directory, remove_tree};
+use crate::directory::{Directory, remove_tree, unix_time};
 use crate::peers::{Invitation, RequestError, Server, ca_hash};
 use crate::plan::exclusion::Exclusion;
 use crate::plan::join::{self as plan, Admission, Obstacle, Promotion, Settlement};
@@ -23,7 +23,8 @@ use crate::view::View;
 use crate::{exclusion, founding, process, tls};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a step may fail without progress. etcd adds no member for five seconds after a member has connected.
+/// How long a step may fail without progress. etcd adds no member for five seconds after a member has
+/// connected.
 const STEP_TIMEOUT: Duration = Duration::from_secs(25);
 
 struct Joiner<'a> {
@@ -36,6 +37,8 @@ struct Joiner<'a> {
     lock: Option<MaintenanceLock>,
     /// Logs each reason for waiting once.
     waits: Backoff,
+    /// The Unix time of this host's certificates.
+    issued_at: u64,
 }
 
 /// Joins, or fails after undoing its changes. It waits for as long as no server responds.
@@ -94,8 +97,8 @@ pub(crate) async fn join(
     joined
 }
 
-/// Commits an interrupted join if it has made this host a voter, and abandons it otherwise. It waits for as long
-/// as the cluster has no quorum.
+/// Commits an interrupted join if it has made this host a voter, and abandons it otherwise. It waits for as
+/// long as the cluster has no quorum.
 pub(crate) async fn resume(
     config: &Config,
     directory: &Directory,
@@ -124,6 +127,7 @@ impl<'a> Joiner<'a> {
             record,
             lock: None,
             waits: Backoff::default(),
+            issued_at: unix_time(),
         }
     }
 
@@ -144,6 +148,8 @@ impl<'a> Joiner<'a> {
         let mut deadline = Instant::now() + STEP_TIMEOUT;
         loop {
             let view = self.observe().await;
+            self.forget_expired_lock().await;
+
             let failure: anyhow::Error = match plan::admission(&view, &self.record.identity, minor) {
                 Admission::Refuse(obstacle) => return Err(obstacle.into()),
                 Admission::Wait(obstacle) => obstacle.into(),
@@ -176,6 +182,15 @@ impl<'a> Joiner<'a> {
         let purpose = format!("{} is joining", self.record.identity.name);
         self.lock = Some(MaintenanceLock::try_acquire(self.cluster.config(), &purpose).await?);
         Ok(())
+    }
+
+    /// After an expiry, a learner may belong to the next holder, which is about to promote it.
+    async fn forget_expired_lock(&mut self) {
+        if let Some(lock) = &self.lock
+            && matches!(lock.is_held().await, Ok(false))
+        {
+            self.lock = None;
+        }
     }
 
     async fn remove_learner(&self, view: &View, id: u64) -> anyhow::Result<()> {
@@ -265,8 +280,8 @@ impl<'a> Joiner<'a> {
             Ok(Settlement::Commit) => Ok(()),
             Ok(_) => Err(error),
             Err(unsettled) => Err(anyhow!(
-                "{error:#}. This host may have become a member, so it keeps its etcd until its next start can \
-                 tell ({unsettled:#})"
+                "{error:#}. This host may have become a member, so it keeps its etcd until its next start \
+                 can tell ({unsettled:#})"
             )),
         }
     }
@@ -329,6 +344,7 @@ impl<'a> Joiner<'a> {
     }
 
     async fn wait(&mut self, reason: &str) {
+        tls::refresh_if_due(self.directory, &self.record, &mut self.issued_at);
         self.progress.not_ready(format!("joining etcd: {reason}"));
         if self.waits.should_log(reason) {
             tracing::info!(reason, "waiting to join etcd");

@@ -1,4 +1,5 @@
-//! Managed etcd: svcnet runs a stock etcd on each server, and secures, grows, shrinks and recovers the cluster.
+//! Managed etcd: svcnet runs a stock etcd on each server, and secures, grows, shrinks and recovers the
+//! cluster.
 //!
 //! # Layout
 //! | in `DATA-DIR/etcd` | content |
@@ -12,11 +13,12 @@
 //! | `founding/` | a cluster that is not in place yet |
 //! | `before-TIME/` | what a conversion, a reset or a rejoin has replaced |
 //!
-//! etcd never stops with the server. The modules in `plan` make all decisions, from the files and from a `view`
-//! of the members. The others observe and apply.
+//! etcd never stops with the server. The modules in `plan` make all decisions, from the files and from a
+//! `view` of the members. The others observe and apply.
 //!
 //! # Founding
-//! `--cluster-init`, the conversion of the embedded store and `svcnet etcd reset` share one path (`founding`):
+//! `--cluster-init`, the conversion of the embedded store and `svcnet etcd reset` share one path
+//! (`founding`):
 //!
 //! 1. Create a CA in `founding/`, and start a private etcd there, on loopback.
 //! 2. Restore the snapshot, if there is one, verify it, and stop that etcd.
@@ -37,10 +39,11 @@
 //! the data only when the cluster confirms that it is no member.
 //!
 //! # Exclusion
-//! A removed member is missing from a linearizable list of the members. One that a reset has left behind cannot
-//! reach the new cluster, which has another CA, but could form a quorum with its like. So while a member is
-//! unreachable, servers ask its API for its generation, and a higher one excludes them. An excluded server stops
-//! its etcd, keeps its data, and exits. Until old members reach the new cluster's API, they cannot know of it.
+//! A removed member is missing from a linearizable list of the members. One that a reset has left behind
+//! cannot reach the new cluster, which has another CA, but could form a quorum with its like. So while a
+//! member is unreachable, servers ask its API for its generation, and a higher one excludes them. An excluded
+//! server stops its etcd, keeps its data, and exits. Until old members reach the new cluster's API, they
+//! cannot know of it.
 //!
 //! # What will not scale
 //! Each server polls every member every two seconds.

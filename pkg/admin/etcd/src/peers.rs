@@ -1,5 +1,5 @@
-//! What servers request from each other's API, below [`REPORT_PATH`]. The client verifies the server by the hash
-//! of the cluster's CA in its token, as an agent does.
+//! What servers request from each other's API, below [`REPORT_PATH`]. The client verifies the server by the
+//! hash of the cluster's CA in its token, as an agent does.
 //!
 //! | path | caller | response |
 //! |---|---|---|

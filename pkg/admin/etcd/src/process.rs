@@ -98,7 +98,8 @@ fn holders(lock: &Path) -> Vec<Pid> {
     holders
 }
 
-/// Excludes servers, and commands that replace the member, until the returned lock is dropped. Blocks briefly.
+/// Excludes servers, and commands that replace the member, until the returned lock is dropped. Blocks
+/// briefly.
 pub(crate) fn lock_server(directory: &Directory) -> anyhow::Result<File> {
     let started = Instant::now();
     loop {
@@ -150,8 +151,8 @@ pub(crate) fn check_ports(launch: &Launch<'_>) -> anyhow::Result<()> {
     for (address, flag) in clients.chain([(launch.peer_listener, "--etcd-peer-port")]) {
         if TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse) {
             bail!(
-                "etcd cannot listen on {address}, because another process does: stop it (a distribution's etcd: \
-                 systemctl disable --now etcd), or choose another {flag}"
+                "etcd cannot listen on {address}, because another process does: stop it (a distribution's \
+                 etcd: systemctl disable --now etcd), or choose another {flag}"
             );
         }
     }

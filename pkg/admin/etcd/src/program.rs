@@ -76,7 +76,8 @@ impl Program {
         let path = match path {
             Some(path) => std::path::absolute(path)?,
             None => search().context(
-                "etcd is not installed: `svcnet install server` provides it, or name the program with --etcd-path",
+                "etcd is not installed: `svcnet install server` provides it, or name the program with \
+                 --etcd-path",
             )?,
         };
 
@@ -185,8 +186,8 @@ fn arguments(minor: u32, directory: &Directory, launch: &Launch<'_>) -> Vec<OsSt
 }
 
 fn fixed_flags(minor: u32) -> impl Iterator<Item = &'static str> {
-    // etcd would require that a peer connects from the address in its certificate. A host with several addresses
-    // does not, and only members have a certificate of this CA anyway.
+    // etcd would require that a peer connects from the address in its certificate. A host with several
+    // addresses does not, and only members have a certificate of this CA anyway.
     let skip_source_check = if minor >= 6 {
         "--peer-skip-client-san-verification=true"
     } else {

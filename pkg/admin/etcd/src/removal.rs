@@ -19,8 +19,8 @@ use crate::{exclusion, founding, peers, process, tls};
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a refusal must last. No member has a leader during an election.
 const REFUSAL_GRACE: Duration = Duration::from_secs(4);
-/// etcd refuses until the members have been connected for five seconds, and a killed holder keeps the lock for
-/// ten.
+/// etcd refuses until the members have been connected for five seconds, and a killed holder keeps the lock
+/// for ten.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 enum Progress {
@@ -76,7 +76,10 @@ async fn begin_leaving(data_dir: &Path) -> anyhow::Result<Option<(Removal, u64)>
     let Some(record) = directory.record()? else {
         return Ok(None);
     };
-    let (Phase::Member | Phase::Joining, Some(id)) = (record.phase, record.member_id) else {
+    if !matches!(record.phase, Phase::Member | Phase::Joining) {
+        return Ok(None);
+    }
+    let Some(id) = record.member_id else {
         return Ok(None);
     };
 
@@ -168,7 +171,8 @@ impl Removal {
             return Ok(Progress::Finished);
         }
 
-        // The decision is repeated with the lock, so that two removals cannot each count on the other's member.
+        // The decision is repeated with the lock, so that two removals cannot each count on the other's
+        // member.
         if self.lock.is_none() && self.view.alarms().is_empty() {
             self.lock = Some(self.acquire_lock(id).await?);
             return Ok(Progress::Advanced);
@@ -182,6 +186,13 @@ impl Removal {
             let admin = self.cluster.admin(&self.record, &leader.peer)?;
             admin.move_leader(to).await?;
             return Ok(Progress::Advanced);
+        }
+
+        if let Some(lock) = &self.lock
+            && !lock.is_held().await?
+        {
+            self.lock = None;
+            bail!("this host's lock on etcd has expired");
         }
 
         let admin = self.cluster.any_admin(&self.record, &self.view, Some(id))?;
@@ -206,8 +217,8 @@ impl Removal {
     }
 }
 
-/// Moves the data of a stopped server that is no member aside, so that its next start joins: at `server`, or else
-/// at the server that has excluded it and at its former peers.
+/// Moves the data of a stopped server that is no member aside, so that its next start joins: at `server`, or
+/// else at the server that has excluded it and at its former peers.
 pub fn rejoin(data_dir: &Path, server: Option<&str>) -> anyhow::Result<()> {
     let directory = Directory::new(data_dir);
     directory.require_record()?;
@@ -218,8 +229,8 @@ pub fn rejoin(data_dir: &Path, server: Option<&str>) -> anyhow::Result<()> {
     let name = &record.identity.name;
     match record.phase {
         Phase::Member | Phase::Joining if record.member_id.is_some() && directory.has_data() => bail!(
-            "this server is not excluded, as far as it can tell: if it should join again, first run `svcnet etcd \
-             remove {name}` on another server"
+            "this server is not excluded, as far as it can tell: if it should join again, first run `svcnet \
+             etcd remove {name}` on another server"
         ),
         Phase::Founding => bail!("this server has never been a member of etcd: --server joins a cluster"),
         Phase::Member | Phase::Joining | Phase::Excluded | Phase::Restored => {}
@@ -302,8 +313,10 @@ mod tests {
         let error = rejoin(excluded.data_dir(), Some("s2:6443")).unwrap_err();
         assert!(error.to_string().contains("--server"), "{error}");
 
-        assert!(member.is_member() && member.has_data());
-        assert!(excluded.is_excluded() && excluded.has_data());
+        assert!(member.is_member());
+        assert!(member.has_data());
+        assert!(excluded.is_excluded());
+        assert!(excluded.has_data());
     }
 
     #[tokio::test]

@@ -201,7 +201,8 @@ impl Problem {
         match self {
             Self::MemberFailed { name, .. } => format!(
                 "start the server {name}, and let it reach the others at etcd's ports (TCP 2379 and 2380 by \
-                 default); if it is lost, run `svcnet etcd remove {name}` on another server and join a new one"
+                 default); if it is lost, run `svcnet etcd remove {name}` on another server and join a new \
+                 one"
             ),
             Self::QuorumLost { .. } => {
                 "start the failed servers, or repair the network between them; if they \
@@ -221,8 +222,8 @@ impl Problem {
                 name,
                 alarm: Alarm::Corrupt,
             } => format!(
-                "run `svcnet etcd remove {name}` on another server, check the disk of {name}, and run `svcnet \
-                 etcd rejoin` there"
+                "run `svcnet etcd remove {name}` on another server, check the disk of {name}, and run \
+                 `svcnet etcd rejoin` there"
             ),
             Self::SlowDisk { name, .. } => {
                 format!("move the data directory of {name} to an SSD, or other I/O away from its disk")

@@ -3,7 +3,6 @@
 use std::fs;
 use std::io;
 use std::net::Ipv4Addr;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
@@ -41,12 +40,7 @@ pub async fn reset(
         None => None,
     };
     let program = Program::find(etcd_path)?;
-    ensure!(
-        !is_mount_point(&directory.data()),
-        "{} is a mount point, so it cannot be moved aside: mount its disk at {} instead",
-        directory.data().display(),
-        directory.root().display()
-    );
+    founding::check_movable(&directory)?;
 
     tls::refresh(&directory, &record);
     let cluster = Cluster::new(&directory, &record);
@@ -88,7 +82,7 @@ fn previous_record(directory: &Directory) -> anyhow::Result<Record> {
         peer_port: PEER_PORT,
     };
     Ok(Record::new(
-        Phase::Restored,
+        Phase::Founding,
         identity,
         API_PORT,
         DEFAULT_CERTIFICATE_LIFETIME,
@@ -111,8 +105,8 @@ fn choose_snapshot(
         Phase::Member | Phase::Excluded if directory.has_data() => Ok(None),
         // A joiner's data may be incomplete.
         _ => bail!(
-            "this server has no data of a member: run this on another server, or pass a snapshot (--snapshot FILE; \
-             scheduled ones are in DATA-DIR/snapshots)"
+            "this server has no data of a member: run this on another server, or pass a snapshot (--snapshot \
+             FILE; scheduled ones are in DATA-DIR/snapshots)"
         ),
     }
 }
@@ -136,8 +130,8 @@ async fn stage(
     founding::stage(directory, program, data, record, Loopback::with_free_ports()?).await
 }
 
-/// Reads a copy of the data, because forcing a new cluster changes it irreversibly. The result is not used as the
-/// new cluster: it keeps the cluster's ID, and revisions that clients may have seen for other writes.
+/// Reads a copy of the data, because forcing a new cluster changes it irreversibly. The result is not used as
+/// the new cluster: it keeps the cluster's ID, and revisions that clients may have seen for other writes.
 async fn export_own_data(
     directory: &Directory,
     program: &Program,
@@ -164,11 +158,6 @@ async fn export_own_data(
     Ok(snapshot)
 }
 
-fn is_mount_point(path: &Path) -> bool {
-    let parent = fs::metadata(path.parent().unwrap_or(path));
-    matches!((fs::symlink_metadata(path), parent), (Ok(own), Ok(parent)) if own.dev() != parent.dev())
-}
-
 fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     svcnet_files::private_directory(to)?;
     for entry in fs::read_dir(from)? {
@@ -183,4 +172,28 @@ fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::test_record;
+
+    #[test]
+    fn the_snapshot_of_a_backup_is_the_default_only_until_it_has_been_used() {
+        let dir = tempfile::tempdir().unwrap();
+        let directory = Directory::new(dir.path());
+        let snapshot = directory.data_dir().join(RESTORED_SNAPSHOT);
+        fs::write(&snapshot, "objects").unwrap();
+
+        let restored = test_record(Phase::Restored, 3);
+        assert_eq!(
+            choose_snapshot(&directory, &restored, None).unwrap(),
+            Some(snapshot)
+        );
+
+        // The disk with DATA-DIR/etcd is missing, long after the restore.
+        let lost = previous_record(&directory).unwrap();
+        assert!(choose_snapshot(&directory, &lost, None).is_err());
+    }
 }

@@ -77,7 +77,7 @@ pub(crate) struct Runner {
     next_start: Instant,
     failures: Backoff,
     /// Why etcd last exited or did not start.
-    failure: String,
+    failure: Option<String>,
 }
 
 impl Runner {
@@ -95,7 +95,7 @@ impl Runner {
             started_at: Instant::now(),
             next_start: Instant::now(),
             failures: Backoff::new(RESTART_FIRST, RESTART_MAX),
-            failure: String::new(),
+            failure: None,
         })
     }
 
@@ -128,7 +128,7 @@ impl Runner {
         if self.program.is_none() && !self.directory.is_running() {
             return Some("the service svcnet-etcd does not run etcd: start it, or see its log".to_string());
         }
-        (!self.failure.is_empty()).then(|| self.failure.clone())
+        self.failure.clone()
     }
 
     fn reap(&mut self) {
@@ -144,7 +144,7 @@ impl Runner {
                 self.directory.log().display()
             ));
         } else if self.started_at.elapsed() >= STABLE_AFTER && self.failures.reset() {
-            self.failure.clear();
+            self.failure = None;
             tracing::info!("this host's etcd is running again");
         }
     }
@@ -167,7 +167,7 @@ impl Runner {
 
     fn fail(&mut self, reason: String) {
         self.next_start = Instant::now() + self.failures.failed("this host's etcd is not running", &reason);
-        self.failure = reason;
+        self.failure = Some(reason);
     }
 
     /// Copies and truncates the log, because etcd keeps it open. After a failure, the next poll tries again.

@@ -13,7 +13,8 @@ use crate::runner::Runner;
 use crate::supervisor::{self, Supervisor};
 use crate::{join, process};
 
-/// Returns once this server's managed etcd is usable; `None` if it has none. `progress` shows what it waits for.
+/// Returns once this server's managed etcd is usable; `None` if it has none. `progress` shows what it waits
+/// for.
 ///
 /// This blocks its thread at times. It can be cancelled at any point, like the process.
 pub async fn start(config: &Config, progress: &Component) -> anyhow::Result<Option<Supervisor>> {
@@ -102,7 +103,8 @@ async fn found(config: &Config, directory: &Directory, source: Source) -> anyhow
             _ = founding::abandon(directory);
             return Err(error.context(match source {
                 Source::EmbeddedStore => {
-                    "cannot convert the embedded store, which is unchanged and stays in use without --cluster-init"
+                    "cannot convert the embedded store, which is unchanged and stays in use without \
+                     --cluster-init"
                 }
                 Source::Nothing | Source::Backup => "cannot found the etcd cluster",
             }));
@@ -131,6 +133,7 @@ async fn stage(config: &Config, directory: &Directory, source: Source) -> anyhow
         config.certificate_lifetime,
     );
     process::check_ports(&Launch::of(&record))?;
+    founding::check_movable(directory)?;
 
     match source {
         Source::Nothing => directory.save(&record)?,

@@ -48,6 +48,8 @@ const TASK_RETRY_MAX: Duration = Duration::from_secs(300);
 pub struct Supervisor {
     handle: Handle,
     runner: Runner,
+    /// The Unix time of this host's certificates.
+    issued_at: u64,
     /// The lock is not shared with the handle, because the keeper must not inherit it.
     _server_lock: File,
 }
@@ -95,6 +97,7 @@ impl Supervisor {
         Ok(Self {
             handle: Handle(Arc::new(shared)),
             runner,
+            issued_at: unix_time(),
             _server_lock: server_lock,
         })
     }
@@ -103,14 +106,15 @@ impl Supervisor {
         self.handle.clone()
     }
 
-    /// Waits until the cluster has a quorum, and does the pending tasks: the API server cannot start on a full
-    /// etcd. Fails if this server is excluded.
+    /// Waits until the cluster has a quorum, and does the pending tasks: the API server cannot start on a
+    /// full etcd. Fails if this server is excluded.
     pub(crate) async fn wait_until_usable(&mut self, progress: &Component) -> anyhow::Result<()> {
         let shared = &self.handle.0;
         let started = Instant::now();
         let mut backoff = Backoff::new(START_RETRY_FIRST, START_RETRY_MAX);
         let mut done = Vec::new();
         loop {
+            tls::refresh_if_due(&shared.directory, &shared.record(), &mut self.issued_at);
             self.runner.poll();
             let view = shared.review().await?;
             let record = shared.record();
@@ -140,7 +144,7 @@ impl Supervisor {
         tokio::select! {
             () = shutdown.cancelled() => Ok(()),
             error = shared.follow_members() => Err(error),
-            never = shared.keep_running(&mut self.runner) => match never {},
+            never = shared.keep_running(&mut self.runner, self.issued_at) => match never {},
             never = shared.maintain() => match never {},
             never = shared.sample_fsyncs() => match never {},
         }
@@ -265,9 +269,8 @@ impl Shared {
         }
     }
 
-    async fn keep_running(&self, runner: &mut Runner) -> Infallible {
+    async fn keep_running(&self, runner: &mut Runner, mut issued_at: u64) -> Infallible {
         let mut ticks = ticks::every(LOCAL_INTERVAL);
-        let mut issued_at = unix_time();
         let mut failures = Backoff::default();
         loop {
             ticks.tick().await;
@@ -334,13 +337,14 @@ impl Shared {
     }
 }
 
-/// Issues the certificates for `desired`, and records its settings. If its identity has changed, this stops etcd
-/// first, so that none runs with an outdated one. Blocks.
+/// Issues the certificates for `desired`, and records its settings. If its identity has changed, this stops
+/// etcd first, so that none runs with an outdated one. Blocks.
 pub(crate) fn reconfigure(directory: &Directory, desired: &Record) -> anyhow::Result<()> {
     let recorded = directory.require_record()?;
     let mut lock = None;
     if recorded.identity != desired.identity {
-        tracing::info!(address = %desired.identity.address, "restarting etcd with a new address, port or name");
+        let address = desired.identity.address;
+        tracing::info!(%address, "restarting etcd with a new address, port or name");
         lock = Some(process::stop_and_lock(directory)?);
     }
 

@@ -1,7 +1,7 @@
 //! etcd's own CA, and this host's certificates. Certificates of the cluster's CA never open etcd.
 //!
-//! etcd and the store read their files for each connection, so a renewal needs no restart. A renewal keeps the
-//! key, so that a reader never sees a certificate with the wrong one.
+//! etcd and the store read their files for each connection, so a renewal needs no restart. A renewal keeps
+//! the key, so that a reader never sees a certificate with the wrong one.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -111,6 +111,17 @@ pub(crate) fn refresh(directory: &Directory, record: &Record) {
     }
 }
 
+/// Renews the certificates of a starting server, whose wait for the cluster may outlast them. A host that
+/// sets its clock meanwhile may even have issued expired ones.
+pub(crate) fn refresh_if_due(directory: &Directory, record: &Record, issued_at: &mut u64) {
+    let now = unix_time();
+    if is_renewal_due(*issued_at, now, record.certificate_lifetime_seconds)
+        && issue(directory, record).is_ok()
+    {
+        *issued_at = now;
+    }
+}
+
 /// Whether certificates that were issued at this Unix time have only a third of their lifetime left. That
 /// includes those from before the clock was set, in either direction.
 pub(crate) fn is_renewal_due(issued_at: u64, now: u64, lifetime_seconds: u64) -> bool {
@@ -196,6 +207,23 @@ mod tests {
                 .unwrap()
                 .is_some()
         );
+    }
+
+    #[test]
+    fn certificates_from_before_the_clock_was_set_are_renewed_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let directory = Directory::new(dir.path());
+        let record = test_record(Phase::Member, 1);
+        let certificate = directory.tls().join("peer.crt");
+        Authority::generate().unwrap().write(&directory).unwrap();
+        let mut issued_at = unix_time() - record.certificate_lifetime_seconds;
+
+        refresh_if_due(&directory, &record, &mut issued_at);
+        assert!(certificate.exists());
+
+        fs::remove_file(&certificate).unwrap();
+        refresh_if_due(&directory, &record, &mut issued_at);
+        assert!(!certificate.exists());
     }
 
     #[test]

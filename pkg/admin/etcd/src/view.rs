@@ -157,28 +157,43 @@ impl View {
     }
 }
 
-/// A view of the servers `s1`, `s2` and so on, with a letter for each: `L` is the leader, `f` a follower, `n` has
-/// no leader, `s` is starting, and `x` is unreachable. `l` is a healthy learner, and `u` an unreachable one. The
-/// view is current if there is a leader.
+/// The role and health of a member in a [`test_view`].
 #[cfg(test)]
-pub(crate) fn test_view(letters: &str) -> View {
-    let leader = letters.find('L').map(|index| index as u64 + 1);
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TestMember {
+    Leader,
+    Follower,
+    Leaderless,
+    Starting,
+    Down,
+    Learner,
+    DownLearner,
+}
+
+/// A view of the servers `s1`, `s2` and so on. It is current if there is a leader.
+#[cfg(test)]
+pub(crate) fn test_view(states: &[TestMember]) -> View {
+    let leader = states
+        .iter()
+        .position(|state| *state == TestMember::Leader)
+        .map(|index| index as u64 + 1);
+
     let mut members = Vec::new();
-    for (letter, number) in letters.chars().zip(1..) {
+    for (&state, number) in states.iter().zip(1..) {
         let mut peer = crate::record::test_identity(number).as_peer(number.into());
-        peer.is_learner = matches!(letter, 'l' | 'u');
+        peer.is_learner = matches!(state, TestMember::Learner | TestMember::DownLearner);
         peer.api_port = Some(6443);
 
         let mut status = MemberStatus::default();
         status.member_id = peer.id;
         status.version = "3.5.21".to_string();
-        if letter != 'n' {
+        if state != TestMember::Leaderless {
             status.leader = leader;
         }
 
-        let health = match letter {
-            's' => Health::Starting,
-            'x' | 'u' => Health::Unreachable("refused".to_string()),
+        let health = match state {
+            TestMember::Starting => Health::Starting,
+            TestMember::Down | TestMember::DownLearner => Health::Unreachable("refused".to_string()),
             _ => Health::Responding(status),
         };
         members.push(Observed { peer, health });
@@ -210,6 +225,7 @@ impl View {
 
 #[cfg(test)]
 mod tests {
+    use super::TestMember::{Down, Follower, Leader, Learner, Starting};
     use super::*;
     use crate::record::{Phase, test_record};
     use crate::report::Problem;
@@ -220,30 +236,31 @@ mod tests {
 
     #[test]
     fn the_report_has_the_role_and_state_of_each_member() {
-        let members = report(&test_view("fLxl")).members;
-        let described: Vec<_> = members.iter().map(|member| (member.role, member.state)).collect();
+        let members = report(&test_view(&[Follower, Leader, Down, Learner])).members;
 
+        let roles: Vec<Role> = members.iter().map(|member| member.role).collect();
         assert_eq!(
-            described,
-            [
-                (Role::Follower, State::Healthy),
-                (Role::Leader, State::Healthy),
-                (Role::Follower, State::Unreachable),
-                (Role::Learner, State::Healthy),
-            ]
+            roles,
+            [Role::Follower, Role::Leader, Role::Follower, Role::Learner]
+        );
+
+        let states: Vec<State> = members.iter().map(|member| member.state).collect();
+        assert_eq!(
+            states,
+            [State::Healthy, State::Healthy, State::Unreachable, State::Healthy]
         );
     }
 
     #[test]
     fn a_survivor_that_was_restarted_has_not_failed() {
-        let problems = report(&test_view("sxx")).problems();
+        let problems = report(&test_view(&[Starting, Down, Down])).problems();
         let members: Vec<_> = problems.iter().map(Problem::member).collect();
         assert_eq!(members, [None, Some("s2"), Some("s3")]);
     }
 
     #[test]
     fn an_alarm_belongs_to_the_member_that_raised_it() {
-        let mut view = test_view("Lff");
+        let mut view = test_view(&[Leader, Follower, Follower]);
         view.raise(2, AlarmKind::NoSpace);
 
         let alarm = Problem::Alarm {

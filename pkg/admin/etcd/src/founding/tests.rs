@@ -111,10 +111,12 @@ fn assert_installed(directory: &Directory, previous: Previous) {
         aside.join("objects.snapshot").exists(),
         previous != Previous::Nothing
     );
-    assert_eq!(
-        etcd_in(&aside).as_deref(),
-        (previous == Previous::Etcd).then_some("old")
-    );
+    if previous == Previous::Etcd {
+        assert_eq!(etcd_in(&aside).as_deref(), Some("old"));
+    } else {
+        assert_eq!(etcd_in(&aside), None);
+    }
+
     if previous == Previous::EmbeddedStore {
         assert_eq!(directory.embedded_store(), EmbeddedStore::Retired);
         let format = read(&moved_store(directory, ASIDE).join("FORMAT"));
@@ -122,6 +124,18 @@ fn assert_installed(directory: &Directory, previous: Previous) {
     } else {
         assert_eq!(directory.embedded_store(), EmbeddedStore::Absent);
     }
+}
+
+#[test]
+fn only_a_mount_point_cannot_be_replaced() {
+    let dir = tempfile::tempdir().unwrap();
+    let directory = Directory::new(dir.path());
+    check_movable(&directory).unwrap();
+
+    write_etcd(directory.root(), "old");
+    check_movable(&directory).unwrap();
+
+    assert!(is_mount_point(Path::new("/proc")));
 }
 
 #[test]

@@ -12,7 +12,8 @@ pub(crate) enum Exclusion {
     Superseded { name: String, url: String },
 }
 
-/// The members whose servers may belong to a later generation. A reset replaces the CA, so they are unreachable.
+/// The members whose servers may belong to a later generation. A reset replaces the CA, so they are
+/// unreachable.
 pub(crate) fn suspects(record: &Record, view: &View) -> Vec<Peer> {
     view.members
         .iter()
@@ -32,7 +33,10 @@ pub(crate) fn decide(record: &Record, view: &View, answers: &[Answer]) -> Option
         });
     }
 
-    (view.is_current && view.get(record.member_id).is_none()).then_some(Exclusion::Removed)
+    if view.is_current && view.get(record.member_id).is_none() {
+        return Some(Exclusion::Removed);
+    }
+    None
 }
 
 /// The answer of the server `sN`.
@@ -53,22 +57,26 @@ pub(crate) fn test_answer(number: u8, generation: u64, has_quorum: bool) -> Answ
 mod tests {
     use super::*;
     use crate::record::{Phase, test_record};
+    use crate::view::TestMember::{Down, Follower, Leader, Leaderless, Starting};
     use crate::view::test_view;
 
     #[test]
     fn only_a_quorum_can_say_that_a_member_was_removed() {
         let mut record = test_record(Phase::Member, 3);
-        assert_eq!(decide(&record, &test_view("xLf"), &[]), None);
+        assert_eq!(decide(&record, &test_view(&[Down, Leader, Follower]), &[]), None);
 
         record.member_id = Some(3);
-        assert_eq!(decide(&record, &test_view("nn"), &[]), None);
-        assert_eq!(decide(&record, &test_view("Lf"), &[]), Some(Exclusion::Removed));
+        assert_eq!(decide(&record, &test_view(&[Leaderless, Leaderless]), &[]), None);
+        assert_eq!(
+            decide(&record, &test_view(&[Leader, Follower]), &[]),
+            Some(Exclusion::Removed)
+        );
     }
 
     #[test]
     fn two_old_members_yield_to_a_reset_although_they_have_a_quorum() {
         let record = test_record(Phase::Member, 3);
-        let view = test_view("Lfx");
+        let view = test_view(&[Leader, Follower, Down]);
         assert_eq!(suspects(&record, &view), [view.members[2].peer.clone()]);
 
         let exclusion = decide(
@@ -84,11 +92,20 @@ mod tests {
         let mut record = test_record(Phase::Member, 3);
         record.generation = 7;
         let answers = [test_answer(2, 7, true), test_answer(3, 1, true)];
-        assert_eq!(decide(&record, &test_view("nxx"), &answers), None);
+        assert_eq!(
+            decide(&record, &test_view(&[Leaderless, Down, Down]), &answers),
+            None
+        );
     }
 
     #[test]
     fn no_server_is_asked_while_the_other_members_respond() {
-        assert_eq!(suspects(&test_record(Phase::Member, 3), &test_view("xLs")), []);
+        assert_eq!(
+            suspects(
+                &test_record(Phase::Member, 3),
+                &test_view(&[Down, Leader, Starting])
+            ),
+            []
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! The steps that move a committed cluster into place. Each is atomic, and the files alone determine the next one.
+//! The steps that move a committed cluster into place. Each is atomic, and the files alone determine the next
+//! one.
 
 use crate::directory::EmbeddedStore;
 

@@ -20,20 +20,20 @@ pub(crate) enum Admission {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Obstacle {
     #[error(
-        "this host reaches no quorum of etcd ({0}); the servers must reach each other at etcd's ports, by default \
-         TCP 2379 and 2380"
+        "this host reaches no quorum of etcd ({0}); the servers must reach each other at etcd's ports, by \
+         default TCP 2379 and 2380"
     )]
     NoQuorum(String),
     #[error(
-        "the member {name} has failed ({reason}); start it and open its ports, by default TCP 2379 and 2380, or \
-         run `svcnet etcd remove {name}` on a server"
+        "the member {name} has failed ({reason}); start it and open its ports, by default TCP 2379 and 2380, \
+         or run `svcnet etcd remove {name}` on a server"
     )]
     FailedMember { name: String, reason: String },
     #[error("etcd has raised an alarm; `svcnet etcd members` on a server explains it")]
     Alarm,
     #[error(
-        "the name {0} is already a member: choose another --node-name, or, to replace that server, run `svcnet \
-         etcd remove {0}` on another one first"
+        "the name {0} is already a member: choose another --node-name, or, to replace that server, run \
+         `svcnet etcd remove {0}` on another one first"
     )]
     NameTaken(String),
     #[error(
@@ -41,8 +41,8 @@ pub(crate) enum Obstacle {
     )]
     AddressTaken(String),
     #[error(
-        "this host has etcd 3.{own}, and the cluster runs 3.{cluster}: a new member needs that version or the \
-         next one (--etcd-path)"
+        "this host has etcd 3.{own}, and the cluster runs 3.{cluster}: a new member needs that version or \
+         the next one (--etcd-path)"
     )]
     Version { own: u32, cluster: u32 },
     #[error("a server on a loopback address cannot share a cluster with one on another address (--node-ip)")]
@@ -101,7 +101,8 @@ pub(crate) fn admission(view: &View, identity: &Identity, minor: u32) -> Admissi
         return Admission::Wait(Obstacle::NoQuorum(view.failures()));
     }
 
-    // A further voter beside a dead one raises the quorum without adding tolerance. Before 3.6, etcd refuses it.
+    // A further voter beside a dead one raises the quorum without adding tolerance. Before 3.6, etcd refuses
+    // it.
     if let Some(failed) = view.voters().find(|member| !member.is_healthy()) {
         return Admission::Wait(Obstacle::FailedMember {
             name: failed.peer.label(),
@@ -184,10 +185,11 @@ mod tests {
 
     use super::*;
     use crate::record::test_identity;
+    use crate::view::TestMember::{self, Down, DownLearner, Follower, Leader, Leaderless, Learner, Starting};
     use crate::view::test_view;
 
-    fn admit(letters: &str) -> Admission {
-        admission(&test_view(letters), &test_identity(9), 5)
+    fn admit(members: &[TestMember]) -> Admission {
+        admission(&test_view(members), &test_identity(9), 5)
     }
 
     fn settings(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
@@ -206,12 +208,20 @@ mod tests {
 
     #[test]
     fn a_learner_is_added_only_to_a_healthy_cluster() {
-        assert_eq!(admit("L"), Admission::AddLearner);
-        assert_eq!(admit("Lff"), Admission::AddLearner);
-        assert!(matches!(admit("nxx"), Admission::Wait(Obstacle::NoQuorum(_))));
-        assert!(matches!(admit("Lfx"), Admission::Wait(Obstacle::FailedMember { name, .. }) if name == "s3"));
+        assert_eq!(admit(&[Leader]), Admission::AddLearner);
+        assert_eq!(admit(&[Leader, Follower, Follower]), Admission::AddLearner);
+        assert!(matches!(
+            admit(&[Leaderless, Down, Down]),
+            Admission::Wait(Obstacle::NoQuorum(_))
+        ));
 
-        let mut full = test_view("L");
+        let failed = Obstacle::FailedMember {
+            name: "s3".to_string(),
+            reason: "refused".to_string(),
+        };
+        assert_eq!(admit(&[Leader, Follower, Down]), Admission::Wait(failed));
+
+        let mut full = test_view(&[Leader]);
         full.raise(1, AlarmKind::NoSpace);
         assert_eq!(
             admission(&full, &test_identity(9), 5),
@@ -221,16 +231,16 @@ mod tests {
 
     #[test]
     fn the_learner_of_an_interrupted_join_is_removed_even_if_it_has_this_name() {
-        assert_eq!(admit("Lu"), Admission::RemoveLearner(2));
+        assert_eq!(admit(&[Leader, DownLearner]), Admission::RemoveLearner(2));
         assert_eq!(
-            admission(&test_view("Ll"), &test_identity(2), 5),
+            admission(&test_view(&[Leader, Learner]), &test_identity(2), 5),
             Admission::RemoveLearner(2)
         );
     }
 
     #[test]
     fn a_voter_with_this_name_or_address_is_never_replaced_silently() {
-        let view = test_view("Lfx");
+        let view = test_view(&[Leader, Follower, Down]);
         let mut identity = test_identity(3);
         assert_eq!(
             admission(&view, &identity, 5),
@@ -253,33 +263,60 @@ mod tests {
     #[test]
     fn a_new_member_has_the_version_of_the_cluster_or_the_next_one() {
         for (own, is_admitted) in [(4, false), (5, true), (6, true), (7, false)] {
-            let admission = admission(&test_view("L"), &test_identity(9), own);
+            let admission = admission(&test_view(&[Leader]), &test_identity(9), own);
             assert_eq!(admission == Admission::AddLearner, is_admitted, "3.{own}");
         }
     }
 
     #[test]
     fn a_learner_is_promoted_when_it_runs_and_is_reached() {
-        assert_eq!(promotion(&test_view("Lu"), 2, true), Promotion::AwaitStart);
-        assert_eq!(promotion(&test_view("Ll"), 2, false), Promotion::AwaitInbound);
-        assert_eq!(promotion(&test_view("Ll"), 2, true), Promotion::Promote);
-        assert_eq!(promotion(&test_view("Lf"), 2, false), Promotion::Commit);
-        assert_eq!(promotion(&test_view("L"), 2, true), Promotion::Removed);
-        assert_eq!(promotion(&test_view("xl"), 2, true), Promotion::AwaitQuorum);
+        assert_eq!(
+            promotion(&test_view(&[Leader, DownLearner]), 2, true),
+            Promotion::AwaitStart
+        );
+        assert_eq!(
+            promotion(&test_view(&[Leader, Learner]), 2, false),
+            Promotion::AwaitInbound
+        );
+        assert_eq!(
+            promotion(&test_view(&[Leader, Learner]), 2, true),
+            Promotion::Promote
+        );
+        assert_eq!(
+            promotion(&test_view(&[Leader, Follower]), 2, false),
+            Promotion::Commit
+        );
+        assert_eq!(promotion(&test_view(&[Leader]), 2, true), Promotion::Removed);
+        assert_eq!(
+            promotion(&test_view(&[Down, Learner]), 2, true),
+            Promotion::AwaitQuorum
+        );
     }
 
     #[test]
     fn an_interrupted_joiner_discards_its_data_only_when_it_is_certainly_no_voter() {
         // Interrupted before the promotion, and before or after the members removed the learner.
-        assert_eq!(settlement(&test_view("Ll"), 2, false), Settlement::RemoveLearner);
-        assert_eq!(settlement(&test_view("L"), 2, false), Settlement::Discard);
+        assert_eq!(
+            settlement(&test_view(&[Leader, Learner]), 2, false),
+            Settlement::RemoveLearner
+        );
+        assert_eq!(settlement(&test_view(&[Leader]), 2, false), Settlement::Discard);
 
         // Interrupted after the promotion: the first member has no quorum until this etcd runs.
-        assert_eq!(settlement(&test_view("nu"), 2, false), Settlement::Wait);
-        assert_eq!(settlement(&test_view("n"), 2, false), Settlement::Wait);
-        assert_eq!(settlement(&test_view("Lf"), 2, false), Settlement::Commit);
+        assert_eq!(
+            settlement(&test_view(&[Leaderless, DownLearner]), 2, false),
+            Settlement::Wait
+        );
+        assert_eq!(settlement(&test_view(&[Leaderless]), 2, false), Settlement::Wait);
+        assert_eq!(
+            settlement(&test_view(&[Leader, Follower]), 2, false),
+            Settlement::Commit
+        );
 
         // The administrator has reset the first member meanwhile.
-        assert_eq!(settlement(&test_view("xs"), 2, true), Settlement::Discard);
+        assert_eq!(
+            settlement(&test_view(&[Down, Starting]), 2, true),
+            Settlement::Discard
+        );
     }
 }

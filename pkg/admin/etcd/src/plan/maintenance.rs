@@ -16,7 +16,8 @@ pub(crate) enum Task {
     UpdatePeerUrl,
     PublishApiPort,
     Disarm(EtcdAlarm),
-    /// Compacts up to a revision, and defragments. The store cannot compact a full etcd, because it writes first.
+    /// Compacts up to a revision, and defragments. The store cannot compact a full etcd, because it writes
+    /// first.
     FreeSpace {
         revision: i64,
     },
@@ -89,7 +90,10 @@ fn clear_alarms(view: &View, own: &Observed) -> Option<Task> {
 
     // A member that is down does not hold up the others. If it returns full, it raises the alarm again.
     let is_any_full = view.members.iter().filter_map(Observed::status).any(is_full);
-    (!is_any_full).then_some(Task::Disarm(*no_space))
+    if is_any_full {
+        return None;
+    }
+    Some(Task::Disarm(*no_space))
 }
 
 fn is_full(status: &MemberStatus) -> bool {
@@ -100,14 +104,15 @@ fn is_full(status: &MemberStatus) -> bool {
 mod tests {
     use super::*;
     use crate::record::{Phase, test_record};
+    use crate::view::TestMember::{self, Down, DownLearner, Follower, Leader, Leaderless};
     use crate::view::test_view;
 
     fn task(view: &View) -> Option<Task> {
         next_task(&test_record(Phase::Member, 3), view)
     }
 
-    fn with_size(letters: &str, size_mib: u64, used_mib: u64) -> View {
-        let mut view = test_view(letters);
+    fn with_size(members: &[TestMember], size_mib: u64, used_mib: u64) -> View {
+        let mut view = test_view(members);
         view.status_mut(0).size_bytes = size_mib << 20;
         view.status_mut(0).used_bytes = used_mib << 20;
         view
@@ -115,14 +120,20 @@ mod tests {
 
     #[test]
     fn a_converged_or_unconfirmed_cluster_needs_nothing() {
-        for letters in ["L", "Lff", "xLf", "nxxu"] {
-            assert_eq!(task(&test_view(letters)), None, "{letters}");
+        let cases: [&[TestMember]; 4] = [
+            &[Leader],
+            &[Leader, Follower, Follower],
+            &[Down, Leader, Follower],
+            &[Leaderless, Down, Down, DownLearner],
+        ];
+        for members in cases {
+            assert_eq!(task(&test_view(members)), None, "{members:?}");
         }
     }
 
     #[test]
     fn a_changed_address_or_port_is_published() {
-        let view = test_view("Lff");
+        let view = test_view(&[Leader, Follower, Follower]);
         let mut record = test_record(Phase::Member, 3);
         record.api_port = 443;
         assert_eq!(next_task(&record, &view), Some(Task::PublishApiPort));
@@ -133,7 +144,7 @@ mod tests {
 
     #[test]
     fn a_learner_is_removed_only_with_the_lock() {
-        let task = task(&test_view("Lfu")).unwrap();
+        let task = task(&test_view(&[Leader, Follower, DownLearner])).unwrap();
         assert_eq!(task, Task::RemoveLearner(3));
         assert!(task.needs_lock());
     }
@@ -141,29 +152,29 @@ mod tests {
     #[test]
     fn defragmentation_must_free_much_and_waits_for_all_members() {
         assert_eq!(
-            task(&with_size("fLf", 200, 50)),
+            task(&with_size(&[Follower, Leader, Follower], 200, 50)),
             Some(Task::Defragment { successor: None })
         );
-        assert_eq!(task(&with_size("fLf", 60, 1)), None);
-        assert_eq!(task(&with_size("fLf", 1000, 600)), None);
-        assert_eq!(task(&with_size("fLx", 200, 50)), None);
+        assert_eq!(task(&with_size(&[Follower, Leader, Follower], 60, 1)), None);
+        assert_eq!(task(&with_size(&[Follower, Leader, Follower], 1000, 600)), None);
+        assert_eq!(task(&with_size(&[Follower, Leader, Down], 200, 50)), None);
     }
 
     #[test]
     fn a_leader_hands_over_before_it_defragments_unless_it_is_alone() {
         assert_eq!(
-            task(&with_size("Lff", 200, 50)),
+            task(&with_size(&[Leader, Follower, Follower], 200, 50)),
             Some(Task::Defragment { successor: Some(2) })
         );
         assert_eq!(
-            task(&with_size("L", 200, 50)),
+            task(&with_size(&[Leader], 200, 50)),
             Some(Task::Defragment { successor: None })
         );
     }
 
     #[test]
     fn a_full_cluster_frees_space_without_the_lock_and_then_disarms() {
-        let mut view = with_size("Lfx", 2048, 2048);
+        let mut view = with_size(&[Leader, Follower, Down], 2048, 2048);
         view.status_mut(1).size_bytes = QUOTA_BYTES;
         view.raise(3, AlarmKind::NoSpace);
         let first = task(&view).unwrap();
@@ -182,7 +193,7 @@ mod tests {
 
     #[test]
     fn corruption_is_disarmed_only_when_its_member_is_gone() {
-        let mut view = test_view("Lff");
+        let mut view = test_view(&[Leader, Follower, Follower]);
         view.raise(3, AlarmKind::Corrupt);
         assert_eq!(task(&view), None);
 

@@ -17,8 +17,8 @@ pub(crate) enum Step {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
     #[error(
-        "etcd has no quorum ({0}), so its members cannot change: start the failed servers, or, if they are lost, \
-         run `svcnet etcd reset` on a remaining one"
+        "etcd has no quorum ({0}), so its members cannot change: start the failed servers, or, if they are \
+         lost, run `svcnet etcd reset` on a remaining one"
     )]
     NoQuorum(String),
     #[error("it is the last member, which holds the cluster's objects")]
@@ -67,7 +67,9 @@ pub(crate) fn find(view: &View, name: &str) -> Result<u64, NameError> {
 
 pub(crate) fn next_step(view: &View, id: u64) -> Result<Step, Refusal> {
     let others: Vec<_> = view.voters().filter(|member| member.peer.id != id).collect();
-    if others.is_empty() {
+    // In an outdated list, a learner may have become a voter since.
+    let is_alone = view.members.iter().all(|member| member.peer.id == id);
+    if is_alone || (others.is_empty() && view.is_current) {
         return Err(Refusal::LastMember);
     }
     if !view.is_current {
@@ -101,11 +103,12 @@ pub(crate) fn next_step(view: &View, id: u64) -> Result<Step, Refusal> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::view::TestMember::{self, Down, DownLearner, Follower, Leader, Leaderless, Learner};
     use crate::view::test_view;
 
     #[test]
     fn a_failed_member_can_be_removed_but_not_a_healthy_one_beside_it() {
-        let view = test_view("Lfx");
+        let view = test_view(&[Leader, Follower, Down]);
         assert_eq!(next_step(&view, 3), Ok(Step::Remove));
         assert!(matches!(
             next_step(&view, 2),
@@ -119,27 +122,38 @@ mod tests {
 
     #[test]
     fn a_leader_hands_over_first() {
-        assert_eq!(next_step(&test_view("Lxff"), 1), Ok(Step::MoveLeader { to: 3 }));
-        assert_eq!(next_step(&test_view("fL"), 1), Ok(Step::Remove));
+        assert_eq!(
+            next_step(&test_view(&[Leader, Down, Follower, Follower]), 1),
+            Ok(Step::MoveLeader { to: 3 })
+        );
+        assert_eq!(next_step(&test_view(&[Follower, Leader]), 1), Ok(Step::Remove));
     }
 
     #[test]
     fn the_last_voter_stays() {
-        for letters in ["L", "x", "Ll"] {
-            assert_eq!(next_step(&test_view(letters), 1), Err(Refusal::LastMember));
+        let cases: [&[TestMember]; 3] = [&[Leader], &[Down], &[Leader, Learner]];
+        for members in cases {
+            assert_eq!(next_step(&test_view(members), 1), Err(Refusal::LastMember));
         }
-        assert_eq!(next_step(&test_view("Lu"), 2), Ok(Step::Remove));
+
+        assert_eq!(next_step(&test_view(&[Leader, DownLearner]), 2), Ok(Step::Remove));
+    }
+
+    #[test]
+    fn a_learner_in_an_outdated_list_may_need_this_member() {
+        let step = next_step(&test_view(&[Down, DownLearner]), 1);
+        assert!(matches!(step, Err(Refusal::NoQuorum(_))));
     }
 
     #[test]
     fn only_a_quorum_confirms_a_removal() {
-        assert_eq!(next_step(&test_view("Lf"), 3), Ok(Step::Done));
+        assert_eq!(next_step(&test_view(&[Leader, Follower]), 3), Ok(Step::Done));
         assert!(matches!(
-            next_step(&test_view("nx"), 3),
+            next_step(&test_view(&[Leaderless, Down]), 3),
             Err(Refusal::NoQuorum(_))
         ));
         assert!(matches!(
-            next_step(&test_view("nxx"), 3),
+            next_step(&test_view(&[Leaderless, Down, Down]), 3),
             Err(Refusal::NoQuorum(_))
         ));
     }
@@ -148,16 +162,20 @@ mod tests {
     fn no_permitted_removal_leaves_a_cluster_without_a_quorum() {
         for followers in 1..=6 {
             for failed in 0..(1_u32 << followers) {
-                let mut letters = "L".to_string();
-                letters.extend((0..followers).map(|bit| if (failed >> bit) & 1 == 1 { 'x' } else { 'f' }));
+                let mut members = vec![Leader];
+                for bit in 0..followers {
+                    let has_failed = (failed >> bit) & 1 == 1;
+                    members.push(if has_failed { Down } else { Follower });
+                }
 
-                for index in 0..letters.len() {
-                    let mut remaining = letters.clone();
+                for index in 0..members.len() {
+                    let mut remaining = members.clone();
                     remaining.remove(index);
-                    let has_quorum = 2 * remaining.matches(['L', 'f']).count() > remaining.len();
+                    let healthy = remaining.iter().filter(|member| **member != Down).count();
+                    let has_quorum = 2 * healthy > remaining.len();
 
-                    let step = next_step(&test_view(&letters), index as u64 + 1);
-                    assert_eq!(step.is_ok(), has_quorum, "{letters} without {index}");
+                    let step = next_step(&test_view(&members), index as u64 + 1);
+                    assert_eq!(step.is_ok(), has_quorum, "{members:?} without {index}");
                 }
             }
         }
@@ -165,7 +183,7 @@ mod tests {
 
     #[test]
     fn a_member_is_found_by_its_name_or_id() {
-        let mut view = test_view("Lff");
+        let mut view = test_view(&[Leader, Follower, Follower]);
         assert_eq!(find(&view, "s2"), Ok(2));
         assert_eq!(find(&view, "3"), Ok(3));
         assert_eq!(find(&view, ""), Err(NameError::Unknown("s1, s2, s3".to_string())));

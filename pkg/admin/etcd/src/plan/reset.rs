@@ -1,7 +1,7 @@
 //! Whether a reset is needed, and the generation of its cluster.
 
 use crate::peers::Answer;
-use crate::record::Record;
+use crate::record::{Phase, Record};
 use crate::report::majority;
 use crate::view::View;
 
@@ -17,6 +17,11 @@ pub(crate) enum Refusal {
          anyway, and excludes all other servers"
     )]
     LacksOnlyThisServer,
+    #[error(
+        "the cluster has continued without this server, whose data is outdated: run this on one of its \
+         members. If they are all lost, --force resets it here"
+    )]
+    Outdated,
 }
 
 /// `can_start` says whether this host's member could run.
@@ -30,6 +35,14 @@ pub(crate) fn check(
         return Err(Refusal::HasQuorum);
     }
 
+    // The current members do not list this server, so they would never learn of its reset.
+    let is_superseded = answers
+        .iter()
+        .any(|answer| answer.standing.generation > record.generation);
+    if is_superseded || record.phase == Phase::Excluded {
+        return Err(Refusal::Outdated);
+    }
+
     let others = view
         .voters()
         .filter(|member| !record.is_own(&member.peer) && !member.is_unreachable());
@@ -39,8 +52,8 @@ pub(crate) fn check(
     Ok(())
 }
 
-/// A generation above all known ones. It is at least the Unix time, so that it also exceeds the generations that
-/// this host has missed, and two resets on different servers do not tie.
+/// A generation above all known ones. It is at least the Unix time, so that it also exceeds the generations
+/// that this host has missed, and two resets on different servers do not tie.
 pub(crate) fn next_generation(record: &Record, answers: &[Answer], now: u64) -> u64 {
     let known = answers.iter().map(|answer| answer.standing.generation);
     known.fold(record.generation, u64::max).saturating_add(1).max(now)
@@ -50,13 +63,14 @@ pub(crate) fn next_generation(record: &Record, answers: &[Answer], now: u64) -> 
 mod tests {
     use super::*;
     use crate::plan::exclusion::test_answer;
-    use crate::record::{Phase, test_record};
+    use crate::record::test_record;
+    use crate::view::TestMember::{self, Down, Follower, Leader, Leaderless, Starting};
     use crate::view::test_view;
 
-    fn check_member(letters: &str, can_start: bool) -> Result<(), Refusal> {
+    fn check_member(members: &[TestMember], can_start: bool) -> Result<(), Refusal> {
         check(
             &test_record(Phase::Member, 3),
-            &test_view(letters),
+            &test_view(members),
             &[],
             can_start,
         )
@@ -64,19 +78,32 @@ mod tests {
 
     #[test]
     fn a_survivor_resets_whether_its_etcd_runs_or_not() {
-        for letters in ["nxx", "sxx", "xxx", "nx", "nnxxx"] {
-            assert_eq!(check_member(letters, true), Ok(()), "{letters}");
+        let cases: [&[TestMember]; 5] = [
+            &[Leaderless, Down, Down],
+            &[Starting, Down, Down],
+            &[Down, Down, Down],
+            &[Leaderless, Down],
+            &[Leaderless, Leaderless, Down, Down, Down],
+        ];
+        for members in cases {
+            assert_eq!(check_member(members, true), Ok(()), "{members:?}");
         }
     }
 
     #[test]
     fn a_cluster_that_works_or_can_work_is_not_reset() {
-        assert_eq!(check_member("xLf", false), Err(Refusal::HasQuorum));
-        assert_eq!(check_member("xnx", true), Err(Refusal::LacksOnlyThisServer));
-        assert_eq!(check_member("x", true), Err(Refusal::LacksOnlyThisServer));
+        assert_eq!(
+            check_member(&[Down, Leader, Follower], false),
+            Err(Refusal::HasQuorum)
+        );
+        assert_eq!(
+            check_member(&[Down, Leaderless, Down], true),
+            Err(Refusal::LacksOnlyThisServer)
+        );
+        assert_eq!(check_member(&[Down], true), Err(Refusal::LacksOnlyThisServer));
 
-        assert_eq!(check_member("xnx", false), Ok(()));
-        assert_eq!(check_member("x", false), Ok(()));
+        assert_eq!(check_member(&[Down, Leaderless, Down], false), Ok(()));
+        assert_eq!(check_member(&[Down], false), Ok(()));
     }
 
     #[test]
@@ -84,9 +111,21 @@ mod tests {
         let record = test_record(Phase::Excluded, 3);
         let answers = [test_answer(2, 9, true)];
         assert_eq!(
-            check(&record, &test_view("xxx"), &answers, false),
+            check(&record, &test_view(&[Down, Down, Down]), &answers, false),
             Err(Refusal::HasQuorum)
         );
+    }
+
+    #[test]
+    fn an_old_member_does_not_reset_while_the_current_ones_are_down() {
+        let view = test_view(&[Down, Down, Down]);
+
+        let excluded = test_record(Phase::Excluded, 3);
+        assert_eq!(check(&excluded, &view, &[], false), Err(Refusal::Outdated));
+
+        let unaware = test_record(Phase::Member, 3);
+        let answers = [test_answer(2, 9, false)];
+        assert_eq!(check(&unaware, &view, &answers, true), Err(Refusal::Outdated));
     }
 
     #[test]

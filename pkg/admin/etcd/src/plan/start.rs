@@ -36,35 +36,36 @@ pub(crate) enum Source {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
     #[error(
-        "this server uses a managed etcd, so it cannot use --datastore-endpoint: remove that setting. To move \
-         the cluster, take a snapshot, move DATA-DIR/etcd away, and restore the snapshot there"
+        "this server uses a managed etcd, so it cannot use --datastore-endpoint: remove that setting. To \
+         move the cluster, take a snapshot, move DATA-DIR/etcd away, and restore the snapshot there"
     )]
     External,
     #[error(
-        "this server is excluded from etcd, because {0}. Its data is unchanged. To join again, run `svcnet etcd \
-         rejoin` and start it"
+        "this server is excluded from etcd, because {0}. Its data is unchanged. To join again, run `svcnet \
+         etcd rejoin` and start it"
     )]
     Excluded(String),
     #[error(
-        "this server is a member of etcd, but DATA-DIR/etcd/data is missing; is its disk mounted? If the data is \
-         lost, run `svcnet etcd remove {0}` on another server and `svcnet etcd rejoin` here. Without another \
-         server, run `svcnet etcd reset --snapshot FILE`"
+        "this server is a member of etcd, but DATA-DIR/etcd/data is missing; is its disk mounted? If the \
+         data is lost, run `svcnet etcd remove {0}` on another server and `svcnet etcd rejoin` here. Without \
+         another server, run `svcnet etcd reset --snapshot FILE`"
     )]
     DataVanished(String),
     #[error(
         "this server was restored from a backup of a cluster with several servers. If they are lost, `svcnet \
-         etcd reset` makes the backup the new cluster. If they still run, run `svcnet etcd remove {0}` on one \
-         of them and `svcnet etcd rejoin` here"
+         etcd reset` makes the backup the new cluster. If they still run, run `svcnet etcd remove {0}` on \
+         one of them and `svcnet etcd rejoin` here"
     )]
     Restored(String),
     #[error(
-        "this server has run before, and has neither an embedded store nor DATA-DIR/etcd; is its disk mounted? \
-         Join the other servers with --server, or found a cluster with `svcnet etcd reset --snapshot FILE`"
+        "this server has run before, and has neither an embedded store nor DATA-DIR/etcd; is its disk \
+         mounted? Join the other servers with --server, or found a cluster with `svcnet etcd reset \
+         --snapshot FILE`"
     )]
     NoStore,
     #[error(
-        "this server has a cluster of its own in DATA-DIR/store, so it cannot join another (--server): remove \
-         that setting, or delete the server's data first"
+        "this server has a cluster of its own in DATA-DIR/store, so it cannot join another (--server): \
+         remove that setting, or delete the server's data first"
     )]
     OwnCluster,
 }
