@@ -7,30 +7,15 @@ use std::{fs, io};
 
 use anyhow::{Context as _, bail};
 use jiff::Timestamp;
-use serde_json::Value;
 use svcnet_node::volumes;
 use svcnet_runtime::node_of;
 
 use crate::contents::{
     Class, Contents, ETCD_STATE, IDENTITY, Item, MANIFESTS, PKI, Role, SETTINGS_DIR, SNAPSHOT_FOR_ETCD, STORE,
 };
+use crate::settings_files::{Settings, registry_files};
 
-/// The settings whose value is a file that svcnet reads.
-const FILE_SETTINGS: [&str; 9] = [
-    "acme-ca-file",
-    "announcer-key-file",
-    "datastore-cafile",
-    "datastore-certfile",
-    "datastore-keyfile",
-    "kubeconfig",
-    "kubelet-config",
-    REGISTRIES_SETTING,
-    "token-file",
-];
-const REGISTRIES_SETTING: &str = "private-registry";
 const REGISTRIES_FILE: &str = "registries.yaml";
-/// The keys of a registry's `tls` section whose value is a file.
-const TLS_FILE_KEYS: [&str; 3] = ["ca_file", "cert_file", "key_file"];
 
 /// The paths of svcnet on a host.
 #[derive(Debug, Clone)]
@@ -150,20 +135,12 @@ impl Host {
 
     /// The files that the configuration file and the registries file refer to.
     fn referenced_files(&self) -> anyhow::Result<Vec<PathBuf>> {
-        let settings = read_yaml(&self.config_file)?;
-        let mut paths: Vec<PathBuf> = FILE_SETTINGS
-            .iter()
-            .filter_map(|key| path_in(&settings[key]))
-            .collect();
-
+        let settings = Settings::read(&self.config_file)?;
         let default = Path::new(SETTINGS_DIR).join(REGISTRIES_FILE);
-        let registries = read_yaml(&path_in(&settings[REGISTRIES_SETTING]).unwrap_or(default))?;
-        if let Some(configs) = registries.get("configs").and_then(Value::as_object) {
-            for tls in configs.values().filter_map(|registry| registry.get("tls")) {
-                paths.extend(TLS_FILE_KEYS.iter().filter_map(|key| path_in(&tls[key])));
-            }
-        }
+        let registries = settings.private_registry.path().unwrap_or(default);
 
+        let mut paths = settings.files();
+        paths.extend(registry_files(&registries)?);
         Ok(paths)
     }
 
@@ -242,28 +219,6 @@ fn absolute(path: &Path) -> io::Result<PathBuf> {
         return path.canonicalize();
     }
     Ok(std::path::absolute(path)?.components().collect())
-}
-
-fn path_in(value: &Value) -> Option<PathBuf> {
-    value.as_str().filter(|text| !text.is_empty()).map(PathBuf::from)
-}
-
-/// Parses a YAML file. A missing file counts as empty.
-pub(crate) fn read_yaml(path: &Path) -> anyhow::Result<Value> {
-    let text = match svcnet_text::read(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Value::Null),
-        text => text.with_context(|| format!("read {}", path.display()))?,
-    };
-    // The parser's excerpt could show a password.
-    let parsed: Result<Option<Value>, _> = serde_saphyr::from_str(&text);
-    match parsed {
-        Ok(value) => Ok(value.unwrap_or_default()),
-        Err(error) => bail!(
-            "{}: {}; correct the file",
-            path.display(),
-            error.without_snippet()
-        ),
-    }
 }
 
 #[cfg(test)]

@@ -76,8 +76,8 @@ pub(crate) enum Class {
     Store,
     /// A snapshot that is restored as a file.
     SnapshotForEtcd,
-    /// The state file of a managed etcd, which says that the snapshot must found a cluster. etcd's own data is
-    /// not saved: a member that returns with old data breaks etcd's guarantees.
+    /// The state file of a managed etcd, which says that the snapshot must found a cluster. etcd's own data
+    /// is not saved: a member that returns with old data breaks etcd's guarantees.
     EtcdState,
 }
 

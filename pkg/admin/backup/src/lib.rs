@@ -6,6 +6,7 @@
 //! | `archive` | the format of a backup: reads, writes, packs and unpacks it |
 //! | `contents` | the table of contents, and which paths it may have |
 //! | `collect`, `snapshot` | find a host's files, and get the objects of its cluster |
+//! | `settings_files` | reads config.yaml and registries.yaml |
 //! | `create` | `svcnet backup` |
 //! | `restore` | `svcnet restore` |
 //! | `space` | keeps all of them from filling the store's disk |
@@ -16,6 +17,7 @@ mod contents;
 mod create;
 mod restore;
 mod schedule;
+mod settings_files;
 mod snapshot;
 mod space;
 #[cfg(test)]

@@ -317,8 +317,8 @@ mod tests {
 
         let file = job.directory.join("scheduled-n1-20260309T080000Z.snapshot");
         assert_eq!(fs::read(&file).unwrap(), b"objects");
-        let modes = [&file, &job.directory].map(|path| path.metadata().unwrap().mode() & 0o777);
-        assert_eq!(modes, [0o600, 0o700]);
+        assert_eq!(file.metadata().unwrap().mode() & 0o777, 0o600);
+        assert_eq!(job.directory.metadata().unwrap().mode() & 0o777, 0o700);
     }
 
     #[test]

@@ -7,8 +7,11 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, lchown, symlink};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
+use ring::digest::{SHA256, digest};
 use rustix::fs::{CWD, FileType, Mode, XattrFlags};
+use serde_json::json;
 
 use crate::archive::{Entry, Kind, Tag, Writer};
 use crate::contents::{Class, Contents, ETCD_STATE, Item};
@@ -103,8 +106,8 @@ impl Fixture {
         format!("{error:#}")
     }
 
-    /// Writes a backup of one volume from single entries. `None` closes an entry.
-    fn write_raw_backup(&self, path: PathBuf, entries: &[Option<(&str, Kind)>]) {
+    /// Writes a backup of one volume from single frames.
+    fn write_raw_backup(&self, path: PathBuf, frames: &[Frame]) {
         let mut contents = self.contents.clone();
         contents.items.drain(..3);
         contents.items[0].path = path;
@@ -113,8 +116,9 @@ impl Fixture {
         writer
             .frame(Tag::Contents, &[&serde_json::to_vec(&contents).unwrap()])
             .unwrap();
-        for entry in entries {
-            let Some((name, kind)) = entry.clone() else {
+
+        for frame in frames {
+            let Frame::Open(name, kind) = frame.clone() else {
                 writer.frame(Tag::Close, &[]).unwrap();
                 continue;
             };
@@ -135,33 +139,66 @@ impl Fixture {
     }
 }
 
+/// A frame of a backup that a test writes by hand.
+#[derive(Clone)]
+enum Frame {
+    Open(&'static str, Kind),
+    Close,
+}
+
+/// What a restore must preserve of a file or directory.
+#[derive(Debug, PartialEq, Eq)]
+struct FileState {
+    mode: u32,
+    uid: u32,
+    gid: u32,
+    modified: SystemTime,
+    content: Content,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Content {
+    Directory,
+    File {
+        links: u64,
+        sha256: Vec<u8>,
+    },
+    /// A special file, or one that is too large to read.
+    Other {
+        len: u64,
+        target: Option<PathBuf>,
+    },
+}
+
 /// The metadata and the content of all entries below a directory.
-fn describe_tree(root: &Path) -> BTreeMap<PathBuf, String> {
+fn describe_tree(root: &Path) -> BTreeMap<PathBuf, FileState> {
     let mut entries = BTreeMap::new();
     let mut pending = vec![root.to_path_buf()];
     while let Some(path) = pending.pop() {
         let meta = path.symlink_metadata().unwrap();
         let content = if meta.is_dir() {
             pending.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
-            String::new()
+            Content::Directory
         } else if meta.is_file() && meta.len() < 1 << 20 {
-            format!(
-                "{} {:?}",
-                meta.nlink(),
-                ring::digest::digest(&ring::digest::SHA256, &fs::read(&path).unwrap())
-            )
+            Content::File {
+                links: meta.nlink(),
+                sha256: digest(&SHA256, &fs::read(&path).unwrap()).as_ref().to_vec(),
+            }
         } else {
-            format!("{} {:?}", meta.len(), fs::read_link(&path).ok())
+            Content::Other {
+                len: meta.len(),
+                target: fs::read_link(&path).ok(),
+            }
         };
 
-        let text = format!(
-            "{:o} {}:{} {:?} {content}",
-            meta.mode(),
-            meta.uid(),
-            meta.gid(),
-            meta.modified().unwrap()
-        );
-        entries.insert(path.strip_prefix(root).unwrap().to_path_buf(), text);
+        let state = FileState {
+            mode: meta.mode(),
+            uid: meta.uid(),
+            gid: meta.gid(),
+            modified: meta.modified().unwrap(),
+            content,
+        };
+        entries.insert(path.strip_prefix(root).unwrap().to_path_buf(), state);
     }
     entries
 }
@@ -201,10 +238,8 @@ fn a_volume_is_restored_with_its_metadata() {
 
     assert_eq!(fixture.back_up(), [""; 0]);
     let backup = fixture.path("backup").metadata().unwrap();
-    assert!(
-        backup.len() < 1 << 20 && backup.mode() & 0o777 == 0o600,
-        "{backup:?}"
-    );
+    assert!(backup.len() < 1 << 20, "{backup:?}");
+    assert_eq!(backup.mode() & 0o777, 0o600);
 
     fixture.restore();
 
@@ -218,7 +253,8 @@ fn a_volume_is_restored_with_its_metadata() {
     let sparse = File::open(restored.join("sparse")).unwrap();
     let mut bytes = [0_u8; 6];
     sparse.read_exact_at(&mut bytes, 1 << 32).unwrap();
-    assert!(&bytes == b"middle" && sparse.metadata().unwrap().blocks() < 1000);
+    assert_eq!(&bytes, b"middle");
+    assert!(sparse.metadata().unwrap().blocks() < 1000);
 
     let length = rustix::fs::getxattr(restored.join("db"), "user.note", &mut bytes[..]).unwrap();
     assert_eq!(&bytes[..length], b"a\0b");
@@ -331,16 +367,16 @@ fn every_truncation_and_every_changed_byte_is_detected() {
     }
 }
 
-fn directory(name: &str) -> Option<(&str, Kind)> {
-    Some((name, Kind::Directory))
+fn directory(name: &'static str) -> Frame {
+    Frame::Open(name, Kind::Directory)
 }
 
 #[test]
 fn paths_that_leave_their_place_are_refused() {
     let fixture = Fixture::new();
     let volume = fixture.contents.items[3].path.clone();
-    let root = Some(("pvc-1_a_b", Kind::Directory));
-    let link = Some(("a", Kind::Symlink(b"..".to_vec())));
+    let root = directory("pvc-1_a_b");
+    let link = Frame::Open("a", Kind::Symlink(b"..".to_vec()));
 
     for path in [
         "/etc/pvc-1_a_b",
@@ -348,25 +384,34 @@ fn paths_that_leave_their_place_are_refused() {
         "pvc-1_a_b",
         "/srv/volumes/other",
     ] {
-        fixture.write_raw_backup(path.into(), &[root.clone(), None]);
+        fixture.write_raw_backup(path.into(), &[root.clone(), Frame::Close]);
         assert!(fixture.restore_error().contains("unsafe path"), "{path}");
     }
 
-    for (entries, error) in [
-        (vec![directory(".."), None], "unsafe file name"),
-        (vec![directory("../a"), None], "unsafe file name"),
-        (vec![link.clone(), directory("b"), None, None], "misplaced entry"),
-        (vec![link.clone(), None, directory("a"), None], "misplaced entry"),
-        (vec![Some(("a", Kind::HardLink(0))), None], "misplaced record"),
+    for (frames, error) in [
+        (vec![directory(".."), Frame::Close], "unsafe file name"),
+        (vec![directory("../a"), Frame::Close], "unsafe file name"),
+        (
+            vec![link.clone(), directory("b"), Frame::Close, Frame::Close],
+            "misplaced entry",
+        ),
+        (
+            vec![link.clone(), Frame::Close, directory("a"), Frame::Close],
+            "misplaced entry",
+        ),
+        (
+            vec![Frame::Open("a", Kind::HardLink(0)), Frame::Close],
+            "misplaced record",
+        ),
     ] {
         fixture.write_raw_backup(
             volume.clone(),
-            &[vec![root.clone()], entries, vec![None]].concat(),
+            &[vec![root.clone()], frames, vec![Frame::Close]].concat(),
         );
         assert!(fixture.restore_error().contains(error), "{error}");
     }
 
-    fixture.write_raw_backup(volume, &[root, link, None, None]);
+    fixture.write_raw_backup(volume, &[root, link, Frame::Close, Frame::Close]);
     fixture.restore();
 }
 
@@ -378,17 +423,30 @@ fn the_parents_of_omitted_volumes_are_created() {
     fixture.restore();
 
     assert_eq!(fixture.restored("disk").metadata().unwrap().mode() & 0o777, 0o700);
-    assert!(!fixture.restored("disk/pvc-2_a_b").exists() && !fixture.path("new/etc").exists());
+    assert!(!fixture.restored("disk/pvc-2_a_b").exists());
+    assert!(!fixture.path("new/etc").exists());
 }
 
 #[test]
 fn a_restored_server_is_no_member_of_its_etcd() {
     let mut fixture = Fixture::new();
     let state = fixture.path("old/data").join(ETCD_STATE);
-    let record = r#"{"phase":"member","memberId":1,"clusterId":2,"generation":1,"apiPort":6443,"members":[],
-        "identity":{"name":"s1","address":"192.0.2.1","clientPort":2379,"peerPort":2380},
-        "certificateLifetimeSeconds":60}"#;
-    svcnet_files::replace(&state, record.as_bytes(), svcnet_files::PRIVATE).unwrap();
+    let record = json!({
+        "phase": "member",
+        "identity": {
+            "name": "s1",
+            "address": "192.0.2.1",
+            "clientPort": 2379,
+            "peerPort": 2380,
+        },
+        "memberId": 1,
+        "clusterId": 2,
+        "generation": 1,
+        "apiPort": 6443,
+        "certificateLifetimeSeconds": 60,
+        "members": [],
+    });
+    svcnet_files::replace(&state, record.to_string().as_bytes(), svcnet_files::PRIVATE).unwrap();
     fixture.contents.items.push(Item {
         path: state,
         class: Class::EtcdState,

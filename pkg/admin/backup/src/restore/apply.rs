@@ -62,9 +62,9 @@ impl Restore<'_> {
         let plan = self.plan;
         let steps_to_write: Vec<&Step> = plan.steps.iter().filter(|step| step.needs_write()).collect();
         let staging_dirs: BTreeSet<PathBuf> = plan.steps.iter().map(Step::staging_dir).collect();
-        staging_dirs
-            .iter()
-            .try_for_each(|staging_dir| remove_tree(staging_dir))?;
+        for staging_dir in &staging_dirs {
+            remove_tree(staging_dir)?;
+        }
         plan.require_space()?;
 
         for step in &steps_to_write {
@@ -98,9 +98,10 @@ impl Restore<'_> {
             self.notes.push(note);
         }
 
-        staging_dirs
-            .iter()
-            .try_for_each(|staging_dir| remove_tree(staging_dir))
+        for staging_dir in &staging_dirs {
+            remove_tree(staging_dir)?;
+        }
+        Ok(())
     }
 
     fn create_staging(&mut self, step: &Step) -> anyhow::Result<()> {

@@ -4,20 +4,19 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, UdpSocket};
 use std::path::Path;
 
-use serde_json::Value;
 use svcnet_text::config_file;
 
-use crate::collect::read_yaml;
 use crate::contents::{Contents, Role};
+use crate::settings_files::{Setting, Settings};
 
 /// Changes the file, and describes the changes.
 pub(super) fn adapt(file: &Path, contents: &Contents, host_name: &str) -> anyhow::Result<Vec<String>> {
-    let settings = read_yaml(file)?;
+    let settings = Settings::read(file)?;
     let mut notes = Vec::new();
 
     // The node's certificate, pods and volumes refer to its name.
     let node = &contents.node;
-    if settings.get("node-name").is_none_or(Value::is_null) && node != host_name {
+    if !settings.node_name.is_set() && node != host_name {
         config_file::set(file, &[("node-name".to_string(), node.clone())])?;
         notes.push(format!(
             "set node-name to {node:?}, so that this host remains the same node"
@@ -25,7 +24,7 @@ pub(super) fn adapt(file: &Path, contents: &Contents, host_name: &str) -> anyhow
     }
 
     // svcnet would wait for these addresses forever.
-    if let Some(address) = foreign_address(&settings, "node-ip") {
+    if let Some(address) = foreign_address(&settings.node_ip) {
         config_file::remove(file, "node-ip")?;
         notes.push(format!(
             "removed node-ip, because this host does not have the address {address}; svcnet will detect one"
@@ -33,7 +32,7 @@ pub(super) fn adapt(file: &Path, contents: &Contents, host_name: &str) -> anyhow
     }
 
     // Only warn: removing bind-address would expose the API on all addresses.
-    if let Some(address) = foreign_address(&settings, "bind-address") {
+    if let Some(address) = foreign_address(&settings.bind_address) {
         notes.push(format!(
             "this host does not have the address {address}: change bind-address in {}",
             contents.config_file.display()
@@ -51,15 +50,10 @@ pub(super) fn node_name_note(contents: &Contents, host_name: &str) -> Option<Str
 }
 
 /// The first address of a setting that this host does not have.
-fn foreign_address(settings: &Value, key: &str) -> Option<IpAddr> {
-    let setting = settings.get(key)?;
-    let values = setting
-        .as_array()
-        .map_or(std::slice::from_ref(setting), Vec::as_slice);
-
-    values
-        .iter()
-        .filter_map(Value::as_str)
+fn foreign_address(setting: &Setting) -> Option<IpAddr> {
+    setting
+        .texts()
+        .into_iter()
         .flat_map(|text| text.split(','))
         .filter_map(|word| word.trim().parse::<IpAddr>().ok())
         .find(|address| {
