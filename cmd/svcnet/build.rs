@@ -85,16 +85,16 @@ fn warn_if_dynamic() {
         && !variable_contains("CARGO_CFG_TARGET_FEATURE", "crt-static")
     {
         println!(
-            "cargo::warning=this svcnet needs shared libraries, starts slower and uses more memory than the released one: \
-             docs/install.md gives the flags for `cargo install`"
+            "cargo::warning=this svcnet needs shared libraries, starts slower and uses more memory than the \
+             released one: docs/install.md gives the flags for `cargo install`"
         );
     }
 }
 
 /// Has the linker merge functions with identical machine code, mostly instances of generic code.
 ///
-/// GNU ld lacks the option, so it is only passed to rustc's own LLD: the default linker on x86-64 in toolchains
-/// from rustup, but not in those of most distributions.
+/// GNU ld lacks the option, so it is only passed to rustc's own LLD: the default linker on x86-64 in
+/// toolchains from rustup, but not in those of most distributions.
 fn fold_identical_code() {
     const TARGET: &str = "x86_64-unknown-linux-gnu";
 

@@ -101,8 +101,8 @@ pub(crate) struct RestartFlags {
           default_missing_value = "true", hide_default_value = true, value_parser = str::parse::<bool>,
           action = clap::ArgAction::Set)]
     take_over: bool,
-    /// Cache the Secrets of Ingresses, Gateways and BGPPeers unencrypted in --data-dir instead of --run-dir, so
-    /// that they are available after a reboot without the API server
+    /// Cache the Secrets of Ingresses, Gateways and BGPPeers unencrypted in --data-dir instead of --run-dir,
+    /// so that they are available after a reboot without the API server
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value = "false",
           default_missing_value = "true", hide_default_value = true, value_parser = str::parse::<bool>,
           action = clap::ArgAction::Set)]

@@ -13,44 +13,140 @@ enum Equivalent {
 
 use Equivalent::Setting;
 
-#[rustfmt::skip]
 const SETTINGS: &[(&[&str], Equivalent)] = &[
     (&["service-cidr"], Setting("service-cluster-ip-range", "")),
-    (&["flannel-backend"], Setting("overlay", "vxlan, direct for host-gw, wireguard for wireguard-native; for none, disable the roles overlay and cni")),
+    (
+        &["flannel-backend"],
+        Setting(
+            "overlay",
+            "vxlan, direct for host-gw, wireguard for wireguard-native; for none, disable the roles overlay \
+             and cni",
+        ),
+    ),
     (&["flannel-iface"], Setting("iface", "")),
-    (&["node-external-ip", "flannel-external-ip"], Setting("wireguard-endpoint", "for a node behind NAT, with the overlay wireguard")),
+    (
+        &["node-external-ip", "flannel-external-ip"],
+        Setting(
+            "wireguard-endpoint",
+            "for a node behind NAT, with the overlay wireguard",
+        ),
+    ),
     (&["https-listen-port"], Setting("secure-port", "")),
     (&["advertise-address"], Setting("node-ip", "")),
     (&["write-kubeconfig"], Setting("kubeconfig-out", "")),
-    (&["resolv-conf"], Setting("upstream-dns", "with the addresses of the name servers")),
-    (&["disable-network-policy"], Setting("disable", "with the role policy")),
+    (
+        &["resolv-conf"],
+        Setting("upstream-dns", "with the addresses of the name servers"),
+    ),
+    (
+        &["disable-network-policy"],
+        Setting("disable", "with the role policy"),
+    ),
     (&["disable-kube-proxy"], Setting("disable", "with the role proxy")),
-    (&["kube-proxy-arg"], Setting("proxy-mode", "or the ConfigMap kube-proxy in kube-system")),
+    (
+        &["kube-proxy-arg"],
+        Setting("proxy-mode", "or the ConfigMap kube-proxy in kube-system"),
+    ),
     (&["container-runtime-endpoint"], Setting("cri-socket", "")),
     (&["debug"], Setting("log-level", "with the value debug")),
-    (&["cluster-reset"], Equivalent::None("stop the server, and run `svcnet etcd reset`")),
-    (&["cluster-reset-restore-path"], Equivalent::None("stop the server, and run `svcnet etcd reset --snapshot FILE`")),
-    (&["etcd-arg"], Equivalent::None("svcnet chooses the flags of its etcd; for others, run an external one (datastore-endpoint)")),
-    (&["etcd-expose-metrics"], Equivalent::None("remove it: `svcnet etcd members` and `svcnet status` report etcd's health")),
-    (&["disable-etcd", "disable-apiserver"], Equivalent::None("remove it: every server runs the API and a member of etcd")),
+    (
+        &["cluster-reset"],
+        Equivalent::None("stop the server, and run `svcnet etcd reset`"),
+    ),
+    (
+        &["cluster-reset-restore-path"],
+        Equivalent::None("stop the server, and run `svcnet etcd reset --snapshot FILE`"),
+    ),
+    (
+        &["etcd-arg"],
+        Equivalent::None(
+            "svcnet chooses the flags of its etcd; for others, run an external one (datastore-endpoint)",
+        ),
+    ),
+    (
+        &["etcd-expose-metrics"],
+        Equivalent::None("remove it: `svcnet etcd members` and `svcnet status` report etcd's health"),
+    ),
+    (
+        &["disable-etcd", "disable-apiserver"],
+        Equivalent::None("remove it: every server runs the API and a member of etcd"),
+    ),
     (&["etcd-snapshot-schedule-cron"], Setting("snapshot-schedule", "")),
     (&["etcd-snapshot-retention"], Setting("snapshot-retention", "")),
     (&["etcd-snapshot-dir"], Setting("snapshot-dir", "")),
-    (&["etcd-disable-snapshots"], Setting("snapshot-schedule", "with the value off")),
-    (&["etcd-snapshot-name", "etcd-snapshot-compress"], Equivalent::None("remove it: scheduled snapshots have a fixed name and format")),
-    (&["etcd-s3", "etcd-s3-bucket", "etcd-s3-endpoint", "etcd-s3-region", "etcd-s3-folder", "etcd-s3-access-key", "etcd-s3-secret-key"], Equivalent::None("svcnet does not upload snapshots: copy the file of `svcnet backup`")),
-    (&["system-default-registry"], Setting("private-registry", "with a mirror; svcnet itself pulls no images")),
-    (&["disable-default-registry-endpoint", "embedded-registry"], Equivalent::None("remove it: containerd tries the mirrors of registries.yaml, and then the registry itself")),
-    (&["snapshotter"], Equivalent::None("remove it: svcnet selects overlayfs, or native where that does not work")),
-    (&["write-kubeconfig-mode", "write-kubeconfig-group"], Equivalent::None("only root can read the kubeconfig: `svcnet token create` gives others their own")),
+    (
+        &["etcd-disable-snapshots"],
+        Setting("snapshot-schedule", "with the value off"),
+    ),
+    (
+        &["etcd-snapshot-name", "etcd-snapshot-compress"],
+        Equivalent::None("remove it: scheduled snapshots have a fixed name and format"),
+    ),
+    (
+        &[
+            "etcd-s3",
+            "etcd-s3-bucket",
+            "etcd-s3-endpoint",
+            "etcd-s3-region",
+            "etcd-s3-folder",
+            "etcd-s3-access-key",
+            "etcd-s3-secret-key",
+        ],
+        Equivalent::None("svcnet does not upload snapshots: copy the file of `svcnet backup`"),
+    ),
+    (
+        &["system-default-registry"],
+        Setting("private-registry", "with a mirror; svcnet itself pulls no images"),
+    ),
+    (
+        &["disable-default-registry-endpoint", "embedded-registry"],
+        Equivalent::None(
+            "remove it: containerd tries the mirrors of registries.yaml, and then the registry itself",
+        ),
+    ),
+    (
+        &["snapshotter"],
+        Equivalent::None("remove it: svcnet selects overlayfs, or native where that does not work"),
+    ),
+    (
+        &["write-kubeconfig-mode", "write-kubeconfig-group"],
+        Equivalent::None("only root can read the kubeconfig: `svcnet token create` gives others their own"),
+    ),
     (&["node-label"], Equivalent::None("use `kubectl label node`")),
     (&["node-taint"], Equivalent::None("use `kubectl taint node`")),
-    (&["kubelet-arg"], Equivalent::None("put the kubelet's settings in /etc/svcnet/kubelet.yaml: see `svcnet kubelet --help`")),
-    (&["agent-token", "agent-token-file"], Equivalent::None("each node gets its own token: `svcnet token create --role join --node NAME`")),
-    (&["secrets-encryption"], Equivalent::None("remove it: Secrets are always encrypted")),
-    (&["disable-cloud-controller", "disable-helm-controller"], Equivalent::None("remove it: svcnet has no such controller")),
-    (&["disable-controller-manager"], Setting("disable-autoscaler", "svcnet's other controllers cannot be replaced")),
-    (&["kube-apiserver-arg", "kube-controller-manager-arg", "kube-scheduler-arg"], Equivalent::None("svcnet does not run that program: `svcnet server --help` lists its own settings")),
+    (
+        &["kubelet-arg"],
+        Equivalent::None(
+            "put the kubelet's settings in /etc/svcnet/kubelet.yaml: see `svcnet kubelet --help`",
+        ),
+    ),
+    (
+        &["agent-token", "agent-token-file"],
+        Equivalent::None("each node gets its own token: `svcnet token create --role join --node NAME`"),
+    ),
+    (
+        &["secrets-encryption"],
+        Equivalent::None("remove it: Secrets are always encrypted"),
+    ),
+    (
+        &["disable-cloud-controller", "disable-helm-controller"],
+        Equivalent::None("remove it: svcnet has no such controller"),
+    ),
+    (
+        &["disable-controller-manager"],
+        Setting(
+            "disable-autoscaler",
+            "svcnet's other controllers cannot be replaced",
+        ),
+    ),
+    (
+        &[
+            "kube-apiserver-arg",
+            "kube-controller-manager-arg",
+            "kube-scheduler-arg",
+        ],
+        Equivalent::None("svcnet does not run that program: `svcnet server --help` lists its own settings"),
+    ),
 ];
 
 /// Describes the replacement for a k3s setting. `prefix` precedes setting names: `--` for flags.

@@ -101,8 +101,9 @@ enum FailureKind {
 
 impl FailureKind {
     fn classify(error: &anyhow::Error, text: &str) -> Self {
-        let is_kubeconfig_missing = error.chain().any(|cause| {
-            matches!(cause.downcast_ref(), Some(ConnectError::Read { path, .. }) if path == Path::new(DEFAULT_KUBECONFIG))
+        let is_kubeconfig_missing = error.chain().any(|cause| match cause.downcast_ref() {
+            Some(ConnectError::Read { path, .. }) => path == Path::new(DEFAULT_KUBECONFIG),
+            _ => false,
         });
 
         // Many errors reach this point without their errno: those of other processes, those in a

@@ -361,7 +361,8 @@ impl Process {
         self.spawn(name, role);
     }
 
-    /// Runs `hook` at a stop, after the draining roles and while the others still run. It must bound its time.
+    /// Runs `hook` at a stop, after the draining roles and while the others still run. It must bound its
+    /// time.
     pub(crate) fn before_shutdown(&mut self, hook: impl Future<Output = ()> + Send + 'static) {
         self.shutdown_hooks.push(Box::pin(hook));
     }

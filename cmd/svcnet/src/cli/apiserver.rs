@@ -40,7 +40,8 @@ pub(crate) struct ApiFlags {
     pub(super) secure_port: u16,
     /// Listen addresses of the API server, comma-separated [default: 0.0.0.0, or :: if it advertises an IPv6
     /// address]
-    #[arg(long, value_name = "ADDRESSES", default_value = "", hide_default_value = true, value_parser = parse_list::<IpAddr>)]
+    #[arg(long, value_name = "ADDRESSES", default_value = "", hide_default_value = true,
+          value_parser = parse_list::<IpAddr>)]
     pub(super) bind_address: List<IpAddr>,
     /// Additional names and addresses for the serving certificate, comma-separated
     #[arg(long, value_name = "NAMES", default_value = "", hide_default_value = true,
@@ -86,7 +87,8 @@ struct SecurityFlags {
     #[arg(long, value_name = "DURATION", default_value = "8760h", value_parser = parse_certificate_lifetime)]
     cluster_signing_duration: Duration,
     /// Nodes that may read the certificates and passwords of Ingresses, comma-separated [default: all]
-    #[arg(long, value_name = "NODES", default_value = "", hide_default_value = true, value_parser = parse_list::<String>)]
+    #[arg(long, value_name = "NODES", default_value = "", hide_default_value = true,
+          value_parser = parse_list::<String>)]
     ingress_nodes: List<String>,
 }
 

@@ -74,7 +74,8 @@ pub(crate) struct Args {
     #[arg(long, value_name = "CIDRS", default_value = DEFAULT_SERVICE_CIDR)]
     service_cluster_ip_range: CidrList,
     /// Addresses of the cluster DNS
-    #[arg(long, value_name = "ADDRESSES", default_value = DEFAULT_CLUSTER_DNS, value_parser = parse_list::<IpAddr>)]
+    #[arg(long, value_name = "ADDRESSES", default_value = DEFAULT_CLUSTER_DNS,
+          value_parser = parse_list::<IpAddr>)]
     cluster_dns: List<IpAddr>,
     /// Overlay mode to check: vxlan, direct, auto or wireguard [default: wireguard if the local agent uses
     /// it, otherwise vxlan]

@@ -38,7 +38,8 @@ pub(crate) struct Args {
     #[command(flatten)]
     dirs: Directories,
     /// Addresses of the cluster DNS, which svcnet assigned to the interface lo
-    #[arg(long, value_name = "ADDRESSES", default_value = DEFAULT_CLUSTER_DNS, value_parser = parse_list::<IpAddr>)]
+    #[arg(long, value_name = "ADDRESSES", default_value = DEFAULT_CLUSTER_DNS,
+          value_parser = parse_list::<IpAddr>)]
     cluster_dns: List<IpAddr>,
     /// Determines the cluster DNS address if --cluster-dns is not given
     #[arg(long, value_name = "CIDR", default_value = DEFAULT_SERVICE_CIDR, hide = true)]

@@ -5,9 +5,11 @@ use std::ffi::OsString;
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-const SERVICE_TIP: &str = "install.sh and the packages install a service: systemctl start, stop or restart svcnet-server (or svcnet-agent)";
+const SERVICE_TIP: &str = "install.sh and the packages install a service: systemctl start, stop or restart \
+                           svcnet-server (or svcnet-agent)";
 const KUBECTL_TIP: &str = "use kubectl itself: export KUBECONFIG=/etc/svcnet/kubeconfig.yaml";
-const CTR_TIP: &str = "for svcnet's containerd: /opt/svcnet/runtime/current/ctr -a /run/svcnet-containerd/containerd.sock -n k8s.io";
+const CTR_TIP: &str = "for svcnet's containerd: /opt/svcnet/runtime/current/ctr \
+                       -a /run/svcnet-containerd/containerd.sock -n k8s.io";
 const REMOVE_TIP: &str =
     "`svcnet uninstall` removes svcnet from this host; `svcnet cleanup` only what it set up in the network";
 

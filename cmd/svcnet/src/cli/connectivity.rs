@@ -41,7 +41,8 @@ pub(crate) struct Args {
     skip: Vec<CheckKind>,
     /// Also measure TCP throughput between each pair of nodes, which saturates their links [default duration:
     /// 2s]
-    #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "2s", value_parser = parse_throughput_duration)]
+    #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "2s",
+          value_parser = parse_throughput_duration)]
     throughput: Option<Duration>,
     /// Image for the test pods on nodes with a kubelet; any image that keeps running works
     #[arg(long, value_name = "IMAGE", default_value = "registry.k8s.io/pause:3.10.1")]

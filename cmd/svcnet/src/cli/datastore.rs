@@ -16,8 +16,8 @@ const PREFIX: &str = "/svcnet";
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Datastore")]
 pub(crate) struct EtcdFlags {
-    /// URLs of an external etcd cluster shared with other servers, comma-separated, such as https://10.0.0.1:2379
-    /// [default: the embedded store in DATA-DIR/store, or the managed etcd]
+    /// URLs of an external etcd cluster shared with other servers, comma-separated, such as
+    /// https://10.0.0.1:2379 [default: the embedded store in DATA-DIR/store, or the managed etcd]
     #[arg(long, value_name = "URLS", value_parser = parse_list::<Endpoint>)]
     datastore_endpoint: Option<List<Endpoint>>,
     /// CA certificate for verifying etcd
@@ -169,9 +169,8 @@ mod tests {
     #[test]
     fn servers_refuse_the_tokens_of_agents() {
         let agent_token = "639cf9bb99.7dc188d6783c10c42258b1a10342d11896befffd";
-        assert!(
-            is_agent_token(agent_token) && is_agent_token(&format!("K10{}::{agent_token}", "ab".repeat(32)))
-        );
+        assert!(is_agent_token(agent_token));
+        assert!(is_agent_token(&format!("K10{}::{agent_token}", "ab".repeat(32))));
 
         for server_token in [
             "a-secret-of-our-own",

@@ -11,6 +11,9 @@ use super::block_on;
 use super::local_agent::Output;
 use super::managed_etcd::{DataDirectory, etcd_path};
 
+/// The cell of a value that a member has not reported.
+const UNKNOWN: &str = "-";
+
 /// List, remove and recover the members of the servers' etcd
 ///
 /// These commands run on a server that was started with --cluster-init or --server, and need no API.
@@ -56,8 +59,8 @@ enum Command {
     },
     /// Make this stopped server's data, or a snapshot, a new cluster of one
     ///
-    /// Use it when the quorum is lost permanently. The other servers are excluded when they return, and can then
-    /// rejoin. The previous data is kept in DATA-DIR/etcd/before-TIME.
+    /// Use it when the quorum is lost permanently. The other servers are excluded when they return, and can
+    /// then rejoin. The previous data is kept in DATA-DIR/etcd/before-TIME.
     Reset {
         /// Snapshot to restore [default: this member's data, or that of a restored backup]
         #[arg(long, value_name = "FILE")]
@@ -122,8 +125,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
 fn print_members(args: &Args, output: Output) -> anyhow::Result<()> {
     let report = block_on(svcnet_etcd::inspect(&args.data_dir))?.with_context(|| {
         format!(
-            "{} has no member of a managed etcd: run this on a server that was started with --cluster-init or \
-             --server, or pass its --data-dir",
+            "{} has no member of a managed etcd: run this on a server that was started with --cluster-init \
+             or --server, or pass its --data-dir",
             args.data_dir.display()
         )
     })?;
@@ -144,19 +147,18 @@ fn print_members(args: &Args, output: Output) -> anyhow::Result<()> {
 }
 
 fn member_row(member: &Member) -> [String; 6] {
-    let unknown = "-".to_string();
-    let (version, size) = if member.version.is_empty() {
-        (unknown.clone(), unknown.clone())
-    } else {
-        (
-            member.version.clone(),
-            format!("{:.1}MB", member.size_bytes as f64 / 1e6),
-        )
-    };
+    let mut version = UNKNOWN.to_string();
+    let mut size = UNKNOWN.to_string();
+    if !member.version.is_empty() {
+        version.clone_from(&member.version);
+        size = format!("{:.1}MB", member.size_bytes as f64 / 1e6);
+    }
 
     [
         member.name.clone(),
-        member.address.map_or(unknown, |address| address.to_string()),
+        member
+            .address
+            .map_or_else(|| UNKNOWN.to_string(), |address| address.to_string()),
         member.role.to_string(),
         member.state.to_string(),
         version,

@@ -21,10 +21,12 @@ pub(crate) struct FastPathFlags {
           action = clap::ArgAction::Set)]
     fast_path: bool,
     /// Packets per second from which --fast-path caches a connection
-    #[arg(long, value_name = "PACKETS", default_value_t = THRESHOLD, value_parser = value_parser!(u16).range(1..=1000))]
+    #[arg(long, value_name = "PACKETS", default_value_t = THRESHOLD,
+          value_parser = value_parser!(u16).range(1..=1000))]
     fast_path_threshold: u16,
     /// Capacity of the --fast-path cache; a connection uses one flow for each direction
-    #[arg(long, value_name = "FLOWS", default_value_t = CAPACITY, value_parser = value_parser!(u32).range(1..=32_768))]
+    #[arg(long, value_name = "FLOWS", default_value_t = CAPACITY,
+          value_parser = value_parser!(u32).range(1..=32_768))]
     fast_path_flows: u32,
 }
 

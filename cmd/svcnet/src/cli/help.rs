@@ -5,9 +5,11 @@ use clap::{Arg, ArgAction, Command};
 use super::build;
 
 pub(super) const ABOUT: &str = if build::IS_FULL {
-    "Kubernetes in one binary: API server, workloads, pod network, Services, DNS,\nload balancer and ingress"
+    "Kubernetes in one binary: API server, workloads, pod network, Services, DNS,\n\
+     load balancer and ingress"
 } else {
-    "Kubernetes networking in one binary: API server, pod network, Services, DNS\nand load balancer (core build)"
+    "Kubernetes networking in one binary: API server, pod network, Services, DNS\n\
+     and load balancer (core build)"
 };
 
 /// A heading of the main help. clap cannot group subcommands.
@@ -17,62 +19,91 @@ struct Group {
     commands: &'static [(&'static str, &'static str)],
 }
 
-#[rustfmt::skip]
 const GROUPS: &[Group] = &[
-    Group { heading: "Run a cluster", commands: &[
-        ("lab", "Run a test cluster in network namespaces on this machine"),
-        ("server", "Run the API server, the controllers and an agent"),
-        ("agent", "Join a cluster and run this node's network"),
-        ("token", "Manage tokens for joining nodes and for API clients"),
-    ] },
-    Group { heading: "Install", commands: &[
-        ("install", "Install svcnet as a service, or change its settings"),
-        ("upgrade", "Install the server's version, or another binary"),
-        ("stop", "Stop svcnet and its pods, and keep the data"),
-        ("uninstall", "Remove svcnet from this host"),
-        ("bundle", "Download the node runtime for hosts without internet"),
-    ] },
-    Group { heading: "Troubleshoot", commands: &[
-        ("status", "Show the health of this host and the cluster"),
-        ("why", "Explain why a connection works or fails"),
-        ("ui", "Open the network dashboard in a browser"),
-        ("test", "Test every kind of connection in a running cluster"),
-        ("check", "Check whether svcnet can run on this host"),
-        ("proxy services", "Show a node's frontends, endpoints and connections"),
-        ("policy audit", "Show what NetworkPolicies would deny"),
-        ("ingress log", "Follow the access log of the ingress"),
-        ("ingress report", "Check manifests written for ingress-nginx"),
-    ] },
-    Group { heading: "Administer", commands: &[
-        ("config", "Write or validate the configuration file"),
-        ("ports", "List the ports of this node, or release a reserved one"),
-        ("backup", "Save this host's cluster to one file"),
-        ("restore", "Restore a backup to a host without a cluster"),
-        ("store", "Snapshot, restore and check a server's store"),
-        ("etcd", "List, remove and recover the members of the servers' etcd"),
-        ("vpn", "Connect laptops and phones to the cluster with WireGuard"),
-        ("manifest", "Print a manifest that installs svcnet in another Kubernetes"),
-        ("kubelet", "Run Kubernetes' kubelet on this host"),
-        ("containerd", "Run the containerd that svcnet has installed"),
-        ("pod", "Run a process as a pod"),
-        ("wait", "Wait until svcnet on this host is ready"),
-        ("stop-keeper", "Stop the background process that serves during restarts"),
-        ("cleanup", "Remove svcnet's network configuration from this host"),
-    ] },
-    Group { heading: "Run a single role", commands: &[
-        ("apiserver", "Run only the API server"),
-        ("controller", "Run only the controllers"),
-        ("overlay", "Run only the pod network between nodes"),
-        ("proxy", "Run only the Service proxy, or inspect it"),
-        ("dns", "Run only the cluster DNS"),
-        ("announcer", "Run only the announcer of LoadBalancer addresses"),
-        ("ingress", "Run only the ingress"),
-        ("cni", "Run as the CNI plugin of a container runtime"),
-    ] },
-    Group { heading: "Other", commands: &[
-        ("completion", "Print a shell completion script"),
-        ("version", "Print the version and the build (also -V, --version)"),
-    ] },
+    Group {
+        heading: "Run a cluster",
+        commands: &[
+            ("lab", "Run a test cluster in network namespaces on this machine"),
+            ("server", "Run the API server, the controllers and an agent"),
+            ("agent", "Join a cluster and run this node's network"),
+            ("token", "Manage tokens for joining nodes and for API clients"),
+        ],
+    },
+    Group {
+        heading: "Install",
+        commands: &[
+            ("install", "Install svcnet as a service, or change its settings"),
+            ("upgrade", "Install the server's version, or another binary"),
+            ("stop", "Stop svcnet and its pods, and keep the data"),
+            ("uninstall", "Remove svcnet from this host"),
+            ("bundle", "Download the node runtime for hosts without internet"),
+        ],
+    },
+    Group {
+        heading: "Troubleshoot",
+        commands: &[
+            ("status", "Show the health of this host and the cluster"),
+            ("why", "Explain why a connection works or fails"),
+            ("ui", "Open the network dashboard in a browser"),
+            ("test", "Test every kind of connection in a running cluster"),
+            ("check", "Check whether svcnet can run on this host"),
+            (
+                "proxy services",
+                "Show a node's frontends, endpoints and connections",
+            ),
+            ("policy audit", "Show what NetworkPolicies would deny"),
+            ("ingress log", "Follow the access log of the ingress"),
+            ("ingress report", "Check manifests written for ingress-nginx"),
+        ],
+    },
+    Group {
+        heading: "Administer",
+        commands: &[
+            ("config", "Write or validate the configuration file"),
+            ("ports", "List the ports of this node, or release a reserved one"),
+            ("backup", "Save this host's cluster to one file"),
+            ("restore", "Restore a backup to a host without a cluster"),
+            ("store", "Snapshot, restore and check a server's store"),
+            (
+                "etcd",
+                "List, remove and recover the members of the servers' etcd",
+            ),
+            ("vpn", "Connect laptops and phones to the cluster with WireGuard"),
+            (
+                "manifest",
+                "Print a manifest that installs svcnet in another Kubernetes",
+            ),
+            ("kubelet", "Run Kubernetes' kubelet on this host"),
+            ("containerd", "Run the containerd that svcnet has installed"),
+            ("pod", "Run a process as a pod"),
+            ("wait", "Wait until svcnet on this host is ready"),
+            (
+                "stop-keeper",
+                "Stop the background process that serves during restarts",
+            ),
+            ("cleanup", "Remove svcnet's network configuration from this host"),
+        ],
+    },
+    Group {
+        heading: "Run a single role",
+        commands: &[
+            ("apiserver", "Run only the API server"),
+            ("controller", "Run only the controllers"),
+            ("overlay", "Run only the pod network between nodes"),
+            ("proxy", "Run only the Service proxy, or inspect it"),
+            ("dns", "Run only the cluster DNS"),
+            ("announcer", "Run only the announcer of LoadBalancer addresses"),
+            ("ingress", "Run only the ingress"),
+            ("cni", "Run as the CNI plugin of a container runtime"),
+        ],
+    },
+    Group {
+        heading: "Other",
+        commands: &[
+            ("completion", "Print a shell completion script"),
+            ("version", "Print the version and the build (also -V, --version)"),
+        ],
+    },
 ];
 
 const LAB_EXAMPLE: &str = "\

@@ -138,8 +138,8 @@ struct LogArgs {
     /// Show only requests to this host
     host: Option<String>,
     /// Address of the svcnet process that serves Ingresses on this host
-    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:10249", value_parser = parse_socket_addr,
-          hide = true)]
+    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:10249",
+          value_parser = parse_socket_addr, hide = true)]
     metrics_bind_address: SocketAddr,
     /// Output format; json prints one object per line
     #[arg(long, short, value_enum, value_name = "FORMAT", default_value_t = Output::Text)]
@@ -231,7 +231,8 @@ fn read_files(path: &Path, objects: &mut Objects) -> anyhow::Result<()> {
 
         if matches!(&*name, "kustomization.yaml" | "kustomization.yml") {
             eprintln!(
-                "svcnet: {} is not applied; for its result: kubectl kustomize {} | svcnet ingress report -f -",
+                "svcnet: {} is not applied; for its result: kubectl kustomize {} | svcnet ingress report -f \
+                 -",
                 entry.display(),
                 path.display()
             );

@@ -84,7 +84,8 @@ struct SourceFlags {
     )]
     runtime_mirror: Option<String>,
     /// Time for each service to become ready
-    #[arg(long, value_name = "DURATION", env = "SVCNET_READY_TIMEOUT", default_value = "60s", value_parser = duration::parse)]
+    #[arg(long, value_name = "DURATION", env = "SVCNET_READY_TIMEOUT", default_value = "60s",
+          value_parser = duration::parse)]
     ready_timeout: Duration,
 }
 
@@ -314,7 +315,8 @@ mod tests {
             "server --disable dns --with-kubelet --bundle b.tar.gz --config /c --node-name=n --dry-run";
         let mut args = parse_in_any_order(line.split(' ').map(OsString::from).collect()).unwrap();
 
-        assert!(args.with_kubelet && args.host.dry_run);
+        assert!(args.with_kubelet);
+        assert!(args.host.dry_run);
         assert_eq!(args.sources.bundle, Some("b.tar.gz".into()));
         assert_eq!(take_config(&mut args.flags), Some("/c".into()));
         assert_eq!(args.flags, ["--disable", "dns", "--node-name=n"]);

@@ -45,7 +45,8 @@ pub(crate) struct Args {
     #[command(flatten)]
     dirs: Directories,
     /// Metrics address of the local agent
-    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:10249", value_parser = parse_socket_addr)]
+    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:10249",
+          value_parser = parse_socket_addr)]
     metrics_bind_address: SocketAddr,
     #[command(flatten)]
     cluster: Cluster,
@@ -123,8 +124,8 @@ impl HostFlags {
     }
 }
 
-/// Returns the settings and the data directory that `svcnet kubelet` would have with the flags of this process.
-/// It is for `svcnet check`, which does not read the environment or the configuration file itself.
+/// Returns the settings and the data directory that `svcnet kubelet` would have with the flags of this
+/// process. It is for `svcnet check`, which does not read the environment or the configuration file itself.
 pub(super) fn load_host_settings() -> anyhow::Result<(HostFlags, PathBuf)> {
     let command = super::command();
     let cli_matches = command.clone().try_get_matches()?;
@@ -190,8 +191,8 @@ async fn prepare(args: &Args, sources: &SettingSources) -> anyhow::Result<Comman
         && !plugins.iter().any(|dir| dir.join(PLUGIN).exists())
     {
         bail!(
-            "{} looks for CNI plugins in {dir}, where the agent has not installed svcnet's; remedy: svcnet config set server --cni-bin-dir \
-             {dir} (or agent), then restart svcnet",
+            "{} looks for CNI plugins in {dir}, where the agent has not installed svcnet's; remedy: svcnet \
+             config set server --cni-bin-dir {dir} (or agent), then restart svcnet",
             installation.about.name,
             dir = first.display()
         );

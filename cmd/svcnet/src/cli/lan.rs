@@ -22,8 +22,8 @@ const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Names on the LAN")]
 pub(crate) struct LanNameFlags {
-    /// Answer mDNS queries for the hosts of Ingresses, Gateways and annotated Services under .local; set it on
-    /// all nodes
+    /// Answer mDNS queries for the hosts of Ingresses, Gateways and annotated Services under .local; set it
+    /// on all nodes
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value = "false",
           default_missing_value = "true", hide_default_value = true, value_parser = str::parse::<bool>,
           action = clap::ArgAction::Set)]
@@ -57,12 +57,13 @@ pub(crate) struct ControllerFlags {
     /// /var/lib/svcnet-volumes]
     #[arg(long, value_name = "DIR")]
     pub(super) default_local_storage_path: Option<svcnet_node::volumes::StoragePath>,
-    /// Get certificates for Ingresses and Gateways annotated kubernetes.io/tls-acme, with this contact address;
-    /// this accepts the CA's terms of service
+    /// Get certificates for Ingresses and Gateways annotated kubernetes.io/tls-acme, with this contact
+    /// address; this accepts the CA's terms of service
     #[arg(long, value_name = "ADDRESS", help_heading = "Certificates", value_parser = parse_email)]
     acme_email: Option<String>,
     /// Directory URL of the ACME CA
-    #[arg(long, value_name = "URL", help_heading = "Certificates", default_value = LETS_ENCRYPT, value_parser = parse_https_url)]
+    #[arg(long, value_name = "URL", help_heading = "Certificates", default_value = LETS_ENCRYPT,
+          value_parser = parse_https_url)]
     acme_server: String,
     /// File with CA certificates to trust for --acme-server, besides the host's
     #[arg(long, value_name = "FILE", help_heading = "Certificates")]

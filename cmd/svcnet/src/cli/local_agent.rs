@@ -28,8 +28,8 @@ pub(super) enum Output {
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct InspectFlags {
     /// Address of the svcnet process to inspect on this host
-    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:10249", value_parser = parse_socket_addr,
-          env = "SVCNET_METRICS_BIND_ADDRESS", hide = true)]
+    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:10249",
+          value_parser = parse_socket_addr, env = "SVCNET_METRICS_BIND_ADDRESS", hide = true)]
     pub(super) metrics_bind_address: SocketAddr,
     /// Kubeconfig of the API server [default: the first that exists of /etc/svcnet/kubeconfig.yaml, the local
     /// agent's, and ~/.kube/config]

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use anyhow::bail;
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 use svcnet_apiserver::{ApiServer, EtcdConfig, EtcdRoute};
@@ -19,8 +20,8 @@ pub(super) struct ManagedFlags {
           default_missing_value = "true", hide_default_value = true, value_parser = str::parse::<bool>,
           action = clap::ArgAction::Set)]
     cluster_init: bool,
-    /// Join the cluster of this server, such as https://10.0.0.1:6443, as a further server; needs the token of
-    /// `svcnet token create --role server`
+    /// Join the cluster of this server, such as https://10.0.0.1:6443, as a further server; needs the token
+    /// of `svcnet token create --role server`
     #[arg(long, value_name = "URLS")]
     server: Option<String>,
     /// The etcd program [default: the one that svcnet has installed, otherwise that in PATH]
@@ -55,16 +56,17 @@ pub(super) struct DataDirectory {
     pub(super) token: Option<String>,
 }
 
-fn parse_port(text: &str) -> Result<u16, &'static str> {
+fn parse_port(text: &str) -> anyhow::Result<u16> {
     match text.parse() {
-        Ok(0) | Err(_) => Err("must be a port from 1 to 65535"),
+        Ok(0) | Err(_) => bail!("must be a port from 1 to 65535"),
         Ok(port) => Ok(port),
     }
 }
 
 impl ManagedFlags {
     pub(super) fn check(&self, others: Others, dirs: &Directories, problems: &mut Problems<'_>) -> Managed {
-        // A configuration file or environment that also serves an agent has `server`, which servers used to ignore.
+        // A configuration file or environment that also serves an agent has `server`, which servers used to
+        // ignore.
         let is_for_agent = !problems.sources.is_flag("server")
             && (others.has_endpoint || (!others.has_token && dirs.has_run_server()));
         let urls = self.server.as_deref().unwrap_or_default();
@@ -89,8 +91,8 @@ impl ManagedFlags {
             if !others.has_token && !dirs.data_dir.join("token").exists() {
                 problems.add(
                     "server",
-                    "needs the servers' token (--token-file), which `svcnet token create --role server` prints on \
-                     a running server; to add a node without a control plane, use `svcnet agent`",
+                    "needs the servers' token (--token-file), which `svcnet token create --role server` \
+                     prints on a running server; to add a node without a control plane, use `svcnet agent`",
                 );
             }
         }
@@ -187,6 +189,22 @@ mod tests {
     use crate::settings::SettingSources;
 
     const JOIN: &str = "--server=https://10.0.0.1:6443";
+    const NO_OTHERS: Others = Others {
+        has_endpoint: false,
+        has_token: false,
+    };
+    const WITH_TOKEN: Others = Others {
+        has_token: true,
+        ..NO_OTHERS
+    };
+    const WITH_ENDPOINT: Others = Others {
+        has_endpoint: true,
+        ..NO_OTHERS
+    };
+    const WITH_BOTH: Others = Others {
+        has_endpoint: true,
+        has_token: true,
+    };
 
     #[derive(Parser)]
     struct Cli {
@@ -195,15 +213,11 @@ mod tests {
     }
 
     /// Checks settings from the configuration file, on a host that has not run a server.
-    fn check(args: &[&str], has_endpoint: bool, has_token: bool) -> anyhow::Result<Wish> {
+    fn check(args: &[&str], others: Others) -> anyhow::Result<Wish> {
         let cli = Cli::try_parse_from(["svcnet"].iter().chain(args))?;
         let dirs = Directories {
             data_dir: "/nonexistent".into(),
             run_dir: "/nonexistent".into(),
-        };
-        let others = Others {
-            has_endpoint,
-            has_token,
         };
 
         let sources = SettingSources::default();
@@ -215,27 +229,24 @@ mod tests {
 
     #[test]
     fn the_settings_choose_one_datastore() {
-        assert_eq!(check(&[], false, false).unwrap(), Wish::Embedded);
-        assert_eq!(check(&["--cluster-init"], false, false).unwrap(), Wish::Found);
-        assert_eq!(check(&[JOIN], false, true).unwrap(), Wish::Join);
-        assert_eq!(check(&[JOIN], true, true).unwrap(), Wish::External);
+        assert_eq!(check(&[], NO_OTHERS).unwrap(), Wish::Embedded);
+        assert_eq!(check(&["--cluster-init"], NO_OTHERS).unwrap(), Wish::Found);
+        assert_eq!(check(&[JOIN], WITH_TOKEN).unwrap(), Wish::Join);
+        assert_eq!(check(&[JOIN], WITH_BOTH).unwrap(), Wish::External);
     }
 
     #[test]
     fn conflicting_or_incomplete_settings_name_their_remedy() {
         for (result, expected) in [
             (
-                check(&["--cluster-init"], true, false),
+                check(&["--cluster-init"], WITH_ENDPOINT),
                 "excludes --datastore-endpoint",
             ),
-            (
-                check(&["--cluster-init", JOIN], false, true),
-                "remove one of them",
-            ),
-            (check(&[JOIN], false, false), "--role server"),
-            (check(&["--server=10.0.0.1"], false, true), "is not a server URL"),
-            (check(&["--etcd-port=2380"], false, false), "must differ"),
-            (check(&["--etcd-port=0"], false, false), "from 1 to 65535"),
+            (check(&["--cluster-init", JOIN], WITH_TOKEN), "remove one of them"),
+            (check(&[JOIN], NO_OTHERS), "--role server"),
+            (check(&["--server=10.0.0.1"], WITH_TOKEN), "is not a server URL"),
+            (check(&["--etcd-port=2380"], NO_OTHERS), "must differ"),
+            (check(&["--etcd-port=0"], NO_OTHERS), "from 1 to 65535"),
         ] {
             let error = result.unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");

@@ -46,7 +46,8 @@ pub(crate) struct NetworkFlags {
     #[arg(long, value_name = "NUMBER", default_value_t = VXLAN_VNI, value_parser = parse_vni)]
     pub(super) vxlan_vni: u32,
     /// WireGuard UDP port; relays use PORT+1, and `svcnet vpn` PORT+2
-    #[arg(long, value_name = "PORT", default_value_t = WIREGUARD_PORT, value_parser = clap::value_parser!(u16).range(1..=65533))]
+    #[arg(long, value_name = "PORT", default_value_t = WIREGUARD_PORT,
+          value_parser = clap::value_parser!(u16).range(1..=65533))]
     pub(super) wireguard_port: u16,
     /// Public WireGuard endpoint of a node behind NAT with port forwarding: ADDRESS or ADDRESS:PORT [default:
     /// learned from its packets]

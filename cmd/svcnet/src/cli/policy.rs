@@ -87,7 +87,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
             };
             for (namespace, pods) in planned.add_new_namespaces(&manifests, &text, &audit.namespace)? {
                 eprintln!(
-                    "svcnet: the namespace {namespace} does not exist yet; assuming one pod for each of its workloads in {input_name} ({pods})"
+                    "svcnet: the namespace {namespace} does not exist yet; assuming one pod for each of its \
+                     workloads in {input_name} ({pods})"
                 );
             }
 

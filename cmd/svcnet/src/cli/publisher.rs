@@ -75,9 +75,8 @@ fn shared_flags(agent: &AgentFlags) -> Vec<String> {
     let network = &agent.network;
     let mut flags = Vec::new();
 
-    let overlay = network.overlay.to_string();
-    if overlay != Mode::default().to_string() {
-        flags.extend(["--overlay".to_string(), overlay]);
+    if network.overlay != Mode::default() {
+        flags.extend(["--overlay".to_string(), network.overlay.to_string()]);
     }
     if network.vxlan_port != VXLAN_PORT {
         flags.extend(["--vxlan-port".to_string(), network.vxlan_port.to_string()]);

@@ -3,6 +3,7 @@
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
+use anyhow::anyhow;
 use svcnet_backup::{Schedule, ScheduledSnapshots};
 use svcnet_runtime::Context;
 
@@ -22,8 +23,9 @@ pub(super) struct SnapshotFlags {
     snapshot_dir: Option<PathBuf>,
 }
 
-fn parse_retention(text: &str) -> Result<NonZeroUsize, &'static str> {
-    text.parse().map_err(|_| "must be a whole number above 0")
+fn parse_retention(text: &str) -> anyhow::Result<NonZeroUsize> {
+    text.parse()
+        .map_err(|_| anyhow!("must be a whole number above 0"))
 }
 
 impl SnapshotFlags {

@@ -1,5 +1,5 @@
-//! Finds the settings with which a role would not start, for `svcnet config check`. What depends on the host's
-//! network, such as ports in use, is left to `svcnet check`.
+//! Finds the settings with which a role would not start, for `svcnet config check`. What depends on the
+//! host's network, such as ports in use, is left to `svcnet check`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};

@@ -257,8 +257,8 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
 
     if !args.data_dir.join("pki").exists() {
         println!(
-            "{} contains no CA: before you start the server, copy pki and encryption.key from the backup. With a new CA, all \
-             nodes must join again",
+            "{} contains no CA: before you start the server, copy pki and encryption.key from the backup. \
+             With a new CA, all nodes must join again",
             args.data_dir.display()
         );
     }
@@ -273,8 +273,8 @@ fn salvage(args: &SalvageArgs) -> anyhow::Result<()> {
 
     ensure!(
         !svcnet_etcd::Directory::new(&args.data_dir).is_member(),
-        "this server keeps its objects in etcd. To replace a damaged member, run `svcnet etcd remove` on another \
-         server and `svcnet etcd rejoin` here; without one, run `svcnet etcd reset --snapshot FILE`"
+        "this server keeps its objects in etcd. To replace a damaged member, run `svcnet etcd remove` on \
+         another server and `svcnet etcd rejoin` here; without one, run `svcnet etcd reset --snapshot FILE`"
     );
 
     let salvaged = salvage_store(&args.data_dir)?;
@@ -354,8 +354,8 @@ fn finding_row(finding: &Finding) -> [String; 4] {
 fn new_ca(args: &NewCaArgs) -> anyhow::Result<()> {
     ensure!(
         !svcnet_etcd::Directory::new(&args.data_dir).is_member(),
-        "this server's etcd has the CA: move DATA-DIR/pki away and start the server, which fetches it with the \
-         servers' token"
+        "this server's etcd has the CA: move DATA-DIR/pki away and start the server, which fetches it with \
+         the servers' token"
     );
 
     if let Some(moved_to) = replace_lost_ca(&args.data_dir)? {
@@ -363,7 +363,8 @@ fn new_ca(args: &NewCaArgs) -> anyhow::Result<()> {
     }
 
     println!(
-        "created a new CA in {}. Start the server, then give each node a new token (svcnet token create --role join --node NAME)",
+        "created a new CA in {}. Start the server, then give each node a new token (svcnet token create \
+         --role join --node NAME)",
         args.data_dir.join("pki").display()
     );
     Ok(())

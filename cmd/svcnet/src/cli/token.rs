@@ -9,6 +9,7 @@ use clap::{Subcommand, ValueEnum};
 use http::{Method, Request};
 use kube::config::Kubeconfig;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use svcnet_api::names;
 use svcnet_api::wellknown::DEFAULT_KUBECONFIG;
@@ -147,6 +148,16 @@ pub(crate) struct RevokeArgs {
     api: ApiArgs,
 }
 
+#[derive(Deserialize)]
+struct CreatedToken {
+    token: String,
+}
+
+#[derive(Deserialize)]
+struct TokenList {
+    items: Vec<Token>,
+}
+
 pub(crate) fn run(command: Command) -> anyhow::Result<()> {
     block_on(async {
         match command {
@@ -161,7 +172,8 @@ pub(crate) fn run(command: Command) -> anyhow::Result<()> {
 async fn create(args: CreateArgs) -> anyhow::Result<()> {
     if args.role == Role::Join && args.output == CreateOutput::Kubeconfig {
         bail!(
-            "--output kubeconfig: tokens with the role join are for `svcnet agent --token-file`, not for kubectl"
+            "--output kubeconfig: tokens with the role join are for `svcnet agent --token-file`, not for \
+             kubectl"
         );
     }
 
@@ -171,26 +183,27 @@ async fn create(args: CreateArgs) -> anyhow::Result<()> {
         .map(|value| value.get_name().to_string());
     let ttl = args.ttl.unwrap_or(DEFAULT_TTL);
     let body = json!({
-        "role": role, "node": args.node, "user": args.user, "ttlSeconds": ttl.as_secs(),
+        "role": role,
+        "node": args.node,
+        "user": args.user,
+        "ttlSeconds": ttl.as_secs(),
         "description": args.description,
     });
 
     let created = request(&args.api, Method::POST, PATH, &body).await?;
-    let token = created
-        .get("token")
-        .and_then(Value::as_str)
-        .context("the server's response contains no token")?;
+    let CreatedToken { token } =
+        CreatedToken::deserialize(&created).context("the server's response contains no token")?;
 
     let mut out = terminal::stdout();
     match args.output {
         CreateOutput::Token => writeln!(out, "{token}")?,
         CreateOutput::Json => writeln!(out, "{created:#}")?,
-        CreateOutput::Kubeconfig => write!(out, "{}", kubeconfig(&args.api.kubeconfig, token)?)?,
+        CreateOutput::Kubeconfig => write!(out, "{}", kubeconfig(&args.api.kubeconfig, &token)?)?,
     }
 
     if args.role == Role::Join {
         // The token exists and has been printed, so the command must not fail any more.
-        match join_command(&args, token).await {
+        match join_command(&args, &token).await {
             Ok(Some(command)) => {
                 eprintln!("\nTo join a host, run this on it as root. You can append flags:\n{command}")
             }
@@ -286,11 +299,10 @@ async fn list(args: ListArgs) -> anyhow::Result<()> {
         return Ok(());
     }
 
-    let items = response.get("items").cloned().unwrap_or_default();
-    let tokens: Vec<Token> = serde_json::from_value(items).context("parse the server's answer")?;
+    let tokens: TokenList = serde_json::from_value(response).context("parse the server's answer")?;
 
     let mut rows = vec![["ID", "ROLE", "USER", "NODE", "EXPIRES", "DESCRIPTION"].map(str::to_string)];
-    for token in tokens {
+    for token in tokens.items {
         rows.push([
             token.id,
             token.role,
@@ -313,14 +325,16 @@ async fn revoke(args: RevokeArgs) -> anyhow::Result<()> {
         delete(&args.api, &format!("nodes/{node}")).await?;
         println!("node/{node} revoked, with its certificates and tokens");
         println!(
-            "its tunnel to the other nodes stays open, and it can reach pods, until you delete the Node: kubectl delete node {node}"
+            "its tunnel to the other nodes stays open, and it can reach pods, until you delete the Node: \
+             kubectl delete node {node}"
         );
         println!("to admit it again: svcnet token create --role join --node {node}");
 
         let client = connect::client(&args.api.kubeconfig).await?;
         if joined_with_server_token(&client).await.contains(node) {
             println!(
-                "it joined with the server's own token, which admits any node: replace that with `svcnet token revoke server`"
+                "it joined with the server's own token, which admits any node: replace that with `svcnet \
+                 token revoke server`"
             );
         }
     }
@@ -384,7 +398,8 @@ fn kubeconfig(path: &Path, token: &str) -> anyhow::Result<String> {
 
     Ok(format!(
         "apiVersion: v1\nkind: Config\ncurrent-context: svcnet\n\
-         clusters:\n- name: svcnet\n  cluster:\n    server: {server}\n    certificate-authority-data: {authority}\n\
+         clusters:\n- name: svcnet\n  cluster:\n    server: {server}\n    \
+         certificate-authority-data: {authority}\n\
          contexts:\n- name: svcnet\n  context:\n    cluster: svcnet\n    user: svcnet\n\
          users:\n- name: svcnet\n  user:\n    token: {token}\n"
     ))

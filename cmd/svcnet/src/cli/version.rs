@@ -87,9 +87,7 @@ mod tests {
 
         let printed = serde_json::to_value(version).unwrap();
 
-        assert_eq!(
-            [&printed["commit"], &printed["commitDate"]],
-            ["abc", "2026-01-01T00:00:00Z"]
-        );
+        assert_eq!(printed["commit"], "abc");
+        assert_eq!(printed["commitDate"], "2026-01-01T00:00:00Z");
     }
 }

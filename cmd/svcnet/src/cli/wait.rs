@@ -25,7 +25,8 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FILE", default_value = crate::settings::DEFAULT_FILE)]
     config: PathBuf,
     /// Address of the svcnet process to wait for
-    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:10249", value_parser = parse_socket_addr)]
+    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:10249",
+          value_parser = parse_socket_addr)]
     metrics_bind_address: SocketAddr,
     /// Maximum time to wait
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration::parse)]

@@ -27,14 +27,14 @@ fn parse(file: File, args: &[&str]) -> anyhow::Result<(ArgMatches, SettingSource
     let args: Vec<OsString> = args.iter().map(OsString::from).collect();
     let sources = SettingSources::new(&args, Some(file));
     let matches = sources.parse(command(), &args)?;
-    Ok((matches.subcommand().unwrap().1.clone(), sources))
+    let (_, role_matches) = matches.subcommand().unwrap();
+    Ok((role_matches.clone(), sources))
 }
 
-/// Returns the effective `cluster-cidr`, and whether it was set explicitly.
-fn cluster_cidr(file: &File, args: &[&str]) -> (String, bool) {
-    let (matches, sources) = parse(file.clone(), args).unwrap();
-    let value = matches.get_one::<CidrList>("cluster_cidr").unwrap();
-    (value.to_string(), sources.is_set("cluster-cidr"))
+#[track_caller]
+fn assert_cluster_cidr(matches: &ArgMatches, expected: &str) {
+    let expected: CidrList = expected.parse().unwrap();
+    assert_eq!(matches.get_one::<CidrList>("cluster_cidr"), Some(&expected));
 }
 
 fn config_path(args: &[&str]) -> Option<PathBuf> {
@@ -48,20 +48,17 @@ fn a_flag_overrides_the_file_and_the_file_overrides_the_default() {
     let without_flag = ["svcnet", "agent"];
     let with_flag = ["svcnet", "agent", "--cluster-cidr", "10.2.0.0/16"];
 
-    assert_eq!(
-        cluster_cidr(&File::default(), &without_flag),
-        ("10.244.0.0/16".to_string(), false)
-    );
-    assert_eq!(
-        cluster_cidr(&config, &without_flag),
-        ("10.1.0.0/16".to_string(), true)
-    );
-    assert_eq!(
-        cluster_cidr(&config, &with_flag),
-        ("10.2.0.0/16".to_string(), true)
-    );
+    let (matches, sources) = parse(File::default(), &without_flag).unwrap();
+    assert_cluster_cidr(&matches, "10.244.0.0/16");
+    assert!(!sources.is_set("cluster-cidr"));
 
-    let (matches, _) = parse(config, &without_flag).unwrap();
+    let (matches, sources) = parse(config.clone(), &with_flag).unwrap();
+    assert_cluster_cidr(&matches, "10.2.0.0/16");
+    assert!(sources.is_set("cluster-cidr"));
+
+    let (matches, sources) = parse(config, &without_flag).unwrap();
+    assert_cluster_cidr(&matches, "10.1.0.0/16");
+    assert!(sources.is_set("cluster-cidr"));
     assert_eq!(matches.get_one::<String>("disable").unwrap(), "dns,proxy");
 }
 
@@ -76,7 +73,8 @@ fn all_problems_of_a_file_are_reported_with_a_remedy() {
 
     assert!(parse_file("a: [").is_err());
     assert!(parse_file("cluster-cidr:\n").unwrap().values.is_empty());
-    assert!(parse_file("").is_ok() && parse_file("# nothing\n").is_ok());
+    assert!(parse_file("").is_ok());
+    assert!(parse_file("# nothing\n").is_ok());
 }
 
 #[test]
@@ -143,11 +141,8 @@ fn all_boolean_flags_accept_the_same_spellings() {
             let sources = SettingSources::new(&args, Some(File::default()));
 
             let matches = sources.parse(crate::cli::command(), &args).unwrap();
-            let value = matches
-                .subcommand()
-                .unwrap()
-                .1
-                .get_one::<bool>(&flag.replace('-', "_"));
+            let (_, server_matches) = matches.subcommand().unwrap();
+            let value = server_matches.get_one::<bool>(&flag.replace('-', "_"));
             assert_eq!(value, Some(&expected), "{line}");
         }
     }
@@ -167,7 +162,8 @@ fn help_does_not_print_secrets_from_the_file() {
         .render_long_help()
         .to_string();
 
-    assert!(help.contains("1234") && !help.contains("s3cret"), "{help}");
+    assert!(help.contains("1234"), "{help}");
+    assert!(!help.contains("s3cret"), "{help}");
 }
 
 #[test]

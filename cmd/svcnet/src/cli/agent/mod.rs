@@ -172,8 +172,8 @@ async fn choose_address(
     underlay.reach = Some(server);
     let chosen = host_address::node_ips(&process.start, None, underlay).await;
     tracing::info!(
-        "this node has the address {}, because the server {server} is in the same network; --node-ip {} chooses the address of the \
-         default route",
+        "this node has the address {}, because the server {server} is in the same network; --node-ip {} \
+         chooses the address of the default route",
         chosen.primary(),
         ips.primary()
     );
@@ -211,7 +211,8 @@ fn k3s_env_hint() -> &'static str {
         .into_iter()
         .any(|name| std::env::var_os(name).is_some());
     if has_variables {
-        ". svcnet does not read the variables of k3s: set SVCNET_SERVER, and SVCNET_TOKEN or SVCNET_TOKEN_FILE"
+        ". svcnet does not read the variables of k3s: set SVCNET_SERVER, and SVCNET_TOKEN or \
+         SVCNET_TOKEN_FILE"
     } else {
         ""
     }
@@ -306,7 +307,8 @@ impl Args {
                 if self.server.is_some() && !has_joined {
                     problems.add(
                         "token-file",
-                        "joining needs a token; `svcnet token create --role join --node NAME` on the server creates one",
+                        "joining needs a token; `svcnet token create --role join --node NAME` on the server \
+                         creates one",
                     );
                 }
                 return None;

@@ -41,8 +41,8 @@ pub(super) const UNSUPPORTED_SETTINGS: &[&str] = if IS_FULL {
 
 fn needs_full_build(feature: &str) -> String {
     format!(
-        "{feature} is not part of the core build of svcnet; install the full build (./install.sh server --full, or \
-         agent --full)"
+        "{feature} is not part of the core build of svcnet; install the full build (./install.sh server \
+         --full, or agent --full)"
     )
 }
 

@@ -109,7 +109,8 @@ pub(super) struct UpArgs {
     #[arg(long)]
     pub(super) bgp: bool,
     /// Run real images instead of stand-ins; podman or containerd on this machine pulls and stores them
-    #[arg(long, value_enum, value_name = "ENGINE", num_args = 0..=1, require_equals = true, default_missing_value = "auto")]
+    #[arg(long, value_enum, value_name = "ENGINE", num_args = 0..=1, require_equals = true,
+          default_missing_value = "auto")]
     pub(super) containers: Option<Containers>,
     /// Extra argument for `svcnet server` on n1, as in --server-arg=--service-node-port-range=30000-40000;
     /// can be repeated

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, bail};
-use serde_json::Value;
-use svcnet_api::Fields as _;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 use svcnet_lab::names::LabName;
 use svcnet_lab::state::LabDir;
 use svcnet_lab::up;
@@ -70,23 +70,25 @@ fn print_images(lab: &LabName, images: &OwnImages) {
 /// Deletes the pods with this image that a controller recreates, and lists the others.
 fn replace_pods(dir: &LabDir, image: &str) -> anyhow::Result<()> {
     let reference: Reference = image.parse()?;
-    let pods: Value = up::request_on_server(dir, "GET", "/api/v1/pods")?;
+    let pods: PodList = up::request_on_server(dir, "GET", "/api/v1/pods")?;
 
     let mut replaced = Vec::new();
     let mut unmanaged = BTreeSet::new();
-    for pod in pods.list("items").iter().filter_map(ListedPod::parse) {
-        let uses_image = pod
-            .images
-            .into_iter()
+    for Pod { metadata, spec } in pods.items {
+        let uses_image = spec
+            .containers
+            .iter()
+            .filter_map(|container| container.image.as_deref()?.parse().ok())
             .any(|image| image_matches(image, &reference));
-        if !uses_image || pod.is_terminating {
+        if !uses_image || metadata.deletion_timestamp.is_some() {
             continue;
         }
 
-        let ListedPod { namespace, name, .. } = pod;
-        if pod.has_owner {
+        let namespace = metadata.namespace;
+        let name = metadata.name;
+        if metadata.owner_references.is_some() {
             let path = format!("/api/v1/namespaces/{namespace}/pods/{name}");
-            up::request_on_server::<Value>(dir, "DELETE", &path)?;
+            up::request_on_server::<IgnoredAny>(dir, "DELETE", &path)?;
             replaced.push(name);
         } else {
             unmanaged.insert(format!("{namespace}/{name}"));
@@ -103,31 +105,37 @@ fn replace_pods(dir: &LabDir, image: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The fields of a Pod that decide whether it is replaced. svcnet's `Pod` type omits the images.
-struct ListedPod<'a> {
-    namespace: &'a str,
-    name: &'a str,
-    is_terminating: bool,
-    has_owner: bool,
-    images: Vec<Reference>,
+#[derive(Deserialize)]
+struct PodList {
+    items: Vec<Pod>,
 }
 
-impl<'a> ListedPod<'a> {
-    fn parse(pod: &'a Value) -> Option<Self> {
-        let metadata = pod.get("metadata")?;
-        let containers = pod.get("spec")?.list("containers");
+/// The fields of a Pod that decide whether it is replaced. svcnet's own `Pod` type omits the images.
+#[derive(Deserialize)]
+struct Pod {
+    metadata: Metadata,
+    #[serde(default)]
+    spec: PodSpec,
+}
 
-        Some(Self {
-            namespace: metadata.text("namespace"),
-            name: metadata.text("name"),
-            is_terminating: metadata.has("deletionTimestamp"),
-            has_owner: metadata.has("ownerReferences"),
-            images: containers
-                .iter()
-                .filter_map(|container| container.get("image")?.as_str()?.parse().ok())
-                .collect(),
-        })
-    }
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Metadata {
+    namespace: String,
+    name: String,
+    deletion_timestamp: Option<IgnoredAny>,
+    owner_references: Option<IgnoredAny>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct PodSpec {
+    containers: Vec<Container>,
+}
+
+#[derive(Deserialize)]
+struct Container {
+    image: Option<String>,
 }
 
 /// A reference without a tag matches all tags.

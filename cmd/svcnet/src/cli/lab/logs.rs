@@ -24,7 +24,8 @@ pub(super) fn print(lab: &LabName, args: &LogsArgs) -> anyhow::Result<()> {
         let namespace = pod.of.namespace;
         let name = pod.of.pod;
         bail!(
-            "{name} runs containers: `svcnet lab exec{option} n1 kubectl logs -n {namespace} {name}` shows their logs"
+            "{name} runs containers: `svcnet lab exec{option} n1 kubectl logs -n {namespace} {name}` shows \
+             their logs"
         );
     }
 
