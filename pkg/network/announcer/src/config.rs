@@ -118,8 +118,10 @@ mod tests {
 
     #[test]
     fn patterns_match_names_and_prefixes() {
-        assert!(pattern("eth0").matches("eth0") && !pattern("eth0").matches("eth01"));
-        assert!(pattern("veth*").matches("veth12ab") && pattern("*").matches("x"));
+        assert!(pattern("eth0").matches("eth0"));
+        assert!(!pattern("eth0").matches("eth01"));
+        assert!(pattern("veth*").matches("veth12ab"));
+        assert!(pattern("*").matches("x"));
         assert!(!pattern("veth*").matches("eth0"));
         for invalid in ["", "a*b", "et h0", "a-name-that-is-too-long"] {
             assert!(invalid.parse::<LinkPattern>().is_err(), "{invalid}");
@@ -139,7 +141,11 @@ mod tests {
             assert_eq!(text.parse::<LinkPattern>().unwrap().to_string(), text);
         }
 
-        assert!(is_excluded("svcnet0") && is_excluded("svcnet.1") && is_excluded("kube-ipvs0"));
-        assert!(!is_excluded("eth0") && !is_excluded("br0") && !is_excluded("bond0"));
+        assert!(is_excluded("svcnet0"));
+        assert!(is_excluded("svcnet.1"));
+        assert!(is_excluded("kube-ipvs0"));
+        assert!(!is_excluded("eth0"));
+        assert!(!is_excluded("br0"));
+        assert!(!is_excluded("bond0"));
     }
 }

@@ -115,57 +115,50 @@ fn a_preferred_node_takes_over_and_no_two_answer_meanwhile() {
     }
 }
 
+/// Gives each host at most one network, and returns the owners once they have settled.
+fn owners_with_networks(segment: &mut Segment, all: &[IpAddr], networks: [Option<&str>; 3]) -> Vec<usize> {
+    for (host, network) in segment.hosts.iter_mut().zip(networks) {
+        match network {
+            Some(network) => host.core.set_networks(&[(ETH0, network.parse().unwrap())]),
+            None => host.core.set_networks(&[]),
+        }
+    }
+
+    segment.run_in_steps(1500, all);
+    segment.all_owners(all)
+}
+
 #[test]
 fn nodes_on_the_network_of_an_address_are_preferred() {
     let all = addresses(20);
     let mut segment = Segment::new(3, &all);
-    let settle = |segment: &mut Segment, networks: [&str; 3]| {
-        for (host, network) in segment.hosts.iter_mut().zip(networks) {
-            if network.is_empty() {
-                host.core.set_networks(&[]);
-            } else {
-                host.core.set_networks(&[(ETH0, network.parse().unwrap())]);
-            }
-        }
-        segment.run_in_steps(1500, &all);
-        segment.all_owners(&all)
-    };
-
-    let on_network = "172.30.0.0/24";
-    let off_network = "192.168.1.0/24";
+    let on_network = Some("172.30.0.0/24");
+    let off_network = Some("192.168.1.0/24");
 
     // Earlier releases report no networks.
-    let baseline = settle(&mut segment, [""; 3]);
-    assert_eq!(settle(&mut segment, [off_network, off_network, ""]), baseline);
-    assert_eq!(settle(&mut segment, [on_network; 3]), baseline);
-    assert_eq!(
-        settle(&mut segment, [off_network, on_network, "fd00::/64"]),
-        [1; 20]
-    );
-    assert!(!settle(&mut segment, [on_network, "172.16.0.0/12", off_network]).contains(&2));
-
-    // The other nodes take over, as they may be on its segment without an address there.
-    settle(&mut segment, [off_network, on_network, off_network]);
-    segment.kill(1);
-    assert!(!settle(&mut segment, [off_network, on_network, off_network]).contains(&1));
-
-    segment.restart(1, &all);
-    assert_eq!(
-        settle(&mut segment, [off_network, on_network, off_network]),
-        [1; 20]
-    );
-
-    segment.report(1, Some(NodeFault::PodNetwork), 0..3);
-    for host in &mut segment.hosts {
-        let mut desired = host.core.desired().clone();
-        desired
-            .addresses
-            .values_mut()
-            .for_each(|address| address.has_alternative = true);
-        host.core.set_desired(desired, false);
+    let baseline = owners_with_networks(&mut segment, &all, [None; 3]);
+    for networks in [[off_network, off_network, None], [on_network; 3]] {
+        assert_eq!(owners_with_networks(&mut segment, &all, networks), baseline);
     }
 
-    assert!(!settle(&mut segment, [off_network, on_network, off_network]).contains(&1));
+    let networks = [off_network, on_network, Some("fd00::/64")];
+    assert_eq!(owners_with_networks(&mut segment, &all, networks), [1; 20]);
+
+    let networks = [on_network, Some("172.16.0.0/12"), off_network];
+    assert!(!owners_with_networks(&mut segment, &all, networks).contains(&2));
+
+    // The other nodes take over, as they may be on its segment without an address there.
+    let only_n2 = [off_network, on_network, off_network];
+    owners_with_networks(&mut segment, &all, only_n2);
+    segment.kill(1);
+    assert!(!owners_with_networks(&mut segment, &all, only_n2).contains(&1));
+
+    segment.restart(1, &all);
+    assert_eq!(owners_with_networks(&mut segment, &all, only_n2), [1; 20]);
+
+    segment.report(1, Some(NodeFault::PodNetwork), 0..3);
+    segment.configure(|address| address.has_alternative = true);
+    assert!(!owners_with_networks(&mut segment, &all, only_n2).contains(&1));
 }
 
 #[test]
@@ -173,15 +166,7 @@ fn a_preference_of_the_advertisement_outweighs_the_network() {
     let all = addresses(5);
     let mut segment = Segment::new(2, &all);
 
-    for host in &mut segment.hosts {
-        let mut desired = host.core.desired().clone();
-        desired
-            .addresses
-            .values_mut()
-            .for_each(|address| address.scores = [("n2".into(), 1)].into());
-        host.core.set_desired(desired, false);
-    }
-
+    segment.configure(|address| address.scores = [("n2".into(), 1)].into());
     segment.hosts[0]
         .core
         .set_networks(&[(ETH0, "172.30.0.0/24".parse().unwrap())]);
@@ -406,11 +391,18 @@ fn disruption() -> impl Strategy<Value = Disruption> {
     ]
 }
 
+fn is_ready(segment: &Segment, host: usize) -> bool {
+    let health = segment.health.get(name(host).as_str());
+    health.is_none_or(|health| health.fault.is_none())
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn after_any_disruption_each_address_has_exactly_one_owner(disruptions in proptest::collection::vec(disruption(), 0..12)) {
+    fn after_any_disruption_each_address_has_exactly_one_owner(
+        disruptions in proptest::collection::vec(disruption(), 0..12),
+    ) {
         let all = addresses(8);
         let mut segment = Segment::new(4, &all);
 
@@ -436,10 +428,6 @@ proptest! {
         }
 
         segment.run(Duration::from_secs(30));
-        let is_ready = |host: &usize| {
-            let health = segment.health.get(name(*host).as_str());
-            health.is_none_or(|health| health.fault.is_none())
-        };
 
         for address in all {
             let candidates = (0..4).filter(|host| {
@@ -450,8 +438,9 @@ proptest! {
             let owners = segment.owners(address);
             prop_assert_eq!(owners.len(), candidates.len().min(1), "{} {:?}", address, owners);
 
-            let ready = candidates.iter().filter(|host| is_ready(host)).count();
-            prop_assert!(ready == 0 || owners.iter().all(is_ready), "{} {:?}", address, owners);
+            if candidates.iter().any(|host| is_ready(&segment, *host)) {
+                prop_assert!(owners.iter().all(|host| is_ready(&segment, *host)), "{} {:?}", address, owners);
+            }
         }
     }
 }

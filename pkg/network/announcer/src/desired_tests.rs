@@ -31,7 +31,8 @@ fn service(name: &str, address: &str, spec: Value) -> Change<core::Service> {
 fn endpoint(service: &str, node: &str, conditions: Value) -> Change<EndpointSlice> {
     object(json!({
         "metadata": {
-            "namespace": "default", "name": format!("{service}-{node}"),
+            "namespace": "default",
+            "name": format!("{service}-{node}"),
             "labels": {"kubernetes.io/service-name": service},
         },
         "addressType": "IPv4",
@@ -42,9 +43,9 @@ fn endpoint(service: &str, node: &str, conditions: Value) -> Change<EndpointSlic
 fn node(name: &str, address: &str, labels: Value) -> Change<core::Node> {
     object(json!({
         "metadata": {"name": name, "labels": labels},
-        "status": {"addresses": [
-            {"type": "Hostname", "address": name}, {"type": "InternalIP", "address": address},
-        ]},
+        "status": {
+            "addresses": [{"type": "Hostname", "address": name}, {"type": "InternalIP", "address": address}],
+        },
     }))
 }
 
@@ -86,6 +87,7 @@ fn verdict_of(view: &View) -> Result<Links, NotAnnounced> {
 fn an_address_with_a_ready_endpoint_anywhere_is_announced_on_all_links() {
     let view = view();
     assert_eq!(verdict_of(&view), Ok(Links::All));
+
     let desired = Desired::new(&view, None);
     assert_eq!(desired.own, ["172.30.0.11".parse::<IpAddr>().unwrap()]);
     assert_eq!(desired.peers.len(), 1);
@@ -158,8 +160,18 @@ fn advertisements_select_pools_by_name_and_label_nodes_by_label_and_links_by_nam
             Err(NotAnnounced::NodeSelector),
         ),
         (
-            json!({"nodeSelectors": [{"matchLabels": {"kubernetes.io/hostname": "n2"}},
-                {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["n1"]}]}]}),
+            json!({
+                "nodeSelectors": [
+                    {"matchLabels": {"kubernetes.io/hostname": "n2"}},
+                    {
+                        "matchExpressions": [{
+                            "key": "kubernetes.io/hostname",
+                            "operator": "In",
+                            "values": ["n1"],
+                        }],
+                    },
+                ],
+            }),
             Ok(Links::All),
         ),
         (
@@ -190,8 +202,10 @@ fn a_service_is_announced_where_an_advertisement_selects_it() {
 
     assert!(view.observe(Event::Advertisement(advertisement(public))));
     assert_eq!(verdict_of(&view), Err(NotAnnounced::ServiceSelector));
+
     assert!(view.observe(Event::Service(labelled_service("public"))));
     assert_eq!(verdict_of(&view), Ok(Links::All));
+
     assert!(view.observe(Event::Service(labelled_service("private"))));
     assert_eq!(verdict_of(&view), Err(NotAnnounced::ServiceSelector));
 }
@@ -213,6 +227,7 @@ fn weights_follow_the_labels_of_nodes() {
 
     view.observe(Event::Advertisement(advertisement(spec)));
     assert!(all_scores(&view).is_empty());
+
     assert!(view.observe(Event::Node(node("n2", "172.30.0.12", json!({"zone": "a"})))));
     assert_eq!(all_scores(&view), [("n2".into(), 70)]);
 }
@@ -234,6 +249,7 @@ fn endpoints_must_serve() {
     ] {
         let mut view = view();
         view.observe(Event::Slice(endpoint("web", "n2", conditions.clone())));
+
         let verdict = verdict_of(&view);
         let expected = if expected {
             Ok(Links::All)
@@ -253,6 +269,7 @@ fn the_local_policy_needs_an_endpoint_on_this_node() {
         json!({"externalTrafficPolicy": "Local"}),
     )));
     assert_eq!(verdict_of(&view), Err(NotAnnounced::LocalPolicyNoLocalEndpoint));
+
     assert!(view.observe(Event::Slice(endpoint("web", "n1", json!({"ready": true})))));
     assert_eq!(verdict_of(&view), Ok(Links::All));
 }
@@ -261,6 +278,7 @@ fn the_local_policy_needs_an_endpoint_on_this_node() {
 fn a_shared_address_is_announced_while_any_of_its_services_can_be() {
     let mut view = view();
     view.observe(Event::Service(service("api", "172.30.0.240", json!({}))));
+
     let desired = Desired::new(&view, None);
     let shared = &desired.addresses[&"172.30.0.240".parse::<IpAddr>().unwrap()];
     assert_eq!(shared.verdict, Ok(Links::All));
@@ -268,9 +286,7 @@ fn a_shared_address_is_announced_while_any_of_its_services_can_be() {
 }
 
 fn config_map(text: &str) -> Change<core::ConfigMap> {
-    object(json!({
-        "metadata": {"namespace": "metallb-system", "name": "config"}, "data": {"config": text},
-    }))
+    object(json!({"metadata": {"namespace": "metallb-system", "name": "config"}, "data": {"config": text}}))
 }
 
 #[test]
@@ -279,38 +295,49 @@ fn the_older_configuration_announces_too_and_an_invalid_one_changes_nothing() {
     view.observe(Event::Node(node("n1", "172.30.0.11", json!({}))));
     view.observe(Event::Service(service("web", "172.30.0.240", json!({}))));
     view.observe(Event::Slice(endpoint("web", "n2", json!({}))));
+
     let text = "address-pools:\n- {name: old, protocol: layer2, addresses: [172.30.0.240/28]}\n";
     assert!(view.observe(Event::ConfigMap(config_map(text))));
     assert_eq!(verdict_of(&view), Ok(Links::All));
+
     assert!(!view.observe(Event::ConfigMap(config_map("address-pools: 5"))));
     assert_eq!(verdict_of(&view), Ok(Links::All));
+
     assert!(view.observe(Event::ConfigMap(Change::Reset(Vec::new()))));
     assert_eq!(verdict_of(&view), Err(NotAnnounced::NoPool));
 }
 
 #[test]
 fn reasons_have_a_label_and_a_text() {
-    let reasons = [
-        NotAnnounced::NoLink,
-        NotAnnounced::Settling,
-        NotAnnounced::LostElection {
-            owner: "n2".to_string(),
-        },
-        NotAnnounced::AddressInUse {
-            mac: [2; 6],
-            node: None,
-        },
-    ];
-    let text: Vec<String> = reasons.iter().map(|r| format!("{}: {r}", r.name())).collect();
-    assert_eq!(
-        text,
-        [
-            "no_link: no link is suitable for the announcement",
-            "settling: waiting for heartbeats from peers",
-            "lost_election: node n2 announces it",
-            "address_in_use: 02:02:02:02:02:02, which is not a node of the cluster, answers for it",
-        ]
-    );
+    let lost_election = NotAnnounced::LostElection {
+        owner: "n2".to_string(),
+    };
+    let in_use = NotAnnounced::AddressInUse {
+        mac: [2; 6],
+        node: None,
+    };
+
+    for (reason, label, text) in [
+        (
+            NotAnnounced::NoLink,
+            "no_link",
+            "no link is suitable for the announcement",
+        ),
+        (
+            NotAnnounced::Settling,
+            "settling",
+            "waiting for heartbeats from peers",
+        ),
+        (lost_election, "lost_election", "node n2 announces it"),
+        (
+            in_use,
+            "address_in_use",
+            "02:02:02:02:02:02, which is not a node of the cluster, answers for it",
+        ),
+    ] {
+        assert_eq!(reason.name(), label);
+        assert_eq!(reason.to_string(), text);
+    }
 }
 
 /// `own` and `other` are the Ready statuses of n1 and n2; `labels` are those of n2.
@@ -323,6 +350,7 @@ fn has_alternative(own: &str, other: &str, labels: Value, spec: Value) -> bool {
         }))));
     }
     view.observe(Event::Service(service("web", "172.30.0.240", spec)));
+
     let desired = Desired::new(&view, None);
     desired.addresses[&"172.30.0.240".parse::<IpAddr>().unwrap()].has_alternative
 }

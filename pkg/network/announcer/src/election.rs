@@ -106,15 +106,16 @@ mod tests {
 
     #[test]
     fn the_highest_score_wins() {
+        let scores: Scores = [("n2".into(), 50), ("n5".into(), 110)].into();
+
         for i in 0..20 {
             let address = IpAddr::V4(Ipv4Addr::from_bits(i));
-            let scores: Scores = [("n2".into(), 50), ("n5".into(), 110)].into();
-            let elected =
-                |candidates: &[&'static str]| elect(address, Some(&scores), candidates.iter().copied());
-
-            assert_eq!(elected(&NODES), Some("n5"));
-            assert_eq!(elected(&["n1", "n2", "n3"]), Some("n2"));
-            assert_eq!(elected(&["n1", "n3"]), elect(address, None, ["n1", "n3"]));
+            assert_eq!(elect(address, Some(&scores), NODES), Some("n5"));
+            assert_eq!(elect(address, Some(&scores), ["n1", "n2", "n3"]), Some("n2"));
+            assert_eq!(
+                elect(address, Some(&scores), ["n1", "n3"]),
+                elect(address, None, ["n1", "n3"])
+            );
         }
     }
 

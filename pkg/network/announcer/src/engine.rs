@@ -270,8 +270,9 @@ impl EventLoop {
                 if reason == RejectReason::Signature && self.unsigned.insert(message.node.clone()) {
                     tracing::warn!(
                         node = %message.node, src.addr = %from,
-                        "dropped an unsigned heartbeat of a node that signs them. If that node now runs an earlier release: \
-                         kubectl annotate node {} {ANNOTATION_HEARTBEATS}-", message.node
+                        "dropped an unsigned heartbeat of a node that signs them. If that node now runs an \
+                         earlier release: kubectl annotate node {} {ANNOTATION_HEARTBEATS}-",
+                        message.node
                     );
                 }
                 return metrics::record_rejection(reason.name());

@@ -3,13 +3,13 @@
 use super::*;
 
 /// Three or two nodes, all of which hold some of the addresses and have served a client.
-fn cluster(nodes: usize) -> (Segment, Vec<IpAddr>, Vec<usize>) {
-    let all = addresses(12);
-    let mut segment = Segment::new(nodes, &all);
+fn cluster(nodes: usize, all: &[IpAddr]) -> Segment {
+    let mut segment = Segment::new(nodes, all);
     segment.run_with_client(6000);
-    let owners = segment.all_owners(&all);
+
+    let owners = segment.all_owners(all);
     assert!((0..nodes).all(|host| owners.contains(&host)));
-    (segment, all, owners)
+    segment
 }
 
 fn cached(segment: &Segment) -> Vec<usize> {
@@ -19,7 +19,10 @@ fn cached(segment: &Segment) -> Vec<usize> {
 #[test]
 fn a_holder_that_was_cut_off_briefly_gets_its_addresses_back() {
     for (nodes, outage) in [(2, 1000), (3, 1000), (3, 2300)] {
-        let (mut segment, all, before) = cluster(nodes);
+        let all = addresses(12);
+        let mut segment = cluster(nodes, &all);
+        let before = segment.all_owners(&all);
+
         segment.cut(1, false);
         segment.run_with_client(outage);
         for (address, _) in all.iter().zip(&before).filter(|(_, owner)| **owner == 1) {
@@ -44,7 +47,9 @@ fn a_holder_that_was_cut_off_briefly_gets_its_addresses_back() {
 fn after_a_long_partition_the_node_that_clients_use_keeps_an_address() {
     for nodes in [2, 3] {
         for cut in 0..nodes {
-            let (mut segment, all, _) = cluster(nodes);
+            let all = addresses(12);
+            let mut segment = cluster(nodes, &all);
+
             segment.cut(cut, false);
             segment.run_with_client(10_000);
             let during = segment.all_owners(&all);
@@ -72,6 +77,7 @@ fn without_clients_the_majority_keeps_an_address_after_a_partition() {
     segment.cut(0, false);
     segment.run(Duration::from_secs(10));
     let during = segment.all_owners(&all);
+
     segment.heal(0);
     segment.run(Duration::from_secs(5));
     assert_eq!(segment.all_owners(&all), during);
@@ -110,7 +116,9 @@ fn a_restart_keeps_addresses_that_the_hash_would_give_to_others() {
 #[test]
 fn a_restarted_node_does_not_resume_what_a_peer_has_taken_over() {
     for is_preferred in [false, true] {
-        let (mut segment, all, _) = cluster(3);
+        let all = addresses(12);
+        let mut segment = cluster(3, &all);
+
         segment.kill(1);
         segment.run(Duration::from_secs(1));
         let during = segment.all_owners(&all);
@@ -135,7 +143,10 @@ fn a_restarted_node_does_not_resume_what_a_peer_has_taken_over() {
 
 #[test]
 fn a_process_that_was_paused_does_not_answer_with_its_old_state() {
-    let (mut segment, all, before) = cluster(3);
+    let all = addresses(12);
+    let mut segment = cluster(3, &all);
+    let before = segment.all_owners(&all);
+
     segment.kill(1);
     segment.run(Duration::from_secs(1));
     let during = segment.all_owners(&all);
@@ -163,7 +174,9 @@ fn is_dropping(segment: &Segment, address: IpAddr) -> bool {
 
 #[test]
 fn a_node_that_was_cut_off_resets_no_connections_until_clients_have_left() {
-    let (mut segment, all, before) = cluster(3);
+    let all = addresses(12);
+    let mut segment = cluster(3, &all);
+    let before = segment.all_owners(&all);
     let foreign = all[before.iter().position(|owner| *owner != 0).unwrap()];
 
     segment.cut(0, false);
@@ -185,13 +198,17 @@ fn a_node_that_was_cut_off_resets_no_connections_until_clients_have_left() {
 fn an_inspection_probes_for_devices_that_have_a_held_address() {
     use crate::inspect::{Inspections, Query};
 
-    let (segment, all, before) = cluster(2);
+    let all = addresses(12);
+    let segment = cluster(2, &all);
+    let before = segment.all_owners(&all);
     let address = all[0];
     let now = segment.now;
-    let [holder, other] = [before[0], 1 - before[0]].map(|host| &segment.hosts[host].core);
+    let holder = &segment.hosts[before[0]].core;
+    let other = &segment.hosts[1 - before[0]].core;
     let query = Query {
         addresses: vec![address],
     };
+
     let mut inspections = Inspections::default();
     assert!(inspections.probes(other, now, &query).is_empty());
 
@@ -224,11 +241,14 @@ fn an_inspection_probes_for_devices_that_have_a_held_address() {
 
 #[test]
 fn a_short_loss_of_the_carrier_moves_nothing() {
-    let (mut segment, all, _) = cluster(2);
+    let all = addresses(12);
+    let mut segment = cluster(2, &all);
+
     segment.kill(0);
     segment.run(Duration::from_secs(1));
     segment.restart(0, &all);
     segment.run(Duration::from_secs(3));
+
     segment.cut(1, true);
     segment.run(Duration::from_millis(300));
     segment.heal(1);
@@ -268,29 +288,45 @@ impl SplitMix64 {
     }
 }
 
+/// Checks that each address has one holder, except for short gaps.
+struct HolderCheck {
+    seed: u64,
+    /// When each address last had a holder.
+    held_at: BTreeMap<IpAddr, Instant>,
+}
+
+impl HolderCheck {
+    fn run(&mut self, segment: &mut Segment, milliseconds: u64) {
+        let seed = self.seed;
+        for _ in 0..milliseconds / 10 {
+            segment.run(Duration::from_millis(10));
+            for (address, held_at) in &mut self.held_at {
+                match segment.owners(*address).len() {
+                    0 => assert!(
+                        segment.now - *held_at < Duration::from_millis(1400),
+                        "seed {seed}: no holder"
+                    ),
+                    1 => *held_at = segment.now,
+                    _ => panic!("seed {seed}: two holders of {address}"),
+                }
+            }
+        }
+    }
+}
+
 /// Replaces the nodes one by one, in an order and with pauses that depend on the seed.
 fn rolling_update(seed: u64) {
     let mut random = SplitMix64(seed);
     let all = addresses(6);
     let mut segment = Segment::new(4, &all);
-    segment.hosts.iter_mut().for_each(|host| host.is_legacy = true);
+    for host in &mut segment.hosts {
+        host.is_legacy = true;
+    }
     segment.run(Duration::from_secs(1));
 
-    let mut owned_at = vec![segment.now; all.len()];
-    let mut run = |segment: &mut Segment, milliseconds: u64| {
-        for _ in 0..milliseconds / 10 {
-            segment.run(Duration::from_millis(10));
-            for (address, owned_at) in all.iter().zip(&mut owned_at) {
-                match segment.owners(*address).len() {
-                    0 => assert!(
-                        segment.now - *owned_at < Duration::from_millis(1400),
-                        "seed {seed}: no holder"
-                    ),
-                    1 => *owned_at = segment.now,
-                    _ => panic!("seed {seed}: two holders of {address}"),
-                }
-            }
-        }
+    let mut check = HolderCheck {
+        seed,
+        held_at: all.iter().map(|address| (*address, segment.now)).collect(),
     };
 
     for is_legacy in [false, true] {
@@ -298,22 +334,22 @@ fn rolling_update(seed: u64) {
         while !rest.is_empty() {
             let host = rest.remove(usize::try_from(random.below(rest.len() as u64)).unwrap());
             segment.kill(host);
-            run(&mut segment, random.below(1500));
+            check.run(&mut segment, random.below(1500));
             segment.hosts[host].is_legacy = is_legacy;
             segment.restart(host, &all);
-            run(&mut segment, 600 + random.below(600));
+            check.run(&mut segment, 600 + random.below(600));
             segment.all_owners(&all);
 
             // Another node crashes at this step.
             let other = usize::try_from(random.below(4)).unwrap();
             segment.kill(other);
-            run(&mut segment, random.below(1500));
+            check.run(&mut segment, random.below(1500));
             if segment.hosts[other].is_legacy {
                 segment.restart(other, &all);
             } else {
                 segment.resume(other, &all);
             }
-            run(&mut segment, 600);
+            check.run(&mut segment, 600);
             segment.all_owners(&all);
         }
     }
@@ -322,5 +358,7 @@ fn rolling_update(seed: u64) {
 #[test]
 fn rolling_upgrades_and_downgrades_never_have_two_holders() {
     let seeds = std::env::var("SVCNET_SEEDS").map_or(10, |count| count.parse().unwrap());
-    (0..seeds).for_each(rolling_update);
+    for seed in 0..seeds {
+        rolling_update(seed);
+    }
 }

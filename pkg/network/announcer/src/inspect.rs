@@ -142,21 +142,20 @@ impl Inspector {
     /// Adds the routes that this node advertises, and replaces the causes of addresses that are not meant for
     /// layer 2.
     fn add_bgp(&self, state: &mut State) {
-        let unselected =
-            [NotAnnounced::NoAdvertisement, NotAnnounced::ServiceSelector].map(|reason| reason.name());
+        let unselected = [NotAnnounced::NoAdvertisement, NotAnnounced::ServiceSelector];
         for (address, routers) in self.advertised.borrow().iter() {
             let Some(state) = state.addresses.get_mut(address) else {
                 continue;
             };
 
             let cause = state.not_announced.as_ref();
-            let is_unselected = cause.is_some_and(|cause| unselected.contains(&cause.name.as_str()));
+            let is_unselected = cause.is_some_and(|cause| cause.is_one_of(&unselected));
             let (name, text) = match routers {
                 Ok(routers) => {
                     let routers: Vec<String> = routers.iter().map(IpAddr::to_string).collect();
                     (BGP_ADVERTISED, routers.join(ROUTER_SEPARATOR))
                 }
-                Err(reason) if is_unselected => (BGP_NOT_ADVERTISED, reason.clone()),
+                Err(reason) if is_unselected => (BGP_NOT_ADVERTISED, reason.to_string()),
                 Err(_) => continue,
             };
             state.not_announced = Some(Cause {

@@ -153,8 +153,8 @@ impl Announcer {
         self.inspector.clone()
     }
 
-    /// Runs until shutdown. Without a keeper, peers then take over this node's addresses, unless the announcer
-    /// restarts within the timeout.
+    /// Runs until shutdown. Without a keeper, peers then take over this node's addresses, unless the
+    /// announcer restarts within the timeout.
     pub async fn run(self) -> anyhow::Result<()> {
         let Self {
             config,

@@ -40,27 +40,24 @@ fn links_that_cannot_be_used_have_a_reason() {
         ..link("tun0")
     };
     assert_eq!(unusable(&tun), SkipReason::NotEthernet);
-    assert_eq!(
-        unusable(&Link {
-            no_arp: true,
-            ..eth0.clone()
-        }),
-        SkipReason::NoArp
-    );
-    assert_eq!(
-        unusable(&Link {
-            master: Some(7),
-            ..eth0.clone()
-        }),
-        SkipReason::Enslaved
-    );
-    assert_eq!(
-        unusable(&Link {
-            lower_up: false,
-            ..eth0.clone()
-        }),
-        SkipReason::Down
-    );
+
+    let without_arp = Link {
+        no_arp: true,
+        ..eth0.clone()
+    };
+    assert_eq!(unusable(&without_arp), SkipReason::NoArp);
+
+    let bridge_port = Link {
+        master: Some(7),
+        ..eth0.clone()
+    };
+    assert_eq!(unusable(&bridge_port), SkipReason::Enslaved);
+
+    let without_carrier = Link {
+        lower_up: false,
+        ..eth0
+    };
+    assert_eq!(unusable(&without_carrier), SkipReason::Down);
 
     for name in ["svcnet0", "svcnet.1", "veth1a2b", "docker0", "cni0"] {
         assert_eq!(unusable(&link(name)), SkipReason::Excluded, "{name}");
@@ -92,12 +89,19 @@ fn other_link(name: &str) -> Link {
     }
 }
 
-#[test]
-fn only_changes_of_usable_links_matter() {
+/// Whether a change of the link affects a node that announces on eth0.
+fn is_affected(kind: ChangeKind, changed: Link) -> bool {
+    affects_eth0(&Event::Link(kind, Box::new(changed)))
+}
+
+fn affects_eth0(event: &Event) -> bool {
     let config = Config::default();
     let known = announcing_links(&[link("eth0")], &config);
-    let is_affected = |kind, link: Link| affects(&Event::Link(kind, Box::new(link)), &known, &config);
+    affects(event, &known, &config)
+}
 
+#[test]
+fn only_changes_of_usable_links_matter() {
     assert!(!is_affected(ChangeKind::Set, link("eth0")));
     assert!(is_affected(ChangeKind::Deleted, link("eth0")));
     assert!(is_affected(ChangeKind::Set, link("renamed")));
@@ -118,5 +122,6 @@ fn only_changes_of_usable_links_matter() {
     // Links of pods never matter.
     assert!(!is_affected(ChangeKind::Set, other_link("veth0123456789")));
     assert!(!is_affected(ChangeKind::Deleted, other_link("veth0123456789")));
-    assert!(affects(&Event::Lost, &known, &config));
+
+    assert!(affects_eth0(&Event::Lost));
 }

@@ -12,9 +12,9 @@
 //!
 //! The addresses that an announcer holds are reported in the same way (`holdings`).
 //!
-//! Without LoadBalancer addresses nothing can fail over, and heartbeats are marked as idle. While a node and all
-//! its live peers are idle, it sends heartbeats only every few seconds. The normal interval resumes as soon as
-//! there is an address. Earlier releases are never idle.
+//! Without LoadBalancer addresses nothing can fail over, and heartbeats are marked as idle. While a node and
+//! all its live peers are idle, it sends heartbeats only every few seconds. The normal interval resumes as
+//! soon as there is an address. Earlier releases are never idle.
 //!
 //! A stopping announcer sends a last heartbeat and no leave message. Its node still forwards client traffic,
 //! and if it restarts within the timeout, as in an upgrade, no address moves and no connection breaks.
@@ -44,8 +44,8 @@ use crate::plan::Host;
 /// The heartbeat interval and the minimum timeout among idle nodes.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(17);
-/// Marks a heartbeat as idle. It is encoded as a link address that earlier releases ignore, with the "group" and
-/// "locally administered" bits set.
+/// Marks a heartbeat as idle. It is encoded as a link address that earlier releases ignore, with the "group"
+/// and "locally administered" bits set.
 const IDLE_MARK: Mac = *b"\x03idle\0";
 
 /// Settling takes this many intervals if some peers do not respond.

@@ -21,9 +21,10 @@ fn list(last: &[u8]) -> CandidateList {
     CandidateList::new(last.iter().map(|l| address(*l)).collect::<BTreeSet<_>>())
 }
 
-/// The number of peers, and the number that are up.
-fn counts(membership: &Membership) -> (usize, usize) {
-    (membership.peer_count(), membership.alive_count())
+/// Whether the only peer is up.
+fn is_peer_alive(membership: &Membership) -> bool {
+    assert_eq!(membership.peer_count(), 1);
+    membership.alive_count() == 1
 }
 
 /// An announcer that has settled, with the peer n2.
@@ -56,11 +57,11 @@ fn a_silent_peer_is_dead() {
     let mut membership = settled(start);
 
     membership.tick(start + ms(699));
-    assert_eq!(counts(&membership), (1, 1));
+    assert!(is_peer_alive(&membership));
     assert!(membership.deadline() <= start + ms(700));
 
     membership.tick(start + ms(700));
-    assert_eq!(counts(&membership), (1, 0));
+    assert!(!is_peer_alive(&membership));
     assert_eq!(membership.host_with([2; 6]), Host::Silent("n2".to_string()));
 }
 
@@ -88,6 +89,7 @@ fn a_peer_whose_clock_was_set_back_is_heard_again_after_its_death() {
     let mut membership = settled(now);
     assert!(membership.receive(now, heartbeat(100, 1, Phase::Active, &list(&[]))));
     assert!(!membership.receive(now + ms(500), heartbeat(50, 1, Phase::Active, &list(&[]))));
+
     membership.tick(now + ms(700));
     assert!(membership.receive(now + ms(701), heartbeat(50, 2, Phase::Active, &list(&[]))));
 }
@@ -99,6 +101,7 @@ fn a_deleted_node_is_forgotten_with_its_candidacies() {
 
     membership.set_candidacies(list(&[200]));
     membership.receive(now, heartbeat(1, 2, Phase::Active, &list(&[200])));
+
     let before = membership.changes();
     membership.set_peers(BTreeMap::new());
     assert!(membership.changes() > before);
@@ -114,6 +117,7 @@ fn equal_lists_need_not_be_sent() {
 
     membership.set_candidacies(list(&candidacies));
     membership.receive(now, heartbeat(1, 2, Phase::Active, &list(&candidacies)));
+
     let owners: BTreeSet<&str> = candidacies
         .iter()
         .filter_map(|l| membership.owner(address(*l)))
@@ -166,8 +170,15 @@ fn settling_peers_are_alive_but_not_elected() {
     membership.set_peers(BTreeMap::from([("n2".into(), Some(address(2)))]));
     membership.set_candidacies(list(&[200]));
     membership.receive(now, heartbeat(1, 2, Phase::Settling, &list(&[200])));
-    assert_eq!(counts(&membership), (1, 1));
+    assert!(is_peer_alive(&membership));
     assert_eq!(membership.owner(address(200)), Some("n1"));
+}
+
+fn count_owned_by_n2(membership: &Membership, hosts: &[u8]) -> usize {
+    hosts
+        .iter()
+        .filter(|last| membership.owner(address(**last)) == Some("n2"))
+        .count()
 }
 
 #[test]
@@ -178,14 +189,8 @@ fn an_active_peer_that_settles_again_stays_a_candidate_for_a_while() {
 
     membership.set_candidacies(list(&hosts));
     membership.receive(now, heartbeat(1, 2, Phase::Active, &list(&hosts)));
-    let owned = |m: &Membership| {
-        hosts
-            .iter()
-            .filter(|l| m.owner(address(**l)) == Some("n2"))
-            .count()
-    };
 
-    let before = owned(&membership);
+    let before = count_owned_by_n2(&membership, &hosts);
     assert!(before > 0);
 
     for (sequence, at) in [(1, 0), (2, 200), (3, 400)] {
@@ -193,15 +198,15 @@ fn an_active_peer_that_settles_again_stays_a_candidate_for_a_while() {
             now + ms(at),
             heartbeat(2, sequence, Phase::Settling, &list(&hosts)),
         );
-        assert_eq!(owned(&membership), before);
+        assert_eq!(count_owned_by_n2(&membership, &hosts), before);
     }
 
     assert!(membership.deadline() <= now + ms(600));
     membership.tick(now + ms(600));
-    assert_eq!(owned(&membership), 0);
+    assert_eq!(count_owned_by_n2(&membership, &hosts), 0);
 
     membership.receive(now + ms(610), heartbeat(2, 4, Phase::Active, &list(&hosts)));
-    assert_eq!(owned(&membership), before);
+    assert_eq!(count_owned_by_n2(&membership, &hosts), before);
 }
 
 #[test]
@@ -213,31 +218,21 @@ fn heartbeats_are_sent_each_interval_and_at_once_after_a_change() {
     assert!(membership.messages(start + ms(199)).is_empty());
 
     let next = membership.messages(start + ms(200));
-    assert!(matches!(&next[..], [(to, Message { body: Body::Heartbeat(_), .. })] if *to == address(2)));
+    let [(to, message)] = &next[..] else {
+        panic!("expected one message: {next:?}")
+    };
+    assert_eq!(*to, address(2));
+    assert!(matches!(message.body, Body::Heartbeat(_)));
 
     membership.set_candidacies(list(&[200]));
     let urgent = membership.messages(start + ms(210));
 
     // The peer has another list, so it gets this one with the heartbeat.
-    assert!(matches!(
-        &urgent[..],
-        [
-            (
-                _,
-                Message {
-                    body: Body::Heartbeat(_),
-                    ..
-                }
-            ),
-            (
-                _,
-                Message {
-                    body: Body::Chunk(_),
-                    ..
-                }
-            )
-        ]
-    ));
+    let [(_, first), (_, second)] = &urgent[..] else {
+        panic!("expected two messages: {urgent:?}")
+    };
+    assert!(matches!(first.body, Body::Heartbeat(_)));
+    assert!(matches!(second.body, Body::Chunk(_)));
 }
 
 #[test]
@@ -300,15 +295,13 @@ fn idle_nodes_send_few_heartbeats_until_one_has_an_address() {
     let changes = pair.nodes[0].changes();
 
     assert_eq!(pair.run(ms(60_000), 2), [12, 12]);
-    assert_eq!(
-        (counts(&pair.nodes[0]), pair.nodes[0].changes()),
-        ((1, 1), changes)
-    );
+    assert!(is_peer_alive(&pair.nodes[0]));
+    assert_eq!(pair.nodes[0].changes(), changes);
 
     pair.nodes[0].set_idle(pair.now, false);
     pair.run(ms(100), 2);
     assert_eq!(pair.run(ms(2000), 2), [10, 10]);
-    assert_eq!(pair.nodes.each_ref().map(counts), [(1, 1); 2]);
+    assert!(pair.nodes.iter().all(is_peer_alive));
     assert!(!pair.nodes.iter().any(Membership::is_settling));
 }
 
@@ -318,20 +311,21 @@ fn a_silent_idle_peer_gets_the_usual_timeout_once_there_is_an_address() {
     pair.run(ms(8000), 1);
     pair.nodes[0].set_idle(pair.now, false);
     pair.run(ms(690), 1);
-    assert_eq!(counts(&pair.nodes[0]), (1, 1));
+    assert!(is_peer_alive(&pair.nodes[0]));
 
     pair.run(ms(20), 1);
-    assert_eq!(counts(&pair.nodes[0]), (1, 0));
+    assert!(!is_peer_alive(&pair.nodes[0]));
 
     let mut pair = IdlePair::new();
     pair.run(IDLE_TIMEOUT, 1);
-    assert_eq!(counts(&pair.nodes[0]), (1, 0));
+    assert!(!is_peer_alive(&pair.nodes[0]));
 }
 
 #[test]
 fn a_peer_of_an_earlier_release_keeps_getting_frequent_heartbeats() {
     let start = Instant::now();
     let mut membership = settled(start);
+
     membership.set_idle(start, true);
     membership.messages(start);
     assert_eq!(membership.deadline(), start + TIMING.interval);

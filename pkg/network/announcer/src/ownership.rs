@@ -9,15 +9,15 @@ use std::time::{Duration, Instant};
 
 use crate::holdings::{Holdings, Priority, Rank};
 
-/// How long after a takeover the silent holder may reclaim its address. Meanwhile the new holder drops segments
-/// of unknown connections, instead of resetting them. If the old holder is dead, this delays the resets: with
-/// the default timeout, until the retransmission that a Linux client sends after 3 s.
+/// How long after a takeover the silent holder may reclaim its address. Meanwhile the new holder drops
+/// segments of unknown connections, instead of resetting them. If the old holder is dead, this delays the
+/// resets: with the default timeout, until the retransmission that a Linux client sends after 3 s.
 pub(crate) const INTERIM_PERIOD: Duration = Duration::from_secs(2);
 /// How long clients may still send to a node that has yielded an address: until the holder's last
 /// announcement reaches them.
 const STALE_NEIGHBOURS: Duration = Duration::from_secs(6);
-/// A majority or a client raises the priority only after this delay. An isolated node sees both just after the
-/// partition heals, before it has learnt of the real holder.
+/// A majority or a client raises the priority only after this delay. An isolated node sees both just after
+/// the partition heals, before it has learnt of the real holder.
 const EVIDENCE_DELAY: Duration = Duration::from_secs(1);
 
 /// The ranks that a restarted announcer resumes.
@@ -26,8 +26,8 @@ pub(crate) type Ranks = BTreeMap<IpAddr, Rank>;
 #[derive(Debug, Default)]
 pub(crate) struct OwnershipTable {
     entries: BTreeMap<IpAddr, Ownership>,
-    /// Addresses of a silent holder, from the election until the interim period has passed and the ownership is
-    /// confirmed.
+    /// Addresses of a silent holder, from the election until the interim period has passed and the ownership
+    /// is confirmed.
     takeovers: BTreeSet<IpAddr>,
     /// Addresses that this node has yielded to another holder, and until when their traffic may still arrive
     /// here.
@@ -248,26 +248,30 @@ impl Ownership {
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
     use super::*;
+
+    const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
+
+    /// Updates the table, and returns whether the address still counts as a takeover.
+    fn is_takeover_at(table: &mut OwnershipTable, now: Instant) -> bool {
+        table.update(now, &[ADDRESS].into(), |_| OwnershipState::Active);
+        table.takeovers().contains(&ADDRESS)
+    }
 
     #[test]
     fn a_node_that_may_be_cut_off_resets_no_connections() {
-        let address = IpAddr::from([192, 0, 2, 1]);
         let start = Instant::now();
+        let later = start + Duration::from_secs(60);
         let mut table = OwnershipTable::default();
 
-        table.take_over(address);
-        let is_takeover_at = |table: &mut OwnershipTable, seconds| {
-            let now = start + Duration::from_secs(seconds);
-            table.update(now, &[address].into(), |_| OwnershipState::Active);
-            table.takeovers().contains(&address)
-        };
+        table.take_over(ADDRESS);
+        assert!(is_takeover_at(&mut table, start));
+        assert!(is_takeover_at(&mut table, later));
 
-        assert!(is_takeover_at(&mut table, 0));
-        assert!(is_takeover_at(&mut table, 60));
-
-        table.record_use(start + Duration::from_secs(60), address);
-        assert!(is_takeover_at(&mut table, 60));
-        assert!(!is_takeover_at(&mut table, 62));
+        table.record_use(later, ADDRESS);
+        assert!(is_takeover_at(&mut table, later));
+        assert!(!is_takeover_at(&mut table, later + Duration::from_secs(2)));
     }
 }

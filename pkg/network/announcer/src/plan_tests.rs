@@ -61,8 +61,10 @@ fn an_address_is_probed_claimed_and_announced() {
 fn the_same_addresses_again_change_nothing() {
     let mut announced = AnnouncedAddresses::new(false);
     let start = Instant::now();
+
     announced.set_desired(start, &desired());
     run(&mut announced, start, Duration::from_secs(10));
+
     announced.set_desired(start, &desired());
     assert!(run(&mut announced, start, Duration::from_secs(10)).is_empty());
 }
@@ -96,6 +98,7 @@ fn other_links_are_probed_before_an_address_moves_there() {
 
     announced.set_desired(start, &desired());
     run(&mut announced, start, Duration::from_secs(9));
+
     announced.set_desired(start, &BTreeSet::from([Slot { link: 3, ..slot() }]));
     let text = run(&mut announced, start, Duration::from_millis(100));
     assert_eq!(
@@ -156,6 +159,7 @@ fn an_owner_defends_its_address_at_intervals() {
 
     announced.set_desired(start, &desired());
     run(&mut announced, start, Duration::from_secs(9));
+
     let now = start + Duration::from_secs(20);
     announced.record_conflict(now, slot(), FOREIGN, Host::Foreign);
     let text = run(&mut announced, now, Duration::from_secs(1));

@@ -1,5 +1,5 @@
-//! Runs the engine's thread. During a restart, the thread continues in the keeper process, with its last desired
-//! state, until the next engine takes over.
+//! Runs the engine's thread. During a restart, the thread continues in the keeper process, with its last
+//! desired state, until the next engine takes over.
 
 use svcnet_handover::Handover;
 use tokio_util::sync::CancellationToken;

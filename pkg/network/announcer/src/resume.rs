@@ -64,7 +64,11 @@ impl HoldingsFile {
             Err(error) => {
                 if !self.has_failed {
                     let path = self.path.display();
-                    tracing::warn!(%path, %error, "cannot store the held addresses: they may move when this agent restarts");
+                    tracing::warn!(
+                        %path,
+                        %error,
+                        "cannot store the held addresses: they may move when this agent restarts"
+                    );
                 }
 
                 // The next announcer must not claim addresses that have moved since the last write.

@@ -73,20 +73,23 @@ mod tests {
 
         let proxy = health.component("proxy");
         let ingress = health.component("ingress");
-        let mut roles = Roles::STARTING;
-        let mut observe = || {
-            roles = roles.observe(&health);
-            [false, true].map(|is_ingress| roles.eligibility(is_ingress))
-        };
-        assert_eq!(observe(), [Eligibility::Ineligible; 2]);
+        let mut roles = Roles::STARTING.observe(&health);
+        assert_eq!(roles.eligibility(false), Eligibility::Ineligible);
+        assert_eq!(roles.eligibility(true), Eligibility::Ineligible);
 
         proxy.ready();
-        assert_eq!(observe(), [Eligibility::Eligible, Eligibility::Ineligible]);
+        roles = roles.observe(&health);
+        assert_eq!(roles.eligibility(false), Eligibility::Eligible);
+        assert_eq!(roles.eligibility(true), Eligibility::Ineligible);
 
         ingress.ready();
-        assert_eq!(observe(), [Eligibility::Eligible; 2]);
+        roles = roles.observe(&health);
+        assert_eq!(roles.eligibility(false), Eligibility::Eligible);
+        assert_eq!(roles.eligibility(true), Eligibility::Eligible);
 
         proxy.not_ready("cannot program services");
-        assert_eq!(observe(), [Eligibility::LastResort; 2]);
+        roles = roles.observe(&health);
+        assert_eq!(roles.eligibility(false), Eligibility::LastResort);
+        assert_eq!(roles.eligibility(true), Eligibility::LastResort);
     }
 }

@@ -407,27 +407,22 @@ mod tests {
             ..announced(&[1, 2])
         };
 
-        let test = || {
-            sync(None, &without).unwrap();
-            // As when a client arrives between the dump of the set and the removal of the address.
-            record_client(address);
-            assert!(sync(Some(&without), &with).unwrap().used.is_empty());
-            assert!(sync(Some(&with), &with).unwrap().used.is_empty());
+        let netns = svcnet_netlink::netns::NetNs::unnamed().unwrap();
+        netns
+            .run(|| {
+                sync(None, &without).unwrap();
+                // As when a client arrives between the dump of the set and the removal of the address.
+                record_client(address);
+                assert!(sync(Some(&without), &with).unwrap().used.is_empty());
+                assert!(sync(Some(&with), &with).unwrap().used.is_empty());
 
-            record_client(address);
-            assert_eq!(
-                sync(Some(&with), &with).unwrap().used,
-                [Usage {
+                record_client(address);
+                let usage = Usage {
                     address,
-                    link: "eth0".to_string()
-                }]
-                .into()
-            );
-        };
-
-        svcnet_netlink::netns::NetNs::unnamed()
-            .unwrap()
-            .run(test)
+                    link: "eth0".to_string(),
+                };
+                assert_eq!(sync(Some(&with), &with).unwrap().used, [usage].into());
+            })
             .unwrap();
     }
 

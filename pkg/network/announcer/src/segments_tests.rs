@@ -3,21 +3,22 @@
 use super::*;
 
 /// All addresses are on the network `lan`, and n2 holds some of them.
-fn cluster(nodes: usize, lan: u32) -> (Segment, Vec<IpAddr>, Vec<usize>) {
-    let all = addresses(8);
-    let mut segment = Segment::new(nodes, &all);
+fn cluster(nodes: usize, lan: u32, all: &[IpAddr]) -> Segment {
+    let mut segment = Segment::new(nodes, all);
     segment.add_eth1(lan);
     segment.run(Duration::from_secs(1));
+
     segment.request(all[0]);
     segment.run_with_client(7000);
-    let owners = segment.all_owners(&all);
-    assert!(owners.contains(&1));
-    (segment, all, owners)
+    assert!(segment.all_owners(all).contains(&1));
+    segment
 }
 
 #[test]
 fn an_answer_on_a_second_network_does_not_block_a_failover() {
-    let (mut segment, all, _) = cluster(3, ETH0);
+    let all = addresses(8);
+    let mut segment = cluster(3, ETH0, &all);
+
     segment.cut(1, false);
     segment.run_with_client(900);
     let during = segment.all_owners(&all);
@@ -40,7 +41,10 @@ fn an_answer_on_a_second_network_does_not_block_a_failover() {
 #[test]
 fn a_holder_that_loses_the_cluster_network_gives_way_to_the_majority() {
     for needs_peers in [true, false] {
-        let (mut segment, all, before) = cluster(3, ETH1);
+        let all = addresses(8);
+        let mut segment = cluster(3, ETH1, &all);
+        let before = segment.all_owners(&all);
+
         segment.configure(|address| address.needs_peers = needs_peers);
         segment.cut(1, false);
         segment.run_in_steps(2000, &all);
@@ -60,7 +64,10 @@ fn a_holder_that_loses_the_cluster_network_gives_way_to_the_majority() {
 
 #[test]
 fn without_any_heartbeats_addresses_stay_and_still_fail_over() {
-    let (mut segment, all, before) = cluster(3, ETH1);
+    let all = addresses(8);
+    let mut segment = cluster(3, ETH1, &all);
+    let before = segment.all_owners(&all);
+
     for host in 0..3 {
         segment.cut(host, false);
     }
@@ -74,9 +81,12 @@ fn without_any_heartbeats_addresses_stay_and_still_fail_over() {
 
 #[test]
 fn two_holders_without_heartbeats_settle_their_dispute_on_the_link() {
-    let (mut segment, all, _) = cluster(2, ETH1);
+    let all = addresses(8);
+    let mut segment = cluster(2, ETH1, &all);
+
     segment.hosts[1].cut = [ETH0, ETH1].into();
     segment.run(Duration::from_secs(2));
+
     segment.hosts[1].cut = [ETH0].into();
     segment.run(Duration::from_secs(10));
     assert_eq!(
@@ -88,7 +98,10 @@ fn two_holders_without_heartbeats_settle_their_dispute_on_the_link() {
 #[test]
 fn a_holder_that_loses_only_the_network_of_its_clients_is_replaced() {
     for nodes in [2, 3] {
-        let (mut segment, all, before) = cluster(nodes, ETH1);
+        let all = addresses(8);
+        let mut segment = cluster(nodes, ETH1, &all);
+        let before = segment.all_owners(&all);
+
         segment.hosts[1].cut.insert(ETH1);
         segment.run(Duration::from_secs(1));
         segment.heal(1);
@@ -121,6 +134,7 @@ fn one_silent_witness_does_not_make_a_link_lost() {
     segment.add_eth1(ETH1);
     segment.configure(|address| address.scores = [(name(0).into(), 1)].into());
     segment.run(Duration::from_secs(5));
+
     segment.hosts[1].cut.insert(ETH1);
     segment.run(Duration::from_secs(20));
     assert_eq!(segment.all_owners(&all), [0; 8]);
@@ -128,9 +142,12 @@ fn one_silent_witness_does_not_make_a_link_lost() {
 
 #[test]
 fn a_preferred_holder_without_a_carrier_on_the_network_of_its_clients_is_replaced() {
-    let (mut segment, all, _) = cluster(2, ETH1);
+    let all = addresses(8);
+    let mut segment = cluster(2, ETH1, &all);
+
     segment.configure(|address| address.scores = [(name(1).into(), 1)].into());
     segment.run(Duration::from_secs(1));
+
     let eth0 = segment.links(1)[..1].to_vec();
     segment.hosts[1].core.set_links(segment.now, eth0);
     segment.run_in_steps(300, &all);
@@ -139,7 +156,7 @@ fn a_preferred_holder_without_a_carrier_on_the_network_of_its_clients_is_replace
 
 #[test]
 fn a_link_that_carries_heartbeats_is_not_checked() {
-    let (segment, ..) = cluster(3, ETH0);
+    let segment = cluster(3, ETH0, &addresses(8));
     assert!(
         !segment
             .log

@@ -12,7 +12,8 @@ use svcnet_netlink::packet::Mac;
 
 use crate::message::{Body, HEALTH_MACS, MACS_MAX, Message, TAG_LENGTH, constant_time_eq, tag};
 
-/// The prefix of the signature's link addresses: the "group" and "locally administered" bits, followed by an `s`.
+/// The prefix of the signature's link addresses: the "group" and "locally administered" bits, followed by an
+/// `s`.
 const MARK: [u8; 2] = [0x03, b's'];
 const SIGNATURE_MACS: usize = 3;
 
@@ -36,7 +37,11 @@ pub(crate) fn sign(mut message: Message, key: &[u8]) -> Message {
     let signature = tag(key, &message.encode(&[]));
     match &mut message.body {
         Body::Heartbeat(heartbeat) => heartbeat.macs.extend(macs(signature)),
-        Body::Chunk(_) | Body::Holdings(_) => (message.incarnation, message.sequence) = numbers(signature),
+        Body::Chunk(_) | Body::Holdings(_) => {
+            let bits = u128::from_be_bytes(signature);
+            message.incarnation = (bits >> 64) as u64;
+            message.sequence = bits as u64;
+        }
     }
 
     message
@@ -83,11 +88,6 @@ pub(crate) fn verify(mut message: Message, keys: &[Vec<u8>]) -> Verification {
 fn macs(signature: [u8; TAG_LENGTH]) -> [Mac; SIGNATURE_MACS] {
     let bytes: Vec<u8> = MARK.into_iter().chain(signature).collect();
     std::array::from_fn(|mac| std::array::from_fn(|byte| bytes[mac * 6 + byte]))
-}
-
-fn numbers(signature: [u8; TAG_LENGTH]) -> (u64, u64) {
-    let bits = u128::from_be_bytes(signature);
-    ((bits >> 64) as u64, bits as u64)
 }
 
 #[cfg(test)]

@@ -14,10 +14,8 @@ fn a_node_without_a_pod_network_leaves_its_addresses_to_others_until_it_has_reco
     let during = segment.all_owners(&all);
 
     for (before, during) in before.iter().zip(&during) {
-        assert!(
-            *during != 1 && (*before == 1 || during == before),
-            "{before} {during}"
-        );
+        assert_ne!(*during, 1, "{before} {during}");
+        assert!(*before == 1 || during == before, "{before} {during}");
     }
 
     let lost = (0..all.len())
@@ -167,7 +165,7 @@ fn a_node_that_is_not_ready_and_hears_nobody_lets_ready_nodes_claim_first() {
 
         segment.report(1, Some(NodeFault::PodNetwork), 0..2);
         segment.run_in_steps(12_000, &all);
-        let expected = usize::from(!is_claimed);
+        let expected = if is_claimed { 0 } else { 1 };
         assert_eq!(segment.all_owners(&all), [expected; 10]);
 
         segment.run(Duration::from_secs(60));
@@ -191,6 +189,7 @@ fn a_deaf_node_that_is_not_ready_does_not_keep_the_others_from_claiming() {
     for address in segment.hosts[1].core.desired.addresses.values_mut() {
         address.has_alternative = true;
     }
+
     segment.report(1, Some(NodeFault::PodNetwork), 0..3);
     segment.run_in_steps(15_000, &all);
     assert!(!segment.all_owners(&all).contains(&1));

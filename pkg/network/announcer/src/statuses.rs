@@ -10,6 +10,7 @@ use std::time::Duration;
 use kube::Api;
 use kube::api::{DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, GroupVersionKind};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use svcnet_model::metallb::{GROUP, VERSION};
 use svcnet_model::types::ObjectKey;
@@ -48,6 +49,23 @@ struct ObservedStatus {
     service: ObjectKey,
     /// The interfaces in the status; `None` if the object has no status.
     interfaces: Option<Vec<String>>,
+}
+
+/// The fields that are read from a `ServiceL2Status`.
+#[derive(Deserialize)]
+struct StoredObject {
+    status: StoredStatus,
+}
+
+#[derive(Deserialize)]
+struct StoredStatus {
+    node: Option<String>,
+    interfaces: Option<Vec<StoredInterface>>,
+}
+
+#[derive(Deserialize)]
+struct StoredInterface {
+    name: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -187,20 +205,37 @@ async fn apply(api: &Api<DynamicObject>, node: &str, operation: Operation) -> Re
 
 fn object(node: &str, service: &ObjectKey) -> Value {
     json!({
-        "apiVersion": format!("{GROUP}/{VERSION}"), "kind": "ServiceL2Status",
-        "metadata": {"generateName": "l2-", "namespace": NAMESPACE_METALLB, "labels": {
-            LABEL_L2_STATUS_NODE: node, LABEL_SERVICE: service.name, LABEL_NAMESPACE: service.namespace,
-        }},
+        "apiVersion": format!("{GROUP}/{VERSION}"),
+        "kind": "ServiceL2Status",
+        "metadata": {
+            "generateName": "l2-",
+            "namespace": NAMESPACE_METALLB,
+            "labels": {
+                LABEL_L2_STATUS_NODE: node,
+                LABEL_SERVICE: service.name,
+                LABEL_NAMESPACE: service.namespace,
+            },
+        },
     })
 }
 
 fn status(node: &str, service: &ObjectKey, interfaces: &[String]) -> Value {
     let interfaces: Vec<Value> = interfaces.iter().map(|name| json!({"name": name})).collect();
-    json!({"status": {
-        "node": node, "serviceName": service.name, "serviceNamespace": service.namespace,
-        // In a merge patch, null removes the field.
-        "interfaces": if interfaces.is_empty() { Value::Null } else { interfaces.into() },
-    }})
+    // In a merge patch, null removes the field.
+    let interfaces = if interfaces.is_empty() {
+        Value::Null
+    } else {
+        Value::Array(interfaces)
+    };
+
+    json!({
+        "status": {
+            "node": node,
+            "serviceName": service.name,
+            "serviceNamespace": service.namespace,
+            "interfaces": interfaces,
+        },
+    })
 }
 
 fn observe(object: &DynamicObject) -> Option<ObservedStatus> {
@@ -214,19 +249,20 @@ fn observe(object: &DynamicObject) -> Option<ObservedStatus> {
 
 /// Returns `None` if no announcer has written the status yet.
 fn observed_interfaces(object: &Value) -> Option<Vec<String>> {
-    if !object.pointer("/status/node")?.is_string() {
+    let StoredObject { status } = serde_json::from_value(object.clone()).ok()?;
+    let StoredStatus {
+        node: Some(_),
+        interfaces,
+    } = status
+    else {
         return None;
-    }
-    let Some(Value::Array(interfaces)) = object.pointer("/status/interfaces") else {
-        return Some(Vec::new());
     };
 
     let names = interfaces
-        .iter()
-        .filter_map(|interface| interface.get("name")?.as_str())
-        .map(str::to_string)
-        .collect();
-    Some(names)
+        .into_iter()
+        .flatten()
+        .filter_map(|interface| interface.name);
+    Some(names.collect())
 }
 
 #[cfg(test)]
@@ -241,13 +277,8 @@ mod tests {
         }
     }
 
-    fn planned(desired: &Statuses, observed: &[ObservedStatus]) -> String {
-        let operations = plan(desired, observed);
-        operations
-            .iter()
-            .map(ToString::to_string)
-            .collect::<Vec<_>>()
-            .join("; ")
+    fn planned(desired: &Statuses, observed: &[ObservedStatus]) -> Vec<String> {
+        plan(desired, observed).iter().map(ToString::to_string).collect()
     }
 
     #[test]
@@ -259,25 +290,29 @@ mod tests {
         .into();
         assert_eq!(
             planned(&desired, &[]),
-            "create the status of default/a; create the status of default/b"
+            ["create the status of default/a", "create the status of default/b"]
         );
 
         let up_to_date = [
             observed("l2-1", "a", Some(&[])),
             observed("l2-2", "b", Some(&["eth0"])),
         ];
-        assert_eq!(planned(&desired, &up_to_date), "");
+        assert_eq!(plan(&desired, &up_to_date), []);
+
+        let outdated = [
+            observed("l2-1", "a", None),
+            observed("l2-2", "b", Some(&["eth1"])),
+            observed("l2-3", "c", Some(&[])),
+            observed("l2-4", "a", Some(&[])),
+        ];
         assert_eq!(
-            planned(
-                &desired,
-                &[
-                    observed("l2-1", "a", None),
-                    observed("l2-2", "b", Some(&["eth1"])),
-                    observed("l2-3", "c", Some(&[])),
-                    observed("l2-4", "a", Some(&[])),
-                ]
-            ),
-            "delete l2-3; delete l2-4; write the status of default/a into l2-1; write the status of default/b into l2-2"
+            planned(&desired, &outdated),
+            [
+                "delete l2-3",
+                "delete l2-4",
+                "write the status of default/a into l2-1",
+                "write the status of default/b into l2-2",
+            ]
         );
     }
 

@@ -325,7 +325,9 @@ impl KeyClient<'_> {
             return Ok(());
         }
 
-        let patch = json!({"metadata": {"annotations": {ANNOTATION_HEARTBEATS: signs.then_some(SIGNED)}}});
+        // In a merge patch, null removes the annotation.
+        let value = if signs { Some(SIGNED) } else { None };
+        let patch = json!({"metadata": {"annotations": {ANNOTATION_HEARTBEATS: value}}});
         let nodes: Api<Node> = Api::all(self.client.clone());
         nodes
             .patch_metadata(self.node, &PatchParams::default(), &Patch::Merge(&patch))
@@ -385,10 +387,13 @@ mod tests {
 
     /// Checks a heartbeat of n1.
     fn check(receiver: &TrustedKeys, sender: &TrustedKeys, is_from: bool) -> Result<(), RejectReason> {
-        let checked = receiver.check(sender.sign(heartbeat("n1")), |_| is_from);
-        checked
-            .map(|read| assert_eq!(read, heartbeat("n1")))
-            .map_err(|(reason, _)| reason)
+        match receiver.check(sender.sign(heartbeat("n1")), |_| is_from) {
+            Ok(read) => {
+                assert_eq!(read, heartbeat("n1"));
+                Ok(())
+            }
+            Err((reason, _)) => Err(reason),
+        }
     }
 
     #[test]
@@ -427,14 +432,15 @@ mod tests {
     #[test]
     fn a_new_key_replaces_the_former_one_without_a_gap() {
         let steps = [
-            ("a", &["a"][..]),
-            ("a", &["a", "b"]),
-            ("b", &["a", "b"]),
-            ("b", &["b"]),
+            node(Some("a"), &["a"], &["n1"]),
+            node(Some("a"), &["a", "b"], &["n1"]),
+            node(Some("b"), &["a", "b"], &["n1"]),
+            node(Some("b"), &["b"], &["n1"]),
         ];
-        let steps = steps.map(|(sign, accept)| node(Some(sign), accept, &["n1"]));
-        for (receiver, sender) in steps.iter().zip(&steps[1..]).chain(steps[1..].iter().zip(&steps)) {
-            assert_eq!(check(receiver, sender, true), Ok(()));
+
+        for (earlier, later) in steps.iter().zip(&steps[1..]) {
+            assert_eq!(check(earlier, later, true), Ok(()));
+            assert_eq!(check(later, earlier, true), Ok(()));
         }
     }
 }

@@ -19,9 +19,7 @@ fn service(name: &str, kind: &str) -> Arc<core::Service> {
 
 fn slice(name: &str, family: &str, endpoints: &[Value]) -> Arc<EndpointSlice> {
     object(json!({
-        "metadata": {
-            "namespace": "default", "name": name, "labels": {"kubernetes.io/service-name": "web"},
-        },
+        "metadata": {"namespace": "default", "name": name, "labels": {"kubernetes.io/service-name": "web"}},
         "addressType": family,
         "endpoints": endpoints,
     }))
@@ -47,9 +45,11 @@ fn v6() -> IpAddr {
 fn only_services_with_addresses_are_kept_and_only_changes_matter() {
     let mut view = View::new("n1");
     assert!(!view.observe(Event::Service(Change::Apply(service("web", "ClusterIP")))));
+
     assert!(view.observe(Event::Service(Change::Apply(service("web", "LoadBalancer")))));
     assert!(!view.observe(Event::Service(Change::Apply(service("web", "LoadBalancer")))));
     assert_eq!(view.services.get(&web()).unwrap().addresses, [v4()]);
+
     assert!(view.observe(Event::Service(Change::Apply(service("web", "ClusterIP")))));
     assert!(view.services.is_empty());
 }
@@ -60,6 +60,7 @@ fn endpoints_count_by_family_and_node() {
     view.observe(Event::Service(Change::Apply(service("web", "LoadBalancer"))));
     let remote = json!({"addresses": ["10.244.2.2"], "nodeName": "n2"});
     let local = json!({"addresses": ["10.244.1.2"], "nodeName": "n1"});
+
     assert!(view.observe(Event::Slice(Change::Apply(slice(
         "web-a",
         "IPv4",
@@ -74,6 +75,7 @@ fn endpoints_count_by_family_and_node() {
         }
     );
     assert_eq!(serving_endpoints(&view, v6()), ServingEndpoints::default());
+
     assert!(view.observe(Event::Slice(Change::Apply(slice(
         "web-b",
         "IPv4",
@@ -89,8 +91,10 @@ fn endpoints_count_by_family_and_node() {
         !view.observe(Event::Slice(Change::Apply(slice("web-b", "IPv4", &more)))),
         "nothing relevant"
     );
+
     assert!(view.observe(Event::Slice(Change::Delete(slice("web-b", "IPv4", &more)))));
     assert!(!serving_endpoints(&view, v4()).has_local);
+
     assert!(view.observe(Event::Slice(Change::Apply(slice("web-a", "IPv4", &[])))));
     assert!(view.slices.is_empty());
 }
@@ -115,6 +119,7 @@ fn an_endpoint_counts_if_it_is_ready_or_serving() {
         view.observe(Event::Service(Change::Apply(service("web", "LoadBalancer"))));
         let endpoint = json!({"addresses": ["10.244.1.2"], "nodeName": "n1", "conditions": conditions});
         view.observe(Event::Slice(Change::Apply(slice("web-a", "IPv4", &[endpoint]))));
+
         let expected = ServingEndpoints {
             has_any: is_serving,
             has_remote: false,
@@ -130,7 +135,8 @@ fn node_event(revision: &str, conditions: &[(&str, &str)]) -> Event {
         .map(|(kind, status)| json!({"type": kind, "status": status}))
         .collect();
     Event::Node(Change::Apply(object(json!({
-        "metadata": {"name": "n1", "resourceVersion": revision}, "status": {"conditions": conditions},
+        "metadata": {"name": "n1", "resourceVersion": revision},
+        "status": {"conditions": conditions},
     }))))
 }
 
@@ -163,6 +169,7 @@ fn slices_of_other_services_are_stored() {
     let mut view = View::new("n1");
     let endpoint = json!({"addresses": ["10.244.2.2"], "nodeName": "n2"});
     assert!(!view.observe(Event::Slice(Change::Apply(slice("web-a", "IPv4", &[endpoint])))));
+
     view.observe(Event::Service(Change::Apply(service("web", "LoadBalancer"))));
     assert!(serving_endpoints(&view, v4()).has_any);
 }
@@ -175,18 +182,15 @@ fn a_relist_replaces_everything() {
         "api",
         "LoadBalancer",
     )])));
-    assert_eq!(
-        view.services
-            .iter()
-            .map(|(key, _)| key.to_string())
-            .collect::<Vec<_>>(),
-        ["default/api"]
-    );
+
+    let keys: Vec<ObjectKey> = view.services.iter().map(|(key, _)| key.clone()).collect();
+    assert_eq!(keys, [ObjectKey::new("default", "api")]);
 }
 
 fn pool(range: &str) -> Arc<IPAddressPool> {
     object(json!({
-        "metadata": {"namespace": "metallb-system", "name": "first"}, "spec": {"addresses": [range]},
+        "metadata": {"namespace": "metallb-system", "name": "first"},
+        "spec": {"addresses": [range]},
     }))
 }
 

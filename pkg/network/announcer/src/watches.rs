@@ -19,8 +19,9 @@ use crate::{bgp, publish};
 
 /// How long to wait for MetalLB's kinds, which a cluster may not have.
 const CONFIGURATION_TIMEOUT: Duration = Duration::from_secs(3);
-/// Rate-limits layer 2, which recomputes all addresses at once. Addresses that only BGP advertises affect just
-/// its metrics and `svcnet why`, so after each computation their changes are delayed by this much per address.
+/// Rate-limits layer 2, which recomputes all addresses at once. Addresses that only BGP advertises affect
+/// just its metrics and `svcnet why`, so after each computation their changes are delayed by this much per
+/// address.
 const PAUSE_PER_ADDRESS: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
@@ -147,7 +148,11 @@ impl Watches {
 
 impl Layer2<'_> {
     fn deadline(&self) -> Option<Instant> {
-        self.is_pending.then_some(self.paused_until)
+        if self.is_pending {
+            Some(self.paused_until)
+        } else {
+            None
+        }
     }
 
     fn update(&mut self, view: &View, class: Option<&str>, changes: &Changes) {

@@ -13,6 +13,7 @@ use svcnet_model::wellknown::NAMESPACE_METALLB;
 use svcnet_runtime::Index;
 use svcnet_runtime::feature::{Problem, ProblemId};
 
+use super::reason::NotAdvertised;
 use super::view::{ConfigEntry, Configuration, Kind};
 use crate::view::{Node, NodeFault, Service, ServingEndpoints, View};
 
@@ -42,7 +43,7 @@ pub(super) struct Session {
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Address {
     /// The peers that get the address from this node, or why none does.
-    pub(super) peers: Result<BTreeSet<String>, &'static str>,
+    pub(super) peers: Result<BTreeSet<String>, NotAdvertised>,
     sources: BTreeSet<Source>,
     oversized: BTreeSet<OversizedAggregate>,
 }
@@ -110,7 +111,8 @@ impl Desired {
         desired
     }
 
-    /// Recomputes one address. Returns the prefixes whose routes may differ, or `None` if nothing has changed.
+    /// Recomputes one address. Returns the prefixes whose routes may differ, or `None` if nothing has
+    /// changed.
     pub(super) fn update(&mut self, view: &View, class: Option<&str>, address: IpAddr) -> Option<Vec<IpNet>> {
         let new = self.address(view, class, address);
         if self.addresses.get(&address) == new.as_ref() {
@@ -228,7 +230,7 @@ impl Desired {
             selecting.retain(|(_, resolved)| resolved.advertisement.selects_node(&node.labels));
             let outcome = match ineligibility(node, service, view.serving_endpoints(key, address)) {
                 Some(ineligibility) => Err(ineligibility),
-                None if selecting.is_empty() => Err("its BGPAdvertisements select other nodes"),
+                None if selecting.is_empty() => Err(NotAdvertised::NodeSelector),
                 None => {
                     for &(index, resolved) in &selecting {
                         let prefix = match resolved.advertisement.prefix(address, pool) {
@@ -269,7 +271,7 @@ impl Desired {
         &self,
         address: IpAddr,
         advertisements: &[(usize, &ResolvedAdvertisement)],
-    ) -> Result<BTreeSet<String>, &'static str> {
+    ) -> Result<BTreeSet<String>, NotAdvertised> {
         let mut peers = BTreeSet::new();
         for (name, session) in &self.sessions {
             if advertisements
@@ -281,7 +283,7 @@ impl Desired {
         }
 
         if peers.is_empty() {
-            return Err("no BGPPeer of its advertisements selects this node and carries its address family");
+            return Err(NotAdvertised::NoPeer);
         }
         Ok(peers)
     }
@@ -323,12 +325,12 @@ impl Desired {
                 continue;
             }
 
-            let pod_cidrs = bgp
-                .pod_cidrs
-                .iter()
-                .filter(|cidr| peer.advertises_pod_network && peer.carries(cidr.addr()))
-                .copied()
-                .collect();
+            let mut pod_cidrs: Vec<IpNet> = Vec::new();
+            if peer.advertises_pod_network {
+                pod_cidrs.clone_from(&bgp.pod_cidrs);
+                pod_cidrs.retain(|cidr| peer.carries(cidr.addr()));
+            }
+
             let session = Session {
                 peer: peer.session_settings(),
                 pod_cidrs,
@@ -426,15 +428,15 @@ fn problem(kind: Kind, key: &ObjectKey, text: &str) -> Problem {
 
 /// Why clients should not use this node. As in MetalLB, only a failed pod network counts among the Node's
 /// conditions: a node that has merely lost the API server keeps forwarding.
-fn ineligibility(node: &Node, service: &Service, endpoints: ServingEndpoints) -> Option<&'static str> {
+fn ineligibility(node: &Node, service: &Service, endpoints: ServingEndpoints) -> Option<NotAdvertised> {
     if node.is_excluded() {
-        Some("this node is excluded from external load balancers by its label")
+        Some(NotAdvertised::Excluded)
     } else if !endpoints.has_any {
-        Some("its Service has no ready endpoint")
+        Some(NotAdvertised::NoReadyEndpoint)
     } else if service.local && !endpoints.has_local {
-        Some("externalTrafficPolicy is Local and this node has no ready endpoint")
+        Some(NotAdvertised::NoLocalEndpoint)
     } else if node.health.fault == Some(NodeFault::PodNetwork) {
-        Some("this node's pod network is not ready")
+        Some(NotAdvertised::PodNetworkNotReady)
     } else {
         None
     }

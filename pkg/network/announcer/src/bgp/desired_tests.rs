@@ -40,7 +40,8 @@ fn view(policy: &str) -> View {
     })])));
     view.observe(Event::Slice(list(&[json!({
         "metadata": {"namespace": "default", "name": "web", "labels": {"kubernetes.io/service-name": "web"}},
-        "addressType": "IPv4", "endpoints": [{"addresses": ["10.244.1.2"], "nodeName": "n2"}],
+        "addressType": "IPv4",
+        "endpoints": [{"addresses": ["10.244.1.2"], "nodeName": "n2"}],
     })])));
     view
 }
@@ -52,15 +53,21 @@ fn configuration(peers: &[Value], advertisements: &[Value]) -> Configuration {
     bgp
 }
 
-fn routes(desired: &Desired) -> Vec<String> {
-    let mut routes = BTreeSet::new();
+/// The prefixes of each session that has routes.
+fn routes(desired: &Desired) -> BTreeMap<&str, BTreeSet<IpNet>> {
+    let mut routes: BTreeMap<&str, BTreeSet<IpNet>> = BTreeMap::new();
     for name in desired.sessions.keys() {
-        let prefixes = desired
-            .prefixes(name)
-            .filter(|prefix| desired.route(name, *prefix).is_some());
-        routes.extend(prefixes.map(|prefix| format!("{name} {prefix}")));
+        for prefix in desired.prefixes(name) {
+            if desired.route(name, prefix).is_some() {
+                routes.entry(name.as_str()).or_default().insert(prefix);
+            }
+        }
     }
-    routes.into_iter().collect()
+    routes
+}
+
+fn prefixes(texts: &[&str]) -> BTreeSet<IpNet> {
+    texts.iter().map(|text| text.parse().unwrap()).collect()
 }
 
 #[test]
@@ -73,24 +80,22 @@ fn routes_follow_the_peers_the_family_and_the_traffic_policy() {
     let bgp = configuration(&peers, &advertisements);
 
     let desired = Desired::new(&view("Cluster"), &bgp, None);
-    assert_eq!(
-        routes(&desired),
-        ["a 10.1.0.9/32", "b 10.1.0.0/24", "b 10.1.0.9/32"]
-    );
+    let expected = BTreeMap::from([
+        ("a", prefixes(&["10.1.0.9/32"])),
+        ("b", prefixes(&["10.1.0.0/24", "10.1.0.9/32"])),
+    ]);
+    assert_eq!(routes(&desired), expected);
     assert_eq!(desired.problems(), []);
 
     let local = Desired::new(&view("Local"), &bgp, None);
-    assert_eq!((local.sessions.len(), routes(&local).len()), (3, 0));
-    assert!(local.addresses.values().all(|address| {
-        address
-            .peers
-            .as_ref()
-            .is_err_and(|reason| reason.contains("Local"))
-    }));
-    assert_eq!(
-        routes(&Desired::new(&view("Cluster"), &bgp, Some("other"))),
-        [""; 0]
-    );
+    assert_eq!(local.sessions.len(), 3);
+    assert_eq!(routes(&local), BTreeMap::new());
+    for address in local.addresses.values() {
+        assert_eq!(address.peers, Err(NotAdvertised::NoLocalEndpoint));
+    }
+
+    let other_class = Desired::new(&view("Cluster"), &bgp, Some("other"));
+    assert_eq!(routes(&other_class), BTreeMap::new());
 }
 
 fn desired(bgp: &Configuration) -> Desired {
@@ -105,7 +110,7 @@ fn invalid_changes_are_reported_and_keep_the_routes() {
     );
     assert_eq!(
         routes(&desired(&bgp)),
-        [""; 0],
+        BTreeMap::new(),
         "the unknown community may be no-export"
     );
     assert!(
@@ -141,7 +146,8 @@ fn an_aggregate_never_attracts_addresses_outside_the_pool() {
     );
     let desired = Desired::new(&view("Cluster"), &bgp, None);
 
-    assert_eq!(routes(&desired), ["a 10.1.0.9/32"]);
+    let expected = BTreeMap::from([("a", prefixes(&["10.1.0.9/32"]))]);
+    assert_eq!(routes(&desired), expected);
     assert!(
         desired.problems()[0]
             .cause

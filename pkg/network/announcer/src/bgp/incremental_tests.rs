@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use ipnet::IpNet;
 use proptest::prelude::*;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -77,7 +78,11 @@ fn slice(number: usize, service: usize, is_ipv6: bool, node: &str) -> Value {
     };
     let mut metadata = metadata(number);
     metadata["labels"] = json!({"kubernetes.io/service-name": format!("s{service}")});
-    json!({"metadata": metadata, "addressType": family, "endpoints": [{"addresses": [address], "nodeName": node}]})
+    json!({
+        "metadata": metadata,
+        "addressType": family,
+        "endpoints": [{"addresses": [address], "nodeName": node}],
+    })
 }
 
 fn configuration() -> Configuration {
@@ -121,15 +126,25 @@ fn sync_routes(table: &mut DesiredTable, routes: &mut [Routes; 2], has_ingress: 
     }
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn service_step() -> impl Strategy<Value = Step> {
     let addresses = prop::sample::subsequence(&ADDRESSES[..], 0..3);
+    let arguments = (0..4_usize, addresses, any::<bool>(), any::<bool>());
+    arguments.prop_map(|(number, addresses, is_local, is_ingress)| {
+        Step::Service(number, Some(service(number, &addresses, is_local, is_ingress)))
+    })
+}
+
+fn slice_step() -> impl Strategy<Value = Step> {
+    let arguments = (0..6_usize, 0..4_usize, prop::bool::weighted(0.2), "n[12]");
+    arguments.prop_map(|(number, service, is_ipv6, node)| {
+        Step::Slice(number, Some(slice(number, service, is_ipv6, &node)))
+    })
+}
+
+fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        3 => (0..4_usize, addresses, any::<bool>(), any::<bool>()).prop_map(|(number, addresses, is_local, is_ingress)| {
-            Step::Service(number, Some(service(number, &addresses, is_local, is_ingress)))
-        }),
-        3 => (0..6_usize, 0..4_usize, prop::bool::weighted(0.2), "n[12]").prop_map(|(number, service, is_ipv6, node)| {
-            Step::Slice(number, Some(slice(number, service, is_ipv6, &node)))
-        }),
+        3 => service_step(),
+        3 => slice_step(),
         1 => (0..4_usize).prop_map(|number| Step::Service(number, None)),
         1 => (0..6_usize).prop_map(|number| Step::Slice(number, None)),
         3 => Just(Step::Read),
@@ -206,15 +221,20 @@ fn one_of_many_services_changes_only_its_own_routes() {
 
     view.observe(Event::Slice(change(17, None)));
     let changes = view.take_changes();
-    assert!(!changes.is_bgp_stale && !changes.is_layer2_stale);
+    assert!(!changes.is_bgp_stale);
+    assert!(!changes.is_layer2_stale);
 
     table.update(&view, None, &changes.addresses);
     sync_routes(&mut table, &mut routes, true);
 
-    let changed = ["10.2.0.0/24", "10.2.0.16/28", "10.2.0.17/32"].map(|prefix| prefix.parse().unwrap());
-    assert_eq!(routes[0].stale, StaleKeys::Only(BTreeSet::from(changed)));
+    let oversized: IpNet = "10.2.0.0/24".parse().unwrap();
+    let narrow: IpNet = "10.2.0.16/28".parse().unwrap();
+    let host: IpNet = "10.2.0.17/32".parse().unwrap();
     assert_eq!(
-        changed.map(|prefix| routes[0].prefixes.contains_key(&prefix)),
-        [false, true, false]
+        routes[0].stale,
+        StaleKeys::Only(BTreeSet::from([oversized, narrow, host]))
     );
+    assert!(!routes[0].prefixes.contains_key(&oversized));
+    assert!(routes[0].prefixes.contains_key(&narrow));
+    assert!(!routes[0].prefixes.contains_key(&host));
 }

@@ -505,15 +505,17 @@ mod tests {
     }
 
     fn parse_open(body: &[u8]) -> Result<Message, Notification> {
-        Message::parse(&frame(OPEN, body)).map(|parsed| parsed.unwrap().0)
+        let (message, _) = Message::parse(&frame(OPEN, body))?.unwrap();
+        Ok(message)
     }
 
     #[test]
     fn an_open_without_capabilities_means_ipv4_and_invalid_ones_are_refused() {
         let Ok(Message::Open(plain)) = parse_open(&[4, 0xfb, 0xf5, 0, 90, 10, 0, 0, 1, 0]) else {
-            panic!()
+            panic!("expected an OPEN")
         };
-        assert_eq!((plain.asn, plain.families), (64501, vec![Afi::V4]));
+        assert_eq!(plain.asn, 64501);
+        assert_eq!(plain.families, [Afi::V4]);
 
         let extended = [
             4, 0x5b, 0xa0, 0, 90, 10, 0, 0, 1, 255, 255, 0, 9, 2, 0, 6, 65, 4, 0, 1, 0, 0,
@@ -522,6 +524,7 @@ mod tests {
             parse_open(&extended),
             Ok(Message::Open(Open { asn: 65536, .. }))
         ));
+
         assert_eq!(
             parse_open(&[3, 0, 1, 0, 90, 10, 0, 0, 1, 0]),
             Err(Notification::BAD_VERSION)

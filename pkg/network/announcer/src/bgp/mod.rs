@@ -1,7 +1,7 @@
 //! Advertises LoadBalancer addresses and pod CIDRs to routers. Routes that they send are ignored.
 //!
-//! `view` holds the configuration, `desired` computes the routes, and one `session` for each router sends them.
-//! They exchange changes through `tables`.
+//! `view` holds the configuration, `desired` computes the routes, and one `session` for each router sends
+//! them. They exchange changes through `tables`.
 
 mod connection;
 mod desired;
@@ -11,6 +11,7 @@ pub mod fuzzing;
 mod incremental_tests;
 mod message;
 mod passwords;
+mod reason;
 mod session;
 mod stale;
 mod tables;
@@ -32,6 +33,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::desired::{Address, Desired};
 use self::passwords::CachedPasswords;
+use self::reason::NotAdvertised;
 use self::session::Session;
 use self::stale::StaleKeys;
 pub(crate) use self::tables::{DesiredTable, SharedTable};
@@ -43,9 +45,9 @@ use crate::publish;
 /// the previous process, which routers otherwise keep for twice this time.
 const INGRESS_WAIT: Duration = Duration::from_secs(15);
 
-/// For each address that a BGPAdvertisement selects: the routers that have a route to it through this node, or
-/// why none has.
-pub(crate) type RoutersByAddress = BTreeMap<IpAddr, Result<Vec<IpAddr>, String>>;
+/// For each address that a BGPAdvertisement selects: the routers that have a route to it through this node,
+/// or why none has.
+pub(crate) type RoutersByAddress = BTreeMap<IpAddr, Result<Vec<IpAddr>, NotAdvertised>>;
 
 struct SessionHandle {
     peer: Peer,
@@ -250,12 +252,16 @@ impl Speaker {
 
             match &status.state {
                 State::Connecting => feature.states.push(format!("{session} is connecting")),
-                State::Established => feature.states.push(format!("{session} is established, routes: {routes}")),
+                State::Established => {
+                    let state = format!("{session} is established, routes: {routes}");
+                    feature.states.push(state);
+                }
                 State::Down(reason) => feature.problems.push(Problem::new(
                     ProblemId::BgpSessionDown,
                     ("BGPPeer", &format!("{NAMESPACE_METALLB}/{name}")),
                     format!("{session} is down: {reason}"),
-                    "check that the router has this node as a neighbor, with the same AS numbers and password",
+                    "check that the router has this node as a neighbor, with the same AS numbers and \
+                     password",
                 )),
             }
         }
@@ -303,26 +309,23 @@ impl Speaker {
         }
     }
 
-    fn routers_of(&self, address: IpAddr, desired: &Address) -> Result<Vec<IpAddr>, String> {
-        let peers = desired.peers.as_ref().map_err(ToString::to_string)?;
+    fn routers_of(&self, address: IpAddr, desired: &Address) -> Result<Vec<IpAddr>, NotAdvertised> {
+        let peers = desired.peers.as_ref().map_err(Clone::clone)?;
 
         let mut routers = Vec::new();
-        let mut last_error = String::new();
+        let mut last_error = NotAdvertised::NoPeer;
         for handle in peers.iter().filter_map(|name| self.sessions.get(name)) {
             let router = handle.peer.address.ip();
             let status = handle.status.lock();
             match &status.state {
                 State::Established if status.covers(address) => routers.push(router),
-                State::Established => {
-                    last_error = format!(
-                        "the BGP session with {router} lacks the address family, or this node's ingress is not ready"
-                    );
-                }
-                State::Connecting => {
-                    last_error = format!("the BGP session with {router} is not established yet")
-                }
+                State::Established => last_error = NotAdvertised::NotSent { router },
+                State::Connecting => last_error = NotAdvertised::SessionConnecting { router },
                 State::Down(reason) => {
-                    last_error = format!("the BGP session with {router} is down: {reason}")
+                    last_error = NotAdvertised::SessionDown {
+                        router,
+                        reason: reason.clone(),
+                    };
                 }
             }
         }

@@ -1,6 +1,7 @@
 //! The session with one router. It connects, keeps the router's routes up to date, and reconnects.
 //!
-//! Nodes never listen on port 179, so there are no connection collisions, and a BGP daemon can run beside them.
+//! Nodes never listen on port 179, so there are no connection collisions, and a BGP daemon can run beside
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -13,6 +14,7 @@ use ipnet::IpNet;
 use k8s_openapi::ByteString;
 use kube::Api;
 use kube::api::{ApiResource, DynamicObject};
+use serde::Deserialize;
 use svcnet_fnv::{BASIS_32, fnv1a_32};
 use svcnet_model::metallb::bgp::{Password, Peer, RemoteAsn};
 use svcnet_model::wellknown::NAMESPACE_METALLB;
@@ -63,6 +65,17 @@ struct SessionParameters {
     families: Vec<Afi>,
     /// `None` if keepalives are disabled.
     hold_time: Option<Duration>,
+}
+
+/// The part of a Secret that holds a password.
+#[derive(Deserialize)]
+struct PasswordSecret {
+    data: PasswordData,
+}
+
+#[derive(Deserialize)]
+struct PasswordData {
+    password: ByteString,
 }
 
 impl Session {
@@ -202,6 +215,14 @@ impl Session {
         is_first: bool,
     ) -> Result<SessionParameters, Failure> {
         let peer = &self.peer;
+        let restart = if peer.graceful_restart {
+            Some(Restart {
+                seconds: RESTART_SECONDS,
+                has_restarted: is_first,
+            })
+        } else {
+            None
+        };
         let own = Open {
             asn: peer.local_asn,
             hold_time: peer.hold_time,
@@ -212,10 +233,7 @@ impl Session {
                 vec![Afi::of(peer.address.ip())]
             },
             has_four_byte_asn: true,
-            restart: peer.graceful_restart.then_some(Restart {
-                seconds: RESTART_SECONDS,
-                has_restarted: is_first,
-            }),
+            restart,
         };
 
         connection.send(&own.encode()).await?;
@@ -249,7 +267,10 @@ impl Session {
             return Err(unexpected_message());
         }
 
-        let hold_seconds = own.hold_time.min(open.hold_time);
+        let hold_time = match own.hold_time.min(open.hold_time) {
+            0 => None,
+            seconds => Some(Duration::from_secs(seconds.into())),
+        };
         Ok(SessionParameters {
             sender: Sender {
                 asn: own.asn,
@@ -261,7 +282,7 @@ impl Session {
                 .into_iter()
                 .filter(|family| open.families.contains(family))
                 .collect(),
-            hold_time: (hold_seconds > 0).then(|| Duration::from_secs(hold_seconds.into())),
+            hold_time,
         })
     }
 
@@ -307,7 +328,9 @@ impl Session {
                     keepalive_at = deadline_after(interval);
                     connection.send(&message::keepalive()).await?;
                 }
-                () = await_or_pending(expires_at.map(sleep_until)) => return Err(hold_timer_expired("the hold timer expired")),
+                () = await_or_pending(expires_at.map(sleep_until)) => {
+                    return Err(hold_timer_expired("the hold timer expired"));
+                }
             }
         }
     }
@@ -347,8 +370,8 @@ impl Session {
     }
 }
 
-/// Takes the stale prefixes. Returns those that differ from `sent`, each with its UPDATE message, or with `None`
-/// if it must be withdrawn.
+/// Takes the stale prefixes. Returns those that differ from `sent`, each with its UPDATE message, or with
+/// `None` if it must be withdrawn.
 fn plan(
     routes: &mut Routes,
     sent: &BTreeMap<IpNet, Vec<u8>>,
@@ -393,8 +416,8 @@ fn advertisement(
 
 /// The password in a Secret, unless it is empty or not UTF-8.
 fn password_of(secret: &DynamicObject) -> Option<String> {
-    let encoded = secret.data.pointer("/data/password")?;
-    let ByteString(bytes) = serde_json::from_value(encoded.clone()).ok()?;
+    let secret: PasswordSecret = serde_json::from_value(secret.data.clone()).ok()?;
+    let ByteString(bytes) = secret.data.password;
     String::from_utf8(bytes).ok().filter(|text| !text.is_empty())
 }
 

@@ -11,8 +11,8 @@ pub(super) enum StaleKeys<K> {
 }
 
 impl<K: Ord> StaleKeys<K> {
-    /// Marks an entry of a table that has `table_length` entries. The keys of deleted entries would accumulate
-    /// while the reader is blocked, so the set never grows much larger than the table.
+    /// Marks an entry of a table that has `table_length` entries. The keys of deleted entries would
+    /// accumulate while the reader is blocked, so the set never grows much larger than the table.
     pub(super) fn insert(&mut self, key: K, table_length: usize) {
         let Self::Only(keys) = self else { return };
         if keys.len() > table_length {
@@ -40,7 +40,9 @@ mod tests {
         stale.insert(1, 0);
         assert_eq!(stale.take(), StaleKeys::Only([1].into()));
 
-        (0..10).for_each(|key| stale.insert(key, 3));
+        for key in 0..10 {
+            stale.insert(key, 3);
+        }
         assert_eq!(stale.take(), StaleKeys::All);
     }
 }

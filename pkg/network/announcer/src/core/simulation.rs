@@ -38,7 +38,8 @@ pub(super) struct Segment {
     has_eth1: bool,
     /// The neighbour cache of a client.
     pub(super) cache: BTreeMap<IpAddr, usize>,
-    in_flight: BTreeMap<(Instant, u64), (usize, Packet)>,
+    /// The packets on their way, each with its receiver.
+    in_flight: BTreeMap<Arrival, (usize, Packet)>,
     sent: u64,
     /// The address of a host outside the cluster.
     pub(super) foreign: Option<IpAddr>,
@@ -66,6 +67,13 @@ pub(super) struct Node {
     /// Whether the host behaves like an earlier release: it neither sends nor reads holdings, and so elects
     /// by the hash alone.
     pub(super) is_legacy: bool,
+}
+
+/// Orders packets by their time of arrival, and then as they were sent.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Arrival {
+    at: Instant,
+    sequence: u64,
 }
 
 #[derive(Debug, Clone)]
@@ -318,7 +326,7 @@ impl Segment {
             self.step();
 
             let deadlines = self.hosts.iter().filter(|h| h.running).map(|h| h.core.deadline());
-            let next_delivery = self.in_flight.keys().next().map(|(at, _)| *at);
+            let next_delivery = self.in_flight.keys().next().map(|arrival| arrival.at);
             let next = deadlines
                 .chain(next_delivery)
                 .min()
@@ -331,7 +339,7 @@ impl Segment {
 
             self.now = next;
             while let Some(entry) = self.in_flight.first_entry()
-                && entry.key().0 <= self.now
+                && entry.key().at <= self.now
             {
                 let (host, packet) = entry.remove();
                 self.deliver(host, packet);
@@ -431,8 +439,11 @@ impl Segment {
     fn send(&mut self, from: usize, to: usize, link: u32, packet: Packet) {
         if !self.hosts[from].cut.contains(&link) && !self.hosts[to].cut.contains(&link) {
             self.sent += 1;
-            self.in_flight
-                .insert((self.now + LATENCY, self.sent), (to, packet));
+            let arrival = Arrival {
+                at: self.now + LATENCY,
+                sequence: self.sent,
+            };
+            self.in_flight.insert(arrival, (to, packet));
         }
     }
 

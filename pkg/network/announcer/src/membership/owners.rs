@@ -56,7 +56,8 @@ impl Membership {
             return false;
         }
 
-        // A restarted node that is still settling competes for the addresses that it held, unless they have moved.
+        // A restarted node that is still settling competes for the addresses that it held, unless they have
+        // moved.
         peer.is_active() || (peer.rank(address).is_some() && !self.has_active_holder(address))
     }
 

@@ -65,7 +65,10 @@ async fn handle(request: Request<Body>, objects: PathBuf, events: PathBuf) -> io
     }
 
     let list = json!({
-        "apiVersion": "v1", "kind": "List", "metadata": {"resourceVersion": "1"}, "items": items(&content, &plural),
+        "apiVersion": "v1",
+        "kind": "List",
+        "metadata": {"resourceVersion": "1"},
+        "items": items(&content, &plural),
     });
     respond(
         StatusCode::OK,

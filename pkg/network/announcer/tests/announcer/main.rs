@@ -65,10 +65,8 @@ fn exactly_one_node_answers_for_each_address_and_says_so() {
     let text = String::from_utf8_lossy(&arping.stdout);
     let owner = format!("02:00:00:00:00:{:02x}", 10 + owners[0]);
     let replies: Vec<&str> = text.lines().filter(|l| l.contains("bytes from")).collect();
-    assert!(
-        replies.len() == 3 && replies.iter().all(|l| l.contains(&owner)),
-        "{text}"
-    );
+    assert_eq!(replies.len(), 3, "{text}");
+    assert!(replies.iter().all(|l| l.contains(&owner)), "{text}");
 
     // Nobody answers for an address without a Service.
     assert!(segment.who_has(address(249)).is_empty());
@@ -181,6 +179,7 @@ fn a_client_cache_follows_the_owner() {
         })
         .unwrap();
     wait_for_cache_entry(&segment, owner);
+
     nodes[usize::from(owner) - 1].take().unwrap().kill();
     wait_for_cache_entry(&segment, 3 - owner);
 }
@@ -209,10 +208,8 @@ fn the_owner_answers_pings_by_a_rule_of_its_own() {
     wait_for_ping(&segment);
     let rule = "ip daddr @announced icmp type echo-request redirect";
     let text = ruleset(&segment, owner);
-    assert!(
-        text.contains(rule) && text.contains("172.30.0.200 comment \"default/web\""),
-        "{text}"
-    );
+    assert!(text.contains(rule), "{text}");
+    assert!(text.contains("172.30.0.200 comment \"default/web\""), "{text}");
     assert_eq!(ruleset(&segment, 3 - owner), "", "the other announces nothing");
 
     // A stopped node may be back soon, and still serves traffic in the meantime.
@@ -253,8 +250,10 @@ fn a_cut_node_is_replaced_and_takes_part_again_when_healed() {
 
     segment.wait_for_owners(&all, &[1]);
     let _second = segment.start(2);
+
     segment.set_port_up("n1", false);
     segment.wait_for_owners(&all, &[2]);
+
     segment.set_port_up("n1", true);
     segment.await_heartbeats(1);
     segment.wait_for_owners(&all, &[2]);
@@ -287,10 +286,8 @@ fn an_address_that_a_stranger_has_is_left_alone_until_it_is_free() {
     assert_eq!(reasons(&events), ["AddressInUse"]);
 
     let message = "172.30.0.200 is answered by 02:00:00:00:00:42, not claimed";
-    assert_eq!(
-        (&events[0]["message"], &events[0]["type"]),
-        (&json!(message), &json!("Warning"))
-    );
+    assert_eq!(events[0]["message"], message);
+    assert_eq!(events[0]["type"], "Warning");
     assert_eq!(segment.who_has(all[0]), [mac(66)]);
 
     foreign.delete_address(taken).unwrap();
@@ -313,10 +310,10 @@ fn an_address_follows_its_endpoints_and_configuration() {
     segment.wait_for_owners(&all, &[1, 2]);
 
     segment.objects["services"][0]["spec"]["externalTrafficPolicy"] = json!("Local");
-    for node in ["n1", "n2"] {
-        segment.objects["endpointslices"][0] = slice("web-v4", "IPv4", "10.244.1.2", node);
+    for node in [1, 2] {
+        segment.objects["endpointslices"][0] = slice("web-v4", "IPv4", "10.244.1.2", &format!("n{node}"));
         segment.publish();
-        segment.wait_for_owners(&all, &[if node == "n1" { 1 } else { 2 }]);
+        segment.wait_for_owners(&all, &[node]);
     }
 
     segment.objects["endpointslices"] = json!([]);
@@ -339,7 +336,8 @@ fn an_address_follows_its_endpoints_and_configuration() {
     let config = "address-pools:\n- {name: old, protocol: layer2, addresses: [172.30.0.200-172.30.0.210]}\n";
     segment.objects["ipaddresspools"] = json!([]);
     segment.objects["configmaps"] = json!([{
-        "metadata": {"namespace": "metallb-system", "name": "config"}, "data": {"config": config},
+        "metadata": {"namespace": "metallb-system", "name": "config"},
+        "data": {"config": config},
     }]);
     segment.publish();
     segment.wait_for_owners(&all, &[2]);
@@ -358,6 +356,7 @@ fn failover_and_restart_work_without_the_api() {
     segment.stop_api();
     first.kill();
     segment.wait_for_owners(&all, &[2]);
+
     let _first = segment.start(1);
     drop(second);
     segment.wait_for_owners(&all, &[1]);

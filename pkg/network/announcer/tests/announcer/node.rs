@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use svcnet_announcer::{Announcer, Config};
 use svcnet_netlink::netns::NetNs;
 use svcnet_runtime::{Context, Health, Informers};
@@ -18,6 +18,17 @@ use crate::api;
 /// The test that runs as a node's process if this variable is set.
 const TEST: &str = "a_process_of_the_other_tests";
 const VARIABLE: &str = "SVCNET_ANNOUNCER_TEST_NODE";
+
+/// The settings of a node's process, which it gets as JSON in [`VARIABLE`].
+#[derive(Serialize, Deserialize)]
+struct Setup {
+    name: String,
+    address: IpAddr,
+    objects: PathBuf,
+    events: PathBuf,
+    data_dir: PathBuf,
+    timeout: Duration,
+}
 
 /// A running node, killed on drop.
 pub(crate) struct Node {
@@ -34,15 +45,19 @@ impl Node {
         directory: &Path,
         timeout: Duration,
     ) -> Self {
-        let setup = json!({
-            "name": name, "address": address, "objects": objects, "events": events(directory, name),
-            "data": directory.join(name), "timeout": timeout,
-        });
+        let setup = Setup {
+            name: name.to_string(),
+            address,
+            objects: objects.to_path_buf(),
+            events: events(directory, name),
+            data_dir: directory.join(name),
+            timeout,
+        };
 
         let mut command = Command::new(std::env::current_exe().unwrap());
         command
             .args(["--exact", TEST, "--nocapture"])
-            .env(VARIABLE, setup.to_string())
+            .env(VARIABLE, serde_json::to_string(&setup).unwrap())
             .stdin(Stdio::null())
             .stdout(Stdio::null());
         let child = netns.run(|| command.spawn().unwrap()).unwrap();
@@ -87,8 +102,7 @@ pub(crate) fn main() {
         return;
     };
 
-    let setup: Value = serde_json::from_str(&setup).unwrap();
-    let text = |key: &str| setup[key].as_str().unwrap().to_string();
+    let setup: Setup = serde_json::from_str(&setup).unwrap();
 
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -96,12 +110,12 @@ pub(crate) fn main() {
         .unwrap();
     runtime.block_on(async {
         let shutdown = CancellationToken::new();
-        let client = api::client(text("objects").into(), text("events").into());
-        let data_dir = PathBuf::from(text("data"));
+        let client = api::client(setup.objects, setup.events);
+        let data_dir = setup.data_dir;
         std::fs::create_dir_all(&data_dir).unwrap();
 
         let context = Context {
-            node_name: text("name"),
+            node_name: setup.name,
             client: client.clone(),
             informers: Informers::new(client, Some(data_dir.clone()), shutdown.clone()),
             health: Health::default(),
@@ -111,8 +125,8 @@ pub(crate) fn main() {
         };
 
         let config = Config {
-            node_ips: vec![text("address").parse().unwrap()],
-            timeout: serde_json::from_value(setup["timeout"].clone()).unwrap(),
+            node_ips: vec![setup.address],
+            timeout: setup.timeout,
             ..Config::default()
         };
         let announcer = Announcer::new(config, &context).unwrap();

@@ -1,5 +1,6 @@
 //! A layer-2 segment of network namespaces: a bridge, nodes and a client. Deleted on drop.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::process::{Command, Output};
@@ -27,7 +28,7 @@ pub(crate) const CLIENT_MAC: Mac = mac(CLIENT);
 
 pub(crate) struct Segment {
     lan: OwnedNetNs,
-    members: Vec<(String, OwnedNetNs)>,
+    members: BTreeMap<String, OwnedNetNs>,
     pub(crate) objects: Value,
     /// The failure timeout of nodes that start later.
     pub(crate) timeout: Duration,
@@ -55,7 +56,7 @@ impl Segment {
         let directory = TempDir::new().unwrap();
         let mut segment = Self {
             lan,
-            members: Vec::new(),
+            members: BTreeMap::new(),
             objects: objects(nodes, addresses),
             timeout: svcnet_announcer::DEFAULT_TIMEOUT,
             directory,
@@ -95,11 +96,11 @@ impl Segment {
         let net = format!("{}/24", address(last)).parse().unwrap();
         rtnl.replace_address(Address { link, net }).unwrap();
 
-        self.members.push((name.to_string(), netns));
+        self.members.insert(name.to_string(), netns);
     }
 
     pub(crate) fn netns(&self, name: &str) -> &NetNs {
-        &self.members.iter().find(|(n, _)| n == name).unwrap().1
+        &self.members[name]
     }
 
     /// Runs a command on a member to completion.
@@ -348,18 +349,14 @@ fn objects(nodes: u8, addresses: &[IpAddr]) -> Value {
             "metadata": {"namespace": "metallb-system", "name": "first"},
             "spec": {"addresses": ["172.30.0.200-172.30.0.250", "fd00:30::/64"]},
         }],
-        "l2advertisements": [{
-            "metadata": {"namespace": "metallb-system", "name": "first"}, "spec": {},
-        }],
+        "l2advertisements": [{"metadata": {"namespace": "metallb-system", "name": "first"}, "spec": {}}],
         "configmaps": [],
     })
 }
 
 pub(crate) fn slice(name: &str, family: &str, endpoint: &str, node: &str) -> Value {
     json!({
-        "metadata": {
-            "namespace": "default", "name": name, "labels": {"kubernetes.io/service-name": "web"},
-        },
+        "metadata": {"namespace": "default", "name": name, "labels": {"kubernetes.io/service-name": "web"}},
         "addressType": family,
         "endpoints": [{"addresses": [endpoint], "nodeName": node, "conditions": {"ready": true}}],
     })
