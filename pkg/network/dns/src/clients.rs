@@ -160,7 +160,11 @@ impl KernelLookup {
         }
 
         let verdict = self.look_up(client, nodes).unwrap_or_else(|error| {
-            tracing::debug!(src.addr = %client, %error, "cannot determine whether a DNS client is on this host");
+            tracing::debug!(
+                src.addr = %client,
+                %error,
+                "cannot determine whether a DNS client is on this host"
+            );
             false
         });
         self.verdicts.insert(client, verdict);

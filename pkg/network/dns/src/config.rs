@@ -117,10 +117,8 @@ mod tests {
         };
 
         let error = config.check().unwrap_err().to_string();
-        assert!(
-            error.contains("cluster domain") && error.contains("0.0.0.0"),
-            "{error}"
-        );
+        assert!(error.contains("cluster domain"), "{error}");
+        assert!(error.contains("0.0.0.0"), "{error}");
 
         Config::default().check().unwrap();
     }

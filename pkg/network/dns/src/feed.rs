@@ -13,14 +13,13 @@ use tokio::task::unconstrained;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::PodRecords;
-use crate::readiness::Readiness;
+use crate::readiness::{Readiness, Step};
 use crate::server::Publisher;
 use crate::zone::View;
 
 /// The maximum number of events for one change of the zone, so that a flood of events cannot delay the change
 /// forever.
 const BATCH_MAX: usize = 4096;
-const READINESS_STEP: &str = "listing Services and endpoints";
 
 pub(crate) struct Watches {
     services: Receiver<Change<Service>>,
@@ -71,7 +70,7 @@ impl Watches {
         shutdown: CancellationToken,
     ) {
         let mut view = View::default();
-        readiness.mark_pending(READINESS_STEP.to_string());
+        readiness.mark_pending(Step::Sync);
 
         loop {
             let is_open = tokio::select! {
@@ -177,7 +176,7 @@ fn publish(
     publisher.publish(zone);
 
     if newly_synced {
-        readiness.mark_done(READINESS_STEP);
+        readiness.mark_done(&Step::Sync);
         tracing::info!(services, "cluster zone complete");
     }
 
@@ -268,13 +267,13 @@ mod tests {
             .unwrap();
         wait_for_rcode(&publisher, "web", Rcode::NoError).await;
         assert_eq!(rcode(&publisher, "gone"), Rcode::ServFail, "it may exist");
-        assert!(!health.report().0);
+        assert!(health.reason("dns").is_some());
 
         slice_sender.send(Change::Reset(Vec::new())).await.unwrap();
         namespace_sender.send(Change::Reset(Vec::new())).await.unwrap();
         pod_sender.send(Change::Reset(Vec::new())).await.unwrap();
         wait_for_rcode(&publisher, "gone", Rcode::NxDomain).await;
-        while !health.report().0 {
+        while health.reason("dns").is_some() {
             tokio::task::yield_now().await;
         }
 

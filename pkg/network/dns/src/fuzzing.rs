@@ -112,7 +112,8 @@ pub fn client(data: &[u8]) {
             encode(&query, reply, limit, &mut out);
             assert!(out.len() <= limit, "{} bytes exceed {limit}", out.len());
             let parsed = Message::from_vec(&out).expect("a valid reply");
-            assert_eq!((parsed.metadata.id, parsed.queries.len()), (query.id(), 1));
+            assert_eq!(parsed.metadata.id, query.id());
+            assert_eq!(parsed.queries.len(), 1);
         }
     }
 }
@@ -233,12 +234,8 @@ mod tests {
 
     #[test]
     fn seeds_pass() {
-        for (target, run) in [
-            ("dns", client as fn(&[u8])),
-            ("dns_upstream", upstream),
-            ("corefile", corefile),
-        ] {
-            over_seeds(target, run);
-        }
+        over_seeds("dns", client);
+        over_seeds("dns_upstream", upstream);
+        over_seeds("corefile", corefile);
     }
 }

@@ -61,7 +61,10 @@ impl Handover {
         };
 
         if let Err(error) = self.start_holder(args, sockets) {
-            tracing::warn!(%error, "cannot keep the DNS sockets open: clients are refused until the next start");
+            tracing::warn!(
+                %error,
+                "cannot keep the DNS sockets open: clients are refused until the next start"
+            );
         }
         false
     }

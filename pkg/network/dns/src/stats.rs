@@ -177,8 +177,14 @@ impl Counters {
                 buffered.flush(|| {
                     let kind = TYPES.get(index).and_then(|t| t.mnemonic()).unwrap_or("other");
                     let zone = zone(domain, &self.cluster);
-                    counter!("coredns_dns_requests_total", "server" => self.server.clone(), "zone" => zone, "proto" => proto,
-                        "family" => self.family, "type" => kind)
+                    counter!(
+                        "coredns_dns_requests_total",
+                        "server" => self.server.clone(),
+                        "zone" => zone,
+                        "proto" => proto,
+                        "family" => self.family,
+                        "type" => kind
+                    )
                 });
             }
         }
@@ -188,7 +194,12 @@ impl Counters {
                 buffered.flush(|| {
                     let rcode = RCODES.get(index).map_or("", |r| r.as_str());
                     let zone = zone(domain, &self.cluster);
-                    counter!("coredns_dns_responses_total", "server" => self.server.clone(), "zone" => zone, "rcode" => rcode)
+                    counter!(
+                        "coredns_dns_responses_total",
+                        "server" => self.server.clone(),
+                        "zone" => zone,
+                        "rcode" => rcode
+                    )
                 });
             }
         }
@@ -218,7 +229,12 @@ impl Counters {
 
         for (buffered, kind) in self.cache_hits.iter_mut().zip(["success", "denial"]) {
             buffered.flush(|| {
-                counter!("coredns_cache_hits_total", "server" => server.clone(), "type" => kind, "zones" => ".")
+                counter!(
+                    "coredns_cache_hits_total",
+                    "server" => server.clone(),
+                    "type" => kind,
+                    "zones" => "."
+                )
             });
         }
         self.cache_misses

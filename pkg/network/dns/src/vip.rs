@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
-use crate::readiness::Readiness;
+use crate::readiness::{Readiness, Step};
 
 /// Interval between checks in the absence of kernel notifications.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -53,7 +53,7 @@ impl Vip {
     /// next process: until then, the node refuses queries at once instead of routing them elsewhere.
     pub(crate) async fn maintain(&self, readiness: Readiness, shutdown: CancellationToken) {
         let Some(link) = &self.link else { return };
-        let step = format!("the cluster DNS address on {link}");
+        let step = Step::AssignAddresses(link.clone());
         readiness.mark_pending(step.clone());
         let mut backoff = Backoff::default();
 
@@ -81,7 +81,7 @@ impl Vip {
                 Err(error) => {
                     let reason = error.to_string();
                     let delay = backoff.failed("cannot add the cluster DNS address, retrying", &reason);
-                    readiness.mark_failed(&step, reason);
+                    readiness.mark_failed(step.clone(), reason);
                     delay
                 }
             };

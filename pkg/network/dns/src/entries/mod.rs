@@ -180,7 +180,11 @@ impl Entries {
     }
 
     fn add_block(&mut self, server: &Directive, parser: &mut Parser<'_>) -> Result<(), Diagnostic> {
-        if server.block.is_empty() || ["forward", "hosts", "rewrite", "template"].contains(&&*server.name) {
+        let is_directive = matches!(
+            Plugin::from_name(&server.name),
+            Plugin::Forward | Plugin::Hosts | Plugin::Rewrite | Plugin::Template
+        );
+        if server.block.is_empty() || is_directive {
             return Err(server
                 .diagnostic("expected ZONE { ... }; directives without a zone belong in a key *.override"));
         }

@@ -92,8 +92,8 @@ impl Template {
         for option in &directive.block {
             if !template.add_option(option, patterns, ignored)? {
                 ignored.push(option.diagnostic(format_args!(
-                    "the template is not used: records must be of the types {}, and may contain .Name, .Zone, .Class, \
-                     .Type, .Group.NAME and index .Match N",
+                    "the template is not used: records must be of the types {}, and may contain .Name, \
+                     .Zone, .Class, .Type, .Group.NAME and index .Match N",
                     RECORD_TYPES.join(", ")
                 )));
                 return Ok(None);

@@ -3,16 +3,15 @@ use serde_json::json;
 
 use super::*;
 use crate::config::{Config, PodRecords};
-use crate::wire::RecordType;
+use crate::wire::{Rcode, RecordType};
 use crate::zone::{Question, Settings, View, Zone};
 
-fn parse(files: &[(&str, &str)]) -> Result<(Entries, Vec<String>), String> {
+fn parse(files: &[(&str, &str)]) -> anyhow::Result<(Entries, Vec<String>)> {
     let files = files
         .iter()
         .map(|(key, text)| (key.to_string(), text.to_string()));
     let config = Config::default();
     Entries::parse(&files.collect(), &config.cluster_domain, &config.listen())
-        .map_err(|error| error.to_string())
 }
 
 fn parse_valid(key: &str, text: &str) -> Entries {
@@ -43,30 +42,61 @@ fn zone() -> Zone {
     empty.with(view.plan(&empty), 1).into_synced()
 }
 
-/// The resolution as one line.
-fn resolve(entries: &Entries, name: &str, record_type: RecordType) -> String {
+fn resolution(entries: &Entries, name: &str, record_type: RecordType) -> Resolution {
     let name: Name = name.parse().unwrap();
     let question = Question {
         name: name.wire(),
         record_type,
         rotation: 0,
     };
+    entries.resolve(&zone(), question)
+}
 
-    let text = match entries.resolve(&zone(), question) {
-        Resolution::Local(answer, _) => answer.to_string(),
+/// The local answer, on one line.
+fn resolve(entries: &Entries, name: &str, record_type: RecordType) -> String {
+    match resolution(entries, name, record_type) {
+        Resolution::Local(answer, _) => answer.to_string().replace('\n', "; "),
+        other => panic!("{name} is not answered locally: {other:?}"),
+    }
+}
+
+/// Where a query without aliases is sent.
+#[derive(Debug, PartialEq)]
+struct Forwarded {
+    name: Name,
+    /// `None` for the node's resolvers.
+    resolvers: Option<Vec<SocketAddr>>,
+}
+
+fn forwarded(entries: &Entries, name: &str, record_type: RecordType) -> Forwarded {
+    match resolution(entries, name, record_type) {
         Resolution::Forward {
-            aliases,
+            aliases: None,
             name,
             resolvers,
         } => {
-            let aliases = aliases.map(|aliases| format!("{aliases}\n")).unwrap_or_default();
-            match resolvers {
-                Resolvers::Default => format!("{aliases}{name} to default"),
-                Resolvers::Listed(index) => format!("{aliases}{name} to {:?}", entries.resolvers()[index]),
-            }
+            let resolvers = match resolvers {
+                Resolvers::Default => None,
+                Resolvers::Listed(index) => Some(entries.resolvers()[index].clone()),
+            };
+            Forwarded { name, resolvers }
         }
-    };
-    text.replace('\n', "; ")
+        other => panic!("{name} is not forwarded: {other:?}"),
+    }
+}
+
+fn to_default(name: &str) -> Forwarded {
+    Forwarded {
+        name: name.parse().unwrap(),
+        resolvers: None,
+    }
+}
+
+fn to_resolvers(name: &str, addresses: &[&str]) -> Forwarded {
+    Forwarded {
+        name: name.parse().unwrap(),
+        resolvers: Some(addresses.iter().map(|address| address.parse().unwrap()).collect()),
+    }
 }
 
 fn resolve_a(entries: &Entries, name: &str) -> String {
@@ -101,8 +131,8 @@ fn hosts_answer_names_addresses_and_external_name_targets() {
         "NOERROR; @ 60 PTR nas.home.test."
     );
     assert_eq!(
-        resolve_a(&entries, "other.home.test"),
-        "other.home.test. to default"
+        forwarded(&entries, "other.home.test", RecordType::A),
+        to_default("other.home.test")
     );
     assert_eq!(
         resolve_a(&entries, "nas.default.svc.cluster.local"),
@@ -114,17 +144,32 @@ fn hosts_answer_names_addresses_and_external_name_targets() {
 fn the_block_with_the_longest_zone_decides() {
     let entries = parse_valid(
         "a.server",
-        "corp.test:53 10.1.0.0/15 {\nerrors\ncache 30\nforward . 10.0.0.53 10.0.0.54:5353 {\nexcept old.corp.test\n}\n}
+        "corp.test:53 10.1.0.0/15 {
+           errors
+           cache 30
+           forward . 10.0.0.53 10.0.0.54:5353 {
+             except old.corp.test
+           }
+         }
          lab.corp.test { hosts { 10.0.1.1 a.lab.corp.test } }
-         local {\nforward . 10.0.0.55\n}",
+         local {
+           forward . 10.0.0.55
+         }",
     );
 
+    let corp = ["10.0.0.53:53", "10.0.0.54:5353"];
     assert_eq!(
-        resolve_a(&entries, "x.corp.test"),
-        "x.corp.test. to [10.0.0.53:53, 10.0.0.54:5353]"
+        forwarded(&entries, "x.corp.test", RecordType::A),
+        to_resolvers("x.corp.test", &corp)
     );
-    assert!(resolve(&entries, "4.3.0.10.in-addr.arpa", RecordType::PTR).contains("10.0.0.53"));
-    assert_eq!(resolve_a(&entries, "xcorp.test"), "xcorp.test. to default");
+    assert_eq!(
+        forwarded(&entries, "4.3.0.10.in-addr.arpa", RecordType::PTR),
+        to_resolvers("4.3.0.10.in-addr.arpa", &corp)
+    );
+    assert_eq!(
+        forwarded(&entries, "xcorp.test", RecordType::A),
+        to_default("xcorp.test")
+    );
     assert_eq!(resolve_a(&entries, "x.old.corp.test"), "SERVFAIL");
     assert_eq!(
         resolve_a(&entries, "a.lab.corp.test"),
@@ -132,8 +177,8 @@ fn the_block_with_the_longest_zone_decides() {
     );
     assert_eq!(resolve_a(&entries, "b.lab.corp.test"), "SERVFAIL");
     assert_eq!(
-        resolve_a(&entries, "printer.local"),
-        "printer.local. to [10.0.0.55:53]"
+        forwarded(&entries, "printer.local", RecordType::A),
+        to_resolvers("printer.local", &["10.0.0.55:53"])
     );
     assert_eq!(
         resolve_a(&entries, WEB),
@@ -159,8 +204,15 @@ fn rewritten_names_are_answered_under_the_queried_name() {
     for name in ["shop.test", "web.apps.test", "web.default.k8s.test"] {
         assert_eq!(resolve_a(&entries, name), WEB_ANSWER, "{name}");
     }
-    assert_eq!(resolve_a(&entries, "old-x-a.test"), "new-y-a.test. to default");
-    assert!(resolve_a(&entries, "none.apps.test").starts_with("NXDOMAIN"));
+    assert_eq!(
+        forwarded(&entries, "old-x-a.test", RecordType::A),
+        to_default("new-y-a.test")
+    );
+    assert!(matches!(
+        resolution(&entries, "none.apps.test", RecordType::A),
+        Resolution::Local(answer, _) if answer.rcode == Rcode::NxDomain
+    ));
+
     let long = format!("{0}.{0}.{0}.{1}.apps.test", "a".repeat(63), "a".repeat(50));
     assert_eq!(resolve_a(&entries, &long), "SERVFAIL", "the result is too long");
 }
@@ -169,10 +221,20 @@ fn rewritten_names_are_answered_under_the_queried_name() {
 fn hosts_of_a_block_serve_only_its_zones() {
     let entries = parse_valid(
         "a.server",
-        "a.test {\nrewrite name x.a.test x.b.test\nhosts {\n10.0.0.1 x.b.test y.a.test\n}\nforward . 10.0.0.53\n}",
+        "a.test {
+           rewrite name x.a.test x.b.test
+           hosts {
+             10.0.0.1 x.b.test y.a.test
+           }
+           forward . 10.0.0.53
+         }",
     );
+
     assert_eq!(resolve_a(&entries, "y.a.test"), "NOERROR; @ 3600 A 10.0.0.1");
-    assert_eq!(resolve_a(&entries, "x.a.test"), "x.b.test. to [10.0.0.53:53]");
+    assert_eq!(
+        forwarded(&entries, "x.a.test", RecordType::A),
+        to_resolvers("x.b.test", &["10.0.0.53:53"])
+    );
 }
 
 #[test]
@@ -218,7 +280,10 @@ fn templates_compute_records() {
     );
     assert_eq!(resolve_a(&entries, "a.loop.test"), "SERVFAIL");
     assert_eq!(resolve(&entries, "example.com", RecordType::AAAA), "NOERROR");
-    assert_eq!(resolve_a(&entries, "example.com"), "example.com. to default");
+    assert_eq!(
+        forwarded(&entries, "example.com", RecordType::A),
+        to_default("example.com")
+    );
 }
 
 #[test]
@@ -226,13 +291,15 @@ fn cluster_names_skip_all_entries_that_cannot_match_them() {
     let rules = (0..250).map(|n| {
         format!(
             "hosts {{\n10.0.0.1 h{n}.test\n}}\nrewrite name r{n}.test {WEB}
-             rewrite name regex (?P<a>.*)\\.x{n}\\.test {{1}}.test\ntemplate IN A t{n}.test {{\nrcode NXDOMAIN\n}}\n"
+             rewrite name regex (?P<a>.*)\\.x{n}\\.test {{1}}.test
+             template IN A t{n}.test {{\nrcode NXDOMAIN\n}}\n"
         )
     });
     let entries = parse_valid("a.override", &rules.collect::<String>());
 
     assert!(!may_apply(&entries, WEB));
-    assert!(may_apply(&entries, "h1.test") && may_apply(&entries, "a.x7.test.default.svc.cluster.local"));
+    assert!(may_apply(&entries, "h1.test"));
+    assert!(may_apply(&entries, "a.x7.test.default.svc.cluster.local"));
 
     for text in [
         format!("rewrite name {WEB} a.test"),
@@ -247,10 +314,8 @@ fn patterns_have_the_syntax_of_go() {
     for label in [r"[\w-]{1,63}", r"[\w-.]+", r"\pL{1,200}", r"\Qweb\E"] {
         let rule = format!(r"rewrite name regex ^({label})\.old\.svc\.(.*)\.$ {{1}}.default.svc.{{2}}");
         let entries = parse_valid("a.override", &rule);
-        assert!(
-            may_apply(&entries, "web.old.svc.cluster.local") && !may_apply(&entries, WEB),
-            "{label}"
-        );
+        assert!(may_apply(&entries, "web.old.svc.cluster.local"), "{label}");
+        assert!(!may_apply(&entries, WEB), "{label}");
         assert_eq!(
             resolve_a(&entries, "web.old.svc.cluster.local"),
             WEB_ANSWER,
@@ -264,7 +329,9 @@ fn the_size_of_all_patterns_is_limited() {
     let rule = format!("rewrite name regex {} a\n", "a{1000}".repeat(20));
     parse_valid("a.override", &rule.repeat(2));
 
-    let error = parse(&[("a.override", &rule.repeat(100))]).unwrap_err();
+    let error = parse(&[("a.override", &rule.repeat(100))])
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("all together to 16 MiB"), "{error}");
 }
 
@@ -350,8 +417,9 @@ fn errors_have_the_line_and_a_remedy() {
         ("a.override", "a { b { c { d } } }", "unexpected {"),
         ("a.override", &too_many, "more than 2000 rules"),
     ] {
-        let error = parse(&[(key, text)]).unwrap_err();
-        assert!(error.starts_with(key) && error.contains(expected), "{error}");
+        let error = parse(&[(key, text)]).unwrap_err().to_string();
+        assert!(error.starts_with(key), "{error}");
+        assert!(error.contains(expected), "{error}");
     }
 }
 

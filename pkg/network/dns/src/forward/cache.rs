@@ -156,6 +156,7 @@ mod tests {
 
         cache.remove_expired(now + Duration::from_secs(60));
         let entries = cache.0.lock();
-        assert_eq!((entries.by_lookup.capacity(), entries.order.capacity()), (0, 0));
+        assert_eq!(entries.by_lookup.capacity(), 0);
+        assert_eq!(entries.order.capacity(), 0);
     }
 }

@@ -51,12 +51,17 @@ impl Forwarder {
         let mut probe_at = Instant::now();
 
         loop {
-            let any_down = self.0.upstreams.load().iter().any(|upstream| upstream.is_down());
+            let any_down = self
+                .inner
+                .upstreams
+                .load()
+                .iter()
+                .any(|upstream| upstream.is_down());
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 _ = reread.tick(), if self.is_default() => self.load_upstreams(&mut status),
                 _ = loop_probes.tick() => self.probe(Upstream::is_looping, Self::probe_loop),
-                () = self.0.upstream_failed.notified() => {
+                () = self.inner.upstream_failed.notified() => {
                     self.probe(Upstream::is_down, Self::probe_loop);
                     backoff.reset();
                     probe_at = Instant::now() + backoff.next_delay();
@@ -68,8 +73,8 @@ impl Forwarder {
             }
 
             if self.is_default() {
-                self.0.cache.remove_expired(std::time::Instant::now());
-                let counts = self.0.cache.count();
+                self.inner.cache.remove_expired(std::time::Instant::now());
+                let counts = self.inner.cache.count();
                 stats::set_cache_entries(counts.positive, counts.negative);
             }
         }
@@ -77,18 +82,18 @@ impl Forwarder {
 
     /// Whether this is the forwarder for the node's resolvers, which also maintains the shared cache.
     fn is_default(&self) -> bool {
-        self.0.id == 0
+        self.inner.id == 0
     }
 
     fn load_upstreams(&self, status: &mut UpstreamListStatus) {
-        let desired = match &self.0.configured {
+        let desired = match &self.inner.configured {
             Some(configured) => configured.clone(),
-            None => match ResolvConf::read(&self.0.resolv_conf) {
-                Ok(conf) => resolv_conf::upstreams(&conf, &self.0.own_addresses, link_index),
+            None => match ResolvConf::read(&self.inner.resolv_conf) {
+                Ok(conf) => resolv_conf::upstreams(&conf, &self.inner.own_addresses, link_index),
                 Err(error) => {
                     if status.error != Some(error.kind()) {
                         status.error = Some(error.kind());
-                        let path = self.0.resolv_conf.display();
+                        let path = self.inner.resolv_conf.display();
                         tracing::warn!(%path, %error, "cannot read the node's resolvers");
                     }
                     if status.has_loaded {
@@ -100,7 +105,7 @@ impl Forwarder {
             },
         };
 
-        let current = self.0.upstreams.load_full();
+        let current = self.inner.upstreams.load_full();
         if status.has_loaded && current.iter().map(|upstream| &upstream.address).eq(&desired) {
             return;
         }
@@ -108,7 +113,8 @@ impl Forwarder {
 
         if desired.is_empty() {
             tracing::warn!(
-                "no upstream resolver: names outside the cluster fail; list resolvers in resolv.conf or with --upstream-dns"
+                "no upstream resolver: names outside the cluster fail; list resolvers in resolv.conf or \
+                 with --upstream-dns"
             );
         } else {
             let addresses: Vec<String> = desired.iter().map(ToString::to_string).collect();
@@ -125,7 +131,7 @@ impl Forwarder {
                 None => upstreams.push(Arc::new(Upstream::new(address))),
             }
         }
-        self.0.upstreams.store(Arc::new(upstreams));
+        self.inner.upstreams.store(Arc::new(upstreams));
         self.probe(|_| true, Self::probe_loop);
     }
 
@@ -134,7 +140,8 @@ impl Forwarder {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        for upstream in self.0.upstreams.load().iter().filter(|upstream| filter(upstream)) {
+        let upstreams = self.inner.upstreams.load();
+        for upstream in upstreams.iter().filter(|upstream| filter(upstream)) {
             tokio::spawn(probe(self.clone(), upstream.clone()));
         }
     }
@@ -156,7 +163,10 @@ impl Forwarder {
             return;
         }
         if response.is_ok() {
-            tracing::info!(dst.addr = %upstream.address, "upstream resolver no longer forwards to this server");
+            tracing::info!(
+                dst.addr = %upstream.address,
+                "upstream resolver no longer forwards to this server"
+            );
         } else {
             // A timeout does not prove that the loop is gone.
             upstream.mark_looping();

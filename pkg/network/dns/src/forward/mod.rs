@@ -82,7 +82,9 @@ pub(crate) type Outcome = Result<Arc<Response>, Failure>;
 
 /// The forwarder, with its cache and upstreams. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Forwarder(Arc<Inner>);
+pub(crate) struct Forwarder {
+    inner: Arc<Inner>,
+}
 
 struct Inner {
     upstreams: ArcSwap<Vec<Arc<Upstream>>>,
@@ -102,7 +104,7 @@ struct Inner {
 
 impl Forwarder {
     pub(crate) fn new(config: &Config) -> Self {
-        Self(Arc::new(Inner {
+        let inner = Arc::new(Inner {
             upstreams: ArcSwap::default(),
             cache: Arc::default(),
             id: 0,
@@ -112,36 +114,38 @@ impl Forwarder {
             configured: config.upstreams.clone(),
             resolv_conf: config.resolv_conf.clone(),
             own_addresses: config.listen(),
-        }))
+        });
+        Self { inner }
     }
 
     /// A forwarder for the resolvers of a custom zone. It shares the cache and the limit on pending queries.
     pub(crate) fn with_upstreams(&self, upstreams: Vec<SocketAddr>) -> Self {
-        Self(Arc::new(Inner {
+        let inner = Arc::new(Inner {
             upstreams: ArcSwap::default(),
-            cache: self.0.cache.clone(),
+            cache: self.inner.cache.clone(),
             id: rand::random::<u64>().max(1),
-            pending: self.0.pending.clone(),
+            pending: self.inner.pending.clone(),
             in_flight: Mutex::default(),
             upstream_failed: Notify::new(),
             configured: Some(upstreams),
             resolv_conf: PathBuf::new(),
             own_addresses: Vec::new(),
-        }))
+        });
+        Self { inner }
     }
 
     /// A client's query for `name`: the queried name, a rewritten one, or the target of an alias.
     pub(crate) fn lookup(&self, query: &Query<'_>, name: &[u8]) -> Lookup {
-        Lookup::new(query, name).via(self.0.id)
+        Lookup::new(query, name).via(self.inner.id)
     }
 
     pub(crate) fn cached(&self, lookup: &Lookup) -> Option<Arc<Response>> {
-        self.0.cache.get(lookup, Instant::now())
+        self.inner.cache.get(lookup, Instant::now())
     }
 
     /// Acquires a permit for a pending query, unless no upstream could respond anyway.
     pub(crate) fn admit(&self, client: IpAddr) -> Result<Permit, Failure> {
-        let upstreams = self.0.upstreams.load();
+        let upstreams = self.inner.upstreams.load();
         if upstreams.is_empty() {
             return Err(Failure::NoUpstream);
         }
@@ -149,7 +153,7 @@ impl Forwarder {
             return Err(Failure::Loop);
         }
 
-        self.0.pending.take(client).ok_or_else(|| {
+        self.inner.pending.take(client).ok_or_else(|| {
             stats::record_rejection();
             Failure::Busy
         })
@@ -157,7 +161,7 @@ impl Forwarder {
 
     /// Waits until no query is pending.
     pub(crate) async fn wait_until_idle(&self) {
-        self.0.pending.wait_until_idle().await;
+        self.inner.pending.wait_until_idle().await;
     }
 
     /// Whether a query is a loop probe from this or another server; such queries are never forwarded. If this
@@ -167,11 +171,12 @@ impl Forwarder {
             return false;
         }
 
-        for upstream in self.0.upstreams.load().iter() {
+        for upstream in self.inner.upstreams.load().iter() {
             if upstream.is_probe(query.name()) && upstream.mark_looping() {
                 tracing::warn!(
                     dst.addr = %upstream.address,
-                    "upstream resolver forwards to this server and is not used until it stops; set others with --upstream-dns"
+                    "upstream resolver forwards to this server and is not used until it stops; set others \
+                     with --upstream-dns"
                 );
             }
         }
@@ -197,7 +202,7 @@ impl Forwarder {
     /// Joins the query in flight, or starts one. It runs in its own task, so that a client that disconnects
     /// does not cancel it for the others.
     fn join_or_start(&self, lookup: Lookup) -> watch::Receiver<Option<Outcome>> {
-        let mut in_flight = self.0.in_flight.lock();
+        let mut in_flight = self.inner.in_flight.lock();
         if let Some(receiver) = in_flight.get(&lookup) {
             return receiver.clone();
         }
@@ -209,9 +214,11 @@ impl Forwarder {
         tokio::spawn(async move {
             let outcome = this.query_upstreams(&lookup).await;
             if let Ok(response) = &outcome {
-                this.0.cache.put(lookup.clone(), response.clone(), Instant::now());
+                this.inner
+                    .cache
+                    .put(lookup.clone(), response.clone(), Instant::now());
             }
-            this.0.in_flight.lock().remove(&lookup);
+            this.inner.in_flight.lock().remove(&lookup);
             _ = sender.send(Some(outcome));
         });
         receiver
@@ -219,7 +226,7 @@ impl Forwarder {
 
     /// Queries the upstreams in turn until one gives a conclusive response.
     async fn query_upstreams(&self, lookup: &Lookup) -> Outcome {
-        let upstreams = self.0.upstreams.load_full();
+        let upstreams = self.inner.upstreams.load_full();
         let all_down = upstreams
             .iter()
             .all(|upstream| upstream.is_looping() || upstream.is_down());
@@ -271,13 +278,17 @@ impl Forwarder {
             Err(error) => {
                 upstream.metrics.record_query(error.as_str(), elapsed);
 
-                tracing::debug!(dst.addr = %upstream.address, %error, "no response from an upstream resolver");
+                tracing::debug!(
+                    dst.addr = %upstream.address,
+                    %error,
+                    "no response from an upstream resolver"
+                );
                 if upstream.record_failure() {
                     tracing::warn!(
                         dst.addr = %upstream.address, %error,
                         "upstream resolver does not respond and is skipped until it recovers"
                     );
-                    self.0.upstream_failed.notify_one();
+                    self.inner.upstream_failed.notify_one();
                 }
                 None
             }

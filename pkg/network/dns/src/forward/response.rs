@@ -223,8 +223,8 @@ mod tests {
         assert!(protocol == Protocol::Tcp || bytes.len() <= query.udp_limit());
 
         let message = Message::from_vec(&bytes).unwrap();
-        let dnssec_ok = message.edns.as_ref().map(|edns| edns.flags().dnssec_ok);
-        assert_eq!(dnssec_ok, payload.map(|_| true));
+        assert_eq!(message.edns.is_some(), payload.is_some());
+        assert!(message.edns.as_ref().is_none_or(|edns| edns.flags().dnssec_ok));
         message
     }
 

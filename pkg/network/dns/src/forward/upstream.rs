@@ -135,11 +135,16 @@ mod tests {
 
     #[test]
     fn probes_identify_their_upstream() {
-        let [a, b] = ["192.0.2.1:53", "192.0.2.2:53"].map(|address| Upstream::new(address.parse().unwrap()));
-        let name = a.probe_name();
-        assert!(is_loop_probe(name.wire()) && a.is_probe(name.wire()) && !b.is_probe(name.wire()));
+        let a = Upstream::new("192.0.2.1:53".parse().unwrap());
+        let b = Upstream::new("192.0.2.2:53".parse().unwrap());
 
-        assert!(a.mark_looping() && !a.mark_looping());
+        let name = a.probe_name();
+        assert!(is_loop_probe(name.wire()));
+        assert!(a.is_probe(name.wire()));
+        assert!(!b.is_probe(name.wire()));
+
+        assert!(a.mark_looping());
+        assert!(!a.mark_looping());
         assert!(!a.begin_attempt(true));
         assert!(a.clear_looping());
     }

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::redirect;
 use crate::handover::Inherited;
-use crate::readiness::Readiness;
+use crate::readiness::{Readiness, Step};
 use crate::sockets::{BindError, bind};
 
 pub(super) struct Binder {
@@ -41,8 +41,7 @@ impl Binder {
             };
 
             let delay = backoff.failed(&format!("cannot listen on {address}, retrying"), &reason);
-            self.readiness
-                .mark_failed(&format!("listening on {address}"), reason);
+            self.readiness.mark_failed(Step::Listen(address), reason);
             tokio::select! {
                 () = self.shutdown.cancelled() => return None,
                 () = tokio::time::sleep(delay) => {}
@@ -134,7 +133,11 @@ fn clear_stale_connections(address: SocketAddr, port: u16) {
     match redirect::delete_conntrack_entries(address, port) {
         Ok(0) => {}
         Ok(count) => {
-            tracing::info!(src.addr = %address, count, "deleted conntrack entries that pointed to another program or port")
+            tracing::info!(
+                src.addr = %address,
+                count,
+                "deleted conntrack entries that pointed to another program or port"
+            );
         }
         // A kernel without connection tracking has no entries.
         Err(error) => {

@@ -3,8 +3,8 @@
 //! Each address has a few UDP threads with one socket each (`SO_REUSEPORT`: the kernel spreads clients over
 //! them). They receive queries in batches, and answer cluster names and cached names immediately. A query
 //! that needs an upstream becomes a task on the async runtime and delays no other query. TCP connections are
-//! tasks from the start. `svcnet_dns_transport` reads and writes them. hickory-server composes the replies for
-//! names outside the cluster.
+//! tasks from the start. `svcnet_dns_transport` reads and writes them. hickory-server composes the replies
+//! for names outside the cluster.
 //!
 //! DNS is local to each node: the cluster DNS address is on `lo`, the server binds it, and the proxy ignores
 //! it. So a query passes through neither NAT nor connection tracking, unless another program holds port 53
@@ -35,7 +35,7 @@ use crate::config::Config;
 use crate::entries::Entries;
 use crate::forward::Forwarder;
 use crate::handover::Inherited;
-use crate::readiness::Readiness;
+use crate::readiness::{Readiness, Step};
 use crate::vip::Vip;
 use crate::zone::{Settings, Zone};
 
@@ -103,7 +103,7 @@ impl Server {
         });
 
         for address in self.config.listen() {
-            readiness.mark_pending(format!("listening on {address}"));
+            readiness.mark_pending(Step::Listen(address));
         }
 
         let mut background = JoinSet::new();
@@ -139,7 +139,7 @@ impl Server {
                 }
 
                 let sockets = binder.listen(address).await?;
-                binder.readiness.mark_done(&format!("listening on {address}"));
+                binder.readiness.mark_done(&Step::Listen(address));
                 tracing::info!(src.addr = %address, threads = sockets.udp.len(), "answering DNS");
                 Some(serve(handler, sockets, address, &binder.shutdown).await)
             });
@@ -236,18 +236,27 @@ mod tests {
             grace: Duration::from_secs(600),
             drain: Duration::ZERO,
         };
-        let [old, current, next] = [(); 3].map(|()| Keeper::new(dir.path(), timeouts).handover(Part::Dns));
-        let [cluster, extra] = ["127.0.0.1:0", "127.0.0.2:0"].map(|at| bind(at.parse().unwrap(), 1).unwrap());
-        let addresses = [&cluster, &extra].map(|sockets| sockets.tcp.local_addr().unwrap());
-        let descriptors = [&cluster, &extra].map(|sockets| [sockets.tcp.as_fd(), sockets.udp[0].as_fd()]);
-        old.offer(descriptors.as_flattened());
+        let old = Keeper::new(dir.path(), timeouts).handover(Part::Dns);
+        let current = Keeper::new(dir.path(), timeouts).handover(Part::Dns);
+        let next = Keeper::new(dir.path(), timeouts).handover(Part::Dns);
+
+        let cluster = bind("127.0.0.1:0".parse().unwrap(), 1).unwrap();
+        let extra = bind("127.0.0.2:0".parse().unwrap(), 1).unwrap();
+        let cluster_address = cluster.tcp.local_addr().unwrap();
+        let extra_address = extra.tcp.local_addr().unwrap();
+        old.offer(&[
+            cluster.tcp.as_fd(),
+            cluster.udp[0].as_fd(),
+            extra.tcp.as_fd(),
+            extra.udp[0].as_fd(),
+        ]);
 
         let server = Server::new(Config {
-            addresses: vec![addresses[0].ip()],
-            port: addresses[0].port(),
+            addresses: vec![cluster_address.ip()],
+            port: cluster_address.port(),
             // The cluster address waits for this link, and only the other one takes over.
             bind_interface: "svcnet-missing".parse().ok(),
-            extra_listen: vec![addresses[1]],
+            extra_listen: vec![extra_address],
             upstreams: Some(Vec::new()),
             handover: Some(current.into()),
             ..Config::default()
@@ -263,6 +272,6 @@ mod tests {
 
         let mut inherited: Vec<SocketAddr> = next.take().unwrap().addresses().collect();
         inherited.dedup();
-        assert_eq!(inherited, addresses);
+        assert_eq!(inherited, [cluster_address, extra_address]);
     }
 }

@@ -58,7 +58,10 @@ pub(super) async fn maintain(from: SocketAddr, to: u16) {
     let mut monitor = match TableMonitor::open(TABLE) {
         Ok(monitor) => monitor,
         Err(error) => {
-            tracing::warn!(%error, "cannot watch the redirect of port 53: it will not be restored if deleted");
+            tracing::warn!(
+                %error,
+                "cannot watch the redirect of port 53: it will not be restored if deleted"
+            );
             return std::future::pending().await;
         }
     };

@@ -454,8 +454,14 @@ mod tests {
             for (at, byte) in changes {
                 message[at] = byte;
             }
-            message.truncate(QUESTION.len() - truncation * usize::from(truncation % 3 == 0));
-            message.extend_from_slice(&tail[..tail.len() * (truncation % 2)]);
+
+            // One message in three is truncated, and one in two gets a tail.
+            if truncation.is_multiple_of(3) {
+                message.truncate(QUESTION.len() - truncation);
+            }
+            if !truncation.is_multiple_of(2) {
+                message.extend_from_slice(&tail);
+            }
 
             let protocol = if tcp { Protocol::Tcp } else { Protocol::Udp };
             if let Some(reply) = reply_to(&message, protocol) {

@@ -52,10 +52,9 @@ fn questions_parse() {
     let bytes = encode_query("WWW.Example.com.", HickoryType::AAAA, Some(4096));
     let query = Query::parse(&bytes).unwrap();
     assert_eq!(query.name(), b"\x03www\x07example\x03com\x00");
-    assert_eq!(
-        (query.id(), query.record_type, query.class),
-        (4711, RecordType::AAAA, 1)
-    );
+    assert_eq!(query.id(), 4711);
+    assert_eq!(query.record_type, RecordType::AAAA);
+    assert_eq!(query.class, 1);
     assert_eq!(
         query.edns,
         Some(super::Edns {
@@ -163,7 +162,8 @@ fn hickory_reads_every_type_of_record() {
         UDP_MAX,
     );
 
-    assert!(message.metadata.authoritative && message.metadata.recursion_available);
+    assert!(message.metadata.authoritative);
+    assert!(message.metadata.recursion_available);
     assert_eq!(
         message.queries[0].name().to_ascii(),
         "DB.prod.svc.Cluster.local.",
@@ -230,7 +230,8 @@ fn long_answers_are_truncated_and_flagged() {
         &answer,
         TCP_MAX,
     );
-    assert!(!complete.metadata.truncation && complete.answers.len() == 200);
+    assert!(!complete.metadata.truncation);
+    assert_eq!(complete.answers.len(), 200);
 
     // Additional records are omitted without the TC flag.
     let answer = Answer {
@@ -242,7 +243,8 @@ fn long_answers_are_truncated_and_flagged() {
         &answer,
         512,
     );
-    assert!(!message.metadata.truncation && message.additionals.len() == 29);
+    assert!(!message.metadata.truncation);
+    assert_eq!(message.additionals.len(), 29);
 }
 
 #[test]
@@ -272,10 +274,8 @@ fn extended_errors_require_edns() {
     let mut out = Vec::new();
     encode_header_only(&bytes, Rcode::FormErr, &mut out);
     let message = Message::from_vec(&out).unwrap();
-    assert_eq!(
-        (message.metadata.id, message.metadata.response_code),
-        (4711, ResponseCode::FormErr)
-    );
+    assert_eq!(message.metadata.id, 4711);
+    assert_eq!(message.metadata.response_code, ResponseCode::FormErr);
 }
 
 proptest! {
@@ -287,10 +287,12 @@ proptest! {
     /// Changed messages reach more code than random bytes.
     #[test]
     fn no_mutation_panics(
-        at in prop::collection::vec((0..80_usize, any::<u8>()), 0..6), cut in 0..80_usize, edns in any::<bool>()
+        at in prop::collection::vec((0..80_usize, any::<u8>()), 0..6),
+        cut in 0..80_usize,
+        edns in prop::option::of(Just(1232_u16)),
     ) {
         let name = "_http._tcp.web.default.svc.cluster.local.";
-        let mut bytes = encode_query(name, HickoryType::SRV, edns.then_some(1232));
+        let mut bytes = encode_query(name, HickoryType::SRV, edns);
         bytes.truncate(bytes.len() - cut.min(bytes.len()));
         for (at, byte) in at {
             if let Some(target) = bytes.get_mut(at) {
@@ -300,7 +302,10 @@ proptest! {
 
         if let Ok(query) = Query::parse(&bytes) {
             let answer = Answer {
-                records: vec![a_record(Owner::Question, 1), a_record(Owner::Name("x.cluster.local".parse().unwrap()), 2)],
+                records: vec![
+                    a_record(Owner::Question, 1),
+                    a_record(Owner::Name("x.cluster.local".parse().unwrap()), 2),
+                ],
                 ..Answer::empty(Rcode::NoError, true)
             };
             let mut out = Vec::new();

@@ -137,28 +137,38 @@ mod tests {
     use super::*;
 
     #[derive(Debug, PartialEq)]
-    struct Pair(Vec<u8>, u32);
+    struct Pair {
+        key: Vec<u8>,
+        value: u32,
+    }
+
+    impl Entry for Pair {
+        fn key(&self) -> &[u8] {
+            &self.key
+        }
+    }
 
     #[test]
     fn a_shard_that_becomes_empty_has_no_allocation_of_its_own() {
         let table = Table::default()
-            .with(vec![Change::Put(Arc::new(Pair(vec![1], 1)))])
+            .with(vec![Change::Put(Arc::new(Pair {
+                key: vec![1],
+                value: 1,
+            }))])
             .with(vec![Change::Remove([1].into())]);
 
         assert!(table.shards.iter().all(|shard| Arc::ptr_eq(shard, &table.empty)));
     }
 
-    impl Entry for Pair {
-        fn key(&self) -> &[u8] {
-            &self.0
-        }
+    /// Changes by key. `None` removes the key.
+    fn batch() -> impl Strategy<Value = BTreeMap<Vec<u8>, Option<u32>>> {
+        let key = prop::collection::vec(0_u8..4, 0..4);
+        prop::collection::btree_map(key, prop::option::of(any::<u32>()), 0..20)
     }
 
     proptest! {
         #[test]
-        fn behaves_as_a_map(batches in prop::collection::vec(
-            prop::collection::btree_map(prop::collection::vec(0_u8..4, 0..4), prop::option::of(any::<u32>()), 0..20), 0..10
-        )) {
+        fn behaves_as_a_map(batches in prop::collection::vec(batch(), 0..10)) {
             let mut table = Table::<Pair>::default();
             let mut model = BTreeMap::new();
             for batch in batches {
@@ -167,7 +177,7 @@ mod tests {
                 let mut changes = Vec::new();
                 for (key, value) in batch {
                     changes.push(match value {
-                        Some(value) => Change::Put(Arc::new(Pair(key.clone(), value))),
+                        Some(value) => Change::Put(Arc::new(Pair { key: key.clone(), value })),
                         None => Change::Remove(key.clone().into()),
                     });
                     match value {
@@ -179,10 +189,11 @@ mod tests {
                 table = table.with(changes);
                 prop_assert_eq!(table.len(), model.len());
                 for (table, model) in [(&table, &model), (&before, &model_before)] {
-                    let observed: BTreeMap<_, _> = table.iter().map(|p| (p.0.clone(), p.1)).collect();
+                    let observed: BTreeMap<_, _> =
+                        table.iter().map(|pair| (pair.key.clone(), pair.value)).collect();
                     prop_assert_eq!(&observed, model);
                     for (key, value) in model {
-                        prop_assert_eq!(table.get(key).map(|p| p.1), Some(*value));
+                        prop_assert_eq!(table.get(key).map(|pair| pair.value), Some(*value));
                     }
                 }
             }

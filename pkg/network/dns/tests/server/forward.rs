@@ -50,10 +50,8 @@ fn answers_are_forwarded_and_cached() {
         assert_eq!(upstream.query_count("nothing.example.com."), 1);
 
         let output = dig(&["+tcp", "+noedns", "Www.example.com"]);
-        assert!(
-            output.contains("Www.example.com. ") && output.contains("flags: qr rd ra;"),
-            "{output}"
-        );
+        assert!(output.contains("Www.example.com. "), "{output}");
+        assert!(output.contains("flags: qr rd ra;"), "{output}");
     });
 }
 
@@ -67,17 +65,13 @@ fn dnssec_records_are_forwarded_on_request() {
         // The cache answers the second query.
         for _ in 0..2 {
             let output = dig(&["+dnssec", "www.example.com"]);
-            assert!(
-                output.contains("flags: qr rd ra ad;")
-                    && output.contains("flags: do;")
-                    && output.contains("IN RRSIG A 13 3"),
-                "{output}"
-            );
+            assert!(output.contains("flags: qr rd ra ad;"), "{output}");
+            assert!(output.contains("flags: do;"), "{output}");
+            assert!(output.contains("IN RRSIG A 13 3"), "{output}");
+
             let output = dig(&["www.example.com"]);
-            assert!(
-                output.contains("ANSWER: 1,") && !output.contains("RRSIG"),
-                "{output}"
-            );
+            assert!(output.contains("ANSWER: 1,"), "{output}");
+            assert!(!output.contains("RRSIG"), "{output}");
         }
         assert_eq!(upstream.query_count("www.example.com."), 2);
     });
@@ -190,18 +184,14 @@ fn external_names_are_resolved() {
 
         for transport in ["+notcp", "+tcp"] {
             let output = dig(&[transport, "OUT.default.svc.cluster.local"]);
-            assert!(
-                output.contains("status: NOERROR") && output.contains("ANSWER: 2"),
-                "{output}"
-            );
+            assert!(output.contains("status: NOERROR"), "{output}");
+            assert!(output.contains("ANSWER: 2"), "{output}");
             assert!(
                 output.contains("OUT.default.svc.cluster.local. 30 IN CNAME www.example.com."),
                 "{output}"
             );
-            assert!(
-                output.contains("www.example.com.") && output.contains("IN A 192.0.2.80"),
-                "{output}"
-            );
+            assert!(output.contains("www.example.com."), "{output}");
+            assert!(output.contains("IN A 192.0.2.80"), "{output}");
         }
         assert_eq!(upstream.query_count("www.example.com."), 1);
 
@@ -352,7 +342,8 @@ fn a_connection_gets_all_its_answers_in_any_order() {
         // The client has no further queries, but still waits for a response.
         client.shutdown(Shutdown::Write).unwrap();
         let slow = receive_response(&mut client).metadata;
-        assert_eq!((slow.id, slow.response_code), (1, ResponseCode::ServFail));
+        assert_eq!(slow.id, 1);
+        assert_eq!(slow.response_code, ResponseCode::ServFail);
 
         let mut client = connect_tcp();
         for id in [1, 2] {

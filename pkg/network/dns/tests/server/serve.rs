@@ -11,8 +11,8 @@ use svcnet_netlink::Rtnl;
 use svcnet_netlink::addr::Address;
 
 use crate::fixture::{
-    SERVER, TestServer, config, dig, dig_at, dig_until, encode_query, eventually, in_netns, poll_until,
-    query_udp, resolve,
+    SERVER, TestServer, config, dig, dig_at, dig_until, encode_query, eventually, in_netns, query_udp,
+    resolve,
 };
 
 const WEB: &str = "web.default.svc.cluster.local.";
@@ -27,10 +27,8 @@ fn dig_resolves_cluster_names() {
 
         for transport in ["+notcp", "+tcp"] {
             let output = dig(&[transport, "WEB.default.svc.cluster.local"]);
-            assert!(
-                output.contains("status: NOERROR") && output.contains("flags: qr aa rd ra"),
-                "{output}"
-            );
+            assert!(output.contains("status: NOERROR"), "{output}");
+            assert!(output.contains("flags: qr aa rd ra"), "{output}");
             assert!(
                 output.contains("WEB.default.svc.cluster.local. 30 IN A 10.96.0.20"),
                 "{output}"
@@ -38,26 +36,20 @@ fn dig_resolves_cluster_names() {
         }
 
         let output = dig(&["AAAA", WEB]);
-        assert!(
-            output.contains("status: NOERROR") && output.contains("IN SOA ns.dns.cluster.local."),
-            "{output}"
-        );
+        assert!(output.contains("status: NOERROR"), "{output}");
+        assert!(output.contains("IN SOA ns.dns.cluster.local."), "{output}");
 
         let output = dig(&["gone.default.svc.cluster.local"]);
-        assert!(
-            output.contains("status: NXDOMAIN") && output.contains("IN SOA"),
-            "{output}"
-        );
+        assert!(output.contains("status: NXDOMAIN"), "{output}");
+        assert!(output.contains("IN SOA"), "{output}");
 
         let output = dig(&["SRV", "_http._tcp.web.default.svc.cluster.local"]);
         assert!(
             output.contains("SRV 0 100 80 web.default.svc.cluster.local."),
             "{output}"
         );
-        assert!(
-            output.contains("ADDITIONAL: 2") && output.contains("A 10.96.0.20"),
-            "{output}"
-        );
+        assert!(output.contains("ADDITIONAL: 2"), "{output}");
+        assert!(output.contains("A 10.96.0.20"), "{output}");
 
         let output = dig(&["-x", "10.96.0.20", "+short"]);
         assert_eq!(output.trim(), WEB);
@@ -72,10 +64,8 @@ fn dig_resolves_cluster_names() {
         assert!(output.contains("Transfer failed"), "{output}");
 
         let output = dig(&["+edns=1", "+noednsnegotiation", WEB]);
-        assert!(
-            output.contains("status: BADVERS") && output.contains("version: 0"),
-            "{output}"
-        );
+        assert!(output.contains("status: BADVERS"), "{output}");
+        assert!(output.contains("version: 0"), "{output}");
 
         let output = dig(&["+opcode=NOTIFY", WEB]);
         assert!(output.contains("status: NOTIMP"), "{output}");
@@ -230,25 +220,24 @@ fn the_server_waits_for_a_busy_port() {
         assert!(holder.recv(&mut [0; 512]).is_ok());
 
         drop(holder);
-        assert_eq!(resolve_with_retries(), ["10.96.0.20"]);
+        wait_until_web_resolves();
 
         // A second server waits until the first one exits.
         let mut second = TestServer::start(config(&[]));
         std::thread::sleep(Duration::from_millis(300));
         server.stop();
-        assert_eq!(resolve_with_retries(), ["10.96.0.20"]);
+        wait_until_web_resolves();
 
         second.stop();
         assert!(UdpSocket::bind(SERVER).is_ok(), "the port is free again");
     });
 }
 
-/// Like [`resolve`], but repeats the query, which is lost before the server listens.
-fn resolve_with_retries() -> Vec<String> {
-    poll_until("an answer", || {
-        let output = dig(&["+short", "+time=1", WEB]);
-        (output.trim() == "10.96.0.20").then(|| vec![output.trim().to_string()])
-    })
+/// Repeats the query, which is lost before the server listens.
+fn wait_until_web_resolves() {
+    eventually("web resolves to its address", || {
+        dig(&["+short", "+time=1", WEB]).trim() == "10.96.0.20"
+    });
 }
 
 #[test]
@@ -263,6 +252,6 @@ fn no_name_is_denied_before_the_first_lists() {
         assert!(output.contains("EDE: 14 (Not Ready)"), "{output}");
 
         server.publisher.publish((*complete).clone());
-        assert_eq!(resolve_with_retries(), ["10.96.0.20"]);
+        wait_until_web_resolves();
     });
 }

@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use svcnet_model::types::pod::{Pod, PodStatus};
 
 use crate::config::PodRecords;
-use crate::wire::RecordType;
+use crate::wire::{Answer, RecordType};
 use crate::zone::{Question, Settings, Verdict, View, Zone};
 
 pub(super) fn meta(namespace: &str, name: &str) -> ObjectMeta {
@@ -19,12 +19,12 @@ pub(super) fn meta(namespace: &str, name: &str) -> ObjectMeta {
     }
 }
 
-/// A Service with these addresses (`None`: headless), and ports like `http/TCP/80`.
-pub(super) fn service(namespace: &str, name: &str, addresses: &[&str], ports: &[&str]) -> Service {
+/// A Service with these addresses. As in the API, the address `None` makes it headless.
+pub(super) fn service(namespace: &str, name: &str, addresses: &[&str], ports: &[ServicePort]) -> Service {
     let spec = ServiceSpec {
         cluster_ip: addresses.first().map(|ip| (*ip).to_string()),
         cluster_ips: Some(addresses.iter().map(|ip| (*ip).to_string()).collect()),
-        ports: Some(ports.iter().map(|port| service_port(port)).collect()),
+        ports: Some(ports.to_vec()),
         ..ServiceSpec::default()
     };
     Service {
@@ -47,60 +47,83 @@ pub(super) fn external(namespace: &str, name: &str, target: &str) -> Service {
     }
 }
 
-fn service_port(text: &str) -> ServicePort {
-    let parts: Vec<&str> = text.split('/').collect();
+fn unnamed_tcp(number: i32) -> ServicePort {
     ServicePort {
-        name: if parts[0].is_empty() {
-            None
-        } else {
-            Some(parts[0].to_string())
-        },
-        protocol: Some(parts[1].to_string()),
-        port: parts[2].parse().unwrap(),
+        protocol: Some("TCP".into()),
+        port: number,
         ..ServicePort::default()
     }
 }
 
-/// A slice of endpoints like `10.244.1.2`, `10.244.1.2 not ready`, `10.244.1.2 named db-0`.
+pub(super) fn tcp(name: &str, number: i32) -> ServicePort {
+    ServicePort {
+        name: Some(name.into()),
+        ..unnamed_tcp(number)
+    }
+}
+
+fn udp(name: &str, number: i32) -> ServicePort {
+    ServicePort {
+        protocol: Some("UDP".into()),
+        ..tcp(name, number)
+    }
+}
+
+/// A slice with the address family of its first endpoint.
 pub(super) fn slice(
     namespace: &str,
     service: &str,
     name: &str,
-    endpoints: &[&str],
-    ports: &[&str],
+    endpoints: &[Endpoint],
+    ports: &[ServicePort],
 ) -> EndpointSlice {
     let labels = BTreeMap::from([("kubernetes.io/service-name".to_string(), service.to_string())]);
-    let v6 = endpoints.first().is_some_and(|text| text.contains(':'));
+    let v6 = endpoints
+        .first()
+        .is_some_and(|endpoint| endpoint.addresses[0].contains(':'));
     EndpointSlice {
         address_type: if v6 { "IPv6" } else { "IPv4" }.to_string(),
-        endpoints: Some(endpoints.iter().map(|text| endpoint(text)).collect()),
+        endpoints: Some(endpoints.to_vec()),
         metadata: ObjectMeta {
             labels: Some(labels),
             ..meta(namespace, name)
         },
-        ports: Some(ports.iter().map(|port| endpoint_port(port)).collect()),
+        ports: Some(ports.iter().map(endpoint_port).collect()),
     }
 }
 
-fn endpoint(text: &str) -> Endpoint {
-    let (address, rest) = text.split_once(' ').unwrap_or((text, ""));
+fn endpoint(address: &str, is_ready: bool) -> Endpoint {
     let conditions = EndpointConditions {
-        ready: Some(rest != "not ready"),
+        ready: Some(is_ready),
         ..EndpointConditions::default()
     };
     Endpoint {
         addresses: vec![address.to_string()],
         conditions: Some(conditions),
-        hostname: rest.strip_prefix("named ").map(str::to_string),
         ..Endpoint::default()
     }
 }
 
-fn endpoint_port(text: &str) -> EndpointPort {
-    let port = service_port(text);
+pub(super) fn ready(address: &str) -> Endpoint {
+    endpoint(address, true)
+}
+
+pub(super) fn not_ready(address: &str) -> Endpoint {
+    endpoint(address, false)
+}
+
+/// A ready endpoint with a hostname.
+pub(super) fn named(address: &str, hostname: &str) -> Endpoint {
+    Endpoint {
+        hostname: Some(hostname.into()),
+        ..ready(address)
+    }
+}
+
+fn endpoint_port(port: &ServicePort) -> EndpointPort {
     EndpointPort {
-        name: port.name,
-        protocol: port.protocol,
+        name: port.name.clone(),
+        protocol: port.protocol.clone(),
         port: Some(port.port),
         ..EndpointPort::default()
     }
@@ -155,13 +178,18 @@ pub(super) fn example() -> Zone {
 
     let dual = ["10.96.0.80", "fd00:96::80"];
     for object in [
-        service("default", "kubernetes", &["10.96.0.1"], &["https/TCP/443"]),
-        service("default", "web", &["10.96.0.20"], &["http/TCP/80", "dns/UDP/53"]),
-        service("default", "dual", &dual, &["/TCP/80"]),
-        service("default", "unallocated", &[""], &["http/TCP/80"]),
-        service("prod", "db", &["None"], &["mysql/TCP/3306"]),
-        service("prod", "starting", &["None"], &["http/TCP/80"]),
-        service("prod", "six", &["None"], &["http/TCP/80"]),
+        service("default", "kubernetes", &["10.96.0.1"], &[tcp("https", 443)]),
+        service(
+            "default",
+            "web",
+            &["10.96.0.20"],
+            &[tcp("http", 80), udp("dns", 53)],
+        ),
+        service("default", "dual", &dual, &[unnamed_tcp(80)]),
+        service("default", "unallocated", &[""], &[tcp("http", 80)]),
+        service("prod", "db", &["None"], &[tcp("mysql", 3306)]),
+        service("prod", "starting", &["None"], &[tcp("http", 80)]),
+        service("prod", "six", &["None"], &[tcp("http", 80)]),
         external("default", "out", "www.Example.com"),
         external("default", "alias", "web.default.svc.cluster.local"),
         external("default", "alias-of-alias", "alias.default.svc.cluster.local."),
@@ -182,32 +210,38 @@ pub(super) fn example() -> Zone {
             "default",
             "web",
             "web-1",
-            &["10.244.1.2", "10.244.2.2 named zwei"],
-            &["http/TCP/8080"],
+            &[ready("10.244.1.2"), named("10.244.2.2", "zwei")],
+            &[tcp("http", 8080)],
         ),
         slice(
             "prod",
             "db",
             "db-1",
-            &["10.244.1.3 named db-0", "10.244.2.3 named db-1"],
-            &["mysql/TCP/3307"],
+            &[named("10.244.1.3", "db-0"), named("10.244.2.3", "db-1")],
+            &[tcp("mysql", 3307)],
         ),
         slice(
             "prod",
             "db",
             "db-2",
-            &["10.244.3.3", "10.244.3.4 not ready"],
-            &["mysql/TCP/3307"],
+            &[ready("10.244.3.3"), not_ready("10.244.3.4")],
+            &[tcp("mysql", 3307)],
         ),
         slice(
             "prod",
             "starting",
             "starting-1",
-            &["10.244.1.4 not ready"],
-            &["http/TCP/80"],
+            &[not_ready("10.244.1.4")],
+            &[tcp("http", 80)],
         ),
-        slice("prod", "six", "six-1", &["fd00:244::1"], &["http/TCP/80"]),
-        slice("prod", "early", "early-1", &["10.244.1.5 not ready"], &[]),
+        slice(
+            "prod",
+            "six",
+            "six-1",
+            &[ready("fd00:244::1")],
+            &[tcp("http", 80)],
+        ),
+        slice("prod", "early", "early-1", &[not_ready("10.244.1.5")], &[]),
     ] {
         view.apply_slice(&object);
     }
@@ -228,17 +262,16 @@ pub(super) fn query(zone: &Zone, name: &str, record_type: RecordType) -> Verdict
     })
 }
 
-/// The answer as text, `elsewhere` for names outside the zone.
-pub(super) fn answer_text(zone: &Zone, name: &str, record_type: RecordType) -> String {
+/// The zone's answer, which must need no upstream.
+pub(super) fn local_answer(zone: &Zone, name: &str, record_type: RecordType) -> Answer {
     match query(zone, name, record_type) {
-        Verdict::Elsewhere => "elsewhere".to_string(),
-        Verdict::Ours {
-            answer,
-            chase: Some(target),
-            ..
-        } => format!("{answer}\nchase {target}"),
         Verdict::Ours {
             answer, chase: None, ..
-        } => answer.to_string(),
+        } => answer,
+        other => panic!("the zone alone does not answer {name} {record_type}: {other:?}"),
     }
+}
+
+pub(super) fn answer_text(zone: &Zone, name: &str, record_type: RecordType) -> String {
+    local_answer(zone, name, record_type).to_string()
 }

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Namespace, Service};
-use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use proptest::prelude::*;
 use svcnet_model::types::Pod;
 use svcnet_model::wellknown::ANNOTATION_ALIASES;
 
-use super::cluster::{external, namespace, pod, service, settings, slice};
+use super::cluster::{external, named, namespace, not_ready, pod, ready, service, settings, slice, tcp};
 use crate::zone::table::{Entry, Table};
 use crate::zone::{View, Zone};
 
@@ -30,14 +30,18 @@ enum Step {
 
 const NAMESPACES: [&str; 2] = ["one", "two"];
 const NAMES: [&str; 3] = ["a", "b", "c"];
-const ADDRESSES: [&str; 6] = [
-    "10.0.0.1",
-    "10.0.0.2",
-    "10.0.0.3",
-    "fd00::1",
-    "10.0.0.3 not ready",
-    "10.0.0.1 named x",
-];
+const POD_ADDRESSES: [&str; 4] = ["10.0.0.1", "10.0.0.2", "10.0.0.3", "fd00::1"];
+
+fn endpoints() -> [Endpoint; 6] {
+    [
+        ready("10.0.0.1"),
+        ready("10.0.0.2"),
+        ready("10.0.0.3"),
+        ready("fd00::1"),
+        not_ready("10.0.0.3"),
+        named("10.0.0.1", "x"),
+    ]
+}
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
@@ -66,18 +70,19 @@ fn service_variant(ns: usize, name: usize, variant: u8) -> Service {
     let name = NAMES[name];
     match variant {
         1 => external(ns, name, "c.one.svc.cluster.local"),
-        2 | 3 => service(ns, name, &["None"], &["http/TCP/80"]),
-        4 => service(ns, name, &["10.96.0.1", "fd00:96::1"], &["http/TCP/80"]),
-        number => service(ns, name, &[&format!("10.96.0.{number}")], &["http/TCP/80"]),
+        2 | 3 => service(ns, name, &["None"], &[tcp("http", 80)]),
+        4 => service(ns, name, &["10.96.0.1", "fd00:96::1"], &[tcp("http", 80)]),
+        number => service(ns, name, &[&format!("10.96.0.{number}")], &[tcp("http", 80)]),
     }
 }
 
-fn addresses_in_mask(mask: u8) -> Vec<&'static str> {
-    ADDRESSES
+/// The items whose bits are set in the mask.
+fn select<T: Clone>(items: &[T], mask: u8) -> Vec<T> {
+    items
         .iter()
         .enumerate()
         .filter(|(at, _)| mask & (1 << at) != 0)
-        .map(|(_, address)| *address)
+        .map(|(_, item)| item.clone())
         .collect()
 }
 
@@ -106,8 +111,8 @@ impl Objects {
                     NAMESPACES[ns],
                     NAMES[owner],
                     NAMES[name],
-                    &addresses_in_mask(mask),
-                    &["http/TCP/8080"],
+                    &select(&endpoints(), mask),
+                    &[tcp("http", 8080)],
                 );
                 view.apply_slice(&object);
                 self.slices.insert((ns, name), object);
@@ -119,7 +124,7 @@ impl Objects {
                 }
             }
             Step::Pod(ns, name, mask) => {
-                let mut object = pod(NAMESPACES[ns], NAMES[name], &addresses_in_mask(mask));
+                let mut object = pod(NAMESPACES[ns], NAMES[name], &select(&POD_ADDRESSES, mask));
                 // Some aliases collide with the names of Services.
                 let aliases = [None, Some("a"), Some("B, x"), Some("x,y.z")][usize::from(mask) % 4];
                 object.metadata.annotations =

@@ -1,8 +1,11 @@
 //! Expected answers by section of the Kubernetes DNS specification.
 
-use super::cluster::{answer_text, example, namespace, query, service, settings, slice};
+use super::cluster::{
+    answer_text, example, local_answer, named, namespace, not_ready, query, ready, service, settings, slice,
+    tcp,
+};
 use crate::config::PodRecords;
-use crate::wire::{Rcode, RecordType};
+use crate::wire::{Data, Rcode, RecordType};
 use crate::zone::{Missing, Reason, Settings, Verdict, View, Zone};
 
 const SOA: &str =
@@ -236,20 +239,20 @@ fn reverse_names_of_endpoints_resolve_to_their_address() {
     view.apply_namespace(&namespace("default"));
     let both = ["10.96.0.20", "fd00:96::20"];
     for (name, addresses) in [("web", &both[..]), ("other", &both[..1]), ("db", &["None"])] {
-        view.apply_service(&service("default", name, addresses, &["http/TCP/80"]));
+        view.apply_service(&service("default", name, addresses, &[tcp("http", 80)]));
     }
 
     for (owner, name, endpoints) in [
         (
             "web",
             "web-4",
-            &["10.244.1.7", "10.244.1.8", "10.244.1.9 not ready"][..],
+            vec![ready("10.244.1.7"), ready("10.244.1.8"), not_ready("10.244.1.9")],
         ),
-        ("web", "web-6", &["fd00:244::7"]),
-        ("other", "other-1", &["10.244.1.7"]),
-        ("db", "db-1", &["10.244.1.8 named db-0"]),
+        ("web", "web-6", vec![ready("fd00:244::7")]),
+        ("other", "other-1", vec![ready("10.244.1.7")]),
+        ("db", "db-1", vec![named("10.244.1.8", "db-0")]),
     ] {
-        view.apply_slice(&slice("default", owner, name, endpoints, &["http/TCP/80"]));
+        view.apply_slice(&slice("default", owner, name, &endpoints, &[tcp("http", 80)]));
     }
 
     let zone = Zone::empty(settings());
@@ -283,13 +286,13 @@ fn reverse_names_of_endpoints_resolve_to_their_address() {
     }
 
     assert_eq!(
-        answer_text(&zone, "9.1.244.10.in-addr.arpa", RecordType::PTR),
-        "elsewhere"
+        query(&zone, "9.1.244.10.in-addr.arpa", RecordType::PTR),
+        Verdict::Elsewhere
     );
 }
 
 /// The first of the three records of the headless Service `db`.
-fn first_record(zone: &Zone, rotation: u32) -> String {
+fn first_record(zone: &Zone, rotation: u32) -> Data {
     let name: crate::name::Name = "db.prod.svc.cluster.local".parse().unwrap();
     let question = crate::zone::Question {
         name: name.wire(),
@@ -301,27 +304,29 @@ fn first_record(zone: &Zone, rotation: u32) -> String {
     };
 
     assert_eq!(answer.records.len(), 3);
-    answer.records[0].data.to_string()
+    answer.records[0].data.clone()
 }
 
 #[test]
 fn addresses_rotate() {
     let zone = example();
-    assert_eq!(
-        [0, 1, 2, 3].map(|rotation| first_record(&zone, rotation)),
-        ["A 10.244.1.3", "A 10.244.2.3", "A 10.244.3.3", "A 10.244.1.3"]
-    );
+    assert_eq!(first_record(&zone, 0), Data::A([10, 244, 1, 3].into()));
+    assert_eq!(first_record(&zone, 1), Data::A([10, 244, 2, 3].into()));
+    assert_eq!(first_record(&zone, 2), Data::A([10, 244, 3, 3].into()));
+    assert_eq!(first_record(&zone, 3), Data::A([10, 244, 1, 3].into()));
 }
 
 #[test]
 fn external_names() {
+    let outside = query(&example(), "out.default.svc.cluster.local", RecordType::A);
+    let Verdict::Ours { answer, chase, .. } = outside else {
+        panic!("the Service is in the zone")
+    };
+    assert_eq!(answer.to_string(), "NOERROR\n@ 30 CNAME www.example.com.");
+    assert_eq!(chase, Some("www.example.com".parse().unwrap()));
+
     let alias = "web.default.svc.cluster.local.";
     assert_answers(&[
-        (
-            "out.default.svc.cluster.local",
-            RecordType::A,
-            "NOERROR\n@ 30 CNAME www.example.com.\nchase www.example.com.",
-        ),
         (
             "out.default.svc.cluster.local",
             RecordType::CNAME,
@@ -391,18 +396,18 @@ fn pod_names_exist_for_every_address() {
     let empty = Zone::empty(insecure);
     let zone = empty.with(view.plan(&empty), 1).into_synced();
 
-    for (name, record_type, expected) in [
-        ("9-9-9-9.default", RecordType::A, "NOERROR\n@ 30 A 9.9.9.9"),
-        (
-            "2001-db8--9.default",
-            RecordType::AAAA,
-            "NOERROR\n@ 30 AAAA 2001:db8::9",
-        ),
-        ("9-9-9-9.nowhere", RecordType::A, "NXDOMAIN"),
-        ("9-9-9.default", RecordType::A, "NXDOMAIN"),
-    ] {
-        let answer = answer_text(&zone, &format!("{name}.pod.cluster.local"), record_type);
-        assert!(answer.starts_with(expected), "{name}: {answer}");
+    assert_eq!(
+        answer_text(&zone, "9-9-9-9.default.pod.cluster.local", RecordType::A),
+        "NOERROR\n@ 30 A 9.9.9.9"
+    );
+    assert_eq!(
+        answer_text(&zone, "2001-db8--9.default.pod.cluster.local", RecordType::AAAA),
+        "NOERROR\n@ 30 AAAA 2001:db8::9"
+    );
+
+    for name in ["9-9-9-9.nowhere", "9-9-9.default"] {
+        let answer = local_answer(&zone, &format!("{name}.pod.cluster.local"), RecordType::A);
+        assert_eq!(answer.rcode, Rcode::NxDomain, "{name}");
     }
 }
 
@@ -417,8 +422,8 @@ fn names_outside_the_zone_are_not_answered() {
         "web.default.svc",
         "9.9.9.9.in-addr.arpa",
     ] {
-        assert_eq!(answer_text(&zone, name, RecordType::PTR), "elsewhere", "{name}");
-        assert_eq!(answer_text(&zone, name, RecordType::A), "elsewhere", "{name}");
+        assert_eq!(query(&zone, name, RecordType::PTR), Verdict::Elsewhere, "{name}");
+        assert_eq!(query(&zone, name, RecordType::A), Verdict::Elsewhere, "{name}");
     }
 
     // `cluster.local` within one label is not the zone.
@@ -465,11 +470,8 @@ fn no_name_is_denied_before_the_zone_is_complete() {
         let Verdict::Ours { answer, reason, .. } = query(&zone, name, RecordType::A) else {
             panic!("{name} is ours")
         };
-        assert_eq!(
-            (answer.rcode, reason),
-            (Rcode::ServFail, Reason::NotSynced),
-            "{name}"
-        );
+        assert_eq!(answer.rcode, Rcode::ServFail, "{name}");
+        assert_eq!(reason, Reason::NotSynced, "{name}");
     }
 
     assert_eq!(
@@ -480,5 +482,8 @@ fn no_name_is_denied_before_the_zone_is_complete() {
         answer_text(&zone, "dns-version.cluster.local", RecordType::TXT),
         "NOERROR\n@ 30 TXT \"1.1.0\""
     );
-    assert!(answer_text(&zone, "www.cluster.local", RecordType::A).starts_with("NXDOMAIN"));
+    assert_eq!(
+        local_answer(&zone, "www.cluster.local", RecordType::A).rcode,
+        Rcode::NxDomain
+    );
 }
