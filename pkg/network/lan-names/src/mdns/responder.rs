@@ -1,8 +1,8 @@
 //! The responder of one link (RFC 6762). Pure: the caller passes the time and the messages.
 //!
 //! A name is probed before it is used. If another host has it, the responder cannot choose another name as a
-//! host would: it stays silent, and probes again later. Several nodes may answer for a name, because identical
-//! records do not conflict.
+//! host would: it stays silent, and probes again later. Several nodes may answer for a name, because
+//! identical records do not conflict.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -416,7 +416,8 @@ mod tests {
         assert_eq!(link[1].conflicts().count(), 1);
 
         run(&mut link[1..2], &mut now, 12, None);
-        assert_eq!((link[1].published().count(), link[1].conflicts().count()), (1, 0));
+        assert_eq!(link[1].published().count(), 1);
+        assert_eq!(link[1].conflicts().count(), 0);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The multicast sockets of one link.
 //!
-//! They are bound to the group's address. So they share port 5353 with Avahi or systemd-resolved without taking
-//! their unicast packets, and receive nothing from beyond the link.
+//! They are bound to the group's address. So they share port 5353 with Avahi or systemd-resolved without
+//! taking their unicast packets, and receive nothing from beyond the link.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};

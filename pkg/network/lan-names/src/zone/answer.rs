@@ -18,13 +18,14 @@ const UDP_MAX: u16 = 1232;
 #[derive(Debug)]
 pub(crate) struct Zone {
     apex: String,
-    /// All names that exist. Those that only have children have no addresses. `None` until the view is complete.
+    /// All names that exist. Those that only have children have no addresses. `None` until the view is
+    /// complete.
     names: Option<BTreeMap<String, BTreeSet<IpAddr>>>,
 }
 
 /// The name and its ancestors.
 fn ancestors(name: &str) -> impl Iterator<Item = &str> {
-    std::iter::successors(Some(name), |name| Some(name.split_once('.')?.1))
+    std::iter::successors(Some(name), |name| name.split_once('.').map(|(_, parent)| parent))
 }
 
 pub(crate) fn is_within(name: &str, apex: &str) -> bool {
