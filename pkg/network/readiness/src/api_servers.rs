@@ -79,13 +79,17 @@ mod tests {
             .iter()
             .map(|server| json!({"addresses": [server]}))
             .collect();
-        let slice =
-            json!({"metadata": {}, "addressType": "IPv4", "endpoints": endpoints, "ports": [{"port": port}]});
         let object = if status == 200 {
-            slice
+            json!({
+                "metadata": {},
+                "addressType": "IPv4",
+                "endpoints": endpoints,
+                "ports": [{"port": port}],
+            })
         } else {
             json!({"kind": "Status", "code": status})
         };
+
         let api = tower::service_fn(move |_| {
             let body = kube::client::Body::from(object.to_string().into_bytes());
             std::future::ready(http::Response::builder().status(status).body(body))

@@ -46,8 +46,8 @@ pub(crate) fn unresponsive(view: &View, failures: &Failures) -> Peers {
         .collect()
 }
 
-/// The peers of a retry: those that did not reply last time and, while the Service probe fails, the nodes with
-/// the host addresses `servers`. Their tunnel may have failed since their last regular round.
+/// The peers of a retry: those that did not reply last time and, while the Service probe fails, the nodes
+/// with the host addresses `servers`. Their tunnel may have failed since their last regular round.
 pub(crate) fn for_retry(view: &View, failures: &Failures, servers: &[IpAddr]) -> Peers {
     let mut peers = unresponsive(view, failures);
     if failures
@@ -94,6 +94,18 @@ mod tests {
     use crate::probes::ProbeError;
     use crate::view::tests::numbered;
 
+    fn peer(node: &str) -> ProbeTarget {
+        ProbeTarget::Peer { node: node.into() }
+    }
+
+    fn record_timeout(failures: &mut Failures, target: ProbeTarget) {
+        failures.record(target, Err(ProbeError::Timeout), Instant::now());
+    }
+
+    fn names(peers: &[PeerAddresses]) -> Vec<&str> {
+        peers.iter().map(|peer| peer.node.as_str()).collect()
+    }
+
     #[test]
     fn rounds_are_bounded_and_reach_all_peers() {
         let view = numbered(1001);
@@ -115,17 +127,12 @@ mod tests {
         let view = numbered(3);
         let mut failures = Failures::default();
         let mut cursor = String::new();
-        let peer = ProbeTarget::Peer {
-            node: "n0002".to_string(),
-        };
 
-        failures.record(peer, Err(ProbeError::Timeout), Instant::now());
+        record_timeout(&mut failures, peer("n0002"));
         let round = next(&view, &failures, &mut cursor);
-        let probed: Vec<(&str, usize)> = round
-            .iter()
-            .map(|peer| (peer.node.as_str(), peer.addresses.len()))
-            .collect();
-        assert_eq!(probed, [("n0002", 2), ("n0001", 1)]);
+        assert_eq!(names(&round), ["n0002", "n0001"]);
+        assert_eq!(round[0].addresses.len(), 2);
+        assert_eq!(round[1].addresses.len(), 1);
         assert_eq!(unresponsive(&view, &failures).len(), 1);
     }
 
@@ -133,35 +140,33 @@ mod tests {
     fn a_silent_server_is_the_cause_unless_all_peers_are_silent() {
         let view = numbered(4);
         let mut failures = Failures::default();
-        let mut fail = |node: &str| {
-            let peer = ProbeTarget::Peer { node: node.into() };
-            failures.record(peer, Err(ProbeError::Timeout), Instant::now());
-            is_any_unresponsive(&view, &failures, &[[172, 16, 0, 2].into()])
-        };
+        let servers = [IpAddr::from([172, 16, 0, 2])];
 
-        assert_eq!(
-            [fail("n0001"), fail("n0002"), fail("n0003")],
-            [false, true, false]
-        );
+        record_timeout(&mut failures, peer("n0001"));
+        assert!(!is_any_unresponsive(&view, &failures, &servers));
+
+        record_timeout(&mut failures, peer("n0002"));
+        assert!(is_any_unresponsive(&view, &failures, &servers));
+
+        record_timeout(&mut failures, peer("n0003"));
+        assert!(!is_any_unresponsive(&view, &failures, &servers));
     }
 
     #[test]
     fn servers_are_pinged_with_each_retry_of_the_service_probe() {
         let view = numbered(4);
         let mut failures = Failures::default();
-        let mut fail = |target: ProbeTarget| -> Vec<String> {
-            failures.record(target, Err(ProbeError::Timeout), Instant::now());
-            let peers = for_retry(&view, &failures, &[[172, 16, 0, 2].into()]);
-            peers.into_iter().map(|peer| peer.node).collect()
-        };
+        let servers = [IpAddr::from([172, 16, 0, 2])];
+
+        record_timeout(&mut failures, peer("n0001"));
+        assert_eq!(names(&for_retry(&view, &failures, &servers)), ["n0001"]);
 
         let address = "10.96.0.1:443".parse().unwrap();
-        assert_eq!(fail(ProbeTarget::Peer { node: "n0001".into() }), ["n0001"]);
-        assert_eq!(fail(ProbeTarget::Service { address }), ["n0001", "n0002"]);
-        assert_eq!(
-            fail(ProbeTarget::Peer { node: "n0002".into() }),
-            ["n0001", "n0002"]
-        );
+        record_timeout(&mut failures, ProbeTarget::Service { address });
+        assert_eq!(names(&for_retry(&view, &failures, &servers)), ["n0001", "n0002"]);
+
+        record_timeout(&mut failures, peer("n0002"));
+        assert_eq!(names(&for_retry(&view, &failures, &servers)), ["n0001", "n0002"]);
     }
 
     #[test]

@@ -65,8 +65,8 @@ mod tests {
     const SERVER: &str = "n0001";
     const OTHER: &str = "n0002";
 
-    /// Whether the Service's failure is confirmed after each round. Its probe always fails, and each round lists the
-    /// peers that do not reply.
+    /// Whether the Service's failure is confirmed after each round. Its probe always fails, and each round
+    /// lists the peers that do not reply.
     fn service_failures(rounds: &[&[&str]], cause: Option<Cause>) -> Vec<bool> {
         let service = ProbeTarget::Service {
             address: "10.96.0.1:443".parse().unwrap(),

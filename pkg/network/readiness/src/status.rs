@@ -168,9 +168,9 @@ mod tests {
         let all = [vec![service], peers(&["n2"])].concat();
         let line = text(all, Some(cause));
         assert!(
-            line.starts_with("pods on n1 cannot reach Services (10.96.0.1:443), n2: ")
-                && line.contains("10.244.1.0/24"),
+            line.starts_with("pods on n1 cannot reach Services (10.96.0.1:443), n2: "),
             "{line}"
         );
+        assert!(line.contains("10.244.1.0/24"), "{line}");
     }
 }

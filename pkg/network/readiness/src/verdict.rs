@@ -226,17 +226,21 @@ mod tests {
         assert_eq!(healthy.with_shared_address(None, "n1"), NodeReadiness::Ready);
 
         // The first one is ready while others reply, the second one never.
-        let readiness_of = |node: &str, unresponsive: &[ProbeTarget]| {
-            readiness(unresponsive, &[], 3600, &["n1"]).with_shared_address(Some(&shared), node)
-        };
-        assert_eq!(readiness_of("n2", &[]), NodeReadiness::Ready);
-        assert!(
-            matches!(readiness_of("n2", &[peer("n1")]), NodeReadiness::PeersSilent(reason) if reason.contains("10.0.2.15"))
+        let answered = readiness(&[], &[], 3600, &["n1"]);
+        assert_eq!(
+            answered.clone().with_shared_address(Some(&shared), "n2"),
+            NodeReadiness::Ready
         );
         assert_eq!(
-            readiness_of("n3", &[]),
+            answered.with_shared_address(Some(&shared), "n3"),
             NodeReadiness::AddressTaken(shared.to_string())
         );
+
+        let unanswered = readiness(&[peer("n1")], &[], 3600, &["n1"]);
+        assert!(matches!(
+            unanswered.with_shared_address(Some(&shared), "n2"),
+            NodeReadiness::PeersSilent(reason) if reason.contains("10.0.2.15")
+        ));
     }
 
     #[test]
@@ -257,12 +261,11 @@ mod tests {
     #[test]
     fn a_node_that_need_not_answer_is_a_fault_only_if_this_host_drops_the_packets() {
         let (failures, now) = failed(&[peer("n2")], Duration::from_secs(5));
-        let fault_count = |causes: &[(ProbeTarget, Cause)]| {
-            let causes = causes.iter().cloned().collect();
-            faults("n1", &failures, &causes, |_| false, now).len()
-        };
 
-        assert_eq!(fault_count(&[]), 0);
-        assert_eq!(fault_count(&[(peer("n2"), cause())]), 1);
+        let no_causes = BTreeMap::new();
+        assert_eq!(faults("n1", &failures, &no_causes, |_| false, now), []);
+
+        let causes = BTreeMap::from([(peer("n2"), cause())]);
+        assert_eq!(faults("n1", &failures, &causes, |_| false, now).len(), 1);
     }
 }

@@ -146,11 +146,14 @@ pub(crate) mod tests {
     pub(crate) fn numbered(count: usize) -> View {
         let nodes = (0..count).map(|n| {
             let node = json!({
-                "metadata": { "name": format!("n{n:04}") },
-                "spec": { "podCIDR": format!("10.{}.{}.0/24", n / 256, n % 256) },
+                "metadata": {"name": format!("n{n:04}")},
+                "spec": {"podCIDR": format!("10.{}.{}.0/24", n / 256, n % 256)},
                 "status": {
-                    "conditions": [{ "type": "Ready", "status": "True" }],
-                    "addresses": [{ "type": "InternalIP", "address": format!("172.16.{}.{}", n / 256, n % 256) }],
+                    "conditions": [{"type": "Ready", "status": "True"}],
+                    "addresses": [{
+                        "type": "InternalIP",
+                        "address": format!("172.16.{}.{}", n / 256, n % 256),
+                    }],
                 },
             });
             Arc::new(serde_json::from_value::<Node>(node).unwrap())

@@ -40,21 +40,23 @@ impl State {
         self.remove_obsolete_failures();
         self.find_causes(now).await;
 
-        let (faults, expected, shared) = {
+        let mut expected = BTreeSet::new();
+        let mut shared = None;
+        let faults = {
             let view = self.view.lock();
             let causes = self.known_causes(&view, now);
-            let faults = faults(
+            if self.config.peers {
+                expected = expected_peers(&view, &causes);
+                shared = view.shared_address();
+            }
+
+            faults(
                 &self.node,
                 &self.failures,
                 &causes,
                 |target| self.should_reply(&view, target),
                 now,
-            );
-            if self.config.peers {
-                (faults, expected_peers(&view, &causes), view.shared_address())
-            } else {
-                (faults, BTreeSet::new(), None)
-            }
+            )
         };
 
         let mut verdict = verdict(&faults, &self.failures, &expected, now);
