@@ -3,6 +3,14 @@
 
 #![allow(deprecated)]
 
+impl crate::state::LabDir {
+    /// The `lab up` that is creating the lab; none if it has finished or was killed.
+    #[deprecated = "use `list::LabView::starting`"]
+    pub fn maker(&self) -> Option<crate::process::ProcessId> {
+        self.creator()
+    }
+}
+
 pub(crate) mod down {
     #[deprecated = "replaced by `anyhow::Error`"]
     pub type DownError = anyhow::Error;
@@ -41,6 +49,16 @@ pub(crate) mod pod {
         pub fn del(record: &CleanupRecord, run_dir: &Path) -> Result<(), CniError> {
             cni::del(&record.attachment(), run_dir)
         }
+    }
+}
+
+pub(crate) mod pod_readiness {
+    use crate::pod::ContainerPort;
+
+    /// The first of the ports without a listener, in the network namespace of a process.
+    #[deprecated = "internal to `svcnet pod run`"]
+    pub fn first_silent(pid: u32, ports: &[ContainerPort]) -> std::io::Result<Option<&ContainerPort>> {
+        crate::pod::readiness::first_closed_port(pid, ports)
     }
 }
 
@@ -85,8 +103,8 @@ mod tests {
     use crate::{
         down::DownError as _, exec::ExecError as _, node::Extent as _, node::NodeError as _,
         pod::PodError as _, pod::cni::Added as _, pod::cni::CniError as _, pod::cni::add as _,
-        pod::cni::del as _, pod::responder::ResponderError as _, pod::supervisor::PodError as _,
-        pods::PodsError as _, process::ProcessError as _, segment::SegmentError as _,
-        segment::raise_loopback as _, up::UpError as _,
+        pod::cni::del as _, pod::readiness::first_silent as _, pod::responder::ResponderError as _,
+        pod::supervisor::PodError as _, pods::PodsError as _, process::ProcessError as _,
+        segment::SegmentError as _, segment::raise_loopback as _, up::UpError as _,
     };
 }

@@ -113,33 +113,28 @@ pub fn view(name: &LabName) -> LabView {
 
     let mut members = Vec::new();
     if let Some(record) = &record {
-        let nodes = NodeId::first(record.nodes).unwrap_or_default();
-        members.extend(
-            nodes
-                .into_iter()
-                .map(|id| node_view(&dir, record, id, &cut_members)),
-        );
+        for id in NodeId::first(record.nodes).unwrap_or_default() {
+            members.push(node_view(&dir, record, id, &cut_members));
+        }
     }
     members.push(host_view(&dir, Member::Client, Kind::Client, &cut_members));
-    let sites = record.iter().flat_map(|record| record.sites.iter());
-    members.extend(sites.map(|site| MemberView {
-        address: router::address(name, &site.name).ok().map(|ip| ip.to_string()),
-        ..host_view(
-            &dir,
-            Member::Router(site.name.clone()),
-            Kind::Router,
-            &cut_members,
-        )
-    }));
-    members.extend(dir.pods().into_iter().filter_map(|name| {
-        let record = dir.pod(&name).record().ok()??;
-        pod_view(&dir, Member::Pod(name), &record)
-    }));
+
+    for site in record.iter().flat_map(|record| record.sites.iter()) {
+        members.push(router_view(&dir, &site.name, &cut_members));
+    }
+
+    for pod in dir.pods() {
+        if let Ok(Some(record)) = dir.pod(&pod).record()
+            && let Some(view) = pod_view(&dir, Member::Pod(pod), &record)
+        {
+            members.push(view);
+        }
+    }
     members.extend(cluster_pods::list(name).iter().map(cluster_pod_view));
 
     LabView {
         name: name.clone(),
-        starting: dir.maker().map(|creator| creator.pid),
+        starting: dir.creator().map(|creator| creator.pid),
         complete: dir.is_complete(),
         server: server_url(),
         kubeconfig: dir.kubeconfig().display().to_string(),
@@ -174,6 +169,13 @@ fn host_view(dir: &LabDir, name: Member, kind: Kind, cut_members: &[String]) -> 
     MemberView {
         state: if is_cut { State::Cut } else { State::Running },
         ..base_view(dir, name, kind)
+    }
+}
+
+fn router_view(dir: &LabDir, site: &SiteName, cut_members: &[String]) -> MemberView {
+    MemberView {
+        address: router::address(dir.name(), site).ok().map(|ip| ip.to_string()),
+        ..host_view(dir, Member::Router(site.clone()), Kind::Router, cut_members)
     }
 }
 

@@ -87,16 +87,18 @@ impl LabPlan {
 
 impl Cable {
     pub fn of(record: &LabRecord, member: Member) -> Self {
-        let (site, addresses) = match &member {
-            Member::Node(node) => (record.site_of(*node), record.addresses(*node)),
-            Member::Router(name) => {
-                let host = record.sites.router_host(name);
-                (
-                    None,
-                    host.map_or_else(Vec::new, |host| LAN.addresses(host, record.stack)),
-                )
-            }
-            _ => (None, record.stack.segment_addresses(&member)),
+        let addresses = match &member {
+            Member::Node(node) => record.addresses(*node),
+            Member::Router(name) => match record.sites.router_host(name) {
+                Some(host) => LAN.addresses(host, record.stack),
+                None => Vec::new(),
+            },
+            _ => record.stack.segment_addresses(&member),
+        };
+
+        let site = match &member {
+            Member::Node(node) => record.site_of(*node),
+            _ => None,
         };
         let bridge = site.map_or(Member::Lan, |site| Member::Router(site.name.clone()));
         let gateways = match site {
@@ -301,7 +303,9 @@ n2: svcnet agent --config /run/svcnet/labs/lab/nodes/n2/etc/config.yaml --disabl
             stack: Stack::Dual,
             ..record(2)
         };
+
         let plan = LabPlan::of(&record).unwrap();
+
         assert!(
             plan.to_string()
                 .contains("netns lab-n2: eth0 172.30.0.12/24 fd00:172:30::12/64, cable to lab-lan:n2\n"),
@@ -328,7 +332,9 @@ n2: svcnet agent --config /run/svcnet/labs/lab/nodes/n2/etc/config.yaml --disabl
             sites: sites.to_vec().try_into().unwrap(),
             ..record(3)
         };
+
         let plan = LabPlan::of(&record).unwrap();
+
         let golden = "\
 netns lab-lan: bridge lan
 netns lab-n1: eth0 172.30.0.11/24, cable to lab-lan:n1

@@ -72,7 +72,10 @@ fn node_netns(dir: &LabDir, node: NodeId) -> anyhow::Result<NetNs> {
     let lab = dir.name();
     NetNs::open(&lab.netns(&Member::Node(node))).with_context(|| {
         let option = lab.option();
-        format!("node {node} of lab {lab} has no network namespace: `svcnet lab down{option}` removes what is left of the lab")
+        format!(
+            "node {node} of lab {lab} has no network namespace: `svcnet lab down{option}` removes what is \
+             left of the lab"
+        )
     })
 }
 
@@ -191,7 +194,8 @@ pub fn remove(lab: &LabName, name: &PodName) -> anyhow::Result<()> {
             let option = lab.option();
             let namespace = pod.of.namespace;
             bail!(
-                "pod {name} belongs to the cluster: `svcnet lab exec{option} n1 kubectl delete pod -n {namespace} {name}` deletes it"
+                "pod {name} belongs to the cluster: `svcnet lab exec{option} n1 kubectl delete pod -n \
+                 {namespace} {name}` deletes it"
             );
         }
         bail!("lab {lab} has no pod {name}; `svcnet lab list` shows its members");

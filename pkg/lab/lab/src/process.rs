@@ -201,7 +201,9 @@ mod tests {
 
     #[test]
     fn stat_is_read_behind_a_name_with_parentheses() {
-        let stat = "42 (a) b (c)) S 1 42 42 0 -1 4194304 1 2 3 4 5 6 7 8 20 0 1 0 987654 1000 10 18446744073709551615";
+        let stat = "42 (a) b (c)) S 1 42 42 0 -1 4194304 1 2 3 4 5 6 7 8 20 0 1 0 987654 \
+                    1000 10 18446744073709551615";
+
         assert_eq!(parse_stat(stat), Some(('S', 987_654)));
         assert_eq!(parse_stat("42 (x) S 1"), None);
     }
@@ -244,6 +246,7 @@ mod tests {
     fn the_end_of_a_log() {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(file.path(), "1\n2\n3\n").unwrap();
+
         assert_eq!(last_lines(file.path(), 2), "2\n3");
         assert_eq!(last_lines(std::path::Path::new("/nonexistent"), 2), "");
     }

@@ -156,16 +156,13 @@ mod tests {
     #[test]
     fn sites_have_the_last_nodes() {
         let sites = sites(&["home=2", "shop=1,strict"]).unwrap();
-        let names: Vec<String> = NodeId::first(5)
-            .unwrap()
-            .into_iter()
-            .map(|node| {
-                sites
-                    .of(node, 5)
-                    .map_or("-".to_string(), |site| site.name.to_string())
-            })
-            .collect();
-        assert_eq!(names, ["-", "-", "home", "home", "shop"]);
+        let home = Some(sites.find("home").unwrap());
+        let shop = Some(sites.find("shop").unwrap());
+
+        let nodes = NodeId::first(5).unwrap();
+        let by_node: Vec<Option<&Site>> = nodes.into_iter().map(|node| sites.of(node, 5)).collect();
+
+        assert_eq!(by_node, [None, None, home, home, shop]);
         assert_eq!(sites.find("shop").unwrap().ports, PortMapping::Random);
     }
 

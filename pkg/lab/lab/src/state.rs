@@ -39,9 +39,15 @@ pub const LABS_DIR: &str = "/run/svcnet/labs";
 
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
-    #[error("there is no lab {0}: `svcnet lab up{option}` creates it, `svcnet lab list` shows the existing ones", option = .0.option())]
+    #[error(
+        "there is no lab {0}: `svcnet lab up{option}` creates it, `svcnet lab list` shows the existing ones",
+        option = .0.option()
+    )]
     NoLab(LabName),
-    #[error("lab {lab} is starting (process {pid}): `svcnet lab up{option}` waits until it is ready", option = .lab.option())]
+    #[error(
+        "lab {lab} is starting (process {pid}): `svcnet lab up{option}` waits until it is ready",
+        option = .lab.option()
+    )]
     Starting { lab: LabName, pid: i32 },
     #[error("lab {lab} has no node {node}: it has {nodes}, n1 to n{nodes}")]
     NoNode { lab: LabName, node: NodeId, nodes: u32 },
@@ -138,25 +144,27 @@ impl LabDir {
     pub fn claim(&self) -> Result<(), StateError> {
         let temporary = self.temporary("new");
         fs::create_dir_all(&temporary).map_err(failed("create", &temporary))?;
-        let claimed = write(&temporary.join("maker.json"), &ProcessId::this())
-            // The rename only replaces an empty directory.
-            .and_then(|()| match fs::rename(&temporary, &self.path) {
-                Err(e)
-                    if matches!(
-                        e.kind(),
-                        io::ErrorKind::DirectoryNotEmpty | io::ErrorKind::AlreadyExists
-                    ) =>
-                {
-                    Err(StateError::Exists(self.name.clone()))
-                }
-                renamed => renamed.map_err(failed("create", &self.path)),
-            });
 
+        let claimed = self.claim_with(&temporary);
         if claimed.is_err() {
             _ = fs::remove_dir_all(&temporary);
         }
 
         claimed
+    }
+
+    fn claim_with(&self, temporary: &Path) -> Result<(), StateError> {
+        use io::ErrorKind::{AlreadyExists, DirectoryNotEmpty};
+
+        write(&temporary.join("maker.json"), &ProcessId::this())?;
+
+        // The rename only replaces an empty directory.
+        match fs::rename(temporary, &self.path) {
+            Err(error) if matches!(error.kind(), DirectoryNotEmpty | AlreadyExists) => {
+                Err(StateError::Exists(self.name.clone()))
+            }
+            renamed => renamed.map_err(failed("create", &self.path)),
+        }
     }
 
     /// A temporary directory next to the lab's. Its name is not valid for a lab, so it is never listed.
@@ -165,7 +173,7 @@ impl LabDir {
     }
 
     /// The `lab up` that is creating the lab; none if it has finished or was killed.
-    pub fn maker(&self) -> Option<ProcessId> {
+    pub(crate) fn creator(&self) -> Option<ProcessId> {
         if self.is_complete() {
             return None;
         }
@@ -181,7 +189,7 @@ impl LabDir {
 
     pub fn record(&self) -> Result<LabRecord, StateError> {
         let record = read(&self.path.join("lab.json"))?;
-        record.ok_or_else(|| match self.maker() {
+        record.ok_or_else(|| match self.creator() {
             Some(creator) => StateError::Starting {
                 lab: self.name.clone(),
                 pid: creator.pid,
@@ -193,7 +201,7 @@ impl LabDir {
     /// Fails if the lab has no such node, or another process is creating the lab.
     pub fn expect_node(&self, node: NodeId) -> Result<(), StateError> {
         let nodes = self.record()?.nodes;
-        if let Some(creator) = self.maker()
+        if let Some(creator) = self.creator()
             && Some(creator) != ProcessId::this()
         {
             return Err(StateError::Starting {
@@ -246,11 +254,15 @@ impl LabDir {
     }
 
     pub fn node(&self, node: NodeId) -> NodeDir {
-        NodeDir(self.path.join("nodes").join(node.to_string()))
+        NodeDir {
+            path: self.path.join("nodes").join(node.to_string()),
+        }
     }
 
     pub fn pod(&self, pod: &PodName) -> PodDir {
-        PodDir(self.path.join("pods").join(pod.as_str()))
+        PodDir {
+            path: self.path.join("pods").join(pod.as_str()),
+        }
     }
 
     /// The pods that were started and not removed, including those that exited.
@@ -312,22 +324,24 @@ pub fn labs() -> Vec<LabName> {
 }
 
 #[derive(Debug, Clone)]
-pub struct NodeDir(PathBuf);
+pub struct NodeDir {
+    path: PathBuf,
+}
 
 impl NodeDir {
     /// `--data-dir` of its process.
     pub fn data(&self) -> PathBuf {
-        self.0.join("data")
+        self.path.join("data")
     }
 
     /// `--run-dir` of its process.
     pub fn run(&self) -> PathBuf {
-        self.0.join("run")
+        self.path.join("run")
     }
 
     /// Replaces /etc/svcnet of a host.
     pub fn etc(&self) -> PathBuf {
-        self.0.join("etc")
+        self.path.join("etc")
     }
 
     /// The join token.
@@ -336,7 +350,7 @@ impl NodeDir {
     }
 
     pub fn log(&self) -> PathBuf {
-        self.0.join("log")
+        self.path.join("log")
     }
 
     pub fn create(&self) -> Result<(), StateError> {
@@ -348,37 +362,39 @@ impl NodeDir {
 
     /// None if the node was never started.
     pub fn record(&self) -> Result<Option<NodeRecord>, StateError> {
-        read(&self.0.join("node.json"))
+        read(&self.path.join("node.json"))
     }
 
     pub fn write_record(&self, record: &NodeRecord) -> Result<(), StateError> {
-        write(&self.0.join("node.json"), record)
+        write(&self.path.join("node.json"), record)
     }
 }
 
 #[derive(Debug, Clone)]
-pub struct PodDir(PathBuf);
+pub struct PodDir {
+    path: PathBuf,
+}
 
 impl PodDir {
     pub fn log(&self) -> PathBuf {
-        self.0.join("log")
+        self.path.join("log")
     }
 
     pub fn create(&self) -> Result<(), StateError> {
-        fs::create_dir_all(&self.0).map_err(failed("create", &self.0))
+        fs::create_dir_all(&self.path).map_err(failed("create", &self.path))
     }
 
     pub fn record(&self) -> Result<Option<PodRecord>, StateError> {
-        read(&self.0.join("pod.json"))
+        read(&self.path.join("pod.json"))
     }
 
     pub fn write_record(&self, record: &PodRecord) -> Result<(), StateError> {
-        write(&self.0.join("pod.json"), record)
+        write(&self.path.join("pod.json"), record)
     }
 
     pub fn remove(&self) -> Result<(), StateError> {
-        match fs::remove_dir_all(&self.0) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => Err(failed("remove", &self.0)(e)),
+        match fs::remove_dir_all(&self.path) {
+            Err(e) if e.kind() != io::ErrorKind::NotFound => Err(failed("remove", &self.path)(e)),
             _ => Ok(()),
         }
     }

@@ -144,10 +144,10 @@ fn record(options: &UpOptions) -> LabRecord {
 
 /// Waits while another process creates the lab.
 fn wait_for_creator(dir: &LabDir, progress: &(dyn Fn(Progress) + Sync)) -> anyhow::Result<()> {
-    if let Some(creator) = dir.maker() {
+    if let Some(creator) = dir.creator() {
         progress(Progress::Waiting(creator.pid));
     }
-    while dir.maker().is_some() {
+    while dir.creator().is_some() {
         check_interrupt()?;
         thread::sleep(POLL_INTERVAL);
     }
@@ -182,8 +182,8 @@ fn check_existing(dir: &LabDir, options: &UpOptions) -> anyhow::Result<Outcome> 
         && requested != record.nodes
     {
         bail!(
-            "lab {} is already up, with {} nodes instead of {requested}: remove it first, or give the new one \
-             another name with --lab",
+            "lab {} is already up, with {} nodes instead of {requested}: remove it first, or give the new \
+             one another name with --lab",
             record.name,
             record.nodes
         );
@@ -217,8 +217,8 @@ fn check_existing(dir: &LabDir, options: &UpOptions) -> anyhow::Result<Outcome> 
 fn incomplete_message(lab: &LabName) -> String {
     let option = lab.option();
     format!(
-        "lab {lab} is incomplete, because its `lab up` was killed or ran with --keep: `svcnet lab down{option}` removes it, \
-         then try again"
+        "lab {lab} is incomplete, because its `lab up` was killed or ran with --keep: `svcnet lab \
+         down{option}` removes it, then try again"
     )
 }
 

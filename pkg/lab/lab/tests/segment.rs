@@ -18,7 +18,9 @@ use svcnet_lab::{down, process, router, segment, state};
 use svcnet_netlink::netns::{self, NetNs};
 
 /// A segment without processes, removed when dropped.
-struct Segment(LabName);
+struct Segment {
+    name: LabName,
+}
 
 impl Segment {
     fn new(name: &str, nodes: u32) -> Self {
@@ -40,7 +42,7 @@ impl Segment {
 
         let dir = LabDir::of(&name);
         dir.claim().unwrap();
-        let segment = Self(name);
+        let segment = Self { name };
         dir.write_record(&record).unwrap();
         segment::build(&LabPlan::of(&record).unwrap()).unwrap();
         segment
@@ -48,11 +50,11 @@ impl Segment {
 
     fn sandbox(&self, member: &str) -> Sandbox {
         let member: Member = member.parse().unwrap();
-        Sandbox::open(&self.0.netns(&member), &member.to_string()).unwrap()
+        Sandbox::open(&self.name.netns(&member), &member.to_string()).unwrap()
     }
 
     fn socket(&self, member: &str, address: &str) -> UdpSocket {
-        let netns = NetNs::open(&self.0.netns(&member.parse().unwrap())).unwrap();
+        let netns = NetNs::open(&self.name.netns(&member.parse().unwrap())).unwrap();
         let socket = netns.run(|| UdpSocket::bind(address)).unwrap().unwrap();
         socket.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
         socket
@@ -74,7 +76,7 @@ impl Segment {
 
 impl Drop for Segment {
     fn drop(&mut self) {
-        let result = down::down(&self.0);
+        let result = down::down(&self.name);
         if !std::thread::panicking() {
             result.unwrap();
         }
@@ -96,14 +98,14 @@ fn members_reach_each_other_until_a_cable_is_cut() {
     wait_until("and over IPv6", || segment.pings("client", "fd00:172:30::11"));
 
     let n2: Member = "n2".parse().unwrap();
-    segment::set_cable(&segment.0, &n2, false).unwrap();
-    assert_eq!(segment::cut_cables(&segment.0), ["n2"]);
+    segment::set_cable(&segment.name, &n2, false).unwrap();
+    assert_eq!(segment::cut_cables(&segment.name), ["n2"]);
     assert!(!segment.pings("n1", "172.30.0.12"));
     assert!(segment.pings("client", "172.30.0.11"), "other cables are whole");
 
-    segment::set_cable(&segment.0, &n2, true).unwrap();
+    segment::set_cable(&segment.name, &n2, true).unwrap();
     wait_until("n1 reaches n2 again", || segment.pings("n1", "172.30.0.12"));
-    assert!(segment::cut_cables(&segment.0).is_empty());
+    assert!(segment::cut_cables(&segment.name).is_empty());
 }
 
 /// The source address that `receiver` observes for packets sent to `to`.
@@ -147,7 +149,7 @@ fn routers_hide_their_sites() {
     assert!(!lab.pings("n2", "192.168.1.14"), "another site");
     assert!(!lab.pings("client", "172.30.0.101"), "routers admit nothing");
 
-    let new_address = router::renumber(&lab.0, &"home".parse().unwrap()).unwrap();
+    let new_address = router::renumber(&lab.name, &"home".parse().unwrap()).unwrap();
     assert_eq!(new_address.to_string(), "172.30.0.121");
     assert_eq!(
         observed_source(&home, to, &server).to_string(),
@@ -155,16 +157,16 @@ fn routers_hide_their_sites() {
     );
 
     for member in ["n3", "shop"] {
-        segment::set_cable(&lab.0, &member.parse().unwrap(), false).unwrap();
+        segment::set_cable(&lab.name, &member.parse().unwrap(), false).unwrap();
     }
-    assert_eq!(segment::cut_cables(&lab.0), ["shop", "n3"]);
-    assert_eq!(down::down(&lab.0).unwrap().unwrap().namespaces, 8);
+    assert_eq!(segment::cut_cables(&lab.name), ["shop", "n3"]);
+    assert_eq!(down::down(&lab.name).unwrap().unwrap().namespaces, 8);
 }
 
 #[test]
 fn a_command_in_a_member_has_its_name_and_its_resolver() {
     let segment = Segment::new("box", 1);
-    let netns = segment.0.netns(&Member::Client);
+    let netns = segment.name.netns(&Member::Client);
     let resolv_conf = svcnet_lab::exec::resolv_conf_of(&netns);
     std::fs::create_dir_all(resolv_conf.parent().unwrap()).unwrap();
     std::fs::write(&resolv_conf, "nameserver 10.96.0.10\n").unwrap();
@@ -186,7 +188,7 @@ fn a_command_in_a_member_has_its_name_and_its_resolver() {
         "nameserver 10.96.0.10\n"
     );
 
-    let name = segment.0.clone();
+    let name = segment.name.clone();
     drop(segment);
     assert!(!resolv_conf.exists(), "it goes with the lab");
     assert!(!state::labs().contains(&name));
@@ -199,7 +201,7 @@ fn down_removes_all_processes_and_half_created_labs() {
     sleeper.arg("1000");
     let mut child = segment.sandbox("n1").spawn(&mut sleeper).unwrap();
 
-    let id = NetNs::open(&segment.0.netns(&"n1".parse().unwrap()))
+    let id = NetNs::open(&segment.name.netns(&"n1".parse().unwrap()))
         .unwrap()
         .id()
         .unwrap();
@@ -209,22 +211,23 @@ fn down_removes_all_processes_and_half_created_labs() {
         [i32::try_from(child.id()).unwrap()]
     );
 
-    assert!(!LabDir::of(&segment.0).is_complete());
+    assert!(!LabDir::of(&segment.name).is_complete());
     assert!(matches!(
-        LabDir::of(&segment.0).claim(),
+        LabDir::of(&segment.name).claim(),
         Err(StateError::Exists(_))
     ));
 
-    let removed = down::down(&segment.0).unwrap().unwrap();
-    assert_eq!((removed.processes, removed.namespaces), (1, 3));
+    let removed = down::down(&segment.name).unwrap().unwrap();
+    assert_eq!(removed.processes, 1);
+    assert_eq!(removed.namespaces, 3);
     assert!(!child.wait().unwrap().success());
 
-    let prefix = format!("{}-", segment.0);
+    let prefix = format!("{}-", segment.name);
     assert!(
         !netns::list()
             .unwrap()
             .iter()
             .any(|name| name.starts_with(&prefix))
     );
-    assert_eq!(down::down(&segment.0).unwrap(), None, "again is no error");
+    assert_eq!(down::down(&segment.name).unwrap(), None, "again is no error");
 }

@@ -1,8 +1,8 @@
 //! Runs in the agent: removes the Pods of `svcnet pod run` that have lost their supervisor and their program,
 //! as after a power cut. No kubelet reports on them, so they would stay ready and receive traffic.
 //!
-//! Such a Pod is first marked as not ready, and deleted later. A supervisor that the agent cannot see, such as
-//! one in another PID namespace, corrects the status in the meantime, and then keeps its Pod.
+//! Such a Pod is first marked as not ready, and deleted later. A supervisor that the agent cannot see, such
+//! as one in another PID namespace, corrects the status in the meantime, and then keeps its Pod.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -47,6 +47,17 @@ enum CandidateState {
     Ignored,
 }
 
+/// The spec and the status are decoded separately, so that an error in one does not hide the other.
+#[derive(Deserialize)]
+struct WithSpec {
+    spec: Spec,
+}
+
+#[derive(Deserialize)]
+struct WithStatus {
+    status: Status,
+}
+
 #[derive(Deserialize)]
 struct Spec {
     containers: Vec<Container>,
@@ -62,12 +73,23 @@ struct Status {
     conditions: Vec<Condition>,
 }
 
-#[derive(Deserialize)]
+#[derive(PartialEq, Deserialize)]
 struct Condition {
     #[serde(rename = "type")]
     type_: Option<String>,
     status: Option<String>,
     reason: Option<String>,
+}
+
+impl Condition {
+    /// The condition that [`mark_not_ready`] writes.
+    fn process_lost() -> Self {
+        Self {
+            type_: Some("Ready".to_string()),
+            status: Some("False".to_string()),
+            reason: Some(REASON.to_string()),
+        }
+    }
 }
 
 /// Removes the Pods of `svcnet pod run` whose processes are gone.
@@ -174,7 +196,7 @@ fn find_abandoned(mut candidates: Vec<Candidate>, run_dir: &Path) -> Vec<Candida
 fn is_serving(record: &CleanupRecord, ports: &[ContainerPort]) -> bool {
     let processes = teardown::processes(&record.netns).unwrap_or_default();
     let pid = processes.first().map(|process| process.pid.cast_unsigned());
-    pid.is_some_and(|pid| matches!(readiness::first_silent(pid, ports), Ok(None)))
+    pid.is_some_and(|pid| matches!(readiness::first_closed_port(pid, ports), Ok(None)))
 }
 
 async fn reconcile(
@@ -212,10 +234,10 @@ async fn reconcile(
     Ok(CandidateState::Ignored)
 }
 
-/// Whether the Pod belongs to `svcnet pod run`. The other candidates are containers of a runtime, which the CNI
-/// daemon removes, and the Pods of the ingress.
+/// Whether the Pod belongs to `svcnet pod run`. The other candidates are containers of a runtime, which the
+/// CNI daemon removes, and the Pods of the ingress.
 fn is_process_pod(object: &WholeObject) -> bool {
-    let Some(Ok(spec)) = object.fields.get("spec").map(Spec::deserialize) else {
+    let Ok(WithSpec { spec }) = WithSpec::deserialize(&object.fields) else {
         return false;
     };
 
@@ -226,15 +248,11 @@ fn is_process_pod(object: &WholeObject) -> bool {
 }
 
 fn is_marked(object: &WholeObject) -> bool {
-    let Some(Ok(status)) = object.fields.get("status").map(Status::deserialize) else {
+    let Ok(WithStatus { status }) = WithStatus::deserialize(&object.fields) else {
         return false;
     };
 
-    status.conditions.iter().any(|condition| {
-        condition.type_.as_deref() == Some("Ready")
-            && condition.status.as_deref() == Some("False")
-            && condition.reason.as_deref() == Some(REASON)
-    })
+    status.conditions.contains(&Condition::process_lost())
 }
 
 async fn mark_not_ready(client: &kube::Client, pod: &Candidate) -> Result<(), kube::Error> {
@@ -245,7 +263,10 @@ async fn mark_not_ready(client: &kube::Client, pod: &Candidate) -> Result<(), ku
         "message": MESSAGE,
         "lastTransitionTime": jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
     });
-    let patch = json!({"metadata": {"uid": pod.uid}, "status": {"conditions": [condition]}});
+    let patch = json!({
+        "metadata": {"uid": pod.uid},
+        "status": {"conditions": [condition]},
+    });
 
     Api::<Pod>::namespaced(client.clone(), &pod.key.namespace)
         .patch_status(&pod.key.name, &PatchParams::default(), &Patch::Strategic(patch))

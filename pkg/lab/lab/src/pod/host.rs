@@ -88,7 +88,7 @@ impl PodHost for ProcessHost {
     }
 
     fn check_ready(&self) -> Result<(), String> {
-        match readiness::first_silent(self.pid.load(Ordering::Relaxed), &self.spec.ports) {
+        match readiness::first_closed_port(self.pid.load(Ordering::Relaxed), &self.spec.ports) {
             Ok(None) => Ok(()),
             Ok(Some(port)) => Err(format!("nothing listens on {port}")),
             Err(_) => Err("the process is not running".to_string()),

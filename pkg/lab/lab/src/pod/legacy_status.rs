@@ -47,7 +47,10 @@ pub fn status_patch(spec: &PodSpec, status: &Status) -> Value {
     let state = match &status.process {
         ProcessState::Running(since) => json!({"running": {"startedAt": time(*since)}}),
         ProcessState::Waiting { code } => json!({
-            "waiting": {"reason": "CrashLoopBackOff", "message": format!("the process exited with status {code}")},
+            "waiting": {
+                "reason": "CrashLoopBackOff",
+                "message": format!("the process exited with status {code}"),
+            },
         }),
     };
 

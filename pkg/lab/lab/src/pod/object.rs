@@ -74,7 +74,10 @@ mod tests {
         assert_eq!(value["spec"]["containers"][0]["image"], "(process python3)");
         assert_eq!(
             value["spec"]["containers"][0]["ports"],
-            json!([{"containerPort": 80, "protocol": "TCP", "name": "http"}, {"containerPort": 53, "protocol": "UDP"}])
+            json!([
+                {"containerPort": 80, "protocol": "TCP", "name": "http"},
+                {"containerPort": 53, "protocol": "UDP"},
+            ])
         );
 
         let typed: Result<k8s_openapi::api::core::v1::Pod, _> = serde_json::from_value(value);

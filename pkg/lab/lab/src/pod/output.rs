@@ -21,22 +21,26 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The logs of one pod.
 #[derive(Debug, Clone)]
-pub struct PodLogs(PathBuf);
+pub struct PodLogs {
+    dir: PathBuf,
+}
 
 impl PodLogs {
     pub fn new(run_dir: &Path, uid: &str) -> anyhow::Result<Self> {
         let is_valid = !uid.is_empty() && uid.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
         ensure!(is_valid, "{uid:?} is not the UID of a pod");
-        Ok(Self(run_dir.join("pods").join(uid)))
+        Ok(Self {
+            dir: run_dir.join("pods").join(uid),
+        })
     }
 
     fn file(&self, attempt: u32) -> PathBuf {
-        self.0.join(format!("{attempt}.log"))
+        self.dir.join(format!("{attempt}.log"))
     }
 
     /// The files with their attempts.
     fn files(&self) -> impl Iterator<Item = (u32, PathBuf)> {
-        let entries = std::fs::read_dir(&self.0).into_iter().flatten().flatten();
+        let entries = std::fs::read_dir(&self.dir).into_iter().flatten().flatten();
         entries.filter_map(|entry| {
             let attempt = entry.file_name().to_str()?.split('.').next()?.parse().ok()?;
             Some((attempt, entry.path()))
@@ -65,7 +69,7 @@ impl PodLogs {
     }
 
     fn open_next_attempt(&self) -> io::Result<Log> {
-        svcnet_files::private_directory(&self.0)?;
+        svcnet_files::private_directory(&self.dir)?;
         let previous = self.latest();
         for (_, path) in self.files().filter(|(attempt, _)| Some(*attempt) != previous) {
             std::fs::remove_file(path)?;
@@ -101,7 +105,7 @@ impl PodLogs {
     }
 
     pub(super) fn remove(&self) {
-        _ = std::fs::remove_dir_all(&self.0);
+        _ = std::fs::remove_dir_all(&self.dir);
     }
 }
 
@@ -137,30 +141,35 @@ mod tests {
         stream.try_collect::<Vec<_>>().await.unwrap().concat()
     }
 
+    fn stream(pod_logs: &PodLogs, query: &str) -> anyhow::Result<LogStream> {
+        pod_logs.read(logs::options(query).unwrap())
+    }
+
+    fn run_attempt(logs: &PodLogs, output: &str) {
+        let log = Mutex::new(logs.open_next_attempt().ok());
+        let mut copied = Vec::new();
+        copy(output.as_bytes(), &mut copied, Entries::of("stdout"), &log);
+        assert_eq!(copied, output.as_bytes());
+    }
+
     #[tokio::test]
     async fn the_last_two_attempts_are_kept() {
         let dir = tempfile::tempdir().unwrap();
         assert!(PodLogs::new(dir.path(), "../x").is_err());
 
         let logs = PodLogs::new(dir.path(), "u-1").unwrap();
-        let stream = |query: &str| logs.read(logs::options(query).unwrap());
-        let run_attempt = |output: &str| {
-            let log = Mutex::new(logs.open_next_attempt().ok());
-            let mut copied = Vec::new();
-            copy(output.as_bytes(), &mut copied, Entries::of("stdout"), &log);
-            assert_eq!(copied, output.as_bytes());
-        };
-        assert!(stream("").is_err());
+        assert!(stream(&logs, "").is_err());
 
-        run_attempt("a\n");
-        assert!(stream("previous=true").is_err());
-        let followed = stream("follow=true").unwrap();
-        run_attempt("b\n");
+        run_attempt(&logs, "a\n");
+        assert!(stream(&logs, "previous=true").is_err());
+
+        let followed = stream(&logs, "follow=true").unwrap();
+        run_attempt(&logs, "b\n");
         assert_eq!(read_all(followed).await, b"a\n");
 
-        run_attempt("c\nd");
-        assert_eq!(read_all(stream("tailLines=1").unwrap()).await, b"d\n");
-        assert_eq!(read_all(stream("previous=true").unwrap()).await, b"b\n");
+        run_attempt(&logs, "c\nd");
+        assert_eq!(read_all(stream(&logs, "tailLines=1").unwrap()).await, b"d\n");
+        assert_eq!(read_all(stream(&logs, "previous=true").unwrap()).await, b"b\n");
         assert_eq!(logs.files().count(), 2);
     }
 }

@@ -11,12 +11,13 @@ use svcnet_netlink::listeners;
 use svcnet_netlink::netns::NetNs;
 
 use super::spec::ContainerPort;
+pub use crate::compat::pod_readiness::*;
 
 /// `TCP_LISTEN` in include/net/tcp_states.h.
 const TCP_LISTEN: &str = "0A";
 
 /// The first of the ports without a listener, in the network namespace of a process.
-pub fn first_silent(pid: u32, ports: &[ContainerPort]) -> io::Result<Option<&ContainerPort>> {
+pub(crate) fn first_closed_port(pid: u32, ports: &[ContainerPort]) -> io::Result<Option<&ContainerPort>> {
     let netns = NetNs::open_path(format!("/proc/{pid}/ns/net"));
     let Ok(Ok(sockets)) = netns.and_then(|netns| netns.run(listeners::list)) else {
         return first_closed_port_in_proc(pid, ports);
@@ -96,12 +97,12 @@ mod tests {
                 .unwrap(),
         ];
         let pid = std::process::id();
-        let closed_ports =
-            || [first_silent, first_closed_port_in_proc].map(|first| first(pid, &ports).unwrap());
 
-        assert_eq!(closed_ports(), [None; 2]);
+        assert_eq!(first_closed_port(pid, &ports).unwrap(), None);
+        assert_eq!(first_closed_port_in_proc(pid, &ports).unwrap(), None);
 
         drop(tcp);
-        assert_eq!(closed_ports(), [Some(&ports[0]); 2]);
+        assert_eq!(first_closed_port(pid, &ports).unwrap(), Some(&ports[0]));
+        assert_eq!(first_closed_port_in_proc(pid, &ports).unwrap(), Some(&ports[0]));
     }
 }

@@ -39,7 +39,8 @@ pub async fn run(spec: PodSpec, client: kube::Client, shutdown: CancellationToke
     match NetNs::create(&spec.netns) {
         Err(netns::Error::Exists(name)) => {
             bail!(
-                "the network namespace {name} exists and does not belong to a pod of svcnet; choose another with --netns"
+                "the network namespace {name} exists and does not belong to a pod of svcnet; choose another \
+                 with --netns"
             )
         }
         created => drop(created?),
@@ -61,10 +62,11 @@ pub async fn run(spec: PodSpec, client: kube::Client, shutdown: CancellationToke
         .await;
     let object = match registered {
         Some(Ok(object)) => object,
-        failed => {
-            let removed = teardown::remove(&record, &spec.run_dir, Some(&client)).await;
-            return failed.transpose().and(removed);
+        Some(Err(error)) => {
+            _ = teardown::remove(&record, &spec.run_dir, Some(&client)).await;
+            return Err(error);
         }
+        None => return teardown::remove(&record, &spec.run_dir, Some(&client)).await,
     };
 
     let pod = StandalonePod {
@@ -141,7 +143,11 @@ async fn create(client: &kube::Client, spec: &PodSpec) -> anyhow::Result<String>
             );
         }
 
-        tracing::info!(object.name = spec.name, reason = %conflict, "replacing a Pod whose supervisor has exited");
+        tracing::info!(
+            object.name = spec.name,
+            reason = %conflict,
+            "replacing a Pod whose supervisor has exited"
+        );
         pods.delete(name, &DeleteParams::default().grace_period(0))
             .await
             .with_context(|| context.clone())?;
