@@ -266,7 +266,9 @@ mod tests {
             },
         }))
         .unwrap();
+
         assert_eq!(added.addresses(), ["10.244.1.2".parse::<IpAddr>().unwrap()]);
+
         let text = "search default.svc.cluster.local svc.cluster.local cluster.local\n\
                     nameserver 10.96.0.10\noptions ndots:5\n";
         assert_eq!(added.resolv_conf().as_deref(), Some(text));
@@ -275,6 +277,8 @@ mod tests {
     #[test]
     fn without_name_servers_there_is_no_resolv_conf() {
         let added: Added = serde_json::from_value(json!({"ips": []})).unwrap();
-        assert_eq!((added.addresses(), added.resolv_conf()), (Vec::new(), None));
+
+        assert!(added.addresses().is_empty());
+        assert_eq!(added.resolv_conf(), None);
     }
 }

@@ -69,6 +69,11 @@ mod tests {
 
     use super::*;
 
+    fn read(root: &Path, path: &str) -> io::Result<String> {
+        let opened = ConfinedPath::open(root, Path::new(path), None)?;
+        fs::read_to_string(opened.path())
+    }
+
     #[test]
     fn links_stay_inside() {
         let dir = tempfile::tempdir().unwrap();
@@ -79,12 +84,8 @@ mod tests {
         fs::create_dir(dir.path().join("data")).unwrap();
         fs::write(dir.path().join("data/a"), "1").unwrap();
 
-        let read = |path: &str| {
-            let opened = ConfinedPath::open(dir.path(), Path::new(path), None)?;
-            fs::read_to_string(opened.path())
-        };
-        assert_eq!(read("in/a").unwrap(), "1");
-        assert!(read("out/secret").is_err());
+        assert_eq!(read(dir.path(), "in/a").unwrap(), "1");
+        assert!(read(dir.path(), "out/secret").is_err());
 
         assert!(ConfinedPath::open(dir.path(), Path::new("/new/dir"), None).is_err());
         let new = ConfinedPath::open(dir.path(), Path::new("/new/dir"), Some(0o777)).unwrap();

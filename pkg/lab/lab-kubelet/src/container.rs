@@ -199,11 +199,11 @@ pub enum AccessError {
 /// The operations that the kubelet's HTTPS server performs on the pods of this node.
 #[async_trait]
 pub trait PodAccess: Send + Sync + 'static {
-    async fn exec(&self, of: &ContainerRef, command: &[String], io: Io) -> Result<Session, AccessError>;
-    async fn attach(&self, of: &ContainerRef, io: Io) -> Result<Session, AccessError>;
+    async fn exec(&self, target: &ContainerRef, command: &[String], io: Io) -> Result<Session, AccessError>;
+    async fn attach(&self, target: &ContainerRef, io: Io) -> Result<Session, AccessError>;
     async fn logs(
         &self,
-        of: &ContainerRef,
+        target: &ContainerRef,
         options: &LogOptions,
     ) -> Result<Pin<Box<dyn Stream<Item = std::io::Result<Bytes>> + Send>>, AccessError>;
     /// Connects to a port on the loopback address of a pod.

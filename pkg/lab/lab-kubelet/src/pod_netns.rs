@@ -68,9 +68,11 @@ mod tests {
     fn names_are_read_as_they_are_written() {
         let uid = "0b9c5a0e-1111-4222-8333-444455556666";
         let netns = PodNetns::new("tour", "n2", "shop", "web-0.a", uid);
+
         assert_eq!(netns.to_string(), "tour.n2.shop.web-0.a.0b9c5a0e");
         assert_eq!(PodNetns::parse(&netns.to_string()), Some(netns));
         assert_eq!(PodNetns::parse("tour-n2"), None);
+
         let long = PodNetns::new("tour", "n2", "shop", &"a".repeat(253), uid).to_string();
         assert_eq!(long.len(), 255);
     }

@@ -149,8 +149,14 @@ const ECHO_SERVERS: &[EchoServer] = &[
 ];
 
 const REQUEST_TEMPLATE: &str = "Request served by {host}\n\n{request}";
-const ECHOSERVER_TEMPLATE: &str = "\n\nHostname: {host}\n\nRequest Information:\n\tclient_address={client_ip}\n\tmethod={method}\n\treal path={path}\n\
-                      \tquery={query}\n\nRequest Headers:\n{headers}\nRequest Body:\n\t{body}\n\n";
+const ECHOSERVER_TEMPLATE: &str = "\n\nHostname: {host}\n\n\
+    Request Information:\n\
+    \tclient_address={client_ip}\n\
+    \tmethod={method}\n\
+    \treal path={path}\n\
+    \tquery={query}\n\n\
+    Request Headers:\n{headers}\n\
+    Request Body:\n\t{body}\n\n";
 
 /// Returns the stand-in for an image.
 pub fn image(reference: &Reference, request: &ImageRequest, add_command: &str) -> Image {
@@ -313,7 +319,8 @@ const WELCOME: &str = "<!DOCTYPE html>
 <head><title>Welcome to nginx!</title></head>
 <body>
 <h1>Welcome to nginx!</h1>
-<p>svcnet emulates nginx in this lab. It serves the files in this directory: edit them, and reload the page.</p>
+<p>svcnet emulates nginx in this lab. It serves the files in this directory: edit them, and reload the \
+page.</p>
 </body>
 </html>
 ";

@@ -189,8 +189,8 @@ impl Images {
     /// Explains exit code 127: which program is missing, and how to add it.
     pub fn not_found(&self, image: &str, program: &str) -> String {
         format!(
-            "{program:?} does not exist on this machine. A lab has no images: containers run the machine's programs. To run yours: \
-             {} {image} -- PROGRAM [ARGUMENT]...",
+            "{program:?} does not exist on this machine. A lab has no images: containers run the machine's \
+             programs. To run yours: {} {image} -- PROGRAM [ARGUMENT]...",
             self.add_command
         )
     }
@@ -379,12 +379,11 @@ mod tests {
                 ports: vec![7000],
                 ..ImageRequest::default()
             };
+
             let program = images.program_in(&request, &context).unwrap();
-            assert_eq!(
-                (program.command[0].as_str(), program.ports),
-                (SVCNET, ports),
-                "{image} {args}"
-            );
+
+            assert_eq!(program.command[0], SVCNET, "{image} {args}");
+            assert_eq!(program.ports, ports, "{image} {args}");
         }
     }
 
@@ -407,7 +406,9 @@ mod tests {
                 is_task,
                 ..ContainerContext::default()
             };
+
             let program = images.program_in(&request, &context).unwrap();
+
             assert_eq!(program.is_skipped(), is_skipped, "{image} {command}");
         }
     }

@@ -218,6 +218,15 @@ mod tests {
         line.split_whitespace().map(str::to_string).collect()
     }
 
+    fn find_program<'a>(images: &'a OwnImages, image: &str) -> Option<&'a str> {
+        let own = images.find(&image.parse().unwrap())?;
+        Some(&own.command[0])
+    }
+
+    fn own_image(line: &str, current_dir: &Path) -> Result<OwnImage, OwnImageError> {
+        OwnImage::of("shop/api:1.2", &words(line), current_dir)
+    }
+
     #[test]
     fn an_image_is_found_by_its_tag_or_without_one() {
         let mut images = OwnImages::default();
@@ -234,16 +243,16 @@ mod tests {
             });
         }
 
-        let find_command = |image: &str| Some(images.find(&image.parse().unwrap())?.command[0].clone());
         assert_eq!(
-            find_command("shop/api:1.2").as_deref(),
+            find_program(&images, "shop/api:1.2"),
             Some("two"),
             "the last one of that name"
         );
-        assert_eq!(find_command("shop/api:2").as_deref(), Some("any"));
-        assert_eq!(find_command("shop/web"), None);
+        assert_eq!(find_program(&images, "shop/api:2"), Some("any"));
+        assert_eq!(find_program(&images, "shop/web"), None);
 
-        assert!(images.remove("shop/api:1.2") && !images.remove("shop/api:1.2"));
+        assert!(images.remove("shop/api:1.2"));
+        assert!(!images.remove("shop/api:1.2"));
     }
 
     #[test]
@@ -254,17 +263,25 @@ mod tests {
         std::fs::write(current_dir.join("bin/api"), "").unwrap();
         std::fs::write(current_dir.join("app.yaml"), "").unwrap();
 
-        let add = |line: &str| OwnImage::of("shop/api:1.2", &words(line), &current_dir);
-        assert!(matches!(add("bin/api"), Err(OwnImageError::NotExecutable(_))));
-        assert!(matches!(add("./nothing"), Err(OwnImageError::NoProgram(_))));
-        assert!(matches!(add("no-such-program"), Err(OwnImageError::NoProgram(_))));
+        assert!(matches!(
+            own_image("bin/api", &current_dir),
+            Err(OwnImageError::NotExecutable(_))
+        ));
+        assert!(matches!(
+            own_image("./nothing", &current_dir),
+            Err(OwnImageError::NoProgram(_))
+        ));
+        assert!(matches!(
+            own_image("no-such-program", &current_dir),
+            Err(OwnImageError::NoProgram(_))
+        ));
 
         std::fs::set_permissions(current_dir.join("bin/api"), PermissionsExt::from_mode(0o755)).unwrap();
-        let own = add("./bin/api --config app.yaml --port 8080").unwrap();
+        let own = own_image("./bin/api --config app.yaml --port 8080", &current_dir).unwrap();
         assert_eq!(own.command[0], current_dir.join("bin/api").display().to_string());
         assert_eq!(own.visible, [current_dir.clone(), current_dir.join("bin")]);
         assert_eq!(own.working_dir, current_dir);
-        assert!(add("sh -c exit").unwrap().visible.is_empty());
+        assert!(own_image("sh -c exit", &current_dir).unwrap().visible.is_empty());
 
         let path = current_dir.join("images.json");
         let mut images = OwnImages::read(&path).unwrap();

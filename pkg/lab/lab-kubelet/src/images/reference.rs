@@ -160,11 +160,10 @@ mod tests {
             (&format!("redis:7@{digest}"), "", "redis", Some("7")),
         ] {
             let reference: Reference = text.parse().unwrap();
-            assert_eq!(
-                (reference.owner(), reference.name(), reference.tag.as_deref()),
-                (owner, name, tag),
-                "{text}"
-            );
+            assert_eq!(reference.owner(), owner, "{text}");
+            assert_eq!(reference.name(), name, "{text}");
+            assert_eq!(reference.tag.as_deref(), tag, "{text}");
+
             let reparsed: Reference = reference.to_string().parse().unwrap();
             assert_eq!(reparsed, reference);
         }

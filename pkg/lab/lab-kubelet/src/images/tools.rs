@@ -34,8 +34,8 @@ pub(super) fn replacements(path: &str) -> Vec<ImageFile> {
                 format!("#!/bin/sh\nexec {} {name} \"$@\"\n", busybox.display())
             }
             _ => format!(
-                "#!/bin/sh\necho '{name}: containers of a lab run the programs of this machine, which has no {name}: install the package \
-                 {package} there' >&2\nexit 127\n"
+                "#!/bin/sh\necho '{name}: containers of a lab run the programs of this machine, which has no \
+                 {name}: install the package {package} there' >&2\nexit 127\n"
             ),
         };
         scripts.push(ImageFile {
@@ -58,31 +58,36 @@ fn find_program(path: &str, name: &str) -> Option<PathBuf> {
 mod tests {
     use super::*;
 
+    /// The replacement for a tool, if `dir` is the whole PATH.
+    fn script(dir: &Path, name: &str) -> Option<String> {
+        let files = replacements(dir.to_str().unwrap());
+        let file = files.iter().find(|file| file.path.ends_with(name))?;
+        Some(String::from_utf8(file.content.clone()).unwrap())
+    }
+
     #[test]
     fn a_missing_program_says_what_to_install() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().display().to_string();
-        let script = |name: &str| {
-            let files = replacements(&path);
-            let file = files.iter().find(|file| file.path.ends_with(name))?;
-            Some(String::from_utf8(file.content.clone()).unwrap())
-        };
 
         assert!(
-            script("nslookup")
+            script(dir.path(), "nslookup")
                 .unwrap()
                 .contains("install the package bind9-dnsutils")
         );
 
         std::fs::write(dir.path().join("busybox"), "").unwrap();
         assert!(
-            script("nslookup")
+            script(dir.path(), "nslookup")
                 .unwrap()
                 .ends_with("/busybox nslookup \"$@\"\n")
         );
-        assert!(script("curl").unwrap().contains("install the package curl"));
+        assert!(
+            script(dir.path(), "curl")
+                .unwrap()
+                .contains("install the package curl")
+        );
 
         std::fs::write(dir.path().join("nslookup"), "").unwrap();
-        assert_eq!(script("nslookup"), None);
+        assert_eq!(script(dir.path(), "nslookup"), None);
     }
 }

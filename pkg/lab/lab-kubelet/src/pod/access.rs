@@ -25,26 +25,28 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pods on this node, by uid.
 #[derive(Default)]
-pub struct Pods(RwLock<HashMap<String, Arc<PodEntry>>>);
+pub struct Pods {
+    entries: RwLock<HashMap<String, Arc<PodEntry>>>,
+}
 
 impl Pods {
     pub(crate) fn insert(&self, uid: String, entry: Arc<PodEntry>) {
-        let mut pods = self.0.write();
+        let mut pods = self.entries.write();
         pods.insert(uid, entry);
     }
 
     pub(crate) fn remove(&self, uid: &str) {
-        let mut pods = self.0.write();
+        let mut pods = self.entries.write();
         pods.remove(uid);
     }
 
     pub(crate) fn get(&self, uid: &str) -> Option<Arc<PodEntry>> {
-        let pods = self.0.read();
+        let pods = self.entries.read();
         pods.get(uid).cloned()
     }
 
     fn all(&self) -> Vec<Arc<PodEntry>> {
-        let pods = self.0.read();
+        let pods = self.entries.read();
         pods.values().cloned().collect()
     }
 

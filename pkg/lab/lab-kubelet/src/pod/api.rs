@@ -2,10 +2,25 @@
 
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use kube::core::Request;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 
-use super::status::CONDITION_ORDER;
+use super::status_types::{CONDITION_ORDER, ConditionType, PodStatus};
 use super::view::PodView;
+
+#[derive(Serialize)]
+struct StatusPatch<'a> {
+    #[serde(flatten)]
+    status: &'a PodStatus,
+    #[serde(rename = "$setElementOrder/conditions")]
+    condition_order: [ConditionKey; 5],
+}
+
+#[derive(Serialize)]
+struct ConditionKey {
+    #[serde(rename = "type")]
+    type_: ConditionType,
+}
 
 fn pods(namespace: &str) -> Request {
     Request::new(format!("/api/v1/namespaces/{namespace}/pods"))
@@ -14,13 +29,12 @@ fn pods(namespace: &str) -> Request {
 pub(super) async fn write_status(
     client: &kube::Client,
     view: &PodView,
-    status: &Value,
+    status: &PodStatus,
 ) -> Result<(), kube::Error> {
-    let mut status = status.clone();
-    if let Some(fields) = status.as_object_mut() {
-        let order = CONDITION_ORDER.map(|type_| json!({"type": type_}));
-        fields.insert("$setElementOrder/conditions".to_string(), order.into());
-    }
+    let status = StatusPatch {
+        status,
+        condition_order: CONDITION_ORDER.map(|type_| ConditionKey { type_ }),
+    };
     let patch = Patch::Strategic(json!({"metadata": {"uid": view.uid}, "status": status}));
 
     let request = pods(&view.key.namespace)

@@ -41,18 +41,23 @@ mod tests {
 
     use super::*;
 
+    fn timestamp(second: i64) -> Timestamp {
+        Timestamp::from_second(second).unwrap()
+    }
+
     #[test]
     fn only_forward_steps_are_followed() {
         let mut clock = SteadyClock::default();
         let start = Instant::now();
-        let mut read = |wall, elapsed| {
-            let wall = Timestamp::from_second(wall).unwrap();
-            clock.read(wall, start + Duration::from_secs(elapsed)).as_second()
-        };
 
-        assert_eq!(read(10_000, 0), 10_000);
-        assert_eq!(read(2_801, 1), 10_001);
-        assert_eq!(read(2_803, 3), 10_003);
-        assert_eq!(read(50_000, 4), 50_000);
+        for (wall, elapsed, expected) in [
+            (10_000, 0, 10_000),
+            (2_801, 1, 10_001),
+            (2_803, 3, 10_003),
+            (50_000, 4, 50_000),
+        ] {
+            let now = clock.read(timestamp(wall), start + Duration::from_secs(elapsed));
+            assert_eq!(now, timestamp(expected), "after {elapsed}s");
+        }
     }
 }

@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::error::PodError;
 use super::handler::Target;
 use super::sources::PodSources;
 use super::state::PodState;
+use super::status_types::PodStatus;
 use super::transition::{PodEvent, StartError, StartedContainer};
 use super::view::{PodView, Probe};
 use crate::container::Container;
@@ -83,11 +83,11 @@ pub(crate) trait Driver: Send + Sync + 'static {
     async fn exited(&self, pod: PodSnapshot, name: &str, code: i32) -> String;
 
     /// Adapts the status before it is written. `None` withholds it.
-    fn prepare_status(&self, status: Value) -> Option<Value> {
+    fn prepare_status(&self, status: PodStatus) -> Option<PodStatus> {
         Some(status)
     }
 
-    async fn write_status(&self, view: &PodView, status: &Value) -> Result<(), kube::Error>;
+    async fn write_status(&self, view: &PodView, status: &PodStatus) -> Result<(), kube::Error>;
 
     /// Completes when the status has to be written again, although it has not changed.
     async fn status_outdated(&self) {
@@ -96,5 +96,5 @@ pub(crate) trait Driver: Send + Sync + 'static {
 
     /// Deletes the pod, as its final operation. `final_status` is a status that the API server does not have
     /// yet.
-    async fn remove(&self, pod: PodSnapshot, final_status: Option<Value>) -> Result<(), PodError>;
+    async fn remove(&self, pod: PodSnapshot, final_status: Option<PodStatus>) -> Result<(), PodError>;
 }

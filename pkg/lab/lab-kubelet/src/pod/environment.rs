@@ -173,7 +173,8 @@ struct Variables {
 
 impl Variables {
     fn get(&self, name: &str) -> Option<&String> {
-        self.indices.get(name).map(|index| &self.list[*index].1)
+        let (_, value) = &self.list[*self.indices.get(name)?];
+        Some(value)
     }
 
     /// Sets a variable for each key of a ConfigMap or Secret.
@@ -188,7 +189,7 @@ impl Variables {
 
     fn set(&mut self, name: String, value: String) {
         if let Some(index) = self.indices.get(&name) {
-            self.list[*index].1 = value;
+            self.list[*index] = (name, value);
         } else {
             self.indices.insert(name.clone(), self.list.len());
             self.list.push((name, value));
@@ -360,7 +361,7 @@ mod tests {
     use super::super::view::tests::view;
     use super::*;
 
-    fn resolve(spec: Value, sources: &Sources) -> Result<String, String> {
+    fn resolve(spec: Value, sources: &Sources) -> Result<Vec<(String, String)>, PodError> {
         let mut view = view(spec);
         view.labels = [("app".to_string(), "web".to_string())].into();
         let context = PodContext {
@@ -374,39 +375,56 @@ mod tests {
             sources,
         };
 
-        let variables = variables(&context, &view.spec.containers[0], &ServiceTable::default())
-            .map_err(|error| error.to_string())?;
-        let texts: Vec<String> = variables
-            .iter()
-            .map(|(name, value)| format!("{name}={value}"))
-            .collect();
-        Ok(texts.join(" "))
+        variables(&context, &view.spec.containers[0], &ServiceTable::default())
+    }
+
+    fn variable(name: &str, value: &str) -> (String, String) {
+        (name.to_string(), value.to_string())
     }
 
     fn container(env: Value, from: Value) -> Value {
-        json!({"nodeName": "n1", "containers": [{
-            "name": "c", "env": env, "envFrom": from, "resources": {"limits": {"memory": "64Mi"}, "requests": {"cpu": "250m"}},
-        }]})
+        json!({
+            "nodeName": "n1",
+            "containers": [{
+                "name": "c",
+                "env": env,
+                "envFrom": from,
+                "resources": {"limits": {"memory": "64Mi"}, "requests": {"cpu": "250m"}},
+            }],
+        })
     }
 
     #[test]
     fn variables_refer_to_earlier_ones() {
         let env = json!([
-            {"name": "A", "value": "1"}, {"name": "B", "value": "$(A)2 $(C) $$(A) $"}, {"name": "C", "value": "3"}, {"name": "A", "value": "4"},
+            {"name": "A", "value": "1"},
+            {"name": "B", "value": "$(A)2 $(C) $$(A) $"},
+            {"name": "C", "value": "3"},
+            {"name": "A", "value": "4"},
         ]);
 
         assert_eq!(
-            resolve(container(env, json!([])), &Sources::default()).unwrap(),
-            "A=4 B=12 $(C) $(A) $ C=3"
+            resolve_env(env, &Sources::default()).unwrap(),
+            [
+                variable("A", "4"),
+                variable("B", "12 $(C) $(A) $"),
+                variable("C", "3")
+            ]
         );
     }
 
     fn field_env(name: &str, path: &str) -> Value {
-        json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}})
+        json!({
+            "name": name,
+            "valueFrom": {"fieldRef": {"fieldPath": path}},
+        })
     }
 
     fn resource_env(name: &str, resource: &str, divisor: &str) -> Value {
-        json!({"name": name, "valueFrom": {"resourceFieldRef": {"resource": resource, "divisor": divisor}}})
+        json!({
+            "name": name,
+            "valueFrom": {"resourceFieldRef": {"resource": resource, "divisor": divisor}},
+        })
     }
 
     #[test]
@@ -424,9 +442,23 @@ mod tests {
         ]);
 
         assert_eq!(
-            resolve(container(env, json!([])), &Sources::default()).unwrap(),
-            "NAME=web APP=web IP=10.244.1.2 HOST=172.30.0.11 NODE=n1 MEMORY=64 CPU=4 ASKED=250 ROUND=1"
+            resolve_env(env, &Sources::default()).unwrap(),
+            [
+                variable("NAME", "web"),
+                variable("APP", "web"),
+                variable("IP", "10.244.1.2"),
+                variable("HOST", "172.30.0.11"),
+                variable("NODE", "n1"),
+                variable("MEMORY", "64"),
+                variable("CPU", "4"),
+                variable("ASKED", "250"),
+                variable("ROUND", "1")
+            ]
         );
+    }
+
+    fn resolve_env(env: Value, sources: &Sources) -> Result<Vec<(String, String)>, PodError> {
+        resolve(container(env, json!([])), sources)
     }
 
     fn secret_env(name: &str, key: &str, optional: bool) -> Value {
@@ -442,33 +474,29 @@ mod tests {
         ]
         .into();
         let sources: Sources = [(Source::Secret("login".to_string()), SourceState::Content(content))].into();
-        let all = json!([{"prefix": "DB_", "secretRef": {"name": "login"}}, {"configMapRef": {"name": "none", "optional": true}}]);
-        let resolve_env = |env, from| resolve(container(env, from), &sources);
+        let all = json!([
+            {"prefix": "DB_", "secretRef": {"name": "login"}},
+            {"configMapRef": {"name": "none", "optional": true}},
+        ]);
 
-        assert_eq!(resolve_env(json!([]), all).unwrap(), "DB_user=ada");
-        assert_eq!(
-            resolve_env(secret_env("login", "user", false), json!([])).unwrap(),
-            "V=ada"
-        );
-        assert_eq!(
-            resolve_env(secret_env("login", "key", true), json!([])).unwrap(),
-            ""
-        );
-        assert_eq!(
-            resolve_env(secret_env("login", "key", false), json!([])).unwrap_err(),
-            "couldn't find key key in Secret default/login"
-        );
-        assert_eq!(
-            resolve_env(secret_env("other", "key", false), json!([])).unwrap_err(),
-            "secret \"other\" not found"
-        );
+        let variables = resolve(container(json!([]), all), &sources).unwrap();
+        assert_eq!(variables, [variable("DB_user", "ada")]);
 
-        let file =
-            json!([{"name": "V", "valueFrom": {"fileKeyRef": {"volumeName": "v", "path": "a", "key": "V"}}}]);
-        assert!(
-            resolve_env(file, json!([]))
-                .unwrap_err()
-                .contains("do not support fileKeyRef")
-        );
+        let variables = resolve_env(secret_env("login", "user", false), &sources).unwrap();
+        assert_eq!(variables, [variable("V", "ada")]);
+
+        let variables = resolve_env(secret_env("login", "key", true), &sources).unwrap();
+        assert!(variables.is_empty(), "{variables:?}");
+
+        let error = resolve_env(secret_env("login", "key", false), &sources).unwrap_err();
+        assert_eq!(error.to_string(), "couldn't find key key in Secret default/login");
+
+        let error = resolve_env(secret_env("other", "key", false), &sources).unwrap_err();
+        assert_eq!(error.to_string(), "secret \"other\" not found");
+
+        let reference = json!({"volumeName": "v", "path": "a", "key": "V"});
+        let file = json!([{"name": "V", "valueFrom": {"fileKeyRef": reference}}]);
+        let error = resolve_env(file, &sources).unwrap_err();
+        assert!(error.to_string().contains("do not support fileKeyRef"), "{error}");
     }
 }

@@ -23,6 +23,7 @@ use super::payload;
 use super::shared::Shared;
 use super::sources::{PodSources, Sources};
 use super::state::saturating_add;
+use super::status_types::PodStatus;
 use super::view::{PodView, TokenFile, Volume};
 use super::volumes::{self, Tokens};
 use crate::cni::{self, Attachment};
@@ -187,7 +188,8 @@ impl Executor {
             let observed = volume::Claim::of(&object.metadata, &object.fields);
             if source.ephemeral.is_some() && observed.controller_uid.as_ref() != Some(&self.view.uid) {
                 return Err(PodError::new(format!(
-                    "PVC {namespace}/{claim} was not created for pod {namespace}/{pod_name} (pod is not owner)"
+                    "PVC {namespace}/{claim} was not created for pod {namespace}/{pod_name} (pod is not \
+                     owner)"
                 )));
             }
             // Its protection may already have been removed, before this pod had a node.
@@ -223,8 +225,8 @@ impl Executor {
         let labels = self.get("/api/v1/nodes", node).await?.metadata.labels;
         if !volume.is_reachable_from(node, &labels.unwrap_or_default()) {
             return Err(PodError::new(format!(
-                "NodeAffinity check failed: node {node} does not match spec.nodeAffinity of persistentvolume {name:?}. Recreate the pod \
-                 without spec.nodeName"
+                "NodeAffinity check failed: node {node} does not match spec.nodeAffinity of \
+                 persistentvolume {name:?}. Recreate the pod without spec.nodeName"
             )));
         }
 
@@ -253,16 +255,26 @@ impl Executor {
             account => account,
         };
 
-        let pod = json!({"apiVersion": "v1", "kind": "Pod", "name": key.name, "uid": uid});
+        let pod = json!({
+            "apiVersion": "v1",
+            "kind": "Pod",
+            "name": key.name,
+            "uid": uid,
+        });
         let body = match projection.audience.as_str() {
-            "" => {
-                json!({"spec": {"expirationSeconds": projection.expiration_seconds, "boundObjectRef": pod}})
-            }
-            audience => json!({"spec": {
-                "expirationSeconds": projection.expiration_seconds,
-                "boundObjectRef": pod,
-                "audiences": [audience],
-            }}),
+            "" => json!({
+                "spec": {
+                    "expirationSeconds": projection.expiration_seconds,
+                    "boundObjectRef": pod,
+                },
+            }),
+            audience => json!({
+                "spec": {
+                    "expirationSeconds": projection.expiration_seconds,
+                    "boundObjectRef": pod,
+                    "audiences": [audience],
+                },
+            }),
         };
 
         let path = format!(
@@ -342,7 +354,7 @@ impl Executor {
 
     /// Deletes the pod's files and its terminating object. `final_status` is a status that the API server
     /// does not have yet.
-    pub(crate) async fn remove(self, final_status: Option<Value>) -> Result<(), PodError> {
+    pub(crate) async fn remove(self, final_status: Option<PodStatus>) -> Result<(), PodError> {
         if let Some(status) = final_status
             && let Err(error) = api::write_status(&self.shared.client, &self.view, &status).await
         {

@@ -24,11 +24,15 @@ const DIRECTORY: &str = "kubelet";
 const PREVIOUS_LOGS: u32 = 1;
 
 #[derive(Debug, Clone)]
-pub(crate) struct PodFiles(PathBuf);
+pub(crate) struct PodFiles {
+    dir: PathBuf,
+}
 
 impl PodFiles {
     pub(crate) fn new(run_dir: &Path, uid: &str) -> Self {
-        Self(run_dir.join(DIRECTORY).join(uid))
+        Self {
+            dir: run_dir.join(DIRECTORY).join(uid),
+        }
     }
 
     /// The pods of a run directory, by uid.
@@ -45,32 +49,32 @@ impl PodFiles {
 
     /// Creates the directory, accessible only to root because volumes contain secrets.
     pub(crate) fn create(&self) -> io::Result<()> {
-        DirBuilder::new().mode(0o700).recursive(true).create(&self.0)
+        DirBuilder::new().mode(0o700).recursive(true).create(&self.dir)
     }
 
     pub(crate) fn object(&self) -> PathBuf {
-        self.0.join("pod.json")
+        self.dir.join("pod.json")
     }
 
     pub(crate) fn state(&self) -> PathBuf {
-        self.0.join("state.json")
+        self.dir.join("state.json")
     }
 
     pub(crate) fn volume(&self, name: &str) -> PathBuf {
-        self.0.join("volumes").join(name)
+        self.dir.join("volumes").join(name)
     }
 
     /// The file that stores the path of a claim's directory.
     pub(crate) fn claim(&self, volume: &str) -> PathBuf {
-        self.0.join("claims").join(volume)
+        self.dir.join("claims").join(volume)
     }
 
     pub(crate) fn etc(&self, name: &str) -> PathBuf {
-        self.0.join("etc").join(name)
+        self.dir.join("etc").join(name)
     }
 
     pub(crate) fn message(&self, container: &str) -> PathBuf {
-        self.0.join("messages").join(container)
+        self.dir.join("messages").join(container)
     }
 
     pub(crate) fn log(&self, container: &str, attempt: u32) -> PathBuf {
@@ -78,7 +82,7 @@ impl PodFiles {
     }
 
     fn logs(&self, container: &str) -> PathBuf {
-        self.0.join("logs").join(container)
+        self.dir.join("logs").join(container)
     }
 
     /// The runs of a container whose output is kept, the last one first.
@@ -110,7 +114,7 @@ impl PodFiles {
     }
 
     pub(crate) fn remove(&self) -> io::Result<()> {
-        match fs::remove_dir_all(&self.0) {
+        match fs::remove_dir_all(&self.dir) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }

@@ -139,7 +139,7 @@ impl Target {
 
         for _ in 0..=REDIRECTIONS_MAX {
             let scheme = if is_tls { "https" } else { "http" };
-            let (status, location) = request(address, is_tls, &path, get)
+            let ProbeResponse { status, location } = request(address, is_tls, &path, get)
                 .await
                 .map_err(|message| PodError::new(format!("Get \"{scheme}://{address}{path}\": {message}")))?;
             match location.and_then(|location| local_path(&location, address)) {
@@ -208,13 +208,19 @@ async fn connect(address: SocketAddr) -> Result<Box<dyn Stream>, PodError> {
     }
 }
 
-/// Sends a GET request. Returns the status and the redirect location.
+pub(crate) struct ProbeResponse {
+    pub(crate) status: StatusCode,
+    /// The target of a redirect.
+    location: Option<String>,
+}
+
+/// Sends a GET request.
 pub(crate) async fn request(
     address: SocketAddr,
     is_tls: bool,
     path: &str,
     get: &HttpGet,
-) -> Result<(StatusCode, Option<String>), PodError> {
+) -> Result<ProbeResponse, PodError> {
     let mut stream = connect(address).await?;
     if is_tls {
         let config = Arc::new(svcnet_tls::unverified_config());
@@ -235,15 +241,22 @@ pub(crate) async fn request(
     }
 
     let (response, _driver) = http1::start(stream, request).await.map_err(PodError::new)?;
-    if !response.status().is_redirection() {
-        return Ok((response.status(), None));
+    let status = response.status();
+    if !status.is_redirection() {
+        return Ok(ProbeResponse {
+            status,
+            location: None,
+        });
     }
 
     let location = response
         .headers()
         .get(LOCATION)
         .and_then(|location| location.to_str().ok());
-    Ok((response.status(), location.map(str::to_string)))
+    Ok(ProbeResponse {
+        status,
+        location: location.map(str::to_string),
+    })
 }
 
 /// The path of a redirect to the same server; `None` for another server.

@@ -11,8 +11,9 @@
 //! | [`view`] | the fields of a pod that a kubelet implements |
 //! | [`state`], [`transition`] | the pod's state, and how results change it |
 //! | [`plan`] | the operations that are due |
-//! | [`status`], [`api`] | the pod's status, and writes to its object |
-//! | [`node_driver`], [`executor`], [`start`], [`handler`] | network, volumes, containers, probes and hooks on a node |
+//! | [`status`], [`status_types`], [`api`] | the pod's status, and writes to its object |
+//! | [`node_driver`], [`executor`], [`start`] | network, volumes and containers on a node |
+//! | [`handler`] | probes and hooks |
 //! | [`environment`], [`services`], [`resolver`] | a container's environment variables and files in /etc |
 //! | [`sources`], [`volumes`], [`payload`] | ConfigMaps and Secrets, and their files |
 //! | [`access`] | the backend of `kubectl exec`, `logs` and `port-forward` |
@@ -40,6 +41,7 @@ mod start;
 mod started_elsewhere;
 mod state;
 mod status;
+mod status_types;
 mod tasks;
 mod termination_message;
 #[cfg(test)]

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use jiff::Timestamp;
-use serde_json::Value;
 use tokio::sync::watch;
 
 use super::api;
@@ -22,6 +21,7 @@ use super::handler::Target;
 use super::shared::Shared;
 use super::sources::PodSources;
 use super::state::PodState;
+use super::status_types::PodStatus;
 use super::transition::{PodEvent, StartError, StartedContainer};
 use super::view::{PodView, Probe};
 use super::worker::{AdoptedContainers, Worker};
@@ -100,7 +100,10 @@ impl Driver for NodeDriver {
         }
 
         if let Err(error) = replace(&self.entry.files.state(), &text) {
-            tracing::warn!(%error, "cannot store the state of a pod: it will be restarted if the agent restarts");
+            tracing::warn!(
+                %error,
+                "cannot store the state of a pod: it will be restarted if the agent restarts"
+            );
         }
     }
 
@@ -159,11 +162,11 @@ impl Driver for NodeDriver {
         self.executor(pod).termination_message(name, code).await
     }
 
-    async fn write_status(&self, view: &PodView, status: &Value) -> Result<(), kube::Error> {
+    async fn write_status(&self, view: &PodView, status: &PodStatus) -> Result<(), kube::Error> {
         api::write_status(&self.shared.client, view, status).await
     }
 
-    async fn remove(&self, pod: PodSnapshot, final_status: Option<Value>) -> Result<(), PodError> {
+    async fn remove(&self, pod: PodSnapshot, final_status: Option<PodStatus>) -> Result<(), PodError> {
         self.executor(pod).remove(final_status).await
     }
 }

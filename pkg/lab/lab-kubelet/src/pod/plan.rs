@@ -31,7 +31,7 @@ pub(crate) enum Operation {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StopReason {
-    PodEnds,
+    PodTerminating,
     FailedStartup,
     FailedLiveness,
     FailedPostStart,
@@ -169,7 +169,7 @@ impl Plan {
                 self.operations.push(Operation::Stop {
                     container: container.name.clone(),
                     grace,
-                    reason: StopReason::PodEnds,
+                    reason: StopReason::PodTerminating,
                 });
             }
         }
@@ -200,13 +200,14 @@ impl Plan {
         if let Some(stop) = &running.stop {
             match (stop.sent, stop.pre_stop) {
                 (None, Hook::Due) => self.operations.push(Operation::PreStop(name.clone())),
-                (None, Hook::Running) => {
-                    self.schedule(stop.deadline, Operation::Signal(name.clone(), StopSignal::Ask))
-                }
+                (None, Hook::Running) => self.schedule(
+                    stop.deadline,
+                    Operation::Signal(name.clone(), StopSignal::Terminate),
+                ),
                 (None, _) => self
                     .operations
-                    .push(Operation::Signal(name.clone(), StopSignal::Ask)),
-                (Some(StopSignal::Ask), _) => {
+                    .push(Operation::Signal(name.clone(), StopSignal::Terminate)),
+                (Some(StopSignal::Terminate), _) => {
                     self.schedule(stop.deadline, Operation::Signal(name.clone(), StopSignal::Kill));
                 }
                 (Some(StopSignal::Kill), _) => return,
@@ -220,7 +221,10 @@ impl Plan {
         }
 
         match running.post_start {
-            Hook::Due => return self.operations.push(Operation::PostStart(name.clone())),
+            Hook::Due => {
+                self.operations.push(Operation::PostStart(name.clone()));
+                return;
+            }
             Hook::Running => return,
             Hook::Done | Hook::Failed => {}
         }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use svcnet_runtime::resolv_conf::ResolvConf;
 
-use super::view::{DnsPolicy, PodView};
+use super::view::{DnsOption, DnsPolicy, PodView};
 
 /// The limits of the C library (`MAXNS`) and of Kubernetes.
 const SERVERS_MAX: usize = 3;
@@ -42,12 +42,12 @@ pub(crate) fn resolv_conf(view: &PodView, cluster: &ClusterDns, host: &ResolvCon
             domain.clone(),
         ]);
         searches.extend(host.search.iter().cloned());
-        options.push(("ndots".to_string(), Some("5".to_string())));
+        options.push(ndots_option("5".to_string()));
     } else if spec.dns_policy != DnsPolicy::None {
         servers.extend(host.servers.iter().map(|server| server.address.to_string()));
         searches.extend(host.search.iter().cloned());
         if let Some(ndots) = host.ndots {
-            options.push(("ndots".to_string(), Some(ndots.to_string())));
+            options.push(ndots_option(ndots.to_string()));
         }
     }
 
@@ -55,8 +55,8 @@ pub(crate) fn resolv_conf(view: &PodView, cluster: &ClusterDns, host: &ResolvCon
     servers.extend(config.nameservers.iter().cloned());
     searches.extend(config.searches.iter().cloned());
     for option in &config.options {
-        options.retain(|(name, _)| *name != option.name);
-        options.push((option.name.clone(), option.value.clone()));
+        options.retain(|existing| existing.name != option.name);
+        options.push(option.clone());
     }
 
     let mut text = String::new();
@@ -70,7 +70,7 @@ pub(crate) fn resolv_conf(view: &PodView, cluster: &ClusterDns, host: &ResolvCon
     if !options.is_empty() {
         let options: Vec<String> = options
             .into_iter()
-            .map(|(name, value)| match value {
+            .map(|DnsOption { name, value }| match value {
                 Some(value) if !value.is_empty() => format!("{name}:{value}"),
                 _ => name,
             })
@@ -79,6 +79,13 @@ pub(crate) fn resolv_conf(view: &PodView, cluster: &ClusterDns, host: &ResolvCon
     }
 
     text
+}
+
+fn ndots_option(value: String) -> DnsOption {
+    DnsOption {
+        name: "ndots".to_string(),
+        value: Some(value),
+    }
 }
 
 /// Removes duplicates, keeping the order, and truncates the list to `limit` items.
@@ -155,30 +162,35 @@ mod tests {
         }
     }
 
+    fn render(spec: Value) -> String {
+        let host = ResolvConf::parse("nameserver 192.0.2.1\nsearch example.com\n");
+        resolv_conf(&view(spec), &cluster(), &host)
+    }
+
     #[test]
     fn the_policy_chooses_the_servers() {
-        let host = ResolvConf::parse("nameserver 192.0.2.1\nsearch example.com\n");
-        let text = |spec: Value| resolv_conf(&view(spec), &cluster(), &host);
         let cluster_conf = "search default.svc.cluster.local svc.cluster.local cluster.local example.com\n\
                      nameserver 10.96.0.10\noptions ndots:5\n";
         let host_conf = "search example.com\nnameserver 192.0.2.1\n";
 
-        assert_eq!(text(json!({"dnsPolicy": "ClusterFirst"})), cluster_conf);
+        assert_eq!(render(json!({"dnsPolicy": "ClusterFirst"})), cluster_conf);
         assert_eq!(
-            text(json!({"dnsPolicy": "ClusterFirst", "hostNetwork": true})),
+            render(json!({"dnsPolicy": "ClusterFirst", "hostNetwork": true})),
             host_conf
         );
         assert_eq!(
-            text(json!({"dnsPolicy": "ClusterFirstWithHostNet", "hostNetwork": true})),
+            render(json!({"dnsPolicy": "ClusterFirstWithHostNet", "hostNetwork": true})),
             cluster_conf
         );
-        assert_eq!(text(json!({"dnsPolicy": "Default"})), host_conf);
+        assert_eq!(render(json!({"dnsPolicy": "Default"})), host_conf);
 
         let config = json!({
-            "nameservers": ["192.0.2.9"], "searches": ["a.example"], "options": [{"name": "ndots", "value": "2"}, {"name": "edns0"}],
+            "nameservers": ["192.0.2.9"],
+            "searches": ["a.example"],
+            "options": [{"name": "ndots", "value": "2"}, {"name": "edns0"}],
         });
         assert_eq!(
-            text(json!({"dnsPolicy": "None", "dnsConfig": config})),
+            render(json!({"dnsPolicy": "None", "dnsConfig": config})),
             "search a.example\nnameserver 192.0.2.9\noptions ndots:2 edns0\n"
         );
     }
@@ -186,9 +198,13 @@ mod tests {
     #[test]
     fn a_pod_finds_itself_and_its_aliases() {
         let spec = json!({
-            "hostname": "db-0", "subdomain": "db", "hostAliases": [{"ip": "192.0.2.7", "hostnames": ["a.example", "b.example"]}],
+            "hostname": "db-0",
+            "subdomain": "db",
+            "hostAliases": [{"ip": "192.0.2.7", "hostnames": ["a.example", "b.example"]}],
         });
+
         let text = hosts(&view(spec), &["10.244.1.2".parse().unwrap()], &cluster(), "");
+
         assert!(
             text.contains("\n10.244.1.2\tdb-0.db.default.svc.cluster.local\tdb-0\n"),
             "{text}"
@@ -199,7 +215,9 @@ mod tests {
     #[test]
     fn a_hostname_override_has_no_domain() {
         let spec = json!({"hostname": "db-0", "subdomain": "db", "hostnameOverride": "a.example"});
+
         let text = hosts(&view(spec), &["10.244.1.2".parse().unwrap()], &cluster(), "");
+
         assert!(text.ends_with("\n10.244.1.2\ta.example\n"), "{text}");
     }
 }

@@ -114,7 +114,8 @@ mod tests {
     fn service(namespace: &str, name: &str, address: &str) -> Arc<Service> {
         let ports = json!([{"name": "http-web", "port": 80, "protocol": "TCP"}]);
         let object = json!({
-            "metadata": {"name": name, "namespace": namespace}, "spec": {"clusterIP": address, "ports": ports},
+            "metadata": {"name": name, "namespace": namespace},
+            "spec": {"clusterIP": address, "ports": ports},
         });
         Arc::new(serde_json::from_value(object).unwrap())
     }

@@ -52,7 +52,9 @@ struct SourceWatch {
 
 /// The objects of one pod.
 #[derive(Clone, Default)]
-pub(crate) struct PodSources(Vec<PodSource>);
+pub(crate) struct PodSources {
+    sources: Vec<PodSource>,
+}
 
 #[derive(Clone)]
 struct PodSource {
@@ -122,7 +124,7 @@ impl SourceWatches {
             });
         }
 
-        PodSources(all)
+        PodSources { sources: all }
     }
 
     fn start_watch(&self, key: SourceKey) -> SourceWatch {
@@ -139,7 +141,7 @@ impl PodSources {
     /// The state of all objects.
     pub(crate) async fn all(&self) -> Sources {
         let mut all = Sources::new();
-        for PodSource { source, state, .. } in &self.0 {
+        for PodSource { source, state, .. } in &self.sources {
             let mut receiver = state.clone();
             let initial = match timeout(FIRST_STATE_TIMEOUT, receiver.wait_for(Option::is_some)).await {
                 Ok(Ok(state)) => state.clone(),
@@ -155,19 +157,22 @@ impl PodSources {
 
     /// Waits for the next change.
     pub(crate) async fn changed(&mut self) {
-        if self.0.is_empty() {
+        if self.sources.is_empty() {
             return std::future::pending().await;
         }
 
         loop {
-            let changes = self.0.iter_mut().map(|source| Box::pin(source.state.changed()));
+            let changes = self
+                .sources
+                .iter_mut()
+                .map(|source| Box::pin(source.state.changed()));
             let (changed, index, _) = select_all(changes).await;
             if changed.is_err() {
                 // The watch has panicked.
                 return std::future::pending().await;
             }
 
-            let source = &mut self.0[index];
+            let source = &mut self.sources[index];
             if source.is_synced {
                 return;
             }
@@ -177,7 +182,7 @@ impl PodSources {
 
     /// Marks the current states as seen.
     pub(crate) fn mark_seen(&mut self) {
-        for source in &mut self.0 {
+        for source in &mut self.sources {
             source.state.mark_unchanged();
         }
     }
@@ -188,14 +193,14 @@ impl Object {
         let mut content: Content = self
             .binary_data
             .into_iter()
-            .map(|(key, value)| (key, value.0))
+            .map(|(key, ByteString(bytes))| (key, bytes))
             .collect();
 
         for (key, Text(text)) in self.data {
             let value = match source {
                 Source::ConfigMap(_) => text.into_bytes(),
                 Source::Secret(name) => match serde_json::from_value::<ByteString>(text.into()) {
-                    Ok(value) => value.0,
+                    Ok(ByteString(bytes)) => bytes,
                     Err(error) => {
                         return SourceState::Unreadable(format!("secret {name:?}, key {key}: {error}"));
                     }
@@ -231,7 +236,11 @@ async fn watch_source(client: kube::Client, key: SourceKey, sender: watch::Sende
                     publish(&sender, state_of(object, &source));
                 });
                 if let Err(error) = watched.await {
-                    tracing::debug!(object.name = name, %error, "the watch of a pod's ConfigMap or Secret was closed");
+                    tracing::debug!(
+                        object.name = name,
+                        %error,
+                        "the watch of a pod's ConfigMap or Secret was closed"
+                    );
                 }
             }
             Err(kube::Error::Api(status)) if status.is_forbidden() => {

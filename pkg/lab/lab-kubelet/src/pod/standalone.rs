@@ -17,9 +17,7 @@ use anyhow::{Context as _, anyhow};
 use async_trait::async_trait;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
-use serde::Deserialize;
-use serde::de::IgnoredAny;
-use serde_json::{Value, json};
+use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::read::{node, pod};
 use svcnet_model::types::Pod;
 use svcnet_runtime::{Change, Informers, Scope, WholeObject};
@@ -33,7 +31,7 @@ use super::driver::{Driver, LaunchedContainer, PodSnapshot};
 use super::error::PodError;
 use super::handler::Target;
 use super::state::PodState;
-use super::status::{REASON_CREATING, REASON_NOT_READY};
+use super::status_types::{ConditionReason, CurrentState, PodStatus, WaitingReason};
 use super::transition::{PodEvent, REASON_BACK_OFF, StartError, StartedContainer};
 use super::view::{PodView, Probe};
 use super::worker::{AdoptedContainers, Worker};
@@ -204,7 +202,10 @@ impl StandaloneDriver {
             tokio::select! {
                 Some(change) = pods.recv() => match current(&change).filter(|pod| is_live(pod, &view.uid)) {
                     Some(pod) => self.observe_pod(pod),
-                    None => return tracing::info!(object.name = view.key.name, "the Pod was deleted: stopping"),
+                    None => {
+                        tracing::info!(object.name = view.key.name, "the Pod was deleted: stopping");
+                        return;
+                    }
                 },
                 Some(change) = nodes.recv() => self.observe_node(current(&change)),
                 else => return,
@@ -221,9 +222,7 @@ impl StandaloneDriver {
     }
 
     fn observe_node(&self, node: Option<&Node>) {
-        let is_lost = node
-            .and_then(node::ready)
-            .is_some_and(|ready| ready.status == "Unknown");
+        let is_lost = node.and_then(node::readiness) == Some(ConditionStatus::Unknown);
         let was_lost = std::mem::replace(&mut self.inner.lock().is_node_lost, is_lost);
         if was_lost && !is_lost {
             self.outdated.notify_one();
@@ -307,15 +306,20 @@ impl Driver for StandaloneDriver {
         format!("the process exited with status {code}")
     }
 
-    fn prepare_status(&self, mut status: Value) -> Option<Value> {
+    fn prepare_status(&self, mut status: PodStatus) -> Option<PodStatus> {
         let inner = self.inner.lock();
-        let state = ContainerStatus::of(&status).state;
-        let is_running = state.running.is_some();
+        let state = status
+            .container_statuses
+            .first()
+            .map(|container| &container.state);
+        let is_running = matches!(state, Some(CurrentState::Running { .. }));
+
         // These states last only milliseconds, and are not worth a write.
-        let is_transient = state
-            .waiting
-            .is_some_and(|waiting| waiting.reason == REASON_CREATING)
-            || (is_running && self.has_probe && inner.last_check.is_none());
+        let is_transient = match state {
+            Some(CurrentState::Waiting { reason, .. }) => *reason == WaitingReason::ContainerCreating,
+            Some(CurrentState::Running { .. }) => self.has_probe && inner.last_check.is_none(),
+            Some(CurrentState::Terminated(_)) | None => false,
+        };
         if is_transient || inner.is_node_lost || self.stopping.is_cancelled() {
             return None;
         }
@@ -324,16 +328,14 @@ impl Driver for StandaloneDriver {
             set_unready_message(&mut status, &message.to_string());
         }
 
-        if self.pod.node_ips.is_empty()
-            && let Some(fields) = status.as_object_mut()
-        {
-            fields.retain(|name, _| name != "hostIP" && name != "hostIPs");
+        if self.pod.node_ips.is_empty() {
+            status.host = None;
         }
 
         Some(status)
     }
 
-    async fn write_status(&self, view: &PodView, status: &Value) -> Result<(), kube::Error> {
+    async fn write_status(&self, view: &PodView, status: &PodStatus) -> Result<(), kube::Error> {
         api::write_status(&self.pod.client, view, status).await?;
 
         let health = health_of(status);
@@ -353,52 +355,16 @@ impl Driver for StandaloneDriver {
     }
 
     /// [`PodHost::withdraw`] has deleted the object.
-    async fn remove(&self, _: PodSnapshot, _: Option<Value>) -> Result<(), PodError> {
+    async fn remove(&self, _: PodSnapshot, _: Option<PodStatus>) -> Result<(), PodError> {
         Ok(())
     }
 }
 
-/// The parts of a container's status that decide the pod's health.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct ContainerStatus {
-    ready: bool,
-    state: ContainerState,
-}
-
-#[derive(Default, Deserialize)]
-struct ContainerState {
-    running: Option<IgnoredAny>,
-    waiting: Option<Waiting>,
-}
-
-#[derive(Deserialize)]
-struct Waiting {
-    reason: String,
-}
-
-impl ContainerStatus {
-    /// Reads the status of the pod's only container.
-    fn of(pod_status: &Value) -> Self {
-        pod_status
-            .pointer("/containerStatuses/0")
-            .and_then(|status| Self::deserialize(status).ok())
-            .unwrap_or_default()
-    }
-}
-
 /// Replaces the message of the conditions that are false because the container is not ready.
-fn set_unready_message(status: &mut Value, message: &str) {
-    let Some(Value::Array(conditions)) = status.get_mut("conditions") else {
-        return;
-    };
-
-    for condition in conditions.iter_mut().filter_map(Value::as_object_mut) {
-        if condition
-            .get("reason")
-            .is_some_and(|reason| reason == REASON_NOT_READY)
-        {
-            condition.insert("message".to_string(), json!(message));
+fn set_unready_message(status: &mut PodStatus, message: &str) {
+    for condition in &mut status.conditions {
+        if condition.reason == Some(ConditionReason::ContainersNotReady) {
+            condition.message = Some(message.to_string());
         }
     }
 }
@@ -411,14 +377,11 @@ fn named_scope(name: &str, namespace: Option<&str>) -> Scope {
     }
 }
 
-fn health_of(status: &Value) -> Health {
-    let container = ContainerStatus::of(status);
-    if container.ready {
-        Health::Ready
-    } else if container.state.running.is_some() {
-        Health::NotReady
-    } else {
-        Health::BackingOff
+fn health_of(status: &PodStatus) -> Health {
+    match status.container_statuses.first() {
+        Some(container) if container.ready => Health::Ready,
+        Some(container) if matches!(container.state, CurrentState::Running { .. }) => Health::NotReady,
+        _ => Health::BackingOff,
     }
 }
 

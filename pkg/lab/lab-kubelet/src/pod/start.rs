@@ -69,7 +69,8 @@ impl Executor {
         let mut note = program.note.clone();
         let is_skipped = program.is_skipped();
         if self.view.spec.share_process_namespace || self.view.spec.host_pid {
-            note += ". A lab ignores shareProcessNamespace and hostPID: the container sees only its own processes";
+            note += ". A lab ignores shareProcessNamespace and hostPID: the container sees only its own \
+                     processes";
         }
 
         // These must stay open until the container has mounted them.

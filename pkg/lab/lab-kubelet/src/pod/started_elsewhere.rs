@@ -6,6 +6,11 @@ use svcnet_model::wellknown::{ANNOTATION_NOT_FOR_KUBELETS, LABEL_CREATED_BY};
 use svcnet_runtime::WholeObject;
 
 #[derive(Deserialize)]
+struct WithSpec {
+    spec: Spec,
+}
+
+#[derive(Deserialize)]
 struct Spec {
     containers: Vec<Container>,
 }
@@ -29,11 +34,8 @@ fn is_from_first_release(pod: &WholeObject) -> bool {
         .labels
         .as_ref()
         .and_then(|all| all.get(LABEL_CREATED_BY));
-    let spec = pod
-        .fields
-        .get("spec")
-        .and_then(|spec| Spec::deserialize(spec).ok());
-    let is_process = spec.is_some_and(|spec| match spec.containers.as_slice() {
+    let fields = WithSpec::deserialize(&pod.fields);
+    let is_process = fields.is_ok_and(|WithSpec { spec }| match spec.containers.as_slice() {
         [only] => only.name == "main" && only.image.starts_with("process/"),
         _ => false,
     });
@@ -48,7 +50,10 @@ mod tests {
     use super::*;
 
     fn is_skipped(metadata: Value, name: &str, image: &str) -> bool {
-        let pod = json!({"metadata": metadata, "spec": {"containers": [{"name": name, "image": image}]}});
+        let pod = json!({
+            "metadata": metadata,
+            "spec": {"containers": [{"name": name, "image": image}]},
+        });
         is_started_elsewhere(&serde_json::from_value(pod).unwrap())
     }
 

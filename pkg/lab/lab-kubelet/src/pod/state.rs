@@ -148,7 +148,8 @@ pub(crate) struct Stop {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum StopSignal {
     /// SIGTERM, or the container's `stopSignal`.
-    Ask,
+    #[serde(rename = "Ask")]
+    Terminate,
     Kill,
 }
 

@@ -3,58 +3,16 @@
 use std::net::IpAddr;
 
 use jiff::Timestamp;
-use serde::Serialize;
-use serde_json::{Value, json};
+use svcnet_model::read::condition::ConditionStatus;
 
 use super::plan::{is_ready, is_started, is_terminating};
 use super::state::{ContainerState, PodFailure, PodState, Run, Termination, outcome, restarts};
+use super::status_types::{
+    ConditionReason, ConditionType, ContainerStatus, CurrentState, HostAddresses, IpEntry, LastState,
+    PodCondition, PodPhase, PodStatus, Terminated, WaitingReason,
+};
 use super::transition::format_pod;
-use super::view::{Container, ContainerKind, PodView, without_nulls};
-
-pub(super) const REASON_CREATING: &str = "ContainerCreating";
-pub(super) const REASON_NOT_READY: &str = "ContainersNotReady";
-
-/// The order in which a kubelet lists conditions.
-pub(super) const CONDITION_ORDER: [&str; 5] = [
-    "PodReadyToStartContainers",
-    "Initialized",
-    "Ready",
-    "ContainersReady",
-    "PodScheduled",
-];
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct PodStatus {
-    phase: PodPhase,
-    start_time: String,
-    conditions: Vec<Value>,
-    container_statuses: Vec<Value>,
-    #[serde(rename = "hostIP")]
-    host_ip: Option<IpAddr>,
-    #[serde(rename = "hostIPs")]
-    host_ips: Vec<Value>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    init_container_statuses: Vec<Value>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    ephemeral_container_statuses: Vec<Value>,
-    #[serde(rename = "podIP", skip_serializing_if = "Option::is_none")]
-    pod_ip: Option<IpAddr>,
-    #[serde(rename = "podIPs", skip_serializing_if = "Vec::is_empty")]
-    pod_ips: Vec<Value>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    reason: Option<&'static str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    message: Option<&'static str>,
-}
-
-#[derive(Clone, Copy, Serialize)]
-enum PodPhase {
-    Pending,
-    Running,
-    Succeeded,
-    Failed,
-}
+use super::view::{Container, ContainerKind, PodView};
 
 impl PodPhase {
     fn finished(has_succeeded: bool) -> Self {
@@ -68,41 +26,43 @@ impl PodPhase {
 
 /// A condition without its transition time.
 struct Condition {
-    type_: &'static str,
+    type_: ConditionType,
     is_true: bool,
-    reason: Option<&'static str>,
+    reason: Option<ConditionReason>,
     message: Option<String>,
 }
 
 /// The status of the pod on a node with these addresses.
-pub(crate) fn status(view: &PodView, state: &mut PodState, node_ips: &[IpAddr], now: Timestamp) -> Value {
+pub(crate) fn status(view: &PodView, state: &mut PodState, node_ips: &[IpAddr], now: Timestamp) -> PodStatus {
     let phase = phase(view, state);
-    let conditions: Vec<Value> = conditions(view, state, phase)
+    let conditions = conditions(view, state, phase)
         .into_iter()
         .map(|condition| state.render_condition(condition, now))
         .collect();
 
-    json!(PodStatus {
+    PodStatus {
         phase,
         start_time: time(state.since),
         conditions,
         container_statuses: container_statuses(view, state, &[ContainerKind::Main]),
-        host_ip: node_ips.first().copied(),
-        host_ips: ip_entries(node_ips),
+        host: Some(HostAddresses {
+            primary: node_ips.first().copied(),
+            all: ip_entries(node_ips),
+        }),
         init_container_statuses: container_statuses(
             view,
             state,
-            &[ContainerKind::Init, ContainerKind::Sidecar]
+            &[ContainerKind::Init, ContainerKind::Sidecar],
         ),
         ephemeral_container_statuses: container_statuses(view, state, &[ContainerKind::Ephemeral]),
         pod_ip: state.addresses.first().copied(),
         pod_ips: ip_entries(&state.addresses),
         reason: state.failure.map(PodFailure::reason),
         message: state.failure.map(PodFailure::message),
-    })
+    }
 }
 
-fn container_statuses(view: &PodView, state: &PodState, kinds: &[ContainerKind]) -> Vec<Value> {
+fn container_statuses(view: &PodView, state: &PodState, kinds: &[ContainerKind]) -> Vec<ContainerStatus> {
     view.spec
         .all()
         .filter(|(kind, _)| kinds.contains(kind))
@@ -110,8 +70,8 @@ fn container_statuses(view: &PodView, state: &PodState, kinds: &[ContainerKind])
         .collect()
 }
 
-fn ip_entries(addresses: &[IpAddr]) -> Vec<Value> {
-    addresses.iter().map(|ip| json!({"ip": ip})).collect()
+fn ip_entries(addresses: &[IpAddr]) -> Vec<IpEntry> {
+    addresses.iter().map(|ip| IpEntry { ip: *ip }).collect()
 }
 
 /// The API's format, with a precision of one second.
@@ -163,7 +123,10 @@ fn has_ever_started(state: &PodState, container: &Container) -> bool {
 
 fn conditions(view: &PodView, state: &PodState, phase: PodPhase) -> Vec<Condition> {
     let has_sandbox = state.is_mounted && state.network.is_done() && !state.disconnection.is_done();
-    let mut conditions = vec![Condition::new("PodReadyToStartContainers", has_sandbox)];
+    let mut conditions = vec![Condition::new(
+        ConditionType::PodReadyToStartContainers,
+        has_sandbox,
+    )];
 
     let initializing = container_names(view, |kind, container| match (kind, state.run(&container.name)) {
         (ContainerKind::Init, Run::Terminated(termination)) => termination.code != 0,
@@ -176,36 +139,51 @@ fn conditions(view: &PodView, state: &PodState, phase: PodPhase) -> Vec<Conditio
         matches!(kind, ContainerKind::Main | ContainerKind::Sidecar) && !is_ready
     });
     let initialized = Condition::for_containers(
-        "Initialized",
+        ConditionType::Initialized,
         &initializing,
-        "ContainersNotInitialized",
+        ConditionReason::ContainersNotInitialized,
         "incomplete",
     );
 
     conditions.extend(match phase {
         PodPhase::Succeeded => [
-            Condition::with_reason("Initialized", true, "PodCompleted"),
-            Condition::with_reason("Ready", false, "PodCompleted"),
-            Condition::with_reason("ContainersReady", false, "PodCompleted"),
+            Condition::with_reason(ConditionType::Initialized, true, ConditionReason::PodCompleted),
+            Condition::with_reason(ConditionType::Ready, false, ConditionReason::PodCompleted),
+            Condition::with_reason(
+                ConditionType::ContainersReady,
+                false,
+                ConditionReason::PodCompleted,
+            ),
         ],
         PodPhase::Failed => [
             initialized,
-            Condition::with_reason("Ready", false, "PodFailed"),
-            Condition::with_reason("ContainersReady", false, "PodFailed"),
+            Condition::with_reason(ConditionType::Ready, false, ConditionReason::PodFailed),
+            Condition::with_reason(ConditionType::ContainersReady, false, ConditionReason::PodFailed),
         ],
         PodPhase::Pending | PodPhase::Running => [
             initialized,
             apply_readiness_gates(
                 view,
-                Condition::for_containers("Ready", &unready, REASON_NOT_READY, "unready"),
+                Condition::for_containers(
+                    ConditionType::Ready,
+                    &unready,
+                    ConditionReason::ContainersNotReady,
+                    "unready",
+                ),
             ),
-            Condition::for_containers("ContainersReady", &unready, REASON_NOT_READY, "unready"),
+            Condition::for_containers(
+                ConditionType::ContainersReady,
+                &unready,
+                ConditionReason::ContainersNotReady,
+                "unready",
+            ),
         ],
     });
 
     // The scheduler sets this condition, unless the pod specifies `nodeName` itself.
-    if state.conditions.contains_key("PodScheduled") || view.observed.condition("PodScheduled").is_none() {
-        conditions.push(Condition::new("PodScheduled", true));
+    let scheduled = ConditionType::PodScheduled.name();
+    if state.conditions.contains_key(scheduled) || view.observed.condition(scheduled).is_none() {
+        conditions.push(Condition::new(ConditionType::PodScheduled, true));
     }
 
     conditions
@@ -221,7 +199,7 @@ fn container_names(view: &PodView, applies: impl Fn(ContainerKind, &Container) -
 }
 
 impl Condition {
-    fn new(type_: &'static str, is_true: bool) -> Self {
+    fn new(type_: ConditionType, is_true: bool) -> Self {
         Self {
             type_,
             is_true,
@@ -230,7 +208,7 @@ impl Condition {
         }
     }
 
-    fn with_reason(type_: &'static str, is_true: bool, reason: &'static str) -> Self {
+    fn with_reason(type_: ConditionType, is_true: bool, reason: ConditionReason) -> Self {
         Self {
             reason: Some(reason),
             ..Self::new(type_, is_true)
@@ -239,9 +217,9 @@ impl Condition {
 
     /// A condition that is true if `names` is empty.
     fn for_containers(
-        type_: &'static str,
+        type_: ConditionType,
         container_names: &[String],
-        reason: &'static str,
+        reason: ConditionReason,
         what: &str,
     ) -> Self {
         if container_names.is_empty() {
@@ -268,7 +246,7 @@ fn apply_readiness_gates(view: &PodView, ready: Condition) -> Condition {
         .filter_map(|gate| {
             let type_ = &gate.condition_type;
             match view.observed.condition(type_) {
-                Some("True") => None,
+                Some(status) if ConditionStatus::True.matches(status) => None,
                 Some(status) => Some(format!(
                     "the status of pod readiness gate {type_:?} is not \"True\", but {status}"
                 )),
@@ -284,7 +262,7 @@ fn apply_readiness_gates(view: &PodView, ready: Condition) -> Condition {
     }
     Condition {
         is_true: false,
-        reason: Some("ReadinessGatesNotReady"),
+        reason: Some(ConditionReason::ReadinessGatesNotReady),
         message: Some(unmet_gates.join(", ")),
         ..ready
     }
@@ -292,31 +270,36 @@ fn apply_readiness_gates(view: &PodView, ready: Condition) -> Condition {
 
 impl PodState {
     /// Renders a condition, and records the time of its last transition.
-    fn render_condition(&mut self, condition: Condition, now: Timestamp) -> Value {
+    fn render_condition(&mut self, condition: Condition, now: Timestamp) -> PodCondition {
         let Condition {
             type_,
             is_true,
             reason,
-            ..
+            message,
         } = condition;
-        let since = match self.conditions.get(type_) {
+        let since = match self.conditions.get(type_.name()) {
             Some(&(was_true, since)) if was_true == is_true => since,
             _ => now,
         };
-        self.conditions.insert(type_.to_string(), (is_true, since));
+        self.conditions.insert(type_.name().to_string(), (is_true, since));
 
-        json!({
-            "type": type_,
-            "status": if is_true { "True" } else { "False" },
-            "reason": reason,
-            "message": condition.message,
-            "lastProbeTime": null,
-            "lastTransitionTime": time(since),
-        })
+        PodCondition {
+            type_,
+            status: ConditionStatus::from(is_true).as_str(),
+            reason,
+            message,
+            last_probe_time: None,
+            last_transition_time: time(since),
+        }
     }
 }
 
-fn container_status(view: &PodView, state: &PodState, kind: ContainerKind, container: &Container) -> Value {
+fn container_status(
+    view: &PodView,
+    state: &PodState,
+    kind: ContainerKind,
+    container: &Container,
+) -> ContainerStatus {
     let new = ContainerState::default();
     let container_state = state.containers.get(&container.name).unwrap_or(&new);
     let running = state.running(&container.name);
@@ -330,17 +313,19 @@ fn container_status(view: &PodView, state: &PodState, kind: ContainerKind, conta
         _ => container_state.last.as_ref().map(|last| &last.id),
     };
 
-    without_nulls(json!({
-        "name": container.name,
-        "image": container.image,
-        "imageID": container_state.image_id,
-        "ready": is_running_and_ready || is_done,
-        "started": running.is_some_and(|running| is_started(container, running)),
-        "restartCount": container_state.restarts,
-        "state": current,
-        "lastState": last.map_or(json!({}), |last| json!({"terminated": terminated(last)})),
-        "containerID": id.and_then(|id| non_empty(id)),
-    }))
+    ContainerStatus {
+        name: container.name.clone(),
+        image: container.image.clone(),
+        image_id: container_state.image_id.clone(),
+        ready: is_running_and_ready || is_done,
+        started: running.is_some_and(|running| is_started(container, running)),
+        restart_count: container_state.restarts,
+        state: current,
+        last_state: LastState {
+            terminated: last.map(terminated),
+        },
+        container_id: id.cloned().unwrap_or_default(),
+    }
 }
 
 /// Returns a container's `state`, and the termination for its `lastState`.
@@ -349,25 +334,31 @@ fn states<'a>(
     state: &PodState,
     container: &Container,
     container_state: &'a ContainerState,
-) -> (Value, Option<&'a Termination>) {
+) -> (CurrentState, Option<&'a Termination>) {
     let last = container_state.last.as_ref();
     let starting = if view.spec.init_containers.is_empty() {
-        REASON_CREATING
+        WaitingReason::ContainerCreating
     } else {
-        "PodInitializing"
+        WaitingReason::PodInitializing
     };
 
     match &container_state.run {
         Run::Created | Run::Starting => match &container_state.rejection {
-            Some(rejection) => (waiting(&rejection.reason, Some(&rejection.message)), last),
+            Some(rejection) => {
+                let reason = WaitingReason::Rejected(rejection.reason.clone());
+                (waiting(reason, Some(rejection.message.clone())), last)
+            }
             None => (waiting(starting, None), last),
         },
-        Run::Running(running) => (json!({"running": {"startedAt": time(running.since)}}), last),
+        Run::Running(running) => {
+            let started_at = time(running.since);
+            (CurrentState::Running { started_at }, last)
+        }
         Run::Terminated(termination) => {
             let will_restart =
                 !is_terminating(view, state) && restarts(view, &container.name, termination.code);
             if !will_restart {
-                return (json!({"terminated": terminated(termination)}), last);
+                return (CurrentState::Terminated(terminated(termination)), last);
             }
 
             let delay = container_state
@@ -379,26 +370,23 @@ fn states<'a>(
                 container.name,
                 format_pod(view)
             );
-            (waiting("CrashLoopBackOff", Some(&message)), Some(termination))
+            let current = waiting(WaitingReason::CrashLoopBackOff, Some(message));
+            (current, Some(termination))
         }
     }
 }
 
-fn waiting(reason: &str, message: Option<&str>) -> Value {
-    json!({"waiting": {"reason": reason, "message": message}})
+fn waiting(reason: WaitingReason, message: Option<String>) -> CurrentState {
+    CurrentState::Waiting { reason, message }
 }
 
-fn terminated(termination: &Termination) -> Value {
-    json!({
-        "exitCode": termination.code,
-        "reason": termination.reason,
-        "message": non_empty(&termination.message),
-        "startedAt": time(termination.started),
-        "finishedAt": time(termination.finished),
-        "containerID": non_empty(&termination.id),
-    })
-}
-
-fn non_empty(text: &str) -> Option<&str> {
-    if text.is_empty() { None } else { Some(text) }
+fn terminated(termination: &Termination) -> Terminated {
+    Terminated {
+        exit_code: termination.code,
+        reason: termination.reason.clone(),
+        message: termination.message.clone(),
+        started_at: time(termination.started),
+        finished_at: time(termination.finished),
+        container_id: termination.id.clone(),
+    }
 }

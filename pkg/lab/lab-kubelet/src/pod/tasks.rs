@@ -117,8 +117,8 @@ impl PodTasks {
         }
     }
 
-    /// Starts the pods of the initial list that still exist. If the server does not respond, starts all of them
-    /// and terminates none.
+    /// Starts the pods of the initial list that still exist. If the server does not respond, starts all of
+    /// them and terminates none.
     ///
     /// Returns the UIDs that still have to be checked against the server's list, and the request for that
     /// list.
@@ -203,7 +203,12 @@ impl PodTasks {
             }
             Err(error) => {
                 let name = object.metadata.name.as_deref().unwrap_or_default();
-                tracing::warn!(object.kind = "Pod", object.name = name, %error, "cannot decode a pod: not starting it");
+                tracing::warn!(
+                    object.kind = "Pod",
+                    object.name = name,
+                    %error,
+                    "cannot decode a pod: not starting it"
+                );
                 return;
             }
         };
@@ -274,7 +279,12 @@ impl PodTasks {
             .and_then(|()| replace(&files.object(), &serde_json::to_vec(&*latest.object)?));
         let view = latest.view.clone();
         if let Err(error) = created {
-            tracing::error!(object.kind = "Pod", object.name = view.key.name, %error, "cannot create the directory of a pod");
+            tracing::error!(
+                object.kind = "Pod",
+                object.name = view.key.name,
+                %error,
+                "cannot create the directory of a pod"
+            );
             return;
         }
 

@@ -131,7 +131,7 @@ impl PodState {
 
     fn stop(&mut self, name: &str, grace: u64, reason: StopReason, now: Timestamp) -> Option<PodEvent> {
         let since = match reason {
-            StopReason::PodEnds => *self.terminating_since.get_or_insert(now),
+            StopReason::PodTerminating => *self.terminating_since.get_or_insert(now),
             _ => now,
         };
         let deadline = saturating_add(since, seconds(i64::try_from(grace).unwrap_or(i64::MAX)))
@@ -153,7 +153,7 @@ impl PodState {
         });
 
         let message = match reason {
-            StopReason::PodEnds => format!("Stopping container {name}"),
+            StopReason::PodTerminating => format!("Stopping container {name}"),
             StopReason::FailedStartup => format!("Container {name} failed startup probe, will be restarted"),
             StopReason::FailedLiveness => {
                 format!("Container {name} failed liveness probe, will be restarted")
@@ -228,7 +228,7 @@ impl PodState {
                 }
 
                 let message = result.err()?;
-                let message = format!("{kind:?} probe failed: {message}");
+                let message = format!("{kind} probe failed: {message}");
                 Some(PodEvent::warning(&name, "Unhealthy", message))
             }
             Observation::SourceChanged => {

@@ -154,16 +154,12 @@ mod tests {
     use super::super::view::tests::view;
     use super::*;
 
-    fn describe_file(path: &str, file: &VolumeFile) -> String {
-        format!(
-            "{path} {:o} {}",
-            file.mode,
-            String::from_utf8_lossy(&file.content)
-        )
+    fn file(path: &str, mode: u32, content: &str) -> (String, VolumeFile) {
+        let content = content.as_bytes().to_vec();
+        (path.to_string(), VolumeFile { content, mode })
     }
 
-    /// `PATH MODE CONTENT` for each file.
-    fn render(volume: Value) -> Result<Vec<String>, String> {
+    fn render(volume: Value) -> Result<Files, PodError> {
         let view = view(json!({"volumes": [volume]}));
         let content: Content = [
             ("a.conf".to_string(), b"1".to_vec()),
@@ -188,56 +184,82 @@ mod tests {
         };
 
         let tokens = tokens_needed(&view.spec.volumes).map(|token| (token.clone(), "jwt".to_string()));
-        let volume_files =
-            files(&view.spec.volumes[0], &context, &tokens.collect()).map_err(|error| error.to_string())?;
-        Ok(volume_files
-            .unwrap_or_default()
-            .iter()
-            .map(|(path, file)| describe_file(path, file))
-            .collect())
+        let volume_files = files(&view.spec.volumes[0], &context, &tokens.collect())?;
+        Ok(volume_files.unwrap_or_default())
     }
 
     #[test]
     fn objects_become_files() {
         assert_eq!(
             render(json!({"name": "v", "configMap": {"name": "conf"}})).unwrap(),
-            ["a.conf 644 1", "b 644 2"]
+            Files::from([file("a.conf", 0o644, "1"), file("b", 0o644, "2")])
         );
 
         let items = json!([{"key": "b", "path": "x/y", "mode": 0o400}]);
         assert_eq!(
-            render(json!({"name": "v", "secret": {"secretName": "tls", "items": items}})).unwrap(),
-            ["x/y 400 2"]
+            render(json!({
+                "name": "v",
+                "secret": {"secretName": "tls", "items": items},
+            }))
+            .unwrap(),
+            Files::from([file("x/y", 0o400, "2")])
         );
 
         let sources = json!([
             {"serviceAccountToken": {"path": "token", "expirationSeconds": 3607}},
             {"configMap": {"name": "conf", "items": [{"key": "b", "path": "ca.crt"}]}},
-            {"downwardAPI": {"items": [{"path": "namespace", "fieldRef": {"fieldPath": "metadata.namespace"}}]}},
+            {
+                "downwardAPI": {
+                    "items": [{"path": "namespace", "fieldRef": {"fieldPath": "metadata.namespace"}}],
+                },
+            },
         ]);
         assert_eq!(
-            render(json!({"name": "v", "projected": {"sources": sources, "defaultMode": 0o640}})).unwrap(),
-            ["ca.crt 640 2", "namespace 640 default", "token 640 jwt"]
+            render(json!({
+                "name": "v",
+                "projected": {"sources": sources, "defaultMode": 0o640},
+            }))
+            .unwrap(),
+            Files::from([
+                file("ca.crt", 0o640, "2"),
+                file("namespace", 0o640, "default"),
+                file("token", 0o640, "jwt")
+            ])
         );
     }
 
+    fn secret_item(key: &str, path: &str) -> Value {
+        json!({
+            "name": "v",
+            "secret": {
+                "secretName": "tls",
+                "items": [{"key": key, "path": path}],
+            },
+        })
+    }
+
     fn missing_config_map(optional: bool) -> Value {
-        json!({"name": "v", "configMap": {"name": "gone", "optional": optional}})
+        json!({
+            "name": "v",
+            "configMap": {"name": "gone", "optional": optional},
+        })
     }
 
     #[test]
     fn what_is_missing_is_named() {
         assert_eq!(
-            render(missing_config_map(false)).unwrap_err(),
+            render(missing_config_map(false)).unwrap_err().to_string(),
             "configmap \"gone\" not found"
         );
-        assert_eq!(render(missing_config_map(true)).unwrap(), [""; 0]);
+        assert_eq!(render(missing_config_map(true)).unwrap(), Files::new());
 
-        let key = json!({"name": "v", "secret": {"secretName": "tls", "items": [{"key": "c", "path": "c"}]}});
-        assert_eq!(render(key).unwrap_err(), "references non-existent secret key: c");
+        let key = secret_item("c", "c");
+        assert_eq!(
+            render(key).unwrap_err().to_string(),
+            "references non-existent secret key: c"
+        );
 
-        let escaping =
-            json!({"name": "v", "secret": {"secretName": "tls", "items": [{"key": "b", "path": "../c"}]}});
+        let escaping = secret_item("b", "../c");
         assert!(render(escaping).is_err());
     }
 }

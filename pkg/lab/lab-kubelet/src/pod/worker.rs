@@ -9,7 +9,6 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use jiff::Timestamp;
 use nix::sys::signal::Signal;
-use serde_json::Value;
 use svcnet_runtime::backoff::Backoff;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -20,6 +19,7 @@ use super::plan::{Operation, plan};
 use super::sources::PodSources;
 use super::state::{PodState, StopSignal};
 use super::status::status;
+use super::status_types::PodStatus;
 use super::transition::{ContainerExit, Observation, PodEvent};
 use super::view::{PodView, ProbeKind};
 use crate::container::Container;
@@ -49,7 +49,7 @@ enum Outcome {
         observation: Observation,
     },
     Started(String, LaunchedContainer),
-    StatusWritten(Value, Result<(), kube::Error>),
+    StatusWritten(Box<PodStatus>, Result<(), kube::Error>),
     NoChange,
 }
 
@@ -62,7 +62,7 @@ enum HookKind {
 /// Tracks the status that the API server has accepted.
 #[derive(Default)]
 struct StatusWriter {
-    accepted: Option<Value>,
+    accepted: Option<PodStatus>,
     is_running: bool,
     backoff: Backoff,
     retry_at: Option<Instant>,
@@ -103,7 +103,9 @@ impl Worker {
             let now = self.driver.now();
             let plan = plan(&self.view, &self.state, now);
             for operation in &plan.operations {
-                tracing::debug!(object.ns = %self.view.key.namespace, object.name = %self.view.key.name, ?operation, "pod");
+                let key = &self.view.key;
+                tracing::debug!(object.ns = %key.namespace, object.name = %key.name, ?operation, "pod");
+
                 let event = self.state.begin(operation, now);
                 self.record_events(event);
                 let task = self.execute(operation);
@@ -191,7 +193,7 @@ impl Worker {
                 self.observe(Observation::Started(name.clone(), Ok(launched.started)));
                 self.supervise(name, launched.container);
             }
-            Outcome::StatusWritten(status, result) => self.status_writer.complete(status, result),
+            Outcome::StatusWritten(status, result) => self.status_writer.complete(*status, result),
         }
     }
 
@@ -334,7 +336,7 @@ impl Worker {
 
         let custom: Option<Signal> = target.view.lifecycle.stop_signal.parse().ok();
         let signal = match signal {
-            StopSignal::Ask => custom.unwrap_or(Signal::SIGTERM),
+            StopSignal::Terminate => custom.unwrap_or(Signal::SIGTERM),
             StopSignal::Kill => Signal::SIGKILL,
         };
 
@@ -347,7 +349,7 @@ impl Worker {
     }
 
     /// `None` if the driver withholds the status, or if the API server has it.
-    fn unreported_status(&mut self, now: Timestamp) -> Option<Value> {
+    fn unreported_status(&mut self, now: Timestamp) -> Option<PodStatus> {
         let status = status(&self.view, &mut self.state, self.driver.node_ips(), now);
         self.driver
             .prepare_status(status)
@@ -383,13 +385,13 @@ impl Worker {
         let view = self.view.clone();
         self.tasks.push(Box::pin(async move {
             let result = driver.write_status(&view, &status).await;
-            Outcome::StatusWritten(status, result)
+            Outcome::StatusWritten(Box::new(status), result)
         }));
     }
 }
 
 impl StatusWriter {
-    fn complete(&mut self, status: Value, result: Result<(), kube::Error>) {
+    fn complete(&mut self, status: PodStatus, result: Result<(), kube::Error>) {
         self.is_running = false;
         match result {
             Ok(()) => {

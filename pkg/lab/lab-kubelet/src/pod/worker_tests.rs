@@ -41,6 +41,31 @@ struct Server {
     failed_requests: Mutex<Vec<Method>>,
 }
 
+impl Server {
+    fn store(&self, path: &'static str, object: Value) {
+        self.objects.lock().unwrap().insert(path, object);
+    }
+
+    fn move_node_to(&self, rack: &str) {
+        self.store(
+            "/api/v1/nodes/n1",
+            json!({"metadata": {"labels": {"rack": rack}}}),
+        );
+    }
+
+    /// Whether the container is reported as ready, after this many restarts.
+    fn is_ready_after(&self, restarts: u64) -> bool {
+        let status = self.status.lock().unwrap();
+        let container = &status["containerStatuses"][0];
+        container["ready"] == true && container["restartCount"] == restarts
+    }
+
+    fn count_failed(&self, method: Method) -> usize {
+        let requests = self.failed_requests.lock().unwrap();
+        requests.iter().filter(|seen| **seen == method).count()
+    }
+}
+
 async fn handle(server: Arc<Server>, request: Request<Body>) -> Result<Response<Body>, Infallible> {
     let (parts, body) = request.into_parts();
     let body = body.collect().await.unwrap().to_bytes();
@@ -78,7 +103,8 @@ async fn handle(server: Arc<Server>, request: Request<Body>) -> Result<Response<
         // Watches end at once, and the object is listed again.
         Method::GET if parts.uri.query().is_some_and(|query| query.contains("watch")) => Value::Null,
         _ => json!({
-            "metadata": {"resourceVersion": "1"}, "items": [{"data": {"greeting": *server.greeting.lock().unwrap()}}],
+            "metadata": {"resourceVersion": "1"},
+            "items": [{"data": {"greeting": *server.greeting.lock().unwrap()}}],
         }),
     };
 
@@ -169,14 +195,21 @@ async fn wait_until(what: &str, condition: impl Fn() -> bool) {
 }
 
 fn pod() -> WholeObject {
-    let env =
-        json!([{"name": "WORD", "valueFrom": {"configMapKeyRef": {"name": "conf", "key": "greeting"}}}]);
+    let env = json!([{
+        "name": "WORD",
+        "valueFrom": {"configMapKeyRef": {"name": "conf", "key": "greeting"}},
+    }]);
     let container = json!({
-        "name": "web", "image": "nginx", "env": env, "args": ["echo", "$(WORD)"],
+        "name": "web",
+        "image": "nginx",
+        "env": env,
+        "args": ["echo", "$(WORD)"],
         "volumeMounts": [{"name": "v", "mountPath": "/config"}],
     });
     let spec = json!({
-        "hostNetwork": true, "containers": [container], "volumes": [{"name": "v", "configMap": {"name": "conf"}}],
+        "hostNetwork": true,
+        "containers": [container],
+        "volumes": [{"name": "v", "configMap": {"name": "conf"}}],
     });
     let metadata = json!({"name": "web", "namespace": "default", "uid": "u-1"});
     serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
@@ -236,13 +269,9 @@ async fn a_pod_lives_from_its_object_to_its_deletion() {
     let worker = node_driver::worker(Arc::new(shared), entry, receiver, AdoptedContainers::new());
     let work = tokio::spawn(worker.run());
 
-    let ready = || {
-        let status = server.status.lock().unwrap();
-        let first = &status["containerStatuses"][0];
-        (first["ready"] == true).then(|| first["restartCount"].as_u64().unwrap())
-    };
-    wait_until("ready", || ready() == Some(0)).await;
+    wait_until("ready", || server.is_ready_after(0)).await;
     assert_eq!(*runtime.volume_content.lock().unwrap(), "hello");
+
     let (spec, container) = runtime.containers.lock().unwrap()[0].clone();
     assert!(
         spec.mounts
@@ -260,14 +289,15 @@ async fn a_pod_lives_from_its_object_to_its_deletion() {
     .await;
 
     container.exit(1);
-    wait_until("restarted", || ready() == Some(1)).await;
+    wait_until("restarted", || server.is_ready_after(1)).await;
 
     views.send_replace(Arc::new(PodView {
         deletion: Some(30),
         ..(*view).clone()
     }));
     work.await.unwrap();
-    assert!(*server.is_deleted.lock().unwrap() && !files.state().exists());
+    assert!(*server.is_deleted.lock().unwrap());
+    assert!(!files.state().exists());
     assert_eq!(server.status.lock().unwrap()["phase"], "Failed");
 
     wait_until("events", || {
@@ -310,22 +340,13 @@ async fn a_worker_sleeps_while_its_removal_fails() {
         work.as_mut().poll(context)
     }));
 
-    let failed_requests = |method: Method| {
-        server
-            .failed_requests
-            .lock()
-            .unwrap()
-            .iter()
-            .filter(|seen| **seen == method)
-            .count()
-    };
-    wait_until("a failed status write", || failed_requests(Method::PATCH) > 0).await;
+    wait_until("a failed status write", || server.count_failed(Method::PATCH) > 0).await;
 
     views.send_replace(Arc::new(PodView {
         deletion: Some(1),
         ..(*view).clone()
     }));
-    wait_until("repeated removals", || failed_requests(Method::DELETE) >= 4).await;
+    wait_until("repeated removals", || server.count_failed(Method::DELETE) >= 4).await;
 
     let requests = server.failed_requests.lock().unwrap().len();
     assert!(
@@ -334,18 +355,21 @@ async fn a_worker_sleeps_while_its_removal_fails() {
     );
 }
 
+#[derive(Debug, PartialEq)]
+enum AfterRestart {
+    NoWorker,
+    Running,
+    Terminating,
+}
+
 /// Starts the pods of a node whose journal has `journal`, and whose server has `current`, if it is reachable.
-/// Returns the pod afterwards.
-async fn after_restart(
-    journal: Vec<WholeObject>,
-    current: Option<Value>,
-    has_run: bool,
-) -> Option<Arc<PodView>> {
+async fn after_restart(journal: Vec<WholeObject>, current: Option<Value>, has_run: bool) -> AfterRestart {
     let dir = tempfile::tempdir().unwrap();
     let server = Arc::new(Server::default());
     server.is_down.store(current.is_none(), SeqCst);
     let list = json!({"metadata": {}, "items": current});
-    server.objects.lock().unwrap().insert("/api/v1/pods", list);
+    server.store("/api/v1/pods", list);
+
     let context = context(dir.path(), server);
     if has_run {
         let files = PodFiles::new(&context.run_dir, "u-1");
@@ -357,11 +381,12 @@ async fn after_restart(
     _ = tasks
         .start_initial_pods(by_uid(journal.into_iter().map(Arc::new)))
         .await;
-    tasks.access().get("u-1").map(|entry| entry.latest().view)
-}
 
-fn is_terminating(view: Option<Arc<PodView>>) -> Option<bool> {
-    view.map(|view| view.deletion.is_some())
+    match tasks.access().get("u-1") {
+        None => AfterRestart::NoWorker,
+        Some(entry) if entry.latest().view.deletion.is_some() => AfterRestart::Terminating,
+        Some(_) => AfterRestart::Running,
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -370,48 +395,46 @@ async fn the_journal_neither_revives_nor_ends_a_pod() {
     let one_pod = Some(json!([pod()]));
 
     assert_eq!(
-        is_terminating(after_restart(vec![pod()], no_pods.clone(), false).await),
-        None
+        after_restart(vec![pod()], no_pods.clone(), false).await,
+        AfterRestart::NoWorker
     );
     assert_eq!(
-        is_terminating(after_restart(vec![pod()], no_pods, true).await),
-        Some(true)
+        after_restart(vec![pod()], no_pods, true).await,
+        AfterRestart::Terminating
     );
-    assert_eq!(
-        is_terminating(after_restart(vec![], one_pod, true).await),
-        Some(false)
-    );
+    assert_eq!(after_restart(vec![], one_pod, true).await, AfterRestart::Running);
 
     // Without a server, the journal starts pods, but its gaps prove nothing.
     assert_eq!(
-        is_terminating(after_restart(vec![pod()], None, false).await),
-        Some(false)
+        after_restart(vec![pod()], None, false).await,
+        AfterRestart::Running
     );
-    assert_eq!(is_terminating(after_restart(vec![], None, true).await), None);
+    assert_eq!(after_restart(vec![], None, true).await, AfterRestart::NoWorker);
 }
 
 #[tokio::test]
 async fn a_volume_is_mounted_only_on_a_node_that_matches_its_affinity() {
     let dir = tempfile::tempdir().unwrap();
     let server = Arc::new(Server::default());
-    let term = json!({"matchExpressions": [{"key": "rack", "operator": "In", "values": ["a"]}]});
-    let volume = json!({"metadata": {"name": "disk"}, "spec": {
-        "local": {"path": "/mnt/disk"}, "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
-        "claimRef": {"namespace": "default", "name": "data"},
-    }});
+    let term = json!({
+        "matchExpressions": [{"key": "rack", "operator": "In", "values": ["a"]}],
+    });
+    let volume = json!({
+        "metadata": {"name": "disk"},
+        "spec": {
+            "local": {"path": "/mnt/disk"},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
+            "claimRef": {"namespace": "default", "name": "data"},
+        },
+    });
     let claim = json!({
-        "metadata": {"namespace": "default", "name": "data"}, "spec": {"volumeName": "disk"}, "status": {"phase": "Bound"},
+        "metadata": {"namespace": "default", "name": "data"},
+        "spec": {"volumeName": "disk"},
+        "status": {"phase": "Bound"},
     });
 
-    let store = |path, object| server.objects.lock().unwrap().insert(path, object);
-    let move_to = |rack: &str| {
-        store(
-            "/api/v1/nodes/n1",
-            json!({"metadata": {"labels": {"rack": rack}}}),
-        )
-    };
-    store("/api/v1/persistentvolumes/disk", volume);
-    store("/api/v1/namespaces/default/persistentvolumeclaims/data", claim);
+    server.store("/api/v1/persistentvolumes/disk", volume);
+    server.store("/api/v1/namespaces/default/persistentvolumeclaims/data", claim);
 
     let context = context(dir.path(), server.clone());
     let (shared, _) = Shared::new(config(dir.path()), &context, Arc::new(Runtime::default()));
@@ -428,19 +451,17 @@ async fn a_volume_is_mounted_only_on_a_node_that_matches_its_affinity() {
         addresses: Vec::new(),
     };
 
-    move_to("b");
+    server.move_node_to("b");
     let error = executor.clone().write_volumes().await.unwrap_err().to_string();
-    assert!(
-        error.contains("NodeAffinity check failed") && !directory.exists(),
-        "{error}"
-    );
+    assert!(error.contains("NodeAffinity check failed"), "{error}");
+    assert!(!directory.exists());
 
-    move_to("a");
+    server.move_node_to("a");
     executor.clone().write_volumes().await.unwrap();
     assert!(directory.is_dir());
 
     // A running pod keeps its volume.
-    move_to("b");
+    server.move_node_to("b");
     executor.write_volumes().await.unwrap();
 }
 
@@ -463,27 +484,37 @@ async fn an_ephemeral_volume_is_mounted_only_from_a_live_claim_of_its_pod() {
         addresses: Vec::new(),
     };
 
-    let volume = json!({"metadata": {"name": "disk"}, "spec": {
-        "local": {"path": "/mnt/disk"}, "claimRef": {"namespace": "default", "name": "web-v"},
-    }});
-    server.objects.lock().unwrap().extend([
-        ("/api/v1/persistentvolumes/disk", volume),
-        ("/api/v1/nodes/n1", json!({"metadata": {}})),
-    ]);
+    let volume = json!({
+        "metadata": {"name": "disk"},
+        "spec": {"local": {"path": "/mnt/disk"}, "claimRef": {"namespace": "default", "name": "web-v"}},
+    });
+    server.store("/api/v1/persistentvolumes/disk", volume);
+    server.store("/api/v1/nodes/n1", json!({"metadata": {}}));
 
     for (owner_uid, deleted, expected) in [
         ("u-2", None, Some("pod is not owner")),
         ("u-1", Some("2026-01-01T00:00:00Z"), Some("PVC is being deleted")),
         ("u-1", None, None),
     ] {
-        let owner =
-            json!({"apiVersion": "v1", "kind": "Pod", "name": "web", "uid": owner_uid, "controller": true});
+        let owner = json!({
+            "apiVersion": "v1",
+            "kind": "Pod",
+            "name": "web",
+            "uid": owner_uid,
+            "controller": true,
+        });
         let claim = json!({
-            "metadata": {"namespace": "default", "name": "web-v", "ownerReferences": [owner], "deletionTimestamp": deleted},
-            "spec": {"volumeName": "disk"}, "status": {"phase": "Bound"},
+            "metadata": {
+                "namespace": "default",
+                "name": "web-v",
+                "ownerReferences": [owner],
+                "deletionTimestamp": deleted,
+            },
+            "spec": {"volumeName": "disk"},
+            "status": {"phase": "Bound"},
         });
         let path = "/api/v1/namespaces/default/persistentvolumeclaims/web-v";
-        server.objects.lock().unwrap().insert(path, claim);
+        server.store(path, claim);
 
         let result = executor.clone().write_volumes().await;
         match expected {

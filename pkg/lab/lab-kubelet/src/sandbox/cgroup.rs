@@ -22,6 +22,9 @@ use crate::container::Limits;
 const MEMORY: &str = "memory";
 const PROCESSES: &str = "pids";
 const CPU: &str = "cpu";
+/// The files of the swap limits, with cgroup v2 and v1. They do not exist on hosts without swap.
+const SWAP_LIMIT_V2: &str = "memory.swap.max";
+const SWAP_LIMIT_V1: &str = "memory.memsw.limit_in_bytes";
 /// The default PID limit, as in podman: a fork bomb in a container must not stop the host.
 const PROCESSES_MAX: u64 = 2048;
 /// The kernel's default CFS period, in microseconds.
@@ -95,9 +98,9 @@ impl Cgroup {
 
         for (name, value) in files {
             let path = directory.join(name);
+            let is_optional = matches!(*name, SWAP_LIMIT_V2 | SWAP_LIMIT_V1);
             match fs::write(&path, value) {
-                // The swap limits do not exist on hosts without swap.
-                Err(error) if error.kind() == io::ErrorKind::NotFound && name.contains("sw") => {}
+                Err(error) if error.kind() == io::ErrorKind::NotFound && is_optional => {}
                 written => written.with_context(|| format!("write {value} to {}", path.display()))?,
             }
         }
@@ -192,14 +195,14 @@ fn settings(limits: &Limits, is_unified: bool) -> Vec<ControllerSettings> {
         let files = if is_unified {
             vec![
                 ("memory.max", bytes.to_string()),
-                ("memory.swap.max", "0".to_string()),
+                (SWAP_LIMIT_V2, "0".to_string()),
                 // As with a kubelet, an OOM kill affects the whole container.
                 ("memory.oom.group", "1".to_string()),
             ]
         } else {
             vec![
                 ("memory.limit_in_bytes", bytes.to_string()),
-                ("memory.memsw.limit_in_bytes", bytes.to_string()),
+                (SWAP_LIMIT_V1, bytes.to_string()),
             ]
         };
         settings.push(ControllerSettings {
@@ -324,13 +327,12 @@ mod tests {
         );
     }
 
-    fn render(limits: &Limits, is_unified: bool) -> String {
-        let written: Vec<String> = settings(limits, is_unified)
+    fn files(settings: &[ControllerSettings]) -> Vec<(&str, &str)> {
+        settings
             .iter()
             .flat_map(|settings| &settings.files)
-            .map(|(file, value)| format!("{file}={value}"))
-            .collect();
-        written.join(" ")
+            .map(|(file, value)| (*file, value.as_str()))
+            .collect()
     }
 
     #[test]
@@ -340,13 +342,25 @@ mod tests {
             cpu: Some(250),
             processes: Some(100),
         };
+
         assert_eq!(
-            render(&limits, true),
-            "pids.max=100 memory.max=67108864 memory.swap.max=0 memory.oom.group=1 cpu.max=25000 100000"
+            files(&settings(&limits, true)),
+            [
+                ("pids.max", "100"),
+                ("memory.max", "67108864"),
+                ("memory.swap.max", "0"),
+                ("memory.oom.group", "1"),
+                ("cpu.max", "25000 100000"),
+            ]
         );
         assert_eq!(
-            render(&limits, false),
-            "pids.max=100 memory.limit_in_bytes=67108864 memory.memsw.limit_in_bytes=67108864 cpu.cfs_quota_us=25000"
+            files(&settings(&limits, false)),
+            [
+                ("pids.max", "100"),
+                ("memory.limit_in_bytes", "67108864"),
+                ("memory.memsw.limit_in_bytes", "67108864"),
+                ("cpu.cfs_quota_us", "25000"),
+            ]
         );
     }
 }

@@ -41,33 +41,35 @@ pub(super) struct Record {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Directory(PathBuf);
+pub(super) struct Directory {
+    path: PathBuf,
+}
 
 impl Directory {
     pub(super) fn new(path: PathBuf) -> Self {
-        Self(path)
+        Self { path }
     }
 
     pub(super) fn path(&self) -> &Path {
-        &self.0
+        &self.path
     }
 
     pub(super) fn root(&self) -> PathBuf {
-        self.0.join("root")
+        self.path.join("root")
     }
 
     /// The files that the image adds to a directory of [`PROGRAMS`].
     pub(super) fn image(&self, programs: &str) -> PathBuf {
-        self.0.join("image").join(programs)
+        self.path.join("image").join(programs)
     }
 
     pub(super) fn writes(&self) -> PathBuf {
-        self.0.join("writes")
+        self.path.join("writes")
     }
 
     pub(super) fn record(&self) -> anyhow::Result<Record> {
         self.read("record.json")?
-            .with_context(|| format!("{} has no container", self.0.display()))
+            .with_context(|| format!("{} has no container", self.path.display()))
     }
 
     pub(super) fn write_record(&self, record: &Record) -> anyhow::Result<()> {
@@ -94,7 +96,7 @@ impl Directory {
     /// Calls `body` with a short path to the socket. A socket address has at most 107 bytes, which the
     /// container's own path exceeds.
     fn with_socket<T>(&self, body: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
-        let directory = File::open(&self.0)?;
+        let directory = File::open(&self.path)?;
         body(
             &Path::new("/proc/self/fd")
                 .join(directory.as_raw_fd().to_string())
@@ -104,27 +106,18 @@ impl Directory {
 
     /// Deletes the files that only a running container needs.
     pub(super) fn remove_contents(&self) -> io::Result<()> {
-        for name in ["root", "image", "writes", "socket"] {
-            let path = self.0.join(name);
-            let removed = if name == "socket" {
-                fs::remove_file(path)
-            } else {
-                fs::remove_dir_all(path)
-            };
-            removed.or_else(|error| match error.kind() {
-                io::ErrorKind::NotFound => Ok(()),
-                _ => Err(error),
-            })?;
+        for name in ["root", "image", "writes"] {
+            ignore_not_found(fs::remove_dir_all(self.path.join(name)))?;
         }
 
-        Ok(())
+        ignore_not_found(fs::remove_file(self.path.join("socket")))
     }
 
     pub(super) fn write_image(&self, files: &[ImageFile]) -> anyhow::Result<()> {
         for file in files {
             let path = self.host_path_of(&file.path)?;
             let mode = if file.executable { 0o755 } else { 0o644 };
-            create_directories(&self.0, &path)
+            create_directories(&self.path, &path)
                 .and_then(|()| fs::write(&path, &file.content))
                 .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(mode)))
                 .with_context(|| format!("write {} of the image", file.path.display()))?;
@@ -154,14 +147,14 @@ impl Directory {
         let target = fs::read_link(Path::new("/").join(names[0])).unwrap_or_else(|_| names[0].into());
         let target = target.strip_prefix("/").unwrap_or(&target).to_path_buf();
         Ok(self
-            .0
+            .path
             .join("image")
             .join(target)
             .join(names[1..].iter().collect::<PathBuf>()))
     }
 
     fn read<T: DeserializeOwned>(&self, name: &str) -> anyhow::Result<Option<T>> {
-        let path = self.0.join(name);
+        let path = self.path.join(name);
         match fs::read(&path) {
             Ok(text) => Ok(Some(
                 serde_json::from_slice(&text).with_context(|| format!("parse {}", path.display()))?,
@@ -173,11 +166,18 @@ impl Directory {
 
     /// Writes a file atomically.
     fn write(&self, name: &str, value: &impl Serialize) -> anyhow::Result<()> {
-        let path = self.0.join(name);
+        let path = self.path.join(name);
         let draft = svcnet_files::temporary_path(&path);
         fs::write(&draft, serde_json::to_vec(value)?)
             .and_then(|()| fs::rename(&draft, &path))
             .with_context(|| format!("write {}", path.display()))
+    }
+}
+
+fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
     }
 }
 
@@ -201,10 +201,12 @@ fn create_directories(base: &Path, file: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
+    fn host_path(path: &str) -> Option<PathBuf> {
+        Directory::new("/d".into()).host_path_of(Path::new(path)).ok()
+    }
+
     #[test]
     fn files_of_an_image_lie_over_programs_or_in_the_root() {
-        let directory = Directory::new("/d".into());
-        let host_path = |path: &str| directory.host_path_of(Path::new(path)).ok();
         assert_eq!(
             host_path("/usr/share/nginx/html/index.html"),
             Some("/d/image/usr/share/nginx/html/index.html".into())

@@ -124,7 +124,11 @@ mod tests {
 
     #[test]
     fn people_of_the_host_have_no_account() {
-        let text = "root:x:0:0:root:/root:/bin/bash\nann:x:1000:1000::/home/ann:/bin/sh\nnobody:x:65534:65534:::\n+::::::\n";
+        let text = "root:x:0:0:root:/root:/bin/bash\n\
+                    ann:x:1000:1000::/home/ann:/bin/sh\n\
+                    nobody:x:65534:65534:::\n\
+                    +::::::\n";
+
         assert_eq!(
             system_accounts(text),
             "root:x:0:0:root:/root:/bin/bash\nnobody:x:65534:65534:::\n"

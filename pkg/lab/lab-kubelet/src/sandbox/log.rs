@@ -145,7 +145,9 @@ mod tests {
     fn long_lines_are_cut() {
         let mut entries = Entries::of("stdout");
         let long = [vec![b'x'; LINE_MAX + 1], b"\n".to_vec()].concat();
+
         let written = text(entries.add(&long, now()));
+
         let tags: Vec<&str> = written
             .lines()
             .filter_map(|line| line.split(' ').nth(2))

@@ -321,19 +321,22 @@ mod tests {
         assert_eq!(home_of(3, accounts), None);
     }
 
+    fn variable(name: &str, value: &str) -> (String, String) {
+        (name.to_string(), value.to_string())
+    }
+
     #[test]
     fn variables_of_the_container_come_first() {
         let spec = ContainerSpec {
             hostname: "web-1".to_string(),
-            env: vec![("PATH".to_string(), "/app".to_string())],
+            env: vec![variable("PATH", "/app")],
             ..ContainerSpec::default()
         };
+
         let environment = environment(&spec, true);
-        let text: Vec<String> = environment
-            .iter()
-            .map(|(name, value)| format!("{name}={value}"))
-            .collect();
-        assert_eq!(text[..2], ["PATH=/app", "HOSTNAME=web-1"]);
-        assert_eq!(text.last().map(String::as_str), Some("TERM=xterm"));
+
+        assert_eq!(environment[0], variable("PATH", "/app"));
+        assert_eq!(environment[1], variable("HOSTNAME", "web-1"));
+        assert_eq!(environment.last(), Some(&variable("TERM", "xterm")));
     }
 }

@@ -51,6 +51,42 @@ impl Version {
     }
 }
 
+/// The purpose of a SPDY stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum StreamType {
+    Error,
+    Stdin,
+    Stdout,
+    Stderr,
+    Resize,
+}
+
+impl StreamType {
+    const ALL: [Self; 5] = [Self::Error, Self::Stdin, Self::Stdout, Self::Stderr, Self::Resize];
+
+    fn of(stream: &Stream) -> Option<Self> {
+        match stream.headers.get("streamtype") {
+            "error" => Some(Self::Error),
+            "stdin" => Some(Self::Stdin),
+            "stdout" => Some(Self::Stdout),
+            "stderr" => Some(Self::Stderr),
+            "resize" => Some(Self::Resize),
+            _ => None,
+        }
+    }
+
+    /// Whether the client opens a stream of this type.
+    fn is_expected(self, io: Io, version: Version) -> bool {
+        match self {
+            Self::Error => true,
+            Self::Stdin => io.stdin,
+            Self::Stdout => io.stdout,
+            Self::Stderr => io.stderr,
+            Self::Resize => io.terminal && version.has_terminal_sizes(),
+        }
+    }
+}
+
 /// The client's ends of the streams.
 #[derive(Debug)]
 pub(super) struct ClientStreams {
@@ -66,8 +102,16 @@ impl ClientStreams {
     pub(super) fn of_websocket(mut streams: websocket::Streams, io: Io) -> Self {
         Self {
             stdin: if io.stdin { streams.input(STDIN) } else { None },
-            stdout: io.stdout.then(|| streams.output(STDOUT)),
-            stderr: io.stderr.then(|| streams.output(STDERR)),
+            stdout: if io.stdout {
+                Some(streams.output(STDOUT))
+            } else {
+                None
+            },
+            stderr: if io.stderr {
+                Some(streams.output(STDERR))
+            } else {
+                None
+            },
             sizes: if io.terminal { streams.input(RESIZE) } else { None },
             error: streams.output(ERROR),
         }
@@ -79,22 +123,19 @@ impl ClientStreams {
         io: Io,
         version: Version,
     ) -> Option<Self> {
-        let expected = [
-            ("error", true),
-            ("stdin", io.stdin),
-            ("stdout", io.stdout),
-            ("stderr", io.stderr),
-            ("resize", io.terminal && version.has_terminal_sizes()),
-        ];
-        let count = expected.iter().filter(|(_, is_expected)| *is_expected).count();
+        let count = StreamType::ALL
+            .iter()
+            .filter(|type_| type_.is_expected(io, version))
+            .count();
 
         let mut streams = HashMap::new();
         let accept_all = async {
             while streams.len() < count {
                 let stream = opened.recv().await?;
-                let name = stream.headers.get("streamtype").to_string();
-                if expected.contains(&(name.as_str(), true)) {
-                    streams.insert(name, stream);
+                if let Some(type_) = StreamType::of(&stream)
+                    && type_.is_expected(io, version)
+                {
+                    streams.insert(type_, stream);
                 }
             }
             Some(())
@@ -103,11 +144,11 @@ impl ClientStreams {
         timeout(OPEN_TIMEOUT, accept_all).await.ok()??;
 
         Some(Self {
-            error: streams.remove("error")?.output,
-            stdin: streams.remove("stdin").map(|stream| stream.input),
-            stdout: streams.remove("stdout").map(|stream| stream.output),
-            stderr: streams.remove("stderr").map(|stream| stream.output),
-            sizes: streams.remove("resize").map(|stream| stream.input),
+            error: streams.remove(&StreamType::Error)?.output,
+            stdin: streams.remove(&StreamType::Stdin).map(|stream| stream.input),
+            stdout: streams.remove(&StreamType::Stdout).map(|stream| stream.output),
+            stderr: streams.remove(&StreamType::Stderr).map(|stream| stream.output),
+            sizes: streams.remove(&StreamType::Resize).map(|stream| stream.input),
         })
     }
 }

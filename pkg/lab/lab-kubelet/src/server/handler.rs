@@ -31,9 +31,9 @@ type Body = UnsyncBoxBody<Bytes, io::Error>;
 /// Counts a connection until it is closed.
 pub(super) type Permit = Arc<connections::Permit>;
 
-/// The protocols of `exec` and `attach`, over WebSocket and over SPDY. The last one is the default for clients
-/// that request none. Like a stock kubelet before 1.36, this server leaves kubectl's WebSocket protocols to
-/// the API server.
+/// The protocols of `exec` and `attach`, over WebSocket and over SPDY. The last one is the default for
+/// clients that request none. Like a stock kubelet before 1.36, this server leaves kubectl's WebSocket
+/// protocols to the API server.
 const WEBSOCKET_PROTOCOLS: [&str; 2] = ["v4.channel.k8s.io", "channel.k8s.io"];
 const SPDY_PROTOCOLS: [&str; 5] = [
     "v5.channel.k8s.io",
@@ -88,8 +88,12 @@ impl Handler {
         match parsed? {
             Request::Health => Ok(text("ok")),
             Request::Pods => {
-                let list =
-                    json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": self.pods.pods()});
+                let list = json!({
+                    "kind": "PodList",
+                    "apiVersion": "v1",
+                    "metadata": {},
+                    "items": self.pods.pods(),
+                });
                 Ok(json_response(&list))
             }
             Request::Summary => {
@@ -100,10 +104,10 @@ impl Handler {
                     .map_err(|error| access_error_response(AccessError::Failed(error.into())))?;
                 Ok(json_response(&summary))
             }
-            Request::Logs(of, options) => {
+            Request::Logs(container, options) => {
                 let lines = self
                     .pods
-                    .logs(&of, &options)
+                    .logs(&container, &options)
                     .await
                     .map_err(access_error_response)?;
                 let body = StreamBody::new(lines.map_ok(Frame::data));
@@ -149,17 +153,25 @@ impl Session {
     async fn serve(self, client: Upgraded, pods: &dyn PodAccess, is_websocket: bool, version: Version) {
         let client = TokioIo::new(client);
         match self {
-            Self::Command { of, command, io } if is_websocket => {
+            Self::Command {
+                container,
+                command,
+                io,
+            } if is_websocket => {
                 websocket::serve(client, async |streams| {
                     let streams = ClientStreams::of_websocket(streams, io);
-                    command::run(pods, &of, &command, io, streams, version).await;
+                    command::run(pods, &container, &command, io, streams, version).await;
                 })
                 .await;
             }
-            Self::Command { of, command, io } => {
+            Self::Command {
+                container,
+                command,
+                io,
+            } => {
                 spdy::serve(client, async |mut opened| {
                     if let Some(streams) = ClientStreams::of_spdy(&mut opened, io, version).await {
-                        command::run(pods, &of, &command, io, streams, version).await;
+                        command::run(pods, &container, &command, io, streams, version).await;
                     }
                 })
                 .await;
@@ -179,10 +191,11 @@ pub(super) async fn connect(
     namespace: &str,
     pod: &str,
     port: u16,
-) -> Result<TcpStream, String> {
+) -> anyhow::Result<TcpStream> {
+    // The client only receives the outermost message, so it must include the causes.
     pods.connect(namespace, pod, port)
         .await
-        .map_err(|error| format!("{error:#}"))
+        .map_err(|error| anyhow::anyhow!("{error:#}"))
 }
 
 fn negotiate<B>(
@@ -240,14 +253,20 @@ fn text(text: impl Into<Bytes>) -> Response<Body> {
 mod tests {
     use super::*;
 
-    fn negotiated(headers: &[(&str, &str)], is_port_forward: bool) -> Result<(String, Version), String> {
+    #[derive(Debug, PartialEq)]
+    struct Accepted {
+        /// The protocol in the response's header.
+        protocol: String,
+        version: Version,
+    }
+
+    fn negotiated(headers: &[(&str, &str)], is_port_forward: bool) -> Result<Accepted, ErrorResponse> {
         let mut request = http::Request::get("/");
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
 
-        let negotiated =
-            negotiate(&request.body(()).unwrap(), is_port_forward).map_err(|error| error.message)?;
+        let negotiated = negotiate(&request.body(()).unwrap(), is_port_forward)?;
         let name = if negotiated.is_websocket {
             "sec-websocket-protocol"
         } else {
@@ -257,10 +276,14 @@ mod tests {
             .headers
             .get(name)
             .map_or("", |value| value.to_str().unwrap());
-        Ok((protocol.to_string(), negotiated.version))
+
+        Ok(Accepted {
+            protocol: protocol.to_string(),
+            version: negotiated.version,
+        })
     }
 
-    fn spdy(protocols: &str, is_port_forward: bool) -> Result<(String, Version), String> {
+    fn spdy(protocols: &str, is_port_forward: bool) -> Result<Accepted, ErrorResponse> {
         let mut headers = vec![("connection", "Upgrade"), ("upgrade", "SPDY/3.1")];
         if !protocols.is_empty() {
             headers.push(("x-stream-protocol-version", protocols));
@@ -269,7 +292,7 @@ mod tests {
         negotiated(&headers, is_port_forward)
     }
 
-    fn websocket(protocols: &str, is_port_forward: bool) -> Result<(String, Version), String> {
+    fn websocket(protocols: &str, is_port_forward: bool) -> Result<Accepted, ErrorResponse> {
         let headers = [
             ("connection", "Upgrade"),
             ("upgrade", "websocket"),
@@ -280,8 +303,11 @@ mod tests {
         negotiated(&headers, is_port_forward)
     }
 
-    fn accepted(protocol: &str) -> Result<(String, Version), String> {
-        Ok((protocol.to_string(), Version::of(protocol)))
+    fn accepted(protocol: &str) -> Result<Accepted, ErrorResponse> {
+        Ok(Accepted {
+            protocol: protocol.to_string(),
+            version: Version::of(protocol),
+        })
     }
 
     #[test]
@@ -305,11 +331,15 @@ mod tests {
     #[test]
     fn other_requests_are_refused_with_the_reason() {
         let error = websocket("v5.channel.k8s.io", false).unwrap_err();
-        assert!(error.contains("server accepts v4.channel.k8s.io"), "{error}");
+        assert!(
+            error.message.contains("server accepts v4.channel.k8s.io"),
+            "{error:?}"
+        );
         assert!(websocket("SPDY/3.1+portforward.k8s.io", true).is_err());
         assert!(
             negotiated(&[], false)
                 .unwrap_err()
+                .message
                 .contains("requires a connection upgrade")
         );
     }

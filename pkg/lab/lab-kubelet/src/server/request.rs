@@ -19,7 +19,7 @@ pub(super) enum Request {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Session {
     Command {
-        of: ContainerRef,
+        container: ContainerRef,
         command: Command,
         io: Io,
     },
@@ -139,7 +139,7 @@ impl Query {
         Command::Exec(self.all("command").map(str::to_string).collect())
     }
 
-    fn command(&self, command: Command, of: ContainerRef) -> Result<Request, ErrorResponse> {
+    fn command(&self, command: Command, container: ContainerRef) -> Result<Request, ErrorResponse> {
         let terminal = self.is_set("tty");
         let io = Io {
             stdin: self.is_set("input"),
@@ -159,7 +159,11 @@ impl Query {
             return Err(ErrorResponse::bad_request("you must specify a command"));
         }
 
-        Ok(Request::Session(Session::Command { of, command, io }))
+        Ok(Request::Session(Session::Command {
+            container,
+            command,
+            io,
+        }))
     }
 
     fn log_options(&self, now: Timestamp) -> Result<LogOptions, ErrorResponse> {
@@ -188,10 +192,10 @@ impl Query {
 mod tests {
     use super::*;
 
-    fn parse(url: &str) -> Result<Request, (u16, String)> {
+    fn parse(url: &str) -> Result<Request, ErrorResponse> {
         let (path, query) = url.split_once('?').unwrap_or((url, ""));
         let now = "2026-01-01T00:01:00Z".parse().unwrap();
-        Request::parse(path, query, now).map_err(|error| (error.status.as_u16(), error.message))
+        Request::parse(path, query, now)
     }
 
     fn container(uid: Option<&str>) -> ContainerRef {
@@ -203,30 +207,39 @@ mod tests {
         }
     }
 
+    fn exec_on_terminal(uid: Option<&str>) -> Request {
+        Request::Session(Session::Command {
+            container: container(uid),
+            command: Command::Exec(["sh", "-c", "echo \"a b\" &"].map(str::to_string).into()),
+            io: Io {
+                stdin: true,
+                stdout: true,
+                stderr: false,
+                terminal: true,
+            },
+        })
+    }
+
     #[test]
     fn commands_are_those_of_the_api_server() {
-        let io = Io {
-            stdin: true,
-            stdout: true,
-            stderr: false,
-            terminal: true,
-        };
-        let command = Command::Exec(["sh", "-c", "echo \"a b\" &"].map(str::to_string).into());
-        let exec = |uid| {
-            let of = container(uid);
-            let command = command.clone();
-            Request::Session(Session::Command { of, command, io })
-        };
-
         let query = "input=1&output=1&error=1&tty=1&command=sh&command=-c&command=echo+%22a+b%22+%26";
-        assert_eq!(parse(&format!("/exec/d/web/c?{query}")), Ok(exec(None)));
+        assert_eq!(
+            parse(&format!("/exec/d/web/c?{query}")),
+            Ok(exec_on_terminal(None))
+        );
         assert_eq!(
             parse(&format!("/exec/d/web/u-1/c?{query}")),
-            Ok(exec(Some("u-1")))
+            Ok(exec_on_terminal(Some("u-1")))
         );
 
-        assert_eq!(parse("/exec/d/web/c?output=1").unwrap_err().0, 400);
-        assert_eq!(parse("/exec/d/web/c?command=sh").unwrap_err().0, 400);
+        assert_eq!(
+            parse("/exec/d/web/c?output=1").unwrap_err().status,
+            StatusCode::BAD_REQUEST
+        );
+        assert_eq!(
+            parse("/exec/d/web/c?command=sh").unwrap_err().status,
+            StatusCode::BAD_REQUEST
+        );
 
         let attach = parse("/attach/d/web/c?error=1").unwrap();
         assert_eq!(attach.verb(), "create");
@@ -252,17 +265,21 @@ mod tests {
         assert_eq!(parse("/pods").unwrap().verb(), "get");
 
         for unknown in ["/", "/exec/d/web", "/containerLogs/d/web/u/c", "/run/d/web/c"] {
-            assert_eq!(parse(unknown).unwrap_err().0, 404, "{unknown}");
+            assert_eq!(
+                parse(unknown).unwrap_err().status,
+                StatusCode::NOT_FOUND,
+                "{unknown}"
+            );
         }
     }
 
-    fn parse_log_options(query: &str) -> Result<LogOptions, String> {
+    fn parse_log_options(query: &str) -> Result<LogOptions, ErrorResponse> {
         match parse(&format!("/containerLogs/d/web/c?{query}")) {
-            Ok(Request::Logs(of, options)) => {
-                assert_eq!(of, container(None));
+            Ok(Request::Logs(target, options)) => {
+                assert_eq!(target, container(None));
                 Ok(options)
             }
-            other => Err(other.unwrap_err().1),
+            other => Err(other.unwrap_err()),
         }
     }
 
@@ -270,7 +287,8 @@ mod tests {
     fn logs_begin_at_the_later_of_two_times() {
         assert_eq!(parse_log_options(""), Ok(LogOptions::default()));
 
-        let all = "follow=true&previous=true&timestamps=true&tailLines=0&limitBytes=10&sinceSeconds=60&sinceTime=2025-01-01T00%3A00%3A00Z";
+        let all = "follow=true&previous=true&timestamps=true&tailLines=0&limitBytes=10\
+                   &sinceSeconds=60&sinceTime=2025-01-01T00%3A00%3A00Z";
         let expected = LogOptions {
             follow: true,
             previous: true,
@@ -280,13 +298,15 @@ mod tests {
             limit_bytes: Some(10),
         };
         assert_eq!(parse_log_options(all), Ok(expected));
+
         assert_eq!(
             parse_log_options("tailLines=-1"),
-            Err("tailLines must be a number".to_string())
+            Err(ErrorResponse::bad_request("tailLines must be a number"))
         );
         assert!(
             parse_log_options("sinceTime=yesterday")
                 .unwrap_err()
+                .message
                 .contains("RFC 3339")
         );
     }

@@ -141,10 +141,9 @@ mod tests {
     #[test]
     fn a_node_without_pods_has_the_usage_of_its_agent() {
         let summary = measure("n1", &crate::pod::Pods::default());
-        assert_eq!(
-            (&summary["node"]["nodeName"], &summary["pods"]),
-            (&json!("n1"), &json!([]))
-        );
+
+        assert_eq!(summary["node"]["nodeName"], "n1");
+        assert_eq!(summary["pods"], json!([]));
         assert!(summary["node"]["memory"]["workingSetBytes"].as_u64().unwrap() > 1 << 20);
         assert!(summary["node"]["cpu"]["usageNanoCores"].is_u64());
     }

@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use svcnet_lab_kubelet::container::{Mount, User};
+use svcnet_lab_kubelet::container::{ContainerSpec, Mount, User};
 
 use crate::harness::Test;
-use crate::on_node;
+use crate::{Node, on_node};
 
 pub(crate) const TESTS: &[Test] = &[
     ("writes_stay_in_the_container", writes_stay_in_the_container),
@@ -40,18 +40,15 @@ fn writes_stay_in_the_container() {
             directories.join(" ")
         ));
         spec.read_only_root = true;
-        let (_, lines) = node.run(&spec).await;
-        assert_eq!(
-            lines.iter().filter(|line| line.starts_with("stdout")).count(),
-            directories.len(),
-            "{lines:?}"
-        );
+        let finished = node.run(&spec).await;
+        assert_eq!(finished.stdout.len(), directories.len(), "{finished:?}");
     });
 }
 
 fn the_hosts_secrets_and_processes_are_not_visible() {
     on_node(async |node| {
-        let secrets = "/root /home /boot /etc/ssh /etc/ssl/private /etc/shadow /etc/kubernetes /etc/svcnet /proc/1/root/boot";
+        let secrets = "/root /home /boot /etc/ssh /etc/ssl/private /etc/shadow /etc/kubernetes \
+                       /etc/svcnet /proc/1/root/boot";
         let found = node
             .output(&format!("ls -A {secrets} 2>/dev/null | grep -v -e '^$' -e ':$'"))
             .await;
@@ -94,36 +91,38 @@ fn mounts_and_the_kernel_cannot_be_changed() {
             "nsenter -t 1 -m true",
         ];
         for attempt in attempts {
-            let (exit, lines) = node.run(&node.shell(attempt)).await;
-            assert!(
-                exit.code != 0 && exit.code != 127,
-                "{attempt}: {exit:?} {lines:?}"
-            );
+            let finished = node.run(&node.shell(attempt)).await;
+            assert_ne!(finished.exit.code, 0, "{attempt}: {finished:?}");
+            assert_ne!(finished.exit.code, 127, "{attempt}: {finished:?}");
         }
     });
+}
+
+/// A script that runs as `uid`, with `volume` at /data.
+fn with_volume(node: &Node, volume: &Path, script: &str, uid: u32) -> ContainerSpec {
+    let mut spec = node.shell(script);
+    spec.user = User { uid, gid: uid };
+    spec.mounts.push(Mount {
+        from: volume.to_path_buf(),
+        to: "/data".into(),
+        read_only: false,
+    });
+    spec
 }
 
 fn files_give_no_rights() {
     on_node(async |node| {
         let volume = node.directory.path().join("volume");
         fs::create_dir(&volume).unwrap();
-        let with_volume = |script: &str, uid| {
-            let mut spec = node.shell(script);
-            spec.user = User { uid, gid: uid };
-            spec.mounts.push(Mount {
-                from: volume.clone(),
-                to: "/data".into(),
-                read_only: false,
-            });
-            spec
-        };
+        let script = "cp /usr/bin/id /data/id && chmod 4755 /data/id";
+        node.run(&with_volume(node, &volume, script, 0)).await;
 
-        node.run(&with_volume("cp /usr/bin/id /data/id && chmod 4755 /data/id", 0))
-            .await;
+        let script = "/data/id -u; id -u; id -g; grep CapEff /proc/self/status; echo hi >/dev/stdout; \
+                      [ -w /etc/hosts ] && echo writes";
+        let finished = node.run(&with_volume(node, &volume, script, 65534)).await;
 
-        let script = "/data/id -u; id -u; id -g; grep CapEff /proc/self/status; echo hi >/dev/stdout; [ -w /etc/hosts ] && echo writes";
-        let (_, lines) = node.run(&with_volume(script, 65534)).await;
         let expected = ["65534", "65534", "65534", "CapEff:\t0000000000000000", "hi"];
-        assert_eq!(lines, expected.map(|line| format!("stdout F {line}")));
+        assert_eq!(finished.stdout, expected);
+        assert!(finished.stderr.is_empty(), "{finished:?}");
     });
 }

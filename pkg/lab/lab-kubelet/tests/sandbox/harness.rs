@@ -79,7 +79,7 @@ fn in_child(body: impl FnOnce() -> bool) -> bool {
         ForkResult::Parent { child } => matches!(waitpid(child, None), Ok(WaitStatus::Exited(_, 0))),
         ForkResult::Child => {
             prctl::set_pdeathsig(Signal::SIGKILL).unwrap();
-            std::process::exit(i32::from(!body()))
+            std::process::exit(if body() { 0 } else { 1 })
         }
     }
 }

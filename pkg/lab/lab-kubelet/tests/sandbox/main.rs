@@ -69,6 +69,14 @@ struct Node {
     runtime: SandboxRuntime,
 }
 
+/// A container that has exited, with the lines of its log.
+#[derive(Debug)]
+struct Finished {
+    exit: Exit,
+    stdout: Vec<String>,
+    stderr: Vec<String>,
+}
+
 impl Node {
     fn new() -> Self {
         let directory = tempfile::tempdir_in("/run").unwrap();
@@ -101,24 +109,29 @@ impl Node {
         self.runtime.start(spec).await.unwrap()
     }
 
-    /// Runs a container to its end and returns its exit code and its output, without the times.
-    async fn run(&self, spec: &ContainerSpec) -> (Exit, Vec<String>) {
+    /// Runs a container to its end.
+    async fn run(&self, spec: &ContainerSpec) -> Finished {
         let exit = self.start(spec).await.wait().await;
         let log = fs::read_to_string(self.log()).unwrap_or_default();
         _ = fs::remove_file(self.log());
-        let lines = log
-            .lines()
-            .map(|line| line.split_once(' ').unwrap().1.to_string());
-        (exit, lines.collect())
+
+        let mut stdout = Vec::new();
+        let mut stderr = Vec::new();
+        for entry in log.lines() {
+            // TIME STREAM F TEXT, where F marks a full line.
+            match entry.splitn(4, ' ').collect::<Vec<_>>()[..] {
+                [_, "stdout", "F", text] => stdout.push(text.to_string()),
+                [_, "stderr", "F", text] => stderr.push(text.to_string()),
+                _ => panic!("not a full line of a log: {entry:?}"),
+            }
+        }
+
+        Finished { exit, stdout, stderr }
     }
 
     /// What a script prints.
     async fn output(&self, script: &str) -> Vec<String> {
-        let (_, lines) = self.run(&self.shell(script)).await;
-        lines
-            .iter()
-            .filter_map(|line| Some(line.strip_prefix("stdout F ")?.to_string()))
-            .collect()
+        self.run(&self.shell(script)).await.stdout
     }
 }
 
@@ -201,14 +214,12 @@ fn count_cgroups(container: &dyn Container) -> usize {
 fn a_command_is_process_1_and_its_output_is_logged() {
     on_node(async |node| {
         let script = "echo $$ $(hostname) $HOSTNAME $HOME $PWD; echo problem >&2; printf end; exit 3";
-        let (exit, lines) = node.run(&node.shell(script)).await;
-        assert_eq!(exit, exited(3));
-        let output: Vec<&str> = lines
-            .iter()
-            .filter_map(|line| line.strip_prefix("stdout "))
-            .collect();
-        assert_eq!(output, ["F 1 web-1 web-1 /root /", "F end"]);
-        assert!(lines.contains(&"stderr F problem".to_string()), "{lines:?}");
+
+        let finished = node.run(&node.shell(script)).await;
+
+        assert_eq!(finished.exit, exited(3));
+        assert_eq!(finished.stdout, ["1 web-1 web-1 /root /", "end"]);
+        assert!(finished.stderr.contains(&"problem".to_string()), "{finished:?}");
     });
 }
 
@@ -234,16 +245,9 @@ fn files_of_the_image_lie_over_the_hosts_programs() {
 
         for _ in 0..2 {
             // What the first container wrote is gone.
-            let (_, lines) = node.run(&spec).await;
-            assert_eq!(
-                lines,
-                [
-                    "stdout F Welcome",
-                    "stdout F mine",
-                    "stdout F runs",
-                    "stdout F configured"
-                ]
-            );
+            let finished = node.run(&spec).await;
+            assert_eq!(finished.stdout, ["Welcome", "mine", "runs", "configured"]);
+            assert!(finished.stderr.is_empty(), "{finished:?}");
         }
         assert!(!Path::new(page).exists());
     });
@@ -271,12 +275,7 @@ fn volumes_are_mounted() {
             mount(&volume.join("file"), "/etc/one", true),
         ];
 
-        let (_, lines) = node.run(&spec).await;
-        let output: Vec<&str> = lines
-            .iter()
-            .filter_map(|line| line.strip_prefix("stdout F "))
-            .collect();
-        assert_eq!(output, ["text", "text", "refused"]);
+        assert_eq!(node.run(&spec).await.stdout, ["text", "text", "refused"]);
         assert_eq!(fs::read_to_string(volume.join("new")).unwrap(), "new\n");
 
         // A link that a container has left in a volume leads to a directory of the container, not of the
@@ -284,7 +283,10 @@ fn volumes_are_mounted() {
         std::os::unix::fs::symlink("/opt", volume.join("link")).unwrap();
         spec.mounts.push(mount(&volume, "/data/link/svcnet-guard", true));
         spec.command[2] = "cat /opt/svcnet-guard/file".to_string();
-        assert_eq!(node.run(&spec).await.1, ["stdout F text"]);
+
+        let finished = node.run(&spec).await;
+        assert_eq!(finished.stdout, ["text"]);
+        assert!(finished.stderr.is_empty(), "{finished:?}");
         assert!(!Path::new("/opt/svcnet-guard").exists());
     });
 }
@@ -323,8 +325,8 @@ fn limits_hold() {
             processes: Some(5),
             ..Limits::default()
         };
-        let (exit, lines) = node.run(&spec).await;
-        assert_ne!(exit, exited(0), "{lines:?}");
+        let finished = node.run(&spec).await;
+        assert_ne!(finished.exit, exited(0), "{finished:?}");
     });
 }
 
@@ -337,7 +339,8 @@ fn containers_outlive_the_agent() {
         let next = SandboxRuntime::new(node.directory.path().join("containers"), [SUPERVISOR.into()]);
         let mut found = next.running().await.unwrap();
         let (found_spec, container) = found.pop().unwrap();
-        assert_eq!((found_spec, container.id()), (spec.clone(), before.id()));
+        assert_eq!(found_spec, spec);
+        assert_eq!(container.id(), before.id());
 
         let touch = ["touch".to_string(), "/tmp/end".to_string()];
         let session = container.exec(&touch, Default::default()).await.unwrap();
@@ -351,7 +354,9 @@ fn containers_outlive_the_agent() {
 
         // An exited container is still listed until its pod is removed.
         let found = next.running().await.unwrap();
-        assert_eq!(found[0].1.wait().await, exited(4));
+        let (_, listed) = &found[0];
+        assert_eq!(listed.wait().await, exited(4));
+
         next.remove_pod("pod").await.unwrap();
         assert!(next.running().await.unwrap().is_empty());
         assert_eq!(

@@ -132,7 +132,8 @@ impl Engine {
         }
 
         bail!(
-            "--containers needs podman, or a running containerd: install one of them (apt install podman){reasons}"
+            "--containers needs podman, or a running containerd: install one of them (apt install \
+             podman){reasons}"
         )
     }
 

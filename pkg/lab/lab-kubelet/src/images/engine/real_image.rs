@@ -127,18 +127,18 @@ mod tests {
     #[test]
     fn users_are_names_or_numbers() {
         let users = "root:x:0:0::/root:/bin/sh\nnginx:x:101:102::/:/bin/false\n";
-        for (user_spec, ids) in [
-            ("", Some((0, 0))),
-            ("nginx", Some((101, 102))),
-            ("101", Some((101, 102))),
-            ("1000", Some((1000, 0))),
-            ("1000:2000", Some((1000, 2000))),
-            ("nginx:www", Some((101, 33))),
+        for (user_spec, expected) in [
+            ("", Some(User { uid: 0, gid: 0 })),
+            ("nginx", Some(User { uid: 101, gid: 102 })),
+            ("101", Some(User { uid: 101, gid: 102 })),
+            ("1000", Some(User { uid: 1000, gid: 0 })),
+            ("1000:2000", Some(User { uid: 1000, gid: 2000 })),
+            ("nginx:www", Some(User { uid: 101, gid: 33 })),
             ("nobody", None),
             ("nginx:staff", None),
         ] {
             let resolved = user(user_spec, users, "www:x:33:\n").ok();
-            assert_eq!(resolved.map(|user| (user.uid, user.gid)), ids, "{user_spec}");
+            assert_eq!(resolved, expected, "{user_spec}");
         }
     }
 

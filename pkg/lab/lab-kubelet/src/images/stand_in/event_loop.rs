@@ -385,8 +385,13 @@ mod tests {
     use super::super::threaded::AnyProtocol;
     use super::*;
 
-    /// Serves until the test ends. Returns its addresses.
-    fn start(handler: impl Handler + Send + 'static) -> (SocketAddr, SocketAddr) {
+    struct Addresses {
+        tcp: SocketAddr,
+        udp: SocketAddr,
+    }
+
+    /// Serves until the test ends.
+    fn start(handler: impl Handler + Send + 'static) -> Addresses {
         start_protocol(Http(handler))
     }
 
@@ -394,12 +399,13 @@ mod tests {
         SocketAddr::from((Ipv4Addr::LOCALHOST, address.unwrap().port()))
     }
 
-    fn start_protocol(mut protocol: impl Protocol + Send + 'static) -> (SocketAddr, SocketAddr) {
+    fn start_protocol(mut protocol: impl Protocol + Send + 'static) -> Addresses {
         let sockets = Sockets::listen(&[0], &[0]).unwrap();
-        let addresses = (
-            on_loopback(sockets.tcp[0].local_addr()),
-            on_loopback(sockets.udp[0].local_addr()),
-        );
+        let addresses = Addresses {
+            tcp: on_loopback(sockets.tcp[0].local_addr()),
+            udp: on_loopback(sockets.udp[0].local_addr()),
+        };
+
         std::thread::spawn(move || run(sockets, &mut protocol).unwrap());
         addresses
     }
@@ -418,7 +424,7 @@ mod tests {
 
     #[test]
     fn one_connection_carries_many_requests() {
-        let (address, _) = start(TextHandler::template("{method} {uri} {body}."));
+        let address = start(TextHandler::template("{method} {uri} {body}.")).tcp;
         let mut stream = TcpStream::connect(address).unwrap();
         for (request, response) in [
             ("GET /a HTTP/1.1\r\n\r\n", "GET /a -no body in request-."),
@@ -447,34 +453,39 @@ mod tests {
 
         let mut rest = String::new();
         stream.read_to_string(&mut rest).unwrap();
+
         let mut other = TcpStream::connect(address).unwrap();
         exchange(&mut other, "\u{1}\r\n\r\n", "400 Bad Request");
     }
 
     #[test]
     fn idle_connections_make_room_for_new_ones() {
-        let (address, _) = start(TextHandler::text("hi"));
+        let address = start(TextHandler::text("hi")).tcp;
         let mut streams: Vec<TcpStream> = (0..CONNECTIONS_MAX + 5)
             .map(|_| TcpStream::connect(address).unwrap())
             .collect();
+
         let last = streams.last_mut().unwrap();
         exchange(last, "GET / HTTP/1.1\r\n\r\n", "hi\n");
+
         assert_eq!(streams[0].read(&mut [0]).unwrap(), 0, "the oldest one is closed");
     }
 
     #[test]
     fn datagrams_are_answered() {
-        let (_, address) = start(Agnhost::new());
+        let address = start(Agnhost::new()).udp;
         let client = UdpSocket::bind("127.0.0.1:0").unwrap();
+
         client.send_to(b"echo hi", address).unwrap();
         let mut response = [0; 10];
         let length = client.recv(&mut response).unwrap();
+
         assert_eq!(&response[..length], b"hi");
     }
 
     #[tokio::test]
     async fn one_port_passes_http_https_and_grpc_probes() {
-        let (address, _) = start_protocol(AnyProtocol::new("hi"));
+        let address = start_protocol(AnyProtocol::new("hi")).tcp;
         // More than the limit of threads, which must be released.
         for _ in 0..40 {
             crate::pod::handler::check_health(address, "").await.unwrap();
@@ -483,7 +494,7 @@ mod tests {
         let get = serde_json::from_value(serde_json::json!({"port": 1})).unwrap();
         for is_tls in [true, false] {
             let response = crate::pod::handler::request(address, is_tls, "/healthz", &get).await;
-            assert_eq!(response.unwrap().0, 200);
+            assert_eq!(response.unwrap().status, 200);
         }
     }
 }

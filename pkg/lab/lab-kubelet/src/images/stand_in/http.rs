@@ -84,7 +84,8 @@ impl Response {
     /// A page like nginx's for this status.
     pub(super) fn page(status: StatusCode, server: &str) -> Self {
         let page = format!(
-            "<html>\r\n<head><title>{status}</title></head>\r\n<body>\r\n<center><h1>{status}</h1></center>\r\n\
+            "<html>\r\n<head><title>{status}</title></head>\r\n<body>\r\n\
+             <center><h1>{status}</h1></center>\r\n\
              <hr><center>{server}</center>\r\n</body>\r\n</html>\r\n"
         );
         Self::text(status, "text/html", page)

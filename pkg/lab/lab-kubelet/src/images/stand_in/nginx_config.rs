@@ -263,13 +263,13 @@ mod tests {
               location / { try_files $uri $uri/ /index.html; add_header X-Node '$hostname'; }
             }",
         );
+
         let [server] = servers.as_slice() else {
             panic!("{servers:?}")
         };
-        assert_eq!(
-            (server.ports.as_slice(), server.names.as_slice()),
-            (&[8080, 8080][..], &["shop.test".to_string()][..])
-        );
+        assert_eq!(server.ports, [8080, 8080]);
+        assert_eq!(server.names, ["shop.test"]);
+
         let [health, api, files] = server.locations.as_slice() else {
             panic!("{server:?}")
         };
@@ -293,10 +293,9 @@ mod tests {
         ] {
             std::fs::write(&path, text).unwrap();
             let error = format!("{:#}", read(&path).unwrap_err());
-            assert!(
-                error.contains(problem) && error.contains("nginx.conf"),
-                "{text}: {error}"
-            );
+
+            assert!(error.contains(problem), "{text}: {error}");
+            assert!(error.contains("nginx.conf"), "{text}: {error}");
         }
     }
 }

@@ -61,9 +61,22 @@ enum CommandError {
     Unknown(String),
 }
 
+/// Malformed input, with the texts of Redis.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum ProtocolError {
+    #[error("too big inline request")]
+    LineTooLong,
+    #[error("invalid multibulk length")]
+    InvalidWordCount,
+    #[error("expected '$'")]
+    ExpectedBulkString,
+    #[error("invalid bulk length")]
+    InvalidWordLength,
+}
+
 impl Protocol for Redis {
     fn next(&mut self, input: &[u8], _: &Peer) -> Next {
-        let (words, consumed) = match parse(input) {
+        let Parsed { words, consumed } = match parse(input) {
             Ok(Some(parsed)) => parsed,
             Ok(None) => return Next::Incomplete,
             Err(problem) => {
@@ -92,14 +105,18 @@ impl Protocol for Redis {
     }
 }
 
-/// The words of a command, and its length.
-type Parsed = (Vec<Vec<u8>>, usize);
+#[derive(Debug, PartialEq, Eq)]
+struct Parsed {
+    words: Vec<Vec<u8>>,
+    /// Length of the command as it was sent.
+    consumed: usize,
+}
 
 /// Reads a command: an array of strings, or a line as from telnet.
-fn parse(input: &[u8]) -> Result<Option<Parsed>, &'static str> {
+fn parse(input: &[u8]) -> Result<Option<Parsed>, ProtocolError> {
     let Some((first, mut end)) = line(input, 0) else {
         return if input.len() > WORD_MAX {
-            Err("too big inline request")
+            Err(ProtocolError::LineTooLong)
         } else {
             Ok(None)
         };
@@ -109,17 +126,20 @@ fn parse(input: &[u8]) -> Result<Option<Parsed>, &'static str> {
         let words = first
             .split(u8::is_ascii_whitespace)
             .filter(|word| !word.is_empty());
-        return Ok(Some((words.map(<[u8]>::to_vec).collect(), end)));
+        return Ok(Some(Parsed {
+            words: words.map(<[u8]>::to_vec).collect(),
+            consumed: end,
+        }));
     };
 
-    let count = parse_length(count, WORDS_MAX).ok_or("invalid multibulk length")?;
+    let count = parse_length(count, WORDS_MAX).ok_or(ProtocolError::InvalidWordCount)?;
     let mut words = Vec::new();
     for _ in 0..count {
         let Some((head, begin)) = line(input, end) else {
             return Ok(None);
         };
-        let size = head.strip_prefix(b"$").ok_or("expected '$'")?;
-        let size = parse_length(size, WORD_MAX).ok_or("invalid bulk length")?;
+        let size = head.strip_prefix(b"$").ok_or(ProtocolError::ExpectedBulkString)?;
+        let size = parse_length(size, WORD_MAX).ok_or(ProtocolError::InvalidWordLength)?;
         end = begin + size + 2;
         let Some(word) = input.get(begin..end) else {
             return Ok(None);
@@ -127,7 +147,7 @@ fn parse(input: &[u8]) -> Result<Option<Parsed>, &'static str> {
         words.push(word[..size].to_vec());
     }
 
-    Ok(Some((words, end)))
+    Ok(Some(Parsed { words, consumed: end }))
 }
 
 fn parse_length(text: &[u8], max: usize) -> Option<usize> {
@@ -625,19 +645,24 @@ mod tests {
         for length in 0..22 {
             assert_eq!(parse(&whole[..length]), Ok(None), "{length}");
         }
-        assert_eq!(
-            parse(whole),
-            Ok(Some((vec![b"ECHO".to_vec(), b"hi".to_vec()], 22)))
-        );
-        assert_eq!(parse(&whole[22..]), Ok(Some((vec![b"PING".to_vec()], 6))));
-        assert!(parse(b"*2\r\nx\r\n").is_err() && parse(b"*9999999\r\n").is_err());
+
+        let array = parse(whole).unwrap().unwrap();
+        assert_eq!(array.words, [b"ECHO".to_vec(), b"hi".to_vec()]);
+        assert_eq!(array.consumed, 22);
+
+        let inline = parse(&whole[22..]).unwrap().unwrap();
+        assert_eq!(inline.words, [b"PING".to_vec()]);
+        assert_eq!(inline.consumed, 6);
+
+        assert_eq!(parse(b"*2\r\nx\r\n"), Err(ProtocolError::ExpectedBulkString));
+        assert_eq!(parse(b"*9999999\r\n"), Err(ProtocolError::InvalidWordCount));
     }
 
     proptest! {
         #[test]
         fn any_input_is_read_or_refused(input: Vec<u8>) {
-            if let Ok(Some((_, read))) = parse(&input) {
-                prop_assert!(read <= input.len());
+            if let Ok(Some(parsed)) = parse(&input) {
+                prop_assert!(parsed.consumed <= input.len());
             }
         }
     }

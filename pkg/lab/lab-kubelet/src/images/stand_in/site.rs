@@ -381,6 +381,7 @@ mod tests {
             panic!("{request}: incomplete");
         };
         assert_eq!(reply.consumed, request.len());
+
         let mut text = reply.data;
         if let Some(file) = &mut reply.file {
             file.read_to_end(&mut text).unwrap();
@@ -403,9 +404,9 @@ mod tests {
 
         fs::write(dir.path().join("index.html"), "hi").unwrap();
         let response = get(&mut site, "/?a=1");
+        assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
         assert!(
-            response.starts_with("HTTP/1.1 200 OK\r\n")
-                && response.ends_with("Connection: keep-alive\r\n\r\nhi"),
+            response.ends_with("Connection: keep-alive\r\n\r\nhi"),
             "{response}"
         );
         assert!(
@@ -456,8 +457,11 @@ mod tests {
             location /api { proxy_pass http://api; }
         } }";
         fs::write(&config, text.replace("ROOT", &dir.path().display().to_string())).unwrap();
-        let mut site = Http(Site::nginx(&config).unwrap());
-        assert_eq!(site.0.ports(), [80]);
+
+        let site = Site::nginx(&config).unwrap();
+        assert_eq!(site.ports(), [80]);
+
+        let mut site = Http(site);
         for (path, expected) in [
             ("/any/page", "\r\n\r\napp"),
             ("/who", "\r\n\r\nGET /who from 10.244.1.2"),

@@ -1,6 +1,7 @@
 //! The fields of a container: command, environment, ports, probes and hooks.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde::Deserialize;
@@ -240,6 +241,16 @@ pub(crate) enum ProbeKind {
     Startup,
     Liveness,
     Readiness,
+}
+
+impl fmt::Display for ProbeKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Startup => "Startup",
+            Self::Liveness => "Liveness",
+            Self::Readiness => "Readiness",
+        })
+    }
 }
 
 /// The defaults of the API server.

@@ -34,8 +34,19 @@ pub(crate) struct PodView {
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct ObservedStatus {
-    pub(crate) phase: String,
+    pub(crate) phase: ObservedPhase,
     pub(crate) conditions: Vec<ObservedCondition>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+pub(crate) enum ObservedPhase {
+    Pending,
+    Running,
+    Succeeded,
+    Failed,
+    #[default]
+    #[serde(other)]
+    Unknown,
 }
 
 impl ObservedStatus {
@@ -159,7 +170,10 @@ impl PodView {
 
     /// Whether the API has the final status of the pod.
     pub(crate) fn has_finished(&self) -> bool {
-        ["Succeeded", "Failed"].contains(&self.observed.phase.as_str())
+        matches!(
+            self.observed.phase,
+            ObservedPhase::Succeeded | ObservedPhase::Failed
+        )
     }
 
     /// Whether something waits for a container to exit: it is an init container, or belongs to a Job or a
@@ -275,7 +289,7 @@ fn field_without_nulls(object: &WholeObject, name: &str) -> Value {
 }
 
 /// Removes `null` fields recursively: clients may send `null` instead of omitting a field.
-pub(super) fn without_nulls(value: Value) -> Value {
+fn without_nulls(value: Value) -> Value {
     match value {
         Value::Object(fields) => fields
             .into_iter()
@@ -296,7 +310,10 @@ pub(super) mod tests {
 
     /// The view of a pod `default/web` with this spec.
     pub(crate) fn view(spec: Value) -> PodView {
-        let object = json!({"metadata": {"name": "web", "namespace": "default", "uid": "u-1"}, "spec": spec});
+        let object = json!({
+            "metadata": {"name": "web", "namespace": "default", "uid": "u-1"},
+            "spec": spec,
+        });
         PodView::of(&serde_json::from_value(object).unwrap()).unwrap()
     }
 
@@ -304,12 +321,18 @@ pub(super) mod tests {
     fn a_pod_is_read_from_its_object() {
         let view = view(json!({
             "containers": [{
-                "name": "c", "image": "nginx", "command": null, "ports": [{"containerPort": 80, "name": "http"}],
+                "name": "c",
+                "image": "nginx",
+                "command": null,
+                "ports": [{"containerPort": 80, "name": "http"}],
                 "readinessProbe": {"httpGet": {"path": "/", "port": "http"}, "periodSeconds": 5},
                 "envFrom": [{"secretRef": {"name": "keys"}}],
             }],
             "initContainers": [{"name": "i"}, {"name": "s", "restartPolicy": "Always"}],
-            "volumes": [{"name": "v", "projected": {"sources": [{"configMap": {"name": "conf"}}]}}, {"name": "s", "secret": {"secretName": "tls"}}],
+            "volumes": [
+                {"name": "v", "projected": {"sources": [{"configMap": {"name": "conf"}}]}},
+                {"name": "s", "secret": {"secretName": "tls"}},
+            ],
         }));
 
         let kinds: Vec<ContainerKind> = view.spec.all().map(|(kind, _)| kind).collect();
@@ -320,7 +343,8 @@ pub(super) mod tests {
 
         let container = &view.spec.containers[0];
         let probe = container.readiness_probe.as_ref().unwrap();
-        assert_eq!((probe.period_seconds, probe.failure_threshold), (5, 3));
+        assert_eq!(probe.period_seconds, 5);
+        assert_eq!(probe.failure_threshold, 3);
         let port = &probe.handler.http_get.as_ref().unwrap().port;
         assert_eq!(container.port(port), Some(80));
 
@@ -330,6 +354,7 @@ pub(super) mod tests {
             Source::Secret("tls".to_string()),
         ];
         assert_eq!(view.spec.sources(), sources.into());
-        assert_eq!((view.hostname(), view.grace()), ("web", 30));
+        assert_eq!(view.hostname(), "web");
+        assert_eq!(view.grace(), 30);
     }
 }

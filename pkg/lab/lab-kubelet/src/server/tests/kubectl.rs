@@ -1,10 +1,11 @@
 //! Real kubectls, through the API server, with the certificates and rights of a cluster.
 
 use std::path::{Path, PathBuf};
-use std::process::{Output, Stdio};
+use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::StatusCode;
 use rustls::ClientConfig;
 use rustls::crypto::ring;
 use serde_json::{Value, json};
@@ -29,6 +30,13 @@ struct Cluster {
     agent_kubeconfig: PathBuf,
     port: u16,
     _stop: DropGuard,
+}
+
+#[derive(Debug)]
+struct Output {
+    code: i32,
+    stdout: String,
+    stderr: String,
 }
 
 impl Cluster {
@@ -98,16 +106,25 @@ impl Cluster {
     }
 
     async fn create(&self) {
-        let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}});
+        let node = json!({
+            "apiVersion": "v1",
+            "kind": "Node",
+            "metadata": {"name": "n1"},
+        });
         let containers = json!([{"name": "c", "image": "x"}]);
-        let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web"}, "spec": {"nodeName": "n1", "containers": containers}});
+        let pod = json!({
+            "apiVersion": "v1",
+            "kind": "Pod",
+            "metadata": {"name": "web"},
+            "spec": {"nodeName": "n1", "containers": containers},
+        });
         let objects = json!({"apiVersion": "v1", "kind": "List", "items": [node, pod]});
 
         let program = &kubectls()[0];
         let created = self
             .kubectl(program, &["create", "-f", "-"], &objects.to_string())
             .await;
-        assert!(created.status.success(), "{created:?}");
+        assert_eq!(created.code, 0, "{created:?}");
 
         let address = json!([{"type": "InternalIP", "address": "127.0.0.1"}]);
         let endpoint = json!({"kubeletEndpoint": {"Port": self.port}});
@@ -117,7 +134,15 @@ impl Cluster {
         )
         .await;
 
-        let running = json!([{"name": "c", "ready": true, "started": true, "image": "x", "imageID": "", "restartCount": 1, "state": {"running": {}}}]);
+        let running = json!([{
+            "name": "c",
+            "ready": true,
+            "started": true,
+            "image": "x",
+            "imageID": "",
+            "restartCount": 1,
+            "state": {"running": {}},
+        }]);
         self.status(
             "pod/web",
             &json!({"phase": "Running", "containerStatuses": running}),
@@ -136,7 +161,7 @@ impl Cluster {
             &patch,
         ];
         let patched = self.kubectl(&kubectls()[0], &args, "").await;
-        assert!(patched.status.success(), "{patched:?}");
+        assert_eq!(patched.code, 0, "{patched:?}");
     }
 
     fn command(&self, program: &Path, args: &[&str]) -> Command {
@@ -164,7 +189,13 @@ impl Cluster {
         let (_, output) = timeout(TIMEOUT, async { tokio::join!(input, child.wait_with_output()) })
             .await
             .unwrap();
-        output.unwrap()
+
+        let output = output.unwrap();
+        Output {
+            code: output.status.code().unwrap(),
+            stdout: text(&output.stdout),
+            stderr: text(&output.stderr),
+        }
     }
 }
 
@@ -223,48 +254,40 @@ async fn every_kubectl_runs_commands_and_reads_logs() {
 
     for program in kubectls() {
         let version = program.display();
-        let run = async |args: &[&str], input: &str| {
-            let output = cluster.kubectl(&program, args, input).await;
-            (
-                output.status.code().unwrap(),
-                text(&output.stdout),
-                text(&output.stderr),
-            )
-        };
 
         let script = "cat; echo error >&2; exit 3";
-        let (code, output, error) = run(&["exec", "-i", "web", "--", "sh", "-c", script], "hello").await;
-        assert_eq!((code, output.as_str()), (3, "hello"), "{version}: {error}");
-        assert!(
-            error.starts_with("error\n") && error.contains("exit code 3"),
-            "{version}: {error}"
-        );
+        let args = ["exec", "-i", "web", "--", "sh", "-c", script];
+        let failed = cluster.kubectl(&program, &args, "hello").await;
+        assert_eq!(failed.code, 3, "{version}: {failed:?}");
+        assert_eq!(failed.stdout, "hello", "{version}: {failed:?}");
+        assert!(failed.stderr.starts_with("error\n"), "{version}: {failed:?}");
+        assert!(failed.stderr.contains("exit code 3"), "{version}: {failed:?}");
 
-        for words in [
+        for args in [
             &["-v=6", "exec", "web", "--", "true"][..],
             &["-v=6", "attach", "web"],
         ] {
-            let (code, _, log) = run(words, "").await;
-            assert_eq!(code, 0, "{version}: {log}");
-            assert_no_fallback(&log);
+            let verbose = cluster.kubectl(&program, args, "").await;
+            assert_eq!(verbose.code, 0, "{version}: {verbose:?}");
+            assert_no_fallback(&verbose.stderr);
         }
 
-        let (code, output, _) = run(&["exec", "web", "--", "seq", "100000"], "").await;
-        assert_eq!((code, output.len()), (0, 588_895), "{version}");
+        let args = ["exec", "web", "--", "seq", "100000"];
+        let long = cluster.kubectl(&program, &args, "").await;
+        assert_eq!(long.code, 0, "{version}");
+        assert_eq!(long.stdout.len(), 588_895, "{version}");
 
-        let (code, _, error) = run(&["exec", "web", "--", "/missing"], "").await;
-        assert!(
-            code == 1 && error.contains("/missing"),
-            "{version}: {code} {error}"
-        );
+        let args = ["exec", "web", "--", "/missing"];
+        let missing = cluster.kubectl(&program, &args, "").await;
+        assert_eq!(missing.code, 1, "{version}: {missing:?}");
+        assert!(missing.stderr.contains("/missing"), "{version}: {missing:?}");
 
-        let (code, output, _) = run(&["attach", "web"], "").await;
-        assert_eq!((code, output.contains("main")), (0, true), "{version}: {output}");
-        assert_eq!(
-            run(&["logs", "web", "--tail=1"], "").await.1,
-            "two\n",
-            "{version}"
-        );
+        let attached = cluster.kubectl(&program, &["attach", "web"], "").await;
+        assert_eq!(attached.code, 0, "{version}: {attached:?}");
+        assert!(attached.stdout.contains("main"), "{version}: {attached:?}");
+
+        let logs = cluster.kubectl(&program, &["logs", "web", "--tail=1"], "").await;
+        assert_eq!(logs.stdout, "two\n", "{version}");
 
         // A directory to the container and back.
         let from = tempfile::tempdir().unwrap();
@@ -273,10 +296,14 @@ async fn every_kubectl_runs_commands_and_reads_logs() {
         std::fs::write(from.path().join("large"), &large).unwrap();
 
         let remote = format!("web:{}/copy", cluster.pods.path().display());
-        let copied = run(&["cp", from.path().to_str().unwrap(), &remote], "").await;
-        assert_eq!(copied.0, 0, "{version}: {copied:?}");
-        let copied = run(&["cp", &remote, destination.path().to_str().unwrap()], "").await;
-        assert_eq!(copied.0, 0, "{version}: {copied:?}");
+        let args = ["cp", from.path().to_str().unwrap(), &remote];
+        let copied = cluster.kubectl(&program, &args, "").await;
+        assert_eq!(copied.code, 0, "{version}: {copied:?}");
+
+        let args = ["cp", &remote, destination.path().to_str().unwrap()];
+        let copied = cluster.kubectl(&program, &args, "").await;
+        assert_eq!(copied.code, 0, "{version}: {copied:?}");
+
         assert!(
             std::fs::read_to_string(destination.path().join("large")).unwrap() == large,
             "{version}"
@@ -321,12 +348,9 @@ async fn every_kubectl_forwards_ports() {
             let mut received = vec![0; length];
             let both = async { tokio::join!(to.write_all(&sent), from.read_exact(&mut received)) };
             let (written, read) = timeout(TIMEOUT, both).await.unwrap();
-            assert_eq!(
-                (written.unwrap(), read.unwrap()),
-                ((), length),
-                "{}",
-                program.display()
-            );
+
+            written.unwrap();
+            assert_eq!(read.unwrap(), length, "{}", program.display());
             assert!(received == sent);
         }
 
@@ -335,8 +359,13 @@ async fn every_kubectl_forwards_ports() {
     }
 }
 
-/// The status and body of a GET request.
-async fn get(port: u16, config: ClientConfig, path: &str) -> String {
+#[derive(Debug)]
+struct Response {
+    status: StatusCode,
+    body: String,
+}
+
+async fn get(port: u16, config: ClientConfig, path: &str) -> Response {
     let stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
     let name = rustls_pki_types::ServerName::try_from("n1").unwrap();
     let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
@@ -349,7 +378,11 @@ async fn get(port: u16, config: ClientConfig, path: &str) -> String {
     _ = stream.read_to_end(&mut response).await;
     let response = text(&response);
     let (head, body) = response.split_once("\r\n\r\n").unwrap();
-    format!("{} {}", head.split(' ').nth(1).unwrap(), body.trim())
+
+    Response {
+        status: head.split(' ').nth(1).unwrap().parse().unwrap(),
+        body: body.trim().to_string(),
+    }
 }
 
 async fn client_config(kubeconfig: &Path) -> ClientConfig {
@@ -373,20 +406,28 @@ async fn client_config(kubeconfig: &Path) -> ClientConfig {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_administrators_get_in() {
     let cluster = Cluster::start().await;
-    assert_eq!(
-        get(cluster.port, svcnet_tls::unverified_config(), "/pods").await,
-        "401 Unauthorized"
-    );
+
+    let anonymous = get(cluster.port, svcnet_tls::unverified_config(), "/pods").await;
+    assert_eq!(anonymous.status, StatusCode::UNAUTHORIZED);
+    assert_eq!(anonymous.body, "Unauthorized");
 
     let admin = client_config(&cluster.kubeconfig).await;
-    assert_eq!(get(cluster.port, admin.clone(), "/healthz").await, "200 ok");
+    let health = get(cluster.port, admin.clone(), "/healthz").await;
+    assert_eq!(health.status, StatusCode::OK);
+    assert_eq!(health.body, "ok");
+
     let pods = get(cluster.port, admin, "/pods").await;
-    assert!(pods.starts_with("200 {") && pods.contains("\"web\""), "{pods}");
+    assert_eq!(pods.status, StatusCode::OK, "{pods:?}");
+    let list: Value = serde_json::from_str(&pods.body).unwrap();
+    assert_eq!(list["items"][0]["metadata"]["name"], "web");
 
     let node = client_config(&cluster.agent_kubeconfig).await;
     let refused = get(cluster.port, node, "/pods").await;
+    assert_eq!(refused.status, StatusCode::FORBIDDEN, "{refused:?}");
     assert!(
-        refused.starts_with("403 Forbidden (user=system:node:n1, verb=get"),
-        "{refused}"
+        refused
+            .body
+            .starts_with("Forbidden (user=system:node:n1, verb=get"),
+        "{refused:?}"
     );
 }

@@ -48,11 +48,11 @@ fn stdio(is_piped: bool) -> Stdio {
 
 #[async_trait]
 impl PodAccess for FakePods {
-    async fn exec(&self, of: &ContainerRef, command: &[String], io: Io) -> Result<Session, AccessError> {
-        if of.container != "c" {
+    async fn exec(&self, target: &ContainerRef, command: &[String], io: Io) -> Result<Session, AccessError> {
+        if target.container != "c" {
             return Err(AccessError::NotFound(format!(
                 "there is no container {}",
-                of.container
+                target.container
             )));
         }
 
@@ -85,8 +85,8 @@ impl PodAccess for FakePods {
         })
     }
 
-    async fn attach(&self, of: &ContainerRef, io: Io) -> Result<Session, AccessError> {
-        self.exec(of, &self.main, io).await
+    async fn attach(&self, target: &ContainerRef, io: Io) -> Result<Session, AccessError> {
+        self.exec(target, &self.main, io).await
     }
 
     async fn logs(&self, _: &ContainerRef, options: &LogOptions) -> Result<LogStream, AccessError> {

@@ -9,6 +9,7 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 use svcnet_streams::spdy::client::{Event, HeaderWriter, Reader, encode, open};
 use svcnet_streams::stream::Frame;
+use svcnet_streams::websocket::{ERROR, STDERR, STDOUT};
 use svcnet_streams::{port_forward, spdy, websocket};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 use tokio::net::TcpListener;
@@ -67,8 +68,8 @@ fn message(content: &[u8]) -> Vec<u8> {
 }
 
 /// What the server has sent on each stream until it closed the connection.
-async fn read_messages(client: &mut DuplexStream) -> BTreeMap<u8, Vec<u8>> {
-    let mut streams: BTreeMap<u8, Vec<u8>> = BTreeMap::new();
+async fn read_messages(client: &mut DuplexStream) -> BTreeMap<u32, Vec<u8>> {
+    let mut streams: BTreeMap<u32, Vec<u8>> = BTreeMap::new();
     loop {
         let kind = client.read_u8().await.unwrap();
         let length = match client.read_u8().await.unwrap() {
@@ -79,7 +80,10 @@ async fn read_messages(client: &mut DuplexStream) -> BTreeMap<u8, Vec<u8>> {
         let mut content = vec![0; length];
         client.read_exact(&mut content).await.unwrap();
         match kind {
-            0x82 => streams.entry(content[0]).or_default().extend(&content[1..]),
+            0x82 => streams
+                .entry(u32::from(content[0]))
+                .or_default()
+                .extend(&content[1..]),
             0x88 => {
                 assert_eq!(content, [3, 0xe8]);
                 return streams;
@@ -100,16 +104,16 @@ async fn a_program_reads_until_the_client_ends_its_input() {
     }
 
     let streams = read_messages(&mut client).await;
-    assert_eq!(
-        (&streams[&1][..], &streams[&2][..]),
-        (&b"hello"[..], &b"end\n"[..])
-    );
-    let status: Value = serde_json::from_slice(&streams[&3]).unwrap();
+    assert_eq!(streams[&STDOUT], b"hello");
+    assert_eq!(streams[&STDERR], b"end\n");
+
+    let status: Value = serde_json::from_slice(&streams[&ERROR]).unwrap();
     assert_eq!(status["reason"], "NonZeroExitCode");
     assert_eq!(
         status["details"]["causes"],
         json!([{"reason": "ExitCode", "message": "3"}])
     );
+
     drop(client);
     task.await.unwrap();
 }
@@ -125,7 +129,7 @@ async fn pings_are_answered_and_failures_explained() {
     let missing = Command::Exec(vec!["/missing".to_string()]);
     let (mut client, _task) = connect_websocket(missing, ALL_STREAMS);
     let streams = read_messages(&mut client).await;
-    let status: Value = serde_json::from_slice(&streams[&3]).unwrap();
+    let status: Value = serde_json::from_slice(&streams[&ERROR]).unwrap();
     assert!(
         status["message"].as_str().unwrap().contains("/missing"),
         "{status}"
@@ -136,7 +140,7 @@ async fn pings_are_answered_and_failures_explained() {
 async fn what_a_program_leaves_behind_does_not_hold_the_client() {
     let (mut client, _task) = connect_websocket(shell("sleep 600 & echo $!"), ALL_STREAMS);
     let streams = timeout(TIMEOUT, read_messages(&mut client)).await.unwrap();
-    let orphan_pid = String::from_utf8(streams[&1].clone()).unwrap();
+    let orphan_pid = String::from_utf8(streams[&STDOUT].clone()).unwrap();
     kill(Pid::from_raw(orphan_pid.trim().parse().unwrap()), Signal::SIGKILL).unwrap();
 }
 
@@ -190,10 +194,8 @@ async fn terminal_sizes_arrive() {
     let pods = task.await.unwrap();
 
     let mut sizes = pods.sizes.lock().unwrap().take().unwrap();
-    assert_eq!(
-        (sizes.recv().await, sizes.recv().await),
-        (Some(terminal_size(80, 24)), Some(terminal_size(81, 25)))
-    );
+    assert_eq!(sizes.recv().await, Some(terminal_size(80, 24)));
+    assert_eq!(sizes.recv().await, Some(terminal_size(81, 25)));
 }
 
 /// A client over SPDY that opens streams with these headers.
@@ -201,6 +203,12 @@ struct Spdy {
     client: DuplexStream,
     headers: HeaderWriter,
     last_stream_id: u32,
+}
+
+/// The two streams of a forwarded connection.
+struct Forwarding {
+    errors: u32,
+    data: u32,
 }
 
 impl Spdy {
@@ -221,6 +229,16 @@ impl Spdy {
 
     async fn send(&mut self, frame: Frame) {
         self.client.write_all(&encode(frame)).await.unwrap();
+    }
+
+    async fn forward(&mut self, request_id: &str, port: &str) -> Forwarding {
+        let mut headers = [("streamtype", "error"), ("port", port), ("requestid", request_id)];
+        let errors = self.open(&headers).await;
+
+        headers[0] = ("streamtype", "data");
+        let data = self.open(&headers).await;
+
+        Forwarding { errors, data }
     }
 
     /// What the server sends until these streams have ended. The reader cannot be kept, as it may not be
@@ -314,37 +332,30 @@ async fn ports_are_forwarded_each_by_itself() {
     });
 
     let mut spdy = Spdy::new(client);
-    let mut streams = Vec::new();
+    let first = spdy.forward("0", &port).await;
     // Nothing listens on port 1: only root may.
-    for (id, port) in [("0", port.as_str()), ("1", "1"), ("2", port.as_str())] {
-        let headers = |kind| [("streamtype", kind), ("port", port), ("requestid", id)];
-        let errors = spdy.open(&headers("error")).await;
-        streams.push((errors, spdy.open(&headers("data")).await));
-    }
+    let refused = spdy.forward("1", "1").await;
+    let last = spdy.forward("2", &port).await;
 
-    for (number, (_, data)) in streams.iter().enumerate() {
+    let mut streams = Vec::new();
+    for (number, forwarding) in [&first, &refused, &last].into_iter().enumerate() {
         let text = format!("{number}abc");
-        spdy.send(Frame::Data(*data, text.into())).await;
-        spdy.send(Frame::End(*data)).await;
+        spdy.send(Frame::Data(forwarding.data, text.into())).await;
+        spdy.send(Frame::End(forwarding.data)).await;
+        streams.extend([forwarding.errors, forwarding.data]);
     }
+    let received = spdy.read_until_closed(streams).await;
 
-    let all = streams
-        .iter()
-        .flat_map(|(errors, data)| [*errors, *data])
-        .collect();
-    let received = spdy.read_until_closed(all).await;
-    let text = |stream: u32| String::from_utf8(received[&stream].clone()).unwrap();
-    let texts: Vec<(String, String)> = streams
-        .iter()
-        .map(|(errors, data)| (text(*errors), text(*data)))
-        .collect();
+    assert_eq!(received[&first.errors], b"");
+    assert_eq!(received[&first.data], b"cba0");
+    assert_eq!(received[&last.errors], b"");
+    assert_eq!(received[&last.data], b"cba2");
 
-    assert_eq!(texts[0], (String::new(), "cba0".to_string()));
+    let error = std::str::from_utf8(&received[&refused.errors]).unwrap();
     assert!(
-        texts[1].0.starts_with("error forwarding port 1 to pod web: "),
-        "{texts:?}"
+        error.starts_with("error forwarding port 1 to pod web: "),
+        "{error}"
     );
-    assert_eq!(texts[2], (String::new(), "cba2".to_string()));
 
     drop(spdy);
     timeout(TIMEOUT, task).await.unwrap().unwrap();
@@ -354,8 +365,8 @@ async fn ports_are_forwarded_each_by_itself() {
 async fn attached_clients_learn_nothing_of_the_exit_code() {
     let (mut client, _task) = connect_websocket(Command::Attach, ALL_STREAMS);
     let streams = read_messages(&mut client).await;
-    assert_eq!(streams[&1], b"main\n");
-    assert_eq!(streams[&3], b"{\"metadata\":{},\"status\":\"Success\"}");
+    assert_eq!(streams[&STDOUT], b"main\n");
+    assert_eq!(streams[&ERROR], b"{\"metadata\":{},\"status\":\"Success\"}");
     // Only to name the trait's method.
     assert_eq!(FakePods::new().pods().len(), 1);
 }
