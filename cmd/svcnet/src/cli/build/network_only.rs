@@ -18,13 +18,14 @@ use svcnet_why::gather::ClientHost;
 use super::{needs_full_build, require_full};
 use crate::cli::agent::Agent;
 use crate::cli::ingress_flags::IngressFlags;
+use crate::cli::lan::ControllerFlags;
 use crate::cli::local_agent::{InspectFlags, Output};
 use crate::process::Process;
 use crate::settings::{ConfigError, SettingSources};
 
 pub(crate) type LabName = String;
 
-pub(in crate::cli) fn add_workloads(_: &mut Options, _: Option<String>) {}
+pub(in crate::cli) fn add_workloads(_: &mut Options, _: &ControllerFlags) {}
 
 /// The commands that only the full build has.
 #[derive(Debug, clap::Subcommand)]
@@ -72,6 +73,7 @@ pub(in crate::cli) fn extend_api(server: ApiServer) -> ApiServer {
     server
         .with_dashboard(dashboard_not_found)
         .with_kind_warning(missing_controller_warning)
+        .without_volume_controllers()
 }
 
 fn dashboard_not_found(_: kube::Client, _: String, _: Request) -> BoxFuture<'static, Response> {
@@ -122,7 +124,7 @@ pub(in crate::cli) fn serve_process_pods(_: &Agent<'_>, _: &mut Process, _: &Con
 
 pub(in crate::cli) fn serve_dashboard_data(_: &Process) {}
 
-pub(in crate::cli) fn watch_status(_: &InspectFlags, _: Output) -> anyhow::Result<()> {
+pub(in crate::cli) fn watch_status(_: &InspectFlags, _: Output, _: &Path) -> anyhow::Result<()> {
     Ok(require_full("`svcnet status --watch`")?)
 }
 
