@@ -287,7 +287,16 @@ impl Redis {
         operation: ListOperation,
         command: &Command,
     ) -> Result<Frame, CommandError> {
-        let list = self.list(command.word(0)?)?;
+        let key = command.word(0)?;
+        if self.live_entry(key).is_none() {
+            match operation {
+                ListOperation::Range => return Ok(Frame::List(Vec::new())),
+                ListOperation::Length => return Ok(Frame::Integer(0)),
+                ListOperation::PushBack | ListOperation::PushFront => {}
+            }
+        }
+
+        let list = self.list(key)?;
         match operation {
             ListOperation::PushBack => list.extend(command.arguments[1..].iter().cloned()),
             ListOperation::PushFront => {
@@ -624,6 +633,8 @@ mod tests {
             ("ttl name", "(integer) -1"),
             ("set gone x px 0", "OK"),
             ("exists gone hits", "(integer) 1"),
+            ("llen list", "(integer) 0"),
+            ("exists list", "(integer) 0"),
             ("rpush list a b c", "(integer) 3"),
             ("lrange list 0 -1", "1) \"a\"\n2) \"b\"\n3) \"c\""),
             ("lrange list -2 1", "1) \"b\""),
