@@ -1,6 +1,7 @@
 //! Selects endpoints for the connections of a frontend, as policies allow.
 
-use std::net::{IpAddr, SocketAddr};
+use std::io;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -16,6 +17,9 @@ use super::sockets::Limits;
 use super::source_addresses::{Source, Sources};
 use super::threads::Threads;
 use crate::model::Protocol;
+
+/// The port of the discard protocol (RFC 863).
+const DISCARD_PORT: u16 = 9;
 
 /// State shared by all frontends.
 pub(crate) struct Shared {
@@ -66,12 +70,27 @@ pub(crate) enum Client {
 impl Client {
     /// Classifies a client. `local` is the address that it connected to.
     fn of(client: IpAddr, local: IpAddr) -> Self {
-        let own = client == local
-            || client.is_loopback()
-            // Binding succeeds only for addresses of this host.
-            || std::net::UdpSocket::bind((client, 0)).is_ok();
-        if own { Self::ThisNode } else { Self::Other(client) }
+        if client == local || client.is_loopback() || is_host_address(client).unwrap_or(false) {
+            Self::ThisNode
+        } else {
+            Self::Other(client)
+        }
     }
+}
+
+/// Whether the address belongs to this host. Binding alone does not show that, because it succeeds for any
+/// address with `ip_nonlocal_bind`. Connecting a UDP socket sends nothing.
+fn is_host_address(address: IpAddr) -> io::Result<bool> {
+    // IPv4 refuses a route from a foreign source. IPv6 does not, but it selects a local destination as its
+    // own source (RFC 6724, rule 1).
+    let source = match address {
+        IpAddr::V4(_) => address,
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+
+    let socket = UdpSocket::bind((source, 0))?;
+    socket.connect((address, DISCARD_PORT))?;
+    Ok(socket.local_addr()?.ip() == address)
 }
 
 /// Why a connection has no endpoint.

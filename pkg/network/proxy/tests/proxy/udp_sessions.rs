@@ -55,6 +55,23 @@ fn policy_local_moves_only_external_clients_off_other_nodes() {
     }
 }
 
+/// Hosts with keepalived set this parameter.
+#[test]
+fn external_clients_stay_external_with_nonlocal_bind() {
+    let mut world = World::userspace();
+    world
+        .node
+        .run(|| std::fs::write("/proc/sys/net/ipv4/ip_nonlocal_bind", "1").unwrap())
+        .unwrap();
+    world.apply_service(node_port_service("Local"));
+    world.apply_slice(slice("web", &[A, C]));
+
+    for _ in 0..8 {
+        let external = connect_udp(&world.client, NODE_PORT);
+        assert_eq!(responder(&external), Server::A);
+    }
+}
+
 #[test]
 fn a_load_balancer_moves_external_clients_to_its_first_local_endpoint() {
     let mut world = World::userspace();
