@@ -161,8 +161,8 @@ pub fn api_address(ranges: &Ranges, ips: NodeIps, has_run: bool) -> Result<IpAdd
     let needed = if is_v6 { "IPv6" } else { "IPv4" };
     let own = if is_v6 { "IPv4" } else { "IPv6" };
     let message = format!(
-        "pods reach the API at an {needed} address of {services}, but this server has only {first}. Add an {needed} address to \
-         --node-ip, or put an {own} range first here"
+        "pods reach the API at an {needed} address of {services}, but this server has only {first}. \
+         Add an {needed} address to --node-ip, or put an {own} range first here"
     );
 
     if !has_run {
@@ -196,24 +196,28 @@ mod tests {
 
     use super::*;
 
+    fn ip(text: &str) -> IpAddr {
+        text.parse().unwrap()
+    }
+
     #[test]
     fn servers_are_found_in_urls() {
-        let found: Vec<String> =
-            addresses_in("https://10.0.0.1:6443, https://[fd00::1]:6443,https://box:6443,https://10.0.0.2")
-                .iter()
-                .map(ToString::to_string)
-                .collect();
-        assert_eq!(found, ["10.0.0.1", "fd00::1", "10.0.0.2"]);
+        let urls = "https://10.0.0.1:6443, https://[fd00::1]:6443,https://box:6443,https://10.0.0.2";
+
+        assert_eq!(
+            addresses_in(urls),
+            [ip("10.0.0.1"), ip("fd00::1"), ip("10.0.0.2")]
+        );
         assert_eq!(addresses_in(""), Vec::<IpAddr>::new());
     }
 
-    fn advertised_address(services: &str, ips: &str, has_run: bool) -> Result<String, String> {
+    fn advertised_address(services: &str, ips: &str, has_run: bool) -> anyhow::Result<IpAddr> {
         let ranges = Ranges {
             pods: "10.244.0.0/16,fd00:44::/56".parse().unwrap(),
             services: services.parse().unwrap(),
             dns: Vec::new(),
         };
-        api_address(&ranges, ips.parse().unwrap(), has_run).map(|address| address.to_string())
+        api_address(&ranges, ips.parse().unwrap(), has_run).map_err(anyhow::Error::msg)
     }
 
     #[test]
@@ -223,29 +227,31 @@ mod tests {
 
         assert_eq!(
             advertised_address(v4_first, "192.0.2.1,2001:db8::1", false).unwrap(),
-            "192.0.2.1"
+            ip("192.0.2.1")
         );
         assert_eq!(
             advertised_address(v4_first, "2001:db8::1,192.0.2.1", false).unwrap(),
-            "192.0.2.1"
+            ip("192.0.2.1")
         );
         assert_eq!(
             advertised_address(v6_first, "192.0.2.1,2001:db8::1", false).unwrap(),
-            "2001:db8::1"
+            ip("2001:db8::1")
         );
 
         assert_eq!(
             advertised_address(v6_first, "127.0.0.1", false).unwrap(),
-            "127.0.0.1"
+            ip("127.0.0.1")
         );
         assert_eq!(
             advertised_address(v6_first, "192.0.2.1", true).unwrap(),
-            "192.0.2.1"
+            ip("192.0.2.1")
         );
         assert_eq!(
-            advertised_address(v6_first, "192.0.2.1", false).unwrap_err(),
-            "pods reach the API at an IPv6 address of fd00:96::/112, but this server has only 192.0.2.1. Add an IPv6 address to \
-             --node-ip, or put an IPv4 range first here"
+            advertised_address(v6_first, "192.0.2.1", false)
+                .unwrap_err()
+                .to_string(),
+            "pods reach the API at an IPv6 address of fd00:96::/112, but this server has only 192.0.2.1. \
+             Add an IPv6 address to --node-ip, or put an IPv4 range first here"
         );
     }
 
@@ -273,9 +279,11 @@ mod tests {
             .unwrap();
 
         assert!(
-            message.starts_with("--service-cluster-ip-range: 10.96.0.0/12 contains 10.100.0.1")
-                && message
-                    .contains("could join a cluster whose server runs with --service-cluster-ip-range "),
+            message.starts_with("--service-cluster-ip-range: 10.96.0.0/12 contains 10.100.0.1"),
+            "{message}"
+        );
+        assert!(
+            message.contains("could join a cluster whose server runs with --service-cluster-ip-range "),
             "{message}"
         );
     }

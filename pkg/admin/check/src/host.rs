@@ -119,17 +119,18 @@ pub fn ranges(ranges: &Ranges) -> Vec<Finding> {
 fn api_port() -> Finding {
     let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, API_PORT));
     let what = format!("TCP port {API_PORT}");
-    match (TcpListener::bind(address), other_listeners(address, "tcp")) {
-        (Ok(_), _) => Finding::ok(what, "for a server"),
-        (Err(_), Some(other_listeners)) if other_listeners.is_empty() => {
-            Finding::ok(what, "used by a svcnet server")
-        }
-        (Err(error), other_listeners) => {
-            let owner = describe_listeners(&other_listeners.unwrap_or_default());
-            let detail = format!("{error}{owner}; a server can use another port (--secure-port)");
-            Finding::new(what, Verdict::Optional, detail)
-        }
+    let Err(error) = TcpListener::bind(address) else {
+        return Finding::ok(what, "for a server");
+    };
+
+    let listeners = other_listeners(address, ListeningProcess::is_tcp);
+    if listeners.as_ref().is_some_and(Vec::is_empty) {
+        return Finding::ok(what, "used by a svcnet server");
     }
+
+    let owner = describe_listeners(&listeners.unwrap_or_default());
+    let detail = format!("{error}{owner}; a server can use another port (--secure-port)");
+    Finding::new(what, Verdict::Optional, detail)
 }
 
 pub(crate) fn vxlan_port(port: u16) -> Finding {
@@ -153,7 +154,8 @@ pub(crate) fn vxlan_port(port: u16) -> Finding {
         return Finding::ok(what, format!("shared with the interface {}", other.name));
     }
 
-    let owner = describe_listeners(&other_listeners(address, "udp").unwrap_or_default());
+    let processes = other_listeners(address, ListeningProcess::is_udp).unwrap_or_default();
+    let owner = describe_listeners(&processes);
     let detail = format!("{error}{owner}; stop that program, or choose another --vxlan-port on all nodes");
     Finding::new(what, Verdict::Missing, detail)
 }
@@ -206,7 +208,7 @@ pub(crate) fn wireguard_ports(first: u16) -> Vec<Finding> {
         };
 
         // The sockets of the kernel's WireGuard belong to no process.
-        let processes = other_listeners(address, "udp").unwrap_or_default();
+        let processes = other_listeners(address, ListeningProcess::is_udp).unwrap_or_default();
         if processes.is_empty() && links.iter().any(|link| link.name == channel.link) {
             findings.push(Finding::ok(
                 what,
@@ -228,9 +230,12 @@ pub(crate) fn wireguard_ports(first: u16) -> Vec<Finding> {
 }
 
 /// Lists the processes on a port, excluding svcnet's own. Returns `None` if no process is known to hold it.
-fn other_listeners(address: SocketAddr, protocol: &str) -> Option<Vec<ListeningProcess>> {
+fn other_listeners(
+    address: SocketAddr,
+    has_protocol: fn(&ListeningProcess) -> bool,
+) -> Option<Vec<ListeningProcess>> {
     let mut found = listening_processes(address);
-    found.retain(|process| process.protocol == protocol);
+    found.retain(has_protocol);
     if found.is_empty() {
         return None;
     }
@@ -250,17 +255,20 @@ fn describe_listeners(processes: &[ListeningProcess]) -> String {
 
 pub(crate) fn programs() -> [Finding; 3] {
     [
-        (
+        program(
             KUBECTL,
             "needed to use the API: apt-get install kubernetes-client, or see kubernetes.io",
         ),
-        ("nft", "shows the proxy's rules: apt-get install nftables"),
-        ("dig", "queries the DNS server: apt-get install dnsutils"),
+        program("nft", "shows the proxy's rules: apt-get install nftables"),
+        program("dig", "queries the DNS server: apt-get install dnsutils"),
     ]
-    .map(|(program, purpose)| match find_in_path(program) {
-        Some(path) => Finding::ok(program, path.display().to_string()),
-        None => Finding::new(program, Verdict::Optional, format!("not on the PATH; {purpose}")),
-    })
+}
+
+fn program(name: &str, purpose: &str) -> Finding {
+    match find_in_path(name) {
+        Some(path) => Finding::ok(name, path.display().to_string()),
+        None => Finding::new(name, Verdict::Optional, format!("not on the PATH; {purpose}")),
+    }
 }
 
 /// Returns `dir` itself if it exists.

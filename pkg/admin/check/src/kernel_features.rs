@@ -12,29 +12,51 @@ use svcnet_overlay::Mode;
 
 use crate::finding::{Finding, Verdict};
 
-const VXLAN: &str = "VXLAN";
-const WIREGUARD: &str = "WireGuard";
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Tunnel {
+    Vxlan,
+    Wireguard,
+}
 
-/// Marks a missing tunnel type as a problem only for the modes that use it.
-pub(crate) fn require_for(mode: Mode, findings: &mut [Finding]) {
-    for finding in findings
-        .iter_mut()
-        .filter(|finding| finding.verdict != Verdict::Fine)
-    {
-        let is_needed = match finding.what.as_str() {
-            VXLAN => matches!(mode, Mode::Vxlan | Mode::Auto),
-            WIREGUARD => mode == Mode::Wireguard,
-            _ => continue,
-        };
-        finding.verdict = if is_needed {
+impl Tunnel {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Vxlan => "VXLAN",
+            Self::Wireguard => "WireGuard",
+        }
+    }
+
+    fn is_needed_by(self, mode: Mode) -> bool {
+        match self {
+            Self::Vxlan => matches!(mode, Mode::Vxlan | Mode::Auto),
+            Self::Wireguard => mode == Mode::Wireguard,
+        }
+    }
+}
+
+/// The result of trying to create a tunnel.
+#[derive(Debug)]
+pub(crate) struct TunnelProbe {
+    pub(crate) tunnel: Tunnel,
+    pub(crate) is_supported: bool,
+    pub(crate) detail: String,
+}
+
+impl TunnelProbe {
+    /// A missing tunnel type fails the check only for the modes that use it.
+    pub(crate) fn into_finding(self, mode: Mode) -> Finding {
+        let verdict = if self.is_supported {
+            Verdict::Fine
+        } else if self.tunnel.is_needed_by(mode) {
             Verdict::Missing
         } else {
             Verdict::Optional
         };
+        Finding::new(self.tunnel.name(), verdict, self.detail)
     }
 }
 
-pub(crate) fn kernel_features() -> Vec<Finding> {
+pub(crate) fn kernel_features(mode: Mode) -> Vec<Finding> {
     let what = "network namespaces";
     let remedy = "the kernel needs CONFIG_NET_NS, and svcnet CAP_SYS_ADMIN";
     // A named namespace would leave /run/netns mounted.
@@ -43,7 +65,7 @@ pub(crate) fn kernel_features() -> Vec<Finding> {
         Err(error) => return vec![Finding::missing(what, error, remedy)],
     };
 
-    match netns.run(probe_features) {
+    match netns.run(|| probe_features(mode)) {
         Ok(probed) => {
             let mut findings = vec![Finding::ok(what, "for pods and labs")];
             findings.extend(probed);
@@ -53,7 +75,7 @@ pub(crate) fn kernel_features() -> Vec<Finding> {
     }
 }
 
-fn probe_features() -> Vec<Finding> {
+fn probe_features(mode: Mode) -> Vec<Finding> {
     let mut rtnl = match Rtnl::open() {
         Ok(rtnl) => rtnl,
         Err(error) => {
@@ -62,13 +84,6 @@ fn probe_features() -> Vec<Finding> {
         }
     };
 
-    let vxlan = Vxlan {
-        vni: VXLAN_VNI,
-        port: VXLAN_PORT,
-        local: Some(Ipv4Addr::LOCALHOST.into()),
-        device: None,
-        learning: false,
-    };
     let mut findings = vec![
         Finding::from_result(
             "bridge",
@@ -88,21 +103,16 @@ fn probe_features() -> Vec<Finding> {
             "so that the node routes between its pods",
             "Linux 4.18 or later is needed",
         ),
-        Finding::from_result(
-            VXLAN,
-            rtnl.add_vxlan("probe3", &vxlan, None, 1450),
-            "connects pods of different nodes",
-            "load the module vxlan",
-        ),
+        probe_vxlan(&mut rtnl).into_finding(mode),
         Finding::from_result(
             "forwarding",
             sysctl::set("net/ipv4/ip_forward", "1").map(drop),
             "the node routes for its pods",
             "/proc/sys/net must be writable",
         ),
+        probe_wireguard(&mut rtnl).into_finding(mode),
     ];
 
-    findings.push(probe_wireguard(&mut rtnl));
     findings.extend(probe_nftables());
     findings
 }
@@ -116,23 +126,50 @@ fn veth_end(name: &str) -> VethEnd<'_> {
     }
 }
 
-fn probe_wireguard(rtnl: &mut Rtnl) -> Finding {
-    let what = WIREGUARD;
-    if rtnl.add_wireguard("probe4").is_ok() {
-        return Finding::ok(what, "in the kernel, for --overlay wireguard");
+fn probe_vxlan(rtnl: &mut Rtnl) -> TunnelProbe {
+    let vxlan = Vxlan {
+        vni: VXLAN_VNI,
+        port: VXLAN_PORT,
+        local: Some(Ipv4Addr::LOCALHOST.into()),
+        device: None,
+        learning: false,
+    };
+    let created = rtnl.add_vxlan("probe3", &vxlan, None, 1450);
+
+    let detail = match &created {
+        Ok(()) => "connects pods of different nodes".to_string(),
+        Err(error) => format!("{error}; load the module vxlan"),
+    };
+    TunnelProbe {
+        tunnel: Tunnel::Vxlan,
+        is_supported: created.is_ok(),
+        detail,
     }
-    match tun::create("probe4") {
-        Ok(_) => Finding::ok(
-            what,
-            "in user space, for --overlay wireguard; the kernel's is faster (module wireguard)",
-        ),
-        Err(error) => {
-            let detail = format!(
-                "{}: {error}; --overlay wireguard needs the module wireguard or tun",
-                tun::PATH
-            );
-            Finding::new(what, Verdict::Optional, detail)
+}
+
+fn probe_wireguard(rtnl: &mut Rtnl) -> TunnelProbe {
+    if rtnl.add_wireguard("probe4").is_ok() {
+        return TunnelProbe {
+            tunnel: Tunnel::Wireguard,
+            is_supported: true,
+            detail: "in the kernel, for --overlay wireguard".to_string(),
+        };
+    }
+
+    let created = tun::create("probe4");
+    let detail = match &created {
+        Ok(_) => {
+            "in user space, for --overlay wireguard; the kernel's is faster (module wireguard)".to_string()
         }
+        Err(error) => format!(
+            "{}: {error}; --overlay wireguard needs the module wireguard or tun",
+            tun::PATH
+        ),
+    };
+    TunnelProbe {
+        tunnel: Tunnel::Wireguard,
+        is_supported: created.is_ok(),
+        detail,
     }
 }
 

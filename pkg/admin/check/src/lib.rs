@@ -33,7 +33,7 @@ pub use pod_network::pod_network;
 
 /// Checks what `svcnet lab` needs. Labs do not use this host's network.
 pub fn lab() -> Vec<Finding> {
-    run_checks(Vec::new)
+    run_checks(Mode::Vxlan, Vec::new)
 }
 
 /// Runs all checks, in the order in which svcnet needs the features. `status` is the status of the local
@@ -49,26 +49,25 @@ pub fn host_with_overlay(
     mode: Mode,
     wireguard_port: u16,
 ) -> Vec<Finding> {
-    let mut findings = run_checks(|| {
+    let (_vni, vxlan_port) = settings.vxlan;
+    run_checks(mode, || {
         let ports = match mode {
-            Mode::Vxlan | Mode::Auto => vec![host::vxlan_port(settings.vxlan.1)],
+            Mode::Vxlan | Mode::Auto => vec![host::vxlan_port(vxlan_port)],
             Mode::Direct => Vec::new(),
             Mode::Wireguard => host::wireguard_ports(wireguard_port),
         };
         host::network(settings, ports, pod_network::is_healthy(status))
-    });
-    kernel_features::require_for(mode, &mut findings);
-    findings
+    })
 }
 
-fn run_checks(network: impl FnOnce() -> Vec<Finding>) -> Vec<Finding> {
+fn run_checks(mode: Mode, network: impl FnOnce() -> Vec<Finding>) -> Vec<Finding> {
     if !nix::unistd::geteuid().is_root() {
         let detail = "svcnet creates interfaces and nftables rules: run it (and this check) as root";
         return vec![Finding::new("root", Verdict::Missing, detail)];
     }
 
     let mut findings = vec![Finding::ok("root", "to create interfaces and nftables rules")];
-    findings.extend(kernel_features::kernel_features());
+    findings.extend(kernel_features::kernel_features(mode));
     findings.extend(host::directories());
     findings.extend(network());
     findings.extend(host::programs());
@@ -77,11 +76,17 @@ fn run_checks(network: impl FnOnce() -> Vec<Finding>) -> Vec<Finding> {
 
 #[cfg(test)]
 mod tests {
+    use std::net::UdpSocket;
+
+    use svcnet_netlink::netns::OwnedNetNs;
+
+    use super::kernel_features::{Tunnel, TunnelProbe};
     use super::*;
 
     #[test]
     fn the_checks_pass_on_a_kernel_that_runs_the_tests() {
         let findings = lab();
+
         let missing: Vec<_> = findings
             .iter()
             .filter(|finding| finding.verdict == Verdict::Missing)
@@ -99,8 +104,8 @@ mod tests {
         );
     }
 
-    #[test]
-    fn only_the_ports_of_the_chosen_overlay_must_be_free() {
+    /// The problems that a host with this mode reports about the ports of any overlay.
+    fn port_problems(mode: Mode) -> Vec<Finding> {
         let settings = Settings {
             pods: Vec::new(),
             dns: Vec::new(),
@@ -109,44 +114,61 @@ mod tests {
             cni_conf_file: String::new(),
             links: Vec::new(),
         };
-        let netns = svcnet_netlink::netns::OwnedNetNs::unique("check-ports").unwrap();
+        let mut port_findings = host::wireguard_ports(WIREGUARD_PORT);
+        port_findings.push(host::vxlan_port(8472));
 
-        let blocked = netns.run(|| {
-            let _sockets =
-                [8472, 51820, 51822].map(|port| std::net::UdpSocket::bind(("0.0.0.0", port)).unwrap());
-            [Mode::Vxlan, Mode::Direct, Mode::Wireguard].map(|mode| {
-                let findings = host_with_overlay(&settings, &Status::default(), mode, WIREGUARD_PORT);
-                let blocked = findings
-                    .iter()
-                    .filter(|finding| finding.what.starts_with("UDP") && finding.verdict != Verdict::Fine);
-                blocked
-                    .map(|finding| format!("{} {:?}", finding.what, finding.verdict))
-                    .collect::<Vec<_>>()
-                    .join(", ")
-            })
-        });
-
-        assert_eq!(
-            blocked.unwrap(),
-            [
-                "UDP port 8472 Missing",
-                "",
-                "UDP port 51820 Missing, UDP port 51822 Optional"
-            ]
-        );
+        let mut findings = host_with_overlay(&settings, &Status::default(), mode, WIREGUARD_PORT);
+        findings.retain(|finding| finding.verdict != Verdict::Fine && port_findings.contains(finding));
+        findings
     }
 
-    /// The verdicts for VXLAN and WireGuard on a kernel that has neither.
-    fn verdicts(mode: Mode) -> [Verdict; 2] {
-        let mut findings = ["VXLAN", "WireGuard"].map(|what| Finding::new(what, Verdict::Optional, ""));
-        kernel_features::require_for(mode, &mut findings);
-        findings.map(|finding| finding.verdict)
+    #[test]
+    fn only_the_ports_of_the_chosen_overlay_must_be_free() {
+        let netns = OwnedNetNs::unique("check-ports").unwrap();
+        let _sockets = netns
+            .run(|| [8472, 51820, 51822].map(|port| UdpSocket::bind(("0.0.0.0", port)).unwrap()))
+            .unwrap();
+
+        let vxlan = netns.run(|| port_problems(Mode::Vxlan)).unwrap();
+        assert_eq!(vxlan.len(), 1, "{vxlan:?}");
+        assert_eq!(vxlan[0].what, "UDP port 8472");
+        assert_eq!(vxlan[0].verdict, Verdict::Missing);
+
+        let direct = netns.run(|| port_problems(Mode::Direct)).unwrap();
+        assert!(direct.is_empty(), "{direct:?}");
+
+        let wireguard = netns.run(|| port_problems(Mode::Wireguard)).unwrap();
+        assert_eq!(wireguard.len(), 2, "{wireguard:?}");
+        assert_eq!(wireguard[0].what, "UDP port 51820");
+        assert_eq!(wireguard[0].verdict, Verdict::Missing);
+        assert_eq!(wireguard[1].what, "UDP port 51822");
+        assert_eq!(wireguard[1].verdict, Verdict::Optional);
+    }
+
+    /// The verdict on a kernel that lacks the tunnel.
+    fn verdict_without(tunnel: Tunnel, mode: Mode) -> Verdict {
+        let probe = TunnelProbe {
+            tunnel,
+            is_supported: false,
+            detail: String::new(),
+        };
+        probe.into_finding(mode).verdict
     }
 
     #[test]
     fn a_kernel_without_a_tunnel_fails_only_the_modes_that_use_it() {
-        assert_eq!(verdicts(Mode::Auto), [Verdict::Missing, Verdict::Optional]);
-        assert_eq!(verdicts(Mode::Direct), [Verdict::Optional, Verdict::Optional]);
-        assert_eq!(verdicts(Mode::Wireguard), [Verdict::Optional, Verdict::Missing]);
+        assert_eq!(verdict_without(Tunnel::Vxlan, Mode::Auto), Verdict::Missing);
+        assert_eq!(verdict_without(Tunnel::Vxlan, Mode::Direct), Verdict::Optional);
+        assert_eq!(verdict_without(Tunnel::Vxlan, Mode::Wireguard), Verdict::Optional);
+
+        assert_eq!(verdict_without(Tunnel::Wireguard, Mode::Auto), Verdict::Optional);
+        assert_eq!(
+            verdict_without(Tunnel::Wireguard, Mode::Direct),
+            Verdict::Optional
+        );
+        assert_eq!(
+            verdict_without(Tunnel::Wireguard, Mode::Wireguard),
+            Verdict::Missing
+        );
     }
 }

@@ -128,7 +128,8 @@ mod tests {
         for link in ["svcnet0", "kube-ipvs0", "cni0", "flannel.1", "cali1234"] {
             assert!(is_cluster_link(link), "{link}");
         }
-        assert!(!is_cluster_link("eth0") && !is_cluster_link("docker0"));
+        assert!(!is_cluster_link("eth0"));
+        assert!(!is_cluster_link("docker0"));
     }
 
     /// Creates a bridge with an address, and returns its index.
@@ -142,12 +143,10 @@ mod tests {
         link
     }
 
-    fn role_of(host: &Host, address: &str) -> Option<String> {
-        let (_, role) = host
-            .needed
-            .iter()
-            .find(|(known, _)| known.to_string() == address)?;
-        Some(role.to_string())
+    fn role_of(host: &Host, address: &str) -> Option<AddressRole> {
+        let address: IpAddr = address.parse().unwrap();
+        let (_, role) = host.needed.iter().find(|(known, _)| *known == address)?;
+        Some(role.clone())
     }
 
     #[test]
@@ -169,14 +168,14 @@ mod tests {
             .unwrap();
 
         assert_eq!(
-            role_of(&host, "10.20.0.5").as_deref(),
-            Some("this host's address on eth0")
+            role_of(&host, "10.20.0.5"),
+            Some(AddressRole::Own("eth0".to_string()))
         );
         assert_eq!(
-            role_of(&host, "10.100.0.1").as_deref(),
-            Some("this host's gateway on eth0")
+            role_of(&host, "10.100.0.1"),
+            Some(AddressRole::Gateway("eth0".to_string()))
         );
-        assert_eq!(role_of(&host, "10.9.0.1").as_deref(), Some("the API server"));
+        assert_eq!(role_of(&host, "10.9.0.1"), Some(AddressRole::Server));
         assert_eq!(role_of(&host, "10.244.0.1"), None);
         assert_eq!(host.route_prefix_len("10.9.0.1".parse().unwrap()), Some(8));
     }

@@ -1,8 +1,8 @@
 //! Checks whether the cluster's address ranges conflict with this host's network.
 //!
 //! Packets to the pod and Service ranges go to the cluster. A range that contains the host's gateway, its
-//! resolver or the API server would make the host unreachable, and break the administrator's ssh session. [`overlaps`]
-//! finds such conflicts before anything is set up. It is pure; [`Host::read`] reads its input.
+//! resolver or the API server would make the host unreachable, and break the administrator's ssh session.
+//! [`overlaps`] finds such conflicts before anything is set up. It is pure; [`Host::read`] reads its input.
 
 mod free;
 mod host;
@@ -215,6 +215,16 @@ mod tests {
     }
 
     #[test]
+    fn roles_are_described_to_the_user() {
+        assert_eq!(eth0(AddressRole::Own).to_string(), "this host's address on eth0");
+        assert_eq!(
+            eth0(AddressRole::Gateway).to_string(),
+            "this host's gateway on eth0"
+        );
+        assert_eq!(AddressRole::Server.to_string(), "the API server");
+    }
+
+    #[test]
     fn a_gateway_in_the_service_range_is_a_conflict_with_a_suggestion() {
         let host = host(
             &[
@@ -225,6 +235,7 @@ mod tests {
         );
 
         let found = overlaps(&ranges("10.244.0.0/16", "10.96.0.0/12"), &host);
+
         assert_eq!(found.conflicts.len(), 1);
         assert_eq!(
             found.conflicts[0].to_string(),
@@ -252,13 +263,16 @@ mod tests {
             &ranges("192.0.2.0/24,fd00:1::/56", "10.96.0.0/12,fd00:2::/112"),
             &host,
         );
-        let text = found.suggestion.unwrap();
-        let words: Vec<&str> = text.split(' ').collect();
-        assert_eq!(words[0], "--cluster-cidr");
-        assert_eq!(words[2], "--service-cluster-ip-range");
-        assert!(words[1].ends_with(",fd00:1::/56") && words[3].ends_with(",fd00:2::/112"));
 
-        let next = overlaps(&ranges(words[1], words[3]), &host);
+        let suggestion = found.suggestion.unwrap();
+        let words: Vec<&str> = suggestion.split(' ').collect();
+        let ["--cluster-cidr", pods, "--service-cluster-ip-range", services] = words[..] else {
+            panic!("unexpected flags: {suggestion}");
+        };
+        assert!(pods.ends_with(",fd00:1::/56"), "{pods}");
+        assert!(services.ends_with(",fd00:2::/112"), "{services}");
+
+        let next = overlaps(&ranges(pods, services), &host);
         assert_eq!(next.conflicts, []);
         assert_eq!(next.routes, []);
     }
