@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use prost::Message;
-use serde_json::Value;
+use serde::de::DeserializeOwned;
 use svcnet_cni::cri::{Error, Runtime};
-use svcnet_model::Fields as _;
 use svcnet_sort::CompactSort as _;
 use tokio::task::JoinSet;
+
+use crate::cri_config::{CniConfig, CriConfig};
 
 /// The gRPC status of a call that the runtime does not implement.
 const UNIMPLEMENTED: u32 = 12;
@@ -47,8 +48,16 @@ struct StatusResponse {
 }
 
 impl StatusResponse {
-    /// Parses an entry of `info`. Returns `null` if it is missing or invalid.
-    fn json(&self, key: &str) -> Value {
+    fn cri_config(&self) -> CriConfig {
+        self.parse_entry("config")
+    }
+
+    fn cni_config(&self) -> CniConfig {
+        self.parse_entry("cniconfig")
+    }
+
+    /// Parses an entry of `info`. Returns the default if it is missing or invalid.
+    fn parse_entry<T: DeserializeOwned + Default>(&self, key: &str) -> T {
         self.info
             .get(key)
             .and_then(|text| serde_json::from_str(text).ok())
@@ -188,28 +197,21 @@ pub async fn about(runtime: &Runtime) -> Result<RuntimeInfo, Error> {
     let cgroup_driver = match runtime_config {
         Ok(RuntimeConfigResponse { linux: Some(linux) }) if linux.cgroup_driver == 0 => CgroupDriver::Systemd,
         Ok(_) => CgroupDriver::Cgroupfs,
-        Err(error) if lacks_cri(&error) => cgroup_driver_of(&status.json("config")),
+        Err(error) if lacks_cri(&error) => cgroup_driver_of(&status.cri_config()),
         Err(error) => return Err(error),
     };
 
-    let cni_bin_dirs = status
-        .json("cniconfig")
-        .list("PluginDirs")
-        .iter()
-        .filter_map(Value::as_str)
-        .map(PathBuf::from)
-        .collect();
     Ok(RuntimeInfo {
         name: version.runtime_name,
         version: version.runtime_version,
         cgroup_driver,
-        cni_bin_dirs,
+        cni_bin_dirs: status.cni_config().plugin_dirs.unwrap_or_default(),
     })
 }
 
-/// The configuration of containerd's CRI plugin; `null` for other runtimes.
-pub(crate) async fn configuration(runtime: &Runtime) -> Result<Value, Error> {
-    Ok(status(runtime).await?.json("config"))
+/// The configuration of containerd's CRI plugin; empty for other runtimes.
+pub(crate) async fn configuration(runtime: &Runtime) -> Result<CriConfig, Error> {
+    Ok(status(runtime).await?.cri_config())
 }
 
 async fn status(runtime: &Runtime) -> Result<StatusResponse, Error> {
@@ -219,16 +221,8 @@ async fn status(runtime: &Runtime) -> Result<StatusResponse, Error> {
 }
 
 /// Reads the cgroup driver from the configuration of containerd's CRI plugin.
-fn cgroup_driver_of(config: &Value) -> CgroupDriver {
-    let runtime = config
-        .pointer("/containerd/defaultRuntimeName")
-        .and_then(Value::as_str)
-        .unwrap_or("runc");
-    let options = config
-        .pointer("/containerd/runtimes")
-        .and_then(|runtimes| runtimes.get(runtime)?.get("options"));
-
-    if options.is_some_and(|options| options.flag("SystemdCgroup")) {
+fn cgroup_driver_of(config: &CriConfig) -> CgroupDriver {
+    if config.uses_systemd_cgroups() {
         CgroupDriver::Systemd
     } else {
         CgroupDriver::Cgroupfs
@@ -266,6 +260,7 @@ pub async fn pods(runtime: &Runtime) -> Result<Vec<Pod>, Error> {
             }
         })
         .collect();
+
     pods.compact_sort();
     Ok(pods)
 }
@@ -337,19 +332,26 @@ mod tests {
 
     use super::*;
 
-    fn config(systemd: bool) -> Value {
-        let runtimes = json!({
-            "crun": {"options": {"SystemdCgroup": systemd}},
-            "runc": {"options": {"SystemdCgroup": !systemd}},
+    fn config(systemd: bool) -> CriConfig {
+        let config = json!({
+            "containerd": {
+                "defaultRuntimeName": "crun",
+                "runtimes": {
+                    "crun": {"options": {"SystemdCgroup": systemd}},
+                    "runc": {"options": {"SystemdCgroup": !systemd}},
+                    "without-options": {"options": null},
+                    "misconfigured": {"options": {"SystemdCgroup": "yes"}},
+                },
+            },
         });
-        json!({"containerd": {"defaultRuntimeName": "crun", "runtimes": runtimes}})
+        serde_json::from_value(config).unwrap()
     }
 
     #[test]
     fn containerd_1_tells_its_cgroup_driver_in_its_configuration() {
         assert_eq!(cgroup_driver_of(&config(true)), CgroupDriver::Systemd);
         assert_eq!(cgroup_driver_of(&config(false)), CgroupDriver::Cgroupfs);
-        assert_eq!(cgroup_driver_of(&Value::Null), CgroupDriver::Cgroupfs);
+        assert_eq!(cgroup_driver_of(&CriConfig::default()), CgroupDriver::Cgroupfs);
     }
 
     #[test]

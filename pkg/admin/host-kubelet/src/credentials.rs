@@ -15,10 +15,16 @@ use svcnet_runtime::kubeconfig;
 /// How long the kubelet caches a certificate. The agent renews certificates months before they expire.
 const CACHE_TTL: SignedDuration = SignedDuration::from_hours(1);
 
+/// A certificate and its private key, in PEM.
+struct Identity {
+    certificate: String,
+    key: String,
+}
+
 /// Returns the ExecCredential for the kubelet.
 pub fn of_agent(path: &Path) -> anyhow::Result<Value> {
     let config = kubeconfig::read(path).with_context(|| path.display().to_string())?;
-    let (certificate, key) = client_certificate(&config)
+    let identity = client_identity(&config)
         .with_context(|| format!("{} contains no client certificate", path.display()))?;
 
     let expiry = Timestamp::now().checked_add(CACHE_TTL)?;
@@ -26,19 +32,19 @@ pub fn of_agent(path: &Path) -> anyhow::Result<Value> {
         "apiVersion": "client.authentication.k8s.io/v1",
         "kind": "ExecCredential",
         "status": {
-            "clientCertificateData": certificate,
-            "clientKeyData": key,
+            "clientCertificateData": identity.certificate,
+            "clientKeyData": identity.key,
             "expirationTimestamp": expiry.to_string(),
         },
     }))
 }
 
-/// The certificate and the key of the first user, in PEM.
-fn client_certificate(config: &Kubeconfig) -> Option<(String, String)> {
+/// The identity of the first user.
+fn client_identity(config: &Kubeconfig) -> Option<Identity> {
     let user = config.auth_infos.first()?.auth_info.as_ref()?;
     let certificate = pem(user.client_certificate_data.as_ref()?)?;
     let key = pem(user.client_key_data.as_ref()?.expose_secret())?;
-    Some((certificate, key))
+    Some(Identity { certificate, key })
 }
 
 fn pem(base64: &str) -> Option<String> {
@@ -57,27 +63,36 @@ mod tests {
     fn the_kubelet_gets_the_certificate_and_key_as_text() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("kubeconfig.yaml");
+        let certificate = encoded_pem("CERTIFICATE");
+        let key = encoded_pem("PRIVATE KEY");
         let text = format!(
-            "current-context: c\nclusters: [{{name: c, cluster: {{server: a}}}}]\ncontexts: [{{name: c, context: {{cluster: c, user: u}}}}]\n\
-             users: [{{name: u, user: {{client-certificate-data: {}, client-key-data: {}}}}}]\n",
-            encoded_pem("CERTIFICATE"),
-            encoded_pem("PRIVATE KEY")
+            "\
+current-context: c
+clusters:
+- name: c
+  cluster:
+    server: a
+contexts:
+- name: c
+  context:
+    cluster: c
+    user: u
+users:
+- name: u
+  user:
+    client-certificate-data: {certificate}
+    client-key-data: {key}
+"
         );
         std::fs::write(&path, text).unwrap();
 
         let status = of_agent(&path).unwrap()["status"].clone();
-        assert!(
-            status["clientCertificateData"]
-                .as_str()
-                .unwrap()
-                .starts_with("-----BEGIN CERTIFICATE-----\n")
-        );
-        assert!(
-            status["clientKeyData"]
-                .as_str()
-                .unwrap()
-                .starts_with("-----BEGIN PRIVATE KEY-----\n")
-        );
+
+        let certificate = status["clientCertificateData"].as_str().unwrap();
+        assert!(certificate.starts_with("-----BEGIN CERTIFICATE-----\n"));
+
+        let key = status["clientKeyData"].as_str().unwrap();
+        assert!(key.starts_with("-----BEGIN PRIVATE KEY-----\n"));
 
         let expiry: Timestamp = status["expirationTimestamp"].as_str().unwrap().parse().unwrap();
         assert!(expiry > Timestamp::now());

@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use svcnet_files::{PRIVATE, READABLE};
 
@@ -14,6 +15,13 @@ const CONFIGURATION: &str = "config.json";
 /// The kubelet's directory, which exists once svcnet has configured a kubelet here.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Files(PathBuf);
+
+/// The field of a KubeletConfiguration that selects the runtime.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct RuntimeSettings {
+    container_runtime_endpoint: String,
+}
 
 impl Files {
     pub fn below(data_dir: &Path) -> Self {
@@ -52,8 +60,8 @@ impl Files {
 
     /// The socket of the runtime that the kubelet was last started with.
     pub(crate) fn runtime_socket(&self) -> Option<PathBuf> {
-        let configuration = self.configuration()?;
-        let endpoint = configuration.get("containerRuntimeEndpoint")?.as_str()?;
+        let settings: RuntimeSettings = serde_json::from_value(self.configuration()?).ok()?;
+        let endpoint = settings.container_runtime_endpoint;
         Some(endpoint.trim_start_matches("unix://").into())
     }
 

@@ -45,7 +45,8 @@ pub async fn missing_components(
     match kubelet_path {
         Some(path) => ensure!(
             is_program(path),
-            "{} (--kubelet-path) is not a program; remedy: correct the setting, or remove it to use svcnet's kubelet",
+            "{} (--kubelet-path) is not a program; \
+             remedy: correct the setting, or remove it to use svcnet's kubelet",
             path.display()
         ),
         None if service_program("kubelet").is_none() => missing.push(Component::Kubelet),

@@ -18,6 +18,7 @@ pub mod cni_cache;
 pub mod container_runtime;
 pub mod containerd;
 pub mod credentials;
+mod cri_config;
 pub mod files;
 mod findings;
 pub mod host_programs;

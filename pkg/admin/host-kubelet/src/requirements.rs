@@ -4,11 +4,11 @@ use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use serde::Deserialize;
 use serde_json::Value;
 use svcnet_check::{Finding, Verdict};
 use svcnet_cni::cri::{Error, Runtime};
 use svcnet_files::search_path::is_program;
-use svcnet_model::Fields as _;
 use svcnet_netlink::listening_process::{ListeningProcess, listening_processes};
 use svcnet_programs::Component;
 
@@ -51,6 +51,13 @@ pub struct KubeletInstallation {
     pub program: PathBuf,
     pub runtime: PathBuf,
     pub about: RuntimeInfo,
+}
+
+/// The field of a KubeletConfiguration that forbids swap.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct SwapSettings {
+    fail_swap_on: bool,
 }
 
 impl Requirements<'_> {
@@ -102,6 +109,11 @@ impl Requirements<'_> {
     /// kubelet starts with them, so [`Self::check`] omits them.
     pub fn unknown_fields(&self) -> Vec<Finding> {
         self.violations(|kind| matches!(kind, Kind::Unknown { .. }))
+    }
+
+    /// Reports the user's settings that make the kubelet exit.
+    fn wrong_types(&self) -> Vec<Finding> {
+        self.violations(|kind| matches!(kind, Kind::WrongType { .. }))
     }
 
     fn violations(&self, predicate: fn(&Kind) -> bool) -> Vec<Finding> {
@@ -157,11 +169,12 @@ impl Requirements<'_> {
     fn host(&self) -> Vec<Finding> {
         let swaps = fs::read_to_string("/proc/swaps").unwrap_or_default();
         let mut findings = vec![self.swap(&swaps), memory_cgroup(), Self::other_kubelet()];
-        findings.extend(self.violations(|kind| matches!(kind, Kind::WrongType { .. })));
+        findings.extend(self.wrong_types());
 
         // These are the only programs that the kubelet cannot do without. systemd depends on them too.
         if host_program("mount").is_none() || host_program("umount").is_none() {
-            let detail = "the kubelet needs mount and umount for volumes; remedy: install the package mount, or util-linux";
+            let detail = "the kubelet needs mount and umount for volumes; \
+                          remedy: install the package mount, or util-linux";
             findings.push(missing("mount", detail.to_string()));
         }
         if !Path::new("/dev/kmsg").exists() {
@@ -170,7 +183,8 @@ impl Requirements<'_> {
             findings.push(finding("/dev/kmsg", Verdict::Optional, detail.to_string()));
         }
         if !CA_BUNDLES.iter().any(|path| Path::new(path).exists()) {
-            let detail = "there are none, so public registries cannot be verified; remedy: install the package ca-certificates";
+            let detail = "there are none, so public registries cannot be verified; \
+                          remedy: install the package ca-certificates";
             findings.push(finding("CA certificates", Verdict::Optional, detail.to_string()));
         }
 
@@ -179,11 +193,14 @@ impl Requirements<'_> {
 
     fn swap(&self, swaps: &str) -> Finding {
         const WHAT: &str = "swap";
-        let (path, own) = self.own;
         if !has_swap(swaps) {
             return ok(WHAT, "off");
         }
-        if !own.flag("failSwapOn") {
+
+        // A value of the wrong type is reported as a finding of its own.
+        let (path, own) = self.own;
+        let settings = SwapSettings::deserialize(own).unwrap_or_default();
+        if !settings.fail_swap_on {
             return ok(WHAT, "on");
         }
 
@@ -243,8 +260,8 @@ fn memory_cgroup() -> Finding {
         return ok(WHAT, "on");
     }
 
-    let detail = "they are off; remedy: append cgroup_enable=memory to the kernel's command line (on a Raspberry Pi in \
-                  /boot/firmware/cmdline.txt), and reboot";
+    let detail = "they are off; remedy: append cgroup_enable=memory to the kernel's command line \
+                  (on a Raspberry Pi in /boot/firmware/cmdline.txt), and reboot";
     missing(WHAT, detail.to_string())
 }
 
@@ -263,8 +280,8 @@ fn describe_runtime_error(socket: &Path, error: &Error) -> String {
 
     let line = foreign::line_that_disables_cri().map_or_else(String::new, |line| format!(", line {line}"));
     format!(
-        "containerd runs without its CRI plugin, as Docker's package configures it ({}{line}); remedy: {INSTALL}, which \
-         installs a separate one",
+        "containerd runs without its CRI plugin, as Docker's package configures it ({}{line}); \
+         remedy: {INSTALL}, which installs a separate one",
         foreign::CONFIG
     )
 }
@@ -316,16 +333,18 @@ mod tests {
     #[test]
     fn a_wrong_type_stops_the_kubelet_but_an_unknown_field_does_not() {
         let own = json!({"maxPods": "200", "maxpods": 200});
-        let mut blocking = requirements(&own).host();
-        blocking.retain(|finding| finding.what == SETTINGS);
+        let requirements = requirements(&own);
         let wrong_type = "kubelet.yaml: maxPods must be a whole number up to 2147483647, without quotes";
-        assert_eq!(blocking, [missing(SETTINGS, wrong_type.to_string())]);
-
+        let wrong_type = missing(SETTINGS, wrong_type.to_string());
         let unknown = "kubelet.yaml: unknown field maxpods: did you mean maxPods?";
-        assert_eq!(
-            requirements(&own).unknown_fields(),
-            [missing(SETTINGS, unknown.to_string())]
-        );
+        let unknown = missing(SETTINGS, unknown.to_string());
+
+        let findings = requirements.host();
+        assert!(findings.contains(&wrong_type), "{findings:?}");
+        assert!(!findings.contains(&unknown), "{findings:?}");
+
+        assert_eq!(requirements.wrong_types(), [wrong_type]);
+        assert_eq!(requirements.unknown_fields(), [unknown]);
     }
 
     #[test]

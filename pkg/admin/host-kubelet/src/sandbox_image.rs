@@ -6,8 +6,8 @@ use std::io;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-/// The image's name. Its entry point is `/pause`; with the arguments `serve PORT`, it responds to HTTP requests
-/// with `svcnet`.
+/// The image's name. Its entry point is `/pause`; with the arguments `serve PORT`, it responds to HTTP
+/// requests with `svcnet`.
 ///
 /// The domain never resolves (RFC 6761), so no registry can supply a substitute. Nodes import the image only
 /// if they lack this name: change the tag together with the program's behaviour.
@@ -108,11 +108,21 @@ mod tests {
 
     const PATH: &str = concat!(env!("OUT_DIR"), "/pause");
 
-    struct KillOnDrop(Child);
+    struct KillOnDrop {
+        child: Child,
+    }
+
+    impl KillOnDrop {
+        fn spawn(command: &mut Command) -> Self {
+            Self {
+                child: command.spawn().unwrap(),
+            }
+        }
+    }
 
     impl Drop for KillOnDrop {
         fn drop(&mut self) {
-            _ = self.0.kill();
+            _ = self.child.kill();
         }
     }
 
@@ -132,8 +142,8 @@ mod tests {
     }
 
     fn stop(mut process: KillOnDrop, signal: Signal) {
-        kill(Pid::from_raw(process.0.id().cast_signed()), signal).unwrap();
-        assert!(wait_for("it exits", || process.0.try_wait().unwrap()).success());
+        kill(Pid::from_raw(process.child.id().cast_signed()), signal).unwrap();
+        assert!(wait_for("it exits", || process.child.try_wait().unwrap()).success());
     }
 
     #[test]
@@ -153,14 +163,14 @@ mod tests {
         let script = format!("sleep 60 & echo $!; exec '{PATH}'");
         let mut shell = Command::new("sh");
         shell.args(["-c", &script]).stdout(std::process::Stdio::piped());
-        let mut process = KillOnDrop(shell.spawn().unwrap());
+        let mut process = KillOnDrop::spawn(&mut shell);
 
-        let mut stdout = io::BufReader::new(process.0.stdout.take().unwrap());
+        let mut stdout = io::BufReader::new(process.child.stdout.take().unwrap());
         let mut child = String::new();
         stdout.read_line(&mut child).unwrap();
         let child: i32 = child.trim().parse().unwrap();
 
-        let name = format!("/proc/{}/comm", process.0.id());
+        let name = format!("/proc/{}/comm", process.child.id());
         wait_until("it runs", || std::fs::read(&name).unwrap() == b"pause\n");
 
         kill(Pid::from_raw(child), Signal::SIGKILL).unwrap();
@@ -173,27 +183,27 @@ mod tests {
     #[test]
     fn the_program_serves_both_families_beside_silent_clients() {
         let port = TcpListener::bind("[::]:0").unwrap().local_addr().unwrap().port();
-        let process = KillOnDrop(
-            Command::new(PATH)
-                .args(["serve", &port.to_string()])
-                .spawn()
-                .unwrap(),
-        );
+        let process = KillOnDrop::spawn(Command::new(PATH).args(["serve", &port.to_string()]));
 
-        let mut idle_clients = vec![wait_for("it listens", || {
-            TcpStream::connect(("127.0.0.1", port)).ok()
-        })];
-        idle_clients.extend((0..70).map(|_| TcpStream::connect(("127.0.0.1", port)).unwrap()));
+        let first = wait_for("it listens", || TcpStream::connect(("127.0.0.1", port)).ok());
+        let mut idle_clients = vec![first];
+        for _ in 0..70 {
+            idle_clients.push(TcpStream::connect(("127.0.0.1", port)).unwrap());
+        }
 
-        let mut clients =
-            Vec::from(["127.0.0.1", "::1"].map(|host| TcpStream::connect((host, port)).unwrap()));
+        let mut clients = [
+            TcpStream::connect(("127.0.0.1", port)).unwrap(),
+            TcpStream::connect(("::1", port)).unwrap(),
+        ];
         for client in &mut clients {
             client.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
         }
+
         for mut client in clients.into_iter().chain(idle_clients) {
             let mut response = String::new();
             client.read_to_string(&mut response).unwrap();
-            assert!(response.starts_with("HTTP/1.1 200 ") && response.ends_with("\r\n\r\nsvcnet\n"));
+            assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
+            assert!(response.ends_with("\r\n\r\nsvcnet\n"), "{response}");
         }
         stop(process, Signal::SIGTERM);
 

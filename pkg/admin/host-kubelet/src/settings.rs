@@ -45,7 +45,10 @@ impl Settings {
                 // Authenticates the servers, which present a certificate from the cluster's CA.
                 "x509": {"clientCAFile": files.authority()},
             },
-            "authorization": {"mode": "Webhook", "webhook": {"cacheAuthorizedTTL": REVIEW_CACHE_TTL}},
+            "authorization": {
+                "mode": "Webhook",
+                "webhook": {"cacheAuthorizedTTL": REVIEW_CACHE_TTL},
+            },
             "cgroupDriver": self.cgroup_driver.name(),
             "clusterDNS": self.cluster_dns,
             "clusterDomain": self.cluster_domain,
@@ -119,7 +122,10 @@ pub fn kubeconfig(agent: &Kubeconfig, api_service: Option<IpAddr>, command: &[Pa
         "kind": "Config",
         "current-context": "svcnet",
         "clusters": [{"name": "svcnet", "cluster": cluster}],
-        "contexts": [{"name": "svcnet", "context": {"cluster": "svcnet", "user": "node"}}],
+        "contexts": [{
+            "name": "svcnet",
+            "context": {"cluster": "svcnet", "user": "node"},
+        }],
         "users": [{"name": "node", "user": {"exec": exec}}],
     }))
 }
@@ -146,9 +152,14 @@ mod tests {
             resolv_conf: "/etc/resolv.conf".into(),
         };
         let files = Files::below(Path::new("/var/lib/svcnet"));
-        let own = json!({"maxPods": 200, "authentication": {"anonymous": {"enabled": true}}, "clusterDNS": ["10.9.9.9"]});
+        let own = json!({
+            "maxPods": 200,
+            "authentication": {"anonymous": {"enabled": true}},
+            "clusterDNS": ["10.9.9.9"],
+        });
 
         let configuration = settings.configuration(&files, &own);
+
         assert_eq!(configuration["maxPods"], 200);
         assert_eq!(configuration["clusterDNS"], json!(["10.9.9.9"]));
         assert_eq!(configuration["authentication"]["anonymous"]["enabled"], true);
@@ -160,11 +171,14 @@ mod tests {
         assert_eq!(configuration["cgroupDriver"], "systemd");
         assert_eq!(configuration["failSwapOn"], false);
 
-        let flags = settings.flags(&files).join(" ");
         assert_eq!(
-            flags,
-            "--config=/var/lib/svcnet/kubelet/config.json --kubeconfig=/var/lib/svcnet/kubelet/kubeconfig.json \
-             --hostname-override=n1 --node-ip=192.0.2.1,2001:db8::1"
+            settings.flags(&files),
+            [
+                "--config=/var/lib/svcnet/kubelet/config.json",
+                "--kubeconfig=/var/lib/svcnet/kubelet/kubeconfig.json",
+                "--hostname-override=n1",
+                "--node-ip=192.0.2.1,2001:db8::1",
+            ]
         );
     }
 

@@ -51,12 +51,14 @@ impl Config<'_> {
         file.text("state", STATE_DIR);
         // Otherwise containerd keeps running if the plugin fails.
         file.literal("required_plugins", format_args!("[{}]", Quoted(CRI)));
+
         file.table(&["grpc"]);
         file.text("address", SOCKET);
         self.avoid_shared_paths(&mut file);
 
         if has_split_plugins {
-            // Otherwise a power failure soon after a pull leaves an image with empty files, which is never repaired.
+            // Otherwise a power failure soon after a pull leaves an image with empty files, which is never
+            // repaired.
             file.table(&["plugins", "io.containerd.service.v1.diff-service"]);
             file.literal("sync_fs", true);
 

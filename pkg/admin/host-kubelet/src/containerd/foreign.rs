@@ -4,11 +4,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde_json::Value;
 use svcnet_cni::cri::Runtime;
 use tokio::net::UnixStream;
 use tokio::process::Command;
 
+use crate::cri_config::CriConfig;
 use crate::{container_runtime, search, subprocess};
 
 pub(crate) const CONFIG: &str = "/etc/containerd/config.toml";
@@ -54,7 +54,7 @@ pub(crate) async fn settings(socket: Option<&Path>) -> Settings {
     if let Some(socket) = socket
         && let Ok(config) = container_runtime::configuration(&Runtime::new(socket)).await
     {
-        running = from_status(&config);
+        running = from_status(config);
         if running.sandbox_image.is_some() || running.cni_conf_dir.is_none() {
             return running;
         }
@@ -68,19 +68,20 @@ pub(crate) async fn settings(socket: Option<&Path>) -> Settings {
     }
 }
 
-fn from_status(config: &Value) -> Settings {
+fn from_status(config: CriConfig) -> Settings {
+    let cni = config.cni.unwrap_or_default();
+    let first_bin_dir = cni.bin_dirs.unwrap_or_default().into_iter().next();
+    let bin_dir = non_empty(cni.bin_dir).or(non_empty(first_bin_dir));
+
     Settings {
-        sandbox_image: text(config, "/sandboxImage").map(str::to_string),
-        cni_conf_dir: text(config, "/cni/confDir").map(PathBuf::from),
-        cni_bin_dir: text(config, "/cni/binDir")
-            .or(text(config, "/cni/binDirs/0"))
-            .map(PathBuf::from),
+        sandbox_image: non_empty(config.sandbox_image),
+        cni_conf_dir: non_empty(cni.conf_dir).map(PathBuf::from),
+        cni_bin_dir: bin_dir.map(PathBuf::from),
     }
 }
 
-/// The string at a JSON pointer, unless it is empty.
-fn text<'a>(config: &'a Value, pointer: &str) -> Option<&'a str> {
-    config.pointer(pointer)?.as_str().filter(|text| !text.is_empty())
+fn non_empty(text: Option<String>) -> Option<String> {
+    text.filter(|text| !text.is_empty())
 }
 
 /// The effective configuration, with defaults and imports.
@@ -164,8 +165,13 @@ mod tests {
             cni_conf_dir: Some("/etc/cni/net.d".into()),
             cni_bin_dir: Some("/usr/lib/cni".into()),
         };
-        let status = json!({"sandboxImage": "r.example/pause:3", "cni": {"binDir": "/usr/lib/cni", "confDir": "/etc/cni/net.d"}});
-        assert_eq!(from_status(&status), expected);
+
+        let status = json!({
+            "sandboxImage": "r.example/pause:3",
+            "cni": {"binDir": "/usr/lib/cni", "confDir": "/etc/cni/net.d"},
+        });
+        let config = serde_json::from_value(status).unwrap();
+        assert_eq!(from_status(config), expected);
 
         let dump = "\
   [plugins.'io.containerd.image-verifier.v1.bindir']

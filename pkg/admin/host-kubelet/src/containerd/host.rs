@@ -25,8 +25,8 @@ pub(super) fn cgroup_driver() -> CgroupDriver {
     )
 }
 
-/// With cgroup v1, Docker uses the cgroupfs driver. systemd removes Docker's cgroups from a hierarchy when the
-/// last unit that uses that controller stops, so a host with Docker must use cgroupfs for pods too.
+/// With cgroup v1, Docker uses the cgroupfs driver. systemd removes Docker's cgroups from a hierarchy when
+/// the last unit that uses that controller stops, so a host with Docker must use cgroupfs for pods too.
 fn driver_with_systemd(cgroup_root: &Path, has_docker: bool) -> CgroupDriver {
     let is_unified = cgroup_root.join("cgroup.controllers").exists();
     // The driver must not change under running pods.
@@ -127,6 +127,7 @@ mod tests {
         ] {
             let cgroup_root = tempfile::tempdir().unwrap();
             fs::create_dir_all(cgroup_root.path().join(existing)).unwrap();
+
             let driver = driver_with_systemd(cgroup_root.path(), has_docker);
             assert_eq!(driver, expected, "{existing}");
         }

@@ -77,6 +77,7 @@ impl Containerd {
 
         let dir = std::path::absolute(&self.dir)?;
         svcnet_files::private_directory(&dir).with_context(|| format!("create {}", dir.display()))?;
+
         let root = dir.join("root");
         let mut warnings = Vec::new();
         let snapshotter = host::snapshotter(&root)?;
@@ -89,6 +90,7 @@ impl Containerd {
 
         let registries = self.registries(&mut warnings);
         write_hosts(&registries).with_context(|| format!("write {HOSTS_DIR}"))?;
+
         let config = Config {
             version,
             root: &absolute_utf8(&root)?,
@@ -104,11 +106,12 @@ impl Containerd {
             may_lower_oom_score: host::may_lower_oom_score(),
             can_load_apparmor_profiles: host::can_load_apparmor_profiles(),
         };
+
         let file = dir.join("config.toml");
         write_if_changed(&file, &config.render()).with_context(|| format!("write {}", file.display()))?;
 
-        // containerd finds its shim on the PATH, and the shim finds runc. Both outlive an upgrade, so the PATH
-        // has the link to the current set of programs instead of its target.
+        // containerd finds its shim on the PATH, and the shim finds runc. Both outlive an upgrade, so the
+        // PATH has the link to the current set of programs instead of its target.
         let mut directories = search::search_path();
         if let Some(program_dir) = program.parent() {
             directories.insert(0, program_dir.to_path_buf());
@@ -134,7 +137,8 @@ impl Containerd {
         Registries::parse(&fs::read_to_string(self.last_valid_file()).ok()?).ok()
     }
 
-    /// Reads the registries file, falling back to the last valid one: a typo must not keep pods from starting.
+    /// Reads the registries file, falling back to the last valid one: a typo must not keep pods from
+    /// starting.
     fn registries(&self, warnings: &mut Vec<String>) -> Registries {
         let path_text = self.registries_file.display();
         match registries::read(&self.registries_file) {
@@ -150,8 +154,10 @@ impl Containerd {
                 }
                 file.registries
             }
-            Err(problems) => {
-                warnings.extend(problems.iter().map(|problem| format!("{path_text}: {problem}")));
+            Err(invalid) => {
+                for problem in &invalid.problems {
+                    warnings.push(format!("{path_text}: {problem}"));
+                }
                 warnings.push(format!(
                     "{path_text} is ignored; the last valid registry settings stay in effect"
                 ));
@@ -169,7 +175,8 @@ impl Containerd {
             && socket != Path::new(SOCKET)
         {
             let reason = format!(
-                "has no effect, because svcnet does not configure the runtime at {}; remedy: use that runtime's own settings",
+                "has no effect, because svcnet does not configure the runtime at {}; \
+                 remedy: use that runtime's own settings",
                 socket.display()
             );
             if self.registries_file.exists() {
@@ -187,8 +194,8 @@ impl Containerd {
 
         let file = match registries::read(&self.registries_file) {
             Ok(file) => file,
-            Err(problems) => {
-                for problem in &problems {
+            Err(invalid) => {
+                for problem in &invalid.problems {
                     findings.push(missing(WHAT, format!("{path_text}: {problem}")));
                 }
                 return findings;
@@ -270,9 +277,11 @@ fn write_hosts(registries: &Registries) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn details(findings: &[Finding], verdict: Verdict) -> String {
-        let matching = findings.iter().filter(|finding| finding.verdict == verdict);
-        matching.map(|finding| finding.detail.as_str()).collect()
+    /// Whether a finding with this verdict has the text in its detail.
+    fn reports(findings: &[Finding], verdict: Verdict, text: &str) -> bool {
+        findings
+            .iter()
+            .any(|finding| finding.verdict == verdict && finding.detail.contains(text))
     }
 
     #[test]
@@ -281,22 +290,26 @@ mod tests {
         let file = dir.path().join("registries.yaml");
         let containerd = Containerd::new(dir.path(), &file, None);
         let mut warnings = Vec::new();
+
         assert_eq!(containerd.registries(&mut warnings), Registries::default());
         assert_eq!(containerd.check(None), []);
 
         fs::write(&file, "mirrors: {docker.io: {endpoint: [m.example]}}").unwrap();
-        assert!(details(&containerd.check(None), Verdict::Optional).contains(RESTART));
+        assert!(reports(&containerd.check(None), Verdict::Optional, RESTART));
+
         let valid = containerd.registries(&mut warnings);
-        assert!(valid != Registries::default() && warnings.is_empty());
-        assert_eq!(details(&containerd.check(None), Verdict::Optional), "");
+        assert_ne!(valid, Registries::default());
+        assert!(warnings.is_empty(), "{warnings:?}");
+        assert_eq!(containerd.check(None), [ok("registries", file.display())]);
 
         fs::write(&file, "mirrors: {docker.io: {endpoints: [m.example]}}").unwrap();
-        assert!(details(&containerd.check(None), Verdict::Missing).contains("did you mean endpoint?"));
+        let findings = containerd.check(None);
+        assert!(reports(&findings, Verdict::Missing, "did you mean endpoint?"));
         assert_eq!(containerd.registries(&mut warnings), valid);
         assert_eq!(warnings.len(), 2);
 
         let foreign = containerd.check(Some(Path::new("/run/crio/crio.sock")));
-        assert!(details(&foreign, Verdict::Optional).contains("has no effect"));
+        assert!(reports(&foreign, Verdict::Optional, "has no effect"));
 
         fs::remove_file(&file).unwrap();
         assert_eq!(containerd.registries(&mut warnings), Registries::default());

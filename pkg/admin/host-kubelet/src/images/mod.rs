@@ -195,6 +195,7 @@ impl Importer {
             }
             Operation::Import(file, fingerprint) => {
                 let error = self.import(&file, fingerprint, store).await.err();
+
                 let recent = self
                     .attempts
                     .get(&file)
@@ -235,7 +236,8 @@ impl Importer {
         for file in folder.keys() {
             if let Some(error) = self.attempts.get(file).and_then(|attempt| attempt.error.as_ref()) {
                 let cause = format!("{} cannot import {:?}: {error}", self.node, self.dir.join(file));
-                let remedy = "replace the file with an archive from `docker save` or `ctr images export`, or remove it";
+                let remedy = "replace the file with an archive from `docker save` or `ctr images export`, \
+                              or remove it";
                 feature.problems.push(self.problem(cause, remedy));
             }
         }

@@ -99,17 +99,20 @@ mod tests {
             (own.clone(), PinState::Pinned),
         ]);
         let mut record = Record::default();
+
         assert_eq!(plan(&folder, &record, &image_list).len(), 2);
 
         record.pinned = [shared.clone(), own.clone()].into();
-        for (file, images) in [
-            ("a.tar", [shared.clone()].into()),
-            ("b.tar", record.pinned.clone()),
-        ] {
-            record
-                .archives
-                .insert(file.to_string(), ImportedArchive { fingerprint, images });
-        }
+        let a = ImportedArchive {
+            fingerprint,
+            images: [shared.clone()].into(),
+        };
+        let b = ImportedArchive {
+            fingerprint,
+            images: record.pinned.clone(),
+        };
+        record.archives.insert("a.tar".to_string(), a);
+        record.archives.insert("b.tar".to_string(), b);
         assert_eq!(plan(&folder, &record, &image_list), []);
 
         image_list.remove(&own);
@@ -125,10 +128,9 @@ mod tests {
         folder = Folder::from([("a.tar".to_string(), changed)]);
         let expected = [
             Operation::Unpin(own),
+            Operation::RemoveRecord("b.tar".to_string()),
             Operation::Import("a.tar".to_string(), changed),
         ];
-        let mut planned = plan(&folder, &record, &image_list);
-        assert_eq!(planned.remove(1), Operation::RemoveRecord("b.tar".to_string()));
-        assert_eq!(planned, expected);
+        assert_eq!(plan(&folder, &record, &image_list), expected);
     }
 }

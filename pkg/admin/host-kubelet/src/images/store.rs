@@ -133,6 +133,7 @@ impl Store {
             .find_map(|usage| usage.fs_id)
             .unwrap_or_default();
         let snapshotter = directory.mountpoint.rsplit_once("/io.containerd.snapshotter.v1.");
+
         Ok(Self {
             socket: socket.to_path_buf(),
             version: Version::of(&ctr).await?,

@@ -11,10 +11,48 @@ const API_ROOT: &str = "/v2";
 /// The limit of a DNS name with a port, which also keeps a directory name valid.
 const HOST_BYTES_MAX: usize = 255;
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Scheme {
+    Http,
+    Https,
+}
+
+impl fmt::Display for Scheme {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Http => "http",
+            Self::Https => "https",
+        })
+    }
+}
+
+/// The part of an endpoint that is invalid. It does not repeat the text, which may have a password.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum InvalidEndpoint {
+    Scheme,
+    Credentials,
+    Host,
+    Path,
+}
+
+impl InvalidEndpoint {
+    /// The rule that the endpoint breaks, as it follows the field's name in a message.
+    pub(super) fn requirement(self) -> &'static str {
+        match self {
+            Self::Scheme => "must start with https:// or http://",
+            Self::Credentials => "must not contain credentials: put them under configs.HOST.auth",
+            Self::Host => {
+                "must have a host name or address and an optional port, such as registry.example.com:5000"
+            }
+            Self::Path => "must have only letters, digits and /-._~ in its path",
+        }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Endpoint {
     /// `None` if the user left it out.
-    scheme: Option<&'static str>,
+    scheme: Option<Scheme>,
     /// The host and the optional port.
     pub(super) host: String,
     /// The root of the registry API.
@@ -22,29 +60,27 @@ pub(super) struct Endpoint {
 }
 
 impl Endpoint {
-    /// Parses `[SCHEME://]HOST[:PORT][/PATH]`. The error does not repeat the text, which may have a password.
-    pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
+    /// Parses `[SCHEME://]HOST[:PORT][/PATH]`.
+    pub(super) fn parse(text: &str) -> Result<Self, InvalidEndpoint> {
         let (scheme, rest) = match text.split_once("://") {
-            Some(("https", rest)) => (Some("https"), rest),
-            Some(("http", rest)) => (Some("http"), rest),
-            Some(_) => return Err("must start with https:// or http://"),
+            Some(("https", rest)) => (Some(Scheme::Https), rest),
+            Some(("http", rest)) => (Some(Scheme::Http), rest),
+            Some(_) => return Err(InvalidEndpoint::Scheme),
             None => (None, text),
         };
         if rest.contains('@') {
-            return Err("must not contain credentials: put them under configs.HOST.auth");
+            return Err(InvalidEndpoint::Credentials);
         }
 
         let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
         if split_host(host).is_none() {
-            return Err(
-                "must have a host name or address and an optional port, such as registry.example.com:5000",
-            );
+            return Err(InvalidEndpoint::Host);
         }
         if !path
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"/-._~".contains(&byte))
         {
-            return Err("must have only letters, digits and /-._~ in its path");
+            return Err(InvalidEndpoint::Path);
         }
 
         let path = path.trim_end_matches('/');
@@ -65,7 +101,8 @@ impl Endpoint {
         let (name, port) = split_host(&self.host).unwrap_or_default();
         let is_loopback = name == "localhost" || name.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
         let is_plain = is_loopback && port.is_some_and(|port| port != 443) && !has_tls_settings;
-        let scheme = self.scheme.unwrap_or(if is_plain { "http" } else { "https" });
+        let default_scheme = if is_plain { Scheme::Http } else { Scheme::Https };
+        let scheme = self.scheme.unwrap_or(default_scheme);
 
         let host = if self.host == DOCKER_HUB {
             DOCKER_HUB_HOST

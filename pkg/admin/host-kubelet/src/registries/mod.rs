@@ -53,6 +53,21 @@ pub(crate) struct File {
     pub(crate) warnings: Vec<String>,
 }
 
+/// A registries file that cannot be used.
+#[derive(Debug)]
+pub(crate) struct InvalidFile {
+    /// A message for each problem.
+    pub(crate) problems: Vec<String>,
+}
+
+impl InvalidFile {
+    fn new(problem: impl fmt::Display) -> Self {
+        Self {
+            problems: vec![problem.to_string()],
+        }
+    }
+}
+
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct Auth {
     pub(crate) username: Option<String>,
@@ -95,21 +110,21 @@ impl fmt::Debug for Auth {
 }
 
 /// Reads the file, and checks the files that it refers to. The error lists all problems.
-pub(crate) fn read(path: &Path) -> Result<File, Vec<String>> {
+pub(crate) fn read(path: &Path) -> Result<File, InvalidFile> {
     let metadata = match fs::metadata(path) {
         Ok(metadata) => metadata,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(File::default()),
-        Err(error) => return Err(vec![error.to_string()]),
+        Err(error) => return Err(InvalidFile::new(error)),
     };
     if !metadata.is_file() || metadata.len() > FILE_BYTES_MAX {
-        return Err(vec!["must be a regular file of at most 1 MiB".to_string()]);
+        return Err(InvalidFile::new("must be a regular file of at most 1 MiB"));
     }
 
-    let text = svcnet_text::read(path).map_err(|error| vec![error.to_string()])?;
+    let text = svcnet_text::read(path).map_err(InvalidFile::new)?;
     let registries = Registries::parse(&text)?;
     let problems = registries.unusable_files();
     if !problems.is_empty() {
-        return Err(problems);
+        return Err(InvalidFile { problems });
     }
 
     let mut warnings = Vec::new();
@@ -136,10 +151,11 @@ pub(crate) fn read(path: &Path) -> Result<File, Vec<String>> {
 }
 
 impl Registries {
-    pub(crate) fn parse(text: &str) -> Result<Self, Vec<String>> {
+    pub(crate) fn parse(text: &str) -> Result<Self, InvalidFile> {
         let violations = SCHEMA.check(&from_yaml::<Value>(text)?);
         if !violations.is_empty() {
-            return Err(violations.iter().map(ToString::to_string).collect());
+            let problems = violations.iter().map(ToString::to_string).collect();
+            return Err(InvalidFile { problems });
         }
 
         // The text is parsed again, so that a password such as 0123 is not read as a number.
@@ -162,7 +178,7 @@ impl Registries {
         if problems.is_empty() {
             Ok(registries)
         } else {
-            Err(problems)
+            Err(InvalidFile { problems })
         }
     }
 
@@ -204,7 +220,10 @@ impl Mirror {
         for (index, text) in self.endpoint.unwrap_or_default().into_iter().enumerate() {
             match Endpoint::parse(&text.unwrap_or_default()) {
                 Ok(endpoint) => endpoints.push(endpoint),
-                Err(reason) => problems.push(format!("mirrors.{key}.endpoint[{index}] {reason}")),
+                Err(invalid) => {
+                    let requirement = invalid.requirement();
+                    problems.push(format!("mirrors.{key}.endpoint[{index}] {requirement}"));
+                }
             }
         }
         endpoints
@@ -278,8 +297,9 @@ fn host_of<T>(
         }
         Ok(endpoint) if seen.contains_key(&endpoint.host) => "repeats the host of another key: merge them",
         Ok(endpoint) => return Some(endpoint.host),
-        Err(reason) => reason,
+        Err(invalid) => invalid.requirement(),
     };
+
     let without_credentials = key.rsplit('@').next().unwrap_or_default();
     problems.push(format!("the key {without_credentials:?} of {section} {reason}"));
     None
@@ -302,7 +322,7 @@ fn check_pem(path: &Path, label: &str) -> anyhow::Result<()> {
 }
 
 /// Parses YAML. An error reports the position without an excerpt, which could show a password.
-fn from_yaml<T: DeserializeOwned + Default>(text: &str) -> Result<T, Vec<String>> {
+fn from_yaml<T: DeserializeOwned + Default>(text: &str) -> Result<T, InvalidFile> {
     match serde_saphyr::from_str::<Option<T>>(text) {
         Ok(value) => Ok(value.unwrap_or_default()),
         Err(error) => {
@@ -313,7 +333,7 @@ fn from_yaml<T: DeserializeOwned + Default>(text: &str) -> Result<T, Vec<String>
             let remedy = whitespace_hint
                 .as_deref()
                 .unwrap_or("check the indentation, and put \"*\" and passwords in quotes");
-            Err(vec![format!("{message}; {remedy}")])
+            Err(InvalidFile::new(format!("{message}; {remedy}")))
         }
     }
 }

@@ -1,19 +1,14 @@
 use super::*;
 
-fn hosts(text: &str) -> String {
-    let registries = Registries::parse(text).unwrap();
-    let mut all = String::new();
-    for (directory, file) in registries.hosts_files() {
-        let lines = file
-            .lines()
-            .filter(|line| !line.is_empty() && !line.starts_with('#'));
-        all += &format!("{directory}: {}\n", Vec::from_iter(lines).join("; "));
-    }
-    all.replace(r#"; capabilities = ["pull", "resolve"]"#, "")
+/// Compares a hosts.toml with the expected text, except for the comment in its first line.
+#[track_caller]
+fn assert_hosts_file(file: &str, expected: &str) {
+    let (_comment, content) = file.split_once('\n').unwrap();
+    assert_eq!(content, expected.trim_start());
 }
 
 fn problems(text: &str) -> String {
-    Registries::parse(text).unwrap_err().join("\n")
+    Registries::parse(text).unwrap_err().problems.join("\n")
 }
 
 #[test]
@@ -28,15 +23,52 @@ configs:
   z.example:5000:
     tls: {ca_file: /etc/my "ca".pem, cert_file: /c, key_file: /k}
 "#;
-    let tls = r#"ca = "/etc/my \"ca\".pem"; client = [["/c", "/k"]]"#;
-    let expected = format!(
-        r#"[fd00::1]:5000: server = "https://[fd00::1]:5000/v2"; [host]; [host."http://[fd00::1]:5000/v2"]
-docker.io: server = "https://registry-1.docker.io/v2"; [host]; [host."https://z.example:5000/v2"]; {tls}; [host."https://a.example/v2/hub"]; override_path = true; [host."http://localhost:5000/v2"]
-z.example:5000: server = "https://z.example:5000/v2"; {tls}; [host]
-"#
-    );
+    let registries = Registries::parse(text).unwrap();
 
-    assert_eq!(hosts(text), expected);
+    let files = registries.hosts_files();
+
+    assert_eq!(files.len(), 3, "{files:?}");
+    assert_hosts_file(
+        &files["[fd00::1]:5000"],
+        r#"
+server = "https://[fd00::1]:5000/v2"
+
+[host]
+
+[host."http://[fd00::1]:5000/v2"]
+capabilities = ["pull", "resolve"]
+"#,
+    );
+    assert_hosts_file(
+        &files["docker.io"],
+        r#"
+server = "https://registry-1.docker.io/v2"
+
+[host]
+
+[host."https://z.example:5000/v2"]
+capabilities = ["pull", "resolve"]
+ca = "/etc/my \"ca\".pem"
+client = [["/c", "/k"]]
+
+[host."https://a.example/v2/hub"]
+capabilities = ["pull", "resolve"]
+override_path = true
+
+[host."http://localhost:5000/v2"]
+capabilities = ["pull", "resolve"]
+"#,
+    );
+    assert_hosts_file(
+        &files["z.example:5000"],
+        r#"
+server = "https://z.example:5000/v2"
+ca = "/etc/my \"ca\".pem"
+client = [["/c", "/k"]]
+
+[host]
+"#,
+    );
 }
 
 #[test]
@@ -49,12 +81,43 @@ configs:
   private.example: {auth: {identity_token: t}}
   "*": {tls: {insecure_skip_verify: true}}
 "#;
-    let expected = r#"_default: skip_verify = true; [host]; [host."https://m.example/v2"]; skip_verify = true
-docker.io: server = "https://registry-1.docker.io/v2"; [host]; [host."https://m.example/v2"]; skip_verify = true
-private.example: server = "https://private.example/v2"; [host]
-"#;
+    let registries = Registries::parse(text).unwrap();
 
-    assert_eq!(hosts(text), expected);
+    let files = registries.hosts_files();
+
+    assert_eq!(files.len(), 3, "{files:?}");
+    assert_hosts_file(
+        &files["_default"],
+        r#"
+skip_verify = true
+
+[host]
+
+[host."https://m.example/v2"]
+capabilities = ["pull", "resolve"]
+skip_verify = true
+"#,
+    );
+    assert_hosts_file(
+        &files["docker.io"],
+        r#"
+server = "https://registry-1.docker.io/v2"
+
+[host]
+
+[host."https://m.example/v2"]
+capabilities = ["pull", "resolve"]
+skip_verify = true
+"#,
+    );
+    assert_hosts_file(
+        &files["private.example"],
+        r#"
+server = "https://private.example/v2"
+
+[host]
+"#,
+    );
 }
 
 #[test]
@@ -62,7 +125,15 @@ fn credentials_keep_their_spelling_and_reach_docker_hub_under_any_of_its_names()
     for key in ["docker.io", "https://index.docker.io/v1/", "registry-1.docker.io"] {
         for password in ["0123", "1e3", "no", "0x1F", "1.50"] {
             let text = format!(
-                "configs:\n  {key}:\n    auth:\n      username: 7\n      password: {password}\n    tls:\n      ca_file:\n"
+                "\
+configs:
+  {key}:
+    auth:
+      username: 7
+      password: {password}
+    tls:
+      ca_file:
+"
             );
 
             let registries = Registries::parse(&text).unwrap();
@@ -118,10 +189,8 @@ fn errors_have_the_field_and_the_remedy_but_no_password() {
 
     for (text, expected) in cases {
         let found = problems(text);
-        assert!(
-            found.contains(expected) && !found.contains("SECRET"),
-            "{text}: {found}"
-        );
+        assert!(found.contains(expected), "{text}: {found}");
+        assert!(!found.contains("SECRET"), "{text}: {found}");
     }
 }
 
@@ -131,22 +200,31 @@ fn files_are_checked_and_ineffective_or_exposed_credentials_are_reported() {
     let path = dir.path().join("registries.yaml");
     let ca = dir.path().join("ca.pem");
     let text = format!(
-        "configs:\n  a.io: {{auth: {{auth: dTpw}}, tls: {{ca_file: {}}}}}\n  '*': {{auth: {{auth: dTpw}}}}\n",
+        "\
+configs:
+  a.io:
+    auth:
+      auth: dTpw
+    tls:
+      ca_file: {}
+  '*':
+    auth:
+      auth: dTpw
+",
         ca.display()
     );
     fs::write(&path, text).unwrap();
     fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
 
-    assert!(read(&path).unwrap_err()[0].contains("ca.pem\" cannot be read"));
+    assert!(read(&path).unwrap_err().problems[0].contains("ca.pem\" cannot be read"));
 
     fs::write(&ca, [0x30, 0x82]).unwrap();
-    assert!(read(&path).unwrap_err()[0].contains("must contain a certificate in PEM"));
+    assert!(read(&path).unwrap_err().problems[0].contains("must contain a certificate in PEM"));
 
     fs::write(&ca, "-----BEGIN CERTIFICATE-----\n").unwrap();
     let warnings = read(&path).unwrap().warnings;
-    assert!(
-        warnings[0].contains("no effect") && warnings[1].contains("chmod 600"),
-        "{warnings:?}"
-    );
+    assert!(warnings[0].contains("no effect"), "{warnings:?}");
+    assert!(warnings[1].contains("chmod 600"), "{warnings:?}");
+
     assert!(read(dir.path()).is_err());
 }
