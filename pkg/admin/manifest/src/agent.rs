@@ -138,7 +138,7 @@ fn environment(settings: &Settings) -> Vec<EnvVar> {
         env.push(env_var("SVCNET_INGRESS", true));
         env.push(env_var(
             "SVCNET_PUBLISH_SERVICE",
-            format!("{NAMESPACE}/{}", INGRESS_SERVICE),
+            format!("{NAMESPACE}/{INGRESS_SERVICE}"),
         ));
     }
 

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use svcnet_api::read::{endpoint_slice, node, service};
-use svcnet_api::types::CidrList;
+use svcnet_api::types::{CidrList, PodCidr};
 use svcnet_api::wellknown::{
     DEFAULT_SERVICE_CIDR_NAME, LABEL_SERVICE_NAME, NAMESPACE_METALLB, NAMESPACE_SYSTEM,
 };
@@ -21,7 +21,7 @@ use crate::crds;
 use crate::distribution::Distribution;
 use crate::gateway_api;
 use crate::meta::{INGRESS_CLASS, NAMESPACE_NGINX};
-use crate::replaced::Workload;
+use crate::replaced::{Workload, WorkloadList};
 
 /// The settings that a cluster reports. Some may be missing.
 #[derive(Debug, Clone, Default)]
@@ -45,7 +45,7 @@ pub struct Cluster {
 #[derive(Debug, Clone)]
 pub(crate) struct NodeNetworks {
     pub(crate) name: String,
-    pub(crate) pod_cidrs: Vec<String>,
+    pub(crate) pod_cidrs: Vec<PodCidr>,
 }
 
 /// kubeadm's `ClusterConfiguration`.
@@ -77,6 +77,7 @@ impl Cluster {
 
         let cidr = Api::<ServiceCIDR>::all(client.clone());
         let services = ignore_not_found(cidr.get(DEFAULT_SERVICE_CIDR_NAME).await)?;
+
         let system: Api<ConfigMap> = Api::namespaced(client.clone(), NAMESPACE_SYSTEM);
         let kubeadm = ignore_not_found(system.get("kubeadm-config").await)?;
 
@@ -104,8 +105,8 @@ impl Cluster {
         let mut workloads = Vec::new();
         for (kind, plural) in [("DaemonSet", "daemonsets"), ("Deployment", "deployments")] {
             let path = format!("/apis/apps/v1/{plural}");
-            if let Some(list) = ignore_not_found(get::<Value>(client, &path).await)? {
-                workloads.extend(Workload::from_list(kind, &list));
+            if let Some(list) = ignore_not_found(get::<WorkloadList>(client, &path).await)? {
+                workloads.extend(Workload::from_list(kind, list));
             }
         }
 
@@ -158,10 +159,7 @@ fn distribution_of_node(node: &Node) -> Option<Distribution> {
 fn pod_networks(node: &Node) -> NodeNetworks {
     NodeNetworks {
         name: node.metadata.name.clone().unwrap_or_default(),
-        pod_cidrs: node::pod_cidrs(node)
-            .into_iter()
-            .map(|cidr| cidr.to_string())
-            .collect(),
+        pod_cidrs: node::pod_cidrs(node),
     }
 }
 
@@ -193,9 +191,16 @@ mod tests {
 
     #[test]
     fn kubeadm_reports_its_networks() {
-        let text = "apiServer: {}\napiVersion: kubeadm.k8s.io/v1beta4\nkind: ClusterConfiguration\ncontrolPlaneEndpoint: \
-                    10.0.0.9:6443\nnetworking:\n  dnsDomain: cluster.local\n  podSubnet: 10.244.0.0/16\n  serviceSubnet: \
-                    10.96.0.0/12\n";
+        let text = "\
+apiServer: {}
+apiVersion: kubeadm.k8s.io/v1beta4
+kind: ClusterConfiguration
+controlPlaneEndpoint: 10.0.0.9:6443
+networking:
+  dnsDomain: cluster.local
+  podSubnet: 10.244.0.0/16
+  serviceSubnet: 10.96.0.0/12
+";
         let map = serde_json::from_value(json!({"data": {"ClusterConfiguration": text}})).unwrap();
 
         let kubeadm = cluster_configuration(&map).unwrap();
@@ -210,9 +215,22 @@ mod tests {
 
     #[test]
     fn distributions_are_recognised_by_their_nodes() {
-        let talos = single_node(json!({"status": {"nodeInfo": {
-            "osImage": "Talos (v1.11.0)", "architecture": "", "bootID": "", "containerRuntimeVersion": "", "kernelVersion": "",
-            "kubeProxyVersion": "", "kubeletVersion": "", "machineID": "", "operatingSystem": "", "systemUUID": ""}}}));
+        let talos = single_node(json!({
+            "status": {
+                "nodeInfo": {
+                    "osImage": "Talos (v1.11.0)",
+                    "architecture": "",
+                    "bootID": "",
+                    "containerRuntimeVersion": "",
+                    "kernelVersion": "",
+                    "kubeProxyVersion": "",
+                    "kubeletVersion": "",
+                    "machineID": "",
+                    "operatingSystem": "",
+                    "systemUUID": "",
+                },
+            },
+        }));
         assert_eq!(distribution("v1.34.0", &talos), Some(Distribution::Talos));
 
         let microk8s = single_node(json!({"metadata": {"labels": {"microk8s.io/cluster": "true"}}}));
@@ -224,13 +242,15 @@ mod tests {
     #[test]
     fn servers_are_the_endpoints_of_the_service_kubernetes() {
         let slice = serde_json::from_value(json!({
-            "addressType": "IPv4", "ports": [{"name": "https", "port": 6443}],
-            "endpoints": [{"addresses": ["10.0.0.1"]}, {"addresses": ["10.0.0.2"]}]}));
+            "addressType": "IPv4",
+            "ports": [{"name": "https", "port": 6443}],
+            "endpoints": [{"addresses": ["10.0.0.1"]}, {"addresses": ["10.0.0.2"]}],
+        }));
 
-        let servers: Vec<String> = endpoints(&slice.unwrap())
-            .iter()
-            .map(ToString::to_string)
-            .collect();
-        assert_eq!(servers, ["10.0.0.1:6443", "10.0.0.2:6443"]);
+        let expected = [
+            SocketAddr::from(([10, 0, 0, 1], 6443)),
+            SocketAddr::from(([10, 0, 0, 2], 6443)),
+        ];
+        assert_eq!(endpoints(&slice.unwrap()), expected);
     }
 }

@@ -57,19 +57,21 @@ impl Distribution {
     }
 
     pub(crate) fn cni_dirs(self) -> CniDirs {
-        let (conf, bin) = match self {
+        match self {
             // Since 1.31; before, the directory of the plugins changed with each version (k3s-io/k3s#10868).
-            Self::K3s => (
-                "/var/lib/rancher/k3s/agent/etc/cni/net.d",
-                "/var/lib/rancher/k3s/data/cni",
-            ),
-            Self::Microk8s => (
-                "/var/snap/microk8s/current/args/cni-network",
-                "/var/snap/microk8s/current/opt/cni/bin",
-            ),
-            Self::Kubeadm | Self::Rke2 | Self::K0s | Self::Talos => ("/etc/cni/net.d", "/opt/cni/bin"),
-        };
-        CniDirs { conf, bin }
+            Self::K3s => CniDirs {
+                conf: "/var/lib/rancher/k3s/agent/etc/cni/net.d",
+                bin: "/var/lib/rancher/k3s/data/cni",
+            },
+            Self::Microk8s => CniDirs {
+                conf: "/var/snap/microk8s/current/args/cni-network",
+                bin: "/var/snap/microk8s/current/opt/cni/bin",
+            },
+            Self::Kubeadm | Self::Rke2 | Self::K0s | Self::Talos => CniDirs {
+                conf: "/etc/cni/net.d",
+                bin: "/opt/cni/bin",
+            },
+        }
     }
 
     /// The API server's address on every node, where the distribution runs a load balancer.

@@ -37,16 +37,22 @@ use role::Role;
 
 /// The YAML documents of a manifest.
 #[derive(Default)]
-struct Documents(String);
+struct Documents {
+    text: String,
+}
 
 impl Documents {
     fn add(&mut self, object: &impl Serialize) -> anyhow::Result<()> {
         // YAML serialization generates much code for each type, so all objects are converted to one type
         // first.
         let object = serde_json::to_value(object)?;
-        self.0 += "---\n";
-        self.0 += &serde_saphyr::to_string(&object)?;
+        self.add_yaml(&serde_saphyr::to_string(&object)?);
         Ok(())
+    }
+
+    fn add_yaml(&mut self, document: &str) {
+        self.text += "---\n";
+        self.text += document;
     }
 
     fn add_account(&mut self, name: &str) -> anyhow::Result<()> {
@@ -83,8 +89,7 @@ pub fn render(settings: &Settings) -> anyhow::Result<String> {
         documents.add(&definition)?;
     }
     for definition in gateway_api::definitions(&settings.crds)? {
-        documents.0 += "---\n";
-        documents.0 += &definition;
+        documents.add_yaml(&definition);
     }
 
     if settings.roles.has(Role::Ingress) {
@@ -121,7 +126,7 @@ pub fn render(settings: &Settings) -> anyhow::Result<String> {
         documents.add(&controller::deployment(settings))?;
     }
 
-    Ok(documents.0)
+    Ok(documents.text)
 }
 
 /// svcnet's own namespace. It admits privileged pods, which clusters may forbid elsewhere.

@@ -39,8 +39,14 @@ pub(crate) fn config_map(settings: &Settings) -> Result<ConfigMap, serde_saphyr:
         "kind": "Config",
         "current-context": "cluster",
         "clusters": [{"name": "cluster", "cluster": cluster}],
-        "contexts": [{"name": "cluster", "context": {"cluster": "cluster", "user": "account"}}],
-        "users": [{"name": "account", "user": {"tokenFile": format!("{ACCOUNT_DIR}/token")}}],
+        "contexts": [{
+            "name": "cluster",
+            "context": {"cluster": "cluster", "user": "account"},
+        }],
+        "users": [{
+            "name": "account",
+            "user": {"tokenFile": format!("{ACCOUNT_DIR}/token")},
+        }],
     });
 
     Ok(ConfigMap {

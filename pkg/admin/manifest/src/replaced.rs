@@ -2,8 +2,7 @@
 
 use std::fmt;
 
-use serde_json::Value;
-use svcnet_api::{Fields as _, meta};
+use serde::Deserialize;
 
 use crate::role::{Role, Roles};
 
@@ -11,6 +10,25 @@ use crate::role::{Role, Roles};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Workload {
     kind: &'static str,
+    namespace: String,
+    name: String,
+}
+
+/// The names in a list of DaemonSets or Deployments.
+#[derive(Debug, Deserialize)]
+pub(crate) struct WorkloadList {
+    items: Option<Vec<Item>>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Item {
+    #[serde(default)]
+    metadata: Metadata,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Metadata {
     namespace: String,
     name: String,
 }
@@ -32,13 +50,13 @@ const KNOWN: [(&str, &[Role]); 9] = [
 ];
 
 impl Workload {
-    pub(crate) fn from_list(kind: &'static str, list: &Value) -> Vec<Self> {
+    pub(crate) fn from_list(kind: &'static str, list: WorkloadList) -> Vec<Self> {
         let mut workloads = Vec::new();
-        for item in list.list("items") {
+        for item in list.items.unwrap_or_default() {
             workloads.push(Self {
                 kind,
-                namespace: meta::namespace(item).to_string(),
-                name: meta::name(item).to_string(),
+                namespace: item.metadata.namespace,
+                name: item.metadata.name,
             });
         }
         workloads

@@ -102,8 +102,8 @@ impl FromStr for Roles {
         }
         if roles.has(Role::Dns) && !roles.has(Role::Proxy) {
             return Err(
-                "dns needs proxy: kube-proxy would translate the address of the cluster DNS before svcnet's server gets the \
-                 query"
+                "dns needs proxy: kube-proxy would translate the address of the cluster DNS before \
+                 svcnet's server gets the query"
                     .to_string(),
             );
         }
@@ -119,12 +119,18 @@ mod tests {
     #[test]
     fn roles_are_a_list() {
         let roles: Roles = "proxy, dns,".parse().unwrap();
-        assert!(roles.has(Role::Dns) && roles.has_agent() && !roles.has(Role::Controller));
+        assert!(roles.has(Role::Dns));
+        assert!(roles.has_agent());
+        assert!(!roles.has(Role::Controller));
         assert_eq!(roles.disabled(), ["overlay", "policy", "cni", "announcer"]);
+
         assert!(Roles::default().disabled().is_empty());
+        assert!(!Roles::default().has(Role::Ingress));
 
         let all: Roles = "default,ingress".parse().unwrap();
-        assert!(all.has(Role::Ingress) && all.has(Role::Controller) && !Roles::default().has(Role::Ingress));
+        assert!(all.has(Role::Ingress));
+        assert!(all.has(Role::Controller));
+
         assert!(!"controller".parse::<Roles>().unwrap().has_agent());
 
         for (text, expected) in [

@@ -4,7 +4,7 @@
 use std::fmt;
 use std::net::IpAddr;
 
-use svcnet_api::types::{CidrList, PodCidr, nth_host};
+use svcnet_api::types::{CidrList, nth_host};
 use svcnet_api::wellknown::DEFAULT_CLUSTER_DOMAIN;
 
 use crate::cluster::{Cluster, Kubeadm, Networking};
@@ -42,12 +42,14 @@ pub struct Problem {
 }
 
 #[derive(Default)]
-struct Problems(Vec<Problem>);
+struct Problems {
+    found: Vec<Problem>,
+}
 
 impl Problems {
     fn add(&mut self, flag: &'static str, why: impl fmt::Display) {
         let why = why.to_string();
-        self.0.push(Problem { flag, why });
+        self.found.push(Problem { flag, why });
     }
 }
 
@@ -83,13 +85,13 @@ impl Settings {
             .or_else(|| first_valid([service_subnet, defaults.services]));
         let Some((pods, services)) = pods.zip(services) else {
             problems.add("cluster-cidr", "the cluster's own ranges are invalid");
-            return Err(problems.0);
+            return Err(problems.found);
         };
 
         check_pods(&pods, &services, observed, &mut problems);
         let dns = dns(request.dns, observed, &services, &mut problems);
-        if !problems.0.is_empty() {
-            return Err(problems.0);
+        if !problems.found.is_empty() {
+            return Err(problems.found);
         }
 
         let has_load_balancer = request.roles.has_any(&[Role::Announcer, Role::Controller]);
@@ -98,6 +100,7 @@ impl Settings {
         if has_load_balancer {
             definitions.extend(crds::names().filter(|name| !observed.crds.contains(name)));
         }
+
         // Releases of the Gateway API define these kinds together; do not mix them.
         let has_gateways = gateway_api::names().any(|name| observed.crds.contains(&name));
         if has_ingress && !has_gateways {
@@ -137,8 +140,8 @@ impl Settings {
             .collect();
         if !nodes_without_cidr.is_empty() && self.roles.has_any(&[Role::Cni, Role::Overlay]) {
             advice.push(format!(
-                "nodes without a pod network (spec.podCIDR): {}. Start kube-controller-manager with --allocate-node-cidrs \
-                 --cluster-cidr {}",
+                "nodes without a pod network (spec.podCIDR): {}. Start kube-controller-manager with \
+                 --allocate-node-cidrs --cluster-cidr {}",
                 nodes_without_cidr.join(", "),
                 self.pods
             ));
@@ -245,22 +248,19 @@ fn check_pods(pods: &CidrList, services: &CidrList, cluster: &Cluster, problems:
         );
     }
 
-    let found = cluster.nodes.iter().find_map(|node| {
-        let outside = node.pod_cidrs.iter().find(|network| {
-            network
-                .parse::<PodCidr>()
-                .is_ok_and(|network| !pods.covers(network))
-        })?;
-        Some((&node.name, outside))
-    });
-    if let Some((node, network)) = found {
-        problems.add(
-            "cluster-cidr",
-            format_args!(
-                "the node {node} has the pod network {network}, which is not in {pods}: use the \
-                    --cluster-cidr of kube-controller-manager"
-            ),
-        );
+    for node in &cluster.nodes {
+        if let Some(network) = node.pod_cidrs.iter().find(|network| !pods.covers(**network)) {
+            problems.add(
+                "cluster-cidr",
+                format_args!(
+                    "the node {} has the pod network {network}, which is not in {pods}: use the \
+                     --cluster-cidr of kube-controller-manager",
+                    node.name
+                ),
+            );
+            // The remedy is the same for all nodes.
+            break;
+        }
     }
 }
 
