@@ -53,7 +53,10 @@ pub(crate) fn name_of(node: &Node) -> &str {
 fn clients_of(node: &Node) -> anyhow::Result<Vec<VpnClient>> {
     VpnClient::all_of(node).with_context(|| {
         let name = name_of(node);
-        format!("the annotation {ANNOTATION_VPN_CLIENTS} of node {name} is damaged: repair it with kubectl edit node {name}")
+        format!(
+            "the annotation {ANNOTATION_VPN_CLIENTS} of node {name} is damaged: \
+             repair it with kubectl edit node {name}"
+        )
     })
 }
 
@@ -177,27 +180,52 @@ mod tests {
     use super::*;
 
     fn node(name: &str, pods: &str, is_relay: bool, clients: &[VpnClient]) -> Node {
-        let network =
-            json!({ "pods": ["10.244.0.0/16", "fd00::/48"], "services": [], "dns": [], "domain": "" });
+        let relay = if is_relay {
+            Some(json!({
+                "network": {
+                    "pods": ["10.244.0.0/16", "fd00::/48"],
+                    "services": [],
+                    "dns": [],
+                    "domain": "",
+                },
+            }))
+        } else {
+            None
+        };
         let announcement = json!({
-            "key": PublicKey([1; 32]), "port": 51820, "address": "192.0.2.1", "time": 0,
-            "relay": is_relay.then(|| json!({ "network": network })),
+            "key": PublicKey([1; 32]),
+            "port": 51820,
+            "address": "192.0.2.1",
+            "time": 0,
+            "relay": relay,
         });
-        let annotations = json!({ ANNOTATION: announcement.to_string(), ANNOTATION_VPN_CLIENTS: json!(clients).to_string() });
-        let node =
-            json!({ "metadata": { "name": name, "annotations": annotations }, "spec": { "podCIDR": pods } });
+
+        let node = json!({
+            "metadata": {
+                "name": name,
+                "annotations": {
+                    ANNOTATION: announcement.to_string(),
+                    ANNOTATION_VPN_CLIENTS: json!(clients).to_string(),
+                },
+            },
+            "spec": { "podCIDR": pods },
+        });
         serde_json::from_value(node).unwrap()
     }
 
-    fn add_client(nodes: &[Node], name: &str, relay: Option<&str>, key: u8) -> Result<VpnClient, String> {
+    fn add_client(nodes: &[Node], name: &str, relay: Option<&str>, key: u8) -> anyhow::Result<VpnClient> {
         let new = NewClient {
             name: name.to_string(),
             node: relay.map(str::to_string),
             endpoint: None,
             key: None,
         };
-        let edit = add(nodes, &new, PublicKey([key; 32]));
-        edit.map(|edit| edit.client).map_err(|error| error.to_string())
+        let edit = add(nodes, &new, PublicKey([key; 32]))?;
+        Ok(edit.client)
+    }
+
+    fn ip(text: &str) -> IpAddr {
+        text.parse().unwrap()
     }
 
     fn nodes_with(clients: &[VpnClient]) -> [Node; 2] {
@@ -211,36 +239,29 @@ mod tests {
     fn clients_get_the_last_free_addresses_and_refusals_name_the_remedy() {
         let anna = add_client(&nodes_with(&[]), "anna", None, 2).unwrap();
         assert_eq!(
-            json!(anna.addresses),
-            json!(["10.244.255.254", "fd00::ffff:ffff:ffff:ffff:fffe"])
+            anna.addresses,
+            [ip("10.244.255.254"), ip("fd00::ffff:ffff:ffff:ffff:fffe")]
         );
 
         let nodes = nodes_with(&[anna]);
-        assert_eq!(
-            add_client(&nodes, "ben", None, 3).unwrap().addresses[0].to_string(),
-            "10.244.255.253"
-        );
+        let ben = add_client(&nodes, "ben", None, 3).unwrap();
+        assert_eq!(ben.addresses[0], ip("10.244.255.253"));
 
-        for (name, relay, key, error) in [
+        for (name, relay, key, expected) in [
             ("anna", None, 3, "`svcnet vpn rm anna`"),
             ("ben", None, 2, "anna already has this key"),
             ("ben", Some("a"), 3, "a is not a relay"),
             ("ben", Some("c"), 3, "there is no node c"),
         ] {
-            assert!(
-                add_client(&nodes, name, relay, key).unwrap_err().contains(error),
-                "{error}"
-            );
+            let error = add_client(&nodes, name, relay, key).unwrap_err();
+            assert!(error.to_string().contains(expected), "{error}");
         }
 
         assert_eq!(remove(&nodes, "anna").unwrap().clients, []);
         assert!(remove(&nodes, "ben").is_err());
 
         let full = [node("b", "10.244.255.0/24", true, &[])];
-        assert!(
-            add_client(&full, "anna", None, 2)
-                .unwrap_err()
-                .contains("the last 254 addresses")
-        );
+        let error = add_client(&full, "anna", None, 2).unwrap_err();
+        assert!(error.to_string().contains("the last 254 addresses"), "{error}");
     }
 }

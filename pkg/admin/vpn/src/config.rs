@@ -132,11 +132,10 @@ impl fmt::Display for ClientConfig {
             writeln!(f, "DNS = {}", entries.join(", "))?;
         }
 
-        writeln!(
-            f,
-            "\n[Peer]\nPublicKey = {}\nEndpoint = {}",
-            self.relay_key, self.endpoint
-        )?;
+        writeln!(f)?;
+        writeln!(f, "[Peer]")?;
+        writeln!(f, "PublicKey = {}", self.relay_key)?;
+        writeln!(f, "Endpoint = {}", self.endpoint)?;
 
         let external_dns = dns
             .iter()
@@ -146,11 +145,8 @@ impl fmt::Display for ClientConfig {
             .chain(pods)
             .copied()
             .chain(external_dns.copied().map(IpNet::from));
-        writeln!(
-            f,
-            "AllowedIPs = {}\nPersistentKeepalive = 25",
-            comma_separated(allowed)
-        )
+        writeln!(f, "AllowedIPs = {}", comma_separated(allowed))?;
+        writeln!(f, "PersistentKeepalive = 25")
     }
 }
 

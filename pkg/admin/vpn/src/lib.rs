@@ -111,16 +111,19 @@ impl Vpn {
             let nodes = self.all_nodes().await?;
             let edit = edit(&nodes)?;
             let name = clients::name_of(edit.node);
+
             // `null` removes the annotation.
             let text = if edit.clients.is_empty() {
                 None
             } else {
                 Some(json!(edit.clients).to_string())
             };
-            let patch = Patch::Merge(json!({ "metadata": {
-                "resourceVersion": edit.node.metadata.resource_version,
-                "annotations": { ANNOTATION_VPN_CLIENTS: text },
-            } }));
+            let patch = Patch::Merge(json!({
+                "metadata": {
+                    "resourceVersion": edit.node.metadata.resource_version,
+                    "annotations": { ANNOTATION_VPN_CLIENTS: text },
+                },
+            }));
 
             match self.nodes.patch(name, &PatchParams::default(), &patch).await {
                 Ok(_) => return Ok((name.to_string(), edit.client)),
