@@ -1,5 +1,6 @@
-//! Gets and renews the TLS Secrets of Ingresses and Gateways that are annotated `kubernetes.io/tls-acme: "true"`,
-//! from an ACME CA by HTTP-01. It runs with the other controllers, on the server that holds their Lease.
+//! Gets and renews the TLS Secrets of Ingresses and Gateways that are annotated
+//! `kubernetes.io/tls-acme: "true"`, from an ACME CA by HTTP-01. It runs with the other controllers, on the
+//! server that holds their Lease.
 //!
 //! `view` collects the certificate requests for hosts that their namespace holds, `plan` decides when each is
 //! due, and `order` executes one. Orders run sequentially, which is fast enough and stays within the CA's
@@ -35,7 +36,7 @@ pub use crate::config::Config;
 use crate::objects::{Failures, Objects};
 use crate::order::{Order, Outcome};
 use crate::plan::{Cause, Error, Failure, renew_at};
-use crate::view::{Event, Request, Requests, View};
+use crate::view::{Event, Request, Requests, SkippedRequest, View};
 
 /// Timers do not follow the wall clock, which may be set or pause during suspend.
 const SLEEP_SECONDS_MAX: i64 = 3600;
@@ -275,7 +276,7 @@ impl Controller {
 
     fn problems<'a>(&'a self, requests: &'a Requests) -> Vec<ObjectProblem<'a>> {
         let mut problems = Vec::new();
-        for (object_ref, reason) in &requests.skipped {
+        for SkippedRequest { object_ref, reason } in &requests.skipped {
             let remedy = "correct it, or remove the annotation kubernetes.io/tls-acme";
             let problem = problem(ProblemId::AcmeSkipped, object_ref, reason, remedy);
             problems.push(ObjectProblem {

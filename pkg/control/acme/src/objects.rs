@@ -1,4 +1,4 @@
-//! The objects that the controller reads and writes: Secrets, and the ConfigMap with challenges and back-offs.
+//! Reads and writes Secrets, and the ConfigMap with challenges and back-offs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,6 +6,7 @@ use std::time::Duration;
 use http::StatusCode;
 use kube::api::{GetParams, PostParams};
 use kube::core::{Request, request};
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use svcnet_model::acme::{CHALLENGE_KEY_PREFIX, CONFIG_MAP};
 use svcnet_model::ingress_names::NAMESPACE;
@@ -48,7 +49,7 @@ enum RequestError {
 
 impl Objects {
     pub(crate) async fn secret(&self, key: &ObjectKey) -> Result<Option<Secret>, Error> {
-        Ok(self.get("secrets", key).await?.map(Secret))
+        self.get("secrets", key).await
     }
 
     /// Creates a Secret, or replaces the version that it was read at.
@@ -63,14 +64,14 @@ impl Objects {
             dry_run: mode == WriteMode::DryRun,
             ..PostParams::default()
         };
-        let body = secret.0.to_string().into_bytes();
+        let body = json!(secret).to_string().into_bytes();
         let request = if secret.is_stored() {
             secrets.replace(&key.name, &params, body)
         } else {
             secrets.create(&params, body)
         };
 
-        self.send(request)
+        self.send::<Value>(request)
             .await
             .map_err(|error| error.into_order_error(&format!("write the Secret {key}")))?;
         Ok(())
@@ -79,7 +80,7 @@ impl Objects {
     /// Reads the stored back-offs. An unreadable entry counts as empty, which only causes early retries.
     pub(crate) async fn failures(&self) -> Result<Failures, Error> {
         let key = ObjectKey::new(NAMESPACE, CONFIG_MAP);
-        let map = self.get("configmaps", &key).await?.unwrap_or_default();
+        let map: Value = self.get("configmaps", &key).await?.unwrap_or_default();
         let text = config_map::entry(&map, KEY_FAILURES);
         Ok(serde_json::from_str(text).unwrap_or_default())
     }
@@ -106,7 +107,9 @@ impl Objects {
         let maps = collection("configmaps", NAMESPACE);
         let params = PostParams::default();
         let body = map.to_string().into_bytes();
-        let mut written = self.send(maps.replace(CONFIG_MAP, &params, body.clone())).await;
+        let mut written = self
+            .send::<Value>(maps.replace(CONFIG_MAP, &params, body.clone()))
+            .await;
         if written.as_ref().is_err_and(RequestError::is_not_found) {
             written = self.send(maps.create(&params, body)).await;
         }
@@ -116,7 +119,7 @@ impl Objects {
         Ok(())
     }
 
-    async fn get(&self, plural: &str, key: &ObjectKey) -> Result<Option<Value>, Error> {
+    async fn get<T: DeserializeOwned>(&self, plural: &str, key: &ObjectKey) -> Result<Option<T>, Error> {
         // The name comes from a user's object, and becomes part of a path.
         if !is_safe_name(&key.name) {
             let reason = format!("{:?} is not a valid name for a Secret", key.name);
@@ -131,10 +134,10 @@ impl Objects {
         }
     }
 
-    async fn send(
+    async fn send<T: DeserializeOwned>(
         &self,
         request: Result<http::Request<Vec<u8>>, request::Error>,
-    ) -> Result<Value, RequestError> {
+    ) -> Result<T, RequestError> {
         timeout(TIMEOUT, lenient::request(&self.0, request))
             .await
             .map_err(|_| RequestError::TimedOut)?

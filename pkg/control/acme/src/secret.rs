@@ -1,8 +1,12 @@
 //! The Secrets with certificates and with the ACME account.
 
+use std::collections::BTreeMap;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Map, Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use svcnet_runtime::{WholeObject, lenient};
 
 /// Marks the Secrets that svcnet may overwrite.
 pub(crate) const LABEL_MANAGED: &str = "svcnet.io/acme";
@@ -17,42 +21,80 @@ pub(crate) const CERT_MANAGER: [&str; 3] = [
 const KEY_CHAIN: &str = "tls.crt";
 const KEY_PRIVATE_KEY: &str = "tls.key";
 
-/// A Secret as raw JSON, so that an update keeps all other fields.
-pub(crate) struct Secret(pub(crate) Value);
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Secret {
+    api_version: String,
+    kind: String,
+    metadata: Metadata,
+    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
+    secret_type: Option<String>,
+    /// The values are in Base64.
+    data: BTreeMap<String, String>,
+    /// The remaining fields, which an update must keep.
+    #[serde(flatten)]
+    other: Map<String, Value>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Metadata {
+    name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    uid: Option<String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    labels: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    annotations: BTreeMap<String, String>,
+    /// The remaining fields, which an update must keep. They include the `resourceVersion`.
+    #[serde(flatten)]
+    other: Map<String, Value>,
+}
 
 impl Secret {
     pub(crate) fn opaque(name: &str) -> Self {
-        Self(json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}}))
+        Self {
+            api_version: "v1".to_string(),
+            kind: "Secret".to_string(),
+            metadata: Metadata {
+                name: name.to_string(),
+                ..Metadata::default()
+            },
+            ..Self::default()
+        }
     }
 
     pub(crate) fn tls(name: &str) -> Self {
-        Self(json!({
-            "apiVersion": "v1",
-            "kind": "Secret",
-            "type": "kubernetes.io/tls",
-            "metadata": {"name": name},
-        }))
+        Self {
+            secret_type: Some("kubernetes.io/tls".to_string()),
+            ..Self::opaque(name)
+        }
+    }
+
+    /// Converts an object of a watch. `None` if it is not a valid Secret.
+    pub(crate) fn from_object(object: &WholeObject) -> Option<Self> {
+        let json = serde_json::to_string(object).ok()?;
+        lenient::from_str(&json).ok()
     }
 
     /// Whether it was read from the API server.
     pub(crate) fn is_stored(&self) -> bool {
-        !self.get(&["metadata", "uid"]).is_null()
+        self.metadata.uid.is_some()
     }
 
     pub(crate) fn is_managed(&self) -> bool {
-        let is_delegated = CERT_MANAGER
-            .iter()
-            .any(|name| !self.get(&["metadata", "annotations", name]).is_null());
-        self.text(&["metadata", "labels", LABEL_MANAGED]) == "true" && !is_delegated
+        let annotations = &self.metadata.annotations;
+        let is_delegated = CERT_MANAGER.iter().any(|name| annotations.contains_key(*name));
+        value_or_empty(&self.metadata.labels, LABEL_MANAGED) == "true" && !is_delegated
     }
 
     /// The directory URL of the issuing CA.
     pub(crate) fn server(&self) -> &str {
-        self.text(&["metadata", "annotations", ANNOTATION_SERVER])
+        value_or_empty(&self.metadata.annotations, ANNOTATION_SERVER)
     }
 
     pub(crate) fn has_private_key(&self) -> bool {
-        !self.text(&["data", KEY_PRIVATE_KEY]).is_empty()
+        !value_or_empty(&self.data, KEY_PRIVATE_KEY).is_empty()
     }
 
     /// The certificate chain, in PEM.
@@ -62,41 +104,70 @@ impl Secret {
 
     /// Decodes an entry. A missing or invalid one is empty.
     pub(crate) fn data(&self, key: &str) -> Vec<u8> {
-        STANDARD.decode(self.text(&["data", key])).unwrap_or_default()
+        STANDARD
+            .decode(value_or_empty(&self.data, key))
+            .unwrap_or_default()
     }
 
     /// Replaces all entries.
     pub(crate) fn replace_data(&mut self, entries: &[(&str, &[u8])]) {
-        let mut data = Map::new();
+        self.data.clear();
         for (key, content) in entries {
-            data.insert(key.to_string(), STANDARD.encode(content).into());
+            self.set_data(key, content);
         }
-        self.set(&["data"], data.into());
     }
 
     /// Stores a certificate, and marks the Secret as managed.
     pub(crate) fn set_certificate(&mut self, server: &str, chain: &str, private_key: &str) {
-        self.set(&["metadata", "labels", LABEL_MANAGED], "true".into());
-        self.set(&["metadata", "annotations", ANNOTATION_SERVER], server.into());
-        self.set(&["data", KEY_CHAIN], STANDARD.encode(chain).into());
-        self.set(&["data", KEY_PRIVATE_KEY], STANDARD.encode(private_key).into());
+        let metadata = &mut self.metadata;
+        metadata.labels.insert(LABEL_MANAGED.into(), "true".into());
+        metadata
+            .annotations
+            .insert(ANNOTATION_SERVER.into(), server.into());
+
+        self.set_data(KEY_CHAIN, chain.as_bytes());
+        self.set_data(KEY_PRIVATE_KEY, private_key.as_bytes());
     }
 
-    fn text(&self, path: &[&str]) -> &str {
-        self.get(path).as_str().unwrap_or_default()
+    fn set_data(&mut self, key: &str, content: &[u8]) {
+        self.data.insert(key.to_string(), STANDARD.encode(content));
     }
+}
 
-    /// Returns `null` for a missing field.
-    fn get(&self, path: &[&str]) -> &Value {
-        path.iter().fold(&self.0, |value, key| &value[key])
-    }
+fn value_or_empty<'a>(map: &'a BTreeMap<String, String>, key: &str) -> &'a str {
+    map.get(key).map_or("", String::as_str)
+}
 
-    /// Creates the parent objects that are missing.
-    fn set(&mut self, path: &[&str], value: Value) {
-        let mut field = &mut self.0;
-        for key in path {
-            field = &mut field[key];
-        }
-        *field = value;
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_new_certificate_keeps_all_other_fields() {
+        let stored = json!({
+            "apiVersion": "v1",
+            "kind": "Secret",
+            "metadata": {
+                "name": "web",
+                "uid": "1",
+                "resourceVersion": "7",
+                "labels": {"app": "web"},
+            },
+            "type": "kubernetes.io/tls",
+            "immutable": false,
+            "data": {"ca.crt": "Y2E="},
+        });
+        let mut secret: Secret = lenient::from_str(&stored.to_string()).unwrap();
+
+        secret.set_certificate("https://ca.test", "chain", "key");
+
+        let mut expected = stored;
+        expected["metadata"]["labels"][LABEL_MANAGED] = json!("true");
+        expected["metadata"]["annotations"] = json!({ANNOTATION_SERVER: "https://ca.test"});
+        expected["data"][KEY_CHAIN] = json!("Y2hhaW4=");
+        expected["data"][KEY_PRIVATE_KEY] = json!("a2V5");
+        assert_eq!(json!(secret), expected);
     }
 }

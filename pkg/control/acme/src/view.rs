@@ -49,8 +49,14 @@ pub(crate) struct View {
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     pub(crate) by_secret: BTreeMap<ObjectKey, Request>,
-    /// The objects with a request that gets no certificate, each with the reason.
-    pub(crate) skipped: Vec<(ObjectReference, String)>,
+    pub(crate) skipped: Vec<SkippedRequest>,
+}
+
+/// A request that gets no certificate.
+#[derive(Debug)]
+pub(crate) struct SkippedRequest {
+    pub(crate) object_ref: ObjectReference,
+    pub(crate) reason: String,
 }
 
 /// Why the hosts of one Secret get no certificate.
@@ -136,9 +142,7 @@ impl View {
             Event::Gateway(change) => self.gateways.take(change, Requester::of_gateway).len(),
             Event::Secret(change) => self
                 .issued
-                .take(change, |secret| {
-                    Certificate::of(&Secret(serde_json::to_value(secret).ok()?))
-                })
+                .take(change, |secret| Certificate::of(&Secret::from_object(secret)?))
                 .len(),
             Event::IngressClass(change) => self.classes.observe_ingress_classes(change),
             Event::GatewayClass(change) => self.classes.observe_gateway_classes(change),
@@ -225,7 +229,10 @@ impl Requests {
     }
 
     fn skip(&mut self, object_ref: &ObjectReference, reason: String) {
-        self.skipped.push((object_ref.clone(), reason));
+        self.skipped.push(SkippedRequest {
+            object_ref: object_ref.clone(),
+            reason,
+        });
     }
 }
 
@@ -378,7 +385,11 @@ mod tests {
     use super::*;
 
     fn annotated_meta(name: &str) -> Value {
-        json!({"namespace": "a", "name": name, "annotations": {ANNOTATION_REQUEST: "true"}})
+        json!({
+            "namespace": "a",
+            "name": name,
+            "annotations": {ANNOTATION_REQUEST: "true"},
+        })
     }
 
     fn listener(secret: Value) -> Value {
@@ -392,13 +403,19 @@ mod tests {
             ("private", "k8s.io/internal-ingress-nginx"),
             ("traefik", "traefik.io/ingress-controller"),
         ] {
-            let class = json!({"metadata": {"name": name}, "spec": {"controller": controller}});
+            let class = json!({
+                "metadata": {"name": name},
+                "spec": {"controller": controller},
+            });
             view.observe(Event::IngressClass(Change::Apply(Arc::new(
                 from_value(class).unwrap(),
             ))));
         }
 
-        let class = json!({"metadata": {"name": "svcnet"}, "spec": {"controllerName": "svcnet.io/gateway"}});
+        let class = json!({
+            "metadata": {"name": "svcnet"},
+            "spec": {"controllerName": "svcnet.io/gateway"},
+        });
         view.observe(Event::GatewayClass(Change::Apply(Arc::new(
             from_value(class).unwrap(),
         ))));
@@ -417,8 +434,11 @@ mod tests {
             ("traefik", "traefik"),
         ] {
             let ingress = json!({
-                "metadata": {"namespace": "a", "name": name, "annotations": {ANNOTATION_REQUEST: "true"}},
-                "spec": {"ingressClassName": class, "tls": [{"hosts": ["a.test", name], "secretName": name}]},
+                "metadata": annotated_meta(name),
+                "spec": {
+                    "ingressClassName": class,
+                    "tls": [{"hosts": ["a.test", name], "secretName": name}],
+                },
             });
             view.observe(Event::Ingress(Change::Apply(Arc::new(
                 from_value(ingress).unwrap(),
@@ -438,7 +458,7 @@ mod tests {
         let skipped = requests
             .skipped
             .iter()
-            .filter_map(|(object_ref, _)| object_ref.name.as_deref());
+            .filter_map(|request| request.object_ref.name.as_deref());
         assert_eq!(Vec::from_iter(skipped), ["held", "missing", "private", "traefik"]);
     }
 
@@ -449,11 +469,12 @@ mod tests {
             json!({"hostname": "a.test", "tls": {"certificateRefs": [secret]}})
         });
         let gateway = json!({
-            "metadata": {"namespace": "a", "name": "gw", "annotations": {ANNOTATION_REQUEST: "true"}},
+            "metadata": annotated_meta("gw"),
             "spec": {"gatewayClassName": "svcnet", "listeners": listeners},
         });
 
         let requester = Requester::of_gateway(&from_value(gateway).unwrap()).unwrap();
+
         assert_eq!(Vec::from_iter(requester.secrets.keys()), ["core"]);
         assert_eq!(
             requester.skipped,
@@ -463,18 +484,29 @@ mod tests {
 
     #[test]
     fn objects_share_a_secret_and_impossible_requests_are_reported() {
-        let tls = json!([{"hosts": ["a.test"], "secretName": "shared"}, {"hosts": ["*.a.test"], "secretName": "wild"}]);
-        let ingress =
-            json!({"metadata": annotated_meta("web"), "spec": {"ingressClassName": "nginx", "tls": tls}});
+        let tls = json!([
+            {"hosts": ["a.test"], "secretName": "shared"},
+            {"hosts": ["*.a.test"], "secretName": "wild"},
+        ]);
+        let ingress = json!({
+            "metadata": annotated_meta("web"),
+            "spec": {"ingressClassName": "nginx", "tls": tls},
+        });
 
-        let mut delegated = json!({"metadata": annotated_meta("other"), "spec": {"tls": [{"hosts": ["c.test"], "secretName": "c"}]}});
+        let mut delegated = json!({
+            "metadata": annotated_meta("other"),
+            "spec": {"tls": [{"hosts": ["c.test"], "secretName": "c"}]},
+        });
         delegated["metadata"]["annotations"]["cert-manager.io/issuer"] = "ca".into();
 
         let listeners = [
             listener(json!({"name": "shared"})),
             listener(json!({"name": "x", "namespace": "kube-system"})),
         ];
-        let gateway = json!({"metadata": annotated_meta("gw"), "spec": {"gatewayClassName": "svcnet", "listeners": listeners}});
+        let gateway = json!({
+            "metadata": annotated_meta("gw"),
+            "spec": {"gatewayClassName": "svcnet", "listeners": listeners},
+        });
 
         let mut view = view_with_classes();
         view.observe(Event::Ingress(Change::Reset(
@@ -498,7 +530,7 @@ mod tests {
 
         let paths = skipped
             .iter()
-            .map(|(_, reason)| reason.split(':').next().unwrap());
+            .map(|request| request.reason.split(':').next().unwrap());
         assert_eq!(Vec::from_iter(paths), ["spec.tls[1]", "spec.listeners[1]"]);
     }
 }
