@@ -4,11 +4,12 @@
 //!
 //! - The holder releases the address and names a successor: when it stops, or when its API has failed while
 //!   that of a standby works.
-//! - The holder falls silent. Standbys then declare themselves candidates, and the best one claims the address.
-//!   A standby that is isolated or suspended hears no heartbeats either. It therefore becomes a candidate only
-//!   after its API, which needs etcd, has passed a check during the silence.
+//! - The holder falls silent. Standbys then declare themselves candidates, and the best one claims the
+//!   address. A standby that is isolated or suspended hears no heartbeats either. It therefore becomes a
+//!   candidate only after its API, which needs etcd, has passed a check during the silence.
 //!
-//! If two servers hold the address, as after a partition, the better one keeps it ([`Election::is_outranked`]).
+//! If two servers hold the address, as after a partition, the better one keeps it
+//! ([`Election::is_outranked`]).
 //!
 //! Earlier releases do not sign their heartbeats. Unsigned heartbeats are accepted only while the cluster has
 //! such a server. Otherwise the holder advertises itself as healthy and with a higher term, so that an
@@ -90,8 +91,7 @@ pub(crate) struct Election {
 
     freshness: Freshness,
     peers: Peers,
-    /// A device that answers for the address, and when it last did.
-    conflicting_mac: Option<(Mac, Instant)>,
+    conflict: Option<Conflict>,
     /// When the address was last known to be in use.
     last_claim: Instant,
     /// Until this time the server only listens, because its view of the other servers may be outdated.
@@ -102,6 +102,13 @@ pub(crate) struct Election {
     next_frames: Instant,
     announces_until: Instant,
     next_refresh: Instant,
+}
+
+/// Another device that answers for the address.
+#[derive(Debug, Clone, Copy)]
+struct Conflict {
+    mac: Mac,
+    last_seen: Instant,
 }
 
 /// A successful health check.
@@ -151,7 +158,7 @@ impl Election {
             link_down_since: None,
             yielding_since: None,
             peers: Peers::default(),
-            conflicting_mac: None,
+            conflict: None,
             last_claim: now,
             hold_down_until: now,
             last_step: now,
@@ -232,14 +239,16 @@ impl Election {
         } else if peer.role != Role::Standby {
             self.expedite_heartbeat();
         }
-        self.conflicting_mac = self.conflicting_mac.filter(|(mac, _)| *mac != peer.mac);
+        if self.conflict.is_some_and(|conflict| conflict.mac == peer.mac) {
+            self.conflict = None;
+        }
         self.peers.record(peer);
     }
 
     /// Records an ARP packet or neighbour advertisement in which a host claims the address.
     pub(crate) fn observe_claim(&mut self, mac: Mac, now: Instant) {
         if mac != self.identity.mac && self.peers.get(mac, LINGER, now).is_none() {
-            self.conflicting_mac = Some((mac, now));
+            self.conflict = Some(Conflict { mac, last_seen: now });
             self.last_claim = now;
         }
     }
@@ -479,9 +488,9 @@ impl Election {
 
     /// Another device that has recently answered for the address.
     pub(crate) fn conflicting_mac(&self, now: Instant) -> Option<Mac> {
-        self.conflicting_mac
-            .filter(|(_, last_seen)| now < *last_seen + TIMEOUT)
-            .map(|(mac, _)| mac)
+        self.conflict
+            .filter(|conflict| now < conflict.last_seen + TIMEOUT)
+            .map(|conflict| conflict.mac)
     }
 
     fn due_frames(&mut self, now: Instant) -> Step {

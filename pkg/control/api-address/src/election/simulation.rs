@@ -45,6 +45,13 @@ enum Frame {
     Claim(Mac),
 }
 
+/// A frame on its way to a host.
+struct Delivery {
+    arrives_at: Instant,
+    to: usize,
+    frame: Frame,
+}
+
 enum Process {
     Current(Box<Election>),
     Earlier(EarlierElection),
@@ -77,7 +84,7 @@ pub(super) struct Network {
     pub(super) recording: Vec<Vec<u8>>,
     pub(super) now: Instant,
     key: Key,
-    in_flight: Vec<(Instant, usize, Frame)>,
+    in_flight: Vec<Delivery>,
 }
 
 impl Host {
@@ -270,7 +277,10 @@ impl Network {
 
     fn deliver(&mut self) {
         let now = self.now;
-        for (_, to, frame) in self.in_flight.extract_if(.., |(at, _, _)| *at <= now) {
+        let arrived = self
+            .in_flight
+            .extract_if(.., |delivery| delivery.arrives_at <= now);
+        for Delivery { to, frame, .. } in arrived {
             let queue = &mut self.hosts[to].queue;
             if queue.len() < QUEUE_MAX {
                 queue.push_back(frame);
@@ -321,7 +331,11 @@ impl Network {
     fn send(&mut self, to: usize, frame: Frame) {
         if !self.random.random_bool(self.loss) {
             let delay = self.delay_max.mul_f64(self.random.random());
-            self.in_flight.push((self.now + delay, to, frame));
+            self.in_flight.push(Delivery {
+                arrives_at: self.now + delay,
+                to,
+                frame,
+            });
         }
     }
 }
@@ -331,10 +345,15 @@ struct EarlierElection {
     own: Heartbeat,
     is_holder: bool,
     is_stopping: bool,
-    others: Vec<(Heartbeat, Instant)>,
+    others: Vec<ReceivedHeartbeat>,
     started: Instant,
     announces_until: Instant,
     next_frames: Instant,
+}
+
+struct ReceivedHeartbeat {
+    heartbeat: Heartbeat,
+    at: Instant,
 }
 
 impl EarlierElection {
@@ -368,8 +387,11 @@ impl EarlierElection {
             self.own.term = self.own.term.max(other.term);
         }
 
-        self.others.retain(|(known, _)| known.mac != other.mac);
-        self.others.push((other, now));
+        self.others.retain(|known| known.heartbeat.mac != other.mac);
+        self.others.push(ReceivedHeartbeat {
+            heartbeat: other,
+            at: now,
+        });
     }
 
     fn step(&mut self, check: Option<Check>, now: Instant) -> Step {
@@ -382,8 +404,8 @@ impl EarlierElection {
         let last_claim = self
             .others
             .iter()
-            .filter(|(other, _)| other.is_healthy)
-            .map(|(_, last_seen)| *last_seen)
+            .filter(|other| other.heartbeat.is_healthy)
+            .map(|other| other.at)
             .fold(self.started, Instant::max);
         let claim_at = last_claim + TIMEOUT + Duration::from_millis(self.own.mac[5].into());
         if !self.is_holder && is_healthy && now >= claim_at {
