@@ -55,11 +55,23 @@ pub(crate) struct Cluster {
     discovered: BTreeMap<String, Result<Vec<Resource>, Error>>,
 }
 
+/// The discovery document of an `apiVersion`.
+#[derive(Deserialize)]
+struct ResourceList {
+    resources: Vec<Resource>,
+}
+
 #[derive(Debug, Deserialize)]
 struct Resource {
     name: String,
     kind: String,
     namespaced: bool,
+}
+
+/// The body of an error response.
+#[derive(Deserialize)]
+struct Status {
+    message: String,
 }
 
 /// The body of a request.
@@ -128,7 +140,9 @@ impl Cluster {
     pub(crate) async fn delete(&mut self, object: &ObjectRef, uid: &str) -> Result<(), Error> {
         let path = self.path(object).await?;
         let options = json!({
-            "apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": "Background",
+            "apiVersion": "v1",
+            "kind": "DeleteOptions",
+            "propagationPolicy": "Background",
             "preconditions": {"uid": uid},
         });
 
@@ -209,7 +223,8 @@ impl Cluster {
 
         let path = format!("{RECORDS}/{}", record_name(file));
         let options = json!({
-            "apiVersion": "v1", "kind": "DeleteOptions",
+            "apiVersion": "v1",
+            "kind": "DeleteOptions",
             "preconditions": {"resourceVersion": stored.resource_version},
         });
 
@@ -269,8 +284,8 @@ impl Cluster {
             return Ok(Vec::new());
         };
 
-        let resources = list.get("resources").unwrap_or(&Value::Null);
-        Vec::deserialize(resources)
+        ResourceList::deserialize(&list)
+            .map(|list| list.resources)
             .map_err(|error| Error::Transport(format!("{base} is not a list of resources: {error}")))
     }
 
@@ -304,13 +319,13 @@ impl Cluster {
 
         let body: Value = serde_json::from_slice(&bytes).unwrap_or_default();
         if !head.status.is_success() {
-            let message = body
-                .get("message")
-                .and_then(Value::as_str)
-                .unwrap_or(head.status.as_str());
+            let message = match Status::deserialize(&body) {
+                Ok(status) => status.message,
+                Err(_) => head.status.as_str().to_string(),
+            };
             return Err(Error::Status {
                 code: head.status,
-                message: message.to_string(),
+                message,
             });
         }
 

@@ -19,9 +19,12 @@ pub(crate) const DELETION_DELAY: Duration = Duration::from_secs(10);
 /// too, and delay all other files.
 const SLOW_FAILURE: Duration = Duration::from_secs(5);
 
-/// The files of the folder, by relative path.
+/// The files of the folder.
 #[derive(Debug, Default)]
-pub(crate) struct Files(BTreeMap<String, File>);
+pub(crate) struct Files {
+    /// By path relative to the folder.
+    by_name: BTreeMap<String, File>,
+}
 
 #[derive(Debug, Default)]
 struct File {
@@ -47,9 +50,16 @@ struct Work {
     deletions_after: Instant,
 }
 
+/// The objects that probably pass the same webhooks, which usually select kinds and namespaces.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct WebhookScope {
+    kind: String,
+    namespace: String,
+}
+
 impl Files {
     pub(crate) fn checksums(&self) -> BTreeMap<String, Checksum> {
-        self.0
+        self.by_name
             .iter()
             .filter_map(|(name, file)| Some((name.clone(), file.checksum.clone()?)))
             .collect()
@@ -57,7 +67,7 @@ impl Files {
 
     /// Updates the files from a scan of the folder. Returns whether any file has new objects to apply.
     pub(crate) fn update(&mut self, scanned: BTreeMap<String, Content>, now: Instant) -> bool {
-        self.0.retain(|name, _| scanned.contains_key(name));
+        self.by_name.retain(|name, _| scanned.contains_key(name));
 
         let mut has_changed = false;
         for (name, content) in scanned {
@@ -66,7 +76,7 @@ impl Files {
             }
 
             // The work on the previous version stops, even if the new one is unusable.
-            let file = self.0.entry(name).or_default();
+            let file = self.by_name.entry(name).or_default();
             *file = File {
                 objects: std::mem::take(&mut file.objects),
                 ..File::default()
@@ -95,33 +105,33 @@ impl Files {
     }
 
     pub(crate) fn contains_file(&self, name: &str) -> bool {
-        self.0.contains_key(name)
+        self.by_name.contains_key(name)
     }
 
     pub(crate) fn has_work(&self) -> bool {
-        self.0.values().any(|file| file.work.is_some())
+        self.by_name.values().any(|file| file.work.is_some())
     }
 
     /// Whether another pass may make progress without a change in the folder.
     pub(crate) fn needs_retry(&self) -> bool {
-        self.0
+        self.by_name
             .values()
             .any(|file| file.work.is_some() || file.checksum.is_none())
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.0.len()
+        self.by_name.len()
     }
 
     /// The number of files that are applied completely.
     pub(crate) fn applied_count(&self) -> usize {
-        self.0.values().filter(|file| file.is_applied()).count()
+        self.by_name.values().filter(|file| file.is_applied()).count()
     }
 
     pub(crate) fn problems(&self) -> BTreeMap<&str, Vec<Problem>> {
         let mut all = BTreeMap::new();
         let mut first_files: BTreeMap<Identity<'_>, &str> = BTreeMap::new();
-        for (name, file) in &self.0 {
+        for (name, file) in &self.by_name {
             let mut problems = file.problems.clone();
             problems.compact_sort_by_key(|problem| !problem.is_retried());
             for object in &file.objects {
@@ -138,7 +148,7 @@ impl Files {
 
     /// Records that no request can be sent.
     pub(crate) fn fail(&mut self, error: &Error) {
-        for file in self.0.values_mut().filter(|file| file.work.is_some()) {
+        for file in self.by_name.values_mut().filter(|file| file.work.is_some()) {
             file.problems.retain(|problem| !problem.is_retried());
             file.problems.push(Problem::RecordUnavailable(error.clone()));
         }
@@ -148,7 +158,7 @@ impl Files {
     pub(crate) async fn sync(&mut self, cluster: &mut Cluster, server: &str) {
         let started = Instant::now();
         let mut records = BTreeMap::new();
-        for (name, file) in &mut self.0 {
+        for (name, file) in &mut self.by_name {
             if let Some(record) = file.claim(cluster, name, server).await {
                 records.insert(name.clone(), record);
             }
@@ -156,7 +166,7 @@ impl Files {
 
         let mut slow_kinds = BTreeMap::new();
         for stage in [Stage::Prerequisite, Stage::Regular, Stage::Webhook] {
-            for (name, file) in &mut self.0 {
+            for (name, file) in &mut self.by_name {
                 if records.contains_key(name) {
                     file.apply(cluster, stage, &mut slow_kinds).await;
                 }
@@ -164,15 +174,15 @@ impl Files {
         }
 
         for (name, record) in records {
-            if let Some(mut file) = self.0.remove(&name) {
+            if let Some(mut file) = self.by_name.remove(&name) {
                 file.finish(cluster, &name, record, self, started).await;
-                self.0.insert(name, file);
+                self.by_name.insert(name, file);
             }
         }
     }
 
     fn contains(&self, object: &ObjectRef) -> bool {
-        self.0
+        self.by_name
             .values()
             .flat_map(|file| &file.objects)
             .any(|other| other.identity() == object.identity())
@@ -222,7 +232,12 @@ impl File {
         }
     }
 
-    async fn apply(&mut self, cluster: &mut Cluster, stage: Stage, slow_kinds: &mut BTreeMap<String, Error>) {
+    async fn apply(
+        &mut self,
+        cluster: &mut Cluster,
+        stage: Stage,
+        slow_kinds: &mut BTreeMap<WebhookScope, Error>,
+    ) {
         let Some(work) = &mut self.work else { return };
         let documents: Vec<Document> = work
             .pending
@@ -231,8 +246,10 @@ impl File {
 
         for document in documents {
             let object = &document.object;
-            // Webhooks usually select namespaces.
-            let scope = format!("{}/{}", object.kind, object.namespace_or_default());
+            let scope = WebhookScope {
+                kind: object.kind.clone(),
+                namespace: object.namespace_or_default().to_string(),
+            };
             let started = Instant::now();
             let result = match slow_kinds.get(&scope) {
                 Some(error) => Err(error.clone()),
@@ -293,7 +310,8 @@ impl File {
         for object in removed_objects {
             if others.contains(&object) {
                 record.forget(&object);
-            } else if let Some((other, _)) = others.0.iter().find(|(_, file)| file.may_contain(&object)) {
+            } else if let Some((other, _)) = others.by_name.iter().find(|(_, file)| file.may_contain(&object))
+            {
                 self.problems.push(Problem::MayHaveMoved(object, other.clone()));
             } else if let Err(error) = delete(cluster, &object, name, &work.applied).await {
                 self.problems.push(Problem::NotDeleted(object, error));

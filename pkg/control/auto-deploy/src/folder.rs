@@ -58,14 +58,14 @@ pub(crate) fn scan(root: &Path, known: &BTreeMap<String, Checksum>, watcher: &Wa
         root,
         watcher,
         ancestors: Vec::new(),
-        paths: Vec::new(),
+        files: Vec::new(),
         scan: Scan::default(),
     };
     listing.add_root();
     let mut scan = listing.scan;
 
     let mut changed = Vec::new();
-    for (name, path) in listing.paths {
+    for ListedFile { name, path } in listing.files {
         match read(&path).map(|bytes| Checksum::of(&bytes)) {
             Ok(checksum) if known.get(&name) == Some(&checksum) => {
                 scan.files.insert(name, Content::Unchanged);
@@ -105,12 +105,24 @@ struct ChangedFile {
     checksum: Checksum,
 }
 
+struct ListedFile {
+    /// The path relative to the folder.
+    name: String,
+    path: PathBuf,
+}
+
+#[derive(PartialEq, Eq)]
+struct FolderId {
+    device: u64,
+    inode: u64,
+}
+
 struct Listing<'a> {
     root: &'a Path,
     watcher: &'a Watcher,
-    /// The device and inode of the folders being listed. A symbolic link may point to one of them.
-    ancestors: Vec<(u64, u64)>,
-    paths: Vec<(String, PathBuf)>,
+    /// The folders being listed. A symbolic link may point to one of them.
+    ancestors: Vec<FolderId>,
+    files: Vec<ListedFile>,
     scan: Scan,
 }
 
@@ -139,7 +151,10 @@ impl Listing<'_> {
 
     fn list(&mut self, folder: &Path) -> io::Result<()> {
         let metadata = fs::metadata(folder)?;
-        let id = (metadata.dev(), metadata.ino());
+        let id = FolderId {
+            device: metadata.dev(),
+            inode: metadata.ino(),
+        };
         if self.ancestors.contains(&id) {
             return Ok(());
         }
@@ -164,7 +179,8 @@ impl Listing<'_> {
             if path.is_dir() {
                 self.add_folder(&path);
             } else if is_manifest(&path) {
-                self.paths.push((self.name(&path), path));
+                let name = self.name(&path);
+                self.files.push(ListedFile { name, path });
             }
         }
         self.ancestors.pop();

@@ -4,9 +4,8 @@ use std::fmt;
 
 use anyhow::{anyhow, bail};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
-use svcnet_model::Fields as _;
 
 /// Annotation of every applied object: the path of its file in the folder. Only objects that still have it
 /// are deleted.
@@ -54,6 +53,23 @@ pub(crate) struct Document {
     pub(crate) number: usize,
     pub(crate) object: ObjectRef,
     pub(crate) value: Value,
+}
+
+/// The fields of a document that identify its object.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Header {
+    api_version: String,
+    kind: String,
+    metadata: HeaderMetadata,
+}
+
+#[derive(Deserialize)]
+struct HeaderMetadata {
+    name: String,
+    /// Any type is decoded, so that a wrong one gets its own error.
+    #[serde(default)]
+    namespace: Value,
 }
 
 /// A sign that a file is truncated although it parses.
@@ -156,40 +172,27 @@ impl Manifest {
 
 impl Document {
     fn new(number: usize, mut value: Value, file: &str) -> anyhow::Result<Self> {
-        let api_version = value.text("apiVersion").to_string();
-        let kind = value.text("kind").to_string();
-
+        // The parser has already checked `apiVersion` and `kind`.
+        let header = match Header::deserialize(&value) {
+            Ok(header) if !header.metadata.name.is_empty() => header,
+            _ => bail!(NO_NAME),
+        };
         let Some(Value::Object(metadata)) = value.get_mut("metadata") else {
             bail!(NO_NAME);
         };
-        let name = match metadata.get("name") {
-            Some(Value::String(name)) if !name.is_empty() => name.clone(),
-            _ => bail!(NO_NAME),
-        };
-        let namespace = match metadata.get("namespace") {
-            Some(Value::String(namespace)) if !namespace.is_empty() => Some(namespace.clone()),
-            Some(Value::String(_) | Value::Null) | None => None,
-            Some(_) => bail!("metadata.namespace is not a string"),
+        let namespace = match header.metadata.namespace {
+            Value::String(namespace) if !namespace.is_empty() => Some(namespace),
+            Value::String(_) | Value::Null => None,
+            _ => bail!("metadata.namespace is not a string"),
         };
 
-        match metadata.entry("annotations").or_insert(Value::Null) {
-            Value::Object(annotations) => {
-                annotations.insert(ANNOTATION_FILE.into(), file.into());
-            }
-            missing @ Value::Null => *missing = json!({ANNOTATION_FILE: file}),
-            _ => bail!("metadata.annotations is not a map"),
-        }
-
-        // The output of `kubectl get` has these, which would become preconditions.
-        for field in ["uid", "resourceVersion", "managedFields", "creationTimestamp"] {
-            metadata.remove(field);
-        }
+        prepare_metadata(metadata, file)?;
 
         let object = ObjectRef {
-            api_version,
-            kind,
+            api_version: header.api_version,
+            kind: header.kind,
             namespace,
-            name,
+            name: header.metadata.name,
         };
         Ok(Self {
             number,
@@ -197,6 +200,23 @@ impl Document {
             value,
         })
     }
+}
+
+/// Marks an object with its file. It edits raw JSON, because all other fields are applied as written.
+fn prepare_metadata(metadata: &mut Map<String, Value>, file: &str) -> anyhow::Result<()> {
+    match metadata.entry("annotations").or_insert(Value::Null) {
+        Value::Object(annotations) => {
+            annotations.insert(ANNOTATION_FILE.into(), file.into());
+        }
+        missing @ Value::Null => *missing = json!({ANNOTATION_FILE: file}),
+        _ => bail!("metadata.annotations is not a map"),
+    }
+
+    // The output of `kubectl get` has these, which would become preconditions.
+    for field in ["uid", "resourceVersion", "managedFields", "creationTimestamp"] {
+        metadata.remove(field);
+    }
+    Ok(())
 }
 
 /// Removes the source lines that the YAML parser quotes in an error, because they may belong to a Secret.
@@ -215,8 +235,8 @@ mod tests {
 
     const SECRET: &str = "apiVersion: v1\nkind: Secret\nmetadata: {name: a, uid: '1'}\n";
 
-    fn parse(text: &str) -> Result<Manifest, String> {
-        Manifest::parse("app/a.yaml", text.as_bytes()).map_err(|error| error.to_string())
+    fn parse(text: &str) -> anyhow::Result<Manifest> {
+        Manifest::parse("app/a.yaml", text.as_bytes())
     }
 
     #[test]
@@ -224,6 +244,7 @@ mod tests {
         let text = format!("\u{feff}{SECRET}mode: 0644\n").replace('\n', "\r\n");
 
         let manifest = parse(&text).unwrap();
+
         let value = &manifest.documents[0].value;
         let metadata = serde_json::json!({"name": "a", "annotations": {ANNOTATION_FILE: "app/a.yaml"}});
         assert_eq!(value["metadata"], metadata);
@@ -233,12 +254,14 @@ mod tests {
 
     #[test]
     fn errors_have_the_position_but_not_the_content() {
-        let error = parse(&format!("{SECRET}stringData:\n  password: hunter2\n  b: [\n")).unwrap_err();
-        assert!(error.contains("line 6") && !error.contains("hunter2"), "{error}");
+        let malformed = format!("{SECRET}stringData:\n  password: hunter2\n  b: [\n");
+        let error = parse(&malformed).unwrap_err().to_string();
+        assert!(error.contains("line 6"), "{error}");
+        assert!(!error.contains("hunter2"), "{error}");
 
         let nameless = format!("{SECRET}---\napiVersion: v1\nkind: Pod\nmetadata: 7\n");
         assert_eq!(
-            parse(&nameless).unwrap_err(),
+            parse(&nameless).unwrap_err().to_string(),
             "document 2 (Pod): metadata.name is missing or not a string"
         );
     }

@@ -155,6 +155,7 @@ mod tests {
     #[test]
     fn the_message_about_a_secret_is_withheld() {
         assert!(cause("ConfigMap").contains("123456"));
-        assert!(!cause("Secret").contains("123456") && cause("Secret").contains("400"));
+        assert!(!cause("Secret").contains("123456"));
+        assert!(cause("Secret").contains("400"));
     }
 }

@@ -101,7 +101,10 @@ mod tests {
 
     #[test]
     fn the_latest_edit_wins_among_servers() {
-        let [old, new, newest] = [b"1", b"2", b"3"].map(|content| Checksum::of(content));
+        let old = Checksum::of(b"1");
+        let new = Checksum::of(b"2");
+        let newest = Checksum::of(b"3");
+
         let record = Record::default().with_version("s1", &old, &[]).unwrap();
         let record = record.with_version("s2", &old, &[]).unwrap();
         let record = record.with_version("s2", &new, &[]).unwrap();
@@ -136,7 +139,10 @@ mod tests {
 
     #[test]
     fn a_further_server_wins_only_after_an_edit() {
-        let [old, new, newest] = [b"1", b"2", b"3"].map(|content| Checksum::of(content));
+        let old = Checksum::of(b"1");
+        let new = Checksum::of(b"2");
+        let newest = Checksum::of(b"3");
+
         let record = Record::default()
             .with_server("s1", &new)
             .with_version("s1", &new, &[])
