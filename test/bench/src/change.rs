@@ -121,9 +121,11 @@ impl Runs {
             "",
             "",
         );
+
         if plan.rate == 0 {
             return;
         }
+
         row(
             &format!(
                 "{} changes a second for {} s, {services} services x 3: event to commit",

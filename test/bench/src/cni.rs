@@ -3,7 +3,6 @@
 
 use std::net::Ipv4Addr;
 use std::path::Path;
-use std::sync::Mutex;
 use std::thread;
 use std::time::Instant;
 
@@ -18,7 +17,7 @@ use svcnet_e2e::chain::{Attached, Chain, REFERENCE};
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::netns::{NetNs, OwnedNetNs};
 
-use crate::stats::{median, row};
+use crate::stats::{median, ratios, row};
 
 /// Numbers of concurrent runtime calls.
 const CONCURRENCY_LEVELS: [usize; 3] = [1, 8, 32];
@@ -44,25 +43,37 @@ pub(crate) fn measure(rounds: usize) -> Result<()> {
     let bare = OwnedNetNs::unique("bench-cni")?;
     Rtnl::open_in(&bare)?.add_bridge(BRIDGE_NAME, None, None)?;
 
-    let attach_ours = |netns: &OwnedNetNs, number| attach(&ours, netns, number);
-    let attach_theirs = |netns: &OwnedNetNs, number| attach(&theirs, netns, number);
-    let attach_bare = |netns: &OwnedNetNs, number| attach_link_only(&bare, netns, number);
-    let drivers: [&Driver<'_>; 3] = [&attach_ours, &attach_theirs, &attach_bare];
-
     for concurrency in CONCURRENCY_LEVELS {
-        let mut results = [Vec::new(), Vec::new(), Vec::new()];
+        let mut results = Results::default();
         for _ in 0..rounds {
-            for (driver, rounds) in drivers.into_iter().zip(&mut results) {
-                rounds.push(round(driver, concurrency)?);
-            }
+            results.ours.push(round(Driver::Plugins(&ours), concurrency)?);
+            results.theirs.push(round(Driver::Plugins(&theirs), concurrency)?);
+            results
+                .link_only
+                .push(round(Driver::LinkOnly(&bare), concurrency)?);
         }
-        print(concurrency, &results);
+        results.print(concurrency);
     }
     Ok(())
 }
 
-/// Attaches and detaches the container with this number.
-type Driver<'a> = dyn Fn(&OwnedNetNs, usize) -> Result<CallTimes> + Sync + 'a;
+/// How containers are attached.
+#[derive(Clone, Copy)]
+enum Driver<'a> {
+    Plugins(&'a Chain),
+    /// Creates only the link, in this node's namespace.
+    LinkOnly(&'a OwnedNetNs),
+}
+
+impl Driver<'_> {
+    /// Attaches and detaches the container with this number.
+    fn attach(self, netns: &OwnedNetNs, number: usize) -> Result<CallTimes> {
+        match self {
+            Self::Plugins(chain) => attach(chain, netns, number),
+            Self::LinkOnly(node) => attach_link_only(node, netns, number),
+        }
+    }
+}
 
 struct CallTimes {
     add_ms: f64,
@@ -76,10 +87,14 @@ fn reference(node: NetNs, data: &Path) -> Chain {
         version: "1.0.0".to_string(),
         plugins: vec![
             json!({
-                "type": "bridge", "bridge": "cni0", "isGateway": true,
+                "type": "bridge",
+                "bridge": "cni0",
+                "isGateway": true,
                 "ipam": {
-                    "type": "host-local", "dataDir": data,
-                    "ranges": [[{ "subnet": "10.99.0.0/22" }]], "routes": [{ "dst": "0.0.0.0/0" }],
+                    "type": "host-local",
+                    "dataDir": data,
+                    "ranges": [[{"subnet": "10.99.0.0/22"}]],
+                    "routes": [{"dst": "0.0.0.0/0"}],
                 },
             }),
             json!({ "type": "portmap", "capabilities": { "portMappings": true } }),
@@ -94,41 +109,27 @@ struct Round {
     per_second: f64,
 }
 
-fn round(driver: &Driver<'_>, concurrency: usize) -> Result<Round> {
+fn round(driver: Driver<'_>, concurrency: usize) -> Result<Round> {
     // Creating the namespaces is the runtime's job, and not measured.
     let namespaces: Vec<OwnedNetNs> = (0..concurrency * CONTAINERS_PER_WORKER)
         .map(|_| OwnedNetNs::unique("bench-cni"))
         .collect::<Result<_, _>>()?;
 
-    let samples = Mutex::new(Vec::new());
     let start_time = Instant::now();
-    thread::scope(|scope| {
-        let spawn_workers =
-            namespaces
-                .chunks(CONTAINERS_PER_WORKER)
-                .enumerate()
-                .map(|(worker, containers)| {
-                    let samples = &samples;
-                    scope.spawn(move || -> Result<()> {
-                        for (index, netns) in containers.iter().enumerate() {
-                            let times = driver(netns, worker * CONTAINERS_PER_WORKER + index)?;
-                            samples
-                                .lock()
-                                .map_err(|_| anyhow!("a worker failed"))?
-                                .push(times);
-                        }
-                        Ok(())
-                    })
-                });
-        let workers: Vec<_> = spawn_workers.collect();
-        let results = workers
-            .into_iter()
-            .map(|w| w.join().map_err(|_| anyhow!("a worker failed"))?);
-        results.collect::<Result<Vec<()>>>()
-    })?;
+    let samples: Vec<CallTimes> = thread::scope(|scope| {
+        let mut workers = Vec::new();
+        for (worker, containers) in namespaces.chunks(CONTAINERS_PER_WORKER).enumerate() {
+            workers.push(scope.spawn(move || run_worker(driver, worker, containers)));
+        }
 
+        let mut samples = Vec::new();
+        for worker in workers {
+            samples.extend(worker.join().map_err(|_| anyhow!("a worker failed"))??);
+        }
+        anyhow::Ok(samples)
+    })?;
     let elapsed = start_time.elapsed().as_secs_f64();
-    let samples = samples.into_inner().map_err(|_| anyhow!("a worker failed"))?;
+
     let add: Vec<f64> = samples.iter().map(|times| times.add_ms).collect();
     let del: Vec<f64> = samples.iter().map(|times| times.del_ms).collect();
     let count = u32::try_from(namespaces.len()).context("too many containers")?;
@@ -137,6 +138,14 @@ fn round(driver: &Driver<'_>, concurrency: usize) -> Result<Round> {
         del_ms: median(&del),
         per_second: f64::from(count) / elapsed,
     })
+}
+
+fn run_worker(driver: Driver<'_>, worker: usize, containers: &[OwnedNetNs]) -> Result<Vec<CallTimes>> {
+    let mut samples = Vec::new();
+    for (index, netns) in containers.iter().enumerate() {
+        samples.push(driver.attach(netns, worker * CONTAINERS_PER_WORKER + index)?);
+    }
+    Ok(samples)
 }
 
 fn attach_link_only(node: &OwnedNetNs, netns: &OwnedNetNs, number: usize) -> Result<CallTimes> {
@@ -151,6 +160,7 @@ fn attach_link_only(node: &OwnedNetNs, netns: &OwnedNetNs, number: usize) -> Res
         let start_time = Instant::now();
         link::add(&mut rt, &pod, &pod_link)?;
         let add = start_time.elapsed();
+
         let start_time = Instant::now();
         link::delete(&mut rt, &attachment)?;
         Ok(CallTimes {
@@ -168,6 +178,7 @@ fn attach(chain: &Chain, netns: &OwnedNetNs, number: usize) -> Result<CallTimes>
     let start_time = Instant::now();
     let result = chain.add(&container).map_err(|error| anyhow!("ADD: {error}"))?;
     let add = start_time.elapsed();
+
     let start_time = Instant::now();
     chain
         .del(&container, &result)
@@ -178,30 +189,74 @@ fn attach(chain: &Chain, netns: &OwnedNetNs, number: usize) -> Result<CallTimes>
     })
 }
 
-/// Medians over the rounds, and of each round's ratios.
-fn print(concurrency: usize, [ours, theirs, bare]: &[Vec<Round>; 3]) {
-    type Metric = fn(&Round) -> f64;
-    let metrics: [(&str, &str, Metric); 3] = [
-        ("CNI ADD", "ms", |r| r.add_ms),
-        ("CNI DEL", "ms", |r| r.del_ms),
-        ("CNI ADD and DEL, containers a second", "", |r| r.per_second),
-    ];
-    for (what, unit, metric) in metrics {
-        let median_of = |rounds: &[Round]| median(&rounds.iter().map(metric).collect::<Vec<_>>());
-        let ratios = ours.iter().zip(theirs).map(|(o, t)| {
-            let ratio = metric(t) / metric(o);
-            if unit.is_empty() { ratio.recip() } else { ratio }
-        });
-        let ratio = format!("{:.1} times faster", median(&ratios.collect::<Vec<_>>()));
+/// The rounds at one level of concurrency.
+#[derive(Default)]
+struct Results {
+    ours: Vec<Round>,
+    theirs: Vec<Round>,
+    link_only: Vec<Round>,
+}
 
-        let format_value = |value: f64| format!("{value:.1} {unit}").trim_end().to_string();
-        let what = format!("{what}, {concurrency} at once; bridge + host-local + portmap");
-        let remark = format!("{ratio}; the link alone {}", format_value(median_of(bare)));
-        row(
-            &what,
-            &format_value(median_of(ours)),
-            &format_value(median_of(theirs)),
-            &remark,
-        );
+impl Results {
+    /// Prints the medians over the rounds, and of each round's ratios.
+    fn print(&self, concurrency: usize) {
+        for metric in [Metric::AddTime, Metric::DelTime, Metric::Rate] {
+            let ours = metric.values(&self.ours);
+            let theirs = metric.values(&self.theirs);
+            let link_only = metric.format_median(&metric.values(&self.link_only));
+            let speedups = match metric {
+                Metric::AddTime | Metric::DelTime => ratios(&theirs, &ours),
+                Metric::Rate => ratios(&ours, &theirs),
+            };
+
+            row(
+                &format!(
+                    "{}, {concurrency} at once; bridge + host-local + portmap",
+                    metric.name()
+                ),
+                &metric.format_median(&ours),
+                &metric.format_median(&theirs),
+                &format!(
+                    "{:.1} times faster; the link alone {link_only}",
+                    median(&speedups)
+                ),
+            );
+        }
+    }
+}
+
+/// A row of the output.
+#[derive(Clone, Copy)]
+enum Metric {
+    AddTime,
+    DelTime,
+    Rate,
+}
+
+impl Metric {
+    fn name(self) -> &'static str {
+        match self {
+            Self::AddTime => "CNI ADD",
+            Self::DelTime => "CNI DEL",
+            Self::Rate => "CNI ADD and DEL, containers a second",
+        }
+    }
+
+    fn values(self, rounds: &[Round]) -> Vec<f64> {
+        rounds
+            .iter()
+            .map(|round| match self {
+                Self::AddTime => round.add_ms,
+                Self::DelTime => round.del_ms,
+                Self::Rate => round.per_second,
+            })
+            .collect()
+    }
+
+    fn format_median(self, values: &[f64]) -> String {
+        match self {
+            Self::AddTime | Self::DelTime => format!("{:.1} ms", median(values)),
+            Self::Rate => format!("{:.1}", median(values)),
+        }
     }
 }

@@ -1,16 +1,19 @@
-//! Custom resources against kube-apiserver with etcd on the same disk: creates, a list and memory. Also the memory
-//! that a folder of CustomResourceDefinitions takes.
+//! Custom resources against kube-apiserver with etcd on the same disk: creates, a list and memory. Also the
+//! memory that a folder of CustomResourceDefinitions takes.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
+use http::StatusCode;
 use http_body_util::BodyExt;
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
+    CustomResourceDefinition, CustomResourceDefinitionSpec,
+};
 use kube::Client;
 use kube::client::Body;
 use serde_json::{Value, json};
-use svcnet_api::Fields as _;
 
 use crate::kube_apiserver::KubeApiserver;
 use crate::memory::SETTLE;
@@ -80,34 +83,37 @@ async fn measure_objects(plan: &Plan) -> Result<()> {
         theirs.resident_mb.push(server.resident_mb()?);
     }
 
-    let compare = |what: &str, values: fn(&Samples) -> &[f64], digits, unit, bar: &str| {
-        let ours = values(&ours);
-        let theirs = values(&theirs);
-        row(
-            &format!("{what}; kube-apiserver with etcd"),
-            &Spread::new(ours, digits).unit(unit).to_string(),
-            &Spread::new(theirs, digits).unit(unit).to_string(),
-            &format!("{} (bar {bar})", Spread::new(&ratios(ours, theirs), 2)),
-        );
-    };
-    let creates =
-        format!("creates of custom resources per second, with defaults and a CEL rule, {CLIENTS} clients");
-    compare(&creates, |samples| &samples.creates_per_second, 0, "", "1.0");
-    compare(
-        &format!("listing {} of them", plan.objects),
-        |samples| &samples.list_seconds,
-        3,
-        " s",
+    print_comparison(
+        &format!("creates of custom resources per second, with defaults and a CEL rule, {CLIENTS} clients"),
+        &ours.creates_per_second,
+        &theirs.creates_per_second,
+        |values| Spread::new(values, 0),
         "1.0",
     );
-    compare(
+    print_comparison(
+        &format!("listing {} of them", plan.objects),
+        &ours.list_seconds,
+        &theirs.list_seconds,
+        |values| Spread::new(values, 3).unit(" s"),
+        "1.0",
+    );
+    print_comparison(
         "resident memory afterwards",
-        |samples| &samples.resident_mb,
-        0,
-        " MB",
+        &ours.resident_mb,
+        &theirs.resident_mb,
+        |values| Spread::new(values, 0).unit(" MB"),
         "0.2",
     );
     Ok(())
+}
+
+fn print_comparison(what: &str, ours: &[f64], theirs: &[f64], spread: fn(&[f64]) -> Spread<'_>, bar: &str) {
+    row(
+        &format!("{what}; kube-apiserver with etcd"),
+        &spread(ours).to_string(),
+        &spread(theirs).to_string(),
+        &format!("{} (bar {bar})", Spread::new(&ratios(ours, theirs), 2)),
+    );
 }
 
 impl Samples {
@@ -148,8 +154,8 @@ fn megabytes(values: &[f64]) -> Spread<'_> {
     Spread::new(values, 1).unit(" MB")
 }
 
-/// Uses the definitions as helm and their operators do: it requests the OpenAPI documents, and lists and validates
-/// objects of each kind.
+/// Uses the definitions as helm and their operators do: it requests the OpenAPI documents, and lists and
+/// validates objects of each kind.
 async fn measure_definitions(plan: &Plan, definitions: &[Value]) -> Result<()> {
     let mut idle = Vec::new();
     let mut added = Vec::new();
@@ -162,14 +168,14 @@ async fn measure_definitions(plan: &Plan, definitions: &[Value]) -> Result<()> {
 
         for definition in definitions {
             post(&client, DEFINITIONS, definition).await?;
-            exercise_kind(&client, &definition["spec"]).await?;
+            let definition: CustomResourceDefinition = serde_json::from_value(definition.clone())?;
+            exercise_kind(&client, &definition.spec).await?;
         }
+
         drain(&client, "/openapi/v3").await?;
         let v2 = http::Request::get("/openapi/v2").header("accept", svcnet_api::schema::V2_PROTOBUF);
-        ensure!(
-            send(&client, v2.body(Body::empty())?).await?.0.is_success(),
-            "no /openapi/v2"
-        );
+        let response = send(&client, v2.body(Body::empty())?).await?;
+        ensure!(response.status.is_success(), "no /openapi/v2");
 
         tokio::time::sleep(SETTLE).await;
         idle.push(before);
@@ -199,29 +205,35 @@ async fn measure_definitions(plan: &Plan, definitions: &[Value]) -> Result<()> {
     Ok(())
 }
 
-fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_default().to_string()
-}
-
-async fn exercise_kind(client: &Client, spec: &Value) -> Result<()> {
-    let namespace = if spec["scope"] == "Namespaced" {
+async fn exercise_kind(client: &Client, spec: &CustomResourceDefinitionSpec) -> Result<()> {
+    let namespace = if spec.scope == "Namespaced" {
         "namespaces/default/"
     } else {
         ""
     };
-    let versions = spec.list("versions").iter();
-    for version in versions.filter(|version| version["storage"] == true && version["served"] == true) {
-        let api_version = format!("{}/{}", text(&spec["group"]), text(&version["name"]));
-        let path = format!(
-            "/apis/{api_version}/{namespace}{}",
-            text(&spec["names"]["plural"])
-        );
+
+    for version in &spec.versions {
+        if !version.storage || !version.served {
+            continue;
+        }
+
+        let api_version = format!("{}/{}", spec.group, version.name);
+        let path = format!("/apis/{api_version}/{namespace}{}", spec.names.plural);
         wait_until_served(client, &path).await?;
 
         // The server compiles the schema whether or not the object is valid.
-        let object = json!({"apiVersion": api_version, "kind": spec["names"]["kind"], "metadata": {"name": "a"}, "spec": {}});
-        let (status, message) = send(client, create_request(&format!("{path}?dryRun=All"), &object)?).await?;
-        ensure!(status == 201 || status == 422, "{path}: {status}: {message}");
+        let object = json!({
+            "apiVersion": api_version,
+            "kind": spec.names.kind,
+            "metadata": {"name": "a"},
+            "spec": {},
+        });
+        let request = create_request(&format!("{path}?dryRun=All"), &object)?;
+        let Response { status, message } = send(client, request).await?;
+        ensure!(
+            status == StatusCode::CREATED || status == StatusCode::UNPROCESSABLE_ENTITY,
+            "{path}: {status}: {message}"
+        );
     }
     Ok(())
 }
@@ -236,11 +248,14 @@ fn read_definitions(folder: &Path) -> Result<Vec<Value>> {
         {
             let objects = svcnet_api::manifest::objects(&std::fs::read_to_string(&path)?);
             let objects = objects.with_context(|| format!("parse {}", path.display()))?;
-            definitions.extend(objects.into_iter().map(|object| object.value));
+            for object in objects {
+                if object.kind() == "CustomResourceDefinition" {
+                    definitions.push(object.value);
+                }
+            }
         }
     }
 
-    definitions.retain(|object| object["kind"] == "CustomResourceDefinition");
     ensure!(!definitions.is_empty(), "{} has no CRDs", folder.display());
     Ok(definitions)
 }
@@ -260,25 +275,37 @@ fn create_request(path: &str, object: &Value) -> Result<http::Request<Body>> {
 }
 
 async fn post(client: &Client, path: &str, object: &Value) -> Result<()> {
-    let (status, message) = send(client, create_request(path, object)?).await?;
-    ensure!(status == 201, "{path}: {status}: {message}");
+    let Response { status, message } = send(client, create_request(path, object)?).await?;
+    ensure!(status == StatusCode::CREATED, "{path}: {status}: {message}");
     Ok(())
 }
 
-/// The status, and the body of an error.
-async fn send(client: &Client, request: http::Request<Body>) -> Result<(http::StatusCode, String)> {
+struct Response {
+    status: StatusCode,
+    /// The body of an error. Empty after a success.
+    message: String,
+}
+
+async fn send(client: &Client, request: http::Request<Body>) -> Result<Response> {
     let (head, body) = client.send(request).await?.into_parts();
     let body = body.collect().await?.to_bytes();
     let message: &[u8] = if head.status.is_success() { b"" } else { &body };
-    Ok((head.status, String::from_utf8_lossy(message).into_owned()))
+    Ok(Response {
+        status: head.status,
+        message: String::from_utf8_lossy(message).into_owned(),
+    })
 }
 
 fn definition() -> Value {
-    let port = json!({"type": "object", "required": ["name", "port"], "properties": {
-        "name": {"type": "string", "pattern": "^[a-z]+$"},
-        "port": {"type": "integer", "minimum": 1, "maximum": 65535},
-        "protocol": {"type": "string", "enum": ["TCP", "UDP"], "default": "TCP"},
-    }});
+    let port = json!({
+        "type": "object",
+        "required": ["name", "port"],
+        "properties": {
+            "name": {"type": "string", "pattern": "^[a-z]+$"},
+            "port": {"type": "integer", "minimum": 1, "maximum": 65535},
+            "protocol": {"type": "string", "enum": ["TCP", "UDP"], "default": "TCP"},
+        },
+    });
     let spec = json!({
         "type": "object",
         "x-kubernetes-validations": [{"rule": "self.replicas <= self.maxReplicas"}],
@@ -286,16 +313,26 @@ fn definition() -> Value {
             "replicas": {"type": "integer", "default": 1},
             "maxReplicas": {"type": "integer", "default": 10},
             "hosts": {"type": "array", "items": {"type": "string"}},
-            "ports": {"type": "array", "items": port, "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"]},
+            "ports": {
+                "type": "array",
+                "items": port,
+                "x-kubernetes-list-type": "map",
+                "x-kubernetes-list-map-keys": ["name"],
+            },
         },
     });
     json!({
-        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": "CustomResourceDefinition",
         "metadata": {"name": "widgets.bench.example.com"},
         "spec": {
-            "group": "bench.example.com", "scope": "Namespaced", "names": {"plural": "widgets", "kind": "Widget"},
+            "group": "bench.example.com",
+            "scope": "Namespaced",
+            "names": {"plural": "widgets", "kind": "Widget"},
             "versions": [{
-                "name": "v1", "served": true, "storage": true,
+                "name": "v1",
+                "served": true,
+                "storage": true,
                 "schema": {"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}},
             }],
         },
@@ -304,7 +341,8 @@ fn definition() -> Value {
 
 fn widget(number: usize) -> Value {
     json!({
-        "apiVersion": "bench.example.com/v1", "kind": "Widget",
+        "apiVersion": "bench.example.com/v1",
+        "kind": "Widget",
         "metadata": {"name": format!("w{number}"), "labels": {"app": "bench"}},
         "spec": {
             "replicas": 3,

@@ -31,6 +31,15 @@ enum Queries {
     Missing,
 }
 
+/// The results of one server, one for each round.
+#[derive(Default)]
+pub(crate) struct Samples {
+    /// Answers per second.
+    pub(crate) rates: Vec<f64>,
+    /// Microseconds of CPU time for an answer.
+    pub(crate) costs: Vec<f64>,
+}
+
 /// Alternates between svcnet and NSD under dnsperf, all in a network namespace of its own.
 pub(crate) fn measure(rounds: usize, services: usize, seconds: u64) -> Result<()> {
     let netns = OwnedNetNs::unique("svcnet-bench-dns")?;
@@ -50,31 +59,26 @@ pub(crate) fn measure(rounds: usize, services: usize, seconds: u64) -> Result<()
             (Queries::Found, "a Service's address"),
             (Queries::Missing, "NXDOMAIN"),
         ] {
-            let file = directory.path().join(format!("{queries:?}"));
+            let file = directory.path().join("queries");
             fs::write(&file, query_file(queries, services))?;
 
-            let mut rates = [Vec::new(), Vec::new()];
-            let mut costs = [Vec::new(), Vec::new()];
+            let mut ours = Samples::default();
+            let mut theirs = Samples::default();
             for _ in 0..rounds {
-                for (side, server) in [OURS, NSD].into_iter().enumerate() {
-                    let cpu_seconds = || {
-                        if side == 0 {
-                            cpu::of_threads("dns")
-                        } else {
-                            cpu::of_process_tree(nsd.0.id())
-                        }
-                    };
-                    let before = cpu_seconds()?;
-                    let run = dnsperf(server, &file, seconds)?;
-                    rates[side].push(run.rate);
-                    costs[side].push((cpu_seconds()? - before) / run.answers * 1e6);
-                }
+                ours.measure(OURS, &file, seconds, || cpu::of_threads("dns"))?;
+                theirs.measure(NSD, &file, seconds, || cpu::of_process_tree(nsd.pid()))?;
             }
 
-            print_pair(&format!("DNS answers per second, {what}: svcnet, NSD"), &rates, 0);
+            print_pair(
+                &format!("DNS answers per second, {what}: svcnet, NSD"),
+                &ours.rates,
+                &theirs.rates,
+                0,
+            );
             print_pair(
                 "CPU time for such an answer in us, kernel included: svcnet, NSD",
-                &costs,
+                &ours.costs,
+                &theirs.costs,
                 2,
             );
         }
@@ -83,6 +87,24 @@ pub(crate) fn measure(rounds: usize, services: usize, seconds: u64) -> Result<()
         runtime.block_on(server)?;
         Ok(())
     })?
+}
+
+impl Samples {
+    fn measure(
+        &mut self,
+        server: &str,
+        queries: &Path,
+        seconds: u64,
+        cpu_seconds: impl Fn() -> Result<f64>,
+    ) -> Result<()> {
+        let before = cpu_seconds()?;
+        let run = dnsperf(server, queries, seconds)?;
+        let used = cpu_seconds()? - before;
+
+        self.rates.push(run.rate);
+        self.costs.push(used / run.answers * 1e6);
+        Ok(())
+    }
 }
 
 fn start_ours(
@@ -158,12 +180,16 @@ impl Nsd {
         wait_for(NSD).with_context(|| fs::read_to_string(directory.join("log")).unwrap_or_default())?;
         Ok(nsd)
     }
+
+    fn pid(&self) -> u32 {
+        self.0.id()
+    }
 }
 
 impl Drop for Nsd {
     fn drop(&mut self) {
         // The parent stops its children only on SIGTERM, hence no SIGKILL.
-        let pid = nix::unistd::Pid::from_raw(self.0.id() as i32);
+        let pid = nix::unistd::Pid::from_raw(self.pid() as i32);
         _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM);
         _ = self.0.wait();
     }
@@ -213,21 +239,28 @@ pub(crate) fn dnsperf(server: &str, queries: &Path, seconds: u64) -> Result<Run>
         .context("dnsperf does not start (Debian: dnsperf)")?;
 
     let text = String::from_utf8_lossy(&output.stdout);
-    let value = |label: &str| {
-        let line = text.lines().find_map(|line| line.trim().strip_prefix(label))?;
-        line.split_ascii_whitespace().next()?.parse::<f64>().ok()
-    };
-    let run = value("Queries per second:").zip(value("Queries completed:"));
-    let (rate, answers) = run.with_context(|| format!("dnsperf says: {text}"))?;
-    Ok(Run { rate, answers })
+    Run::parse(&text).with_context(|| format!("dnsperf says: {text}"))
 }
 
-pub(crate) fn print_pair(what: &str, [ours, theirs]: &[Vec<f64>; 2], digits: usize) {
-    let [ours_text, theirs_text] = [ours, theirs].map(|side| Spread::new(side, digits).to_string());
+impl Run {
+    fn parse(report: &str) -> Option<Self> {
+        Some(Self {
+            rate: number_after(report, "Queries per second:")?,
+            answers: number_after(report, "Queries completed:")?,
+        })
+    }
+}
+
+fn number_after(report: &str, label: &str) -> Option<f64> {
+    let line = report.lines().find_map(|line| line.trim().strip_prefix(label))?;
+    line.split_ascii_whitespace().next()?.parse().ok()
+}
+
+pub(crate) fn print_pair(what: &str, ours: &[f64], theirs: &[f64], digits: usize) {
     row(
         what,
-        &ours_text,
-        &theirs_text,
+        &Spread::new(ours, digits).to_string(),
+        &Spread::new(theirs, digits).to_string(),
         &Spread::new(&ratios(ours, theirs), 2).to_string(),
     );
 }

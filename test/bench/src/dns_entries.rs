@@ -4,11 +4,11 @@ use std::fmt::Write as _;
 use std::fs;
 
 use anyhow::Result;
-use serde_json::json;
+use serde_json::{Value, json};
 use svcnet_e2e::Lab;
 use svcnet_netlink::netns::NetNs;
 
-use crate::dns::{dnsperf, print_pair};
+use crate::dns::{Samples, dnsperf, print_pair};
 use crate::lab::wait_until;
 use crate::{cpu, lab};
 
@@ -16,6 +16,17 @@ use crate::{cpu, lab};
 const ENTRIES: usize = 200;
 /// Each round alternates this often between both sides, and reports the best result of each.
 const BATCHES: usize = 3;
+
+/// One configuration of the server.
+struct Side {
+    /// The data of the ConfigMap `coredns-custom`.
+    data: Value,
+    has_entries: bool,
+    /// The results of the current round's batches.
+    batches: Samples,
+    /// The best results of each round.
+    rounds: Samples,
+}
 
 pub(crate) fn measure(rounds: usize, seconds: u64) -> Result<()> {
     let lab = Lab::up(&["--nodes=1", "--agent-arg=--upstream-dns=127.0.0.1:5399"]);
@@ -27,49 +38,77 @@ pub(crate) fn measure(rounds: usize, seconds: u64) -> Result<()> {
         "kubernetes.default.svc.cluster.local A\nwww.example.com.default.svc.cluster.local A\n",
     )?;
 
-    let mut rates = [Vec::new(), Vec::new()];
-    let mut costs = [Vec::new(), Vec::new()];
-    let sides = [entries()?, json!({})];
+    let mut with_entries = Side::new(entries()?, true);
+    let mut without_entries = Side::new(json!({}), false);
     for _ in 0..rounds {
-        let mut best_rates = [0.0; 2];
-        let mut best_costs = [f64::INFINITY; 2];
-        for (side, data) in sides.iter().enumerate().cycle().take(2 * BATCHES) {
-            let metadata = json!({"name": "coredns-custom", "namespace": "kube-system"});
-            lab.apply(
-                &json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data})
-                    .to_string(),
-            );
-            wait_until("the entries have changed", || {
-                let has_entries = lab.dig("n1", &["h0.test"]) == ["10.0.0.1"];
-                has_entries == (side == 0)
-            });
+        for _ in 0..BATCHES {
+            for side in [&mut with_entries, &mut without_entries] {
+                side.configure(&lab);
 
-            let before = cpu::of_process(pid)?;
-            let run = node.run(|| dnsperf("10.96.0.10", queries.path(), seconds))??;
-            let cost = (cpu::of_process(pid)? - before) / run.answers * 1e6;
-            best_rates[side] = run.rate.max(best_rates[side]);
-            best_costs[side] = cost.min(best_costs[side]);
+                let before = cpu::of_process(pid)?;
+                let run = node.run(|| dnsperf("10.96.0.10", queries.path(), seconds))??;
+                let used = cpu::of_process(pid)? - before;
+
+                side.batches.rates.push(run.rate);
+                side.batches.costs.push(used / run.answers * 1e6);
+            }
         }
-        for side in 0..sides.len() {
-            rates[side].push(best_rates[side]);
-            costs[side].push(best_costs[side]);
-        }
+        with_entries.finish_round();
+        without_entries.finish_round();
     }
 
     print_pair(
         "DNS answers per second for cluster names: with 1,000 entries, without",
-        &rates,
+        &with_entries.rounds.rates,
+        &without_entries.rounds.rates,
         0,
     );
     print_pair(
         "CPU time for such an answer in us: with 1,000 entries, without",
-        &costs,
+        &with_entries.rounds.costs,
+        &without_entries.rounds.costs,
         2,
     );
     Ok(())
 }
 
-fn entries() -> Result<serde_json::Value> {
+impl Side {
+    fn new(data: Value, has_entries: bool) -> Self {
+        Self {
+            data,
+            has_entries,
+            batches: Samples::default(),
+            rounds: Samples::default(),
+        }
+    }
+
+    /// Returns when the server uses this configuration.
+    fn configure(&self, lab: &Lab) {
+        let config_map = json!({
+            "apiVersion": "v1",
+            "kind": "ConfigMap",
+            "metadata": {"name": "coredns-custom", "namespace": "kube-system"},
+            "data": self.data,
+        });
+        lab.apply(&config_map.to_string());
+
+        wait_until("the entries have changed", || {
+            let has_entries = lab.dig("n1", &["h0.test"]) == ["10.0.0.1"];
+            has_entries == self.has_entries
+        });
+    }
+
+    fn finish_round(&mut self) {
+        let batches = std::mem::take(&mut self.batches);
+        let best_rate = batches.rates.into_iter().fold(0.0, f64::max);
+        let best_cost = batches.costs.into_iter().fold(f64::INFINITY, f64::min);
+
+        self.rounds.rates.push(best_rate);
+        self.rounds.costs.push(best_cost);
+    }
+}
+
+fn entries() -> Result<Value> {
     let mut hosts = String::new();
     let mut rules = String::new();
     let mut servers = String::new();

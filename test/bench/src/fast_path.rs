@@ -29,9 +29,16 @@ const WARM_UP: Duration = Duration::from_millis(200);
 struct Side {
     client: NetNs,
     listener: TcpListener,
-    /// The pod's address, and the Service's.
-    targets: [SocketAddr; 2],
+    pod: SocketAddr,
+    service: SocketAddr,
     _lab: Lab,
+}
+
+/// The address that the client connects to.
+#[derive(Clone, Copy)]
+enum Target {
+    Pod,
+    Service,
 }
 
 /// Both ends of a TCP connection.
@@ -43,27 +50,60 @@ struct Connection {
 /// Measures operations per second.
 type Batch = fn(&Side, SocketAddr, &mut Connection) -> io::Result<f64>;
 
+/// A row of the output.
+struct Metric {
+    name: &'static str,
+    batch: Batch,
+    /// Converts the batch's result to the unit in `name`.
+    factor: f64,
+    digits: usize,
+}
+
+const METRICS: [Metric; 3] = [
+    Metric {
+        name: "round trips per second",
+        batch: round_trips,
+        factor: 1.0,
+        digits: 0,
+    },
+    Metric {
+        name: "Gbit/s",
+        batch: stream,
+        factor: 1e-9,
+        digits: 1,
+    },
+    Metric {
+        name: "new connections per second",
+        batch: connect,
+        factor: 1.0,
+        digits: 0,
+    },
+];
+
 pub(crate) fn measure(rounds: usize) -> Result<()> {
-    let sides = [Side::new(true)?, Side::new(false)?];
-    let batches: [(&str, Batch, f64, usize); 3] = [
-        ("round trips per second", round_trips, 1.0, 0),
-        ("Gbit/s", stream, 1e-9, 1),
-        ("new connections per second", connect, 1.0, 0),
-    ];
-    for (target, via) in ["pod to pod", "through a ClusterIP"].into_iter().enumerate() {
-        for (what, batch, factor, digits) in batches {
-            let mut rates = [Vec::new(), Vec::new()];
+    let fast = Side::new(true)?;
+    let plain = Side::new(false)?;
+
+    for (target, via) in [
+        (Target::Pod, "pod to pod"),
+        (Target::Service, "through a ClusterIP"),
+    ] {
+        for metric in METRICS {
+            let mut fast_rates = Vec::new();
+            let mut plain_rates = Vec::new();
             for _ in 0..rounds {
-                let best = sides[0].client.run(|| best_rates(&sides, target, batch))??;
-                for (rates, best) in rates.iter_mut().zip(best) {
-                    rates.push(best);
-                }
+                let [fast_rate, plain_rate] = fast
+                    .client
+                    .run(|| best_rates([&fast, &plain], target, metric.batch))??;
+                fast_rates.push(fast_rate);
+                plain_rates.push(plain_rate);
             }
+
             row(
-                &format!("{what}, {via}: with --fast-path, without"),
-                &Spread::scaled(&rates[0], factor, digits).to_string(),
-                &Spread::scaled(&rates[1], factor, digits).to_string(),
-                &Spread::new(&ratios(&rates[0], &rates[1]), 2).to_string(),
+                &format!("{}, {via}: with --fast-path, without", metric.name),
+                &Spread::scaled(&fast_rates, metric.factor, metric.digits).to_string(),
+                &Spread::scaled(&plain_rates, metric.factor, metric.digits).to_string(),
+                &Spread::new(&ratios(&fast_rates, &plain_rates), 2).to_string(),
             );
         }
     }
@@ -71,14 +111,14 @@ pub(crate) fn measure(rounds: usize) -> Result<()> {
 }
 
 /// Switches the calling thread between the clients' namespaces.
-fn best_rates(sides: &[Side; 2], target: usize, batch: Batch) -> Result<[f64; 2]> {
+fn best_rates(sides: [&Side; 2], target: Target, batch: Batch) -> Result<[f64; 2]> {
     let mut connections = Vec::new();
     for side in sides {
         side.client.enter_this_thread()?;
-        let mut connection = side.connect(side.targets[target])?;
+        let mut connection = side.connect(side.address(target))?;
         let start_time = Instant::now();
         while start_time.elapsed() < WARM_UP {
-            round_trips(side, side.targets[target], &mut connection)?;
+            round_trips(side, side.address(target), &mut connection)?;
         }
         connections.push(connection);
     }
@@ -87,7 +127,7 @@ fn best_rates(sides: &[Side; 2], target: usize, batch: Batch) -> Result<[f64; 2]
     for _ in 0..BATCHES {
         for ((side, connection), best) in sides.iter().zip(&mut connections).zip(&mut best) {
             side.client.enter_this_thread()?;
-            *best = best.max(batch(side, side.targets[target], connection)?);
+            *best = best.max(batch(side, side.address(target), connection)?);
         }
     }
     Ok(best)
@@ -98,12 +138,15 @@ impl Side {
         let lab = Lab::up(&["--nodes=2", &format!("--agent-arg=--fast-path={fast_path}")]);
         lab.pod("server", "n2", "app=server");
         lab.pod("visitor", "n1", "app=visitor");
+
         let ports = [80, PORT].map(|port| json!({"name": format!("p{port}"), "port": port}));
-        let spec = json!({"selector": {"app": "server"}, "ports": ports});
-        lab.apply(
-            &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "server"}, "spec": spec})
-                .to_string(),
-        );
+        let manifest = json!({
+            "apiVersion": "v1",
+            "kind": "Service",
+            "metadata": {"name": "server"},
+            "spec": {"selector": {"app": "server"}, "ports": ports},
+        });
+        lab.apply(&manifest.to_string());
 
         let pod = lab.pod_ip("server");
         let service = lab.cluster_ip("server");
@@ -121,12 +164,17 @@ impl Side {
         Ok(Self {
             client: NetNs::open(&lab.namespace("visitor"))?,
             listener: server.run(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)))??,
-            targets: [
-                SocketAddr::new(pod.parse()?, PORT),
-                SocketAddr::new(service.parse()?, PORT),
-            ],
+            pod: SocketAddr::new(pod.parse()?, PORT),
+            service: SocketAddr::new(service.parse()?, PORT),
             _lab: lab,
         })
+    }
+
+    fn address(&self, target: Target) -> SocketAddr {
+        match target {
+            Target::Pod => self.pod,
+            Target::Service => self.service,
+        }
     }
 
     fn connect(&self, to: SocketAddr) -> io::Result<Connection> {
@@ -165,7 +213,8 @@ fn stream(_: &Side, _: SocketAddr, Connection { client, server }: &mut Connectio
     Ok(blocks * (BLOCK * 8) as f64)
 }
 
-/// Each connection has one round trip. A cached connection is open meanwhile, so the programs do their lookups.
+/// Each connection has one round trip. A cached connection is open meanwhile, so the programs do their
+/// lookups.
 fn connect(side: &Side, to: SocketAddr, open: &mut Connection) -> io::Result<f64> {
     round_trip(open)?;
     rate(CONNECTIONS, || {

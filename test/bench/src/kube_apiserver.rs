@@ -53,9 +53,14 @@ impl KubeApiserver {
             format!("{token},admin,1,system:masters\n"),
         )?;
         let kubeconfig = etcd.file("kubeconfig.json");
-        let cluster = json!({"server": format!("https://127.0.0.1:{port}"), "certificate-authority": etcd.file("ca.crt")});
+        let cluster = json!({
+            "server": format!("https://127.0.0.1:{port}"),
+            "certificate-authority": etcd.file("ca.crt"),
+        });
         let config = json!({
-            "apiVersion": "v1", "kind": "Config", "current-context": "bench",
+            "apiVersion": "v1",
+            "kind": "Config",
+            "current-context": "bench",
             "clusters": [{"name": "bench", "cluster": cluster}],
             "contexts": [{"name": "bench", "context": {"cluster": "bench", "user": "bench"}}],
             "users": [{"name": "bench", "user": {"token": token}}],

@@ -12,14 +12,20 @@ use crate::{cpu, memory};
 /// It includes one round of the readiness probes.
 const IDLE_TIME: Duration = Duration::from_secs(10);
 
+/// The measurements of an idle process, one for each round.
+#[derive(Default)]
+struct IdleUsage {
+    megabytes: Vec<f64>,
+    wake_ups_per_second: Vec<f64>,
+}
+
 /// Brings up labs of three nodes with a Service of two pods, one by one, and for comparison the same
 /// namespaces and links made with `ip`, with nothing running in them.
 pub(crate) fn measure(rounds: usize) -> Result<()> {
     let mut startup = Vec::new();
     let mut baseline = Vec::new();
-    let mut server = Vec::new();
-    let mut agent = Vec::new();
-    let mut wake_ups = [Vec::new(), Vec::new()];
+    let mut server = IdleUsage::default();
+    let mut agent = IdleUsage::default();
     for round in 0..rounds {
         baseline.push(create_links_with_ip(round)?);
 
@@ -35,14 +41,14 @@ pub(crate) fn measure(rounds: usize) -> Result<()> {
         startup.push(start_time.elapsed().as_secs_f64());
 
         std::thread::sleep(memory::SETTLE);
-        let pids = [pid(&lab, "n1")?, pid(&lab, "n3")?];
-        let before = pids.map(cpu::wake_ups);
+        let server_pid = pid(&lab, "n1")?;
+        let agent_pid = pid(&lab, "n3")?;
+        let server_wake_ups = cpu::wake_ups(server_pid)?;
+        let agent_wake_ups = cpu::wake_ups(agent_pid)?;
+
         std::thread::sleep(IDLE_TIME);
-        for ((rates, pid), before) in wake_ups.iter_mut().zip(pids).zip(before) {
-            rates.push((cpu::wake_ups(pid)? - before?) / IDLE_TIME.as_secs_f64());
-        }
-        server.push(resident_mb(&lab, "n1")?);
-        agent.push(resident_mb(&lab, "n3")?);
+        server.record(server_pid, server_wake_ups)?;
+        agent.record(agent_pid, agent_wake_ups)?;
     }
 
     row(
@@ -51,30 +57,36 @@ pub(crate) fn measure(rounds: usize) -> Result<()> {
         &Spread::s(&baseline).to_string(),
         &Spread::new(&ratios(&startup, &baseline), 1).to_string(),
     );
-    for (process, megabytes, wake_ups, bar) in [
-        ("server with agent", &server, &wake_ups[0], "35 MB"),
-        ("agent", &agent, &wake_ups[1], "22 MB"),
-    ] {
-        let rate = Spread::new(wake_ups, 1).to_string();
+    server.print("server with agent", "35 MB");
+    agent.print("agent", "22 MB");
+    Ok(())
+}
+
+impl IdleUsage {
+    /// `wake_ups_before` is the process's count at the start of [`IDLE_TIME`].
+    fn record(&mut self, pid: u32, wake_ups_before: f64) -> Result<()> {
+        let wake_ups = cpu::wake_ups(pid)? - wake_ups_before;
+        self.wake_ups_per_second.push(wake_ups / IDLE_TIME.as_secs_f64());
+        self.megabytes.push(memory::resident_mb(pid)?);
+        Ok(())
+    }
+
+    fn print(&self, process: &str, target: &str) {
+        let rate = Spread::new(&self.wake_ups_per_second, 1).to_string();
         row(&format!("wake-ups per second, idle: {process}"), &rate, "", "");
         row(
             &format!("resident memory, idle, program text included: {process}"),
-            &Spread::new(megabytes, 1).unit(" MB").to_string(),
-            &format!("target {bar}"),
+            &Spread::new(&self.megabytes, 1).unit(" MB").to_string(),
+            &format!("target {target}"),
             "",
         );
     }
-    Ok(())
 }
 
 /// Polls until the condition holds, and panics on timeout.
 #[track_caller]
 pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     svcnet_e2e::until(what, || if condition() { Some(()) } else { None });
-}
-
-fn resident_mb(lab: &Lab, node: &str) -> Result<f64> {
-    memory::resident_mb(pid(lab, node)?)
 }
 
 /// The process of a node's server or agent.

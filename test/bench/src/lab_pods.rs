@@ -63,13 +63,13 @@ fn measure_idle(nodes: u32, pods: u32) -> Result<()> {
         "",
     );
 
-    let per_pod = |full: f64, empty: f64| (full - empty) / f64::from(pods);
+    let cores_per_pod = (full.cores - empty.cores) / f64::from(pods);
+    let megabytes_per_pod = (full.megabytes - empty.megabytes) / f64::from(pods);
     row(
         "one pod at rest: its server, its supervisor, and its share of the agents",
         &format!(
-            "{:.3} % of a core, {:.1} MB",
-            100.0 * per_pod(full.cores, empty.cores),
-            per_pod(full.megabytes, empty.megabytes)
+            "{:.3} % of a core, {megabytes_per_pod:.1} MB",
+            100.0 * cores_per_pod
         ),
         "targets 0.1 %, 5 MB",
         "",
@@ -94,12 +94,15 @@ impl Usage {
             .flatten();
         let pids: Vec<u32> = pids.filter_map(|pid| pid.as_u64()?.try_into().ok()).collect();
 
-        let cpu = || pids.iter().map(|pid| cpu::of_process(*pid)).sum::<Result<f64>>();
-        let before = cpu()?;
+        let before = cpu_seconds(&pids)?;
         std::thread::sleep(IDLE_TIME);
         Ok(Self {
-            cores: (cpu()? - before) / IDLE_TIME.as_secs_f64(),
+            cores: (cpu_seconds(&pids)? - before) / IDLE_TIME.as_secs_f64(),
             megabytes: pids.iter().map(|pid| memory::pss_mb(*pid)).sum::<Result<f64>>()?,
         })
     }
+}
+
+fn cpu_seconds(pids: &[u32]) -> Result<f64> {
+    pids.iter().map(|pid| cpu::of_process(*pid)).sum()
 }

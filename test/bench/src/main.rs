@@ -197,8 +197,8 @@ enum Benchmark {
         #[arg(long, default_value_t = 5)]
         runs: usize,
     },
-    /// The control plane with simulated kubelets, against kube-apiserver with etcd, kube-controller-manager and
-    /// kube-scheduler, which must be on the PATH.
+    /// The control plane with simulated kubelets, against kube-apiserver with etcd, kube-controller-manager
+    /// and kube-scheduler, which must be on the PATH.
     Scale(scale::Plan),
     /// The store: durable creates against etcd puts (Debian: etcd-server), a large list, one change to many
     /// watchers.

@@ -72,13 +72,10 @@ pub(crate) fn measure(rounds: usize, seconds: f64, trips: u32) -> Result<()> {
         ),
     ] {
         let networks = [
-            Setup::Overlay(mode),
-            Setup::Manual(mode),
-            Setup::ManualMasqueraded(mode),
-        ]
-        .map(Network::new);
-        let [ours, bare, masqueraded] = networks;
-        let networks = [ours?, bare?, masqueraded?];
+            Network::new(Setup::Overlay(mode))?,
+            Network::new(Setup::Manual(mode))?,
+            Network::new(Setup::ManualMasqueraded(mode))?,
+        ];
         let mut rates: [Rates; SIDES] = Default::default();
 
         // Warm up: the first packets of a path are slower.

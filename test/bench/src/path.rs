@@ -2,8 +2,10 @@
 //! through a ClusterIP for a connection and a stream, with few Services loaded and with many.
 //!
 //! ```text
-//! client 10.244.2.2 --- 10.244.2.1 node 10.244.1.1 --- 10.244.1.2 and, behind the ClusterIP, .3, .4 and .5 pod
+//! client 10.244.2.2 --- 10.244.2.1 node 10.244.1.1 --- 10.244.1.2 pod
 //! ```
+//! The pod also has the addresses 10.244.1.3 to 10.244.1.5, which are behind the ClusterIP.
+//!
 //! The client has a pod address too: nothing is masqueraded, so the two paths differ only in the translation.
 
 use std::io::{Read, Write};

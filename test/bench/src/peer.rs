@@ -85,7 +85,9 @@ fn run_once(services: u32, timeout: Duration) -> Result<Option<RunTimes>> {
     for change in 0..CHANGES {
         let n = change * 17 % services;
         let text = format!(
-            "add chain ip peer e{n}x3\nadd rule ip peer e{n}x3 meta l4proto tcp dnat to {}:80\nflush chain ip peer s{n}\n\
+            "add chain ip peer e{n}x3\n\
+             add rule ip peer e{n}x3 meta l4proto tcp dnat to {}:80\n\
+             flush chain ip peer s{n}\n\
              add rule ip peer s{n} {}\n",
             endpoint_ip(n, 3),
             load_balancing_rule(n, 4)

@@ -29,6 +29,12 @@ struct Rates {
     bits: Vec<f64>,
 }
 
+/// The seconds that each change of one kind took.
+struct ChangeTimes {
+    what: &'static str,
+    seconds: Vec<f64>,
+}
+
 fn format_rate(values: &[f64]) -> String {
     format!("{:.0}", median(values))
 }
@@ -42,8 +48,9 @@ pub(crate) fn measure(policies: u32, pods: u32, rounds: usize, connections: u32)
     let path = Path::new(0, synthetic::nftables)?;
     let cluster = Cluster::new(policies, pods);
     let (mut engine, load) = path.node().run(|| cluster.load())??;
+
     let size = format!("{policies} NetworkPolicies, {pods} pods of the node");
-    for (what, seconds) in path.node().run(|| cluster.change(&mut engine))?? {
+    for ChangeTimes { what, seconds } in path.node().run(|| cluster.change(&mut engine))?? {
         let times = format!(
             "{:.2} ms (p99 {:.2})",
             median(&seconds) * 1e3,
@@ -72,6 +79,7 @@ pub(crate) fn measure(policies: u32, pods: u32, rounds: usize, connections: u32)
         path.node()
             .run(|| apply::rebuild(&mut Socket::open()?, &FAMILIES, &plan))??;
     }
+
     let what =
         format!("connections per second to a pod that two of {policies} policies isolate, against no policy");
     row(
@@ -126,15 +134,28 @@ impl Cluster {
         let namespace = Self::namespace(number);
         let labels = (self.pods / NAMESPACES).max(1);
         let own = number / NAMESPACES % labels;
-        let object = json!({"metadata": {}, "spec": {
-            "podSelector": {"matchLabels": {"app": format!("a{own}")}},
-            "ingress": [
-                {"from": [{"podSelector": {"matchLabels": {"app": format!("a{}", (own + 1) % labels)}}}],
-                 "ports": [{"port": port, "endPort": port + 1}, {"port": 8000, "endPort": 8010}]},
-                {"from": [{"ipBlock": {"cidr": format!("10.{}.0.0/16", number % 200),
-                                       "except": [format!("10.{}.1.0/24", number % 200)]}}]},
+        let next = (own + 1) % labels;
+        let network = number % 200;
+
+        let from_pods = json!({
+            "from": [{"podSelector": {"matchLabels": {"app": format!("a{next}")}}}],
+            "ports": [
+                {"port": port, "endPort": port + 1},
+                {"port": 8000, "endPort": 8010},
             ],
-        }});
+        });
+        let block = json!({
+            "cidr": format!("10.{network}.0.0/16"),
+            "except": [format!("10.{network}.1.0/24")],
+        });
+        let object = json!({
+            "metadata": {},
+            "spec": {
+                "podSelector": {"matchLabels": {"app": format!("a{own}")}},
+                "ingress": [from_pods, {"from": [{"ipBlock": block}]}],
+            },
+        });
+
         let (policy, _) = Policy::parse(&namespace, &serde_json::from_value(object)?).context("a policy")?;
         Ok((ObjectKey::new(namespace, format!("policy-{number}")), policy))
     }
@@ -193,7 +214,7 @@ impl Cluster {
     }
 
     /// Changes of each kind, one by one.
-    fn change(&self, engine: &mut Engine) -> Result<Vec<(&'static str, Vec<f64>)>> {
+    fn change(&self, engine: &mut Engine) -> Result<Vec<ChangeTimes>> {
         let mut socket = Socket::open()?;
         let mut remote_pod_added = Vec::new();
         let mut local_pod_added = Vec::new();
@@ -226,11 +247,26 @@ impl Cluster {
         }
 
         Ok(vec![
-            ("a pod elsewhere comes", remote_pod_added),
-            ("a pod of this node comes", local_pod_added),
-            ("a policy changes", policy_changed),
-            ("a policy comes", policy_added),
-            ("a policy goes", policy_deleted),
+            ChangeTimes {
+                what: "a pod elsewhere comes",
+                seconds: remote_pod_added,
+            },
+            ChangeTimes {
+                what: "a pod of this node comes",
+                seconds: local_pod_added,
+            },
+            ChangeTimes {
+                what: "a policy changes",
+                seconds: policy_changed,
+            },
+            ChangeTimes {
+                what: "a policy comes",
+                seconds: policy_added,
+            },
+            ChangeTimes {
+                what: "a policy goes",
+                seconds: policy_deleted,
+            },
         ])
     }
 }

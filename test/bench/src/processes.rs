@@ -42,6 +42,12 @@ struct Memory {
 /// A process that is killed when dropped.
 struct Process(Child);
 
+impl Process {
+    fn pid(&self) -> u32 {
+        self.0.id()
+    }
+}
+
 impl Drop for Process {
     fn drop(&mut self) {
         _ = self.0.kill();
@@ -59,22 +65,20 @@ pub(crate) fn measure(services: u32, runs: usize) -> Result<()> {
     for _ in 0..runs {
         memory.run(services)?;
     }
-    for (what, loaded, idle, bar) in [
-        (
-            "`svcnet server --disable-agent`",
-            &memory.server,
-            &memory.server_idle,
-            "bars 150 MB, 30 MB",
-        ),
-        ("`svcnet proxy`", &memory.proxy, &memory.proxy_idle, "bar 60 MB"),
-    ] {
-        row(
-            &format!("resident memory of {what} with {services} services x 3 and their slices; without any"),
-            &megabytes(loaded),
-            &megabytes(idle),
-            bar,
-        );
-    }
+
+    let load = format!("with {services} services x 3 and their slices; without any");
+    row(
+        &format!("resident memory of `svcnet server --disable-agent` {load}"),
+        &megabytes(&memory.server),
+        &megabytes(&memory.server_idle),
+        "bars 150 MB, 30 MB",
+    );
+    row(
+        &format!("resident memory of `svcnet proxy` {load}"),
+        &megabytes(&memory.proxy),
+        &megabytes(&memory.proxy_idle),
+        "bar 60 MB",
+    );
     row(
         &format!("the most that `svcnet proxy` held while {services} services x 3 came in"),
         &megabytes(&memory.proxy_peak),
@@ -107,24 +111,25 @@ impl Memory {
         netns.run(|| svcnet_e2e::until("the API answers", || connect(API_PORT).ok()))?;
         self.server_idle.push(idle_resident_mb(&server)?);
 
-        let start_proxy = || {
-            start(&netns, directory.path(), "proxy", |command| {
-                command.arg("proxy").arg("--kubeconfig").arg(&kubeconfig);
-            })
-        };
-        let idle = start_proxy()?;
+        let idle = start_proxy(&netns, directory.path(), &kubeconfig)?;
         netns.run(|| wait_for_services(0))?;
         self.proxy_idle.push(idle_resident_mb(&idle)?);
         drop(idle);
 
         netns.run(|| create_services(&kubeconfig, services))??;
-        let loaded = start_proxy()?;
+        let loaded = start_proxy(&netns, directory.path(), &kubeconfig)?;
         netns.run(|| wait_for_services(services))?;
         self.proxy.push(idle_resident_mb(&loaded)?);
-        self.proxy_peak.push(peak_mb(loaded.0.id())?);
-        self.server.push(resident_mb(server.0.id())?);
+        self.proxy_peak.push(peak_mb(loaded.pid())?);
+        self.server.push(resident_mb(server.pid())?);
         Ok(())
     }
+}
+
+fn start_proxy(netns: &OwnedNetNs, directory: &Path, kubeconfig: &Path) -> Result<Process> {
+    start(netns, directory, "proxy", |command| {
+        command.arg("proxy").arg("--kubeconfig").arg(kubeconfig);
+    })
 }
 
 fn start(
@@ -148,7 +153,7 @@ fn start(
 
 fn idle_resident_mb(process: &Process) -> Result<f64> {
     std::thread::sleep(SETTLE);
-    resident_mb(process.0.id())
+    resident_mb(process.pid())
 }
 
 fn connect(port: u16) -> std::io::Result<TcpStream> {

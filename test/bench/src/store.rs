@@ -132,7 +132,7 @@ impl Server {
 /// clients.
 enum Writer {
     Ours(kube::Client),
-    Etcd(SharedValues, String),
+    Etcd(Box<SharedValues>, String),
 }
 
 impl Writer {
@@ -197,17 +197,16 @@ async fn writes(plan: &Plan) -> Result<()> {
         let etcd = Etcd::start().await;
         let mut writers = Vec::new();
         for _ in 0..CLIENTS {
-            writers.push(Writer::Etcd(
-                SharedValues::new(&etcd.config("/bench"))?,
-                value.clone(),
-            ));
+            let values = SharedValues::new(&etcd.config("/bench"))?;
+            writers.push(Writer::Etcd(Box::new(values), value.clone()));
         }
         theirs.push(rate(plan.seconds, writers).await?);
     }
 
     row(
         &format!(
-            "creates per second, durable when answered, {CLIENTS} clients; puts of etcd 3.4 of the same size, same disk"
+            "creates per second, durable when answered, {CLIENTS} clients; \
+             puts of etcd 3.4 of the same size, same disk"
         ),
         &Spread::new(&ours, 0).to_string(),
         &Spread::new(&theirs, 0).to_string(),
@@ -219,10 +218,15 @@ async fn writes(plan: &Plan) -> Result<()> {
 /// Approximate stored size of such a ConfigMap.
 fn stored_len() -> Result<usize> {
     let object = json!({
-        "apiVersion": "v1", "kind": "ConfigMap", "data": {"x": "x".repeat(PAYLOAD)},
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "data": {"x": "x".repeat(PAYLOAD)},
         "metadata": {
-            "name": "c10-1000", "namespace": "default", "resourceVersion": "1000000",
-            "uid": "00000000-0000-4000-8000-000000000000", "creationTimestamp": "2026-01-01T00:00:00Z",
+            "name": "c10-1000",
+            "namespace": "default",
+            "resourceVersion": "1000000",
+            "uid": "00000000-0000-4000-8000-000000000000",
+            "creationTimestamp": "2026-01-01T00:00:00Z",
         },
     });
     Ok(serde_json::to_string(&object)?.len())
@@ -327,6 +331,7 @@ async fn fan_out(plan: &Plan) -> Result<()> {
         config_maps
             .create(&PostParams::default(), &serde_json::from_value(map)?)
             .await?;
+
         let mut last = start_time;
         sent = 0;
         for _ in 0..plan.watchers {
@@ -342,11 +347,13 @@ async fn fan_out(plan: &Plan) -> Result<()> {
     let per_watcher_kb = (with_watchers - before) * 1024.0 / plan.watchers as f64;
     row(
         &format!(
-            "one create to all of {} watchers, from asking for it; bytes; memory for a watcher, with its TLS connection",
+            "one create to all of {} watchers, from asking for it; bytes; \
+             memory for a watcher, with its TLS connection",
             plan.watchers
         ),
         &format!(
-            "{}; {} kB; {per_watcher_kb:.0} kB ({before:.0} MB without, {with_watchers:.0} MB with, {after:.0} MB afterwards)",
+            "{}; {} kB; {per_watcher_kb:.0} kB \
+             ({before:.0} MB without, {with_watchers:.0} MB with, {after:.0} MB afterwards)",
             Spread::ms(&seconds),
             sent / 1000
         ),

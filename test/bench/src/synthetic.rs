@@ -79,7 +79,10 @@ fn service_of(name: &str, cluster_ip: Ipv4Addr, ports: &[u16]) -> Result<Service
     Ok(serde_json::from_value(json!({
         "metadata": {"name": name, "namespace": "default"},
         "spec": {
-            "type": "ClusterIP", "clusterIP": cluster_ip, "clusterIPs": [cluster_ip], "ipFamilies": ["IPv4"],
+            "type": "ClusterIP",
+            "clusterIP": cluster_ip,
+            "clusterIPs": [cluster_ip],
+            "ipFamilies": ["IPv4"],
             "ports": ports,
         },
     }))?)
@@ -102,7 +105,8 @@ fn slice_of(service: &str, ports: &[u16], endpoints: &[Ipv4Addr]) -> Result<Endp
         .collect();
     Ok(serde_json::from_value(json!({
         "metadata": {
-            "name": format!("{service}-1"), "namespace": "default",
+            "name": format!("{service}-1"),
+            "namespace": "default",
             "labels": {"kubernetes.io/service-name": service},
         },
         "addressType": "IPv4",

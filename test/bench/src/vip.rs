@@ -28,18 +28,18 @@ pub(crate) fn measure(rounds: usize, connections: u32) -> Result<()> {
     let vip = SocketAddr::new(vip.parse()?, 80);
     let pod = SocketAddr::new(pod.parse()?, 80);
 
-    let mut rates = [Vec::new(), Vec::new()];
+    let mut through_vip = Vec::new();
+    let mut direct = Vec::new();
     for _ in 0..rounds {
-        for (rate, target) in rates.iter_mut().zip([vip, pod]) {
-            rate.push(visitor.run(|| connection_rate(target, connections))??);
-        }
+        through_vip.push(visitor.run(|| connection_rate(vip, connections))??);
+        direct.push(visitor.run(|| connection_rate(pod, connections))??);
     }
 
     row(
         "connections per second, pod to pod elsewhere: through the ClusterIP, straight",
-        &Spread::new(&rates[0], 0).to_string(),
-        &Spread::new(&rates[1], 0).to_string(),
-        &format!("{}; bar 0.9", Spread::new(&ratios(&rates[0], &rates[1]), 2)),
+        &Spread::new(&through_vip, 0).to_string(),
+        &Spread::new(&direct, 0).to_string(),
+        &format!("{}; bar 0.9", Spread::new(&ratios(&through_vip, &direct), 2)),
     );
     Ok(())
 }

@@ -80,18 +80,19 @@ pub(crate) fn measure(rounds: usize, seconds: f64, trips: u32) -> Result<()> {
 
 impl Side {
     fn new(mode: &str) -> Result<Self> {
-        let args = ["server", "agent"].map(|kind| {
-            [
-                format!("--{kind}-arg=--overlay={mode}"),
-                format!("--{kind}-arg=--mtu=1420"),
-            ]
-        });
-        let args: Vec<&str> = args.iter().flatten().map(String::as_str).collect();
-        let lab = Lab::up(&[&["--nodes", "2"], &args[..]].concat());
+        let lab = Lab::up(&[
+            "--nodes",
+            "2",
+            &format!("--server-arg=--overlay={mode}"),
+            "--server-arg=--mtu=1420",
+            &format!("--agent-arg=--overlay={mode}"),
+            "--agent-arg=--mtu=1420",
+        ]);
         lab.pod("p1", "n1", "app=bench");
         // Its default program would take the ports of `serve`.
         lab.pod_with("p2", "n2", "app=bench", &["--", "sleep", "3600"]);
         NetNs::open(&lab.namespace("p2"))?.run(serve)??;
+
         Ok(Self {
             client: NetNs::open(&lab.namespace("p1"))?,
             server: lab.pod_ip("p2").parse()?,
@@ -103,33 +104,30 @@ impl Side {
 
     /// Returns a description of the devices.
     fn connect_manually(&self) -> Result<&'static str> {
-        let shell = |node: &str, script: &str| {
-            let output = self.lab.exec(node, &["sh", "-ec", script]);
-            ensure!(output.ok, "{script}: {}", output.err);
-            Ok(output.out.trim().to_string())
-        };
-
-        let secrets = [shell("n1", "wg genkey")?, shell("n2", "wg genkey")?];
+        let secrets = [self.shell("n1", "wg genkey")?, self.shell("n2", "wg genkey")?];
         let mut is_in_kernel = true;
         for (own, other) in [(1, 2), (2, 1)] {
             // wireguard-go keeps its control sockets in one directory of the host.
             let node = format!("n{own}");
             let link = format!("hand{own}x{}", std::process::id());
-            is_in_kernel = shell(&node, &format!("ip link add {link} type wireguard")).is_ok();
+            is_in_kernel = self
+                .shell(&node, &format!("ip link add {link} type wireguard"))
+                .is_ok();
             if !is_in_kernel {
-                shell(&node, &format!("wireguard-go {link} >/dev/null 2>&1"))?;
+                self.shell(&node, &format!("wireguard-go {link} >/dev/null 2>&1"))?;
             }
 
             let secret = &secrets[own - 1];
             let peer_secret = &secrets[other - 1];
             let pod = self.lab.pod_ip(&format!("p{other}"));
             let script = format!(
-                "echo {secret} | wg set {link} listen-port 51820 private-key /proc/self/fd/0 peer $(echo {peer_secret} | wg pubkey) \
+                "echo {secret} | wg set {link} listen-port 51820 private-key /proc/self/fd/0 \
+                   peer $(echo {peer_secret} | wg pubkey) \
                    endpoint 172.30.0.1{other}:51820 allowed-ips {pod}
                 ip link set {link} mtu 1420 up
                 ip route add {pod} dev {link}"
             );
-            shell(&node, &script)?;
+            self.shell(&node, &script)?;
         }
 
         Ok(if is_in_kernel {
@@ -137,6 +135,13 @@ impl Side {
         } else {
             "wireguard-go, set up by hand"
         })
+    }
+
+    /// Runs a script on a node, and returns its output.
+    fn shell(&self, node: &str, script: &str) -> Result<String> {
+        let output = self.lab.exec(node, &["sh", "-ec", script]);
+        ensure!(output.ok, "{script}: {}", output.err);
+        Ok(output.out.trim().to_string())
     }
 
     fn turn(&self, seconds: f64, trips: u32) -> Result<Turn> {

@@ -10,7 +10,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use serde_json::{Value, json};
+use serde_json::json;
 use socket2::{Domain, Socket, Type};
 use svcnet_api::connection_policy::HostNetworkPod;
 use svcnet_api::types::ObjectKey;
@@ -61,6 +61,14 @@ struct Run {
     cost: f64,
 }
 
+/// The runs of each proxy, one for each round.
+#[derive(Default)]
+struct Runs {
+    svcnet: Vec<Run>,
+    nginx: Vec<Run>,
+    haproxy: Vec<Run>,
+}
+
 struct Peers {
     nginx: Program,
     haproxy: Program,
@@ -104,18 +112,17 @@ pub(crate) fn measure(rounds: usize, seconds: u32, connections: u32) -> Result<(
 
 /// Prints the results of one load, and returns nginx's rate.
 fn compare(load: Load, rounds: usize, clients: Clients, peers: &Peers) -> Result<f64> {
-    let mut runs: [Vec<Run>; 3] = Default::default();
+    let nginx = peers.nginx.pid();
+    let haproxy = peers.haproxy.pid();
+
+    let mut runs = Runs::default();
     for _ in 0..rounds {
-        let measured = [
-            run(SVCNET, load, clients, || cpu::of_threads("ingress"))?,
-            run(NGINX, load, clients, || cpu::of_process_tree(peers.nginx.pid()))?,
-            run(HAPROXY, load, clients, || {
-                cpu::of_process_tree(peers.haproxy.pid())
-            })?,
-        ];
-        for (runs, run) in runs.iter_mut().zip(measured) {
-            runs.push(run);
-        }
+        runs.svcnet
+            .push(run(SVCNET, load, clients, || cpu::of_threads("ingress"))?);
+        runs.nginx
+            .push(run(NGINX, load, clients, || cpu::of_process_tree(nginx))?);
+        runs.haproxy
+            .push(run(HAPROXY, load, clients, || cpu::of_process_tree(haproxy))?);
     }
 
     let (what, unit) = match load {
@@ -126,14 +133,15 @@ fn compare(load: Load, rounds: usize, clients: Clients, peers: &Peers) -> Result
     print(&runs, |run| run.rate, &format!("{what} per second"), 0);
     let cost = format!("CPU time for a {unit} in us, kernel included");
     print(&runs, |run| run.cost, &cost, 2);
-    Ok(median(&runs[1].iter().map(|run| run.rate).collect::<Vec<_>>()))
+
+    let nginx_rates: Vec<f64> = runs.nginx.iter().map(|run| run.rate).collect();
+    Ok(median(&nginx_rates))
 }
 
-fn print([svcnet, nginx, haproxy]: &[Vec<Run>; 3], value: impl Fn(&Run) -> f64, what: &str, digits: usize) {
-    let values = |runs: &[Run]| runs.iter().map(&value).collect::<Vec<f64>>();
-    let ours = values(svcnet);
-    for (name, peer) in [("nginx", nginx), ("haproxy", haproxy)] {
-        let theirs = values(peer);
+fn print(runs: &Runs, value: fn(&Run) -> f64, what: &str, digits: usize) {
+    let ours: Vec<f64> = runs.svcnet.iter().map(value).collect();
+    for (name, peer) in [("nginx", &runs.nginx), ("haproxy", &runs.haproxy)] {
+        let theirs: Vec<f64> = peer.iter().map(value).collect();
         row(
             &format!("{what}: svcnet, {name}"),
             &Spread::new(&ours, digits).to_string(),
@@ -187,8 +195,10 @@ fn svcnet(default_certificate: Certificate) -> Result<(Server, [Listener; 2])> {
 /// One Ingress, which routes to the backend.
 fn view() -> Result<View> {
     let mut view = View::default();
-    let service =
-        json!({"metadata": {"name": "a"}, "spec": {"clusterIP": "127.0.0.1", "ports": [{"port": BACKEND}]}});
+    let service = json!({
+        "metadata": {"name": "a"},
+        "spec": {"clusterIP": "127.0.0.1", "ports": [{"port": BACKEND}]},
+    });
     let slice = json!({
         "metadata": {"name": "a", "namespace": "default", "labels": {"kubernetes.io/service-name": "a"}},
         "addressType": "IPv4",
@@ -201,28 +211,43 @@ fn view() -> Result<View> {
         .set(key.clone(), Some(Service::of(&serde_json::from_value(service)?)));
     view.slices
         .set(key.clone(), Slice::of(&serde_json::from_value(slice)?));
-    view.ingresses.set(key, Some(ingress(HOST, &json!({}))?));
+    view.ingresses.set(key, Some(ingress(HOST, None)?));
     Ok(view)
 }
 
-fn ingress(host: &str, extra: &Value) -> Result<Ingress> {
-    let mut annotations = json!({"kubernetes.io/ingress.class": "nginx"});
-    if let (Some(all), Some(extra)) = (annotations.as_object_mut(), extra.as_object()) {
-        all.extend(extra.clone());
+fn ingress(host: &str, redirect: Option<&str>) -> Result<Ingress> {
+    let mut annotations = BTreeMap::from([("kubernetes.io/ingress.class", "nginx")]);
+    if let Some(target) = redirect {
+        annotations.insert("nginx.ingress.kubernetes.io/temporal-redirect", target);
     }
 
     let backend = json!({"service": {"name": "a", "port": {"number": BACKEND}}});
     let ingress = json!({
         "metadata": {"name": "a", "annotations": annotations},
-        "spec": {"rules": [{"host": host, "http": {"paths": [
-            {"path": "/", "pathType": "Prefix", "backend": backend},
-        ]}}]},
+        "spec": {
+            "rules": [{
+                "host": host,
+                "http": {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]},
+            }],
+        },
     });
     Ok(Ingress::of(&serde_json::from_value(ingress)?))
 }
 
-fn parse_number(text: Option<&str>) -> Option<f64> {
-    text?.trim().parse::<f64>().ok()
+impl Run {
+    /// Reads the output of wrk. The proxy has used `cpu_seconds` meanwhile.
+    fn parse(report: &str, cpu_seconds: f64) -> Option<Self> {
+        let rate = report
+            .lines()
+            .find_map(|line| line.strip_prefix("Requests/sec:"))?;
+        let (requests, _) = report.lines().find_map(|line| line.split_once(" requests in "))?;
+        let requests: f64 = requests.trim().parse().ok()?;
+
+        Some(Self {
+            rate: rate.trim().parse().ok()?,
+            cost: cpu_seconds / requests * 1e6,
+        })
+    }
 }
 
 fn run(port: u16, load: Load, clients: Clients, cpu_seconds: impl Fn() -> Result<f64>) -> Result<Run> {
@@ -246,14 +271,5 @@ fn run(port: u16, load: Load, clients: Clients, cpu_seconds: impl Fn() -> Result
 
     let text = String::from_utf8_lossy(&output.stdout);
     anyhow::ensure!(!text.contains("Non-2xx"), "port {port} does not serve: {text}");
-    let rate = parse_number(text.lines().find_map(|line| line.strip_prefix("Requests/sec:")));
-    let requests = parse_number(
-        text.lines()
-            .find_map(|line| line.split_once(" requests in ").map(|(count, _)| count)),
-    );
-    let (rate, requests) = rate.zip(requests).with_context(|| format!("wrk says: {text}"))?;
-    Ok(Run {
-        rate,
-        cost: used / requests * 1e6,
-    })
+    Run::parse(&text, used).with_context(|| format!("wrk says: {text}"))
 }

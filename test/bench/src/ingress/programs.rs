@@ -47,7 +47,10 @@ pub(super) fn nginx(directory: &Path, certificate: &str, key: &str) -> Result<Pr
           listen 127.0.0.1:{NGINX} backlog=4096; listen 127.0.0.1:{tls_port} ssl backlog=4096;
           ssl_certificate {path}/crt; ssl_certificate_key {path}/key; ssl_protocols TLSv1.2 TLSv1.3;
           ssl_session_cache shared:SSL:10m; ssl_session_tickets off; ssl_buffer_size 4k;
-          location / {{ proxy_pass http://backend; proxy_http_version 1.1; {HEADERS} proxy_set_header Connection ''; }}
+          location / {{
+            proxy_pass http://backend; proxy_http_version 1.1;
+            {HEADERS} proxy_set_header Connection '';
+          }}
         }}"
     );
     start_nginx(&directory, &servers, NGINX)
@@ -88,9 +91,21 @@ pub(super) fn haproxy(directory: &Path, certificate: &str, key: &str) -> Result<
     fs::write(&pem, [certificate, key].concat())?;
     let pem = pem.display();
     let config = format!(
-        "global\n nbthread 1\ndefaults\n mode http\n timeout connect 5s\n timeout client 60s\n timeout server 60s\n \
-         http-reuse always\n option forwardfor\nfrontend f\n bind 127.0.0.1:{HAPROXY}\n \
-         bind 127.0.0.1:{tls_port} ssl crt {pem}\n default_backend b\nbackend b\n server s 127.0.0.1:{BACKEND}\n"
+        "global
+          nbthread 1
+        defaults
+          mode http
+          timeout connect 5s
+          timeout client 60s
+          timeout server 60s
+          http-reuse always
+          option forwardfor
+        frontend f
+          bind 127.0.0.1:{HAPROXY}
+          bind 127.0.0.1:{tls_port} ssl crt {pem}
+          default_backend b
+        backend b
+          server s 127.0.0.1:{BACKEND}\n"
     );
 
     fs::write(&file, config)?;

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use nix::sys::signal::Signal;
-use serde_json::json;
 use svcnet_api::types::ObjectKey;
 use svcnet_ingress::desired::{Changes, desired};
 use svcnet_ingress::wire::Server;
@@ -26,7 +25,7 @@ pub(super) fn compare(rounds: usize, server: &Server, directory: &Path) -> Resul
     for n in 0..INGRESSES {
         let key = ObjectKey::new("default", format!("i{n}"));
         view.ingresses
-            .set(key, Some(ingress(&format!("h{n}.test"), &json!({}))?));
+            .set(key, Some(ingress(&format!("h{n}.test"), None)?));
     }
 
     let mut desired = desired(&view);
@@ -38,8 +37,8 @@ pub(super) fn compare(rounds: usize, server: &Server, directory: &Path) -> Resul
     let mut theirs = Vec::new();
     for round in 1..=rounds {
         let target = format!("http://r{round}.test");
-        let annotation = json!({"nginx.ingress.kubernetes.io/temporal-redirect": target});
-        let changed = ingress("h1.test", &annotation)?;
+        let changed = ingress("h1.test", Some(&target))?;
+
         let start = Instant::now();
         let update = view.ingresses.set(ObjectKey::new("default", "i1"), Some(changed));
         desired.update(&view, &Changes::of_ingresses(update));
@@ -74,7 +73,8 @@ fn servers(round: usize) -> String {
         // Writing to memory cannot fail.
         _ = writeln!(
             text,
-            "server {{ listen 127.0.0.1:{PORT}; server_name h{n}.test; location / {{ return 302 {target}; }} }}"
+            "server {{ listen 127.0.0.1:{PORT}; server_name h{n}.test; \
+             location / {{ return 302 {target}; }} }}"
         );
     }
     text

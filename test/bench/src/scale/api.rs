@@ -1,4 +1,4 @@
-//! A small client of the API, for objects as JSON.
+//! A small client of the API.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -10,6 +10,8 @@ use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
+use k8s_openapi::serde::de::DeserializeOwned;
+use kube::api::{ObjectList, WatchEvent};
 use kube::client::{Body, ConfigExt as _};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::Value;
@@ -20,8 +22,8 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The delay after the server has refused a request with 429.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// One HTTP/2 connection for all requests, as a kubelet has. svcnet's own client would open a second one after
-/// a minute.
+/// One HTTP/2 connection for all requests, as a kubelet has. svcnet's own client would open a second one
+/// after a minute.
 #[derive(Clone)]
 pub(super) struct Api {
     client: kube::Client,
@@ -59,10 +61,10 @@ impl Api {
         })
     }
 
-    pub(super) async fn get(&self, path: &str) -> Result<Value> {
-        Ok(serde_json::from_slice(
-            &self.call(Method::GET, path, &Value::Null).await?,
-        )?)
+    pub(super) async fn list<K: Clone + DeserializeOwned>(&self, path: &str) -> Result<Vec<K>> {
+        let body = self.call(Method::GET, path, &Value::Null).await?;
+        let list: ObjectList<K> = serde_json::from_slice(&body)?;
+        Ok(list.items)
     }
 
     /// Returns the body of a successful response. `object` is the request's body unless it is null. The error
@@ -113,14 +115,14 @@ impl Api {
 }
 
 impl Events {
-    /// The next event as JSON text, or `None` when the watch is closed or broken.
-    pub(super) async fn next(&mut self) -> Result<Option<Vec<u8>>> {
+    /// The next event, or `None` when the watch is closed or broken.
+    pub(super) async fn next<K: DeserializeOwned>(&mut self) -> Result<Option<WatchEvent<K>>> {
         loop {
             let mut line = Vec::new();
             std::io::BufRead::read_until(&mut &self.buffer[..], b'\n', &mut line)?;
             if line.ends_with(b"\n") {
                 self.buffer.drain(..line.len());
-                return Ok(Some(line));
+                return Ok(Some(serde_json::from_slice(&line)?));
             }
 
             let Some(Ok(frame)) = self.body.frame().await else {
@@ -146,9 +148,4 @@ pub(super) async fn until(what: &str, mut is_done: impl AsyncFnMut() -> Result<b
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
-}
-
-/// The items of a list.
-pub(super) fn items(list: &Value) -> &[Value] {
-    list["items"].as_array().map_or(&[], Vec::as_slice)
 }

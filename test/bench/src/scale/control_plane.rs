@@ -16,7 +16,8 @@ use crate::kube_apiserver::KubeApiserver;
 use crate::{cpu, memory};
 
 const CLUSTER_CIDR: &str = "--cluster-cidr=10.244.0.0/16";
-/// The flags of both Kubernetes controllers. With the default rate limits, they would be idle most of the time.
+/// The flags of both Kubernetes controllers. With the default rate limits, they would be idle most of the
+/// time.
 const CONTROLLER_FLAGS: [&str; 3] = ["--secure-port=0", "--kube-api-qps=1000", "--kube-api-burst=2000"];
 
 pub(super) struct ControlPlane {
@@ -162,10 +163,18 @@ impl ControlPlane {
         let base = self.directory.path().join(node);
         fs::write(base.with_extension("crt"), params.signed_by(&key, &issuer)?.pem())?;
         fs::write(base.with_extension("key"), key.serialize_pem())?;
-        let user = json!({"client-certificate": base.with_extension("crt"), "client-key": base.with_extension("key")});
+        let user = json!({
+            "client-certificate": base.with_extension("crt"),
+            "client-key": base.with_extension("key"),
+        });
         let config = json!({
-            "apiVersion": "v1", "kind": "Config", "current-context": "bench",
-            "clusters": [{"name": "bench", "cluster": {"server": self.url, "certificate-authority": self.server_ca}}],
+            "apiVersion": "v1",
+            "kind": "Config",
+            "current-context": "bench",
+            "clusters": [{
+                "name": "bench",
+                "cluster": {"server": self.url, "certificate-authority": self.server_ca},
+            }],
             "contexts": [{"name": "bench", "context": {"cluster": "bench", "user": "bench"}}],
             "users": [{"name": "bench", "user": user}],
         });

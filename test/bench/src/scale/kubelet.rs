@@ -1,5 +1,5 @@
-//! Simulated kubelets. Each has its own connection and identity, registers its Node, renews its Lease, watches
-//! its Node, its pods and all Services, and reports that its pods start and stop.
+//! Simulated kubelets. Each has its own connection and identity, registers its Node, renews its Lease,
+//! watches its Node, its pods and all Services, and reports that its pods start and stop.
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
@@ -7,13 +7,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, anyhow, bail};
 use futures::future::try_join4;
 use http::Method;
-use serde_json::{Value, json};
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kube::api::WatchEvent;
+use serde_json::json;
 use tokio::task::JoinSet;
 
-use super::api::{Api, items, until};
+use super::api::{Api, until};
 use super::control_plane::ControlPlane;
 use super::objects::{self, PodState};
 
@@ -40,8 +43,17 @@ struct Kubelet {
     running: RunningPods,
 }
 
-/// The last byte of each pod's address, by uid. `None` once the pod has stopped.
-type Pods = HashMap<String, Option<u8>>;
+/// The pods of a node, by uid.
+type Pods = HashMap<String, KnownPod>;
+
+#[derive(Clone, Copy)]
+enum KnownPod {
+    /// `host` is the last byte of the pod's address.
+    Running {
+        host: u8,
+    },
+    Stopped,
+}
 
 impl Kubelets {
     pub(super) async fn start(control_plane: &ControlPlane, nodes: u8) -> Result<Self> {
@@ -65,10 +77,9 @@ impl Kubelets {
 
         let admin = control_plane.admin().await?;
         let registered = until("all nodes are schedulable", async || {
-            let list = admin.get("/api/v1/nodes").await?;
-            let specs = items(&list).iter().map(|node| &node["spec"]);
-            let ready = specs.filter(|spec| spec["podCIDR"].is_string() && spec["taints"][0].is_null());
-            Ok(ready.count() == usize::from(nodes))
+            let registered = admin.list::<Node>("/api/v1/nodes").await?;
+            let schedulable = registered.iter().filter(|node| is_schedulable(node)).count();
+            Ok(schedulable == usize::from(nodes))
         });
         kubelets.supervise(registered).await?;
         Ok(kubelets)
@@ -88,6 +99,13 @@ impl Kubelets {
             }
         }
     }
+}
+
+fn is_schedulable(node: &Node) -> bool {
+    let Some(spec) = &node.spec else {
+        return false;
+    };
+    spec.pod_cidr.is_some() && spec.taints.as_ref().is_none_or(Vec::is_empty)
 }
 
 impl RunningPods {
@@ -121,10 +139,14 @@ impl Kubelet {
     async fn pod_network(&self, own_node: &str) -> Result<Ipv4Addr> {
         let mut events = self.api.watch(own_node).await?;
         loop {
-            let event = events.next().await?.context("the watch of the Node was closed")?;
-            let event: Value = serde_json::from_slice(&event)?;
-            ensure!(event["type"] != "ERROR", "the watch of the Node failed: {event}");
-            if let Some(cidr) = event["object"]["spec"]["podCIDR"].as_str() {
+            let event = events.next::<Node>().await?;
+            let node = match event.context("the watch of the Node was closed")? {
+                WatchEvent::Added(node) | WatchEvent::Modified(node) | WatchEvent::Deleted(node) => node,
+                WatchEvent::Bookmark(_) => continue,
+                WatchEvent::Error(status) => bail!("the watch of the Node failed: {status:?}"),
+            };
+
+            if let Some(cidr) = node.spec.and_then(|spec| spec.pod_cidr) {
                 return Ok(cidr.trim_end_matches("/24").parse()?);
             }
         }
@@ -135,8 +157,9 @@ impl Kubelet {
         let mut renewals = tokio::time::interval_at(tokio::time::Instant::now() + delay, RENEW_INTERVAL);
         loop {
             renewals.tick().await;
-            let mut lease: Value = serde_json::from_slice(&stored)?;
-            lease["spec"]["renewTime"] = objects::micro_time();
+            let mut lease: Lease = serde_json::from_slice(&stored)?;
+            lease.spec.get_or_insert_default().renew_time = Some(objects::micro_time());
+            let lease = serde_json::to_value(lease)?;
             stored = self.api.call(Method::PUT, &path, &lease).await?;
         }
     }
@@ -153,34 +176,33 @@ impl Kubelet {
         let mut pods = Pods::new();
         loop {
             let mut events = self.api.watch(&path).await?;
-            while let Some(event) = events.next().await? {
-                let event: Value = serde_json::from_slice(&event)?;
-                if event["type"] == "ADDED" || event["type"] == "MODIFIED" {
-                    self.sync_pod(&event["object"], &mut pods).await?;
+            while let Some(event) = events.next::<Pod>().await? {
+                if let WatchEvent::Added(pod) | WatchEvent::Modified(pod) = event {
+                    self.sync_pod(&pod, &mut pods).await?;
                 }
             }
         }
     }
 
-    async fn sync_pod(&self, pod: &Value, pods: &mut Pods) -> Result<()> {
-        let metadata = &pod["metadata"];
-        let uid = metadata["uid"].as_str().context("a pod has no uid")?;
+    async fn sync_pod(&self, pod: &Pod, pods: &mut Pods) -> Result<()> {
+        let metadata = &pod.metadata;
+        let uid = metadata.uid.as_deref().context("a pod has no uid")?;
         let path = format!(
             "/api/v1/namespaces/{}/pods/{}",
-            metadata["namespace"].as_str().unwrap_or_default(),
-            metadata["name"].as_str().unwrap_or_default()
+            metadata.namespace.as_deref().unwrap_or_default(),
+            metadata.name.as_deref().unwrap_or_default()
         );
 
         match pods.get(uid).copied() {
             None => {
                 let host = u8::try_from(pods.len() + 2).context("the node has too many pods")?;
-                pods.insert(uid.to_string(), Some(host));
+                pods.insert(uid.to_string(), KnownPod::Running { host });
                 self.report(&path, uid, host, PodState::Creating).await?;
                 self.report(&path, uid, host, PodState::Running).await?;
                 self.running.0.fetch_add(1, Ordering::Relaxed);
             }
-            Some(Some(host)) if metadata["deletionTimestamp"].is_string() => {
-                pods.insert(uid.to_string(), None);
+            Some(KnownPod::Running { host }) if metadata.deletion_timestamp.is_some() => {
+                pods.insert(uid.to_string(), KnownPod::Stopped);
                 self.report(&path, uid, host, PodState::Terminated).await?;
                 self.confirm_deletion(&path, uid).await?;
                 self.running.0.fetch_sub(1, Ordering::Relaxed);

@@ -1,6 +1,6 @@
 //! The control plane under simulated kubelets: CPU time per pod and memory, at several sizes, against
-//! kube-apiserver with etcd, kube-controller-manager and kube-scheduler. Runs in a network namespace with only a
-//! loopback link.
+//! kube-apiserver with etcd, kube-controller-manager and kube-scheduler. Runs in a network namespace with
+//! only a loopback link.
 
 mod api;
 mod control_plane;
@@ -29,7 +29,12 @@ pub(crate) struct Plan {
     #[arg(long, default_value_t = 1)]
     runs: usize,
     /// Numbers of nodes, at most 250. Each node gets 30 pods.
-    #[arg(long, value_delimiter = ',', default_value = "20,200", value_parser = clap::value_parser!(u8).range(1..=250))]
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "20,200",
+        value_parser = clap::value_parser!(u8).range(1..=250)
+    )]
     nodes: Vec<u8>,
     /// Idle time before memory is measured, in seconds.
     #[arg(long, default_value_t = 100)]

@@ -16,8 +16,8 @@ pub(super) enum PodState {
     Terminated,
 }
 
-pub(super) fn micro_time() -> Value {
-    json!(MicroTime(Timestamp::now()))
+pub(super) fn micro_time() -> MicroTime {
+    MicroTime(Timestamp::now())
 }
 
 pub(super) fn node(name: &str, address: Ipv4Addr) -> Value {
@@ -29,21 +29,47 @@ pub(super) fn node(name: &str, address: Ipv4Addr) -> Value {
         ("Ready", "True", "KubeletReady"),
     ];
     let conditions = conditions.map(|(kind, status, reason)| {
-        json!({"type": kind, "status": status, "reason": reason, "lastHeartbeatTime": now, "lastTransitionTime": now})
+        json!({
+            "type": kind,
+            "status": status,
+            "reason": reason,
+            "lastHeartbeatTime": now,
+            "lastTransitionTime": now,
+        })
     });
-    let resources = json!({"cpu": "8", "memory": "32Gi", "ephemeral-storage": "100Gi", "pods": "110"});
+    let resources = json!({
+        "cpu": "8",
+        "memory": "32Gi",
+        "ephemeral-storage": "100Gi",
+        "pods": "110",
+    });
+
     json!({
-        "apiVersion": "v1", "kind": "Node",
-        "metadata": {"name": name, "labels": {
-            "kubernetes.io/hostname": name, "kubernetes.io/os": "linux", "kubernetes.io/arch": "amd64",
-        }},
+        "apiVersion": "v1",
+        "kind": "Node",
+        "metadata": {
+            "name": name,
+            "labels": {
+                "kubernetes.io/hostname": name,
+                "kubernetes.io/os": "linux",
+                "kubernetes.io/arch": "amd64",
+            },
+        },
         "status": {
-            "capacity": resources, "allocatable": resources, "conditions": conditions,
-            "addresses": [{"type": "InternalIP", "address": address}, {"type": "Hostname", "address": name}],
+            "capacity": resources,
+            "allocatable": resources,
+            "conditions": conditions,
+            "addresses": [
+                {"type": "InternalIP", "address": address},
+                {"type": "Hostname", "address": name},
+            ],
             "daemonEndpoints": {"kubeletEndpoint": {"Port": 10250}},
             "nodeInfo": {
-                "kubeletVersion": "v1.34.0", "containerRuntimeVersion": "containerd://2.1.4",
-                "operatingSystem": "linux", "architecture": "amd64", "kernelVersion": "6.12.0",
+                "kubeletVersion": "v1.34.0",
+                "containerRuntimeVersion": "containerd://2.1.4",
+                "operatingSystem": "linux",
+                "architecture": "amd64",
+                "kernelVersion": "6.12.0",
             },
         },
     })
@@ -51,24 +77,36 @@ pub(super) fn node(name: &str, address: Ipv4Addr) -> Value {
 
 pub(super) fn lease(node: &str) -> Value {
     json!({
-        "apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": node},
+        "apiVersion": "coordination.k8s.io/v1",
+        "kind": "Lease",
+        "metadata": {"name": node},
         "spec": {"holderIdentity": node, "leaseDurationSeconds": 40, "renewTime": micro_time()},
     })
 }
 
 pub(super) fn deployment(name: &str, replicas: usize) -> Value {
     let container = json!({
-        "name": "web", "image": IMAGE,
+        "name": "web",
+        "image": IMAGE,
         "ports": [{"name": "http", "containerPort": 8080}],
-        "env": [{"name": "LOG_LEVEL", "value": "info"}, {"name": "SERVICE_NAME", "value": name}],
-        "resources": {"requests": {"cpu": "50m", "memory": "64Mi"}, "limits": {"memory": "128Mi"}},
+        "env": [
+            {"name": "LOG_LEVEL", "value": "info"},
+            {"name": "SERVICE_NAME", "value": name},
+        ],
+        "resources": {
+            "requests": {"cpu": "50m", "memory": "64Mi"},
+            "limits": {"memory": "128Mi"},
+        },
         "readinessProbe": {"httpGet": {"path": "/healthz", "port": "http"}},
     });
     let labels = json!({"app.kubernetes.io/name": name, "app.kubernetes.io/part-of": "shop"});
     json!({
-        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name, "labels": labels},
+        "apiVersion": "apps/v1",
+        "kind": "Deployment",
+        "metadata": {"name": name, "labels": labels},
         "spec": {
-            "replicas": replicas, "selector": {"matchLabels": {"app.kubernetes.io/name": name}},
+            "replicas": replicas,
+            "selector": {"matchLabels": {"app.kubernetes.io/name": name}},
             "template": {"metadata": {"labels": labels}, "spec": {"containers": [container]}},
         },
     })
@@ -76,7 +114,9 @@ pub(super) fn deployment(name: &str, replicas: usize) -> Value {
 
 pub(super) fn service(name: &str) -> Value {
     json!({
-        "apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": {"name": name},
         "spec": {
             "selector": {"app.kubernetes.io/name": name},
             "ports": [{"name": "http", "port": 80, "targetPort": "http"}],
@@ -96,6 +136,7 @@ pub(super) fn pod_status(state: PodState, uid: &str, host: Ipv4Addr, address: Ip
     ];
     let conditions =
         conditions.map(|(kind, status)| json!({"type": kind, "status": status, "lastTransitionTime": now}));
+
     let (phase, container_state) = match state {
         PodState::Creating => ("Pending", json!({"waiting": {"reason": "ContainerCreating"}})),
         PodState::Running => ("Running", json!({"running": {"startedAt": now}})),
@@ -106,10 +147,18 @@ pub(super) fn pod_status(state: PodState, uid: &str, host: Ipv4Addr, address: Ip
     };
 
     let mut status = json!({
-        "phase": phase, "conditions": conditions, "hostIP": host, "hostIPs": [{"ip": host}],
+        "phase": phase,
+        "conditions": conditions,
+        "hostIP": host,
+        "hostIPs": [{"ip": host}],
         "containerStatuses": [{
-            "name": "web", "image": IMAGE, "imageID": "", "restartCount": 0,
-            "ready": is_running, "started": is_running, "state": container_state,
+            "name": "web",
+            "image": IMAGE,
+            "imageID": "",
+            "restartCount": 0,
+            "ready": is_running,
+            "started": is_running,
+            "state": container_state,
         }],
     });
     if state == PodState::Creating {

@@ -2,9 +2,12 @@
 
 use anyhow::Result;
 use http::Method;
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+use kube::api::DynamicObject;
 use serde_json::{Value, json};
 
-use super::api::{Api, items, until};
+use super::api::{Api, until};
 use super::kubelet::RunningPods;
 use super::objects;
 
@@ -19,8 +22,13 @@ const DISCOVERY: &str = "/apis/discovery.k8s.io/v1";
 
 pub(super) struct Workload {
     api: Api,
-    /// The namespace and the name of each Deployment.
-    deployments: Vec<(String, String)>,
+    deployments: Vec<DeploymentName>,
+}
+
+/// The name of a Deployment, and of its Service.
+struct DeploymentName {
+    namespace: String,
+    name: String,
 }
 
 impl Workload {
@@ -34,14 +42,17 @@ impl Workload {
                     json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}});
                 api.call(Method::POST, "/api/v1/namespaces", &object).await?;
             }
-            deployments.push((namespace, format!("web-{number}")));
+            deployments.push(DeploymentName {
+                namespace,
+                name: format!("web-{number}"),
+            });
         }
         Ok(Self { api, deployments })
     }
 
     /// Returns when all pods run, and their Deployments and EndpointSlices report it.
     pub(super) async fn roll_out(&self, running: RunningPods) -> Result<()> {
-        for (namespace, name) in &self.deployments {
+        for DeploymentName { namespace, name } in &self.deployments {
             let path = format!("{APPS}/namespaces/{namespace}/deployments");
             self.api
                 .call(Method::POST, &path, &objects::deployment(name, REPLICAS))
@@ -55,33 +66,26 @@ impl Workload {
         // Lists cost the server CPU time, so they wait for the kubelets.
         let pods = self.deployments.len() * REPLICAS;
         until("all pods run", async || Ok(running.count() >= pods)).await?;
+
+        let path = format!("{DISCOVERY}/endpointslices?{WORKLOAD_SELECTOR}");
         until("all endpoints are ready", async || {
-            let list = self
-                .api
-                .get(&format!("{DISCOVERY}/endpointslices?{WORKLOAD_SELECTOR}"))
-                .await?;
-            let slices = items(&list).iter();
-            let endpoints = slices.filter_map(|slice| slice["endpoints"].as_array()).flatten();
-            Ok(endpoints
-                .filter(|endpoint| endpoint["conditions"]["ready"] == true)
-                .count()
-                == pods)
+            let slices = self.api.list::<EndpointSlice>(&path).await?;
+            let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
+            Ok(endpoints.filter(|endpoint| is_ready(endpoint)).count() == pods)
         })
         .await?;
+
+        let path = format!("{APPS}/deployments?{WORKLOAD_SELECTOR}");
         until("all Deployments are available", async || {
-            let list = self
-                .api
-                .get(&format!("{APPS}/deployments?{WORKLOAD_SELECTOR}"))
-                .await?;
-            let mut deployments = items(&list).iter();
-            Ok(deployments.all(|deployment| deployment["status"]["availableReplicas"] == REPLICAS))
+            let deployments = self.api.list::<Deployment>(&path).await?;
+            Ok(deployments.iter().all(is_available))
         })
         .await
     }
 
     /// Returns when the dependents are gone too. The namespaces stay, and so do their Events.
     pub(super) async fn delete(&self, running: RunningPods) -> Result<()> {
-        for (namespace, name) in &self.deployments {
+        for DeploymentName { namespace, name } in &self.deployments {
             for (group, plural) in [(APPS, "deployments"), (CORE, "services")] {
                 let path = format!("{group}/namespaces/{namespace}/{plural}/{name}");
                 self.api.call(Method::DELETE, &path, &Value::Null).await?;
@@ -94,15 +98,24 @@ impl Workload {
             (APPS, "replicasets"),
             (DISCOVERY, "endpointslices"),
         ] {
+            let path = format!("{group}/{plural}?{WORKLOAD_SELECTOR}&limit=1");
             until(&format!("all {plural} are gone"), async || {
-                let list = self
-                    .api
-                    .get(&format!("{group}/{plural}?{WORKLOAD_SELECTOR}&limit=1"))
-                    .await?;
-                Ok(items(&list).is_empty())
+                let remaining = self.api.list::<DynamicObject>(&path).await?;
+                Ok(remaining.is_empty())
             })
             .await?;
         }
         Ok(())
     }
+}
+
+fn is_ready(endpoint: &Endpoint) -> bool {
+    let conditions = endpoint.conditions.as_ref();
+    conditions.is_some_and(|conditions| conditions.ready == Some(true))
+}
+
+fn is_available(deployment: &Deployment) -> bool {
+    let status = deployment.status.as_ref();
+    let available = status.and_then(|status| status.available_replicas);
+    available.is_some_and(|count| usize::try_from(count) == Ok(REPLICAS))
 }
