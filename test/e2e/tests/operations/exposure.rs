@@ -8,6 +8,39 @@ use std::path::Path;
 
 use svcnet_e2e::{Lab, until};
 
+use crate::traffic::data_dir;
+
+const SERVICE_AND_INGRESS: &str = "
+apiVersion: v1
+kind: Service
+metadata: {name: nginx}
+spec:
+  type: LoadBalancer
+  externalTrafficPolicy: Local
+  selector: {app: nginx}
+  ports: [{port: 80}]
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: nginx}
+spec:
+  defaultBackend: {service: {name: nginx, port: {number: 80}}}
+";
+
+const POD_WITH_PASSWORD: &str = "
+apiVersion: v1
+kind: Pod
+metadata:
+  name: db
+  annotations: {example.com/a: hunter2}
+spec:
+  nodeName: n2
+  containers:
+  - name: db
+    image: db
+    env: [{name: PASSWORD, value: hunter2}]
+";
+
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Socket {
     protocol: String,
@@ -21,6 +54,35 @@ struct Row {
     protocols: Vec<String>,
     ports: RangeInclusive<u16>,
     address: String,
+}
+
+/// Where the table and the nodes disagree.
+#[derive(Debug, PartialEq)]
+struct Differences {
+    sockets_without_row: Vec<Socket>,
+    /// Indices into the table.
+    rows_without_socket: Vec<usize>,
+}
+
+impl Socket {
+    /// Parses a line of `ss` on the node with this address.
+    fn parse(line: &str, node_address: &str) -> Self {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let (host, port) = words[4].rsplit_once(':').unwrap();
+        let address = match host.split('%').next().unwrap() {
+            "0.0.0.0" | "*" | "[::]" => "all",
+            "127.0.0.1" | "[::1]" => "loopback",
+            "10.96.0.10" => "cluster DNS",
+            own if own == node_address => "node",
+            other => other,
+        };
+
+        Self {
+            protocol: words[0].to_uppercase(),
+            port: port.parse().unwrap(),
+            address: address.to_string(),
+        }
+    }
 }
 
 impl Row {
@@ -41,6 +103,28 @@ impl Row {
     }
 }
 
+impl Differences {
+    fn between(rows: &[Row], sockets: BTreeSet<Socket>) -> Self {
+        let mut sockets_without_row = Vec::new();
+        let mut rows_without_socket: Vec<usize> = (0..rows.len()).collect();
+        for socket in sockets {
+            match rows.iter().position(|row| row.matches(&socket)) {
+                Some(found) => rows_without_socket.retain(|index| *index != found),
+                None => sockets_without_row.push(socket),
+            }
+        }
+
+        Self {
+            sockets_without_row,
+            rows_without_socket,
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.sockets_without_row.is_empty() && self.rows_without_socket.is_empty()
+    }
+}
+
 fn documented_rows() -> Vec<Row> {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/exposure.md");
     let page = fs::read_to_string(page).unwrap();
@@ -52,23 +136,10 @@ fn documented_rows() -> Vec<Row> {
 /// The sockets a node listens on; `ss` includes kernel sockets such as VXLAN's.
 fn listening_sockets(lab: &Lab, node: &str, address: &str) -> BTreeSet<Socket> {
     let list = lab.exec(node, &["ss", "-H", "-l", "-n", "-t", "-u"]);
-    let socket = |line: &str| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let (host, port) = words[4].rsplit_once(':').unwrap();
-        let host = match host.split('%').next().unwrap() {
-            "0.0.0.0" | "*" | "[::]" => "all",
-            "127.0.0.1" | "[::1]" => "loopback",
-            "10.96.0.10" => "cluster DNS",
-            own if own == address => "node",
-            other => other,
-        };
-        Socket {
-            protocol: words[0].to_uppercase(),
-            port: port.parse().unwrap(),
-            address: host.to_string(),
-        }
-    };
-    list.text().lines().map(socket).collect()
+    list.text()
+        .lines()
+        .map(|line| Socket::parse(line, address))
+        .collect()
 }
 
 fn mode(path: &Path) -> u32 {
@@ -79,44 +150,28 @@ fn mode(path: &Path) -> u32 {
 fn every_listening_socket_is_documented_and_what_a_node_remembers_is_private() {
     let lab = Lab::up(&["--nodes", "2"]);
     lab.pod("web1", "n2", "app=nginx");
-    lab.apply(
-        "apiVersion: v1\nkind: Service\nmetadata: {name: nginx}\nspec: {type: LoadBalancer, externalTrafficPolicy: Local, \
-         selector: {app: nginx}, ports: [{port: 80}]}\n---\napiVersion: networking.k8s.io/v1\nkind: Ingress\nmetadata: {name: \
-         nginx}\nspec: {defaultBackend: {service: {name: nginx, port: {number: 80}}}}\n",
-    );
+    lab.apply(SERVICE_AND_INGRESS);
 
     let rows = documented_rows();
-    let row_of = |socket: &Socket| rows.iter().position(|row| row.matches(socket));
-    let nodes = [("n1", "172.30.0.11"), ("n2", "172.30.0.12")];
-    let mut last_reported = String::new();
-
+    let mut last_reported = None;
     // Some sockets are open only briefly, and the Service's health check opens last.
     until("docs/exposure.md has a row for each socket, and no other", || {
-        let all = nodes.map(|(node, address)| listening_sockets(&lab, node, address));
-        let all: BTreeSet<&Socket> = all.iter().flatten().collect();
-        let undocumented: Vec<_> = all.iter().filter(|socket| row_of(socket).is_none()).collect();
-        let found: BTreeSet<usize> = all.iter().filter_map(|socket| row_of(socket)).collect();
-        let closed: Vec<_> = (0..rows.len()).filter(|row| !found.contains(row)).collect();
-        let differences = format!("without a row: {undocumented:?}; rows without a socket: {closed:?}");
-        if last_reported != differences {
-            eprintln!("{differences}");
-            last_reported = differences;
+        let mut sockets = listening_sockets(&lab, "n1", "172.30.0.11");
+        sockets.extend(listening_sockets(&lab, "n2", "172.30.0.12"));
+
+        let differences = Differences::between(&rows, sockets);
+        if differences.is_empty() {
+            return Some(());
         }
-        (undocumented.is_empty() && closed.is_empty()).then_some(())
+        if last_reported.as_ref() != Some(&differences) {
+            eprintln!("{differences:?}");
+            last_reported = Some(differences);
+        }
+        None
     });
 
-    lab.apply(
-        "apiVersion: v1\nkind: Pod\nmetadata: {name: db, annotations: {example.com/a: hunter2}}\nspec: {nodeName: n2, \
-         containers: [{name: db, image: db, env: [{name: PASSWORD, value: hunter2}]}]}\n",
-    );
-    let members = lab.state()["members"].clone();
-    let member = members
-        .as_array()
-        .unwrap()
-        .iter()
-        .find(|member| member["name"] == "n2");
-    let cache = Path::new(member.unwrap()["dataDir"].as_str().unwrap()).join("cache");
-
+    lab.apply(POD_WITH_PASSWORD);
+    let cache = data_dir(&lab, "n2").join("cache");
     let pods = until("the node has seen the pod", || {
         let pods = fs::read_to_string(cache.join("pods.journal")).ok()?;
         pods.contains("default/db").then_some(pods)

@@ -4,6 +4,8 @@ use k8s_openapi::ByteString;
 use serde_json::{Value, json};
 use svcnet_e2e::{Lab, binary, until};
 
+use crate::lease_renewal;
+
 const OPERATOR: &str = "
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -59,12 +61,21 @@ spec: {policyName: frozen, validationActions: [Deny]}
 /// A webhook behind the Service `kitchen`, for all resources of a group.
 fn configuration(group: &str, ca: &str) -> String {
     let service = json!({"namespace": "default", "name": "kitchen"});
-    let rule = json!({"apiGroups": [group], "apiVersions": ["*"], "operations": ["*"], "resources": ["*/*"]});
+    let rule = json!({
+        "apiGroups": [group],
+        "apiVersions": ["*"],
+        "operations": ["*"],
+        "resources": ["*/*"],
+    });
     let configuration: Value = json!({
-        "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration",
+        "apiVersion": "admissionregistration.k8s.io/v1",
+        "kind": "ValidatingWebhookConfiguration",
         "metadata": {"name": "kitchen"},
         "webhooks": [{
-            "name": "check.kitchen.test", "admissionReviewVersions": ["v1"], "sideEffects": "None", "rules": [rule],
+            "name": "check.kitchen.test",
+            "admissionReviewVersions": ["v1"],
+            "sideEffects": "None",
+            "rules": [rule],
             "clientConfig": {"service": service, "caBundle": ByteString(ca.as_bytes().to_vec())},
         }],
     });
@@ -80,11 +91,17 @@ fn a_pod_on_another_node_admits_custom_resources() {
     let lab = Lab::up(&["--nodes", "2"]);
     let identity = rcgen::generate_simple_self_signed(["kitchen.default.svc".to_string()]).unwrap();
     let files = json!({
-        "tls.crt": identity.cert.pem(), "tls.key": identity.signing_key.serialize_pem(),
+        "tls.crt": identity.cert.pem(),
+        "tls.key": identity.signing_key.serialize_pem(),
         "webhook.py": include_str!("webhook.py"),
     });
-    let secret =
-        json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "kitchen"}, "stringData": files});
+    let secret = json!({
+        "apiVersion": "v1",
+        "kind": "Secret",
+        "metadata": {"name": "kitchen"},
+        "stringData": files,
+    });
+
     lab.apply(&secret.to_string());
     lab.apply(OPERATOR);
     lab.apply(&configuration("kitchen.test", &identity.cert.pem()));
@@ -110,21 +127,9 @@ fn a_dead_webhook_for_everything_leaves_the_network_and_the_administrator_workin
     let refused = create();
     assert!(refused.err.contains("failed calling webhook"), "{}", refused.err);
 
-    let renew_time = || {
-        let lease = [
-            "-n",
-            "kube-node-lease",
-            "get",
-            "lease/n2",
-            "-o",
-            "jsonpath={.spec.renewTime}",
-        ];
-        let output = lab.kubectl(&lease);
-        output.ok.then_some(output.out)
-    };
-    let before = renew_time().unwrap();
+    let before = lease_renewal(&lab, "n2").unwrap();
     until("n2 renews its Lease", || {
-        renew_time().filter(|time| *time != before)
+        lease_renewal(&lab, "n2").filter(|time| *time != before)
     });
 
     for verb in ["stop", "start"] {
@@ -159,6 +164,7 @@ fn a_policy_on_nodes_and_leases_does_not_affect_readiness(lab: &Lab) {
     lab.lab(&["node", "stop"], &["n2", "--keep-pods"]).text();
     lab.kubectl(&["label", "node", "n2", "kubernetes.io/os-"]).text();
     lab.apply(FROZEN_NODES);
+
     lab.lab(&["node", "stop"], &["n1", "--keep-pods"]).text();
     for node in ["n1", "n2"] {
         lab.lab(&["node", "start"], &[node, "--no-wait"]).text();

@@ -33,6 +33,11 @@ fn host(lab: &Lab) -> Machine {
     host
 }
 
+/// The ID of the service's main process.
+fn main_pid(host: &mut Machine) -> String {
+    host.run("cat /run/pids/main")
+}
+
 fn has_setting(host: &mut Machine, setting: &str) -> bool {
     let config = host.run("cat /etc/svcnet/config.yaml");
     config.lines().any(|line| line == setting)
@@ -43,7 +48,6 @@ fn a_server_is_installed_changed_upgraded_and_removed() {
     let lab = Lab::up(&[]);
     let mut host = host(&lab);
     host.run("ip -o link >links; nft list ruleset >rules; find /etc /opt /var/lib /usr/local/share >files");
-    let main = |host: &mut Machine| host.run("cat /run/pids/main");
     let completion = "/usr/local/share/bash-completion/completions/svcnet";
 
     let output = host.run("./install.sh server --dry-run");
@@ -53,6 +57,7 @@ fn a_server_is_installed_changed_upgraded_and_removed() {
     let output = host.run("./install.sh server --service-node-port-range 30000-31000 --node-ip 172.30.0.100");
     assert!(output.contains("svcnet-server is ready"), "{output}");
     host.run("KUBECONFIG=/etc/svcnet/kubeconfig.yaml kubectl get node box");
+
     let lease = svcnet_e2e::until("the controllers have a leader", || {
         let get = "KUBECONFIG=/etc/svcnet/kubeconfig.yaml kubectl get lease -n kube-system svcnet-controller";
         let (exists, text) = host.try_run(get);
@@ -62,15 +67,16 @@ fn a_server_is_installed_changed_upgraded_and_removed() {
         !lease.contains("_core"),
         "the full build leads as a core build: {lease}"
     );
+
     host.run(&format!("bash -c '. {completion}; complete -p svcnet'"));
-    let first = main(&mut host);
+    let first = main_pid(&mut host);
 
     let output = host.run("./install.sh server");
     assert!(!output.contains("restarting"), "{output}");
-    assert_eq!(main(&mut host), first);
+    assert_eq!(main_pid(&mut host), first);
 
     host.run("./install.sh server --cluster-domain home.arpa");
-    assert_ne!(main(&mut host), first, "it runs with the new flag");
+    assert_ne!(main_pid(&mut host), first, "it runs with the new flag");
     for setting in [
         "cluster-domain: \"home.arpa\"",
         "service-node-port-range: \"30000-31000\"",
@@ -82,7 +88,8 @@ fn a_server_is_installed_changed_upgraded_and_removed() {
 
     host.run("KUBECONFIG=/etc/svcnet/kubeconfig.yaml kubectl create service clusterip kept --tcp 80");
     host.run(
-        "cp svcnet next && echo >>next && SVCNET_BIN=$PWD/next ./install.sh server && cmp next /run/bin/svcnet",
+        "cp svcnet next && echo >>next &&
+        SVCNET_BIN=$PWD/next ./install.sh server && cmp next /run/bin/svcnet",
     );
     host.run("cmp svcnet /run/bin/svcnet.old && ls /var/lib/svcnet/before-upgrade-svcnet-*.snapshot");
 
@@ -99,7 +106,8 @@ fn a_server_is_installed_changed_upgraded_and_removed() {
         let output = host.run(command);
         assert!(output.contains("no traces of it remain"), "{output}");
     }
-    host.run("ip -o link | diff links - && nft list ruleset | diff rules - && find /etc /opt /var/lib /usr/local/share | diff files -");
+    host.run("ip -o link | diff links - && nft list ruleset | diff rules -");
+    host.run("find /etc /opt /var/lib /usr/local/share | diff files -");
 }
 
 /// Invalid requests change nothing.
@@ -121,9 +129,11 @@ fn assert_invalid_requests_change_nothing(host: &mut Machine) {
         let (succeeded, output) = host.try_run(&format!("./install.sh {command}"));
         assert!(!succeeded && output.contains(reason), "{command}: {output}");
     }
+
     // A program that reads all settings, but fails to start.
     host.run(
-        r#"printf '#!/bin/sh\ncase $1 in server) exit 1;; esac\nexec /run/built/next "$@"\n' >broken && chmod +x broken"#,
+        r#"printf '#!/bin/sh\ncase $1 in server) exit 1;; esac\nexec /run/built/next "$@"\n' >broken &&
+        chmod +x broken"#,
     );
     let (succeeded, output) =
         host.try_run("SVCNET_BIN=$PWD/broken SVCNET_READY_TIMEOUT=3s ./install.sh server --disable dns");
@@ -164,12 +174,14 @@ fn a_package_starts_nothing_unasked_and_is_removed() {
         "DPKG_DEB_COMPRESSOR_TYPE=none {} deb --output /run/built",
         build.display()
     ));
+
     host.run(
         "mkdir -p /run/usr /run/work /var/lib/dpkg/info /var/lib/dpkg/updates && touch /var/lib/dpkg/status
         mount -t overlay overlay -o lowerdir=/usr,upperdir=/run/usr,workdir=/run/work /usr
         rm -f /usr/local/bin/svcnet && unset SVCNET_BIN_DIR SVCNET_BIN SVCNET_NODE_NAME
         ip -o link >links; nft list ruleset >rules; find /etc /opt /usr/bin /usr/lib/systemd >files",
     );
+
     host.run("dpkg -i svcnet_*.deb");
     let (is_running, output) = host.try_run("systemctl is-active svcnet-server");
     assert!(!is_running, "{output}");
@@ -185,12 +197,14 @@ fn a_package_starts_nothing_unasked_and_is_removed() {
     );
 
     // An upgrade keeps the settings and restarts the server.
-    let main = host.run("cat /run/pids/main");
+    let old_pid = main_pid(&mut host);
     host.run("dpkg -i svcnet_*.deb && svcnet wait --timeout 60s");
-    assert_ne!(host.run("cat /run/pids/main"), main);
+    assert_ne!(main_pid(&mut host), old_pid);
     assert!(has_setting(&mut host, "node-name: \"box\""));
 
     host.run("dpkg --remove svcnet && ls /var/lib/svcnet /etc/svcnet/config.yaml");
     host.run("ip -o link | diff links - && nft list ruleset | diff rules -");
-    host.run("dpkg --purge svcnet && find /etc /opt /usr/bin /usr/lib/systemd | diff files - && [ ! -e /var/lib/svcnet ]");
+
+    host.run("dpkg --purge svcnet && find /etc /opt /usr/bin /usr/lib/systemd | diff files -");
+    host.run("[ ! -e /var/lib/svcnet ]");
 }

@@ -34,6 +34,15 @@ const KUBE_PROXY: &str = "*nat
 -A KUBE-SERVICES -d 10.96.0.99/32 -p udp --dport 53 -j KUBE-SVC-TCOU7JCQXEZGVUNU
 COMMIT";
 
+const NGINX: &str = "
+apiVersion: v1
+kind: Service
+metadata: {name: nginx}
+spec:
+  selector: {app: nginx}
+  ports: [{port: 80}]
+";
+
 fn restore(rules: &str) -> String {
     format!("iptables-restore --noflush <<'RULES'\n{rules}\nRULES")
 }
@@ -41,7 +50,7 @@ fn restore(rules: &str) -> String {
 /// Checks every traffic path to pods on the second and third node and to a Service in front of them.
 fn deploy_and_assert_traffic(lab: &Lab) {
     lab.web();
-    lab.apply("{apiVersion: v1, kind: Service, metadata: {name: nginx}, spec: {selector: {app: nginx}, ports: [{port: 80}]}}");
+    lab.apply(NGINX);
     assert_all_paths_work(lab);
 }
 
@@ -100,6 +109,21 @@ fn assert_status_reports_firewalld(lab: &Lab, node: &str) {
     assert!(!status.ok, "{status:?}");
 }
 
+/// Checks that `svcnet check` reports each expected obstacle, and that its remedies work.
+fn remove_obstacles(machine: &mut Machine, expected: &[&str]) {
+    let report = machine.check();
+    for obstacle in expected {
+        assert!(report.text.contains(obstacle), "{obstacle}: {}", report.text);
+    }
+    assert!(!report.fine, "{}", report.text);
+
+    for remedy in &report.remedies {
+        machine.run(remedy);
+    }
+    // A running agent notices on its next probe.
+    until("nothing is in the way", || machine.check().fine.then_some(()));
+}
+
 #[test]
 fn obstacles_are_named_with_the_command_that_removes_them() {
     let lab = Lab::up(&[]);
@@ -134,31 +158,17 @@ SYSTEMCTL
     );
 
     assert_status_reports_firewalld(&lab, "n2");
-    for (machine, expected) in [
-        (&mut firewalld, &["firewalld"][..]),
-        (
-            &mut previous,
-            &[
-                "container network",
-                "link flannel.1",
-                "link cni0",
-                "port 53",
-                "rules of kube-proxy",
-            ],
-        ),
-    ] {
-        let report = machine.check();
-        for what in expected {
-            assert!(report.text.contains(what), "{what}: {}", report.text);
-        }
-        assert!(!report.fine, "{}", report.text);
-
-        for remedy in &report.remedies {
-            machine.run(remedy);
-        }
-        // A running agent notices on its next probe.
-        until("nothing is in the way", || machine.check().fine.then_some(()));
-    }
+    remove_obstacles(&mut firewalld, &["firewalld"]);
+    remove_obstacles(
+        &mut previous,
+        &[
+            "container network",
+            "link flannel.1",
+            "link cni0",
+            "port 53",
+            "rules of kube-proxy",
+        ],
+    );
 
     for node in ["n2", "n3"] {
         let started = lab.lab(&["node", "start"], &[node]);

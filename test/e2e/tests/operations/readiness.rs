@@ -78,16 +78,19 @@ fn obstacles_to_packets_are_named_until_removed() {
             status.out.contains(expected).then_some(status)
         });
         assert!(!status.ok, "{status:?}");
+
         let ready = lab.exec(node, &["curl", "-s", "127.0.0.1:10249/readyz"]);
         assert!(
             ready.out.contains("[-]probe failed") && ready.out.contains(expected),
             "{ready:?}"
         );
+
         // The first report may be about another node.
         until(&format!("`svcnet why` on {node} names it"), || {
             let why = svcnet_on(&lab, node, &["why", &format!("visitor-{node}"), "web:80"]);
             (!why.ok && why.out.contains(expected)).then_some(())
         });
+
         until(&format!("the Node {node} reports it"), || {
             let message = lab.value(
                 &format!("node/{node}"),
@@ -125,6 +128,7 @@ fn obstacles_to_packets_are_named_until_removed() {
     // The nodes answer DNS, although the Service has no endpoints.
     let elsewhere = svcnet_on(&lab, "client", &["status"]);
     assert!(elsewhere.out.contains(", 0 with a problem"), "{elsewhere:?}");
+
     a_host_without_svcnet_names_the_lab();
 }
 
@@ -145,6 +149,7 @@ fn a_host_without_svcnet_names_the_lab() {
         assert!(up.unwrap().success());
         svcnet(&nowhere)
     });
+
     let result = ran.unwrap();
     let start = "svcnet: svcnet is not running on this host. There is a lab: svcnet lab exec ";
     assert!(!result.ok && result.err.starts_with(start), "{result:?}");

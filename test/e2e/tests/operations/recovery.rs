@@ -2,9 +2,10 @@
 //! by itself.
 
 use std::io::{BufRead, BufReader, Write};
-use std::process::{Command, Stdio};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
 
-use svcnet_e2e::{Lab, binary, until};
+use svcnet_e2e::{CommandOutput, Lab, binary, until};
 
 const NGINX: &str = "
 apiVersion: v1
@@ -29,15 +30,18 @@ fn a_deleted_node_registers_again_with_its_pods() {
     lab.pod("web1", "n2", "app=nginx");
     let url = format!("http://{}/", lab.pod_ip("web1"));
 
-    let node = |path: &str| lab.value("node/n2", path);
-    let before = [node("{.metadata.uid}"), node("{.spec.podCIDR}")];
+    let old_uid = lab.value("node/n2", "{.metadata.uid}");
+    let old_cidr = lab.value("node/n2", "{.spec.podCIDR}");
 
     lab.kubectl(&["delete", "node", "n2"]).text();
-    let after = until("the node has registered again, with a pod network", || {
-        let after = [node("{.metadata.uid}"), node("{.spec.podCIDR}")];
-        (after[0] != before[0] && after[1].is_some()).then_some(after)
+    let new_cidr = until("the node has registered again, with a pod network", || {
+        if lab.value("node/n2", "{.metadata.uid}") == old_uid {
+            return None;
+        }
+        lab.value("node/n2", "{.spec.podCIDR}")
     });
-    assert_eq!(after[1], before[1]);
+    assert_eq!(Some(new_cidr), old_cidr);
+
     lab.reaches("n1", &url, &["web1"]);
     until("all roles of the node are ready", || {
         let ready = lab.curl("n2", "http://127.0.0.1:10249/readyz");
@@ -156,6 +160,7 @@ fn a_killed_server_loses_nothing() {
     assert!(start.ok, "{start:?}");
     let kept = lab.kubectl(&["get", "configmap", "-o", "name"]);
     assert_eq!(kept.text().matches("configmap/kept-").count(), 20, "{kept:?}");
+
     lab.pod("web3", "n1", "app=nginx");
     lab.reaches("n3", &url, &["web1", "web2", "web3"]);
     lab.reaches("n2", &url, &["web1", "web2", "web3"]);
@@ -209,71 +214,80 @@ fn damage_by_other_programs_is_repaired() {
     lab.reaches("n2", &url, &["web1", "web2"]);
 }
 
+/// An agent on the host n3 that runs as node n2.
+struct ClonedAgent<'a> {
+    lab: &'a Lab,
+    dir: &'a Path,
+    process: Child,
+}
+
+impl<'a> ClonedAgent<'a> {
+    /// Starts the agent with the configuration and the data in `dir`.
+    fn start(lab: &'a Lab, dir: &'a Path) -> Self {
+        let log = std::fs::File::options()
+            .create(true)
+            .append(true)
+            .open(dir.join("log"))
+            .unwrap();
+
+        let process = lab
+            .exec_command("n3", &[&binary().to_string_lossy(), "agent"])
+            .arg("--config")
+            .arg(dir.join("config.yaml"))
+            .arg("--data-dir")
+            .arg(dir.join("data"))
+            .arg("--run-dir")
+            .arg(dir.join("run"))
+            .args(["--node-name", "n2", "--node-ip", "172.30.0.13"])
+            .stderr(log)
+            .spawn()
+            .unwrap();
+        Self { lab, dir, process }
+    }
+
+    /// If the API answers late, the agent's roles start, and it exits when it sees the other host. systemd
+    /// would start it again.
+    fn keep_running(&mut self) {
+        if self.process.try_wait().unwrap().is_some() {
+            *self = Self::start(self.lab, self.dir);
+        }
+    }
+
+    /// The output of `svcnet status`, if it reports the original.
+    fn reported_conflict(&mut self) -> Option<CommandOutput> {
+        self.keep_running();
+
+        let status = self.lab.exec("n3", &[&binary().to_string_lossy(), "status"]);
+        let conflict = "another host (172.30.0.12) runs as node \"n2\"";
+        status.out.contains(conflict).then_some(status)
+    }
+}
+
+fn address_of_n2(lab: &Lab) -> Option<String> {
+    lab.value("node/n2", "{.status.addresses[0].address}")
+}
+
 /// A clone has the name, the certificate and the data of its original.
 #[test]
 fn a_cloned_machine_waits_until_its_original_has_stopped() {
     let lab = Lab::up(&[]);
     assert!(lab.lab(&["node", "stop"], &["n3"]).ok);
 
-    let clone = tempfile::tempdir().unwrap();
-    let clone_path = |part: &str| clone.path().join(part).to_string_lossy().into_owned();
+    let dir = tempfile::tempdir().unwrap();
     let original = format!("/run/svcnet/labs/{}/nodes/n2/data", lab.name());
     until("nothing changes while the data is copied", || {
         let copied = Command::new("cp")
-            .args(["-aT", &original, &clone_path("data")])
+            .args(["-aT", &original])
+            .arg(dir.path().join("data"))
             .status();
         copied.unwrap().success().then_some(())
     });
-    std::fs::write(clone_path("config.yaml"), "{}").unwrap();
+    std::fs::write(dir.path().join("config.yaml"), "{}").unwrap();
 
-    let svcnet = binary().to_string_lossy().into_owned();
-    let config = clone_path("config.yaml");
-    let data = clone_path("data");
-    let run = clone_path("run");
-    let arguments = [
-        &svcnet,
-        "agent",
-        "--config",
-        &config,
-        "--data-dir",
-        &data,
-        "--run-dir",
-        &run,
-        "--node-name",
-        "n2",
-        "--node-ip",
-        "172.30.0.13",
-    ];
-    let start = || {
-        let log = std::fs::File::options()
-            .create(true)
-            .append(true)
-            .open(clone_path("log"));
-        let mut command = lab.exec_command("n3", &arguments);
-        command.stderr(log.unwrap()).spawn().unwrap()
-    };
-    let mut agent = start();
-
-    // If the API answers late, its roles start, and it ends when it sees the other host. systemd would start
-    // it again.
-    let mut keep_running = || {
-        if agent.try_wait().unwrap().is_some() {
-            agent = start();
-        }
-    };
-    let address = || lab.value("node/n2", "{.status.addresses[0].address}");
-    let mut reports_conflict = || {
-        keep_running();
-        let status = lab.exec("n3", &[&svcnet, "status"]);
-        let is_reported = status
-            .out
-            .contains("another host (172.30.0.12) runs as node \"n2\"");
-        is_reported.then_some(status)
-    };
-
-    let status = until("the clone names its original", &mut reports_conflict);
+    let mut agent = ClonedAgent::start(&lab, dir.path());
+    let status = until("the clone names its original", || agent.reported_conflict());
     assert!(!status.ok, "{status:?}");
-    assert_eq!(address().as_deref(), Some("172.30.0.12"));
+    assert_eq!(address_of_n2(&lab).as_deref(), Some("172.30.0.12"));
     let roles = lab.curl("n3", "http://127.0.0.1:10249/readyz").out;
     assert!(!roles.contains("overlay"), "{roles}");
 
@@ -284,15 +298,15 @@ fn a_cloned_machine_waits_until_its_original_has_stopped() {
         let lease = ["get", "lease", "n2", "-n", "kube-node-lease"];
         lab.kubectl(&lease).ok.then_some(())
     });
-    until("the clone still waits", &mut reports_conflict);
-    assert_eq!(address().as_deref(), Some("172.30.0.12"));
+    until("the clone still waits", || agent.reported_conflict());
+    assert_eq!(address_of_n2(&lab).as_deref(), Some("172.30.0.12"));
 
     assert!(lab.lab(&["node", "stop"], &["n2", "--signal", "KILL"]).ok);
     until("the clone is the node", || {
-        keep_running();
-        (address().as_deref() == Some("172.30.0.13")).then_some(())
+        agent.keep_running();
+        (address_of_n2(&lab).as_deref() == Some("172.30.0.13")).then_some(())
     });
 
-    agent.kill().unwrap();
-    agent.wait().unwrap();
+    agent.process.kill().unwrap();
+    agent.process.wait().unwrap();
 }

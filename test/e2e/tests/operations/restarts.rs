@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::fd::AsFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
+use std::process::Stdio;
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
@@ -12,6 +13,8 @@ use nix::unistd::Pid;
 use svcnet_e2e::{Lab, binary, until};
 use svcnet_netlink::descriptors;
 use svcnet_netlink::netns::NetNs;
+
+use crate::lease_renewal;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const INGRESS: &str = "172.30.0.12:10080";
@@ -74,6 +77,7 @@ impl Tunnel {
         let netns = NetNs::open(&lab.namespace("client")).unwrap();
         let connect = || TcpStream::connect_timeout(&address, Duration::from_secs(10));
         let mut stream = netns.run(connect).unwrap().ok()?;
+
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let request = b"GET / HTTP/1.1\r\nHost: echo.test\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n";
         stream.write_all(request).ok()?;
@@ -100,6 +104,7 @@ fn assert_serves(lab: &Lab, when: &str) -> Vec<Tunnel> {
     );
     let over_tcp = lab.dig("n2", &["+tcp", "kubernetes.default.svc.cluster.local"]);
     assert_eq!(over_tcp, ["10.96.0.1"], "{when}");
+
     let open = |address| Tunnel::open(lab, address).unwrap_or_else(|| panic!("{address} fails {when}"));
     [INGRESS, NODE_PORT, OTHER_NODE_PORT].map(open).into()
 }
@@ -133,6 +138,12 @@ fn agent(lab: &Lab) -> Option<Pid> {
     Some(Pid::from_raw(pid.split(',').next()?.parse().ok()?))
 }
 
+/// Also true for a zombie, whose command line is empty.
+fn has_exited(pid: Pid) -> bool {
+    let command = std::fs::read(format!("/proc/{pid}/cmdline"));
+    command.unwrap_or_default().is_empty()
+}
+
 /// Starts the agent of n2, and stops it while it waits for the keeper's sockets of the ingress.
 fn stop_during_takeover(lab: &Lab) {
     // This function is a proxy between both processes, to delay the reply.
@@ -154,6 +165,7 @@ fn stop_during_takeover(lab: &Lab) {
         None
     });
     std::fs::rename(&moved, &path).unwrap();
+
     let pid = agent(lab).unwrap();
     kill(pid, Signal::SIGTERM).unwrap();
     until("the roles stop", || agent(lab).is_none().then_some(()));
@@ -165,10 +177,8 @@ fn stop_during_takeover(lab: &Lab) {
     if descriptors::send(&successor, &sockets).is_ok() && successor.read_exact(&mut [0]).is_ok() {
         keeper.write_all(&[0]).unwrap();
     }
-    until("the agent exits", || {
-        let command = std::fs::read(format!("/proc/{pid}/cmdline"));
-        command.unwrap_or_default().is_empty().then_some(())
-    });
+
+    until("the agent exits", || has_exited(pid).then_some(()));
 }
 
 fn stop(lab: &Lab) {
@@ -177,12 +187,6 @@ fn stop(lab: &Lab) {
 
 fn start(lab: &Lab) {
     lab.lab(&["node", "start"], &["n2"]).text();
-}
-
-fn lease_renewal(lab: &Lab) -> String {
-    let path = "jsonpath={.spec.renewTime}";
-    let lease = lab.kubectl(&["-n", "kube-node-lease", "get", "lease", "n2", "-o", path]);
-    lease.text().to_string()
 }
 
 fn is_ready(lab: &Lab) -> bool {
@@ -199,9 +203,9 @@ fn a_stopped_agent_serves_until_the_next_one_takes_over() {
     stop(&lab);
     // Four renewals take longer than the Lease lasts.
     for _ in 0..4 {
-        let before = lease_renewal(&lab);
+        let before = lease_renewal(&lab, "n2").unwrap();
         until("the keeper renews the Lease", || {
-            (lease_renewal(&lab) != before).then_some(())
+            (lease_renewal(&lab, "n2").unwrap() != before).then_some(())
         });
     }
     assert!(is_ready(&lab));
@@ -237,6 +241,7 @@ fn a_stopped_agent_serves_until_the_next_one_takes_over() {
 fn a_keeper_does_not_stay_forever() {
     let lab = lab_with("nftables", &["--restart-grace-period=10m", "--drain-timeout=1s"]);
     let mut tunnel = Tunnel::open(&lab, INGRESS).unwrap();
+
     stop(&lab);
     start(&lab);
     until("the drain times out", || (!tunnel.echoes()).then_some(()));
@@ -251,17 +256,14 @@ fn a_keeper_does_not_stay_forever() {
 
     stop(&lab);
     let run_dir = run_dir(&lab);
+    let svcnet = binary();
     let command = [
-        binary().to_str().unwrap(),
+        svcnet.to_str().unwrap(),
         "stop-keeper",
         "--run-dir",
         run_dir.to_str().unwrap(),
-    ]
-    .map(String::from);
-    assert_eq!(
-        lab.exec("n2", &command.each_ref().map(String::as_str)).text(),
-        "stopped the keeper"
-    );
+    ];
+    assert_eq!(lab.exec("n2", &command).text(), "stopped the keeper");
     assert!(Tunnel::open(&lab, INGRESS).is_none());
     // The keeper has sent clients to other nodes.
     lab.assert_unset("node/n2", "{.metadata.annotations.svcnet\\.io/ingress-ports}");
@@ -286,11 +288,13 @@ fn a_second_process_replaces_the_running_one() {
     let command: Vec<&str> = command.split_terminator('\0').collect();
 
     // The lab kills it in the end.
-    let mut new = lab.exec_command("n2", &command);
-    let new = new
-        .stdout(std::process::Stdio::null())
-        .stderr(std::process::Stdio::null());
-    let mut new = new.spawn().unwrap();
+    let mut new = lab
+        .exec_command("n2", &command)
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
+
     until("the new process is ready", || {
         tunnels.extend(assert_serves(&lab, "during the takeover"));
         let listeners = lab.exec("n2", &["ss", "-Hltnp"]).out;
@@ -301,11 +305,10 @@ fn a_second_process_replaces_the_running_one() {
     kill(old, Signal::SIGTERM).unwrap();
     drop(assert_serves(&lab, "while the old process drains"));
     assert!(tunnels.iter_mut().all(Tunnel::echoes));
+
     drop(tunnels);
-    until("the old process exits", || {
-        let command = std::fs::read(format!("/proc/{old}/cmdline"));
-        command.unwrap_or_default().is_empty().then_some(())
-    });
+    until("the old process exits", || has_exited(old).then_some(()));
+
     assert_serves(&lab, "in the end");
     drop(lab);
     new.wait().unwrap();

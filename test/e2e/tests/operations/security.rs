@@ -8,11 +8,44 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use http::StatusCode;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use sha2::{Digest as _, Sha256};
 use svcnet_e2e::{Lab, binary, until};
 use svcnet_netlink::netns::NetNs;
+
+use crate::lease_renewal;
+use crate::traffic::data_dir;
+
+const NGINX: &str = "
+apiVersion: v1
+kind: Service
+metadata: {name: nginx}
+spec:
+  selector: {app: nginx}
+  ports: [{port: 80}]
+";
+
+const ANNOUNCED_SERVICE: &str = "
+apiVersion: v1
+kind: Service
+metadata: {name: nginx}
+spec:
+  type: LoadBalancer
+  selector: {app: nginx}
+  ports: [{port: 80}]
+---
+apiVersion: metallb.io/v1beta1
+kind: IPAddressPool
+metadata: {name: p, namespace: metallb-system}
+spec:
+  addresses: [172.30.0.240-172.30.0.250]
+---
+apiVersion: metallb.io/v1beta1
+kind: L2Advertisement
+metadata: {name: p, namespace: metallb-system}
+";
 
 fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
@@ -55,10 +88,9 @@ fn tokens_are_created_and_revoked_on_the_command_line() {
     assert!(alice(&["auth", "whoami"]).text().contains("alice"));
 
     let refused = alice(&["create", "configmap", "m"]).err;
-    assert!(
-        refused.contains("User \"alice\" cannot create resource \"configmaps\" in API group \"\" in the namespace \"default\""),
-        "{refused}"
-    );
+    let expected = "User \"alice\" cannot create resource \"configmaps\" in API group \"\" \
+                    in the namespace \"default\"";
+    assert!(refused.contains(expected), "{refused}");
 
     let log = until("the refusal is in the audit log", || {
         let log = std::fs::read_to_string(&audit).ok()?;
@@ -103,47 +135,53 @@ fn tokens_are_created_and_revoked_on_the_command_line() {
     );
 }
 
+/// Copies the administrator's current certificate and key into one file.
+fn copy_admin_identity(lab: &Lab, file: &Path) {
+    let script = r#"awk '/client-(certificate|key)-data/ {print $2}' "$KUBECONFIG" |
+        while read -r part; do echo "$part" | base64 -d; done > "$0""#;
+    assert!(lab.exec("n1", &["sh", "-ec", script, file.to_str().unwrap()]).ok);
+}
+
+/// The status with which the kubelet port responds to a client certificate, if it responds.
+fn kubelet_port_status(lab: &Lab, identity: &Path) -> Option<StatusCode> {
+    let curl = [
+        "curl",
+        "-sk",
+        "--noproxy",
+        "*",
+        "-m",
+        "20",
+        "-o",
+        "/dev/null",
+        "-w",
+        "%{http_code}",
+        "--cert",
+        identity.to_str().unwrap(),
+        "https://127.0.0.1:10250/pods",
+    ];
+    lab.exec("n1", &curl).out.parse().ok()
+}
+
 #[test]
 fn a_revoked_certificate_is_refused_on_the_kubelet_port() {
     let lab = Lab::up(&["--nodes", "1"]);
     let dir = tempfile::tempdir().unwrap();
-    // Copies the administrator's current certificate and key into one file.
-    let copy = |name: &str| {
-        let path = dir.path().join(name).display().to_string();
-        let script = r#"awk '/client-(certificate|key)-data/ {print $2}' "$KUBECONFIG" | while read -r part; do echo "$part" | base64 -d; done > "$0""#;
-        assert!(lab.exec("n1", &["sh", "-ec", script, &path]).ok);
-        path
-    };
-    let status = |identity: &str| {
-        let curl = [
-            "curl",
-            "-sk",
-            "--noproxy",
-            "*",
-            "-m",
-            "20",
-            "-o",
-            "/dev/null",
-            "-w",
-            "%{http_code}",
-            "--cert",
-            identity,
-        ];
-        lab.exec("n1", &[&curl[..], &["https://127.0.0.1:10250/pods"]].concat())
-            .out
-    };
 
-    let leaked = copy("leaked.pem");
+    let leaked = dir.path().join("leaked.pem");
+    copy_admin_identity(&lab, &leaked);
     until("the port admits the administrator", || {
-        (status(&leaked) == "200").then_some(())
+        (kubelet_port_status(&lab, &leaked) == Some(StatusCode::OK)).then_some(())
     });
 
     assert!(token(&lab, &["revoke", "--user", "svcnet-admin"]).ok);
-    assert_eq!(status(&leaked), "403");
+    assert_eq!(kubelet_port_status(&lab, &leaked), Some(StatusCode::FORBIDDEN));
+
+    let renewed = dir.path().join("new.pem");
     until("the port admits the new certificate", || {
-        (status(&copy("new.pem")) == "200").then_some(())
+        copy_admin_identity(&lab, &renewed);
+        (kubelet_port_status(&lab, &renewed) == Some(StatusCode::OK)).then_some(())
     });
-    assert_eq!(status(&leaked), "403");
+    assert_eq!(kubelet_port_status(&lab, &leaked), Some(StatusCode::FORBIDDEN));
 }
 
 #[test]
@@ -157,23 +195,10 @@ fn agents_outlive_their_certificates() {
         (now() > started + 42).then_some(())
     });
 
-    let renew_time = || {
-        let time = lab.kubectl(&[
-            "get",
-            "lease",
-            "-n",
-            "kube-node-lease",
-            "n2",
-            "-o",
-            "jsonpath={.spec.renewTime}",
-        ]);
-        time.ok.then(|| time.out.trim().to_string())
-    };
-
     // The server's own agent, n2's agent and the controllers all keep working.
-    let before = until("n2 has a Lease", renew_time);
+    let before = until("n2 has a Lease", || lease_renewal(&lab, "n2"));
     until("n2 refreshes its Lease", || {
-        renew_time().filter(|time| *time != before)
+        lease_renewal(&lab, "n2").filter(|time| *time != before)
     });
     for node in ["n1", "n2"] {
         let ready = "{.status.conditions[?(@.type=='Ready')].status}";
@@ -182,9 +207,7 @@ fn agents_outlive_their_certificates() {
         });
     }
 
-    lab.apply(
-        "apiVersion: v1\nkind: Service\nmetadata: {name: nginx}\nspec: {selector: {app: nginx}, ports: [{port: 80}]}\n",
-    );
+    lab.apply(NGINX);
     let address = lab.cluster_ip("nginx");
     lab.reaches("n1", &format!("http://{address}/"), &["web1"]);
     lab.reaches("n2", &format!("http://{address}/"), &["web1"]);
@@ -206,11 +229,17 @@ impl<'a> Agent<'a> {
             dir,
             child: None,
         };
-        let at = dir.display();
+
+        let comment = Self::COMMENT;
+        let dir = dir.display();
         let settings = format!(
-            "{}node-name: extra\nnode-ip: 172.30.0.100\nserver: \"https://172.30.0.11:6443\"\ndata-dir: {at}/data\n\
-             run-dir: {at}/run\ndisable: [overlay, policy, cni, proxy, dns, announcer]\n",
-            Self::COMMENT
+            "{comment}\
+             node-name: extra\n\
+             node-ip: 172.30.0.100\n\
+             server: \"https://172.30.0.11:6443\"\n\
+             data-dir: {dir}/data\n\
+             run-dir: {dir}/run\n\
+             disable: [overlay, policy, cni, proxy, dns, announcer]\n"
         );
         fs::write(agent.config(), settings).unwrap();
         agent
@@ -239,6 +268,7 @@ impl<'a> Agent<'a> {
             "--config",
             config.to_str().unwrap(),
         ];
+
         let log = File::create(self.dir.join("log")).unwrap();
         let mut command = self.lab.exec_command("client", &command);
         command
@@ -251,31 +281,17 @@ impl<'a> Agent<'a> {
 
     fn stop(&mut self) {
         if let Some(mut child) = self.child.take() {
-            _ = kill(Pid::from_raw(i32::try_from(child.id()).unwrap()), Signal::SIGTERM);
+            let pid = Pid::from_raw(i32::try_from(child.id()).unwrap());
+            _ = kill(pid, Signal::SIGTERM);
             _ = child.wait();
         }
     }
 
     /// Waits until the agent renews its Lease: the server has accepted its certificate.
     fn await_lease_renewal(&self) {
-        let renew_time = || {
-            let lease = [
-                "get",
-                "lease",
-                "-n",
-                "kube-node-lease",
-                "extra",
-                "-o",
-                "jsonpath={.spec.renewTime}",
-            ];
-            let time = self.lab.kubectl(&lease);
-            time.ok
-                .then(|| time.out.trim().to_string())
-                .filter(|time| !time.is_empty())
-        };
-        let before = renew_time();
+        let before = lease_renewal(self.lab, "extra");
         until("the node renews its Lease", || {
-            renew_time().filter(|time| Some(time) != before.as_ref())
+            lease_renewal(self.lab, "extra").filter(|time| Some(time) != before.as_ref())
         });
     }
 }
@@ -292,16 +308,7 @@ fn a_node_keeps_no_token_and_a_revoked_one_needs_one_of_its_own() {
     let dir = tempfile::tempdir().unwrap();
     let mut agent = Agent::new(&lab, dir.path());
 
-    let data = lab.state()["members"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .find(|m| m["name"] == "n1")
-        .unwrap()["dataDir"]
-        .as_str()
-        .unwrap()
-        .to_string();
-    let server_token = fs::read_to_string(format!("{data}/token"))
+    let server_token = fs::read_to_string(data_dir(&lab, "n1").join("token"))
         .unwrap()
         .trim()
         .to_string();
@@ -396,6 +403,7 @@ fn unsigned_heartbeat(node: &str) -> Vec<u8> {
     // Incarnation and number exceed all others, so the node's own messages would look outdated.
     data.extend([0xff; 16]);
     data.extend([0; 18]);
+
     let inner = Sha256::new()
         .chain_update([0x36; 64])
         .chain_update(&data)
@@ -408,16 +416,47 @@ fn unsigned_heartbeat(node: &str) -> Vec<u8> {
     data
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Node {
+    name: &'static str,
+    address: &'static str,
+}
+
+const N1: Node = Node {
+    name: "n1",
+    address: "172.30.0.11",
+};
+const N2: Node = Node {
+    name: "n2",
+    address: "172.30.0.12",
+};
+
+/// The node that announces the only Service.
+fn announcer(lab: &Lab) -> Option<Node> {
+    let path = "jsonpath={.items[*].status.node}";
+    let output = lab.kubectl(&["get", "servicel2statuses", "-n", "metallb-system", "-o", path]);
+    [N1, N2].into_iter().find(|node| node.name == output.out.trim())
+}
+
+/// How many heartbeats the node has dropped because they were not authentic.
+fn rejected_heartbeats(lab: &Lab, node: Node) -> u64 {
+    let series = "svcnet_announcer_heartbeats_rejected_total{reason=\"authentication\"}";
+    let metrics = lab.curl(node.name, "http://127.0.0.1:10249/metrics").out;
+    let line = metrics.lines().find(|line| line.starts_with(series));
+    line.and_then(|line| line.rsplit(' ').next()?.parse().ok())
+        .unwrap_or_default()
+}
+
+fn peer_down_count(lab: &Lab, node: Node) -> usize {
+    let logs = lab.lab(&["logs"], &[node.name]);
+    logs.text().matches("peer is down").count()
+}
+
 #[test]
 fn forged_heartbeats_take_no_address_from_a_node() {
     let lab = Lab::up(&["--nodes", "2"]);
     lab.pod("web1", "n2", "app=nginx");
-    lab.apply(
-        "{apiVersion: v1, kind: Service, metadata: {name: nginx}, spec: {type: LoadBalancer, selector: {app: nginx}, ports: [{port: 80}]}}\n\
-         ---\n{apiVersion: metallb.io/v1beta1, kind: IPAddressPool, metadata: {name: p, namespace: metallb-system}, \
-         spec: {addresses: [172.30.0.240-172.30.0.250]}}\n\
-         ---\n{apiVersion: metallb.io/v1beta1, kind: L2Advertisement, metadata: {name: p, namespace: metallb-system}}\n",
-    );
+    lab.apply(ANNOUNCED_SERVICE);
 
     for node in ["n1", "n2"] {
         until("the node signs its heartbeats", || {
@@ -428,48 +467,28 @@ fn forged_heartbeats_take_no_address_from_a_node() {
         });
     }
 
-    let announcer = || {
-        let path = "jsonpath={.items[*].status.node}";
-        let output = lab.kubectl(&["get", "servicel2statuses", "-n", "metallb-system", "-o", path]);
-        let node = output.out.trim();
-        ["n1", "n2"].contains(&node).then(|| node.to_string())
-    };
-    let owner = until("a node announces the Service", announcer);
-    let (other, from, to) = match owner.as_str() {
-        "n1" => ("n2", "172.30.0.11", "172.30.0.12"),
-        _ => ("n1", "172.30.0.12", "172.30.0.11"),
-    };
-
-    let metric = |name: &str| -> u64 {
-        let metrics = lab.curl(other, "http://127.0.0.1:10249/metrics").out;
-        let line = metrics.lines().find(|line| line.starts_with(name));
-        line.and_then(|line| line.rsplit(' ').next()?.parse().ok())
-            .unwrap_or_default()
-    };
-    let peer_down_count = || {
-        lab.lab(&["logs"], &[other])
-            .text()
-            .matches("peer is down")
-            .count()
-    };
-    let before = peer_down_count();
+    let owner = until("a node announces the Service", || announcer(&lab));
+    let other = if owner == N1 { N2 } else { N1 };
+    let before = peer_down_count(&lab, other);
 
     // A pod's datagrams reach other nodes with the source address of the pod's node.
-    let socket = NetNs::open(&lab.namespace(&owner)).unwrap();
-    let socket = socket.run(|| UdpSocket::bind((from, 0)).unwrap()).unwrap();
-    let rejected = "svcnet_announcer_heartbeats_rejected_total{reason=\"authentication\"}";
+    let netns = NetNs::open(&lab.namespace(owner.name)).unwrap();
+    let socket = netns
+        .run(|| UdpSocket::bind((owner.address, 0)).unwrap())
+        .unwrap();
+    let heartbeat = unsigned_heartbeat(owner.name);
     until("the other node has dropped some forged heartbeats", || {
         for _ in 0..50 {
-            socket.send_to(&unsigned_heartbeat(&owner), (to, 7946)).unwrap();
+            socket.send_to(&heartbeat, (other.address, 7946)).unwrap();
             std::thread::sleep(Duration::from_millis(20));
         }
-        (metric(rejected) > 50).then_some(())
+        (rejected_heartbeats(&lab, other) > 50).then_some(())
     });
 
     assert_eq!(
-        peer_down_count(),
+        peer_down_count(&lab, other),
         before,
         "the node that spoke for itself was heard all the time"
     );
-    assert_eq!(announcer(), Some(owner));
+    assert_eq!(announcer(&lab), Some(owner));
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use socket2::{Domain, Socket, Type};
 use svcnet_cni::ipam::leases_of;
-use svcnet_e2e::{CommandOutput, Lab};
+use svcnet_e2e::{CommandOutput, Lab, chain};
 use svcnet_netlink::netns::NetNs;
 
 /// A lost SYN is not worth waiting for: callers poll.
@@ -16,14 +16,26 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A dual-stack Service for the pods `app=web`, with [`FRONTENDS`].
 pub(crate) const SERVICE: &str = "
-{apiVersion: metallb.io/v1beta1, kind: IPAddressPool, metadata: {name: lan, namespace: metallb-system},
- spec: {addresses: [172.30.0.240/32, 'fd00:172:30::240/128']}}
+apiVersion: metallb.io/v1beta1
+kind: IPAddressPool
+metadata: {name: lan, namespace: metallb-system}
+spec:
+  addresses: [172.30.0.240/32, 'fd00:172:30::240/128']
 ---
-{apiVersion: metallb.io/v1beta1, kind: L2Advertisement, metadata: {name: lan, namespace: metallb-system},
- spec: {nodeSelectors: [{matchLabels: {kubernetes.io/hostname: n2}}]}}
+apiVersion: metallb.io/v1beta1
+kind: L2Advertisement
+metadata: {name: lan, namespace: metallb-system}
+spec:
+  nodeSelectors: [{matchLabels: {kubernetes.io/hostname: n2}}]
 ---
-{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {type: LoadBalancer, ipFamilyPolicy: RequireDualStack,
- selector: {app: web}, ports: [{port: 80, nodePort: 30080}]}}
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec:
+  type: LoadBalancer
+  ipFamilyPolicy: RequireDualStack
+  selector: {app: web}
+  ports: [{port: 80, nodePort: 30080}]
 ";
 /// The LoadBalancer addresses, and the node port and the host port 8080 of n2.
 pub(crate) const FRONTENDS: [&str; 6] = [
@@ -34,6 +46,18 @@ pub(crate) const FRONTENDS: [&str; 6] = [
     "172.30.0.12:8080",
     "[fd00:172:30::12]:8080",
 ];
+
+const WEB2: &str = "
+apiVersion: v1
+kind: Pod
+metadata: {name: web2, labels: {app: web}}
+spec:
+  nodeName: n2
+  containers:
+  - name: web
+    image: traefik/whoami
+    ports: [{containerPort: 80, hostPort: 8080}]
+";
 
 /// A tunnel that drops all packets, beside default routes through the lab's client.
 pub(crate) const TUNNEL: &str = "
@@ -84,10 +108,7 @@ pub(crate) fn responds(namespace: &str, from: Option<IpAddr>, to: SocketAddr) ->
 
 /// Starts the pod `web2` on n2, with the host port 8080, and returns the name of its namespace.
 pub(crate) fn start_web2(lab: &Lab) -> String {
-    lab.apply(
-        "{apiVersion: v1, kind: Pod, metadata: {name: web2, labels: {app: web}}, spec: {nodeName: n2,
-          containers: [{name: web, image: traefik/whoami, ports: [{containerPort: 80, hostPort: 8080}]}]}}",
-    );
+    lab.apply(WEB2);
     lab.pod_ip("web2");
 
     let leases = leases_of(&data_dir(lab, "n2"));
@@ -100,8 +121,5 @@ pub(crate) fn start_web2(lab: &Lab) -> String {
 }
 
 pub(crate) fn data_dir(lab: &Lab, node: &str) -> PathBuf {
-    let state = lab.state();
-    let mut members = state["members"].as_array().unwrap().iter();
-    let member = members.find(|member| member["name"] == node).unwrap();
-    member["dataDir"].as_str().unwrap().into()
+    chain::dir(lab, node, "dataDir")
 }

@@ -8,11 +8,19 @@ use svcnet_netlink::netns::NetNs;
 use crate::traffic::{FRONTENDS, SERVICE, TUNNEL, WG_QUICK, connect, data_dir, responds, shell, start_web2};
 
 const INGRESS: &str = "
-{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: web},
- spec: {defaultBackend: {service: {name: web, port: {number: 80}}}}}
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: web}
+spec:
+  defaultBackend: {service: {name: web, port: {number: 80}}}
 ---
-{apiVersion: v1, kind: Service, metadata: {name: external},
- spec: {externalIPs: [198.51.100.7], selector: {app: web}, ports: [{port: 80}]}}
+apiVersion: v1
+kind: Service
+metadata: {name: external}
+spec:
+  externalIPs: [198.51.100.7]
+  selector: {app: web}
+  ports: [{port: 80}]
 ";
 const OTHER_FRONTENDS: [&str; 3] = ["172.30.0.12:80", "[fd00:172:30::12]:80", "198.51.100.7:80"];
 
@@ -22,7 +30,8 @@ const ROUTER: &str = "ip address add 203.0.113.9/32 dev lo; ip address add 2001:
 ip route add 198.51.100.7 via 172.30.0.12";
 
 const WG_QUICK_DOWN: &str = "for f in -4 -6; do
-  ip $f rule delete table 51820; ip $f rule delete table main suppress_prefixlength 0; ip $f route flush table 51820
+  ip $f rule delete table 51820; ip $f rule delete table main suppress_prefixlength 0
+  ip $f route flush table 51820
 done";
 /// `VERB` is `add` or `delete`.
 const OPENVPN: &str = "for net in 0.0.0.0/1 128.0.0.0/1 ::/1 8000::/1; do ip route VERB $net dev tun0; done";
@@ -34,6 +43,20 @@ const TAILSCALE_LAN: &str = "
 for net in 172.30.0.0/24 10.244.0.0/16 10.96.0.0/12 fd00:172:30::/64 fd00:10:244::/48 fd00:10:96::/112; do
   ip route add throw $net table 52
 done";
+
+/// What svcnet has set up on a node for its uplinks.
+#[derive(Debug, PartialEq)]
+struct UplinkState {
+    /// Tables, rules and routes, as `nft` and `ip` list them.
+    objects: Vec<String>,
+    rp_filter: u8,
+}
+
+/// The state of n2 as the test sets it up.
+const UNTOUCHED: UplinkState = UplinkState {
+    objects: Vec::new(),
+    rp_filter: 1,
+};
 
 #[test]
 fn replies_leave_through_the_link_of_the_request() {
@@ -49,20 +72,21 @@ fn replies_leave_through_the_link_of_the_request() {
     let node = lab.namespace("n2");
     start_web2(&lab);
     lab.apply(&[SERVICE, INGRESS].join("---"));
+
     shell(&lab.namespace("client"), ROUTER);
     shell(
         &node,
         &[TUNNEL, TAILSCALE_LAN, "sysctl -qw net.ipv4.conf.all.rp_filter=1"].join("\n"),
     );
     await_replies(&lab, "no VPN");
-    assert_eq!(uplink_state(&node), "1");
+    assert_eq!(uplink_state(&node), UNTOUCHED);
 
     for vpn in [OPENVPN, SPLIT_TUNNEL, TAILSCALE] {
         shell(&node, &vpn.replace("VERB", "add"));
         await_replies(&lab, vpn);
         shell(&node, &vpn.replace("VERB", "delete"));
         until("a host without a VPN has nothing for it", || {
-            (uplink_state(&node) == "1").then_some(())
+            (uplink_state(&node) == UNTOUCHED).then_some(())
         });
     }
 
@@ -98,7 +122,7 @@ fn replies_leave_through_the_link_of_the_request() {
     let config = config.to_string_lossy();
     lab.exec("n2", &[&svcnet.to_string_lossy(), "cleanup", "--config", &config])
         .text();
-    assert_eq!(uplink_state(&node), "1");
+    assert_eq!(uplink_state(&node), UNTOUCHED);
 }
 
 fn await_replies(lab: &Lab, with: &str) {
@@ -111,10 +135,14 @@ fn await_replies(lab: &Lab, with: &str) {
     }
 }
 
-/// The tables, rules and routes for uplinks, followed by the value of `rp_filter`.
-fn uplink_state(node: &str) -> String {
+fn uplink_state(node: &str) -> UplinkState {
     let script = "{ nft list tables; for f in -4 -6; do ip $f rule; ip $f route show table all; done; } |
-                  grep -E 'svcnet-uplinks|(lookup|table) 115[0-9]{3}( |$)' || true
-                  sysctl -n net.ipv4.conf.all.rp_filter";
-    shell(node, script)
+                  grep -E 'svcnet-uplinks|(lookup|table) 115[0-9]{3}( |$)' || true";
+    let objects = shell(node, script);
+    let rp_filter = shell(node, "sysctl -n net.ipv4.conf.all.rp_filter");
+
+    UplinkState {
+        objects: objects.lines().map(str::to_string).collect(),
+        rp_filter: rp_filter.parse().unwrap(),
+    }
 }

@@ -72,16 +72,16 @@ pub(super) fn faults(namespace: &str, is_pod: bool) -> BTreeSet<Fault> {
         panic!("{output}");
     };
 
-    let is_managed = |link: &&Value| {
-        let name = text(link, "ifname");
-        let is_up = link["flags"].as_array().unwrap().contains(&"UP".into());
-        is_up && name != "lo" && (is_pod || !FOREIGN_LINKS.contains(&name))
-    };
     let mut inventory = Inventory {
         namespace,
-        links: links.iter().filter(is_managed).cloned().collect(),
+        links: links
+            .iter()
+            .filter(|link| is_managed(link, is_pod))
+            .cloned()
+            .collect(),
         faults: BTreeSet::new(),
     };
+
     inventory.add_links();
     inventory.add_addresses(links);
     for (family, routes, rules) in [("-4", routes4, rules4), ("-6", routes6, rules6)] {
@@ -99,6 +99,12 @@ pub(super) fn faults(namespace: &str, is_pod: bool) -> BTreeSet<Fault> {
 
 fn text<'a>(object: &'a Value, field: &str) -> &'a str {
     object[field].as_str().unwrap_or_default()
+}
+
+fn is_managed(link: &Value, is_pod: bool) -> bool {
+    let name = text(link, "ifname");
+    let is_up = link["flags"].as_array().unwrap().contains(&"UP".into());
+    is_up && name != "lo" && (is_pod || !FOREIGN_LINKS.contains(&name))
 }
 
 fn has_own_protocol(object: &Value) -> bool {

@@ -7,7 +7,7 @@ mod inventory;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use inventory::{Fault, FaultKind};
 use svcnet_e2e::{Lab, proxy_mode, until};
@@ -20,10 +20,18 @@ use crate::traffic::{
 };
 
 const OBJECTS: &str = "
-{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: web},
- spec: {podSelector: {matchLabels: {app: web}}, ingress: [{ports: [{port: 80}]}]}}
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: web}
+spec:
+  podSelector: {matchLabels: {app: web}}
+  ingress: [{ports: [{port: 80}]}]
 ---
-{apiVersion: networking.k8s.io/v1, kind: ServiceCIDR, metadata: {name: second}, spec: {cidrs: [10.112.0.0/24]}}
+apiVersion: networking.k8s.io/v1
+kind: ServiceCIDR
+metadata: {name: second}
+spec:
+  cidrs: [10.112.0.0/24]
 ";
 
 #[test]
@@ -47,8 +55,14 @@ struct Node {
     lab: Lab,
     namespace: String,
     pod: String,
-    /// The client's namespace, and the server.
-    paths: Vec<(String, SocketAddr)>,
+    paths: Vec<TrafficPath>,
+}
+
+#[derive(Debug)]
+struct TrafficPath {
+    /// The client's network namespace.
+    from: String,
+    to: SocketAddr,
 }
 
 /// The lines of the tables whose handles must survive a restart.
@@ -58,8 +72,35 @@ fn stable_tables(tables: String) -> Vec<String> {
     lines.map(str::to_string).collect()
 }
 
-fn http_address(address: &str) -> SocketAddr {
-    SocketAddr::new(address.parse::<IpAddr>().unwrap(), 80)
+/// Port 80 of each address at a JSONPath of an object.
+fn http_addresses(lab: &Lab, object: &str, path: &str) -> Vec<SocketAddr> {
+    let addresses = until("addresses are assigned", || lab.value(object, path));
+    addresses
+        .split(' ')
+        .map(|address| SocketAddr::new(address.parse().unwrap(), 80))
+        .collect()
+}
+
+fn paths_from(namespace: &str, servers: &[SocketAddr]) -> Vec<TrafficPath> {
+    servers
+        .iter()
+        .map(|server| TrafficPath {
+            from: namespace.to_string(),
+            to: *server,
+        })
+        .collect()
+}
+
+/// Whether a notification reports a deleted object. The link for probes, which has the index `probe_link`,
+/// does not count: the agent's own namespace for probes ends with its process.
+fn is_loss(notification: &Notification, probe_link: Option<u32>) -> bool {
+    match notification {
+        Notification::Event(Event::Link(ChangeKind::Deleted, link)) => link.name != "svcnet-probe",
+        Notification::Route(ChangeKind::Deleted, route) => Some(route.link) != probe_link,
+        Notification::Event(Event::Address(ChangeKind::Deleted, _))
+        | Notification::Rule(ChangeKind::Deleted, _) => true,
+        _ => false,
+    }
 }
 
 impl Node {
@@ -69,41 +110,25 @@ impl Node {
         let pod = start_web2(&lab);
         lab.apply(&[SERVICE, OBJECTS].join("---"));
 
-        let addresses = |object: &str, path: &str| {
-            let all = until("addresses are assigned", || lab.value(object, path));
-            all.split(' ').map(http_address).collect::<Vec<_>>()
-        };
-        let pods = "{.status.podIPs[*].ip}";
-        let paths = [
-            ("client", FRONTENDS.map(|at| at.parse().unwrap()).to_vec()),
-            ("web1", addresses("pod/web2", pods)),
-            ("web2", addresses("pod/web1", pods)),
-            ("web2", addresses("svc/web", "{.spec.clusterIPs[*]}")),
-            ("n2", addresses("svc/web", "{.spec.clusterIPs[*]}")),
-            (
-                "n2",
-                ["127.0.0.1:8080", "[::1]:8080"]
-                    .map(|at| at.parse().unwrap())
-                    .to_vec(),
-            ),
-        ];
+        let frontends = FRONTENDS.map(|address| address.parse().unwrap());
+        let web2 = http_addresses(&lab, "pod/web2", "{.status.podIPs[*].ip}");
+        let web1 = http_addresses(&lab, "pod/web1", "{.status.podIPs[*].ip}");
+        let cluster_ips = http_addresses(&lab, "svc/web", "{.spec.clusterIPs[*]}");
+        let host_ports = ["127.0.0.1:8080", "[::1]:8080"].map(|address| address.parse().unwrap());
 
-        let namespace = |member| {
-            if member == "web2" {
-                pod.clone()
-            } else {
-                lab.namespace(member)
-            }
-        };
-        let paths = paths
-            .iter()
-            .flat_map(|(from, all)| all.iter().map(|to| (namespace(*from), *to)));
-        let paths = paths.collect();
+        let namespace = lab.namespace("n2");
+        let mut paths = paths_from(&lab.namespace("client"), &frontends);
+        paths.extend(paths_from(&lab.namespace("web1"), &web2));
+        paths.extend(paths_from(&pod, &web1));
+        paths.extend(paths_from(&pod, &cluster_ips));
+        paths.extend(paths_from(&namespace, &cluster_ips));
+        paths.extend(paths_from(&namespace, &host_ports));
+
         Self {
-            namespace: lab.namespace("n2"),
+            lab,
+            namespace,
             pod,
             paths,
-            lab,
         }
     }
 
@@ -112,7 +137,7 @@ impl Node {
     }
 
     fn await_traffic(&self, after: &str) {
-        for (from, to) in &self.paths {
+        for TrafficPath { from, to } in &self.paths {
             until(&format!("{from} reaches {to} after {after}"), || {
                 responds(from, None, *to).then_some(())
             });
@@ -127,14 +152,8 @@ impl Node {
         until(&format!("all objects are back after {after}"), || {
             let missing = all - &self.faults();
             if missing != reported {
-                println!(
-                    "  missing: {:?}",
-                    missing
-                        .iter()
-                        .take(4)
-                        .map(|fault| &fault.command)
-                        .collect::<Vec<_>>()
-                );
+                let commands: Vec<_> = missing.iter().take(4).map(|fault| &fault.command).collect();
+                println!("  missing: {commands:?}");
             }
             reported = missing;
             reported.is_empty().then_some(())
@@ -145,6 +164,7 @@ impl Node {
     /// `expected` are parts of commands that show that the inventory is complete.
     fn check(&self, expected: &[&str]) {
         self.await_traffic("the start");
+
         let common = [
             "svcnet-hostport",
             "svcnet-policy",
@@ -206,6 +226,7 @@ impl Node {
         let tables = || shell(&self.namespace, "nft -a list ruleset | grep ^table");
         let before = tables();
         let probe = shell(&self.namespace, "ip -o link show svcnet-probe | cut -d: -f1");
+        let probe_link = probe.parse().ok();
 
         let topics = [
             Topic::Of(Group::Link),
@@ -215,10 +236,11 @@ impl Node {
         ];
         let netns = NetNs::open(&self.namespace).unwrap();
         let mut listener = netns.run(|| ChangeListener::open(&topics)).unwrap().unwrap();
+
         let open = self
             .paths
             .iter()
-            .map(|(from, to)| until("a connection opens", || connect(from, None, *to)));
+            .map(|path| until("a connection opens", || connect(&path.from, None, path.to)));
         let open: Vec<_> = open.collect();
 
         self.lab.lab(&["node", "stop"], &["n2", "--keep-pods"]).text();
@@ -234,15 +256,10 @@ impl Node {
         }
         self.await_repair(all, "a restart");
 
-        // The agent's own namespace for probes ends with its process.
-        let is_loss = |notification: &Notification| match notification {
-            Notification::Event(Event::Link(ChangeKind::Deleted, link)) => link.name != "svcnet-probe",
-            Notification::Route(ChangeKind::Deleted, route) => route.link.to_string() != probe,
-            Notification::Event(Event::Address(ChangeKind::Deleted, _))
-            | Notification::Rule(ChangeKind::Deleted, _) => true,
-            _ => false,
-        };
-        let lost: Vec<_> = listener.drain().unwrap().into_iter().filter(is_loss).collect();
+        let notifications = listener.drain().unwrap().into_iter();
+        let lost: Vec<_> = notifications
+            .filter(|notification| is_loss(notification, probe_link))
+            .collect();
         assert_eq!(lost, []);
         assert_eq!(stable_tables(tables()), stable_tables(before));
     }
@@ -250,6 +267,8 @@ impl Node {
 
 fn sample<'a>(faults: &[&'a Fault]) -> &'a Fault {
     let mut hasher = DefaultHasher::new();
-    (std::env::var("SVCNET_E2E_SEED").ok(), faults[0].kind.as_str()).hash(&mut hasher);
+    std::env::var("SVCNET_E2E_SEED").ok().hash(&mut hasher);
+    faults[0].kind.as_str().hash(&mut hasher);
+
     faults[usize::try_from(hasher.finish() % faults.len() as u64).unwrap()]
 }
