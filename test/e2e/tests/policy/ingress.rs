@@ -1,6 +1,7 @@
 //! Policies apply to requests through the ingress, which the kernel takes for connections of the node.
 
-use svcnet_e2e::{Lab, binary, until};
+use http::StatusCode;
+use svcnet_e2e::{CommandOutput, Lab, binary, until};
 
 const DENY: &str = "
 apiVersion: networking.k8s.io/v1
@@ -20,8 +21,37 @@ spec:
       podSelector: {matchLabels: {app.kubernetes.io/component: controller}}
 ";
 
-/// Status and body of a request to a host at a node's ingress.
-fn get(lab: &Lab, node: &str, host: &str) -> String {
+#[derive(Debug, PartialEq)]
+struct Response {
+    status: StatusCode,
+    /// With single spaces between its words.
+    body: String,
+}
+
+#[derive(Clone, Copy)]
+enum Verdict {
+    Allowed,
+    Denied,
+}
+
+impl Verdict {
+    /// The response to a request for this pod.
+    fn response(self, pod: &str) -> Response {
+        match self {
+            Self::Allowed => Response {
+                status: StatusCode::OK,
+                body: pod.to_string(),
+            },
+            Self::Denied => Response {
+                status: StatusCode::SERVICE_UNAVAILABLE,
+                body: "503 Service Unavailable".to_string(),
+            },
+        }
+    }
+}
+
+/// The response to a request to a host at a node's ingress.
+fn get(lab: &Lab, node: &str, host: &str) -> Option<Response> {
     let resolve = format!("{host}:80:{node}");
     let url = format!("http://{host}/");
     let command = [
@@ -34,8 +64,32 @@ fn get(lab: &Lab, node: &str, host: &str) -> String {
         "-w",
         " %{http_code}",
     ];
-    let response = lab.exec("client", &[&command[..], &["--resolve", &resolve, &url]].concat());
-    response.out.split_whitespace().collect::<Vec<_>>().join(" ")
+    let output = lab.exec("client", &[&command[..], &["--resolve", &resolve, &url]].concat());
+
+    let (body, status) = output.out.rsplit_once(' ')?;
+    Some(Response {
+        status: status.parse().ok()?,
+        body: body.split_whitespace().collect::<Vec<_>>().join(" "),
+    })
+}
+
+/// Each node is the pod's own for one request, and another one for the other.
+fn await_responses(lab: &Lab, verdict: Verdict) {
+    for node in ["172.30.0.11", "172.30.0.12"] {
+        for pod in ["near", "far"] {
+            let expected = verdict.response(pod);
+            until(&format!("{pod} at {node} answers {expected:?}"), || {
+                get(lab, node, &format!("{pod}.test")).filter(|response| *response == expected)
+            });
+        }
+    }
+}
+
+fn why_far(lab: &Lab) -> CommandOutput {
+    lab.exec(
+        "n1",
+        &[&binary().to_string_lossy(), "why", "outside", "http://far.test/"],
+    )
 }
 
 #[test]
@@ -48,27 +102,11 @@ fn the_ingress_reaches_the_pods_that_let_it_in() {
     let rules = ["near", "far"].map(|name| format!("--rule={name}.test/*={name}:80"));
     assert!(lab.kubectl(&["create", "ingress", "w", &rules[0], &rules[1]]).ok);
 
-    // Each node is the pod's own for one request, and another one for the other.
-    let await_responses = |expected: &dyn Fn(&str) -> String| {
-        for node in ["172.30.0.11", "172.30.0.12"] {
-            for host in ["near", "far"] {
-                until(&format!("{host} at {node} answers {}", expected(host)), || {
-                    (get(&lab, node, &format!("{host}.test")) == expected(host)).then_some(())
-                });
-            }
-        }
-    };
-    await_responses(&|host| format!("{host} 200"));
+    await_responses(&lab, Verdict::Allowed);
 
     lab.apply(DENY);
-    await_responses(&|_| "503 Service Unavailable 503".to_string());
-    let why = || {
-        lab.exec(
-            "n1",
-            &[&binary().to_string_lossy(), "why", "outside", "http://far.test/"],
-        )
-    };
-    let explained = why();
+    await_responses(&lab, Verdict::Denied);
+    let explained = why_far(&lab);
     assert!(
         !explained.ok
             && explained
@@ -78,8 +116,8 @@ fn the_ingress_reaches_the_pods_that_let_it_in() {
     );
 
     lab.apply(ALLOW);
-    await_responses(&|host| format!("{host} 200"));
-    assert!(why().ok);
+    await_responses(&lab, Verdict::Allowed);
+    assert!(why_far(&lab).ok);
 
     let direct = lab.exec(
         "n3",

@@ -38,6 +38,13 @@ pub(crate) struct Prober {
     sctp: [UdpSocket; 2],
 }
 
+/// An SCTP packet that a pod has received.
+#[derive(PartialEq, Eq, Hash)]
+struct SctpPacket {
+    source: IpAddr,
+    destination_port: u16,
+}
+
 enum PendingProbe {
     /// A connection attempt.
     Tcp { socket: Socket, request_sent: bool },
@@ -66,19 +73,28 @@ impl Prober {
     }
 
     fn send_all(&self, probes: &[Probe]) -> Vec<PendingProbe> {
-        let pending = self.ns.run(|| probes.iter().map(send_probe).collect());
+        let pending = self.ns.run(|| {
+            probes
+                .iter()
+                .map(|probe| send_probe(probe).unwrap_or(PendingProbe::SendFailed))
+                .collect()
+        });
         pending.unwrap()
     }
 
-    /// The SCTP packets received so far: sender and destination port.
-    fn received_sctp(&self) -> HashSet<(IpAddr, u16)> {
+    /// The SCTP packets received so far.
+    fn received_sctp(&self) -> HashSet<SctpPacket> {
         let mut found = HashSet::new();
+        // Raw sockets deliver the IPv4 header of 20 bytes, but not the IPv6 header.
         for (socket, header) in self.sctp.iter().zip([20, 0]) {
             let mut buffer = [0; 256];
             // Wrapped in a UDP socket for its safe `recv_from`: the system call is the same.
             while let Ok((length, from)) = socket.recv_from(&mut buffer) {
                 if let Some(port) = buffer[..length].get(header + 2..header + 4) {
-                    found.insert((from.ip(), u16::from_be_bytes([port[0], port[1]])));
+                    found.insert(SctpPacket {
+                        source: from.ip(),
+                        destination_port: u16::from_be_bytes([port[0], port[1]]),
+                    });
                 }
             }
         }
@@ -86,11 +102,13 @@ impl Prober {
     }
 }
 
-fn send_probe(probe: &Probe) -> PendingProbe {
+fn send_probe(probe: &Probe) -> std::io::Result<PendingProbe> {
     let domain = Domain::for_address(probe.destination);
     let address = SockAddr::from(probe.destination);
-    let result = match probe.protocol {
-        model::Protocol::Tcp => Socket::new(domain, Type::STREAM, Some(Protocol::TCP)).and_then(|socket| {
+
+    match probe.protocol {
+        model::Protocol::Tcp => {
+            let socket = Socket::new(domain, Type::STREAM, Some(Protocol::TCP))?;
             socket.set_nonblocking(true)?;
             match socket.connect(&address) {
                 Err(error) if error.raw_os_error() != Some(nix::libc::EINPROGRESS) => Err(error),
@@ -99,23 +117,22 @@ fn send_probe(probe: &Probe) -> PendingProbe {
                     request_sent: false,
                 }),
             }
-        }),
-        model::Protocol::Udp => Socket::new(domain, Type::DGRAM, Some(Protocol::UDP)).and_then(|socket| {
+        }
+        model::Protocol::Udp => {
+            let socket = Socket::new(domain, Type::DGRAM, Some(Protocol::UDP))?;
             socket.set_nonblocking(true)?;
             socket.connect(&address)?;
             socket.send(b"hostname")?;
             Ok(PendingProbe::Udp(socket))
-        }),
-        model::Protocol::Sctp => {
-            Socket::new(domain, Type::RAW, Some(Protocol::from(SCTP))).and_then(|socket| {
-                let mut to = probe.destination;
-                to.set_port(0);
-                socket.send_to(&sctp_init(probe.destination.port()), &SockAddr::from(to))?;
-                Ok(PendingProbe::Sctp)
-            })
         }
-    };
-    result.unwrap_or(PendingProbe::SendFailed)
+        model::Protocol::Sctp => {
+            let socket = Socket::new(domain, Type::RAW, Some(Protocol::from(SCTP)))?;
+            let mut to = probe.destination;
+            to.set_port(0);
+            socket.send_to(&sctp_init(probe.destination.port()), &SockAddr::from(to))?;
+            Ok(PendingProbe::Sctp)
+        }
+    }
 }
 
 /// Sends all probes in parallel, for the `number`th time; returns the results in the same order.
@@ -160,7 +177,7 @@ pub(crate) fn run_probes(probers: &[Prober], probes: &[Probe], number: u32) -> V
         .collect();
 
     while started.elapsed() < timeout && !pending.is_empty() {
-        let received_sctp: Vec<HashSet<(IpAddr, u16)>> = probers.iter().map(Prober::received_sctp).collect();
+        let received_sctp: Vec<HashSet<SctpPacket>> = probers.iter().map(Prober::received_sctp).collect();
         for (probe, pending) in &mut pending {
             let is_reachable = match pending {
                 PendingProbe::Tcp { socket, request_sent } => has_response(socket, request_sent),
@@ -168,10 +185,10 @@ pub(crate) fn run_probes(probers: &[Prober], probes: &[Probe], number: u32) -> V
                     matches!((&*socket).read(&mut [0; 64]), Ok(1..))
                 }
                 PendingProbe::Sctp | PendingProbe::SendFailed => {
-                    received_sctp[probe.to].iter().any(|(from, port)| {
-                        *port == probe.destination.port()
-                            && sources[probe.from].contains(from)
-                            && from.is_ipv6() == probe.destination.is_ipv6()
+                    received_sctp[probe.to].iter().any(|packet| {
+                        packet.destination_port == probe.destination.port()
+                            && sources[probe.from].contains(&packet.source)
+                            && packet.source.is_ipv6() == probe.destination.is_ipv6()
                     })
                 }
             };
@@ -204,12 +221,13 @@ fn sctp_init(port: u16) -> Vec<u8> {
     let mut packet = Vec::new();
     packet.extend(source.to_be_bytes());
     packet.extend(port.to_be_bytes());
-    packet.extend([0; 8]);
-    packet.extend([1, 0, 0, 20]);
-    packet.extend(7u32.to_be_bytes());
-    packet.extend(65_536u32.to_be_bytes());
-    packet.extend([0, 1, 0, 1]);
-    packet.extend(1u32.to_be_bytes());
+    packet.extend([0; 8]); // Verification tag and checksum
+
+    packet.extend([1, 0, 0, 20]); // Chunk type, flags and length
+    packet.extend(7u32.to_be_bytes()); // Initiate tag
+    packet.extend(65_536u32.to_be_bytes()); // Receiver window
+    packet.extend([0, 1, 0, 1]); // Outbound and inbound streams
+    packet.extend(1u32.to_be_bytes()); // Initial TSN
 
     let sum = crc32c(&packet);
     packet[8..12].copy_from_slice(&sum.to_le_bytes());

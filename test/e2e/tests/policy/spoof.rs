@@ -13,6 +13,7 @@ fn dropped_packets(lab: &Lab, comment: &str) -> u64 {
         &["nft", "-j", "list", "chain", "bridge", "svcnet-policy", "pod"],
     );
     let rules: serde_json::Value = serde_json::from_str(rules.text()).unwrap();
+
     let rules = rules["nftables"].as_array().unwrap();
     let matching = rules.iter().filter(|item| item["rule"]["comment"] == comment);
     let counters = matching.flat_map(|item| item["rule"]["expr"].as_array().unwrap());
@@ -32,12 +33,14 @@ fn await_drop(lab: &Lab, what: &str, comment: &str, mut attempt: impl FnMut()) {
 
 /// Sends an ICMPv6 message to all nodes on the link eth0; the kernel computes the checksum.
 fn icmpv6_to_all(message: &[u8]) {
-    let socket = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6)).unwrap();
     let links = std::fs::read_to_string("/proc/thread-self/net/if_inet6").unwrap();
     let link = links.lines().find(|line| line.ends_with("eth0")).unwrap();
     let index = u32::from_str_radix(link.split_whitespace().nth(1).unwrap(), 16).unwrap();
+
+    let socket = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6)).unwrap();
     socket.set_multicast_if_v6(index).unwrap();
     socket.set_multicast_hops_v6(255).unwrap();
+
     let all_nodes = SocketAddrV6::new(Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1), 0, 0, index);
     socket.send_to(message, &SockAddr::from(all_nodes)).unwrap();
 }
@@ -52,11 +55,6 @@ fn a_pod_cannot_use_foreign_source_addresses() {
     let victim6 = lab.value("pod/victim", "{.status.podIPs[1].ip}").unwrap();
     let gateway = format!("{}.1", victim.rsplit_once('.').unwrap().0);
     let evil = |line: &str| lab.exec("evil", &["sh", "-c", line]);
-    let neighbour_table = || {
-        lab.exec("n1", &["ip", "neigh", "show", "dev", "svcnet0"])
-            .text()
-            .to_string()
-    };
 
     assert!(
         evil(&format!("ping -c 1 -W 5 {gateway}")).ok,
@@ -99,7 +97,8 @@ fn a_pod_cannot_use_foreign_source_addresses() {
         || send(&neighbour),
     );
 
-    let neighbours = neighbour_table();
+    let table = lab.exec("n1", &["ip", "neigh", "show", "dev", "svcnet0"]);
+    let neighbours = table.text();
     let mac = mac_of(&lab, "evil");
     assert!(!mac.is_empty());
     for address in [&victim, &victim6] {

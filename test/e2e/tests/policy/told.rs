@@ -59,6 +59,7 @@ fn policy_audit_shows_the_effect_of_a_policy() {
     let table = lab.kubectl(&["get", "netpol"]);
     let words: Vec<&str> = table.text().split_whitespace().take(5).collect();
     assert_eq!(words, ["NAME", "POD-SELECTOR", "AGE", "only-till", "app=web"]);
+
     let described = lab.kubectl(&["describe", "networkpolicy", "only-till"]);
     assert!(described.text().contains("To Port: 80/TCP"), "{described:?}");
 
@@ -70,9 +71,11 @@ fn policy_audit_shows_the_effect_of_a_policy() {
     assert!(lab.curl("till", &format!("http://{web}/")).ok);
 
     let why = lab.exec("n2", &[&svcnet, "why", "spy", &format!("{web}:80")]);
-    let ending = "not reached: denied by NetworkPolicy default/only-till, which isolates default/web for ingress and does \
-                  not allow it\nhint: kubectl -n default describe networkpolicy only-till; policies are additive";
+    let ending = "not reached: denied by NetworkPolicy default/only-till, \
+                  which isolates default/web for ingress and does not allow it\n\
+                  hint: kubectl -n default describe networkpolicy only-till; policies are additive";
     assert!(!why.ok && why.out.trim_end().ends_with(ending), "{why:?}");
+
     let why = lab.exec("n1", &[&svcnet, "why", "till", &format!("{web}:80")]);
     assert!(
         why.ok

@@ -12,7 +12,7 @@ use svcnet_policy::view::{PodFacts, View};
 
 use crate::probe::{Probe, Prober, run_probes};
 
-pub(crate) const NAMESPACES: [&str; 3] = ["x", "y", "z"];
+const NAMESPACES: [&str; 3] = ["x", "y", "z"];
 const PODS: [&str; 3] = ["a", "b", "c"];
 /// What is tried for each pair; two TCP ports, to test port rules.
 const PORTS: [(Protocol, u16); 4] = [
@@ -31,19 +31,31 @@ fn peers(number: usize) -> Value {
         json!([{"namespaceSelector": {"matchLabels": {"team": "y"}}}]),
         json!([{"namespaceSelector": {}}]),
         json!([{
-            "namespaceSelector": {"matchExpressions": [{"key": "team", "operator": "In", "values": ["x", "y"]}]},
+            "namespaceSelector": {
+                "matchExpressions": [{"key": "team", "operator": "In", "values": ["x", "y"]}],
+            },
             "podSelector": {"matchLabels": {"pod": "b"}},
         }]),
-        json!([{"podSelector": {"matchExpressions": [{"key": "pod", "operator": "NotIn", "values": ["b"]}]}}]),
+        json!([{
+            "podSelector": {"matchExpressions": [{"key": "pod", "operator": "NotIn", "values": ["b"]}]},
+        }]),
         // The pods of one or two nodes, depending on their order; and all of IPv6 with an exception.
-        json!([{"ipBlock": {"cidr": "10.244.0.0/23"}}, {"ipBlock": {"cidr": "fd00::/8", "except": ["fd00:10:244:1::/64"]}}]),
+        json!([
+            {"ipBlock": {"cidr": "10.244.0.0/23"}},
+            {"ipBlock": {"cidr": "fd00::/8", "except": ["fd00:10:244:1::/64"]}},
+        ]),
         json!([{"ipBlock": {"cidr": "10.244.0.0/16", "except": ["10.244.1.0/24", "10.244.2.2/31"]}}]),
-        json!([{"namespaceSelector": {"matchExpressions": [{"key": "team", "operator": "DoesNotExist"}]}}]),
+        json!([{
+            "namespaceSelector": {"matchExpressions": [{"key": "team", "operator": "DoesNotExist"}]},
+        }]),
         json!([
             {"podSelector": {"matchLabels": {"pod": "c"}}},
             {"namespaceSelector": {"matchLabels": {"team": "x"}}},
         ]),
-        json!([{"namespaceSelector": {}, "podSelector": {"matchExpressions": [{"key": "pod", "operator": "Exists"}]}}]),
+        json!([{
+            "namespaceSelector": {},
+            "podSelector": {"matchExpressions": [{"key": "pod", "operator": "Exists"}]},
+        }]),
     ];
     all[number % all.len()].clone()
 }
@@ -73,26 +85,63 @@ fn pod_selector(number: usize) -> Value {
 
 /// The policy with this number. The lists' lengths are coprime, so that each item is combined with every
 /// other.
-pub(crate) fn policy(number: usize, name: &str, namespace: &str) -> Value {
-    let rule = |peers_name: &str| {
-        let mut rule = json!({"ports": ports(number)});
-        rule[peers_name] = peers(number);
-        json!([rule])
-    };
-    let mut spec = json!({"podSelector": pod_selector(number / 3)});
+fn policy(number: usize, name: &str, namespace: &str) -> Value {
     let types = match number % 5 {
         0 | 1 => json!(["Ingress"]),
         2 => json!(["Egress"]),
         _ => json!(["Ingress", "Egress"]),
     };
-    spec["policyTypes"] = types;
+
+    let mut ingress = Vec::new();
+    let mut egress = Vec::new();
     // One in seven only isolates the pods.
-    spec["ingress"] = if number % 7 == 6 { json!([]) } else { rule("from") };
-    spec["egress"] = if number % 7 == 6 { json!([]) } else { rule("to") };
+    if number % 7 != 6 {
+        ingress.push(json!({"from": peers(number), "ports": ports(number)}));
+        egress.push(json!({"to": peers(number), "ports": ports(number)}));
+    }
+
     json!({
-        "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
-        "metadata": {"name": name, "namespace": namespace}, "spec": spec,
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "NetworkPolicy",
+        "metadata": {"name": name, "namespace": namespace},
+        "spec": {
+            "podSelector": pod_selector(number / 3),
+            "policyTypes": types,
+            "ingress": ingress,
+            "egress": egress,
+        },
     })
+}
+
+/// A manifest with all these objects.
+pub(crate) fn list(objects: &[Value]) -> String {
+    json!({"apiVersion": "v1", "kind": "List", "items": objects}).to_string()
+}
+
+fn key_of(object: &Value) -> ObjectKey {
+    let metadata = &object["metadata"];
+    ObjectKey::new(
+        metadata["namespace"].as_str().unwrap(),
+        metadata["name"].as_str().unwrap(),
+    )
+}
+
+/// A pod, and the addresses at which probes reach it.
+pub(crate) struct Destination {
+    pub(crate) key: ObjectKey,
+    pub(crate) addresses: Vec<IpAddr>,
+}
+
+impl Destination {
+    /// Its address in the family of the probe.
+    fn address_for(&self, probe: &Probe) -> IpAddr {
+        let is_ipv6 = probe.destination.is_ipv6();
+        *self
+            .addresses
+            .iter()
+            .find(|address| address.is_ipv6() == is_ipv6)
+            .unwrap()
+    }
 }
 
 pub(crate) struct Fixture {
@@ -100,7 +149,7 @@ pub(crate) struct Fixture {
     pub(crate) view: View,
     probers: Vec<Prober>,
     pub(crate) probes: Vec<Probe>,
-    pub(crate) pods: Vec<(ObjectKey, Vec<IpAddr>)>,
+    pub(crate) pods: Vec<Destination>,
 }
 
 impl Fixture {
@@ -134,7 +183,7 @@ impl Fixture {
         Self {
             probers: pods
                 .iter()
-                .map(|(key, _)| Prober::new(&lab.namespace(&key.name)))
+                .map(|pod| Prober::new(&lab.namespace(&pod.key.name)))
                 .collect(),
             probes: probes(&pods, &PORTS),
             view,
@@ -144,72 +193,80 @@ impl Fixture {
     }
 
     pub(crate) fn expected(&self) -> Vec<bool> {
-        let is_allowed_by_policies = |probe: &Probe| {
-            let of_family = |a: &&IpAddr| a.is_ipv6() == probe.destination.is_ipv6();
-            let [from, to] =
-                [probe.from, probe.to].map(|pod| *self.pods[pod].1.iter().find(of_family).unwrap());
-            let target = Target {
-                protocol: Some(probe.protocol),
-                port: probe.destination.port(),
-            };
-            self.view
-                .evaluate(self.view.end(from), self.view.end(to), target)
-                .is_allowed()
+        self.probes.iter().map(|probe| self.is_allowed(probe)).collect()
+    }
+
+    fn is_allowed(&self, probe: &Probe) -> bool {
+        let from = self.pods[probe.from].address_for(probe);
+        let to = self.pods[probe.to].address_for(probe);
+        let target = Target {
+            protocol: Some(probe.protocol),
+            port: probe.destination.port(),
         };
-        self.probes.iter().map(is_allowed_by_policies).collect()
+
+        self.view
+            .evaluate(self.view.end(from), self.view.end(to), target)
+            .is_allowed()
     }
 
     /// Waits until the packets agree with the policies.
     pub(crate) fn check(&self, what: &str) {
         let expected = self.expected();
-        let mut mismatches = Vec::new();
         let mut attempts = 0u32;
-        let agrees = || {
+        until(&format!("{what}: packets agree with the policies"), || {
             let observed = run_probes(&self.probers, &self.probes, attempts);
-            mismatches = (0..observed.len())
+            let mismatches: Vec<usize> = (0..observed.len())
                 .filter(|index| observed[*index] != expected[*index])
                 .collect();
+
             attempts += 1;
             if attempts.is_multiple_of(10) {
-                let show = |index: &usize| {
-                    let probe = self.probes[*index];
-                    let from = &self.pods[probe.from].0;
-                    let to = &self.pods[probe.to].0;
-                    format!(
-                        "{from} -> {to} {} {}: should be {}",
-                        probe.protocol, probe.destination, expected[*index]
-                    )
-                };
-                let lines: Vec<String> = mismatches.iter().take(12).map(show).collect();
-                eprintln!(
-                    "{what}: {} of {} differ\n{}",
-                    mismatches.len(),
-                    observed.len(),
-                    lines.join("\n")
-                );
+                eprintln!("{what}: {} of {} differ", mismatches.len(), observed.len());
+                for &index in mismatches.iter().take(12) {
+                    eprintln!(
+                        "{}: should be {}",
+                        self.describe(&self.probes[index]),
+                        expected[index]
+                    );
+                }
             }
             mismatches.is_empty().then_some(())
-        };
-        until(&format!("{what}: packets agree with the policies"), agrees);
+        });
     }
 
-    pub(crate) fn apply(&mut self, policies: &[Value]) {
-        self.lab
-            .apply(&json!({"apiVersion": "v1", "kind": "List", "items": policies}).to_string());
+    fn describe(&self, probe: &Probe) -> String {
+        let from = &self.pods[probe.from].key;
+        let to = &self.pods[probe.to].key;
+        format!("{from} -> {to} {} {}", probe.protocol, probe.destination)
+    }
+
+    /// Applies one policy in each namespace, numbered from `first`, and checks the packets.
+    pub(crate) fn check_policies_from(&mut self, first: usize) {
+        let policies: Vec<Value> = NAMESPACES
+            .iter()
+            .enumerate()
+            .map(|(index, namespace)| policy(first + index, "t", namespace))
+            .collect();
+
+        self.apply(&policies);
+        self.check(&format!("policies {first} to {}", first + NAMESPACES.len() - 1));
+    }
+
+    fn apply(&mut self, policies: &[Value]) {
+        self.lab.apply(&list(policies));
+
         for object in policies {
+            let key = key_of(object);
             let typed = serde_json::from_value(object.clone()).unwrap();
-            let text = |field: &str| object["metadata"][field].as_str().unwrap();
-            let (policy, problems) = Policy::parse(text("namespace"), &typed).unwrap();
+            let (policy, problems) = Policy::parse(&key.namespace, &typed).unwrap();
             assert!(problems.is_empty(), "{problems:?}");
-            self.view
-                .policies
-                .insert(ObjectKey::new(text("namespace"), text("name")), policy);
+            self.view.policies.insert(key, policy);
         }
     }
 }
 
 /// Returns the pods with their addresses, and adds them to the view.
-fn pods(lab: &Lab, view: &mut View) -> Vec<(ObjectKey, Vec<IpAddr>)> {
+fn pods(lab: &Lab, view: &mut View) -> Vec<Destination> {
     let listed = lab.kubectl(&[
         "get",
         "pods",
@@ -219,14 +276,18 @@ fn pods(lab: &Lab, view: &mut View) -> Vec<(ObjectKey, Vec<IpAddr>)> {
         "json",
     ]);
     let listed: Value = serde_json::from_str(listed.text()).unwrap();
+
     let mut pods = Vec::new();
     for item in listed["items"].as_array().unwrap() {
         let object = serde_json::from_value(item.clone()).unwrap();
-        let text = |field: &str| item["metadata"][field].as_str().unwrap();
-        let key = ObjectKey::new(text("namespace"), text("name"));
+        let key = key_of(item);
         let facts = PodFacts::of(&object, "");
         assert_eq!(facts.addresses.len(), 2, "{key}");
-        pods.push((key.clone(), facts.addresses.clone()));
+
+        pods.push(Destination {
+            key: key.clone(),
+            addresses: facts.addresses.clone(),
+        });
         view.pods.insert(key, facts);
     }
     assert_eq!(pods.len(), NAMESPACES.len() * PODS.len());
@@ -234,11 +295,11 @@ fn pods(lab: &Lab, view: &mut View) -> Vec<(ObjectKey, Vec<IpAddr>)> {
 }
 
 /// From each pod to every other, at each of its addresses and ports.
-pub(crate) fn probes(pods: &[(ObjectKey, Vec<IpAddr>)], ports: &[(Protocol, u16)]) -> Vec<Probe> {
+pub(crate) fn probes(pods: &[Destination], ports: &[(Protocol, u16)]) -> Vec<Probe> {
     let mut probes = Vec::new();
     for from in 0..pods.len() {
-        for (to, (_, addresses)) in pods.iter().enumerate().filter(|(to, _)| *to != from) {
-            for address in addresses {
+        for (to, pod) in pods.iter().enumerate().filter(|(to, _)| *to != from) {
+            for address in &pod.addresses {
                 probes.extend(ports.iter().map(|(protocol, port)| Probe {
                     from,
                     to,
@@ -260,18 +321,14 @@ fn every_pair_of_nine_pods_under_sixty_policies() {
     let mut allowed_sometimes = vec![false; fixture.probes.len()];
     let mut denied_sometimes = allowed_sometimes.clone();
     for first in (0..POLICIES).step_by(NAMESPACES.len()) {
-        let policy_for = |(index, namespace): (usize, &&str)| policy(first + index, "t", namespace);
-        fixture.apply(&NAMESPACES.iter().enumerate().map(policy_for).collect::<Vec<_>>());
-        fixture.check(&format!("policies {first} to {}", first + NAMESPACES.len() - 1));
+        fixture.check_policies_from(first);
         for (index, allowed) in fixture.expected().into_iter().enumerate() {
             allowed_sometimes[index] |= allowed;
             denied_sometimes[index] |= !allowed;
         }
     }
-    assert!(
-        allowed_sometimes.iter().all(|it| *it) && denied_sometimes.iter().all(|it| *it),
-        "each answer is tested"
-    );
+    assert!(!allowed_sometimes.contains(&false), "a probe is never allowed");
+    assert!(!denied_sometimes.contains(&false), "a probe is never denied");
 
     // Several policies allow the union of what each allows.
     let more = [
