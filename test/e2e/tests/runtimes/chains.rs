@@ -19,10 +19,15 @@ fn chain(site: &TestNode, version: &str) -> Chain {
     }
     // `tuning` changes the container's MAC address, which ours does not know.
     svcnet["macspoofchk"] = false.into();
+
     chain.plugins.extend([
-        json!({ "type": "tuning", "sysctl": { "net.ipv4.conf.eth0.arp_filter": "1" }, "capabilities": { "mac": true } }),
-        json!({ "type": "portmap", "capabilities": { "portMappings": true } }),
-        json!({ "type": "bandwidth", "capabilities": { "bandwidth": true } }),
+        json!({
+            "type": "tuning",
+            "sysctl": {"net.ipv4.conf.eth0.arp_filter": "1"},
+            "capabilities": {"mac": true},
+        }),
+        json!({"type": "portmap", "capabilities": {"portMappings": true}}),
+        json!({"type": "bandwidth", "capabilities": {"bandwidth": true}}),
     ]);
     chain
 }
@@ -37,9 +42,12 @@ fn reference_plugins_work_behind_svcnet_in_each_version() {
         let mut container = Attached::pod("chained", netns.path());
         container.runtime = json!({
             "mac": "02:11:22:33:44:66",
-            "portMappings": [{ "hostPort": 8083, "containerPort": 80, "protocol": "tcp" }],
+            "portMappings": [{"hostPort": 8083, "containerPort": 80, "protocol": "tcp"}],
             "bandwidth": {
-                "ingressRate": 40_000_000, "ingressBurst": 8_000_000, "egressRate": 20_000_000, "egressBurst": 8_000_000,
+                "ingressRate": 40_000_000,
+                "ingressBurst": 8_000_000,
+                "egressRate": 20_000_000,
+                "egressBurst": 8_000_000,
             },
         });
 
@@ -106,7 +114,9 @@ fn svcnet_works_behind_a_reference_plugin() {
         .iter()
         .map(|i| i["name"].as_str().unwrap());
     let names: Vec<&str> = names.collect();
-    assert_eq!((names[0], names[1], names[3]), ("lo", "svcnet0", "eth0"));
+    assert_eq!(names[0], "lo");
+    assert_eq!(names[1], "svcnet0");
+    assert_eq!(names[3], "eth0");
     assert!(
         result["ips"]
             .as_array()

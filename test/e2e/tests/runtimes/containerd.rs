@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use prost::Message;
-use svcnet_cni::cri::Runtime;
+use svcnet_cni::cri::{self, Runtime};
 use svcnet_e2e::{CommandOutput, until};
 
 use crate::image;
@@ -25,21 +25,7 @@ impl<'a> Containerd<'a> {
     pub(crate) fn start(site: &'a TestNode) -> Self {
         let config = site.path("containerd.toml");
         let socket = site.runtime_socket();
-        let text = format!(
-            "version = 2\nroot = {:?}\nstate = {:?}\n[grpc]\naddress = {socket:?}\n\
-             [plugins.\"io.containerd.grpc.v1.cri\"]\nsandbox_image = {:?}\nrestrict_oom_score_adj = true\n\
-             netns_mounts_under_state_dir = true\ndisable_apparmor = true\n\
-             [plugins.\"io.containerd.grpc.v1.cri\".containerd]\nsnapshotter = \"native\"\n\
-             [plugins.\"io.containerd.grpc.v1.cri\".containerd.runtimes.runc]\nruntime_type = \"io.containerd.runc.v2\"\n\
-             [plugins.\"io.containerd.grpc.v1.cri\".containerd.runtimes.runc.options]\nSystemdCgroup = false\n\
-             [plugins.\"io.containerd.grpc.v1.cri\".cni]\nbin_dir = {:?}\nconf_dir = {:?}\n",
-            site.path("containerd-root"),
-            site.path("containerd-state"),
-            image::NAME,
-            site.bin_dir(),
-            site.conf_dir(),
-        );
-        fs::write(&config, text).unwrap();
+        fs::write(&config, config_text(site)).unwrap();
 
         let log = fs::File::create(site.path("containerd.log")).unwrap();
         let mut command = Command::new("containerd");
@@ -86,9 +72,8 @@ impl<'a> Containerd<'a> {
         &self,
         method: &str,
         request: &impl Message,
-    ) -> Result<T, String> {
-        let response = self.tokio.block_on(self.runtime.call(method, request));
-        response.map_err(|error| error.to_string())
+    ) -> Result<T, cri::Error> {
+        self.tokio.block_on(self.runtime.call(method, request))
     }
 
     pub(crate) fn call<T: Message + Default>(&self, method: &str, request: &impl Message) -> T {
@@ -103,6 +88,43 @@ impl<'a> Containerd<'a> {
             let _ = self.try_call::<()>("RuntimeService/RemovePodSandbox", &sandbox);
         }
     }
+}
+
+fn config_text(site: &TestNode) -> String {
+    format!(
+        r#"version = 2
+root = "{root}"
+state = "{state}"
+
+[grpc]
+address = "{socket}"
+
+[plugins."io.containerd.grpc.v1.cri"]
+sandbox_image = "{image}"
+restrict_oom_score_adj = true
+netns_mounts_under_state_dir = true
+disable_apparmor = true
+
+[plugins."io.containerd.grpc.v1.cri".containerd]
+snapshotter = "native"
+
+[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
+runtime_type = "io.containerd.runc.v2"
+
+[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc.options]
+SystemdCgroup = false
+
+[plugins."io.containerd.grpc.v1.cri".cni]
+bin_dir = "{bin_dir}"
+conf_dir = "{conf_dir}"
+"#,
+        root = site.path("containerd-root").display(),
+        state = site.path("containerd-state").display(),
+        socket = site.runtime_socket().display(),
+        image = image::NAME,
+        bin_dir = site.bin_dir().display(),
+        conf_dir = site.conf_dir().display(),
+    )
 }
 
 impl Drop for Containerd<'_> {

@@ -118,10 +118,8 @@ fn a_pods_containers_share_an_address_and_its_port_is_the_hosts() {
     );
     let address = web.address(&containerd);
     let leases = site.leases();
-    assert_eq!(
-        (leases.len(), leases[0]["addresses"][0].as_str()),
-        (1, Some(address.as_str()))
-    );
+    assert_eq!(leases.len(), 1);
+    assert_eq!(leases[0]["addresses"][0], address);
 
     web.container(
         &containerd,
@@ -201,10 +199,11 @@ fn sandboxes_end_without_the_agent_and_limits_are_measured() {
     let filled = slow.container(&containerd, "filler", &["/bin/sleep", "1000000"]);
     let fill = exec(&containerd, &filled, &["/bin/sh", "-c", "echo"]);
     assert_eq!(fill, "\n");
+
     let big = site.path("big");
     std::fs::write(&big, vec![b'x'; 10_000_000]).unwrap();
-    let state = site.path("containerd-state");
 
+    let state = site.path("containerd-state");
     let roots = Command::new("find")
         .arg(&state)
         .args(["-path", "*rootfs/tmp/index.html"])

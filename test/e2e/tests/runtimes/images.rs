@@ -120,9 +120,13 @@ impl<'a> Host<'a> {
         let netns = site.lab.namespace(name);
         let lan = site.lab.namespace("lan");
         let script = format!(
-            "ip netns add {netns} && ip link add {name} netns {lan} type veth peer name eth0 netns {netns} &&
-            ip -n {lan} link set {name} master lan up && ip -n {netns} link set lo up && ip -n {netns} link set eth0 up &&
-            ip -n {netns} address add 172.30.0.{number}/24 dev eth0 && ip -n {netns} route add default via 172.30.0.100"
+            "ip netns add {netns} &&
+            ip link add {name} netns {lan} type veth peer name eth0 netns {netns} &&
+            ip -n {lan} link set {name} master lan up &&
+            ip -n {netns} link set lo up &&
+            ip -n {netns} link set eth0 up &&
+            ip -n {netns} address add 172.30.0.{number}/24 dev eth0 &&
+            ip -n {netns} route add default via 172.30.0.100"
         );
         run_checked(Command::new("sh").args(["-c", &script]));
 
@@ -186,8 +190,11 @@ fn three_containers_are_a_cluster() {
     until("three nodes are ready, and packets pass between them", || {
         let status = server.svcnet(&["status", "--output", "json"]);
         let report: Value = serde_json::from_str(&status.out).ok()?;
-        let others = &report["host"]["podNetwork"]["otherNodes"];
-        (report["healthy"] == true && report["nodes"].as_array()?.len() == 3 && *others == 2).then_some(())
+
+        let is_healthy = report["healthy"] == true;
+        let has_all_nodes = report["nodes"].as_array()?.len() == 3;
+        let reaches_others = report["host"]["podNetwork"]["otherNodes"] == 2;
+        (is_healthy && has_all_nodes && reaches_others).then_some(())
     });
     drop(agents);
 }

@@ -199,7 +199,9 @@ fn a_kubelet_runs_pods_that_name_no_node() {
     assert!(!events.out.contains("ingress-nginx-controller-n1"), "{events:?}");
 
     let static_pod = json!({
-        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "fixed"},
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {"name": "fixed"},
         "spec": {"containers": [{"name": "c", "image": image::NAME}]},
     });
     fs::write(site.path("static/fixed.json"), static_pod.to_string()).unwrap();

@@ -49,28 +49,42 @@ impl Drop for Engine {
     }
 }
 
+/// Runs kubectl with arguments that contain no spaces.
+fn kubectl(lab: &Lab, arguments: &str) -> CommandOutput {
+    let words: Vec<&str> = arguments.split(' ').collect();
+    lab.kubectl(&words)
+}
+
+fn await_waiting_reason(lab: &Lab, pod: &str, reason: &str) {
+    let path = "{.status.containerStatuses[0].state.waiting.reason}";
+    until(&format!("{pod} waits with {reason}"), || {
+        lab.value(&format!("pod/{pod}"), path)
+            .filter(|reported| reported == reason)
+    });
+}
+
 fn real_images_run(engine: &Engine, flag: &str) {
     let lab = engine.lab(flag);
-    let kubectl = |line: &str| lab.kubectl(&line.split(' ').collect::<Vec<_>>());
     let name = image::NAME;
 
-    kubectl(&format!(
-        "create deployment web --image={name} --replicas=2 -- httpd -f -h /tmp"
-    ))
+    kubectl(
+        &lab,
+        &format!("create deployment web --image={name} --replicas=2 -- httpd -f -h /tmp"),
+    )
     .text();
-    kubectl("expose deployment web --port=80").text();
+    kubectl(&lab, "expose deployment web --port=80").text();
     // Without a command, the image's own runs.
-    kubectl(&format!("run client --image={name}")).text();
+    kubectl(&lab, &format!("run client --image={name}")).text();
     until("the Service answers with the image's file", || {
-        (kubectl("exec client -- timeout 2 wget -qO- http://web").out == "the box\n").then_some(())
+        (kubectl(&lab, "exec client -- timeout 2 wget -qO- http://web").out == "the box\n").then_some(())
     });
 
     assert_eq!(
-        kubectl("exec client -- cat /proc/1/cmdline").text(),
+        kubectl(&lab, "exec client -- cat /proc/1/cmdline").text(),
         "/bin/sleep\x001000000\0"
     );
     assert!(
-        !kubectl("exec client -- cat /usr/bin/env").ok,
+        !kubectl(&lab, "exec client -- cat /usr/bin/env").ok,
         "the host's programs"
     );
 
@@ -84,30 +98,22 @@ fn real_images_run(engine: &Engine, flag: &str) {
     ];
     lab.kubectl(&write).text();
     assert_eq!(
-        kubectl("exec deploy/web -- cat /tmp/index.html").text().trim(),
+        kubectl(&lab, "exec deploy/web -- cat /tmp/index.html")
+            .text()
+            .trim(),
         "the box"
     );
 
-    let waiting = "{.status.containerStatuses[0].state.waiting.reason}";
-    for (pod, flags, reasons) in [
-        (
-            "missing",
-            "--image=svcnet.test/missing:1",
-            &["ErrImagePull", "ImagePullBackOff"][..],
-        ),
-        (
-            "never",
-            "--image=svcnet.test/never:1 --image-pull-policy=Never",
-            &["ErrImageNeverPull"],
-        ),
-    ] {
-        kubectl(&format!("run {pod} {flags}")).text();
-        for reason in reasons {
-            until(&format!("{pod} waits with {reason}"), || {
-                (lab.value(&format!("pod/{pod}"), waiting)? == *reason).then_some(())
-            });
-        }
-    }
+    kubectl(&lab, "run missing --image=svcnet.test/missing:1").text();
+    await_waiting_reason(&lab, "missing", "ErrImagePull");
+    await_waiting_reason(&lab, "missing", "ImagePullBackOff");
+
+    kubectl(
+        &lab,
+        "run never --image=svcnet.test/never:1 --image-pull-policy=Never",
+    )
+    .text();
+    await_waiting_reason(&lab, "never", "ErrImageNeverPull");
 
     let own = format!("/labs/{}/", lab.name());
     drop(lab);
@@ -115,27 +121,32 @@ fn real_images_run(engine: &Engine, flag: &str) {
     assert!(!mounts.contains(&own), "{mounts}");
 }
 
+/// Writes a configuration that keeps podman's files in `dir`, and returns the variables that select it.
+fn configure_podman(dir: &Path) -> Vec<(&'static str, String)> {
+    let dir = dir.display();
+
+    let storage_conf = format!("{dir}/storage.conf");
+    let storage = format!(
+        "[storage]\n\
+         driver = 'overlay'\n\
+         graphroot = '{dir}/root'\n\
+         runroot = '{dir}/run'\n"
+    );
+    fs::write(&storage_conf, storage).unwrap();
+
+    let containers_conf = format!("{dir}/containers.conf");
+    fs::write(&containers_conf, format!("[engine]\ntmp_dir = '{dir}/tmp'\n")).unwrap();
+
+    vec![
+        ("CONTAINERS_STORAGE_CONF", storage_conf),
+        ("CONTAINERS_CONF", containers_conf),
+    ]
+}
+
 #[test]
 #[ignore = "needs container runtimes: test/runtimes/run"]
 fn pods_run_images_of_podman() {
-    let engine = Engine::new(|dir| {
-        let path = |name: &str| dir.join(name).display().to_string();
-        let storage = format!(
-            "[storage]\ndriver = \"overlay\"\ngraphroot = {:?}\nrunroot = {:?}\n",
-            path("root"),
-            path("run")
-        );
-        fs::write(path("storage.conf"), storage).unwrap();
-        fs::write(
-            path("containers.conf"),
-            format!("[engine]\ntmp_dir = {:?}\n", path("tmp")),
-        )
-        .unwrap();
-        vec![
-            ("CONTAINERS_STORAGE_CONF", path("storage.conf")),
-            ("CONTAINERS_CONF", path("containers.conf")),
-        ]
-    });
+    let engine = Engine::new(configure_podman);
     let built = tempfile::tempdir().unwrap();
     let image = image::build(built.path());
     engine

@@ -15,11 +15,21 @@ struct Podman<'a> {
 impl<'a> Podman<'a> {
     fn new(site: &'a TestNode) -> Self {
         let config = format!(
-            "[network]\nnetwork_backend = \"cni\"\ncni_plugin_dirs = [{:?}]\nnetwork_config_dir = {:?}\n\
-             [engine]\nruntime = \"runc\"\ncgroup_manager = \"cgroupfs\"\nevents_logger = \"file\"\n\
-             [containers]\ndefault_ulimits = [\"nofile=20000:20000\", \"nproc=20000:20000\"]\n",
-            site.bin_dir(),
-            site.conf_dir(),
+            r#"[network]
+network_backend = "cni"
+cni_plugin_dirs = ["{bin_dir}"]
+network_config_dir = "{conf_dir}"
+
+[engine]
+runtime = "runc"
+cgroup_manager = "cgroupfs"
+events_logger = "file"
+
+[containers]
+default_ulimits = ["nofile=20000:20000", "nproc=20000:20000"]
+"#,
+            bin_dir = site.bin_dir().display(),
+            conf_dir = site.conf_dir().display(),
         );
         fs::write(site.path("containers.conf"), config).unwrap();
         let policy = r#"{"default": [{"type": "insecureAcceptAnything"}]}"#;
@@ -68,32 +78,13 @@ fn podman_publishes_ports_and_asks_for_addresses() {
     let site = TestNode::up();
     let podman = Podman::new(&site);
 
-    let web = [
-        "run",
-        "-d",
-        "--name",
-        "web",
-        "--network",
-        "svcnet",
-        "-p",
-        "8082:80",
-        "--ip",
-        "10.244.0.99",
-    ];
-    let web = [
-        &web[..],
-        &[
-            "--mac-address",
-            "02:11:22:33:44:55",
-            "--network-alias",
-            "front",
-            image::NAME,
-        ],
-    ]
-    .concat();
-    podman
-        .run(&[&web[..], &["/bin/httpd", "-f", "-p", "80", "-h", "/tmp"]].concat())
-        .text();
+    let mut run = vec!["run", "-d", "--name", "web", "--network", "svcnet"];
+    run.extend(["-p", "8082:80"]);
+    run.extend(["--ip", "10.244.0.99"]);
+    run.extend(["--mac-address", "02:11:22:33:44:55"]);
+    run.extend(["--network-alias", "front"]);
+    run.extend([image::NAME, "/bin/httpd", "-f", "-p", "80", "-h", "/tmp"]);
+    podman.run(&run).text();
 
     let lease = &site.leases()[0];
     assert_eq!(lease["addresses"][0], "10.244.0.99");
