@@ -114,7 +114,29 @@ client.sendto(b"\0\1\0\0\0\1\0\0\0\0\0\0\4page\5local\0\0\1\0\1", ("224.0.0.251"
 print(*map(socket.inet_ntoa, re.findall(b"(?s)\0\1\0\1.{4}\0\4(.{4})", client.recv(1500))))'"#;
 
 /// A script for a member of the lab, and what it must print.
-type Check = (&'static str, String, &'static str);
+struct Check {
+    member: &'static str,
+    script: String,
+    expected: &'static str,
+}
+
+impl Check {
+    fn shell(member: &'static str, script: &str, expected: &'static str) -> Self {
+        Self {
+            member,
+            script: script.to_string(),
+            expected,
+        }
+    }
+
+    fn curl(member: &'static str, arguments: &str, expected: &'static str) -> Self {
+        Self::shell(member, &format!("{CURL} {arguments}"), expected)
+    }
+
+    fn dig(member: &'static str, arguments: &str, expected: &'static str) -> Self {
+        Self::shell(member, &format!("{DIG} {arguments}"), expected)
+    }
+}
 
 #[test]
 fn every_feature_comes_back_without_the_api() {
@@ -133,8 +155,8 @@ fn wireguard_and_the_userspace_proxy_come_back_without_the_api() {
         lab.value("ingress/private", "{.status.loadBalancer.ingress[0].ip}")
     });
     let mut checks = checks(&lab, &ingress);
-    checks.push(("n2", format!("{CURL} 127.0.0.1:10249/proxyMode"), "userspace"));
-    checks.push(("client", format!("{CURL} 10.96.0.80"), "far"));
+    checks.push(Check::curl("n2", "127.0.0.1:10249/proxyMode", "userspace"));
+    checks.push(Check::curl("client", "10.96.0.80", "far"));
     restart_twice(&lab, &checks);
 }
 
@@ -173,75 +195,59 @@ fn connect_laptop(lab: &Lab) {
     lab.exec("client", &["sh", "-ec", &script]).text();
 }
 
-fn get(arguments: &str) -> String {
-    format!("{CURL} {arguments}")
-}
-
-fn dig(arguments: &str) -> String {
-    format!("{DIG} {arguments}")
-}
-
 fn checks(lab: &Lab, ingress: &str) -> Vec<Check> {
     let near = lab.pod_ip("near");
     let private = format!("-H 'Host: private.test' -w ' %{{http_code}} %header{{x-team}}' {ingress}");
 
     vec![
-        ("n2", get("127.0.0.1:10249/readyz"), "readyz check passed"),
-        ("n2", get("127.0.0.1:10249/status"), "fast-path"),
+        Check::curl("n2", "127.0.0.1:10249/readyz", "readyz check passed"),
+        Check::curl("n2", "127.0.0.1:10249/status", "fast-path"),
         // Services, the overlay and a host port.
-        ("near", get("10.96.0.80"), "far"),
-        ("client", get("172.30.0.12:30080"), "far"),
-        (
+        Check::curl("near", "10.96.0.80", "far"),
+        Check::curl("client", "172.30.0.12:30080", "far"),
+        Check::curl(
             "client",
-            get("-f -o /dev/null -w '%{http_code}' 172.30.0.12:8085"),
+            "-f -o /dev/null -w '%{http_code}' 172.30.0.12:8085",
             "200",
         ),
         // NetworkPolicy: the status 28 is a timeout.
-        ("far", get(&near), "near"),
-        ("n3", get(&format!("{near}; echo status $?")), "status 28"),
+        Check::curl("far", &near, "near"),
+        Check::curl("n3", &format!("{near}; echo status $?"), "status 28"),
         // Cluster DNS, a custom entry, and forwarding.
-        (
-            "near",
-            dig("@10.96.0.10 far.default.svc.cluster.local"),
-            "10.96.0.80",
-        ),
-        ("near", dig("@10.96.0.10 operator.lived-in.test"), "172.30.0.11"),
-        ("near", dig("@10.96.0.10 page.lab.home.arpa"), "172.30.0.169"),
+        Check::dig("near", "@10.96.0.10 far.default.svc.cluster.local", "10.96.0.80"),
+        Check::dig("near", "@10.96.0.10 operator.lived-in.test", "172.30.0.11"),
+        Check::dig("near", "@10.96.0.10 page.lab.home.arpa", "172.30.0.169"),
         // Layer 2, BGP, and the node's own address.
-        (
+        Check::shell(
             "client",
-            format!("ip neighbour flush dev eth0 && {CURL} 172.30.0.169"),
+            &format!("ip neighbour flush dev eth0 && {CURL} 172.30.0.169"),
             "lived-in",
         ),
-        (
-            "client",
-            "ip route show 10.46.0.254".to_string(),
-            "via 172.30.0.12",
-        ),
-        ("client", get("10.46.0.254"), "lived-in"),
-        ("client", get("172.30.0.12:9180"), "lived-in"),
+        Check::shell("client", "ip route show 10.46.0.254", "via 172.30.0.12"),
+        Check::curl("client", "10.46.0.254", "lived-in"),
+        Check::curl("client", "172.30.0.12:9180", "lived-in"),
         // Ingresses, a Gateway, and ACME.
-        ("client", certificate("blog.lab.home.arpa", ingress), "Pebble"),
-        (
+        Check::shell("client", &certificate("blog.lab.home.arpa", ingress), "Pebble"),
+        Check::shell(
             "client",
-            certificate("front.lab.home.arpa", "172.30.0.168"),
+            &certificate("front.lab.home.arpa", "172.30.0.168"),
             "Pebble",
         ),
-        ("client", get("172.30.0.168:9280"), "lived-in"),
-        ("client", get(&private), " 401"),
-        ("client", get(&format!("-u anna:word {private}")), " 200 blue"),
-        (
+        Check::curl("client", "172.30.0.168:9280", "lived-in"),
+        Check::curl("client", &private, " 401"),
+        Check::curl("client", &format!("-u anna:word {private}"), " 200 blue"),
+        Check::curl(
             "client",
-            get(&format!("{ingress}/.well-known/acme-challenge/token")),
+            &format!("{ingress}/.well-known/acme-challenge/token"),
             "the-response",
         ),
         // LAN names.
-        (
+        Check::dig(
             "client",
-            dig("@172.30.0.12 -p 10053 page.lab.home.arpa"),
+            "@172.30.0.12 -p 10053 page.lab.home.arpa",
             "172.30.0.169",
         ),
-        ("client", QUERY_MDNS.to_string(), "172.30.0.169"),
+        Check::shell("client", QUERY_MDNS, "172.30.0.169"),
     ]
 }
 
@@ -253,10 +259,15 @@ fn certificate(host: &str, address: &str) -> String {
     )
 }
 
+fn kill(lab: &Lab, node: &str) {
+    lab.lab(&["node", "stop"], &[node, "--signal", "KILL", "--keep-pods"])
+        .text();
+}
+
 fn restart_twice(lab: &Lab, checks: &[Check]) {
     await_checks(lab, "with the API", checks);
-    let kill = |node| lab.lab(&["node", "stop"], &[node, "--signal", "KILL", "--keep-pods"]);
-    kill("n1").text();
+
+    kill(lab, "n1");
     // The agent cannot report this port in its Node, which must not keep it from becoming ready.
     let node = NetNs::open(&lab.namespace("n2")).unwrap();
     let _program = node.run(|| TcpListener::bind("0.0.0.0:31999")).unwrap().unwrap();
@@ -267,7 +278,7 @@ fn restart_twice(lab: &Lab, checks: &[Check]) {
         await_checks(lab, "after a restart", checks);
     });
 
-    kill("n2").text();
+    kill(lab, "n2");
     lab.exec("n2", &["sh", "-c", FLUSH_KERNEL]).text();
     empty_run_directory(lab);
     start_agent(lab);
@@ -298,18 +309,25 @@ fn start_agent(lab: &Lab) {
         eprintln!("{}", readiness.out);
         readiness.out.contains("readyz check passed").then_some(())
     });
+
     until("the agent has taken over the LAN zone", || {
         let sockets = lab.exec("n2", &["ss", "-Hulpn", "src", ZONE_ADDRESS]);
         let pids = sockets.text().split("pid=").skip(1);
         let pids: Vec<&str> = pids.filter_map(|rest| rest.split(',').next()).collect();
+
         let agent = lab.exec("n2", &["ss", "-Htlpn", "src", "127.0.0.1:10249"]);
-        let is_agent = |pid: &&str| agent.out.contains(&format!("pid={pid},"));
-        (!pids.is_empty() && pids.iter().all(is_agent)).then_some(())
+        let are_all_the_agent = pids.iter().all(|pid| agent.out.contains(&format!("pid={pid},")));
+        (!pids.is_empty() && are_all_the_agent).then_some(())
     });
 }
 
 fn await_checks(lab: &Lab, when: &str, checks: &[Check]) {
-    for (member, script, expected) in checks {
+    for Check {
+        member,
+        script,
+        expected,
+    } in checks
+    {
         until(
             &format!("{when}, `{script}` on {member} prints {expected:?}"),
             || {

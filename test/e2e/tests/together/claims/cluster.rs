@@ -46,14 +46,20 @@ impl Cluster {
             Step::Claim(claim) => self.act_as(claim.tenant, "apply", &claim.manifests()),
             Step::Withdraw(claim) => self.withdraw(claim),
             Step::StartProgram(port) => self.start_program(port),
-            Step::StopProgram(port) => _ = self.programs.remove(&port),
+            Step::StopProgram(port) => {
+                self.programs.remove(&port);
+            }
             Step::Release(port) => until(&format!("port {port} is released"), || {
                 let released = svcnet(&self.lab, "n2", &format!("ports release {port}"));
                 released.out.starts_with("released").then_some(())
             }),
             Step::RestartNode(restart) => self.restart_node(restart),
-            Step::StopApi => _ = self.lab.lab(&["node", "stop"], &["n1", "--keep-pods"]).text(),
-            Step::StartApi => _ = self.lab.lab(&["node", "start"], &["n1"]).text(),
+            Step::StopApi => {
+                self.lab.lab(&["node", "stop"], &["n1", "--keep-pods"]).text();
+            }
+            Step::StartApi => {
+                self.lab.lab(&["node", "start"], &["n1"]).text();
+            }
         }
     }
 
@@ -90,9 +96,10 @@ impl Cluster {
         // The node polls its listeners, so a program that stops at once may get no reservation.
         until(&format!("n2 has noticed the program on port {port}"), || {
             let rows: Vec<Value> = serde_json::from_str(&self.ports("json")).ok()?;
-            let is_program =
-                |row: &Value| row["port"] == format!("{port}/TCP") && row["state"] == "listening";
-            rows.iter().any(is_program).then_some(())
+            let is_listed = rows
+                .iter()
+                .any(|row| row["port"] == format!("{port}/TCP") && row["state"] == "listening");
+            is_listed.then_some(())
         });
     }
 

@@ -45,10 +45,14 @@ impl Tenant {
         }
     }
 
-    /// The addresses to which its names can resolve: that of its older Service, and that of its Gateway.
-    pub(super) fn addresses(self) -> [Ipv4Addr; 2] {
-        let number = self as u8;
-        [210 + number, 220 + number].map(|host| Ipv4Addr::new(172, 30, 0, host))
+    /// The address of its older Service, to which its names can resolve.
+    pub(super) fn service_address(self) -> Ipv4Addr {
+        Ipv4Addr::new(172, 30, 0, 210 + self as u8)
+    }
+
+    /// The address of its Gateway, to which its names can resolve.
+    pub(super) fn gateway_address(self) -> Ipv4Addr {
+        Ipv4Addr::new(172, 30, 0, 220 + self as u8)
     }
 
     /// What the administrator creates for it.
@@ -56,7 +60,8 @@ impl Tenant {
         let name = self.name();
         let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
         let binding = json!({
-            "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "RoleBinding",
+            "apiVersion": "rbac.authorization.k8s.io/v1",
+            "kind": "RoleBinding",
             "metadata": {"name": "edit", "namespace": name},
             "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "edit"},
             "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": name}],
@@ -76,12 +81,16 @@ impl Tenant {
     /// The Service that [`ClaimKind::NameAnnotation`] annotates.
     pub(super) fn older_service(self) -> Value {
         let mut service = load_balancer("older", PORT);
-        service["spec"]["loadBalancerIP"] = json!(self.addresses()[0]);
+        service["spec"]["loadBalancerIP"] = json!(self.service_address());
         service
     }
 
     fn pod(self, name: &str, port: &Value) -> Value {
-        let container = json!({"name": "web", "image": format!("myapp:{}", self.name()), "ports": [port]});
+        let container = json!({
+            "name": "web",
+            "image": format!("myapp:{}", self.name()),
+            "ports": [port],
+        });
         let spec = json!({
             "nodeSelector": {"kubernetes.io/hostname": "n2"},
             "terminationGracePeriodSeconds": 1,
@@ -141,7 +150,7 @@ impl Claim {
         match self.resource {
             Resource::Port(_) => {}
             Resource::Address => gateway["addresses"] = json!([{"value": ADDRESS}]),
-            Resource::Name => gateway["addresses"] = json!([{"value": self.tenant.addresses()[1]}]),
+            Resource::Name => gateway["addresses"] = json!([{"value": self.tenant.gateway_address()}]),
         }
         match self.kind {
             ClaimKind::ListenerHostname => gateway["listeners"][0]["hostname"] = json!(NAME),
@@ -157,18 +166,29 @@ impl Claim {
 }
 
 fn object(api_version: &str, kind: &str, name: &str, spec: &Value) -> Value {
-    json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": name}, "spec": spec})
+    json!({
+        "apiVersion": api_version,
+        "kind": kind,
+        "metadata": {"name": name},
+        "spec": spec,
+    })
 }
 
 fn load_balancer(name: &str, port: u16) -> Value {
-    let ports = json!([{"port": port, "targetPort": 80}]);
-    let spec = json!({"type": "LoadBalancer", "selector": {"app": "web"}, "ports": ports});
+    let spec = json!({
+        "type": "LoadBalancer",
+        "selector": {"app": "web"},
+        "ports": [{"port": port, "targetPort": 80}],
+    });
     object("v1", "Service", name, &spec)
 }
 
 fn ingress(name: &str) -> Value {
     let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
     let paths = json!([{"path": "/", "pathType": "Prefix", "backend": backend}]);
-    let spec = json!({"ingressClassName": "nginx", "rules": [{"host": NAME, "http": {"paths": paths}}]});
+    let spec = json!({
+        "ingressClassName": "nginx",
+        "rules": [{"host": NAME, "http": {"paths": paths}}],
+    });
     object("networking.k8s.io/v1", "Ingress", name, &spec)
 }

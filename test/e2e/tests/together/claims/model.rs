@@ -125,6 +125,12 @@ impl Resource {
     }
 }
 
+impl ClaimKind {
+    fn is_served_by_ingress(self) -> bool {
+        matches!(self, Self::HttpListener | Self::Ingress)
+    }
+}
+
 impl State {
     /// Whether the ingress may have a socket on the port, so that a program cannot bind it.
     fn may_have_socket(&self) -> bool {
@@ -132,11 +138,10 @@ impl State {
             return true;
         }
 
-        let is_listener = |kind: &ClaimKind| matches!(kind, ClaimKind::HttpListener | ClaimKind::Ingress);
         match self.holder {
-            Some(Claimant::Tenant(tenant)) => is_listener(&self.claims[&tenant]),
+            Some(Claimant::Tenant(tenant)) => self.claims[&tenant].is_served_by_ingress(),
             Some(Claimant::Program) => true,
-            None => !self.is_reserved && self.claims.values().any(is_listener),
+            None => !self.is_reserved && self.claims.values().any(|kind| kind.is_served_by_ingress()),
         }
     }
 }
@@ -195,7 +200,9 @@ impl Model {
 
     pub(super) fn apply(&mut self, step: Step) {
         match step {
-            Step::Claim(claim) => _ = self.state(claim.resource).claims.insert(claim.tenant, claim.kind),
+            Step::Claim(claim) => {
+                self.state(claim.resource).claims.insert(claim.tenant, claim.kind);
+            }
             Step::Withdraw(claim) => {
                 let state = self.state(claim.resource);
                 state.claims.remove(&claim.tenant);

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hickory_proto::op::{Message, Query};
-use hickory_proto::rr::{Name, RecordType};
+use hickory_proto::rr::{Name, RData, RecordType};
 use svcnet_e2e::Lab;
 use svcnet_netlink::netns::NetNs;
 
@@ -59,7 +59,9 @@ impl Sampler {
 
                 // The lock keeps a slow answer from being counted for the next step.
                 let mut observations = observations.lock().unwrap();
-                observations.extend(prober.probe(resource).map(|claimant| (resource, claimant)));
+                if let Some(claimant) = prober.probe(resource) {
+                    observations.insert((resource, claimant));
+                }
                 drop(observations);
                 std::thread::sleep(SAMPLE_INTERVAL);
             }
@@ -103,9 +105,10 @@ fn resolve() -> anyhow::Result<Option<Ipv4Addr>> {
     let mut response = [0; 512];
     let length = socket.recv(&mut response)?;
     let answers = Message::from_vec(&response[..length])?.answers;
-    Ok(answers
-        .first()
-        .and_then(|record| record.data.to_string().parse().ok()))
+    match answers.first().map(|record| &record.data) {
+        Some(RData::A(address)) => Ok(Some(address.0)),
+        _ => Ok(None),
+    }
 }
 
 /// The tenant that a client reaches at the resolved address.
@@ -115,6 +118,7 @@ fn owner_of(address: Ipv4Addr) -> Option<Claimant> {
     }
 
     let mut tenants = TENANTS.into_iter();
-    let tenant = tenants.find(|tenant| tenant.addresses().contains(&address))?;
+    let tenant =
+        tenants.find(|tenant| address == tenant.service_address() || address == tenant.gateway_address())?;
     Some(Claimant::Tenant(tenant))
 }
