@@ -1,7 +1,9 @@
 //! Access to the dashboard, and what each user may see there.
 
 use std::io::Write as _;
+use std::path::Path;
 
+use http::StatusCode;
 use serde_json::Value;
 use svcnet_e2e::{CommandOutput, Lab, until};
 use svcnet_netlink::netns::OwnedNetNs;
@@ -10,17 +12,30 @@ use crate::Background;
 use crate::browser::Browser;
 
 const OBJECTS: &str = "---
-{apiVersion: v1, kind: Service, metadata: {name: cart}, spec: {selector: {app: cart}, ports: [{port: 80}]}}
+apiVersion: v1
+kind: Service
+metadata: {name: cart}
+spec:
+  selector: {app: cart}
+  ports: [{port: 80}]
 ---
-{apiVersion: v1, kind: ConfigMap, metadata: {name: coredns-custom, namespace: kube-system},
- data: {a.override: rewrite name cart.test cart.default.svc.cluster.local}}
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: coredns-custom, namespace: kube-system}
+data:
+  a.override: rewrite name cart.test cart.default.svc.cluster.local
 ---
-{apiVersion: v1, kind: ServiceAccount, metadata: {name: limited}}
+apiVersion: v1
+kind: ServiceAccount
+metadata: {name: limited}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: services}
-rules: [{apiGroups: ['', discovery.k8s.io], resources: [services, nodes, endpointslices], verbs: [list, watch]}]
+rules:
+- apiGroups: ['', discovery.k8s.io]
+  resources: [services, nodes, endpointslices]
+  verbs: [list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -34,6 +49,7 @@ fn the_picture_is_reached_in_every_way() {
     let lab = Lab::up(&["--nodes", "2"]);
     lab.pod("hidden", "n2", "app=crat");
     lab.apply(OBJECTS);
+
     kubectl_proxy_serves_the_page(&lab);
     each_user_sees_what_the_api_allows(&lab);
     svcnet_ui_requires_its_key(&lab);
@@ -76,31 +92,37 @@ fn curl<'a>(url: &'a str, headers: &'a [String]) -> Vec<&'a str> {
     base.into_iter().chain(headers).collect()
 }
 
-fn status_code(lab: &Lab, url: &str, headers: &[String]) -> String {
+fn status_code(lab: &Lab, url: &str, headers: &[String]) -> StatusCode {
     let ran = lab.exec("client", &curl(url, headers));
-    ran.text().lines().last().unwrap().to_string()
+    ran.text().lines().last().unwrap().parse().unwrap()
 }
 
 fn ui_url(path: &str) -> String {
     format!("https://172.30.0.11:6443/ui/{path}")
 }
 
+fn bearer_header(token: &str) -> String {
+    format!("Authorization: Bearer {token}")
+}
+
 fn auth_headers(token: &str) -> [String; 2] {
-    [
-        format!("Authorization: Bearer {token}"),
-        "Svcnet-Page: none".to_string(),
-    ]
+    [bearer_header(token), "Svcnet-Page: none".to_string()]
+}
+
+/// Streams the changes that the token's user may see.
+fn stream_changes(lab: &Lab, token: &str) -> Background {
+    Background::start(lab.exec_command("client", &curl(&ui_url("changes"), &auth_headers(token))))
+}
+
+fn account_token(lab: &Lab, account: &str) -> String {
+    lab.kubectl(&["create", "token", account]).text().to_string()
 }
 
 fn each_user_sees_what_the_api_allows(lab: &Lab) {
-    let stream = |token: &str| {
-        Background::start(lab.exec_command("client", &curl(&ui_url("changes"), &auth_headers(token))))
-    };
-    assert_eq!(status_code(lab, &ui_url(""), &[]), "401");
+    assert_eq!(status_code(lab, &ui_url(""), &[]), StatusCode::UNAUTHORIZED);
 
-    let account_token = |name| lab.kubectl(&["create", "token", name]).text().to_string();
-    let nobody = account_token("default");
-    let refusal = stream(&nobody).await_line("error");
+    let nobody = account_token(lab, "default");
+    let refusal = stream_changes(lab, &nobody).await_line("error");
     assert!(
         refusal.contains("cannot list resource") && !refusal.contains("cart"),
         "{refusal}"
@@ -113,7 +135,7 @@ fn each_user_sees_what_the_api_allows(lab: &Lab) {
         .out;
     assert!(refusal.contains("cannot list resource"), "{refusal}");
 
-    let limited = stream(&account_token("limited"));
+    let limited = stream_changes(lab, &account_token(lab, "limited"));
     let snapshot = limited.await_line("default/cart");
     assert!(
         snapshot.contains("Not shown: pods is forbidden") && !snapshot.contains("hidden"),
@@ -128,11 +150,11 @@ fn each_user_sees_what_the_api_allows(lab: &Lab) {
     );
     let token = created.text().lines().next().unwrap();
     assert_eq!(
-        status_code(lab, &ui_url("changes"), &auth_headers(token)[..1]),
-        "403"
+        status_code(lab, &ui_url("changes"), &[bearer_header(token)]),
+        StatusCode::FORBIDDEN
     );
 
-    let viewer = stream(token);
+    let viewer = stream_changes(lab, token);
     viewer.await_line("almost: hidden has app=crat");
     viewer.await_line("requires permission for pods/portforward");
     viewer.await_line("Connections on n1, n2 are unknown: querying agents requires permission");
@@ -151,12 +173,16 @@ fn svcnet_ui_requires_its_key(lab: &Lab) {
     let server = Background::start(lab.exec_command("client", &["svcnet", "ui", "--port", "8002"]));
     let address = server.await_line("http://127.0.0.1:8002/#key=");
     let key = format!("Svcnet-Page: {}", address.split_once("key=").unwrap().1);
+
     let why = "http://127.0.0.1:8002/why?from=n1&to=cart:80";
-    assert_eq!(status_code(lab, why, std::slice::from_ref(&key)), "200");
-    assert_eq!(status_code(lab, why, &["Svcnet-Page: none".to_string()]), "403");
+    assert_eq!(status_code(lab, why, std::slice::from_ref(&key)), StatusCode::OK);
+    assert_eq!(
+        status_code(lab, why, &["Svcnet-Page: none".to_string()]),
+        StatusCode::FORBIDDEN
+    );
     assert_eq!(
         status_code(lab, why, &[key, "Host: shop.test:8002".to_string()]),
-        "403"
+        StatusCode::FORBIDDEN
     );
 
     let second = lab.exec("client", &["svcnet", "ui", "--port", "8002"]);
@@ -164,6 +190,14 @@ fn svcnet_ui_requires_its_key(lab: &Lab) {
         second.err.contains("cannot listen on 127.0.0.1:8002 (--port)"),
         "{second:?}"
     );
+}
+
+/// Waits until the recording of a terminal contains the text.
+fn await_screen(recording: &Path, text: &str) {
+    until(&format!("the screen shows {text:?}"), || {
+        let screen = std::fs::read_to_string(recording).unwrap_or_default();
+        screen.contains(text).then_some(())
+    });
 }
 
 fn status_watches(lab: &Lab) {
@@ -179,26 +213,21 @@ fn status_watches(lab: &Lab) {
         &recording.to_string_lossy(),
     ];
     let mut terminal = Background::start(lab.exec_command("client", &in_terminal));
-    let screen_shows = |text: &str| {
-        let screen = || std::fs::read_to_string(&recording).unwrap_or_default();
-        until(&format!("the screen shows {text:?}"), || {
-            screen().contains(text).then_some(())
-        });
-    };
 
     lines.await_line("problem  default/cart has no endpoints");
     let first_event: Value = serde_json::from_str(&json.await_line("default/cart")).unwrap();
     assert_eq!(first_event["event"], "problem");
-    screen_shows("✕ default/cart has no endpoints");
+    await_screen(&recording, "✕ default/cart has no endpoints");
 
     lab.kubectl(&["label", "--overwrite", "pod", "hidden", "app=cart"])
         .text();
     lines.await_line("ended    default/cart has no endpoints");
-    screen_shows("1/1 on n2");
+    await_screen(&recording, "1/1 on n2");
+
     terminal.process.stdin.as_mut().unwrap().write_all(b"q").unwrap();
     assert!(until("it has ended", || terminal.process.try_wait().unwrap()).success());
     // It has left the alternate screen.
-    screen_shows("\x1b[?1049l");
+    await_screen(&recording, "\x1b[?1049l");
 }
 
 fn the_host_reaches_the_lab_until_it_is_removed(lab: &Lab) {
@@ -214,7 +243,10 @@ fn the_host_reaches_the_lab_until_it_is_removed(lab: &Lab) {
         CommandOutput::from(host.run(|| shell.output()).unwrap().unwrap())
     };
 
-    on_host(r#"ip link set lo up; "$0" lab ui --lab "$1" >first & "$0" lab kubeconfig --lab "$1" >lab.yaml && wait $!"#).text();
+    let start_both = r#"ip link set lo up
+        "$0" lab ui --lab "$1" >first &
+        "$0" lab kubeconfig --lab "$1" >lab.yaml && wait $!"#;
+    on_host(start_both).text();
     assert_eq!(
         on_host(r#""$0" lab ui --lab "$1""#).text(),
         on_host("cat first").text()

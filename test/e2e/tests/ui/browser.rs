@@ -6,8 +6,17 @@ use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 use serde_json::{Value, json};
 use svcnet_e2e::{Lab, until};
 
-const FLAGS: &str = "--headless --disable-gpu --disable-quic --no-first-run --disable-background-networking \
-    --disable-component-update --disable-sync --no-proxy-server --window-size=1400,1000 --remote-debugging-pipe";
+const FLAGS: &str = "--headless --disable-gpu --disable-quic --no-first-run \
+    --disable-background-networking --disable-component-update --disable-sync --no-proxy-server \
+    --window-size=1400,1000 --remote-debugging-pipe";
+
+#[derive(Clone, Copy)]
+pub(crate) enum Key {
+    Enter,
+    Tab,
+    Escape,
+    Character(char),
+}
 
 /// It runs in a member of a lab, so it ends with the lab at the latest.
 pub(crate) struct Browser {
@@ -82,6 +91,7 @@ impl Browser {
             self.responses.read_until(0, &mut bytes).unwrap();
             assert_eq!(bytes.pop(), Some(0), "chromium has ended, or is not installed");
             let mut message: Value = serde_json::from_slice(&bytes).unwrap();
+
             let event = &message["params"];
             match message["method"].as_str() {
                 Some("Runtime.exceptionThrown") => self.errors.push(event.to_string()),
@@ -149,7 +159,8 @@ impl Browser {
         let text = json!(text);
         let script = format!(
             "{{
-                const target = [...document.querySelectorAll({selector})].find((e) => e.innerText.includes({text}));
+                const target = [...document.querySelectorAll({selector})]
+                    .find((e) => e.innerText.includes({text}));
                 window.wasClicked = false;
                 addEventListener('click', (event) => {{
                     window.wasClicked = target?.contains(event.target);
@@ -160,44 +171,60 @@ impl Browser {
                 box && [box.x + box.width / 2, box.y + box.height / 2];
             }}"
         );
+
         until(&format!("{selector} with {text} is clicked"), || {
             let [x, y]: [f64; 2] = serde_json::from_value(self.evaluate(&script)).ok()?;
             for kind in ["mousePressed", "mouseReleased"] {
-                let event = json!({"type": kind, "x": x, "y": y, "button": "left", "clickCount": 1});
+                let event = json!({
+                    "type": kind,
+                    "x": x,
+                    "y": y,
+                    "button": "left",
+                    "clickCount": 1,
+                });
                 self.call("Input.dispatchMouseEvent", event);
             }
             (self.evaluate("window.wasClicked") == true).then_some(())
         });
     }
 
-    /// A character, `Enter`, `Tab` or `Escape`.
-    pub(crate) fn press(&mut self, key: &str) {
-        let (code, text) = match key {
-            "Enter" => (13, "\r"),
-            "Tab" => (9, ""),
-            "Escape" => (27, ""),
-            character => (0, character),
+    pub(crate) fn press(&mut self, key: Key) {
+        let mut event = match key {
+            Key::Enter => key_event("Enter", "\r", 13),
+            Key::Tab => key_event("Tab", "", 9),
+            Key::Escape => key_event("Escape", "", 27),
+            Key::Character(character) => {
+                let text = character.to_string();
+                key_event(&text, &text, 0)
+            }
         };
+
         for kind in ["keyDown", "keyUp"] {
-            let event = json!({"type": kind, "key": key, "text": text, "windowsVirtualKeyCode": code});
-            self.call("Input.dispatchKeyEvent", event);
+            event["type"] = json!(kind);
+            self.call("Input.dispatchKeyEvent", event.clone());
         }
     }
 
     pub(crate) fn type_text(&mut self, text: &str) {
-        text.chars()
-            .for_each(|character| self.press(&character.to_string()));
+        for character in text.chars() {
+            self.press(Key::Character(character));
+        }
     }
 
     /// Presses Tab until the focus is on such an element with the text.
     #[track_caller]
     pub(crate) fn tab_to(&mut self, selector: &str, text: &str) {
         until(&format!("the focus is on {selector} with {text:?}"), || {
-            self.press("Tab");
+            self.press(Key::Tab);
             let focused = self.texts(&format!("{selector}:focus"));
             focused.iter().any(|shown| shown.contains(text)).then_some(())
         });
     }
+}
+
+/// The parameters of `Input.dispatchKeyEvent`, without the type.
+fn key_event(name: &str, text: &str, code: u8) -> Value {
+    json!({"key": name, "text": text, "windowsVirtualKeyCode": code})
 }
 
 impl Drop for Browser {

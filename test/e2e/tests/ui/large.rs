@@ -25,11 +25,16 @@ const PREPARE: &str = "{
     const go = (hash) => { history.replaceState(null, '', hash); dispatchEvent(new Event('hashchange')); };
     const change = (changes) => { applyChanges(JSON.parse(changes), false); renderSoon(); };
     const keys = [...cluster.services.keys()];
-    const traffic = (n) => JSON.stringify({ sample: n + 1, traffic: Object.fromEntries(keys.map((key) => [key, { open: n, rate: n, requests: 0 }])) });
+    const traffic = (n) => JSON.stringify({
+        sample: n + 1,
+        traffic: Object.fromEntries(keys.map((key) => [key, { open: n, rate: n, requests: 0 }])),
+    });
     const samples = [...Array(11).keys()].map(traffic);
     window.actions = {
         'nothing': () => {},
-        'a Service changes': (n) => change(JSON.stringify({ services: { [keys[n]]: cluster.services.get(keys[n]) } })),
+        'a Service changes': (n) => change(JSON.stringify({
+            services: { [keys[n]]: cluster.services.get(keys[n]) },
+        })),
         'the traffic of all Services changes': (n) => change(samples[n]),
         'the next page of the map': (n) => go(`#/network?page=${n + 1}`),
         'a key in the search': (n) => go(`#/network?find=app-${n}`),
@@ -52,81 +57,130 @@ const PREPARE: &str = "{
 }";
 const REPEATS: usize = 11;
 
-/// Collections and objects, in stages that depend on the one before.
-fn objects() -> [Vec<(String, Value)>; 2] {
-    let namespaces = (0..NAMESPACES).map(|n| {
-        (
-            "/api/v1/namespaces".to_string(),
-            json!({"metadata": {"name": format!("team-{n}")}}),
-        )
-    });
-
-    let mut all: Vec<(String, Value)> = Vec::new();
-    for n in 0..NODES {
-        let status = json!({
-            "addresses": [{"type": "InternalIP", "address": format!("198.51.100.{}", n + 1)}],
-            "conditions": [{"type": "Ready", "status": "True"}],
-        });
-        let node = json!({"metadata": {"name": format!("node-{n}")}, "spec": {"podCIDR": format!("10.244.{n}.0/24")}, "status": status});
-        all.push(("/api/v1/nodes".to_string(), node));
-    }
-
-    for n in 0..SERVICES {
-        let namespace = format!("namespaces/team-{}", n % NAMESPACES);
-        let name = format!("app-{n}");
-        let labels = json!({ "app": name });
-
-        let mut endpoints = Vec::new();
-        for pod_index in [2 * n, 2 * n + 1] {
-            let pod = format!("{name}-{pod_index}");
-            let node = format!("node-{}", pod_index % NODES);
-            let address = format!("10.244.{}.{}", pod_index % NODES, pod_index / NODES + 2);
-            let spec = json!({"nodeName": node, "containers": [{"name": "app", "image": "app"}]});
-            let status = json!({"phase": "Running", "podIP": address, "conditions": [{"type": "Ready", "status": "True"}]});
-            all.push((
-                format!("/api/v1/{namespace}/pods"),
-                json!({"metadata": {"name": pod, "labels": labels}, "spec": spec, "status": status}),
-            ));
-            endpoints.push(
-                json!({"addresses": [address], "nodeName": node, "targetRef": {"kind": "Pod", "name": pod}}),
-            );
-        }
-
-        let service =
-            json!({"metadata": {"name": name}, "spec": {"selector": labels, "ports": [{"port": 80}]}});
-        all.push((format!("/api/v1/{namespace}/services"), service));
-
-        let metadata = json!({"name": name, "labels": {"kubernetes.io/service-name": name}});
-        let slice = json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints, "ports": [{"port": 80}]});
-        all.push((
-            format!("/apis/discovery.k8s.io/v1/{namespace}/endpointslices"),
-            slice,
-        ));
-
-        if n < NAMESPACES {
-            let spec = json!({"podSelector": {"matchLabels": labels}, "ingress": [{"from": [{"podSelector": {}}], "ports": [{"port": 80}]}]});
-            all.push((
-                format!("/apis/networking.k8s.io/v1/{namespace}/networkpolicies"),
-                json!({"metadata": {"name": name}, "spec": spec}),
-            ));
-        }
-    }
-    [namespaces.collect(), all]
+/// An object to create.
+struct Object {
+    /// The path of its collection.
+    collection: String,
+    body: Value,
+    /// Whether the API ignores its status at creation, so that it takes a second request.
+    needs_status_patch: bool,
 }
 
-async fn create(client: &kube::Client, collection: String, object: Value) {
-    let request = http::Request::post(&collection).header("content-type", "application/json");
+impl Object {
+    fn new(collection: impl Into<String>, body: Value) -> Self {
+        Self {
+            collection: collection.into(),
+            body,
+            needs_status_patch: false,
+        }
+    }
+}
+
+/// All objects, in stages that depend on the one before.
+fn stages() -> [Vec<Object>; 2] {
+    let namespaces = (0..NAMESPACES).map(namespace).collect();
+
+    let mut others: Vec<Object> = (0..NODES).map(node).collect();
+    others.extend((0..SERVICES).flat_map(application));
+
+    [namespaces, others]
+}
+
+fn namespace(n: usize) -> Object {
+    let namespace = json!({"metadata": {"name": format!("team-{n}")}});
+    Object::new("/api/v1/namespaces", namespace)
+}
+
+fn node(n: usize) -> Object {
+    let node = json!({
+        "metadata": {"name": format!("node-{n}")},
+        "spec": {"podCIDR": format!("10.244.{n}.0/24")},
+        "status": {
+            "addresses": [{"type": "InternalIP", "address": format!("198.51.100.{}", n + 1)}],
+            "conditions": [{"type": "Ready", "status": "True"}],
+        },
+    });
+    Object::new("/api/v1/nodes", node)
+}
+
+/// Two pods with their Service and its EndpointSlice. The first application in a namespace also has a policy.
+fn application(n: usize) -> Vec<Object> {
+    let namespace = format!("namespaces/team-{}", n % NAMESPACES);
+    let name = format!("app-{n}");
+    let labels = json!({"app": name});
+
+    let mut objects = Vec::new();
+    let mut endpoints = Vec::new();
+    for pod_index in [2 * n, 2 * n + 1] {
+        let pod_name = format!("{name}-{pod_index}");
+        let node = format!("node-{}", pod_index % NODES);
+        let address = format!("10.244.{}.{}", pod_index % NODES, pod_index / NODES + 2);
+
+        let pod = json!({
+            "metadata": {"name": pod_name, "labels": labels},
+            "spec": {
+                "nodeName": node,
+                "containers": [{"name": "app", "image": "app"}],
+            },
+            "status": {
+                "phase": "Running",
+                "podIP": address,
+                "conditions": [{"type": "Ready", "status": "True"}],
+            },
+        });
+        objects.push(Object {
+            collection: format!("/api/v1/{namespace}/pods"),
+            body: pod,
+            needs_status_patch: true,
+        });
+        endpoints.push(json!({
+            "addresses": [address],
+            "nodeName": node,
+            "targetRef": {"kind": "Pod", "name": pod_name},
+        }));
+    }
+
+    let service = json!({
+        "metadata": {"name": name},
+        "spec": {"selector": labels, "ports": [{"port": 80}]},
+    });
+    objects.push(Object::new(format!("/api/v1/{namespace}/services"), service));
+
+    let slice = json!({
+        "metadata": {"name": name, "labels": {"kubernetes.io/service-name": name}},
+        "addressType": "IPv4",
+        "endpoints": endpoints,
+        "ports": [{"port": 80}],
+    });
+    let slices = format!("/apis/discovery.k8s.io/v1/{namespace}/endpointslices");
+    objects.push(Object::new(slices, slice));
+
+    if n < NAMESPACES {
+        let policy = json!({
+            "metadata": {"name": name},
+            "spec": {
+                "podSelector": {"matchLabels": labels},
+                "ingress": [{"from": [{"podSelector": {}}], "ports": [{"port": 80}]}],
+            },
+        });
+        let policies = format!("/apis/networking.k8s.io/v1/{namespace}/networkpolicies");
+        objects.push(Object::new(policies, policy));
+    }
+    objects
+}
+
+async fn create(client: &kube::Client, object: Object) {
+    let request = http::Request::post(&object.collection).header("content-type", "application/json");
     client
-        .request_text(request.body(object.to_string().into()).unwrap())
+        .request_text(request.body(object.body.to_string().into()).unwrap())
         .await
         .unwrap();
-    if collection.ends_with("/pods") {
-        let path = format!(
-            "{collection}/{}/status",
-            object["metadata"]["name"].as_str().unwrap()
-        );
+
+    if object.needs_status_patch {
+        let name = object.body["metadata"]["name"].as_str().unwrap();
+        let path = format!("{}/{name}/status", object.collection);
         let request = http::Request::patch(path).header("content-type", "application/merge-patch+json");
-        let status = json!({"status": object["status"]}).to_string();
+        let status = json!({"status": object.body["status"]}).to_string();
         client
             .request_text(request.body(status.into()).unwrap())
             .await
@@ -177,9 +231,9 @@ fn a_large_cluster_is_drawn_without_lag() {
         if is_loaded {
             return;
         }
-        for stage in objects() {
+        for stage in stages() {
             futures::stream::iter(stage)
-                .for_each_concurrent(32, |(path, object)| create(&client, path, object))
+                .for_each_concurrent(32, |object| create(&client, object))
                 .await;
         }
     };
@@ -190,10 +244,12 @@ fn a_large_cluster_is_drawn_without_lag() {
 
     let page = Background::start(lab.exec_command("client", &["svcnet", "ui", "--kubeconfig", &kubeconfig]));
     let mut browser = Browser::start(&lab, "client");
+
     let started = Instant::now();
     browser.open(&page.await_line("http://"));
     browser.await_text("h1", "among 5,002 Services on 200 nodes");
     println!("the first picture: {:.1} s", started.elapsed().as_secs_f64());
+
     measure(&mut browser);
     assert_eq!(browser.errors, Vec::<String>::new());
 }

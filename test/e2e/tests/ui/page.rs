@@ -4,24 +4,42 @@ use serde_json::json;
 use svcnet_e2e::{Lab, until};
 
 use crate::Background;
-use crate::browser::Browser;
+use crate::browser::{Browser, Key};
 
 /// It would run if the page took it for markup.
 const MARKUP: &str = "<img/src=x/onerror=window.injected=1>";
 const SECRET: &str = "c2VjcmV0LXZhbHVl";
 
 const SHOP: &str = r#"---
-{apiVersion: v1, kind: Service, metadata: {name: web, annotations: {note: SECRET}},
- spec: {type: NodePort, selector: {app: nginx}, ports: [{port: 80, nodePort: 30080}]}}
+apiVersion: v1
+kind: Service
+metadata: {name: web, annotations: {note: SECRET}}
+spec:
+  type: NodePort
+  selector: {app: nginx}
+  ports: [{port: 80, nodePort: 30080}]
 ---
-{apiVersion: v1, kind: Service, metadata: {name: cart}, spec: {selector: {app: cart}, ports: [{port: 80}]}}
+apiVersion: v1
+kind: Service
+metadata: {name: cart}
+spec:
+  selector: {app: cart}
+  ports: [{port: 80}]
 ---
-{apiVersion: metallb.io/v1beta1, kind: IPAddressPool, metadata: {name: first, namespace: metallb-system},
- spec: {addresses: [172.30.0.240-172.30.0.250]}}
+apiVersion: metallb.io/v1beta1
+kind: IPAddressPool
+metadata: {name: first, namespace: metallb-system}
+spec:
+  addresses: [172.30.0.240-172.30.0.250]
 ---
-{apiVersion: metallb.io/v1beta1, kind: L2Advertisement, metadata: {name: first, namespace: metallb-system}}
+apiVersion: metallb.io/v1beta1
+kind: L2Advertisement
+metadata: {name: first, namespace: metallb-system}
 ---
-{apiVersion: v1, kind: Secret, metadata: {name: password}, data: {password: SECRET}}
+apiVersion: v1
+kind: Secret
+metadata: {name: password}
+data: {password: SECRET}
 ---
 apiVersion: networking.k8s.io/v1
 kind: Ingress
@@ -31,8 +49,12 @@ spec:
   - host: shop.test
     http:
       paths:
-      - {path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 80}}}}
-      - {path: "/MARKUP", pathType: ImplementationSpecific, backend: {service: {name: cart, port: {number: 80}}}}
+      - path: /
+        pathType: Prefix
+        backend: {service: {name: web, port: {number: 80}}}
+      - path: "/MARKUP"
+        pathType: ImplementationSpecific
+        backend: {service: {name: cart, port: {number: 80}}}
 "#;
 
 const POLICY: &str = "
@@ -71,8 +93,9 @@ fn the_page_follows_a_changing_cluster() {
 
     assert_eq!(browser.errors, Vec::<String>::new());
     let (origin, _) = url.split_once('#').unwrap();
-    let is_own = |url: &&String| url.starts_with(origin) || url.starts_with("data:");
-    assert_eq!(browser.requested_urls.iter().find(|url| !is_own(url)), None);
+    for url in &browser.requested_urls {
+        assert!(url.starts_with(origin) || url.starts_with("data:"), "{url}");
+    }
 }
 
 fn a_problem_is_explained_and_ends(lab: &Lab, browser: &mut Browser) {
@@ -113,7 +136,10 @@ fn lane(name: &str, part: &str) -> String {
 
 fn the_map_shows_traffic_and_follows_a_path(lab: &Lab, browser: &mut Browser) {
     browser.click("#tabs a", "Network");
-    let requests = "for i in $(seq 900); do curl -s --noproxy '*' -m 2 -H 'Host: shop.test' 172.30.0.11 172.30.0.11:30080; sleep 0.2; done";
+    let requests = "for i in $(seq 900); do
+        curl -s --noproxy '*' -m 2 -H 'Host: shop.test' 172.30.0.11 172.30.0.11:30080
+        sleep 0.2
+    done";
     let _load = Background::start(lab.exec_command("client", &["sh", "-c", requests]));
     let _open = Background::start(lab.exec_command("n2", &["nc", &lab.cluster_ip("cart"), "80"]));
     browser.await_text(&lane("cart", ".service"), "1 open");
@@ -149,13 +175,14 @@ fn the_map_shows_traffic_and_follows_a_path(lab: &Lab, browser: &mut Browser) {
     browser.await_no_text(&lane("web", ".endpoints"), "web3");
     // Neither change has taken the focus away.
     assert!(browser.texts(":focus")[0].contains("web2"));
-    browser.press("Escape");
+    browser.press(Key::Escape);
     browser.await_no_text(".detail", "");
 }
 
 fn select_namespace(browser: &mut Browser, text: &str) {
+    let text = json!(text);
     browser.evaluate(&format!(
-        "byId('namespace').value = {text:?}; byId('namespace').dispatchEvent(new Event('change'))"
+        "byId('namespace').value = {text}; byId('namespace').dispatchEvent(new Event('change'))"
     ));
 }
 
@@ -176,28 +203,28 @@ fn system_services_are_hidden(lab: &Lab, browser: &mut Browser) {
 }
 
 fn the_keyboard_is_enough(browser: &mut Browser) {
-    browser.press("2");
+    browser.press(Key::Character('2'));
     browser.await_text("tbody tr", "2 of 2 ready");
     browser.type_text("/cart1");
     browser.await_no_text("tbody tr", "2 of 2 ready");
     assert_eq!(browser.texts("a.name"), ["cart"]);
     browser.tab_to("a.name", "cart");
-    browser.press("Enter");
+    browser.press(Key::Enter);
     browser.await_text(".followed .verdict.good", "cart1 on n1");
 
-    browser.press("5");
+    browser.press(Key::Character('5'));
     browser.await_text("#question:not([hidden])", "Explain a connection");
     browser.tab_to("input[name=from]", "");
     browser.type_text("cart1");
-    browser.press("Tab");
+    browser.press(Key::Tab);
     browser.type_text("web:99999");
-    browser.press("Enter");
+    browser.press(Key::Enter);
     browser.await_text(".verdict.bad", "is not a port");
 
     browser.evaluate("document.activeElement.select()");
     browser.type_text("web:80");
     browser.tab_to("button", "Check and probe");
-    browser.press("Enter");
+    browser.press(Key::Enter);
     browser.await_text(".steps .ok", "probe");
     browser.await_text(".verdict.good mark", "Works");
     for evidence in ["observed", "inferred"] {
@@ -217,26 +244,30 @@ fn the_keyboard_is_enough(browser: &mut Browser) {
 fn policies_are_a_table(lab: &Lab, browser: &mut Browser) {
     browser.click("#tabs a", "Policies");
     browser.await_text("section", "No NetworkPolicies");
+
     lab.apply(POLICY);
     browser.await_text(".matrix tr", "cart1 default tcp 80 ✓ all");
     browser.await_text(".matrix tr", "web1, web2 default ✓ all ✕ denied ✓ all");
+
     browser.click(".matrix a", "denied");
     browser.await_text(".remark", "denied by default/cart-only");
     browser.click(".remark a", "Why?");
     browser.await_text(".verdict.bad", "default/cart-only");
 }
 
+/// Runs curl with these arguments on a member, twice a second.
+fn repeat_request(lab: &Lab, member: &str, arguments: &str) -> Background {
+    let script = format!("for i in $(seq 600); do curl -s --noproxy '*' -m 1 {arguments}; sleep 0.5; done");
+    Background::start(lab.exec_command(member, &["sh", "-c", &script]))
+}
+
 /// The policy admits `cart1` to `web`, but neither the ingress nor the other pod of `web`.
 fn errors_and_drops_stand_out(lab: &Lab, browser: &mut Browser) {
-    let repeat = |member: &str, curl: &str| {
-        let script = format!("for i in $(seq 600); do curl -s --noproxy '*' -m 1 {curl}; sleep 0.5; done");
-        Background::start(lab.exec_command(member, &["sh", "-c", &script]))
-    };
     let web2 = lab.value("pod/web2", "{.status.podIP}").unwrap();
     let _load = [
-        repeat("client", "-H 'Host: shop.test' 172.30.0.11"),
-        repeat("cart1", &lab.cluster_ip("web")),
-        repeat("web1", &web2),
+        repeat_request(lab, "client", "-H 'Host: shop.test' 172.30.0.11"),
+        repeat_request(lab, "cart1", &lab.cluster_ip("web")),
+        repeat_request(lab, "web1", &web2),
     ];
 
     browser.click("#tabs a", "Network");
@@ -246,7 +277,7 @@ fn errors_and_drops_stand_out(lab: &Lab, browser: &mut Browser) {
     browser.await_text(&lane("web", ".client:not(.denied)"), "cart1");
     browser.await_text(&lane("web", ".endpoints .chip:has(.deny-mark)"), "web2");
 
-    browser.press("t");
+    browser.press(Key::Character('t'));
     browser.await_text(
         ".routes tr",
         "503 from the ingress, just now: NetworkPolicies deny",
@@ -267,6 +298,7 @@ fn errors_and_drops_stand_out(lab: &Lab, browser: &mut Browser) {
 fn every_view_fits_a_phone(browser: &mut Browser) {
     let phone = json!({"width": 360, "height": 740, "deviceScaleFactor": 1, "mobile": false});
     browser.call("Emulation.setDeviceMetricsOverride", phone);
+
     for view in ["Network", "Traffic", "Services", "Nodes", "Policies", "Why"] {
         browser.click("#tabs a", view);
         browser.await_text("#tabs [aria-current]", view);
@@ -283,6 +315,7 @@ fn every_view_fits_a_phone(browser: &mut Browser) {
 fn a_lost_node_stands_out(lab: &Lab, browser: &mut Browser) {
     browser.click("#tabs a", "Nodes");
     browser.await_text(".matrix tr", "n1 172.30.0.11 VXLAN MTU 1500 VXLAN MTU 1500");
+
     lab.lab(&["node", "cut"], &["n3"]).text();
     browser.await_text(".matrix tr", "n1 172.30.0.11 VXLAN MTU 1500 ✕ unreachable");
     browser.click("h1 a", "problem");
@@ -293,8 +326,10 @@ fn a_lost_node_stands_out(lab: &Lab, browser: &mut Browser) {
 fn the_page_outlasts_the_server(lab: &Lab, browser: &mut Browser) {
     lab.lab(&["node", "stop"], &["n1", "--keep-pods"]).text();
     browser.await_text(".notice", "The API server is not responding");
+
     lab.lab(&["node", "start"], &["n1", "--no-wait"]).text();
     browser.await_no_text(".notice", "");
+
     lab.kubectl(&["delete", "service", "cart"]).text();
     browser.await_text(".lane[data-key='default/cart']", "does not exist");
 }
