@@ -96,8 +96,6 @@ impl Sources {
             offered = offered_by_bundle(path, architecture, desired)
                 .with_context(|| format!("cannot use the bundle {}", path.display()))?;
             self.skip_refused_etcd(&mut offered, current);
-            // Only etcd can be missing, as in the bundles of earlier releases.
-            remedy = format!("the bundle has no usable etcd; {remedy}");
         }
 
         let is_complete = desired.iter().all(|component| offered.contains_key(component));
@@ -116,6 +114,11 @@ impl Sources {
                 }
                 Err(error) => return Err(error),
             }
+        }
+
+        // Only etcd can be missing from a bundle, as in those of earlier releases.
+        if self.bundle.is_some() {
+            remedy = format!("the bundle has no usable etcd; {remedy}");
         }
 
         let (mut parts, mut remaining) = assign_sources(desired, current, &offered);
