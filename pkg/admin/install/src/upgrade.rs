@@ -8,7 +8,7 @@ use svcnet_programs::Server;
 
 use crate::host::record::Lock;
 use crate::host::services::Init;
-use crate::host::{Build, Environment, Host, Role, disk, is_packaged, print_line, require_root};
+use crate::host::{Build, Environment, Host, Role, disk, etcd, is_packaged, print_line, require_root};
 
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
@@ -89,7 +89,19 @@ fn install(
     path: &Path,
 ) -> anyhow::Result<bool> {
     let mut installer = host.binary_at(path);
-    installer.version()?;
+    let version = installer.version()?;
+
+    // Its installer would not notice the member, and its server would start an empty cluster.
+    if role == Role::Server
+        && !installer.has_command("etcd")
+        && etcd::phase(host.settings()?.data_dir())?.is_some()
+    {
+        bail!(
+            "{} is too old for a server with managed etcd: nothing was changed",
+            version.name
+        );
+    }
+
     // Earlier releases cannot install themselves.
     if !installer.has_command("install") {
         installer = host.own_binary();

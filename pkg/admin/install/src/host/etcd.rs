@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
-use svcnet_etcd::{Directory, Phase, State};
+use svcnet_etcd::{Directory, Phase, Report, State};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -22,10 +22,13 @@ pub(crate) fn set_service(data_dir: &Path, has_service: bool) -> anyhow::Result<
 }
 
 pub(crate) async fn own_state(data_dir: &Path) -> State {
-    let Ok(Some(report)) = svcnet_etcd::inspect(data_dir).await else {
-        return State::Unreachable;
-    };
+    match svcnet_etcd::inspect(data_dir).await {
+        Ok(Some(report)) => reporter_state(&report),
+        Ok(None) | Err(_) => State::Unreachable,
+    }
+}
 
+pub(crate) fn reporter_state(report: &Report) -> State {
     let own = report
         .members
         .iter()

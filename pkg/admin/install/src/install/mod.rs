@@ -183,7 +183,7 @@ async fn prepare(
     } else {
         RangeSource::Configured
     };
-    let etcd = Etcd::check(request, &draft.settings, binary)
+    let etcd = Etcd::check(request, &draft, binary)
         .await
         .context("nothing was changed")?;
     preflight::check_host(

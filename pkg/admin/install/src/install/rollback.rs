@@ -19,7 +19,8 @@ use crate::host::services::{Unit, Verb};
 use crate::host::{Host, etcd, print_line, warn};
 
 /// The settings with which a server becomes a member.
-const MEMBERSHIP_SETTINGS: [&str; 7] = [
+const MEMBERSHIP_SETTINGS: [&str; 8] = [
+    "data-dir",
     "cluster-init",
     "server",
     "token",

@@ -19,6 +19,8 @@ pub(super) struct Facts {
     pub(super) wish: Wish,
     /// Whether this command names a server. The settings may still have that of an earlier join.
     pub(super) is_join_requested: bool,
+    /// Whether etcd has assigned a member to this host, which the quorum may need.
+    pub(super) has_member: bool,
     pub(super) has_embedded_store: bool,
     /// Whether an API server has run in the data directory.
     pub(super) has_served: bool,
@@ -51,8 +53,8 @@ impl Goal {
 pub(super) fn decide(facts: Facts) -> Result<Option<Goal>, Refusal> {
     let goal = match facts.phase {
         None => return follow_wish(facts),
-        // A first join can be given up, but a server that rejoins has no other store.
-        Some(Phase::Joining) if !facts.has_served => return follow_wish(facts),
+        // A first join can be given up until it has a member. A server that rejoins has no other store.
+        Some(Phase::Joining) if !facts.has_member && !facts.has_served => return follow_wish(facts),
         Some(_) if facts.wish == Wish::External => return Err(Refusal::External),
         Some(Phase::Joining) => Goal::Join,
         Some(Phase::Excluded) if facts.is_join_requested => Goal::Rejoin,
@@ -80,6 +82,7 @@ mod tests {
             phase,
             wish,
             is_join_requested: false,
+            has_member: false,
             has_embedded_store: false,
             has_served: phase.is_some(),
             starts: true,
@@ -100,6 +103,21 @@ mod tests {
             // After a failed join.
             facts.phase = Some(Phase::Joining);
             assert_eq!(decide(facts), Ok(expected));
+        }
+    }
+
+    #[test]
+    fn an_interrupted_join_keeps_a_member_that_may_vote() {
+        for (wish, expected) in [
+            (Wish::Embedded, Ok(Some(Goal::Join))),
+            (Wish::Found, Ok(Some(Goal::Join))),
+            (Wish::External, Err(Refusal::External)),
+        ] {
+            let mut facts = facts(Some(Phase::Joining), wish);
+            facts.has_member = true;
+            facts.has_served = false;
+
+            assert_eq!(decide(facts), expected, "{wish:?}");
         }
     }
 

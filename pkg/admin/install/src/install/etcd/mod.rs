@@ -12,10 +12,11 @@ use svcnet_runtime::join::JoinToken;
 
 pub(super) use self::goal::Goal;
 use self::goal::{Facts, decide};
+use super::settings_draft::SettingsDraft;
 use super::{InstallRequest, preflight};
 use crate::host::binary::Binary;
 use crate::host::settings::Settings;
-use crate::host::{Role, etcd, warn};
+use crate::host::{Role, disk, etcd, warn};
 
 /// The directories in which a service finds the host's etcd. The PATH of the user's shell may have more.
 const SERVICE_DIRECTORIES: [&str; 3] = ["/usr/local/bin", "/usr/bin", "/opt/bin"];
@@ -37,20 +38,25 @@ impl Etcd {
     /// `None` unless the host needs a managed etcd. It changes nothing.
     pub(super) async fn check(
         request: &InstallRequest,
-        settings: &Settings,
+        draft: &SettingsDraft,
         binary: &Binary,
     ) -> anyhow::Result<Option<Self>> {
         if request.role != Role::Server {
             return Ok(None);
         }
 
+        let settings = &draft.settings;
         let data_dir = settings.data_dir();
+        check_move(draft.current.data_dir(), data_dir)?;
+
         let phase = etcd::phase(data_dir)?;
+        let report = svcnet_etcd::inspect(data_dir).await?;
         let has_served = data_dir.join("pki").exists();
         let facts = Facts {
             phase,
             wish: wish(settings, has_served && !request.names_server()),
             is_join_requested: request.names_server(),
+            has_member: report.is_some(),
             has_embedded_store: svcnet_etcd::Directory::new(data_dir).has_embedded_store(),
             has_served,
             starts: request.start,
@@ -64,6 +70,7 @@ impl Etcd {
             "{} is too old for a server with managed etcd",
             binary.path().display()
         );
+        check_directory(data_dir)?;
         if facts.is_join_requested {
             check_same_cluster(settings)?;
         }
@@ -83,8 +90,16 @@ impl Etcd {
                 Err(error) if is_optional => warn(format_args!("{error:#}")),
                 outcome => outcome?,
             }
-        } else if phase == Some(Phase::Member) {
-            etcd.query_members(data_dir, current.as_ref()).await?;
+        }
+
+        // A server that rejoins starts without its data and its former peers.
+        if let Some(report) = &report
+            && goal != Goal::Rejoin
+        {
+            etcd.add_members(report, current.as_ref());
+            if request.start && settings.text("etcd-path") != draft.current.text("etcd-path") {
+                check_restart(report)?;
+            }
         }
 
         etcd.is_provided = etcd.needs_program(settings, current.as_ref()).await?;
@@ -133,9 +148,8 @@ impl Etcd {
         Ok(())
     }
 
-    async fn query_members(&mut self, data_dir: &Path, current: Option<&Set>) -> anyhow::Result<()> {
-        let report = svcnet_etcd::inspect(data_dir).await?.unwrap_or_default();
-        self.hold = hold(&report);
+    fn add_members(&mut self, report: &Report, current: Option<&Set>) {
+        self.hold = hold(report);
 
         // The installed program stands for this host's member, which may be stopped.
         let installed = current.and_then(|set| set.version(Component::Etcd));
@@ -143,7 +157,6 @@ impl Etcd {
         for version in reported.chain(installed) {
             self.members.extend(version.parse::<EtcdVersion>().ok());
         }
-        Ok(())
     }
 
     /// Whether svcnet must provide the program. Fails if that of `--etcd-path` cannot be used.
@@ -198,6 +211,47 @@ fn host_program() -> Option<PathBuf> {
         .find(|path| is_program(path))
 }
 
+/// Fails if etcd still runs in the previous data directory. A copy of its data lacks the votes and writes
+/// that the member has acknowledged since.
+fn check_move(old_dir: &Path, new_dir: &Path) -> anyhow::Result<()> {
+    // The paths may be two names of one directory.
+    if old_dir != new_dir
+        && svcnet_etcd::Directory::new(old_dir).is_running()
+        && !svcnet_etcd::Directory::new(new_dir).is_running()
+    {
+        bail!(
+            "--data-dir: etcd still runs in {}, so a copy of its data is outdated: run `svcnet stop`, and \
+             then move the directory",
+            old_dir.display()
+        );
+    }
+    Ok(())
+}
+
+/// Fails if DATA-DIR/etcd belongs to another program. `svcnet uninstall` would delete it.
+fn check_directory(data_dir: &Path) -> anyhow::Result<()> {
+    let path = data_dir.join("etcd");
+    // It may be the mount point of a new disk.
+    let has_files = disk::readable_entries(&path).any(|entry| entry.file_name() != "lost+found");
+    ensure!(
+        !has_files || svcnet_etcd::Directory::new(data_dir).is_own(),
+        "{} has files that are not svcnet's: move them away, or choose another --data-dir",
+        path.display()
+    );
+    Ok(())
+}
+
+/// Fails if the restart for another `--etcd-path` could cost the quorum. A member that has failed itself
+/// may need that program.
+fn check_restart(report: &Report) -> anyhow::Result<()> {
+    if etcd::reporter_state(report) == State::Healthy
+        && let Some(reason) = hold(report)
+    {
+        bail!("--etcd-path: a restart of etcd could cost the quorum, because {reason}");
+    }
+    Ok(())
+}
+
 /// The servers' token of the cluster in the data directory.
 fn own_token(settings: &Settings) -> Option<String> {
     let text = svcnet_text::read(&settings.data_dir().join("token")).ok()?;
@@ -248,6 +302,7 @@ fn hold(report: &Report) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+    use std::fs::{self, File};
 
     use svcnet_etcd::Member;
 
@@ -265,22 +320,70 @@ mod tests {
         report
     }
 
+    fn settings_with(keys: &[&str]) -> Settings {
+        let mut values = BTreeMap::new();
+        for key in keys {
+            values.insert(key.to_string(), "true".to_string());
+        }
+        Settings::from(values)
+    }
+
     #[test]
     fn the_settings_choose_the_datastore_as_for_the_server() {
-        for (keys, join_needs_token, expected) in [
-            ("", false, Wish::Embedded),
-            ("cluster-init", false, Wish::Found),
-            ("server", false, Wish::Join),
-            ("server", true, Wish::Embedded),
-            ("server token-file cluster-init", true, Wish::Join),
-            ("server token datastore-endpoint", false, Wish::External),
-        ] {
-            let values: BTreeMap<String, String> = keys
-                .split_whitespace()
-                .map(|key| (key.to_string(), "true".to_string()))
-                .collect();
-            assert_eq!(wish(&values.into(), join_needs_token), expected, "{keys}");
-        }
+        assert_eq!(wish(&settings_with(&[]), false), Wish::Embedded);
+        assert_eq!(wish(&settings_with(&["cluster-init"]), false), Wish::Found);
+
+        let without_token = settings_with(&["server"]);
+        assert_eq!(wish(&without_token, false), Wish::Join);
+        assert_eq!(wish(&without_token, true), Wish::Embedded);
+
+        let rejoined_founder = settings_with(&["server", "token-file", "cluster-init"]);
+        assert_eq!(wish(&rejoined_founder, true), Wish::Join);
+
+        let external = settings_with(&["server", "token", "datastore-endpoint"]);
+        assert_eq!(wish(&external, false), Wish::External);
+    }
+
+    #[test]
+    fn the_directory_of_another_etcd_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        check_directory(dir.path()).unwrap();
+
+        fs::create_dir_all(dir.path().join("etcd/lost+found")).unwrap();
+        check_directory(dir.path()).unwrap();
+
+        fs::create_dir(dir.path().join("etcd/member")).unwrap();
+        assert!(check_directory(dir.path()).is_err());
+
+        etcd::set_service(dir.path(), true).unwrap();
+        check_directory(dir.path()).unwrap();
+    }
+
+    #[test]
+    fn the_data_of_a_running_etcd_cannot_move() {
+        let dir = tempfile::tempdir().unwrap();
+        let old = dir.path().join("old");
+        let copy = dir.path().join("copy");
+        let alias = dir.path().join("alias");
+        fs::create_dir_all(old.join("etcd")).unwrap();
+        std::os::unix::fs::symlink(&old, &alias).unwrap();
+        check_move(&old, &copy).unwrap();
+
+        let lock = File::create(old.join("etcd/lock")).unwrap();
+        lock.lock().unwrap();
+
+        assert!(check_move(&old, &copy).is_err());
+        check_move(&old, &old).unwrap();
+        check_move(&old, &alias).unwrap();
+    }
+
+    #[test]
+    fn a_member_that_the_quorum_may_need_is_not_restarted() {
+        check_restart(&report([State::Healthy; 3])).unwrap();
+        check_restart(&report([State::Unreachable; 3])).unwrap();
+
+        let degraded = report([State::Healthy, State::Healthy, State::Unreachable]);
+        assert!(check_restart(&degraded).is_err());
     }
 
     #[test]

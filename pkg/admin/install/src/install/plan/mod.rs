@@ -17,7 +17,7 @@ use crate::host::services::Unit;
 pub(super) struct Plan {
     /// Describes the programs to download.
     pub(super) download: Option<String>,
-    /// Whether to save the server's data, because another version is about to open it.
+    /// Whether to save the server's data, because another version of svcnet or etcd is about to open it.
     pub(super) snapshot: bool,
     /// Changes that do not affect running services. If one fails, all are undone.
     pub(super) files: Vec<FileOperation>,
@@ -96,7 +96,9 @@ pub(super) fn plan(desired: &Desired, observed: &Observed) -> Plan {
         files.push(FileOperation::MarkEtcdService);
     }
 
-    let is_upgrade = observed.binary == InstalledBinary::Other;
+    // An interrupted run has saved its snapshot already.
+    let upgrades_etcd = desired.replaces_etcd && observed.etcd.is_member && !observed.was_interrupted;
+    let is_upgrade = observed.binary == InstalledBinary::Other || upgrades_etcd;
     let is_serving = desired.role == Role::Server
         && observed.running.contains(&Unit::Server)
         && !desired.etcd.is_some_and(Goal::joins);

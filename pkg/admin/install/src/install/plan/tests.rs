@@ -223,6 +223,17 @@ fn etcd_restarts_only_for_another_program() {
 }
 
 #[test]
+fn a_snapshot_precedes_an_upgrade_of_etcd_alone() {
+    let mut desired = server_with_etcd(Goal::Run);
+    let mut observed = installed(&desired);
+    observed.etcd.is_member = true;
+    assert!(!plan(&desired, &observed).snapshot);
+
+    desired.replaces_etcd = true;
+    assert!(plan(&desired, &observed).snapshot);
+}
+
+#[test]
 fn an_excluded_server_is_stopped_before_it_rejoins() {
     let desired = server_with_etcd(Goal::Rejoin);
     let expected = "\
