@@ -113,6 +113,8 @@ fn removals_excluding_mounts(dir: &Path, mount_points: &[PathBuf]) -> anyhow::Re
 
     // Snapshots are first, because the node's name is in a file that is deleted too.
     let mut snapshots = Vec::new();
+    // So are etcd's data and keys: after an interruption, only the files beside them show whose they are.
+    let mut etcd_folders = Vec::new();
     let mut entries = Vec::new();
     for name in &names {
         let path = dir.join(name);
@@ -128,6 +130,9 @@ fn removals_excluding_mounts(dir: &Path, mount_points: &[PathBuf]) -> anyhow::Re
                 entries.push(path);
             }
         } else if is_removable(dir, name, ownership) {
+            if name == ETCD && is_directory(&path) {
+                etcd_folders = folders_in(&path)?;
+            }
             entries.push(path);
         }
     }
@@ -140,7 +145,7 @@ fn removals_excluding_mounts(dir: &Path, mount_points: &[PathBuf]) -> anyhow::Re
         entries.push(dir.to_path_buf());
     }
 
-    Ok([snapshots, entries].concat())
+    Ok([snapshots, etcd_folders, entries].concat())
 }
 
 fn ownership(dir: &Path, names: &[String]) -> Ownership {
@@ -237,6 +242,11 @@ fn names_in(dir: &Path) -> std::io::Result<Vec<String>> {
         .collect()
 }
 
+fn folders_in(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
+    let paths = names_in(dir)?.into_iter().map(|name| dir.join(name));
+    Ok(paths.filter(|path| is_directory(path)).collect())
+}
+
 fn remove_entry(path: &Path) -> anyhow::Result<()> {
     let removed = if is_directory(path) {
         fs::remove_dir_all(path)
@@ -309,6 +319,18 @@ mod tests {
 
         assert!(!managed.exists());
         assert!(foreign.join("etcd/member/snap/db").exists());
+    }
+
+    #[test]
+    fn the_data_of_etcd_is_removed_before_the_files_that_identify_it() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("data");
+        touch(&dir.join("etcd/state.json"));
+        touch(&dir.join("etcd/tls/ca.key"));
+
+        let planned = removals_excluding_mounts(&dir, &[]).unwrap();
+
+        assert_eq!(planned, [dir.join("etcd/tls"), dir.join("etcd"), dir]);
     }
 
     #[test]

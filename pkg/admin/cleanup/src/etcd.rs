@@ -20,7 +20,8 @@ pub struct RunningEtcd {
 pub fn running(scope: &CleanupScope) -> Vec<RunningEtcd> {
     let mut found = Vec::new();
     for data_dir in &scope.record.data_dirs {
-        if Directory::new(data_dir).is_running() {
+        let directory = Directory::new(data_dir);
+        if directory.is_running() || directory.is_private_etcd_running() {
             let data_dir = data_dir.clone();
             found.push(RunningEtcd { data_dir });
         }
@@ -78,4 +79,28 @@ fn stop_service() -> anyhow::Result<()> {
         .with_context(|| format!("run {program} to stop {SERVICE}"))?;
     ensure!(status.success(), "`{program} {}` failed", arguments.join(" "));
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, File};
+
+    use super::*;
+    use crate::HostRecord;
+
+    #[test]
+    fn the_etcd_of_an_interrupted_founding_is_found() {
+        let dir = tempfile::tempdir().unwrap();
+        let record = HostRecord {
+            data_dirs: [dir.path().to_path_buf()].into(),
+            ..HostRecord::default()
+        };
+        let scope = CleanupScope { record, data: false };
+        fs::create_dir_all(dir.path().join("etcd/founding")).unwrap();
+        assert!(running(&scope).is_empty());
+
+        let lock = File::create(dir.path().join("etcd/founding/lock")).unwrap();
+        lock.lock().unwrap();
+        assert_eq!(running(&scope).len(), 1);
+    }
 }

@@ -72,6 +72,11 @@ impl Directory {
             .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
     }
 
+    /// Whether the private etcd of a founding or a reset is running. A killed process leaves it behind.
+    pub fn is_private_etcd_running(&self) -> bool {
+        self.staging().is_running() || self.copy().is_running()
+    }
+
     /// Records whether a service runs `svcnet etcd run`. Otherwise the server starts etcd.
     pub fn set_service(&self, has_service: bool) -> io::Result<()> {
         let marker = self.root.join("service");
