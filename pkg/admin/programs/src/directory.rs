@@ -153,6 +153,7 @@ impl Directory {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => Err(error.into()),
         };
+
         let link = link.display();
         id.map(Some).with_context(|| {
             format!("{link} is not a link to a set of programs (delete it, and install again)")

@@ -114,24 +114,31 @@ mod tests {
         text.parse().unwrap()
     }
 
+    fn conflict(new: &str, members: &[&str]) -> Option<Conflict> {
+        let members: Vec<EtcdVersion> = members.iter().copied().map(version).collect();
+        version(new).conflict(&members)
+    }
+
     #[test]
     fn a_version_may_be_one_minor_version_above_the_oldest_member() {
-        for (new, members, expected) in [
-            ("3.6.8", "", None),
-            ("3.3.27", "", Some(Unsupported)),
-            ("3.6.1", "3.6.8", None),
-            ("3.5.0", "3.4.23", None),
-            ("3.7.0-rc.1", "3.6.8 3.7.0", None),
-            ("3.6.8", "3.7.0 3.6.2", None),
-            ("3.6.8", "3.5.26", None),
-            ("3.6.8", "3.5.26 3.5.25", Some(NeedsPatch(version("3.5.25")))),
-            ("3.6.8", "3.5.30 3.4.23", Some(SkipsMinor(version("3.4.23")))),
-            ("4.0.0", "3.6.8", Some(SkipsMinor(version("3.6.8")))),
-            ("3.5.30", "3.6.8", Some(Downgrade(version("3.6.8")))),
-        ] {
-            let members: Vec<EtcdVersion> = members.split_whitespace().map(version).collect();
-            assert_eq!(version(new).conflict(&members), expected, "{new} {members:?}");
-        }
+        assert_eq!(conflict("3.6.8", &[]), None);
+        assert_eq!(conflict("3.6.1", &["3.6.8"]), None);
+        assert_eq!(conflict("3.5.0", &["3.4.23"]), None);
+        assert_eq!(conflict("3.7.0-rc.1", &["3.6.8", "3.7.0"]), None);
+        assert_eq!(conflict("3.6.8", &["3.7.0", "3.6.2"]), None);
+        assert_eq!(conflict("3.6.8", &["3.5.26"]), None);
+
+        assert_eq!(conflict("3.3.27", &[]), Some(Unsupported));
+        assert_eq!(
+            conflict("3.6.8", &["3.5.26", "3.5.25"]),
+            Some(NeedsPatch(version("3.5.25")))
+        );
+        assert_eq!(
+            conflict("3.6.8", &["3.5.30", "3.4.23"]),
+            Some(SkipsMinor(version("3.4.23")))
+        );
+        assert_eq!(conflict("4.0.0", &["3.6.8"]), Some(SkipsMinor(version("3.6.8"))));
+        assert_eq!(conflict("3.5.30", &["3.6.8"]), Some(Downgrade(version("3.6.8"))));
     }
 
     #[test]

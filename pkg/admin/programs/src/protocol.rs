@@ -87,8 +87,10 @@ impl ServerOffer {
     }
 
     pub fn etcd_versions(&self) -> Vec<EtcdVersion> {
-        let versions = self.etcd_versions.iter();
-        versions.filter_map(|version| version.parse().ok()).collect()
+        self.etcd_versions
+            .iter()
+            .filter_map(|version| version.parse().ok())
+            .collect()
     }
 }
 

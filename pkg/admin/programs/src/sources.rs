@@ -40,7 +40,12 @@ pub enum Choice {
 }
 
 /// The components for which a bundle or a server has programs.
-type OfferedReleases = BTreeMap<Component, (Origin, Release)>;
+type OfferedReleases = BTreeMap<Component, OfferedRelease>;
+
+struct OfferedRelease {
+    origin: Origin,
+    release: Release,
+}
 
 impl Sources {
     #[must_use]
@@ -151,8 +156,12 @@ impl Sources {
 
         let has_unused_etcd = !desired.contains(&Component::Etcd) && installed_etcd(current).is_some();
         if parts.values().all(Part::is_installed) && !has_unused_etcd {
-            return Ok(failure.map_or(Choice::Keep { warning: None }, |error| keep_with_warning(&error)));
+            return Ok(match failure {
+                Some(error) => keep_with_warning(&error),
+                None => Choice::Keep { warning: None },
+            });
         }
+
         if let Some(error) = failure {
             eprintln!("warning: some installed programs stay: {error}");
         }
@@ -161,7 +170,7 @@ impl Sources {
 
     /// Removes the offer of an etcd that may not be installed, so that the next source is tried.
     fn skip_refused_etcd(&self, offered: &mut OfferedReleases, current: Option<&Set>) {
-        let Some((_, release)) = offered.get(&Component::Etcd) else {
+        let Some(OfferedRelease { release, .. }) = offered.get(&Component::Etcd) else {
             return;
         };
         if installed_etcd(current).is_some_and(|installed| installed.programs == release.programs) {
@@ -230,9 +239,10 @@ pub async fn write_bundle(
     }
 
     let notice = format!(
-        "These programs are not part of svcnet. Kubernetes, containerd, runc and etcd are licensed under the\n\
-         Apache License 2.0. Their static binaries also contain libraries under other licences, such as libseccomp\n\
-         (LGPL-2.1) in runc. The projects publish the sources and licences with these releases:\n\n{}\n",
+        "These programs are not part of svcnet. Kubernetes, containerd, runc and etcd are licensed under\n\
+         the Apache License 2.0. Their static binaries also contain libraries under other licences, such\n\
+         as libseccomp (LGPL-2.1) in runc. The projects publish the sources and licences with these\n\
+         releases:\n\n{}\n",
         release_urls(architecture, None)?.join("\n")
     );
 
@@ -256,7 +266,8 @@ fn offered_by_bundle(
     let mut offered = OfferedReleases::new();
     for &component in desired {
         if let Some(release) = manifest.get(component) {
-            offered.insert(component, (Origin::Bundle(path.to_path_buf()), release));
+            let origin = Origin::Bundle(path.to_path_buf());
+            offered.insert(component, OfferedRelease { origin, release });
         } else if component != Component::Etcd {
             bail!("it lacks {component}; `svcnet bundle` creates a complete one");
         }
@@ -269,9 +280,10 @@ fn offered_by_server(server: &Server, offer: &RuntimeOffer, desired: &[Component
     for &component in desired {
         if let Some(release) = offer.programs.get(component) {
             let origin = Origin::Server(server.clone(), offer.bundle_path.clone());
-            offered.insert(component, (origin, release));
+            offered.insert(component, OfferedRelease { origin, release });
         } else if let Some(release) = offer.bundled.get(component) {
-            offered.insert(component, (Origin::ServerBundle(server.clone()), release));
+            let origin = Origin::ServerBundle(server.clone());
+            offered.insert(component, OfferedRelease { origin, release });
         }
     }
     offered
@@ -288,14 +300,14 @@ fn assign_sources(
     for &component in desired {
         let offer = offered.get(&component);
         let is_up_to_date = match (current.and_then(|set| set.release(component)), offer) {
-            (Some(observed), Some((_, release))) => observed.programs == release.programs,
+            (Some(observed), Some(offer)) => observed.programs == offer.release.programs,
             (Some(observed), None) => observed.pinned.as_deref() == Some(component.pinned_version()),
             (None, _) => false,
         };
 
         if is_up_to_date && let Some(kept) = installed_parts(current, &[component]) {
             parts.extend(kept);
-        } else if let Some((origin, release)) = offer {
+        } else if let Some(OfferedRelease { origin, release }) = offer {
             parts.insert(component, Part::Listed(origin.clone(), release.clone()));
         } else {
             remaining.push(component);

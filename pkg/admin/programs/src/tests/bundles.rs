@@ -6,6 +6,7 @@ use tar::EntryType;
 
 use super::mock::{Mock, ok};
 use super::{Host, archive, list_tree, program};
+use crate::manifest::Manifest;
 use crate::{Architecture, Component, Sources, write_bundle};
 
 pub(super) async fn bundle(version: &str) -> Vec<u8> {
@@ -18,6 +19,11 @@ pub(super) async fn bundle(version: &str) -> Vec<u8> {
         .unwrap();
     assert_eq!(list_tree(directory.path()), [path.clone()].into());
     fs::read(path).unwrap()
+}
+
+fn empty_bundle(architecture: Architecture) -> Vec<u8> {
+    let manifest = serde_json::to_vec(&Manifest::new(architecture)).unwrap();
+    archive(&[("manifest.json", EntryType::Regular, &manifest[..])])
 }
 
 #[tokio::test]
@@ -55,16 +61,11 @@ async fn a_bad_bundle_is_refused() {
     fs::write(&path, &valid).unwrap();
     let manifest = crate::archive::read(&path, "manifest.json").unwrap().unwrap();
 
-    let foreign = if cfg!(target_arch = "aarch64") {
-        "amd64"
-    } else {
-        "arm64"
+    let native = Architecture::host().unwrap();
+    let foreign = match native {
+        Architecture::Amd64 => Architecture::Arm64,
+        Architecture::Arm64 => Architecture::Amd64,
     };
-    let foreign = format!(r#"{{"architecture": "{foreign}", "components": {{}}}}"#);
-    let empty = format!(
-        r#"{{"architecture": "{}", "components": {{}}}}"#,
-        Architecture::host().unwrap()
-    );
 
     let other = program("other", "6.6.6");
     let mut altered = vec![("manifest.json", EntryType::Regular, &manifest[..])];
@@ -81,14 +82,8 @@ async fn a_bad_bundle_is_refused() {
             archive(&[("manifest.json", EntryType::Regular, b"[")]),
             "manifest.json is invalid",
         ),
-        (
-            archive(&[("manifest.json", EntryType::Regular, foreign.as_bytes())]),
-            "it is for a",
-        ),
-        (
-            archive(&[("manifest.json", EntryType::Regular, empty.as_bytes())]),
-            "lacks kubelet",
-        ),
+        (empty_bundle(foreign), "it is for a"),
+        (empty_bundle(native), "lacks kubelet"),
         (archive(&altered), "does not match its checksum"),
     ] {
         fs::write(&path, content).unwrap();

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
+use bytes::Bytes;
 use rustls::{RootCertStore, ServerConfig};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::io::AsyncWriteExt as _;
@@ -76,34 +77,34 @@ fn proxies(name: &str, value: &str) -> Proxies {
     })
 }
 
-async fn get(roots: RootCertStore, proxies: Proxies, url: &str) -> String {
-    match Downloader::new(roots, proxies).get(url).await {
-        Ok(response) => String::from_utf8_lossy(&read_small(response).await.unwrap()).into_owned(),
-        Err(error) => format!("{error:#}"),
-    }
+async fn get(roots: RootCertStore, proxies: Proxies, url: &str) -> anyhow::Result<Bytes> {
+    let response = Downloader::new(roots, proxies).get(url).await?;
+    Ok(read_small(response).await.unwrap())
+}
+
+/// The message of a request that must fail.
+async fn get_error(roots: RootCertStore, proxies: Proxies, url: &str) -> String {
+    format!("{:#}", get(roots, proxies, url).await.unwrap_err())
 }
 
 #[tokio::test]
 async fn https_needs_a_trusted_ca_and_is_never_left() {
     let server = TlsServer::start([head(200, 2), b"ok".to_vec()].concat()).await;
     let url = format!("https://{}/file", server.address);
-    assert_eq!(get(server.roots(), Proxies::default(), &url).await, "ok");
+    let body = get(server.roots(), Proxies::default(), &url).await.unwrap();
+    assert_eq!(body, "ok");
 
-    let error = get(RootCertStore::empty(), Proxies::default(), &url).await;
+    let error = get_error(RootCertStore::empty(), Proxies::default(), &url).await;
     assert!(error.contains("install the package ca-certificates"), "{error}");
 
     let downgrade = b"HTTP/1.1 302 Found\r\nlocation: http://127.0.0.1:9/\r\ncontent-length: 0\r\n\r\n";
     let other = TlsServer::start(downgrade.to_vec()).await;
-    let error = get(other.roots(), Proxies::default(), &url).await;
+    let error = get_error(other.roots(), Proxies::default(), &url).await;
     assert!(error.contains("invalid peer certificate"), "{error}");
     assert_eq!(server.requests.lock().unwrap().len(), 1);
 
-    let error = get(
-        other.roots(),
-        Proxies::default(),
-        &format!("https://{}/", other.address),
-    )
-    .await;
+    let url = format!("https://{}/", other.address);
+    let error = get_error(other.roots(), Proxies::default(), &url).await;
     assert!(error.contains("from https to http"), "{error}");
 }
 
@@ -121,46 +122,25 @@ async fn proxies_get_the_credentials_and_the_server_does_not() {
         request
     });
 
-    assert_eq!(
-        get(
-            server.roots(),
-            proxies("HTTPS_PROXY", &proxy),
-            "https://dl.test/file"
-        )
-        .await,
-        "ok"
-    );
+    let url = "https://dl.test/file";
+    let body = get(server.roots(), proxies("HTTPS_PROXY", &proxy), url).await;
+    assert_eq!(body.unwrap(), "ok");
 
     let request = tunnel.await.unwrap();
-    assert!(
-        request.starts_with("CONNECT dl.test:443 ") && request.contains("Basic bWU6cEBzcw=="),
-        "{request}"
-    );
+    assert!(request.starts_with("CONNECT dl.test:443 "), "{request}");
+    assert!(request.contains("Basic bWU6cEBzcw=="), "{request}");
 
     let inner = server.requests.lock().unwrap().concat();
-    assert!(
-        inner.starts_with("GET /file ") && !inner.contains("Basic"),
-        "{inner}"
-    );
+    assert!(inner.starts_with("GET /file "), "{inner}");
+    assert!(!inner.contains("Basic"), "{inner}");
 
     let plain = Mock::start().await;
-    plain.set("http://dl.test/file", ok(b"plain"));
-    assert_eq!(
-        get(
-            server.roots(),
-            proxies("http_proxy", &plain.url),
-            "http://dl.test/file"
-        )
-        .await,
-        "plain"
-    );
+    let plain_url = "http://dl.test/file";
+    plain.set(plain_url, ok(b"plain"));
+    let body = get(server.roots(), proxies("http_proxy", &plain.url), plain_url).await;
+    assert_eq!(body.unwrap(), "plain");
 
-    let error = get(
-        server.roots(),
-        proxies("HTTPS_PROXY", &plain.url),
-        "https://dl.test/file",
-    )
-    .await;
+    let error = get_error(server.roots(), proxies("HTTPS_PROXY", &plain.url), url).await;
     assert!(error.contains("cannot use the proxy: it answered 404"), "{error}");
 }
 
@@ -178,10 +158,8 @@ async fn a_token_is_sent_only_to_the_server_that_it_pins() {
     let token = format!("K10{}::id.secret", Checksum::of(&server.certificate));
     let client = Server::with_token(&url, &token).await.unwrap();
     let error = format!("{:#}", client.binary(false).await.unwrap_err());
-    assert!(
-        error.contains("wrong, expired or revoked") && error.contains("token create"),
-        "{error}"
-    );
+    assert!(error.contains("wrong, expired or revoked"), "{error}");
+    assert!(error.contains("token create"), "{error}");
     assert!(server.requests.lock().unwrap().concat().contains(&token));
 
     assert!(Server::with_token(&url, "secret").await.is_err());

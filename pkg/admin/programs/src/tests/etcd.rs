@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::FutureExt as _;
 use http_body_util::BodyExt as _;
+use svcnet_api::Reason;
 use svcnet_join::install::Privilege;
 use tar::EntryType;
 
@@ -67,7 +68,8 @@ async fn only_a_host_that_asks_for_etcd_keeps_it() {
     assert_eq!(list_tree(single.path()).len(), 2);
 
     let offer = host.offer(&sources, &[Runc, Etcd]).await.unwrap();
-    assert!(offer.fetches(Etcd) && !offer.fetches(Runc));
+    assert!(offer.fetches(Etcd));
+    assert!(!offer.fetches(Runc));
     let member = host.install(&sources, &[Runc, Etcd]).await.unwrap();
     assert_eq!(member.version(Etcd), Some(Etcd.pinned_version()));
     assert!(host.directory.program("etcd").is_some());
@@ -96,6 +98,7 @@ async fn a_bundle_without_etcd_leaves_it_to_the_next_source() {
     let server = serve(&server_host, false).await;
     let name = crate::bundle::file_name(Architecture::host().unwrap());
     fs::write(server_host.path("releases").join(name), bundle("1.0.0").await).unwrap();
+
     let both = offline.with_server(server);
     let set = Host::new().install(&both, &[Runc, Etcd]).await.unwrap();
     assert_eq!(set.version(Runc), Some("2.0.0"));
@@ -171,6 +174,7 @@ async fn the_etcd_of_a_host_is_offered_only_if_svcnet_runs_it() {
 
     let sources = offline.clone().with_server(single);
     assert!(Host::new().choose(&sources, &[Etcd]).await.is_err());
+
     let sources = offline.with_server(member);
     Host::new().install(&sources, &[Etcd]).await.unwrap();
 }
@@ -180,23 +184,25 @@ async fn each_endpoint_for_servers_needs_its_privilege() {
     let host = Host::new();
     let publisher = Arc::new(publisher_with_etcd(&host));
 
-    for (privilege, expected) in [
-        (Privilege::Agent, [403, 403, 403]),
-        (Privilege::Server, [200, 403, 200]),
-        (Privilege::Administrator, [200, 200, 403]),
+    for (privilege, path, expected) in [
+        (Privilege::Agent, "server", Some(Reason::Forbidden)),
+        (Privilege::Agent, "server/token", Some(Reason::Forbidden)),
+        (Privilege::Agent, "server/script", Some(Reason::Forbidden)),
+        (Privilege::Server, "server", None),
+        (Privilege::Server, "server/token", Some(Reason::Forbidden)),
+        (Privilege::Server, "server/script", None),
+        (Privilege::Administrator, "server", None),
+        (Privilege::Administrator, "server/token", None),
+        (Privilege::Administrator, "server/script", Some(Reason::Forbidden)),
     ] {
-        for (path, expected) in ["server", "server/token", "server/script"]
-            .into_iter()
-            .zip(expected)
-        {
-            let mut request = request(path);
-            request.privilege = privilege;
-            request.token = Some("K10ab::server:c".to_string());
+        let mut request = request(path);
+        request.privilege = privilege;
+        request.token = Some("K10ab::server:c".to_string());
 
-            let response = publisher.clone().respond(request).await;
-            let code = response.map_or_else(|error| error.reason.code(), |_| 200);
-            assert_eq!(code, expected, "{privilege:?} {path}");
-        }
+        let response = publisher.clone().respond(request).await;
+
+        let refusal = response.err().map(|error| error.reason);
+        assert_eq!(refusal, expected, "{privilege:?} {path}");
     }
 }
 
@@ -224,6 +230,7 @@ async fn the_line_for_a_server_has_the_shared_settings() {
     request.privilege = Privilege::Server;
     request.token = Some(token);
     request.servers = vec!["[fd00::9]:6443".parse().unwrap()];
+
     let response = Arc::new(publisher_with_etcd(&host))
         .respond(request)
         .await

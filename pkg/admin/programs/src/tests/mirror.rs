@@ -56,10 +56,8 @@ fn the_urls_are_those_of_the_projects() {
             "{:#}",
             release_urls(Architecture::Arm64, Some(mirror)).unwrap_err()
         );
-        assert!(
-            error.starts_with("--runtime-mirror: ") && !error.contains("secret"),
-            "{error}"
-        );
+        assert!(error.starts_with("--runtime-mirror: "), "{error}");
+        assert!(!error.contains("secret"), "{error}");
     }
 }
 
@@ -101,10 +99,8 @@ async fn a_set_is_staged_activated_extended_and_pruned() {
     assert_eq!(list_tree(set.path()).len(), 5);
 
     let ctr = fs::metadata(directory.program("ctr").unwrap()).unwrap();
-    assert_eq!(
-        [ctr.mode(), fs::metadata(set.path()).unwrap().mode()].map(|mode| mode & 0o7777),
-        [0o755; 2]
-    );
+    assert_eq!(ctr.mode() & 0o7777, 0o755);
+    assert_eq!(fs::metadata(set.path()).unwrap().mode() & 0o7777, 0o755);
     assert_eq!(directory.program("kubelet"), None);
 
     // Installed components are not downloaded again.
@@ -116,10 +112,12 @@ async fn a_set_is_staged_activated_extended_and_pruned() {
     let interrupted = directory.path().join(".0123456789abcdef.tmp");
     fs::create_dir(&interrupted).unwrap();
     directory.prune(std::slice::from_ref(&first)).unwrap();
-    assert!(set.path().exists() && !interrupted.exists());
+    assert!(set.path().exists());
+    assert!(!interrupted.exists());
 
     directory.prune(&[]).unwrap();
-    assert!(second.path().exists() && !set.path().exists());
+    assert!(second.path().exists());
+    assert!(!set.path().exists());
     assert!(directory.activate(Some(&first)).is_err());
 
     directory.activate(None).unwrap();
@@ -153,10 +151,8 @@ async fn a_set_is_replaced_only_for_other_pinned_versions_or_missing_files() {
         .install(&Mock::mirror("2.0.0").await.sources(), &Component::ALL)
         .await
         .unwrap();
-    assert_eq!(
-        [Runc, Kubelet].map(|component| upgraded.version(component)),
-        [Some("2.0.0"), Some("1.0.0")]
-    );
+    assert_eq!(upgraded.version(Runc), Some("2.0.0"));
+    assert_eq!(upgraded.version(Kubelet), Some("1.0.0"));
 }
 
 #[tokio::test]

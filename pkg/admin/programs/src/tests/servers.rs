@@ -8,6 +8,7 @@ use axum::response::Response;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use svcnet_api::Reason;
 use svcnet_join::install::{PATH, Privilege, Request};
 use tokio::net::TcpListener;
 
@@ -113,22 +114,15 @@ async fn an_agent_gets_the_servers_set_then_its_bundle() {
 
     fs::write(&path, bundle("2.0.0").await).unwrap();
     let set = agent.install(&sources, &Component::ALL).await.unwrap();
-    assert_eq!(
-        [Kubelet, Runc].map(|component| set.version(component)),
-        [Some("1.0.0"), Some("2.0.0")]
-    );
+    assert_eq!(set.version(Kubelet), Some("1.0.0"));
+    assert_eq!(set.version(Runc), Some("2.0.0"));
     assert_eq!(list_tree(set.path()).len(), 7);
     assert_eq!(agent.expect_keep(&sources, &Component::ALL).await, None);
 
     // Without its server, only a complete set will do.
     let unreachable = offline.sources().with_server(client("http://127.0.0.1:9").await);
-    assert!(
-        agent
-            .expect_keep(&unreachable, &Component::ALL)
-            .await
-            .unwrap()
-            .contains("cannot connect")
-    );
+    let warning = agent.expect_keep(&unreachable, &Component::ALL).await.unwrap();
+    assert!(warning.contains("cannot connect"), "{warning}");
     Host::new()
         .assert_install_fails(&unreachable, &["cannot connect"])
         .await;
@@ -159,10 +153,8 @@ async fn a_server_with_a_kubelet_offers_the_hosts_real_programs() {
     let sources = mirror.sources().with_server(with_kubelet);
     let set = Host::new().install(&sources, &Component::ALL).await.unwrap();
     assert_ne!(set.version(Runc), Some("3.0.0"));
-    assert_eq!(
-        [Kubelet, Kubectl].map(|component| set.version(component)),
-        [Some("3.0.0"); 2]
-    );
+    assert_eq!(set.version(Kubelet), Some("3.0.0"));
+    assert_eq!(set.version(Kubectl), Some("3.0.0"));
 
     // Servers without a kubelet, and those of earlier versions, leave everything to upstream.
     for server in [serve(&server_host, false).await, client(&mirror.url).await] {
@@ -226,7 +218,7 @@ async fn requests_cannot_name_other_files() {
         "runtime/../bundle",
     ] {
         let error = publisher.clone().respond(request(path)).await.unwrap_err();
-        assert_eq!(error.reason.code(), 404, "{path}");
+        assert_eq!(error.reason, Reason::NotFound, "{path}");
     }
 }
 
@@ -250,16 +242,8 @@ async fn the_command_and_the_script_name_the_right_servers() {
     assert_eq!(old_server.join_command("K10ab::c.d", None).await.unwrap(), None);
 
     let publisher = Arc::new(publisher(&server_host, true));
-    assert_eq!(
-        publisher
-            .clone()
-            .respond(request("script"))
-            .await
-            .unwrap_err()
-            .reason
-            .code(),
-        403
-    );
+    let error = publisher.clone().respond(request("script")).await.unwrap_err();
+    assert_eq!(error.reason, Reason::Forbidden);
 
     for (authority, servers) in [
         (
