@@ -132,7 +132,8 @@ async fn attempt(client: &kube::Client, route: Route) -> Result<(), TestError> {
 
 fn unreachable_error(address: SocketAddr, error: &dyn std::error::Error) -> TestError {
     TestError::Failed(format!(
-        "the test pod runs, but does not answer at {address} ({error}); `svcnet status` and `svcnet check` look for the cause"
+        "the test pod runs, but does not answer at {address} ({error}); `svcnet status` and `svcnet \
+         check` look for the cause"
     ))
 }
 
@@ -188,8 +189,8 @@ async fn request(client: &kube::Client, method: Method) -> Result<TestPodStatus,
     serde_json::from_str(&text).map_err(|error| TestError::Failed(format!("invalid test pod: {error}")))
 }
 
-/// Whether the server lacks the endpoint, in which case it returns 404 or denies the path. A denial of the pod
-/// itself, as by a quota, includes its kind in the details.
+/// Whether the server lacks the endpoint, in which case it returns 404 or denies the path. A denial of the
+/// pod itself, as by a quota, includes its kind in the details.
 fn is_unsupported(status: &kube::core::Status) -> bool {
     let has_kind = status
         .details

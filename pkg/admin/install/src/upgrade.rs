@@ -27,6 +27,7 @@ pub async fn upgrade(environment: &Environment, request: &UpgradeRequest) -> any
     if is_packaged() {
         bail!("svcnet is installed as a package: upgrade it with the package manager");
     }
+
     let host = Host::observe(environment)?;
     let Some(role) = host.installed_role() else {
         bail!(
@@ -39,8 +40,8 @@ pub async fn upgrade(environment: &Environment, request: &UpgradeRequest) -> any
         (None, Role::Agent) => download(&host).await.context("nothing was changed")?,
         (None, Role::Server) if request.has_runtime_source => host.paths.binary(),
         (None, Role::Server) => bail!(
-            "a server does not download svcnet: run `./install.sh server` of the new version, or give its binary with \
-             --binary FILE"
+            "a server does not download svcnet: run `./install.sh server` of the new version, or give its \
+             binary with --binary FILE"
         ),
     };
 
@@ -61,6 +62,7 @@ async fn download(host: &Host) -> anyhow::Result<PathBuf> {
     if !kubeconfig.exists() {
         bail!("this agent has not joined a cluster yet: give the new binary with --binary FILE");
     }
+
     let server = Server::with_kubeconfig(&kubeconfig).await?;
     let offer = server.binary(is_core).await?;
     if offer.sha256() == disk::sha256(installed.path())? {

@@ -158,7 +158,8 @@ impl Host {
         // /dev/null is a common way to run without settings, and must be neither replaced nor removed.
         if config.exists() && !config.is_file() {
             bail!(
-                "{} cannot hold the settings, because it is not a regular file: unset SVCNET_CONFIG, or name another file",
+                "{} cannot hold the settings, because it is not a regular file: unset SVCNET_CONFIG, or \
+                 name another file",
                 config.display()
             );
         }
@@ -244,7 +245,8 @@ fn unit_safe_path(path: &Path) -> anyhow::Result<PathBuf> {
     });
     if !is_safe {
         bail!(
-            "{path:?} cannot be used in a service: choose a path without spaces, quotes or other special characters"
+            "{path:?} cannot be used in a service: choose a path without spaces, quotes or other \
+             special characters"
         );
     }
 

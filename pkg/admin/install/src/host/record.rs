@@ -121,7 +121,8 @@ impl Lock {
                 Ok(()) => {}
                 Err(TryLockError::WouldBlock) => {
                     bail!(
-                        "another svcnet install, upgrade, stop or uninstall is running: wait until it has finished"
+                        "another svcnet install, upgrade, stop or uninstall is running: wait until it has \
+                         finished"
                     )
                 }
                 Err(TryLockError::Error(error)) => return Err(error).context(format!("lock {LOCK}")),

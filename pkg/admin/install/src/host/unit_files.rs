@@ -47,7 +47,8 @@ fn systemd(unit: Unit, paths: &Paths) -> String {
 
     let after = match unit {
         Unit::Kubelet => {
-            " containerd.service crio.service svcnet-containerd.service svcnet-server.service svcnet-agent.service"
+            " containerd.service crio.service svcnet-containerd.service svcnet-server.service \
+             svcnet-agent.service"
         }
         _ => "",
     };
@@ -60,13 +61,16 @@ fn systemd(unit: Unit, paths: &Paths) -> String {
     let kill_mode = match unit {
         Unit::Etcd => "",
         _ => {
-            "# Pods survive a restart, and so does the keeper, which serves clients meanwhile.\nKillMode=process\n"
+            "# Pods survive a restart, and so does the keeper, which serves clients meanwhile.\n\
+             KillMode=process\n"
         }
     };
     let extra = match unit {
         Unit::Server | Unit::Agent => format!(
-            "# When the host shuts down, the keeper must send clients to other nodes while the network is still up.\n\
-             ExecStopPost=-/bin/sh -c 'if systemctl is-system-running | grep -qx stopping; then {binary} stop-keeper{config}; fi'\n"
+            "# When the host shuts down, the keeper must send clients to other nodes while the network is \
+             still up.\n\
+             ExecStopPost=-/bin/sh -c 'if systemctl is-system-running | grep -qx stopping; then \
+             {binary} stop-keeper{config}; fi'\n"
         ),
         // As in containerd's own unit. OOMScoreAdjust is ignored where it is not permitted.
         Unit::Containerd => "Delegate=yes\nTasksMax=infinity\nOOMScoreAdjust=-999\n".to_string(),

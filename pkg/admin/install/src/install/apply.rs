@@ -45,7 +45,7 @@ pub(super) async fn apply(
     let mut record = record(host, request, desired);
 
     fetch_runtime(host, offer.as_ref()).await?;
-    let checkpoint = match check_etcd(prepared).and_then(|()| take_checkpoint(host, prepared, &mut record)) {
+    let checkpoint = match take_checkpoint(host, prepared, &mut record) {
         Ok(checkpoint) => checkpoint,
         Err(error) => {
             discard_download(host, prepared);
@@ -63,6 +63,7 @@ pub(super) async fn apply(
     nix::unistd::sync();
 
     let outcome = run_services(host, request, prepared).await;
+
     let is_restarted = plan.services.iter().any(|operation| {
         matches!(
             operation,
@@ -183,12 +184,14 @@ pub(super) async fn fetch_runtime(host: &Host, offer: Option<&Offer>) -> anyhow:
     Ok(())
 }
 
-/// Saves the server's data and the checkpoint.
+/// Checks the downloaded etcd, and saves the server's data and the checkpoint.
 fn take_checkpoint(
     host: &Host,
     prepared: &PreparedInstall,
     record: &mut Record,
 ) -> anyhow::Result<Checkpoint> {
+    check_etcd(prepared)?;
+
     if prepared.plan.snapshot
         && let Err(error) = snapshot(host)
     {
@@ -303,20 +306,23 @@ async fn run_services(
             ServiceOperation::AwaitMembership => {
                 await_membership(host, data_dir, request.ready_timeout).await
             }
-            ServiceOperation::AwaitReady(Unit::Etcd) => {
-                etcd::wait_until_healthy(data_dir, request.ready_timeout)
-                    .await
-                    .inspect(|()| print_line(format_args!("{unit} is ready")))
-            }
-            ServiceOperation::AwaitReady(_) => host
-                .own_binary()
-                .wait(request.ready_timeout, unit == Unit::Kubelet)
-                .inspect(|()| print_line(format_args!("{unit} is ready"))),
+            ServiceOperation::AwaitReady(_) => await_ready(host, unit, data_dir, request.ready_timeout).await,
             ServiceOperation::RunTestPod => return run_test_pod(request, &prepared.desired).await,
         };
         outcome.map_err(|error| Failure::Service { unit, error })?;
     }
 
+    Ok(())
+}
+
+async fn await_ready(host: &Host, unit: Unit, data_dir: &Path, timeout: Duration) -> anyhow::Result<()> {
+    if unit == Unit::Etcd {
+        etcd::wait_until_healthy(data_dir, timeout).await?;
+    } else {
+        host.own_binary().wait(timeout, unit == Unit::Kubelet)?;
+    }
+
+    print_line(format_args!("{unit} is ready"));
     Ok(())
 }
 

@@ -75,9 +75,12 @@ impl InstallRequest {
 
     /// Whether a flag or a variable names a server to join, as opposed to the configuration file.
     fn names_server(&self) -> bool {
-        let mut flags = self.flags.iter().filter_map(|flag| flag.to_str());
-        flags.any(|flag| flag.split('=').next() == Some("--server") && flag != "--server=")
-            || env::var_os("SVCNET_SERVER").is_some_and(|url| !url.is_empty())
+        let has_flag = self
+            .flags
+            .iter()
+            .filter_map(|flag| flag.to_str())
+            .any(|flag| flag.split('=').next() == Some("--server") && flag != "--server=");
+        has_flag || env::var_os("SVCNET_SERVER").is_some_and(|url| !url.is_empty())
     }
 }
 
@@ -97,8 +100,7 @@ pub async fn install(environment: &Environment, request: &InstallRequest) -> any
     let _lock = Lock::acquire()?;
     let mut host = Host::observe(environment)?;
     let old_binary = host.paths.old_binary();
-    let is_downgrade =
-        fs::canonicalize(&request.binary).ok() == Some(fs::canonicalize(&old_binary).unwrap_or_default());
+    let is_downgrade = is_same_file(&request.binary, &old_binary);
 
     if !is_downgrade || environment.dry_run {
         return run(&mut host, environment, request).await;
@@ -111,6 +113,13 @@ pub async fn install(environment: &Environment, request: &InstallRequest) -> any
     let outcome = run(&mut host, environment, &request).await;
     disk::remove_all(&request.binary)?;
     outcome
+}
+
+fn is_same_file(first: &Path, second: &Path) -> bool {
+    match (fs::canonicalize(first), fs::canonicalize(second)) {
+        (Ok(first), Ok(second)) => first == second,
+        _ => false,
+    }
 }
 
 async fn run(host: &mut Host, environment: &Environment, request: &InstallRequest) -> anyhow::Result<()> {
@@ -288,7 +297,8 @@ fn report(host: &Host, request: &InstallRequest, prepared: &PreparedInstall) {
         ));
     } else {
         print_line(
-            "  svcnet status                                   # kubectl is not installed; --with-kubelet provides it",
+            "  svcnet status                                   # kubectl is not installed; --with-kubelet \
+             provides it",
         );
     }
 

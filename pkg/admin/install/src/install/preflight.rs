@@ -35,12 +35,14 @@ const RANGE_SETTINGS: [RangeSetting; 2] = [
     RangeSetting {
         key: "cluster-cidr",
         default: DEFAULT_CLUSTER_CIDR,
-        effect: "existing nodes keep their pod CIDRs, and pods on different nodes cannot connect until each node is deleted and joins again",
+        effect: "existing nodes keep their pod CIDRs, and pods on different nodes cannot connect until \
+                 each node is deleted and joins again",
     },
     RangeSetting {
         key: "service-cluster-ip-range",
         default: DEFAULT_SERVICE_CIDR,
-        effect: "running pods keep the old addresses of DNS and the API until they are recreated, and agents must join again",
+        effect: "running pods keep the old addresses of DNS and the API until they are recreated, and \
+                 agents must join again",
     },
 ];
 /// The status with which a server refuses a node name that another host uses.
@@ -71,7 +73,8 @@ pub(super) fn check_installation(
     let other = request.role.other().unit();
     if host.init.is_installed(other) {
         bail!(
-            "this host runs {other} already, and a server contains an agent: `svcnet uninstall` removes it first"
+            "this host runs {other} already, and a server contains an agent: `svcnet uninstall` removes it \
+             first"
         );
     }
     if is_packaged() {
@@ -135,7 +138,8 @@ pub(super) fn check_host(
 
     if !binary.status(&mut command)?.success() {
         bail!(
-            "this host is not ready for svcnet, and nothing was changed: do what is marked MISSING, then run this again"
+            "this host is not ready for svcnet, and nothing was changed: do what is marked MISSING, then run \
+             this again"
         );
     }
 
@@ -166,9 +170,9 @@ pub(super) fn check_existing_cluster(draft: &SettingsDraft) -> anyhow::Result<()
     }
     if !new_dir.join("pki").exists() {
         bail!(
-            "--data-dir: the cluster is in {old}, so a server with {new} would start an empty one; nothing was changed. \
-             To move it, run `svcnet stop` and `mv -T {old} {new}`, then this command. To start a new cluster, \
-             run `svcnet config set server --data-dir {new}` first",
+            "--data-dir: the cluster is in {old}, so a server with {new} would start an empty one; nothing \
+             was changed. To move it, run `svcnet stop` and `mv -T {old} {new}`, then this command. To start \
+             a new cluster, run `svcnet config set server --data-dir {new}` first",
             old = old_dir.display(),
             new = new_dir.display()
         );
@@ -201,7 +205,8 @@ fn covers(outer: &str, inner: &str) -> bool {
         .all(|network| outer.iter().any(|range| range.contains(&network)))
 }
 
-/// Once a backup is restored, checks that the services will find it. They would create a new cluster otherwise.
+/// Once a backup is restored, checks that the services will find it. They would create a new cluster
+/// otherwise.
 pub(super) fn check_restored(
     host: &Host,
     request: &InstallRequest,
@@ -221,8 +226,8 @@ pub(super) fn check_restored(
     };
     if !has_identity {
         bail!(
-            "the backup is restored at its original paths, but these settings use {}: repeat the command without \
-             changing --data-dir or --config",
+            "the backup is restored at its original paths, but these settings use {}: repeat the command \
+             without changing --data-dir or --config",
             draft.settings.data_dir().display()
         );
     }
@@ -251,8 +256,8 @@ pub(super) async fn check_membership(
     let token = token(settings)?;
     let Some((server, token)) = settings.get("server").zip(token) else {
         bail!(
-            "no cluster to join: on the server, `svcnet token create --role join --node {node}` prints a line to run \
-             here. Or set SVCNET_SERVER=https://SERVER:6443 and SVCNET_TOKEN"
+            "no cluster to join: on the server, `svcnet token create --role join --node {node}` prints a \
+             line to run here. Or set SVCNET_SERVER=https://SERVER:6443 and SVCNET_TOKEN"
         );
     };
     let token: JoinToken = token.parse()?;
@@ -262,8 +267,8 @@ pub(super) async fn check_membership(
 
     match join(server, &token, &node).await {
         Ok(joined) => Ok(RangeSource::Server(joined.facts)),
-        // The name may be this host's own. The server recognizes a rejoining host by its address, which only the
-        // agent knows.
+        // The name may be this host's own. The server recognizes a rejoining host by its address, which only
+        // the agent knows.
         Err(JoinError::Refused { code: CONFLICT, .. }) => Ok(RangeSource::Unknown),
         Err(error) if error.is_transient() => {
             print_line(format_args!("{}; the agent will keep trying", reason(&error)));

@@ -50,6 +50,21 @@ struct Kept {
     settings: &'static [&'static str],
 }
 
+impl Kept {
+    /// What stays, and why; `None` if everything is rolled back.
+    fn describe(self, was_member: bool) -> Option<&'static str> {
+        if self.binary {
+            Some("the binary, etcd and its settings, because this server is a member now")
+        } else if self.program && !was_member {
+            Some("etcd and its settings, because this server is a member now")
+        } else if self.program {
+            Some("the new etcd, which cannot be downgraded")
+        } else {
+            None
+        }
+    }
+}
+
 fn kept(facts: Facts) -> Kept {
     let binary = !facts.previous_binary_has_etcd;
     if !facts.was_member {
@@ -92,26 +107,15 @@ pub(super) async fn roll_back(
         _ = disk::remove_all(&host.paths.old_binary());
     }
 
-    let exception = if kept.binary {
-        "the binary, etcd and its settings, because this server is a member now"
-    } else if kept.program && !checkpoint.was_member {
-        "etcd and its settings, because this server is a member now"
-    } else if kept.program {
-        "the new etcd, which cannot be downgraded"
-    } else {
-        return match restarted {
-            Ok(()) => anyhow!("{failure}\nRolled back: the previous version and settings run again"),
-            Err(error) => {
-                anyhow!("{failure}\nRolled back, but the previous version is not ready either: {error:#}")
-            }
-        };
-    };
-    match restarted {
-        Ok(()) => anyhow!("{failure}\nRolled back, except for {exception}. svcnet runs again"),
-        Err(error) => {
-            anyhow!("{failure}\nRolled back, except for {exception}. svcnet is still not ready: {error:#}")
+    let outcome = match (kept.describe(checkpoint.was_member), restarted) {
+        (None, Ok(())) => "Rolled back: the previous version and settings run again".to_string(),
+        (None, Err(error)) => format!("Rolled back, but the previous version is not ready either: {error:#}"),
+        (Some(kept), Ok(())) => format!("Rolled back, except for {kept}. svcnet runs again"),
+        (Some(kept), Err(error)) => {
+            format!("Rolled back, except for {kept}. svcnet is still not ready: {error:#}")
         }
-    }
+    };
+    anyhow!("{failure}\n{outcome}")
 }
 
 /// Restores the files, after removing from the checkpoint what must stay.
@@ -144,6 +148,7 @@ async fn restore(host: &Host, checkpoint: &mut Checkpoint) -> anyhow::Result<Kep
         .as_ref()
         .map(|id| directory.set(id))
         .transpose()?;
+
     let versions = etcd_version(previous.as_ref()).zip(etcd_version(current.as_ref()));
     let kept = kept(Facts {
         was_member: checkpoint.was_member,
@@ -260,31 +265,47 @@ mod tests {
     fn a_committed_conversion_keeps_what_the_member_needs() {
         let mut facts = Facts::default();
         let upgraded = kept(facts);
-        assert!(upgraded.binary && upgraded.program);
+        assert!(upgraded.binary);
+        assert!(upgraded.program);
         assert!(upgraded.settings.contains(&"cluster-init"));
 
         facts.previous_binary_has_etcd = true;
-        assert!(!kept(facts).binary && kept(facts).program);
+        assert!(!kept(facts).binary);
+        assert!(kept(facts).program);
     }
 
     #[test]
     fn only_a_running_etcd_of_another_minor_version_survives_the_rollback_of_an_upgrade() {
-        for (replaces_etcd, is_etcd_responding, has_same_minor, expected) in [
-            (false, true, false, false),
-            (true, true, true, false),
-            (true, false, false, false),
-            (true, true, false, true),
+        let upgraded = Facts {
+            was_member: true,
+            replaces_etcd: true,
+            is_etcd_responding: true,
+            has_same_minor: false,
+            previous_binary_has_etcd: true,
+        };
+        let unchanged = Facts {
+            replaces_etcd: false,
+            ..upgraded
+        };
+        let patched = Facts {
+            has_same_minor: true,
+            ..upgraded
+        };
+        let failed = Facts {
+            is_etcd_responding: false,
+            ..upgraded
+        };
+
+        for (facts, keeps_program) in [
+            (upgraded, true),
+            (unchanged, false),
+            (patched, false),
+            (failed, false),
         ] {
-            let facts = Facts {
-                was_member: true,
-                replaces_etcd,
-                is_etcd_responding,
-                has_same_minor,
-                previous_binary_has_etcd: true,
-            };
             let kept = kept(facts);
-            assert_eq!(kept.program, expected, "{facts:?}");
-            assert!(!kept.binary && !kept.settings.contains(&"etcd-port"), "{facts:?}");
+            assert_eq!(kept.program, keeps_program, "{facts:?}");
+            assert!(!kept.binary, "{facts:?}");
+            assert!(!kept.settings.contains(&"etcd-port"), "{facts:?}");
         }
     }
 }

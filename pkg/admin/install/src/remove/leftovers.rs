@@ -1,5 +1,5 @@
-//! Removes the processes and mounts that svcnet's containerd has left. After a successful cleanup, they belong
-//! to containers that were not the kubelet's, or to a containerd that was started by hand.
+//! Removes the processes and mounts that svcnet's containerd has left. After a successful cleanup, they
+//! belong to containers that were not the kubelet's, or to a containerd that was started by hand.
 
 use std::fs;
 use std::path::{Path, PathBuf};

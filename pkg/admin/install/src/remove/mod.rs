@@ -1,7 +1,7 @@
 //! `svcnet stop` and `svcnet uninstall`.
 //!
-//! `svcnet cleanup` terminates the pods and restores the kernel. These commands manage the services around it,
-//! and remove what `svcnet install` has added.
+//! `svcnet cleanup` terminates the pods and restores the kernel. These commands manage the services around
+//! it, and remove what `svcnet install` has added.
 
 mod apply;
 mod leftovers;
@@ -143,7 +143,7 @@ fn observe(host: &Host, settings: &Settings, scope: Scope) -> anyhow::Result<Obs
             observed.running.insert(unit);
         }
         if let Some(file) = host.init.unit_file(unit).filter(|file| file.exists()) {
-            observed.installed.push((unit, file));
+            observed.installed.insert(unit, file);
         }
     }
 
@@ -154,7 +154,8 @@ fn observe(host: &Host, settings: &Settings, scope: Scope) -> anyhow::Result<Obs
     if Path::new(CONTAINERD_STATE).exists() {
         observed.runtime_directories.push(CONTAINERD_STATE.into());
     }
-    // svcnet's containerd has its database one level deeper. The host's own may have this directory as its root.
+    // svcnet's containerd has its database one level deeper. The host's own may have this directory as its
+    // root.
     let is_own_root =
         containerd_root.exists() && !containerd_root.join("io.containerd.metadata.v1.bolt").exists();
     if is_own_root {
@@ -242,8 +243,8 @@ fn removable_directories(host: &Host, settings: &Settings) -> Vec<PathBuf> {
     let preexisting = preexisting(host);
     directories.retain(|dir| !preexisting.contains(dir));
 
-    // A containerd of the host's own needs its empty directories. It watches that of the CNI configuration, and
-    // would not notice a new one.
+    // A containerd of the host's own needs its empty directories. It watches that of the CNI configuration,
+    // and would not notice a new one.
     if Path::new("/run/containerd/containerd.sock").exists() {
         directories.retain(|dir| dir != Path::new("/run/containerd") && dir != settings.cni_conf_dir());
     }

@@ -1,6 +1,6 @@
 //! The operations that stop or remove an installation.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
 use std::path::PathBuf;
 
@@ -21,7 +21,7 @@ pub(super) enum Scope {
 pub(super) struct Observed {
     pub(super) running: BTreeSet<Unit>,
     /// The services, with their files.
-    pub(super) installed: Vec<(Unit, PathBuf)>,
+    pub(super) installed: BTreeMap<Unit, PathBuf>,
     /// Whether svcnet's own containerd can be started.
     pub(super) has_containerd: bool,
     /// Whether this host has a member of etcd that must leave its cluster.
@@ -55,18 +55,12 @@ pub(super) enum Operation {
     RemoveIfEmpty(PathBuf),
 }
 
-impl Observed {
-    fn is_installed(&self, unit: Unit) -> bool {
-        self.installed.iter().any(|(installed, _)| *installed == unit)
-    }
-}
-
 pub(super) fn plan(scope: Scope, observed: &Observed) -> Vec<Operation> {
     let mut operations = Vec::new();
     let mut is_etcd_running = observed.running.contains(&Unit::Etcd);
     if observed.must_leave {
         // The other members may need this one's vote to remove it.
-        if !is_etcd_running && observed.is_installed(Unit::Etcd) {
+        if !is_etcd_running && observed.installed.contains_key(&Unit::Etcd) {
             operations.push(Operation::Start(Unit::Etcd));
             is_etcd_running = true;
         }
@@ -80,7 +74,7 @@ pub(super) fn plan(scope: Scope, observed: &Observed) -> Vec<Operation> {
     }
 
     // Only containerd can terminate its pods.
-    let is_installed = observed.is_installed(Unit::Containerd);
+    let is_installed = observed.installed.contains_key(&Unit::Containerd);
     let is_running = observed.running.contains(&Unit::Containerd);
     let must_start =
         is_installed && observed.has_containerd && !is_running && !observed.runtime_directories.is_empty();
@@ -156,7 +150,7 @@ mod tests {
         let units = [Unit::Containerd, Unit::Server, Unit::Kubelet];
         Observed {
             running: units.into(),
-            installed: units.map(|unit| (unit, PathBuf::from(unit.to_string()))).to_vec(),
+            installed: units.map(|unit| (unit, PathBuf::from(unit.to_string()))).into(),
             has_containerd: true,
             must_leave: false,
             runtime_directories: vec!["/state".into()],
@@ -186,7 +180,7 @@ remove /bin/svcnet
         let units = [Unit::Etcd, Unit::Server];
         Observed {
             running: units.into(),
-            installed: units.map(|unit| (unit, PathBuf::from(unit.to_string()))).to_vec(),
+            installed: units.map(|unit| (unit, PathBuf::from(unit.to_string()))).into(),
             must_leave: true,
             ..Observed::default()
         }
