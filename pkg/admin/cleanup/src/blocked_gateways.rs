@@ -7,7 +7,7 @@ use svcnet_netlink::Rtnl;
 use svcnet_netlink::route::{PROTOCOL_SVCNET, RouteFilter};
 
 use crate::apply::apply;
-use crate::plan::{Operation, Plan, TABLES, existing_tables};
+use crate::plan::{Operation, PROXY_TABLE, Plan, existing_tables};
 
 /// Removes routes of an earlier run that make this host unreachable. Called after a failed start or when a
 /// new gateway appears.
@@ -55,7 +55,7 @@ pub(crate) fn plan_gateway_repair() -> anyhow::Result<Plan> {
 
     let mut operations: Vec<Operation> = routes.into_iter().map(Operation::Route).collect();
     for table in existing_tables()? {
-        if table.name == TABLES[0] {
+        if table.name == PROXY_TABLE {
             operations.push(Operation::Table(table));
         }
     }

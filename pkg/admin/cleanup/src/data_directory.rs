@@ -6,6 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use serde::Deserialize;
 use svcnet_model::wellknown::DEFAULT_DATA_DIR;
 use svcnet_node::volumes;
 
@@ -13,8 +14,6 @@ use crate::mounts;
 
 /// The file with the record of the host.
 pub(crate) const RECORD_FILE: &str = "footprint.json";
-/// The key in that file that says whether its directory had no other files when svcnet first used it.
-pub(crate) const UNSHARED_KEY: &str = "wasUnshared";
 const MANAGED_NAMES: [&str; 14] = [
     "store",
     "store.restoring",
@@ -43,7 +42,8 @@ const LOST_AND_FOUND: &str = "lost+found";
 const BACKUP_PREFIXES: [&str; 3] = ["store.before-", "pki.before-", "before-upgrade-"];
 /// The suffix of files that `svcnet restore` has replaced.
 const REPLACED_SUFFIX: &str = ".before-restore";
-/// The root of svcnet's containerd, which must run during the cleanup. `svcnet uninstall` removes it afterwards.
+/// The root of svcnet's containerd, which must run during the cleanup. `svcnet uninstall` removes it
+/// afterwards.
 const CONTAINERD: &str = "containerd";
 /// The directory of managed etcd. Another etcd may have the same, as in /var/lib.
 const ETCD: &str = "etcd";
@@ -56,6 +56,14 @@ enum Ownership {
     /// The directory contains other files too, or did so in the past.
     Shared,
     Dedicated,
+}
+
+/// The part of the record file that describes its own directory.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct DirectoryRecord {
+    /// Whether the directory had no other files when svcnet first used it.
+    was_unshared: bool,
 }
 
 /// Whether [`remove`] has anything to do.
@@ -92,8 +100,8 @@ pub(crate) fn describe_kept(dir: &Path) -> Option<String> {
 
 pub(crate) fn was_unshared(dir: &Path) -> bool {
     let text = fs::read(dir.join(RECORD_FILE)).unwrap_or_default();
-    let stored: serde_json::Value = serde_json::from_slice(&text).unwrap_or_default();
-    stored.get(UNSHARED_KEY).is_some_and(|value| value == true)
+    let stored: DirectoryRecord = serde_json::from_slice(&text).unwrap_or_default();
+    stored.was_unshared
 }
 
 /// Whether a directory that svcnet starts to use contains no files that could belong to a user.
@@ -298,7 +306,8 @@ mod tests {
             assert!(!has_state(dir));
         }
 
-        assert!(!own.exists() && later.join("images/a").exists());
+        assert!(!own.exists());
+        assert!(later.join("images/a").exists());
         assert_eq!(names_in(&earlier).unwrap(), ["images"]);
     }
 
@@ -351,7 +360,8 @@ mod tests {
         }
 
         remove(&dir).unwrap();
-        assert!(!dir.exists() && root.path().join("outside/a").exists());
+        assert!(!dir.exists());
+        assert!(root.path().join("outside/a").exists());
     }
 
     #[test]

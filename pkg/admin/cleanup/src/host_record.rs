@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use svcnet_files::READABLE;
 use svcnet_model::wellknown::DEFAULT_DATA_DIR;
 
-use crate::data_directory::{self, RECORD_FILE as FILE, UNSHARED_KEY, was_unshared};
+use crate::data_directory::{self, RECORD_FILE as FILE, was_unshared};
 use crate::running_processes::file_id;
 
 /// Directories, files and addresses used since the last `svcnet cleanup --data`.
@@ -29,13 +29,26 @@ pub struct HostRecord {
     pub cluster_dns: BTreeSet<IpAddr>,
 }
 
+/// The content of the record file.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct StoredRecord {
+    #[serde(flatten)]
+    record: HostRecord,
+    was_unshared: bool,
+}
+
 impl HostRecord {
     /// Adds the locations that are about to be used to the records. After a failure, a cleanup with changed
     /// settings may miss them.
     pub fn save(&self, data_dir: &Path) {
         for dir in record_dirs(data_dir) {
             if let Err(error) = Self::add_to(&dir, self.clone()) {
-                tracing::warn!(%error, file = %dir.join(FILE).display(), "cannot record directories for `svcnet cleanup`");
+                tracing::warn!(
+                    %error,
+                    file = %dir.join(FILE).display(),
+                    "cannot record directories for `svcnet cleanup`"
+                );
             }
         }
     }
@@ -88,8 +101,10 @@ impl HostRecord {
             data_directory::is_unshared(dir)
         };
 
-        let mut stored = serde_json::to_value(&merged)?;
-        stored[UNSHARED_KEY] = is_unshared.into();
+        let stored = StoredRecord {
+            record: merged,
+            was_unshared: is_unshared,
+        };
         svcnet_files::replace(&dir.join(FILE), &serde_json::to_vec(&stored)?, READABLE)
     }
 }

@@ -32,7 +32,8 @@ pub fn in_use(scope: &CleanupScope) -> Option<String> {
     match running_pods(scope, &kubelets) {
         0 => None,
         pods => Some(format!(
-            "pods run here ({pods}) and would lose their network. Drain this node first (kubectl drain NODE --ignore-daemonsets)"
+            "pods run here ({pods}) and would lose their network. Drain this node first (kubectl drain \
+             NODE --ignore-daemonsets)"
         )),
     }
 }
@@ -47,6 +48,7 @@ fn running_pods(scope: &CleanupScope, kubelets: &[Kubelet]) -> usize {
         .flat_map(|(_, pods)| pods)
         .map(|pod| pod.id)
         .collect();
+
     let namespaces: BTreeSet<_> = scope
         .record
         .data_dirs

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 use std::{fmt, fs, io, iter, thread};
 
 use anyhow::{Context as _, bail};
-use serde_json::Value;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 use svcnet_cni::cri::{Error, Runtime};
 use svcnet_host_kubelet::container_runtime::{self, Pod};
 use svcnet_host_kubelet::{Files, ROOT_DIR};
-use svcnet_model::Fields as _;
 use svcnet_model::wellknown::CLAIMS_DIR;
 use svcnet_netlink::nft::{Batch, Socket, Table};
 
@@ -25,8 +25,9 @@ use crate::volumes::{self, Parent};
 use crate::{mounts, readable_entries};
 
 const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
+const POD_SLICE: &str = "kubepods.slice";
 /// The parent cgroup of all pods, with and without systemd.
-const POD_CGROUPS: [&str; 2] = ["kubepods.slice", "kubepods"];
+const POD_CGROUPS: [&str; 2] = [POD_SLICE, "kubepods"];
 const LOG_DIRS: [&str; 2] = ["/var/log/pods", "/var/log/containers"];
 /// A kubelet with `shutdownGracePeriod` writes this file.
 const LOGIND_SETTINGS: &str = "/etc/systemd/logind.conf.d/99-kubelet.conf";
@@ -102,21 +103,19 @@ pub(crate) struct Kubelet {
 }
 
 /// The fields of a KubeletConfiguration that a cleanup needs.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 struct Configuration {
-    runtime_endpoint: String,
+    container_runtime_endpoint: String,
     cgroup_root: String,
-    /// Whether graceful node shutdown is enabled.
-    delays_shutdown: bool,
+    shutdown_grace_period: Option<IgnoredAny>,
+    shutdown_grace_period_by_pod_priority: Option<IgnoredAny>,
 }
 
 impl Configuration {
-    fn parse(fields: &Value) -> Self {
-        Self {
-            runtime_endpoint: fields.text("containerRuntimeEndpoint").to_string(),
-            cgroup_root: fields.text("cgroupRoot").to_string(),
-            delays_shutdown: fields.has("shutdownGracePeriod")
-                || fields.has("shutdownGracePeriodByPodPriority"),
-        }
+    /// Whether graceful node shutdown is enabled.
+    fn delays_shutdown(&self) -> bool {
+        self.shutdown_grace_period.is_some() || self.shutdown_grace_period_by_pod_priority.is_some()
     }
 }
 
@@ -136,7 +135,7 @@ impl Kubelet {
                 found.push(Self {
                     files,
                     data_dir: data_dir.clone(),
-                    configuration: Configuration::parse(&configuration),
+                    configuration: serde_json::from_value(configuration).unwrap_or_default(),
                     record,
                 });
             }
@@ -147,7 +146,7 @@ impl Kubelet {
 
     /// Returns the kubelet's pods and their runtime, or `None` if the runtime is not running.
     pub(crate) fn pods(&self) -> anyhow::Result<Option<(Runtime, Vec<Pod>)>> {
-        let endpoint = &self.configuration.runtime_endpoint;
+        let endpoint = &self.configuration.container_runtime_endpoint;
         let runtime = Runtime::new(endpoint.trim_start_matches("unix://"));
 
         match block_on(container_runtime::pods(&runtime))? {
@@ -253,7 +252,7 @@ pub(crate) fn plan_data(data_dirs: &BTreeSet<PathBuf>) -> Vec<Operation> {
 
     let delays_shutdown = kubelets
         .iter()
-        .any(|kubelet| kubelet.configuration.delays_shutdown);
+        .any(|kubelet| kubelet.configuration.delays_shutdown());
     if delays_shutdown && Path::new(LOGIND_SETTINGS).exists() {
         operations.push(Operation::File(LOGIND_SETTINGS.into()));
     }
@@ -354,18 +353,18 @@ fn remove_chain_if_unused(table: &Table, name: &str) -> anyhow::Result<()> {
 }
 
 fn remove_cgroup(cgroup: &Path) -> anyhow::Result<()> {
-    if cgroup.ends_with(POD_CGROUPS[0]) && Path::new("/run/systemd/system").exists() {
+    if cgroup.ends_with(POD_SLICE) && Path::new("/run/systemd/system").exists() {
         // systemd would keep its unit for a group that disappears, and create no new group for the next
         // kubelet.
         let stopped = Command::new("systemctl")
-            .args(["stop", POD_CGROUPS[0]])
+            .args(["stop", POD_SLICE])
             .output()
             .context("run systemctl")?;
 
         // With cgroup v1, the unit is gone after the first of the hierarchies.
         if !stopped.status.success() && stopped.status.code() != Some(UNIT_NOT_LOADED) {
             let reason = String::from_utf8_lossy(&stopped.stderr);
-            bail!("`systemctl stop {}` failed: {}", POD_CGROUPS[0], reason.trim());
+            bail!("`systemctl stop {POD_SLICE}` failed: {}", reason.trim());
         }
     }
 

@@ -48,8 +48,8 @@ pub(crate) fn has_mounts(path: &Path) -> bool {
     points.iter().any(|point| point.starts_with(&resolved))
 }
 
-/// Unmounts a path. Succeeds if the mount is already gone, for example because the removal of a peer mount has
-/// propagated.
+/// Unmounts a path. Succeeds if the mount is already gone, for example because the removal of a peer mount
+/// has propagated.
 pub(crate) fn unmount(path: &Path) -> io::Result<()> {
     match umount2(path, MntFlags::UMOUNT_NOFOLLOW) {
         Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => Ok(()),

@@ -23,9 +23,10 @@ use svcnet_sort::CompactSort as _;
 use crate::host_record::HostRecord;
 use crate::{FAMILIES, data_directory, kubelet, readable_entries};
 
+pub(crate) const PROXY_TABLE: &str = "svcnet";
 /// The nftables tables of the roles, in both address families.
-pub(crate) const TABLES: [&str; 7] = [
-    "svcnet",
+const TABLES: [&str; 7] = [
+    PROXY_TABLE,
     "svcnet-overlay",
     wireguard::NFT_TABLE,
     svcnet_policy::layout::TABLE,
@@ -152,8 +153,8 @@ impl Plan {
         Self::from_operations(pods)
     }
 
-    /// Describes the removal of the fast path's filters, if there are any. [`apply`](crate::apply()) does that
-    /// first, and does not report it.
+    /// Describes the removal of the fast path's filters, if there are any. [`apply`](crate::apply()) does
+    /// that first, and does not report it.
     pub fn filter_removal(&self) -> Option<String> {
         if self.filtered_links.is_empty() {
             return None;
@@ -257,6 +258,7 @@ fn link_removals(record: &HostRecord, rtnl: &mut Rtnl) -> anyhow::Result<Vec<Ope
         .iter()
         .find(|link| link.name == BRIDGE_NAME)
         .map(|link| link.index);
+
     let managed: Vec<_> = links
         .iter()
         // The bridge's ports connect to pods; deleting a port deletes its peer in the pod.
@@ -488,8 +490,8 @@ pub(crate) fn existing_tables() -> anyhow::Result<Vec<Table>> {
     Ok(found)
 }
 
-/// Lists the cached Secrets and the files of the ingress in a run directory. The core build also removes those
-/// that the full build left.
+/// Lists the cached Secrets and the files of the ingress in a run directory. The core build also removes
+/// those that the full build left.
 fn role_files(run_dir: &Path) -> Vec<PathBuf> {
     readable_entries(run_dir)
         .filter(|entry| {

@@ -1,7 +1,7 @@
 //! Stops and removes the pods of svcnet's kubelet, while the agent is down.
 //!
-//! A runtime removes a sandbox only after a successful CNI DEL. So the plugin must be installed until the last
-//! pod is gone, and is installed again if an earlier cleanup has removed it too early.
+//! A runtime removes a sandbox only after a successful CNI DEL. So the plugin must be installed until the
+//! last pod is gone, and is installed again if an earlier cleanup has removed it too early.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -70,8 +70,8 @@ fn existing_or_all(dirs: &BTreeSet<PathBuf>) -> Vec<PathBuf> {
     }
 }
 
-/// Removes the pods, and retries as long as that makes progress: on a small host, some of a hundred concurrent
-/// calls time out.
+/// Removes the pods, and retries as long as that makes progress: on a small host, some of a hundred
+/// concurrent calls time out.
 pub(crate) async fn remove(runtime: &Runtime, pods: &[Pod], plugin: &Plugin) -> anyhow::Result<()> {
     // Continue if this fails, for example on a full disk: the plugin that is already installed may work.
     let installed = plugin.install();
@@ -99,8 +99,8 @@ pub(crate) async fn remove(runtime: &Runtime, pods: &[Pod], plugin: &Plugin) -> 
             return installed.and(Err(error));
         }
 
-        // After a power failure, damaged cache files keep the runtime from calling the plugin. If they cannot be
-        // removed, the next attempt reports the failure.
+        // After a power failure, damaged cache files keep the runtime from calling the plugin. If they cannot
+        // be removed, the next attempt reports the failure.
         _ = cni_cache::remove_damaged(Path::new(cni_cache::DIRECTORY));
         remaining = listed;
         tokio::time::sleep(RETRY_INTERVAL).await;

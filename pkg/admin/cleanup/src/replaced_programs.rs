@@ -206,8 +206,8 @@ pub fn in_use(programs: &[Program]) -> anyhow::Result<Option<String>> {
         let process = program.process();
         if let Some(pid) = find_process(process) {
             return Ok(Some(format!(
-                "{process} (pid {pid}) is running and would restore what is removed: give its DaemonSet a nodeSelector that excludes this \
-                 node"
+                "{process} (pid {pid}) is running and would restore what is removed: give its DaemonSet a \
+                 nodeSelector that excludes this node"
             )));
         }
     }
@@ -224,8 +224,8 @@ pub fn in_use(programs: &[Program]) -> anyhow::Result<Option<String>> {
             .count();
         if pods > 0 {
             return Ok(Some(format!(
-                "pods run here on {BRIDGE} ({pods}) and would lose their network: drain this node first (kubectl drain NODE \
-                 --ignore-daemonsets)"
+                "pods run here on {BRIDGE} ({pods}) and would lose their network: drain this node first \
+                 (kubectl drain NODE --ignore-daemonsets)"
             )));
         }
     }

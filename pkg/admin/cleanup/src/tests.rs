@@ -79,20 +79,30 @@ fn only_svcnets_own_objects_are_removed() {
     netns
         .run(|| {
             sh(SETUP_SCRIPT);
-            Rtnl::open().unwrap().add_local_address(LocalFor::Relays, [10, 96, 0, 9].into(), None).unwrap();
+            Rtnl::open()
+                .unwrap()
+                .add_local_address(LocalFor::Relays, [10, 96, 0, 9].into(), None)
+                .unwrap();
             let sysctls = Sysctls::new(dir.path(), "proxy");
             sysctls.set("net/ipv4/conf/all/arp_ignore", "1").unwrap();
 
             let mut rtnl = Rtnl::open().unwrap();
             let br0 = rtnl.link("br0").unwrap().unwrap().index;
-            sysctls.note(&bridge_filter::note("br0", Family::Ip), "0").unwrap();
+            sysctls
+                .note(&bridge_filter::note("br0", Family::Ip), "0")
+                .unwrap();
             rtnl.set_bridge_filter(br0, Family::Ip, true).unwrap();
 
             let planned = plan(&scope).unwrap();
             let text = planned.to_string();
-            let golden = "restore net.ipv4.conf.all.arp_ignore = 0\nturn off filtering of bridged ip packets on br0\n\
-                delete chain SVCNET-INPUT of nftables table ip filter\ndelete nftables table ip svcnet\ndelete nftables table ip svcnet-overlay\n\
-                delete nftables table ip6 svcnet-policy\ndelete nftables table ip svcnet-hostport\n\
+            let golden = "\
+                restore net.ipv4.conf.all.arp_ignore = 0\n\
+                turn off filtering of bridged ip packets on br0\n\
+                delete chain SVCNET-INPUT of nftables table ip filter\n\
+                delete nftables table ip svcnet\n\
+                delete nftables table ip svcnet-overlay\n\
+                delete nftables table ip6 svcnet-policy\n\
+                delete nftables table ip svcnet-hostport\n\
                 delete nftables table bridge svcnet-policy\n";
             assert!(text.starts_with(golden), "{text}");
 
@@ -101,36 +111,46 @@ fn only_svcnets_own_objects_are_removed() {
             assert!(plan(&scope).unwrap().is_empty(), "nothing is left to do");
 
             let links = stdout_of("ip", &["-o", "link"]);
-            assert!(!links.contains("svcnet") && !links.contains("p1"), "{links}");
-            assert!(links.contains("br0") && links.contains("q1"), "{links}");
-            assert!(links.contains("ifbmine") && !links.contains("ifb0123456789"), "{links}");
+            assert!(!links.contains("svcnet"), "{links}");
+            assert!(!links.contains("p1"), "{links}");
+            assert!(links.contains("br0"), "{links}");
+            assert!(links.contains("q1"), "{links}");
+            assert!(links.contains("ifbmine"), "{links}");
+            assert!(!links.contains("ifb0123456789"), "{links}");
 
-            let file_counts = [&net_d, &bin].map(|d| std::fs::read_dir(d).unwrap().count());
-            assert_eq!(file_counts, [0, 0]);
+            assert_eq!(std::fs::read_dir(&net_d).unwrap().count(), 0);
+            assert_eq!(std::fs::read_dir(&bin).unwrap().count(), 0);
 
-            assert_eq!(stdout_of("nft", &["list", "tables"]), "table ip other\ntable ip filter\n");
-            assert_eq!(stdout_of("iptables", &["-S"]), "-P INPUT ACCEPT\n-P FORWARD ACCEPT\n-P OUTPUT ACCEPT\n");
+            assert_eq!(
+                stdout_of("nft", &["list", "tables"]),
+                "table ip other\ntable ip filter\n"
+            );
+            assert_eq!(
+                stdout_of("iptables", &["-S"]),
+                "-P INPUT ACCEPT\n-P FORWARD ACCEPT\n-P OUTPUT ACCEPT\n"
+            );
 
             let routes = stdout_of("ip", &["route"]);
-            assert!(
-                routes.contains("10.8.0.0/24") && !routes.contains("10.7.0.0/24"),
-                "{routes}"
-            );
+            assert!(routes.contains("10.8.0.0/24"), "{routes}");
+            assert!(!routes.contains("10.7.0.0/24"), "{routes}");
             let local6 = stdout_of("ip", &["-6", "route", "show", "table", "local"]);
-            assert!(local6.contains("::1") && !local6.contains("fd73:"), "{local6}");
+            assert!(local6.contains("::1"), "{local6}");
+            assert!(!local6.contains("fd73:"), "{local6}");
 
             assert_eq!(sysctl::read("net/ipv4/conf/all/arp_ignore").unwrap(), "0");
             let local = stdout_of("ip", &["route", "show", "table", "local"]);
             assert!(!local.contains("10.96.0.9"), "{local}");
             let lo = stdout_of("ip", &["-o", "address", "show", "dev", "lo"]);
-            assert!(lo.contains("10.1.1.1") && !lo.contains("10.96.0.10"), "{lo}");
+            assert!(lo.contains("10.1.1.1"), "{lo}");
+            assert!(!lo.contains("10.96.0.10"), "{lo}");
         })
         .unwrap();
 }
 
-/// The global setting, and the one that the kernel derives from it for `eth0`.
-fn forwarding_values() -> [String; 2] {
-    ["net/ipv4/ip_forward", "net/ipv4/conf/eth0/forwarding"].map(|name| sysctl::read(name).unwrap())
+/// Checks the global setting, and the one that the kernel derives from it for `eth0`.
+fn assert_forwarding(expected: &str) {
+    assert_eq!(sysctl::read("net/ipv4/ip_forward").unwrap(), expected);
+    assert_eq!(sysctl::read("net/ipv4/conf/eth0/forwarding").unwrap(), expected);
 }
 
 /// Enables forwarding as svcnet does, runs the script, and cleans up. Returns the applied plan.
@@ -169,10 +189,10 @@ fn forwarding_stays_on_for_bridges_of_others() {
                 kept.contains("keep net.ipv4.ip_forward = 1, which docker0 needs"),
                 "{kept}"
             );
-            assert_eq!(forwarding_values(), ["1", "1"]);
+            assert_forwarding("1");
 
             clean_up_forwarding(&scope, &sysctls, "ip link delete docker0");
-            assert_eq!(forwarding_values(), ["0", "0"]);
+            assert_forwarding("0");
         })
         .unwrap();
 }
@@ -200,10 +220,8 @@ fn only_a_route_that_leads_to_a_gateway_is_an_obstacle() {
     let shadowed_route = "ip address flush dev eth0
         ip address add 10.20.0.5/8 dev eth0 && ip route add default via 10.100.0.1 dev eth0 onlink";
     let found = gateway_repair_after(&netns, shadowed_route);
-    assert!(
-        found.contains("10.96.0.0/12") && found.contains("table ip svcnet"),
-        "{found}"
-    );
+    assert!(found.contains("10.96.0.0/12"), "{found}");
+    assert!(found.contains("table ip svcnet"), "{found}");
 }
 
 #[test]
@@ -217,7 +235,8 @@ fn state_is_removed_but_not_other_files() {
 
     remove_state(&data).unwrap();
     assert!(!data_directory::has_state(&data));
-    assert!(data.join("mine").exists() && !data.join("store").exists());
+    assert!(data.join("mine").exists());
+    assert!(!data.join("store").exists());
 
     std::fs::remove_file(data.join("mine")).unwrap();
     remove_state(&data).unwrap();
@@ -247,7 +266,8 @@ fn common_names_are_removed_only_from_svcnets_own_directory_and_containerd_stays
     }
     std::fs::write(svcnet_files::temporary_path(&data.join("token")), "").unwrap();
     remove_state(data).unwrap();
-    assert!(data.join("containerd").exists() && !data_directory::has_state(data));
+    assert!(data.join("containerd").exists());
+    assert!(!data_directory::has_state(data));
 }
 
 #[test]
@@ -266,6 +286,7 @@ fn only_recorded_volumes_are_removed() {
         std::fs::create_dir(root.join(name)).unwrap();
         std::fs::set_permissions(root.join(name), std::fs::Permissions::from_mode(0o755)).unwrap();
     }
+
     for name in ["new/pvc-1_a_b", "disk/pvc-2_a_b", "shared/pvc-3_a_b"] {
         svcnet_node::volumes::prepare(&root.join("data"), &root.join(name)).unwrap();
     }
@@ -277,13 +298,22 @@ fn only_recorded_volumes_are_removed() {
     }
 
     assert_eq!(crate::kubelet::plan_data(&data_dirs), []);
-    assert!(
-        !root.join("new").exists()
-            && !root.join("disk/pvc-2_a_b").exists()
-            && !root.join("shared/pvc-3_a_b").exists()
-    );
-    assert!(root.join("shared/photos").exists() && root.join("shared/pvc-9_other_cluster").exists());
+    assert!(!root.join("new").exists());
+    assert!(!root.join("disk/pvc-2_a_b").exists());
+    assert!(!root.join("shared/pvc-3_a_b").exists());
+    assert!(root.join("shared/photos").exists());
+    assert!(root.join("shared/pvc-9_other_cluster").exists());
     assert_eq!(root.join("disk").metadata().unwrap().mode() & 0o777, 0o755);
+}
+
+/// Applies a plan in which the CNI configuration and the data directory are removed after `first`.
+fn apply_before_removals(first: Operation, root: &Path) -> anyhow::Result<()> {
+    let plan = Plan::from_operations(vec![
+        first,
+        Operation::File(root.join("net.d/10-svcnet.conflist")),
+        Operation::Directory(root.join("data")),
+    ]);
+    apply(&plan, &mut |_, _| {})
 }
 
 #[test]
@@ -309,21 +339,15 @@ fn a_failure_keeps_what_a_repetition_needs() {
     let pods = crate::kubelet::Operation::Pods(Runtime::new(root.join("no-runtime")), vec![pod], plugin);
     let conflist = root.join("net.d/10-svcnet.conflist");
 
-    let apply_after = |first: Operation| {
-        let rest = [
-            Operation::File(conflist.clone()),
-            Operation::Directory(root.join("data")),
-        ];
-        let plan = Plan::from_operations([&[first], &rest[..]].concat());
-        apply(&plan, &mut |_, _| {})
-    };
-
     // The runtime needs the configuration and the plugin, which an earlier cleanup has removed.
-    assert!(apply_after(Operation::Kubelet(pods)).is_err());
-    assert!(conflist.exists() && root.join("bin/svcnet-cni").exists() && root.join("data/store").exists());
+    assert!(apply_before_removals(Operation::Kubelet(pods), root).is_err());
+    assert!(conflist.exists());
+    assert!(root.join("bin/svcnet-cni").exists());
+    assert!(root.join("data/store").exists());
 
-    apply_after(Operation::EmptyDirectory(root.join("bin"))).unwrap();
-    assert!(!conflist.exists() && root.join("data/store").exists());
+    apply_before_removals(Operation::EmptyDirectory(root.join("bin")), root).unwrap();
+    assert!(!conflist.exists());
+    assert!(root.join("data/store").exists());
 }
 
 #[test]
@@ -356,6 +380,7 @@ fn configurations_of_other_networks_are_restored() {
     let dir = tempfile::tempdir().unwrap();
     let flannel = dir.path().join("10-flannel.conflist");
     std::fs::write(&flannel, r#"{"plugins": [{"type": "flannel"}]}"#).unwrap();
+
     svcnet_cni::conflist::install_config(dir.path(), Path::new("/s"), Path::new("/d")).unwrap();
     assert!(!flannel.exists());
 
@@ -396,7 +421,8 @@ const FOREIGN_SETUP_SCRIPT: &str = "set -e
         $iptables -A FORWARD -p tcp -j ACCEPT
     done
     nft add table ip kube-proxy && nft add table ip flannel-ipv4 && nft add table ip svcnet
-    ip link add flannel.1 type vxlan id 1 dstport 8472 && ip link add cni0 type bridge && ip link add svcnet0 type bridge";
+    ip link add flannel.1 type vxlan id 1 dstport 8472 && ip link add cni0 type bridge &&
+        ip link add svcnet0 type bridge";
 
 fn shell_output(command: &str) -> String {
     stdout_of("sh", &["-c", command])
@@ -410,46 +436,56 @@ fn planned_removals(programs: &[Program]) -> String {
 #[test]
 fn leftovers_of_other_networks_are_removed_on_request() {
     let netns = OwnedNetNs::unique("svcnet-foreign").unwrap();
-    netns.run(|| {
-        let status = Command::new("sh").args(["-c", FOREIGN_SETUP_SCRIPT]).status().unwrap();
-        assert!(status.success());
+    netns
+        .run(|| {
+            let status = Command::new("sh")
+                .args(["-c", FOREIGN_SETUP_SCRIPT])
+                .status()
+                .unwrap();
+            assert!(status.success());
 
-        let of_kube_proxy = "delete chains of kube-proxy in nftables table ip nat\ndelete nftables table ip kube-proxy\n\
-            delete chains of kube-proxy in nftables table ip6 nat\n\
-            delete chains of kube-proxy in table nat of iptables-legacy\n";
-        let of_flannel = "delete chains of flannel in nftables table ip filter\ndelete nftables table ip flannel-ipv4\n\
-            delete chains of flannel in nftables table ip6 filter\n\
-            delete chains of flannel in table filter of iptables-legacy\n\
-            delete interface flannel.1\ndelete interface cni0\n";
-        assert_eq!(planned_removals(&[Program::KubeProxy]), of_kube_proxy);
-        assert_eq!(planned_removals(&[Program::Flannel]), of_flannel);
-        assert_eq!(
-            replaced_programs::in_use(&[Program::KubeProxy, Program::Flannel]).unwrap(),
-            None
-        );
+            let of_kube_proxy = "\
+                delete chains of kube-proxy in nftables table ip nat\n\
+                delete nftables table ip kube-proxy\n\
+                delete chains of kube-proxy in nftables table ip6 nat\n\
+                delete chains of kube-proxy in table nat of iptables-legacy\n";
+            let of_flannel = "\
+                delete chains of flannel in nftables table ip filter\n\
+                delete nftables table ip flannel-ipv4\n\
+                delete chains of flannel in nftables table ip6 filter\n\
+                delete chains of flannel in table filter of iptables-legacy\n\
+                delete interface flannel.1\n\
+                delete interface cni0\n";
+            assert_eq!(planned_removals(&[Program::KubeProxy]), of_kube_proxy);
+            assert_eq!(planned_removals(&[Program::Flannel]), of_flannel);
+            assert_eq!(
+                replaced_programs::in_use(&[Program::KubeProxy, Program::Flannel]).unwrap(),
+                None
+            );
 
-        for program in [Program::KubeProxy, Program::Flannel] {
-            for operation in replaced_programs::plan(&[program]).unwrap() {
-                replaced_programs::execute(&operation).unwrap();
+            for program in [Program::KubeProxy, Program::Flannel] {
+                for operation in replaced_programs::plan(&[program]).unwrap() {
+                    replaced_programs::execute(&operation).unwrap();
+                }
+                assert_eq!(planned_removals(&[program]), "");
             }
-            assert_eq!(planned_removals(&[program]), "");
-        }
 
-        for variant in ["nft", "legacy"] {
-            let forward = shell_output(&format!("iptables-{variant} -S FORWARD"));
-            assert_eq!(forward, "-P FORWARD ACCEPT\n-A FORWARD -p tcp -j ACCEPT\n");
-            let mangle = shell_output(&format!("iptables-{variant} -t mangle -S | grep KUBE"));
-            assert_eq!(mangle, "-N KUBE-KUBELET-CANARY\n");
-        }
-        assert!(shell_output("nft list tables").contains("table ip svcnet\n"));
-        assert!(shell_output("ip link").contains("svcnet0"));
+            for variant in ["nft", "legacy"] {
+                let forward = shell_output(&format!("iptables-{variant} -S FORWARD"));
+                assert_eq!(forward, "-P FORWARD ACCEPT\n-A FORWARD -p tcp -j ACCEPT\n");
+                let mangle = shell_output(&format!("iptables-{variant} -t mangle -S | grep KUBE"));
+                assert_eq!(mangle, "-N KUBE-KUBELET-CANARY\n");
+            }
+            assert!(shell_output("nft list tables").contains("table ip svcnet\n"));
+            assert!(shell_output("ip link").contains("svcnet0"));
 
-        // A pod on flannel's bridge.
-        shell_output(
-            "ip link add cni0 type bridge && ip link add veth1 type veth peer name eth0 && ip link set veth1 master cni0",
-        );
-        let reason = replaced_programs::in_use(&[Program::Flannel]).unwrap().unwrap();
-        assert!(reason.contains("kubectl drain"), "{reason}");
-    })
-    .unwrap();
+            // A pod on flannel's bridge.
+            shell_output(
+                "ip link add cni0 type bridge && ip link add veth1 type veth peer name eth0 && \
+                 ip link set veth1 master cni0",
+            );
+            let reason = replaced_programs::in_use(&[Program::Flannel]).unwrap().unwrap();
+            assert!(reason.contains("kubectl drain"), "{reason}");
+        })
+        .unwrap();
 }
