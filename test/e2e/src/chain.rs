@@ -4,6 +4,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use serde::Deserialize;
 use serde_json::{Value, json};
 use svcnet_api::Fields as _;
 use svcnet_netlink::netns::NetNs;
@@ -38,6 +39,11 @@ pub struct Attached {
     pub runtime: Value,
 }
 
+#[derive(Default, Deserialize)]
+struct Conflist {
+    plugins: Vec<Value>,
+}
+
 impl Attached {
     /// A container of a pod in the namespace `default`.
     pub fn pod(name: &str, netns: &Path) -> Self {
@@ -57,15 +63,16 @@ impl Chain {
     /// If the lab has no such node.
     #[track_caller]
     pub fn of(lab: &Lab, node: &str, version: &str) -> Self {
-        let [run_dir, data_dir] = ["runDir", "dataDir"].map(|key| dir(lab, node, key));
-        let conflist: Value =
-            serde_json::from_str(&svcnet_cni::conflist::text(&run_dir.join("cni.sock"), &data_dir))
-                .unwrap_or_default();
+        let socket = dir(lab, node, "runDir").join("cni.sock");
+        let data_dir = dir(lab, node, "dataDir");
+        let text = svcnet_cni::conflist::text(&socket, &data_dir);
+        let conflist: Conflist = serde_json::from_str(&text).unwrap_or_default();
+
         Self {
             node: NetNs::open(&lab.namespace(node)).unwrap_or_else(|error| panic!("{node}: {error}")),
             name: "svcnet".to_string(),
             version: version.to_string(),
-            plugins: conflist["plugins"].as_array().cloned().unwrap_or_default(),
+            plugins: conflist.plugins,
         }
     }
 
@@ -115,6 +122,7 @@ impl Chain {
         let mut config = plugin.clone();
         config["cniVersion"] = json!(self.version);
         config["name"] = json!(self.name);
+
         if let Some(capabilities) = plugin["capabilities"].as_object() {
             let mut runtime_config = serde_json::Map::new();
             if let Some(offered) = container.runtime.as_object() {
@@ -129,6 +137,7 @@ impl Chain {
                 fields.remove("capabilities");
             }
         }
+
         if !previous.is_null() {
             config["prevResult"] = previous.clone();
         }
@@ -158,11 +167,11 @@ impl Chain {
             .stdout(Stdio::piped());
 
         // A child process inherits the network namespace of the thread that spawns it.
-        let spawned = self.node.run(|| call.spawn());
-        let spawned = spawned
-            .map_err(|e| e.to_string())
-            .and_then(|s| s.map_err(|e| e.to_string()));
-        let mut child = spawned.unwrap_or_else(|error| panic!("{}: {error}", program.display()));
+        let mut child = self
+            .node
+            .run(|| call.spawn())
+            .unwrap_or_else(|error| panic!("cannot enter the node: {error}"))
+            .unwrap_or_else(|error| panic!("{}: {error}", program.display()));
         if let Some(mut stdin) = child.stdin.take() {
             // The plugin may exit without reading its input; its output then says why.
             let _ = stdin.write_all(config.to_string().as_bytes());
@@ -184,8 +193,11 @@ impl Chain {
 #[track_caller]
 pub fn dir(lab: &Lab, node: &str, key: &str) -> PathBuf {
     let state = lab.state();
-    let mut members = state.list("members").iter();
-    let member = members.find(|m| m["name"] == node);
-    let dir = member.and_then(|m| m[key].as_str()).map(PathBuf::from);
-    dir.unwrap_or_else(|| panic!("{node} has no {key}"))
+    state
+        .list("members")
+        .iter()
+        .find(|member| member["name"] == node)
+        .and_then(|member| member[key].as_str())
+        .map(PathBuf::from)
+        .unwrap_or_else(|| panic!("{node} has no {key}"))
 }

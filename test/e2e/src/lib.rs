@@ -81,6 +81,7 @@ pub fn binary() -> PathBuf {
     if let Some(path) = std::env::var_os("SVCNET_BIN") {
         return path.into();
     }
+
     let test_executable = std::env::current_exe().unwrap_or_default();
     let path = test_executable
         .parent()
@@ -115,6 +116,7 @@ pub fn role_command() -> Command {
     if !nix::unistd::geteuid().is_root() {
         return command();
     }
+
     let mut command = Command::new("unshare");
     let script = format!(r#"{HIDE_INIT} && exec "$@""#);
     command
@@ -136,6 +138,7 @@ pub fn svcnet(args: &[&str]) -> CommandOutput {
     if args.first() == Some(&"lab") {
         return run(Command::new(binary()).args(args));
     }
+
     let mut command = Command::new("unshare");
     command.args(["--mount", "--", "sh", "-c", WITHOUT_HOST_STATE, "sh"]);
     run(command.arg(binary()).args(args).env_remove("KUBECONFIG"))
@@ -181,7 +184,8 @@ pub fn proxy_mode() -> Option<String> {
         .filter(|mode| !mode.is_empty())
 }
 
-/// With `SVCNET_E2E_FAST_PATH=1`, labs cache every connection from its first packet on, unless a test decides.
+/// With `SVCNET_E2E_FAST_PATH=1`, labs cache every connection from its first packet on, unless a test
+/// decides.
 fn fast_path_args(args: &[&str]) -> &'static [&'static str] {
     let is_enabled = std::env::var_os("SVCNET_E2E_FAST_PATH").is_some_and(|value| value == "1");
     if is_enabled && !args.iter().any(|arg| arg.contains("--fast-path")) {
@@ -210,8 +214,9 @@ impl Lab {
     /// If the lab does not come up.
     #[track_caller]
     pub fn up_with_proxy_mode(mode: &str, args: &[&str]) -> Self {
-        let mode = ["server", "agent"].map(|kind| format!("--{kind}-arg=--proxy-mode={mode}"));
-        Self::up_with_default_mode(&[args, &mode.each_ref().map(String::as_str)].concat())
+        let server = format!("--server-arg=--proxy-mode={mode}");
+        let agent = format!("--agent-arg=--proxy-mode={mode}");
+        Self::up_with_default_mode(&[args, &[server.as_str(), agent.as_str()]].concat())
     }
 
     #[track_caller]
@@ -361,7 +366,11 @@ impl Lab {
     /// polling: to assert that a field is absent, use [`Self::assert_unset`].
     pub fn value(&self, object: &str, path: &str) -> Option<String> {
         let output = self.kubectl(&["get", object, "-o", &format!("jsonpath={path}")]);
-        (output.ok && !output.out.trim().is_empty()).then(|| output.out.trim().to_string())
+        let value = output.out.trim();
+        if !output.ok || value.is_empty() {
+            return None;
+        }
+        Some(value.to_string())
     }
 
     /// Asserts that an object exists and has no value at a JSONPath.
@@ -447,6 +456,7 @@ impl Lab {
                 missing.is_empty().then_some(())
             },
         );
+
         for _ in 0..10 {
             let response = self.curl(member, url);
             assert!(
@@ -487,11 +497,15 @@ impl Lab {
             member,
             &[&["dig", "@10.96.0.10", "+time=2", "+tries=2"], args].concat(),
         );
-        let status = output
-            .out
-            .lines()
-            .find_map(|line| line.split_once("status: ")?.1.split_once(','));
-        status.map(|(word, _)| word.to_string()).unwrap_or_default()
+
+        for line in output.out.lines() {
+            if let Some((_, rest)) = line.split_once("status: ")
+                && let Some((status, _)) = rest.split_once(',')
+            {
+                return status.to_string();
+            }
+        }
+        String::new()
     }
 
     /// This lab's entry in `svcnet lab list -o json`.
@@ -514,6 +528,7 @@ impl Drop for Lab {
                 eprintln!("--- {node} of {}:\n{}", self.name, tail(&logs.out, 15));
             }
         }
+
         let down = self.lab(&["down"], &[]);
         if !down.ok && !std::thread::panicking() {
             panic!("lab down failed: {}{}", down.out, down.err);

@@ -64,7 +64,8 @@ impl Machine {
             "mount -t tmpfs tmpfs /run && mkdir /run/dbus
             for dir in {COPIED_DIRECTORIES}; do
               [ -d $dir ] || continue
-              mkdir -p /run/copy$dir && {{ cp -a $dir/. /run/copy$dir || :; }} && mount --bind /run/copy$dir $dir || exit 1
+              mkdir -p /run/copy$dir && {{ cp -a $dir/. /run/copy$dir || :; }} &&
+                mount --bind /run/copy$dir $dir || exit 1
             done"
         ));
         machine
@@ -120,14 +121,15 @@ impl Machine {
             "{} check --quiet --cni-conf-dir /run/net.d",
             svcnet.display()
         ));
+
         // For optional items, some remedies are advice and not commands.
-        let missing = text.lines().filter(|line| line.starts_with("MISSING"));
-        let remedies = missing.filter_map(|line| line.split_once("; remedy: "));
-        Checked {
-            remedies: remedies.map(|(_, remedy)| remedy.to_string()).collect(),
-            fine,
-            text,
-        }
+        let remedies = text
+            .lines()
+            .filter(|line| line.starts_with("MISSING"))
+            .filter_map(|line| line.split_once("; remedy: "))
+            .map(|(_, remedy)| remedy.to_string())
+            .collect();
+        Checked { remedies, fine, text }
     }
 }
 

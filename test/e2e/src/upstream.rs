@@ -29,11 +29,13 @@ impl Upstream {
     pub fn start(lab: &Lab, name: &str, address: Ipv4Addr) -> Self {
         let client =
             NetNs::open(&lab.namespace("client")).unwrap_or_else(|error| panic!("no client: {error}"));
-        let socket = client.run(|| UdpSocket::bind("172.30.0.100:53"));
-        let socket = socket.unwrap_or_else(|error| panic!("cannot enter the client: {error}"));
-        let socket = socket.unwrap_or_else(|error| panic!("port 53 of the client: {error}"));
-        let timeout = socket.set_read_timeout(Some(Duration::from_millis(100)));
-        timeout.unwrap_or_else(|error| panic!("{error}"));
+        let socket = client
+            .run(|| UdpSocket::bind("172.30.0.100:53"))
+            .unwrap_or_else(|error| panic!("cannot enter the client: {error}"))
+            .unwrap_or_else(|error| panic!("port 53 of the client: {error}"));
+        socket
+            .set_read_timeout(Some(Duration::from_millis(100)))
+            .unwrap_or_else(|error| panic!("{error}"));
 
         let name = Name::from_ascii(name).unwrap_or_else(|error| panic!("{name}: {error}"));
         let stop = Arc::new(AtomicBool::new(false));
@@ -69,6 +71,7 @@ impl Drop for Upstream {
 fn respond(packet: &[u8], name: &Name, address: Ipv4Addr) -> Option<Vec<u8>> {
     let query = Message::from_vec(packet).ok()?;
     let question = query.queries.first()?.clone();
+
     let mut response = Message::new(query.metadata.id, MessageType::Response, OpCode::Query);
     response.metadata.recursion_available = true;
     if question.name() != name {
@@ -76,6 +79,7 @@ fn respond(packet: &[u8], name: &Name, address: Ipv4Addr) -> Option<Vec<u8>> {
     } else if question.query_type() == RecordType::A {
         response.add_answer(Record::from_rdata(name.clone(), 60, RData::A(rdata::A(address))));
     }
+
     response.add_query(question);
     response.to_vec().ok()
 }
