@@ -23,13 +23,16 @@ async fn agent_context(server: &Server) -> Context {
         "--kubeconfig",
     ]);
     let created = command.arg(server.kubeconfig()).output().unwrap();
+
     let path = server.data_dir().join("n1.yaml");
     fs::write(&path, created.stdout).unwrap();
     let client = connect::client(&path).await.unwrap();
+
     let node = serde_json::json!({"metadata": {"name": "n1"}});
     svcnet_runtime::create::<k8s_openapi::api::core::v1::Node>(&client, node)
         .await
         .unwrap();
+
     Context {
         node_name: "n1".to_string(),
         informers: Informers::new(client.clone(), None, Default::default()),
@@ -39,6 +42,10 @@ async fn agent_context(server: &Server) -> Context {
         data_dir: server.data_dir(),
         run_dir: server.data_dir(),
     }
+}
+
+async fn query(agents: &Agents) -> Result<String, QueryError> {
+    agents.get("n1", "/inspect/name").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -57,7 +64,6 @@ async fn every_server_leads_to_an_agent() {
     routes.add("/inspect/name", move |NoParameters {}| Ok(served_body.clone()));
     let agent = tokio::spawn(serve_standby(context, routes));
 
-    let query = async |agents: &Agents| agents.get::<String>("n1", "/inspect/name").await;
     until("the other server finds the agent", async || {
         query(&servers[1]).await.is_ok()
     })
@@ -68,7 +74,9 @@ async fn every_server_leads_to_an_agent() {
 
     agent.abort();
     for agents in &servers {
-        let is_gone = async || matches!(query(agents).await, Err(QueryError::NoAgent { .. }));
-        until("the agent is reported as gone", is_gone).await;
+        until("the agent is reported as gone", async || {
+            matches!(query(agents).await, Err(QueryError::NoAgent { .. }))
+        })
+        .await;
     }
 }

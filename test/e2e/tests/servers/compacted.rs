@@ -42,7 +42,10 @@ impl InformerState {
     fn apply(&mut self, event: Event<ConfigMap>) {
         match event {
             Event::Init => self.listed.clear(),
-            Event::InitApply(map) => self.listed.extend([name_and_revision(&map)]),
+            Event::InitApply(map) => {
+                let (name, revision) = name_and_revision(&map);
+                self.listed.insert(name, revision);
+            }
             Event::InitDone => {
                 self.objects = std::mem::take(&mut self.listed);
                 self.lists += 1;
@@ -68,18 +71,22 @@ impl InformerState {
 }
 
 fn map(name: &str) -> ConfigMap {
-    serde_json::from_value(json!({"metadata": {"name": name, "labels": {"test": "compacted"}}})).unwrap()
+    let map = json!({
+        "metadata": {"name": name, "labels": {"test": "compacted"}},
+    });
+    serde_json::from_value(map).unwrap()
 }
 
 /// Compacts etcd up to a revision, through etcd's own API.
 fn compact(etcd: &Etcd, revision: &str) {
-    let file = |name: &str| etcd.file(name).display().to_string();
     let mut curl = Command::new("curl");
     curl.args(["-sS", "--fail", "--max-time", "30", "--noproxy", "*"]);
     // All certificates share one name, so curl takes the server's for self-signed.
     curl.arg("--insecure");
-    curl.args(["--cert", &file("client.crt"), "--key", &file("client.key")]);
+    curl.arg("--cert").arg(etcd.file("client.crt"));
+    curl.arg("--key").arg(etcd.file("client.key"));
     curl.args(["-d", &json!({"revision": revision, "physical": true}).to_string()]);
+
     let ran: CommandOutput = curl
         .arg(format!("{}/v3/kv/compaction", etcd.url()))
         .output()
@@ -183,7 +190,6 @@ async fn watches_and_pages_recover_after_etcd_compacts() {
     };
     assert_eq!(tokio::time::timeout(SOON, watch_error_code).await.unwrap(), 410);
 
-    let next = |token: &str| selected.clone().limit(4).continue_token(token);
     let path = "/api/v1/namespaces/default/configmaps?labelSelector=test%3Dcompacted&limit=4";
     let request = http::Request::get(format!("{path}&continue={token}"))
         .body(Body::empty())
@@ -191,16 +197,15 @@ async fn watches_and_pages_recover_after_etcd_compacts() {
     let response = first.clone().into_client().send(request).await.unwrap();
     let body = response.into_body().collect().await.unwrap().to_bytes();
     let expired: Value = serde_json::from_slice(&body).unwrap();
-    assert_eq!(
-        (&expired["code"], &expired["reason"]),
-        (&json!(410), &json!("Expired"))
-    );
+    assert_eq!(expired["code"], 410);
+    assert_eq!(expired["reason"], "Expired");
 
     // As the message says, the list can be continued from the token's position at the current revision.
     let fresh = expired["metadata"]["continue"]
         .as_str()
         .expect("a continue token");
-    let rest = first.list(&next(fresh)).await.unwrap();
+    let next_page = selected.clone().limit(4).continue_token(fresh);
+    let rest = first.list(&next_page).await.unwrap();
     let names: Vec<String> = rest
         .items
         .iter()

@@ -75,7 +75,5 @@ async fn a_server_killed_under_load_on_etcd_or_its_etcd_loses_nothing() {
 }
 
 fn kill_count(default: usize) -> usize {
-    std::env::var("SVCNET_STORE_KILLS")
-        .ok()
-        .map_or(default, |count| count.parse().unwrap())
+    std::env::var("SVCNET_STORE_KILLS").map_or(default, |count| count.parse().unwrap())
 }

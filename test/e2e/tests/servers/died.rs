@@ -1,6 +1,6 @@
 //! One of two servers dies, or its host's address changes, in a network namespace with its own addresses:
-//! agents switch to the other server, and the Service `kubernetes` routes to the live servers at their current
-//! addresses.
+//! agents switch to the other server, and the Service `kubernetes` routes to the live servers at their
+//! current addresses.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -31,13 +31,16 @@ pub(crate) fn address(host: u8) -> String {
 }
 
 /// An agent without the roles that need several hosts, or would conflict with a server's own agent.
-pub(crate) struct Agent(Child);
+pub(crate) struct Agent {
+    child: Child,
+}
 
 impl Agent {
     pub(crate) fn start(dir: &Path, name: &str, servers: &str, token: &str) -> Self {
         let dir = dir.join(name);
         std::fs::create_dir_all(&dir).unwrap();
         let log = std::fs::File::create(dir.join("log")).unwrap();
+
         let child = svcnet_e2e::command()
             .args(["agent", "--node-name", name, "--node-ip", &address(9)])
             .args(["--server", servers, "--token", token])
@@ -51,7 +54,7 @@ impl Agent {
             .stderr(log)
             .spawn()
             .unwrap();
-        Self(child)
+        Self { child }
     }
 
     /// The number of Services that its proxy has programmed, once it reports one.
@@ -59,6 +62,7 @@ impl Agent {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, 10_249)).await.ok()?;
         let request = b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
         stream.write_all(request).await.ok()?;
+
         let mut text = String::new();
         stream.read_to_string(&mut text).await.ok()?;
         let line = text
@@ -70,8 +74,8 @@ impl Agent {
 
 impl Drop for Agent {
     fn drop(&mut self) {
-        _ = self.0.kill();
-        _ = self.0.wait();
+        _ = self.child.kill();
+        _ = self.child.wait();
     }
 }
 
@@ -81,19 +85,30 @@ pub(crate) async fn kubernetes_endpoints(client: &kube::Client) -> Option<BTreeS
     let slices: Api<EndpointSlice> = Api::namespaced(client.clone(), "default");
     let endpoints = endpoints.get("kubernetes").await.ok()?;
     let slice = slices.get("kubernetes").await.ok()?;
-    let subsets = endpoints.subsets.unwrap_or_default().into_iter();
-    let endpoint_addresses: BTreeSet<String> = subsets
-        .flat_map(|s| s.addresses.unwrap_or_default())
-        .map(|a| a.ip)
+
+    let endpoint_addresses: BTreeSet<String> = endpoints
+        .subsets
+        .unwrap_or_default()
+        .into_iter()
+        .flat_map(|subset| subset.addresses.unwrap_or_default())
+        .map(|address| address.ip)
         .collect();
-    let slice = slice.endpoints.unwrap_or_default().into_iter();
-    let slice: BTreeSet<String> = slice.flat_map(|e| e.addresses).collect();
-    (endpoint_addresses == slice).then_some(slice)
+    let slice_addresses: BTreeSet<String> = slice
+        .endpoints
+        .unwrap_or_default()
+        .into_iter()
+        .flat_map(|endpoint| endpoint.addresses)
+        .collect();
+
+    (endpoint_addresses == slice_addresses).then_some(slice_addresses)
 }
 
 pub(crate) async fn create_service(client: &kube::Client, name: &str) {
     let services: Api<Service> = Api::namespaced(client.clone(), "default");
-    let service = json!({"metadata": {"name": name}, "spec": {"ports": [{"port": 80}]}});
+    let service = json!({
+        "metadata": {"name": name},
+        "spec": {"ports": [{"port": 80}]},
+    });
     services
         .create(&PostParams::default(), &serde_json::from_value(service).unwrap())
         .await
@@ -115,12 +130,9 @@ pub(crate) fn server(etcd: &Etcd, name: &str, host: u8) -> Server {
 /// All servers use one port, as in production: an EndpointSlice has the same port for all of its addresses.
 pub(crate) fn arguments(etcd: &Etcd, extra_args: &[&str]) -> Vec<String> {
     let mut args = Server::etcd_args(etcd, "a-secret-of-our-own");
-    args.extend(
-        ["--secure-port", "6443"]
-            .iter()
-            .chain(extra_args)
-            .map(ToString::to_string),
-    );
+    args.push("--secure-port".to_string());
+    args.push("6443".to_string());
+    args.extend(extra_args.iter().map(ToString::to_string));
     args
 }
 
@@ -235,14 +247,15 @@ pub(crate) fn run_in_namespace(hosts: &[u8], test: impl AsyncFnOnce() + Send) {
         rtnl.replace_address(Address { link: 1, net }).unwrap();
     }
 
-    let inside = || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap();
-        runtime.block_on(test());
-    };
-    netns.run(inside).unwrap();
+    netns
+        .run(|| {
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()
+                .unwrap();
+            runtime.block_on(test());
+        })
+        .unwrap();
 }
 
 #[test]

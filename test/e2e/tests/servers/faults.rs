@@ -4,9 +4,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use http::StatusCode;
 use k8s_openapi::api::core::v1::{Event, Node};
 use kube::Api;
 use kube::api::ListParams;
+use kube::client::Body;
 use nix::sys::signal::Signal;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -27,10 +29,26 @@ fn route_services() {
     ip(&format!("route add 10.96.0.0/12 dev lo src {}", address(1)));
 }
 
-async fn status(client: &kube::Client, path: &str) -> u16 {
-    let request = http::Request::get(path).body(kube::client::Body::empty());
-    let response = client.send(request.unwrap()).await;
-    response.map_or(0, |response| response.status().as_u16())
+/// `None` if the server does not respond.
+async fn status(client: &kube::Client, path: &str) -> Option<StatusCode> {
+    let request = http::Request::get(path).body(Body::empty()).unwrap();
+    let response = client.send(request).await.ok()?;
+    Some(response.status())
+}
+
+async fn until_server_is_ready(client: &kube::Client) {
+    until("the server is ready", async || {
+        status(client, "/readyz").await == Some(StatusCode::OK)
+    })
+    .await;
+}
+
+async fn until_server_is_live_but_not_ready(client: &kube::Client) {
+    until("the server is not ready", async || {
+        status(client, "/readyz").await == Some(StatusCode::INTERNAL_SERVER_ERROR)
+    })
+    .await;
+    assert_eq!(status(client, "/livez").await, Some(StatusCode::OK));
 }
 
 async fn until_ready(client: &kube::Client, node: &str) {
@@ -102,6 +120,7 @@ async fn hung_server_scenario() {
 
     one.signal(Signal::SIGCONT);
     await_endpoints("kubernetes routes to both again", &client, &[&first, &second]).await;
+
     one.stop();
     assert_eq!(kubernetes_endpoints(&client).await, Some([second].into()));
 }
@@ -165,25 +184,15 @@ async fn etcd_outage_scenario() {
     let discovered = one.data_dir().join("agent/kubeconfig.servers");
     until("its agent knows both servers", async || discovered.exists()).await;
     let own = svcnet_runtime::connect::client(&one.kubeconfig()).await.unwrap();
-    until("the server is ready", async || {
-        status(&own, "/readyz").await == 200
-    })
-    .await;
+    until_server_is_ready(&own).await;
 
     is_open.send_replace(false);
-    until("the server is not ready", async || {
-        status(&own, "/readyz").await == 500
-    })
-    .await;
-    assert_eq!(status(&own, "/livez").await, 200);
+    until_server_is_live_but_not_ready(&own).await;
     await_endpoints("kubernetes routes only to the ready server", &client, &[&second]).await;
     assert_stayed_ready(&client, "one").await;
 
     is_open.send_replace(true);
-    until("the server is ready again", async || {
-        status(&own, "/readyz").await == 200
-    })
-    .await;
+    until_server_is_ready(&own).await;
     await_endpoints("kubernetes routes to both again", &client, &[&first, &second]).await;
 }
 
@@ -206,6 +215,7 @@ async fn paused_server_scenario() {
     one.signal(Signal::SIGSTOP);
     tokio::time::sleep(Duration::from_secs(12)).await;
     one.signal(Signal::SIGCONT);
+
     assert_stayed_ready(&client, "n9").await;
     assert_eq!(
         one.log().matches("this process runs the controllers").count(),
@@ -226,26 +236,17 @@ async fn child_fills_the_disk() {
     let Ok(disk) = std::env::var(SMALL_DISK) else {
         return;
     };
+
     let mut server = Server::new(&Path::new(&disk).join("one"), "one", &[]).without_controllers();
     let client = server.start().await;
-    until("the server is ready", async || {
-        status(&client, "/readyz").await == 200
-    })
-    .await;
+    until_server_is_ready(&client).await;
 
     let ballast = Path::new(&disk).join("ballast");
     std::fs::write(&ballast, vec![1; 52 << 20]).unwrap();
-    until("the server is not ready", async || {
-        status(&client, "/readyz").await == 500
-    })
-    .await;
-    assert_eq!(status(&client, "/livez").await, 200);
+    until_server_is_live_but_not_ready(&client).await;
 
     std::fs::remove_file(ballast).unwrap();
-    until("the server is ready again", async || {
-        status(&client, "/readyz").await == 200
-    })
-    .await;
+    until_server_is_ready(&client).await;
 }
 
 #[test]
@@ -259,6 +260,7 @@ fn a_server_with_a_full_disk_is_live_but_not_ready() {
         .env(SMALL_DISK, disk.path())
         .output()
         .unwrap();
+
     assert!(
         String::from_utf8_lossy(&output.stdout).contains("1 passed"),
         "{output:?}"

@@ -3,11 +3,11 @@
 //! Each member is in its own network namespace, with one link for clients and one for its peers. They are
 //! nested in this test's namespaces, and end with them.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
+use std::io::{Read as _, Write as _};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -23,9 +23,17 @@ use crate::shared::until;
 const DIR: &str = "SVCNET_ISOLATED_DIR";
 const MEMBERS: u8 = 3;
 
-/// `10.9.1.N` is member N for clients, `10.9.2.N` for its peers.
-fn address(network: u8, member: u8) -> IpAddr {
-    Ipv4Addr::new(10, 9, network, member).into()
+/// The address at which a member serves clients.
+fn client_address(member: u8) -> SocketAddr {
+    SocketAddr::from((Ipv4Addr::new(10, 9, 1, member), 2379))
+}
+
+fn client_url(member: u8) -> String {
+    format!("http://{}", client_address(member))
+}
+
+fn peer_url(member: u8) -> String {
+    format!("http://10.9.2.{member}:2380")
 }
 
 fn run(command: &str) {
@@ -33,11 +41,45 @@ fn run(command: &str) {
     assert!(status.success(), "{command}");
 }
 
-struct Members(Vec<Child>);
+/// Creates a member's namespace, and starts its etcd there.
+fn start_member(dir: &Path, member: u8, initial_cluster: &str) -> Child {
+    let name = format!("m{member}");
+    run(&format!(
+        "ip netns add {name}
+         ip -n {name} link set lo up
+         for net in 1 2; do
+           ip link add {name}-$net type veth peer name eth$net netns {name}
+           ip link set {name}-$net master br$net up
+           ip -n {name} address add 10.9.$net.{member}/24 dev eth$net
+           ip -n {name} link set eth$net up
+         done"
+    ));
+
+    let client = client_url(member);
+    let peer = peer_url(member);
+    Command::new("ip")
+        .args(["netns", "exec", &name, "etcd", "--name", &name])
+        .arg("--data-dir")
+        .arg(dir.join(&name))
+        .args(["--listen-client-urls", &client])
+        .args(["--advertise-client-urls", &client])
+        .args(["--listen-peer-urls", &peer])
+        .args(["--initial-advertise-peer-urls", &peer])
+        .args(["--initial-cluster", initial_cluster])
+        .args(["--logger", "zap", "--log-level", "error"])
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .expect("etcd on the PATH (Debian: etcd-server)")
+}
+
+struct Members {
+    children: Vec<Child>,
+}
 
 impl Drop for Members {
     fn drop(&mut self) {
-        for child in &mut self.0 {
+        for child in &mut self.children {
             _ = child.kill();
             _ = child.wait();
         }
@@ -46,61 +88,29 @@ impl Drop for Members {
 
 impl Members {
     fn start(dir: &Path) -> Self {
-        run(
-            "ip link set lo up; for net in 1 2; do ip link add br$net type bridge; ip link set br$net up; done; \
-             ip address add 10.9.1.254/24 dev br1",
-        );
+        run("ip link set lo up
+             for net in 1 2; do
+               ip link add br$net type bridge
+               ip link set br$net up
+             done
+             ip address add 10.9.1.254/24 dev br1");
+
         let cluster: Vec<String> = (1..=MEMBERS)
-            .map(|n| format!("m{n}=http://{}:2380", address(2, n)))
+            .map(|member| format!("m{member}={}", peer_url(member)))
             .collect();
-        let start = |n: u8| {
-            run(&format!(
-                "ip netns add m{n}; ip -n m{n} link set lo up; for net in 1 2; do \
-                 ip link add m{n}-$net type veth peer name eth$net netns m{n}; ip link set m{n}-$net master br$net up; \
-                 ip -n m{n} address add 10.9.$net.{n}/24 dev eth$net; ip -n m{n} link set eth$net up; done"
-            ));
-            let client = format!("http://{}:2379", address(1, n));
-            let peer = format!("http://{}:2380", address(2, n));
-            Command::new("ip")
-                .args([
-                    "netns",
-                    "exec",
-                    &format!("m{n}"),
-                    "etcd",
-                    "--name",
-                    &format!("m{n}"),
-                ])
-                .arg("--data-dir")
-                .arg(dir.join(format!("m{n}")))
-                .args([
-                    "--listen-client-urls",
-                    &client,
-                    "--advertise-client-urls",
-                    &client,
-                ])
-                .args([
-                    "--listen-peer-urls",
-                    &peer,
-                    "--initial-advertise-peer-urls",
-                    &peer,
-                ])
-                .args(["--initial-cluster", &cluster.join(",")])
-                .args(["--logger", "zap", "--log-level", "error"])
-                .stdout(Stdio::null())
-                .stderr(Stdio::null())
-                .spawn()
-                .expect("etcd on the PATH (Debian: etcd-server)")
-        };
-        Self((1..=MEMBERS).map(start).collect())
+        let children = (1..=MEMBERS)
+            .map(|member| start_member(dir, member, &cluster.join(",")))
+            .collect();
+        Self { children }
     }
 
     /// Whether a member has a leader and answers.
     fn is_healthy(member: u8) -> bool {
-        use std::io::{Read as _, Write as _};
-        let address = SocketAddr::new(address(1, member), 2379);
+        let address = client_address(member);
         let Ok(mut stream) = TcpStream::connect_timeout(&address, Duration::from_secs(1)) else {
             return false;
         };
+
         let mut response = String::new();
         _ = stream.set_read_timeout(Some(Duration::from_secs(5)));
         _ = stream.write_all(b"GET /health HTTP/1.0\r\n\r\n");
@@ -124,6 +134,7 @@ async fn child_cuts_members_off() {
     let Some(dir) = std::env::var_os(DIR).map(PathBuf::from) else {
         return;
     };
+
     let _members = Members::start(&dir);
     for member in 1..=MEMBERS {
         until("the members find each other", async || {
@@ -132,9 +143,7 @@ async fn child_cuts_members_off() {
         .await;
     }
 
-    let endpoints: Vec<String> = (1..=MEMBERS)
-        .map(|n| format!("http://{}:2379", address(1, n)))
-        .collect();
+    let endpoints: Vec<String> = (1..=MEMBERS).map(client_url).collect();
     let args = [
         "--datastore-endpoint",
         &endpoints.join(","),
@@ -164,21 +173,16 @@ async fn child_cuts_members_off() {
             .boxed();
 
         let load = Load::start(&client, &writes, &format!("r{round}"));
-        let await_writes = async |what: &str| {
-            let initial_count = writes.acknowledged.load(Ordering::Relaxed);
-            until(what, async || {
-                writes.acknowledged.load(Ordering::Relaxed) > initial_count + 50
-            })
-            .await;
-        };
-        await_writes("writes are answered").await;
+        writes.await_writes("writes are answered", 50).await;
 
         Members::cut(member);
         until("the member notices that it is cut off", async || {
             !Members::is_healthy(member)
         })
         .await;
-        await_writes("writes are answered while a member is cut off").await;
+        writes
+            .await_writes("writes are answered while a member is cut off", 50)
+            .await;
 
         let name = format!("seen-{round}");
         let map: ConfigMap = serde_json::from_value(json!({"metadata": {"name": name}})).unwrap();
@@ -189,9 +193,11 @@ async fn child_cuts_members_off() {
         .await;
 
         loop {
-            match watch.next().await.expect("the watch continues").unwrap() {
-                WatchEvent::Added(map) if map.metadata.name.as_ref() == Some(&name) => break,
-                _ => {}
+            let event = watch.next().await.expect("the watch continues").unwrap();
+            if let WatchEvent::Added(map) = event
+                && map.metadata.name.as_ref() == Some(&name)
+            {
+                break;
             }
         }
 
@@ -227,6 +233,7 @@ fn the_api_goes_on_while_a_member_of_its_etcd_is_cut_off() {
         .env(DIR, dir.path())
         .output()
         .unwrap();
+
     let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && text.contains("1 passed"), "{text}");
 }

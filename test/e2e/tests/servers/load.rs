@@ -10,6 +10,8 @@ use kube::api::{DeleteParams, ListParams, PostParams};
 use serde_json::json;
 use tokio::task::JoinSet;
 
+use crate::shared::until;
+
 const WRITERS: usize = 8;
 
 /// What the server allocated for a Service.
@@ -55,10 +57,10 @@ impl Load {
                     if stop.load(Ordering::Relaxed) {
                         return;
                     }
-                    if write(&services, &writes, &format!("{prefix}-{turn}"), turn % 3 == 2)
-                        .await
-                        .is_none()
-                    {
+
+                    let name = format!("{prefix}-{turn}");
+                    let should_delete = turn % 3 == 2;
+                    if write(&services, &writes, &name, should_delete).await.is_none() {
                         // Back off while the server is down.
                         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
                     }
@@ -76,7 +78,8 @@ impl Load {
     }
 }
 
-/// Creates a Service, and deletes it again if `should_delete` is set. Returns `None` if the server did not respond.
+/// Creates a Service, and deletes it again if `should_delete` is set. Returns `None` if the server did not
+/// respond.
 async fn write(services: &Api<Service>, writes: &WriteLog, name: &str, should_delete: bool) -> Option<()> {
     let service: Service = serde_json::from_value(json!({
         "metadata": {"name": name},
@@ -138,6 +141,15 @@ fn allocation(service: &Service) -> Allocation {
 impl WriteLog {
     pub(crate) fn revision(&self) -> u64 {
         *self.revision.lock().unwrap()
+    }
+
+    /// Waits until more than `count` further writes are acknowledged.
+    pub(crate) async fn await_writes(&self, what: &str, count: usize) {
+        let initial_count = self.acknowledged.load(Ordering::Relaxed);
+        until(what, async || {
+            self.acknowledged.load(Ordering::Relaxed) > initial_count + count
+        })
+        .await;
     }
 
     /// Checks that every acknowledged write holds, and that nothing is allocated twice. Returns the list's

@@ -56,12 +56,17 @@ impl Server {
 
     /// Arguments of a server that uses a shared etcd.
     pub(crate) fn etcd_args(etcd: &Etcd, token: &str) -> Vec<String> {
-        let file = |name: &str| etcd.file(name).display().to_string();
         let args = [
             ("--datastore-endpoint", etcd.url()),
-            ("--datastore-cafile", file("ca.crt")),
-            ("--datastore-certfile", file("client.crt")),
-            ("--datastore-keyfile", file("client.key")),
+            ("--datastore-cafile", etcd.file("ca.crt").display().to_string()),
+            (
+                "--datastore-certfile",
+                etcd.file("client.crt").display().to_string(),
+            ),
+            (
+                "--datastore-keyfile",
+                etcd.file("client.key").display().to_string(),
+            ),
             ("--token", token.to_string()),
         ];
         args.into_iter()
@@ -75,6 +80,7 @@ impl Server {
             .append(true)
             .open(self.dir.join("log"))
             .unwrap();
+
         let port = self.port.to_string();
         let node_ip: &[&str] = if self.detects_address {
             &[]
@@ -93,6 +99,7 @@ impl Server {
         } else {
             &["apiserver"]
         };
+
         let child = svcnet_e2e::role_command()
             .args(role)
             .args(["--node-name", &self.name])
@@ -117,6 +124,7 @@ impl Server {
     /// Starts it, and waits until it answers.
     pub(crate) async fn start(&mut self) -> kube::Client {
         self.spawn();
+
         let deadline = Instant::now() + SOON;
         loop {
             if let Ok(client) = connect::client(&self.kubeconfig()).await
@@ -124,6 +132,7 @@ impl Server {
             {
                 return client;
             }
+
             let exit_status = self.child.as_mut().unwrap().try_wait().unwrap();
             assert!(
                 exit_status.is_none() && Instant::now() < deadline,
@@ -194,6 +203,7 @@ impl Server {
         let line = servers::lines(&self.url());
         let both = servers::lines(&format!("{},{}", self.url(), other.url()));
         assert!(own.contains(&line), "{own}");
+
         let path = self.dir.join("both.yaml");
         fs::write(&path, own.replace(&line, &both)).unwrap();
         connect::client(&path).await.unwrap()

@@ -3,8 +3,10 @@
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 
+use http::StatusCode;
 use http_body_util::BodyExt as _;
 use kube::client::Body;
+use serde::Serialize;
 
 use crate::etcd::Etcd;
 use crate::process::Server;
@@ -20,17 +22,25 @@ os.waitpid(thread, WAIT_ALL)
 print('stopped', flush=True)
 sys.stdin.read()";
 
-/// The status code and the body.
-async fn get(client: &kube::Client, path: &str) -> String {
+struct Response {
+    status: StatusCode,
+    body: String,
+}
+
+async fn get(client: &kube::Client, path: &str) -> Response {
     let request = http::Request::get(path).body(Body::empty()).unwrap();
     let (head, body) = client.send(request).await.unwrap().into_parts();
     let body = body.collect().await.unwrap().to_bytes();
-    format!("{} {}", head.status.as_u16(), String::from_utf8_lossy(&body))
+    Response {
+        status: head.status,
+        body: String::from_utf8_lossy(&body).into_owned(),
+    }
 }
 
 async fn until_ready(client: &kube::Client) {
     until("the server is ready", async || {
-        get(client, "/readyz").await == "200 ok"
+        let response = get(client, "/readyz").await;
+        response.status == StatusCode::OK && response.body == "ok"
     })
     .await;
 }
@@ -38,10 +48,13 @@ async fn until_ready(client: &kube::Client) {
 async fn until_live_but_not_ready(client: &kube::Client, reason: &str) {
     until(&format!("/readyz reports: {reason}"), async || {
         let response = get(client, "/readyz").await;
-        response.starts_with("500 ") && response.contains(reason)
+        response.status == StatusCode::INTERNAL_SERVER_ERROR && response.body.contains(reason)
     })
     .await;
-    assert_eq!(get(client, "/livez").await, "200 ok");
+
+    let liveness = get(client, "/livez").await;
+    assert_eq!(liveness.status, StatusCode::OK, "{}", liveness.body);
+    assert_eq!(liveness.body, "ok");
 }
 
 fn thread_name(thread: &std::fs::DirEntry) -> String {
@@ -56,6 +69,7 @@ fn stop_writer(server: &Server) -> Child {
     let writer = threads
         .find(|thread| thread_name(thread) == "store-writer\n")
         .unwrap();
+
     let mut tracer = Command::new("python3")
         .args(["-c", STOP_THREAD])
         .arg(writer.file_name())
@@ -63,6 +77,7 @@ fn stop_writer(server: &Server) -> Child {
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
+
     let line = BufReader::new(tracer.stdout.take().unwrap()).lines().next();
     assert_eq!(line.unwrap().unwrap(), "stopped");
     tracer
@@ -83,8 +98,15 @@ async fn a_server_whose_disk_hangs_is_live_but_not_ready() {
     until_ready(&client).await;
 }
 
-/// `action` is `ACTIVATE` or `DEACTIVATE`.
-fn alarm(etcd: &Etcd, action: &str) {
+#[derive(Clone, Copy, Serialize)]
+#[serde(rename_all = "UPPERCASE")]
+enum AlarmAction {
+    Activate,
+    Deactivate,
+}
+
+/// Raises or clears etcd's alarm for a full database.
+fn alarm(etcd: &Etcd, action: AlarmAction) {
     let mut curl = Command::new("curl");
     // OpenSSL takes etcd's certificate for self-signed, because its subject is that of the test's CA.
     curl.args([
@@ -98,12 +120,18 @@ fn alarm(etcd: &Etcd, action: &str) {
     for (flag, file) in [("--cert", "client.crt"), ("--key", "client.key")] {
         curl.arg(flag).arg(etcd.file(file));
     }
-    let request = serde_json::json!({"action": action, "memberID": 1, "alarm": "NOSPACE"});
+
+    let request = serde_json::json!({
+        "action": action,
+        "memberID": 1,
+        "alarm": "NOSPACE",
+    });
     curl.args([
         "--data",
         &request.to_string(),
         &format!("{}/v3/maintenance/alarm", etcd.url()),
     ]);
+
     let output = curl.output().unwrap();
     assert!(output.status.success(), "{output:?}");
 }
@@ -120,9 +148,9 @@ async fn a_server_whose_etcd_is_full_is_live_but_not_ready() {
     until_ready(&client).await;
 
     // The controllers' Lease is the write that etcd refuses.
-    alarm(&etcd, "ACTIVATE");
+    alarm(&etcd, AlarmAction::Activate);
     until_live_but_not_ready(&client, "etcdctl alarm disarm").await;
 
-    alarm(&etcd, "DEACTIVATE");
+    alarm(&etcd, AlarmAction::Deactivate);
     until_ready(&client).await;
 }

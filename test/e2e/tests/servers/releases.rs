@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::rbac::v1::PolicyRule;
 use serde_json::Value;
 use svcnet_api::Fields as _;
 use svcnet_e2e::{CommandOutput, svcnet, until};
@@ -56,21 +57,35 @@ fn objects(release: &Path) -> Vec<Value> {
     objects
 }
 
+/// The name of a kind's resource.
+fn plural(kind: &str) -> String {
+    let singular = kind.to_lowercase();
+    match singular.as_str() {
+        "endpoints" => "endpoints".to_string(),
+        "shelf" => "shelves".to_string(),
+        name if name.ends_with('s') => format!("{name}es"),
+        name => match name.strip_suffix('y') {
+            Some(stem) if !stem.ends_with('a') => format!("{stem}ies"),
+            _ => format!("{name}s"),
+        },
+    }
+}
+
+fn names_of_kind(release: &Path, kind: &str) -> BTreeSet<String> {
+    objects(release)
+        .iter()
+        .filter(|object| object["kind"] == kind)
+        .map(|object| object["metadata"]["name"].as_str().unwrap().to_string())
+        .collect()
+}
+
 /// The object's API path.
 fn path_of(object: &Value) -> String {
     let version = object["apiVersion"].as_str().unwrap();
     let root = if version == "v1" { "/api" } else { "/apis" };
-    let kind = object["kind"].as_str().unwrap().to_lowercase();
-    let plural = match kind.strip_suffix('s') {
-        _ if kind == "endpoints" => kind,
-        _ if kind == "shelf" => "shelves".to_string(),
-        Some(_) => format!("{kind}es"),
-        None => match kind.strip_suffix('y') {
-            Some(stem) if !stem.ends_with('a') => format!("{stem}ies"),
-            _ => format!("{kind}s"),
-        },
-    };
+    let plural = plural(object["kind"].as_str().unwrap());
     let name = object["metadata"]["name"].as_str().unwrap();
+
     match object["metadata"]["namespace"].as_str() {
         Some(namespace) => format!("{root}/{version}/namespaces/{namespace}/{plural}/{name}"),
         None => format!("{root}/{version}/{plural}/{name}"),
@@ -116,26 +131,59 @@ fn assert_contains(actual: &Value, expected: &Value, path: &str) {
     }
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Permission {
+    Resource {
+        verb: String,
+        group: String,
+        resource: String,
+    },
+    Url {
+        verb: String,
+        url: String,
+    },
+}
+
 /// Each combination of verb, group and resource, or of verb and URL, that a role's rules name.
-fn permissions(role: &Value) -> BTreeSet<String> {
+fn permissions(role: &Value) -> BTreeSet<Permission> {
     let mut permissions = BTreeSet::new();
     for rule in role.list("rules") {
-        for verb in rule.list("verbs") {
-            permissions.extend(
-                rule.list("nonResourceURLs")
-                    .iter()
-                    .map(|url| format!("{verb} {url}")),
-            );
-            for group in rule.list("apiGroups") {
-                permissions.extend(
-                    rule.list("resources")
-                        .iter()
-                        .map(|resource| format!("{verb} {group} {resource}")),
-                );
+        let rule: PolicyRule = serde_json::from_value(rule.clone()).unwrap();
+        for verb in &rule.verbs {
+            for url in rule.non_resource_urls.iter().flatten() {
+                permissions.insert(Permission::Url {
+                    verb: verb.clone(),
+                    url: url.clone(),
+                });
+            }
+
+            for group in rule.api_groups.iter().flatten() {
+                for resource in rule.resources.iter().flatten() {
+                    permissions.insert(Permission::Resource {
+                        verb: verb.clone(),
+                        group: group.clone(),
+                        resource: resource.clone(),
+                    });
+                }
             }
         }
     }
     permissions
+}
+
+/// Runs kubectl as the administrator.
+fn kubectl(server: &Server, args: &str) -> CommandOutput {
+    let mut command = Command::new("kubectl");
+    command.arg("--kubeconfig").arg(server.kubeconfig());
+    command
+        .arg("--cache-dir")
+        .arg(server.data_dir().with_file_name("kubectl"));
+    command.args(args.split(' ')).output().unwrap().into()
+}
+
+fn load_balancer_ip(server: &Server, service: &str) -> String {
+    let path = "jsonpath={.status.loadBalancer.ingress[0].ip}";
+    kubectl(server, &format!("get service {service} -o {path}")).out
 }
 
 /// Runs kubectl with the token in a file.
@@ -247,9 +295,11 @@ async fn the_data_of_each_release_is_opened_whole() {
         let dir = tempfile::tempdir().unwrap();
         let expected = objects(&release);
         let data = unpack(&release.join("data-n1.tar.gz"), dir.path());
+
         // Without controllers, which would change the objects: the nodes are down.
         let mut server = api(dir.path());
         let client = server.start().await;
+
         let persistent: Vec<_> = expected.iter().filter_map(unchanged_by_shutdown).collect();
         compare(&client, &persistent).await;
         extensions::assert_kept(&client, &release).await;
@@ -262,6 +312,7 @@ async fn the_data_of_each_release_is_opened_whole() {
         let snapshot = release.join("snapshot").display().to_string();
         let restored = svcnet(&["store", "restore", &snapshot, "--force", "--data-dir", &data]);
         assert!(restored.text().contains("objects restored"), "{restored:?}");
+
         let client = server.start().await;
         compare(&client, &expected).await;
         extensions::assert_kept(&client, &release).await;
@@ -318,44 +369,35 @@ async fn pools_of_a_release_stay_in_use_where_they_are() {
 
     let mut server = Server::new(dir.path(), "n1", &[]);
     server.start().await;
-    let config = server.kubeconfig().display().to_string();
-    let kubectl = |args: &str| {
-        let mut command = Command::new("kubectl");
-        command.args(["--kubeconfig", &config, "--cache-dir"]);
-        command.arg(dir.path().join("kubectl")).args(args.split(' '));
-        CommandOutput::from(command.output().unwrap())
-    };
-    let address = |service: &str| {
-        let path = "jsonpath={.status.loadBalancer.ingress[0].ip}";
-        kubectl(&format!("get service {service} -o {path}")).out
-    };
 
-    assert!(kubectl("create service loadbalancer later --tcp=80").ok);
+    assert!(kubectl(&server, "create service loadbalancer later --tcp=80").ok);
     until("a new Service has an address of the pool", || {
-        (address("later") == "172.30.0.201").then_some(())
+        (load_balancer_ip(&server, "later") == "172.30.0.201").then_some(())
     });
     until("the pool reports how to move it", || {
-        let described = kubectl("-n metallb-tenant describe ipaddresspool p");
+        let described = kubectl(&server, "-n metallb-tenant describe ipaddresspool p");
         described.out.contains("WrongNamespace").then_some(())
     });
 
     let manifest = dir.path().join("pool.yaml");
-    let pool = "apiVersion: metallb.io/v1beta1\nkind: IPAddressPool\nmetadata: {name: p, namespace: metallb-system}\n\
+    let pool = "apiVersion: metallb.io/v1beta1\nkind: IPAddressPool\n\
+                metadata: {name: p, namespace: metallb-system}\n\
                 spec: {addresses: [172.30.0.200-172.30.0.220]}\n";
     fs::write(&manifest, pool).unwrap();
-    let moved = kubectl(&format!("create -f {}", manifest.display()));
+    let moved = kubectl(&server, &format!("create -f {}", manifest.display()));
     assert!(moved.ok, "{moved:?}");
-    assert!(kubectl("-n metallb-tenant delete ipaddresspool p").ok);
+    assert!(kubectl(&server, "-n metallb-tenant delete ipaddresspool p").ok);
 
     until("the pool in its new place has both addresses", || {
         let path = "jsonpath={.status.assignedIPv4}";
-        let assigned = kubectl(&format!("-n metallb-system get ipaddresspool p -o {path}"));
+        let assigned = kubectl(
+            &server,
+            &format!("-n metallb-system get ipaddresspool p -o {path}"),
+        );
         (assigned.out == "2").then_some(())
     });
-    assert_eq!(
-        [address("web"), address("later")],
-        ["172.30.0.200", "172.30.0.201"]
-    );
+    assert_eq!(load_balancer_ip(&server, "web"), "172.30.0.200");
+    assert_eq!(load_balancer_ip(&server, "later"), "172.30.0.201");
 }
 
 #[test]
@@ -363,20 +405,15 @@ fn the_data_of_a_node_of_each_release_is_opened() {
     for release in releases() {
         let dir = tempfile::tempdir().unwrap();
         let data = unpack(&release.join("data-n2.tar.gz"), dir.path());
-        let names = |kind: &str| -> BTreeSet<String> {
-            let objects = objects(&release)
-                .into_iter()
-                .filter(|object| object["kind"] == kind);
-            objects
-                .map(|object| object["metadata"]["name"].as_str().unwrap().to_string())
-                .collect()
-        };
 
         let services: Vec<Service> = last_known(&data.join("cache"), &Scope::default())
             .unwrap()
             .unwrap();
         let actual = services.into_iter().map(|service| service.metadata.name.unwrap());
-        assert_eq!(actual.collect::<BTreeSet<_>>(), names("Service"));
+        assert_eq!(
+            actual.collect::<BTreeSet<_>>(),
+            names_of_kind(&release, "Service")
+        );
 
         let nodes: Vec<Node> = last_known(&data.join("cache"), &Scope::default())
             .unwrap()

@@ -1,16 +1,16 @@
 //! Two servers on one etcd.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::authentication::v1::TokenReview;
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServiceAccount};
+use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServiceAccount, ServicePort, ServiceSpec};
 use k8s_openapi::api::networking::v1::{IPAddress, ServiceCIDR};
 use kube::Api;
-use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
-use serde_json::{Value, json};
+use kube::api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams};
+use kube::core::Status;
+use serde_json::json;
 
 use crate::etcd::{Etcd, SOON};
 use crate::load::{Load, WriteLog};
@@ -52,31 +52,20 @@ async fn clients_continue_at_the_other_server_when_one_dies() {
         Load::start(&second, &writes, "second"),
     ];
 
-    let await_writes = |count| {
-        let writes = writes.clone();
-        async move {
-            let initial_count = writes.acknowledged.load(Ordering::Relaxed);
-            until("writes are answered", async || {
-                writes.acknowledged.load(Ordering::Relaxed) > initial_count + count
-            })
-            .await;
-        }
-    };
-
-    await_writes(200).await;
+    writes.await_writes("writes are answered", 200).await;
     writes.verify(&first).await;
 
     one.kill();
     // Clients that only know the other server would prove nothing: the clients of both must fail over and
     // create theirs.
-    await_writes(200).await;
+    writes.await_writes("writes are answered", 200).await;
     for load in loads {
         load.stop().await;
     }
     writes.verify(&second).await;
 
     let last = Load::start(&both, &writes, "late");
-    await_writes(20).await;
+    writes.await_writes("writes are answered", 20).await;
     last.stop().await;
     let revision = writes.verify(&both).await;
 
@@ -96,6 +85,15 @@ fn maps(client: &kube::Client) -> Api<ConfigMap> {
 
 fn secrets(client: &kube::Client) -> Api<Secret> {
     Api::<Secret>::namespaced(client.clone(), "default")
+}
+
+/// Patches a key of a ConfigMap with each value from 0 to 4.
+async fn count_to_four(client: &kube::Client, name: &str, key: &str) {
+    let maps = maps(client);
+    for value in 0..5 {
+        let patch = Patch::Merge(json!({"data": {key: value.to_string()}}));
+        maps.patch(name, &PatchParams::default(), &patch).await.unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -118,10 +116,8 @@ async fn servers_see_each_others_writes_at_once_and_share_keys_and_tokens() {
         let mut unauthorized = Server::new(&etcd.file(&format!("stranger{token}")), "stranger", &args);
         unauthorized.spawn();
         let log = unauthorized.await_startup_failure();
-        assert!(
-            log.contains(message) && log.contains("the cluster") | log.contains("a cluster"),
-            "{log}"
-        );
+        assert!(log.contains(message), "{log}");
+        assert!(log.contains("the cluster") || log.contains("a cluster"), "{log}");
     }
 
     // An agent's join token cannot decrypt the keys.
@@ -157,19 +153,13 @@ async fn servers_see_each_others_writes_at_once_and_share_keys_and_tokens() {
         assert_eq!(seen.metadata.resource_version, created.metadata.resource_version);
 
         // Patches without a resourceVersion never conflict, even while another client changes the object.
-        let patch = |client: &kube::Client, key: &'static str| {
-            let maps = maps(client);
-            let name = name.clone();
-            async move {
-                for value in 0..5 {
-                    let patch = Patch::Merge(json!({"data": {key: value.to_string()}}));
-                    maps.patch(&name, &PatchParams::default(), &patch).await.unwrap();
-                }
-            }
-        };
-        tokio::join!(patch(writer, "here"), patch(reader, "there"));
+        tokio::join!(
+            count_to_four(writer, &name, "here"),
+            count_to_four(reader, &name, "there")
+        );
         let both = maps(writer).get(&name).await.unwrap().data.unwrap();
-        assert_eq!((both["here"].as_str(), both["there"].as_str()), ("4", "4"));
+        assert_eq!(both["here"], "4");
+        assert_eq!(both["there"], "4");
 
         maps(reader)
             .delete(&name, &DeleteParams::default())
@@ -179,8 +169,11 @@ async fn servers_see_each_others_writes_at_once_and_share_keys_and_tokens() {
     }
 
     // Both servers can read Secrets, with their shared key.
-    let secret: Secret =
-        serde_json::from_value(json!({"metadata": {"name": "s"}, "stringData": {"a": "b"}})).unwrap();
+    let secret = json!({
+        "metadata": {"name": "s"},
+        "stringData": {"a": "b"},
+    });
+    let secret: Secret = serde_json::from_value(secret).unwrap();
     secrets(&first).create(&params, &secret).await.unwrap();
     assert_eq!(
         secrets(&second).get("s").await.unwrap().data.unwrap()["a"].0,
@@ -196,6 +189,7 @@ async fn a_token_of_either_server_is_valid_at_the_other() {
     let mut two = Server::new(&etcd.file("two"), "two", &args);
     // Both find no signing key, and make one.
     let (first, second) = tokio::join!(one.start(), two.start());
+
     for (issuer, verifier) in [(&first, &second), (&second, &first)] {
         let accounts: Api<ServiceAccount> = Api::namespaced(issuer.clone(), "default");
         let request = serde_json::from_value(json!({"spec": {"audiences": []}})).unwrap();
@@ -218,24 +212,50 @@ async fn a_token_of_either_server_is_valid_at_the_other() {
     }
 }
 
-fn service(name: &str, spec: &Value) -> Service {
-    let mut spec = spec.clone();
-    spec["ports"] = json!([{"port": 80, "nodePort": spec["nodePort"]}]);
-    if let Some(fields) = spec.as_object_mut() {
-        fields.remove("nodePort");
+/// Without an address, the server allocates one.
+fn cluster_ip_spec(address: Option<&str>) -> ServiceSpec {
+    ServiceSpec {
+        cluster_ip: address.map(str::to_string),
+        ports: Some(vec![ServicePort {
+            port: 80,
+            ..Default::default()
+        }]),
+        ..Default::default()
     }
-    serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap()
 }
 
-/// Creates a Service; returns its address, or the error message.
-async fn try_create_service(client: &kube::Client, name: &str, spec: Value) -> Result<String, String> {
+fn node_port_spec(address: Option<&str>, node_port: i32) -> ServiceSpec {
+    ServiceSpec {
+        type_: Some("NodePort".to_string()),
+        cluster_ip: address.map(str::to_string),
+        ports: Some(vec![ServicePort {
+            port: 80,
+            node_port: Some(node_port),
+            ..Default::default()
+        }]),
+        ..Default::default()
+    }
+}
+
+/// Creates a Service; returns its address, or the server's refusal.
+async fn try_create_service(
+    client: &kube::Client,
+    name: &str,
+    spec: ServiceSpec,
+) -> Result<String, Box<Status>> {
+    let service = Service {
+        metadata: ObjectMeta {
+            name: Some(name.to_string()),
+            ..Default::default()
+        },
+        spec: Some(spec),
+        ..Default::default()
+    };
+
     let services: Api<Service> = Api::namespaced(client.clone(), "default");
-    match services
-        .create(&PostParams::default(), &service(name, &spec))
-        .await
-    {
+    match services.create(&PostParams::default(), &service).await {
         Ok(created) => Ok(created.spec.unwrap().cluster_ip.unwrap()),
-        Err(kube::Error::Api(status)) => Err(status.message),
+        Err(kube::Error::Api(status)) => Err(status),
         Err(error) => panic!("{error}"),
     }
 }
@@ -257,33 +277,46 @@ async fn allocations_at_one_server_hold_at_the_other() {
     let post = PostParams::default();
 
     // A port taken at one server is taken at the other.
-    let port = json!({"type": "NodePort", "nodePort": 30_100});
+    let port = node_port_spec(None, 30_100);
     try_create_service(&first, "web", port.clone()).await.unwrap();
     let refused = try_create_service(&second, "other", port).await.unwrap_err();
     assert!(
-        refused.contains("provided port is already allocated"),
+        refused.message.contains("provided port is already allocated"),
         "{refused}"
     );
+
     // Once released at one server, it is free at the other.
     let services: Api<Service> = Api::namespaced(first.clone(), "default");
     services.delete("web", &DeleteParams::default()).await.unwrap();
-    let with_fixed_ip = json!({"type": "NodePort", "nodePort": 30_100, "clusterIP": "10.77.0.3"});
+    let with_fixed_ip = node_port_spec(Some("10.77.0.3"), 30_100);
     try_create_service(&second, "other", with_fixed_ip).await.unwrap();
 
     // More ports than etcd accepts operations in one transaction.
-    let ports = (0..130).map(|i| json!({"name": format!("p{i}"), "port": 1000 + i, "nodePort": 31_000 + i}));
-    let multi_port = json!({"metadata": {"name": "many"}, "spec": {
-        "type": "NodePort", "clusterIP": "10.77.0.4", "ports": ports.collect::<Vec<_>>(),
-    }});
+    let mut ports = Vec::new();
+    for index in 0..130 {
+        ports.push(json!({
+            "name": format!("p{index}"),
+            "port": 1000 + index,
+            "nodePort": 31_000 + index,
+        }));
+    }
+    let multi_port = json!({
+        "metadata": {"name": "many"},
+        "spec": {
+            "type": "NodePort",
+            "clusterIP": "10.77.0.4",
+            "ports": ports,
+        },
+    });
     let multi_port: Service = serde_json::from_value(multi_port).unwrap();
     services.create(&post, &multi_port).await.unwrap();
 
-    let port = json!({"type": "NodePort", "nodePort": 31_129, "clusterIP": "10.77.0.5"});
+    let port = node_port_spec(Some("10.77.0.5"), 31_129);
     let refused = try_create_service(&second, "late", port.clone())
         .await
         .unwrap_err();
     assert!(
-        refused.contains("provided port is already allocated"),
+        refused.message.contains("provided port is already allocated"),
         "{refused}"
     );
 
@@ -292,31 +325,42 @@ async fn allocations_at_one_server_hold_at_the_other() {
     services.delete("late", &DeleteParams::default()).await.unwrap();
 
     // The same for an address, and for an exhausted range.
-    let taken = try_create_service(&first, "a", json!({"clusterIP": "10.77.0.5"}))
+    let taken = try_create_service(&first, "a", cluster_ip_spec(Some("10.77.0.5")))
         .await
         .unwrap();
-    let refused = try_create_service(&second, "b", json!({"clusterIP": taken}))
+    let refused = try_create_service(&second, "b", cluster_ip_spec(Some(taken.as_str())))
         .await
         .unwrap_err();
-    assert!(refused.contains("provided IP is already allocated"), "{refused}");
+    assert!(
+        refused.message.contains("provided IP is already allocated"),
+        "{refused}"
+    );
+
     for turn in 0..2 {
-        try_create_service(&first, &format!("fill{turn}"), json!({}))
+        try_create_service(&first, &format!("fill{turn}"), cluster_ip_spec(None))
             .await
             .unwrap();
     }
     for client in [&first, &second] {
-        let refused = try_create_service(client, "full", json!({})).await.unwrap_err();
-        assert!(refused.contains("failed to allocate"), "{refused}");
+        let refused = try_create_service(client, "full", cluster_ip_spec(None))
+            .await
+            .unwrap_err();
+        assert!(refused.message.contains("failed to allocate"), "{refused}");
     }
 
     // A range created at one server is used by the other at once.
     let ranges: Api<ServiceCIDR> = Api::all(first.clone());
-    let range = json!({"metadata": {"name": "more"}, "spec": {"cidrs": ["10.78.0.0/29"]}});
+    let range = json!({
+        "metadata": {"name": "more"},
+        "spec": {"cidrs": ["10.78.0.0/29"]},
+    });
     ranges
         .create(&post, &serde_json::from_value(range).unwrap())
         .await
         .unwrap();
-    let drawn = try_create_service(&second, "drawn", json!({})).await.unwrap();
+    let drawn = try_create_service(&second, "drawn", cluster_ip_spec(None))
+        .await
+        .unwrap();
     assert!(drawn.starts_with("10.78.0."), "{drawn}");
 
     // An address that belongs to another object, here a Gateway, is never allocated to a Service.
@@ -326,18 +370,31 @@ async fn allocations_at_one_server_hold_at_the_other() {
     } else {
         "10.78.0.6"
     };
-    let foreign = json!({"metadata": {"name": foreign_address}, "spec": {"parentRef": {
-        "group": "gateway.networking.k8s.io", "resource": "gateways", "namespace": "edge", "name": "front",
-    }}});
+    let foreign = json!({
+        "metadata": {"name": foreign_address},
+        "spec": {
+            "parentRef": {
+                "group": "gateway.networking.k8s.io",
+                "resource": "gateways",
+                "namespace": "edge",
+                "name": "front",
+            },
+        },
+    });
     addresses
         .create(&post, &serde_json::from_value(foreign).unwrap())
         .await
         .unwrap();
-    let spec_with_foreign_ip = json!({"clusterIP": foreign_address});
+
+    let spec_with_foreign_ip = cluster_ip_spec(Some(foreign_address));
     let refused = try_create_service(&second, "gateway", spec_with_foreign_ip.clone())
         .await
         .unwrap_err();
-    assert!(refused.contains("provided IP is already allocated"), "{refused}");
+    assert!(
+        refused.message.contains("provided IP is already allocated"),
+        "{refused}"
+    );
+
     addresses
         .delete(foreign_address, &DeleteParams::default())
         .await
@@ -361,6 +418,7 @@ async fn allocations_at_one_server_hold_at_the_other() {
             .deletion_timestamp
             .is_some()
     );
+
     for name in ["drawn", "gateway"] {
         services.delete(name, &DeleteParams::default()).await.unwrap();
     }

@@ -14,16 +14,66 @@ use svcnet_e2e::CommandOutput;
 use crate::etcd::Etcd;
 use crate::process::Server;
 
-fn store(args: &[&str], data_dir: &Path, kubeconfig: &Path) -> CommandOutput {
+/// The commands of `svcnet store`, for the files of one server.
+struct Store {
+    data_dir: PathBuf,
+    kubeconfig: PathBuf,
+}
+
+impl Store {
+    fn of(server: &Server) -> Self {
+        Self {
+            data_dir: server.data_dir(),
+            kubeconfig: server.kubeconfig(),
+        }
+    }
+
+    fn snapshot(&self, args: &[&str]) -> CommandOutput {
+        let mut command = store_command("snapshot", args);
+        command.arg("--kubeconfig").arg(&self.kubeconfig);
+        command.output().unwrap().into()
+    }
+
+    fn check(&self) -> CommandOutput {
+        let mut command = store_command("check", &[]);
+        command.arg("--data-dir").arg(&self.data_dir);
+        command.arg("--kubeconfig").arg(&self.kubeconfig);
+        command.output().unwrap().into()
+    }
+
+    fn restore(&self, file: &str, flags: &[&str]) -> CommandOutput {
+        let mut command = store_command("restore", &[file]);
+        command.args(flags).arg("--data-dir").arg(&self.data_dir);
+        command.output().unwrap().into()
+    }
+
+    fn salvage(&self, file: &str) -> CommandOutput {
+        let mut command = store_command("salvage", &[file]);
+        command.arg("--data-dir").arg(&self.data_dir);
+        command.output().unwrap().into()
+    }
+}
+
+fn store_command(verb: &str, args: &[&str]) -> Command {
     let mut command = svcnet_e2e::command();
-    command.arg("store").args(args);
-    if args[0] != "snapshot" {
-        command.arg("--data-dir").arg(data_dir);
-    }
-    if args[0] != "restore" && args[0] != "salvage" {
-        command.arg("--kubeconfig").arg(kubeconfig);
-    }
-    command.env_remove("KUBECONFIG").output().unwrap().into()
+    command.args(["store", verb]).args(args);
+    command
+}
+
+fn config_map() -> ConfigMap {
+    let map = json!({
+        "metadata": {"name": "a"},
+        "data": {"x": "y"},
+    });
+    serde_json::from_value(map).unwrap()
+}
+
+fn secret() -> Secret {
+    let secret = json!({
+        "metadata": {"name": "s"},
+        "stringData": {"x": "y"},
+    });
+    serde_json::from_value(secret).unwrap()
 }
 
 fn revision(text: Option<String>) -> u64 {
@@ -38,34 +88,27 @@ async fn a_snapshot_of_a_running_server_comes_back() {
 
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "default");
     let secrets: Api<Secret> = Api::namespaced(client.clone(), "default");
-    let map: ConfigMap =
-        serde_json::from_value(json!({"metadata": {"name": "a"}, "data": {"x": "y"}})).unwrap();
-    let secret: Secret =
-        serde_json::from_value(json!({"metadata": {"name": "s"}, "stringData": {"x": "y"}})).unwrap();
-    let original = maps.create(&PostParams::default(), &map).await.unwrap();
-    secrets.create(&PostParams::default(), &secret).await.unwrap();
+    let original = maps.create(&PostParams::default(), &config_map()).await.unwrap();
+    secrets.create(&PostParams::default(), &secret()).await.unwrap();
 
-    let data = server.data_dir();
-    let kubeconfig = server.kubeconfig();
-    let run = |args: &[&str]| store(args, &data, &kubeconfig);
-
+    let store = Store::of(&server);
     let file = dir.path().join("snapshot").display().to_string();
-    assert!(run(&["snapshot", &file]).text().contains(&file));
-    assert!(run(&["snapshot", &file]).err.contains("already exists"));
+    assert!(store.snapshot(&[&file]).text().contains(&file));
+    assert!(store.snapshot(&[&file]).err.contains("already exists"));
     assert!(
         !std::fs::read(&file).unwrap().windows(4).any(|w| w == b"eQ=="),
         "the Secret's value"
     );
 
-    let report = run(&["check"]);
+    let report = store.check();
     assert!(
         report.text().contains("configmaps") && report.text().contains("its datastore is sled"),
         "{report:?}"
     );
 
-    let refused = run(&["restore", &file]);
+    let refused = store.restore(&file, &[]);
     assert!(!refused.ok && refused.err.contains("--force"), "{refused:?}");
-    let refused = run(&["restore", &file, "--force"]);
+    let refused = store.restore(&file, &["--force"]);
     assert!(!refused.ok && refused.err.contains("in use"), "{refused:?}");
 
     // After the snapshot, one object is deleted and another created.
@@ -73,35 +116,26 @@ async fn a_snapshot_of_a_running_server_comes_back() {
     let late: ConfigMap = serde_json::from_value(json!({"metadata": {"name": "late"}})).unwrap();
     let late = maps.create(&PostParams::default(), &late).await.unwrap();
     server.kill();
-    let checked = run(&["check"]);
+    let checked = store.check();
     assert!(checked.text().contains("is intact"), "{checked:?}");
 
-    let stopped = dir.path().join("stopped");
-    let salvaged = dir.path().join("salvaged");
-    run(&[
-        "snapshot",
-        stopped.to_str().unwrap(),
-        "--data-dir",
-        data.to_str().unwrap(),
-    ])
-    .text();
-    assert!(
-        run(&["salvage", salvaged.to_str().unwrap()])
-            .text()
-            .contains("nothing was lost")
-    );
+    let stopped = dir.path().join("stopped").display().to_string();
+    let salvaged = dir.path().join("salvaged").display().to_string();
+    let data_dir = server.data_dir().display().to_string();
+    store.snapshot(&[&stopped, "--data-dir", &data_dir]).text();
+    assert!(store.salvage(&salvaged).text().contains("nothing was lost"));
     assert!(std::fs::read(stopped).unwrap() == std::fs::read(salvaged).unwrap());
 
     let truncated = dir.path().join("cut").display().to_string();
     let bytes = std::fs::read(&file).unwrap();
     std::fs::write(&truncated, &bytes[..bytes.len() - 1]).unwrap();
-    let refused = run(&["restore", &truncated, "--force"]);
+    let refused = store.restore(&truncated, &["--force"]);
     assert!(
         !refused.ok && refused.err.contains("truncated or corrupted"),
         "{refused:?}"
     );
 
-    let restored = run(&["restore", &file, "--force"]);
+    let restored = store.restore(&file, &["--force"]);
     assert!(restored.text().contains("objects restored"), "{restored:?}");
 
     let client = server.start().await;
@@ -115,14 +149,40 @@ async fn a_snapshot_of_a_running_server_comes_back() {
     assert!(revision(list.metadata.resource_version) > revision(late.metadata.resource_version));
 }
 
-fn collect_files(dir: &Path, found: &mut BTreeMap<PathBuf, (u64, SystemTime)>) {
+#[derive(Debug, PartialEq, Eq)]
+struct FileState {
+    length: u64,
+    modified: SystemTime,
+}
+
+/// What changes when a server writes to its disk.
+#[derive(Debug, PartialEq, Eq)]
+struct DiskState {
+    files: BTreeMap<PathBuf, FileState>,
+    bytes_written: u64,
+}
+
+fn disk_state(server: &Server) -> DiskState {
+    let mut files = BTreeMap::new();
+    collect_files(&server.data_dir(), &mut files);
+    DiskState {
+        files,
+        bytes_written: bytes_written(server.pid()),
+    }
+}
+
+fn collect_files(dir: &Path, found: &mut BTreeMap<PathBuf, FileState>) {
     for entry in std::fs::read_dir(dir).unwrap() {
         let entry = entry.unwrap();
         let metadata = entry.metadata().unwrap();
         if metadata.is_dir() {
             collect_files(&entry.path(), found);
         } else {
-            found.insert(entry.path(), (metadata.len(), metadata.modified().unwrap()));
+            let state = FileState {
+                length: metadata.len(),
+                modified: metadata.modified().unwrap(),
+            };
+            found.insert(entry.path(), state);
         }
     }
 }
@@ -139,21 +199,17 @@ async fn an_idle_server_writes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let mut server = Server::new(dir.path(), "one", &[]);
     server.start().await;
+
     // The controllers renew their Lease every two seconds, and check the default objects every five. Work
     // left from the start is over after one quiet interval; a server that writes all the time never has one.
-    let state = || {
-        let mut found = BTreeMap::new();
-        collect_files(&server.data_dir(), &mut found);
-        (found, bytes_written(server.pid()))
-    };
     for _ in 0..5 {
-        let before = state();
+        let before = disk_state(&server);
         tokio::time::sleep(Duration::from_secs(6)).await;
-        if state() == before {
+        if disk_state(&server) == before {
             return;
         }
     }
-    panic!("it keeps writing: {:?}", state());
+    panic!("it keeps writing: {:?}", disk_state(&server));
 }
 
 /// What a restored server must have in common with the original.
@@ -163,16 +219,17 @@ async fn assert_restored(client: &kube::Client, original: &ConfigMap, web: &str)
     let services: Api<Service> = Api::namespaced(client.clone(), "default");
 
     let map = maps.get("a").await.unwrap();
-    assert_eq!(
-        (&map.data, &map.metadata.uid),
-        (&original.data, &original.metadata.uid)
-    );
+    assert_eq!(map.data, original.data);
+    assert_eq!(map.metadata.uid, original.metadata.uid);
     assert_eq!(secrets.get("s").await.unwrap().data.unwrap()["x"].0, b"y");
     let spec = services.get("web").await.unwrap().spec.unwrap();
     assert_eq!(spec.cluster_ip.as_deref(), Some(web));
 
     // Allocations are restored too: the address is not given out again.
-    let again = json!({"metadata": {"name": "again"}, "spec": {"clusterIP": web, "ports": [{"port": 80}]}});
+    let again = json!({
+        "metadata": {"name": "again"},
+        "spec": {"clusterIP": web, "ports": [{"port": 80}]},
+    });
     let again: Service = serde_json::from_value(again).unwrap();
     let refused = services.create(&PostParams::default(), &again).await;
     assert!(
@@ -189,20 +246,18 @@ async fn a_snapshot_moves_a_cluster_to_an_etcd_and_back() {
     let client = server.start().await;
 
     let post = PostParams::default();
-    let map: ConfigMap =
-        serde_json::from_value(json!({"metadata": {"name": "a"}, "data": {"x": "y"}})).unwrap();
-    let secret: Secret =
-        serde_json::from_value(json!({"metadata": {"name": "s"}, "stringData": {"x": "y"}})).unwrap();
-    let web: Service =
-        serde_json::from_value(json!({"metadata": {"name": "web"}, "spec": {"ports": [{"port": 80}]}}))
-            .unwrap();
+    let web = json!({
+        "metadata": {"name": "web"},
+        "spec": {"ports": [{"port": 80}]},
+    });
+    let web: Service = serde_json::from_value(web).unwrap();
 
     let original = Api::namespaced(client.clone(), "default")
-        .create(&post, &map)
+        .create(&post, &config_map())
         .await
         .unwrap();
     Api::namespaced(client.clone(), "default")
-        .create(&post, &secret)
+        .create(&post, &secret())
         .await
         .unwrap();
     let web = Api::namespaced(client.clone(), "default")
@@ -211,11 +266,9 @@ async fn a_snapshot_moves_a_cluster_to_an_etcd_and_back() {
         .unwrap();
     let web = web.spec.unwrap().cluster_ip.unwrap();
 
-    let data = server.data_dir();
-    let kubeconfig = server.kubeconfig();
-    let run = |args: &[&str]| store(args, &data, &kubeconfig);
+    let store = Store::of(&server);
     let from_sled = etcd.file("sled.snapshot").display().to_string();
-    run(&["snapshot", &from_sled]).text();
+    store.snapshot(&[&from_sled]).text();
 
     // A token is not an API object, but is part of the snapshot.
     let created = svcnet_e2e::command()
@@ -228,20 +281,19 @@ async fn a_snapshot_moves_a_cluster_to_an_etcd_and_back() {
             "0",
             "--kubeconfig",
         ])
-        .arg(&kubeconfig)
+        .arg(server.kubeconfig())
         .output();
     let viewer = CommandOutput::from(created.unwrap()).text().to_string();
     let with_token = etcd.file("token.snapshot").display().to_string();
-    run(&["snapshot", &with_token]).text();
+    store.snapshot(&[&with_token]).text();
 
     let token = server.token();
     server.stop();
 
     let on_etcd = Server::etcd_args(&etcd, &token);
     let datastore_args: Vec<&str> = on_etcd[..8].iter().map(String::as_str).collect();
-    let restore =
-        |file: &str, force: &[&str]| run(&[&["restore", file][..], &datastore_args, force].concat());
-    let done = restore(&with_token, &[]);
+    let forced_args = [&datastore_args[..], &["--force"]].concat();
+    let done = store.restore(&with_token, &datastore_args);
     assert!(done.text().contains("objects restored to etcd"), "{done:?}");
 
     let mut server = Server::new(&dir, "one", &on_etcd);
@@ -268,7 +320,7 @@ async fn a_snapshot_moves_a_cluster_to_an_etcd_and_back() {
         .output();
     assert_eq!(CommandOutput::from(viewing.unwrap()).text(), "configmap/a");
 
-    let refused = restore(&from_sled, &["--force"]);
+    let refused = store.restore(&from_sled, &forced_args);
     assert!(
         !refused.ok && refused.err.contains("servers are running on this etcd"),
         "{refused:?}"
@@ -282,16 +334,16 @@ async fn a_snapshot_moves_a_cluster_to_an_etcd_and_back() {
         .unwrap();
 
     let from_etcd = etcd.file("etcd.snapshot").display().to_string();
-    run(&["snapshot", &from_etcd]).text();
+    store.snapshot(&[&from_etcd]).text();
     server.stop();
 
-    let refused = restore(&from_sled, &[]);
+    let refused = store.restore(&from_sled, &datastore_args);
     assert!(!refused.ok && refused.err.contains("--force"), "{refused:?}");
-    let forced = restore(&from_sled, &["--force"]);
+    let forced = store.restore(&from_sled, &forced_args);
     let mut lines = forced.text().lines();
     let saved = lines.find_map(|line| line.strip_prefix("the replaced objects are now in the snapshot "));
-    assert!(run(&["restore", saved.unwrap(), "--force"]).ok);
-    assert!(run(&["restore", &from_etcd, "--force"]).ok);
+    assert!(store.restore(saved.unwrap(), &["--force"]).ok);
+    assert!(store.restore(&from_etcd, &["--force"]).ok);
 
     let mut server = Server::new(&dir, "one", &[]);
     let client = server.start().await;
@@ -304,7 +356,8 @@ async fn a_snapshot_moves_a_cluster_to_an_etcd_and_back() {
     let mut server = Server::new(&dir, "one", &on_etcd);
     let client = server.start().await;
     let maps: Api<ConfigMap> = Api::namespaced(client, "default");
-    assert!(maps.get_opt("a").await.unwrap().is_some() && maps.get_opt("late").await.unwrap().is_none());
+    assert!(maps.get_opt("a").await.unwrap().is_some());
+    assert!(maps.get_opt("late").await.unwrap().is_none());
 }
 
 #[tokio::test(flavor = "multi_thread")]

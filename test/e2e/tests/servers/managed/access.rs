@@ -45,8 +45,12 @@ fn get(url: &str, credential: &Credential) -> Response {
     curl.args(["--write-out", "\n%{http_code}", url]);
     match credential {
         Credential::Nothing => {}
-        Credential::Token(token) => _ = curl.args(["--header", &format!("Authorization: Bearer {token}")]),
-        Credential::Certificate(file) => _ = curl.args(["--cert", file]),
+        Credential::Token(token) => {
+            curl.args(["--header", &format!("Authorization: Bearer {token}")]);
+        }
+        Credential::Certificate(file) => {
+            curl.args(["--cert", file]);
+        }
     }
 
     let output: CommandOutput = curl.output().unwrap().into();

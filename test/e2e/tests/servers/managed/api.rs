@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use http::Method;
 use serde_json::{Value, json};
 
 use super::sandbox::poll;
@@ -38,11 +39,11 @@ impl Api {
     }
 
     pub(super) fn get(&self, path: &str) -> anyhow::Result<Value> {
-        self.send("GET", path, Vec::new())
+        self.send(Method::GET, path, Vec::new())
     }
 
     fn post(&self, collection: &str, object: &Value) -> anyhow::Result<Value> {
-        self.send("POST", collection, object.to_string().into_bytes())
+        self.send(Method::POST, collection, object.to_string().into_bytes())
     }
 
     /// Repeats the request until the object exists, and returns it.
@@ -82,9 +83,9 @@ impl Api {
             .unwrap()
     }
 
-    fn send(&self, method: &str, path: &str, body: Vec<u8>) -> anyhow::Result<Value> {
+    fn send(&self, method: Method, path: &str, body: Vec<u8>) -> anyhow::Result<Value> {
         let request = http::Request::builder()
-            .method(method)
+            .method(method.clone())
             .uri(path)
             .header("content-type", "application/json")
             .body(body)?;
@@ -176,7 +177,11 @@ impl Drop for Writer {
 }
 
 pub(super) fn config_map(name: &str) -> Value {
-    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}})
+    json!({
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {"name": name},
+    })
 }
 
 pub(super) fn name_of(object: &Value) -> &str {

@@ -48,9 +48,10 @@ fn a_conversion_keeps_every_object_token_and_agent() {
             let metrics = agent.get_locally("/metrics")?;
             let count = metrics
                 .lines()
-                .find_map(|line| line.strip_prefix("svcnet_proxy_services "));
+                .find_map(|line| line.strip_prefix("svcnet_proxy_services "))
+                .and_then(|count| count.parse::<u32>().ok());
             // `kubernetes`, `kube-dns`, `web` and the new one.
-            ensure!(count == Some("4"), "it has {count:?}");
+            ensure!(count == Some(4), "it has {count:?}");
             Ok(())
         });
     });
@@ -82,7 +83,8 @@ fn a_failed_conversion_says_that_the_old_store_stays_in_use() {
     });
 }
 
-/// Kills a conversion that cannot reach its etcd, and so has certainly not committed. That etcd keeps running.
+/// Kills a conversion that cannot reach its etcd, and so has certainly not committed. That etcd keeps
+/// running.
 fn abort_conversion(server: &mut Host) {
     server.etcd.block(CLIENT_PORT, Direction::Outgoing);
     server.spawn(CONVERT);

@@ -136,7 +136,9 @@ fn a_joiner_that_is_killed_as_a_voter_restores_the_quorum() {
 fn a_join_can_be_killed_at_any_moment() {
     sandbox::run(|| {
         let mut random = seeded_random();
-        let [mut first, mut second, mut joiner] = [1, 2, 3].map(Host::server);
+        let mut first = Host::server(1);
+        let mut second = Host::server(2);
+        let mut joiner = Host::server(3);
         first.start(&["--cluster-init"]);
         second.join(&first);
         let token = first.servers_token();

@@ -1,5 +1,7 @@
 //! Objects and tokens of each way in which a server stores them, to compare before and after a move.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
 
 use super::access::{Credential, assert_code};
@@ -26,8 +28,8 @@ const COLLECTIONS: [&str; 9] = [
 const FILLER_BYTES: usize = 50_000;
 
 pub(super) struct Objects {
-    /// With their collections.
-    objects: Vec<(&'static str, Value)>,
+    /// By the path of their collection.
+    objects: BTreeMap<&'static str, Vec<Value>>,
     revision: u64,
     token_list: String,
     valid_tokens: [Credential; 2],
@@ -46,12 +48,11 @@ impl Objects {
             account_token(server),
         ];
 
-        let mut objects = Vec::new();
+        let mut objects = BTreeMap::new();
         for collection in COLLECTIONS {
-            for object in server.api().list(collection) {
-                objects.push((collection, object));
-            }
+            objects.insert(collection, server.api().list(collection));
         }
+
         Self {
             objects,
             revision: server.api().revision(),
@@ -66,7 +67,7 @@ impl Objects {
         let api = server.api();
         for collection in COLLECTIONS {
             let stored = api.list(collection);
-            for (_, old) in self.objects.iter().filter(|(own, _)| *own == collection) {
+            for old in &self.objects[collection] {
                 let name = name_of(old);
                 let new = stored.iter().find(|new| name_of(new) == name);
                 let new = new.unwrap_or_else(|| panic!("{collection}/{name} is lost"));
@@ -99,31 +100,53 @@ pub(super) fn create_fillers(server: &Host, count: usize) {
 
 pub(super) fn create_service(server: &Host, name: &str) {
     let service = json!({
-        "apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": {"name": name},
         "spec": {"type": "NodePort", "ports": [{"port": 80}]},
     });
     server.api().create(SERVICES, &service);
 }
 
 fn create_objects(server: &Host) {
-    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+    let schema = json!({
+        "openAPIV3Schema": {
+            "type": "object",
+            "x-kubernetes-preserve-unknown-fields": true,
+        },
+    });
     let definition = json!({
-        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": "CustomResourceDefinition",
         "metadata": {"name": "widgets.example.test"},
         "spec": {
-            "group": "example.test", "scope": "Namespaced", "names": {"plural": "widgets", "kind": "Widget"},
-            "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
+            "group": "example.test",
+            "scope": "Namespaced",
+            "names": {"plural": "widgets", "kind": "Widget"},
+            "versions": [{
+                "name": "v1",
+                "served": true,
+                "storage": true,
+                "schema": schema,
+            }],
         },
     });
     let widget = json!({
-        "apiVersion": "example.test/v1", "kind": "Widget", "metadata": {"name": "first"}, "spec": {"size": 3},
+        "apiVersion": "example.test/v1",
+        "kind": "Widget",
+        "metadata": {"name": "first"},
+        "spec": {"size": 3},
     });
     let secret = json!({
-        "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "login"},
+        "apiVersion": "v1",
+        "kind": "Secret",
+        "metadata": {"name": "login"},
         "stringData": {"password": "sesame"},
     });
     let lease = json!({
-        "apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "operator"},
+        "apiVersion": "coordination.k8s.io/v1",
+        "kind": "Lease",
+        "metadata": {"name": "operator"},
         "spec": {"holderIdentity": "operator-1"},
     });
 
@@ -141,7 +164,9 @@ fn create_objects(server: &Host) {
 /// A token that stays valid only if its signing key and its account's UID do.
 fn account_token(server: &Host) -> String {
     let request = json!({
-        "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "metadata": {"name": "default"},
+        "apiVersion": "authentication.k8s.io/v1",
+        "kind": "TokenRequest",
+        "metadata": {"name": "default"},
         "spec": {"audiences": []},
     });
     let issued = server.api().create(
@@ -154,8 +179,12 @@ fn account_token(server: &Host) -> String {
 /// What neither a controller nor a new revision changes.
 fn lasting_parts(collection: &str, object: &Value) -> Value {
     let metadata = &object["metadata"];
-    let mut parts =
-        json!({"uid": metadata["uid"], "created": metadata["creationTimestamp"], "data": object["data"]});
+    let mut parts = json!({
+        "uid": metadata["uid"],
+        "created": metadata["creationTimestamp"],
+        "data": object["data"],
+    });
+
     // The taints of a Node follow its readiness.
     if collection != NODES {
         parts["spec"] = object["spec"].clone();

@@ -118,7 +118,8 @@ fn a_reset_from_a_snapshot_excludes_the_running_members() {
     });
 }
 
-/// Checks the diagnosis of the last of three servers: while its API runs, and after restarts, when it does not.
+/// Checks the diagnosis of the last of three servers: while its API runs, and after restarts, when it does
+/// not.
 fn assert_outage_is_explained(survivor: &mut Host) {
     poll("the API reports the lost quorum", || {
         let report: Report = serde_json::from_value(survivor.api().get("/svcnet/v1/etcd")?)?;

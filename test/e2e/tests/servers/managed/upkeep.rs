@@ -38,7 +38,8 @@ fn etcd_outlives_its_certificates_without_a_restart() {
         await_expiry(&servers[2..]);
         servers[2].start(&[]);
         assert_working(&servers, &writers);
-        assert_eq!([servers[0].etcd.pid(), servers[1].etcd.pid()], pids[..2]);
+        assert_eq!(servers[0].etcd.pid(), pids[0]);
+        assert_eq!(servers[1].etcd.pid(), pids[1]);
     });
 }
 

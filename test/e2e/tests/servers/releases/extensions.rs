@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use kube::core::Status;
 use serde_json::{Value, json};
 use svcnet_api::Fields as _;
 
@@ -32,11 +33,15 @@ pub(super) async fn assert_kept(client: &kube::Client, release: &Path) {
     assert_eq!(accepted["spec"]["colour"], "grey");
 
     let refused = try_create(client, SHELVES, &shelf(101)).await.unwrap_err();
-    assert!(refused.contains("at most 100 slots"), "{refused}");
+    assert!(refused.message.contains("at most 100 slots"), "{refused}");
 
-    let draft = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "draft-1"}});
+    let draft = json!({
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {"name": "draft-1"},
+    });
     let refused = try_create(client, CONFIG_MAPS, &draft).await.unwrap_err();
-    assert!(refused.contains("drafts are not stored"), "{refused}");
+    assert!(refused.message.contains("drafts are not stored"), "{refused}");
 }
 
 fn is_built_in_definition(object: &Value) -> bool {
@@ -59,16 +64,23 @@ fn remove_schemas(definition: &mut Value) {
 
 fn shelf(slots: u32) -> Value {
     json!({
-        "apiVersion": "shop.example.org/v1", "kind": "Shelf",
-        "metadata": {"name": "new"}, "spec": {"slots": slots},
+        "apiVersion": "shop.example.org/v1",
+        "kind": "Shelf",
+        "metadata": {"name": "new"},
+        "spec": {"slots": slots},
     })
 }
 
 /// A dry run, which leaves the release's data unchanged.
-async fn try_create(client: &kube::Client, collection: &str, object: &Value) -> Result<Value, String> {
+async fn try_create(client: &kube::Client, collection: &str, object: &Value) -> Result<Value, Box<Status>> {
     let request = http::Request::post(format!("{collection}?dryRun=All"))
         .header("content-type", "application/json")
         .body(object.to_string().into_bytes())
         .unwrap();
-    client.request(request).await.map_err(|error| error.to_string())
+
+    match client.request(request).await {
+        Ok(created) => Ok(created),
+        Err(kube::Error::Api(status)) => Err(status),
+        Err(error) => panic!("{error}"),
+    }
 }

@@ -6,6 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use serde_json::Value;
+use svcnet_e2e::chain::dir;
 use svcnet_e2e::{Lab, Upstream, binary, until};
 
 use super::{objects, releases};
@@ -39,6 +40,7 @@ fn a_cluster_keeps_the_metrics_json_keys_and_vpn_clients_of_each_release() {
             "--agent-arg=--upstream-dns=172.30.0.100",
         ]);
         let _upstream = Upstream::start(&lab, "www.example.org.", [192, 0, 2, 80].into());
+
         lab.apply(&fs::read_to_string(release.join("objects.yaml")).unwrap());
         if let Ok(extensions) = fs::read_to_string(release.join("extensions.yaml")) {
             // kubectl refuses custom resources until their definition is established.
@@ -63,15 +65,8 @@ fn a_cluster_keeps_the_metrics_json_keys_and_vpn_clients_of_each_release() {
 fn connect_vpn_client(lab: &Lab, release: &Path) {
     let old = tempfile::tempdir().unwrap();
     let old = super::unpack(&release.join("data-n1.tar.gz"), old.path());
-    let state = lab.state();
-    let members = state["members"].as_array().unwrap();
-    let relay = members.iter().find(|member| member["name"] == "n1").unwrap();
     let key = "wireguard/vpn.key";
-    fs::copy(
-        old.join(key),
-        Path::new(relay["dataDir"].as_str().unwrap()).join(key),
-    )
-    .unwrap();
+    fs::copy(old.join(key), dir(lab, "n1", "dataDir").join(key)).unwrap();
 
     let objects = objects(release);
     let clients = objects
@@ -92,7 +87,9 @@ fn connect_vpn_client(lab: &Lab, release: &Path) {
         grep -v '^Address\|^DNS' "$2" | wg setconf "$1" /dev/stdin
         ip address add "$(sed -n 's/^Address = //p' "$2")" dev "$1"
         ip link set "$1" up
-        for network in $(sed -n 's/^AllowedIPs = //p' "$2" | tr -d ,); do ip route replace "$network" dev "$1"; done"#;
+        for network in $(sed -n 's/^AllowedIPs = //p' "$2" | tr -d ,); do
+          ip route replace "$network" dev "$1"
+        done"#;
     let device = format!("old{}", std::process::id());
     let config = release.join("vpn-client.conf");
     lab.exec(
@@ -106,8 +103,11 @@ fn connect_vpn_client(lab: &Lab, release: &Path) {
 #[track_caller]
 fn assert_listed(file: &Path, observe: impl Fn() -> BTreeSet<String>) {
     let listed = fs::read_to_string(file).unwrap();
-    let is_exempt = |line: &&str| cfg!(debug_assertions) && RELEASE_BUILD_KEYS.contains(line);
-    let mut missing: Vec<&str> = listed.lines().filter(|line| !is_exempt(line)).collect();
+    let mut missing: Vec<&str> = listed.lines().collect();
+    if cfg!(debug_assertions) {
+        missing.retain(|line| !RELEASE_BUILD_KEYS.contains(line));
+    }
+
     until(&format!("all of {} is there", file.display()), || {
         let observed = observe();
         missing.retain(|line| !observed.contains(*line));
