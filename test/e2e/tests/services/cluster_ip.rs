@@ -1,6 +1,7 @@
 //! Scenarios 6 to 11: ClusterIP.
 
-use svcnet_e2e::{Lab, until};
+use serde_json::{Value, json};
+use svcnet_e2e::{CommandOutput, Lab, until};
 
 const NGINX: &str = "
 apiVersion: v1
@@ -19,6 +20,7 @@ fn a_cluster_ip_reaches_every_pod_from_everywhere() {
     lab.web();
     lab.pod("visitor", "n1", "app=visitor");
     lab.apply(NGINX);
+
     let url = format!("http://{}/", lab.cluster_ip("nginx"));
     for member in ["n1", "n2", "n3", "visitor", "web1", "web2"] {
         lab.reaches(member, &url, &["web1", "web2"]);
@@ -26,20 +28,23 @@ fn a_cluster_ip_reaches_every_pod_from_everywhere() {
     pods_answer_through_the_api(&lab);
 }
 
+/// Asks a pod for its name, through the API server's proxy for a pod or a Service.
+fn proxied_hostname(lab: &Lab, object: &str) -> CommandOutput {
+    let path = format!("/api/v1/namespaces/default/{object}/proxy/hostname");
+    lab.kubectl(&["get", "--raw", &path])
+}
+
 fn pods_answer_through_the_api(lab: &Lab) {
-    let get = |object: &str| {
-        let path = format!("/api/v1/namespaces/default/{object}/proxy/hostname");
-        lab.kubectl(&["get", "--raw", &path])
-    };
     for service in ["services/nginx", "services/nginx:80"] {
         let response = until("a pod answers", || {
-            let response = get(service);
+            let response = proxied_hostname(lab, service);
             response.ok.then_some(response)
         });
         assert!(["web1", "web2"].contains(&response.text()), "{response:?}");
     }
-    assert_eq!(get("pods/web2:80").text(), "web2");
-    let refused = get("pods/web2:81");
+
+    assert_eq!(proxied_hostname(lab, "pods/web2:80").text(), "web2");
+    let refused = proxied_hostname(lab, "pods/web2:81");
     assert!(
         !refused.ok && refused.err.contains("error trying to reach service"),
         "{refused:?}"
@@ -76,13 +81,19 @@ fn a_chosen_cluster_ip_is_honoured_immutable_and_taken_once() {
     );
 
     let taken = lab.try_apply(&service_with_ip("other", "10.109.113.53"));
-    let message = "spec.clusterIPs: Invalid value: []string{\"10.109.113.53\"}: failed to allocate IP 10.109.113.53: \
-                 provided IP is already allocated";
+    let message = "spec.clusterIPs: Invalid value: []string{\"10.109.113.53\"}: \
+                   failed to allocate IP 10.109.113.53: provided IP is already allocated";
     assert!(!taken.ok && taken.err.contains(message), "{taken:?}");
 
     let outside = lab.try_apply(&service_with_ip("outside", "192.168.7.7"));
     let message = "provided IP is not in the valid range. The range of valid IPs is 10.96.0.0/12";
     assert!(!outside.ok && outside.err.contains(message), "{outside:?}");
+}
+
+#[track_caller]
+fn patch(lab: &Lab, object: &str, changes: &Value) {
+    let ran = lab.kubectl(&["patch", object, "--type=merge", "-p", &changes.to_string()]);
+    assert!(ran.ok, "{ran:?}");
 }
 
 /// Scenario 8.
@@ -119,21 +130,19 @@ fn a_service_follows_its_pods() {
     }
 
     // Without its selector the Service keeps its endpoints until a user writes others.
-    let patch = |object: &str, patch: &str| {
-        let ran = lab.kubectl(&["patch", object, "--type=merge", "-p", patch]);
-        assert!(ran.ok, "{ran:?}");
-    };
-    patch("service/nginx", r#"{"spec": {"selector": null}}"#);
+    patch(&lab, "service/nginx", &json!({"spec": {"selector": null}}));
     lab.apply(&NGINX.replace("name: nginx", "name: next"));
     let next = format!("http://{}/", lab.cluster_ip("next"));
     lab.reaches("n1", &next, &["web1", "web2"]);
     lab.reaches("n1", &url, &["web1", "web2"]);
 
-    let subsets = format!(
-        r#"{{"subsets": [{{"addresses": [{{"ip": "{}"}}], "ports": [{{"port": 80}}]}}]}}"#,
-        lab.pod_ip("web2")
-    );
-    patch("endpoints/nginx", &subsets);
+    let subsets = json!({
+        "subsets": [{
+            "addresses": [{"ip": lab.pod_ip("web2")}],
+            "ports": [{"port": 80}],
+        }],
+    });
+    patch(&lab, "endpoints/nginx", &subsets);
     lab.reaches("n1", &url, &["web2"]);
 }
 
@@ -147,10 +156,10 @@ fn session_affinity_keeps_a_client_on_one_pod() {
     let url = format!("http://{}/", lab.cluster_ip("nginx"));
     let first = until("the Service answers", || {
         let response = lab.curl("n1", &url);
-        response.ok.then(|| response.text().to_string())
+        response.ok.then_some(response)
     });
     for _ in 0..20 {
-        assert_eq!(lab.curl("n1", &url).text(), first);
+        assert_eq!(lab.curl("n1", &url).text(), first.text());
     }
 }
 
@@ -161,6 +170,7 @@ fn a_named_target_port_is_that_of_each_pod() {
     lab.pod_with("web1", "n2", "app=nginx", &["--container-port", "8080=http"]);
     lab.pod_with("web2", "n3", "app=nginx", &["--container-port", "8181=http"]);
     lab.apply(&NGINX.replace("targetPort: 80", "targetPort: http"));
+
     lab.reaches(
         "n1",
         &format!("http://{}/", lab.cluster_ip("nginx")),
@@ -174,6 +184,7 @@ fn connections_without_endpoints_are_refused_not_dropped() {
     let lab = Lab::up(&["--nodes", "2"]);
     lab.pod("visitor", "n1", "app=visitor");
     lab.apply(NGINX);
+
     let url = format!("http://{}/", lab.cluster_ip("nginx"));
     for member in ["n1", "n2", "visitor"] {
         // curl says "Couldn't connect" for a refusal and "timed out" for dropped packets.

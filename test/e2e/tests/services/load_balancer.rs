@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use serde::Deserialize;
 use svcnet_e2e::{CommandOutput, Lab, binary, until};
 
 const SERVICE: &str = "
@@ -221,7 +222,8 @@ fn svcnet_on_n1(lab: &Lab, arguments: &[&str]) -> CommandOutput {
 
 fn pool(name: &str, namespace: &str, range: &str) -> String {
     format!(
-        "apiVersion: metallb.io/v1beta1\nkind: IPAddressPool\nmetadata: {{name: {name}, namespace: {namespace}}}\n\
+        "apiVersion: metallb.io/v1beta1\nkind: IPAddressPool\n\
+         metadata: {{name: {name}, namespace: {namespace}}}\n\
          spec: {{addresses: [{range}]}}\n"
     )
 }
@@ -268,17 +270,42 @@ fn services_are_announced_by_choice() {
     lab.reaches("client", &url, &["web1"]);
 }
 
+#[track_caller]
+fn assert_pool_is_rejected(lab: &Lab, range: &str, message: &str) {
+    let applied = lab.try_apply(&pool("second", "metallb-system", range));
+    assert!(!applied.ok && applied.err.contains(message), "{applied:?}");
+}
+
+#[derive(Debug, PartialEq, Eq, Deserialize)]
+struct PoolUsage {
+    #[serde(rename = "assignedIPv4")]
+    assigned: u64,
+    #[serde(rename = "availableIPv4")]
+    available: u64,
+}
+
+/// The status of a pool, once it has one.
+fn pool_usage(lab: &Lab, pool: &str) -> Option<PoolUsage> {
+    let output = lab.kubectl(&[
+        "-n",
+        "metallb-system",
+        "get",
+        "ipaddresspool",
+        pool,
+        "-o",
+        "jsonpath={.status}",
+    ]);
+    serde_json::from_str(&output.out).ok()
+}
+
 /// Invalid pools are rejected and do not affect the others.
 #[test]
 fn invalid_pools_are_refused() {
     let lab = Lab::up(&["--nodes", "2"]);
     lab.pod("web1", "n2", "app=nginx");
 
-    let assert_rejected = |range: &str, message: &str| {
-        let applied = lab.try_apply(&pool("second", "metallb-system", range));
-        assert!(!applied.ok && applied.err.contains(message), "{applied:?}");
-    };
-    assert_rejected(
+    assert_pool_is_rejected(
+        &lab,
         "172.30.0.11-172.30.0.20",
         "contains nodeIp \"172.30.0.11\" of node \"n1\"",
     );
@@ -298,24 +325,17 @@ fn invalid_pools_are_refused() {
     });
 
     lab.apply(POOL);
-    assert_rejected("172.30.0.250-172.30.0.253", "of pool \"first\"");
+    assert_pool_is_rejected(&lab, "172.30.0.250-172.30.0.253", "of pool \"first\"");
     let ip = external_ip(&lab);
     assert!(ip.starts_with("172.30.0.24"), "{ip}");
     lab.reaches("client", &format!("http://{ip}/"), &["web1"]);
 
-    let used = "{.status.assignedIPv4} {.status.availableIPv4}";
     until("the pool reports what is in use", || {
-        let path = format!("jsonpath={used}");
-        let output = lab.kubectl(&[
-            "-n",
-            "metallb-system",
-            "get",
-            "ipaddresspool",
-            "first",
-            "-o",
-            &path,
-        ]);
-        (output.out == "1 10").then_some(())
+        let expected = PoolUsage {
+            assigned: 1,
+            available: 10,
+        };
+        (pool_usage(&lab, "first")? == expected).then_some(())
     });
     let from = "{.metadata.annotations.metallb\\.io/ip-allocated-from-pool}";
     assert_eq!(lab.value("svc/nginx", from).as_deref(), Some("first"));

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use anyhow::{Context as _, ensure};
 use svcnet_e2e::{Lab, Upstream, until};
 use svcnet_netlink::netns::{NetNs, OwnedNetNs};
 
@@ -129,9 +130,11 @@ fn a_pod_has_its_aliases_where_no_service_has_them() {
     let second = lab.pod_ip("web2");
     let mut both = vec![first.clone(), second];
     both.sort();
-    until("one alias resolves to one pod, and the other to both", || {
-        let found = [lab.dig("n1", &[&fqdn("db")]), lab.dig("web2", &[&fqdn("store")])];
-        (found == [vec![first.clone()], both.clone()]).then_some(())
+    until("one alias resolves to one pod", || {
+        (lab.dig("n1", &[&fqdn("db")]) == [first.clone()]).then_some(())
+    });
+    until("the other alias resolves to both pods", || {
+        (lab.dig("web2", &[&fqdn("store")]) == both).then_some(())
     });
 
     lab.apply(&NGINX.replace("name: nginx", "name: db"));
@@ -203,9 +206,11 @@ fn external_names_are_followed() {
     }
     for name in ["nginx.default.svc.cluster.local", "www.example.com"] {
         for transport in ["+notcp", "+tcp"] {
-            let from = |address: &str| lab.dig_status("client", &["-b", address, transport, name]);
-            assert_eq!(from("172.30.0.100"), "REFUSED", "{name} {transport}");
-            assert_eq!(from("172.30.0.101"), "NOERROR", "{name} {transport}: --dns-allow");
+            let outsider = lab.dig_status("client", &["-b", "172.30.0.100", transport, name]);
+            assert_eq!(outsider, "REFUSED", "{name} {transport}");
+
+            let allowed = lab.dig_status("client", &["-b", "172.30.0.101", transport, name]);
+            assert_eq!(allowed, "NOERROR", "{name} {transport}: --dns-allow");
         }
     }
 
@@ -243,6 +248,7 @@ fn query_over_udp() -> io::Result<Vec<u8>> {
     socket.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     socket.connect(DNS)?;
     socket.send(QUERY)?;
+
     let mut response = vec![0; 512];
     let length = socket.recv(&mut response)?;
     response.truncate(length);
@@ -253,6 +259,7 @@ fn query_over_tcp() -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(DNS)?;
     stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     stream.write_all(&[&(QUERY.len() as u16).to_be_bytes(), QUERY].concat())?;
+
     let mut length = [0; 2];
     stream.read_exact(&mut length)?;
     let mut response = vec![0; u16::from_be_bytes(length).into()];
@@ -260,28 +267,32 @@ fn query_over_tcp() -> io::Result<Vec<u8>> {
     Ok(response)
 }
 
+/// Repeats a query until `stop` is set, and returns the number of responses.
+fn query_until_stopped(query: impl Fn() -> io::Result<Vec<u8>>, stop: &AtomicBool) -> anyhow::Result<u32> {
+    let mut count = 0;
+    while !stop.load(Ordering::Relaxed) {
+        let response = query().with_context(|| format!("query {count}"))?;
+        let response_code = response[3] & 0xf;
+        let answer_count = response[7];
+        ensure!(response_code == 0, "query {count} has failed: {response:?}");
+        ensure!(
+            answer_count == 1,
+            "query {count} has {answer_count} answers: {response:?}"
+        );
+        count += 1;
+    }
+    Ok(count)
+}
+
 #[test]
 fn no_question_is_lost_while_an_agent_restarts() {
     let lab = Lab::up(&["--nodes", "2"]);
+
     let stop = Arc::new(AtomicBool::new(false));
     let clients = [query_over_udp, query_over_tcp].map(|query| {
         let netns = NetNs::open(&lab.namespace("n2")).unwrap();
         let stop = stop.clone();
-        std::thread::spawn(move || {
-            let result = netns.run(|| {
-                let mut count = 0;
-                while !stop.load(Ordering::Relaxed) {
-                    let response = query().map_err(|error| format!("question {count}: {error}"))?;
-                    // No error, and one address.
-                    if (response[3] & 0xf, response[7]) != (0, 1) {
-                        return Err(format!("question {count}: {response:?}"));
-                    }
-                    count += 1;
-                }
-                Ok(count)
-            });
-            result.unwrap()
-        })
+        std::thread::spawn(move || netns.run(|| query_until_stopped(query, &stop)).unwrap())
     });
 
     for _ in 0..3 {
@@ -300,15 +311,14 @@ fn no_question_is_lost_while_an_agent_restarts() {
 fn pods_have_dns_where_another_program_has_port_53() {
     let lab = Lab::up(&["--nodes", "2"]);
     lab.pod("web2", "n2", "app=nginx");
+
     // A killed agent leaves the port to others.
     let stop = ["n2", "--keep-pods", "--signal", "KILL"];
     assert!(lab.lab(&["node", "stop"], &stop).ok);
 
     let netns = NetNs::open(&lab.namespace("n2")).unwrap();
-    let others = netns.run(|| (UdpSocket::bind("0.0.0.0:53"), TcpListener::bind("0.0.0.0:53")));
-    let (udp, tcp) = others.unwrap();
-    let udp = udp.unwrap();
-    let _tcp = tcp.unwrap();
+    let udp = netns.run(|| UdpSocket::bind("0.0.0.0:53")).unwrap().unwrap();
+    let _tcp = netns.run(|| TcpListener::bind("0.0.0.0:53")).unwrap().unwrap();
 
     assert!(lab.lab(&["node", "start"], &["n2"]).ok);
     for member in ["n2", "web2"] {

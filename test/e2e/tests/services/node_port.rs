@@ -1,12 +1,36 @@
 //! Scenarios 12 to 14: NodePort.
 
+use serde_json::json;
 use svcnet_e2e::{Lab, until};
 
-fn service(port: &str) -> String {
-    format!(
-        "apiVersion: v1\nkind: Service\nmetadata: {{name: nginx}}\n\
-         spec: {{type: NodePort, selector: {{app: nginx}}, ports: [{{port: 80, targetPort: 80{port}}}]}}\n"
-    )
+const ECHO: &str = "
+apiVersion: v1
+kind: Service
+metadata: {name: echo}
+spec:
+  type: NodePort
+  selector: {app: echo}
+  ports: [{name: tcp, port: 7000, protocol: TCP}, {name: udp, port: 7000, protocol: UDP}]
+";
+
+/// Without a node port, the server allocates one.
+fn service(name: &str, node_port: Option<u16>) -> String {
+    let mut port = json!({"port": 80, "targetPort": 80});
+    if let Some(node_port) = node_port {
+        port["nodePort"] = node_port.into();
+    }
+
+    let service = json!({
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": {"name": name},
+        "spec": {
+            "type": "NodePort",
+            "selector": {"app": "nginx"},
+            "ports": [port],
+        },
+    });
+    service.to_string()
 }
 
 /// Scenario 12: from outside, on every node including the one without a pod, and on a node's own loopback.
@@ -14,7 +38,7 @@ fn service(port: &str) -> String {
 fn a_node_port_answers_on_every_node() {
     let lab = Lab::up(&[]);
     lab.web();
-    lab.apply(&service(""));
+    lab.apply(&service("nginx", None));
 
     let port = lab.value("svc/nginx", "{.spec.ports[0].nodePort}").unwrap();
     assert!((30000..=32767).contains(&port.parse::<u16>().unwrap()));
@@ -33,19 +57,19 @@ fn a_node_port_answers_on_every_node() {
 #[test]
 fn the_range_is_kept_and_can_be_widened() {
     let lab = Lab::up(&["--nodes", "1"]);
-    lab.apply(&service(", nodePort: 30078"));
+    lab.apply(&service("nginx", Some(30078)));
     assert_eq!(
         lab.value("svc/nginx", "{.spec.ports[0].nodePort}").as_deref(),
         Some("30078")
     );
 
-    let other = |port: u16| service(&format!(", nodePort: {port}")).replace("name: nginx", "name: other");
-    let taken = lab.try_apply(&other(30078));
+    let taken = lab.try_apply(&service("other", Some(30078)));
     let message = "spec.ports[0].nodePort: Invalid value: 30078: provided port is already allocated";
     assert!(!taken.ok && taken.err.contains(message), "{taken:?}");
 
-    let outside = lab.try_apply(&other(33333));
-    let message = "Invalid value: 33333: provided port is not in the valid range. The range of valid ports is 30000-32767";
+    let outside = lab.try_apply(&service("other", Some(33333)));
+    let message = "Invalid value: 33333: provided port is not in the valid range. \
+                   The range of valid ports is 30000-32767";
     assert!(!outside.ok && outside.err.contains(message), "{outside:?}");
 
     assert!(lab.lab(&["node", "stop"], &["n1"]).ok);
@@ -54,7 +78,7 @@ fn the_range_is_kept_and_can_be_widened() {
         &["n1", "--server-arg=--service-node-port-range=30000-40000"],
     );
     assert!(start.ok, "{start:?}");
-    lab.apply(&other(33333));
+    lab.apply(&service("other", Some(33333)));
     assert_eq!(
         lab.value("svc/nginx", "{.spec.ports[0].nodePort}").as_deref(),
         Some("30078")
@@ -73,10 +97,7 @@ fn udp_works_like_tcp() {
             &["--container-port", "7000", "--container-port", "7000/udp"],
         );
     }
-    lab.apply(
-        "apiVersion: v1\nkind: Service\nmetadata: {name: echo}\nspec:\n  type: NodePort\n  selector: {app: echo}\n  \
-         ports: [{name: tcp, port: 7000, protocol: TCP}, {name: udp, port: 7000, protocol: UDP}]\n",
-    );
+    lab.apply(ECHO);
 
     let ports = lab.value("svc/echo", "{.spec.ports[*].nodePort}").unwrap();
     let (tcp, udp) = ports.split_once(' ').unwrap();

@@ -21,10 +21,14 @@ fn the_rules_are_readable_and_health_is_reported() {
                 .all(|part| rules.text().contains(part));
             is_listed.then_some(())
         });
+
         let json = lab.exec(node, &["nft", "-j", "list", "ruleset"]);
-        assert!(serde_json::from_str::<serde_json::Value>(json.text()).unwrap()["nftables"].is_array());
+        let ruleset: serde_json::Value = serde_json::from_str(json.text()).unwrap();
+        assert!(ruleset["nftables"].is_array());
+
         let ready = lab.curl(node, "http://127.0.0.1:10249/readyz");
         assert!(ready.text().contains("[+]proxy ok"), "{ready:?}");
+
         let metrics = lab.curl(node, "http://127.0.0.1:10249/metrics");
         assert!(
             metrics.text().contains("sync_proxy_rules_duration_seconds"),

@@ -3,9 +3,9 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Stdio};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use svcnet_e2e::{Lab, binary, until};
+use svcnet_e2e::{CommandOutput, Lab, binary, until};
 
 const NGINX: &str = "
 apiVersion: v1
@@ -28,17 +28,37 @@ fn local_routes(lab: &Lab, node: &str) -> String {
     list.text().to_string()
 }
 
-fn is_nftables(lab: &Lab, node: &str) -> Option<()> {
-    let tables = tables(lab, node);
-    let has = tables.lines().any(|line| line == "table ip svcnet");
-    (has && local_routes(lab, node).is_empty()).then_some(())
+fn has_table(lab: &Lab, node: &str, table: &str) -> bool {
+    tables(lab, node)
+        .lines()
+        .any(|line| line.strip_prefix("table ") == Some(table))
 }
 
-fn is_userspace(lab: &Lab, node: &str, ip: &str) -> Option<()> {
-    let has_table = tables(lab, node)
-        .lines()
-        .any(|line| line == "table ip svcnet" || line == "table ip6 svcnet");
-    (!has_table && local_routes(lab, node).contains(ip)).then_some(())
+fn is_nftables(lab: &Lab, node: &str) -> bool {
+    has_table(lab, node, "ip svcnet") && local_routes(lab, node).is_empty()
+}
+
+fn is_userspace(lab: &Lab, node: &str, ip: &str) -> bool {
+    !has_table(lab, node, "ip svcnet")
+        && !has_table(lab, node, "ip6 svcnet")
+        && local_routes(lab, node).contains(ip)
+}
+
+fn svcnet_on_n1(lab: &Lab, arguments: &[&str]) -> CommandOutput {
+    let binary = binary().to_string_lossy().into_owned();
+    lab.exec("n1", &[&[binary.as_str()], arguments].concat())
+}
+
+/// Returns the number of requests, all of which have succeeded.
+fn request_until_stopped(lab: &Lab, from: &str, url: &str, stop: &AtomicBool) -> usize {
+    let mut count = 0;
+    while !stop.load(Ordering::Relaxed) {
+        let response = lab.curl(from, url);
+        let at = jiff::Timestamp::now();
+        assert!(response.out.starts_with("web"), "{at}: {from}: {response:?}");
+        count += 1;
+    }
+    count
 }
 
 /// A client connects without pause while the ConfigMap goes through all modes: no connection fails, and a
@@ -57,34 +77,26 @@ fn the_config_map_switches_every_node_without_an_interruption() {
     lab.reaches("visitor", &url, &["web1", "web2"]);
     lab.reaches("client", &outside, &["web1", "web2"]);
     for node in ["n1", "n2", "n3"] {
-        assert_eq!(is_nftables(&lab, node), Some(()), "the default");
+        assert!(is_nftables(&lab, node), "the default");
     }
 
     let stop = AtomicBool::new(false);
-    let request_count = AtomicUsize::new(0);
-    let request_until_stopped = |from: &'static str, url: String| {
-        while !stop.load(Ordering::Relaxed) {
-            let response = lab.curl(from, &url);
-            let at = jiff::Timestamp::now();
-            assert!(response.out.starts_with("web"), "{at}: {from}: {response:?}");
-            request_count.fetch_add(1, Ordering::Relaxed);
-        }
-    };
-
+    let mut request_count = 0;
     std::thread::scope(|threads| {
         let clients = [
-            threads.spawn(|| request_until_stopped("visitor", url.clone())),
-            threads.spawn(|| request_until_stopped("client", outside.clone())),
+            threads.spawn(|| request_until_stopped(&lab, "visitor", &url, &stop)),
+            threads.spawn(|| request_until_stopped(&lab, "client", &outside, &stop)),
         ];
         let switched =
             std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| switch_modes(&lab, &ip, &url)));
         stop.store(true, Ordering::Relaxed);
+
         for client in clients {
-            client.join().expect("no connection fails");
+            request_count += client.join().expect("no connection fails");
         }
         switched.expect("the modes take turns");
     });
-    assert!(request_count.load(Ordering::Relaxed) > 20);
+    assert!(request_count > 20);
 }
 
 /// An open connection from the pod `visitor` to the Service.
@@ -130,7 +142,9 @@ fn switch_modes(lab: &Lab, ip: &str, url: &str) {
 
     lab.set_proxy_mode("userspace");
     for node in ["n1", "n2", "n3"] {
-        until(&format!("{node} uses relays"), || is_userspace(lab, node, ip));
+        until(&format!("{node} uses relays"), || {
+            is_userspace(lab, node, ip).then_some(())
+        });
     }
     assert_eq!(translated.hostname(), first, "a translated connection survives");
     lab.reaches("n1", url, &["web1", "web2"]);
@@ -141,9 +155,9 @@ fn switch_modes(lab: &Lab, ip: &str, url: &str) {
     assert!(second.starts_with("web"), "{second}");
 
     lab.set_proxy_mode("");
-    until("n1 uses nftables", || is_nftables(lab, "n1"));
+    until("n1 uses nftables", || is_nftables(lab, "n1").then_some(()));
     until("n2 uses nftables", || {
-        tables(lab, "n2").contains("table ip svcnet\n").then_some(())
+        has_table(lab, "n2", "ip svcnet").then_some(())
     });
     assert_eq!(relayed.hostname(), second, "a relayed connection survives");
     assert_eq!(translated.hostname(), first);
@@ -151,7 +165,7 @@ fn switch_modes(lab: &Lab, ip: &str, url: &str) {
 
     relayed.close();
     until("n2 keeps nothing for connections that have ended", || {
-        is_nftables(lab, "n2")
+        is_nftables(lab, "n2").then_some(())
     });
     let arp = lab.exec("n2", &["sysctl", "-n", "net.ipv4.conf.all.arp_ignore"]);
     assert_eq!(arp.text(), "0");
@@ -159,19 +173,17 @@ fn switch_modes(lab: &Lab, ip: &str, url: &str) {
 }
 
 fn assert_relays_are_reported(lab: &Lab, ip: &str) {
-    let binary = binary().to_string_lossy().into_owned();
-    let svcnet = |arguments: &[&str]| lab.exec("n1", &[&[binary.as_str()], arguments].concat());
     until("nothing differs", || {
-        let diff = svcnet(&["proxy", "diff"]);
+        let diff = svcnet_on_n1(lab, &["proxy", "diff"]);
         (diff.ok && diff.out.contains("the kernel is up to date:")).then_some(())
     });
 
-    let ruleset = svcnet(&["proxy", "ruleset"]);
+    let ruleset = svcnet_on_n1(lab, &["proxy", "ruleset"]);
     assert!(
         ruleset.text().contains(&format!("listening: {ip}:80 tcp")),
         "{ruleset:?}"
     );
-    let why = svcnet(&["why", "n1", "nginx:80"]);
+    let why = svcnet_on_n1(lab, &["why", "n1", "nginx:80"]);
     assert!(why.ok && why.out.contains("a socket is listening"), "{why:?}");
 }
 
@@ -206,7 +218,7 @@ fn an_unsupported_proxy_mode_falls_back() {
     });
     assert!(describe.contains("using nftables"), "{describe}");
 
-    let status = lab.exec("n1", &[&svcnet_e2e::binary().to_string_lossy(), "status"]);
+    let status = svcnet_on_n1(&lab, &["status"]);
     assert!(
         status
             .out
@@ -227,7 +239,7 @@ fn an_unsupported_proxy_mode_falls_back() {
             .out;
         (events.contains("InvalidProxyConfiguration") && events.contains("ipsv")).then_some(())
     });
-    assert_eq!(is_nftables(&lab, "n1"), Some(()), "the last good mode stays");
+    assert!(is_nftables(&lab, "n1"), "the last good mode stays");
 
     lab.set_proxy_mode("nftables");
     until("the requested mode is active", || {
@@ -236,54 +248,60 @@ fn an_unsupported_proxy_mode_falls_back() {
     });
 }
 
+struct HealthResponse {
+    code: u16,
+    /// The head and the body.
+    text: String,
+}
+
+/// Requests a node's health check port from the client; `None` without a response.
+fn health_check(lab: &Lab, node_address: &str, port: &str) -> Option<HealthResponse> {
+    let url = format!("http://{node_address}:{port}/");
+    let curl = ["curl", "-si", "--max-time", "5", "--noproxy", "*", &url];
+    let text = lab.exec("client", &curl).out;
+
+    let (code, _) = text.strip_prefix("HTTP/1.1 ")?.split_once(' ')?;
+    let code = code.parse().ok()?;
+    Some(HealthResponse { code, text })
+}
+
 /// What load balancers query: the node's /healthz, and the health check of a Service with policy Local.
 #[test]
 fn health_endpoints_match_kube_proxy() {
     let lab = Lab::up(&["--nodes", "2"]);
     lab.pod("web1", "n2", "app=nginx");
     lab.apply(
-        "apiVersion: metallb.io/v1beta1\nkind: IPAddressPool\nmetadata: {name: pool, namespace: metallb-system}\n\
+        "apiVersion: metallb.io/v1beta1\nkind: IPAddressPool\n\
+         metadata: {name: pool, namespace: metallb-system}\n\
          spec: {addresses: [172.30.0.200-172.30.0.210]}\n",
     );
     lab.apply(
         "apiVersion: v1\nkind: Service\nmetadata: {name: nginx}\n\
-         spec: {type: LoadBalancer, externalTrafficPolicy: Local, selector: {app: nginx}, ports: [{port: 80}]}\n",
+         spec: {type: LoadBalancer, externalTrafficPolicy: Local, \
+         selector: {app: nginx}, ports: [{port: 80}]}\n",
     );
 
     let port = until("a port for health checks", || {
         lab.value("svc/nginx", "{.spec.healthCheckNodePort}")
     });
-    let check = |node: &str| {
-        let url = format!("http://{node}:{port}/");
-        lab.exec(
-            "client",
-            &["curl", "-si", "--max-time", "5", "--noproxy", "*", &url],
-        )
-        .out
-    };
 
     let with_endpoint = until("the node with the pod reports healthy", || {
-        let response = check("172.30.0.12");
-        response.starts_with("HTTP/1.1 200 ").then_some(response)
+        health_check(&lab, "172.30.0.12", &port).filter(|response| response.code == 200)
     });
-    assert!(
-        with_endpoint.contains("x-load-balancing-endpoint-weight: 1"),
-        "{with_endpoint}"
-    );
-    assert!(
-        with_endpoint.contains("\"localEndpoints\":1")
-            && with_endpoint.contains("\"serviceProxyHealthy\":true"),
-        "{with_endpoint}"
-    );
+    for expected in [
+        "x-load-balancing-endpoint-weight: 1",
+        r#""localEndpoints":1"#,
+        r#""serviceProxyHealthy":true"#,
+    ] {
+        assert!(with_endpoint.text.contains(expected), "{}", with_endpoint.text);
+    }
 
     let without_endpoint = until("the other node answers, too", || {
-        let response = check("172.30.0.11");
-        (!response.is_empty()).then_some(response)
+        health_check(&lab, "172.30.0.11", &port)
     });
-    assert!(
-        without_endpoint.starts_with("HTTP/1.1 503 ") && without_endpoint.contains("\"localEndpoints\":0"),
-        "{without_endpoint}"
-    );
+    let text = &without_endpoint.text;
+    assert_eq!(without_endpoint.code, 503, "{text}");
+    assert!(text.contains(r#""localEndpoints":0"#), "{text}");
 
     until("the node is eligible for load balancers", || {
         let healthz = lab.curl("client", "http://172.30.0.12:10256/healthz");
