@@ -1,6 +1,6 @@
 //! ClusterIPs: balanced over all endpoints, policy `Local`, no endpoints, other ports.
 
-use crate::stage::Fixture;
+use crate::stage::{Fixture, Mode};
 
 const SERVICES: &str = "
 apiVersion: v1
@@ -30,11 +30,12 @@ fn cluster_addresses() {
 
 #[test]
 fn cluster_addresses_by_relays() {
-    check_tables(&Fixture::up_with_proxy_mode("userspace", &[]));
+    check_tables(&Fixture::up_with_proxy_mode(Mode::Userspace, &[]));
 }
 
 fn check_tables(fixture: &Fixture) {
     fixture.lab.apply(SERVICES);
+
     // Pods keep their source address, except one that reaches itself; all others are masqueraded by the node
     // they came through.
     fixture.check(
@@ -51,6 +52,7 @@ fn check_tables(fixture: &Fixture) {
         client   | vip:81@n2 | refused
         ",
     );
+
     // With internalTrafficPolicy `Local`, traffic stays on the node that it enters.
     fixture.check(
         "here",
@@ -65,6 +67,7 @@ fn check_tables(fixture: &Fixture) {
         client   | vip@n1 | dropped
         ",
     );
+
     fixture.check(
         "nobody",
         "

@@ -7,34 +7,41 @@ use std::net::{IpAddr, TcpListener};
 
 use svcnet_e2e::{binary, until};
 
-use crate::probe::{self, Outcome, Transport};
+use crate::probe::{self, Destination, Outcome, Transport};
 use crate::stage::{Family, Fixture, Mode};
 
 const READY: &str = "{ready: true}";
 const DRAINING: &str = "{ready: false, serving: true, terminating: true}";
 const TERMINATED: &str = "{ready: false, serving: false, terminating: true}";
 
-/// A Service without a selector, and slices with these endpoints: address, node, conditions.
-fn service_with_slices(name: &str, spec: &str, endpoints: &[(&[IpAddr], &str, &str)]) -> String {
+/// The fields of a Service's spec, apart from its port and families.
+const CLUSTER_IP: &str = "type: ClusterIP";
+const NODE_PORT: &str = "type: NodePort";
+const EXTERNAL_LOCAL: &str = "type: NodePort, externalTrafficPolicy: Local";
+const INTERNAL_LOCAL: &str = "internalTrafficPolicy: Local";
+
+/// A Service without a selector, and slices in which the pods web2 and web3 have these conditions.
+fn service_with_slices(fixture: &Fixture, name: &str, spec: &str, web2: &str, web3: &str) -> String {
     let mut manifest = format!(
         "apiVersion: v1\nkind: Service\nmetadata: {{name: {name}}}\n\
-         spec: {{ipFamilyPolicy: RequireDualStack, ports: [{{port: 80}}]{spec}}}\n---\n"
+         spec: {{ipFamilyPolicy: RequireDualStack, ports: [{{port: 80}}], {spec}}}\n---\n"
     );
+
     for family in Family::ALL {
-        let endpoints = endpoints.iter().map(|(addresses, node, conditions)| {
-            let address = family.pick(addresses).unwrap();
-            format!("- {{addresses: ['{address}'], nodeName: {node}, conditions: {conditions}}}\n")
-        });
-        let endpoints: String = endpoints.collect();
-        manifest += &slice(
-            &format!("{name}-{family:?}").to_lowercase(),
-            name,
-            family,
-            80,
-            &endpoints,
-        );
+        let mut endpoints = String::new();
+        for (pod, node, conditions) in [("web2", "n2", web2), ("web3", "n3", web3)] {
+            let address = family.pick(fixture.addresses(pod)).unwrap();
+            endpoints += &endpoint(address, node, conditions);
+        }
+
+        let slice_name = format!("{name}-{}", family.suffix());
+        manifest += &slice(&slice_name, name, family, 80, &endpoints);
     }
     manifest
+}
+
+fn endpoint(address: IpAddr, node: &str, conditions: &str) -> String {
+    format!("- {{addresses: ['{address}'], nodeName: {node}, conditions: {conditions}}}\n")
 }
 
 fn slice(name: &str, service: &str, family: Family, port: u16, endpoints: &str) -> String {
@@ -50,26 +57,16 @@ fn slice(name: &str, service: &str, family: Family, port: u16, endpoints: &str) 
 #[test]
 fn terminating_endpoints() {
     let fixture = Fixture::up(&[]);
-    let web2 = fixture.addresses("web2");
-    let web3 = fixture.addresses("web3");
-    let endpoints = |two, three| [(web2, "n2", two), (web3, "n3", three)];
-    let external_local = ", type: NodePort, externalTrafficPolicy: Local";
-    let manifest = service_with_slices("draining", ", type: NodePort", &endpoints(DRAINING, READY))
-        + &service_with_slices("last", "", &endpoints(DRAINING, DRAINING))
-        + &service_with_slices(
-            "last-serving",
-            ", type: NodePort",
-            &endpoints(DRAINING, TERMINATED),
-        )
-        + &service_with_slices("all-gone", "", &endpoints(TERMINATED, TERMINATED))
-        + &service_with_slices("last-here", external_local, &endpoints(DRAINING, READY))
-        + &service_with_slices(
-            "last-inside",
-            ", internalTrafficPolicy: Local",
-            &endpoints(DRAINING, READY),
-        )
-        + &service_with_slices("gone-here", external_local, &endpoints(TERMINATED, READY));
-    fixture.lab.apply(&manifest);
+    let manifests = [
+        service_with_slices(&fixture, "draining", NODE_PORT, DRAINING, READY),
+        service_with_slices(&fixture, "last", CLUSTER_IP, DRAINING, DRAINING),
+        service_with_slices(&fixture, "last-serving", NODE_PORT, DRAINING, TERMINATED),
+        service_with_slices(&fixture, "all-gone", CLUSTER_IP, TERMINATED, TERMINATED),
+        service_with_slices(&fixture, "last-here", EXTERNAL_LOCAL, DRAINING, READY),
+        service_with_slices(&fixture, "last-inside", INTERNAL_LOCAL, DRAINING, READY),
+        service_with_slices(&fixture, "gone-here", EXTERNAL_LOCAL, TERMINATED, READY),
+    ];
+    fixture.lab.apply(&manifests.concat());
 
     fixture.check(
         "draining",
@@ -133,8 +130,9 @@ fn terminating_endpoints() {
 
 fn selector_service(name: &str, app: &str, extra_fields: &str) -> String {
     format!(
-        "apiVersion: v1\nkind: Service\nmetadata: {{name: {name}}}\nspec: {{ipFamilyPolicy: RequireDualStack, \
-             selector: {{app: {app}}}, ports: [{{port: 80, targetPort: 80}}]{extra_fields}}}\n---\n"
+        "apiVersion: v1\nkind: Service\nmetadata: {{name: {name}}}\n\
+         spec: {{ipFamilyPolicy: RequireDualStack, selector: {{app: {app}}}, \
+         ports: [{{port: 80, targetPort: 80}}]{extra_fields}}}\n---\n"
     )
 }
 
@@ -243,18 +241,19 @@ fn hundreds_of_endpoints() {
                 ("web3", "n3")
             };
             let addresses = slice_addresses(&fixture, family, number);
-            let length = if family == Family::V4 { 32 } else { 128 };
-            let lines = addresses.iter().map(|ip| {
-                format!("ip addr add {ip}/{length} dev eth0 $([ {length} = 128 ] && echo nodad)\n")
-            });
-            let added = fixture.lab.exec(pod, &["sh", "-ec", &lines.collect::<String>()]);
+            let mut script = String::new();
+            for ip in &addresses {
+                script += &match ip {
+                    IpAddr::V4(ip) => format!("ip addr add {ip}/32 dev eth0\n"),
+                    IpAddr::V6(ip) => format!("ip addr add {ip}/128 dev eth0 nodad\n"),
+                };
+            }
+            let added = fixture.lab.exec(pod, &["sh", "-ec", &script]);
             assert!(added.ok, "{added:?}");
 
-            let endpoints = addresses
-                .iter()
-                .map(|ip| format!("- {{addresses: ['{ip}'], nodeName: {node}, conditions: {READY}}}\n"));
-            let name = format!("many-{family:?}-{number}").to_lowercase();
-            manifest += &slice(&name, "many", family, 9000, &endpoints.collect::<String>());
+            let endpoints: String = addresses.iter().map(|ip| endpoint(*ip, node, READY)).collect();
+            let name = format!("many-{}-{number}", family.suffix());
+            manifest += &slice(&name, "many", family, 9000, &endpoints);
         }
     }
 
@@ -276,7 +275,7 @@ fn hundreds_of_endpoints() {
             );
         }
 
-        let name = format!("many-{family:?}-1").to_lowercase();
+        let name = format!("many-{}-1", family.suffix());
         assert!(fixture.lab.kubectl(&["delete", "endpointslice", &name]).ok);
         let remaining: BTreeSet<IpAddr> = [0, 2]
             .into_iter()
@@ -297,13 +296,13 @@ fn reached_endpoints(
     count: usize,
     allowed: &BTreeSet<IpAddr>,
 ) -> Option<BTreeSet<IpAddr>> {
-    let (to, mark) = fixture.target(&fixture.service("many"), family, "vip");
+    let to = fixture.target(&fixture.service("many"), family, "vip");
     let expected_sources = fixture.preserved_sources(member);
-    let send_request = || {
+
+    let reached = fixture.netns(member).run(|| {
         let mut reached_endpoints = BTreeSet::new();
         for _ in 0..count {
-            let Outcome::Answered { responder, source } =
-                probe::send_request(Transport::Tcp, to, mark, false)
+            let Outcome::Answered { responder, source } = probe::send_request(Transport::Tcp, to, false)
             else {
                 return None;
             };
@@ -311,6 +310,7 @@ fn reached_endpoints(
                 expected_sources.contains(&source),
                 "{member} was seen as {source}"
             );
+
             let responder: IpAddr = responder.parse().unwrap();
             if !allowed.contains(&responder) {
                 return None;
@@ -318,8 +318,8 @@ fn reached_endpoints(
             reached_endpoints.insert(responder);
         }
         Some(reached_endpoints)
-    };
-    fixture.netns(member).run(send_request).unwrap()
+    });
+    reached.unwrap()
 }
 
 /// Answers on port 9000 of a pod with the address that was connected to, and the client's.
@@ -345,10 +345,18 @@ fn start_address_server(fixture: &Fixture, pod: &str) {
 
 fn affinity_service(name: &str, seconds: u32) -> String {
     format!(
-        "apiVersion: v1\nkind: Service\nmetadata: {{name: {name}}}\nspec:\n  type: LoadBalancer\n  \
-             ipFamilyPolicy: RequireDualStack\n  sessionAffinity: ClientIP\n  \
-             sessionAffinityConfig: {{clientIP: {{timeoutSeconds: {seconds}}}}}\n  selector: {{app: web}}\n  \
-             ports: [{{port: 80}}]\n---\n"
+        "apiVersion: v1
+kind: Service
+metadata: {{name: {name}}}
+spec:
+  type: LoadBalancer
+  ipFamilyPolicy: RequireDualStack
+  sessionAffinity: ClientIP
+  sessionAffinityConfig: {{clientIP: {{timeoutSeconds: {seconds}}}}}
+  selector: {{app: web}}
+  ports: [{{port: 80}}]
+---
+"
     )
 }
 
@@ -381,17 +389,12 @@ fn clients_with_affinity() {
             ("client", "n1"),
             ("client", "lb@n2"),
         ] {
-            let (to, mark) = fixture.target(&stay, family, target);
-            let responder = || responding_pod(&fixture, member, to, mark);
-            let first = responder();
-            let others: Vec<String> = (0..25)
-                .map(|_| responder())
-                .filter(|next| *next != first)
-                .collect();
-            assert_eq!(
-                others, [""; 0],
-                "{member} to {target} over {family:?} began with {first}"
-            );
+            let to = fixture.target(&stay, family, target);
+            let first = responding_pod(&fixture, member, to);
+            for _ in 0..25 {
+                let next = responding_pod(&fixture, member, to);
+                assert_eq!(next, first, "{member} to {target} over {family:?}");
+            }
         }
 
         if fixture.mode == Mode::Ipvs {
@@ -400,19 +403,20 @@ fn clients_with_affinity() {
             continue;
         }
 
-        let (to, mark) = fixture.target(&leave, family, "vip");
-        let first = responding_pod(&fixture, "near", to, mark);
+        let to = fixture.target(&leave, family, "vip");
+        let first = responding_pod(&fixture, "near", to);
         until("a client moves after the affinity timeout", || {
             std::thread::sleep(std::time::Duration::from_millis(1300));
-            (responding_pod(&fixture, "near", to, mark) != first).then_some(())
+            (responding_pod(&fixture, "near", to) != first).then_some(())
         });
     }
 }
 
-fn responding_pod(fixture: &Fixture, member: &str, to: std::net::SocketAddr, mark: u32) -> String {
-    let send_request = || probe::send_request(Transport::Tcp, to, mark, false);
-    match fixture.netns(member).run(send_request).unwrap() {
+fn responding_pod(fixture: &Fixture, member: &str, to: Destination) -> String {
+    let netns = fixture.netns(member);
+    let outcome = netns.run(|| probe::send_request(Transport::Tcp, to, false));
+    match outcome.unwrap() {
         Outcome::Answered { responder, .. } => responder,
-        other => panic!("{member} to {to}: {other:?}"),
+        other => panic!("{member} to {}: {other:?}", to.address),
     }
 }

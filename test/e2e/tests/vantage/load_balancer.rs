@@ -110,6 +110,7 @@ fn load_balancer_addresses() {
     );
 
     check_source_ranges(&fixture);
+
     assert_eq!(fixture.service("without-node-port").node_port, None);
     fixture.check(
         "without-node-port",
@@ -133,6 +134,7 @@ fn check_source_ranges(fixture: &Fixture) {
         client   | n2    | web2 by n2, web3 by n2
         ",
     );
+
     fixture.check(
         "for-others",
         "
@@ -143,6 +145,7 @@ fn check_source_ranges(fixture: &Fixture) {
         client   | n1    | web2 by n1, web3 by n1
         ",
     );
+
     fixture.check(
         "for-n1",
         "
@@ -156,8 +159,16 @@ fn check_source_ranges(fixture: &Fixture) {
 fn external_ip_service(name: &str, addresses: [&str; 2], port: u16, extra_fields: &str) -> String {
     let [v4, v6] = addresses;
     format!(
-        "apiVersion: v1\nkind: Service\nmetadata: {{name: {name}}}\nspec:\n  ipFamilyPolicy: RequireDualStack\n  \
-             externalIPs: ['{v4}', '{v6}']\n  selector: {{app: web}}\n  ports: [{{port: {port}, targetPort: 80}}]\n{extra_fields}---\n"
+        "apiVersion: v1
+kind: Service
+metadata: {{name: {name}}}
+spec:
+  ipFamilyPolicy: RequireDualStack
+  externalIPs: ['{v4}', '{v6}']
+  selector: {{app: web}}
+  ports: [{{port: {port}, targetPort: 80}}]
+{extra_fields}---
+"
     )
 }
 

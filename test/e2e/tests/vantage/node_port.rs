@@ -1,6 +1,6 @@
 //! Node ports: on every node and on its loopback, policy `Local`, no endpoints.
 
-use crate::stage::Fixture;
+use crate::stage::{Fixture, Mode};
 
 const SERVICES: &str = "
 apiVersion: v1
@@ -41,11 +41,12 @@ fn node_ports() {
 
 #[test]
 fn node_ports_by_relays() {
-    check_tables(&Fixture::up_with_proxy_mode("userspace", &[]));
+    check_tables(&Fixture::up_with_proxy_mode(Mode::Userspace, &[]));
 }
 
 fn check_tables(fixture: &Fixture) {
     fixture.lab.apply(SERVICES);
+
     // A pod's traffic to another node leaves the pod network, and is masqueraded by the pod's own node.
     fixture.check(
         "web",
@@ -64,6 +65,7 @@ fn check_tables(fixture: &Fixture) {
         n2       | lo | web2 by n2, web3 by n2
         ",
     );
+
     // Outside clients keep their source address, and are served only by nodes with an endpoint; pods and
     // nodes reach any endpoint. IPVS has one list of endpoints for all clients: if any endpoint is local, all
     // clients use the local ones.
@@ -91,6 +93,7 @@ fn check_tables(fixture: &Fixture) {
         n2       | lo | web2 by n2             | ipvs
         ",
     );
+
     for service in ["nobody", "nobody-here"] {
         fixture.check(
             service,

@@ -32,22 +32,30 @@ pub(crate) enum Outcome {
     Failed(String),
 }
 
-/// Sends a request from this thread's namespace. `mark` is the socket's firewall mark, 0 for none.
-/// `expects_silence` shortens the wait for a reply.
-pub(crate) fn send_request(
-    transport: Transport,
-    to: SocketAddr,
-    mark: u32,
-    expects_silence: bool,
-) -> Outcome {
+/// An address, and how the client's packets are routed there.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Destination {
+    pub(crate) address: SocketAddr,
+    /// The socket's firewall mark, 0 for none.
+    pub(crate) mark: u32,
+}
+
+/// What a pod says about itself and its client.
+struct Reply {
+    responder: String,
+    source: String,
+}
+
+/// Sends a request from this thread's namespace. `expects_silence` shortens the wait for a reply.
+pub(crate) fn send_request(transport: Transport, to: Destination, expects_silence: bool) -> Outcome {
     let timeout = if expects_silence { DROP_TIMEOUT } else { TIMEOUT };
     let result = match transport {
-        Transport::Tcp => request_tcp(to, mark, timeout),
-        Transport::Udp => request_udp(to, mark, timeout),
+        Transport::Tcp => request_tcp(to, timeout),
+        Transport::Udp => request_udp(to, timeout),
     };
 
     match result {
-        Ok((responder, source)) => match source.parse::<SocketAddr>() {
+        Ok(Reply { responder, source }) => match source.parse::<SocketAddr>() {
             Ok(source) => Outcome::Answered {
                 responder,
                 source: source.ip().to_canonical(),
@@ -63,12 +71,12 @@ pub(crate) fn send_request(
     }
 }
 
-fn request_tcp(to: SocketAddr, mark: u32, timeout: Duration) -> io::Result<(String, String)> {
-    let socket = Socket::new(Domain::for_address(to), Type::STREAM, Some(Protocol::TCP))?;
-    if mark != 0 {
-        socket.set_mark(mark)?;
+fn request_tcp(to: Destination, timeout: Duration) -> io::Result<Reply> {
+    let socket = Socket::new(Domain::for_address(to.address), Type::STREAM, Some(Protocol::TCP))?;
+    if to.mark != 0 {
+        socket.set_mark(to.mark)?;
     }
-    socket.connect_timeout(&SockAddr::from(to), timeout)?;
+    socket.connect_timeout(&SockAddr::from(to.address), timeout)?;
     socket.set_read_timeout(Some(TIMEOUT))?;
 
     let mut stream = std::net::TcpStream::from(socket);
@@ -85,24 +93,33 @@ fn request_tcp(to: SocketAddr, mark: u32, timeout: Duration) -> io::Result<(Stri
         }
         text.push(char::from(byte[0]));
     }
+
     let mut lines = text.lines().map(str::to_string);
-    Ok((lines.next().unwrap_or_default(), lines.next().unwrap_or_default()))
+    Ok(Reply {
+        responder: lines.next().unwrap_or_default(),
+        source: lines.next().unwrap_or_default(),
+    })
 }
 
 /// Both requests use one socket: one flow, and so one endpoint.
-fn request_udp(to: SocketAddr, mark: u32, timeout: Duration) -> io::Result<(String, String)> {
-    let socket = Socket::new(Domain::for_address(to), Type::DGRAM, Some(Protocol::UDP))?;
-    if mark != 0 {
-        socket.set_mark(mark)?;
+fn request_udp(to: Destination, timeout: Duration) -> io::Result<Reply> {
+    let socket = Socket::new(Domain::for_address(to.address), Type::DGRAM, Some(Protocol::UDP))?;
+    if to.mark != 0 {
+        socket.set_mark(to.mark)?;
     }
-    socket.connect(&SockAddr::from(to))?;
+    socket.connect(&SockAddr::from(to.address))?;
     socket.set_read_timeout(Some(timeout))?;
 
-    let exchange = |command: &str| -> io::Result<String> {
-        socket.send(command.as_bytes())?;
-        let mut response = [0; 256];
-        let length = (&socket).read(&mut response)?;
-        Ok(String::from_utf8_lossy(&response[..length]).trim().to_string())
-    };
-    Ok((exchange("hostname")?, exchange("clientip")?))
+    Ok(Reply {
+        responder: exchange(&socket, "hostname")?,
+        source: exchange(&socket, "clientip")?,
+    })
+}
+
+fn exchange(mut socket: &Socket, command: &str) -> io::Result<String> {
+    socket.send(command.as_bytes())?;
+
+    let mut response = [0; 256];
+    let length = socket.read(&mut response)?;
+    Ok(String::from_utf8_lossy(&response[..length]).trim().to_string())
 }

@@ -38,6 +38,7 @@ spec:
 fn two_protocols_on_one_port() {
     let fixture = Fixture::up(&[]);
     fixture.lab.apply(SERVICES);
+
     for transport in [Transport::Udp, Transport::Tcp] {
         fixture.check_over(
             transport,
@@ -72,6 +73,7 @@ fn two_protocols_on_one_port() {
             ",
         );
     }
+
     fixture.check_over(
         Transport::Udp,
         "nobody",

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use svcnet_e2e::until;
 
+use crate::probe::Destination;
 use crate::stage::{Family, Fixture, Mode};
 use crate::table::Expected;
 
@@ -42,7 +43,8 @@ spec:
   ports: [{port: 3868, protocol: SCTP}]
 ";
 
-const SCTP: u8 = 132;
+const SCTP: i32 = 132;
+const IPV6_HEADER_BYTES: usize = 40;
 /// The port at which packets arrive in a pod.
 const TARGET_PORT: u16 = 3869;
 /// How long to wait before a packet counts as dropped.
@@ -55,19 +57,25 @@ fn sctp_from_each_vantage() {
     let fixture = Fixture::up(&[]);
     fixture.lab.apply(SERVICES);
 
-    let mut last_port = 40_000;
-    let mut check = |service: &str, table: &str| {
-        for line in table.lines().map(str::trim).filter(|line| !line.is_empty()) {
-            check_row(&fixture, service, line, &mut last_port);
-        }
+    let mut checker = Checker {
+        fixture: &fixture,
+        last_port: 40_000,
     };
 
     if fixture.mode == Mode::Userspace {
         // Userspace relays handle only TCP and UDP: the packet reaches the node itself, which does not speak
         // SCTP.
-        return check("sctp", "near far | vip | refused\nclient | n1 | refused");
+        checker.check(
+            "sctp",
+            "
+            near far | vip | refused
+            client   | n1  | refused
+            ",
+        );
+        return;
     }
-    check(
+
+    checker.check(
         "sctp",
         "
         near far | vip | web2 kept, web3 kept
@@ -76,7 +84,7 @@ fn sctp_from_each_vantage() {
         n1       | lo  | web2 by n1, web3 by n1
         ",
     );
-    check(
+    checker.check(
         "sctp-here",
         "
         near     | vip | web2 kept
@@ -86,7 +94,7 @@ fn sctp_from_each_vantage() {
         client   | n3  | web3 kept
         ",
     );
-    check(
+    checker.check(
         "sctp-nobody",
         "
         near far | vip    | refused
@@ -96,49 +104,73 @@ fn sctp_from_each_vantage() {
     );
 }
 
-/// Checks a table line as in `table.rs`, one packet at a time.
-fn check_row(fixture: &Fixture, service: &str, line: &str, last_port: &mut u16) {
-    let columns: Vec<&str> = line.split('|').map(str::trim).collect();
-    let [vantages, target, outcome] = columns[..] else {
-        panic!("not a row: {line:?}")
-    };
+/// Checks tables as in `table.rs`, one packet at a time.
+struct Checker<'a> {
+    fixture: &'a Fixture,
+    last_port: u16,
+}
 
-    let service = fixture.service(service);
-    for vantage in vantages.split_whitespace() {
-        for family in Family::ALL {
-            let (to, mark) = fixture.target(&service, family, target);
-            let sockets = ProbeSockets::open(fixture, vantage, to, mark);
-            let what = format!("{vantage} | {target} | {outcome} ({family:?}, SCTP to {to})");
-            let mut probe = || {
-                // A new source port makes a new association, for which an endpoint is chosen again.
-                *last_port += 1;
-                sockets.probe(*last_port)
-            };
-            match fixture.expected(vantage, family, outcome) {
-                Expected::Refused => until(&what, || (probe() == Outcome::Refused).then_some(())),
-                Expected::Dropped => {
-                    until(&what, || (probe() == Outcome::TimedOut).then_some(()));
-                    for _ in 0..DROPS {
-                        assert_eq!(probe(), Outcome::TimedOut, "{what}");
-                    }
-                }
-                Expected::Answers { sources_by_pod, .. } => {
-                    let mut missing: Vec<&String> = sources_by_pod.keys().collect();
-                    until(&what, || {
-                        let Outcome::Reached { pod, source } = probe() else {
-                            return None;
-                        };
-                        let allowed = sources_by_pod
-                            .get(pod)
-                            .unwrap_or_else(|| panic!("{what}: {pod} got it"));
-                        let is_allowed = source.is_none_or(|source| allowed.contains(&source));
-                        assert!(is_allowed, "{what}: {pod} saw {source:?}, not one of {allowed:?}");
-                        missing.retain(|name| *name != pod);
-                        missing.is_empty().then_some(())
-                    });
-                }
+impl Checker<'_> {
+    fn check(&mut self, service: &str, table: &str) {
+        for line in table.lines().map(str::trim).filter(|line| !line.is_empty()) {
+            self.check_row(service, line);
+        }
+    }
+
+    fn check_row(&mut self, service: &str, line: &str) {
+        let columns: Vec<&str> = line.split('|').map(str::trim).collect();
+        let [vantages, target, outcome] = columns[..] else {
+            panic!("not a row: {line:?}")
+        };
+
+        let service = self.fixture.service(service);
+        for vantage in vantages.split_whitespace() {
+            for family in Family::ALL {
+                let to = self.fixture.target(&service, family, target);
+                let sockets = ProbeSockets::open(self.fixture, vantage, to);
+                let expected = self.fixture.expected(vantage, family, outcome);
+                let what = format!(
+                    "{vantage} | {target} | {outcome} ({family:?}, SCTP to {})",
+                    to.address
+                );
+                self.await_outcome(&what, &sockets, expected);
             }
         }
+    }
+
+    fn await_outcome(&mut self, what: &str, sockets: &ProbeSockets, expected: Expected) {
+        match expected {
+            Expected::Refused => until(what, || (self.probe(sockets) == Outcome::Refused).then_some(())),
+            Expected::Dropped => {
+                until(what, || (self.probe(sockets) == Outcome::TimedOut).then_some(()));
+                for _ in 0..DROPS {
+                    assert_eq!(self.probe(sockets), Outcome::TimedOut, "{what}");
+                }
+            }
+            Expected::Answers { sources_by_pod, .. } => {
+                let mut missing: Vec<&String> = sources_by_pod.keys().collect();
+                until(what, || {
+                    let Outcome::Reached { pod, source } = self.probe(sockets) else {
+                        return None;
+                    };
+
+                    let allowed = sources_by_pod
+                        .get(pod)
+                        .unwrap_or_else(|| panic!("{what}: {pod} got it"));
+                    let is_allowed = source.is_none_or(|source| allowed.contains(&source));
+                    assert!(is_allowed, "{what}: {pod} saw {source:?}, not one of {allowed:?}");
+
+                    missing.retain(|name| *name != pod);
+                    missing.is_empty().then_some(())
+                });
+            }
+        }
+    }
+
+    /// A new source port makes a new association, for which an endpoint is chosen again.
+    fn probe(&mut self, sockets: &ProbeSockets) -> Outcome {
+        self.last_port += 1;
+        sockets.probe(self.last_port)
     }
 }
 
@@ -164,27 +196,25 @@ struct ProbeSockets {
 }
 
 impl ProbeSockets {
-    fn open(fixture: &Fixture, vantage: &str, to: SocketAddr, mark: u32) -> Self {
-        let raw = |member: &str, protocol: u8| {
-            let open = || {
-                Socket::new(
-                    Domain::for_address(to),
-                    Type::RAW,
-                    Some(Protocol::from(i32::from(protocol))),
-                )
-            };
-            let socket = fixture.netns(member).run(open).unwrap().unwrap();
-            socket.set_nonblocking(true).unwrap();
-            socket
+    fn open(fixture: &Fixture, vantage: &str, destination: Destination) -> Self {
+        let to = destination.address;
+        let domain = Domain::for_address(to);
+        let sctp = Protocol::from(SCTP);
+        let icmp = if to.is_ipv4() {
+            Protocol::ICMPV4
+        } else {
+            Protocol::ICMPV6
         };
-        let from = raw(vantage, SCTP);
-        if mark != 0 {
-            from.set_mark(mark).unwrap();
+
+        let from = raw_socket(fixture, vantage, domain, sctp);
+        if destination.mark != 0 {
+            from.set_mark(destination.mark).unwrap();
         }
+
         Self {
             to,
             from,
-            errors: raw(vantage, if to.is_ipv4() { 1 } else { 58 }),
+            errors: raw_socket(fixture, vantage, domain, icmp),
             refusal: match (fixture.mode, to.is_ipv4()) {
                 // Protocol unreachable; unrecognized next header.
                 (Mode::Userspace, true) => [3, 2],
@@ -193,7 +223,7 @@ impl ProbeSockets {
                 (_, true) => [3, 3],
                 (_, false) => [1, 4],
             },
-            pods: ["web2", "web3"].map(|pod| (pod, raw(pod, SCTP))),
+            pods: ["web2", "web3"].map(|pod| (pod, raw_socket(fixture, pod, domain, sctp))),
         }
     }
 
@@ -212,9 +242,9 @@ impl ProbeSockets {
         while started.elapsed() < DROP_TIMEOUT {
             for (pod, socket) in &self.pods {
                 while let Some(packet) = try_receive(socket) {
-                    let (source, sctp) = without_header(&packet, self.to.is_ipv4());
+                    let Received { source, payload } = self.parse(&packet);
                     // A node may have changed the source port; no other traffic uses this destination port.
-                    if port(sctp, 2) == Some(TARGET_PORT) {
+                    if port(payload, 2) == Some(TARGET_PORT) {
                         return Outcome::Reached { pod, source };
                     }
                 }
@@ -231,18 +261,45 @@ impl ProbeSockets {
 
     /// Whether this is the ICMP error for that packet.
     fn is_refusal(&self, packet: &[u8], source_port: u16) -> bool {
-        let v4 = self.to.is_ipv4();
-        let (_, icmp) = without_header(packet, v4);
+        let icmp = self.parse(packet).payload;
         let Some(quoted) = icmp.strip_prefix(&self.refusal).and_then(|rest| rest.get(6..)) else {
             return false;
         };
-        let sctp = if v4 {
-            without_header(quoted, true).1
+
+        let sctp = if self.to.is_ipv4() {
+            parse_ipv4(quoted).payload
         } else {
-            quoted.get(40..).unwrap_or_default()
+            quoted.get(IPV6_HEADER_BYTES..).unwrap_or_default()
         };
         port(sctp, 0) == Some(source_port)
     }
+
+    /// Only raw sockets for IPv4 return the IP header.
+    fn parse<'a>(&self, packet: &'a [u8]) -> Received<'a> {
+        if self.to.is_ipv4() {
+            parse_ipv4(packet)
+        } else {
+            Received {
+                source: None,
+                payload: packet,
+            }
+        }
+    }
+}
+
+struct Received<'a> {
+    source: Option<IpAddr>,
+    payload: &'a [u8],
+}
+
+fn raw_socket(fixture: &Fixture, member: &str, domain: Domain, protocol: Protocol) -> Socket {
+    let socket = fixture
+        .netns(member)
+        .run(|| Socket::new(domain, Type::RAW, Some(protocol)))
+        .unwrap()
+        .unwrap();
+    socket.set_nonblocking(true).unwrap();
+    socket
 }
 
 fn try_receive(socket: &Socket) -> Option<Vec<u8>> {
@@ -252,16 +309,15 @@ fn try_receive(socket: &Socket) -> Option<Vec<u8>> {
     Some(packet[..length].to_vec())
 }
 
-/// The payload after an IPv4 header, and the header's source address.
-fn without_header(packet: &[u8], v4: bool) -> (Option<IpAddr>, &[u8]) {
-    if !v4 {
-        return (None, packet);
-    }
+fn parse_ipv4(packet: &[u8]) -> Received<'_> {
     let header = usize::from(packet.first().copied().unwrap_or_default() & 0xf) * 4;
     let source = packet
         .get(12..16)
         .and_then(|bytes| <[u8; 4]>::try_from(bytes).ok());
-    (source.map(IpAddr::from), packet.get(header..).unwrap_or_default())
+    Received {
+        source: source.map(IpAddr::from),
+        payload: packet.get(header..).unwrap_or_default(),
+    }
 }
 
 fn port(sctp: &[u8], at: usize) -> Option<u16> {
@@ -279,6 +335,7 @@ fn init(source_port: u16, destination_port: u16) -> Vec<u8> {
     packet.extend(65_536u32.to_be_bytes()); // window
     packet.extend([0, 1, 0, 1]); // streams out and in
     packet.extend(1u32.to_be_bytes()); // initial TSN
+
     let checksum = crc32c(&packet).to_le_bytes();
     packet[8..12].copy_from_slice(&checksum);
     packet

@@ -9,17 +9,21 @@
 //! firewall mark.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use k8s_openapi::api::core::v1 as core_v1;
 use svcnet_api::types::PodCidr;
 use svcnet_e2e::{Lab, until};
 use svcnet_netlink::netns::NetNs;
+
+use crate::probe::Destination;
 
 /// The nodes; the client's packets with the mark `i + 1` go through the i-th node.
 pub(crate) const NODES: [&str; 3] = ["n1", "n2", "n3"];
 /// The external IPs that a test's Services may use, one per family. They are on the segment, so that nodes
 /// have a route.
 pub(crate) const EXTERNAL_IPS: [&str; 2] = ["172.30.0.230", "fd00:172:30::230"];
+const LOOPBACK: &[IpAddr] = &[IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
 
 const POOL: &str = r#"
 apiVersion: metallb.io/v1beta1
@@ -45,6 +49,14 @@ impl Family {
         if address.is_ipv4() { Self::V4 } else { Self::V6 }
     }
 
+    /// For the names of objects.
+    pub(crate) fn suffix(self) -> &'static str {
+        match self {
+            Self::V4 => "v4",
+            Self::V6 => "v6",
+        }
+    }
+
     /// The address of this family among `addresses`.
     pub(crate) fn pick(self, addresses: &[IpAddr]) -> Option<IpAddr> {
         addresses
@@ -62,15 +74,19 @@ pub(crate) enum Mode {
 }
 
 impl Mode {
-    pub(crate) const ALL: [(&str, Self); 3] = [
-        ("nftables", Self::Nftables),
-        ("ipvs", Self::Ipvs),
-        ("userspace", Self::Userspace),
-    ];
+    const ALL: [Self; 3] = [Self::Nftables, Self::Ipvs, Self::Userspace];
+
+    /// The value of `--proxy-mode`.
+    fn name(self) -> &'static str {
+        match self {
+            Self::Nftables => "nftables",
+            Self::Ipvs => "ipvs",
+            Self::Userspace => "userspace",
+        }
+    }
 
     pub(crate) fn named(name: &str) -> Option<Self> {
-        let found = Self::ALL.into_iter().find(|(mode, _)| *mode == name);
-        found.map(|(_, mode)| mode)
+        Self::ALL.into_iter().find(|mode| mode.name() == name)
     }
 }
 
@@ -91,26 +107,49 @@ pub(crate) struct Service {
     pub(crate) external_ips: Vec<IpAddr>,
 }
 
-fn ip_list(value: &serde_json::Value) -> Vec<IpAddr> {
-    let Some(texts) = value.as_array() else {
-        return Vec::new();
-    };
-    texts
-        .iter()
-        .map(|ip| ip.as_str().unwrap().parse().unwrap())
-        .collect()
+impl Service {
+    /// `None` while a LoadBalancer lacks an address.
+    fn from_object(object: core_v1::Service) -> Option<Self> {
+        let spec = object.spec?;
+        let port = spec.ports?.into_iter().next()?;
+
+        let load_balancer_ips: Vec<IpAddr> = object
+            .status
+            .and_then(|status| status.load_balancer?.ingress)
+            .unwrap_or_default()
+            .into_iter()
+            .map(|ingress| ingress.ip.unwrap().parse().unwrap())
+            .collect();
+        if spec.type_.as_deref() == Some("LoadBalancer") && load_balancer_ips.len() != 2 {
+            return None;
+        }
+
+        Some(Self {
+            port: u16::try_from(port.port).unwrap(),
+            node_port: port.node_port.map(|port| u16::try_from(port).unwrap()),
+            cluster_ips: parse_ips(spec.cluster_ips),
+            load_balancer_ips,
+            external_ips: parse_ips(spec.external_ips),
+        })
+    }
+}
+
+fn parse_ips(texts: Option<Vec<String>>) -> Vec<IpAddr> {
+    texts.iter().flatten().map(|ip| ip.parse().unwrap()).collect()
 }
 
 impl Fixture {
     /// Brings the lab up in the proxy mode from the environment; `args` are additional arguments to `lab up`.
     pub(crate) fn up(args: &[&str]) -> Self {
-        let requested = svcnet_e2e::proxy_mode();
-        Self::up_with_proxy_mode(requested.as_deref().unwrap_or("nftables"), args)
+        let mode = match svcnet_e2e::proxy_mode() {
+            Some(name) => Mode::named(&name).unwrap(),
+            None => Mode::Nftables,
+        };
+        Self::up_with_proxy_mode(mode, args)
     }
 
-    pub(crate) fn up_with_proxy_mode(mode: &str, args: &[&str]) -> Self {
-        let lab = Lab::up_with_proxy_mode(mode, &[&["--dual-stack"], args].concat());
-        let mode = Mode::named(mode).unwrap();
+    pub(crate) fn up_with_proxy_mode(mode: Mode, args: &[&str]) -> Self {
+        let lab = Lab::up_with_proxy_mode(mode.name(), &[&["--dual-stack"], args].concat());
 
         for (pod, node) in [("web2", "n2"), ("web3", "n3")] {
             let ports = ["--container-port", "80", "--container-port", "80/udp"];
@@ -155,6 +194,7 @@ impl Fixture {
     fn node_addresses(&self, node: &str, host: usize) -> Vec<IpAddr> {
         let segment = [format!("172.30.0.{host}"), format!("fd00:172:30::{host}")];
         let mut addresses: Vec<IpAddr> = segment.iter().map(|text| text.parse().unwrap()).collect();
+
         let cidrs = self
             .lab
             .value(&format!("node/{node}"), "{.spec.podCIDRs[*]}")
@@ -180,6 +220,7 @@ impl Fixture {
         let mark = index + 1;
         let host = index + 11;
         let table = 100 + mark;
+
         let mut script = String::new();
         for (family, via, ranges) in [
             (
@@ -242,31 +283,13 @@ impl Fixture {
     pub(crate) fn service(&self, name: &str) -> Service {
         until(&format!("{name} has all its addresses"), || {
             let output = self.lab.kubectl(&["get", "service", name, "-o", "json"]);
-            let object: serde_json::Value = serde_json::from_str(output.text()).unwrap();
-            let spec = &object["spec"];
-            let ingress = object["status"]["loadBalancer"]["ingress"]
-                .as_array()
-                .into_iter()
-                .flatten();
-            let service = Service {
-                port: u16::try_from(spec["ports"][0]["port"].as_u64()?).ok()?,
-                node_port: spec["ports"][0]["nodePort"]
-                    .as_u64()
-                    .and_then(|port| u16::try_from(port).ok()),
-                cluster_ips: ip_list(&spec["clusterIPs"]),
-                load_balancer_ips: ingress
-                    .map(|at| at["ip"].as_str().unwrap().parse().unwrap())
-                    .collect(),
-                external_ips: ip_list(&spec["externalIPs"]),
-            };
-            let complete = spec["type"] != "LoadBalancer" || service.load_balancer_ips.len() == 2;
-            complete.then_some(service)
+            Service::from_object(serde_json::from_str(output.text()).unwrap())
         })
     }
 
     /// Resolves a table's target, such as `vip`, `vip:81`, `n1`, `lo`, `lb@n2`, `ext:81@n1`, to an address
     /// and the firewall mark that routes there.
-    pub(crate) fn target(&self, service: &Service, family: Family, text: &str) -> (SocketAddr, u32) {
+    pub(crate) fn target(&self, service: &Service, family: Family, text: &str) -> Destination {
         let (at, via) = match text.split_once('@') {
             Some((at, via)) => (at, Some(via)),
             None => (text, None),
@@ -277,25 +300,24 @@ impl Fixture {
         };
 
         let mark = via.map_or(0, |node| NODES.iter().position(|n| *n == node).unwrap() + 1);
-        let pick = |addresses: &[IpAddr]| {
-            family
-                .pick(addresses)
-                .unwrap_or_else(|| panic!("no {family:?} {name}"))
-        };
 
-        let (address, default_port) = match name {
-            "vip" => (pick(&service.cluster_ips), Some(service.port)),
-            "lb" => (pick(&service.load_balancer_ips), Some(service.port)),
-            "ext" => (pick(&service.external_ips), Some(service.port)),
-            "lo" => (
-                pick(&["127.0.0.1", "::1"].map(|ip| ip.parse().unwrap())),
-                service.node_port,
-            ),
-            node => (pick(self.addresses(node)), service.node_port),
+        let (addresses, default_port) = match name {
+            "vip" => (service.cluster_ips.as_slice(), Some(service.port)),
+            "lb" => (service.load_balancer_ips.as_slice(), Some(service.port)),
+            "ext" => (service.external_ips.as_slice(), Some(service.port)),
+            "lo" => (LOOPBACK, service.node_port),
+            node => (self.addresses(node), service.node_port),
         };
+        let address = family
+            .pick(addresses)
+            .unwrap_or_else(|| panic!("no {family:?} {name}"));
         let port = port
             .or(default_port)
             .unwrap_or_else(|| panic!("{text}: which port?"));
-        (SocketAddr::new(address, port), u32::try_from(mark).unwrap())
+
+        Destination {
+            address: SocketAddr::new(address, port),
+            mark: u32::try_from(mark).unwrap(),
+        }
     }
 }

@@ -6,14 +6,19 @@
 //! connections are balanced over both, that web2 sees the client's own address and web3 one of node n1's (`by
 //! n1 n2`: of either node's). With `any:` in front, one of the pods suffices. An answer from any other pod is
 //! always an error.
+//!
+//! The target is the Service's ClusterIP (`vip`), its LoadBalancer address (`lb`), its external IP (`ext`),
+//! or its node port on a node (`n1`) or on loopback (`lo`). `:81` selects another port, and `@n1` the node
+//! through which the client sends.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use anyhow::{bail, ensure};
 use svcnet_netlink::netns::NetNs;
 
-use crate::probe::{self, Outcome, Transport};
+use crate::probe::{self, Destination, Outcome, Transport};
 use crate::stage::{Family, Fixture, Mode, Service};
 
 /// How long a change may take to be programmed on every node.
@@ -43,8 +48,7 @@ struct Case {
     name: String,
     netns: NetNs,
     transport: Transport,
-    to: SocketAddr,
-    mark: u32,
+    to: Destination,
     expected: Expected,
 }
 
@@ -93,19 +97,20 @@ impl Fixture {
             [vantages, target, outcome, only] => (vantages, target, outcome, only),
             _ => panic!("not a row: {line:?}"),
         };
+
         let families = self.families(only);
         let mut cases = Vec::new();
         for vantage in vantages.split_whitespace() {
             for family in &families {
-                let (to, mark) = self.target(service, *family, target);
+                let to = self.target(service, *family, target);
                 cases.push(Case {
                     name: format!(
-                        "{name}: {vantage} | {target} | {outcome} ({family:?}, {transport:?} to {to})"
+                        "{name}: {vantage} | {target} | {outcome} ({family:?}, {transport:?} to {})",
+                        to.address
                     ),
                     netns: self.netns(vantage),
                     transport,
                     to,
-                    mark,
                     expected: self.expected(vantage, *family, outcome),
                 });
             }
@@ -140,44 +145,45 @@ impl Fixture {
             _ => {}
         }
 
-        let only = |mut addresses: Vec<IpAddr>| {
-            addresses.retain(|address| Family::of(*address) == family);
-            addresses
-        };
-        let of_family = |member: &str| only(self.addresses(member).to_vec());
-        let sources_by_pod = outcome.split(',').map(|answer| {
+        let mut sources_by_pod = BTreeMap::new();
+        for answer in outcome.split(',') {
             let words: Vec<&str> = answer.split_whitespace().collect();
-            let source = match words[1..] {
-                ["kept"] => only(self.preserved_sources(vantage)),
-                ["by", ref nodes @ ..] => nodes.iter().flat_map(|node| of_family(node)).collect(),
+            let mut sources: Vec<IpAddr> = match words[1..] {
+                ["kept"] => self.preserved_sources(vantage),
+                ["by", ref nodes @ ..] => nodes
+                    .iter()
+                    .flat_map(|node| self.addresses(node))
+                    .copied()
+                    .collect(),
                 _ => panic!("not an answer: {answer:?}"),
             };
-            (words[0].to_string(), source)
-        });
-        Expected::Answers {
-            sources_by_pod: sources_by_pod.collect(),
-            all,
+            sources.retain(|address| Family::of(*address) == family);
+            sources_by_pod.insert(words[0].to_string(), sources);
         }
+        Expected::Answers { sources_by_pod, all }
     }
 }
 
 /// Runs all cases in parallel and returns their errors.
-fn in_parallel(cases: &[Case], check: impl Fn(&Case) -> Result<(), String> + Sync) -> Vec<String> {
+fn in_parallel(cases: &[Case], check: fn(&Case) -> anyhow::Result<()>) -> Vec<String> {
     std::thread::scope(|scope| {
-        let check = &check;
-        let run = |case| scope.spawn(move || check(case));
-        let running: Vec<_> = cases.iter().map(|case| (case, run(case))).collect();
-        let results = running
-            .into_iter()
-            .map(|(case, thread)| (case, thread.join().unwrap()));
-        results
-            .filter_map(|(case, result)| Some(format!("  {}: {}", case.name, result.err()?)))
-            .collect()
+        let threads: Vec<_> = cases
+            .iter()
+            .map(|case| scope.spawn(move || check(case)))
+            .collect();
+
+        let mut errors = Vec::new();
+        for (case, thread) in cases.iter().zip(threads) {
+            if let Err(error) = thread.join().unwrap() {
+                errors.push(format!("  {}: {error}", case.name));
+            }
+        }
+        errors
     })
 }
 
 impl Case {
-    fn await_success(&self) -> Result<(), String> {
+    fn await_success(&self) -> anyhow::Result<()> {
         let started = Instant::now();
         loop {
             match self.check_once() {
@@ -188,26 +194,44 @@ impl Case {
         }
     }
 
-    fn check_once(&self) -> Result<(), String> {
+    fn check_once(&self) -> anyhow::Result<()> {
         self.netns.run(|| self.check_here()).unwrap()
     }
 
-    fn check_here(&self) -> Result<(), String> {
-        let is_rate_limited = self.transport == Transport::Udp && matches!(self.expected, Expected::Refused);
-        let expects_silence = is_rate_limited || matches!(self.expected, Expected::Dropped);
-        let send_request = || probe::send_request(self.transport, self.to, self.mark, expects_silence);
+    fn check_here(&self) -> anyhow::Result<()> {
+        match &self.expected {
+            Expected::Answers { sources_by_pod, all } => self.check_answers(sources_by_pod, *all),
+            Expected::Refused => self.check_refusal(),
+            Expected::Dropped => expect_outcome(&self.send_request(), &Outcome::TimedOut),
+        }
+    }
 
-        let (sources_by_pod, all) = match &self.expected {
-            Expected::Refused if is_rate_limited => {
-                let mut outcomes = (1..REFUSAL_ATTEMPTS).map(|_| send_request());
-                let first_reply = outcomes.find(|outcome| *outcome != Outcome::TimedOut);
-                return expect_outcome(&first_reply.unwrap_or_else(send_request), &Outcome::Refused);
-            }
-            Expected::Refused => return expect_outcome(&send_request(), &Outcome::Refused),
-            Expected::Dropped => return expect_outcome(&send_request(), &Outcome::TimedOut),
-            Expected::Answers { sources_by_pod, all } => (sources_by_pod, *all),
+    /// Whether the expected reply is an ICMP error, which the kernel may withhold.
+    fn is_rate_limited(&self) -> bool {
+        self.transport == Transport::Udp && matches!(self.expected, Expected::Refused)
+    }
+
+    fn send_request(&self) -> Outcome {
+        let expects_silence = self.is_rate_limited() || matches!(self.expected, Expected::Dropped);
+        probe::send_request(self.transport, self.to, expects_silence)
+    }
+
+    fn check_refusal(&self) -> anyhow::Result<()> {
+        let attempts = if self.is_rate_limited() {
+            REFUSAL_ATTEMPTS
+        } else {
+            1
         };
+        for _ in 0..attempts {
+            let outcome = self.send_request();
+            if outcome != Outcome::TimedOut {
+                return expect_outcome(&outcome, &Outcome::Refused);
+            }
+        }
+        bail!("no reply")
+    }
 
+    fn check_answers(&self, sources_by_pod: &BTreeMap<String, Vec<IpAddr>>, all: bool) -> anyhow::Result<()> {
         let mut missing: Vec<&String> = sources_by_pod.keys().collect();
         let started = Instant::now();
         for request in 0..REQUESTS_MAX {
@@ -218,33 +242,32 @@ impl Case {
                 std::thread::sleep(Duration::from_millis(jitter_ms.into()));
             }
 
-            let outcome = send_request();
+            let outcome = self.send_request();
             let Outcome::Answered { responder, source } = &outcome else {
-                return Err(format!("{outcome:?} at question {request}"));
+                bail!("{outcome:?} at request {request}");
             };
-            match sources_by_pod.get(responder) {
-                None => return Err(format!("answered by {responder}")),
-                Some(allowed) if !allowed.contains(source) => {
-                    return Err(format!(
-                        "{responder} saw {source}, which is not one of {allowed:?}"
-                    ));
-                }
-                Some(_) => missing.retain(|name| *name != responder),
-            }
+            let Some(allowed) = sources_by_pod.get(responder) else {
+                bail!("answered by {responder}");
+            };
+            ensure!(
+                allowed.contains(source),
+                "{responder} saw {source}, which is not one of {allowed:?}"
+            );
+            missing.retain(|name| *name != responder);
 
             let enough = missing.is_empty() || !all;
             if enough && request + 1 >= REQUESTS_MIN {
                 return Ok(());
             }
         }
-        Err(format!("{missing:?} never answered"))
+        bail!("{missing:?} never answered")
     }
 }
 
-fn expect_outcome(outcome: &Outcome, expected: &Outcome) -> Result<(), String> {
-    if outcome == expected || *outcome == Outcome::SendRejected {
-        Ok(())
-    } else {
-        Err(format!("{outcome:?}"))
-    }
+fn expect_outcome(outcome: &Outcome, expected: &Outcome) -> anyhow::Result<()> {
+    ensure!(
+        outcome == expected || *outcome == Outcome::SendRejected,
+        "{outcome:?}"
+    );
+    Ok(())
 }
