@@ -3,18 +3,36 @@
 use svcnet_e2e::{Lab, until};
 
 use crate::stream::assert_transfer;
-use crate::{await_path, await_status_text, get, reaches, restart, shell};
+use crate::{PathKind, await_path, await_status_text, get, reaches, restart, shell};
 
-const NODES: [(&str, &str); 3] = [
-    ("n1", "fd00:172:30::11"),
-    ("n2", "fd00:192:168:1::12"),
-    ("n3", "fd00:192:168:1::13"),
-];
+struct Node {
+    name: &'static str,
+    address: &'static str,
+}
+
+const SERVER: Node = Node {
+    name: "n1",
+    address: "fd00:172:30::11",
+};
+const AT_HOME: Node = Node {
+    name: "n2",
+    address: "fd00:192:168:1::12",
+};
+const IN_SHOP: Node = Node {
+    name: "n3",
+    address: "fd00:192:168:1::13",
+};
+const NODES: [Node; 3] = [SERVER, AT_HOME, IN_SHOP];
+
 const WEB: &str = "
 apiVersion: v1
 kind: Service
 metadata: {name: web}
-spec: {type: NodePort, clusterIP: 'fd00:10:96::80', selector: {app: web}, ports: [{port: 80, nodePort: 30080}]}
+spec:
+  type: NodePort
+  clusterIP: 'fd00:10:96::80'
+  selector: {app: web}
+  ports: [{port: 80, nodePort: 30080}]
 ---
 apiVersion: networking.k8s.io/v1
 kind: Ingress
@@ -25,7 +43,9 @@ const POLICY: &str = "
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: {name: web}
-spec: {podSelector: {matchLabels: {name: web3}}, ingress: [{from: [{podSelector: {matchLabels: {name: web2}}}]}]}
+spec:
+  podSelector: {matchLabels: {name: web3}}
+  ingress: [{from: [{podSelector: {matchLabels: {name: web2}}}]}]
 ";
 
 /// The agents of a lab always join over IPv4.
@@ -39,16 +59,17 @@ fn lab_without_ipv4() -> Lab {
         "--server-arg=--cluster-cidr=fd00:10:244::/48",
         "--server-arg=--service-cluster-ip-range=fd00:10:96::/112",
     ]);
-    for (node, address) in &NODES[1..] {
-        let own = format!("--agent-arg=--node-ip={address}");
+
+    for node in [AT_HOME, IN_SHOP] {
+        let own = format!("--agent-arg=--node-ip={}", node.address);
         restart(
             &lab,
-            node,
+            node.name,
             &[&own, "--agent-arg=--server=https://[fd00:172:30::11]:6443"],
         );
     }
-    for (node, _) in NODES {
-        shell(&lab, node, "ip -4 address flush dev eth0");
+    for node in NODES {
+        shell(&lab, node.name, "ip -4 address flush dev eth0");
     }
     lab
 }
@@ -57,9 +78,9 @@ fn lab_without_ipv4() -> Lab {
 fn pods_services_names_the_ingress_and_policies_work_directly_and_through_the_relay() {
     let lab = lab_without_ipv4();
     let pods = ["web1", "web2", "web3"];
-    for (pod, (node, _)) in pods.into_iter().zip(NODES) {
+    for (pod, node) in pods.into_iter().zip(NODES) {
         let name = format!("--label=name={pod}");
-        lab.pod_with(pod, node, "app=web", &["--container-port=80", &name]);
+        lab.pod_with(pod, node.name, "app=web", &["--container-port=80", &name]);
     }
     lab.apply(WEB);
 
@@ -67,7 +88,7 @@ fn pods_services_names_the_ingress_and_policies_work_directly_and_through_the_re
         reaches(&lab, member, ("fd00:10:96::80", 80), &pods);
     }
     for port in [30080, 80] {
-        reaches(&lab, "client", (NODES[0].1, port), &pods);
+        reaches(&lab, "client", (SERVER.address, port), &pods);
     }
 
     let name = [
@@ -80,10 +101,10 @@ fn pods_services_names_the_ingress_and_policies_work_directly_and_through_the_re
     assert_eq!(lab.exec("web3", &name).text(), "fd00:10:96::80");
 
     await_status_text(&lab, "n2", "n1: direct to [fd00:172:30::11]:51820");
-    await_path(&lab, "n2", "n3", "relayed");
+    await_path(&lab, "n2", "n3", PathKind::Relayed);
     let web3 = lab.pod_ip("web3");
     assert_transfer(&lab, "web2", "web3", &web3);
-    assert_transfer(&lab, "n1", "n3", NODES[2].1);
+    assert_transfer(&lab, "n1", "n3", IN_SHOP.address);
 
     lab.apply(POLICY);
     until("the policy shuts web1 out", || {

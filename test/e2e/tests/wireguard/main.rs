@@ -14,6 +14,7 @@ use std::io::Write as _;
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
+use serde::Deserialize;
 use serde_json::Value;
 use svcnet_e2e::{CommandOutput, Lab, binary, until};
 use svcnet_netlink::netns::NetNs;
@@ -22,9 +23,40 @@ const WIREGUARD: [&str; 2] = [
     "--server-arg=--overlay=wireguard",
     "--agent-arg=--overlay=wireguard",
 ];
-const SERVICE_ADDRESS: (&str, u16) = ("10.96.0.80", 80);
-const SERVICE: &str = "apiVersion: v1\nkind: Service\nmetadata: {name: web}\nspec: {type: NodePort, clusterIP: 10.96.0.80, \
-                       selector: {app: web}, ports: [{port: 80, nodePort: 30080}]}\n";
+const SERVICE_IP: &str = "10.96.0.80";
+const SERVICE_ADDRESS: (&str, u16) = (SERVICE_IP, 80);
+const SERVICE: &str = "
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {type: NodePort, clusterIP: 10.96.0.80, selector: {app: web}, ports: [{port: 80, nodePort: 30080}]}
+";
+
+/// What a node's `/status` says about another node.
+#[derive(Deserialize)]
+struct Peer {
+    path: PeerPath,
+    mtu: Option<u32>,
+    /// Why there is no path, or no direct one.
+    cause: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct PeerPath {
+    kind: PathKind,
+    endpoint: Option<SocketAddr>,
+    relay: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+enum PathKind {
+    Direct,
+    Relayed,
+    Unencrypted,
+    Connecting,
+    None,
+}
 
 fn svcnet_on(lab: &Lab, node: &str, args: &[&str]) -> CommandOutput {
     lab.exec(node, &[&[binary().to_str().unwrap()], args].concat())
@@ -66,12 +98,15 @@ fn status(lab: &Lab, node: &str) -> Value {
     status["overlay"]["facts"]["wireguard"].clone()
 }
 
+fn peer_status(lab: &Lab, from: &str, to: &str) -> Option<Peer> {
+    serde_json::from_value(status(lab, from)["peers"][to].clone()).ok()
+}
+
 /// Waits for a path of this kind, and returns the peer's status.
 #[track_caller]
-fn await_path(lab: &Lab, from: &str, to: &str, kind: &str) -> Value {
-    until(&format!("the path from {from} to {to} is {kind}"), || {
-        let peer = status(lab, from)["peers"][to].clone();
-        (peer["path"]["kind"] == kind).then_some(peer)
+fn await_path(lab: &Lab, from: &str, to: &str, kind: PathKind) -> Peer {
+    until(&format!("the path from {from} to {to} is {kind:?}"), || {
+        peer_status(lab, from, to).filter(|peer| peer.path.kind == kind)
     })
 }
 
@@ -97,26 +132,29 @@ fn start_pods(lab: &Lab, nodes: usize) -> Vec<String> {
     names
 }
 
+/// The values at a JSONPath of an object.
+fn values(lab: &Lab, object: &str, path: &str) -> Vec<String> {
+    let text = lab.value(object, path).unwrap();
+    text.split(' ').map(str::to_string).collect()
+}
+
+fn pod_ips(lab: &Lab, pod: &str) -> Vec<String> {
+    values(lab, &format!("pod/{pod}"), "{.status.podIPs[*].ip}")
+}
+
 /// Every pod and node reaches every pod at each of its addresses, the Service and its name.
 fn assert_matrix(lab: &Lab, pods: &[String]) {
-    let addresses = pods.iter().map(|pod| {
-        lab.value(&format!("pod/{pod}"), "{.status.podIPs[*].ip}")
-            .unwrap()
-    });
-    let addresses: Vec<String> = addresses.collect();
+    let addresses: Vec<Vec<String>> = pods.iter().map(|pod| pod_ips(lab, pod)).collect();
 
     for from in pods.iter().flat_map(|pod| [pod.clone(), pod.replace("web", "n")]) {
         for (pod, addresses) in pods.iter().zip(&addresses) {
-            for address in addresses.split(' ') {
+            for address in addresses {
                 reaches(lab, &from, (address, 80), &[pod]);
             }
         }
         reaches(lab, &from, SERVICE_ADDRESS, pods);
     }
-    assert_eq!(
-        lab.resolve_service(pods.last().unwrap(), "web"),
-        SERVICE_ADDRESS.0
-    );
+    assert_eq!(lab.resolve_service(pods.last().unwrap(), "web"), SERVICE_IP);
 }
 
 /// Has a node replace its key, and waits until its peers use the new one.
@@ -124,6 +162,7 @@ fn replace_key(lab: &Lab, node: &str) {
     let former = status(lab, node)["key"].clone();
     lab.kubectl(&["annotate", "node", node, "svcnet.io/replace-wireguard-key=now"])
         .text();
+
     until(&format!("{node} has announced a new key"), || {
         let annotations = lab.value(&format!("node/{node}"), "{.metadata.annotations}")?;
         (!annotations.contains(former.as_str().unwrap()) && !annotations.contains("replace-wireguard-key"))

@@ -6,13 +6,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::Value;
+use svcnet_e2e::chain::dir;
 use svcnet_e2e::{CommandOutput, Lab, binary, until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::stream::{Connection, Stream, assert_transfer};
 use crate::{
-    WIREGUARD, assert_matrix, await_path, await_status_text, reaches, replace_key, restart, shell,
-    start_pods, status, svcnet_on,
+    PathKind, WIREGUARD, assert_matrix, await_path, await_status_text, peer_status, pod_ips, reaches,
+    replace_key, restart, shell, start_pods, status, svcnet_on,
 };
 
 /// Counts what leaves a node for the other nodes or for pods, apart from WireGuard, heartbeats and replies of
@@ -51,6 +52,7 @@ fn assert_unknown_peers_get_no_response(lab: &Lab) {
             socket.send_to(&message, ("172.30.0.12", port)).unwrap();
         }
     }
+
     socket.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
     assert!(socket.recv(&mut [0; 200]).is_err());
 }
@@ -64,28 +66,34 @@ fn assert_nothing_leaves_without_the_device(lab: &Lab, node: &str, pod: &str) {
         nft list table inet watch; nft list table ip svcnet-wireguard"
     );
     let counters = shell(lab, node, &script);
-    let is_zero = |rule: &str| {
-        let line = counters.lines().find(|line| line.contains(rule));
-        line.unwrap().contains("counter packets 0 ")
-    };
-    assert!(
-        is_zero("51820") && !is_zero("would leave unencrypted"),
-        "{counters}"
-    );
+
+    assert!(!has_matched(&counters, "51820"), "{counters}");
+    assert!(has_matched(&counters, "would leave unencrypted"), "{counters}");
+}
+
+/// Whether the first rule that contains `text` has counted a packet.
+fn has_matched(ruleset: &str, text: &str) -> bool {
+    let rule = ruleset.lines().find(|line| line.contains(text)).unwrap();
+    !rule.contains("counter packets 0 ")
+}
+
+/// The processes that hold WireGuard's port.
+fn port_holders(lab: &Lab, node: &str) -> String {
+    shell(lab, node, "ss -Hlunp 'sport = 51820' | grep -o 'pid=[0-9]*' || :")
 }
 
 /// In another mount namespace, as in a new container, the agent replaces the device's process as it does in
 /// an upgrade.
 fn upgrade(lab: &Lab, node: &str, is_in_kernel: bool) {
-    let holders = || shell(lab, node, "ss -Hlunp 'sport = 51820' | grep -o 'pid=[0-9]*' || :");
-    let before = holders();
+    let before = port_holders(lab, node);
 
     lab.lab(&["node", "stop"], &[node, "--keep-pods"]).text();
     let mut start = Command::new("unshare");
     start.args(["--mount", "--propagation=unchanged"]).arg(binary());
     start.args(["lab", "node", "start", "--name", lab.name(), node]);
     CommandOutput::from(start.output().unwrap()).text();
-    assert_eq!(holders() == before, is_in_kernel);
+
+    assert_eq!(port_holders(lab, node) == before, is_in_kernel);
 }
 
 #[test]
@@ -95,12 +103,8 @@ fn pods_of_both_families_are_connected_and_lose_nothing_to_new_keys_and_restarts
     shell(&lab, "n2", CLEAR_TEXT);
 
     assert_matrix(&lab, &pods);
-    for address in lab
-        .value("pod/web3", "{.status.podIPs[*].ip}")
-        .unwrap()
-        .split(' ')
-    {
-        assert_transfer(&lab, "web2", "web3", address);
+    for address in pod_ips(&lab, "web3") {
+        assert_transfer(&lab, "web2", "web3", &address);
     }
     assert_transfer(&lab, "web2", "n3", "172.30.0.13");
     let counters = shell(&lab, "n2", "nft list table inet watch");
@@ -122,11 +126,10 @@ fn pods_of_both_families_are_connected_and_lose_nothing_to_new_keys_and_restarts
         "{greeting}"
     );
 
-    let peer = await_path(&lab, "n2", "n3", "direct");
-    assert_eq!(
-        (&peer["path"]["endpoint"], &peer["mtu"]),
-        (&"172.30.0.13:51820".into(), &1420.into())
-    );
+    let peer = await_path(&lab, "n2", "n3", PathKind::Direct);
+    assert_eq!(peer.path.endpoint, Some("172.30.0.13:51820".parse().unwrap()));
+    assert_eq!(peer.mtu, Some(1420));
+
     let text = await_status_text(&lab, "n2", "n3: direct to 172.30.0.13:51820, handshake ");
     let is_in_kernel = status(&lab, "n2")["implementation"] == "kernel";
     assert_eq!(
@@ -148,7 +151,7 @@ fn pods_of_both_families_are_connected_and_lose_nothing_to_new_keys_and_restarts
     }
 
     restart(&lab, "n2", &[]);
-    await_path(&lab, "n2", "n3", "direct");
+    await_path(&lab, "n2", "n3", PathKind::Direct);
     upgrade(&lab, "n2", is_in_kernel);
     streams.into_iter().for_each(Stream::assert_no_loss);
 
@@ -170,13 +173,7 @@ fn pods_of_both_families_are_connected_and_lose_nothing_to_new_keys_and_restarts
 }
 
 fn key_file(lab: &Lab, node: &str) -> PathBuf {
-    let state = lab.state();
-    let member = state["members"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .find(|member| member["name"] == node);
-    PathBuf::from(member.unwrap()["dataDir"].as_str().unwrap()).join("wireguard/node.key")
+    dir(lab, node, "dataDir").join("wireguard/node.key")
 }
 
 fn block(lab: &Lab, member: &str, family: &str, hook: &str, packets: &str) {
@@ -204,10 +201,15 @@ fn assert_clock_skew_is_reported(lab: &Lab) {
     until("n2 blames the clock of n3", || {
         lab.kubectl(&["annotate", "--overwrite", "node", "n3", &later])
             .text();
-        (0..40).find(|_| {
+
+        for _ in 0..40 {
             std::thread::sleep(Duration::from_millis(50));
-            status(lab, "n2").to_string().contains(cause)
-        })
+            let reported = peer_status(lab, "n2", "n3").and_then(|peer| peer.cause);
+            if reported.is_some_and(|text| text.contains(cause)) {
+                return Some(());
+            }
+        }
+        None
     });
 
     await_status_text(lab, "n2", cause);
@@ -227,19 +229,19 @@ fn blocked_ports_clocks_and_cloned_keys_are_named() {
         "forward",
         "ip saddr 172.30.0.12 ip daddr 172.30.0.13 udp dport 51820",
     );
-    await_path(&lab, "n2", "n3", "relayed");
+    await_path(&lab, "n2", "n3", PathKind::Relayed);
     await_status_text(&lab, "n2", "no answer from UDP 172.30.0.13:51820");
     assert_transfer(&lab, "web2", "web3", &lab.pod_ip("web3"));
 
     block(&lab, "n1", "ip", "forward", "udp dport 51821");
-    await_path(&lab, "n2", "n3", "none");
+    await_path(&lab, "n2", "n3", PathKind::None);
     assert_why_reports(
         &lab,
         "no answer directly or through the relay n1: see svcnet status on n1",
     );
     assert_clock_skew_is_reported(&lab);
     shell(&lab, "n1", "nft delete table ip wall");
-    await_path(&lab, "n2", "n3", "relayed");
+    await_path(&lab, "n2", "n3", PathKind::Relayed);
 
     block(&lab, "n3", "ip", "input", "udp dport 51820");
     shell(&lab, "lan", "nft delete table bridge wall");
@@ -260,7 +262,7 @@ fn blocked_ports_clocks_and_cloned_keys_are_named() {
     );
 
     shell(&lab, "n3", "nft delete table ip wall");
-    await_path(&lab, "n2", "n3", "direct");
+    await_path(&lab, "n2", "n3", PathKind::Direct);
 
     // Of two nodes with one key, the older keeps it; n1 is the oldest.
     std::fs::copy(key_file(&lab, "n1"), key_file(&lab, "n3")).unwrap();

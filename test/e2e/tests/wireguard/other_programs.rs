@@ -2,21 +2,25 @@
 
 use std::io::Write as _;
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use serde_json::json;
 use svcnet_api::types::PodCidr;
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{CommandOutput, Lab, until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::stream::assert_transfer;
 use crate::{
-    SERVICE_ADDRESS, WIREGUARD, await_path, await_status_text, reaches, shell, start_pods, status, svcnet_on,
+    PathKind, SERVICE_ADDRESS, SERVICE_IP, WIREGUARD, await_path, await_status_text, pod_ips, reaches, shell,
+    start_pods, status, svcnet_on, values,
 };
 
 /// A port on which a program of the host listens at all addresses, as sshd does.
 const HOST_PORT: u16 = 2222;
+/// The prefix of flannel's annotations.
+const FLANNEL: &str = "flannel.alpha.coreos.com";
 
 /// Starts wireguard-go on the lab's client. It ends with the lab.
 fn start_device(lab: &Lab, purpose: &str) -> String {
@@ -26,17 +30,17 @@ fn start_device(lab: &Lab, purpose: &str) -> String {
     name
 }
 
+/// The items of a setting in a configuration for wg-quick, separated by spaces.
+fn setting(config: &str, name: &str) -> String {
+    let prefix = format!("{name} = ");
+    let items = config.lines().find_map(|line| line.strip_prefix(&prefix));
+    items.unwrap().replace(',', "")
+}
+
 /// What `wg-quick up` does, apart from DNS.
 fn connect(lab: &Lab, device: &str, config: &str) {
-    let field = |name: &str| {
-        config
-            .lines()
-            .find_map(|line| line.strip_prefix(name))
-            .unwrap()
-            .replace(',', "")
-    };
-    let addresses = field("Address = ");
-    let networks = field("AllowedIPs = ");
+    let addresses = setting(config, "Address");
+    let networks = setting(config, "AllowedIPs");
     let script = format!(
         "wg setconf {device} /dev/stdin <<EOF\n{}\nEOF
         ip link set {device} mtu 1420 up
@@ -52,9 +56,13 @@ fn scan(code: &str) -> String {
     let lines = code
         .lines()
         .filter_map(|line| line.strip_prefix("\x1b[30;107m")?.strip_suffix("\x1b[0m"));
-    let rows = lines
-        .flat_map(|line| ["█▀", "█▄"].map(|dark| line.chars().map(|c| dark.contains(c)).collect::<Vec<_>>()));
-    let rows: Vec<Vec<bool>> = rows.collect();
+
+    // A character has two pixels, one above the other.
+    let mut rows: Vec<Vec<bool>> = Vec::new();
+    for line in lines {
+        rows.push(line.chars().map(|c| matches!(c, '█' | '▀')).collect());
+        rows.push(line.chars().map(|c| matches!(c, '█' | '▄')).collect());
+    }
 
     let mut image = format!("P5 {} {} 255\n", rows[0].len() * 4, rows.len() * 4).into_bytes();
     for row in rows.iter().flat_map(|row| [row; 4]) {
@@ -63,13 +71,26 @@ fn scan(code: &str) -> String {
 
     let mut file = tempfile::Builder::new().suffix(".pgm").tempfile().unwrap();
     file.write_all(&image).unwrap();
-    let mut zbarimg = Command::new("zbarimg");
-    let output = zbarimg
+
+    let output = Command::new("zbarimg")
         .args(["--quiet", "--raw"])
         .arg(file.path())
         .stderr(Stdio::null())
         .output();
     String::from_utf8(output.unwrap().stdout).unwrap()
+}
+
+fn annotate_as(lab: &Lab, kubeconfig: &Path, node: &str, annotation: &str) -> CommandOutput {
+    let kubeconfig = kubeconfig.to_str().unwrap();
+    lab.kubectl(&[
+        "--kubeconfig",
+        kubeconfig,
+        "annotate",
+        "--overwrite",
+        "node",
+        node,
+        annotation,
+    ])
 }
 
 /// A node changes neither its own VPN clients nor the key of another node.
@@ -87,26 +108,34 @@ fn assert_nodes_cannot_admit_others(lab: &Lab) {
     let mut file = tempfile::NamedTempFile::new().unwrap();
     file.write_all(svcnet_on(lab, "n1", &create).text().as_bytes())
         .unwrap();
-    let annotate = |node, annotation| {
-        let kubeconfig = file.path().to_str().unwrap();
-        lab.kubectl(&[
-            "--kubeconfig",
-            kubeconfig,
-            "annotate",
-            "--overwrite",
-            "node",
-            node,
-            annotation,
-        ])
-    };
-    annotate("n1", "example.com/note=own").text();
+
+    annotate_as(lab, file.path(), "n1", "example.com/note=own").text();
     for (node, annotation) in [
         ("n1", "svcnet.io/vpn-clients=[]"),
         ("n2", "svcnet.io/wireguard={}"),
     ] {
-        let refused = annotate(node, annotation);
+        let refused = annotate_as(lab, file.path(), node, annotation);
         assert!(refused.err.contains("Forbidden"), "{refused:?}");
     }
+}
+
+/// Runs `svcnet vpn ARGS…` on the relay.
+fn vpn(lab: &Lab, args: &[&str]) -> CommandOutput {
+    svcnet_on(lab, "n1", &[&["vpn"], args].concat())
+}
+
+fn laptop_gets_response(lab: &Lab, url: &str) -> bool {
+    let curl = ["curl", "-sk", "-m", "1", "--noproxy", "*", url];
+    lab.exec("client", &curl).ok
+}
+
+/// Applies a NetworkPolicy for all pods that admits one peer.
+#[track_caller]
+fn allow_only(lab: &Lab, peer: &str) {
+    lab.apply(&format!(
+        "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {{name: web}}\n\
+         spec: {{podSelector: {{}}, ingress: [{{from: [{peer}]}}]}}\n"
+    ));
 }
 
 #[test]
@@ -114,8 +143,7 @@ fn a_laptop_reaches_services_and_names_as_far_as_policies_allow() {
     let lab = Lab::up(&[&WIREGUARD[..], &["--nodes", "2"]].concat());
     start_pods(&lab, 2);
 
-    let vpn = |args: &[&str]| svcnet_on(&lab, "n1", &[&["vpn"], args].concat());
-    let config = scan(vpn(&["add", "anna", "-o", "qr"]).text());
+    let config = scan(vpn(&lab, &["add", "anna", "-o", "qr"]).text());
     assert!(
         config.contains("DNS = 10.96.0.10, svc.cluster.local\n"),
         "{config}"
@@ -127,46 +155,43 @@ fn a_laptop_reaches_services_and_names_as_far_as_policies_allow() {
     assert_transfer(&lab, "client", "web2", &lab.pod_ip("web2"));
     await_status_text(&lab, "n1", "VPN client anna: from 172.30.0.100:");
 
-    let responds = |url: &str| {
-        lab.exec("client", &["curl", "-sk", "-m", "1", "--noproxy", "*", url])
-            .ok
-    };
-
-    let policy = |from: &str| {
-        lab.apply(&format!(
-            "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {{name: web}}\nspec: {{podSelector: {{}}, ingress: \
-             [{{from: [{from}]}}]}}\n"
-        ));
-    };
-    policy("{podSelector: {}}");
+    allow_only(&lab, "{podSelector: {}}");
     for pod in ["web1", "web2"] {
         let url = format!("http://{}/", lab.pod_ip(pod));
         until(&format!("{pod} refuses the laptop"), || {
-            (!responds(&url)).then_some(())
+            (!laptop_gets_response(&lab, &url)).then_some(())
         });
     }
-    policy("{ipBlock: {cidr: 10.244.255.254/32}}");
+    allow_only(&lab, "{ipBlock: {cidr: 10.244.255.254/32}}");
     reaches(&lab, "client", SERVICE_ADDRESS, &["web1", "web2"]);
 
-    assert!(vpn(&["add", "anna"]).err.contains("already has a client anna"));
     assert!(
-        vpn(&["add", "ben"])
+        vpn(&lab, &["add", "anna"])
+            .err
+            .contains("already has a client anna")
+    );
+    assert!(
+        vpn(&lab, &["add", "ben"])
             .text()
             .contains("Address = 10.244.255.253/32")
     );
-    assert!(vpn(&["list"]).text().contains("anna   10.244.255.254   n1 "));
+    assert!(
+        vpn(&lab, &["list"])
+            .text()
+            .contains("anna   10.244.255.254   n1 ")
+    );
     assert_nodes_cannot_admit_others(&lab);
 
     // The key of the VPN outlasts that of its node.
     crate::replace_key(&lab, "n1");
     reaches(&lab, "client", SERVICE_ADDRESS, &["web1", "web2"]);
 
-    vpn(&["rm", "anna"]).text();
+    vpn(&lab, &["rm", "anna"]).text();
     until("the laptop is locked out", || {
-        (!responds("http://10.96.0.80/")).then_some(())
+        (!laptop_gets_response(&lab, "http://10.96.0.80/")).then_some(())
     });
 
-    vpn(&["rm", "ben"]).text();
+    vpn(&lab, &["rm", "ben"]).text();
     until("the VPN's port is closed", || {
         (!shell(&lab, "n1", "ss -uln").contains(":51822")).then_some(())
     });
@@ -177,23 +202,20 @@ fn a_laptop_reaches_services_and_names_as_far_as_policies_allow() {
 fn a_laptop_reaches_no_port_of_a_node() {
     let lab = Lab::up(&[&WIREGUARD[..], &["--nodes", "2", "--dual-stack"]].concat());
     start_pods(&lab, 2);
-    let config = svcnet_on(&lab, "n1", &["vpn", "add", "anna", "-o", "config"]);
+    let config = vpn(&lab, &["add", "anna", "-o", "config"]);
     connect(&lab, &start_device(&lab, "ports"), config.text());
+
     // Created after the client, so that the relay must follow the change.
     lab.apply(
         "apiVersion: v1\nkind: Service\nmetadata: {name: both}\n\
          spec: {ipFamilyPolicy: RequireDualStack, selector: {app: web}, ports: [{port: 80}]}\n",
     );
-    let values = |object: &str, path: &str| -> Vec<String> {
-        let text = lab.value(object, path).unwrap();
-        text.split(' ').map(str::to_string).collect()
-    };
-    let cluster_ips = values("service/both", "{.spec.clusterIPs[*]}");
+    let cluster_ips = values(&lab, "service/both", "{.spec.clusterIPs[*]}");
 
     // Each node's address on its bridge, and on its tunnel. With IPv6 the latter is an anycast address, which
     // accepts no TCP.
     let mut node_addresses = vec!["10.96.0.10".to_string()];
-    for cidr in values("nodes", "{.items[*].spec.podCIDRs[*]}") {
+    for cidr in values(&lab, "nodes", "{.items[*].spec.podCIDRs[*]}") {
         let cidr: PodCidr = cidr.parse().unwrap();
         let tunnel = cidr.net().network();
         if tunnel.is_ipv4() {
@@ -223,13 +245,14 @@ fn a_laptop_reaches_no_port_of_a_node() {
                 table.contains("10.96.0.80:80").then_some(())
             });
         }
+
         for address in &cluster_ips {
             reaches(&lab, "client", (address, 80), &["web1", "web2"]);
         }
-        for address in values("pod/web2", "{.status.podIPs[*].ip}") {
+        for address in pod_ips(&lab, "web2") {
             reaches(&lab, "client", (&address, 80), &["web2"]);
         }
-        assert_eq!(lab.resolve_service("client", "web"), SERVICE_ADDRESS.0);
+        assert_eq!(lab.resolve_service("client", "web"), SERVICE_IP);
 
         std::thread::scope(|threads| {
             for address in node_addresses.iter().chain(&cluster_ips) {
@@ -249,6 +272,47 @@ fn accepts(lab: &Lab, member: &str, address: &str) -> bool {
     connected.unwrap().is_ok()
 }
 
+/// The address of the lab's client; `family` is an option of `ip`.
+fn client_address(lab: &Lab, family: &str) -> String {
+    let script =
+        format!("ip -br {family} address show dev eth0 scope global | awk '{{print $3}}' | cut -d/ -f1");
+    shell(lab, "client", &script)
+}
+
+#[track_caller]
+fn await_pod_cidrs(lab: &Lab, node: &str) -> Vec<String> {
+    let text = until(&format!("{node} has pod CIDRs"), || {
+        lab.value(&format!("node/{node}"), "{.spec.podCIDRs[*]}")
+    });
+    text.split(' ').map(str::to_string).collect()
+}
+
+fn flannel_annotation(lab: &Lab, node: &str, name: &str) -> String {
+    let path = format!("{{.metadata.annotations.{}/{name}}}", FLANNEL.replace('.', "\\."));
+    lab.value(&format!("node/{node}"), &path).unwrap()
+}
+
+/// flannel's tunnel for one family.
+struct FlannelTunnel {
+    data_annotation: &'static str,
+    address_annotation: &'static str,
+    port: u16,
+}
+
+/// In the order of a node's pod CIDRs.
+const FLANNEL_TUNNELS: [FlannelTunnel; 2] = [
+    FlannelTunnel {
+        data_annotation: "backend-data",
+        address_annotation: "public-ip",
+        port: 51820,
+    },
+    FlannelTunnel {
+        data_annotation: "backend-v6-data",
+        address_annotation: "public-ipv6",
+        port: 51821,
+    },
+];
+
 /// Sets up the lab's client as flannel does in its default mode `separate`: a device for each family, from
 /// the annotations alone.
 #[test]
@@ -257,52 +321,41 @@ fn a_node_with_flannels_wireguard_exchanges_packets_of_both_families() {
     lab.pod("web1", "n1", "app=web");
 
     let secret = shell(&lab, "client", "wg genkey");
-    let data =
-        json!({ "PublicKey": shell(&lab, "client", &format!("echo {secret} | wg pubkey")) }).to_string();
-    let own = |family: &str| {
-        let script =
-            format!("ip -br {family} address show dev eth0 scope global | awk '{{print $3}}' | cut -d/ -f1");
-        shell(&lab, "client", &script)
-    };
+    let public_key = shell(&lab, "client", &format!("echo {secret} | wg pubkey"));
+    let data = json!({"PublicKey": public_key}).to_string();
+    let node = json!({
+        "apiVersion": "v1",
+        "kind": "Node",
+        "metadata": {
+            "name": "old",
+            "annotations": {
+                format!("{FLANNEL}/kube-subnet-manager"): "true",
+                format!("{FLANNEL}/backend-type"): "wireguard",
+                format!("{FLANNEL}/backend-data"): data,
+                format!("{FLANNEL}/public-ip"): client_address(&lab, "-4"),
+                format!("{FLANNEL}/backend-v6-data"): data,
+                format!("{FLANNEL}/public-ipv6"): client_address(&lab, "-6"),
+            },
+        },
+    });
+    lab.apply(&node.to_string());
 
-    let prefix = "flannel.alpha.coreos.com";
-    lab.apply(
-        &json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": "old", "annotations": {
-            format!("{prefix}/kube-subnet-manager"): "true", format!("{prefix}/backend-type"): "wireguard",
-            format!("{prefix}/backend-data"): data, format!("{prefix}/public-ip"): own("-4"),
-            format!("{prefix}/backend-v6-data"): data, format!("{prefix}/public-ipv6"): own("-6"),
-        } } })
-        .to_string(),
-    );
+    let flannel_cidrs = await_pod_cidrs(&lab, "old");
+    let svcnet_cidrs = await_pod_cidrs(&lab, "n1");
+    for (index, tunnel) in FLANNEL_TUNNELS.iter().enumerate() {
+        let data = flannel_annotation(&lab, "n1", tunnel.data_annotation);
+        let data: serde_json::Value = serde_json::from_str(&data).unwrap();
+        let peer_key = data["PublicKey"].as_str().unwrap();
+        assert_eq!(status(&lab, "n1")["key"], peer_key);
 
-    let cidrs = |node: &str| {
-        until("a node has pod CIDRs", || {
-            lab.value(&format!("node/{node}"), "{.spec.podCIDRs[*]}")
-        })
-    };
-    let flannel_cidrs = cidrs("old");
-    let svcnet_cidrs = cidrs("n1");
-    let announced = |name: &str| {
-        let path = format!("{{.metadata.annotations.{}/{name}}}", prefix.replace('.', "\\."));
-        lab.value("node/n1", &path).unwrap()
-    };
-
-    let tunnels = [
-        ("backend-data", "public-ip", 51820),
-        ("backend-v6-data", "public-ipv6", 51821),
-    ];
-    for ((data, address, port), (flannel_cidrs, svcnet_cidrs)) in tunnels
-        .into_iter()
-        .zip(flannel_cidrs.split(' ').zip(svcnet_cidrs.split(' ')))
-    {
-        let data: serde_json::Value = serde_json::from_str(&announced(data)).unwrap();
-        assert_eq!(data["PublicKey"], status(&lab, "n1")["key"]);
-        let endpoint = std::net::SocketAddr::new(announced(address).parse().unwrap(), port);
-        let own = flannel_cidrs.split('/').next().unwrap();
+        let port = tunnel.port;
+        let peer_address = flannel_annotation(&lab, "n1", tunnel.address_annotation);
+        let endpoint = SocketAddr::new(peer_address.parse().unwrap(), port);
+        let peer_cidr = &svcnet_cidrs[index];
+        let (own, _) = flannel_cidrs[index].split_once('/').unwrap();
         let config = format!(
-            "[Interface]\nPrivateKey = {secret}\nListenPort = {port}\nAddress = {own}\n[Peer]\nPublicKey = {}\n\
-             Endpoint = {endpoint}\nAllowedIPs = {svcnet_cidrs}",
-            data["PublicKey"].as_str().unwrap()
+            "[Interface]\nPrivateKey = {secret}\nListenPort = {port}\nAddress = {own}\n\
+             [Peer]\nPublicKey = {peer_key}\nEndpoint = {endpoint}\nAllowedIPs = {peer_cidr}"
         );
 
         connect(&lab, &start_device(&lab, &format!("fl{}", port % 10)), &config);
@@ -313,5 +366,5 @@ fn a_node_with_flannels_wireguard_exchanges_packets_of_both_families() {
         });
         assert_transfer(&lab, "web1", "client", own);
     }
-    await_path(&lab, "n1", "old", "direct");
+    await_path(&lab, "n1", "old", PathKind::Direct);
 }

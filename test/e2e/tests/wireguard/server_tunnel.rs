@@ -14,20 +14,24 @@ fn nft(lab: &Lab, commands: &[&str]) -> String {
     ran.out
 }
 
+/// Waits until n2 has logged `text` after the byte offset `start`, and returns that part of its log.
+#[track_caller]
+fn await_log(lab: &Lab, start: usize, text: &str) -> String {
+    until(&format!("n2 logs {text:?}"), || {
+        let log = lab.lab(&["logs"], &["n2"]).out.split_off(start);
+        log.contains(text).then_some(log)
+    })
+}
+
 #[test]
 fn a_node_stays_ready_when_pings_recover_before_the_service() {
     let lab = Lab::up(&WIREGUARD);
     until("n2 is healthy", || {
         svcnet_on(&lab, "n2", &["status"]).ok.then_some(())
     });
+
     let pods = lab.value("node/n2", "{.spec.podCIDR}").unwrap();
     let start = lab.lab(&["logs"], &["n2"]).out.len();
-    let await_log = |text: &str| {
-        until(&format!("n2 logs {text:?}"), || {
-            let log = lab.lab(&["logs"], &["n2"]).out.split_off(start);
-            log.contains(text).then_some(log)
-        })
-    };
     let from_n2 = format!("add rule {CHAIN} ip saddr {pods}");
 
     nft(
@@ -39,7 +43,7 @@ fn a_node_stays_ready_when_pings_recover_before_the_service() {
             &format!("{from_n2} tcp dport 6443 drop"),
         ],
     );
-    await_log("n1 does not answer pings from the pod network");
+    await_log(&lab, start, "n1 does not answer pings from the pod network");
 
     // Pings pass again, but the next Service probe loses its SYN and the retransmission.
     nft(
@@ -53,6 +57,6 @@ fn a_node_stays_ready_when_pings_recover_before_the_service() {
         (!nft(&lab, &[&format!("list chain {CHAIN}")]).contains("packets 0")).then_some(())
     });
 
-    let log = await_log("the pod network recovered");
+    let log = await_log(&lab, start, "the pod network recovered");
     assert!(!log.contains("cannot reach Services"), "{log}");
 }

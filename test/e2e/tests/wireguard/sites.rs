@@ -1,6 +1,6 @@
 //! Nodes behind NAT routers that accept no inbound connections.
 
-use std::net::{TcpListener, TcpStream};
+use std::net::{IpAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
 use svcnet_e2e::{Lab, until};
@@ -8,7 +8,8 @@ use svcnet_netlink::netns::NetNs;
 
 use crate::stream::{Stream, assert_transfer};
 use crate::{
-    assert_matrix, await_path, await_status_text, reaches, replace_key, restart, shell, start_pods, status,
+    PathKind, assert_matrix, await_path, await_status_text, pod_ips, reaches, replace_key, restart, shell,
+    start_pods, status,
 };
 
 /// Leaves the server only the ports of the API and of WireGuard.
@@ -66,6 +67,7 @@ fn assert_kubelet_answers(lab: &Lab, node: &str) {
         script,
     ])
     .text();
+
     until("kubectl logs works", || {
         lab.kubectl(&["logs", "box"])
             .out
@@ -80,21 +82,14 @@ fn assert_kubelet_answers(lab: &Lab, node: &str) {
 
 /// Both sites use 192.168.1.0/24. Only the shop's node has .14, until a machine at home gets it too.
 fn assert_pods_reach_the_other_sites_host(lab: &Lab) {
-    let listen = |node| {
-        let netns = NetNs::open(&lab.namespace(node)).unwrap();
-        netns.run(|| TcpListener::bind("0.0.0.0:9100")).unwrap().unwrap()
-    };
-    let _in_shop = listen("n4");
+    let shop = NetNs::open(&lab.namespace("n4")).unwrap();
+    let _listener = shop.run(|| TcpListener::bind("0.0.0.0:9100")).unwrap().unwrap();
 
     let pod = NetNs::open(&lab.namespace("web2")).unwrap();
     let to = "192.168.1.14:9100".parse().unwrap();
-    let connects = || {
-        pod.run(|| TcpStream::connect_timeout(&to, Duration::from_secs(1)))
-            .unwrap()
-            .is_ok()
-    };
     until("a pod at home reaches the host in the shop", || {
-        connects().then_some(())
+        let connected = pod.run(|| TcpStream::connect_timeout(&to, Duration::from_secs(1)));
+        connected.unwrap().is_ok().then_some(())
     });
 
     // A restart probes the address at once.
@@ -105,6 +100,16 @@ fn assert_pods_reach_the_other_sites_host(lab: &Lab) {
         (!routes.contains("192.168.1.14")).then_some(())
     });
     shell(lab, "n3", "ip address delete 192.168.1.14/32 dev lo");
+}
+
+/// Waits for a direct path to any port of an address.
+#[track_caller]
+fn await_endpoint(lab: &Lab, from: &str, to: &str, address: &str) {
+    let address: IpAddr = address.parse().unwrap();
+    until(&format!("{from} sends to {to} at {address}"), || {
+        let peer = await_path(lab, from, to, PathKind::Direct);
+        (peer.path.endpoint?.ip() == address).then_some(())
+    });
 }
 
 #[test]
@@ -121,23 +126,14 @@ fn nodes_behind_two_routers_meet_directly_and_follow_a_new_address() {
     assert_transfer(&lab, "n1", "n4", "192.168.1.14");
     assert_pods_reach_the_other_sites_host(&lab);
 
-    let await_endpoint = |from: &str, to: &str, prefix: &str| {
-        until(&format!("{from} sends to {to} at {prefix}"), || {
-            let peer = await_path(&lab, from, to, "direct");
-            peer["path"]["endpoint"]
-                .as_str()?
-                .starts_with(prefix)
-                .then_some(())
-        });
-    };
-    await_endpoint("n2", "n3", "192.168.1.13:");
-    await_endpoint("n2", "n4", "172.30.0.102:");
-    await_endpoint("n4", "n3", "172.30.0.101:");
+    await_endpoint(&lab, "n2", "n3", "192.168.1.13");
+    await_endpoint(&lab, "n2", "n4", "172.30.0.102");
+    await_endpoint(&lab, "n4", "n3", "172.30.0.101");
 
     let neighbours = Stream::start(&lab, "web2", "web3");
     lab.lab(&["site", "renumber"], &["home"]).text();
     for (from, to) in [("n1", "n2"), ("n4", "n2"), ("n4", "n3")] {
-        await_endpoint(from, to, "172.30.0.121:");
+        await_endpoint(&lab, from, to, "172.30.0.121");
     }
     await_status_text(&lab, "n2", "behind NAT, seen as 172.30.0.121:");
     assert_matrix(&lab, &pods);
@@ -148,21 +144,16 @@ fn nodes_behind_two_routers_meet_directly_and_follow_a_new_address() {
 fn a_strict_router_leaves_a_relayed_path_that_the_relay_cannot_read() {
     let lab = Lab::up(&["--dual-stack", "--site", "home=1", "--site", "shop=1,strict"]);
     let pods = start_pods(&lab, 3);
-    let peer = await_path(&lab, "n2", "n3", "relayed");
-    assert_eq!(
-        (&peer["path"]["relay"], &peer["mtu"]),
-        (&"n1".into(), &1360.into())
-    );
+
+    let peer = await_path(&lab, "n2", "n3", PathKind::Relayed);
+    assert_eq!(peer.path.relay.as_deref(), Some("n1"));
+    assert_eq!(peer.mtu, Some(1360));
     assert_matrix(&lab, &pods);
     await_status_text(&lab, "n3", "no direct path: NAT traversal to UDP");
 
     shell(&lab, "n1", FORWARDED);
-    for address in lab
-        .value("pod/web3", "{.status.podIPs[*].ip}")
-        .unwrap()
-        .split(' ')
-    {
-        assert_transfer(&lab, "web2", "web3", address);
+    for address in pod_ips(&lab, "web3") {
+        assert_transfer(&lab, "web2", "web3", &address);
     }
 
     let counters = shell(&lab, "n1", "nft list table inet watch");

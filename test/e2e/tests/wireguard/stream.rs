@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, TcpStream, UdpSocket};
+use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread::{self, JoinHandle};
@@ -32,15 +32,8 @@ pub(crate) struct Stream {
 
 impl Stream {
     pub(crate) fn start(lab: &Lab, from: &str, to: &str) -> Self {
-        let [local, remote] = [from, to].map(|pod| {
-            let address = (lab.pod_ip(pod), 0);
-            let netns = NetNs::open(&lab.namespace(pod)).unwrap();
-            let socket = netns.run(|| UdpSocket::bind(address)).unwrap().unwrap();
-            socket.set_nonblocking(true).unwrap();
-            // Held packets arrive at once.
-            setsockopt(&socket, sockopt::RcvBufForce, &(4 << 20)).unwrap();
-            socket
-        });
+        let local = bind_in_pod(lab, from);
+        let remote = bind_in_pod(lab, to);
         local.connect(remote.local_addr().unwrap()).unwrap();
 
         let progress = Arc::<Progress>::default();
@@ -56,10 +49,10 @@ impl Stream {
 
     /// Waits for further datagrams to return.
     pub(crate) fn await_progress(&self) {
-        let returned = || self.progress.returned.load(Ordering::SeqCst);
-        let before = returned();
+        let returned = &self.progress.returned;
+        let before = returned.load(Ordering::SeqCst);
         until(&format!("datagrams flow from {}", self.name), || {
-            (returned() > before + 20).then_some(())
+            (returned.load(Ordering::SeqCst) > before + 20).then_some(())
         });
     }
 
@@ -70,6 +63,19 @@ impl Stream {
         let lost = self.thread.join().unwrap();
         assert!(lost.is_empty(), "lost from {}: {lost:?}", self.name);
     }
+}
+
+fn netns(lab: &Lab, member: &str) -> NetNs {
+    NetNs::open(&lab.namespace(member)).unwrap()
+}
+
+fn bind_in_pod(lab: &Lab, pod: &str) -> UdpSocket {
+    let address = (lab.pod_ip(pod), 0);
+    let socket = netns(lab, pod).run(|| UdpSocket::bind(address)).unwrap().unwrap();
+    socket.set_nonblocking(true).unwrap();
+    // Held packets arrive at once.
+    setsockopt(&socket, sockopt::RcvBufForce, &(4 << 20)).unwrap();
+    socket
 }
 
 /// Returns the numbers of the lost datagrams.
@@ -103,10 +109,12 @@ fn run(local: &UdpSocket, remote: &UdpSocket, progress: &Progress) -> BTreeSet<u
 /// Sends 4 MB over TCP, and compares what arrives.
 #[track_caller]
 pub(crate) fn assert_transfer(lab: &Lab, from: &str, to: &str, address: &str) {
-    let [from, to] = [from, to].map(|member| NetNs::open(&lab.namespace(member)).unwrap());
-    let listener = to.run(|| TcpListener::bind((address, 0))).unwrap().unwrap();
+    let listener = netns(lab, to)
+        .run(|| TcpListener::bind((address, 0)))
+        .unwrap()
+        .unwrap();
     let target = listener.local_addr().unwrap();
-    let mut sender = from
+    let mut sender = netns(lab, from)
         .run(|| TcpStream::connect_timeout(&target, TIMEOUT))
         .unwrap()
         .unwrap();
@@ -130,25 +138,32 @@ pub(crate) fn assert_transfer(lab: &Lab, from: &str, to: &str, address: &str) {
 /// Both ends of a TCP connection that stays open.
 pub(crate) struct Connection {
     name: String,
-    ends: [TcpStream; 2],
+    client: TcpStream,
+    server: TcpStream,
 }
 
 impl Connection {
     /// Connects to an address that forwards to this port of the member `to`.
     pub(crate) fn open(lab: &Lab, from: &str, frontend: &str, to: &str, port: u16) -> Self {
         let name = format!("{from} to {frontend}");
-        let [from, to] = [from, to].map(|member| NetNs::open(&lab.namespace(member)).unwrap());
-        let listener = to.run(|| TcpListener::bind(("::", port))).unwrap().unwrap();
-        let connect = || TcpStream::connect_timeout(&frontend.parse().unwrap(), TIMEOUT).ok();
-        let client = until(&format!("{name} connects"), || from.run(connect).unwrap());
-        let ends = [client, listener.accept().unwrap().0];
-        Self { name, ends }
+        let address: SocketAddr = frontend.parse().unwrap();
+        let listener = netns(lab, to)
+            .run(|| TcpListener::bind(("::", port)))
+            .unwrap()
+            .unwrap();
+
+        let client_netns = netns(lab, from);
+        let client = until(&format!("{name} connects"), || {
+            let connected = client_netns.run(|| TcpStream::connect_timeout(&address, TIMEOUT));
+            connected.unwrap().ok()
+        });
+        let (server, _) = listener.accept().unwrap();
+        Self { name, client, server }
     }
 
     #[track_caller]
     pub(crate) fn assert_works(&self) {
-        let [client, server] = &self.ends;
-        for (mut sender, mut receiver) in [(client, server), (server, client)] {
+        for (mut sender, mut receiver) in [(&self.client, &self.server), (&self.server, &self.client)] {
             // Several packets of the largest size.
             let mut bytes = [7; 5000];
             receiver.set_read_timeout(Some(TIMEOUT)).unwrap();

@@ -3,12 +3,20 @@
 use svcnet_e2e::{Lab, until};
 
 use crate::stream::{Connection, Stream, assert_transfer};
-use crate::{await_path, await_status_text, restart, shell, start_pods};
+use crate::{PathKind, await_path, await_status_text, restart, shell, start_pods};
 
 const NODES: [&str; 3] = ["n2", "n1", "n3"];
 
-const ECHO: &str = "apiVersion: v1\nkind: Service\nmetadata: {name: echo}\nspec: {type: NodePort, ipFamilyPolicy: RequireDualStack, \
-                    selector: {echo: here}, ports: [{port: 7000, nodePort: 30700}]}\n";
+const ECHO: &str = "
+apiVersion: v1
+kind: Service
+metadata: {name: echo}
+spec:
+  type: NodePort
+  ipFamilyPolicy: RequireDualStack
+  selector: {echo: here}
+  ports: [{port: 7000, nodePort: 30700}]
+";
 
 /// Connections whose source n2 translates: through its node port, and from its pod to another node.
 fn translated_connections(lab: &Lab) -> [Connection; 4] {
@@ -24,6 +32,12 @@ fn translated_connections(lab: &Lab) -> [Connection; 4] {
 fn switch(lab: &Lab, node: &str, mode: &str) {
     let kind = if node == "n1" { "server" } else { "agent" };
     restart(lab, node, &[&format!("--{kind}-arg=--overlay={mode}")]);
+}
+
+/// The backend that a node announces to flannel.
+fn flannel_backend(lab: &Lab, node: &str) -> Option<String> {
+    let path = r"{.metadata.annotations.flannel\.alpha\.coreos\.com/backend-type}";
+    lab.value(&format!("node/{node}"), path)
 }
 
 fn wait_until_gone(lab: &Lab, text: &str) {
@@ -50,12 +64,6 @@ fn no_packet_is_lost_on_the_way_to_wireguard_and_back() {
     let mut connections = Vec::from(translated_connections(&lab));
     let pairs = [("web1", "web2"), ("web2", "web3"), ("web3", "web1")];
     let streams = pairs.map(|(from, to)| Stream::start(&lab, from, to));
-    let backend = || {
-        lab.value(
-            "node/n2",
-            r"{.metadata.annotations.flannel\.alpha\.coreos\.com/backend-type}",
-        )
-    };
 
     switch(&lab, "n2", "wireguard");
     await_status_text(
@@ -70,11 +78,11 @@ fn no_packet_is_lost_on_the_way_to_wireguard_and_back() {
     );
 
     switch(&lab, "n1", "wireguard");
-    await_path(&lab, "n2", "n1", "direct");
+    await_path(&lab, "n2", "n1", PathKind::Direct);
     switch(&lab, "n3", "wireguard");
     wait_until_gone(&lab, "svcnet.1");
     until("n2 announces WireGuard to flannel", || {
-        backend().filter(|backend| backend == "wireguard")
+        (flannel_backend(&lab, "n2")? == "wireguard").then_some(())
     });
 
     // These pods still have the larger MTU of VXLAN.
@@ -89,7 +97,7 @@ fn no_packet_is_lost_on_the_way_to_wireguard_and_back() {
     }
 
     wait_until_gone(&lab, "svcnet-w");
-    assert_eq!(backend().as_deref(), Some("vxlan"));
+    assert_eq!(flannel_backend(&lab, "n2").as_deref(), Some("vxlan"));
     until("no node announces WireGuard", || {
         let nodes = lab.kubectl(&["get", "nodes", "-o", "jsonpath={..annotations}"]);
         (!nodes.text().contains("svcnet.io/wireguard")).then_some(())
