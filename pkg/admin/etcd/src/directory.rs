@@ -62,7 +62,9 @@ impl Directory {
 
     /// Whether the directory is empty or has svcnet's files. Another etcd may use the same path.
     pub fn is_own(&self) -> bool {
-        let is_empty = fs::read_dir(&self.root).is_ok_and(|mut entries| entries.next().is_none());
+        // The root of a file system of its own has `lost+found`.
+        let is_empty = fs::read_dir(&self.root)
+            .is_ok_and(|entries| entries.flatten().all(|entry| entry.file_name() == "lost+found"));
         is_empty || self.has_service() || self.state_file().exists() || self.root.join("server.lock").exists()
     }
 

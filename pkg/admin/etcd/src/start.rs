@@ -1,10 +1,10 @@
 //! A server's start: founds, converts or joins if it must, and waits for etcd.
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use svcnet_runtime::Component;
 
 use crate::config::Config;
-use crate::directory::{Directory, RESTORED_SNAPSHOT};
+use crate::directory::{Directory, EmbeddedStore, RESTORED_SNAPSHOT};
 use crate::founding::{self, Loopback, Staged};
 use crate::plan::start::{self as plan, Files, Source, Start};
 use crate::program::{Launch, Program};
@@ -24,6 +24,12 @@ pub async fn start(config: &Config, progress: &Component) -> anyhow::Result<Opti
     if files.record.is_none() && plan::decide(&files, config.wish)? == Start::Unmanaged {
         return Ok(None);
     }
+
+    ensure!(
+        !directory.root().exists() || directory.is_own(),
+        "{} has the files of another program: choose another --data-dir",
+        directory.root().display()
+    );
 
     let server_lock = process::lock_server(&directory)?;
     founding::recover(&directory)?;
@@ -57,6 +63,13 @@ pub async fn start(config: &Config, progress: &Component) -> anyhow::Result<Opti
                 join::resume(config, &directory, runner, progress, record).await?;
             }
         }
+    }
+
+    // A release without managed etcd would start an empty cluster with this one's CA.
+    if directory.embedded_store() == EmbeddedStore::Absent {
+        directory
+            .mark_store_as_retired()
+            .with_context(|| format!("cannot write to {}", config.data_dir.display()))?;
     }
 
     let record = apply_settings(config, &directory)?;

@@ -19,6 +19,10 @@ fn three_servers_form_a_cluster_that_is_closed_to_others() {
         let writers = start_writers(&servers);
 
         assert_table_lists(&servers);
+        for server in &servers {
+            // An older release must not start an empty store there.
+            assert!(server.path("data/store/FORMAT").exists());
+        }
         access::assert_etcd_is_closed(&servers[0]);
         access::assert_ca_is_secret(&servers[0]);
 
