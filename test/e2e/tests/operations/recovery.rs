@@ -35,7 +35,8 @@ fn a_deleted_node_registers_again_with_its_pods() {
 
     lab.kubectl(&["delete", "node", "n2"]).text();
     let new_cidr = until("the node has registered again, with a pod network", || {
-        if lab.value("node/n2", "{.metadata.uid}") == old_uid {
+        let uid = lab.value("node/n2", "{.metadata.uid}");
+        if uid.is_none() || uid == old_uid {
             return None;
         }
         lab.value("node/n2", "{.spec.podCIDR}")

@@ -184,13 +184,12 @@ pub(crate) fn run_probes(probers: &[Prober], probes: &[Probe], number: u32) -> V
                 PendingProbe::Udp(socket) => {
                     matches!((&*socket).read(&mut [0; 64]), Ok(1..))
                 }
-                PendingProbe::Sctp | PendingProbe::SendFailed => {
-                    received_sctp[probe.to].iter().any(|packet| {
-                        packet.destination_port == probe.destination.port()
-                            && sources[probe.from].contains(&packet.source)
-                            && packet.source.is_ipv6() == probe.destination.is_ipv6()
-                    })
-                }
+                PendingProbe::SendFailed => false,
+                PendingProbe::Sctp => received_sctp[probe.to].iter().any(|packet| {
+                    packet.destination_port == probe.destination.port()
+                        && sources[probe.from].contains(&packet.source)
+                        && packet.source.is_ipv6() == probe.destination.is_ipv6()
+                }),
             };
             if is_reachable {
                 reachable.insert(*probe);
