@@ -177,6 +177,15 @@ pub fn until<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
     }
 }
 
+/// Polls `condition` until it holds; `what` names it in the panic message.
+///
+/// # Panics
+/// After a timeout.
+#[track_caller]
+pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    until(what, || condition().then_some(()));
+}
+
 /// The default proxy mode for labs in this run: `SVCNET_E2E_PROXY_MODE`.
 pub fn proxy_mode() -> Option<String> {
     std::env::var("SVCNET_E2E_PROXY_MODE")
@@ -448,12 +457,12 @@ impl Lab {
     #[track_caller]
     pub fn reaches(&self, member: &str, url: &str, names: &[&str]) {
         let mut missing: Vec<&str> = names.to_vec();
-        until(
+        wait_until(
             &format!("{url} is answered from {member} by all of {names:?} (still missing: some)"),
             || {
                 let response = self.curl(member, url);
                 missing.retain(|name| response.out.trim() != *name);
-                missing.is_empty().then_some(())
+                missing.is_empty()
             },
         );
 

@@ -15,7 +15,7 @@ use rand::rngs::Xoshiro256PlusPlus;
 use serde::Deserialize;
 use svcnet_netlink::netns::NetNs;
 
-use crate::{TIMEOUT, run, until};
+use crate::{TIMEOUT, run, wait_until};
 
 pub const CLIENT_PORT: u16 = 2379;
 pub const PEER_PORT: u16 = 2380;
@@ -167,7 +167,7 @@ impl ManagedEtcd {
 
         // It may have exited meanwhile.
         _ = kill(pid, Signal::SIGKILL);
-        until("a killed etcd exits", || (self.pid() != Some(pid)).then_some(()));
+        wait_until("a killed etcd exits", || self.pid() != Some(pid));
     }
 
     /// Drops the packets of a TCP port without a response, until [`Self::unblock`].

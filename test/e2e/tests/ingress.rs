@@ -18,7 +18,7 @@ mod upstream;
 
 use std::collections::BTreeSet;
 
-use svcnet_e2e::{Lab, binary, until};
+use svcnet_e2e::{Lab, binary, until, wait_until};
 
 /// What curl reports as the status if there is no response.
 const NO_RESPONSE: u16 = 0;
@@ -91,9 +91,9 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
         "--timeout=60s",
         "pod",
     ];
-    until("the ingress is ready on all nodes", || {
+    wait_until("the ingress is ready on all nodes", || {
         let ready = lab.kubectl(&[&wait[..], &["-l", "app.kubernetes.io/component=controller"]].concat());
-        (ready.out.matches("condition met").count() == 3).then_some(())
+        ready.out.matches("condition met").count() == 3
     });
 
     lab.pod("a", "n2", "app=a");
@@ -155,8 +155,8 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
     until("the address is that of the Service", || {
         (addresses(&lab)? == address).then_some(())
     });
-    until("the Service leads to the ingress", || {
-        (get(&lab, &address, &["http://w.test/"]) == "a").then_some(())
+    wait_until("the Service leads to the ingress", || {
+        get(&lab, &address, &["http://w.test/"]) == "a"
     });
 
     // A certificate from a Secret, which the nodes may read because the Ingress refers to it.
@@ -176,7 +176,7 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
         lab.kubectl(&["create", "ingress", "t", "--rule=w.test/hostname=a:80,tls=s"])
             .ok
     );
-    until("the certificate is used", || {
+    wait_until("the certificate is used", || {
         let output = get(
             &lab,
             "172.30.0.12",
@@ -187,7 +187,7 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
                 "https://w.test/hostname",
             ],
         );
-        (output == "a").then_some(())
+        output == "a"
     });
 
     let plain = "http://w.test/hostname?y=1";
@@ -240,12 +240,11 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
         lab.kubectl(&["create", "ingress", "late", "--rule=w.test/*=a:80"])
             .ok
     );
-    until("an Event names the older Ingress", || {
+    wait_until("an Event names the older Ingress", || {
         let output = lab.kubectl(&["describe", "ingress", "late"]);
         output
             .out
             .contains("w.test/ is served by the older Ingress default/w")
-            .then_some(())
     });
 
     assert!(
@@ -259,9 +258,9 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
         ])
         .ok
     );
-    until(
+    wait_until(
         "the address is gone from an Ingress of another controller",
-        || addresses(&lab).is_none().then_some(()),
+        || addresses(&lab).is_none(),
     );
 }
 
@@ -383,8 +382,8 @@ fn annotations_and_flags_work_end_to_end() {
 
     for (host, expected) in [("main", 200), ("echo", 200), ("office", 403), ("login", 401)] {
         let url = format!("http://{host}.test/");
-        until(&format!("{url} gets {expected}"), || {
-            (status_of(&[&url]) == expected).then_some(())
+        wait_until(&format!("{url} gets {expected}"), || {
+            status_of(&[&url]) == expected
         });
     }
     assert_eq!(status_of(&["-u", "u:p", "http://login.test/"]), 200);
@@ -436,9 +435,9 @@ fn annotations_and_flags_work_end_to_end() {
     assert_eq!(first.len(), 1, "one pod serves the client: {first:?}");
 
     assert!(lab.lab(&["pod", "rm"], &[first.first().unwrap().as_str()]).ok);
-    until("another pod serves the client", || {
+    wait_until("another pod serves the client", || {
         let next = sticky("1-5");
-        (next.len() == 1 && next != first).then_some(())
+        next.len() == 1 && next != first
     });
 
     assert_eq!(
@@ -459,12 +458,12 @@ fn annotations_and_flags_work_end_to_end() {
             .ok
     );
 
-    until("the default certificate is that of the Secret", || {
+    wait_until("the default certificate is that of the Secret", || {
         let verified = curl(&["--no-insecure", "--cacert", &path("crt"), "https://main.test/"]);
-        ["a", "b"].contains(&verified.trim()).then_some(())
+        ["a", "b"].contains(&verified.trim())
     });
 
-    until("a node without certificates leaves clients to others", || {
+    wait_until("a node without certificates leaves clients to others", || {
         let pod = lab.kubectl(&[
             "-n",
             "ingress-nginx",
@@ -474,6 +473,6 @@ fn annotations_and_flags_work_end_to_end() {
             "-o",
             "jsonpath={.status.conditions[?(@.type=='Ready')].status}",
         ]);
-        (pod.out == "False").then_some(())
+        pod.out == "False"
     });
 }

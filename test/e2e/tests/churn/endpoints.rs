@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, until, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::api::{Api, SERVICES, SLICES};
@@ -157,9 +157,9 @@ impl Fixture {
         }
 
         // Close the remaining endpoints too, while other workers continue.
-        until("the clients' connections end", || {
+        wait_until("the clients' connections end", || {
             let can_close = drained.iter().all(|last| last.can_close(clients));
-            (can_close || clients.iter().any(Client::has_failed)).then_some(())
+            can_close || clients.iter().any(Client::has_failed)
         });
         cycles
     }

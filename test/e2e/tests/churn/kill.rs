@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, wait_until};
 use svcnet_netlink::netns::NetNs;
 use svcnet_proxy::{Engine, Nftables, Settings, Update};
 use svcnet_runtime::Change;
@@ -159,20 +159,20 @@ fn wait_for_marker(lab: &Lab, api: &Api, number: usize) {
 
     api.apply(SERVICES, &service);
     api.apply(SLICES, &slice);
-    until(&format!("the kernel of {TARGET_NODE} holds {name}"), || {
+    wait_until(&format!("the kernel of {TARGET_NODE} holds {name}"), || {
         let rules = rules(lab);
         let comment = format!("\"default/{name}:tcp\"");
         let is_programmed = rules
             .lines()
             .filter(|line| line.contains(&comment))
             .any(|line| line.contains(": 10.244.77.200 . 80"));
-        is_programmed.then_some(())
+        is_programmed
     });
 
     api.delete(SLICES, &name);
     api.delete(SERVICES, &name);
-    until(&format!("the kernel of {TARGET_NODE} forgets {name}"), || {
-        (!rules(lab).contains(&format!("\"default/{name}:"))).then_some(())
+    wait_until(&format!("the kernel of {TARGET_NODE} forgets {name}"), || {
+        !rules(lab).contains(&format!("\"default/{name}:"))
     });
 }
 

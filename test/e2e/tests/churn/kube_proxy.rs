@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use svcnet_e2e::{HIDE_INIT, Lab, Machine, binary, until};
+use svcnet_e2e::{HIDE_INIT, Lab, Machine, binary, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::load::{Client, Endpoint};
@@ -48,8 +48,8 @@ COMMIT"
 #[track_caller]
 fn wait_for_connections(client: &Client, how: &str) {
     let before = client.connections();
-    until(&format!("the client keeps connecting {how}"), || {
-        (client.has_failed() || client.connections() >= before + CONNECTIONS).then_some(())
+    wait_until(&format!("the client keeps connecting {how}"), || {
+        client.has_failed() || client.connections() >= before + CONNECTIONS
     });
 }
 

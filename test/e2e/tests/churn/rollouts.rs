@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, until, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::env_count;
@@ -149,9 +149,9 @@ fn no_request_fails_while_deployments_roll_out() {
         lab.kubectl(&["rollout", "restart", "deployment", "--selector=shop"])
             .text();
         wait_for_rollout(&lab);
-        until("the old pods are gone", || {
+        wait_until("the old pods are gone", || {
             let now = pod_names(&lab);
-            now.is_disjoint(&old).then_some(())
+            now.is_disjoint(&old)
         });
 
         drop(stop_guard);

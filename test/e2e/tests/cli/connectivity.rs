@@ -6,7 +6,7 @@ use std::process::Stdio;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
-use svcnet_e2e::{CommandOutput, Lab, binary, until};
+use svcnet_e2e::{CommandOutput, Lab, binary, wait_until};
 
 const POOL: &str = "
 apiVersion: metallb.io/v1beta1
@@ -36,10 +36,10 @@ fn assert_cleaned_up(lab: &Lab) {
     ]);
     assert!(!objects.text().contains("svcnet-test"), "{objects:?}");
     for node in ["n1", "n2", "n3"] {
-        until(&format!("{node} has no link of a pod"), || {
+        wait_until(&format!("{node} has no link of a pod"), || {
             let ports = lab.exec(node, &["ip", "-o", "link", "show", "master", "svcnet0"]);
             // The agent's own probes have one.
-            (ports.text().lines().count() <= 1).then_some(())
+            ports.text().lines().count() <= 1
         });
     }
 }

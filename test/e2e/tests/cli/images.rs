@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
-use svcnet_e2e::{Lab, binary, svcnet, until};
+use svcnet_e2e::{Lab, binary, svcnet, until, wait_until};
 
 /// Waits until a request from the node n1 to a Service is answered with this text.
 fn wait_for_response(lab: &Lab, service: &str, text: &str) {
@@ -154,7 +154,7 @@ fn tasks_with_unknown_images_complete_with_a_warning(lab: &Lab) {
     let log = lab.kubectl(&["logs", "job/migrate", "-c", "main"]);
     assert!(log.text().contains("does none of the image's work"), "{log:?}");
 
-    until("each skipped container has a warning", || {
+    wait_until("each skipped container has a warning", || {
         let events = lab.kubectl(&[
             "get",
             "events",
@@ -164,7 +164,7 @@ fn tasks_with_unknown_images_complete_with_a_warning(lab: &Lab) {
             .iter()
             .all(|image| events.out.contains(image));
         // A sidecar is not skipped.
-        (has_warnings && !events.out.contains("shop/proxy")).then_some(())
+        has_warnings && !events.out.contains("shop/proxy")
     });
 
     lab.kubectl(&["delete", "job/migrate", "pod/hook", "--cascade=foreground"])

@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, wait_until};
 
 const CHART_PODS: &str = "
 apiVersion: v1
@@ -45,8 +45,8 @@ fn words(line: &str) -> Vec<&str> {
 }
 
 fn until_output(lab: &Lab, command: &str, text: &str) {
-    until(&format!("kubectl {command} shows {text}"), || {
-        lab.kubectl(&words(command)).out.contains(text).then_some(())
+    wait_until(&format!("kubectl {command} shows {text}"), || {
+        lab.kubectl(&words(command)).out.contains(text)
     });
 }
 
@@ -116,12 +116,11 @@ fn the_ingress_has_its_access_log(lab: &Lab) {
     let request = |path: &str| lab.curl("n2", &format!("http://172.30.0.12:10080{path}"));
     lab.kubectl(&words("create ingress w --rule w.test/*=missing:80"))
         .text();
-    until("the log has a request", || {
+    wait_until("the log has a request", || {
         request("/one");
         lab.kubectl(&words(logs))
             .out
             .contains("\"GET /one HTTP/1.1\" 404")
-            .then_some(())
     });
 
     let follow = format!("timeout 120 kubectl {logs} --follow --tail 1");

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 
 use nix::pty::openpty;
 use nix::sys::signal::Signal;
-use svcnet_e2e::{Lab, LabGuard, binary, svcnet, until};
+use svcnet_e2e::{Lab, LabGuard, binary, svcnet, until, wait_until};
 
 /// Names under /run/netns and /etc/netns, and processes, that belong to a lab.
 fn leftovers(lab: &str) -> Vec<String> {
@@ -137,7 +137,7 @@ fn a_killed_test_leaves_no_lab() {
     let group = nix::unistd::Pid::from_raw(i32::try_from(child.id()).unwrap());
     nix::sys::signal::killpg(group, Signal::SIGKILL).unwrap();
     child.wait().unwrap();
-    until("the lab is gone", || leftovers(&name).is_empty().then_some(()));
+    wait_until("the lab is gone", || leftovers(&name).is_empty());
 }
 
 /// Scenario 28: pods on different nodes reach each other by address without translation, and large packets
@@ -176,11 +176,10 @@ fn pods_reach_each_other_across_nodes() {
         "8080",
     ];
     let mut outside = lab.exec_command("client", &respond).spawn().unwrap();
-    until("the outside answers, and sees the node", || {
+    wait_until("the outside answers, and sees the node", || {
         lab.curl("web1", "http://172.30.0.100:8080/clientip")
             .out
             .starts_with("172.30.0.12:")
-            .then_some(())
     });
 
     outside.kill().unwrap();
@@ -329,8 +328,8 @@ impl StartingLab {
             .stderr(terminal.slave)
             .spawn()
             .unwrap();
-        until("the lab has a directory", || {
-            Path::new("/run/svcnet/labs").join(&name).exists().then_some(())
+        wait_until("the lab has a directory", || {
+            Path::new("/run/svcnet/labs").join(&name).exists()
         });
         Self {
             name,
@@ -443,8 +442,8 @@ fn creating_a_pod_without_a_kubelet_warns() {
         created.ok && created.err.contains("Warning: svcnet runs no containers"),
         "{created:?}"
     );
-    until("the Pod has an Event", || {
+    wait_until("the Pod has an Event", || {
         let described = lab.kubectl(&["describe", "pod", "x"]);
-        described.out.contains("svcnet runs no containers").then_some(())
+        described.out.contains("svcnet runs no containers")
     });
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use svcnet_e2e::{CommandOutput, Lab, until};
+use svcnet_e2e::{CommandOutput, Lab, until, wait_until};
 
 const READY: &str = "{.status.conditions[?(@.type=='Ready')].status}";
 
@@ -24,9 +24,7 @@ fn wait_for(lab: &Lab, pod: &str, path: &str, expected: &str) {
 #[track_caller]
 fn wait_until_removed(lab: &Lab, pod: &str) {
     let netns = Path::new("/run/netns").join(lab.namespace(pod));
-    until(&format!("{pod} has no namespace"), || {
-        (!netns.exists()).then_some(())
-    });
+    wait_until(&format!("{pod} has no namespace"), || !netns.exists());
     let listed = lab.kubectl(&["get", "pod", pod, "--ignore-not-found"]);
     assert_eq!(listed.text(), "");
 }
@@ -42,8 +40,8 @@ fn process_pods_start_restart_and_terminate() {
     children_get_one_sigterm_and_time_to_exit(&lab);
 
     for pod in ["killed", "rebooted"] {
-        until(&format!("{pod} is deleted"), || {
-            lab.is_gone(&format!("pod/{pod}")).then_some(())
+        wait_until(&format!("{pod} is deleted"), || {
+            lab.is_gone(&format!("pod/{pod}"))
         });
     }
     wait_for(&lab, "orphan", READY, "True");
@@ -156,7 +154,7 @@ fn children_get_one_sigterm_and_time_to_exit(lab: &Lab) {
     let script = r#"(trap 'echo term >> "$0"' TERM; echo up > "$0"; while :; do sleep 1; done) & wait"#;
     run(lab, "slow", &["--", "sh", "-c", script, file.to_str().unwrap()]).text();
     let read = || std::fs::read_to_string(&file).unwrap_or_default();
-    until("the trap is set", || (read() == "up\n").then_some(()));
+    wait_until("the trap is set", || read() == "up\n");
 
     lab.lab(&["pod", "rm"], &["slow"]).text();
     assert_eq!(read(), "up\nterm\n");

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use svcnet_e2e::{CommandOutput, LabGuard, binary, until};
+use svcnet_e2e::{CommandOutput, LabGuard, binary, wait_until};
 
 /// A command and the output that the page shows for it.
 struct Step {
@@ -130,7 +130,7 @@ fn run(steps: &[Step]) {
             .iter()
             .any(|program| command.contains(program));
         if is_polled {
-            until(command, || step.accepts(&shell.run(command, node)).then_some(()));
+            wait_until(command, || step.accepts(&shell.run(command, node)));
         } else {
             let ran = shell.run(command, node);
             assert!(step.accepts(&ran), "{command}: {expected:?}, and not {ran:?}");

@@ -2,7 +2,7 @@
 //! cluster that is then broken step by step.
 
 use serde_json::Value;
-use svcnet_e2e::{CommandOutput, Lab, binary, until};
+use svcnet_e2e::{CommandOutput, Lab, binary, until, wait_until};
 
 const SERVICES: &str = "
 apiVersion: v1
@@ -62,13 +62,13 @@ fn cluster() -> Lab {
     lab.web();
     lab.pod("visitor", "n3", "app=visitor");
     lab.apply(SERVICES);
-    until("all Services have endpoints", || {
+    wait_until("all Services have endpoints", || {
         let services = ["web", "far", "bal", "head"];
         let ready = services.iter().all(|service| {
             let path = "{.subsets[0].addresses[1].ip}";
             lab.value(&format!("endpoints/{service}"), path).is_some()
         });
-        ready.then_some(())
+        ready
     });
     lab
 }
@@ -275,9 +275,9 @@ fn an_open_connection_to_a_lost_pod_is_named(lab: &Lab) {
     let address = lab.cluster_ip("lost");
     let client = format!("timeout 60 bash -c 'exec 3<>/dev/tcp/{address}/80; sleep 60' >/dev/null 2>&1 &");
     assert!(lab.exec("visitor", &["sh", "-c", &client]).ok);
-    until("the connection is listed", || {
+    wait_until("the connection is listed", || {
         let ran = why(lab, "n3", "visitor", "lost:80");
-        ran.out.contains("1 live connection").then_some(())
+        ran.out.contains("1 live connection")
     });
 
     let old_ip = lab.pod_ip("lost");
@@ -327,11 +327,11 @@ fn kernel_problems_are_named() {
     ip(&format!("route del {pods}"));
     ip(&format!("route add {pods} via {gateway} dev svcnet.1 onlink"));
     let missing = format!("svcnet.1 has no neighbour entry for {gateway}");
-    until(&missing, || {
+    wait_until(&missing, || {
         // Any packet to n2 makes the kernel start a new neighbour entry, which is not ours.
         lab.exec("n3", &["ip", "neigh", "del", gateway, "dev", "svcnet.1"]);
         let ran = why(&lab, "n3", "visitor", "web:80");
-        (!ran.ok && ran.out.contains(&missing)).then_some(())
+        !ran.ok && ran.out.contains(&missing)
     });
 
     ip("link set svcnet.1 down");
@@ -368,13 +368,13 @@ fn kernel_problems_are_named() {
 
 /// After n2's cable is cut, its endpoint is first unreachable, and then no longer used.
 fn endpoint_on_dead_node_is_excluded(lab: &Lab) {
-    until("the node n2 is considered dead", || {
+    wait_until("the node n2 is considered dead", || {
         let ran = why(lab, "n3", "visitor", "web:80");
         let is_excluded = ran.ok
             && ran
                 .out
                 .contains("not used: default/web1 (it is on the node n2, which is down");
-        (is_excluded && verdict(&ran).ends_with("\nreaches web2 on n3\n")).then_some(())
+        is_excluded && verdict(&ran).ends_with("\nreaches web2 on n3\n")
     });
     expect_unreachable(lab, "n3", "visitor", "web1:80", "n2, which is down");
 }
@@ -434,14 +434,14 @@ fn the_proxy_of_a_node_is_shown() {
         ],
     );
     let mut connection = connection.spawn().unwrap();
-    until("the connection is counted", || {
+    wait_until("the connection is counted", || {
         let json = svcnet_on(&lab, "n3", &["proxy", "services", "web", "-o", "json"]);
         let json: Value = serde_json::from_str(&json.out).unwrap_or_default();
         let endpoints = json[0]["endpoints"].as_array().cloned().unwrap_or_default();
         let counts = endpoints
             .iter()
             .filter_map(|endpoint| endpoint["connections"].as_u64());
-        (counts.sum::<u64>() == 1).then_some(())
+        counts.sum::<u64>() == 1
     });
     connection.kill().unwrap();
     connection.wait().unwrap();

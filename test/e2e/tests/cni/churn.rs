@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::{Value, json};
 use svcnet_e2e::chain::{Attached, Chain, dir};
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, until, wait_until};
 use svcnet_netlink::netns::OwnedNetNs;
 
 const NODES: [&str; 2] = ["n2", "n3"];
@@ -115,8 +115,8 @@ fn killed_agents_lose_and_leak_nothing() {
         // The agent finds forgotten containers when it starts.
         kill_agent(&lab, node);
         start_agent(&lab, node);
-        until(&format!("no lease is left on {node}"), || {
-            leases(&lab, node).is_empty().then_some(())
+        wait_until(&format!("no lease is left on {node}"), || {
+            leases(&lab, node).is_empty()
         });
         until(&format!("{node} is as it was"), || {
             let now = observe(&lab, node);
@@ -130,7 +130,7 @@ fn killed_agents_lose_and_leak_nothing() {
         });
     }
 
-    until("no Pod object is left", || {
+    wait_until("no Pod object is left", || {
         let listed = lab.kubectl(&[
             "get",
             "pods",
@@ -140,7 +140,7 @@ fn killed_agents_lose_and_leak_nothing() {
             "-o",
             "name",
         ]);
-        (listed.ok && listed.out.trim().is_empty()).then_some(())
+        listed.ok && listed.out.trim().is_empty()
     });
 }
 

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use socket2::Type;
-use svcnet_e2e::until;
+use svcnet_e2e::{until, wait_until};
 
 use crate::cluster::Cluster;
 use crate::traffic::{self, Client};
@@ -32,11 +32,8 @@ fn a_new_policy_stops_cached_connections_with_the_next_packet() {
 
         cluster.lab.apply(&deny_policy(direction, pod));
         let list_isolated_pods = format!("nft list set ip svcnet-policy {}-pods", direction.to_lowercase());
-        until("the policy is in the kernel", || {
-            cluster
-                .shell(node, &list_isolated_pods)
-                .contains("elements")
-                .then_some(())
+        wait_until("the policy is in the kernel", || {
+            cluster.shell(node, &list_isolated_pods).contains("elements")
         });
         assert!(!tcp.gets_response(), "{direction}");
         assert!(!udp.gets_response(), "{direction}");
@@ -62,9 +59,7 @@ fn a_new_policy_stops_cached_connections_with_the_next_packet() {
     cluster.wait_until_cached(&udp);
     let chain = "type filter hook forward priority 0; meta l4proto udp drop;";
     cluster.shell("n2", &format!("nft 'table ip t {{ chain c {{ {chain} }}; }}'"));
-    until("the firewall drops the packets", || {
-        (!udp.gets_response()).then_some(())
-    });
+    wait_until("the firewall drops the packets", || !udp.gets_response());
     cluster.wait_until_cached(&tcp);
 }
 
@@ -86,8 +81,8 @@ fn a_removed_endpoint_keeps_its_tcp_connections_and_loses_its_udp_flows() {
         .lab
         .kubectl(&["patch", "svc", "far", "-p", selector])
         .text();
-    until("UDP moves to the new endpoint", || {
-        reaches(&cluster, &udp, "near").then_some(())
+    wait_until("UDP moves to the new endpoint", || {
+        reaches(&cluster, &udp, "near")
     });
     cluster.wait_until_cached(&udp);
     cluster.wait_until_cached(&tcp);
@@ -98,8 +93,6 @@ fn a_removed_endpoint_keeps_its_tcp_connections_and_loses_its_udp_flows() {
     cluster.lab.lab(&["pod", "rm"], &["near"]).text();
     cluster.lab.pod_with("next", "n1", "app=near", &[]);
     traffic::serve(&cluster.netns("next"));
-    until("UDP moves to the new pod", || {
-        reaches(&cluster, &udp, "next").then_some(())
-    });
+    wait_until("UDP moves to the new pod", || reaches(&cluster, &udp, "next"));
     cluster.wait_until_cached(&udp);
 }

@@ -7,7 +7,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::json;
 use socket2::Type;
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, until, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::traffic::{self, Client, PORT};
@@ -129,9 +129,7 @@ impl Cluster {
 
     #[track_caller]
     pub(crate) fn wait_until_cached(&self, client: &Client) {
-        until(&format!("{client:?} is cached"), || {
-            self.is_cached(client).then_some(())
-        });
+        wait_until(&format!("{client:?} is cached"), || self.is_cached(client));
     }
 
     /// Whether both directions are cached on both nodes.
@@ -192,8 +190,8 @@ impl Cluster {
     /// Waits until both nodes encapsulate packets themselves.
     pub(crate) fn wait_for_self_test(&self) {
         for node in NODES {
-            until("the self-test has passed", || {
-                self.ops(node, "/status").contains("tested with").then_some(())
+            wait_until("the self-test has passed", || {
+                self.ops(node, "/status").contains("tested with")
             });
         }
     }

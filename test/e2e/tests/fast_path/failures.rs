@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use socket2::Type;
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, until, wait_until};
 use svcnet_netlink::conntrack::{Tuple, offload};
 use svcnet_netlink::ip_protocol::TCP;
 use svcnet_netlink::nft::Socket;
@@ -76,7 +76,7 @@ fn a_cached_connection_outlives_conntrack_timeouts_and_its_agent() {
             "conntrack -L -p udp --reply-port-src {} 2>/dev/null",
             traffic::PORT
         );
-        until("the UDP entry has the long timeout", || {
+        wait_until("the UDP entry has the long timeout", || {
             for client in &clients {
                 client.echo(b"ping");
             }
@@ -84,9 +84,7 @@ fn a_cached_connection_outlives_conntrack_timeouts_and_its_agent() {
             let mut seconds = entries
                 .lines()
                 .filter_map(|entry| entry.split_whitespace().nth(2));
-            seconds
-                .any(|seconds| seconds.parse::<u32>().unwrap() > 4)
-                .then_some(())
+            seconds.any(|seconds| seconds.parse::<u32>().unwrap() > 4)
         });
     }
 
@@ -95,10 +93,10 @@ fn a_cached_connection_outlives_conntrack_timeouts_and_its_agent() {
         cluster.wait_until_cached(tcp);
         tcp.stream(16 << 10);
         cluster.signal_agents(signal);
-        until("the connection takes the normal path", || {
+        wait_until("the connection takes the normal path", || {
             udp.echo(b"ping");
             tcp.stream(256);
-            (cluster.passes_per_trip(tcp) == [2, 2]).then_some(())
+            cluster.passes_per_trip(tcp) == [2, 2]
         });
         tcp.stream(4 << 10);
         if signal == Signal::SIGSTOP {
@@ -138,11 +136,10 @@ fn conntrack_sees_the_end_of_a_cached_connection() {
         let seconds: u32 = entry.split_whitespace().nth(2)?.parse().unwrap();
         (3000..=3600).contains(&seconds).then_some(())
     });
-    until("the cache is empty", || {
+    wait_until("the cache is empty", || {
         cluster
             .ops("n1", "/metrics")
             .contains("svcnet_fast_path_flows 0\n")
-            .then_some(())
     });
 }
 
@@ -157,8 +154,8 @@ fn a_reset_arrives_after_gibibytes_that_conntrack_has_not_seen() {
 
     client.socket.set_linger(Some(Duration::ZERO)).unwrap();
     drop(client);
-    until("the server's socket is closed", || {
-        cluster.shell("far", &peer).is_empty().then_some(())
+    wait_until("the server's socket is closed", || {
+        cluster.shell("far", &peer).is_empty()
     });
 }
 
@@ -166,9 +163,9 @@ fn a_reset_arrives_after_gibibytes_that_conntrack_has_not_seen() {
 fn a_connection_that_left_the_cache_gets_its_timeout_back() {
     let cluster = Cluster::up(&[]);
     let client = cluster.connect_cached(Type::STREAM, cluster.service("far")[0]);
-    until("the idle connection has left the cache", || {
+    wait_until("the idle connection has left the cache", || {
         let metrics = cluster.ops("n1", "/metrics");
-        metrics.contains("svcnet_fast_path_flows 0\n").then_some(())
+        metrics.contains("svcnet_fast_path_flows 0\n")
     });
 
     // As after retransmissions.
@@ -234,8 +231,8 @@ fn a_thousand_flows_stay_cached() {
     };
 
     for _ in 0..3 {
-        until("all connections are cached", || {
-            (cluster.count_bridge_packets(round).iter().sum::<u64>() < 50).then_some(())
+        wait_until("all connections are cached", || {
+            cluster.count_bridge_packets(round).iter().sum::<u64>() < 50
         });
         // Longer than the interval of renewals.
         std::thread::sleep(Duration::from_millis(1500));
@@ -256,7 +253,7 @@ fn a_restart_keeps_the_qdiscs_and_an_agent_without_the_flag_removes_them() {
     cluster.wait_until_cached(&client);
 
     restart(&cluster.lab, "n1", &["--agent-arg=--fast-path=false"]);
-    until("the qdisc is removed", || (!has_qdisc()).then_some(()));
+    wait_until("the qdisc is removed", || !has_qdisc());
     client.echo(b"ping");
 }
 
@@ -273,7 +270,7 @@ fn a_full_cache_leaves_connections_on_the_normal_path() {
         second.echo(b"ping");
         cluster.passes_per_trip(client) == [passes; 2]
     };
-    until("one direction is cached", || has_passes(&second, 1).then_some(()));
+    wait_until("one direction is cached", || has_passes(&second, 1));
 
     let third = cluster.connect(Type::STREAM, to);
     for client in [&first, &second, &third] {
@@ -305,11 +302,9 @@ fn the_self_test_runs_again_when_the_underlay_changes() {
     cluster.shell("n1", "ip link set eth0 address 02:00:00:00:77:01");
     cluster.shell("n2", "ip neighbour flush dev eth0");
 
-    until("the self-test has failed", || {
+    wait_until("the self-test has failed", || {
         let status = cluster.ops("n1", "/status");
-        status
-            .contains("packets from the cache do not arrive")
-            .then_some(())
+        status.contains("packets from the cache do not arrive")
     });
 }
 
@@ -322,11 +317,9 @@ fn a_failed_self_test_disables_the_fast_path_and_says_why() {
         }
     });
     for node in ["n1", "n2"] {
-        until("the self-test has failed", || {
+        wait_until("the self-test has failed", || {
             let status = cluster.ops(node, "/status");
-            status
-                .contains("packets from the cache do not arrive")
-                .then_some(())
+            status.contains("packets from the cache do not arrive")
         });
     }
 

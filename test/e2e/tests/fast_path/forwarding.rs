@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use nix::sys::socket::{setsockopt, sockopt};
 use socket2::Type;
-use svcnet_e2e::until;
+use svcnet_e2e::{until, wait_until};
 use svcnet_netlink::ethtool::Ethtool;
 
 use crate::cluster::{Cluster, for_pod_links};
@@ -71,8 +71,8 @@ fn segmented_datagrams_arrive(udp: &Client) {
         is_in_order
     };
     // A datagram can overtake others while its flow returns to the cache. None may ever be lost or changed.
-    until("three bursts in a row arrive in order", || {
-        (0..3).all(|_| arrives_in_order()).then_some(())
+    wait_until("three bursts in a row arrive in order", || {
+        (0..3).all(|_| arrives_in_order())
     });
     setsockopt(&udp.socket, sockopt::UdpGsoSegment, &0).unwrap();
 }
@@ -83,12 +83,12 @@ fn every_kind_of_connection_is_cached_with_vxlan() {
     cluster.wait_for_self_test();
 
     let client = cluster.connect_cached(Type::STREAM, cluster.service("far")[0]);
-    until("packets bypass the VXLAN link", || {
+    wait_until("packets bypass the VXLAN link", || {
         let before = cluster.packets("n1", "svcnet.1");
         for _ in 0..100 {
             client.echo(b"ping");
         }
-        (cluster.packets("n1", "svcnet.1") - before < 20).then_some(())
+        cluster.packets("n1", "svcnet.1") - before < 20
     });
 
     let why = cluster
@@ -188,16 +188,12 @@ fn datagrams_without_replies_are_cached_but_limited_pods_are_not() {
         })
     };
 
-    until("the stream is cached", || {
-        (passes().iter().sum::<u64>() < 20).then_some(())
-    });
+    wait_until("the stream is cached", || passes().iter().sum::<u64>() < 20);
 
     // As the CNI plugin limits the bandwidth to a pod.
     let limit = "tc qdisc add dev $link root tbf rate 100mbit burst 64k limit 1m";
     cluster.shell("n2", &for_pod_links(limit));
-    until("the stream passes the limit", || {
-        (passes()[1] >= 100).then_some(())
-    });
+    wait_until("the stream passes the limit", || passes()[1] >= 100);
     for _ in 0..10 {
         std::thread::sleep(Duration::from_millis(250));
         assert!(passes()[1] >= 100, "the stream was cached again");

@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use serde_json::json;
 use socket2::Type;
-use svcnet_e2e::until;
+use svcnet_e2e::{until, wait_until};
 
 use crate::cluster::{Cluster, restart};
 use crate::traffic;
@@ -14,8 +14,8 @@ use crate::traffic;
 fn assert_carries_data(cluster: &Cluster, to: SocketAddr, passes: [u64; 2]) {
     for kind in [Type::STREAM, Type::DGRAM] {
         let client = cluster.connect(kind, to);
-        until(&format!("{client:?} passes the bridges {passes:?} times"), || {
-            (cluster.passes_per_trip(&client) == passes).then_some(())
+        wait_until(&format!("{client:?} passes the bridges {passes:?} times"), || {
+            cluster.passes_per_trip(&client) == passes
         });
         if kind == Type::STREAM {
             client.stream(4 << 10);
@@ -27,8 +27,8 @@ fn assert_carries_data(cluster: &Cluster, to: SocketAddr, passes: [u64; 2]) {
 #[test]
 fn a_peer_needs_no_fast_path() {
     let cluster = Cluster::up_with(&[], |lab| restart(lab, "n2", &["--agent-arg=--fast-path=false"]));
-    until("the self-test has passed", || {
-        cluster.ops("n1", "/status").contains("tested with").then_some(())
+    wait_until("the self-test has passed", || {
+        cluster.ops("n1", "/status").contains("tested with")
     });
     assert_carries_data(&cluster, cluster.service("far")[0], [0, 2]);
 }
@@ -92,12 +92,12 @@ fn a_peer_may_run_flannel() {
     assert_carries_data(&cluster, pod, [0, 0]);
 
     let client = cluster.connect_cached(Type::STREAM, pod);
-    until("the cache encapsulates the packets itself", || {
+    wait_until("the cache encapsulates the packets itself", || {
         let before = cluster.packets("n1", "svcnet.1");
         for _ in 0..100 {
             client.echo(b"ping");
         }
-        (cluster.packets("n1", "svcnet.1") - before < 50).then_some(())
+        cluster.packets("n1", "svcnet.1") - before < 50
     });
 }
 

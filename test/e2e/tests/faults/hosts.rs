@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Stdio;
 
-use svcnet_e2e::{Lab, binary, until};
+use svcnet_e2e::{Lab, binary, wait_until};
 
 use crate::{Observers, access, data_dir, load_balancer, pool, service, shell};
 
@@ -53,11 +53,9 @@ fn check_fault(
 /// Every host reports the same error, whichever node has the cause.
 #[track_caller]
 fn expect_finding(observers: &Observers<'_>, finding: &str) {
-    until(&format!("svcnet status reports everywhere: {finding}"), || {
+    wait_until(&format!("svcnet status reports everywhere: {finding}"), || {
         let mut outputs = observers.run("status").into_iter();
-        outputs
-            .all(|ran| !ran.ok && ran.out.contains(finding))
-            .then_some(())
+        outputs.all(|ran| !ran.ok && ran.out.contains(finding))
     });
 }
 
@@ -71,7 +69,7 @@ fn check_routing_rule_conflict(lab: &Lab, observers: &Observers<'_>) {
     );
 
     let series = r#"svcnet_findings{id="RoutingRuleConflict",severity="error",object="Node/n3"} 1"#;
-    until("the gauge has the finding", || {
+    wait_until("the gauge has the finding", || {
         let scrape = [
             "curl",
             "-s",
@@ -79,7 +77,7 @@ fn check_routing_rule_conflict(lab: &Lab, observers: &Observers<'_>) {
             "*",
             "http://127.0.0.1:10249/metrics/findings",
         ];
-        lab.exec("n2", &scrape).out.contains(series).then_some(())
+        lab.exec("n2", &scrape).out.contains(series)
     });
     shell(lab, "n3", &format!("ip rule del {rule}"));
 }
@@ -199,9 +197,7 @@ fn check_session_affinity(lab: &Lab, observers: &Observers<'_>) {
         "sessionAffinity: ClientIP, selector: {app: sticky}, ports: [{port: 80}]",
     ));
     let url = format!("http://{}", lab.cluster_ip("sticky"));
-    until("the client is bound", || {
-        lab.curl("visitor", &url).ok.then_some(())
-    });
+    wait_until("the client is bound", || lab.curl("visitor", &url).ok);
 
     assert!(lab.kubectl(&["label", "pod", "kept", "closed=true"]).ok);
     lab.pod("spare", "n1", "app=sticky");

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use nix::sys::signal::Signal;
 use serde_json::Value;
-use svcnet_e2e::{CommandOutput, Lab, Machine, binary, svcnet, until};
+use svcnet_e2e::{CommandOutput, Lab, Machine, binary, svcnet, until, wait_until};
 
 use crate::host::Host;
 use crate::{AGENT, SERVER, connect, create_cluster};
@@ -115,21 +115,21 @@ fn core_nodes_provide_the_network_and_diagnose_it() {
     kubectl(&first, "label pod visitor app=visitor --overwrite").text();
 
     let service = value(&first, "svc/web", ".spec.clusterIP");
-    until("a pod reaches the Service on the other node", || {
-        (in_pod(&first, "visitor", &curl(&service)).out.trim() == "web").then_some(())
+    wait_until("a pod reaches the Service on the other node", || {
+        in_pod(&first, "visitor", &curl(&service)).out.trim() == "web"
     });
-    until("the cluster DNS resolves the Service", || {
+    wait_until("the cluster DNS resolves the Service", || {
         let dig = "dig @10.96.0.10 +short +time=2 web.default.svc.cluster.local";
-        (in_pod(&first, "visitor", dig).out.trim() == service).then_some(())
+        in_pod(&first, "visitor", dig).out.trim() == service
     });
 
     let address = value(&first, "svc/web", ".status.loadBalancer.ingress[0].ip");
-    until("a node announces the LoadBalancer address", || {
+    wait_until("a node announces the LoadBalancer address", || {
         let arping = ["-c", "1", "-w", "1", "-I", "eth0", &address];
-        (first.run("arping", &arping).ok || second.run("arping", &arping).ok).then_some(())
+        first.run("arping", &arping).ok || second.run("arping", &arping).ok
     });
-    until("the LoadBalancer address reaches the pod", || {
-        (in_pod(&first, "visitor", &curl(&address)).out.trim() == "web").then_some(())
+    wait_until("the LoadBalancer address reaches the pod", || {
+        in_pod(&first, "visitor", &curl(&address)).out.trim() == "web"
     });
 
     diagnostics_report_unchecked_routes(&first);
@@ -140,11 +140,8 @@ fn core_nodes_provide_the_network_and_diagnose_it() {
         r#"patch networkpolicy web --type=merge -p {"spec":{"ingress":[]}}"#,
     )
     .text();
-    until("the NetworkPolicy drops the connection", || {
-        in_pod(&first, "visitor", &curl(&service))
-            .err
-            .contains("(28)")
-            .then_some(())
+    wait_until("the NetworkPolicy drops the connection", || {
+        in_pod(&first, "visitor", &curl(&service)).err.contains("(28)")
     });
     let denied = diagnose(&first, "why visitor web:80");
     assert!(!denied.ok && denied.out.contains("NetworkPolicy"), "{denied:?}");
@@ -154,11 +151,10 @@ fn core_nodes_provide_the_network_and_diagnose_it() {
 }
 
 fn diagnostics_report_unchecked_routes(server: &Host) {
-    until("why finds that the connection works", || {
+    wait_until("why finds that the connection works", || {
         diagnose(server, "why visitor web:80")
             .out
             .contains("verdict: works")
-            .then_some(())
     });
     let healthy = until("status finds no error", || {
         let ran = diagnose(server, "status");
@@ -294,8 +290,8 @@ fn a_core_leader_hands_the_controllers_to_a_full_process() {
     assert!(lease_holder(&host).starts_with("full_"));
 
     host.stop("controller", Signal::SIGTERM);
-    until("the core server leads again", || {
-        lease_holder(&host).starts_with("ld_core_").then_some(())
+    wait_until("the core server leads again", || {
+        lease_holder(&host).starts_with("ld_core_")
     });
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use svcnet_e2e::{binary, until};
+use svcnet_e2e::{binary, until, wait_until};
 use svcnet_netlink::netns::{OwnedNetNs, path_of};
 
 use crate::access::{Permission, Server, permissions};
@@ -172,9 +172,9 @@ fn start(mut host: Host) -> Guest {
     words.extend(host.directory_flags());
     words.extend(["--node-ip", ADDRESS, "--kubeconfig-out", &admin].map(str::to_string));
     host.start("apiserver", &words);
-    until("the API server answers", || {
+    wait_until("the API server answers", || {
         let version = host.run("kubectl", &["--kubeconfig", &admin, "version"]);
-        version.ok.then_some(())
+        version.ok
     });
 
     let printed = host.svcnet(&[
@@ -215,18 +215,18 @@ fn attach_sandbox(guest: &Guest) -> OwnedNetNs {
     );
     guest.host.run("bash", &["-c", &script]).text();
 
-    until("the agent reports the sandbox's address", || {
+    wait_until("the agent reports the sandbox's address", || {
         let address = guest.kubectl(&["get", "pod", "made", "-o", "jsonpath={.status.podIP}"]);
-        (!address.is_empty()).then_some(())
+        !address.is_empty()
     });
     sandbox
 }
 
 fn check_names_and_node_address(guest: &Guest, client: &Host, address: &str) {
     for name in ["web.default.svc.cluster.local", "web.test"] {
-        until(&format!("{name} resolves"), || {
+        wait_until(&format!("{name} resolves"), || {
             let response = guest.host.run("dig", &["@10.96.0.10", "+short", "+time=2", name]);
-            (response.out.trim() == "10.96.7.7").then_some(())
+            response.out.trim() == "10.96.7.7"
         });
     }
 
@@ -283,8 +283,8 @@ fn the_rights_in_the_manifest_are_those_that_svcnet_needs() {
     let address = guest.wait_for_external_ip("web");
     guest.start_controller("standby", 10263);
 
-    until("the agent accepts pods", || {
-        guest.host.dir.join("run/cni.sock").exists().then_some(())
+    wait_until("the agent accepts pods", || {
+        guest.host.dir.join("run/cni.sock").exists()
     });
     let admin = guest.admin.clone();
     guest.host.start_pod("web1", ADDRESS, &admin);
@@ -306,9 +306,9 @@ endpoints: [{{addresses: [{pod}], nodeName: g1}}]"
         (&guest.host, "http://10.96.7.7/".to_string()),
         (&client, format!("http://{address}/")),
     ] {
-        until(&format!("{url} is answered"), || {
+        wait_until(&format!("{url} is answered"), || {
             let response = from.run("curl", &["-s", "--noproxy", "*", "--max-time", "2", &url]);
-            (response.out.trim() == "web1").then_some(())
+            response.out.trim() == "web1"
         });
     }
 
@@ -333,8 +333,8 @@ endpoints: [{{addresses: [{pod}], nodeName: g1}}]"
     // The agent deletes its status.
     guest.kubectl(&["delete", "svc", "web"]);
 
-    until("the roles have needed their rights", || {
-        unused_permissions(&guest).iter().all(is_for_status).then_some(())
+    wait_until("the roles have needed their rights", || {
+        unused_permissions(&guest).iter().all(is_for_status)
     });
     assert_eq!(guest.server.refused(), BTreeSet::new());
 
@@ -344,7 +344,7 @@ endpoints: [{{addresses: [{pod}], nodeName: g1}}]"
         .host
         .svcnet(&["status", "--kubeconfig", &guest.kubeconfig("svcnet")]);
     assert!(status.out.contains("default/idle"), "{status:?}");
-    until("every right has been needed", || {
-        unused_permissions(&guest).is_empty().then_some(())
+    wait_until("every right has been needed", || {
+        unused_permissions(&guest).is_empty()
     });
 }

@@ -23,7 +23,7 @@ use std::fs;
 use std::process::Command;
 
 use nix::sys::signal::Signal;
-use svcnet_e2e::until;
+use svcnet_e2e::{until, wait_until};
 use svcnet_netlink::link::{Change, VethEnd};
 use svcnet_netlink::netns::OwnedNetNs;
 use svcnet_netlink::{Rtnl, sysctl};
@@ -102,12 +102,12 @@ metadata: {name: first, namespace: metallb-system}
 /// A snapshot of a host that has settled: IPv6 addresses and carriers take a moment to appear.
 fn stable_snapshot(host: &Host) -> BTreeSet<Item> {
     let mut previous = BTreeSet::new();
-    until("a host has settled", || {
+    wait_until("a host has settled", || {
         let now = host.snapshot();
         let is_unchanged = now == previous;
         std::thread::sleep(std::time::Duration::from_millis(300));
         previous = now;
-        is_unchanged.then_some(())
+        is_unchanged
     });
     previous
 }
@@ -158,9 +158,9 @@ fn create_cluster(first: &mut Host, second: &mut Host) -> String {
             &[&["--kubeconfig", &kubeconfig][..], arguments].concat(),
         )
     };
-    until("both nodes are ready", || {
+    wait_until("both nodes are ready", || {
         let nodes = kubectl(&["get", "nodes", "--no-headers"]);
-        (nodes.out.matches(" Ready").count() == 2).then_some(())
+        nodes.out.matches(" Ready").count() == 2
     });
 
     let manifest = first.dir.join("home/objects.yaml");
@@ -168,8 +168,8 @@ fn create_cluster(first: &mut Host, second: &mut Host) -> String {
     let applied = kubectl(&["apply", "-f", &manifest.to_string_lossy()]);
     assert!(applied.ok, "{applied:?}");
 
-    until("agents accept pods", || {
-        (has_cni_socket(first) && has_cni_socket(second)).then_some(())
+    wait_until("agents accept pods", || {
+        has_cni_socket(first) && has_cni_socket(second)
     });
     kubeconfig
 }
@@ -186,8 +186,8 @@ fn hosts_are_restored_after_leaving_the_cluster() {
     first.start_pod("web1", SERVER[0], &kubeconfig);
     second.start_pod("web2", AGENT[0], &kubeconfig);
     let container = OwnedNetNs::unique("cln-cont").unwrap();
-    until("a container with a host port is attached", || {
-        second.plugin("ADD", &container).ok.then_some(())
+    wait_until("a container with a host port is attached", || {
+        second.plugin("ADD", &container).ok
     });
     check_cluster_works(&first, &second, &kubeconfig);
 
@@ -287,8 +287,8 @@ fn a_nodes_new_address_is_published_and_used_by_the_others() {
         "endpointslice",
         "kubernetes",
     ];
-    until("the Service leads to the other address", || {
-        (get(&endpoints) == "172.30.9.21").then_some(())
+    wait_until("the Service leads to the other address", || {
+        get(&endpoints) == "172.30.9.21"
     });
     let written = fs::read_to_string(&kubeconfig).unwrap();
     assert!(written.contains("https://172.30.9.21:6443"), "{written}");
@@ -301,12 +301,9 @@ fn a_nodes_new_address_is_published_and_used_by_the_others() {
         get(&["jsonpath={.spec.clusterIP}", "svc", "kubernetes"])
     );
     for host in [&first, &second] {
-        until(&format!("{url} is answered on {}", host.name), || {
+        wait_until(&format!("{url} is answered on {}", host.name), || {
             let arguments = ["-sk", "--noproxy", "*", "--max-time", "2", &url];
-            host.run("curl", &arguments)
-                .out
-                .contains("gitVersion")
-                .then_some(())
+            host.run("curl", &arguments).out.contains("gitVersion")
         });
     }
 }
@@ -335,22 +332,21 @@ fn check_cluster_works(first: &Host, second: &Host, kubeconfig: &str) {
         (second, "http://172.30.9.11:30080/".to_string()),
         (second, format!("http://{address}/")),
     ] {
-        until(&format!("{url} is answered on {}", host.name), || {
-            reaches_web_pod(host, &url).then_some(())
+        wait_until(&format!("{url} is answered on {}", host.name), || {
+            reaches_web_pod(host, &url)
         });
     }
 
-    until("one of them answers ARP for the address", || {
+    wait_until("one of them answers ARP for the address", || {
         let replies = [first, second].map(|host| {
             host.run("arping", &["-c", "1", "-w", "1", "-I", "eth0", &address])
                 .ok
         });
-        replies.contains(&true).then_some(())
+        replies.contains(&true)
     });
 
-    until("the host port is in the kernel", || {
+    wait_until("the host port is in the kernel", || {
         let tables = second.run("nft", &["list", "ruleset"]).out;
-        (tables.contains("table ip svcnet-hostport") && tables.contains("table bridge svcnet-policy"))
-            .then_some(())
+        tables.contains("table ip svcnet-hostport") && tables.contains("table bridge svcnet-policy")
     });
 }

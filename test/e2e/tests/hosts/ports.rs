@@ -3,7 +3,7 @@
 use std::fs;
 
 use nix::sys::signal::Signal;
-use svcnet_e2e::{CommandOutput, until};
+use svcnet_e2e::{CommandOutput, wait_until};
 
 use crate::host::Host;
 use crate::{SERVER, connect};
@@ -35,19 +35,19 @@ fn start_server(host: &mut Host) {
     );
     let arguments: Vec<String> = line.split(' ').map(str::to_string).collect();
     host.start("server", &arguments);
-    until("the server answers", || {
-        kubectl(host, &["get", "namespace", "default"]).ok.then_some(())
+    wait_until("the server answers", || {
+        kubectl(host, &["get", "namespace", "default"]).ok
     });
 }
 
 #[track_caller]
 fn wait_for_row(host: &Host, row: &str) {
-    until(&format!("svcnet ports lists {row}"), || {
+    wait_until(&format!("svcnet ports lists {row}"), || {
         let listed = host
             .svcnet(&["ports", "--config", &host.path("home/config.yaml")])
             .out;
         let words: Vec<&str> = listed.split_whitespace().collect();
-        words.join(" ").contains(row).then_some(())
+        words.join(" ").contains(row)
     });
 }
 

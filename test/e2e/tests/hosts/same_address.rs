@@ -3,7 +3,7 @@
 use std::fs;
 
 use nix::sys::signal::Signal;
-use svcnet_e2e::until;
+use svcnet_e2e::{until, wait_until};
 
 use crate::connect;
 use crate::host::Host;
@@ -40,8 +40,8 @@ fn the_second_node_with_an_address_is_not_ready_and_both_are_named() {
         first.run("kubectl", &words).out
     };
 
-    until("the server's Node has registered first", || {
-        (node_field(&first, "v1", ".metadata.name") == "v1").then_some(())
+    wait_until("the server's Node has registered first", || {
+        node_field(&first, "v1", ".metadata.name") == "v1"
     });
     second.start_node("agent", &[], &agent_flags);
 
@@ -49,12 +49,12 @@ fn the_second_node_with_an_address_is_not_ready_and_both_are_named() {
     let message = ".status.conditions[?(@.type==\"PodNetworkReady\")].message";
     let ready = ".status.conditions[?(@.type==\"Ready\")].status";
     for (host, name) in [(&first, "v1"), (&second, "v2")] {
-        until(&format!("the Node {name} names the cause"), || {
-            node_field(&first, name, message).contains(&cause).then_some(())
+        wait_until(&format!("the Node {name} names the cause"), || {
+            node_field(&first, name, message).contains(&cause)
         });
-        until(&format!("svcnet status on {name} names the cause"), || {
+        wait_until(&format!("svcnet status on {name} names the cause"), || {
             let words = ["status", "--kubeconfig", &kubeconfig];
-            host.svcnet(&words).out.contains(&cause).then_some(())
+            host.svcnet(&words).out.contains(&cause)
         });
     }
 
@@ -68,11 +68,11 @@ fn the_second_node_with_an_address_is_not_ready_and_both_are_named() {
     first.start_node("server", &["172.30.9.11"], &server_flags);
     second.start_node("agent", &[], &agent_flags);
 
-    until("the agent has an address that the server reaches", || {
-        (node_field(&first, "v2", ".status.addresses[0].address") == "172.30.9.12").then_some(())
+    wait_until("the agent has an address that the server reaches", || {
+        node_field(&first, "v2", ".status.addresses[0].address") == "172.30.9.12"
     });
-    until("both nodes are ready", || {
+    wait_until("both nodes are ready", || {
         let all = ["v1", "v2"].map(|name| node_field(&first, name, ready));
-        all.iter().all(|ready| ready == "True").then_some(())
+        all.iter().all(|ready| ready == "True")
     });
 }

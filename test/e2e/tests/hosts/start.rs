@@ -1,6 +1,6 @@
 //! Hosts where something is missing or in the way when svcnet starts.
 
-use svcnet_e2e::{binary, until};
+use svcnet_e2e::{binary, until, wait_until};
 
 use crate::host::Host;
 
@@ -25,14 +25,14 @@ fn a_server_starts_as_soon_as_its_host_has_an_address() {
 
     host.start_node("server", &[], &["--kubeconfig-out", &kubeconfig]);
 
-    until("the server reports what it is waiting for", || {
+    wait_until("the server reports what it is waiting for", || {
         let text = readyz(&host);
-        text.contains("waiting for this node's address").then_some(())
+        text.contains("waiting for this node's address")
     });
 
     host.ip("address add 192.0.2.11/24 dev eth0");
-    until("the server is ready", || {
-        readyz(&host).contains("readyz check passed").then_some(())
+    wait_until("the server is ready", || {
+        readyz(&host).contains("readyz check passed")
     });
 
     // A second instance reports that the first one is running.
@@ -102,13 +102,12 @@ fn a_gateway_in_the_service_range_stays_reachable() {
     until("the host reaches its gateway", || {
         routes_gateway_via(&host, "eth0")
     });
-    until("the log says why the server has ended", || {
+    wait_until("the log says why the server has ended", || {
         let log = std::fs::read_to_string(host.dir.join("server.log")).unwrap();
         log.contains("10.96.0.0/12 contains 10.100.0.1, this host's gateway on eth0")
-            .then_some(())
     });
-    until("no rules drop packets to the gateway", || {
+    wait_until("no rules drop packets to the gateway", || {
         let rules = host.run("nft", &["list", "table", "ip", "svcnet"]);
-        (!rules.ok).then_some(())
+        !rules.ok
     });
 }

@@ -1,6 +1,6 @@
 //! The Gateway API, from kubectl to the HTTP response.
 
-use svcnet_e2e::{Lab, binary, until};
+use svcnet_e2e::{Lab, binary, until, wait_until};
 
 use super::{get, location, status};
 
@@ -74,9 +74,7 @@ fn an_http_route_is_served_and_reported() {
     });
 
     let request = |arguments: &[&str]| get(&lab, "172.30.0.11", arguments);
-    until("the route is served", || {
-        (request(&["http://w.test/"]) == "a").then_some(())
-    });
+    wait_until("the route is served", || request(&["http://w.test/"]) == "a");
     assert_eq!(request(&["-H", "X-Version: two", "http://w.test/"]), "b");
 
     let old = "http://w.test/old?x=1";
@@ -96,8 +94,8 @@ fn an_http_route_is_served_and_reported() {
 
     // kubectl patches an object that it has applied before.
     lab.apply(&ROUTES.replace("value: two", "value: three"));
-    until("the changed route is served", || {
-        (request(&["-H", "X-Version: three", "http://w.test/"]) == "b").then_some(())
+    wait_until("the changed route is served", || {
+        request(&["-H", "X-Version: three", "http://w.test/"]) == "b"
     });
 
     // The columns and the older version.
@@ -140,9 +138,9 @@ fn serves_https_with_its_certificate(lab: &Lab) {
     let path = dir.path().join("crt");
     std::fs::write(&path, pair.cert.pem()).unwrap();
     let path = path.to_string_lossy();
-    until("the certificate is used", || {
+    wait_until("the certificate is used", || {
         let verified = ["--cacert", &path, "--no-insecure", "https://w.test/"];
-        (get(lab, "172.30.0.11", &verified) == "a").then_some(())
+        get(lab, "172.30.0.11", &verified) == "a"
     });
 }
 
@@ -164,9 +162,9 @@ fn an_older_ingress_does_not_take_the_host_of_a_route() {
     ];
     let created = lab.kubectl(&created).text().to_string();
 
-    until("creation times differ", || {
+    wait_until("creation times differ", || {
         let now = lab.exec("n1", &["date", "-u", "+%Y-%m-%dT%H:%M:%SZ"]);
-        (now.text() != created).then_some(())
+        now.text() != created
     });
 
     lab.apply(ROUTES);
@@ -178,12 +176,12 @@ fn an_older_ingress_does_not_take_the_host_of_a_route() {
             .replace("before.test", "after.test"),
     );
     await_claims(&lab, "w.test HTTPRoute/default/w Ingress/red/old");
-    until("the node has the changed Ingress", || {
+    wait_until("the node has the changed Ingress", || {
         let alias = ["-H", "Host: after.test", "http://w.test/"];
-        (status(&lab, "172.30.0.11", &alias) == 503).then_some(())
+        status(&lab, "172.30.0.11", &alias) == 503
     });
-    until("the route is served", || {
-        (get(&lab, "172.30.0.11", &["http://w.test/"]) == "a").then_some(())
+    wait_until("the route is served", || {
+        get(&lab, "172.30.0.11", &["http://w.test/"]) == "a"
     });
     assert_eq!(
         condition(&lab, "httproute/w", "parents[0].conditions", "Accepted").as_deref(),
@@ -198,7 +196,7 @@ fn an_older_ingress_does_not_take_the_host_of_a_route() {
 }
 
 fn await_claims(lab: &Lab, line: &str) {
-    until(&format!("the claims are {line}"), || {
+    wait_until(&format!("the claims are {line}"), || {
         let map = [
             "-n",
             "kube-system",
@@ -208,10 +206,6 @@ fn await_claims(lab: &Lab, line: &str) {
             "-o",
             "jsonpath={.data.claims}",
         ];
-        lab.kubectl(&map)
-            .out
-            .lines()
-            .any(|found| found == line)
-            .then_some(())
+        lab.kubectl(&map).out.lines().any(|found| found == line)
     });
 }

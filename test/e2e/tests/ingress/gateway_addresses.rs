@@ -1,7 +1,7 @@
 //! Gateways at the ports of the nodes and at addresses of a pool, with real packets.
 
 use serde_json::json;
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, until, wait_until};
 
 use super::POOL;
 use super::gateway::condition;
@@ -129,8 +129,8 @@ fn create_certificates(lab: &Lab, directory: &std::path::Path) -> String {
 fn assert_serves_all_ports(lab: &Lab, address: &str, certificate: &str) {
     lab.reaches("client", &format!("http://{address}:8080/"), &["a"]);
     lab.reaches("client", &format!("http://{address}:5432/"), &["a", "b"]);
-    until("the datagram returns", || {
-        (lab.exec("client", &["python3", "-c", UDP_CLIENT, address]).text() == "ping").then_some(())
+    wait_until("the datagram returns", || {
+        lab.exec("client", &["python3", "-c", UDP_CLIENT, address]).text() == "ping"
     });
 
     let url = format!("https://{address}:8443/");
@@ -144,8 +144,8 @@ fn assert_serves_all_ports(lab: &Lab, address: &str, certificate: &str) {
             .concat(),
         )
     };
-    until("a client with a certificate is served", || {
-        (secure(&["--cert", certificate]).text() == "a").then_some(())
+    wait_until("a client with a certificate is served", || {
+        secure(&["--cert", certificate]).text() == "a"
     });
     assert!(!secure(&[]).ok);
 }
@@ -242,8 +242,8 @@ fn all_protocols_are_served_at_the_nodes_and_then_at_addresses_of_a_pool() {
     });
     lab.reaches("client", &format!("http://{shared}:2222/"), &["b"]);
 
-    until("the nodes have their ports back", || {
+    wait_until("the nodes have their ports back", || {
         let response = lab.curl("client", "http://172.30.0.11:5432/");
-        response.is_unreachable().then_some(())
+        response.is_unreachable()
     });
 }

@@ -1,6 +1,6 @@
 //! Headers that an Ingress takes from a ConfigMap.
 
-use svcnet_e2e::{Lab, binary, until};
+use svcnet_e2e::{Lab, binary, wait_until};
 
 use super::{get, ingress};
 
@@ -39,8 +39,8 @@ fn headers_follow_their_config_map() {
         "{ALLOWED}---{}",
         ingress("w", "w", "custom-headers: team", "a")
     ));
-    until("the paths are closed without the ConfigMap", || {
-        (request(&lab).status == 503).then_some(())
+    wait_until("the paths are closed without the ConfigMap", || {
+        request(&lab).status == 503
     });
 
     let svcnet = binary();
@@ -57,9 +57,9 @@ fn headers_follow_their_config_map() {
         lab.apply(&format!(
             "apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: team}}\ndata: {{X-Team: {team}}}\n"
         ));
-        until("responses have the header", || {
+        wait_until("responses have the header", || {
             let response = request(&lab);
-            (response.status == 200 && response.team == team).then_some(())
+            response.status == 200 && response.team == team
         });
     }
 }

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-use svcnet_e2e::{Lab, binary, until};
+use svcnet_e2e::{Lab, binary, until, wait_until};
 
 use super::get;
 
@@ -56,12 +56,12 @@ fn options_without_effect_are_named_and_dashboards_find_their_metrics() {
         lab.kubectl(&["create", "ingress", "w", "--rule=w.test/*=alias:80"])
             .ok
     );
-    until("an ExternalName with a short name is served", || {
-        (get(&lab, "172.30.0.11", &["http://w.test/"]) == "a").then_some(())
+    wait_until("an ExternalName with a short name is served", || {
+        get(&lab, "172.30.0.11", &["http://w.test/"]) == "a"
     });
 
-    until("Events name the options", || {
-        reports_both_options(&lab.kubectl(&["-n", "ingress-nginx", "get", "events"]).out).then_some(())
+    wait_until("Events name the options", || {
+        reports_both_options(&lab.kubectl(&["-n", "ingress-nginx", "get", "events"]).out)
     });
     let output = lab.exec("n1", &[&binary().to_string_lossy(), "ingress", "report"]);
     assert!(!output.ok && reports_both_options(&output.out), "{output:?}");

@@ -1,7 +1,7 @@
 //! A node that lacks the Secret of an Ingress.
 
 use serde_json::json;
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, until, wait_until};
 
 use super::{NO_RESPONSE, status};
 
@@ -41,7 +41,7 @@ fn a_node_without_its_certificates_is_not_ready_and_presents_no_other() {
     let directory = std::path::PathBuf::from(format!("/run/svcnet/labs/{}/nodes/n2", lab.name()));
     let copy = directory.join("run/ingress-secret_default_cert.json");
 
-    until("the node serves the host, and has saved the Ingress", || {
+    wait_until("the node serves the host, and has saved the Ingress", || {
         let mut grep = std::process::Command::new("grep");
         let is_saved = grep
             .args(["-rqa", "secretName"])
@@ -49,7 +49,7 @@ fn a_node_without_its_certificates_is_not_ready_and_presents_no_other() {
             .status()
             .unwrap()
             .success();
-        (is_saved && copy.exists() && status(&lab, NODE, &["https://w.test/"]) == 200).then_some(())
+        is_saved && copy.exists() && status(&lab, NODE, &["https://w.test/"]) == 200
     });
 
     // A reboot empties the run directory.
@@ -58,8 +58,8 @@ fn a_node_without_its_certificates_is_not_ready_and_presents_no_other() {
     }
     std::fs::remove_file(copy).unwrap();
     assert!(lab.lab(&["node", "start"], &["n2", "--no-wait"]).ok);
-    until("the node serves other hosts", || {
-        (status(&lab, NODE, &[&format!("https://{NODE}/")]) == 404).then_some(())
+    wait_until("the node serves other hosts", || {
+        status(&lab, NODE, &[&format!("https://{NODE}/")]) == 404
     });
     until("the ingress is not ready", || {
         reports("[-]ingress failed: waiting for the Secret default/cert")

@@ -1,6 +1,6 @@
 //! The upstream manifests of the components that svcnet replaces.
 
-use svcnet_e2e::{Lab, binary, until};
+use svcnet_e2e::{Lab, binary, until, wait_until};
 
 use super::{POOL, get};
 
@@ -57,17 +57,14 @@ fn the_built_in_components_serve_the_tutorials_next_steps() {
         (is_served && lab.value("pvc/data", "{.status.phase}")? == "Bound").then_some(())
     };
     until("the Ingress is served and the claim is bound", works);
-    until("svcnet status finds no error", || {
-        lab.exec("n1", &[&binary().to_string_lossy(), "status"])
-            .ok
-            .then_some(())
+    wait_until("svcnet status finds no error", || {
+        lab.exec("n1", &[&binary().to_string_lossy(), "status"]).ok
     });
 
     assert!(lab.kubectl(&["delete", "-f", MANIFEST]).ok);
-    until("the classes return", || {
+    wait_until("the classes return", || {
         lab.kubectl(&["get", "ingressclass/nginx", "storageclass/local-path"])
             .ok
-            .then_some(())
     });
     until("both still work", works);
 }

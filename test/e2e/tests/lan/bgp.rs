@@ -4,7 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
-use svcnet_e2e::{Lab, Machine, until};
+use svcnet_e2e::{Lab, Machine, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::load::{Client, Endpoint};
@@ -57,12 +57,12 @@ fn birdc(lab: &Lab, command: &str) -> String {
 #[track_caller]
 fn await_next_hops(lab: &Lab, prefix: &str, nodes: &[&str]) {
     let family = if prefix.contains(':') { "-6" } else { "-4" };
-    until(&format!("{prefix} is routed through {nodes:?}"), || {
+    wait_until(&format!("{prefix} is routed through {nodes:?}"), || {
         let route = lab.exec("client", &["ip", family, "route", "show", prefix]);
         let hops = route.text().split("via ").skip(1);
         let mut hops: Vec<&str> = hops.filter_map(|hop| hop.split(' ').next()).collect();
         hops.sort_unstable();
-        (hops == nodes).then_some(())
+        hops == nodes
     });
 }
 
@@ -143,8 +143,8 @@ fn restarts_lose_no_connection_over_bgp_and_a_failed_node_is_withdrawn() {
     let client = Client::start("client", &netns("client"), "10.45.0.1:8080".parse().unwrap());
     let await_progress = || {
         let goal = client.connections() + 200;
-        until("connections complete", || {
-            (client.has_failed() || client.connections() > goal).then_some(())
+        wait_until("connections complete", || {
+            client.has_failed() || client.connections() > goal
         });
     };
 

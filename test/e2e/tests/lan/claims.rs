@@ -1,6 +1,6 @@
 //! Who keeps a name or an address, and what is served, when tenants, classes and webhooks interfere.
 
-use svcnet_e2e::{Lab, Machine, until};
+use svcnet_e2e::{Lab, Machine, until, wait_until};
 
 use crate::{await_output, kubectl, restart};
 
@@ -52,10 +52,8 @@ fn address(lab: &Lab, namespace: &str) -> String {
 }
 
 fn await_event(lab: &Lab, namespace: &str, object: &str, text: &str) {
-    until(&format!("{object} has the Event {text:?}"), || {
-        kubectl(lab, &format!("-n {namespace} events --for {object}"))
-            .contains(text)
-            .then_some(())
+    wait_until(&format!("{object} has the Event {text:?}"), || {
+        kubectl(lab, &format!("-n {namespace} events --for {object}")).contains(text)
     });
 }
 
@@ -142,10 +140,8 @@ fn holders_and_readiness_outlast_a_restart_with_a_dead_webhook() {
     );
 
     kubectl(&lab, "delete validatingwebhookconfiguration dead");
-    until("the webhook is no longer called", || {
-        lab.kubectl(&["-n", "blue", "delete", "service", "web"])
-            .ok
-            .then_some(())
+    wait_until("the webhook is no longer called", || {
+        lab.kubectl(&["-n", "blue", "delete", "service", "web"]).ok
     });
     client.until(&resolve("shop.lab.test"), &red);
 }

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::process::Child;
 
 use serde_json::{Value, json};
-use svcnet_e2e::{Lab, Machine, binary, until};
+use svcnet_e2e::{Lab, Machine, binary, until, wait_until};
 
 use crate::{await_output, kubectl, svcnet};
 
@@ -88,9 +88,7 @@ spec:
 ";
 
 fn apply_until_accepted(lab: &Lab, object: &Value) {
-    until("the object is accepted", || {
-        lab.try_apply(&object.to_string()).ok.then_some(())
-    });
+    wait_until("the object is accepted", || lab.try_apply(&object.to_string()).ok);
 }
 
 /// Waits until `svcnet why` prints all of `parts`.

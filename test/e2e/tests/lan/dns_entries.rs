@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use svcnet_e2e::{Lab, Upstream, until};
+use svcnet_e2e::{Lab, Upstream, wait_until};
 
 use crate::{await_healthy_status, await_output, kubectl};
 
@@ -18,8 +18,8 @@ fn apply(lab: &Lab, overrides: &str) {
 
 #[track_caller]
 fn await_resolution(lab: &Lab, name: &str, expected: &[&str]) {
-    until(&format!("{name} resolves to {expected:?}"), || {
-        (lab.dig("n2", &[name]) == expected).then_some(())
+    wait_until(&format!("{name} resolves to {expected:?}"), || {
+        lab.dig("n2", &[name]) == expected
     });
 }
 
@@ -37,9 +37,9 @@ fn entries_apply_at_once_and_the_last_valid_ones_survive_a_restart() {
     await_resolution(&lab, "api.test", &["10.96.0.1"]);
     await_resolution(&lab, "git.corp.test", &["10.0.0.7"]);
 
-    until("an Event names the line", || {
+    wait_until("an Event names the line", || {
         let events = kubectl(&lab, "-n kube-system events --for configmap/coredns-custom");
-        events.contains("a.override, line 5").then_some(())
+        events.contains("a.override, line 5")
     });
     await_output(&lab, &["status"], &["[DnsEntryIgnored]", "dnssec"]);
 
@@ -55,8 +55,8 @@ fn entries_apply_at_once_and_the_last_valid_ones_survive_a_restart() {
     await_resolution(&lab, "nas.home.test", &["192.168.1.20"]);
 
     kubectl(&lab, "-n kube-system delete configmap coredns-custom");
-    until("the entry is gone", || {
-        (lab.dig_status("n2", &["nas.home.test"]) == "SERVFAIL").then_some(())
+    wait_until("the entry is gone", || {
+        lab.dig_status("n2", &["nas.home.test"]) == "SERVFAIL"
     });
     await_healthy_status(&lab);
 }

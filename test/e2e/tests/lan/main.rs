@@ -23,7 +23,7 @@ mod ports;
 mod reboot;
 mod volumes;
 
-use svcnet_e2e::{CommandOutput, Lab, binary, until};
+use svcnet_e2e::{CommandOutput, Lab, binary, until, wait_until};
 
 fn svcnet(lab: &Lab, arguments: &[&str]) -> CommandOutput {
     lab.exec("n1", &[&[&*binary().to_string_lossy()], arguments].concat())
@@ -43,10 +43,10 @@ fn await_output(lab: &Lab, arguments: &[&str], parts: &[&str]) -> CommandOutput 
 /// Waits until `svcnet status` reports no error.
 #[track_caller]
 fn await_healthy_status(lab: &Lab) {
-    until("svcnet status succeeds", || {
+    wait_until("svcnet status succeeds", || {
         let ran = svcnet(lab, &["status"]);
         eprintln!("{}", ran.out);
-        ran.ok.then_some(())
+        ran.ok
     });
 }
 

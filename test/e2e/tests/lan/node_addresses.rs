@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, until, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::{await_healthy_status, await_output, kubectl, restart, svcnet};
@@ -76,10 +76,8 @@ fn one_node_shares_its_address_but_no_port_that_is_in_use() {
     lab.reaches("client", "http://172.30.0.11:2222", &["two"]);
 
     kubectl(&lab, "delete service one");
-    until("the port is closed", || {
-        lab.curl("client", "http://172.30.0.11:8080")
-            .is_unreachable()
-            .then_some(())
+    wait_until("the port is closed", || {
+        lab.curl("client", "http://172.30.0.11:8080").is_unreachable()
     });
     await_healthy_status(&lab);
 }
@@ -95,9 +93,9 @@ fn a_class_requests_the_addresses_of_the_nodes_that_can_serve() {
 
     lab.apply(&service("web", 8080, &[class, "externalTrafficPolicy: Local"]));
     await_addresses(&lab, "web", "172.30.0.12");
-    until("the pod sees the client's address", || {
+    wait_until("the pod sees the client's address", || {
         let response = lab.curl("client", "http://172.30.0.12:8080/clientip");
-        response.out.starts_with("172.30.0.100:").then_some(())
+        response.out.starts_with("172.30.0.100:")
     });
 
     lab.apply(&service("web", 8080, &[class, "externalTrafficPolicy: Cluster"]));

@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, until, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::{await_output, kubectl, restart, svcnet};
@@ -58,8 +58,8 @@ fn await_connection(lab: &Lab, program: &TcpListener, url: &str) {
 fn await_event(lab: &Lab, kind: &str, text: &str) {
     let get =
         format!("get events --field-selector involvedObject.kind={kind} -o jsonpath={{.items[*].message}}");
-    until(&format!("a {kind} has the Event: {text}"), || {
-        kubectl(lab, &get).contains(text).then_some(())
+    wait_until(&format!("a {kind} has the Event: {text}"), || {
+        kubectl(lab, &get).contains(text)
     });
 }
 
@@ -147,13 +147,13 @@ fn host_ports_and_node_ports_wait(lab: &Lab) {
             .out
             .contains("nginx")
     };
-    until("the pod has its port", || is_served().then_some(()));
+    wait_until("the pod has its port", || is_served());
 
     let program = listen(lab, "n1", "0.0.0.0:30080");
     await_connection(lab, &program, "http://172.30.0.11:30080");
     drop(program);
     svcnet(lab, &["ports", "release", "30080"]).text();
-    until("the pod has its port again", || is_served().then_some(()));
+    wait_until("the pod has its port again", || is_served());
 }
 
 #[test]
@@ -213,8 +213,8 @@ fn a_load_balancer_answers_on_every_address_and_yields_to_a_program_without_the_
     for mode in ["userspace", "nftables"] {
         lab.set_proxy_mode(mode);
         for node in ["n1", "n2"] {
-            until(&format!("{node} reports the mode {mode}"), || {
-                (lab.curl(node, "http://127.0.0.1:10249/proxyMode").out == mode).then_some(())
+            wait_until(&format!("{node} reports the mode {mode}"), || {
+                lab.curl(node, "http://127.0.0.1:10249/proxyMode").out == mode
             });
         }
         for address in ["172.30.0.10", "172.30.0.12", "100.64.0.1", "[fd64::1]"] {

@@ -2,7 +2,7 @@
 
 use k8s_openapi::ByteString;
 use serde_json::{Value, json};
-use svcnet_e2e::{Lab, binary, until};
+use svcnet_e2e::{Lab, binary, until, wait_until};
 
 use crate::lease_renewal;
 
@@ -106,8 +106,8 @@ fn a_pod_on_another_node_admits_custom_resources() {
     lab.apply(OPERATOR);
     lab.apply(&configuration("kitchen.test", &identity.cert.pem()));
 
-    until("the webhook admits a recipe", || {
-        lab.try_apply(&recipe("cake", "{}")).ok.then_some(())
+    wait_until("the webhook admits a recipe", || {
+        lab.try_apply(&recipe("cake", "{}")).ok
     });
     assert_eq!(lab.value("recipe/cake", "{.spec.salt}").as_deref(), Some("false"));
 
@@ -136,8 +136,8 @@ fn a_dead_webhook_for_everything_leaves_the_network_and_the_administrator_workin
         let ran = lab.lab(&["node", verb], &["n3"]);
         assert!(ran.ok, "{verb}: {}", ran.err);
     }
-    until("the restarted node reaches the Service", || {
-        lab.curl("n3", &url).ok.then_some(())
+    wait_until("the restarted node reaches the Service", || {
+        lab.curl("n3", &url).ok
     });
 
     let status = lab.exec("n1", &[&binary().to_string_lossy(), "status"]);
@@ -151,7 +151,7 @@ fn a_dead_webhook_for_everything_leaves_the_network_and_the_administrator_workin
         lab.kubectl(&["delete", "validatingwebhookconfiguration", "kitchen"])
             .ok
     );
-    until("writes succeed again", || create().ok.then_some(()));
+    wait_until("writes succeed again", || create().ok);
 
     a_policy_on_nodes_and_leases_does_not_affect_readiness(&lab);
 }
@@ -177,13 +177,10 @@ fn a_policy_on_nodes_and_leases_does_not_affect_readiness(lab: &Lab) {
         "[PolicyDeniesWrites] Warning: policy frozen keeps nodes or controllers from writing nodes n",
         "[NodeUpdateDenied] Warning: the agent of n2 cannot update its Node (label kubernetes.io/os=linux)",
     ];
-    until("status reports the policy and the update", || {
+    wait_until("status reports the policy and the update", || {
         let text = status();
         eprintln!("{text}");
-        findings
-            .iter()
-            .all(|finding| text.contains(finding))
-            .then_some(())
+        findings.iter().all(|finding| text.contains(finding))
     });
     let label = "{.metadata.labels.kubernetes\\.io/os}";
     lab.assert_unset("node/n2", label);
@@ -191,8 +188,8 @@ fn a_policy_on_nodes_and_leases_does_not_affect_readiness(lab: &Lab) {
     lab.kubectl(&["delete", "validatingadmissionpolicybinding", "frozen"])
         .text();
     until("the label is restored", || lab.value("node/n2", label));
-    until("the findings are gone", || {
+    wait_until("the findings are gone", || {
         let text = status();
-        (text.contains("n2") && !text.contains("frozen")).then_some(())
+        text.contains("n2") && !text.contains("frozen")
     });
 }

@@ -1,7 +1,7 @@
 //! Nodes that run other software: firewalls, leftovers of another container network, a DNS server. The
 //! programs are the real ones; each runs in the node's namespaces with its own copy of /etc.
 
-use svcnet_e2e::{Lab, Machine, binary, until};
+use svcnet_e2e::{Lab, Machine, binary, until, wait_until};
 
 /// Docker's rules (docs.docker.com, "Packet filtering and firewalls"), on a host that accepts only replies.
 const DOCKER: &str = "*filter
@@ -58,17 +58,15 @@ fn assert_all_paths_work(lab: &Lab) {
     let service = lab.cluster_ip("nginx");
     for (pod, other) in [("web1", "web2"), ("web2", "web1")] {
         let ip = lab.pod_ip(other);
-        until(&format!("{pod} reaches {other}"), || {
-            (lab.curl(pod, &format!("http://{ip}/")).out.trim() == other).then_some(())
+        wait_until(&format!("{pod} reaches {other}"), || {
+            lab.curl(pod, &format!("http://{ip}/")).out.trim() == other
         });
         lab.reaches(pod, &format!("http://{service}/"), &["web1", "web2"]);
-        until(&format!("{pod} resolves names"), || {
-            (lab.resolve_service(pod, "nginx") == service).then_some(())
+        wait_until(&format!("{pod} resolves names"), || {
+            lab.resolve_service(pod, "nginx") == service
         });
-        until(&format!("{pod} reaches the outside"), || {
-            lab.exec(pod, &["ping", "-c1", "-W1", "172.30.0.100"])
-                .ok
-                .then_some(())
+        wait_until(&format!("{pod} reaches the outside"), || {
+            lab.exec(pod, &["ping", "-c1", "-W1", "172.30.0.100"]).ok
         });
     }
 }
@@ -121,7 +119,7 @@ fn remove_obstacles(machine: &mut Machine, expected: &[&str]) {
         machine.run(remedy);
     }
     // A running agent notices on its next probe.
-    until("nothing is in the way", || machine.check().fine.then_some(()));
+    wait_until("nothing is in the way", || machine.check().fine);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use svcnet_e2e::{CommandOutput, Lab, binary, svcnet, until};
+use svcnet_e2e::{CommandOutput, Lab, binary, svcnet, until, wait_until};
 use svcnet_netlink::netns::OwnedNetNs;
 
 fn svcnet_on(lab: &Lab, node: &str, arguments: &[&str]) -> CommandOutput {
@@ -62,8 +62,8 @@ fn obstacles_to_packets_are_named_until_removed() {
     for node in ["n1", "n2", "n3"] {
         let pod = format!("visitor-{node}");
         lab.pod(&pod, node, "app=visitor");
-        until(&format!("{node} finds nothing wrong"), || {
-            svcnet_on(&lab, node, &["status"]).ok.then_some(())
+        wait_until(&format!("{node} finds nothing wrong"), || {
+            svcnet_on(&lab, node, &["status"]).ok
         });
     }
 
@@ -86,24 +86,22 @@ fn obstacles_to_packets_are_named_until_removed() {
         );
 
         // The first report may be about another node.
-        until(&format!("`svcnet why` on {node} names it"), || {
+        wait_until(&format!("`svcnet why` on {node} names it"), || {
             let why = svcnet_on(&lab, node, &["why", &format!("visitor-{node}"), "web:80"]);
-            (!why.ok && why.out.contains(expected)).then_some(())
+            !why.ok && why.out.contains(expected)
         });
 
-        until(&format!("the Node {node} reports it"), || {
+        wait_until(&format!("the Node {node} reports it"), || {
             let message = lab.value(
                 &format!("node/{node}"),
                 "{.status.conditions[?(@.type=='Ready')].message}",
             );
-            message
-                .is_some_and(|message| message.contains(expected))
-                .then_some(())
+            message.is_some_and(|message| message.contains(expected))
         });
     }
 
     let mut applied_remedies = BTreeSet::new();
-    until("the remedies help", || {
+    wait_until("the remedies help", || {
         let statuses = FAULTS.map(|fault| (fault.node, svcnet_on(&lab, fault.node, &["status"])));
         for (node, status) in &statuses {
             for remedy in remedies(&status.out) {
@@ -113,15 +111,15 @@ fn obstacles_to_packets_are_named_until_removed() {
                 }
             }
         }
-        statuses.iter().all(|(_, status)| status.ok).then_some(())
+        statuses.iter().all(|(_, status)| status.ok)
     });
 
     for Fault { node, .. } in &FAULTS {
         let pod = format!("visitor-{node}");
-        until(&format!("{pod} reaches the outside, and DNS over TCP"), || {
+        wait_until(&format!("{pod} reaches the outside, and DNS over TCP"), || {
             let outside = lab.exec(&pod, &["ping", "-c1", "-W1", "172.30.0.100"]);
             let name = "kubernetes.default.svc.cluster.local";
-            (outside.ok && lab.dig(&pod, &["+tcp", name]) == ["10.96.0.1"]).then_some(())
+            outside.ok && lab.dig(&pod, &["+tcp", name]) == ["10.96.0.1"]
         });
     }
 

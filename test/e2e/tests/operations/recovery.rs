@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use svcnet_e2e::{CommandOutput, Lab, binary, until};
+use svcnet_e2e::{CommandOutput, Lab, binary, until, wait_until};
 
 const NGINX: &str = "
 apiVersion: v1
@@ -44,9 +44,9 @@ fn a_deleted_node_registers_again_with_its_pods() {
     assert_eq!(Some(new_cidr), old_cidr);
 
     lab.reaches("n1", &url, &["web1"]);
-    until("all roles of the node are ready", || {
+    wait_until("all roles of the node are ready", || {
         let ready = lab.curl("n2", "http://127.0.0.1:10249/readyz");
-        (ready.ok && !ready.out.contains("[-]")).then_some(())
+        ready.ok && !ready.out.contains("[-]")
     });
 }
 
@@ -146,13 +146,13 @@ fn a_killed_server_loses_nothing() {
     let failed_before = failed_connections(&lab, "n2");
     let start = lab.lab(&["node", "start"], &["n2", "--no-wait"]);
     assert!(start.ok, "{start:?}");
-    until("the name resolves on n2", || {
-        (lab.resolve_service("n2", "nginx") == ip).then_some(())
+    wait_until("the name resolves on n2", || {
+        lab.resolve_service("n2", "nginx") == ip
     });
 
     // It reports the failure without repeating itself, although it retries dozens of times meanwhile.
-    until("the agent has tried to connect 60 times", || {
-        (failed_connections(&lab, "n2") >= failed_before + 60).then_some(())
+    wait_until("the agent has tried to connect 60 times", || {
+        failed_connections(&lab, "n2") >= failed_before + 60
     });
     let logged = log_lines(&lab, "n2");
     assert!(logged.len() - before < 50, "{:#?}", &logged[before..]);
@@ -188,10 +188,8 @@ fn a_cut_node_is_left_out_until_it_heals() {
         );
         (not_ready? == "web2").then_some(())
     });
-    until("ten requests in a row are answered", || {
-        (0..10)
-            .all(|_| lab.curl("n1", &url).out.trim() == "web1")
-            .then_some(())
+    wait_until("ten requests in a row are answered", || {
+        (0..10).all(|_| lab.curl("n1", &url).out.trim() == "web1")
     });
 
     assert!(lab.lab(&["node", "heal"], &["n3"]).ok);
@@ -276,12 +274,12 @@ fn a_cloned_machine_waits_until_its_original_has_stopped() {
 
     let dir = tempfile::tempdir().unwrap();
     let original = format!("/run/svcnet/labs/{}/nodes/n2/data", lab.name());
-    until("nothing changes while the data is copied", || {
+    wait_until("nothing changes while the data is copied", || {
         let copied = Command::new("cp")
             .args(["-aT", &original])
             .arg(dir.path().join("data"))
             .status();
-        copied.unwrap().success().then_some(())
+        copied.unwrap().success()
     });
     std::fs::write(dir.path().join("config.yaml"), "{}").unwrap();
 
@@ -295,17 +293,17 @@ fn a_cloned_machine_waits_until_its_original_has_stopped() {
     // The server forgets the Leases. The original creates its own again.
     assert!(lab.lab(&["node", "stop"], &["n1"]).ok);
     assert!(lab.lab(&["node", "start"], &["n1"]).ok);
-    until("the original has a Lease", || {
+    wait_until("the original has a Lease", || {
         let lease = ["get", "lease", "n2", "-n", "kube-node-lease"];
-        lab.kubectl(&lease).ok.then_some(())
+        lab.kubectl(&lease).ok
     });
     until("the clone still waits", || agent.reported_conflict());
     assert_eq!(address_of_n2(&lab).as_deref(), Some("172.30.0.12"));
 
     assert!(lab.lab(&["node", "stop"], &["n2", "--signal", "KILL"]).ok);
-    until("the clone is the node", || {
+    wait_until("the clone is the node", || {
         agent.keep_running();
-        (address_of_n2(&lab).as_deref() == Some("172.30.0.13")).then_some(())
+        address_of_n2(&lab).as_deref() == Some("172.30.0.13")
     });
 
     agent.process.kill().unwrap();

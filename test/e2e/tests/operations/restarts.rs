@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use svcnet_e2e::{Lab, binary, until};
+use svcnet_e2e::{Lab, binary, until, wait_until};
 use svcnet_netlink::descriptors;
 use svcnet_netlink::netns::NetNs;
 
@@ -168,7 +168,7 @@ fn stop_during_takeover(lab: &Lab) {
 
     let pid = agent(lab).unwrap();
     kill(pid, Signal::SIGTERM).unwrap();
-    until("the roles stop", || agent(lab).is_none().then_some(()));
+    wait_until("the roles stop", || agent(lab).is_none());
 
     let mut keeper = UnixStream::connect(&path).unwrap();
     let sockets = descriptors::receive(&keeper).unwrap();
@@ -178,7 +178,7 @@ fn stop_during_takeover(lab: &Lab) {
         keeper.write_all(&[0]).unwrap();
     }
 
-    until("the agent exits", || has_exited(pid).then_some(()));
+    wait_until("the agent exits", || has_exited(pid));
 }
 
 fn stop(lab: &Lab) {
@@ -204,8 +204,8 @@ fn a_stopped_agent_serves_until_the_next_one_takes_over() {
     // Four renewals take longer than the Lease lasts.
     for _ in 0..4 {
         let before = lease_renewal(&lab, "n2").unwrap();
-        until("the keeper renews the Lease", || {
-            (lease_renewal(&lab, "n2").unwrap() != before).then_some(())
+        wait_until("the keeper renews the Lease", || {
+            lease_renewal(&lab, "n2").unwrap() != before
         });
     }
     assert!(is_ready(&lab));
@@ -221,7 +221,7 @@ fn a_stopped_agent_serves_until_the_next_one_takes_over() {
     assert_eq!(keepers(&lab).len(), 2);
 
     drop(tunnels);
-    until("the keepers exit", || keepers(&lab).is_empty().then_some(()));
+    wait_until("the keepers exit", || keepers(&lab).is_empty());
     assert_serves(&lab, "after the drain");
 
     stop(&lab);
@@ -244,8 +244,8 @@ fn a_keeper_does_not_stay_forever() {
 
     stop(&lab);
     start(&lab);
-    until("the drain times out", || (!tunnel.echoes()).then_some(()));
-    until("the keeper exits", || keepers(&lab).is_empty().then_some(()));
+    wait_until("the drain times out", || !tunnel.echoes());
+    wait_until("the keeper exits", || keepers(&lab).is_empty());
 
     // A hung keeper would block the ports of the next process.
     stop(&lab);
@@ -274,8 +274,8 @@ fn a_keeper_does_not_stay_forever() {
     )
     .text();
     stop(&lab);
-    until("the node is not ready", || (!is_ready(&lab)).then_some(()));
-    until("the keeper exits", || keepers(&lab).is_empty().then_some(()));
+    wait_until("the node is not ready", || !is_ready(&lab));
+    wait_until("the keeper exits", || keepers(&lab).is_empty());
 }
 
 /// As the pods of a DaemonSet with `maxSurge` do.
@@ -295,11 +295,11 @@ fn a_second_process_replaces_the_running_one() {
         .spawn()
         .unwrap();
 
-    until("the new process is ready", || {
+    wait_until("the new process is ready", || {
         tunnels.extend(assert_serves(&lab, "during the takeover"));
         let listeners = lab.exec("n2", &["ss", "-Hltnp"]).out;
         let is_ready = lab.exec("n2", &["curl", "-sf", "127.0.0.1:10249/readyz"]).ok;
-        (is_ready && !listeners.contains(&format!("pid={old},"))).then_some(())
+        is_ready && !listeners.contains(&format!("pid={old},"))
     });
 
     kill(old, Signal::SIGTERM).unwrap();
@@ -307,7 +307,7 @@ fn a_second_process_replaces_the_running_one() {
     assert!(tunnels.iter_mut().all(Tunnel::echoes));
 
     drop(tunnels);
-    until("the old process exits", || has_exited(old).then_some(()));
+    wait_until("the old process exits", || has_exited(old));
 
     assert_serves(&lab, "in the end");
     drop(lab);

@@ -12,7 +12,7 @@ use http::StatusCode;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use sha2::{Digest as _, Sha256};
-use svcnet_e2e::{Lab, binary, until};
+use svcnet_e2e::{Lab, binary, until, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::lease_renewal;
@@ -169,17 +169,17 @@ fn a_revoked_certificate_is_refused_on_the_kubelet_port() {
 
     let leaked = dir.path().join("leaked.pem");
     copy_admin_identity(&lab, &leaked);
-    until("the port admits the administrator", || {
-        (kubelet_port_status(&lab, &leaked) == Some(StatusCode::OK)).then_some(())
+    wait_until("the port admits the administrator", || {
+        kubelet_port_status(&lab, &leaked) == Some(StatusCode::OK)
     });
 
     assert!(token(&lab, &["revoke", "--user", "svcnet-admin"]).ok);
     assert_eq!(kubelet_port_status(&lab, &leaked), Some(StatusCode::FORBIDDEN));
 
     let renewed = dir.path().join("new.pem");
-    until("the port admits the new certificate", || {
+    wait_until("the port admits the new certificate", || {
         copy_admin_identity(&lab, &renewed);
-        (kubelet_port_status(&lab, &renewed) == Some(StatusCode::OK)).then_some(())
+        kubelet_port_status(&lab, &renewed) == Some(StatusCode::OK)
     });
     assert_eq!(kubelet_port_status(&lab, &leaked), Some(StatusCode::FORBIDDEN));
 }
@@ -191,9 +191,7 @@ fn agents_outlive_their_certificates() {
 
     let started = now();
     // By then everything signed when the lab came up has expired, and much of what was signed later.
-    until("two certificate lifetimes have passed", || {
-        (now() > started + 42).then_some(())
-    });
+    wait_until("two certificate lifetimes have passed", || now() > started + 42);
 
     // The server's own agent, n2's agent and the controllers all keep working.
     let before = until("n2 has a Lease", || lease_renewal(&lab, "n2"));
@@ -320,9 +318,7 @@ fn a_node_keeps_no_token_and_a_revoked_one_needs_one_of_its_own() {
     agent.await_lease_renewal();
 
     let note = "Note: SVCNET_TOKEN (--token) still contains the server's own token";
-    until("status names the token", || {
-        status("client").out.contains(note).then_some(())
-    });
+    wait_until("status names the token", || status("client").out.contains(note));
     let server_status = status("n1");
     assert!(
         server_status
@@ -330,7 +326,7 @@ fn a_node_keeps_no_token_and_a_revoked_one_needs_one_of_its_own() {
             .contains("the server's own token, which admits any node: extra"),
         "{server_status:?}"
     );
-    until("a note is no failure", || status("n1").ok.then_some(()));
+    wait_until("a note is no failure", || status("n1").ok);
 
     agent.stop();
 
@@ -477,12 +473,12 @@ fn forged_heartbeats_take_no_address_from_a_node() {
         .run(|| UdpSocket::bind((owner.address, 0)).unwrap())
         .unwrap();
     let heartbeat = unsigned_heartbeat(owner.name);
-    until("the other node has dropped some forged heartbeats", || {
+    wait_until("the other node has dropped some forged heartbeats", || {
         for _ in 0..50 {
             socket.send_to(&heartbeat, (other.address, 7946)).unwrap();
             std::thread::sleep(Duration::from_millis(20));
         }
-        (rejected_heartbeats(&lab, other) > 50).then_some(())
+        rejected_heartbeats(&lab, other) > 50
     });
 
     assert_eq!(

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr, TcpListener};
 
-use svcnet_e2e::{Lab, binary, until};
+use svcnet_e2e::{Lab, binary, until, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::traffic::{FRONTENDS, SERVICE, TUNNEL, WG_QUICK, connect, data_dir, responds, shell, start_web2};
@@ -85,8 +85,8 @@ fn replies_leave_through_the_link_of_the_request() {
         shell(&node, &vpn.replace("VERB", "add"));
         await_replies(&lab, vpn);
         shell(&node, &vpn.replace("VERB", "delete"));
-        until("a host without a VPN has nothing for it", || {
-            (uplink_state(&node) == UNTOUCHED).then_some(())
+        wait_until("a host without a VPN has nothing for it", || {
+            uplink_state(&node) == UNTOUCHED
         });
     }
 
@@ -129,8 +129,8 @@ fn await_replies(lab: &Lab, with: &str) {
     for to in FRONTENDS.iter().chain(&OTHER_FRONTENDS) {
         let to: SocketAddr = to.parse().unwrap();
         let from: IpAddr = REMOTE_ADDRESSES[usize::from(to.is_ipv6())].parse().unwrap();
-        until(&format!("{to} replies with {with}"), || {
-            responds(&lab.namespace("client"), Some(from), to).then_some(())
+        wait_until(&format!("{to} replies with {with}"), || {
+            responds(&lab.namespace("client"), Some(from), to)
         });
     }
 }

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use serde_json::json;
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, wait_until};
 
 use crate::probe::{connect, echoes, start_echo_server};
 
@@ -39,7 +39,7 @@ fn an_established_connection_follows_a_change_of_policies() {
 
     lab.apply(&deny("Ingress"));
     for stream in [&mut from_near, &mut from_far] {
-        until("the connection stalls", || (!echoes(stream)).then_some(()));
+        wait_until("the connection stalls", || !echoes(stream));
         assert!(!echoes(stream), "and stays stalled");
     }
     assert!(
@@ -50,7 +50,7 @@ fn an_established_connection_follows_a_change_of_policies() {
     // Each packet is checked against the current policies, so connections survive a mistaken policy.
     assert!(lab.kubectl(&["delete", "networkpolicy", "deny"]).ok);
     for stream in [&mut from_near, &mut from_far] {
-        until("the connection resumes", || echoes(stream).then_some(()));
+        wait_until("the connection resumes", || echoes(stream));
     }
 
     // The same for egress.
@@ -60,9 +60,7 @@ fn an_established_connection_follows_a_change_of_policies() {
     assert!(echoes(&mut out));
 
     lab.apply(&deny("Egress"));
-    until("the outgoing connection stalls", || {
-        (!echoes(&mut out)).then_some(())
-    });
+    wait_until("the outgoing connection stalls", || !echoes(&mut out));
 }
 
 fn web_url(lab: &Lab) -> String {
@@ -78,8 +76,8 @@ fn assert_visitor_is_blocked(lab: &Lab, when: &str) {
 }
 
 fn await_web(lab: &Lab) {
-    until("it is ready, and its node reaches it", || {
-        lab.curl("n2", &web_url(lab)).ok.then_some(())
+    wait_until("it is ready, and its node reaches it", || {
+        lab.curl("n2", &web_url(lab)).ok
     });
 }
 

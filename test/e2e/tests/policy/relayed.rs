@@ -4,7 +4,7 @@
 use std::net::{IpAddr, TcpStream};
 
 use serde_json::{Value, json};
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, until, wait_until};
 use svcnet_policy::model::{ObjectKey, Protocol};
 
 use crate::follow::deny;
@@ -126,7 +126,7 @@ fn a_relayed_connection_follows_a_change_of_policies() {
 
     lab.apply(&deny("Ingress"));
     for stream in [&mut from_near, &mut from_far] {
-        until("the connection stalls", || (!echoes(stream)).then_some(()));
+        wait_until("the connection stalls", || !echoes(stream));
         assert!(!echoes(stream), "and stays stalled");
     }
     assert!(
@@ -141,18 +141,14 @@ fn a_relayed_connection_follows_a_change_of_policies() {
 
     assert!(lab.kubectl(&["delete", "networkpolicy", "deny"]).ok);
     for stream in [&mut from_near, &mut from_far, &mut late] {
-        until("the connection resumes", || echoes(stream).then_some(()));
+        wait_until("the connection resumes", || echoes(stream));
     }
 
     lab.apply(&deny("Egress"));
-    until("the outgoing connection stalls", || {
-        (!echoes(&mut out)).then_some(())
-    });
+    wait_until("the outgoing connection stalls", || !echoes(&mut out));
 
     assert!(lab.kubectl(&["delete", "networkpolicy", "deny"]).ok);
-    until("the outgoing connection resumes", || {
-        echoes(&mut out).then_some(())
-    });
+    wait_until("the outgoing connection resumes", || echoes(&mut out));
 
     // The relays' source addresses are removed with them, and other nodes stop admitting them.
     assert!(admits_relays(&lab), "connections from n2 have passed");
@@ -161,10 +157,8 @@ fn a_relayed_connection_follows_a_change_of_policies() {
 
     drop([from_near, from_far, from_node, out, late]);
     lab.set_proxy_mode("nftables");
-    until("the relays' address is removed", || {
-        relay_sources(&lab).is_empty().then_some(())
+    wait_until("the relays' address is removed", || {
+        relay_sources(&lab).is_empty()
     });
-    until("other nodes no longer admit it", || {
-        (!admits_relays(&lab)).then_some(())
-    });
+    wait_until("other nodes no longer admit it", || !admits_relays(&lab));
 }

@@ -3,7 +3,7 @@
 use std::net::{Ipv6Addr, SocketAddrV6};
 
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 /// The packets dropped by one of the node's rules, identified by its comment.
@@ -25,9 +25,9 @@ fn dropped_packets(lab: &Lab, comment: &str) -> u64 {
 /// Repeats an attempt in a pod until that rule drops another packet.
 fn await_drop(lab: &Lab, what: &str, comment: &str, mut attempt: impl FnMut()) {
     let before = dropped_packets(lab, comment);
-    until(&format!("{what} is caught"), || {
+    wait_until(&format!("{what} is caught"), || {
         attempt();
-        (dropped_packets(lab, comment) > before).then_some(())
+        dropped_packets(lab, comment) > before
     });
 }
 

@@ -1,6 +1,6 @@
 //! What kubectl, `svcnet why` and `svcnet policy audit` report to users.
 
-use svcnet_e2e::{Lab, binary, until};
+use svcnet_e2e::{Lab, binary, wait_until};
 
 const POLICY: &str = "apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -63,10 +63,8 @@ fn policy_audit_shows_the_effect_of_a_policy() {
     let described = lab.kubectl(&["describe", "networkpolicy", "only-till"]);
     assert!(described.text().contains("To Port: 80/TCP"), "{described:?}");
 
-    until("the spy is blocked", || {
-        lab.curl("spy", &format!("http://{web}/"))
-            .is_unreachable()
-            .then_some(())
+    wait_until("the spy is blocked", || {
+        lab.curl("spy", &format!("http://{web}/")).is_unreachable()
     });
     assert!(lab.curl("till", &format!("http://{web}/")).ok);
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use serde_json::{Value, json};
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, wait_until};
 use svcnet_policy::model::{ObjectKey, Policy, Protocol};
 use svcnet_policy::verdict::Target;
 use svcnet_policy::view::{PodFacts, View};
@@ -213,7 +213,7 @@ impl Fixture {
     pub(crate) fn check(&self, what: &str) {
         let expected = self.expected();
         let mut attempts = 0u32;
-        until(&format!("{what}: packets agree with the policies"), || {
+        wait_until(&format!("{what}: packets agree with the policies"), || {
             let observed = run_probes(&self.probers, &self.probes, attempts);
             let mismatches: Vec<usize> = (0..observed.len())
                 .filter(|index| observed[*index] != expected[*index])
@@ -230,7 +230,7 @@ impl Fixture {
                     );
                 }
             }
-            mismatches.is_empty().then_some(())
+            mismatches.is_empty()
         });
     }
 

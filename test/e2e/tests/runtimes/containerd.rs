@@ -7,7 +7,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use prost::Message;
 use svcnet_cni::cri::{self, Runtime};
-use svcnet_e2e::{CommandOutput, until};
+use svcnet_e2e::{CommandOutput, until, wait_until};
 
 use crate::image;
 use crate::messages::SandboxList;
@@ -47,9 +47,9 @@ impl<'a> Containerd<'a> {
         };
 
         let image = image::build(&site.path(""));
-        until("containerd has imported the image", || {
+        wait_until("containerd has imported the image", || {
             let import = containerd.ctr(&["images", "import", image.to_str().unwrap()]);
-            import.ok.then_some(())
+            import.ok
         });
         until("containerd is ready", || {
             containerd.try_call::<()>("RuntimeService/Version", &()).ok()

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::process::Command;
 
-use svcnet_e2e::until;
+use svcnet_e2e::{until, wait_until};
 
 use crate::containerd::Containerd;
 use crate::image;
@@ -134,7 +134,7 @@ fn a_pods_containers_share_an_address_and_its_port_is_the_hosts() {
     );
     assert!(addresses.contains(&format!("{address}/32")), "{addresses}");
 
-    until("the server answers its neighbour container", || {
+    wait_until("the server answers its neighbour container", || {
         let get = [
             "/bin/timeout",
             "5",
@@ -144,7 +144,7 @@ fn a_pods_containers_share_an_address_and_its_port_is_the_hosts() {
             "-",
             "http://127.0.0.1/index.html",
         ];
-        (try_exec(&containerd, &second, &get).stdout == b"the box\n").then_some(())
+        try_exec(&containerd, &second, &get).stdout == b"the box\n"
     });
 
     for member in ["client", "n1"] {
@@ -156,9 +156,9 @@ fn a_pods_containers_share_an_address_and_its_port_is_the_hosts() {
 
     // The runtime reports the labels once the sandbox runs. Those from the annotation are there before, and
     // stay.
-    until("the pod has the runtime's labels", || {
+    wait_until("the pod has the runtime's labels", || {
         let app = site.lab.value("pod/web", "{.metadata.labels.app}");
-        (app.as_deref() == Some("web")).then_some(())
+        app.as_deref() == Some("web")
     });
     assert_eq!(
         site.lab.value("pod/web", "{.metadata.labels.from}").as_deref(),
@@ -168,7 +168,7 @@ fn a_pods_containers_share_an_address_and_its_port_is_the_hosts() {
 
     web.stop(&containerd);
     site.await_cleanup();
-    until("its object is gone", || site.lab.is_gone("pod/web").then_some(()));
+    wait_until("its object is gone", || site.lab.is_gone("pod/web"));
 }
 
 #[test]

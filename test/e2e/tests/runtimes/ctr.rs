@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use svcnet_e2e::until;
+use svcnet_e2e::wait_until;
 
 use crate::containerd::Containerd;
 use crate::image;
@@ -71,9 +71,9 @@ fn ctr_containers_get_addresses_and_give_them_back() {
     assert!(ping.ok, "{ping:?}");
 
     containerd.ctr(&["task", "kill", "-s", "KILL", "two"]).text();
-    until("the task has ended", || {
+    wait_until("the task has ended", || {
         let deleted = containerd.ctr(&["task", "delete", "two"]);
-        (deleted.ok || deleted.err.contains("not found")).then_some(())
+        deleted.ok || deleted.err.contains("not found")
     });
     containerd.ctr(&["containers", "delete", "two"]).text();
     site.await_cleanup();

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
-use svcnet_e2e::{CommandOutput, binary, until};
+use svcnet_e2e::{CommandOutput, binary, until, wait_until};
 
 use crate::containerd::Containerd;
 use crate::ctr::ctr_run;
@@ -88,15 +88,15 @@ fn images_are_reproducible_and_run_in_containerd() {
     let app = ["-d", "--env", "HOSTNAME=web", "docker.io/library/myapp:v2", "web"];
     site.run(&mut ctr_run(&site, &containerd, &app)).text();
     let address = site.leases()[0]["addresses"][0].as_str().unwrap().to_string();
-    until("the container answers with its version and name", || {
+    wait_until("the container answers with its version and name", || {
         let response = site.lab.curl("n1", &format!("http://{address}:8080/"));
-        (response.ok && response.out.contains("v2") && response.out.contains("web")).then_some(())
+        response.ok && response.out.contains("v2") && response.out.contains("web")
     });
 
     // As process 1 of its container, it ends on a signal that it handles itself.
     containerd.ctr(&["task", "kill", "-s", "TERM", "web"]).text();
-    until("the container has ended", || {
-        containerd.ctr(&["task", "delete", "web"]).ok.then_some(())
+    wait_until("the container has ended", || {
+        containerd.ctr(&["task", "delete", "web"]).ok
     });
     containerd.ctr(&["containers", "delete", "web"]).text();
     site.await_cleanup();

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::json;
-use svcnet_e2e::until;
+use svcnet_e2e::{until, wait_until};
 
 use crate::containerd::Containerd;
 use crate::image;
@@ -205,20 +205,20 @@ fn a_kubelet_runs_pods_that_name_no_node() {
         "spec": {"containers": [{"name": "c", "image": image::NAME}]},
     });
     fs::write(site.path("static/fixed.json"), static_pod.to_string()).unwrap();
-    until("the static pod has its mirror", || {
+    wait_until("the static pod has its mirror", || {
         let source = site.lab.value(
             "pod/fixed-n1",
             r"{.metadata.annotations.kubernetes\.io/config\.source}",
         );
         let phase = site.lab.value("pod/fixed-n1", "{.status.phase}");
-        (source.as_deref() == Some("file") && phase.as_deref() == Some("Running")).then_some(())
+        source.as_deref() == Some("file") && phase.as_deref() == Some("Running")
     });
 
     fs::remove_file(site.path("static/fixed.json")).unwrap();
     site.lab.kubectl(&["delete", "pod", "web"]).text();
-    until("the pods are gone", || {
+    wait_until("the pods are gone", || {
         let remaining = site.lab.kubectl(&["get", "pods", "-o", "name"]).out;
-        (remaining.trim().is_empty() && site.leases().is_empty()).then_some(())
+        remaining.trim().is_empty() && site.leases().is_empty()
     });
 
     drop(kubelet);

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use svcnet_e2e::{CommandOutput, Lab, until};
+use svcnet_e2e::{CommandOutput, Lab, until, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::image;
@@ -75,8 +75,8 @@ fn real_images_run(engine: &Engine, flag: &str) {
     kubectl(&lab, "expose deployment web --port=80").text();
     // Without a command, the image's own runs.
     kubectl(&lab, &format!("run client --image={name}")).text();
-    until("the Service answers with the image's file", || {
-        (kubectl(&lab, "exec client -- timeout 2 wget -qO- http://web").out == "the box\n").then_some(())
+    wait_until("the Service answers with the image's file", || {
+        kubectl(&lab, "exec client -- timeout 2 wget -qO- http://web").out == "the box\n"
     });
 
     assert_eq!(
@@ -180,9 +180,9 @@ fn pods_run_images_of_containerd() {
     engine.daemon = Some(daemon.unwrap().unwrap());
 
     let image = image::build(&dir);
-    until("containerd takes the image", || {
+    wait_until("containerd takes the image", || {
         let import = engine.run(Command::new("ctr").args(["images", "import"]).arg(&image));
-        import.ok.then_some(())
+        import.ok
     });
 
     real_images_run(&engine, "--containers=containerd");

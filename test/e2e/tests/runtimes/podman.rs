@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use svcnet_e2e::{CommandOutput, until};
+use svcnet_e2e::{CommandOutput, wait_until};
 
 use crate::image;
 use crate::site::TestNode;
@@ -90,15 +90,15 @@ fn podman_publishes_ports_and_asks_for_addresses() {
     assert_eq!(lease["addresses"][0], "10.244.0.99");
     assert_eq!(lease["runtime"]["mac"], "02:11:22:33:44:55");
     for member in ["client", "n1"] {
-        until(&format!("{member} is answered"), || {
+        wait_until(&format!("{member} is answered"), || {
             let response = site.lab.curl(member, "http://172.30.0.11:8082/index.html");
-            (response.ok && response.out == "the box\n").then_some(())
+            response.ok && response.out == "the box\n"
         });
     }
 
-    until("the API knows the container", || {
+    wait_until("the API knows the container", || {
         let ip = site.lab.value("pod/web", "{.status.podIP}");
-        (ip.as_deref() == Some("10.244.0.99")).then_some(())
+        ip.as_deref() == Some("10.244.0.99")
     });
     let aliases = site
         .lab

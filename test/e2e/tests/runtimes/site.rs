@@ -6,7 +6,7 @@ use std::process::Command;
 
 use serde_json::Value;
 use svcnet_e2e::chain::dir;
-use svcnet_e2e::{CommandOutput, Lab, until};
+use svcnet_e2e::{CommandOutput, Lab, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 pub(crate) struct TestNode {
@@ -29,9 +29,9 @@ impl TestNode {
 
         let run_dir = dir(&lab, "n1", "runDir");
         let etc = run_dir.with_file_name("etc").join("cni");
-        until("the agent has installed the plugin and its configuration", || {
+        wait_until("the agent has installed the plugin and its configuration", || {
             let all = ["net.d/10-svcnet.conflist", "bin/svcnet-cni", "bin/loopback"];
-            all.iter().all(|file| etc.join(file).exists()).then_some(())
+            all.iter().all(|file| etc.join(file).exists())
         });
 
         Self {
@@ -99,11 +99,11 @@ impl TestNode {
     }
 
     pub(crate) fn await_cleanup(&self) {
-        until("nothing is left on the node", || {
+        wait_until("nothing is left on the node", || {
             let links = self.run(Command::new("ip").args(["-br", "link"])).out;
             let tables = self.run(Command::new("nft").args(["list", "tables"])).out;
             let clean = !links.contains("veth") && !links.contains("ifb") && !tables.contains("hostport");
-            (clean && self.leases().is_empty()).then_some(())
+            clean && self.leases().is_empty()
         });
     }
 }

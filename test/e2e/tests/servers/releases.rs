@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::rbac::v1::PolicyRule;
 use serde_json::Value;
 use svcnet_api::Fields as _;
-use svcnet_e2e::{CommandOutput, svcnet, until};
+use svcnet_e2e::{CommandOutput, svcnet, wait_until};
 use svcnet_runtime::{Scope, last_known};
 
 use crate::process::Server;
@@ -371,12 +371,12 @@ async fn pools_of_a_release_stay_in_use_where_they_are() {
     server.start().await;
 
     assert!(kubectl(&server, "create service loadbalancer later --tcp=80").ok);
-    until("a new Service has an address of the pool", || {
-        (load_balancer_ip(&server, "later") == "172.30.0.201").then_some(())
+    wait_until("a new Service has an address of the pool", || {
+        load_balancer_ip(&server, "later") == "172.30.0.201"
     });
-    until("the pool reports how to move it", || {
+    wait_until("the pool reports how to move it", || {
         let described = kubectl(&server, "-n metallb-tenant describe ipaddresspool p");
-        described.out.contains("WrongNamespace").then_some(())
+        described.out.contains("WrongNamespace")
     });
 
     let manifest = dir.path().join("pool.yaml");
@@ -388,13 +388,13 @@ async fn pools_of_a_release_stay_in_use_where_they_are() {
     assert!(moved.ok, "{moved:?}");
     assert!(kubectl(&server, "-n metallb-tenant delete ipaddresspool p").ok);
 
-    until("the pool in its new place has both addresses", || {
+    wait_until("the pool in its new place has both addresses", || {
         let path = "jsonpath={.status.assignedIPv4}";
         let assigned = kubectl(
             &server,
             &format!("-n metallb-system get ipaddresspool p -o {path}"),
         );
-        (assigned.out == "2").then_some(())
+        assigned.out == "2"
     });
     assert_eq!(load_balancer_ip(&server, "web"), "172.30.0.200");
     assert_eq!(load_balancer_ip(&server, "later"), "172.30.0.201");

@@ -1,7 +1,7 @@
 //! Scenarios 6 to 11: ClusterIP.
 
 use serde_json::{Value, json};
-use svcnet_e2e::{CommandOutput, Lab, until};
+use svcnet_e2e::{CommandOutput, Lab, until, wait_until};
 
 const NGINX: &str = "
 apiVersion: v1
@@ -53,10 +53,10 @@ fn pods_answer_through_the_api(lab: &Lab) {
     // The server's certificate covers an address that came later.
     let address = ["ip", "address", "add", "172.30.0.77/24", "dev", "eth0"];
     assert!(lab.exec("n1", &address).ok);
-    until("kubectl uses the server's second address", || {
+    wait_until("kubectl uses the server's second address", || {
         let server = "--server=https://172.30.0.77:6443";
         let nodes = lab.exec("client", &["kubectl", server, "get", "--raw", "/readyz"]);
-        nodes.ok.then_some(())
+        nodes.ok
     });
 }
 
@@ -188,9 +188,9 @@ fn connections_without_endpoints_are_refused_not_dropped() {
     let url = format!("http://{}/", lab.cluster_ip("nginx"));
     for member in ["n1", "n2", "visitor"] {
         // curl says "Couldn't connect" for a refusal and "timed out" for dropped packets.
-        until("the connection is refused", || {
+        wait_until("the connection is refused", || {
             let response = lab.curl(member, &url);
-            response.err.contains("Couldn't connect to server").then_some(())
+            response.err.contains("Couldn't connect to server")
         });
     }
 
@@ -239,14 +239,14 @@ fn a_range_that_is_added_works_at_once() {
          spec: {clusterIP: 10.200.0.7, selector: {app: nginx}, ports: [{port: 80}]}\n",
     );
 
-    until("the address has its IPAddress", || {
+    wait_until("the address has its IPAddress", || {
         let output = lab.kubectl(&["get", "ipaddress", "10.200.0.7"]);
-        output.out.contains("services/default/added").then_some(())
+        output.out.contains("services/default/added")
     });
     for node in ["n1", "n2"] {
-        until("the node has a route", || {
+        wait_until("the node has a route", || {
             let route = lab.exec(node, &["ip", "route", "show", "10.200.0.0/24"]);
-            route.out.contains("svcnet0").then_some(())
+            route.out.contains("svcnet0")
         });
     }
     for member in ["web1", "n1", "n2"] {
@@ -261,12 +261,12 @@ fn a_range_that_is_added_works_at_once() {
     lab.reaches("web1", "http://10.200.0.7/", &["web1", "web2"]);
 
     assert!(lab.kubectl(&["delete", "svc", "added"]).ok);
-    until(
+    wait_until(
         "the range is deleted with its last address, and its route with it",
         || {
             let gone = !lab.kubectl(&["get", "servicecidr", "more"]).ok;
             let route = lab.exec("n1", &["ip", "route", "show", "10.200.0.0/24"]);
-            (gone && route.out.trim().is_empty()).then_some(())
+            gone && route.out.trim().is_empty()
         },
     );
 }

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use serde::Deserialize;
-use svcnet_e2e::{CommandOutput, Lab, binary, until};
+use svcnet_e2e::{CommandOutput, Lab, binary, until, wait_until};
 
 const SERVICE: &str = "
 apiVersion: v1
@@ -106,8 +106,8 @@ fn an_address_from_the_pool_is_answered_by_one_node() {
     let found = arp_responders(&lab, &ip);
     assert_eq!(found.len(), 1, "exactly one node answers");
     let owner = node_of(&lab, &found[0]);
-    until("the answering node reports that it announces", || {
-        (announcers(&lab) == [owner.as_str()]).then_some(())
+    wait_until("the answering node reports that it announces", || {
+        announcers(&lab) == [owner.as_str()]
     });
     lab.reaches("n1", &format!("http://{ip}/"), &["web1", "web2"]);
     lab.reaches("web1", &format!("http://{ip}/"), &["web1", "web2"]);
@@ -118,20 +118,20 @@ fn an_address_from_the_pool_is_answered_by_one_node() {
     // The node still answers for the address, but does not reach the endpoints on other nodes.
     let firewall = "table inet e2e { chain in { type filter hook input priority 0; udp dport 8472 drop; }; }";
     assert!(lab.exec(&owner, &["nft", firewall]).ok);
-    until("a node that is cut off leaves the address to another one", || {
+    wait_until("a node that is cut off leaves the address to another one", || {
         let now = arp_responders(&lab, &ip);
-        (now.len() == 1 && now != found).then_some(())
+        now.len() == 1 && now != found
     });
 
     assert!(lab.exec(&owner, &["nft", "delete table inet e2e"]).ok);
     lab.reaches("client", &format!("http://{ip}/"), &["web1", "web2"]);
 
     assert!(lab.kubectl(&["delete", "svc", "nginx"]).ok);
-    until("no node answers for a released address", || {
-        arp_responders(&lab, &ip).is_empty().then_some(())
+    wait_until("no node answers for a released address", || {
+        arp_responders(&lab, &ip).is_empty()
     });
-    until("no node reports that it announces", || {
-        announcers(&lab).is_empty().then_some(())
+    wait_until("no node reports that it announces", || {
+        announcers(&lab).is_empty()
     });
 }
 
@@ -150,12 +150,12 @@ fn another_node_takes_over_when_the_owner_dies() {
     assert!(lab.lab(&["node", "cut"], &[&owner]).ok);
     let died = Instant::now();
 
-    until("the client is answered again", || {
+    wait_until("the client is answered again", || {
         let response = lab.exec(
             "client",
             &["curl", "-sS", "--max-time", "0.3", "--noproxy", "*", &url],
         );
-        response.ok.then_some(())
+        response.ok
     });
     eprintln!("answered again {:?} after the owner's death", died.elapsed());
 
@@ -165,15 +165,15 @@ fn another_node_takes_over_when_the_owner_dies() {
     let successor = node_of(&lab, &mac);
     assert_ne!(successor, owner);
     if owner != "n1" {
-        until("the dead node is no longer reported as announcing", || {
-            (announcers(&lab) == [successor.as_str()]).then_some(())
+        wait_until("the dead node is no longer reported as announcing", || {
+            announcers(&lab) == [successor.as_str()]
         });
     }
 
     assert!(lab.lab(&["node", "heal"], &[&owner]).ok);
     assert!(lab.lab(&["node", "start"], &[&owner]).ok);
-    until("one node answers after the return", || {
-        (arp_responders(&lab, &ip).len() == 1).then_some(())
+    wait_until("one node answers after the return", || {
+        arp_responders(&lab, &ip).len() == 1
     });
     lab.reaches("client", &url, &["web1", "web2"]);
 }
@@ -194,9 +194,9 @@ fn the_older_config_map_is_understood() {
 
     // One space too many: the ConfigMap itself shows the error, and Services keep their addresses.
     lab.apply(&CONFIG_MAP.replace("      protocol", "       protocol"));
-    until("the ConfigMap reports its error", || {
+    wait_until("the ConfigMap reports its error", || {
         let described = lab.kubectl(&["-n", "metallb-system", "describe", "configmap", "config"]);
-        described.out.contains("InvalidConfig").then_some(())
+        described.out.contains("InvalidConfig")
     });
     lab.reaches("client", &url, &["web1"]);
 }
@@ -239,9 +239,9 @@ fn services_are_announced_by_choice() {
     let ip = external_ip(&lab);
     let url = format!("http://{ip}/");
     let why = format!("{ip}): the serviceSelectors of its pool's advertisements do not select the Service");
-    until("the status explains why the Service is not announced", || {
+    wait_until("the status explains why the Service is not announced", || {
         let status = svcnet_on_n1(&lab, &["status"]);
-        status.out.contains(&why).then_some(())
+        status.out.contains(&why)
     });
     assert!(
         arp_responders(&lab, &ip).is_empty(),
@@ -262,9 +262,9 @@ fn services_are_announced_by_choice() {
     for (preferred, other) in [("n1", "n2"), ("n2", "n1")] {
         assert!(lab.kubectl(&["label", "node", other, "role-"]).ok);
         assert!(lab.kubectl(&["label", "node", preferred, "role=edge"]).ok);
-        until("only the preferred node answers", || {
+        wait_until("only the preferred node answers", || {
             let found = arp_responders(&lab, &ip);
-            (found.len() == 1 && node_of(&lab, &found[0]) == preferred).then_some(())
+            found.len() == 1 && node_of(&lab, &found[0]) == preferred
         });
     }
     lab.reaches("client", &url, &["web1"]);
@@ -317,11 +317,11 @@ fn invalid_pools_are_refused() {
     );
 
     lab.apply(SERVICE);
-    until("status reports the pool's wrong namespace", || {
+    wait_until("status reports the pool's wrong namespace", || {
         let status = svcnet_on_n1(&lab, &["status"]);
         let why =
             "default/nginx has no LoadBalancer address: no pool can be used: IPAddressPool default/lan: ";
-        status.out.contains(why).then_some(())
+        status.out.contains(why)
     });
 
     lab.apply(POOL);

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use svcnet_e2e::{Lab, Upstream, until};
+use svcnet_e2e::{Lab, Upstream, wait_until};
 use svcnet_netlink::netns::{NetNs, OwnedNetNs};
 
 const NGINX: &str = "
@@ -29,8 +29,8 @@ fn a_service_has_its_names() {
 
     let ip = lab.cluster_ip("nginx");
     for member in ["n1", "n2", "web1"] {
-        until(&format!("the name resolves on {member}"), || {
-            (lab.dig(member, &["nginx.default.svc.cluster.local"]) == [ip.clone()]).then_some(())
+        wait_until(&format!("the name resolves on {member}"), || {
+            lab.dig(member, &["nginx.default.svc.cluster.local"]) == [ip.clone()]
         });
     }
     assert_eq!(
@@ -85,16 +85,16 @@ fn a_headless_service_is_its_ready_pods() {
     let name = "nginx.default.svc.cluster.local";
     let mut both = vec![lab.pod_ip("web1"), lab.pod_ip("web2")];
     both.sort();
-    until("the name resolves to both pods", || {
-        (lab.dig("n1", &[name]) == both).then_some(())
+    wait_until("the name resolves to both pods", || {
+        lab.dig("n1", &[name]) == both
     });
     let srv = lab.dig("n1", &["SRV", &format!("_http._tcp.{name}")]);
     assert_eq!(srv.len(), 2, "{srv:?}");
 
     assert!(lab.lab(&["pod", "rm"], &["web1"]).ok);
     let remaining = [lab.pod_ip("web2")];
-    until("the name no longer resolves to the deleted pod", || {
-        (lab.dig("n1", &[name]) == remaining).then_some(())
+    wait_until("the name no longer resolves to the deleted pod", || {
+        lab.dig("n1", &[name]) == remaining
     });
 
     let rules = lab.exec("n1", &["nft", "list", "ruleset"]);
@@ -104,8 +104,8 @@ fn a_headless_service_is_its_ready_pods() {
     );
 
     assert!(lab.lab(&["pod", "rm"], &["web2"]).ok);
-    until("the name is gone with the last pod", || {
-        (lab.dig_status("n1", &[name]) == "NXDOMAIN").then_some(())
+    wait_until("the name is gone with the last pod", || {
+        lab.dig_status("n1", &[name]) == "NXDOMAIN"
     });
 }
 
@@ -130,27 +130,27 @@ fn a_pod_has_its_aliases_where_no_service_has_them() {
     let second = lab.pod_ip("web2");
     let mut both = vec![first.clone(), second];
     both.sort();
-    until("one alias resolves to one pod", || {
-        (lab.dig("n1", &[&fqdn("db")]) == [first.clone()]).then_some(())
+    wait_until("one alias resolves to one pod", || {
+        lab.dig("n1", &[&fqdn("db")]) == [first.clone()]
     });
-    until("the other alias resolves to both pods", || {
-        (lab.dig("web2", &[&fqdn("store")]) == both).then_some(())
+    wait_until("the other alias resolves to both pods", || {
+        lab.dig("web2", &[&fqdn("store")]) == both
     });
 
     lab.apply(&NGINX.replace("name: nginx", "name: db"));
     let service = lab.cluster_ip("db");
-    until("a Service overrides the alias", || {
-        (lab.dig("n1", &[&fqdn("db")]) == [service.clone()]).then_some(())
+    wait_until("a Service overrides the alias", || {
+        lab.dig("n1", &[&fqdn("db")]) == [service.clone()]
     });
 
     assert!(lab.kubectl(&["delete", "service", "db"]).ok);
-    until("without the Service the alias resolves to the pod again", || {
-        (lab.dig("n1", &[&fqdn("db")]) == [first.clone()]).then_some(())
+    wait_until("without the Service the alias resolves to the pod again", || {
+        lab.dig("n1", &[&fqdn("db")]) == [first.clone()]
     });
 
     assert!(lab.lab(&["pod", "rm"], &["web1"]).ok);
-    until("a deleted pod has no alias", || {
-        (lab.dig_status("n1", &[&fqdn("db")]) == "NXDOMAIN").then_some(())
+    wait_until("a deleted pod has no alias", || {
+        lab.dig_status("n1", &[&fqdn("db")]) == "NXDOMAIN"
     });
 }
 
@@ -182,15 +182,15 @@ fn external_names_are_followed() {
     );
 
     lab.assert_unset("svc/outside", "{.spec.clusterIP}");
-    until("the CNAME to an outside name is followed", || {
+    wait_until("the CNAME to an outside name is followed", || {
         let lines = lab.dig("n2", &["outside.default.svc.cluster.local"]);
-        (lines == ["192.0.2.80", "www.example.com."]).then_some(())
+        lines == ["192.0.2.80", "www.example.com."]
     });
 
     let ip = lab.cluster_ip("nginx");
-    until("the CNAME to a cluster name is followed", || {
+    wait_until("the CNAME to a cluster name is followed", || {
         let lines = lab.dig("n2", &["alias.other.svc.cluster.local"]);
-        (lines == [ip.clone(), "nginx.default.svc.cluster.local.".to_string()]).then_some(())
+        lines == [ip.clone(), "nginx.default.svc.cluster.local.".to_string()]
     });
 
     assert_eq!(lab.dig("web1", &["www.example.com"]), ["192.0.2.80"]);
@@ -323,9 +323,9 @@ fn pods_have_dns_where_another_program_has_port_53() {
     assert!(lab.lab(&["node", "start"], &["n2"]).ok);
     for member in ["n2", "web2"] {
         for transport in ["+notcp", "+tcp"] {
-            until(&format!("{member} resolves names {transport}"), || {
+            wait_until(&format!("{member} resolves names {transport}"), || {
                 let lines = lab.dig(member, &[transport, "kubernetes.default.svc.cluster.local"]);
-                (lines == ["10.96.0.1"]).then_some(())
+                lines == ["10.96.0.1"]
             });
         }
     }

@@ -1,7 +1,7 @@
 //! Scenarios 12 to 14: NodePort.
 
 use serde_json::json;
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, wait_until};
 
 const ECHO: &str = "
 apiVersion: v1
@@ -113,11 +113,8 @@ fn udp_works_like_tcp() {
         for flags in ["-Nw2", "-uw1"] {
             let command = format!("echo hostname | nc {flags} {host} {port}");
             for pod in ["web1", "web2"] {
-                until(&format!("{pod} answers {member} on {command}"), || {
-                    lab.exec(member, &["bash", "-c", &command])
-                        .out
-                        .contains(pod)
-                        .then_some(())
+                wait_until(&format!("{pod} answers {member} on {command}"), || {
+                    lab.exec(member, &["bash", "-c", &command]).out.contains(pod)
                 });
             }
         }

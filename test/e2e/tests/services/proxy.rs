@@ -1,6 +1,6 @@
 //! Scenario 25, and what an operator inspects on a node.
 
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, until, wait_until};
 
 #[test]
 fn the_rules_are_readable_and_health_is_reported() {
@@ -14,12 +14,12 @@ fn the_rules_are_readable_and_health_is_reported() {
     let ip = lab.cluster_ip("nginx");
     let web1 = lab.pod_ip("web1");
     for node in ["n1", "n2", "n3"] {
-        until(&format!("the rules of {node} name the Service"), || {
+        wait_until(&format!("the rules of {node} name the Service"), || {
             let rules = lab.exec(node, &["nft", "list", "ruleset"]);
             let is_listed = [ip.as_str(), &web1, "default/nginx:http"]
                 .iter()
                 .all(|part| rules.text().contains(part));
-            is_listed.then_some(())
+            is_listed
         });
 
         let json = lab.exec(node, &["nft", "-j", "list", "ruleset"]);
@@ -37,9 +37,9 @@ fn the_rules_are_readable_and_health_is_reported() {
     }
 
     assert!(lab.kubectl(&["delete", "svc", "nginx"]).ok);
-    until("the Service is gone from the rules", || {
+    wait_until("the Service is gone from the rules", || {
         let rules = lab.exec("n2", &["nft", "list", "ruleset"]);
-        (!rules.text().contains("default/nginx")).then_some(())
+        !rules.text().contains("default/nginx")
     });
 }
 

@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use svcnet_e2e::{CommandOutput, Lab, binary, until};
+use svcnet_e2e::{CommandOutput, Lab, binary, until, wait_until};
 
 const NGINX: &str = "
 apiVersion: v1
@@ -142,9 +142,7 @@ fn switch_modes(lab: &Lab, ip: &str, url: &str) {
 
     lab.set_proxy_mode("userspace");
     for node in ["n1", "n2", "n3"] {
-        until(&format!("{node} uses relays"), || {
-            is_userspace(lab, node, ip).then_some(())
-        });
+        wait_until(&format!("{node} uses relays"), || is_userspace(lab, node, ip));
     }
     assert_eq!(translated.hostname(), first, "a translated connection survives");
     lab.reaches("n1", url, &["web1", "web2"]);
@@ -155,17 +153,15 @@ fn switch_modes(lab: &Lab, ip: &str, url: &str) {
     assert!(second.starts_with("web"), "{second}");
 
     lab.set_proxy_mode("");
-    until("n1 uses nftables", || is_nftables(lab, "n1").then_some(()));
-    until("n2 uses nftables", || {
-        has_table(lab, "n2", "ip svcnet").then_some(())
-    });
+    wait_until("n1 uses nftables", || is_nftables(lab, "n1"));
+    wait_until("n2 uses nftables", || has_table(lab, "n2", "ip svcnet"));
     assert_eq!(relayed.hostname(), second, "a relayed connection survives");
     assert_eq!(translated.hostname(), first);
     lab.reaches("n1", url, &["web1", "web2"]);
 
     relayed.close();
-    until("n2 keeps nothing for connections that have ended", || {
-        is_nftables(lab, "n2").then_some(())
+    wait_until("n2 keeps nothing for connections that have ended", || {
+        is_nftables(lab, "n2")
     });
     let arp = lab.exec("n2", &["sysctl", "-n", "net.ipv4.conf.all.arp_ignore"]);
     assert_eq!(arp.text(), "0");
@@ -173,9 +169,9 @@ fn switch_modes(lab: &Lab, ip: &str, url: &str) {
 }
 
 fn assert_relays_are_reported(lab: &Lab, ip: &str) {
-    until("nothing differs", || {
+    wait_until("nothing differs", || {
         let diff = svcnet_on_n1(lab, &["proxy", "diff"]);
-        (diff.ok && diff.out.contains("the kernel is up to date:")).then_some(())
+        diff.ok && diff.out.contains("the kernel is up to date:")
     });
 
     let ruleset = svcnet_on_n1(lab, &["proxy", "ruleset"]);
@@ -233,11 +229,11 @@ fn an_unsupported_proxy_mode_falls_back() {
     assert_eq!(warnings, 1, "{log}");
 
     lab.set_proxy_mode("ipsv");
-    until("the ConfigMap has an Event", || {
+    wait_until("the ConfigMap has an Event", || {
         let events = lab
             .kubectl(&["-n", "kube-system", "get", "events", "-o", "wide"])
             .out;
-        (events.contains("InvalidProxyConfiguration") && events.contains("ipsv")).then_some(())
+        events.contains("InvalidProxyConfiguration") && events.contains("ipsv")
     });
     assert!(is_nftables(&lab, "n1"), "the last good mode stays");
 
@@ -303,10 +299,10 @@ fn health_endpoints_match_kube_proxy() {
     assert_eq!(without_endpoint.code, 503, "{text}");
     assert!(text.contains(r#""localEndpoints":0"#), "{text}");
 
-    until("the node is eligible for load balancers", || {
+    wait_until("the node is eligible for load balancers", || {
         let healthz = lab.curl("client", "http://172.30.0.12:10256/healthz");
         let body: serde_json::Value = serde_json::from_str(healthz.text()).unwrap();
-        (body["nodeEligible"] == true).then_some(())
+        body["nodeEligible"] == true
     });
 
     assert!(
@@ -318,9 +314,9 @@ fn health_endpoints_match_kube_proxy() {
         ])
         .ok
     );
-    until("a node that is being deleted is not eligible", || {
+    wait_until("a node that is being deleted is not eligible", || {
         let healthz = lab.curl("client", "http://172.30.0.12:10256/healthz");
-        healthz.out.contains("\"nodeEligible\": false").then_some(())
+        healthz.out.contains("\"nodeEligible\": false")
     });
 
     assert!(

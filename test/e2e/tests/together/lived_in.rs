@@ -3,7 +3,7 @@
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use svcnet_e2e::lived_in::{NAMESPACE, Variant};
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, until, wait_until};
 
 use crate::{kubectl, svcnet};
 
@@ -61,18 +61,18 @@ fn a_lived_in_cluster_needs_no_ingress() {
 #[track_caller]
 fn await_frontends(lab: &Lab) {
     for frontend in FRONTENDS {
-        until(&format!("{frontend} answers"), || {
+        wait_until(&format!("{frontend} answers"), || {
             let response = lab.curl("client", &format!("http://{frontend}/"));
-            (response.out == "lived-in").then_some(())
+            response.out == "lived-in"
         });
     }
     await_site(lab, "front.lab.home.arpa", GATEWAY);
 
-    until("the LAN zone and the cluster's own entries resolve", || {
+    wait_until("the LAN zone and the cluster's own entries resolve", || {
         let query = ["dig", "+short", "+time=2", "@172.30.0.12", "front.lab.home.arpa"];
         let lan = lab.exec("client", &query);
         let own = lab.dig("n2", &["operator.lived-in.test"]);
-        (lan.out.trim() == GATEWAY && own == ["172.30.0.11"]).then_some(())
+        lan.out.trim() == GATEWAY && own == ["172.30.0.11"]
     });
 }
 
@@ -82,9 +82,9 @@ fn await_site(lab: &Lab, host: &str, address: &str) {
     let command =
         format!("curl -svk --max-time 5 --noproxy * --resolve {host}:443:{address} https://{host}/");
     let words: Vec<&str> = command.split(' ').collect();
-    until(&format!("{host} has its certificate"), || {
+    wait_until(&format!("{host} has its certificate"), || {
         let response = lab.exec("client", &words);
-        (response.out == "lived-in" && response.err.contains("Pebble")).then_some(())
+        response.out == "lived-in" && response.err.contains("Pebble")
     });
 }
 
@@ -124,8 +124,6 @@ fn delete_namespace_with_custom_objects(lab: &Lab) {
     assert_eq!(kubectl(lab, list).text().lines().count(), 2);
 
     kubectl(lab, "delete namespace guest --wait=false").text();
-    until("the namespace is deleted", || {
-        lab.is_gone("namespace/guest").then_some(())
-    });
+    wait_until("the namespace is deleted", || lab.is_gone("namespace/guest"));
     assert_eq!(kubectl(lab, list).text(), "");
 }

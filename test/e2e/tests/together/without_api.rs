@@ -10,7 +10,7 @@ use std::time::Duration;
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::RecordType;
 use svcnet_e2e::lived_in::Variant;
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, until, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::svcnet;
@@ -304,20 +304,20 @@ fn empty_run_directory(lab: &Lab) {
 /// Returns when the new process has replaced the keeper, whose answers would prove nothing.
 fn start_agent(lab: &Lab) {
     lab.lab(&["node", "start"], &["n2", "--no-wait"]).text();
-    until("the agent is ready", || {
+    wait_until("the agent is ready", || {
         let readiness = lab.curl("n2", "http://127.0.0.1:10249/readyz");
         eprintln!("{}", readiness.out);
-        readiness.out.contains("readyz check passed").then_some(())
+        readiness.out.contains("readyz check passed")
     });
 
-    until("the agent has taken over the LAN zone", || {
+    wait_until("the agent has taken over the LAN zone", || {
         let sockets = lab.exec("n2", &["ss", "-Hulpn", "src", ZONE_ADDRESS]);
         let pids = sockets.text().split("pid=").skip(1);
         let pids: Vec<&str> = pids.filter_map(|rest| rest.split(',').next()).collect();
 
         let agent = lab.exec("n2", &["ss", "-Htlpn", "src", "127.0.0.1:10249"]);
         let are_all_the_agent = pids.iter().all(|pid| agent.out.contains(&format!("pid={pid},")));
-        (!pids.is_empty() && are_all_the_agent).then_some(())
+        !pids.is_empty() && are_all_the_agent
     });
 }
 
@@ -328,12 +328,12 @@ fn await_checks(lab: &Lab, when: &str, checks: &[Check]) {
         expected,
     } in checks
     {
-        until(
+        wait_until(
             &format!("{when}, `{script}` on {member} prints {expected:?}"),
             || {
                 let ran = lab.exec(member, &["sh", "-c", script]);
                 eprintln!("{script}: {}{}", ran.out, ran.err);
-                ran.out.contains(expected).then_some(())
+                ran.out.contains(expected)
             },
         );
     }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use http::StatusCode;
 use serde_json::Value;
-use svcnet_e2e::{CommandOutput, Lab, until};
+use svcnet_e2e::{CommandOutput, Lab, until, wait_until};
 use svcnet_netlink::netns::OwnedNetNs;
 
 use crate::Background;
@@ -194,9 +194,9 @@ fn svcnet_ui_requires_its_key(lab: &Lab) {
 
 /// Waits until the recording of a terminal contains the text.
 fn await_screen(recording: &Path, text: &str) {
-    until(&format!("the screen shows {text:?}"), || {
+    wait_until(&format!("the screen shows {text:?}"), || {
         let screen = std::fs::read_to_string(recording).unwrap_or_default();
-        screen.contains(text).then_some(())
+        screen.contains(text)
     });
 }
 

@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 
 use serde_json::{Value, json};
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, until, wait_until};
 
 const FLAGS: &str = "--headless --disable-gpu --disable-quic --no-first-run \
     --disable-background-networking --disable-component-update --disable-sync --no-proxy-server \
@@ -133,21 +133,15 @@ impl Browser {
     /// Waits until an element that the selector matches contains the text.
     #[track_caller]
     pub(crate) fn await_text(&mut self, selector: &str, text: &str) {
-        until(&format!("{selector} shows {text:?}"), || {
-            self.texts(selector)
-                .iter()
-                .any(|shown| shown.contains(text))
-                .then_some(())
+        wait_until(&format!("{selector} shows {text:?}"), || {
+            self.texts(selector).iter().any(|shown| shown.contains(text))
         });
     }
 
     #[track_caller]
     pub(crate) fn await_no_text(&mut self, selector: &str, text: &str) {
-        until(&format!("no {selector} shows {text:?}"), || {
-            self.texts(selector)
-                .iter()
-                .all(|shown| !shown.contains(text))
-                .then_some(())
+        wait_until(&format!("no {selector} shows {text:?}"), || {
+            self.texts(selector).iter().all(|shown| !shown.contains(text))
         });
     }
 
@@ -214,10 +208,10 @@ impl Browser {
     /// Presses Tab until the focus is on such an element with the text.
     #[track_caller]
     pub(crate) fn tab_to(&mut self, selector: &str, text: &str) {
-        until(&format!("the focus is on {selector} with {text:?}"), || {
+        wait_until(&format!("the focus is on {selector} with {text:?}"), || {
             self.press(Key::Tab);
             let focused = self.texts(&format!("{selector}:focus"));
-            focused.iter().any(|shown| shown.contains(text)).then_some(())
+            focused.iter().any(|shown| shown.contains(text))
         });
     }
 }

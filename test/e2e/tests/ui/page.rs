@@ -1,7 +1,7 @@
 //! A user clicks and types through the dashboard while pods, nodes and policies change.
 
 use serde_json::json;
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, wait_until};
 
 use crate::Background;
 use crate::browser::{Browser, Key};
@@ -161,8 +161,8 @@ fn the_map_shows_traffic_and_follows_a_path(lab: &Lab, browser: &mut Browser) {
     );
     browser.call("Emulation.setFocusEmulationEnabled", json!({"enabled": true}));
     browser.click(".followed .copy", "Copy");
-    until("the command is in the clipboard", || {
-        (browser.evaluate("navigator.clipboard.readText()") == command).then_some(())
+    wait_until("the command is in the clipboard", || {
+        browser.evaluate("navigator.clipboard.readText()") == command
     });
 
     browser.await_text(".followed .verdict.good", "Works Reaches web");

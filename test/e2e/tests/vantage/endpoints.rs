@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{IpAddr, TcpListener};
 
-use svcnet_e2e::{binary, until};
+use svcnet_e2e::{binary, until, wait_until};
 
 use crate::probe::{self, Destination, Outcome, Transport};
 use crate::stage::{Family, Fixture, Mode};
@@ -192,9 +192,9 @@ fn not_ready_and_shared_endpoints() {
         fixture.check(service, SOLO);
     }
     assert!(fixture.lab.kubectl(&["delete", "service", "one"]).ok);
-    until("the other Service's rules are gone", || {
+    wait_until("the other Service's rules are gone", || {
         let rules = fixture.lab.exec("n2", &["nft", "list", "ruleset"]);
-        (!rules.text().contains("default/one")).then_some(())
+        !rules.text().contains("default/one")
     });
     fixture.check("two", SOLO);
 }
@@ -405,9 +405,9 @@ fn clients_with_affinity() {
 
         let to = fixture.target(&leave, family, "vip");
         let first = responding_pod(&fixture, "near", to);
-        until("a client moves after the affinity timeout", || {
+        wait_until("a client moves after the affinity timeout", || {
             std::thread::sleep(std::time::Duration::from_millis(1300));
-            (responding_pod(&fixture, "near", to) != first).then_some(())
+            responding_pod(&fixture, "near", to) != first
         });
     }
 }

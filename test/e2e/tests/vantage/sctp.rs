@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
-use svcnet_e2e::until;
+use svcnet_e2e::{until, wait_until};
 
 use crate::probe::Destination;
 use crate::stage::{Family, Fixture, Mode};
@@ -140,9 +140,9 @@ impl Checker<'_> {
 
     fn await_outcome(&mut self, what: &str, sockets: &ProbeSockets, expected: Expected) {
         match expected {
-            Expected::Refused => until(what, || (self.probe(sockets) == Outcome::Refused).then_some(())),
+            Expected::Refused => wait_until(what, || self.probe(sockets) == Outcome::Refused),
             Expected::Dropped => {
-                until(what, || (self.probe(sockets) == Outcome::TimedOut).then_some(()));
+                wait_until(what, || self.probe(sockets) == Outcome::TimedOut);
                 for _ in 0..DROPS {
                     assert_eq!(self.probe(sockets), Outcome::TimedOut, "{what}");
                 }

@@ -1,6 +1,6 @@
 //! Nodes, pods and Services without any IPv4 address.
 
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, wait_until};
 
 use crate::stream::assert_transfer;
 use crate::{PathKind, await_path, await_status_text, get, reaches, restart, shell};
@@ -107,8 +107,8 @@ fn pods_services_names_the_ingress_and_policies_work_directly_and_through_the_re
     assert_transfer(&lab, "n1", "n3", IN_SHOP.address);
 
     lab.apply(POLICY);
-    until("the policy shuts web1 out", || {
-        get(&lab, "web1", &web3, 80, "/").is_none().then_some(())
+    wait_until("the policy shuts web1 out", || {
+        get(&lab, "web1", &web3, 80, "/").is_none()
     });
     reaches(&lab, "web2", (&web3, 80), &["web3"]);
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use svcnet_e2e::chain::dir;
-use svcnet_e2e::{CommandOutput, Lab, binary, until};
+use svcnet_e2e::{CommandOutput, Lab, binary, until, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::stream::{Connection, Stream, assert_transfer};
@@ -162,13 +162,13 @@ fn pods_of_both_families_are_connected_and_lose_nothing_to_new_keys_and_restarts
     lab.lab(&["node", "stop"], &["n3"]).text();
     assert_nothing_leaves_without_the_device(&lab, "n3", &lab.pod_ip("web2"));
     svcnet_on(&lab, "n3", &["cleanup"]).text();
-    until("nothing of WireGuard is left on n3", || {
+    wait_until("nothing of WireGuard is left on n3", || {
         let remaining = shell(
             &lab,
             "n3",
             "ip link; ip rule; ip -6 rule; nft list tables; ss -uln",
         );
-        (!remaining.contains("svcnet") && !remaining.contains("5182")).then_some(())
+        !remaining.contains("svcnet") && !remaining.contains("5182")
     });
 }
 

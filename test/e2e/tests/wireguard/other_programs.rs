@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use svcnet_api::types::PodCidr;
-use svcnet_e2e::{CommandOutput, Lab, until};
+use svcnet_e2e::{CommandOutput, Lab, until, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::stream::assert_transfer;
@@ -158,8 +158,8 @@ fn a_laptop_reaches_services_and_names_as_far_as_policies_allow() {
     allow_only(&lab, "{podSelector: {}}");
     for pod in ["web1", "web2"] {
         let url = format!("http://{}/", lab.pod_ip(pod));
-        until(&format!("{pod} refuses the laptop"), || {
-            (!laptop_gets_response(&lab, &url)).then_some(())
+        wait_until(&format!("{pod} refuses the laptop"), || {
+            !laptop_gets_response(&lab, &url)
         });
     }
     allow_only(&lab, "{ipBlock: {cidr: 10.244.255.254/32}}");
@@ -187,13 +187,13 @@ fn a_laptop_reaches_services_and_names_as_far_as_policies_allow() {
     reaches(&lab, "client", SERVICE_ADDRESS, &["web1", "web2"]);
 
     vpn(&lab, &["rm", "anna"]).text();
-    until("the laptop is locked out", || {
-        (!laptop_gets_response(&lab, "http://10.96.0.80/")).then_some(())
+    wait_until("the laptop is locked out", || {
+        !laptop_gets_response(&lab, "http://10.96.0.80/")
     });
 
     vpn(&lab, &["rm", "ben"]).text();
-    until("the VPN's port is closed", || {
-        (!shell(&lab, "n1", "ss -uln").contains(":51822")).then_some(())
+    wait_until("the VPN's port is closed", || {
+        !shell(&lab, "n1", "ss -uln").contains(":51822")
     });
 }
 
@@ -232,17 +232,17 @@ fn a_laptop_reaches_no_port_of_a_node() {
             .unwrap()
     });
     for address in &node_addresses {
-        until(&format!("a pod reaches {address}"), || {
-            accepts(&lab, "web1", address).then_some(())
+        wait_until(&format!("a pod reaches {address}"), || {
+            accepts(&lab, "web1", address)
         });
     }
 
     for mode in [None, Some("userspace")] {
         if let Some(mode) = mode {
             lab.set_proxy_mode(mode);
-            until("the relay has switched", || {
+            wait_until("the relay has switched", || {
                 let table = shell(&lab, "n1", "ss -tln");
-                table.contains("10.96.0.80:80").then_some(())
+                table.contains("10.96.0.80:80")
             });
         }
 
@@ -359,10 +359,8 @@ fn a_node_with_flannels_wireguard_exchanges_packets_of_both_families() {
         );
 
         connect(&lab, &start_device(&lab, &format!("fl{}", port % 10)), &config);
-        until("the address is usable", || {
-            lab.exec("web1", &["ping", "-c", "1", "-W", "1", own])
-                .ok
-                .then_some(())
+        wait_until("the address is usable", || {
+            lab.exec("web1", &["ping", "-c", "1", "-W", "1", own]).ok
         });
         assert_transfer(&lab, "web1", "client", own);
     }

@@ -1,7 +1,7 @@
 //! With WireGuard, the probe of the Service `kubernetes` crosses the tunnel to a server. A failure at the
 //! server's end does not make the probing node unready.
 
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, until, wait_until};
 
 use crate::{WIREGUARD, svcnet_on};
 
@@ -26,9 +26,7 @@ fn await_log(lab: &Lab, start: usize, text: &str) -> String {
 #[test]
 fn a_node_stays_ready_when_pings_recover_before_the_service() {
     let lab = Lab::up(&WIREGUARD);
-    until("n2 is healthy", || {
-        svcnet_on(&lab, "n2", &["status"]).ok.then_some(())
-    });
+    wait_until("n2 is healthy", || svcnet_on(&lab, "n2", &["status"]).ok);
 
     let pods = lab.value("node/n2", "{.spec.podCIDR}").unwrap();
     let start = lab.lab(&["logs"], &["n2"]).out.len();
@@ -53,8 +51,8 @@ fn a_node_stays_ready_when_pings_recover_before_the_service() {
             &format!("{from_n2} tcp dport 6443 numgen inc mod 1000000 < 2 counter drop"),
         ],
     );
-    until("a Service probe is dropped", || {
-        (!nft(&lab, &[&format!("list chain {CHAIN}")]).contains("packets 0")).then_some(())
+    wait_until("a Service probe is dropped", || {
+        !nft(&lab, &[&format!("list chain {CHAIN}")]).contains("packets 0")
     });
 
     let log = await_log(&lab, start, "the pod network recovered");

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, until, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::stream::{Stream, assert_transfer};
@@ -68,11 +68,8 @@ fn assert_kubelet_answers(lab: &Lab, node: &str) {
     ])
     .text();
 
-    until("kubectl logs works", || {
-        lab.kubectl(&["logs", "box"])
-            .out
-            .contains("started")
-            .then_some(())
+    wait_until("kubectl logs works", || {
+        lab.kubectl(&["logs", "box"]).out.contains("started")
     });
     assert_eq!(
         lab.kubectl(&["exec", "box", "--", "echo", "inside"]).text(),
@@ -87,17 +84,17 @@ fn assert_pods_reach_the_other_sites_host(lab: &Lab) {
 
     let pod = NetNs::open(&lab.namespace("web2")).unwrap();
     let to = "192.168.1.14:9100".parse().unwrap();
-    until("a pod at home reaches the host in the shop", || {
+    wait_until("a pod at home reaches the host in the shop", || {
         let connected = pod.run(|| TcpStream::connect_timeout(&to, Duration::from_secs(1)));
-        connected.unwrap().is_ok().then_some(())
+        connected.unwrap().is_ok()
     });
 
     // A restart probes the address at once.
     shell(lab, "n3", "ip address add 192.168.1.14/32 dev lo");
     restart(lab, "n2", &[]);
-    until("the machine at home takes precedence", || {
+    wait_until("the machine at home takes precedence", || {
         let routes = shell(lab, "n2", "ip route show table 11551820");
-        (!routes.contains("192.168.1.14")).then_some(())
+        !routes.contains("192.168.1.14")
     });
     shell(lab, "n3", "ip address delete 192.168.1.14/32 dev lo");
 }

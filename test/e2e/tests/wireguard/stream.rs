@@ -9,7 +9,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use nix::sys::socket::{setsockopt, sockopt};
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, until, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 const SEND_INTERVAL: Duration = Duration::from_millis(10);
@@ -51,8 +51,8 @@ impl Stream {
     pub(crate) fn await_progress(&self) {
         let returned = &self.progress.returned;
         let before = returned.load(Ordering::SeqCst);
-        until(&format!("datagrams flow from {}", self.name), || {
-            (returned.load(Ordering::SeqCst) > before + 20).then_some(())
+        wait_until(&format!("datagrams flow from {}", self.name), || {
+            returned.load(Ordering::SeqCst) > before + 20
         });
     }
 

@@ -1,6 +1,6 @@
 //! A running cluster changes from VXLAN to WireGuard and back, node by node.
 
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, until, wait_until};
 
 use crate::stream::{Connection, Stream, assert_transfer};
 use crate::{PathKind, await_path, await_status_text, restart, shell, start_pods};
@@ -42,8 +42,8 @@ fn flannel_backend(lab: &Lab, node: &str) -> Option<String> {
 
 fn wait_until_gone(lab: &Lab, text: &str) {
     for node in NODES {
-        until(&format!("{node} has no {text}"), || {
-            (!shell(lab, node, "ip link; nft list tables").contains(text)).then_some(())
+        wait_until(&format!("{node} has no {text}"), || {
+            !shell(lab, node, "ip link; nft list tables").contains(text)
         });
     }
 }
@@ -98,9 +98,9 @@ fn no_packet_is_lost_on_the_way_to_wireguard_and_back() {
 
     wait_until_gone(&lab, "svcnet-w");
     assert_eq!(flannel_backend(&lab, "n2").as_deref(), Some("vxlan"));
-    until("no node announces WireGuard", || {
+    wait_until("no node announces WireGuard", || {
         let nodes = lab.kubectl(&["get", "nodes", "-o", "jsonpath={..annotations}"]);
-        (!nodes.text().contains("svcnet.io/wireguard")).then_some(())
+        !nodes.text().contains("svcnet.io/wireguard")
     });
     connections.iter().for_each(Connection::assert_works);
     streams.into_iter().for_each(Stream::assert_no_loss);

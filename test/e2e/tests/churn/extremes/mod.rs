@@ -19,7 +19,7 @@ use http::Method;
 use serde_json::{Value, json};
 use svcnet_api::kind::Kind;
 use svcnet_api::{Fields as _, registry};
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, until, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 use self::cases::{Case, Schemas};
@@ -152,7 +152,7 @@ impl Cluster {
     /// Deletes what the last objects left behind, so that the next ones get their pods and claims.
     fn free_quota(&self) {
         let scaled = format!("/apis/apps/v1/namespaces/{NAMESPACE}/deployments/scaled");
-        until("only the two pods of the fixtures remain", || {
+        wait_until("only the two pods of the fixtures remain", || {
             self.send(Method::PATCH, &scaled, &json!({"spec": {"replicas": 1}}))
                 .unwrap();
 
@@ -169,7 +169,7 @@ impl Cluster {
                     self.delete_with(&format!("{collection}/{name}"), &json!({"gracePeriodSeconds": 0}));
                 }
             }
-            (remaining <= 2).then_some(())
+            remaining <= 2
         });
     }
 

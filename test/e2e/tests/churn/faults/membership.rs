@@ -13,7 +13,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use svcnet_e2e::managed_etcd::{
     CLIENT_PORT, Direction, Milestone, Moment, Phase, REJOIN_REMEDY, Report, random_delay, tail,
 };
-use svcnet_e2e::until;
+use svcnet_e2e::{until, wait_until};
 
 use super::cluster::{Cluster, data_dir, managed_etcd, run_svcnet, write_token};
 use super::topology::{FIRST_SERVER, Host, Name, Role, SPARE, Topology};
@@ -142,8 +142,8 @@ pub(crate) fn begin(cluster: &mut Cluster, change: Change, target: Name, seed: u
         }
         Change::Convert => {
             start_conversion(cluster, target);
-            until("the conversion is committed", || {
-                (etcd.phase() == Some(Phase::Member)).then_some(())
+            wait_until("the conversion is committed", || {
+                etcd.phase() == Some(Phase::Member)
             });
             String::new()
         }
@@ -352,9 +352,7 @@ fn await_exclusion(cluster: &mut Cluster, target: Name) {
 
     let etcd = managed_etcd(target);
     assert_eq!(etcd.phase(), Some(Phase::Excluded), "{target}");
-    until(&format!("the etcd of {target} exits"), || {
-        etcd.pid().is_none().then_some(())
-    });
+    wait_until(&format!("the etcd of {target} exits"), || etcd.pid().is_none());
 }
 
 fn leave_or_rejoin(cluster: &mut Cluster, host: &Host) {

@@ -115,8 +115,8 @@ impl Traffic {
             .collect();
         for (flow_state, attempts) in before {
             // The first one may have started earlier.
-            svcnet_e2e::until(&format!("{} makes progress", flow_state.flow), || {
-                (flow_state.attempts.load(SeqCst) >= attempts + 2).then_some(())
+            svcnet_e2e::wait_until(&format!("{} makes progress", flow_state.flow), || {
+                flow_state.attempts.load(SeqCst) >= attempts + 2
             });
         }
     }

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, TcpListener};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use svcnet_e2e::{CommandOutput, Lab, binary, until};
+use svcnet_e2e::{CommandOutput, Lab, binary, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 use super::world::{Fixture, Node};
@@ -187,13 +187,11 @@ pub(super) fn perform(fixture: &Fixture, actions: &[Action]) {
 }
 
 fn await_claim(lab: &Lab, name: &str, namespace: &str) {
-    until(&format!("{namespace} has claimed {name}"), || {
+    wait_until(&format!("{namespace} has claimed {name}"), || {
         let output = "--output=go-template={{range .data}}{{println .}}{{end}}";
         let claims = lab.kubectl(&["get", "--namespace=kube-system", "configmap/svcnet-names", output]);
         let mut lines = claims.out.lines();
-        lines
-            .any(|line| line.starts_with(name) && line.contains(namespace))
-            .then_some(())
+        lines.any(|line| line.starts_with(name) && line.contains(namespace))
     });
 }
 
@@ -211,14 +209,13 @@ fn reserve(lab: &Lab, node: Node, port: u16) {
 
 fn await_port_state(lab: &Lab, node: Node, port: u16, state: &str) {
     let port = format!("{port}/TCP");
-    until(&format!("{} lists {port} as {state}", node.name()), || {
+    wait_until(&format!("{} lists {port} as {state}", node.name()), || {
         let listed = ports(lab, node, &[]);
         let mut rows = listed
             .text()
             .lines()
             .map(|row| Vec::from_iter(row.split_whitespace()));
         rows.any(|row| row.first() == Some(&port.as_str()) && row.get(2) == Some(&state))
-            .then_some(())
     });
 }
 

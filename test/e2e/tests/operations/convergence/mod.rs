@@ -10,7 +10,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;
 
 use inventory::{Fault, FaultKind};
-use svcnet_e2e::{Lab, proxy_mode, until};
+use svcnet_e2e::{Lab, proxy_mode, until, wait_until};
 use svcnet_netlink::changes::{ChangeListener, Notification, Topic};
 use svcnet_netlink::monitor::{ChangeKind, Event, Group};
 use svcnet_netlink::netns::NetNs;
@@ -149,14 +149,14 @@ impl Node {
 
     fn await_repair(&self, all: &BTreeSet<Fault>, after: &str) {
         let mut reported = BTreeSet::new();
-        until(&format!("all objects are back after {after}"), || {
+        wait_until(&format!("all objects are back after {after}"), || {
             let missing = all - &self.faults();
             if missing != reported {
                 let commands: Vec<_> = missing.iter().take(4).map(|fault| &fault.command).collect();
                 println!("  missing: {commands:?}");
             }
             reported = missing;
-            reported.is_empty().then_some(())
+            reported.is_empty()
         });
         self.await_traffic(after);
     }

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use serde_json::Value;
 use svcnet_e2e::chain::dir;
-use svcnet_e2e::{Lab, Upstream, binary, until};
+use svcnet_e2e::{Lab, Upstream, binary, wait_until};
 
 use super::{objects, releases};
 
@@ -44,9 +44,7 @@ fn a_cluster_keeps_the_metrics_json_keys_and_vpn_clients_of_each_release() {
         lab.apply(&fs::read_to_string(release.join("objects.yaml")).unwrap());
         if let Ok(extensions) = fs::read_to_string(release.join("extensions.yaml")) {
             // kubectl refuses custom resources until their definition is established.
-            until("the extensions are applied", || {
-                lab.try_apply(&extensions).ok.then_some(())
-            });
+            wait_until("the extensions are applied", || lab.try_apply(&extensions).ok);
         }
         lab.pod("web1", "n1", "app=web");
         lab.pod("web2", "n2", "app=web");
@@ -108,11 +106,11 @@ fn assert_listed(file: &Path, observe: impl Fn() -> BTreeSet<String>) {
         missing.retain(|line| !RELEASE_BUILD_KEYS.contains(line));
     }
 
-    until(&format!("all of {} is there", file.display()), || {
+    wait_until(&format!("all of {} is there", file.display()), || {
         let observed = observe();
         missing.retain(|line| !observed.contains(*line));
         eprintln!("missing: {missing:?}");
-        missing.is_empty().then_some(())
+        missing.is_empty()
     });
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use svcnet_e2e::lived_in::Variant;
-use svcnet_e2e::{Lab, proxy_mode, until};
+use svcnet_e2e::{Lab, proxy_mode, until, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 use super::manifests::{POOLS, ZONE};
@@ -49,9 +49,9 @@ impl Cluster {
             Step::StopProgram(port) => {
                 self.programs.remove(&port);
             }
-            Step::Release(port) => until(&format!("port {port} is released"), || {
+            Step::Release(port) => wait_until(&format!("port {port} is released"), || {
                 let released = svcnet(&self.lab, "n2", &format!("ports release {port}"));
-                released.out.starts_with("released").then_some(())
+                released.out.starts_with("released")
             }),
             Step::RestartNode(restart) => self.restart_node(restart),
             Step::StopApi => {
@@ -113,12 +113,11 @@ impl Cluster {
         self.lab.lab(&["node", "start"], &["n2", "--no-wait"]).text();
 
         // Until then, the kernel and the keeper answer as before the restart.
-        until("the new process of n2 runs its proxy", || {
+        wait_until("the new process of n2 runs its proxy", || {
             self.lab
                 .curl("n2", "http://127.0.0.1:10249/readyz?verbose")
                 .out
                 .contains("[+]proxy")
-                .then_some(())
         });
     }
 
@@ -136,10 +135,10 @@ impl Cluster {
             file.display()
         );
         // A new namespace gets its ServiceAccount a moment later.
-        until(&format!("kubectl {command} succeeds"), || {
+        wait_until(&format!("kubectl {command} succeeds"), || {
             let ran = kubectl(&self.lab, &command);
             eprint!("{}", ran.err);
-            ran.ok.then_some(())
+            ran.ok
         });
     }
 }
@@ -155,8 +154,8 @@ fn start_lab(variant: Option<Variant>) -> Lab {
 
     // On a kernel without IPVS, svcnet falls back to nftables, and the run would prove nothing.
     if let Some(mode) = proxy_mode() {
-        until(&format!("n2 uses the proxy mode {mode}"), || {
-            (lab.curl("n2", "http://127.0.0.1:10249/proxyMode").out == mode).then_some(())
+        wait_until(&format!("n2 uses the proxy mode {mode}"), || {
+            lab.curl("n2", "http://127.0.0.1:10249/proxyMode").out == mode
         });
     }
     lab
