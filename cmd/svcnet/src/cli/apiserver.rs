@@ -333,6 +333,7 @@ pub(super) async fn start(
     let server = ApiServer::start_at(config, options.virtual_address).await?;
     let mut server = server.with_object_memory_max(security.max_object_memory.saturating_mul(1 << 20));
     if let Some(etcd) = &etcd {
+        etcd.retire_embedded_store()?;
         server = managed_etcd::attach(server, etcd.clone());
     }
 

@@ -13,7 +13,7 @@ use crate::record::{Phase, Record};
 
 /// The name in DATA-DIR of the snapshot that `svcnet restore` leaves for an etcd.
 pub const RESTORED_SNAPSHOT: &str = "restored.snapshot";
-/// The content of `DATA-DIR/store/FORMAT` after a conversion. No release opens a store of this format, so
+/// The content of `DATA-DIR/store/FORMAT` on a member. No release opens a store of this format, so
 /// none starts an empty cluster in its place.
 const RETIRED_FORMAT: &str = "svcnet-store etcd\n";
 

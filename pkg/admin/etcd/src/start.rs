@@ -4,7 +4,7 @@ use anyhow::{Context as _, ensure};
 use svcnet_runtime::Component;
 
 use crate::config::Config;
-use crate::directory::{Directory, EmbeddedStore, RESTORED_SNAPSHOT};
+use crate::directory::{Directory, RESTORED_SNAPSHOT};
 use crate::founding::{self, Loopback, Staged};
 use crate::plan::start::{self as plan, Files, Source, Start};
 use crate::program::{Launch, Program};
@@ -63,13 +63,6 @@ pub async fn start(config: &Config, progress: &Component) -> anyhow::Result<Opti
                 join::resume(config, &directory, runner, progress, record).await?;
             }
         }
-    }
-
-    // A release without managed etcd would start an empty cluster with this one's CA.
-    if directory.embedded_store() == EmbeddedStore::Absent {
-        directory
-            .mark_store_as_retired()
-            .with_context(|| format!("cannot write to {}", config.data_dir.display()))?;
     }
 
     let record = apply_settings(config, &directory)?;

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cluster::Cluster;
 use crate::config::{Config, ServerData};
-use crate::directory::{Directory, unix_time};
+use crate::directory::{Directory, EmbeddedStore, unix_time};
 use crate::fsync::Samples;
 use crate::peers::{Invitation, Standing};
 use crate::plan::maintenance::{Task, next_task};
@@ -155,6 +155,19 @@ impl Handle {
     /// The configuration for the store. It follows the members, and prefers this host's.
     pub fn datastore(&self) -> EtcdConfig {
         self.0.cluster.config().clone()
+    }
+
+    /// Keeps a release without managed etcd from starting an empty cluster with this one's CA. Call this once
+    /// the CA exists, because the API server creates none beside a store.
+    pub fn retire_embedded_store(&self) -> anyhow::Result<()> {
+        let directory = &self.0.directory;
+        if directory.embedded_store() != EmbeddedStore::Absent {
+            return Ok(());
+        }
+
+        directory
+            .mark_store_as_retired()
+            .with_context(|| format!("cannot write to {}", directory.data_dir().display()))
     }
 
     /// Moves the member to the node's new address, which restarts etcd.
