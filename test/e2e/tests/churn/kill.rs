@@ -162,11 +162,10 @@ fn wait_for_marker(lab: &Lab, api: &Api, number: usize) {
     wait_until(&format!("the kernel of {TARGET_NODE} holds {name}"), || {
         let rules = rules(lab);
         let comment = format!("\"default/{name}:tcp\"");
-        let is_programmed = rules
+        rules
             .lines()
             .filter(|line| line.contains(&comment))
-            .any(|line| line.contains(": 10.244.77.200 . 80"));
-        is_programmed
+            .any(|line| line.contains(": 10.244.77.200 . 80"))
     });
 
     api.delete(SLICES, &name);

@@ -64,11 +64,10 @@ fn cluster() -> Lab {
     lab.apply(SERVICES);
     wait_until("all Services have endpoints", || {
         let services = ["web", "far", "bal", "head"];
-        let ready = services.iter().all(|service| {
+        services.iter().all(|service| {
             let path = "{.subsets[0].addresses[1].ip}";
             lab.value(&format!("endpoints/{service}"), path).is_some()
-        });
-        ready
+        })
     });
     lab
 }

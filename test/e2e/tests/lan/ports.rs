@@ -147,13 +147,13 @@ fn host_ports_and_node_ports_wait(lab: &Lab) {
             .out
             .contains("nginx")
     };
-    wait_until("the pod has its port", || is_served());
+    wait_until("the pod has its port", is_served);
 
     let program = listen(lab, "n1", "0.0.0.0:30080");
     await_connection(lab, &program, "http://172.30.0.11:30080");
     drop(program);
     svcnet(lab, &["ports", "release", "30080"]).text();
-    wait_until("the pod has its port again", || is_served());
+    wait_until("the pod has its port again", is_served);
 }
 
 #[test]

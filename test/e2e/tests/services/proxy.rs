@@ -16,10 +16,9 @@ fn the_rules_are_readable_and_health_is_reported() {
     for node in ["n1", "n2", "n3"] {
         wait_until(&format!("the rules of {node} name the Service"), || {
             let rules = lab.exec(node, &["nft", "list", "ruleset"]);
-            let is_listed = [ip.as_str(), &web1, "default/nginx:http"]
+            [ip.as_str(), &web1, "default/nginx:http"]
                 .iter()
-                .all(|part| rules.text().contains(part));
-            is_listed
+                .all(|part| rules.text().contains(part))
         });
 
         let json = lab.exec(node, &["nft", "-j", "list", "ruleset"]);
