@@ -22,7 +22,7 @@ const SLOW_FAILURE: Duration = Duration::from_secs(5);
 /// The files of the folder.
 #[derive(Debug, Default)]
 pub(crate) struct Files {
-    /// By path relative to the folder.
+    /// The files by their path relative to the folder.
     by_name: BTreeMap<String, File>,
 }
 
@@ -134,6 +134,7 @@ impl Files {
         for (name, file) in &self.by_name {
             let mut problems = file.problems.clone();
             problems.compact_sort_by_key(|problem| !problem.is_retried());
+
             for object in &file.objects {
                 let first = *first_files.entry(object.identity()).or_insert(name);
                 // Bundles often repeat their Namespace.
@@ -141,6 +142,7 @@ impl Files {
                     problems.push(Problem::Duplicate(object.clone(), first.to_string()));
                 }
             }
+
             all.insert(name.as_str(), problems);
         }
         all
@@ -218,7 +220,8 @@ impl File {
         }
     }
 
-    /// Makes this version the current one. `None` if there is nothing to apply, or if it must not be applied.
+    /// Makes this version the current one. Returns `None` if there is nothing to apply, or if it must not be
+    /// applied.
     async fn claim(&mut self, cluster: &Cluster, name: &str, server: &str) -> Option<StoredRecord> {
         let work = self.work.as_ref()?;
         self.problems.retain(|problem| !problem.is_retried());
@@ -250,6 +253,7 @@ impl File {
                 kind: object.kind.clone(),
                 namespace: object.namespace_or_default().to_string(),
             };
+
             let started = Instant::now();
             let result = match slow_kinds.get(&scope) {
                 Some(error) => Err(error.clone()),
@@ -268,6 +272,7 @@ impl File {
                     if started.elapsed() > SLOW_FAILURE {
                         slow_kinds.insert(scope, error.clone());
                     }
+
                     self.problems.push(Problem::NotApplied {
                         document: document.to_string(),
                         object: object.clone(),
@@ -298,6 +303,7 @@ impl File {
             if scanned_at < work.deletions_after {
                 return;
             }
+
             if let Some(truncation) = work.truncation {
                 self.problems
                     .push(Problem::DeletionsSuspended(truncation, removed_objects.len()));
@@ -354,6 +360,7 @@ async fn claim_record(
         .save(file, &mut stored, record)
         .await
         .map_err(Problem::RecordUnavailable)?;
+
     Ok(stored)
 }
 

@@ -44,6 +44,7 @@ pub async fn lead_with(
     let lease = ObjectKey::new(NAMESPACE, config.selection.lease());
     let has_workloads = companion.is_some() || options.runs_workloads;
     let handover = LeaseHandover::new(context, &config.selection, has_workloads, timing);
+
     let mut candidate = Candidate::new(
         &handover.candidate_context(context),
         lease,
@@ -78,6 +79,7 @@ pub async fn lead_with(
         if let Some(result) = result {
             return result;
         }
+
         running.await?;
 
         if context.shutdown.is_cancelled() {

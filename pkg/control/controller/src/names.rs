@@ -73,6 +73,7 @@ impl Demand {
                     if nodes.iter().any(|node| has_role(node, ROLE_MDNS) || has_role(node, ROLE_LAN_ZONE)) {
                         return;
                     }
+
                     if self.gateways.is_none() && nodes.iter().any(|node| has_role(node, ROLE_INGRESS)) {
                         self.gateways = Some(subscribe_to_gateways(&informers));
                         informers.start();

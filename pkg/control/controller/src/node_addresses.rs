@@ -187,6 +187,7 @@ impl ServiceState {
         } else {
             None
         };
+
         let message = service::condition(object, CONDITION).map(|condition| condition.message.clone());
         if request.is_none() && message.is_none() {
             return None;
@@ -292,6 +293,7 @@ impl Controller for NodeAddressController {
                 .map(|ip| json!({"ip": ip, "ipMode": "Proxy"}))
                 .collect()
         };
+
         let own = match message {
             Some(message) if addresses.is_empty() => {
                 condition(CONDITION, ConditionStatus::False, Some("NoNode"), Some(message))

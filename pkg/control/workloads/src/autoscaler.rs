@@ -23,7 +23,7 @@ const NO_METRICS: &str =
 /// The object that an autoscaler resizes.
 enum Workload<'a> {
     Watched(Kind, &'a Meta),
-    /// Only known through its `scale` subresource.
+    /// The workload is only known through its `scale` subresource.
     Custom(&'a scale::Target, &'a Scale),
 }
 
@@ -64,6 +64,7 @@ pub(crate) fn plan(view: &View, autoscaler: &Autoscaler, now: Timestamp) -> Outc
         kind: reference.kind.clone(),
         name: reference.name.clone(),
     };
+
     match view.scales.get(&target) {
         Some(Ok(scale)) => {
             let workload = Workload::Custom(&target, scale);

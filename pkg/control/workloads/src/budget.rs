@@ -61,6 +61,7 @@ pub(crate) fn plan(view: &View, budget: &Budget, now: Timestamp) -> Outcome {
     } else {
         0
     };
+
     let status = Status {
         disruptions_allowed: surplus,
         current_healthy,
@@ -111,6 +112,7 @@ fn disrupted_pods(
     {
         outcome.requeue_at(end);
     }
+
     disrupted
 }
 
@@ -201,6 +203,7 @@ fn controller_scale<'a>(
         Some((controller, size)) if controller.uid == owner.uid => (controller, size),
         _ => return Err(no_controller(pod)),
     };
+
     if let Some(parent) = &controller.owner
         && let Some(deployment) = view
             .deployments
@@ -252,6 +255,7 @@ fn conditions(
         }
         None => conditions.push(new),
     }
+
     conditions
 }
 
@@ -289,6 +293,7 @@ mod tests {
             "selector": {"matchLabels": labels},
             "template": template,
         });
+
         cluster.create(
             Kind::ReplicaSet,
             json!({"metadata": {"name": "web"}, "spec": spec}),
@@ -300,6 +305,7 @@ mod tests {
             json!({"metadata": {"name": "b"}, "spec": spec}),
         );
         cluster.run();
+
         let all_needed = Counts {
             disruptions_allowed: 0,
             current_healthy: 3,

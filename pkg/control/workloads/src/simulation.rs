@@ -216,6 +216,7 @@ impl Simulation {
         } else {
             self.objects.insert(storage_key(resource, &key), object.clone());
         }
+
         object
     }
 
@@ -229,6 +230,7 @@ impl Simulation {
         if let Some(prefix) = metadata["generateName"].as_str() {
             metadata["name"] = json!(format!("{prefix}{:05}", self.revision));
         }
+
         metadata["uid"] = json!(format!("uid-{:05}", self.revision));
         metadata["creationTimestamp"] = json!(self.now.to_string());
         metadata["generation"] = json!(1);
@@ -334,7 +336,7 @@ impl Simulation {
         self.watch.pop_front();
     }
 
-    /// Plans and applies one object. False if none is queued.
+    /// Plans and applies one object. Returns false if none is queued.
     pub(crate) fn step(&mut self) -> bool {
         while let Some(Some(target)) = self.scale_reads.next().now_or_never() {
             self.observe(Event::Scale(
@@ -346,6 +348,7 @@ impl Simulation {
         let queue = &mut self.queue;
         self.controller
             .tick_at(self.now, &mut |key| _ = queue.insert(key));
+
         let Some(key) = self.queue.pop_first() else {
             return false;
         };
@@ -360,7 +363,7 @@ impl Simulation {
         true
     }
 
-    /// Applies a plan, and lets the controller observe the responses. False if a request failed.
+    /// Applies a plan, and lets the controller observe the responses. Returns false if a request failed.
     fn apply(&mut self, plan: Plan) -> bool {
         let (recorder, _notices) = Recorder::new("test");
         let mut writer = Writer {
@@ -368,6 +371,7 @@ impl Simulation {
             recorder,
             stored: Vec::new(),
         };
+
         let result = self.runtime.clone().block_on(async {
             tokio::select! {
                 result = apply(plan, &mut writer) => result,
@@ -402,6 +406,7 @@ impl Simulation {
         else {
             return failure(404, "NotFound", "no such resource");
         };
+
         if method == Method::POST {
             return self.handle_create(resource, body);
         }
@@ -412,6 +417,7 @@ impl Simulation {
         let Some(stored) = self.objects.get(&storage_key(resource, &key)).cloned() else {
             return failure(404, "NotFound", "no such object");
         };
+
         match *method {
             Method::PATCH => self.handle_patch(resource, stored, &body, has_subresource),
             Method::DELETE => self.handle_delete(resource, &key, stored, &body),
@@ -423,6 +429,7 @@ impl Simulation {
         if resource == POD && self.rejects_pods {
             return failure(403, "Forbidden", "no more pods");
         }
+
         let key = ObjectKey::new(meta::namespace(&object), meta::name(&object));
         if self.objects.contains_key(&storage_key(resource, &key)) {
             return failure(409, "AlreadyExists", "the name is taken");
@@ -460,6 +467,7 @@ impl Simulation {
             let generation = stored["metadata"]["generation"].as_i64().unwrap();
             object["metadata"]["generation"] = json!(generation + 1);
         }
+
         Reply::ok(self.store(resource, object))
     }
 
@@ -548,6 +556,7 @@ impl Simulation {
         } else {
             return;
         }
+
         self.store(POD, pod);
     }
 
@@ -597,7 +606,7 @@ pub(crate) fn target_node(pod: &Value) -> Option<&str> {
     required["nodeSelectorTerms"][0]["matchFields"][0]["values"][0].as_str()
 }
 
-/// A strategic merge patch, as far as the controllers need one.
+/// Applies a strategic merge patch, as far as the controllers need one.
 pub(crate) fn merge(object: &mut Value, patch: &Value) {
     let Value::Object(patch) = patch else {
         *object = patch.clone();
@@ -614,7 +623,7 @@ pub(crate) fn merge(object: &mut Value, patch: &Value) {
                 list.retain(|entry| !removed.contains(entry));
             }
         } else if name == OWNER_ORDER {
-            // Applied with the list itself.
+            // The order is applied with the list itself.
         } else if name == "ownerReferences" && value.is_array() {
             let mut owners = object[name].as_array().cloned().unwrap_or_default();
             for change in value.as_array().unwrap() {
@@ -623,9 +632,11 @@ pub(crate) fn merge(object: &mut Value, patch: &Value) {
                     owners.insert(0, change.clone());
                 }
             }
+
             if let Some(order) = patch.get(OWNER_ORDER).and_then(Value::as_array) {
                 owners.sort_by_key(|owner| order.iter().position(|item| item["uid"] == owner["uid"]));
             }
+
             object[name] = if owners.is_empty() {
                 Value::Null
             } else {

@@ -58,6 +58,7 @@ fn mark_for_object(view: &View, key: Key, old_owner: Option<Owner>, mark: &mut d
     if key.kind == Kind::Job && new.is_none_or(|job| view.pods.owned_by(&job.uid).next().is_none()) {
         mark_orphaned_pods(namespace, mark);
     }
+
     if key.kind.is_scalable() {
         mark_users_of_scale(view, namespace, key.kind.resource().kind, &key.object.name, mark);
     }
@@ -74,6 +75,7 @@ fn mark_users_of_scale(view: &View, namespace: &str, kind: &str, name: &str, mar
     for budget in view.budgets.in_namespace(namespace) {
         mark(key_of(Kind::PodDisruptionBudget, &budget.meta));
     }
+
     for autoscaler in view.autoscalers.in_namespace(namespace) {
         let target = &autoscaler.spec.scale_target_ref;
         if target.name == name && target.kind == kind {
@@ -87,6 +89,7 @@ fn mark_sets_of_claim(view: &View, claim: &ObjectKey, mark: &mut dyn FnMut(Key))
     let Some((prefix, _)) = claim.name.rsplit_once('-') else {
         return;
     };
+
     for set in view.stateful_sets.in_namespace(&claim.namespace) {
         if prefix.ends_with(&set.meta.key.name) {
             mark(key_of(Kind::StatefulSet, &set.meta));
@@ -100,6 +103,7 @@ fn mark_for_pod(view: &View, pod: &PodView, mark: &mut dyn FnMut(Key)) {
     match &meta.owner {
         Some(owner) => {
             mark_owner(namespace, owner, mark);
+
             // A Deployment that recreates its pods waits until the old ones are gone.
             let set = view.replica_sets.get(&ObjectKey::new(namespace, &owner.name));
             if owner.built_in_kind() == Some(Kind::ReplicaSet)
@@ -124,6 +128,7 @@ fn mark_for_pod(view: &View, pod: &PodView, mark: &mut dyn FnMut(Key)) {
     if job::is_orphaned(view, pod) {
         mark_orphaned_pods(namespace, mark);
     }
+
     for budget in view.budgets.in_namespace(namespace) {
         if budget.spec.selector.matches(&meta.labels) {
             mark(key_of(Kind::PodDisruptionBudget, &budget.meta));

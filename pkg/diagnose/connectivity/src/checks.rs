@@ -54,7 +54,7 @@ impl CheckKind {
 pub(crate) struct TestNode {
     pub(crate) node: String,
     pub(crate) addresses: Vec<IpAddr>,
-    /// The node's WireGuard paths, by peer. Empty with other overlays.
+    /// The node's WireGuard paths, by peer. The map is empty with other overlays.
     pub(crate) paths: BTreeMap<String, Path>,
     pub(crate) client: Vec<IpAddr>,
     pub(crate) server: Vec<IpAddr>,
@@ -279,6 +279,7 @@ impl Targets {
                     } else {
                         Expected::Response
                     };
+
                     for address in with_port(&next.server, port) {
                         checks.push(tcp_check(
                             test_node.source(Some(role)),
@@ -290,6 +291,7 @@ impl Targets {
                 }
             }
         }
+
         checks
     }
 

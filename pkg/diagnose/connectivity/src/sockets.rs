@@ -154,6 +154,7 @@ impl Client {
                     let socket = UdpSocket::from_std(socket)?;
                     socket.connect(to).await?;
                     socket.send(&[0; LINE_MAX]).await?;
+
                     let mut line = [0; LINE_MAX];
                     let length = socket.recv(&mut line).await?;
                     Ok(String::from_utf8_lossy(&line[..length]).into_owned())
@@ -189,6 +190,7 @@ async fn transfer(mut stream: TcpStream, duration: Option<Duration>) -> anyhow::
     if duration.is_some() {
         reply.bits_per_second = Some(rate);
     }
+
     Ok(reply)
 }
 

@@ -170,6 +170,7 @@ mod tests {
         });
         let mut migrating = flannel.clone();
         migrating["svcnet.io/roles"] = json!("proxy");
+
         let nodes = [
             node(
                 "n1",
@@ -179,6 +180,7 @@ mod tests {
             node("n2", "v1.34.3", migrating),
             node("n3", "v1.34.3", flannel),
         ];
+
         let pods = [
             pod("n1", "k8s-app", "kube-dns", "Running"),
             pod("n1", "k8s-app", "kube-proxy", "Succeeded"),

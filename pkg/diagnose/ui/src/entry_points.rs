@@ -375,6 +375,7 @@ impl Builder<'_> {
                 node: announcer.or(owner),
             }
         });
+
         let external = service::external_ips(service).map(|ip| ExternalAddress {
             kind: EntryKind::ExternalIp,
             ip,

@@ -75,6 +75,7 @@ fn paths_and_addresses_lead_to_their_services() {
         "tls": [{"hosts": ["*.shop.test"]}],
         "rules": [{"host": "*.shop.test", "http": {"paths": paths}}],
     });
+
     let routing = Routing {
         ingresses: vec![Arc::new(
             from_value(json!({"metadata": metadata("in"), "spec": spec})).unwrap(),
@@ -148,6 +149,7 @@ fn a_route_has_the_port_of_its_listener_and_hides_values_of_headers() {
             }],
         },
     });
+
     let routing = Routing {
         gateways: vec![Arc::new(from_value(gateway).unwrap())],
         routes: vec![(RouteKind::Http, Arc::new(from_value(route).unwrap()))],
@@ -179,6 +181,7 @@ fn a_route_of_a_listener_set_has_the_address_of_its_gateway() {
         "metadata": metadata("team"),
         "spec": {"parentRef": {"name": "edge"}, "listeners": listeners},
     });
+
     let routing = Routing {
         gateways: vec![Arc::new(from_value(gateway).unwrap())],
         listener_sets: vec![Arc::new(from_value(set).unwrap())],
@@ -215,6 +218,7 @@ fn the_addresses_of_nodes_lead_to_their_service() {
         "metadata": {"name": "n1"},
         "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]},
     });
+
     let cluster = Cluster {
         services: vec![Arc::new(from_value(web).unwrap())],
         nodes: vec![from_value(node).unwrap()],

@@ -108,6 +108,7 @@ impl<'a> Flows<'a> {
             (None, None, Some(server)) => Peer::new(PeerKind::External, "", server.ip()),
             (None, None, None) => Peer::new(PeerKind::External, "", "other addresses"),
         };
+
         let (from, source) = match client {
             Some(client) => (client.peer, client.source),
             None => (
@@ -183,6 +184,7 @@ impl<'a> Flows<'a> {
         });
         denied.age_seconds = denied.age_seconds.min(dropped.age_ms / 1000);
         extend_bounded(&mut denied.policies, dropped.policies.iter().cloned());
+
         let isolated = if dropped.is_egress {
             dropped.client
         } else {

@@ -91,6 +91,7 @@ impl LiveView {
             workloads: None,
             view_model: ViewModel::default(),
         };
+
         let etcd = statuses.clone();
         tasks.spawn(async move {
             if let Err(error) = builder.run(&sender).await {
@@ -167,7 +168,7 @@ struct Builder {
     watches: Watches,
     samples: Samples,
     display: DisplayKind,
-    /// Stays empty for a terminal.
+    /// The address book stays empty for a terminal.
     book: Result<Arc<AddressBook>, Denial>,
     balancing: Option<CachedBalancing>,
     workloads: Option<Workloads>,
@@ -233,6 +234,7 @@ impl Builder {
         let routes = RoutingObjects::take(&mut listings);
         let routing = routing(&snapshot);
         let version = snapshot.balancing_version;
+
         let cached = match self.balancing.take() {
             Some(cached) if cached.version == version || !is_reachable => cached,
             _ => CachedBalancing {
@@ -251,6 +253,7 @@ impl Builder {
             Objects::take(&mut listings, balancing, Settings::default())
         })
         .await??;
+
         if self.display == DisplayKind::Browser {
             objects = self.update_address_book(objects, policy_denial).await?;
         }
@@ -381,6 +384,7 @@ fn warnings(snapshot: &Snapshot) -> anyhow::Result<BTreeMap<String, String>> {
             _ => {}
         }
     }
+
     Ok(warnings)
 }
 
@@ -410,6 +414,7 @@ fn build_view_model(
     let features = survey
         .feature_states()
         .map(|state| (state.to_string(), state.to_string()));
+
     let cluster = survey.cluster();
     let entry_points = entry_points(cluster, routing);
     let agents = survey

@@ -79,6 +79,7 @@ impl AgentRow {
                 }
             }
         }
+
         row
     }
 
@@ -242,6 +243,7 @@ mod tests {
             how: "no answer".to_string(),
             cause: None,
         };
+
         let probe = svcnet_readiness::Facts {
             faults: vec![fault],
             ..svcnet_readiness::Facts::default()

@@ -26,6 +26,7 @@ pub(crate) fn problems(findings: &[Finding]) -> BTreeMap<String, ProblemRow> {
             finding.id as u16,
             finding.text
         );
+
         let Problem { kind, fault, .. } = Problem::of(finding);
         let finding = finding.clone();
         rows.insert(key, ProblemRow { finding, fault, kind });

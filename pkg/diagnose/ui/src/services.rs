@@ -209,6 +209,7 @@ fn endpoints(slices: &[&EndpointSlice], node_by_address: &HashMap<IpAddr, &str>)
             }
         }
     }
+
     by_name.into_values().collect()
 }
 
@@ -241,6 +242,7 @@ pub(crate) fn nodes(cluster: &Cluster) -> BTreeMap<String, NodeRow> {
         let target = std::net::SocketAddr::new(address, port.map_or(80, |port| port.number));
         row.pod.get_or_insert_with(|| target.to_string());
     }
+
     rows
 }
 
@@ -276,6 +278,7 @@ mod tests {
             "metadata": {"name": "n1"},
             "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.11"}]},
         });
+
         let cluster = Cluster {
             services: vec![Arc::new(from_value(service).unwrap())],
             slices: vec![

@@ -73,6 +73,7 @@ pub(crate) fn assess(
                 Ok(()) => evaluator.check_announced_connection(connection, origin, observed),
             };
             evaluator.list_cached_connections();
+
             // A probe connects to an address, so it says nothing about the name.
             let is_resolved = trace.dns.is_none() || observed.dns.is_some();
             is_verified_by_probe = observed.is_connected() && is_resolved && connection.endpoints.len() == 1;
@@ -276,10 +277,11 @@ impl Evaluator<'_> {
             }
             None => self.check_endpoints(connection, origin, observed),
         };
+
         self.with_stale_connections(outcome, connection, observed)
     }
 
-    /// The outcome if the kernel of the forwarding node is unknown.
+    /// Returns the outcome if the kernel of the forwarding node is unknown.
     fn check_without_kernel(
         &mut self,
         connection: &ConnectionPath,
@@ -398,6 +400,7 @@ impl Evaluator<'_> {
                     text +=
                         &format!("; svcnet is not running there ({why}), so later changes have no effect");
                 }
+
                 self.checks.push(Check::ok(Stage::Kernel, text));
                 Ok(())
             }
@@ -457,6 +460,7 @@ impl Evaluator<'_> {
                     },
                     None => String::new(),
                 };
+
                 #[expect(clippy::cast_precision_loss, reason = "no probe takes 2^52 microseconds")]
                 let took_ms = *took_us as f64 / 1000.0;
                 let text = format!("connected{to} in {took_ms:.1} ms");

@@ -12,9 +12,10 @@ use super::{Registry, WriteRequest, address_pools, update};
 use crate::object::decode::{self, FieldValidation};
 use crate::object::{self, Subresource, meta_text, scale};
 
-/// The largest known installations, of Crossplane's providers, have about 1,000.
+/// The maximum number of definitions. The largest known installations, of Crossplane's providers, have about
+/// 1,000.
 const DEFINITIONS_MAX: usize = 2000;
-/// The errors that are reported for one object.
+/// The maximum number of errors that are reported for one object.
 const ERRORS_MAX: usize = 1000;
 const GROUP_ADMISSION: &str = "admissionregistration.k8s.io";
 
@@ -38,6 +39,7 @@ pub(super) fn default(
     } else if kind.group == GROUP_ADMISSION {
         svcnet_admission::default(kind, new);
     }
+
     (kind.default)(new, old);
     schema::complete(kind, new);
     Ok(())
@@ -89,6 +91,7 @@ fn validate_custom(
     };
     let (mut errors, warnings) = custom.schema()?.validate_with_warnings(new, old, part);
     request.notes.extend(warnings, Vec::new());
+
     if let Some(paths) = &custom.version().scale {
         errors.extend(scale::validate(new, paths, part));
     }
@@ -108,6 +111,7 @@ impl Registry {
             Some(old) if request.subresource == Subresource::Resize => kind.validate_resize(new, old),
             _ => kind.validate(new, old),
         };
+
         if let Some(custom) = custom {
             errors.extend(validate_custom(request, custom, old, new)?);
         } else if is_definition(kind) {

@@ -102,6 +102,7 @@ fn merge(request: &WriteRequest, old: &Value, mut desired: Value) -> Value {
                     copy(&mut new["metadata"], &old["metadata"], field);
                 }
             }
+
             take(&mut new, &mut desired, "status");
             new
         }
@@ -124,11 +125,13 @@ fn merge(request: &WriteRequest, old: &Value, mut desired: Value) -> Value {
             if request.kind.status {
                 copy(&mut desired, old, "status");
             }
+
             if request.kind.finalize
                 && let Some(kept) = old["spec"].get("finalizers")
             {
                 desired["spec"]["finalizers"] = kept.clone();
             }
+
             desired
         }
     }
@@ -149,6 +152,7 @@ fn unwritten_fields(old: &Value, desired: &mut Value) -> Value {
         };
         fields.insert(name.clone(), value);
     }
+
     Value::Object(fields)
 }
 
@@ -182,7 +186,7 @@ pub(super) fn changes_generation(request: &WriteRequest, old: &Value, new: &Valu
     is_changed && metadata_generation(old).is_some()
 }
 
-/// An empty map is the same as none.
+/// Returns the annotations of an object. An empty map is the same as none.
 fn annotations_of(object: &Value) -> Option<&Map<String, Value>> {
     object["metadata"]["annotations"]
         .as_object()

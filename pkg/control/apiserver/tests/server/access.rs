@@ -216,6 +216,7 @@ async fn refused_joins_say_why() {
     let server = TestServer::start().await;
     let valid_token = server.read("data/token");
     let wrong_token = format!("{}wrong", valid_token.trim());
+
     let refused = join(&server.url, &wrong_token.parse().unwrap(), "n2")
         .await
         .unwrap_err();
@@ -278,8 +279,9 @@ async fn a_second_host_with_the_name_of_a_running_node_is_refused() {
         .await
         .assert_code(201);
 
-    // The same host with another address, after a reboot.
+    // The same host joins with another address, as it does after a reboot.
     join_as(&server.url, &token, "vm", &rebooted).await.unwrap();
+
     let renewing = async {
         for second in 1.. {
             let lease_path = format!("{leases}/vm");
@@ -292,10 +294,12 @@ async fn a_second_host_with_the_name_of_a_running_node_is_refused() {
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
     };
+
     let refused = tokio::select! {
         refused = join_as(&server.url, &token, "vm", &duplicate) => refused.unwrap_err(),
         () = renewing => unreachable!("it renews until the answer is there"),
     };
+
     let text = refused.to_string();
     assert!(!refused.is_transient(), "{text}");
     assert!(

@@ -77,6 +77,7 @@ impl<'a> Actor<'a> {
             "namespace": "default",
         });
         let review = json!({"spec": {"resourceAttributes": attributes}});
+
         let review = self
             .post("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", &review)
             .await
@@ -113,6 +114,7 @@ pub async fn grant(server: &TestServer, name: &str, user: &str, rules: Value) {
         json!({"metadata": {"name": name}, "rules": rules}),
     )
     .await;
+
     create(
         server,
         &format!("{RBAC}/clusterrolebindings"),

@@ -48,7 +48,7 @@ async fn built_in_kinds_are_listed_as_established() {
     let all = server.get(DEFINITIONS).await.body;
     assert_eq!(all["items"].as_array().unwrap().len(), 16);
 
-    // The definitions stay in memory. Upstream's have megabytes.
+    // The definitions stay in memory, so they must be small. The upstream ones take megabytes.
     assert!(all.to_string().len() < 100_000);
 
     let server = TestServer::start_with(server.stop().await, Vec::new()).await;
@@ -64,6 +64,7 @@ async fn definitions_declare_the_fields_that_are_stored_and_defaulted() {
     let routes = "/apis/gateway.networking.k8s.io/v1beta1/namespaces/default/httproutes";
     let route =
         json!({"parentRefs": [{"name": "a"}], "rules": [{"backendRefs": [{"name": "a", "port": 80}]}]});
+
     for (name, version, path, spec) in [
         (
             "ipaddresspools.metallb.io",
@@ -79,6 +80,7 @@ async fn definitions_declare_the_fields_that_are_stored_and_defaulted() {
         let definition = definition(&server, name).await;
         let source = &definition["spec"]["versions"][version]["schema"]["openAPIV3Schema"];
         assert!(!source.to_string().contains("preserve-unknown-fields"), "{name}");
+
         let unknown = Schema::compile(source).unwrap().prune(&mut stored.clone());
         assert!(unknown.is_empty(), "{name}: {unknown:?}");
     }

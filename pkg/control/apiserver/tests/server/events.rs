@@ -14,7 +14,7 @@ use crate::harness::{Reply, TIMEOUT, TestServer};
 const CORE_EVENTS: &str = "/api/v1/namespaces/default/events";
 const EVENTS_V1: &str = "/apis/events.k8s.io/v1/namespaces/default/events";
 
-/// As client-go's recorder (tools/events) creates it.
+/// Returns an Event as client-go's recorder (tools/events) creates it.
 fn v1_event(name: &str) -> Value {
     json!({
         "apiVersion": "events.k8s.io/v1",
@@ -49,6 +49,7 @@ async fn an_event_is_the_same_in_both_groups() {
     let mut watch = server
         .watch(&format!("{EVENTS_V1}?watch=1&fieldSelector=regarding.name%3Ddb"))
         .await;
+
     let core_event = json!({
         "metadata": {"name": "b"},
         "involvedObject": {"kind": "Pod", "name": "db", "namespace": "default"},
@@ -166,11 +167,13 @@ async fn the_recorder_of_kube_rs_counts_up() {
     let client = connect::client(&server.kubeconfig).await.unwrap();
     let services: Api<Service> = Api::namespaced(client.clone(), "default");
     let regarding: ObjectReference = services.get("kubernetes").await.unwrap().object_ref(&());
+
     let reporter = Reporter {
         controller: "example.com/operator".to_string(),
         instance: Some("operator-0".to_string()),
     };
     let recorder = Recorder::new(client, reporter);
+
     let event = Event {
         type_: EventType::Warning,
         reason: "Failed".to_string(),
@@ -217,6 +220,7 @@ async fn only_the_newest_events_about_deleted_objects_stay() {
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(15)).await;
     tokio::time::resume();
+
     let deadline = Instant::now() + TIMEOUT;
     while exists(&server, "oldest").await {
         assert!(Instant::now() < deadline, "the oldest Event stays");

@@ -25,6 +25,7 @@ async fn an_update_of_a_lease_or_a_custom_resource_names_its_revision() {
     let server = TestServer::start().await;
     let leases = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
     let pools = "/apis/metallb.io/v1beta1/namespaces/metallb-system/ipaddresspools";
+
     for (path, resource, spec) in [
         (
             leases,
@@ -55,7 +56,7 @@ async fn an_update_of_a_lease_or_a_custom_resource_names_its_revision() {
         assert_eq!(server.put(&object_path, &object).await.code, 200);
     }
 
-    // An update of a missing one creates it.
+    // An update of a missing Lease or Service creates it.
     let new = json!({"metadata": {"name": "new"}, "spec": {"holderIdentity": "a"}});
     assert_eq!(server.put(&format!("{leases}/new"), &new).await.code, 201);
 
@@ -92,6 +93,7 @@ async fn every_response_has_an_id_and_an_accepted_media_type() {
         .http_raw(Method::GET, namespaces, &[("accept", "text/csv")], "")
         .await;
     assert!(reply.headers.contains_key("audit-id"));
+
     let refused = reply.into_reply().assert_code(406);
     assert_eq!(refused["reason"], "NotAcceptable");
     assert_eq!(

@@ -36,7 +36,7 @@ pub struct FakeKubelet {
 }
 
 impl FakeKubelet {
-    /// Has a self-signed certificate, as a kubelet has by default.
+    /// Starts a kubelet with a self-signed certificate, which is the default of a real one.
     pub async fn start(server: &TestServer) -> Self {
         let certified = rcgen::generate_simple_self_signed(["n1".to_string()]).unwrap();
         Self::start_with(server, &certified.cert.pem(), &certified.signing_key).await
@@ -87,12 +87,14 @@ impl FakeKubelet {
                     let Ok(stream) = acceptor.accept(stream).await else {
                         return;
                     };
+
                     let service = service_fn(move |request: Request<Incoming>| {
                         let request_line = format!("{} {}", request.method(), request.uri());
                         requests.lock().unwrap().push(request_line);
                         let response = respond(request, open.clone());
                         async move { Ok::<_, Infallible>(response) }
                     });
+
                     let http = hyper::server::conn::http1::Builder::new();
                     _ = http
                         .serve_connection(TokioIo::new(stream), service)
@@ -101,6 +103,7 @@ impl FakeKubelet {
                 });
             }
         });
+
         kubelet
     }
 
@@ -141,6 +144,7 @@ fn respond(
 ) -> Response<BoxBody<Bytes, Infallible>> {
     let path = request.uri().path().to_string();
     let protocol = request.headers().get(header::UPGRADE).cloned();
+
     match (path.split('/').nth(1).unwrap_or_default(), protocol) {
         ("exec" | "attach" | "portForward", Some(protocol)) if protocol == "websocket" => {
             text_response(403, "")
@@ -151,6 +155,7 @@ fn respond(
             tokio::spawn(async move {
                 let mut stream = TokioIo::new(upgrade.await.unwrap());
                 open.send_modify(|open| *open += 1);
+
                 let mut buffer = [0; 1024];
                 while let Ok(read @ 1..) = stream.read(&mut buffer).await {
                     if stream.write_all(&buffer[..read]).await.is_err() || stream.flush().await.is_err() {
@@ -160,11 +165,13 @@ fn respond(
 
                 open.send_modify(|open| *open -= 1);
             });
+
             let mut response = text_response(101, "");
             response
                 .headers_mut()
                 .insert(header::CONNECTION, "Upgrade".parse().unwrap());
             response.headers_mut().insert(header::UPGRADE, protocol);
+
             let version = request.headers()[PROTOCOL_VERSION].clone();
             response.headers_mut().insert(PROTOCOL_VERSION, version);
             response

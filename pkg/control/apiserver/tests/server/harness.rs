@@ -1,4 +1,5 @@
 //! An API server on a free loopback port, a kubectl for it, and a small HTTP client.
+
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -46,7 +47,7 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// The message of a Status. Empty for other objects.
+    /// Returns the message of a Status, or an empty string for other objects.
     pub fn message(&self) -> &str {
         self.body["message"].as_str().unwrap_or_default()
     }
@@ -198,6 +199,7 @@ impl TestServer {
         let stdin = stdin.to_string();
         tokio::task::spawn_blocking(move || {
             use std::io::Write as _;
+
             command.stdout(Stdio::piped()).stderr(Stdio::piped());
             let mut child = command.spawn().expect("kubectl on the PATH");
             child.stdin.take().unwrap().write_all(stdin.as_bytes()).unwrap();
@@ -227,6 +229,7 @@ impl TestServer {
         let output = tokio::task::spawn_blocking(move || command.output().expect("kubectl runs"))
             .await
             .unwrap();
+
         let stdout = text(&output.stdout);
         let stderr = text(&output.stderr);
         assert!(
@@ -276,7 +279,7 @@ impl TestServer {
         }
     }
 
-    /// A request over plain HTTP, as the administrator.
+    /// Sends a request over plain HTTP, as the administrator.
     pub async fn http(&self, method: Method, path: &str, media: &str, body: impl Into<Bytes>) -> Reply {
         self.http_raw(method, path, &[("content-type", media)], body)
             .await
@@ -309,6 +312,7 @@ impl TestServer {
             .send_request(request.body(Full::new(body.into())).unwrap())
             .await
             .unwrap();
+
         let (head, body) = response.into_parts();
         RawReply {
             code: head.status.as_u16(),
@@ -335,7 +339,7 @@ impl TestServer {
         self.http(Method::DELETE, path, "application/json", "").await
     }
 
-    /// A watch over plain HTTP.
+    /// Opens a watch over plain HTTP.
     pub async fn watch(&self, path: &str) -> Watch {
         let address = self.plain_url.trim_start_matches("http://");
         let stream = TcpStream::connect(address).await.unwrap();
@@ -368,17 +372,19 @@ impl TestServer {
             .collect()
     }
 
-    /// Waits for the line of the only request with this user agent. Parses no other lines: tests make
-    /// hundreds of requests.
+    /// Waits for the line of the only request with this user agent. It parses no other lines, because tests
+    /// make hundreds of requests.
     pub async fn wait_for_audit_event_of(&self, user_agent: &str) -> Value {
         let start = Instant::now();
         let field = format!("\"userAgent\":{}", Value::from(user_agent));
+
         loop {
             let text = std::fs::read_to_string(self.path(AUDIT_LOG)).unwrap_or_default();
             let line = text.lines().rfind(|line| line.contains(&field));
             if let Some(line) = line.and_then(|line| serde_json::from_str(line).ok()) {
                 return line;
             }
+
             assert!(
                 start.elapsed() < TIMEOUT,
                 "{user_agent} is not in the audit log: {text}"
@@ -394,6 +400,7 @@ impl TestServer {
             if let Some(line) = self.audit_events().into_iter().find(&expected) {
                 return line;
             }
+
             assert!(
                 start.elapsed() < TIMEOUT,
                 "{what} is not in the audit log: {:#?}",
@@ -420,6 +427,7 @@ pub fn kubectls() -> Vec<PathBuf> {
         .map(|dir| dir.join("kubectl"))
         .find(|file| file.is_file());
     let found = found.expect("kubectl on the PATH");
+
     let siblings = std::fs::read_dir(found.canonicalize().unwrap().parent().unwrap()).unwrap();
     let mut versions: Vec<PathBuf> = siblings
         .map(|entry| entry.unwrap().path())
@@ -502,6 +510,7 @@ impl Watch {
                 }
                 return Some(event);
             }
+
             let frame = tokio::time::timeout(TIMEOUT, self.body.frame())
                 .await
                 .expect("an event in time")?;
@@ -510,7 +519,7 @@ impl Watch {
         }
     }
 
-    /// Type and name of the next event.
+    /// Returns the type of the next event and the name of its object.
     pub async fn next_named(&mut self) -> NamedEvent {
         NamedEvent::parse(&self.next().await.expect("the watch goes on"))
     }
@@ -530,6 +539,7 @@ impl KubectlProcess {
             if expected(&text) {
                 return text;
             }
+
             assert!(start.elapsed() < TIMEOUT, "kubectl has only said: {text}");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -560,6 +570,7 @@ pub fn text(bytes: &[u8]) -> String {
 
 pub fn write_private(path: &Path, text: &str) {
     use std::os::unix::fs::PermissionsExt as _;
+
     std::fs::write(path, text).unwrap();
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).unwrap();
 }

@@ -24,6 +24,7 @@ async fn check(server: &TestServer, path: &str) -> Check {
 #[tokio::test]
 async fn checks_have_the_names_of_kube_apiserver() {
     let server = TestServer::start().await;
+
     for endpoint in ["healthz", "livez", "readyz"] {
         let Check { code, text: lines } = check(&server, &format!("/{endpoint}?verbose=1")).await;
         assert_eq!(code, 200, "{lines}");
@@ -46,6 +47,7 @@ async fn checks_have_the_names_of_kube_apiserver() {
             assert_eq!(single.text, "ok");
         }
     }
+
     assert_eq!(check(&server, "/livez/shutdown").await.code, 404);
 
     let lines = check(&server, "/readyz?verbose&exclude=etcd").await.text;
@@ -102,6 +104,7 @@ async fn components_are_healthy_while_their_lease_is_renewed() {
     assert_eq!(healthy(&server).await, ["etcd-0"]);
 
     let now = format!("{:.6}", jiff::Timestamp::now());
+
     for (name, renewed, expected) in [
         (
             "svcnet-controller",

@@ -66,6 +66,7 @@ impl Admission for NumberAllocator {
             Some(new) => {
                 let free = (1..).find(|n| !allocated.contains_key(n)).unwrap();
                 let requested = number(new).or(old).unwrap_or(free);
+
                 if old != Some(requested) {
                     if allocated.contains_key(&requested) {
                         return Err(ApiError::forbidden(
@@ -76,10 +77,12 @@ impl Admission for NumberAllocator {
                     }
                     allocated.insert(requested, request.name.to_string());
                 }
+
                 new["data"]["number"] = requested.to_string().into();
                 Some(requested)
             }
         };
+
         drop(allocated);
         assert_eq!(request.operation == Operation::Delete, number.is_none());
 
@@ -120,7 +123,7 @@ async fn stored_numbers(server: &TestServer) -> BTreeMap<u64, String> {
 /// Sends a mix of successful, failing and dry-run writes.
 async fn write_config_maps(server: Arc<TestServer>, writer: u64) {
     for turn in 0..40 {
-        // Few names, so that writers collide.
+        // There are few names, so that writers collide.
         let name = format!("m{}", (writer * 7 + turn) % 5);
         let path = format!("{MAPS}/{name}");
 
@@ -177,6 +180,7 @@ async fn hooks_always_match_the_stored_objects() {
     let Ok(server) = Arc::try_unwrap(server) else {
         panic!("all tasks have ended")
     };
+
     let dir = server.stop().await;
     let allocator = Arc::new(NumberAllocator::default());
     let server = TestServer::start_with(dir, vec![allocator.clone()]).await;

@@ -43,6 +43,7 @@ fn kubectl_versions() -> Vec<PathBuf> {
     let Some(first) = first.and_then(|file| file.canonicalize().ok()) else {
         return Vec::new();
     };
+
     let siblings = std::fs::read_dir(first.parent().unwrap()).unwrap();
     let mut found: Vec<PathBuf> = siblings.map(|entry| entry.unwrap().path()).collect();
     found.retain(|file| {
@@ -53,11 +54,12 @@ fn kubectl_versions() -> Vec<PathBuf> {
             .into_owned();
         name.starts_with("kubectl.1.")
     });
+
     found.sort();
     found
 }
 
-/// A line with its words separated by single spaces.
+/// Splits a text into lines, and separates the words of each line by single spaces.
 fn normalized_lines(text: &str) -> Vec<String> {
     text.lines()
         .map(|text_line| text_line.split_whitespace().collect::<Vec<_>>().join(" "))
@@ -68,6 +70,7 @@ fn normalized_lines(text: &str) -> Vec<String> {
 async fn ingresses_are_created_and_shown() {
     let server = TestServer::start().await;
     server.kubectl_with_stdin(&["apply", "-f", "-"], CLASS).await;
+
     let plain = server
         .kubectl(&["create", "ingress", "plain", "--rule=a.example.com/*=web:80"])
         .await;
@@ -94,7 +97,7 @@ async fn ingresses_are_created_and_shown() {
             .await;
     }
 
-    // It has the default class.
+    // The Ingress that was created without a class has the default class.
     let table = normalized_lines(&server.kubectl(&["get", "ing"]).await);
     assert_eq!(table[0], "NAME CLASS HOSTS ADDRESS PORTS AGE");
     assert!(
@@ -139,6 +142,7 @@ async fn ingresses_are_created_and_shown() {
 async fn the_other_kinds_are_shown_as_in_kubernetes() {
     let server = TestServer::start().await;
     server.kubectl_with_stdin(&["apply", "-f", "-"], CLASS).await;
+
     for (kind, head, row) in [
         (
             "ingressclass",
@@ -241,6 +245,7 @@ async fn every_kind_is_explained() {
     }
 
     programs.dedup();
+
     let resources = server
         .kubectl(&["api-resources", "-o", "name", "--verbs=create"])
         .await;
@@ -308,6 +313,7 @@ async fn class_of(server: &TestServer, name: &str, class: Value, annotations: Va
     if let Some(class) = class.as_str() {
         ingress["spec"]["ingressClassName"] = class.into();
     }
+
     let created = server.post(INGRESSES, &ingress).await.assert_code(201);
 
     let entries = created["metadata"]["managedFields"].as_array().unwrap();
@@ -355,10 +361,12 @@ async fn an_ingress_without_a_class_gets_the_newest_default() {
         if newer["metadata"]["creationTimestamp"].as_str() > created.as_str() {
             break;
         }
+
         server.delete(&format!("{classes}/y-second")).await;
         second = ingress_class("y-second", "true");
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
+
     assert_eq!(class_of(&server, "f", Value::Null, Value::Null).await, "y-second");
 
     // Existing objects do not change.
@@ -384,6 +392,7 @@ async fn subresources_have_exactly_the_verbs_in_discovery() {
             group["preferredVersion"]["groupVersion"].as_str().unwrap()
         )
     });
+
     let mut refused = 0;
     for path in paths.chain(["/api/v1".to_string()]) {
         let all = server.get(&path).await.body;
@@ -393,6 +402,7 @@ async fn subresources_have_exactly_the_verbs_in_discovery() {
             let Some((plural, subresource)) = name.split_once('/') else {
                 continue;
             };
+
             let namespace = if resource["namespaced"] == true {
                 "/namespaces/default"
             } else {
@@ -462,7 +472,7 @@ async fn openapi_v2_is_served_in_json_and_protobuf() {
         assert_eq!(reply.code, 200);
         assert_eq!(reply.headers["content-type"], media);
 
-        // Field 1, the version of the format.
+        // The document starts with field 1, the version of the format.
         assert_eq!(&reply.body[..5], b"\x0a\x032.0");
     }
 
@@ -508,6 +518,7 @@ async fn yaml_is_served_on_request() {
     let object = get_yaml(&server, &format!("{maps}/a")).await;
     assert_eq!(object.code, 200);
     assert_eq!(parse_yaml(&object), stored);
+
     let text = text(&object.body);
     assert!(
         text.contains("'on': 'on'") || text.contains("\"on\": \"on\""),

@@ -34,6 +34,7 @@ async fn start_with_kubelet(
     let server = TestServer::start_with_config(Arc::new(tempfile::tempdir().unwrap()), customize).await;
     let kubelet = FakeKubelet::start(&server).await;
     assert_eq!(server.post("/api/v1/nodes", &kubelet.node("n1")).await.code, 201);
+
     server
         .post("/api/v1/namespaces/default/pods", &pod("n1"))
         .await
@@ -62,12 +63,14 @@ async fn upgrade_with(
 ) -> Upgrade {
     let address = server.plain_url.trim_start_matches("http://");
     let mut stream = TcpStream::connect(address).await.unwrap();
+
     let head = format!(
         "{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: {protocol}\r\n\
          Content-Length: 0\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
          Sec-WebSocket-Protocol: {subprotocol}\r\nX-Stream-Protocol-Version: v4.channel.k8s.io\r\n\r\n"
     );
     stream.write_all(head.as_bytes()).await.unwrap();
+
     let response = read_until(&mut stream, "\r\n\r\n").await;
     Upgrade {
         stream,
@@ -107,11 +110,13 @@ async fn commands_run_through_the_kubelet_of_the_node() {
 
     drop(session);
     kubelet.wait_for_tunnels(0).await;
+
     let tunnel = upgrade(&server, "POST", &format!("{POD}/portforward"), "SPDY/3.1").await;
     assert_eq!(tunnel.code, 101, "{}", tunnel.response);
     assert_eq!(kubelet.last_request(), "POST /portForward/default/web");
 
     kubelet.wait_for_tunnels(1).await;
+
     server
         .wait_for_audit_event("the GET for a WebSocket", |line| is_exec(line, 403))
         .await;
@@ -166,7 +171,7 @@ async fn the_websockets_of_kubectl_reach_the_kubelet_as_spdy() {
     drop(session);
     kubelet.wait_for_tunnels(0).await;
 
-    // The status may have arrived with the head.
+    // The status may have arrived with the head of the response.
     let refusal = "unable to upgrade connection: container not found (waiting)";
     let mut session = exec_over_websocket(&server, "waiting").await;
     if !session.response.contains(refusal) {
@@ -205,6 +210,7 @@ async fn a_tunnel_counts_until_it_ends() {
 #[tokio::test(flavor = "multi_thread")]
 async fn viewers_read_logs_and_do_nothing_else() {
     let (server, kubelet) = start_with_kubelet(|_| {}).await;
+
     let log = format!("{POD}/log?container=c&tailLines=5&follow=true");
     let reply = server.http_raw(Method::GET, &log, &VIEWER, "").await;
     assert_eq!(reply.code, 200);
@@ -246,7 +252,7 @@ async fn viewers_read_logs_and_do_nothing_else() {
     let mut socket = upgrade(&server, "GET", &log, "websocket").await;
     assert_eq!(socket.code, 101, "{}", socket.response);
 
-    // The first frame may have arrived with the head.
+    // The first frame may have arrived with the head of the response.
     let mut response = socket.response;
     if !response.contains("second\n") {
         response += &read_until(&mut socket.stream, "second\n").await;
@@ -259,6 +265,7 @@ async fn viewers_read_logs_and_do_nothing_else() {
 #[tokio::test(flavor = "multi_thread")]
 async fn administrators_reach_kubelets_through_the_proxy() {
     let (server, kubelet) = start_with_kubelet(|_| {}).await;
+
     let port = kubelet.address.port();
     for name in ["n1".to_string(), format!("n1:{port}"), format!("https:n1:{port}")] {
         let code = server
@@ -305,7 +312,7 @@ async fn failures_name_the_node_and_the_remedy() {
     let insecure = format!("{log}&insecureSkipTLSVerifyBackend=true");
     assert_eq!(server.get(&insecure).await.code, 200);
 
-    // Nothing listens there. Port 1 needs root.
+    // Nothing listens on port 1, because binding it needs root.
     patch(
         &server,
         status,

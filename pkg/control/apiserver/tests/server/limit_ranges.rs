@@ -61,6 +61,7 @@ async fn containers_get_defaults_that_count_for_quotas_and_the_qos_class() {
     let mut submitted = pod(&[json!({"limits": {"cpu": "2"}})]);
     submitted["spec"]["initContainers"] = json!([{"name": "init", "image": "i"}]);
     let pod = create(&server, &format!("{DEFAULT}/pods"), submitted).await;
+
     assert_eq!(
         pod["spec"]["containers"][0]["resources"],
         guaranteed_resources("2")
@@ -135,6 +136,7 @@ async fn existing_pods_and_those_of_nodes_are_exempt() {
     let pods = format!("{DEFAULT}/pods");
     let ranges = format!("{DEFAULT}/limitranges");
     let mut existing = create(&server, &pods, pod(&[json!({})])).await;
+
     let limits = json!([{"type": "Pod", "max": {"memory": "1Gi"}}]);
     create(
         &server,
@@ -142,6 +144,7 @@ async fn existing_pods_and_those_of_nodes_are_exempt() {
         json!({"metadata": {"name": "l"}, "spec": {"limits": limits}}),
     )
     .await;
+
     existing["metadata"]["labels"] = json!({"a": "b"});
     assert_eq!(server.put(&format!("{pods}/p"), &existing).await.code, 200);
 
@@ -149,6 +152,7 @@ async fn existing_pods_and_those_of_nodes_are_exempt() {
     new["metadata"] =
         json!({"name": "new", "annotations": {svcnet_api::wellknown::ANNOTATION_NOT_FOR_KUBELETS: "true"}});
     new["spec"]["nodeName"] = "n1".into();
+
     let reason = forbidden_reason(&server, "pods", &new).await.unwrap();
     assert_eq!(
         reason,
@@ -169,6 +173,7 @@ async fn claims_must_be_within_their_limits() {
         json!([{"type": "PersistentVolumeClaim", "min": {"storage": "1Gi"}, "max": {"storage": "2Gi"}}]),
     )
     .await;
+
     for (size, reason) in [
         ("2Gi", None),
         (

@@ -11,6 +11,7 @@ async fn only_custom_resources_have_a_type_in_a_list() {
     let server = TestServer::start().await;
     let event = json!({"metadata": {"name": "a"}, "involvedObject": {"namespace": "default"}});
     create(&server, &format!("{DEFAULT}/events"), event).await;
+
     let classes = "/apis/gateway.networking.k8s.io/v1/gatewayclasses";
     let class = json!({"metadata": {"name": "a"}, "spec": {"controllerName": "example.com/a"}});
     create(&server, classes, class).await;
@@ -27,6 +28,7 @@ async fn only_custom_resources_have_a_type_in_a_list() {
             assert!(fields.remove("apiVersion").is_some());
             assert!(fields.remove("kind").is_some());
         }
+
         for query in ["", "?pretty=true"] {
             let list = server.get(&format!("{path}{query}")).await.body;
             assert_eq!(list["items"], json!([expected]), "{path}{query}");

@@ -16,7 +16,7 @@ fn service(patch: Value) -> Value {
     object
 }
 
-/// RFC 7396, as far as these tests need it.
+/// Implements RFC 7396, as far as these tests need it.
 fn merge_patch(target: &mut Value, patch: Value) {
     match (target, patch) {
         (Value::Object(target), Value::Object(patch)) => {
@@ -75,7 +75,7 @@ impl Owner {
     }
 }
 
-/// The owners sorted by name: their own order depends on the second of the write.
+/// Returns the owners sorted by name, because their stored order depends on the second of the write.
 pub fn owners(object: &Value) -> Vec<Owner> {
     let entries = object["metadata"]["managedFields"].clone();
     let mut owners: Vec<Owner> = serde_json::from_value(entries).unwrap();
@@ -152,6 +152,7 @@ async fn every_write_has_an_owner() {
         .http(Method::PATCH, &path, MERGE, status.to_string())
         .await
         .body;
+
     assert_eq!(
         owners(&with_status),
         [
@@ -216,6 +217,7 @@ async fn an_apply_creates_merges_removes_and_skips_empty_writes() {
             "ports": [{"port": 80, "name": "http"}, {"port": 81, "name": "b"}],
         },
     });
+
     let dry_run = apply(&server, "a", "&dryRun=All", spec.clone())
         .await
         .assert_code(201);
@@ -308,6 +310,7 @@ async fn an_apply_needs_a_manager_and_only_applies_can_be_forced() {
     let server = TestServer::start().await;
     let valid = json!({"spec": {"clusterIP": "10.96.1.1", "ports": [{"port": 80}]}});
     let path = format!("{SERVICES}/web");
+
     let refused = server
         .http(Method::PATCH, &path, APPLY, service(valid.clone()).to_string())
         .await
@@ -341,6 +344,7 @@ async fn an_apply_needs_a_manager_and_only_applies_can_be_forced() {
 async fn invalid_applies_are_refused_in_kubernetes_words() {
     let server = TestServer::start().await;
     let valid = json!({"spec": {"clusterIP": "10.96.1.1", "ports": [{"port": 80}]}});
+
     for (patch, code, expected) in [
         (json!({"kind": "Pod"}), 400, "invalid object type: /v1, Kind=Pod"),
         (

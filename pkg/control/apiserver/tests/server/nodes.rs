@@ -41,6 +41,7 @@ async fn a_node_gets_no_token_for_a_pod_that_it_created() {
     let server = TestServer::start().await;
     let node = Actor::node(&server, "n1");
     let pods = format!("{DEFAULT}/pods");
+
     let registered = json!({"metadata": {"annotations": {"svcnet.io/not-for-kubelets": "true"}}});
     let mut with_account = pod("x", "n1", registered.clone());
     with_account["spec"]["serviceAccountName"] = "default".into();
@@ -81,6 +82,7 @@ async fn a_node_changes_neither_scheduled_pods_nor_its_own_taints() {
     let server = TestServer::start().await;
     let node = Actor::node(&server, "n1");
     let pods = format!("{DEFAULT}/pods");
+
     create(&server, "/api/v1/nodes", json!({"metadata": {"name": "n1"}})).await;
     create(&server, &pods, pod("own", "n1", json!({}))).await;
 
@@ -147,6 +149,7 @@ async fn node_restriction_applies_to_removing_the_last_finalizer() {
     let pods = format!("{DEFAULT}/pods");
     let with_finalizer = json!({"metadata": {"finalizers": ["example.com/hold"]}});
     create(&server, &pods, pod("other", "n2", with_finalizer)).await;
+
     grant(
         &server,
         "all",
@@ -184,7 +187,7 @@ fn secret_reference(name: &str) -> Value {
     json!({"namespace": "kube-system", "name": name})
 }
 
-/// A pod on n1 with an inline CSI volume, a ConfigMap, and a claim that a CSI volume is bound to.
+/// Creates a pod on n1 with an inline CSI volume, a ConfigMap, and a claim that a CSI volume is bound to.
 async fn create_pod_with_volumes(server: &TestServer) {
     let storage = json!({"storage": "1Gi"});
     let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": storage}});
@@ -279,6 +282,7 @@ async fn a_node_reads_the_config_maps_of_its_roles() {
     let server = TestServer::start().await;
     let node = Actor::node(&server, "n1");
     let headers = "/api/v1/namespaces/kube-public/configmaps/headers";
+
     for (path, expected) in [
         ("/api/v1/namespaces/kube-system/configmaps/kube-proxy", 200),
         ("/api/v1/namespaces/metallb-system/configmaps", 200),
@@ -326,6 +330,7 @@ async fn tokens_of_pods_are_revoked_with_their_node() {
     let node = Actor::node(&server, "n2");
     let client = Client::anonymous(&server);
     let pod = create(&server, &format!("{DEFAULT}/pods"), pod("p", "n2", json!({}))).await;
+
     let vault = token_request(&pod, json!({"audiences": ["vault"]}));
     assert_eq!(
         node.post(TOKENS, &vault).await.code,
@@ -333,7 +338,7 @@ async fn tokens_of_pods_are_revoked_with_their_node() {
         "no volume of the pod has this audience"
     );
 
-    // Twice within a second.
+    // The node is revoked twice within a second.
     for _ in 0..2 {
         let token = token_of(&node, &pod, json!({})).await;
         assert_eq!(client.get_with_token("/api", &token).await, 200);
@@ -377,6 +382,7 @@ async fn a_watch_is_closed_when_its_account_is_deleted() {
         json!({"metadata": {"name": "spy"}}),
     )
     .await;
+
     grant(
         &server,
         "spy",
@@ -391,6 +397,7 @@ async fn a_watch_is_closed_when_its_account_is_deleted() {
         json!({}),
     )
     .await;
+
     let secrets = format!("{DEFAULT}/secrets");
     let token = issued["status"]["token"].as_str().unwrap();
     let mut watch = Client::anonymous(&server)
@@ -399,6 +406,7 @@ async fn a_watch_is_closed_when_its_account_is_deleted() {
 
     create(&server, &secrets, json!({"metadata": {"name": "before"}})).await;
     assert_eq!(watch.next_named().await.name, "before");
+
     server
         .delete(&format!("{DEFAULT}/serviceaccounts/spy"))
         .await
@@ -440,7 +448,7 @@ async fn kubelets_learn_that_a_certificate_is_revoked() {
     assert!(!is_allowed(&kubelet, &leaked, credential_id("X509SHA256=00")).await);
     assert!(is_allowed(&kubelet, &leaked, credential_id("TOKEN=later")).await);
 
-    // The groups of the certificate that replaces it.
+    // Wait for the certificate that replaces the revoked one, and read its groups.
     let start = std::time::Instant::now();
     let groups = loop {
         let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
@@ -455,9 +463,11 @@ async fn kubelets_learn_that_a_certificate_is_revoked() {
         if review.code == 201 {
             break review.body["status"]["userInfo"]["groups"].clone();
         }
+
         assert!(start.elapsed() < crate::harness::TIMEOUT, "{review}");
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     };
+
     assert!(
         is_allowed(&kubelet, &groups, credential_id("X509SHA256=01")).await,
         "{groups}"
@@ -474,6 +484,7 @@ async fn a_certificate_from_the_future_is_revoked_too() {
         rcgen::KeyPair::from_pem(&server.read("data/pki/ca.key")).unwrap(),
     )
     .unwrap();
+
     let mut params = rcgen::CertificateParams::default();
     params
         .distinguished_name
@@ -486,6 +497,7 @@ async fn a_certificate_from_the_future_is_revoked_too() {
     let day = std::time::Duration::from_secs(24 * 3600);
     params.not_before = now + 2 * day;
     params.not_after = now + 300 * day;
+
     let key = rcgen::KeyPair::generate().unwrap();
     let certificate = params.signed_by(&key, &issuer).unwrap();
     let client = Client::new(
@@ -505,6 +517,7 @@ async fn a_certificate_from_the_future_is_revoked_too() {
 async fn a_node_deletes_only_the_released_volumes_of_its_directories() {
     const BUILT_IN: &str = "svcnet.io/local-path";
     let server = TestServer::start().await;
+
     for (name, provisioner, node, policy, phase, expected) in [
         ("released", BUILT_IN, "n1", "Delete", "Released", 200),
         ("bound", BUILT_IN, "n1", "Delete", "Bound", 403),
@@ -524,6 +537,7 @@ async fn a_node_deletes_only_the_released_volumes_of_its_directories() {
         });
         let volume = json!({"metadata": {"name": name, "annotations": annotations}, "spec": spec});
         let mut volume = create(&server, "/api/v1/persistentvolumes", volume).await;
+
         let path = format!("/api/v1/persistentvolumes/{name}");
         volume["status"] = json!({"phase": phase});
         assert_eq!(server.put(&format!("{path}/status"), &volume).await.code, 200);

@@ -21,7 +21,7 @@ fn service(name: &str, ip: &str) -> Value {
     })
 }
 
-/// The items of a list without the ConfigMap that each namespace has.
+/// Returns the names of the items of a list, except the ConfigMap that each namespace has.
 fn names(list: &Value) -> Vec<&str> {
     let items = list["items"].as_array().unwrap();
     items
@@ -153,6 +153,7 @@ fn secret(name: &str) -> Value {
 async fn pages_of_a_list_have_one_revision() {
     // Only this test creates Secrets here.
     const SECRETS: &str = "/api/v1/namespaces/default/secrets";
+
     let server = TestServer::start().await;
     for i in 0..10 {
         let mut object = secret(&format!("m{i}"));
@@ -166,6 +167,7 @@ async fn pages_of_a_list_have_one_revision() {
 
     server.post(SECRETS, &secret("m35")).await;
     server.delete(&format!("{SECRETS}/m5")).await;
+
     let token = first["metadata"]["continue"].as_str().unwrap();
     let second = server
         .get(&format!("{SECRETS}?limit=4&continue={token}"))
@@ -319,6 +321,7 @@ async fn yaml_is_read_and_names_are_generated() {
         .http(Method::POST, MAPS, "application/yaml", yaml)
         .await
         .body;
+
     let name = first["metadata"]["name"].as_str().unwrap();
     assert!(name.starts_with("gen-"));
     assert_eq!(name.len(), 9);
@@ -400,6 +403,7 @@ async fn finalizers_hold_an_object() {
     let server = TestServer::start().await;
     let mut object = map("m", &json!({}));
     object["metadata"]["finalizers"] = json!(["example.com/hold"]);
+
     server.post(MAPS, &object).await;
     let object_path = format!("{MAPS}/m");
 
@@ -474,6 +478,7 @@ async fn deletions_check_their_preconditions() {
 async fn tables_and_metadata_are_served_on_request() {
     let server = TestServer::start().await;
     server.post(SERVICES, &service("web", "10.96.1.1")).await;
+
     let table = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
     let reply = server
         .http_raw(Method::GET, SERVICES, &[("accept", table)], "")
@@ -538,6 +543,7 @@ fn client_key_line(text: &str) -> String {
 async fn objects_survive_a_restart() {
     let server = TestServer::start().await;
     let created = server.post(SERVICES, &service("web", "10.96.1.1")).await.body;
+
     let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "n1"}});
     let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
     assert_eq!(server.post(leases, &lease).await.code, 201);
@@ -552,6 +558,7 @@ async fn objects_survive_a_restart() {
         .put(&format!("{elections}/n1"), &renewed)
         .await
         .assert_code(200);
+
     let finished =
         json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "over"}});
     assert_eq!(server.post(elections, &finished).await.code, 201);
@@ -560,6 +567,7 @@ async fn objects_survive_a_restart() {
     let config = std::fs::read(&server.kubeconfig).unwrap();
     let dir = server.stop().await;
     let server = TestServer::start_with(dir, Vec::new()).await;
+
     assert_eq!(
         server.get(&format!("{SERVICES}/web")).await.assert_code(200),
         created
@@ -637,13 +645,14 @@ async fn an_idle_server_is_small() {
     }
 
     server.get("/openapi/v3/api/v1").await;
+
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|l| l.starts_with("RssAnon:")).unwrap();
     let kib: u64 = line.split_whitespace().nth(1).unwrap().parse().unwrap();
     println!("resident without files: {kib} KiB");
 
-    // Resident program text depends on the profile and the page cache. This only detects gross errors, the
-    // benchmark measures.
+    // Resident program text depends on the profile and the page cache. This test only detects gross errors.
+    // The benchmark measures the actual size.
     assert!(kib < 12 << 10, "{kib} KiB");
 
     server.stop().await;

@@ -113,6 +113,7 @@ async fn a_validation_decides_the_code_and_the_message() {
             &json!({}),
         )
         .await;
+
         let reply = try_create_config_map(&server).await;
         assert_eq!(reply.code, code, "{validation}: {reply}");
         assert!(reply.message().ends_with(expected), "{validation}: {reply}");
@@ -271,6 +272,7 @@ async fn the_author_must_be_able_to_read_the_parameters() {
 async fn a_refused_write_has_its_warnings() {
     let server = TestServer::start().await;
     install(&server, &json!({}), &json!({})).await;
+
     let mut warning = policy_binding(&json!({"validationActions": ["Warn"]}));
     warning["metadata"]["name"] = json!("a-warning");
     create(&server, &format!("{REGISTRATION}/{BINDINGS}"), warning).await;
@@ -358,6 +360,7 @@ async fn only_a_policy_that_names_nodes_applies_to_their_own_writes() {
     let server = TestServer::start().await;
     let node = Actor::node(&server, "n2");
     let object = json!({"metadata": {"name": "n2"}});
+
     for (resource, code) in [("nodes", 422), ("*/*", 201)] {
         install(
             &server,
@@ -415,6 +418,7 @@ async fn denied_writes_of_nodes_are_reported_until_the_policy_changes() {
 async fn a_policy_for_leases_stops_neither_heartbeats_nor_elections() {
     let server = audited_server().await;
     let for_leases = json!({"matchConstraints": {"resourceRules": rules("*", "*", "leases")}});
+
     let policies = format!("{REGISTRATION}/{POLICIES}");
     let warnings = create_audited(&server, &policies, &policy(&for_leases), "test")
         .await
@@ -459,6 +463,7 @@ async fn expressions_are_type_checked_against_built_in_kinds() {
     let server = TestServer::start().await;
     let constraints = json!({"resourceRules": rules("apps", "v1", "deployments")});
     let correct = json!([{"expression": "object.spec.replicas > 1 && object.metadata.namespace != ''"}]);
+
     install(
         &server,
         &json!({"matchConstraints": constraints, "validations": correct}),
@@ -508,6 +513,7 @@ async fn a_custom_kind_is_type_checked_and_can_be_the_parameters() {
             }],
         },
     });
+
     create(
         &server,
         "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
@@ -517,6 +523,7 @@ async fn a_custom_kind_is_type_checked_and_can_be_the_parameters() {
     server
         .kubectl(&["wait", "--for=condition=Established", "crd/limits.example.com"])
         .await;
+
     let limits = "/apis/example.com/v1/limits";
     create(&server, limits, limit("top", 5)).await;
 
@@ -534,6 +541,7 @@ async fn a_custom_kind_is_type_checked_and_can_be_the_parameters() {
         &json!({"paramRef": {"name": "top", "parameterNotFoundAction": "Deny"}}),
     )
     .await;
+
     assert_eq!(server.post(limits, &limit("a", 6)).await.code, 422);
     assert_eq!(server.post(limits, &limit("a", 5)).await.code, 201);
 

@@ -35,7 +35,7 @@ async fn the_proxy_leads_to_pods_alone() {
         "kubectl would repeat the request"
     );
 
-    // An address without a Pod, as any user who may write EndpointSlices could choose it.
+    // The slice has an address without a Pod, which any user who may write EndpointSlices could choose.
     let slice = json!({
         "metadata": {"name": "web", "labels": {"kubernetes.io/service-name": "web"}},
         "addressType": "IPv4",
@@ -91,11 +91,13 @@ async fn serve_pages(listener: TcpListener) {
         let request = read_until(&mut stream, "\r\n\r\n").await;
         let line = request.split(" HTTP/").next().unwrap();
         let page = format!("<a href=\"/next\">{line}</a>");
+
         let head = match line {
             "GET /old" => format!("302 Found\r\nLocation: http://{address}/new?a=b"),
             "GET /text" => "200 OK\r\nContent-Type: text/plain".to_string(),
             _ => "200 OK\r\nContent-Type: text/html\r\nAccess-Control-Allow-Origin: *".to_string(),
         };
+
         let body = if line.starts_with("HEAD") { "" } else { &page };
         let response = format!("HTTP/1.1 {head}\r\nContent-Length: {}\r\n\r\n{body}", page.len());
         stream.write_all(response.as_bytes()).await.unwrap();
@@ -109,6 +111,7 @@ async fn all_methods_are_forwarded_and_links_point_through_the_proxy() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let proxy = format!("/api/v1/nodes/n1:{}/proxy", listener.local_addr().unwrap().port());
     tokio::spawn(serve_pages(listener));
+
     let addresses = json!([{"type": "InternalIP", "address": "127.0.0.1"}]);
     let node = json!({"metadata": {"name": "n1"}, "status": {"addresses": addresses}});
     assert_eq!(server.post("/api/v1/nodes", &node).await.code, 201);

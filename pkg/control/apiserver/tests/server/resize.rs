@@ -98,6 +98,7 @@ async fn invalid_resizes_are_refused() {
     let server = start_with_pod().await;
     let policy = json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]);
     let immutable = "spec: Forbidden: only cpu and memory resources are mutable";
+
     for (change, suffix) in [
         (cpu("5"), "must be less than or equal to cpu limit of 4"),
         (
@@ -203,12 +204,14 @@ async fn quotas_charge_the_larger_of_desired_and_actual_resources() {
 async fn limit_ranges_apply_to_a_resize() {
     let server = start_with_pod().await;
     let limits = json!([{"type": "Container", "min": {"cpu": "500m"}}]);
+
     create(
         &server,
         &format!("{DEFAULT}/limitranges"),
         json!({"metadata": {"name": "l"}, "spec": {"limits": limits}}),
     )
     .await;
+
     assert_refused(
         &server,
         &cpu("100m"),
@@ -260,6 +263,7 @@ async fn the_node_must_be_able_to_apply_a_resize() {
     let large = resources(json!({"requests": {"memory": "5Gi"}, "limits": {"memory": "5Gi"}}));
     let status = patch(&server, RESIZE, &large).await.assert_code(403);
     assert_eq!(status["details"]["causes"], json!([{"reason": "NodeCapacity"}]));
+
     assert_refused(
         &server,
         &large,
@@ -317,6 +321,7 @@ async fn a_pod_level_resize_is_charged_until_the_kubelet_has_applied_it() {
 
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"requests.cpu": "8"}}});
     create(&server, &format!("{DEFAULT}/resourcequotas"), quota).await;
+
     for (actual, charged) in [("5", "5"), ("2", "3")] {
         let status = json!({"status": {"resources": {"requests": {"cpu": actual}}}});
         assert_eq!(patch(&server, &format!("{POD}/status"), &status).await.code, 200);
@@ -335,6 +340,7 @@ async fn pods_get_the_zone_of_their_node() {
         "spec": {"containers": [{"name": "a", "image": "i"}]},
     });
     create(&server, &format!("{DEFAULT}/pods"), pending).await;
+
     let binding = json!({"metadata": {"name": "q"}, "target": {"name": "n1"}});
     create(&server, &format!("{DEFAULT}/pods/q/binding"), binding).await;
 

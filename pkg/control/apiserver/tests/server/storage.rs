@@ -47,7 +47,7 @@ fn volume(name: &str) -> Value {
     json!({"metadata": {"name": name}, "spec": spec})
 }
 
-/// A pod on n1 whose claim is `NAME-scratch`.
+/// Returns a pod on n1 whose claim is `NAME-scratch`.
 fn pod_with_ephemeral_volume(name: &str) -> Value {
     let template = json!({"spec": claim("", "")["spec"]});
     let spec = json!({
@@ -324,6 +324,7 @@ async fn a_server_without_volume_controllers_releases_unused_objects() {
     let mut used = claim("web-scratch", "");
     used["spec"]["volumeName"] = "disk".into();
     used["spec"]["volumeAttributesClassName"] = "gold".into();
+
     create(&server, CLAIMS, used).await;
     create(&server, VOLUMES, volume("disk")).await;
     create(&server, ATTRIBUTES_CLASSES, attributes_class("gold")).await;
@@ -333,6 +334,7 @@ async fn a_server_without_volume_controllers_releases_unused_objects() {
     let dir = server.stop().await;
     let restarted = ApiServer::start(config(dir.path())).await.unwrap();
     let server = TestServer::run(Arc::clone(&dir), restarted.without_volume_controllers());
+
     let created = create(&server, CLAIMS, claim("new", "")).await;
     assert_eq!(created["metadata"].get("finalizers"), None);
 

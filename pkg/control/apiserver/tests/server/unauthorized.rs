@@ -90,6 +90,7 @@ fn path(kind: &Kind, verb: Verb) -> String {
     } else {
         ""
     };
+
     let name = if verb.names_an_object() { "/theirs" } else { "" };
     let watch = if verb == Verb::Watch {
         "?watch=true&timeoutSeconds=1"
@@ -115,7 +116,7 @@ impl Caller<'_> {
         let context = format!("{} may not {verb} {path}", self.description);
         let bearer = format!("Bearer {}", self.token);
 
-        // Identifies the line in the audit log.
+        // The user agent identifies the line in the audit log.
         let agent = format!("matrix/{}", context.replace(' ', "-"));
         let media = match verb {
             Verb::Patch => "application/merge-patch+json",
@@ -155,11 +156,12 @@ impl Caller<'_> {
             path.contains(resource) || path.ends_with("renew"),
             "{context}: {line}"
         );
+
         body
     }
 }
 
-/// kube-apiserver's message if the role does not allow a request.
+/// Returns kube-apiserver's message for a request that the role does not allow.
 fn forbidden_message(user: &str, verb: Verb, kind: &Kind) -> String {
     let object = if verb.names_an_object() { " \"theirs\"" } else { "" };
     let scope = if kind.namespaced {
@@ -177,7 +179,7 @@ fn forbidden_message(user: &str, verb: Verb, kind: &Kind) -> String {
     )
 }
 
-/// Does not wait for the body, which ends only with the watch.
+/// Returns the status code of a read. It does not wait for the body, which ends only with the watch.
 async fn status_of_read(client: &Client, path: &str, token: &str) -> u16 {
     let bearer = format!("Bearer {token}");
     client
@@ -195,6 +197,7 @@ async fn unauthenticated_requests_are_refused_and_audited() {
     let server = audited_server().await;
     let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
     let anonymous = Client::anonymous(&server);
+
     let revoked = admin.create_token_with_id(json!({"role": "admin"})).await;
     assert_eq!(
         anonymous.get_with_token("/api/v1/pods", &revoked.token).await,
@@ -206,7 +209,7 @@ async fn unauthenticated_requests_are_refused_and_audited() {
         .create_token_with_id(json!({"role": "admin", "ttlSeconds": 1}))
         .await;
 
-    // Valid until its last second is over.
+    // The token is valid until its last second is over.
     while anonymous.get_with_token("/api/v1/pods", &expired.token).await != 401 {
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
@@ -255,6 +258,7 @@ async fn a_viewer_cannot_write_or_read_secrets() {
     let token = admin
         .create_token(json!({"role": "viewer", "user": "alice"}))
         .await;
+
     let viewer = Caller {
         description: "a viewer",
         client: &client,
@@ -272,6 +276,7 @@ async fn a_viewer_cannot_write_or_read_secrets() {
                 assert_eq!(code, if verb.names_an_object() { 404 } else { 200 }, "{path}");
                 continue;
             }
+
             let body = viewer.assert_refused(&server, verb, &path).await;
             assert_eq!(body["message"], forbidden_message("alice", verb, kind));
             assert_eq!(body["reason"], "Forbidden");
@@ -311,6 +316,7 @@ async fn create_foreign_objects(admin: &Client) {
         json!({"metadata": {"name": "theirs"}, "spec": {"holderIdentity": "n2"}}),
     )
     .await;
+
     create(
         admin,
         "/api/v1/namespaces/default/secrets",
@@ -488,7 +494,7 @@ async fn secrets_are_read_by_nodes_whose_pods_name_them() {
         .assert_code(201);
     assert_eq!(client.get_with_token(secret, &n1).await, 200);
 
-    // As a kubelet does.
+    // The node lists the Secret by its name, as a kubelet does.
     let list = "/api/v1/namespaces/default/secrets?fieldSelector=metadata.name%3Dneeded";
     let listed = client
         .send(Method::GET, list, &n1, &Value::Null)
@@ -617,6 +623,7 @@ fn check_lines(lines: &[Value], name: &str, ids: &[&str]) {
     assert_eq!(maps[1]["user"]["username"], "svcnet-admin");
     assert_eq!(maps[1]["impersonatedUser"]["username"], "bob");
     assert_eq!(maps[2]["responseStatus"]["reason"], "Invalid");
+
     assert!(
         !lines.iter().any(|l| l["objectRef"]["resource"] == "leases"),
         "{lines:#?}"

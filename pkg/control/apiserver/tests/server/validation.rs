@@ -80,6 +80,7 @@ async fn unknown_and_duplicate_fields_follow_the_validation_mode() {
 async fn yaml_errors_name_the_line() {
     let server = TestServer::start().await;
     let duplicate_key = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: m\ndata:\n  a: x\n  a: z\n";
+
     let status = send(
         &server,
         Method::POST,
@@ -133,6 +134,7 @@ async fn patches_with_unreadable_results_show_them() {
     let server = TestServer::start().await;
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}});
     server.post(MAPS, &map).await;
+
     let strict = format!("{MAPS}/m?fieldValidation=Strict");
     let strategic = "application/strategic-merge-patch+json";
 
@@ -163,6 +165,7 @@ async fn patches_with_unreadable_results_show_them() {
     .await
     .into_reply()
     .assert_code(422);
+
     let message = status["message"].as_str().unwrap();
     assert!(
         message.starts_with(" \"\" is invalid: patch: Invalid value: \"{\\\"apiVersion\\\":\\\"v1\\\""),
@@ -194,6 +197,7 @@ async fn patches_with_unreadable_results_show_them() {
     .await
     .into_reply()
     .assert_code(422);
+
     let message = status["message"].as_str().unwrap();
     assert!(
         message.contains(
@@ -222,6 +226,7 @@ async fn lists_have_the_requested_revision() {
     let first = server.post(SECRETS, &secret("a")).await.body;
     server.post(SECRETS, &secret("b")).await;
     let revision = first["metadata"]["resourceVersion"].as_str().unwrap().to_string();
+
     for (query, expected) in [
         (
             format!("resourceVersion={revision}&resourceVersionMatch=Exact"),
@@ -288,6 +293,7 @@ async fn metadata_informers_get_only_metadata() {
     let server = TestServer::start().await;
     let map = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "m"}, "data": {"a": "Yg=="}});
     server.post(SECRETS, &map).await;
+
     let list = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,\
                 application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
     let reply = server

@@ -17,7 +17,7 @@ const CLOSE: u8 = 0x88;
 /// The response to a WebSocket handshake.
 struct Handshake {
     code: u16,
-    /// In lowercase.
+    /// The head of the response, in lowercase.
     head: String,
 }
 
@@ -31,6 +31,7 @@ async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
     } else {
         format!("Sec-WebSocket-Protocol: {protocols}\r\n")
     };
+
     let head = format!(
         "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
          Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
@@ -69,6 +70,7 @@ async fn read_frame<S: AsyncRead + Unpin>(stream: &mut S) -> Frame {
             127 => stream.read_u64().await.unwrap(),
             length => u64::from(length),
         };
+
         let mut data = vec![0; usize::try_from(length).unwrap()];
         stream.read_exact(&mut data).await.unwrap();
         Frame { kind, data }
@@ -78,7 +80,7 @@ async fn read_frame<S: AsyncRead + Unpin>(stream: &mut S) -> Frame {
         .expect("a frame in time")
 }
 
-/// Type and name of the next event, except those about the cluster's default objects.
+/// Returns the type and name of the next event that is not about the cluster's default objects.
 async fn read_event<S: AsyncRead + Unpin>(stream: &mut S) -> NamedEvent {
     loop {
         let Frame { kind, data } = read_frame(stream).await;
@@ -103,6 +105,7 @@ async fn a_browser_watches_with_a_token_as_subprotocol() {
     let CreatedToken { id, token } = admin
         .create_token_with_id(json!({"role": "viewer", "user": "alice"}))
         .await;
+
     let bearer = format!(
         "base64url.bearer.authorization.k8s.io.{}",
         URL_SAFE_NO_PAD.encode(&token)
@@ -195,8 +198,9 @@ async fn a_socket_counts_as_a_watch_until_it_is_closed() {
     let mut second = connect_plain(&server).await;
     assert_eq!(handshake(&mut second, &path, "").await.code, 429);
 
-    // A closing frame, masked with zeros.
+    // The client sends a closing frame, masked with zeros.
     first.write_all(&[CLOSE, 0x80, 0, 0, 0, 0]).await.unwrap();
+
     let start = std::time::Instant::now();
     let stalled = loop {
         let mut socket = connect_plain(&server).await;
@@ -205,6 +209,7 @@ async fn a_socket_counts_as_a_watch_until_it_is_closed() {
         }
         assert!(start.elapsed() < TIMEOUT, "the closed socket still counts");
     };
+
     assert_eq!(server.post(MAPS, &large_config_map(0)).await.code, 201);
 
     let mut number = 0;
@@ -213,6 +218,7 @@ async fn a_socket_counts_as_a_watch_until_it_is_closed() {
             start.elapsed() < 2 * TIMEOUT,
             "the socket that nobody reads still counts"
         );
+
         number += 1;
         server
             .put(&format!("{MAPS}/m"), &large_config_map(number))

@@ -190,6 +190,7 @@ impl Allocators {
                 new.cluster_ips.push(address.to_string());
                 continue;
             };
+
             if index < old_count {
                 continue;
             }
@@ -207,6 +208,7 @@ impl Allocators {
                         "provided IP is already allocated".to_string()
                     }
                 };
+
                 let message = format!("failed to allocate IP {requested}: {message}");
                 let path = FieldPath::new("spec").child("clusterIPs");
                 return Err(Failure::Invalid(vec![FieldError::invalid(
@@ -238,9 +240,11 @@ impl Allocators {
             .flat_map(ServiceFields::allocated_node_ports)
             .collect();
         let mut added: HashSet<i64> = allocated.ports.iter().copied().collect();
+
         // In a new Service, TCP and UDP of the same port share a node port.
         let mut shared: HashMap<i64, i64> = HashMap::new();
-        // Reversed, so that the first request for a port number wins.
+
+        // The ports are reversed, so that the first request for a port number wins.
         let requests: HashMap<i64, i64> = new
             .ports
             .iter()
@@ -248,6 +252,7 @@ impl Allocators {
             .filter(|port| port.node_port != 0)
             .map(|port| (port.port, port.node_port))
             .collect();
+
         let allocates = new.allocates_node_ports();
 
         for index in 0..new.ports.len() {
@@ -262,6 +267,7 @@ impl Allocators {
                 0 => None,
                 requested => Some(requested),
             };
+
             let assigned = match requested {
                 None => {
                     let assigned = self.allocate_next_node_port()?;
@@ -430,6 +436,7 @@ impl Allocators {
                 )
             })
             .collect();
+
         metrics::gauge!("svcnet_controller_nodeports_allocated").set(count(self.ports.allocated()));
     }
 }

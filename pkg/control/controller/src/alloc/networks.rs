@@ -242,7 +242,7 @@ impl Networks {
         }
     }
 
-    /// Applies a change by another server. Idempotent.
+    /// Applies a change by another server. The call is idempotent.
     pub(super) fn observe(&mut self, address: IpAddr, is_allocated: bool) {
         if is_allocated == self.refcounts.contains_key(&address) {
             return;

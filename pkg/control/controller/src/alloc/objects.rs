@@ -151,12 +151,14 @@ fn admit_cidr(
             if allocators.addresses.blocking_address(&owner).is_some() {
                 return Err(ApiError::conflict(request.kind, request.name, STILL_IN_USE));
             }
+
             // Stop allocating from the range until the write completes.
             let was_active = allocators.addresses.set_terminating(&owner, true);
             return Ok(AllocationChange::RemoveNetworks { owner, was_active });
         }
         (_, Some(new)) => new,
     };
+
     if meta::is_terminating(new) {
         return Ok(AllocationChange::Terminate(owner));
     }
@@ -225,6 +227,7 @@ fn admit_address(
             if allocators.addresses.claim(address).is_err() {
                 return Err(ApiError::already_exists(request.kind, request.name));
             }
+
             Ok(Some(AllocationChange::Claim(address)))
         }
         // The owner of an IPAddress is immutable.
@@ -236,7 +239,7 @@ fn admit_address(
     }
 }
 
-/// `None` if the spec is missing or malformed.
+/// Returns `None` if the spec is missing or malformed.
 fn spec_of<S: DeserializeOwned>(object: &Value) -> Option<S> {
     RawObject::<S>::deserialize(object).ok()?.spec
 }

@@ -201,6 +201,7 @@ fn delete_orphan(desired: &Desired, observed: &Observed<'_>) -> Option<Operation
     if !without_service && observed.orphan != Some(version.uid.as_str()) {
         return None;
     }
+
     Some(Operation::DeleteEndpoints {
         version: version.clone(),
     })
@@ -257,7 +258,7 @@ impl<'a> SlicePlanner<'a> {
                 .map(|(name, (_, slice))| (*name, slice.endpoints.as_slice()))
                 .collect();
 
-            // Slices to write, without a name if they are new.
+            // These are the slices to write. New ones have no name yet.
             let mut contents: Vec<(Option<String>, Vec<Endpoint>)> = Vec::new();
             if group.endpoints.is_empty() {
                 // A Service without endpoints has one empty slice, so that clients can distinguish "none"
@@ -287,6 +288,7 @@ impl<'a> SlicePlanner<'a> {
                     owner: Some(owner.clone()),
                     foreign: ForeignMetadata::default(),
                 };
+
                 match name {
                     Some(name) => self.write(&name, slice, annotations.is_none()),
                     None => created.push(slice),
@@ -314,6 +316,7 @@ impl<'a> SlicePlanner<'a> {
         if sorted_ports(&slice.ports) == sorted_ports(&current.ports) {
             normalized.ports.clone_from(&slice.ports);
         }
+
         if slice != normalized {
             self.writes.push(Operation::WriteSlice {
                 name: name.to_string(),
@@ -336,6 +339,7 @@ impl<'a> SlicePlanner<'a> {
         let owner = slice.owner.as_ref().map_or("", |owner| &owner.uid);
         let name = generate_name(&self.service.name, owner, slice.family, &self.names);
         self.names.insert(name.clone());
+
         self.writes.push(Operation::WriteSlice {
             name,
             slice,
@@ -356,6 +360,7 @@ impl<'a> SlicePlanner<'a> {
                 version: version.clone(),
             });
         }
+
         ops
     }
 }

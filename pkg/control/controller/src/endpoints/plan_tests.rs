@@ -93,6 +93,7 @@ impl FakeServer {
                 uid: format!("u{}", self.writes),
                 revision: self.writes.to_string(),
             };
+
             match op {
                 Operation::WriteSlice {
                     name,
@@ -528,7 +529,7 @@ fn names_are_the_same_each_time_and_not_taken() {
     assert!(generate_name(&"x".repeat(63), "u", Family::V4, &HashSet::new()).len() <= 63);
 }
 
-/// The hints of each written endpoint, by its address.
+/// Returns the hints of each written endpoint, by its address.
 fn hints(distribution: &str, pods: &[Pod]) -> Value {
     let service = service(json!({"trafficDistribution": distribution}));
     let mut server = FakeServer::default();

@@ -155,6 +155,7 @@ impl Fixture {
             let Some(plan) = self.controller.plan(&key) else {
                 continue;
             };
+
             plan_count += 1;
             for op in plan.ops {
                 let stored = self.write(&key, op);
@@ -279,7 +280,7 @@ async fn endpoints_of_a_deleted_service_are_deleted() {
 }
 
 impl Fixture {
-    /// The Service `a` without its selector.
+    /// Applies the Service `a` without its selector.
     fn remove_selector(&mut self, uid: &str) {
         let revision = self.revision();
         let object = json!({
@@ -294,6 +295,7 @@ impl Fixture {
         let revision = self.revision();
         let key = ObjectKey::new("ns", "a");
         let (version, _) = self.controller.endpoints.get(&key).unwrap();
+
         let object = json!({
             "metadata": {
                 "name": "a",

@@ -80,6 +80,7 @@ pub(super) fn allocate(
         let Some(entry) = pools.get(name) else {
             return Err(UnassignedReason::UnknownPool(name.clone()));
         };
+
         check_pool(entry, requester)?;
         return allocate_from(all, key, service, request, &[&entry.pool], pools)
             .ok_or_else(|| UnassignedReason::PoolEmpty(name.clone()));
@@ -99,6 +100,7 @@ pub(super) fn allocate(
         let reason = format!("{}: {}", warning.object, warning.message);
         return Err(UnassignedReason::NoUsablePool(reason));
     }
+
     Err(UnassignedReason::Exhausted)
 }
 
@@ -144,6 +146,7 @@ fn assign(
         if let Some(range) = SpecialRange::of(address) {
             return Err(UnassignedReason::Special { address, range });
         }
+
         check_pool(owner, requester)?;
     }
 

@@ -163,6 +163,7 @@ impl LoadBalancerController {
         for (key, service) in self.services.iter() {
             warnings.extend(self.pools.warnings_for(key, service));
         }
+
         let is_invalid = warnings
             .iter()
             .any(|warning| warning.reason == WarningReason::InvalidConfig);
@@ -174,6 +175,7 @@ impl LoadBalancerController {
                 reason = warning.message,
                 "invalid LoadBalancer address configuration"
             );
+
             let object = match &warning.object {
                 ReportedObject::Pool(key) => reference::<IPAddressPool>(key, self.configuration.uid(key)),
                 ReportedObject::ConfigMap => {
@@ -185,6 +187,7 @@ impl LoadBalancerController {
                     reference::<Service>(key, uid.unwrap_or_default())
                 }
             };
+
             self.recorder
                 .warning(object, warning.reason.as_str(), warning.message.as_str());
         }
@@ -280,6 +283,7 @@ impl LoadBalancerController {
                 if !keeps_address {
                     table.release(key);
                 }
+
                 return Decision::Reject {
                     reason: reason.clone(),
                     keeps_address,
@@ -298,6 +302,7 @@ impl LoadBalancerController {
             {
                 current_addresses.push(added);
             }
+
             return Decision::Assign(current_addresses);
         }
 
@@ -332,6 +337,7 @@ impl LoadBalancerController {
                 self.partial.remove(&key);
                 self.addresses.release(&key);
             }
+
             mark(key);
         }
     }
@@ -422,6 +428,7 @@ impl Controller for LoadBalancerController {
             Decision::Keep => return None,
             Decision::Assign(addresses) => {
                 self.waiting.remove(key);
+
                 let is_partial = match &service.request {
                     Request::Address(request) => addresses.len() < request.families.len(),
                     _ => false,

@@ -143,10 +143,12 @@ impl Fixture {
             let mut keys = std::mem::take(&mut self.marked);
             keys.sort();
             keys.dedup();
+
             for key in keys {
                 let plan = self.controller.plan(&key);
                 let marked = &mut self.marked;
                 self.controller.mark_dependents(&mut |key| marked.push(key));
+
                 let Some(plan) = plan else { continue };
                 plans.push(format!("{}: {plan}", key.name));
                 if let Some(record) = plan.record {
@@ -154,6 +156,7 @@ impl Fixture {
                 }
             }
         }
+
         plans
     }
 }
@@ -266,6 +269,7 @@ async fn services_keep_their_addresses_after_a_restart() {
                 json!({"type": "LoadBalancer", "clusterIPs": ["10.96.0.9"]}),
             ),
         );
+
         let record = Record {
             addresses: vec![ip.parse().unwrap()],
             ..Record::default()
@@ -394,6 +398,7 @@ async fn a_guest_leaves_statuses_of_other_controllers_alone() {
             fixture.service(name, json!({}), json!({"type": type_}));
             fixture.store(name, &foreign);
         }
+
         fixture.service("new", json!({}), json!({}));
 
         let plans = fixture.run_until_idle();
@@ -410,7 +415,7 @@ fn dns_spec(protocol: &str) -> Value {
     })
 }
 
-/// TCP and UDP on one address, in the wrong order.
+/// Two Services share one address for TCP and UDP, but get their annotations in the wrong order.
 #[tokio::test]
 async fn a_service_that_begins_to_share_lets_others_in() {
     let mut fixture = Fixture::new();

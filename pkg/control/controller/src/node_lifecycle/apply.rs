@@ -90,6 +90,7 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
             .await?;
         }
     }
+
     Ok(())
 }
 

@@ -162,9 +162,11 @@ fn node_unfit_reasons(
     if node.is_unschedulable && !constraints.tolerates(&cordon) {
         return vec![UnfitReason::Unschedulable];
     }
+
     if !node.taints.iter().all(|taint| constraints.tolerates(taint)) {
         return vec![UnfitReason::Taint];
     }
+
     if !constraints.selector.matches(name, &node.labels) {
         return vec![UnfitReason::Selector];
     }
@@ -189,6 +191,7 @@ fn node_unfit_reasons(
     if !node.can_allocate("pods", usage.pods as u128 + 1) {
         unfit_reasons.push(UnfitReason::Pods);
     }
+
     for (resource, amount) in pod.requests.iter() {
         let used = usage.requests.get(resource).unwrap_or_default();
         if !node.can_allocate(resource, used.saturating_add(amount)) {

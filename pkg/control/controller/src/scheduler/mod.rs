@@ -107,6 +107,7 @@ impl SchedulerController {
                 self.pending
                     .insert(key.clone(), PendingPod::new(uid, Instant::now()));
             }
+
             mark(key);
         }
 
@@ -176,6 +177,7 @@ impl SchedulerController {
         if is_held && !self.is_kube_scheduler_active(now) {
             tracing::info!("leaving all pods to kube-scheduler while it renews its Lease");
         }
+
         self.kube_scheduler = if is_held { Some(now) } else { None };
     }
 
@@ -239,6 +241,7 @@ impl SchedulerController {
         if !pending.should_report(&reason, now) {
             return None;
         }
+
         Some(Plan::Report {
             pod: pod.clone(),
             uid: pending.uid.clone(),
@@ -269,6 +272,7 @@ impl Controller for SchedulerController {
             changes(informers, kube_scheduler, Event::Lease),
             changes(informers, Scope::default(), Event::Namespace),
         ]);
+
         for kind in StorageKind::ALL {
             let scope = Scope {
                 resource: Some(kind.resource()),

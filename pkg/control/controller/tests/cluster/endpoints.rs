@@ -109,6 +109,7 @@ async fn endpoints_follow_pods_and_the_service() {
         async || slices(&cluster, "nginx").await,
     )
     .await;
+
     let both = addresses(&["10.244.1.5", "10.244.2.5"], &[]);
     wait_for_value(Some(both), async || endpoints(&cluster, "nginx").await).await;
 
@@ -232,6 +233,7 @@ async fn a_service_keeps_its_endpoints_without_a_selector() {
     let mut object = service("nginx", spec);
     object["metadata"]["annotations"] = json!({"service.kubernetes.io/topology-mode": "Auto"});
     cluster.create(object).await;
+
     cluster.pod("a", "nginx", "n1", "10.244.1.5").await;
     cluster.pod("b", "nginx", "n2", "10.244.2.5").await;
     wait_for_value(vec!["a".to_string(), "b".to_string()], async || {
@@ -369,6 +371,7 @@ async fn updates_keep_the_owners_and_finalizers_of_others() {
         json!({"metadata": {"ownerReferences": [owner], "finalizers": ["example.com/hold"]}}),
     );
     let params = PatchParams::default();
+
     let slice = cluster
         .api::<EndpointSlice>()
         .patch(&name, &params, &patch)

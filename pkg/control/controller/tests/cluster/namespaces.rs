@@ -45,6 +45,7 @@ async fn a_namespace_goes_with_all_that_is_in_it() {
         configs.get("held").await.unwrap().metadata.deletion_timestamp
     })
     .await;
+
     let phase = namespaces.get("gone").await.unwrap().status.unwrap().phase;
     assert_eq!(
         phase.as_deref(),
@@ -101,6 +102,7 @@ async fn the_other_objects_of_a_namespace_outlive_its_pods() {
         "kind": "Namespace",
         "metadata": {"name": "shop"},
     });
+
     let metadata = json!({"name": "a", "namespace": "shop"});
     let mut pod = json!({
         "apiVersion": "v1",
@@ -109,6 +111,7 @@ async fn the_other_objects_of_a_namespace_outlive_its_pods() {
         "spec": {"containers": [{"name": "c", "image": "none"}]},
     });
     pod["metadata"]["finalizers"] = json!(["example.com/hold"]);
+
     let others = [
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}),
         json!({
@@ -159,6 +162,7 @@ async fn define_notes(cluster: &Cluster) -> Value {
             ],
         },
     });
+
     cluster.create(definition.clone()).await;
     eventually("notes are served", async || {
         cluster
@@ -206,6 +210,7 @@ async fn custom_resources_are_deleted_and_a_broken_conversion_holds_only_their_n
     let metadata = json!({"name": "a", "namespace": "used", "finalizers": ["example.com/hold"]});
     let note = json!({"apiVersion": "example.com/v1", "kind": "Note", "metadata": metadata});
     let note = cluster.create(note).await;
+
     let role = json!({
         "apiVersion": "rbac.authorization.k8s.io/v1",
         "kind": "Role",
@@ -223,6 +228,7 @@ async fn custom_resources_are_deleted_and_a_broken_conversion_holds_only_their_n
     delete_namespace(&cluster, "empty").await;
     delete_namespace(&cluster, "used").await;
     wait_for_value(true, async || cluster.reload(&empty).await.is_null()).await;
+
     let message = wait_for_condition(&cluster, &used, "ContentDeletionFailed").await;
     let expected =
         "Failed to delete all resource types, 1 remaining: notes.example.com: conversion webhook for";

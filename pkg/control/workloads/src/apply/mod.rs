@@ -36,7 +36,7 @@ pub(crate) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
     let mut parallel = 1;
     let mut rest = plan.operations.as_slice();
     while let Some(first) = rest.first() {
-        // The length of the run of similar operations, including the first one.
+        // This is the length of the run of similar operations, including the first one.
         let run_length = 1 + rest
             .iter()
             .skip(1)
@@ -104,6 +104,7 @@ async fn apply_batch(
                             .push(Event::CreateFailure(owner.clone(), Some(message)));
                     }
                 }
+
                 result = Err(error);
             }
         }
@@ -139,7 +140,7 @@ async fn owner_deletion(plan: &Plan, client: &kube::Client) -> Result<Option<Eve
     }
 }
 
-/// Reads the current state of an object. `None` if it does not exist.
+/// Reads the current state of an object. Returns `None` if it does not exist.
 async fn get(
     client: &kube::Client,
     resource: ResourceName,
@@ -190,6 +191,7 @@ async fn execute(client: &kube::Client, operation: &Operation) -> Result<Option<
                 uid: Some(uid.clone()),
                 resource_version: None,
             });
+
             let request = collection(*resource, &key.namespace)
                 .delete(&key.name, &params)
                 .map_err(kube::Error::BuildRequest)?;

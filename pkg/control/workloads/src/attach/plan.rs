@@ -70,6 +70,7 @@ pub(super) fn plan(volume: &CsiVolume<'_>, record: &Record, now: Timestamp) -> O
         outcome,
         steps: Vec::new(),
     };
+
     for (node, site) in sites {
         match site.attachment {
             Some(attachment) if attachment.meta.undecodable.is_some() => {}
@@ -206,6 +207,7 @@ impl<'a> Planner<'a> {
             "timed out waiting for external-attacher of {} CSI driver to attach volume {}",
             id.driver, id.handle
         );
+
         self.report_failure(site, &cause);
         self.outcome.requeue_at(after(self.now, ATTACH_TIMEOUT));
     }

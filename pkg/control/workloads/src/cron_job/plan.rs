@@ -58,6 +58,7 @@ fn observed_status(cron: &CronJob, jobs: &[&Job], outcome: &mut Outcome) -> Stat
             .iter()
             .any(|job| job.meta.uid == active.uid && job.result().is_none())
     });
+
     for active in finished {
         let job = jobs.iter().find(|job| job.meta.uid == active.uid);
         match job.and_then(|job| job.result()) {
@@ -102,6 +103,7 @@ fn prune_history(cron: &CronJob, jobs: &[&Job], outcome: &mut Outcome) {
             .filter(|job| !job.meta.is_terminating)
             .collect();
         finished.compact_sort_by_key(|job| Reverse((job.started_at(), &job.meta.key.name)));
+
         for job in finished.into_iter().skip(limit) {
             delete(job, outcome);
         }
@@ -134,6 +136,7 @@ fn start_due_job(
     let Some((schedule, zone)) = schedule(cron, outcome) else {
         return;
     };
+
     if let Some(next) = schedule.next(now, &zone) {
         outcome.requeue_at(next);
     }
@@ -145,6 +148,7 @@ fn start_due_job(
     let deadline = spec.starting_deadline_seconds.map(SignedDuration::from_secs);
     let earliest = deadline.and_then(|deadline| now.checked_sub(deadline).ok());
     let since = earliest.map_or(last, |earliest| earliest.max(last));
+
     let Some(due) = schedule.last(since, now, &zone) else {
         return;
     };

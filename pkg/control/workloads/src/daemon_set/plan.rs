@@ -50,6 +50,7 @@ pub(crate) fn plan(view: &View, set: &DaemonSet, now: Timestamp) -> Outcome {
     let mut labels = set.spec.template.labels();
     labels.insert(LABEL_HASH.to_string(), hash.clone());
     let name = format!("{}-{hash}", set.meta.key.name);
+
     let revision = match history.current(
         &controller,
         &set.spec.template,
@@ -139,6 +140,7 @@ impl<'a> Rollout<'a> {
                 .pods
                 .compact_sort_by_key(|pod| (pod.node.is_empty(), pod.meta.created, &pod.meta.key.name));
         }
+
         by_node
     }
 
@@ -200,6 +202,7 @@ impl<'a> Rollout<'a> {
                 format!("Found failed daemon pod {namespace}/{name} on node {node}, will try to kill it");
             outcome.add(Operation::warning("FailedDaemonPod", message));
         }
+
         outcome.add(Operation::delete_pod(&pod.meta));
     }
 
@@ -337,6 +340,7 @@ impl<'a> Rollout<'a> {
             status.desired_number_scheduled += 1;
             let Some(pod) = pod else { continue };
             status.current_number_scheduled += 1;
+
             if pod.is_ready() {
                 status.number_ready += 1;
             }

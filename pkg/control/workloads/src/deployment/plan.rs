@@ -77,6 +77,7 @@ pub(crate) fn plan(view: &View, deployment: &Deployment, now: Timestamp) -> Outc
     let (sets, operations) = deployment
         .controller()
         .claim(Kind::ReplicaSet.resource(), &view.replica_sets);
+
     // Without the size and template of each ReplicaSet, no step is safe.
     if sets.iter().any(|set| set.meta.undecodable.is_some()) {
         return outcome;
@@ -134,6 +135,7 @@ fn sync_revision(
     outcome: &mut Outcome,
 ) -> bool {
     let Some(new) = sets.new else { return true };
+
     let next = sets.next_revision();
     let changed = annotations::changes(deployment, Some(&new.meta), next);
     if !changed.is_empty() || new.spec.min_ready_seconds != deployment.spec.min_ready_seconds {
@@ -154,6 +156,7 @@ fn sync_revision(
             changed,
         ));
     }
+
     progress.record_found(&new.meta.key.name);
     true
 }
@@ -184,6 +187,7 @@ fn create(
     let template = spec.template.with_label(LABEL_HASH, &hash);
     let mut selector = spec.raw_selector();
     selector["matchLabels"][LABEL_HASH] = json!(hash);
+
     let replicas = desired::scale_up(spec, Size::default(), &sizes(&sets.old));
     let revision = sets.next_revision();
     let mut annotations = annotations::changes(deployment, None, revision);
@@ -246,6 +250,7 @@ fn recreate(
         }
         has_old_pods |= view.pods.owned_by(&set.meta.uid).any(|pod| !pod.is_finished());
     }
+
     if has_old_pods {
         return;
     }

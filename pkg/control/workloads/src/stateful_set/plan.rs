@@ -27,6 +27,7 @@ pub(crate) fn plan(view: &View, set: &StatefulSet, now: Timestamp) -> Outcome {
     let controller = set.controller();
     let (claimed, operations) = controller.claim(POD, &view.pods);
     outcome.operations = operations;
+
     let pods: Pods<'_> = claimed
         .into_iter()
         .filter_map(|pod| Some((set.ordinal(&pod.meta.key.name)?, pod)))
@@ -38,6 +39,7 @@ pub(crate) fn plan(view: &View, set: &StatefulSet, now: Timestamp) -> Outcome {
     let mut labels = set.spec.template.labels();
     labels.insert(LABEL_HASH.to_string(), hash.clone());
     let name = format!("{}-{hash}", set.meta.key.name);
+
     let update = match history.current(
         &controller,
         &set.spec.template,
@@ -153,6 +155,7 @@ impl Rollout<'_> {
                 return false;
             }
         }
+
         is_complete || is_parallel
     }
 
@@ -198,6 +201,7 @@ impl Rollout<'_> {
             .iter()
             .find(|(_, pod)| !self.is_available(pod))
             .map(|(ordinal, _)| **ordinal);
+
         for (ordinal, pod) in surplus.iter().rev() {
             let is_parallel = self.set.spec.is_parallel();
             if pod.meta.is_terminating {
@@ -206,9 +210,11 @@ impl Rollout<'_> {
                 }
                 continue;
             }
+
             if !is_parallel && !self.is_available(pod) && first_unavailable != Some(**ordinal) {
                 return false;
             }
+
             pods::delete(self.set, &pod.meta, outcome);
             if !is_parallel {
                 return false;
@@ -283,5 +289,6 @@ fn status(
         status.current_replicas = status.updated_replicas;
         status.current_revision.clone_from(&status.update_revision);
     }
+
     status
 }

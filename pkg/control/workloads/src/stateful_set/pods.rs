@@ -28,6 +28,7 @@ pub(super) fn create(
     let set_name = &set.meta.key.name;
     let name = format!("{set_name}-{ordinal}");
     let existing = existing_claims(view, set, ordinal);
+
     // A pod would never start with a claim that is being deleted.
     if existing
         .iter()
@@ -35,6 +36,7 @@ pub(super) fn create(
     {
         return;
     }
+
     for claim in existing {
         retention::report_conflict(set, &name, claim, outcome);
     }
@@ -116,6 +118,7 @@ fn volumes(set: &StatefulSet, ordinal: i32, pod: &Manifest) -> Value {
             volumes.push(volume.clone());
         }
     }
+
     Value::Array(volumes)
 }
 
@@ -137,6 +140,7 @@ pub(super) fn create_claims(view: &View, set: &StatefulSet, ordinal: i32, outcom
         if let Some(owner) = retention::set_reference(set) {
             claim.set_owner(owner);
         }
+
         outcome.add(Operation::create(Kind::PersistentVolumeClaim, claim.into_value()));
     }
 }

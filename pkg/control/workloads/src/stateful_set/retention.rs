@@ -35,6 +35,7 @@ pub(super) fn plan(set: &StatefulSet, pod: &Meta, is_surplus: bool, claim: &Clai
         .iter()
         .filter(|owner| is_own(owner, set, &pod.key.name))
         .collect();
+
     // The claim belongs to an earlier set or pod with the same name, and is left to the garbage collector.
     let is_stale = own
         .iter()
@@ -58,7 +59,7 @@ pub(super) fn plan(set: &StatefulSet, pod: &Meta, is_surplus: bool, claim: &Clai
         })
     };
 
-    // The entries of a strategic merge patch, which leaves all other references in place.
+    // These are the entries of a strategic merge patch, which leaves all other references in place.
     let mut changes = Vec::new();
     let mut is_present = false;
     for owner in own {
@@ -162,6 +163,7 @@ mod tests {
                 "spec": {"containers": [{"name": "c", "image": "i"}]},
             },
         });
+
         cluster.create(
             Kind::StatefulSet,
             json!({"metadata": {"name": "db"}, "spec": spec}),

@@ -127,7 +127,7 @@ pub(crate) struct View {
     pub(crate) create_failures: BTreeMap<Key, String>,
     /// `--default-local-storage-path`, if it is set.
     pub(crate) storage_path: Option<String>,
-    /// `--disable-autoscaler`
+    /// Whether `--disable-autoscaler` is set.
     pub(crate) is_autoscaler_disabled: bool,
 }
 
@@ -340,6 +340,7 @@ impl View {
             let old = self.pods.remove(&key).map(Box::new);
             all.push(ObjectChange::Pod(key, old));
         }
+
         all
     }
 
@@ -415,6 +416,7 @@ fn apply_change<K: kube::Resource, V: Entry>(
                 {
                     continue;
                 }
+
                 if let Some(old) = objects.apply(&key, reduce(&object)) {
                     changes.push((key, old));
                 }

@@ -56,9 +56,11 @@ fn bind_named_volume(view: &View, claim: &Claim, outcome: &mut Outcome) {
                 outcome,
             );
         }
+
         let message = format!("volume {name:?} of spec.volumeName does not exist");
         return outcome.add(Operation::warning("FailedBinding", message));
     };
+
     if volume.meta.undecodable.is_some() {
         return;
     }
@@ -205,6 +207,7 @@ fn bind(claim: &Claim, volume: &Volume, outcome: &mut Outcome) {
         if claim.spec.volume_name.is_empty() {
             annotations.insert(ANNOTATION_BOUND_BY_CONTROLLER, "yes");
         }
+
         // Older servers schedule by this annotation alone.
         if let Some(node) = &volume.spec.provisioned_on {
             annotations.insert(ANNOTATION_SELECTED_NODE, node);

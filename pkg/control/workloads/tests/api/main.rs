@@ -141,6 +141,7 @@ impl Cluster {
             if let Some(found) = check().await {
                 return found;
             }
+
             assert!(begin.elapsed() < TIMEOUT, "timed out: {what}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -248,6 +249,7 @@ async fn deletions_cascade_as_asked() {
         ("foreground", PropagationPolicy::Foreground, 0),
         ("orphan", PropagationPolicy::Orphan, 1),
     ];
+
     for (name, policy, remaining) in policies {
         cluster
             .create("apps", "Deployment", workload(name, &json!({"replicas": 1})))
@@ -265,6 +267,7 @@ async fn deletions_cascade_as_asked() {
             .delete(name, &params)
             .await
             .unwrap();
+
         cluster
             .wait_until(name, async || {
                 cluster.list("apps", "Deployment").await.is_empty()
@@ -460,6 +463,7 @@ async fn define_kind(cluster: &Cluster, kind: &str, subresources: Value) {
             "versions": [version],
         },
     });
+
     let gvk = GroupVersionKind::gvk("apiextensions.k8s.io", "v1", "CustomResourceDefinition");
     let definitions: Api<DynamicObject> = Api::all_with(cluster.client.clone(), &ApiResource::from_gvk(&gvk));
     let definition = serde_json::from_value(definition).unwrap();
@@ -487,6 +491,7 @@ async fn create_custom_workload(cluster: &Cluster, kind: &str, name: &str) {
         "uid": uid,
         "controller": true,
     });
+
     for index in 0..3 {
         let metadata =
             json!({"name": format!("{name}-{index}"), "labels": labels, "ownerReferences": [owner]});
@@ -495,6 +500,7 @@ async fn create_custom_workload(cluster: &Cluster, kind: &str, name: &str) {
             .create("", "Pod", json!({"metadata": metadata, "spec": spec}))
             .await;
     }
+
     let spec = json!({"selector": {"matchLabels": labels}, "maxUnavailable": 1});
     let budget = json!({"metadata": {"name": name}, "spec": spec});
     cluster.create("policy", "PodDisruptionBudget", budget).await;
@@ -516,7 +522,7 @@ async fn wait_for_budget(cluster: &Cluster, name: &str, field: &str, expected: V
 async fn budgets_and_autoscalers_use_the_scale_of_a_custom_kind() {
     let cluster = Cluster::start().await;
     let scale = json!({"specReplicasPath": ".spec.size", "statusReplicasPath": ".status.size"});
-    // The name of a built-in kind, as in OpenKruise.
+    // The custom kind has the name of a built-in kind, as in OpenKruise.
     define_kind(&cluster, "StatefulSet", json!({"scale": scale})).await;
     define_kind(&cluster, "Fleet", json!({})).await;
     create_custom_workload(&cluster, "StatefulSet", "db").await;
@@ -524,6 +530,7 @@ async fn budgets_and_autoscalers_use_the_scale_of_a_custom_kind() {
 
     let status = wait_for_budget(&cluster, "db", "/disruptionsAllowed", json!(1)).await;
     assert_eq!(status["expectedPods"], 3);
+
     let failure = json!("fleets.example.com does not implement the scale subresource");
     let failed = wait_for_budget(&cluster, "unscaled", "/conditions/0/message", failure).await;
     assert_eq!(failed["disruptionsAllowed"], 0);
@@ -601,6 +608,7 @@ async fn a_stateful_set_adds_and_removes_only_its_own_reference() {
                 json!({"spec": {"replicas": replicas}}),
             )
             .await;
+
         let check = async || {
             let claim = cluster.get("", "PersistentVolumeClaim", "data-db-0").await;
             claim["metadata"]["ownerReferences"]

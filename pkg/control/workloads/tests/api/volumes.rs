@@ -51,6 +51,7 @@ impl Storage {
         let storage = Self {
             cluster: Cluster::start().await,
         };
+
         // This class appears after the initial lists. The controller pauses the volumes that those contain.
         storage
             .wait_for(CLASS, "local-path", "/allowVolumeExpansion", json!(true))
@@ -94,7 +95,7 @@ impl Storage {
             .unwrap();
     }
 
-    /// Null if the object does not exist.
+    /// Returns an object, or null if it does not exist.
     async fn get(&self, kind: &str, name: &str) -> Value {
         json!(self.api(kind).get_opt(name).await.unwrap())
     }
@@ -247,6 +248,7 @@ async fn a_volume_follows_its_pod_after_the_kubelet_has_unmounted_it() {
     storage
         .wait_for_event("new", "FailedAttachVolume", "already used by pod(s) old")
         .await;
+
     storage.delete(POD, "old").await;
     storage
         .wait_for_event("new", "FailedAttachVolume", "already exclusively attached")
@@ -315,6 +317,7 @@ async fn a_claim_its_volume_and_its_class_are_deleted_after_their_pod() {
         "parameters": {"iops": "500"},
     });
     storage.create(ATTRIBUTES_CLASS, class).await;
+
     storage.provision("data").await;
     storage
         .patch(

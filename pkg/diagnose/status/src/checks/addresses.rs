@@ -201,6 +201,7 @@ fn not_advertised(
         let remedy = "create a BGPAdvertisement that selects the pool and the Service";
         return Finding::new(Id::AddressNotAdvertised, object, cause).remedy(remedy);
     }
+
     Finding::new(Id::AddressRouted, object, cause)
 }
 
@@ -335,12 +336,14 @@ fn pools_outside_networks(view: &ClusterView, networks: &Networks) -> Vec<Findin
                 "IPAddressPool {key}: {first}-{last} is in no node's network: {}",
                 networks.text(first)
             );
+
             let edit = format!("kubectl -n {} edit ipaddresspool {}", key.namespace, key.name);
             let remedy = Remedy::with_command("correct spec.addresses", edit);
             let object = ObjectRef::new("IPAddressPool", key);
             found.push(Finding::new(Id::PoolOutsideNodeNetworks, object, cause).remedy(remedy));
         }
     }
+
     found
 }
 
@@ -382,5 +385,6 @@ fn check_configuration(view: &ClusterView) -> Vec<Finding> {
         );
         found.push(finding.remedy(format!("it belongs in the namespace {NAMESPACE_METALLB:?}")));
     }
+
     found
 }

@@ -73,11 +73,13 @@ pub(super) fn check(routing: &RoutingObjects, backend_findings: &[Finding]) -> V
                 } else {
                     Id::RouteInvalid
                 };
+
                 let predicate = format!("has an invalid reference: {}", condition.message());
                 found.push(route_finding(id, &object, &predicate));
             }
         }
     }
+
     found
 }
 
@@ -132,6 +134,7 @@ fn gateway_findings(gateway: &DynamicObject) -> Vec<Finding> {
     {
         found.push(gateway_finding(Id::GatewayNotProgrammed, &key, why));
     }
+
     found
 }
 
@@ -197,6 +200,7 @@ pub(super) fn backends(routing: &RoutingObjects, index: &ServiceIndex<'_>) -> Ve
             }
         }
     }
+
     found
 }
 

@@ -75,6 +75,7 @@ pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
         );
         found.push(Finding::new(Id::JoinedWithServerToken, ObjectRef::cluster(), cause).remedy(remedy));
     }
+
     found
 }
 
@@ -131,6 +132,7 @@ fn condition_findings(view: &ClusterView, node: &Node) -> Vec<Finding> {
         let cause = format!("proxy mode: {}", proxy.message.as_deref().unwrap_or_default());
         found.push(Finding::of_node(Id::ProxyModeFallback, name, cause));
     }
+
     found
 }
 
@@ -144,6 +146,7 @@ fn is_down(cluster: &Cluster, name: &str, error: &QueryError) -> bool {
         QueryError::Failed { .. } => has_external_api_server(cluster),
         QueryError::Forbidden | QueryError::NotRoot | QueryError::TooOld { .. } => false,
     };
+
     if !is_unresponsive {
         return false;
     }
@@ -198,7 +201,7 @@ pub(super) fn serves_dns(node: &Node) -> bool {
     }
 }
 
-/// `Ready`, or `NotReady` with the reason.
+/// Returns `Ready`, or `NotReady` with the reason.
 pub(crate) fn node_state(node: &Node) -> String {
     match node::ready(node) {
         Some(condition) if ConditionStatus::True.matches(&condition.status) => "Ready".to_string(),

@@ -83,6 +83,7 @@ pub(super) fn check(view: &ClusterView, node_findings: &[Finding]) -> Vec<Findin
         failing.retain(|pair| !pair.any(|member| member == node));
         found.push(broken_path_finding(view, &node, &peers));
     }
+
     found
 }
 
@@ -197,6 +198,7 @@ fn broken_path_finding(view: &ClusterView, node: &str, peers: &[String]) -> Find
                 .is_none_or(|evidence| evidence.host.is_none())
         })
         .collect();
+
     let checked = match &uninspected[..] {
         [] => "no route, routing rule or firewall of these hosts explains it".to_string(),
         names => format!("the routes of {} were not checked", abbreviated_list(names)),

@@ -47,7 +47,7 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Pol
     let mut backends = ingress_backends(&ingresses, index);
     backends.extend(gateways::backends(routing, index));
 
-    // One finding for all paths of a route with the same cause.
+    // All paths of a route with the same cause share one finding.
     let mut by_cause: BTreeMap<_, Vec<&RouteBackend>> = BTreeMap::new();
     for backend in &backends {
         if let Some(defect) = defect(backend, policies) {
@@ -86,6 +86,7 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Pol
             format!("routes not checked: {why}"),
         ));
     }
+
     found
 }
 
@@ -193,6 +194,7 @@ fn denial(endpoints: &[SocketAddr], policies: &Policies) -> Option<Defect> {
         .filter_map(|endpoint| policies.denies_ingress(*endpoint))
         .collect();
     let first = denials.first()?;
+
     let (id, extent) = if denials.len() == endpoints.len() {
         (Id::RouteDenied, "all")
     } else {
@@ -256,6 +258,7 @@ fn ingress_view(routing: &RoutingObjects, index: &ServiceIndex<'_>) -> View {
         let service = index.get(&key).map(view::Service::of);
         view.services.set(key, service);
     }
+
     view
 }
 
@@ -306,6 +309,7 @@ fn ingress_backends(view: &View, index: &ServiceIndex<'_>) -> Vec<RouteBackend> 
             .default_backend
             .as_ref()
             .is_some_and(|backend| backend.endpoints.is_ok());
+
         found.push(RouteBackend {
             is_optional: has_fallback && route.backend.endpoints.is_err(),
             ..served_backend(route, scheme, &route.ingress, &route.backend)
@@ -342,6 +346,7 @@ fn ingress_backends(view: &View, index: &ServiceIndex<'_>) -> Vec<RouteBackend> 
             }
         }
     }
+
     found
 }
 
@@ -405,6 +410,7 @@ fn missing_class(view: &View, key: &ObjectKey, ingress: &Ingress, own: &BTreeSet
             if is_claimed && name != OWN_CLASS {
                 return None;
             }
+
             format!("its IngressClass {name} does not exist")
         }
         ClassName::Spec(_) if ingress.addresses.is_empty() => view.withheld(&ingress.class)?,
@@ -416,6 +422,7 @@ fn missing_class(view: &View, key: &ObjectKey, ingress: &Ingress, own: &BTreeSet
             if may_serve {
                 return None;
             }
+
             "it has no class, and no IngressClass is the default".to_string()
         }
         ClassName::Spec(_) | ClassName::Annotation(_) | ClassName::Default => return None,
@@ -488,6 +495,7 @@ fn failing_routes(view: &ClusterView, backends: &[RouteBackend], known: &[Findin
             ..Finding::new(Id::RouteFailing, object, cause).remedy(remedy)
         });
     }
+
     found
 }
 

@@ -197,6 +197,7 @@ impl Evaluator<'_> {
         let pod_network_source = node_source.filter(|ip| self.cluster.is_of_pods(*ip));
         let mut is_preserved = false;
         let mut translated: Vec<IpAddr> = Vec::new();
+
         for (index, endpoint) in connection.endpoints.iter().enumerate() {
             match connection.seen_as(origin, endpoint, |ip| self.cluster.is_of_pods(ip)) {
                 // Connections of a node to Services have a source address from its pod network, if it has
@@ -224,6 +225,7 @@ impl Evaluator<'_> {
         } else {
             "the endpoint".to_string()
         };
+
         let source = match origin {
             Origin::Node { .. } if connection.frontend.is_none() => {
                 node_source.or_else(|| origin.address(v6))
@@ -234,6 +236,7 @@ impl Evaluator<'_> {
             Some(ip) => format!("{ip}, the client's own address"),
             None => "the client's own address".to_string(),
         };
+
         let node = connection
             .node
             .as_deref()
@@ -340,6 +343,7 @@ pub(super) fn asymmetric_reply(
     if reply.gateway.is_none() || reply.arrives_on == reply.leaves_through {
         return None;
     }
+
     Some(reply.asymmetry_reason(
         &observed.node,
         client,

@@ -86,6 +86,7 @@ impl Evaluator<'_> {
             if observed.has_reached(*at) || is_broken(broken, endpoint) {
                 continue;
             }
+
             let reason = port_closed(endpoint, connection, open);
             self.checks.push(Check::failed(Stage::Endpoint, &reason));
             broken.push(BrokenEndpoint {

@@ -86,6 +86,7 @@ impl<'a> Evaluator<'a> {
             let mut checks = round_trip.map_or_else(Vec::new, |round_trip| {
                 round_trip_checks(round_trip, &endpoint.to_string(), Stage::Request, Stage::Reply)
             });
+
             match fault {
                 Some(reason) => {
                     // The fault replaces the step that reports the drop.
@@ -202,6 +203,7 @@ impl<'a> Evaluator<'a> {
         if reason.node() != Some(self.node) || !reason.is_any(LEFTOVER_SYMPTOMS) {
             return;
         }
+
         if let Some(cause) = observed.faults.iter().find_map(|fault| fault.cause.as_ref()) {
             reason.text += &format!("; its agent reports: {cause}");
         }

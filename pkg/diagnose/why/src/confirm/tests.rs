@@ -92,6 +92,7 @@ fn cluster() -> Cluster {
             "conditions": [{"type": "Ready", "status": "True"}],
         },
     });
+
     Cluster {
         nodes: vec![node(1), node(2)],
         pods: vec![object(pod)],
@@ -147,6 +148,7 @@ fn report(
     };
     let mut observed = Observations::on("n1", agent);
     observed.frontend = Some(FrontendState::Held(None));
+
     let evidence = PathEvidence {
         to: [(ENDPOINT.parse().unwrap(), round_trip.clone())].into(),
         attempt: Some(round_trip),
@@ -156,6 +158,7 @@ fn report(
         }),
         ..PathEvidence::default()
     };
+
     let plan = plan(cluster, &source.parse().unwrap(), &target.parse().unwrap());
     assess(cluster, plan, Some(&observed), Some(&evidence))
 }
@@ -382,7 +385,7 @@ fn ports_of_nodes_and_gateways_are_targets() {
         assert_eq!(server(target), ENDPOINT.parse().ok(), "{target}");
     }
 
-    // The host's own programs.
+    // These connections reach the host's own programs.
     assert_eq!(server("n1:9100"), "192.0.2.1:9100".parse().ok());
     assert_eq!(server("n2:9100/udp"), "192.0.2.2:9100".parse().ok());
     assert_eq!(server("gateway/web:80"), None);
@@ -500,6 +503,7 @@ fn a_load_balancer_may_omit_a_further_address() {
         svcnet_model::node_addresses::ANNOTATION_PORTS.to_string(),
         json!({"default/web": {"ports": ["80/TCP"]}}).to_string(),
     );
+
     let program = json!({
         "programs": [{"address": "100.64.0.1", "description": "the program nginx", "isListening": true}],
     });

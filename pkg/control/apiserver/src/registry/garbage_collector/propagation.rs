@@ -20,6 +20,7 @@ impl Propagation {
     pub(crate) fn of(options: &Value) -> Result<Self, ApiError> {
         let orphans = options["orphanDependents"].as_bool();
         let policy = options["propagationPolicy"].as_str();
+
         match (policy, orphans) {
             (Some(policy), Some(_)) => {
                 let detail = "orphanDependents and deletionPropagation cannot be both set";

@@ -205,6 +205,7 @@ impl<'a> Mutator<'a> {
     ) -> Result<Option<Value>, ApiError> {
         let context = self.context;
         let policy = invocation.policy;
+
         let mut mutated = None;
         for index in 0..policy.mutation_count() {
             let objects = Objects {
@@ -223,6 +224,7 @@ impl<'a> Mutator<'a> {
                 Err(Failure::Policy(why)) => self.fail(policy, Some(invocation.binding), &why),
                 Err(Failure::Request(error)) => return Err(error),
             }
+
             tokio::task::yield_now().await;
         }
 

@@ -37,6 +37,7 @@ impl Backend {
         let ca = published["data"]["requestheader-client-ca-file"]
             .as_str()
             .unwrap();
+
         let mut roots = rustls::RootCertStore::empty();
         roots
             .add(CertificateDer::from_pem_slice(ca.as_bytes()).unwrap())
@@ -58,6 +59,7 @@ impl Backend {
             certificate: certified.cert.pem(),
             hangs: Arc::default(),
         };
+
         let acceptor = TlsAcceptor::from(Arc::new(tls.unwrap()));
         let hangs = backend.hangs.clone();
         tokio::spawn(async move {
@@ -101,6 +103,7 @@ async fn serve(acceptor: TlsAcceptor, stream: TcpStream, hangs: Arc<AtomicBool>)
     let Ok(stream) = acceptor.accept(stream).await else {
         return;
     };
+
     let requests = AtomicUsize::new(0);
     let service = hyper::service::service_fn(move |request: Request<Incoming>| {
         let hangs = hangs.load(Ordering::Relaxed);
@@ -109,15 +112,18 @@ async fn serve(acceptor: TlsAcceptor, stream: TcpStream, hangs: Arc<AtomicBool>)
             if hangs {
                 std::future::pending::<()>().await;
             }
-            // Closes an idle connection just as a request arrives.
+
+            // The server closes an idle connection just as a request arrives.
             if earlier > 0 && request.uri().path().ends_with("/closing") {
                 return Err(io::Error::other("closing"));
             }
+
             let mut response = respond(request);
             response.headers_mut().insert(EARLIER_REQUESTS, earlier.into());
             Ok(response)
         }
     });
+
     let http = hyper::server::conn::http1::Builder::new();
     _ = http
         .serve_connection(TokioIo::new(stream), service)
@@ -163,6 +169,7 @@ fn respond(request: Request<Incoming>) -> Response<Body> {
             json!({"method": request.method().as_str(), "uri": uri, "headers": headers})
         }
     };
+
     Response::new(document.to_string().into())
 }
 

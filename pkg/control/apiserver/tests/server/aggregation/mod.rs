@@ -44,7 +44,7 @@ async fn wait_for_reason(server: &TestServer, name: &str, reason: &str) {
     .await;
 }
 
-/// A group's versions in aggregated discovery.
+/// Returns the versions of a group in aggregated discovery.
 async fn discovered_versions(server: &TestServer, group: &str) -> Value {
     let reply = server
         .http_raw(Method::GET, "/apis", &[("accept", AGGREGATED)], "")
@@ -153,6 +153,7 @@ async fn large_objects_of_a_backend_are_owners() {
     let server = TestServer::start().await;
     let backend = Backend::start(&server).await;
     let maps = "/api/v1/namespaces/default/configmaps";
+
     for (name, uid) in [("kept", "listed"), ("orphan", "replaced")] {
         let owner =
             json!({"apiVersion": "nets.example.com/v1beta1", "kind": "Net", "name": "listed", "uid": uid});
@@ -172,6 +173,7 @@ async fn large_objects_of_a_backend_are_owners() {
 async fn a_backend_sees_the_selector_that_was_authorized() {
     let server = TestServer::start().await;
     Backend::start(&server).await.register(&server, GROUP).await;
+
     let mut only_cod = rule(&["list"], GROUP, &["fish"]);
     only_cod["resourceNames"] = json!(["cod"]);
     grant(&server, "angler", "alice", json!([only_cod])).await;
@@ -198,6 +200,7 @@ async fn a_backend_sees_the_selector_that_was_authorized() {
 async fn watches_and_upgraded_connections_last_until_shutdown() {
     let server = TestServer::start().await;
     Backend::start(&server).await.register(&server, GROUP).await;
+
     let mut watch = server.watch(&format!("{FISH}?watch=1")).await;
     assert_eq!(watch.next_named().await, NamedEvent::new(EventType::Added, "cod"));
 
@@ -226,6 +229,7 @@ async fn discovery_includes_a_backend_and_does_not_wait_for_it() {
     let server = TestServer::start().await;
     let backend = Backend::start(&server).await;
     backend.register(&server, GROUP).await;
+
     let version = &discovered_versions(&server, GROUP).await[0];
     assert_eq!(version["freshness"], "Current");
     assert_eq!(
@@ -395,6 +399,7 @@ async fn invalid_api_services_are_refused() {
 async fn a_backend_trusts_the_server_after_a_restart() {
     let server = TestServer::start().await;
     Backend::start(&server).await.register(&server, GROUP).await;
+
     let before = server.get(AUTHENTICATION).await.body;
     assert_ne!(
         before["data"]["client-ca-file"],
@@ -460,6 +465,7 @@ async fn custom_kinds_are_discovered_and_published() {
             .code,
         304
     );
+
     assert_eq!(
         server.delete(&format!("{DEFINITIONS}/eels.{GROUP}")).await.code,
         200
@@ -505,6 +511,7 @@ async fn viewers_and_controllers_reach_aggregated_objects_but_open_no_sessions()
     let backend = Backend::start(&server).await;
     backend.register(&server, GROUP).await;
     create(&server, API_SERVICES, backend.api_service("apps")).await;
+
     let viewer = Actor::user(&server, "alice").in_group("svcnet:viewers");
     let controller = Actor::user(&server, "controller").in_group("system:controller");
 

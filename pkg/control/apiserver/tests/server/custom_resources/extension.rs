@@ -45,6 +45,7 @@ pub(super) async fn start(server: &TestServer) {
         .with_no_client_auth()
         .with_single_cert(vec![certified.cert.der().clone()], key);
     let acceptor = TlsAcceptor::from(Arc::new(tls.unwrap()));
+
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
@@ -57,6 +58,7 @@ pub(super) async fn start(server: &TestServer) {
     let spec = json!({"type": "ExternalName", "externalName": "localhost"});
     let service = json!({"metadata": {"name": "backend"}, "spec": spec});
     create(server, "/api/v1/namespaces/default/services", service).await;
+
     let api_service = json!({
         "metadata": {"name": "v1.example.com"},
         "spec": {
@@ -120,6 +122,7 @@ impl Storage {
     fn handle(&mut self, method: Method, path: &str, mut body: Value) -> Response<Body> {
         let revision = self.events.borrow().len();
         let name = path.rsplit('/').next().unwrap();
+
         match (method, name, self.objects.get(name).cloned()) {
             (Method::GET, "v1", _) => {
                 let verbs = ["create", "delete", "get", "list", "patch", "watch"];

@@ -86,12 +86,14 @@ async fn check_policies(server: &TestServer) {
             server
                 .delete(&format!("{owner}?propagationPolicy={}", policy_name(&policy)))
                 .await;
+
             if matches!(policy, PropagationPolicy::Orphan) {
                 wait_for_deletion(server, &owner).await;
                 let kept = server.get(&dependent).await.body["metadata"].take();
                 assert!(kept["ownerReferences"].is_null(), "{kept}");
                 assert!(kept["deletionTimestamp"].is_null(), "{kept}");
                 assert_eq!(kept["finalizers"], json!(["example.com/hold"]));
+
                 server.delete(&dependent).await;
             } else {
                 wait_until("the dependent is deleted", async || {
@@ -188,6 +190,7 @@ async fn a_definition_says_nothing_about_the_owners_of_an_unavailable_backend() 
 async fn dependents_are_orphaned_after_their_api_service_is_repaired() {
     let server = TestServer::start().await;
     extension::start(&server).await;
+
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"count/widgets.example.com": "9"}}});
     create(&server, QUOTAS, quota).await;
     let reference = create_and_reference(&server, CONFIG_MAPS, json!({"name": "owner"})).await;
@@ -214,8 +217,10 @@ async fn dependents_are_orphaned_after_their_api_service_is_repaired() {
 
     // Nothing shows that the watches have followed the change.
     tokio::time::sleep(Duration::from_secs(1)).await;
+
     let owner = format!("{CONFIG_MAPS}/owner");
     server.delete(&format!("{owner}?propagationPolicy=Orphan")).await;
+
     merge(
         &server,
         &api_service,

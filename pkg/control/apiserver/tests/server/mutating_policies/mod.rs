@@ -61,6 +61,7 @@ fn matching(resource: &str) -> Value {
 async fn policies_precede_webhooks_and_both_are_reinvoked_once() {
     let server = TestServer::start().await;
     let mock = Mock::start().await;
+
     for (name, reinvocation) in [("q", "Never"), ("p", "IfNeeded")] {
         let append =
             format!("Object{{data: {{'a': object.data.a + ' {name}:' + object.data.?w.orValue('unset')}}}}");
@@ -96,6 +97,7 @@ async fn selectors_see_the_object_before_all_policies_and_conditions_the_mutated
     let no_patch = json!({});
     let selector = json!({"matchResources": {"objectSelector": {"matchLabels": {"mutated": "yes"}}}});
     let condition = json!({"matchConditions": [{"name": "a", "expression": "has(object.metadata.labels)"}]});
+
     install(&server, "a", &[LABEL], &no_patch, &no_patch).await;
     install(
         &server,
@@ -191,6 +193,7 @@ async fn the_author_must_be_able_to_read_the_parameters() {
     create(&server, &format!("{RBAC}/clusterroles"), role).await;
     let author = binding("author", "alice", "ClusterRole", "author");
     create(&server, &format!("{RBAC}/clusterrolebindings"), author).await;
+
     let alice = Actor::user(&server, "alice");
 
     let policies = format!("{REGISTRATION}/{POLICIES}");

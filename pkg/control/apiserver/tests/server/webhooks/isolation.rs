@@ -15,7 +15,7 @@ fn api_service(group: &str) -> Value {
     json!({"metadata": {"name": format!("v1.{group}")}, "spec": spec})
 }
 
-/// A custom kind with one object in an old version, and a conversion webhook that hangs.
+/// Defines a custom kind with one object in an old version, and a conversion webhook that hangs.
 async fn define_unconvertible(server: &TestServer, mock: &Mock) {
     let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     let schema = json!({"openAPIV3Schema": {"type": "object"}});
@@ -23,10 +23,12 @@ async fn define_unconvertible(server: &TestServer, mock: &Mock) {
         {"name": "v1", "served": true, "storage": true, "schema": schema},
         {"name": "v2", "served": true, "storage": false, "schema": schema},
     ]);
+
     let webhook = json!({
         "clientConfig": mock.webhook("a", "/hang")["clientConfig"],
         "conversionReviewVersions": ["v1"],
     });
+
     let definition = json!({
         "metadata": {"name": "widgets.example.com"},
         "spec": {
@@ -57,6 +59,7 @@ async fn the_server_restarts_and_repairs_its_objects_although_every_extension_is
     let server = TestServer::start().await;
     let mock = Mock::start().await;
     define_unconvertible(&server, &mock).await;
+
     let dead = json!({"spec": {"service": {"namespace": "default", "name": "absent"}}});
     create(
         &server,
@@ -65,7 +68,7 @@ async fn the_server_restarts_and_repairs_its_objects_although_every_extension_is
     )
     .await;
 
-    // A group that only an earlier release served.
+    // This APIService is for a group that only an earlier release served.
     let former = json!({"metadata": {"labels": {"kube-aggregator.kubernetes.io/automanaged": "onstart"}}});
     create(
         &server,
@@ -95,6 +98,7 @@ async fn the_server_restarts_and_repairs_its_objects_although_every_extension_is
         .await
         .body;
     assert_eq!(service["spec"]["clusterIP"], dns);
+
     server
         .get(&format!("{API_SERVICES}/v1.former.example.com"))
         .await

@@ -23,6 +23,7 @@ async fn rules_and_selectors_choose_the_requests() {
     let server = TestServer::start().await;
     let mock = Mock::start().await;
     let selector = json!({"matchLabels": {"chosen": "yes"}});
+
     let webhooks = [
         named_webhook(&mock, "cluster", json!({"rules": rules_with_scope("Cluster")})),
         named_webhook(
@@ -39,6 +40,7 @@ async fn rules_and_selectors_choose_the_requests() {
         named_webhook(&mock, "object", json!({"objectSelector": selector})),
     ];
     configure(&server, MUTATING, &webhooks).await;
+
     let labeled = json!({"metadata": {"name": "a", "labels": {"chosen": "yes"}}});
 
     // A Namespace is selected by its own labels.
@@ -73,6 +75,7 @@ async fn an_equivalent_request_is_converted_both_ways() {
     let exact = merged(mock.webhook("exact", "/allow"), &json!({"matchPolicy": "Exact"}));
     let webhooks = [mock.webhook("a", "/reply"), exact].map(|webhook| merged(webhook, &for_v1));
     configure(&server, MUTATING, &webhooks).await;
+
     mock.reply_with_patch(
         &json!([{"op": "add", "path": "/spec/targetCPUUtilizationPercentage", "value": 42}]),
     );
@@ -98,6 +101,7 @@ async fn an_equivalent_request_is_converted_both_ways() {
 async fn a_subresource_has_its_own_kind() {
     let server = TestServer::start().await;
     let mock = Mock::start().await;
+
     let pod =
         json!({"metadata": {"labels": {"a": "a"}}, "spec": {"containers": [{"name": "a", "image": "a"}]}});
     let path = format!("{DEFAULT}/replicationcontrollers");
@@ -107,6 +111,7 @@ async fn a_subresource_has_its_own_kind() {
         json!({"metadata": {"name": "a"}, "spec": {"template": pod}}),
     )
     .await;
+
     create(
         &server,
         &format!("{DEFAULT}/pods"),
@@ -198,6 +203,7 @@ async fn match_conditions_see_the_request_and_the_authorizer() {
             &[conditional_webhook(&mock, &expressions, policy)],
         )
         .await;
+
         let status = try_create_config_map(&server).await.assert_code(code);
         assert_eq!(mock.paths().len(), 0);
         let expected = "is forbidden: expression 'object.spec.x == 1' resulted in error: no such key: spec";

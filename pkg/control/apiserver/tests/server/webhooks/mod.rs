@@ -231,6 +231,7 @@ async fn mutating_webhooks_run_in_order_and_are_reinvoked_once() {
     )
     .await;
     configure(&server, VALIDATING, &[mock.webhook("v", "/allow")]).await;
+
     let first = json!({"metadata": {"name": "first"}, "webhooks": [mock.webhook("z", "/set/z")]});
     create(&server, &format!("{REGISTRATION}/{MUTATING}"), first).await;
 

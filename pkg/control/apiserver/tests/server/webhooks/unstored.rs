@@ -43,6 +43,7 @@ async fn reviews_pass_webhooks_but_no_policies() {
         let review = json!({"spec": spec});
         mock.reply(json!({"allowed": true}));
         create(&server, &path, review.clone()).await;
+
         let request = mock.calls().remove(0).review["request"].take();
         assert_eq!(request["kind"]["kind"], kind);
         assert_eq!(request["operation"], "CREATE");
@@ -87,6 +88,7 @@ async fn the_resource_bindings_assigns_a_pod() {
     let server = TestServer::start().await;
     let pod = json!({"metadata": {"name": "a"}, "spec": {"containers": [{"name": "a", "image": "a"}]}});
     create(&server, &format!("{DEFAULT}/pods"), pod).await;
+
     let bindings = format!("{DEFAULT}/bindings");
     let binding = json!({"metadata": {"name": "a"}, "target": {"name": "n1"}});
 
@@ -98,6 +100,7 @@ async fn the_resource_bindings_assigns_a_pod() {
         let wrong = merged(binding.clone(), &json!({"metadata": metadata}));
         assert_eq!(server.post(&bindings, &wrong).await.code, code, "{metadata}");
     }
+
     assert_eq!(server.get(&bindings).await.code, 405);
     assert_eq!(server.post("/api/v1/bindings", &binding).await.code, 405);
 
@@ -118,6 +121,7 @@ async fn the_resource_bindings_assigns_a_pod() {
         &json!({"rules": rules("", "v1", "bindings")}),
     );
     configure(&server, MUTATING, &[webhook]).await;
+
     mock.reply_with_patch(&json!([{"op": "add", "path": "/target/name", "value": "n2"}]));
     assert_eq!(scheduler.post(&bindings, &binding).await.code, 201);
     assert_eq!(mock.calls()[0].review["request"]["name"], "a");

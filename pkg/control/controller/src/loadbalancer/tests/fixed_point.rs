@@ -49,7 +49,7 @@ struct ServiceSpec {
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Access {
     All,
-    /// Only for Services that name it.
+    /// The pool is only for Services that name it.
     Named,
     Namespace,
     NamespaceLabel,
@@ -72,6 +72,7 @@ fn service_spec() -> impl Strategy<Value = ServiceSpec> {
         &["10.96.0.9", "fd00:96::9"],
         &["fd00:96::9", "10.96.0.9"],
     ]);
+
     let ports = subsequence(vec![("TCP", 53), ("UDP", 53), ("TCP", 80)], 1..3);
     let requests = select(vec![
         "10.0.0.1",
@@ -81,8 +82,10 @@ fn service_spec() -> impl Strategy<Value = ServiceSpec> {
         "10.9.9.9",
         "bad",
     ]);
+
     let addresses = prop_oneof![4 => Just(None), 1 => requests.prop_map(Some)];
     let pool = prop_oneof![3 => Just(None), 1 => select(vec!["a", "b", "none"]).prop_map(Some)];
+
     let flags = (
         prop::bool::weighted(0.9),
         any::<bool>(),
@@ -90,6 +93,7 @@ fn service_spec() -> impl Strategy<Value = ServiceSpec> {
         any::<bool>(),
     );
     let sharing = select(vec!["", "k", "k", "m"]);
+
     (families, ports, addresses, pool, flags, sharing).prop_map(
         |(families, ports, addresses, pool, flags, sharing)| {
             let (is_load_balancer, prefers_dual_stack, is_local, is_front) = flags;
@@ -251,6 +255,7 @@ impl Cluster {
             Access::NamespaceLabel => json!({"namespaceSelectors": team}),
             Access::ServiceLabel => json!({"serviceSelectors": [{"matchLabels": {"tier": "front"}}]}),
         };
+
         let ranges: Vec<String> = addresses.iter().map(|ip| format!("{ip}-{ip}")).collect();
         object!({
             "metadata": {"name": name, "namespace": "metallb-system", "uid": name},
@@ -353,6 +358,7 @@ impl Cluster {
                 self.observe(Event::Service(Change::Apply(service)));
             }
         }
+
         panic!("the Services never settle");
     }
 
@@ -447,6 +453,7 @@ impl Cluster {
             let missing = families.difference(&assigned_families);
             let free_families = self.free_families(pool_of(first)?, service);
             let could_have = missing.into_iter().any(|family| free_families.contains(family));
+
             if !spec.prefers_dual_stack {
                 return Some(Violation::LacksFamily);
             }

@@ -9,7 +9,7 @@ impl Fixture {
         self.observe(Event::Reserved(Change::Apply(Arc::new(map))));
     }
 
-    /// The Node `n1`, with addresses by their type.
+    /// Applies the Node `n1`, with addresses by their type.
     fn node(&mut self, status: &[(&str, &str)], host_addresses: &str) {
         let mut metadata = self.meta("n1");
         metadata["annotations"] = json!({"svcnet.io/host-addresses": host_addresses});
@@ -119,6 +119,7 @@ async fn special_addresses_are_never_assigned() {
         } else {
             "10.96.0.9"
         };
+
         let mut fixture = Fixture::new();
         fixture.pool("p", &[range]);
         fixture.service("a", json!({}), json!({"clusterIPs": [cluster_ip]}));

@@ -26,6 +26,7 @@ fn node(name: &str, more: Value) -> Candidate {
         "osImage": "",
         "systemUUID": "",
     });
+
     let zone = if name < "c" { "west" } else { "east" };
     let mut node = json!({
         "metadata": {"name": name, "labels": {"zone": zone, "host": name, "disk": "ssd"}},
@@ -56,6 +57,7 @@ fn pod(spec: Value) -> (PodInfo, Constraints) {
     if !pod["spec"]["containers"].is_array() {
         pod["spec"]["containers"] = json!([{"name": "c"}]);
     }
+
     let pod: PodWithRequests = serde_json::from_value(pod).unwrap();
     let pod_info = PodInfo::of(&pod);
     let constraints = Constraints::of(&pod, &pod_info);
@@ -81,7 +83,7 @@ fn schedule(spec: Value, nodes: &[(&str, Candidate)], others: &[(&str, Value)]) 
     try_schedule(spec, nodes, others).unwrap()
 }
 
-/// The message that users get.
+/// Returns the message that users get.
 fn why_unschedulable(spec: Value, nodes: &[(&str, Candidate)], others: &[(&str, Value)]) -> String {
     try_schedule(spec, nodes, others).unwrap_err().to_string()
 }
@@ -162,6 +164,7 @@ fn the_emptiest_node_that_fits_is_chosen() {
         why_unschedulable(json!({"nodeSelector": {"disk": "tape"}}), &three_nodes(), &[]),
         "0/3 nodes are available: 3 node(s) didn't match Pod's node affinity/selector."
     );
+
     let message = why_unschedulable(json!({}), &[], &[]);
     assert!(message.starts_with("svcnet runs no containers, and no kubelet"));
 }
@@ -276,7 +279,7 @@ fn pods_join_and_avoid_others() {
     assert_eq!(schedule(affinity("host", "db"), &three_nodes(), &db), "a");
     assert_eq!(schedule(affinity("zone", "db"), &three_nodes(), &db), "b");
 
-    // The first one of a group.
+    // The first pod of a group may have an affinity to the group itself.
     assert_eq!(schedule(affinity("zone", "web"), &three_nodes(), &db), "b");
     assert_eq!(
         why_unschedulable(affinity("zone", "cache"), &three_nodes(), &db),

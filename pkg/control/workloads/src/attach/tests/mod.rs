@@ -14,7 +14,7 @@ const NOWHERE: [&str; 0] = [];
 const ATTACHED: &str = "SuccessfulAttachVolume";
 const FAILED: &str = "FailedAttachVolume";
 
-/// The pod `old` has mounted the disk `a` on `n1`.
+/// Returns a cluster in which the pod `old` has mounted the disk `a` on `n1`.
 fn mounted() -> Cluster {
     let mut cluster = Cluster::new(0);
     cluster.world().create_pod("old", "n1", "a");
@@ -56,6 +56,7 @@ fn a_volume_is_published_once_attached_and_follows_its_pod() {
     let mut cluster = Cluster::new(0);
     cluster.world().create_pod("old", "n1", "a");
     cluster.settle();
+
     let spec = cluster.world().attachment("a", "n1").unwrap()["spec"].clone();
     assert_eq!(
         spec,
@@ -92,6 +93,7 @@ fn only_the_access_modes_allow_a_second_node() {
     ] {
         cluster.world().create_pod(pod, node, claim);
     }
+
     cluster.run();
 
     assert_eq!(attached_to(&cluster), ["n1"]);
@@ -269,6 +271,7 @@ fn pods_learn_why_their_volume_is_not_attached() {
         cluster.advance_clock(seconds);
         cluster.settle();
     }
+
     assert_eq!(
         cluster.count_events(
             "old",
@@ -309,6 +312,7 @@ fn a_creation_holds_the_volume_whatever_its_outcome_and_the_watch() {
                 cluster.restart();
                 cluster.settle();
             }
+
             for _ in 0..40 {
                 cluster.advance_clock(1);
                 cluster.settle_with(&[POD]);
@@ -375,6 +379,7 @@ fn an_undecodable_object_causes_neither_a_detach_nor_a_second_attach() {
             .world()
             .api
             .create(DRIVERS, json!({"metadata": {"name": DRIVER}}));
+
         cluster.world().power_off("n1");
         cluster.world().taint_out_of_service("n1");
         cluster.world().create_pod("twin", "n2", "alias");

@@ -36,7 +36,7 @@ pub(super) struct World {
     pub(super) request_count: usize,
     late_writes: Vec<(Timestamp, Request)>,
     powered_off: BTreeSet<&'static str>,
-    /// By node and handle.
+    /// The stages by node and handle.
     stages: BTreeMap<(&'static str, &'static str), Stage>,
     pod_count: usize,
 }
@@ -140,7 +140,7 @@ impl World {
         self.api.create(POD, pod);
     }
 
-    /// Also registers the Node again, if it was deleted.
+    /// Powers a node on. It also registers the Node again, if it was deleted.
     pub(super) fn power_on(&mut self, node: &'static str) {
         if self.api.get(NODE, node).is_none() {
             let annotations = json!({"volumes.kubernetes.io/controller-managed-attach-detach": "true"});
@@ -419,6 +419,7 @@ impl World {
                 );
             }
         }
+
         reply
     }
 }

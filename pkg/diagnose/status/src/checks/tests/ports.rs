@@ -39,6 +39,7 @@ fn objects_that_wait_for_a_port_are_warnings() {
         (json!("ingress"), "Cluster"),
     ] {
         let ports = waiting(holder, used.clone());
+
         let world = World::healthy()
             .with("/n1/ports", ports.clone())
             .with("/n2/ports", ports);

@@ -184,6 +184,7 @@ fn a_missing_route_to_a_peer_is_an_obstacle() {
         else {
             panic!("{found:?}")
         };
+
         assert_eq!(*kind, ObstacleKind::NoRoute);
         assert_eq!(*certainty, Certainty::Certain);
         assert_eq!(*addresses, [[172, 30, 0, 12].into()].into());
