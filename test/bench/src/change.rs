@@ -59,13 +59,16 @@ pub(crate) fn measure(sizes: &[u32], plan: &Plan) -> Result<()> {
             let netns = OwnedNetNs::unique("bench")?;
             netns.run(|| runs.run(services, plan))??;
         }
+
         let peer = if services <= plan.peer_max {
             peer::measure(services, plan.runs, plan.peer_timeout)?
         } else {
             Measurement::default()
         };
+
         runs.print(services, plan, &peer);
     }
+
     Ok(())
 }
 
@@ -93,6 +96,7 @@ impl Runs {
             self.steady_p99.push(percentile(&steady.latencies, 0.99));
             self.steady_commits.push(f64::from(steady.commits));
         }
+
         Ok(())
     }
 
@@ -173,10 +177,12 @@ fn change(engine: &mut Engine, services: u32, changes: u32) -> Result<Vec<f64>> 
             stride(change, services),
             synthetic::ENDPOINTS + 1 + change / services,
         )?;
+
         let start_time = Instant::now();
         engine.apply_change(Update::Slices(Change::Apply(event)));
         let report = engine.sync()?;
         seconds.push(start_time.elapsed().as_secs_f64());
+
         ensure!(report.operations > 0, "a change came to nothing");
     }
     Ok(seconds)

@@ -53,6 +53,7 @@ pub(crate) fn measure(rounds: usize, seconds: u64) -> Result<()> {
                 side.batches.costs.push(used / run.answers * 1e6);
             }
         }
+
         with_entries.finish_round();
         without_entries.finish_round();
     }
@@ -112,6 +113,7 @@ fn entries() -> Result<Value> {
     let mut hosts = String::new();
     let mut rules = String::new();
     let mut servers = String::new();
+
     for n in 0..ENTRIES {
         writeln!(hosts, "10.0.0.1 h{n}.test")?;
         writeln!(
@@ -128,5 +130,6 @@ fn entries() -> Result<Value> {
         )?;
         writeln!(servers, "z{n}.test {{\nforward . 127.0.0.1:5398\n}}")?;
     }
+
     Ok(json!({"a.override": format!("hosts {{\n{hosts}}}\n{rules}"), "a.server": servers}))
 }

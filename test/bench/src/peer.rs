@@ -12,7 +12,7 @@ use svcnet_netlink::netns::OwnedNetNs;
 use crate::stats::{Spread, median};
 use crate::synthetic::{cluster_ip, endpoint_ip};
 
-/// It is slow: a few changes per run are enough.
+/// The peer is slow, so a few changes per run are enough.
 const CHANGES: u32 = 5;
 const POLL: Duration = Duration::from_millis(5);
 
@@ -49,19 +49,23 @@ impl Measurement {
 pub(crate) fn measure(services: u32, runs: usize, timeout: Duration) -> Result<Measurement> {
     let mut measurement = Measurement::default();
     let start_time = Instant::now();
+
     for run in 0..runs {
         if run > 0 && start_time.elapsed() >= timeout {
             break;
         }
+
         let Some(run_times) = run_once(services, timeout)? else {
             if run == 0 {
                 measurement.aborted_after = Some(timeout);
             }
             break;
         };
+
         measurement.loads.push(run_times.load);
         measurement.changes.push(run_times.change);
     }
+
     Ok(measurement)
 }
 
@@ -92,11 +96,13 @@ fn run_once(services: u32, timeout: Duration) -> Result<Option<RunTimes>> {
             endpoint_ip(n, 3),
             load_balancing_rule(n, 4)
         );
+
         let Some(changed) = load(&netns, &file, &text, timeout)? else {
             return Ok(None);
         };
         seconds.push(changed);
     }
+
     Ok(Some(RunTimes {
         load: loaded,
         change: median(&seconds),
@@ -121,7 +127,7 @@ fn load(netns: &OwnedNetNs, file: &Path, text: &str, timeout: Duration) -> Resul
             child.wait()?;
             return Ok(None);
         }
-        // Short compared with the time measured, yet no load of its own.
+        // The pause is short compared with the measured time, but long enough to add no load.
         std::thread::sleep(POLL.min(start_time.elapsed() / 50));
     }
 }

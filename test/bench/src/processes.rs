@@ -121,6 +121,7 @@ impl Memory {
         netns.run(|| wait_for_services(services))?;
         self.proxy.push(idle_resident_mb(&loaded)?);
         self.proxy_peak.push(peak_mb(loaded.pid())?);
+
         self.server.push(resident_mb(server.pid())?);
         Ok(())
     }
@@ -173,6 +174,7 @@ fn programmed_services() -> Option<f64> {
     stream
         .write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
         .ok()?;
+
     let mut text = String::new();
     stream.read_to_string(&mut text).ok()?;
 
@@ -187,11 +189,13 @@ fn create_services(kubeconfig: &Path, services: u32) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
+
     runtime.block_on(async {
         let client = svcnet_runtime::connect::client(kubeconfig).await?;
         let service_api: Api<Service> = Api::namespaced(client.clone(), "default");
         let slice_api: Api<EndpointSlice> = Api::namespaced(client.clone(), "default");
         let parameters = PostParams::default();
+
         futures::stream::iter(0..services)
             .map(async |n| -> Result<()> {
                 let service = synthetic::service(n)?;
@@ -203,6 +207,7 @@ fn create_services(kubeconfig: &Path, services: u32) -> Result<()> {
             .buffer_unordered(WRITERS)
             .try_collect::<Vec<()>>()
             .await?;
+
         wait_for_ip_addresses(client, services).await
     })
 }

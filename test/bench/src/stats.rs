@@ -76,6 +76,7 @@ impl fmt::Display for Spread<'_> {
             digits,
             unit,
         } = *self;
+
         let min = percentile(values, 0.0) * factor;
         let max = percentile(values, 1.0) * factor;
         write!(f, "{:.digits$}{unit}", median(values) * factor)?;

@@ -39,7 +39,7 @@ pub(crate) struct Plan {
 }
 
 pub(crate) fn measure(plan: &Plan) -> Result<()> {
-    // Both on the disk of the build directory, since /tmp may be a tmpfs.
+    // Both servers use the disk of the build directory, since /tmp may be a tmpfs.
     let directory = std::env::current_dir()?.join("target");
     std::fs::create_dir_all(&directory)?;
     _ = tempfile::env::override_temp_dir(&directory);
@@ -71,6 +71,7 @@ impl Server {
         let directory = tempfile::tempdir()?;
         let port = port::reserve()?;
         let kubeconfig = directory.path().join("kubeconfig.yaml");
+
         let child = svcnet_e2e::role_command()
             .args([
                 "apiserver",
@@ -97,6 +98,7 @@ impl Server {
             .stderr(Stdio::null())
             .spawn()
             .context("start svcnet apiserver")?;
+
         let server = Self {
             child,
             kubeconfig,
@@ -110,6 +112,7 @@ impl Server {
             {
                 return Ok(server);
             }
+
             ensure!(Instant::now() < deadline, "svcnet apiserver does not answer");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -143,6 +146,7 @@ impl Writer {
                 let request = http::Request::post("/api/v1/namespaces/default/configmaps")
                     .header("content-type", "application/json")
                     .body(Body::from(map.to_string().into_bytes()))?;
+
                 let response = client.send(request).await?;
                 ensure!(response.status() == 201, "{}", response.status());
                 response.into_body().collect().await?;
@@ -282,6 +286,7 @@ async fn create_services(client: &kube::Client, services: u32) -> Result<()> {
 pub(crate) async fn drain(client: &kube::Client, path: &str) -> Result<usize> {
     let response = client.send(http::Request::get(path).body(Body::empty())?).await?;
     ensure!(response.status().is_success(), "{}", response.status());
+
     let mut body = response.into_body();
     let mut bytes = 0;
     while let Some(frame) = body.frame().await {
@@ -308,6 +313,7 @@ async fn fan_out(plan: &Plan) -> Result<()> {
         let path = format!("/api/v1/namespaces/default/configmaps?watch=1&resourceVersion={revision}");
         let response = client.send(http::Request::get(path).body(Body::empty())?).await?;
         ensure!(response.status().is_success(), "a watch: {}", response.status());
+
         let mut body = response.into_body();
         let sender = sender.clone();
         tokio::spawn(async move {

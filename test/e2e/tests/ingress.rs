@@ -115,7 +115,7 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
     }
     assert_eq!(status(&lab, "172.30.0.11", &["http://172.30.0.11/"]), 404);
 
-    // Only svcnet's own Pod is there.
+    // Only svcnet's own Pod is on this node.
     let drained = lab.kubectl(&["drain", "n3", "--timeout=60s"]);
     assert!(drained.ok, "{drained:?}");
     assert!(lab.kubectl(&["uncordon", "n3"]).ok);
@@ -129,6 +129,7 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
                 .contains("Ingress default/w: w.test/\n  ok  ingress   inferred   Service default/a:80: "),
         "{explained:?}"
     );
+
     let unknown = why("http://wa.test/");
     assert!(
         !unknown.ok
@@ -159,12 +160,13 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
         get(&lab, &address, &["http://w.test/"]) == "a"
     });
 
-    // A certificate from a Secret, which the nodes may read because the Ingress refers to it.
+    // Create a certificate in a Secret, which the nodes may read because the Ingress refers to it.
     let pair = rcgen::generate_simple_self_signed(["w.test".to_string()]).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
     std::fs::write(path("crt"), pair.cert.pem()).unwrap();
     std::fs::write(path("key"), pair.signing_key.serialize_pem()).unwrap();
+
     let certificate = format!("--cert={}", path("crt"));
     let key = format!("--key={}", path("key"));
     assert!(
@@ -214,11 +216,13 @@ fn an_ingress_is_served_by_the_nodes_and_by_an_address_of_the_pool() {
             ],
         )
     };
+
     let unchecked =
         "not checked: whether its Secrets exist and are valid (requires permission to get Secrets)";
     let secure = "https://w.test/hostname";
     let viewer = as_viewer(secure);
     let admin = why(secure);
+
     for text in [
         unchecked,
         "Ingress default/t: w.test/hostname",
@@ -352,6 +356,7 @@ fn annotations_and_flags_work_end_to_end() {
             .ok
         );
     }
+
     lab.pod_with(
         "echo",
         "n2",
@@ -431,6 +436,7 @@ fn annotations_and_flags_work_end_to_end() {
             .map(str::to_string)
             .collect::<BTreeSet<_>>()
     };
+
     let first = sticky("1-50");
     assert_eq!(first.len(), 1, "one pod serves the client: {first:?}");
 
@@ -451,6 +457,7 @@ fn annotations_and_flags_work_end_to_end() {
     let path = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
     std::fs::write(path("crt"), pair.cert.pem()).unwrap();
     std::fs::write(path("key"), pair.signing_key.serialize_pem()).unwrap();
+
     let certificate = format!("--cert={}", path("crt"));
     let key = format!("--key={}", path("key"));
     assert!(

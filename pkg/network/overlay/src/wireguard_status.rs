@@ -99,6 +99,7 @@ impl fmt::Display for Age {
 impl fmt::Display for PeerStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.path.fmt(f)?;
+
         if let Some(seconds) = self.handshake_seconds_ago {
             write!(f, ", handshake {}", Age(seconds))?;
         }
@@ -111,6 +112,7 @@ impl fmt::Display for PeerStatus {
         if let Some(microseconds) = self.round_trip_microseconds {
             write!(f, ", round trip {:.1} ms", f64::from(microseconds) / 1000.0)?;
         }
+
         Ok(())
     }
 }

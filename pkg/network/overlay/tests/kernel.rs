@@ -1,4 +1,4 @@
-//! Two nodes in network namespaces on one segment: packets between their pods, and repairs.
+//! Tests traffic between pods, and repairs, with two nodes in network namespaces on one segment.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -82,6 +82,7 @@ fn is_intact(pair: &Pair) -> bool {
 fn damage_by_other_programs_is_repaired() {
     let pair = pair();
     eventually("pod to pod", || pings(&pair.pod_a, "10.244.2.2"));
+
     for command in [
         "ip route del 10.244.2.0/24",
         "ip route replace 10.244.2.0/24 dev lo",
@@ -253,14 +254,16 @@ fn send_advertisement() -> std::io::Result<()> {
     let link = Rtnl::open().unwrap().link("eth0").unwrap().unwrap().index;
     socket.set_multicast_if_v6(link)?;
     socket.set_multicast_hops_v6(255)?;
-    // Type, code, checksum, hop limit, flags, lifetime of the default route, two timers.
+
+    // The fields are the type, code, checksum, hop limit, flags, lifetime of the default route, and two
+    // timers.
     let message = [134, 0, 0, 0, 64, 0, 7, 8, 0, 0, 0, 0, 0, 0, 0, 0];
     let all_hosts = SocketAddrV6::new("ff02::1".parse().unwrap(), 0, 0, link);
     socket.send_to(&message, &all_hosts.into()).map(drop)
 }
 
 fn advertise(router: &Machine) {
-    // Fails during duplicate address detection.
+    // Sending fails during duplicate address detection.
     _ = router.ns.run(send_advertisement).unwrap();
 }
 
@@ -288,7 +291,7 @@ fn a_default_route_learnt_from_a_router_stays() {
     a.add_address("eth0", "172.30.0.11/24");
     router.add_address("eth0", "172.30.0.1/24");
 
-    // Otherwise it does not receive router solicitations.
+    // Without forwarding, the router does not receive router solicitations.
     router
         .ns
         .run(|| sysctl::set("net/ipv6/conf/all/forwarding", "1").unwrap())
@@ -303,7 +306,7 @@ fn a_default_route_learnt_from_a_router_stays() {
     eventually("the node forwards", || ipv6_forwarding(&a) == "1");
     assert!(has_advertised_route(&a));
 
-    // The state that an older agent leaves. The new one solicits the router.
+    // Recreate the state that an older agent leaves behind. The new agent solicits the router.
     drop(overlay);
     a.ns.run(|| sysctl::set("net/ipv6/conf/eth0/accept_ra", "1").unwrap())
         .unwrap();
@@ -316,8 +319,10 @@ fn a_default_route_learnt_from_a_router_stays() {
         socket
     });
     let mut solicitations = solicitations.unwrap();
+
     let overlay = OverlayThread::start(&a.ns, 1);
     overlay.send(Change::Reset(vec![dual_stack_node(1, "172.30.0.11")]));
+
     eventually("the route comes back", || {
         let mut message = [0; 64];
         while solicitations.read(&mut message).is_ok() {
@@ -575,7 +580,7 @@ fn only_nodes_reach_the_ports_that_nodes_use_among_themselves() {
     eventually("a deleted node", || vxlan_from(&pair, "172.30.0.99") == input);
 }
 
-/// As over Tailscale.
+/// A Tailscale link has such an MTU.
 #[test]
 fn pods_keep_ipv4_on_a_link_that_is_too_small_for_ipv6() {
     let mut a = Machine::new("a");
@@ -591,9 +596,11 @@ fn pods_keep_ipv4_on_a_link_that_is_too_small_for_ipv6() {
     ];
     let running = [OverlayThread::start(&a.ns, 1), OverlayThread::start(&b.ns, 2)];
     let pods = [a.with_pod(1), b.with_pod(2)];
+
     for overlay in &running {
         overlay.send(Change::Reset(nodes.clone()));
     }
+
     eventually("both overlays are ready", || {
         running.iter().all(OverlayThread::is_ready)
     });

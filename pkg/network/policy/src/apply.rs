@@ -177,6 +177,7 @@ impl<'a> Contents<'a> {
                         address: *address,
                         port: None,
                     };
+
                     contents
                         .sets
                         .entry(pods(*direction))
@@ -190,6 +191,7 @@ impl<'a> Contents<'a> {
                             .or_default()
                             .insert(element, Some(verdict));
                     }
+
                     contents.hook(family, *direction);
                 }
             }
@@ -220,6 +222,7 @@ impl<'a> Contents<'a> {
             let hook = layout::base(direction)
                 .base
                 .map(|base| (base.hook as u32, base.priority));
+
             if !chains
                 .iter()
                 .any(|chain| chain.name == map(direction) && chain.hook == hook)

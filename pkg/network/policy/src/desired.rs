@@ -288,6 +288,7 @@ fn peer_matches(
             "blocks",
             &format!("{} {}", format_ranges(&v4), format_ranges(&v6)),
         );
+
         let texts: Vec<String> = blocks.iter().map(ToString::to_string).collect();
         matches.push((
             PeerMatch::In(name.clone()),
@@ -345,6 +346,7 @@ fn port_matches(rule: &Rule, entries: &mut BTreeSet<Entry>) -> Vec<(PortsMatch, 
             .collect();
         let text = texts.join(",");
         let comment = format!(", {protocol} {text}");
+
         match numbers[..] {
             [] => {}
             [(first, last)] => matches.push((PortsMatch::Range(protocol, first, last), comment)),

@@ -88,6 +88,7 @@ impl Pods {
                 .uid
                 .as_ref()
                 .is_none_or(|uid| known.is_some_and(|facts| facts.uids.contains(uid)));
+
             if is_known {
                 let facts = facts.get_or_insert_default();
                 facts.local = true;
@@ -96,6 +97,7 @@ impl Pods {
                         facts.addresses.push(*address);
                     }
                 }
+
                 if self.quarantined.remove(&attachment.link) {
                     engine.release(&attachment.addresses);
                 }

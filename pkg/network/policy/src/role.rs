@@ -211,6 +211,7 @@ impl Reconciler for PolicyRole {
     async fn next(&mut self) -> Option<Trigger> {
         let deadline = self.pending_attaches.iter().map(|pod| pod.deadline).min();
         let is_listed = self.is_listed();
+
         tokio::select! {
             Some(change) = self.namespace_changes.recv() => self.observe_namespaces(change),
             Some(change) = self.pod_changes.recv() => self.pods.observe(&mut self.engine, change, &self.node),
@@ -358,6 +359,7 @@ impl PolicyRole {
             .copied()
             .filter(|address| self.engine.is_isolated(*address))
             .collect();
+
         // A kernel may lack the netlink interface of conntrack, which must not keep pods from starting.
         if let Err(error) = stale_flows::delete(&mut self.socket, &isolated)
             && !self.has_flow_failure
@@ -374,6 +376,7 @@ impl PolicyRole {
 
     fn handle_request(&mut self, request: Request) {
         self.attachments_changed = true;
+
         match request {
             Request::Attach(attachment, result) => {
                 let is_new = !self.pods.attached.contains_key(&attachment.link);

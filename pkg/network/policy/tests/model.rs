@@ -1,5 +1,5 @@
-//! The planned tables allow exactly what the policies allow, after any changes in any order, and are the same
-//! as from scratch.
+//! Checks that the planned tables allow exactly what the policies allow after any changes in any order, and
+//! that they equal tables built from scratch.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -176,6 +176,7 @@ impl Table {
 
     fn matches_peer(&self, peer: &PeerMatch, address: IpAddr) -> bool {
         let PeerMatch::In(set) = peer else { return true };
+
         let Set { spec, elements } = &self.sets[set];
         match (&spec.content, address) {
             (Content::Blocks(ranges, _), IpAddr::V4(address)) => {
@@ -291,6 +292,7 @@ fn policy(namespace: &str) -> impl Strategy<Value = Policy> + use<> {
         json!(["Egress"]),
         json!(["Ingress", "Egress"]),
     ]);
+
     (selector(), rules("from"), rules("to"), types).prop_map(move |(pods, ingress, egress, types)| {
         let spec = json!({
             "podSelector": pods,
@@ -298,6 +300,7 @@ fn policy(namespace: &str) -> impl Strategy<Value = Policy> + use<> {
             "egress": egress,
             "policyTypes": types,
         });
+
         let object = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
         let (policy, problems) = Policy::parse(&namespace, &object).unwrap();
         assert_eq!(problems, []);
@@ -315,16 +318,19 @@ fn pod() -> impl Strategy<Value = PodFacts> {
         select(vec![80u16, 81, 53]),
         0..3,
     );
+
     (label(), 1..8u8, any::<bool>(), any::<bool>(), named).prop_map(|(labels, number, local, v6, named)| {
         let mut addresses = vec![IpAddr::from([10, 0, 0, number])];
         if v6 {
             addresses.push(format!("fd00::{number}").parse().unwrap());
         }
+
         let ports = named.into_iter().map(|((name, protocol), number)| NamedPort {
             name: name.to_string(),
             protocol,
             number,
         });
+
         PodFacts {
             uids: Vec::new(),
             labels,
@@ -372,6 +378,7 @@ fn desired(view: &View) -> BTreeSet<Entry> {
     for set in view.policies.values().flat_map(pod_sets) {
         sets.add(&set);
     }
+
     let policies = view
         .policies
         .iter()
@@ -431,6 +438,7 @@ fn check(
             }
         }
     }
+
     Ok(())
 }
 
@@ -446,7 +454,7 @@ fn is_allowed_here(view: &View, from: ConnectionEnd<'_>, to: ConnectionEnd<'_>, 
     match denied.direction {
         Direction::Egress if is_local(from) => false,
         Direction::Ingress => !is_local(to),
-        // Another node denies the egress. This one may still deny the ingress.
+        // Another node denies the egress. This node may still deny the ingress.
         Direction::Egress => {
             let mut ingress_only = view.clone();
             for policy in ingress_only.policies.values_mut() {
@@ -573,7 +581,7 @@ fn plans_are_readable() {
         "{text}"
     );
 
-    // Another pod with the same labels is one element.
+    // Another pod with the same labels adds only one element.
     engine.set_pod(
         &ObjectKey::new("default", "till2"),
         Some(app_pod("till", "10.0.0.3", false)),

@@ -191,6 +191,7 @@ impl Engine {
     /// traffic until then. On error, the old backend stays active.
     pub fn switch(&mut self, mut backend: Box<dyn Backend>) -> Result<Box<dyn Backend>, Error> {
         backend.configure(&self.host());
+
         if self.is_complete() {
             let has_unapplied_changes = !self.changes().is_empty();
             let mut desired = desired(&self.view, &self.settings, &self.owners);
@@ -200,6 +201,7 @@ impl Engine {
                 }
                 return Err(error);
             }
+
             drop(desired);
             self.sync_state = SyncState::Synced;
         } else {
@@ -476,6 +478,7 @@ impl FrontendOwners {
             {
                 continue;
             }
+
             if self.is_owner(&key, name) {
                 self.owners.remove(&key);
                 released.push(key);

@@ -204,12 +204,14 @@ impl fmt::Display for Frontend {
         if let Some(seconds) = self.affinity_seconds {
             write!(f, "; session affinity {seconds} s")?;
         }
+
         if let Some(sources) = &self.sources {
             write!(f, "; only clients in")?;
             for net in sources {
                 write!(f, " {net}")?;
             }
         }
+
         if !self.draining.is_empty() {
             write!(f, "; draining")?;
             for endpoint in &self.draining {

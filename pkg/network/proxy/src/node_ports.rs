@@ -76,6 +76,7 @@ impl FromStr for NodePortAddresses {
             all: false,
             ..Self::default()
         };
+
         let mut parts = text
             .split(',')
             .map(str::trim)

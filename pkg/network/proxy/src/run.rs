@@ -125,13 +125,14 @@ impl Proxy {
 
     /// Runs until shutdown, and then leaves the data plane as it is.
     pub async fn run(mut self) -> anyhow::Result<()> {
-        // Aborted when this function returns.
+        // These tasks are aborted when this function returns.
         let mut tasks = JoinSet::new();
         let (recorder, events) = Recorder::new("svcnet-proxy");
         let client = self.ctx.client.clone();
         let Some(mut configs) = watch_config_map(&self.ctx, &self.health, &mut tasks, &recorder).await else {
             return Ok(());
         };
+
         let initial_config = configs.borrow_and_update().clone().unwrap_or_default();
 
         let (choice, desired) = watch::channel(None);
@@ -146,6 +147,7 @@ impl Proxy {
 
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         watch_arbiter(self.arbiter.as_ref(), &mut tasks, &sender).await;
+
         let mut refused = RefusedExternalIps::new(&self.config.external_ranges, &node, &recorder);
         let outputs = Outputs {
             health: self.health.clone(),
@@ -268,6 +270,7 @@ async fn watch_arbiter(arbiter: Option<&Arbiter>, tasks: &mut JoinSet<()>, sende
     let Some(arbiter) = arbiter else {
         return;
     };
+
     let mut held_ports = HeldPortsWatch::new(arbiter.subscribe());
     if let Some(ports) = held_ports.current().await {
         // The queue is still empty.

@@ -26,7 +26,7 @@ pub type Name = Arc<str>;
 #[derive(Debug, Default)]
 pub struct View {
     node_name: Box<str>,
-    /// Boxed to keep rehashing fast: at 100,000 Services, it would delay a change.
+    /// Services are boxed to keep rehashing fast. With 100,000 Services, it would otherwise delay a change.
     services: HashMap<Name, Box<Service>>,
     /// The slices of each Service. Most have one or two.
     slices: HashMap<Name, Vec<NamedSlice>>,
@@ -36,7 +36,7 @@ pub struct View {
     /// The ports that forward to LoadBalancer Services, according to the Node's annotation.
     grants: Grants,
     decision: Option<PortDecision>,
-    /// `--nodeport-addresses`
+    /// The value of `--nodeport-addresses`.
     address_limit: NodePortAddresses,
     services_listed: bool,
     slices_listed: bool,
@@ -104,9 +104,11 @@ impl View {
                 for name in missing(&self.services, listed) {
                     self.remove_service(&name, dirty);
                 }
+
                 for service in &services {
                     self.put_service(service, dirty);
                 }
+
                 self.services_listed = true;
             }
         }
@@ -179,9 +181,11 @@ impl View {
                 for name in missing(&self.slice_owner, listed) {
                     self.remove_slice(&name, dirty);
                 }
+
                 for slice in &slices {
                     self.put_slice(slice, dirty);
                 }
+
                 self.names.remove_unused();
                 self.slices_listed = true;
             }
@@ -196,6 +200,7 @@ impl View {
                     dirty.insert(name.clone());
                     let had_host_address = self.has_host_address(&name);
                     self.services.insert(name.clone(), Box::new(service));
+
                     if had_host_address || self.has_host_address(&name) {
                         self.find_service_addresses(dirty);
                     }
@@ -234,7 +239,7 @@ impl View {
             self.remove_slice(&name, dirty);
         }
 
-        // Shares the name instead of storing a copy.
+        // Share the Service's name instead of storing a copy.
         if let Some((service, _)) = self.services.get_key_value(&slice.service) {
             slice.service = service.clone();
         }

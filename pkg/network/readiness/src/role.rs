@@ -197,7 +197,7 @@ impl State {
     async fn probe(&mut self) {
         let mut probe_source = self.config.probe_source.clone();
         let start = async {
-            // Fails if this agent has no pod network.
+            // Waiting fails if this agent has no pod network.
             _ = probe_source.wait_for(Option::is_some).await;
             self.health.until_ready(&self.config.parts).await;
         };
@@ -307,6 +307,7 @@ impl State {
                 peer_selection::next(&self.view.lock(), &self.failures, &mut self.cursor)
             }
         };
+
         let timeout = match selection {
             ProbeSelection::Local(timeout) => timeout,
             ProbeSelection::Failed | ProbeSelection::Regular => probes::TIMEOUT,
@@ -331,6 +332,7 @@ impl State {
             };
             Some((ProbeTarget::Service { address }, result))
         };
+
         let resolve = async {
             let mut results = Vec::new();
             for server in servers {
@@ -339,6 +341,7 @@ impl State {
             }
             results
         };
+
         let (connected, resolved, replied) =
             tokio::join!(connect, resolve, probes::ping(&probe_source, &peers));
 
@@ -355,6 +358,7 @@ impl State {
             results.push(connected);
         }
         results.extend(resolved);
+
         for PeerAddresses { node, .. } in peers {
             let result = if replied.contains(&node) {
                 Ok(())

@@ -142,18 +142,21 @@ impl Role {
         if has_group(groups, GROUP_CONTROLLERS) {
             return Self::Controller;
         }
+
         if let Some(node) = name.strip_prefix(NODE_PREFIX)
             && !node.is_empty()
             && has_group(groups, GROUP_NODES)
         {
             return Self::Node(node.to_string());
         }
+
         if has_group(groups, GROUP_VIEWERS) {
             return Self::Viewer;
         }
         if has_group(groups, GROUP_BOOTSTRAPPERS) {
             return Self::Bootstrapper(None);
         }
+
         Self::Nobody
     }
 }
@@ -319,6 +322,7 @@ pub fn from_certificate(der: &CertificateDer<'_>, authority: &pki::Authority) ->
     let name = pki::common_name(certificate.subject())?;
     let groups = pki::organizations(certificate.subject()).map(str::to_string);
     let validity = certificate.validity();
+
     let now = authority.clock.read().now;
     let expiry = authority.expiry(&certificate);
     if expiry <= now {

@@ -204,11 +204,13 @@ impl Job {
         let must_yield = {
             let mut state = self.inner.state.lock();
             state.parsed = state.parsed.saturating_add(bytes);
+
             let allowed = if state.is_offloaded {
                 YIELD_AFTER_BYTES
             } else {
                 INLINE_BYTES_MAX
             };
+
             let is_exhausted = state.parsed > allowed;
             if is_exhausted {
                 state.is_offloaded = true;

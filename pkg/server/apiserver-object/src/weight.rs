@@ -38,7 +38,7 @@ pub(crate) struct Weigher {
 
 /// The weight has exceeded the limit.
 #[derive(Debug)]
-pub(crate) struct TooHeavy;
+pub(crate) struct WeightLimitExceeded;
 
 /// The weight of JSON. Stops counting once it exceeds `max`. Invalid text is counted as far as a decoder
 /// would read it.
@@ -48,7 +48,7 @@ pub fn of_json(json: &[u8], max: usize) -> usize {
     weigher.weight()
 }
 
-/// Like [`of_json`]. Aliases are counted in their expanded form.
+/// Like [`of_json`], but for YAML. Aliases are counted in their expanded form.
 pub fn of_yaml(yaml: &[u8], max: usize) -> usize {
     let mut weigher = Weigher::new(max);
     let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
@@ -79,7 +79,7 @@ impl Weigher {
     }
 
     /// Adds the entry with this index to a map.
-    pub(crate) fn entry(&mut self, index: usize, key_length: usize) -> Result<(), TooHeavy> {
+    pub(crate) fn entry(&mut self, index: usize, key_length: usize) -> Result<(), WeightLimitExceeded> {
         let splits = index >= NODE_ENTRIES_MAX && (index - NODE_ENTRIES_MAX).is_multiple_of(NODE_ENTRIES_MIN);
         let node = if index == 0 || splits { MAP_BYTES } else { 0 };
         self.fields += 1;
@@ -87,35 +87,35 @@ impl Weigher {
     }
 
     /// Adds the item with this index to a list.
-    pub(crate) fn item(&mut self, index: usize) -> Result<(), TooHeavy> {
+    pub(crate) fn item(&mut self, index: usize) -> Result<(), WeightLimitExceeded> {
         let list = if index == 0 { LIST_BYTES } else { 0 };
         self.add(list + ITEM_BYTES)
     }
 
     /// Adds an item that is null or an empty map. Defaults may turn it into a map with entries.
-    pub(crate) fn empty_item(&mut self) -> Result<(), TooHeavy> {
+    pub(crate) fn empty_item(&mut self) -> Result<(), WeightLimitExceeded> {
         self.add(MAP_BYTES)
     }
 
-    pub(crate) fn number(&mut self) -> Result<(), TooHeavy> {
+    pub(crate) fn number(&mut self) -> Result<(), WeightLimitExceeded> {
         self.fields += 1;
         self.add(0)
     }
 
-    pub(crate) fn string(&mut self, length: usize) -> Result<(), TooHeavy> {
+    pub(crate) fn string(&mut self, length: usize) -> Result<(), WeightLimitExceeded> {
         self.fields += 1;
         self.add(ALLOCATION_BYTES + length)
     }
 
     /// Adds a JSON document.
-    pub(crate) fn json(&mut self, json: &[u8]) -> Result<(), TooHeavy> {
+    pub(crate) fn json(&mut self, json: &[u8]) -> Result<(), WeightLimitExceeded> {
         let mut deserializer = serde_json::Deserializer::from_slice(json);
         _ = Node::new(self, Position::Member).deserialize(&mut deserializer);
         self.add(0)
     }
 
     /// Adds a decoded value. Equivalent to [`Node`], but faster: every write weighs its object twice.
-    fn value(&mut self, value: &Value, position: Position) -> Result<(), TooHeavy> {
+    fn value(&mut self, value: &Value, position: Position) -> Result<(), WeightLimitExceeded> {
         match value {
             Value::Bool(_) => {}
             Value::Number(_) => self.number()?,
@@ -141,10 +141,10 @@ impl Weigher {
         Ok(())
     }
 
-    fn add(&mut self, bytes: usize) -> Result<(), TooHeavy> {
+    fn add(&mut self, bytes: usize) -> Result<(), WeightLimitExceeded> {
         self.bytes = self.bytes.saturating_add(bytes);
         if self.weight() > self.max {
-            return Err(TooHeavy);
+            return Err(WeightLimitExceeded);
         }
         Ok(())
     }
@@ -166,7 +166,7 @@ struct Node<'a> {
 /// Reads the key of a map, and returns its length.
 struct KeyLength;
 
-fn limit_error<E: de::Error>(_: TooHeavy) -> E {
+fn limit_error<E: de::Error>(_: WeightLimitExceeded) -> E {
     E::custom("too heavy")
 }
 

@@ -28,7 +28,7 @@ use crate::memory::{SETTLE, resident_mb};
 use crate::stats::{Spread, median, ratios, row};
 
 const BACKEND: u16 = 8000;
-/// For HTTP; HTTPS is 10 ports further.
+/// The ports of the proxies for HTTP. The port for HTTPS is [`TLS`] higher.
 const SVCNET: u16 = 8001;
 const NGINX: u16 = 8002;
 const HAPROXY: u16 = 8003;
@@ -163,6 +163,7 @@ fn idle_connection_kb() -> Result<f64> {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
         socket.bind(&SocketAddr::from((client, 0)).into())?;
         socket.connect(&SocketAddr::from((Ipv4Addr::LOCALHOST, SVCNET)).into())?;
+
         let mut stream = TcpStream::from(socket);
         stream.write_all(b"GET / HTTP/1.1\r\nHost: bench.test\r\n\r\n")?;
         anyhow::ensure!(stream.read(&mut [0; 1024])? > 0, "no response");
@@ -186,6 +187,7 @@ fn svcnet(default_certificate: Certificate) -> Result<(Server, [Listener; 2])> {
         },
         policy: None,
     })?;
+
     server.publish(desired(&view()?).table);
     let http = server.listen((Ipv4Addr::LOCALHOST, SVCNET).into(), Scheme::Http)?;
     let https = server.listen((Ipv4Addr::LOCALHOST, SVCNET + TLS).into(), Scheme::Https)?;
@@ -255,6 +257,7 @@ fn run(port: u16, load: Load, clients: Clients, cpu_seconds: impl Fn() -> Result
         Load::Http => ("http", port),
         Load::Https | Load::Handshakes => ("https", port + TLS),
     };
+
     let mut command = Command::new("wrk");
     command
         .args(["-t", "1", "-c", &clients.connections.to_string()])

@@ -38,9 +38,10 @@ pub(super) fn nginx(directory: &Path, certificate: &str, key: &str) -> Result<Pr
     fs::create_dir(&directory)?;
     fs::write(directory.join("crt"), certificate)?;
     fs::write(directory.join("key"), key)?;
+
     let path = directory.display();
     let tls_port = NGINX + TLS;
-    // TLS as ingress-nginx configures it.
+    // TLS is configured as in ingress-nginx.
     let servers = format!(
         "upstream backend {{ server 127.0.0.1:{BACKEND}; keepalive 320; keepalive_requests 1000000000; }}
         server {{
@@ -59,6 +60,7 @@ pub(super) fn nginx(directory: &Path, certificate: &str, key: &str) -> Result<Pr
 pub(super) fn start_nginx(directory: &Path, servers: &str, port: u16) -> Result<Program> {
     fs::create_dir_all(directory)?;
     write_config(directory, servers)?;
+
     let mut command = Command::new("nginx");
     command
         .arg("-p")
@@ -89,6 +91,7 @@ pub(super) fn haproxy(directory: &Path, certificate: &str, key: &str) -> Result<
     let pem = directory.join("haproxy.pem");
     let tls_port = HAPROXY + TLS;
     fs::write(&pem, [certificate, key].concat())?;
+
     let pem = pem.display();
     let config = format!(
         "global
@@ -121,6 +124,7 @@ impl Program {
         let child = command
             .spawn()
             .with_context(|| format!("{command:?} does not start (Debian: nginx-light haproxy wrk)"))?;
+
         let program = Self(child);
         svcnet_e2e::until("the program accepts connections", || {
             TcpStream::connect((Ipv4Addr::LOCALHOST, port)).ok()

@@ -88,6 +88,7 @@ impl Api {
             Method::PATCH => "application/strategic-merge-patch+json",
             _ => "application/json",
         };
+
         loop {
             let body = match object {
                 Value::Null => Body::empty(),
@@ -98,6 +99,7 @@ impl Api {
                 .uri(path)
                 .header("content-type", content_type)
                 .header("user-agent", self.user_agent);
+
             let response = self.client.send(request.body(body)?).await;
             let (head, body) = response.with_context(|| format!("{method} {path}"))?.into_parts();
             if head.status.is_success() {

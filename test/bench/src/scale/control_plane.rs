@@ -68,6 +68,7 @@ impl ControlPlane {
             .arg(control_plane.directory.path().join("run"))
             .arg("--kubeconfig-out")
             .arg(&control_plane.kubeconfig);
+
         control_plane.spawn("svcnet", &mut server)?;
         control_plane.wait_until_ready().await?;
         Ok(control_plane)
@@ -85,7 +86,8 @@ impl ControlPlane {
         let api_server = KubeApiserver::start_with(&[
             "--authorization-mode=Node,RBAC",
             "--enable-admission-plugins=NodeRestriction",
-            // With it, watches that begin with the existing objects fail unless etcd is 3.4.31 or later.
+            // With this feature, watches that begin with the existing objects fail unless etcd is 3.4.31 or
+            // later.
             "--feature-gates=WatchList=false",
             &format!("--client-ca-file={}", certificate.display()),
         ])
@@ -111,6 +113,7 @@ impl ControlPlane {
             command.arg("--kubeconfig").arg(&control_plane.kubeconfig);
             control_plane.spawn(program, command.args(CONTROLLER_FLAGS).args(flags))?;
         }
+
         control_plane.wait_until_ready().await?;
         Ok(control_plane)
     }
@@ -136,9 +139,11 @@ impl ControlPlane {
                     bail!("a process has exited with {status}: {}", fs::read_to_string(log)?);
                 }
             }
+
             let Ok(admin) = self.admin().await else {
                 return Ok(false);
             };
+
             let account = "/api/v1/namespaces/default/serviceaccounts/default";
             Ok(admin.call(Method::GET, account, &Value::Null).await.is_ok())
         })
@@ -153,6 +158,7 @@ impl ControlPlane {
     pub(super) async fn kubelet(&self, node: &str) -> Result<Api> {
         let ca_key = KeyPair::from_pem(&fs::read_to_string(self.client_ca.join("ca.key"))?)?;
         let issuer = Issuer::from_ca_cert_pem(&fs::read_to_string(self.client_ca.join("ca.crt"))?, ca_key)?;
+
         let key = KeyPair::generate()?;
         let mut params = CertificateParams::default();
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
@@ -163,6 +169,7 @@ impl ControlPlane {
         let base = self.directory.path().join(node);
         fs::write(base.with_extension("crt"), params.signed_by(&key, &issuer)?.pem())?;
         fs::write(base.with_extension("key"), key.serialize_pem())?;
+
         let user = json!({
             "client-certificate": base.with_extension("crt"),
             "client-key": base.with_extension("key"),
@@ -178,6 +185,7 @@ impl ControlPlane {
             "contexts": [{"name": "bench", "context": {"cluster": "bench", "user": "bench"}}],
             "users": [{"name": "bench", "user": user}],
         });
+
         let kubeconfig = base.with_extension("json");
         fs::write(&kubeconfig, config.to_string())?;
         Api::connect(&kubeconfig, "kubelet/v1.34.0").await

@@ -103,7 +103,7 @@ const METRICS: [Metric; 6] = [
 ];
 
 pub(crate) fn measure(plan: &Plan) -> Result<()> {
-    // Both on the disk of the build directory, since /tmp may be a tmpfs.
+    // Both control planes use the disk of the build directory, since /tmp may be a tmpfs.
     let directory = std::env::current_dir()?.join("target");
     std::fs::create_dir_all(&directory)?;
     _ = tempfile::env::override_temp_dir(&directory);
@@ -142,6 +142,7 @@ async fn all_sizes(plan: &Plan) -> Result<()> {
             None => first_size = Some((nodes, cpu)),
         }
     }
+
     Ok(())
 }
 
@@ -159,6 +160,7 @@ async fn round(control_plane: ControlPlane, nodes: u8, settle: Duration) -> Resu
     kubelets.supervise(workload.roll_out(kubelets.running())).await?;
     let rollout_cpu = (control_plane.cpu_seconds()? - before) * per_pod_ms;
     let memory_after_rollout = control_plane.anonymous_mb()?;
+
     tokio::time::sleep(settle).await;
     let memory_with_pods = control_plane.anonymous_mb()?;
 
@@ -190,6 +192,7 @@ fn print(nodes: u8, ours: &[Sample], theirs: &[Sample]) {
         let ours: Vec<f64> = ours.iter().map(read).collect();
         let theirs: Vec<f64> = theirs.iter().map(read).collect();
         let own = Spread::new(&ours, 1).unit(unit).to_string();
+
         if theirs.is_empty() {
             row(&what, &own, "", "");
             continue;

@@ -37,6 +37,7 @@ pub(super) fn node(name: &str, address: Ipv4Addr) -> Value {
             "lastTransitionTime": now,
         })
     });
+
     let resources = json!({
         "cpu": "8",
         "memory": "32Gi",
@@ -100,6 +101,7 @@ pub(super) fn deployment(name: &str, replicas: usize) -> Value {
         "readinessProbe": {"httpGet": {"path": "/healthz", "port": "http"}},
     });
     let labels = json!({"app.kubernetes.io/name": name, "app.kubernetes.io/part-of": "shop"});
+
     json!({
         "apiVersion": "apps/v1",
         "kind": "Deployment",

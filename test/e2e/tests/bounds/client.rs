@@ -23,7 +23,7 @@ use tokio_rustls::TlsConnector;
 
 pub(crate) const JSON: &str = "application/json";
 pub(crate) const MERGE_PATCH: &str = "application/merge-patch+json";
-/// Small enough that a reader which stalls leaves most of a large response with the server.
+/// The window is so small that a reader which stalls leaves most of a large response with the server.
 const WINDOW_BYTES: u32 = 256 << 10;
 /// Each unknown field may cause a warning, which is a header.
 const HEADERS_MAX: usize = 2000;
@@ -99,6 +99,7 @@ impl Client {
             roots,
             token: None,
         };
+
         let user = &config["users"][0]["user"];
         let certificate = decode_base64(&user["client-certificate-data"])?;
         anonymous.with_certificate(&certificate, &decode_base64(&user["client-key-data"])?)
@@ -152,6 +153,7 @@ impl Client {
                 Sender::Http2(sender)
             }
         };
+
         Ok(Connection {
             client: self.clone(),
             sender,
@@ -220,6 +222,7 @@ impl Reply {
             body: Vec::new(),
             length: 0,
         };
+
         while let Some(frame) = response.body_mut().frame().await {
             let frame = frame.with_context(|| format!("reading a response with {}", reply.status))?;
             let data = frame.into_data().unwrap_or_default();
@@ -228,6 +231,7 @@ impl Reply {
                 reply.body.extend_from_slice(&data);
             }
         }
+
         Ok(reply)
     }
 
@@ -363,6 +367,7 @@ impl Api {
                 Reply::read(response, usize::MAX).await?.summary()
             );
         }
+
         Ok(Watch {
             body: response.into_body(),
             pending: Vec::new(),
@@ -378,6 +383,7 @@ impl Watch {
                 let line: Vec<u8> = self.pending.drain(..=end).collect();
                 return Ok(Some(serde_json::from_slice(&line)?));
             }
+
             let Some(frame) = self.body.frame().await else {
                 return Ok(None);
             };

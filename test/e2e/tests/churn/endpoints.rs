@@ -90,6 +90,7 @@ impl Fixture {
                 })
             })
             .collect();
+
         let slice = json!({
             "apiVersion": "discovery.k8s.io/v1",
             "kind": "EndpointSlice",
@@ -232,6 +233,7 @@ fn no_connection_fails_while_endpoints_come_drain_and_go() {
             clients.push(Client::start(member, &netns, SocketAddr::new(*vip, 80)));
         }
     }
+
     let outside = fixture.netns("client");
     for node in nodes {
         clients.push(Client::start(

@@ -19,7 +19,7 @@ const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/default/ingresses
 const NODE: &str = "n2";
 const NODE_ADDRESS: &str = "172.30.0.12:80";
 const CLIENTS: usize = 4;
-/// Between two requests of a client.
+/// The pause between two requests of a client.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Every so many changes, a new pod replaces the oldest.
@@ -34,6 +34,7 @@ fn client(netns: &NetNs, stop: Arc<AtomicBool>) -> JoinHandle<io::Result<usize>>
         let stream = TcpStream::connect(NODE_ADDRESS)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         let mut stream = BufReader::new(stream);
+
         let mut done = 0;
         while !stop.load(Ordering::SeqCst) {
             request(&mut stream)?;
@@ -97,6 +98,7 @@ fn resident_kb(lab: &Lab, node: &str) -> u64 {
     let state = lab.state();
     let members = state["members"].as_array().unwrap();
     let member = members.iter().find(|member| member["name"] == node).unwrap();
+
     let status = std::fs::read_to_string(format!("/proc/{}/status", member["pid"])).unwrap();
     let resident = status
         .lines()

@@ -113,6 +113,7 @@ fn slice(name: &str, service: &str, family: u8, random: &mut Random) -> Value {
         if state < 4 {
             continue;
         }
+
         let address = if family == 4 {
             format!("10.244.77.{host}")
         } else {
@@ -124,6 +125,7 @@ fn slice(name: &str, service: &str, family: u8, random: &mut Random) -> Value {
             "conditions": {"ready": state > 5, "serving": state > 4, "terminating": state <= 5},
         }));
     }
+
     json!({
         "apiVersion": "discovery.k8s.io/v1",
         "kind": "EndpointSlice",
@@ -148,6 +150,7 @@ fn wait_for_marker(lab: &Lab, api: &Api, number: usize) {
         "metadata": {"name": name},
         "spec": {"ports": ports},
     });
+
     let slice = json!({
         "apiVersion": "discovery.k8s.io/v1",
         "kind": "EndpointSlice",

@@ -80,6 +80,7 @@ fn connect_until_stopped(progress: &Progress, to: SocketAddr) -> Result<Duration
         if progress.stop.load(Ordering::SeqCst) {
             break;
         }
+
         let started = Instant::now();
         match request_once(port, to) {
             Ok(()) => {
@@ -95,6 +96,7 @@ fn connect_until_stopped(progress: &Progress, to: SocketAddr) -> Result<Duration
                 return Err(Failure { why, port });
             }
         }
+
         std::thread::sleep(CONNECTION_INTERVAL);
     }
     Ok(slowest)
@@ -135,6 +137,7 @@ impl Endpoint {
         let listener = netns.run(|| TcpListener::bind(at).unwrap()).unwrap();
         let stop = Arc::new(AtomicBool::new(false));
         let thread_stop = stop.clone();
+
         let thread = std::thread::spawn(move || {
             while let Ok((stream, _)) = listener.accept() {
                 std::thread::spawn(move || respond(stream));
@@ -142,6 +145,7 @@ impl Endpoint {
                     break;
                 }
             }
+
             // Connections accepted before the end are still answered.
             if listener.set_nonblocking(true).is_ok() {
                 while let Ok((stream, _)) = listener.accept() {
@@ -150,6 +154,7 @@ impl Endpoint {
                 }
             }
         });
+
         Self {
             at,
             netns,
@@ -171,7 +176,7 @@ fn respond(mut stream: TcpStream) {
 impl Drop for Endpoint {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::SeqCst);
-        // Wakes the thread that blocks in `accept`.
+        // Wake the thread that blocks in `accept`.
         let _ = self.netns.run(|| TcpStream::connect(self.at));
         let _ = self.thread.take().map(JoinHandle::join);
     }

@@ -13,7 +13,7 @@ use svcnet_netlink::netns::NetNs;
 
 use crate::env_count;
 
-/// Between two requests of a client.
+/// The pause between two requests of a client.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a deleted pod still serves. All nodes must learn of its deletion meanwhile, also on a busy
@@ -32,6 +32,7 @@ fn application(name: &str, replicas: usize) -> [Value; 2] {
     let labels = json!({"app": name});
     let metadata = json!({"name": name, "labels": {"shop": "yes"}});
     let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [container]}});
+
     [
         json!({
             "apiVersion": "apps/v1",
@@ -52,6 +53,7 @@ fn request(to: SocketAddr) -> io::Result<()> {
     let mut stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(b"GET / HTTP/1.1\r\nHost: shop\r\nConnection: close\r\n\r\n")?;
+
     let mut response = String::new();
     stream.read_to_string(&mut response)?;
     if response.starts_with("HTTP/1.1 200 ") {

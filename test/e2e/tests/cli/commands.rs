@@ -7,7 +7,7 @@ use svcnet_e2e::{CommandOutput, Lab, until};
 /// A person at a shell of the server's node.
 struct Shell<'a> {
     lab: &'a Lab,
-    /// Begins with a directory that has this person's kubectl.
+    /// The `PATH`, which begins with a directory that has this person's kubectl.
     path: String,
     dir: tempfile::TempDir,
 }
@@ -64,6 +64,7 @@ fn kubectl_versions() -> Vec<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let mut found = std::env::split_paths(&path).map(|dir| dir.join("kubectl"));
     let found = found.find(|file| file.is_file()).unwrap();
+
     let siblings = std::fs::read_dir(found.canonicalize().unwrap().parent().unwrap()).unwrap();
     let mut versions: Vec<PathBuf> = siblings
         .map(|entry| entry.unwrap().path())
@@ -75,6 +76,7 @@ fn kubectl_versions() -> Vec<PathBuf> {
         })
         .collect();
     versions.sort();
+
     match &versions[..] {
         [oldest, .., newest] => vec![oldest.clone(), newest.clone()],
         _ => vec![found],
@@ -113,7 +115,7 @@ fn deploy(shell: &Shell<'_>) {
     );
 }
 
-/// Shells, exit codes and logs.
+/// Checks shells, exit codes and logs.
 fn exec_and_logs(shell: &Shell<'_>) {
     let keys = r"curl -s localhost\nnslookup nginx\ncat /etc/resolv.conf\necho $((6*7))\nexit 3\n";
     let output = shell.in_terminal("kubectl exec -it deploy/nginx -- /bin/sh", keys);
@@ -140,11 +142,12 @@ fn exec_and_logs(shell: &Shell<'_>) {
             .output("kubectl logs deploy/nginx")
             .contains("GET / HTTP/1.1")
     );
+
     shell.output(
         "kubectl run counter --image=busybox --restart=Never -- \
          sh -c 'for i in 1 2 3; do echo line $i; sleep 0.3; done'",
     );
-    // It follows the container to its end.
+    // `logs -f` follows the container until it exits.
     shell.until("kubectl logs -f counter", "line 1\nline 2\nline 3\n");
     assert_eq!(shell.output("kubectl logs --tail=1 counter"), "line 3\n");
 }
@@ -181,6 +184,7 @@ fn update_deployment(shell: &Shell<'_>) {
     ] {
         shell.output(&format!("{line} && kubectl rollout status deployment nginx"));
     }
+
     let history = shell.output("kubectl rollout history deployment nginx");
     assert!(history.contains("\n4 "), "{history}");
 }

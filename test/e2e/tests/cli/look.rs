@@ -10,6 +10,7 @@ fn words(line: &str) -> Vec<&str> {
 #[test]
 fn a_fresh_cluster_looks_like_kubernetes() {
     let lab = Lab::up(&[]);
+
     let services = lab.kubectl(&["get", "svc", "-o", "wide"]);
     let lines: Vec<Vec<&str>> = services.text().lines().map(words).collect();
     assert_eq!(
@@ -24,6 +25,7 @@ fn a_fresh_cluster_looks_like_kubernetes() {
             "SELECTOR"
         ]
     );
+
     assert_eq!(
         lines[1][..5],
         ["kubernetes", "ClusterIP", "10.96.0.1", "<none>", "443/TCP"]
@@ -97,6 +99,7 @@ fn pods_and_services_are_shown_as_by_kubernetes() {
             .all(|endpoint| described.out.contains(endpoint))
             .then_some(described.out)
     });
+
     for part in [
         "Selector:",
         "app=nginx",
@@ -114,7 +117,7 @@ fn pods_and_services_are_shown_as_by_kubernetes() {
     }
 }
 
-/// `create service` and `expose pod` (kubectl sends protobuf bodies from 1.32 on).
+/// Checks `create service` and `expose pod`, for which kubectl sends protobuf bodies from 1.32 on.
 #[test]
 fn kubectl_makes_services() {
     let lab = Lab::up(&["--nodes", "1"]);
@@ -165,7 +168,7 @@ fn check_patch_types(lab: &Lab) {
     );
 }
 
-/// label, edit, the three kinds of patch, and delete.
+/// Checks label, edit, the three kinds of patch, and delete.
 #[test]
 fn kubectl_changes_objects() {
     let lab = Lab::up(&["--nodes", "1"]);
@@ -184,6 +187,7 @@ fn kubectl_changes_objects() {
 
     let selected = lab.kubectl(&["get", "svc", "-l", "tier=front", "-o", "name"]);
     assert_eq!(selected.text(), "service/made");
+
     let fields = lab.kubectl(&[
         "get",
         "svc",

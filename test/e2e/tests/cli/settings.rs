@@ -29,6 +29,7 @@ fn config_check_refuses_what_stops_a_role() {
     ] {
         let ran = check(role, valid);
         assert!(ran.ok && ran.err.is_empty(), "{role}: {ran:?}");
+
         let ran = check(role, "node-name: My Box");
         assert!(
             !ran.ok && ran.err.contains("not a valid node name"),
@@ -99,6 +100,7 @@ fn check_reports_errors_in_the_files_that_the_configuration_names() {
         fs::write(&path, text).unwrap();
         path.to_str().unwrap().to_string()
     };
+
     let kubelet = write("kubelet.yaml", "maxPods: \"200\"\nmaxpods: 200\n");
     let registries = write(
         "registries.yaml",
@@ -124,6 +126,7 @@ fn check_reports_errors_in_the_files_that_the_configuration_names() {
 
     let text = String::from_utf8(output.stdout).unwrap();
     assert_eq!(output.status.code(), Some(1), "{text}");
+
     for error in [
         "maxPods must be a whole number",
         "did you mean maxPods?",
@@ -135,6 +138,7 @@ fn check_reports_errors_in_the_files_that_the_configuration_names() {
             "{error}: {text}"
         );
     }
+
     assert!(
         !text.contains("not installed") && !text.contains("container runtime"),
         "{text}"

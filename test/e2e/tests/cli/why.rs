@@ -132,7 +132,7 @@ fn a_working_connection_is_explained() {
     expect_reachable(&lab, "n1", "outside", "n2:30081", "reaches web1 on n2");
 
     expect_reachable(&lab, "n1", "client", "n3:30080", both);
-    // A program on the host: the agent's health port.
+    // This target is a program on the host: the agent's health port.
     expect_reachable(
         &lab,
         "n1",
@@ -165,7 +165,7 @@ fn a_working_connection_is_explained() {
     );
     assert!(text.contains(&format!("{announcer} has the frontend")), "{text}");
 
-    // The client address, as the pod reports it.
+    // Compare with the client address that the pod reports.
     let url = format!("http://{}/clientip", lab.cluster_ip("web"));
     for client in ["visitor", "n3"] {
         let text = expect_reachable(&lab, "n3", client, "web:80", both);
@@ -378,7 +378,7 @@ fn endpoint_on_dead_node_is_excluded(lab: &Lab) {
     expect_unreachable(lab, "n3", "visitor", "web1:80", "n2, which is down");
 }
 
-/// It sorts after the others and names no pod.
+/// Returns a slice that sorts after the others and names no pod.
 fn manual_slice(address: &str) -> String {
     format!(
         "apiVersion: discovery.k8s.io/v1\nkind: EndpointSlice\n\
@@ -397,6 +397,7 @@ fn the_proxy_of_a_node_is_shown() {
         let shown = svcnet_on(&lab, "n3", &["proxy", "services", "web"]);
         shown.out.contains("web1 on n2").then_some(shown)
     });
+
     let lines: Vec<Vec<&str>> = shown
         .text()
         .lines()
@@ -405,6 +406,7 @@ fn the_proxy_of_a_node_is_shown() {
     assert_eq!(lines[0], ["default/web:http"]);
     assert_eq!(lines[1], [&format!("{address}:80/tcp"), "cluster", "IP"]);
     assert_eq!(lines[2], ["*:30080/tcp", "node", "port"]);
+
     let web2 = lab.pod_ip("web2");
     assert_eq!(
         lines[4],
@@ -433,6 +435,7 @@ fn the_proxy_of_a_node_is_shown() {
         ],
     );
     let mut connection = connection.spawn().unwrap();
+
     wait_until("the connection is counted", || {
         let json = svcnet_on(&lab, "n3", &["proxy", "services", "web", "-o", "json"]);
         let json: Value = serde_json::from_str(&json.out).unwrap_or_default();
@@ -442,6 +445,7 @@ fn the_proxy_of_a_node_is_shown() {
             .filter_map(|endpoint| endpoint["connections"].as_u64());
         counts.sum::<u64>() == 1
     });
+
     connection.kill().unwrap();
     connection.wait().unwrap();
 
@@ -454,6 +458,7 @@ fn the_proxy_of_a_node_is_shown() {
             .contains(&format!("{address} . tcp . 80 comment \"default/web:http\"")),
         "{text:?}"
     );
+
     let json = svcnet_on(&lab, "n3", &["proxy", "ruleset", "--json"]);
     let json: Value = serde_json::from_str(json.text()).unwrap();
     assert!(json["nftables"].as_array().unwrap().len() > 50);

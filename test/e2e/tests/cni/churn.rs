@@ -82,6 +82,7 @@ fn killed_agents_lose_and_leak_nothing() {
         let ledger = &ledger;
         let done = &done;
         let killer = scope.spawn(move || kill_loop(lab, ledger, done, Random { state: seed }));
+
         let workers: Vec<_> = (0..NODES.len() * WORKERS)
             .map(|n| {
                 scope.spawn(move || {
@@ -242,17 +243,20 @@ fn kill_loop(lab: &Lab, ledger: &Ledger, done: &AtomicBool, mut random: Random) 
 fn run_runtime(lab: &Lab, ledger: &Ledger, node: &str, pods: usize, mut random: Random) {
     let chain = Chain::of(lab, node, "1.0.0");
     let mut running: Vec<Container> = Vec::new();
+
     loop {
         let number = ledger.next_pod.fetch_add(1, Ordering::SeqCst);
         if number >= pods {
             break;
         }
+
         running.push(Container::launch(&chain, ledger, node, number, &mut random));
         while running.len() > 3 || (!running.is_empty() && random.one_in(3)) {
             let index = usize::try_from(random.below(running.len() as u64)).unwrap();
             running.swap_remove(index).stop(&chain, ledger, &mut random);
         }
     }
+
     for container in running {
         container.stop(&chain, ledger, &mut random);
     }
@@ -281,7 +285,7 @@ impl Container {
         container.runtime = runtime.into();
 
         let result = retry(&format!("ADD of churn-{number} on {node}"), || {
-            // Like real runtimes: delete after a failed ADD, then retry.
+            // Delete after a failed ADD and then retry, as real runtimes do.
             chain.add(&container).inspect_err(|_| {
                 ledger.failed_calls.fetch_add(1, Ordering::SeqCst);
                 let _ = chain.del(&container, &Value::Null);
@@ -296,6 +300,7 @@ impl Container {
         for address in &addresses {
             ledger.record_allocation(address, &container.id);
         }
+
         Self {
             container,
             netns,
@@ -312,10 +317,12 @@ impl Container {
             // The runtime forgets the container: DEL is never called.
             return;
         }
+
         if random.one_in(3) {
             drop(self.netns);
             self.container.netns = String::new();
         }
+
         retry(&format!("DEL of {}", self.container.id), || {
             chain.del(&self.container, &self.result).inspect_err(|_| {
                 ledger.failed_calls.fetch_add(1, Ordering::SeqCst);

@@ -40,17 +40,20 @@ impl Transcript {
 fn every_verb_in_every_version_answers_as_it_did() {
     let lab = Lab::up(&["--nodes", "1", "--dual-stack"]);
     let mut mismatches = Vec::new();
+
     for version in VERSIONS {
         let text = transcript(&lab, version);
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/cni/golden/{version}.txt"));
         if std::env::var_os("SVCNET_GOLDEN").is_some_and(|v| v == "write") {
             std::fs::write(&path, &text).unwrap();
         }
+
         let golden = std::fs::read_to_string(&path).unwrap_or_default();
         if text != golden {
             mismatches.push(format!("{}: it is now\n{text}", path.display()));
         }
     }
+
     assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
@@ -60,7 +63,7 @@ fn transcript(lab: &Lab, version: &str) -> String {
     let plugin = &chain.plugins[0];
     let netns = OwnedNetNs::unique("e2e-golden").unwrap();
     let mut container = Attached::pod("golden", netns.path());
-    // Fixed addresses for all versions, whatever was allocated before.
+    // All versions use these fixed addresses, whatever was allocated before.
     let ips = json!(["10.244.0.77", "fd00:10:244::77"]);
     container.runtime = json!({
         "ips": ips,

@@ -52,6 +52,7 @@ fn a_cached_connection_outlives_conntrack_timeouts_and_its_agent() {
     let first = entry_ids();
     // An hour has 30 times the shortest of these timeouts for a connection with replies, which is 120 s.
     set_timeouts(&cluster, "4");
+
     let started = Instant::now();
     let mut trips = 0;
     let passes = cluster.count_bridge_packets(|| {
@@ -63,6 +64,7 @@ fn a_cached_connection_outlives_conntrack_timeouts_and_its_agent() {
             std::thread::sleep(Duration::from_millis(20));
         }
     });
+
     assert!(
         passes.iter().all(|passes| *passes < trips / 10),
         "{passes:?} of {trips} round trips"
@@ -93,6 +95,7 @@ fn a_cached_connection_outlives_conntrack_timeouts_and_its_agent() {
         cluster.wait_until_cached(tcp);
         tcp.stream(16 << 10);
         cluster.signal_agents(signal);
+
         wait_until("the connection takes the normal path", || {
             udp.echo(b"ping");
             tcp.stream(256);
@@ -103,6 +106,7 @@ fn a_cached_connection_outlives_conntrack_timeouts_and_its_agent() {
             cluster.signal_agents(Signal::SIGCONT);
         }
     }
+
     udp.echo(b"ping");
     assert_eq!(entry_ids(), first);
 }
@@ -111,7 +115,7 @@ fn a_cached_connection_outlives_conntrack_timeouts_and_its_agent() {
 fn conntrack_sees_the_end_of_a_cached_connection() {
     let cluster = Cluster::up(&[]);
     let to = cluster.service("far")[0];
-    // The timeouts of TIME_WAIT, and after a reset.
+    // The timeouts are those of TIME_WAIT and of a connection that was reset.
     for (linger, timeout) in [(None, 120), (Some(Duration::ZERO), 10)] {
         let client = cluster.connect_cached(Type::STREAM, to);
         client.stream(8 << 10);
@@ -168,7 +172,7 @@ fn a_connection_that_left_the_cache_gets_its_timeout_back() {
         metrics.contains("svcnet_fast_path_flows 0\n")
     });
 
-    // As after retransmissions.
+    // Shorten the entry's timeout, as conntrack does after retransmissions.
     let port = client.local().port();
     let tuple = Tuple {
         source: client.local(),
@@ -234,7 +238,7 @@ fn a_thousand_flows_stay_cached() {
         wait_until("all connections are cached", || {
             cluster.count_bridge_packets(round).iter().sum::<u64>() < 50
         });
-        // Longer than the interval of renewals.
+        // Wait longer than the interval of renewals.
         std::thread::sleep(Duration::from_millis(1500));
     }
 }

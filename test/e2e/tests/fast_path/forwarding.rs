@@ -30,16 +30,18 @@ fn every_connection_carries_data(cluster: &Cluster) {
             let ethtool = cluster.netns(member).run(Ethtool::open).unwrap().unwrap();
             ethtool.set_tx_checksum("eth0", false).unwrap();
         }
+
         for (tcp, udp) in &clients {
             cluster.wait_until_cached(tcp);
             tcp.stream(1024);
             cluster.wait_until_cached(udp);
-            // The largest ones are fragmented.
+            // The largest datagrams are fragmented.
             for length in [1, 2, 17, 1000, 1001, 1400, 1401, 1430, 5000] {
                 for _ in 0..3 {
                     udp.echo(&pattern(length));
                 }
             }
+
             if without_offload.len() < 3 {
                 segmented_datagrams_arrive(udp);
             }
@@ -55,7 +57,7 @@ fn every_connection_carries_data(cluster: &Cluster) {
     }
 }
 
-/// As QUIC sends them.
+/// Sends segmented datagrams, as QUIC does.
 fn segmented_datagrams_arrive(udp: &Client) {
     let data = pattern(4500);
     setsockopt(&udp.socket, sockopt::UdpGsoSegment, &1000).unwrap();
@@ -122,7 +124,7 @@ fn headers_arrive_as_by_the_normal_path() {
     cluster.wait_for_self_test();
     let client = cluster.connect_cached(Type::DGRAM, cluster.service("far")[0]);
 
-    // DSCP 10 with ECT(0). Two nodes decrement the TTL.
+    // Send with DSCP 10 and ECT(0). Two nodes decrement the TTL.
     client.socket.set_tos_v4(0x2a).unwrap();
     client.socket.set_ttl_v4(9).unwrap();
     let source = client.local();
@@ -190,7 +192,7 @@ fn datagrams_without_replies_are_cached_but_limited_pods_are_not() {
 
     wait_until("the stream is cached", || passes().iter().sum::<u64>() < 20);
 
-    // As the CNI plugin limits the bandwidth to a pod.
+    // Limit the bandwidth to the pods, as the CNI plugin does.
     let limit = "tc qdisc add dev $link root tbf rate 100mbit burst 64k limit 1m";
     cluster.shell("n2", &for_pod_links(limit));
     wait_until("the stream passes the limit", || passes()[1] >= 100);

@@ -117,9 +117,11 @@ fn connections_are_cached_over_an_ipv6_underlay() {
         "--server-arg=--cluster-cidr=fd00:10:244::/48",
         "--server-arg=--service-cluster-ip-range=fd00:10:96::/112",
     ];
+
     let cluster = Cluster::up_with(&args, |lab| {
         restart(lab, "n2", &["--agent-arg=--node-ip=fd00:172:30::12"]);
     });
+
     assert!(
         cluster
             .shell("n1", "ip -d link show type vxlan")

@@ -152,6 +152,7 @@ fn manifests_are_applied(machine: &mut Machine) {
         "chart.yaml",
         "{apiVersion: helm.cattle.io/v1, kind: HelmChart, metadata: {name: a}}",
     );
+
     machine.until(
         "kubectl get configmap kept removed moved of-emptied of-deleted valid",
         "valid",
@@ -260,11 +261,13 @@ fn the_cluster_is_the_same(machine: &mut Machine, volume: &str) {
         "{kubectl} get secret password -o jsonpath='{{.data.word}}' | base64 -d"
     ));
     assert_eq!(password, "sesame");
+
     machine.until(&format!("{kubectl} get pvc data"), "Bound");
     assert_eq!(
         machine.run(&format!("cat {volume}/orders && stat -c %u:%g {volume}/orders")),
         "order\n999:998"
     );
+
     machine.until(
         &format!(
             "kubectl --kubeconfig /dev/null --server https://{}:6443 --token $(cat $OUTSIDE/robot) \

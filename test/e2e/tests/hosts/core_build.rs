@@ -169,11 +169,13 @@ fn diagnostics_report_unchecked_routes(server: &Host) {
 
     let created = kubectl(server, "create ingress shop --rule=shop.test/*=web:80");
     assert!(created.ok && created.err.contains(NO_CONTROLLER), "{created:?}");
+
     let status = diagnose(server, "status");
     assert!(
         status.out.contains("[RoutesUnchecked]") && status.out.contains(UNCHECKED),
         "{status:?}"
     );
+
     for target in ["http://shop.test/", "shop.test"] {
         let why = diagnose(server, &format!("why outside {target} --strict"));
         assert!(
@@ -210,6 +212,7 @@ fn data_and_settings_survive_a_switch_to_core_and_back() {
         let created = kubectl(&host, line);
         assert!(created.ok && !created.err.contains(NO_CONTROLLER), "{created:?}");
     }
+
     value(&host, "replicasets -l app=old", ".items[0].metadata.uid");
     let list = "get deployment/old job/once ingress/shop secret/key ingressclass/nginx \
                 -o jsonpath={.items[*].metadata.uid}{.items[*].spec}{.items[*].data}";
@@ -218,6 +221,7 @@ fn data_and_settings_survive_a_switch_to_core_and_back() {
         output.ok.then_some(output)
     })
     .out;
+
     stop_server(&mut host);
 
     host.binary = core_binary();
@@ -286,6 +290,7 @@ fn a_core_leader_hands_the_controllers_to_a_full_process() {
     ]
     .map(str::to_string);
     host.start("controller", &arguments);
+
     value(&host, "replicasets -l app=web", ".items[0].metadata.uid");
     assert!(lease_holder(&host).starts_with("full_"));
 
@@ -301,6 +306,7 @@ fn whatever_is_missing_names_the_full_build() {
     let root = tempfile::tempdir().unwrap();
     let host = core_host("msg", &root);
     let config = format!("--config={}", host.path("home/config.yaml"));
+
     for line in [
         "lab up",
         "lab --help",
@@ -347,6 +353,7 @@ fn the_installer_keeps_the_installed_build() {
     let full = binary();
     let lab = Lab::up(&["--nodes", "1"]);
     let mut host = Machine::of(&lab, "client");
+
     // Without systemd, the script installs the binary and starts nothing. It finds no Cargo.toml beside this
     // link.
     host.run(&format!(
@@ -370,6 +377,7 @@ fn the_installer_keeps_the_installed_build() {
         let (ok, output) = host.try_run(&format!(
             "SVCNET_BIN=$PWD/{supplied} ./install.sh server --no-start {flag}"
         ));
+
         assert_eq!(ok, refusal.is_none(), "{output}");
         assert!(output.contains(refusal.unwrap_or_default()), "{output}");
         host.run(&format!("cmp {installed} /run/bin/svcnet"));

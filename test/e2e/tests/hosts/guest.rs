@@ -125,12 +125,14 @@ impl Guest {
         let pod = &self.object(kind)["spec"]["template"]["spec"];
         let container = &pod["containers"][0];
         let mut words = vec![container["args"][0].as_str().unwrap().to_string()];
+
         for variable in container["env"].as_array().unwrap() {
             let name = variable["name"]
                 .as_str()
                 .unwrap()
                 .strip_prefix("SVCNET_")
                 .unwrap();
+
             let field = variable["valueFrom"]["fieldRef"]["fieldPath"].as_str();
             let value = match (name, field) {
                 ("KUBECONFIG", _) => self.kubeconfig(pod["serviceAccountName"].as_str().unwrap()),
@@ -142,6 +144,7 @@ impl Guest {
                     .unwrap_or_else(|| panic!("{field:?}"))
                     .to_string(),
             };
+
             words.push(format!("--{}={value}", name.to_lowercase().replace('_', "-")));
         }
         words
@@ -233,6 +236,7 @@ fn check_names_and_node_address(guest: &Guest, client: &Host, address: &str) {
     let socket = client.ns.run(|| UdpSocket::bind((AGENT[0], 0))).unwrap().unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
     let octets = address.parse::<Ipv4Addr>().unwrap().octets();
+
     until("mDNS answers for web.local", || {
         let query = b"\0\x01\0\0\0\x01\0\0\0\0\0\0\x03web\x05local\0\0\x01\0\x01";
         socket.send_to(query, "224.0.0.251:5353").unwrap();
@@ -293,7 +297,7 @@ fn the_rights_in_the_manifest_are_those_that_svcnet_needs() {
         (!ip.is_empty()).then_some(ip)
     });
 
-    // As kube-controller-manager would.
+    // Create the slice, as kube-controller-manager would.
     guest.apply(&format!(
         "apiVersion: discovery.k8s.io/v1
 kind: EndpointSlice
@@ -302,6 +306,7 @@ addressType: IPv4
 ports: [{{port: 80}}]
 endpoints: [{{addresses: [{pod}], nodeName: g1}}]"
     ));
+
     for (from, url) in [
         (&guest.host, "http://10.96.7.7/".to_string()),
         (&client, format!("http://{address}/")),

@@ -50,10 +50,13 @@ impl Host {
         for part in ["net.d", "bin", "home"] {
             fs::create_dir_all(dir.join(part)).unwrap();
         }
-        // Shields the test from the machine's own settings.
+
+        // Shield the test from the machine's own settings.
         fs::write(dir.join("home/config.yaml"), "{}").unwrap();
+
         let ns = OwnedNetNs::unique(&format!("cln-{name}")).unwrap();
         Rtnl::open_in(&ns).unwrap().set_loopback_up().unwrap();
+
         Self {
             name,
             ns,
@@ -130,6 +133,7 @@ impl Host {
         let bin_dir = self.path("bin");
         let ips = ips.join(",");
         let ip_flags: &[&str] = if ips.is_empty() { &[] } else { &["--node-ip", &ips] };
+
         let fixed = [
             "--node-name",
             self.name,
@@ -138,6 +142,7 @@ impl Host {
             "--cni-bin-dir",
             &bin_dir,
         ];
+
         arguments.extend(
             fixed
                 .iter()
@@ -148,10 +153,11 @@ impl Host {
         self.start(role, &arguments);
     }
 
-    /// A pod that answers on port 80.
+    /// Starts a pod that answers on port 80.
     pub(crate) fn start_pod(&mut self, name: &'static str, ip: &str, kubeconfig: &str) {
         let run = self.path("run");
         let netns = format!("{}-{name}", self.ns.name());
+
         let words = [
             "pod",
             "run",
@@ -315,6 +321,7 @@ impl Drop for Host {
                     lines[lines.len().saturating_sub(15)..].join("\n")
                 );
             }
+
             // A pod's supervisor deletes the pod when it ends.
             let pid = Pid::from_raw(i32::try_from(child.id()).unwrap_or_default());
             let _ = kill(pid, Signal::SIGTERM);
@@ -375,6 +382,7 @@ fn sysctls() -> String {
             }
         }
     }
+
     let mut text = String::new();
     visit(Path::new("/proc/sys/net"), &mut text);
     text
@@ -394,6 +402,7 @@ fn files(dir: &Path) -> String {
             }
         }
     }
+
     let mut text = String::new();
     visit(dir, &mut text);
     text

@@ -105,6 +105,7 @@ fn create_certificates(lab: &Lab, directory: &std::path::Path) -> String {
     let pair = rcgen::generate_simple_self_signed(["w.test".to_string()]).unwrap();
     let certificate = pair.cert.pem();
     let key = pair.signing_key.serialize_pem();
+
     let secret = json!({
         "apiVersion": "v1",
         "kind": "Secret",
@@ -112,6 +113,7 @@ fn create_certificates(lab: &Lab, directory: &std::path::Path) -> String {
         "type": "kubernetes.io/tls",
         "stringData": {"tls.crt": certificate, "tls.key": key},
     });
+
     let clients = json!({
         "apiVersion": "v1",
         "kind": "ConfigMap",
@@ -221,7 +223,7 @@ fn all_protocols_are_served_at_the_nodes_and_then_at_addresses_of_a_pool() {
         "client",
         &["curl", "-s", "--noproxy", "*", "-H", "Connection: close", &url],
     );
-    // 150 are expected, with a standard deviation of 6.
+    // 150 responses from `a` are expected, with a standard deviation of 6.
     assert!(
         (118..182).contains(&responses.out.matches('a').count()),
         "{responses:?}"

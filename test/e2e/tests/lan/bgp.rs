@@ -133,6 +133,7 @@ fn restarts_lose_no_connection_over_bgp_and_a_failed_node_is_withdrawn() {
         netns("web"),
         SocketAddr::new(lab.pod_ip("web").parse().unwrap(), 8080),
     );
+
     lab.apply(&format!(
         "{OBJECTS}{}",
         peer("router", "enableGracefulRestart: true, holdTime: 9s")
@@ -311,11 +312,13 @@ fn routers_that_hang_flood_or_send_garbage_affect_only_their_bgp_sessions() {
     let lab = Lab::up(&["--nodes=1", "--bgp"]);
     let netns = NetNs::open(&lab.namespace("client")).unwrap();
     let mut peers = String::new();
+
     for (port, (name, behave)) in (1790..).zip(behaviours) {
         let listener = netns
             .run(|| TcpListener::bind(("172.30.0.100", port)))
             .unwrap()
             .unwrap();
+
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten().take(100) {
                 _ = stream.set_read_timeout(Some(Duration::from_secs(60)));
@@ -324,6 +327,7 @@ fn routers_that_hang_flood_or_send_garbage_affect_only_their_bgp_sessions() {
         });
         peers += &peer(name, &format!("peerPort: {port}"));
     }
+
     lab.pod("web", "n1", "app=web");
     lab.apply(&format!("{OBJECTS}{peers}{}", peer("router", "holdTime: 9s")));
 

@@ -92,6 +92,7 @@ impl Pebble {
             "tlsPort": 443,
             "certificateValidityPeriod": validity_seconds,
         }});
+
         let root = self.path("root.crt");
         machine.run(&format!(
             "echo '{config}' >/run/pebble.json
@@ -115,12 +116,14 @@ fn lab_with(pebble: &Pebble) -> (Lab, Machine) {
         &format!("--server-arg=--acme-server={}", pebble.url()),
         &format!("--server-arg=--acme-ca-file={}", pebble.path("server.crt")),
     ]);
+
     let mut ca = Machine::of(&lab, "client");
     ca.run(
         "dnsmasq -C /dev/null --no-resolv --local=/test/ \
           --host-record=shop.test,www.shop.test,door.test,172.30.0.12 \
           --host-record=elsewhere.test,172.30.0.100",
     );
+
     lab.pod("web", "n1", "app=web");
     kubectl(&lab, "expose pod web --port 80");
     (lab, ca)
@@ -208,6 +211,7 @@ fn a_rate_limit_outlasts_a_restart_and_certificates_are_renewed() {
     let root = pebble.start(&mut ca, "127.0.0.1:53", 24);
     lab.apply(&OBJECTS.replace("[shop.test]", "[shop.test, www.shop.test]"));
     ca.until(&curl(&root, "shop.test", 443), "web");
+
     let stored = || lab.value("secret/shop-tls", r"{.data.tls\.crt}");
     let first = stored().unwrap();
     until("the certificate is renewed", || {

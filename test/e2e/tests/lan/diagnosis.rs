@@ -140,6 +140,7 @@ fn follows_each_next_hop(lab: &Lab) {
             "nft 'add table inet fw; add chain inet fw forward { type filter hook forward priority 0; };
               add rule inet fw forward iifname eth0 ct state new drop'",
         );
+
         let broken = format!("but not {target} on {node}");
         why(lab, "client", target, &["verdict: fails for some", &broken]);
         why(
@@ -148,6 +149,7 @@ fn follows_each_next_hop(lab: &Lab) {
             target,
             &["verdict: unverified, may fail", &broken],
         );
+
         machine.run("nft delete table inet fw");
     }
 }
@@ -163,6 +165,7 @@ fn knows_further_addresses(lab: &Lab) {
             &["a further address of the node n2", "verdict: works"],
         );
     }
+
     why(lab, "client", "http://172.30.0.77:30080", &["verdict: works"]);
     why(lab, "client", "172.30.0.77:81", &["verdict: fails"]);
 }
@@ -215,6 +218,7 @@ fn finds_what_stops_lan_queries(lab: &Lab) {
               add rule inet fw input meta nfproto ipv6 udp dport 5353 drop'",
         );
     }
+
     why(
         lab,
         "client",
@@ -278,6 +282,7 @@ fn status_knows_extensions_and_the_watch_agrees() {
     lab.apply(ENTRIES);
     lab.apply(SPLIT_CLAIM);
     await_output(&lab, &["status"], &["[ClaimSplit]"]);
+
     let stuck = [
         "[NamespaceStuck]",
         "namespace gone",
@@ -299,6 +304,7 @@ fn status_knows_extensions_and_the_watch_agrees() {
             "clientConfig": {"service": {"namespace": "default", "name": "none"}},
         }],
     });
+
     the_watch_agrees(&lab, "DNS entries from kube-system/coredns-custom");
     lab.apply(&webhook.to_string());
 
@@ -306,7 +312,7 @@ fn status_knows_extensions_and_the_watch_agrees() {
     let status = await_output(&lab, &["status"], &["[WebhookDown]"]);
     assert!(!status.out.contains("[Agent"), "{}", status.out);
 
-    // Those of a node do not.
+    // The queries of a node do not skip them.
     let state = lab.state();
     let mut members = state["members"].as_array().unwrap().iter();
     let node = members.find(|member| member["name"] == "n2").unwrap();

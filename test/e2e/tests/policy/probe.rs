@@ -88,7 +88,8 @@ impl Prober {
         // Raw sockets deliver the IPv4 header of 20 bytes, but not the IPv6 header.
         for (socket, header) in self.sctp.iter().zip([20, 0]) {
             let mut buffer = [0; 256];
-            // Wrapped in a UDP socket for its safe `recv_from`: the system call is the same.
+            // The raw socket is wrapped in a UDP socket for its safe `recv_from`. The system call is the
+            // same.
             while let Ok((length, from)) = socket.recv_from(&mut buffer) {
                 if let Some(port) = buffer[..length].get(header + 2..header + 4) {
                     found.insert(SctpPacket {
@@ -118,6 +119,7 @@ fn send_probe(probe: &Probe) -> std::io::Result<PendingProbe> {
                 }),
             }
         }
+
         model::Protocol::Udp => {
             let socket = Socket::new(domain, Type::DGRAM, Some(Protocol::UDP))?;
             socket.set_nonblocking(true)?;
@@ -125,6 +127,7 @@ fn send_probe(probe: &Probe) -> std::io::Result<PendingProbe> {
             socket.send(b"hostname")?;
             Ok(PendingProbe::Udp(socket))
         }
+
         model::Protocol::Sctp => {
             let socket = Socket::new(domain, Type::RAW, Some(Protocol::from(SCTP)))?;
             let mut to = probe.destination;
@@ -139,7 +142,7 @@ fn send_probe(probe: &Probe) -> std::io::Result<PendingProbe> {
 pub(crate) fn run_probes(probers: &[Prober], probes: &[Probe], number: u32) -> Vec<bool> {
     let timeout = INITIAL_TIMEOUT * (1 << (number / ROUNDS_PER_DOUBLING).min(DOUBLINGS_MAX));
     for prober in probers {
-        // Discards the packets of earlier rounds.
+        // Discard the packets of earlier rounds.
         prober.received_sctp();
     }
 
@@ -165,6 +168,7 @@ pub(crate) fn run_probes(probers: &[Prober], probes: &[Probe], number: u32) -> V
 
     let mut reachable: HashSet<Probe> = HashSet::new();
     let started = Instant::now();
+
     // Receivers see the senders' own addresses: no policy test involves translation.
     let sources: Vec<HashSet<IpAddr>> = (0..probers.len())
         .map(|number| {
@@ -195,6 +199,7 @@ pub(crate) fn run_probes(probers: &[Prober], probes: &[Probe], number: u32) -> V
                 reachable.insert(*probe);
             }
         }
+
         pending.retain(|(probe, _)| !reachable.contains(probe));
         thread::sleep(Duration::from_millis(5));
     }
@@ -233,7 +238,7 @@ fn sctp_init(port: u16) -> Vec<u8> {
     packet
 }
 
-/// RFC 9260, appendix A.
+/// Computes the checksum of RFC 9260, appendix A.
 fn crc32c(bytes: &[u8]) -> u32 {
     let mut sum = u32::MAX;
     for byte in bytes {

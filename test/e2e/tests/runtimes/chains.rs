@@ -56,6 +56,7 @@ fn reference_plugins_work_behind_svcnet_in_each_version() {
             .unwrap_or_else(|error| panic!("{version}: {error}"));
         assert_eq!(result["cniVersion"], version);
         assert_eq!(result["interfaces"][2]["mac"], "02:11:22:33:44:66");
+
         let address = result["ips"][0]["address"]
             .as_str()
             .unwrap()
@@ -108,12 +109,14 @@ fn svcnet_works_behind_a_reference_plugin() {
     let container = Attached::pod("behind", netns.path());
 
     let result = chain.add(&container).unwrap();
+
     let names = result["interfaces"]
         .as_array()
         .unwrap()
         .iter()
         .map(|i| i["name"].as_str().unwrap());
     let names: Vec<&str> = names.collect();
+
     assert_eq!(names[0], "lo");
     assert_eq!(names[1], "svcnet0");
     assert_eq!(names[3], "eth0");

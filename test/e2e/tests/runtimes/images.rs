@@ -84,7 +84,7 @@ fn images_are_reproducible_and_run_in_containerd() {
     let version = CommandOutput::from(run);
     assert!(version.text().starts_with("svcnet "), "{version:?}");
 
-    // The image's own command, as its unprivileged user.
+    // Run the image's own command, as its unprivileged user.
     let app = ["-d", "--env", "HOSTNAME=web", "docker.io/library/myapp:v2", "web"];
     site.run(&mut ctr_run(&site, &containerd, &app)).text();
     let address = site.leases()[0]["addresses"][0].as_str().unwrap().to_string();
@@ -119,6 +119,7 @@ impl<'a> Host<'a> {
     ) -> Self {
         let netns = site.lab.namespace(name);
         let lan = site.lab.namespace("lan");
+
         let script = format!(
             "ip netns add {netns} &&
             ip link add {name} netns {lan} type veth peer name eth0 netns {netns} &&
@@ -196,5 +197,6 @@ fn three_containers_are_a_cluster() {
         let reaches_others = report["host"]["podNetwork"]["otherNodes"] == 2;
         (is_healthy && has_all_nodes && reaches_others).then_some(())
     });
+
     drop(agents);
 }

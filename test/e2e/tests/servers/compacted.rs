@@ -50,6 +50,7 @@ impl InformerState {
                 self.objects = std::mem::take(&mut self.listed);
                 self.lists += 1;
             }
+
             Event::Apply(map) => {
                 let (name, revision) = name_and_revision(&map);
                 assert!(
@@ -58,6 +59,7 @@ impl InformerState {
                 );
                 self.objects.insert(name, revision);
             }
+
             Event::Delete(map) => {
                 let (name, revision) = name_and_revision(&map);
                 assert!(

@@ -216,7 +216,7 @@ fn assert_tokens_work(server: &Server, release: &Path) {
 
     let account = release.join("account-token");
     if account.exists() {
-        // Through a Role, and through a ClusterRole.
+        // The account has one right through a Role, and one through a ClusterRole.
         assert_eq!(
             kubectl_with(server, &account, "-n shop get configmap settings -o name").text(),
             "configmap/settings"
@@ -230,6 +230,7 @@ fn assert_tokens_work(server: &Server, release: &Path) {
                 .map(|args| kubectl_with(server, &account, args)),
         );
     }
+
     for refused in refused {
         assert!(!refused.ok && refused.err.contains("Forbidden"), "{refused:?}");
     }
@@ -270,6 +271,7 @@ fn assert_resources_are_served(server: &Server, release: &Path) {
 /// the snapshot were recorded, but before the server did.
 fn unchanged_by_shutdown(object: &Value) -> Option<Value> {
     let mut object = object.clone();
+
     match object.text("kind") {
         "Endpoints" | "EndpointSlice" | "Pod" => return None,
         "DaemonSet" | "Deployment" | "Node" | "ReplicaSet" | "StatefulSet" => {
@@ -296,7 +298,7 @@ async fn the_data_of_each_release_is_opened_whole() {
         let expected = objects(&release);
         let data = unpack(&release.join("data-n1.tar.gz"), dir.path());
 
-        // Without controllers, which would change the objects: the nodes are down.
+        // The server runs without controllers, which would change the objects because the nodes are down.
         let mut server = api(dir.path());
         let client = server.start().await;
 
@@ -307,7 +309,7 @@ async fn the_data_of_each_release_is_opened_whole() {
         assert_resources_are_served(&server, &release);
         server.stop();
 
-        // The same from the snapshot, with the keys of the data directory.
+        // Repeat the checks with the snapshot, and the keys of the data directory.
         let data = data.display().to_string();
         let snapshot = release.join("snapshot").display().to_string();
         let restored = svcnet(&["store", "restore", &snapshot, "--force", "--data-dir", &data]);

@@ -74,7 +74,7 @@ async fn clients_continue_at_the_other_server_when_one_dies() {
     })
     .await;
 
-    // It comes back with the full state.
+    // The first server comes back with the full state.
     let first = one.start().await;
     assert!(writes.verify(&first).await >= revision);
 }
@@ -187,7 +187,7 @@ async fn a_token_of_either_server_is_valid_at_the_other() {
     let args = Server::etcd_args(&etcd, "a-secret-of-our-own");
     let mut one = Server::new(&etcd.file("one"), "one", &args);
     let mut two = Server::new(&etcd.file("two"), "two", &args);
-    // Both find no signing key, and make one.
+    // Both servers find no signing key, and create one.
     let (first, second) = tokio::join!(one.start(), two.start());
 
     for (issuer, verifier) in [(&first, &second), (&second, &first)] {
@@ -264,7 +264,7 @@ async fn try_create_service(
 async fn allocations_at_one_server_hold_at_the_other() {
     let etcd = Etcd::start().await;
     let mut args = Server::etcd_args(&etcd, "a-secret-of-our-own");
-    // Six addresses, two of which belong to `kubernetes` and `kube-dns`.
+    // The range has six addresses, two of which belong to `kubernetes` and `kube-dns`.
     args.extend([
         "--service-cluster-ip-range".to_string(),
         "10.77.0.0/29".to_string(),
@@ -291,7 +291,7 @@ async fn allocations_at_one_server_hold_at_the_other() {
     let with_fixed_ip = node_port_spec(Some("10.77.0.3"), 30_100);
     try_create_service(&second, "other", with_fixed_ip).await.unwrap();
 
-    // More ports than etcd accepts operations in one transaction.
+    // This Service has more ports than etcd accepts operations in one transaction.
     let mut ports = Vec::new();
     for index in 0..130 {
         ports.push(json!({
@@ -300,6 +300,7 @@ async fn allocations_at_one_server_hold_at_the_other() {
             "nodePort": 31_000 + index,
         }));
     }
+
     let multi_port = json!({
         "metadata": {"name": "many"},
         "spec": {
@@ -324,7 +325,7 @@ async fn allocations_at_one_server_hold_at_the_other() {
     try_create_service(&second, "late", port).await.unwrap();
     services.delete("late", &DeleteParams::default()).await.unwrap();
 
-    // The same for an address, and for an exhausted range.
+    // The same holds for an address, and for an exhausted range.
     let taken = try_create_service(&first, "a", cluster_ip_spec(Some("10.77.0.5")))
         .await
         .unwrap();
@@ -370,6 +371,7 @@ async fn allocations_at_one_server_hold_at_the_other() {
     } else {
         "10.78.0.6"
     };
+
     let foreign = json!({
         "metadata": {"name": foreign_address},
         "spec": {

@@ -170,9 +170,11 @@ fn external_names_are_followed() {
         "--agent-arg=--upstream-dns=172.30.0.100",
         "--agent-arg=--dns-allow=172.30.0.101,192.0.2.0/24",
     ]);
+
     let _upstream = Upstream::start(&lab, "www.example.com.", [192, 0, 2, 80].into());
     lab.web();
     lab.apply(NGINX);
+
     lab.apply(
         "apiVersion: v1\nkind: Service\nmetadata: {name: outside}\n\
          spec: {type: ExternalName, externalName: www.example.com}\n---\n\
@@ -204,6 +206,7 @@ fn external_names_are_followed() {
         let ran = lab.exec("client", &words);
         assert!(ran.ok, "{command}: {ran:?}");
     }
+
     for name in ["nginx.default.svc.cluster.local", "www.example.com"] {
         for transport in ["+notcp", "+tcp"] {
             let outsider = lab.dig_status("client", &["-b", "172.30.0.100", transport, name]);
@@ -214,7 +217,7 @@ fn external_names_are_followed() {
         }
     }
 
-    // Also answered: containers on a network other than svcnet's, and any address of the host.
+    // The server also answers containers on a network other than svcnet's, and any address of the host.
     let node = NetNs::open(&lab.namespace("n2")).unwrap();
     let container = OwnedNetNs::unique("dns-cont").unwrap();
     let path = container.path().file_name().unwrap().to_str().unwrap();
@@ -237,7 +240,7 @@ fn external_names_are_followed() {
 }
 
 const DNS: (Ipv4Addr, u16) = (Ipv4Addr::new(10, 96, 0, 10), 53);
-/// `kubernetes.default.svc.cluster.local A`
+/// The query `kubernetes.default.svc.cluster.local A`.
 const QUERY: &[u8] = b"\x12\x34\x01\0\0\x01\0\0\0\0\0\0\
     \x0akubernetes\x07default\x03svc\x07cluster\x05local\0\0\x01\0\x01";
 /// A lost query is never answered: this limit allows for a busy machine.
@@ -306,7 +309,7 @@ fn no_question_is_lost_while_an_agent_restarts() {
     }
 }
 
-/// As with Pi-hole on the host.
+/// Pi-hole on the host is such a program.
 #[test]
 fn pods_have_dns_where_another_program_has_port_53() {
     let lab = Lab::up(&["--nodes", "2"]);

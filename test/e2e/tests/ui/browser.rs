@@ -18,13 +18,13 @@ pub(crate) enum Key {
     Character(char),
 }
 
-/// It runs in a member of a lab, so it ends with the lab at the latest.
+/// A browser that runs in a member of a lab, so it exits with the lab at the latest.
 pub(crate) struct Browser {
     process: Child,
     commands: ChildStdin,
     responses: BufReader<ChildStdout>,
     last_id: u64,
-    /// Of the only tab.
+    /// The DevTools session of the browser's only tab.
     session: Value,
     /// Uncaught exceptions, and violations of the Content-Security-Policy.
     pub(crate) errors: Vec<String>,
@@ -69,19 +69,22 @@ impl Browser {
             json!({"targetId": tab["targetId"], "flatten": true}),
         );
         browser.session = attached["sessionId"].clone();
+
         for domain in ["Runtime", "Log", "Network"] {
             browser.call(&format!("{domain}.enable"), json!({}));
         }
         browser
     }
 
-    /// Null if the browser refuses, as it does while a page loads.
+    /// Calls a method of the protocol, and returns its result. The result is null if the browser refuses the
+    /// call, as it does while a page loads.
     pub(crate) fn call(&mut self, method: &str, params: Value) -> Value {
         self.last_id += 1;
         let mut command = json!({"id": self.last_id, "method": method, "params": params});
         if !self.session.is_null() {
             command["sessionId"] = self.session.clone();
         }
+
         self.commands
             .write_all(format!("{command}\0").as_bytes())
             .unwrap();
@@ -178,6 +181,7 @@ impl Browser {
                 });
                 self.call("Input.dispatchMouseEvent", event);
             }
+
             (self.evaluate("window.wasClicked") == true).then_some(())
         });
     }
@@ -227,7 +231,9 @@ impl Drop for Browser {
         if std::thread::panicking() && !has_exited {
             eprintln!("--- the page:\n{:?}\n{:?}", self.texts("body"), self.errors);
         }
-        // Unlike a signal, this also ends its children before their profile is removed.
+
+        // Unlike a signal, this command also stops the browser's child processes before their profile is
+        // removed.
         _ = self
             .commands
             .write_all(b"{\"id\": 0, \"method\": \"Browser.close\"}\0");

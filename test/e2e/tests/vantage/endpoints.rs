@@ -53,7 +53,7 @@ fn slice(name: &str, service: &str, family: Family, port: u16, endpoints: &str) 
     )
 }
 
-/// KEP-1669, for each policy.
+/// Checks the behaviour of KEP-1669 for each policy.
 #[test]
 fn terminating_endpoints() {
     let fixture = Fixture::up(&[]);
@@ -191,6 +191,7 @@ fn not_ready_and_shared_endpoints() {
     for service in ["one", "two"] {
         fixture.check(service, SOLO);
     }
+
     assert!(fixture.lab.kubectl(&["delete", "service", "one"]).ok);
     wait_until("the other Service's rules are gone", || {
         let rules = fixture.lab.exec("n2", &["nft", "list", "ruleset"]);
@@ -213,7 +214,7 @@ const PER_SLICE: u16 = 100;
 fn slice_addresses(fixture: &Fixture, family: Family, slice: u16) -> Vec<IpAddr> {
     let pod = if slice < 2 { "web2" } else { "web3" };
     let first = family.pick(fixture.addresses(pod)).unwrap();
-    // Above the addresses that the pods in this lab have.
+    // Start above the addresses that the pods in this lab have.
     let offset = 20 + slice % 2 * PER_SLICE;
     (0..PER_SLICE)
         .map(|i| match first {
@@ -240,6 +241,7 @@ fn hundreds_of_endpoints() {
             } else {
                 ("web3", "n3")
             };
+
             let addresses = slice_addresses(&fixture, family, number);
             let mut script = String::new();
             for ip in &addresses {
@@ -248,6 +250,7 @@ fn hundreds_of_endpoints() {
                     IpAddr::V6(ip) => format!("ip addr add {ip}/128 dev eth0 nodad\n"),
                 };
             }
+
             let added = fixture.lab.exec(pod, &["sh", "-ec", &script]);
             assert!(added.ok, "{added:?}");
 
@@ -277,6 +280,7 @@ fn hundreds_of_endpoints() {
 
         let name = format!("many-{}-1", family.suffix());
         assert!(fixture.lab.kubectl(&["delete", "endpointslice", &name]).ok);
+
         let remaining: BTreeSet<IpAddr> = [0, 2]
             .into_iter()
             .flat_map(|number| slice_addresses(&fixture, family, number))
@@ -328,6 +332,7 @@ fn start_address_server(fixture: &Fixture, pod: &str) {
         .netns(pod)
         .run(|| TcpListener::bind("[::]:9000").unwrap())
         .unwrap();
+
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             std::thread::spawn(move || {

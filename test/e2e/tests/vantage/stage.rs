@@ -49,7 +49,7 @@ impl Family {
         if address.is_ipv4() { Self::V4 } else { Self::V6 }
     }
 
-    /// For the names of objects.
+    /// Returns the suffix for the names of objects.
     pub(crate) fn suffix(self) -> &'static str {
         match self {
             Self::V4 => "v4",
@@ -206,12 +206,14 @@ impl Fixture {
                 IpAddr::V4(network) => IpAddr::V4((network.to_bits() + 1).into()),
                 IpAddr::V6(network) => IpAddr::V6((network.to_bits() + 1).into()),
             };
+
             let relay = cidr.parse::<PodCidr>().unwrap().relay();
             addresses.extend([network, gateway]);
             if let Some(relay) = relay {
                 addresses.push(relay);
             }
         }
+
         addresses
     }
 

@@ -157,9 +157,11 @@ impl Fixture {
                     .collect(),
                 _ => panic!("not an answer: {answer:?}"),
             };
+
             sources.retain(|address| Family::of(*address) == family);
             sources_by_pod.insert(words[0].to_string(), sources);
         }
+
         Expected::Answers { sources_by_pod, all }
     }
 }
@@ -222,6 +224,7 @@ impl Case {
         } else {
             1
         };
+
         for _ in 0..attempts {
             let outcome = self.send_request();
             if outcome != Outcome::TimedOut {
@@ -236,8 +239,8 @@ impl Case {
         let started = Instant::now();
         for request in 0..REQUESTS_MAX {
             if request >= REQUESTS_MIN {
-                // Random pauses: two clients on one node in lockstep could each get the same round-robin
-                // endpoint for ever.
+                // Pause for a random time. Two clients on one node in lockstep could otherwise each get the
+                // same round-robin endpoint for ever.
                 let jitter_ms = started.elapsed().subsec_nanos() % 20;
                 std::thread::sleep(Duration::from_millis(jitter_ms.into()));
             }

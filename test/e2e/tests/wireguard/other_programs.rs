@@ -162,6 +162,7 @@ fn a_laptop_reaches_services_and_names_as_far_as_policies_allow() {
             !laptop_gets_response(&lab, &url)
         });
     }
+
     allow_only(&lab, "{ipBlock: {cidr: 10.244.255.254/32}}");
     reaches(&lab, "client", SERVICE_ADDRESS, &["web1", "web2"]);
 
@@ -205,15 +206,15 @@ fn a_laptop_reaches_no_port_of_a_node() {
     let config = vpn(&lab, &["add", "anna", "-o", "config"]);
     connect(&lab, &start_device(&lab, "ports"), config.text());
 
-    // Created after the client, so that the relay must follow the change.
+    // Create the Service after the client, so that the relay must follow the change.
     lab.apply(
         "apiVersion: v1\nkind: Service\nmetadata: {name: both}\n\
          spec: {ipFamilyPolicy: RequireDualStack, selector: {app: web}, ports: [{port: 80}]}\n",
     );
     let cluster_ips = values(&lab, "service/both", "{.spec.clusterIPs[*]}");
 
-    // Each node's address on its bridge, and on its tunnel. With IPv6 the latter is an anycast address, which
-    // accepts no TCP.
+    // Collect each node's address on its bridge, and on its tunnel. With IPv6 the latter is an anycast
+    // address, which accepts no TCP.
     let mut node_addresses = vec!["10.96.0.10".to_string()];
     for cidr in values(&lab, "nodes", "{.items[*].spec.podCIDRs[*]}") {
         let cidr: PodCidr = cidr.parse().unwrap();
@@ -299,7 +300,7 @@ struct FlannelTunnel {
     port: u16,
 }
 
-/// In the order of a node's pod CIDRs.
+/// The tunnels, in the order of a node's pod CIDRs.
 const FLANNEL_TUNNELS: [FlannelTunnel; 2] = [
     FlannelTunnel {
         data_annotation: "backend-data",
@@ -323,6 +324,7 @@ fn a_node_with_flannels_wireguard_exchanges_packets_of_both_families() {
     let secret = shell(&lab, "client", "wg genkey");
     let public_key = shell(&lab, "client", &format!("echo {secret} | wg pubkey"));
     let data = json!({"PublicKey": public_key}).to_string();
+
     let node = json!({
         "apiVersion": "v1",
         "kind": "Node",

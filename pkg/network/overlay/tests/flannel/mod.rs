@@ -1,5 +1,5 @@
-//! A node with the overlay and one that is configured manually as flannel does it (pkg/backend/vxlan in
-//! flannel's source): packets between their pods.
+//! Tests traffic between the pods of a node that runs the overlay and the pods of a node that is configured
+//! manually, as flannel would configure it (pkg/backend/vxlan in flannel's source).
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -68,6 +68,7 @@ impl Family {
 fn serve_one_request(machine: &Machine) -> JoinHandle<Value> {
     let listener = machine.ns.run(|| TcpListener::bind("127.0.0.1:9").unwrap());
     let listener = listener.unwrap();
+
     thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
         let mut request = Vec::new();
@@ -75,8 +76,10 @@ fn serve_one_request(machine: &Machine) -> JoinHandle<Value> {
             let mut part = [0; 4096];
             let length = stream.read(&mut part).unwrap();
             request.extend_from_slice(&part[..length]);
+
             let text = String::from_utf8_lossy(&request);
             let body = text.split_once("\r\n\r\n").map_or("", |(_, body)| body);
+
             if let Ok(body) = serde_json::from_str(body) {
                 assert!(text.starts_with("PATCH /api/v1/nodes/n1/status"), "{text}");
                 let node = json!({ "metadata": { "name": "n1" } }).to_string();
@@ -84,6 +87,7 @@ fn serve_one_request(machine: &Machine) -> JoinHandle<Value> {
                 stream.write_all((head + &node).as_bytes()).unwrap();
                 return body;
             }
+
             assert!(length > 0, "{text}");
         }
     })
@@ -207,7 +211,7 @@ fn assert_connectivity(family: &Family) {
     eventually("the path is probed", || overlay.status()["encapsulated"] == 1);
     assert_eq!(overlay.status()["limited"], json!({}));
 
-    // The node moves to svcnet: its annotations are those of the overlay there.
+    // The second node migrates to svcnet, so it no longer has flannel's annotations.
     overlay.send(Change::Apply(family.node(1, &BTreeMap::new())));
     let mac = svcnet_overlay::desired::vxlan_mac("n2").to_string();
     let [neighbours, fdb] = ["ip neigh", "bridge fdb"].map(|table| format!("{table} show dev svcnet.1"));

@@ -219,6 +219,7 @@ pub(crate) fn connect(
         netns: Some(&b.ns),
     };
     a.rt.add_veth(near, far_end, mtu).unwrap();
+
     let index = b.rt.link(far).unwrap().unwrap().index;
     b.rt.change_link(index, &LinkChange::up()).unwrap();
 }
@@ -252,7 +253,7 @@ pub(crate) fn pair() -> Pair {
     pair_of(a, b, ["172.30.0.11/24", "172.30.0.12/24"])
 }
 
-/// As [`pair`], of two connected machines with these addresses.
+/// Like [`pair`], but uses two machines that are already connected, and gives them these addresses.
 pub(crate) fn pair_of(mut a: Machine, mut b: Machine, underlay: [&str; 2]) -> Pair {
     a.add_address("eth0", underlay[0]);
     b.add_address("eth0", underlay[1]);

@@ -46,6 +46,7 @@ pub(crate) type Checks = Arc<HealthChecks>;
 pub(crate) async fn serve_checks(mut checks: watch::Receiver<Checks>, proxy_health: ProxyHealth) {
     let mut open: HashMap<SocketAddr, Listener> = HashMap::new();
     let mut failed: HashMap<SocketAddr, String> = HashMap::new();
+
     loop {
         let desired = checks.borrow_and_update().clone();
         let addresses = addresses(&desired).await;
@@ -63,12 +64,14 @@ pub(crate) async fn serve_checks(mut checks: watch::Receiver<Checks>, proxy_heal
             if open.contains_key(&at) {
                 continue;
             }
+
             match listen_dual_stack(at) {
                 Ok(listener) => {
                     let checks = checks.clone();
                     let proxy_health = proxy_health.clone();
                     let router = Router::new()
                         .fallback(async move || respond(at.port(), &checks.borrow(), &proxy_health));
+
                     let task = svcnet_runtime::task::spawn(serve(listener, router));
                     open.insert(at, Listener(task.abort_handle()));
                     failed.remove(&at);
@@ -113,7 +116,8 @@ async fn addresses(checks: &HealthChecks) -> Vec<IpAddr> {
 
     match async { Rtnl::shared()?.addresses(None).await }.await {
         Ok(own) => listen_at(networks, own.iter().map(|address| address.net.addr())).into(),
-        // As in kube-proxy: without a response, a load balancer would take the node out of service.
+        // Fall back to all addresses, as kube-proxy does. Without a response, a load balancer would take the
+        // node out of service.
         Err(error) => {
             tracing::warn!(%error, "cannot read this node's addresses: healthCheckNodePorts listen on all of \
                 them");
@@ -135,6 +139,7 @@ fn respond(port: u16, checks: &Checks, proxy_health: &ProxyHealth) -> Response {
         // The health check was just removed.
         return StatusCode::NOT_FOUND.into_response();
     };
+
     let healthy = proxy_health.status(Timestamp::now()).healthy;
     let status = if check.local_endpoints > 0 && healthy {
         StatusCode::OK
@@ -240,7 +245,7 @@ mod tests {
                 wait_for_response(31001);
                 assert!(get(31000).unwrap().starts_with("HTTP/1.1 503 "));
 
-                // Node ports on an address that this host lacks, and on one that it has.
+                // Limit node ports first to an address that this host lacks, and then to one that it has.
                 sender.send_replace(checks(&[(31000, check(1))], Some("192.0.2.0/24")));
                 wait_until("the port is closed", || get(31000).is_none());
 

@@ -19,10 +19,10 @@ use crate::error::Error;
 use crate::model::Frontend;
 use crate::view::{Name, NodeFacts};
 
-/// The proxy may be applying a change: compare again before reporting a difference.
+/// The proxy may be applying a change, so the comparison is repeated before a difference is reported.
 const COMPARE_ATTEMPTS: usize = 3;
 const COMPARE_PAUSE: Duration = Duration::from_millis(300);
-/// Exceeds the proxy's backoff after the kernel rejects a change.
+/// This timeout exceeds the proxy's backoff after the kernel rejects a change.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(15);
 const WAITING_MAX: usize = 16;
 const BUSY: &str = "the proxy is busy";
@@ -35,7 +35,7 @@ pub struct Inspector(mpsc::Sender<Reply>);
 #[derive(Debug)]
 pub(crate) struct Reply {
     sender: SyncSender<Option<Snapshot>>,
-    /// Stays alive while the inspector is waiting.
+    /// This reference stays alive while the inspector is waiting.
     waiter: Weak<()>,
 }
 
@@ -99,6 +99,7 @@ impl Inspector {
             let Facts { config, mode, .. } = &snapshot.facts;
             let difference = Kernel::of_node(config, snapshot.node.clone(), *mode)
                 .and_then(|mut kernel| kernel.diff(snapshot.frontends.iter().cloned()));
+
             let differs = difference
                 .as_ref()
                 .is_ok_and(|found| !is_settled(&snapshot, &**found));

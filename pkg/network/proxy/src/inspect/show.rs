@@ -189,6 +189,7 @@ pub(super) fn show_with<'a>(
             endpoints,
         });
     }
+
     services
 }
 
@@ -292,6 +293,7 @@ impl fmt::Display for ServiceSummary {
         let width = self.width();
         for frontend in &self.frontends {
             let mut line = format!("  {:width$}   {:13}", frontend.address, frontend.kind.to_string());
+
             // The default is not printed.
             if frontend.traffic != Traffic::Balanced {
                 line += &format!("   {}", frontend.traffic);

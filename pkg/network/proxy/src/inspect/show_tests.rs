@@ -68,6 +68,7 @@ fn a_service_is_shown_with_frontends_and_endpoints() {
         "ports": [{"name": "http", "port": 80, "nodePort": 31853, "protocol": "TCP"}],
     });
     let status = json!({"loadBalancer": {"ingress": [{"ip": "172.30.0.200"}]}});
+
     let services = [service("web", &spec, &status)];
     let slices = [slice(
         "web",
@@ -150,6 +151,7 @@ fn manual_slices_do_not_hide_pods() {
         };
         let frontends = frontends(on, services.to_vec(), slices.to_vec());
         let mut shown = show(&frontends, &services, &slices, None, |_| None);
+
         let pod = json!({
             "metadata": {"name": "web2"},
             "spec": {"nodeName": "n3", "containers": []},

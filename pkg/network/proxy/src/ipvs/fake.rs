@@ -15,7 +15,7 @@ use crate::nftables::elements::List;
 /// An address of the node.
 pub(super) const NODE: &str = "172.30.0.11";
 
-/// A node with that address and loopback.
+/// A node with the address [`NODE`] and the loopback address.
 pub(super) fn host() -> Host {
     let node: IpAddr = NODE.parse().unwrap();
     let loopback: IpAddr = "127.0.0.1".parse().unwrap();
@@ -51,10 +51,12 @@ fn steps(plan: &Plan) -> Vec<Step<'_>> {
     if plan.add_link {
         steps.push(Step::Link);
     }
+
     steps.extend(plan.unbind.iter().map(|ip| Step::Unbind(*ip)));
     steps.extend(plan.ops.iter().map(Step::Op));
     steps.extend(plan.bind.iter().map(|ip| Step::Bind(*ip)));
     steps.push(Step::Tables(&NONE, &plan.after));
+
     steps
 }
 
@@ -81,7 +83,7 @@ impl Fake {
         self.apply_until(plan, usize::MAX);
     }
 
-    /// Applies that many steps of a plan.
+    /// Applies the first `count` steps of a plan.
     pub(super) fn apply_until(&mut self, plan: &Plan, count: usize) {
         for step in steps(plan).into_iter().take(count) {
             match step {
@@ -168,6 +170,7 @@ impl Fake {
                     "{op}: it does not exist"
                 );
             }
+
             Operation::AddDestination(identity, to) => {
                 let observed = self.services.get_mut(&address_of(identity)).expect("a service");
                 assert_eq!(

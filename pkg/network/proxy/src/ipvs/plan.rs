@@ -281,6 +281,7 @@ impl State {
                 shared.add(element_key);
             }
         }
+
         state.shared = shared;
         state
     }
@@ -367,6 +368,7 @@ impl State {
             .copied()
             .filter(|ip| !self.binds(*ip))
             .collect();
+
         for element_key in self.shared.keys() {
             if let ElementKey::Bound(ip) = element_key
                 && !observed.bound.contains(ip)
@@ -452,6 +454,7 @@ impl State {
                 .as_ref()
                 .map(|before| expected_service(at, before, &drains));
             stale.add(at, current.as_ref(), after.as_ref());
+
             let ops = if after.is_none() {
                 &mut deletions
             } else {
@@ -480,6 +483,7 @@ impl State {
                 if !exists {
                     adds.push((element_key, "".into()));
                 }
+
                 if let ElementKey::Bound(ip) = element_key {
                     plan.bind.push(ip);
                 }
@@ -488,6 +492,7 @@ impl State {
                     ElementKey::Hairpin(_) => self.unused_hairpins.start(element_key),
                     _ => deletes.push(element_key),
                 }
+
                 if let ElementKey::Bound(ip) = element_key {
                     plan.unbind.push(ip);
                 }

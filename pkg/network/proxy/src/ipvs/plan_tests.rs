@@ -83,7 +83,7 @@ add destination 10.244.0.5:8080 weight 1 of 10.96.0.1:80 tcp
 add 10.96.0.1 to the link"
     );
 
-    // A second port of the same address: rejected until its service exists.
+    // A second port of the same address is rejected until its service exists.
     let second = frontend(address(VIP, Protocol::Tcp, 443), balance(&[5]));
     assert_eq!(
         text(&fake.change(&mut state, second)),
@@ -131,6 +131,7 @@ fn removed_endpoints_drain_first() {
             fake.collect_garbage(&mut state).is_empty(),
             "{active} active, {inactive} inactive"
         );
+
         // A restart in between changes nothing.
         let (restarted, plan) = fake.converge(&[web(&[1])], &State::default());
         assert!(plan.is_empty(), "{plan}");
@@ -209,6 +210,7 @@ set destination 10.244.0.5:8080 weight 1 of 10.96.0.1:80 tcp"
 #[test]
 fn foreign_virtual_services_are_kept() {
     let (mut fake, state) = with_web();
+
     let foreign = Virtual {
         ip: NODE.parse().unwrap(),
         protocol: 6,
@@ -463,11 +465,12 @@ proptest! {
         for _ in 0..2 {
             fake.collect_garbage(&mut state);
         }
+
         let mut scratch = Fake::default();
         scratch.converge(&after, &State::default());
         prop_assert_eq!(&fake, &scratch);
 
-        // And everything can be deleted again.
+        // Everything can be deleted again afterwards.
         let (mut state, _) = fake.converge(&[], &State::default());
         for _ in 0..2 {
             fake.collect_garbage(&mut state);

@@ -72,6 +72,7 @@ impl ConfigMapWatch {
                     if matches!(error, kube::Error::Api(_)) {
                         self.stop_waiting();
                     }
+
                     if !reported {
                         reported = true;
                         tracing::info!(
@@ -95,6 +96,7 @@ impl ConfigMapWatch {
     async fn watch(&mut self) {
         let mut events = pin!(watcher::watch_object(self.api(), CONFIG_MAP));
         let mut backoff = Backoff::default();
+
         while let Some(event) = events.next().await {
             match event {
                 Ok(found) => {
@@ -263,6 +265,7 @@ mod tests {
                     "data": {"config.conf": format!("mode: {mode}")},
                 })
             });
+
             if is_list {
                 let list = json!({
                     "kind": "ConfigMapList",

@@ -92,6 +92,7 @@ mod tests {
                     relaying,
                     unavailable: vec![(Mode::Userspace, "it is not asked for".into())],
                 };
+
                 let patch = condition(&choice).plan(CONDITION, None);
                 let node: Node = serde_json::from_value(patch.unwrap()).unwrap();
                 assert_eq!(svcnet_model::proxy_mode::relays(&node), expected, "{choice}");

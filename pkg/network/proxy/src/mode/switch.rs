@@ -183,6 +183,7 @@ impl Modes {
                 if was_draining && *mode != Mode::Ipvs {
                     self.leftovers.push(Mode::Ipvs);
                 }
+
                 tracing::info!(from = %previous, to = %mode, "proxy mode changed");
             }
 
@@ -227,6 +228,7 @@ impl Modes {
             if mode == self.choice.used {
                 continue;
             }
+
             match self.remove(mode, engine) {
                 Ok(Drained::Done) => tracing::info!(%mode, "cleaned up after another proxy mode"),
                 Ok(Drained::Nothing) => {}
@@ -281,6 +283,7 @@ impl Modes {
         if self.choice.relaying {
             self.update_relaying();
         }
+
         let Some(mut backoff) = self.draining.take() else {
             return;
         };

@@ -151,6 +151,7 @@ pub(super) fn declare(mut ruleset: Ruleset, family: Family) -> Ruleset {
             .type_of(&HASHES, &[TypeOf::Priority])
             .comment("hashes of client and frontend : id of its endpoint"),
     };
+
     let full = Set::of(AFFINITY_FULL_SET, types!(family, [ADDRESS, Proto, Port]));
     ruleset = ruleset.set(affinity.dynamic(AFFINITY_CLIENTS_MAX)).set(
         full.dynamic(AFFINITY_FULL_MAX)
@@ -368,6 +369,7 @@ pub(crate) fn read(
     let family = Family::of(from);
     let table = table(family);
     let key = client_key(from, to, protocol);
+
     let id = socket.element(&table, AFFINITY_MAP, key.as_bytes(), |element| {
         Fields(element.value?).number().map(index_of)
     })?;
@@ -385,6 +387,7 @@ pub(crate) fn read(
             port,
         },
     ];
+
     for frontend in frontends {
         let map = SetId::Endpoints(Key::kind(frontend)).name();
         let key = Key::concat(frontend).number(index_code(id));

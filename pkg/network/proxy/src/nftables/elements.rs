@@ -250,6 +250,7 @@ impl SetId {
     fn parse<K: Key>(self, family: Family, element: &ObservedElement<'_>) -> Option<(ElementKey<K>, Value)> {
         let v6 = family == Family::Ip6;
         let mut fields = Fields(element.key);
+
         let element_key = match self {
             Self::List(list, kind) => {
                 let element_key = ElementKey::Frontend(list, K::read(&mut fields, family, kind)?);
@@ -259,6 +260,7 @@ impl SetId {
                 };
                 return Some((element_key, value));
             }
+
             Self::Endpoints(kind) => {
                 let key = K::read(&mut fields, family, kind)?;
                 let element_key = ElementKey::Endpoint(key, index_of(fields.number()?));
@@ -273,6 +275,7 @@ impl SetId {
                 let element_key = ElementKey::Id(key, pool, index_of(fields.number()?));
                 return Some((element_key, Value::Id(index_of(Fields(element.value?).number()?))));
             }
+
             Self::Hairpins => ElementKey::Hairpin(fields.ip(v6)?),
             Self::ClusterIps => ElementKey::ClusterIp(fields.ip(v6)?),
             Self::Bound => ElementKey::Bound(fields.ip(v6)?),

@@ -100,6 +100,7 @@ fn read_table(
         List::MasqueradeOwn,
     ];
     lists.extend(affinity_timeouts.iter().map(|seconds| List::Affinity(*seconds)));
+
     let mut sets = vec![
         SetId::List(List::Restricted, FrontendKind::Address),
         SetId::Sources,
@@ -168,12 +169,14 @@ fn chains_match(
     affinity_timeouts: &BTreeSet<u32>,
 ) -> Result<bool, Error> {
     let table = layout::table(family);
+
     let mut expected: BTreeMap<String, usize> = BTreeMap::new();
     for (_, kind, shared_chain) in shared_chains {
         if let Some(chain) = shared_chain.chain(*kind) {
             expected.insert(chain, shared_chain.rules(*kind, family, &networks.pods).len());
         }
     }
+
     for seconds in affinity_timeouts {
         let affinity = AffinityTimeout::new(*seconds);
         expected.insert(affinity.chain.clone(), affinity.rules(family).len());
@@ -182,6 +185,7 @@ fn chains_match(
     for kind in FrontendKind::ALL {
         expected.insert(kind.record_chain().to_string(), affinity_timeouts.len());
     }
+
     for chain in affinity::sticky_chains() {
         expected.insert(chain.to_string(), 0);
     }
@@ -198,6 +202,7 @@ fn chains_match(
             found.insert(chain.name, 0);
         }
     }
+
     for rule in socket.rules(&table)? {
         if let Some(count) = found.get_mut(&rule.chain) {
             *count += 1;

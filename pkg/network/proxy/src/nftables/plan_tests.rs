@@ -9,13 +9,14 @@ use crate::nftables::{List, Pool};
 use crate::scheduler::Scheduler;
 
 fn key(number: u8) -> FrontendKey {
-    // The same numbers in both families and kinds, so that frontends share chains.
+    // Both families and kinds use the same numbers, so that frontends share chains.
     let family = if number & 1 == 0 { Family::Ip } else { Family::Ip6 };
     let protocol = if number & 2 == 0 {
         Protocol::Tcp
     } else {
         Protocol::Udp
     };
+
     if number & 4 == 0 {
         let ip = if family == Family::Ip {
             format!("10.96.0.{number}")
@@ -256,6 +257,7 @@ impl Model {
                     "no set for {element_key}"
                 );
             }
+
             let before = self.elements.insert(*element_key, (*value, name.to_string()));
             assert_eq!(before, None, "{element_key} already exists");
         }
@@ -300,6 +302,7 @@ impl Model {
                             .contains(&(key.family(), key.kind(), *shared_chain)),
                         "{element_key} points to a missing chain"
                     );
+
                     let (pool, spread) = match (list, shared_chain) {
                         (List::External, SharedChain::Local(spread)) => (Pool::Local, spread),
                         (_, SharedChain::Balance(spread) | SharedChain::Policy(spread)) => {
@@ -316,6 +319,7 @@ impl Model {
                             self.elements.contains_key(&ElementKey::Endpoint(*key, index)),
                             "{element_key}: no {index}"
                         );
+
                         assert_eq!(
                             self.elements.contains_key(&ElementKey::Id(*key, pool, index)),
                             spread.affinity,
@@ -323,6 +327,7 @@ impl Model {
                         );
                     }
                 }
+
                 (ElementKey::Id(key, pool, _), Value::Id(id)) => {
                     assert_eq!(
                         self.value(ElementKey::Id(*key, *pool, *id)),
@@ -332,6 +337,7 @@ impl Model {
                     let endpoint = self.value(ElementKey::Endpoint(*key, *id));
                     assert!(endpoint.is_some(), "{element_key}: of an endpoint");
                 }
+
                 (ElementKey::Endpoint(key, _), _) => {
                     assert!(
                         self.elements
@@ -497,6 +503,7 @@ proptest! {
 
         let (mut state, plan, _) = converge(model.observed(), frontends_of(&desired));
         model.apply(&plan);
+
         let (scratch, scratch_state) = from_scratch(&desired);
         prop_assert_eq!(model.normalize(&state), scratch.normalize(&scratch_state));
 

@@ -380,6 +380,7 @@ mod tests {
             },
             Choice::Source,
         ];
+
         let mut codes = std::collections::BTreeSet::new();
         let mut shared_chains = vec![SharedChain::Drop, SharedChain::LocalDrop];
         for count in [1, 3, 4095, 32767] {

@@ -78,6 +78,7 @@ pub(crate) fn ingress_ports(node: &Node) -> BTreeSet<FrontendKey> {
             });
         }
     }
+
     frontends
 }
 
@@ -127,6 +128,7 @@ async fn reconcile(
         Topic::Rules,
         Topic::Ipv4Settings,
     ];
+
     let mut reported = None;
     let mut tables = None;
     if relays.wait_for(Option::is_some).await.is_err() {
@@ -134,7 +136,7 @@ async fn reconcile(
     }
 
     loop {
-        // Subscribes before reading, so that no change is missed.
+        // Subscribe before reading, so that no change is missed.
         let monitor = ChangeMonitor::open(&topics);
         let mut served = BTreeSet::new();
         for receiver in [&mut relays, &mut ingress] {
@@ -156,7 +158,7 @@ async fn reconcile(
         } else if tables.is_none()
             && let Ok(monitor) = TableMonitor::open(table::TABLE)
         {
-            // Checks again, for changes before the subscription.
+            // Check again, in case the tables changed before the subscription.
             tables = Some(monitor);
             continue;
         }

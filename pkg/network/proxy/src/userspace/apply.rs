@@ -158,6 +158,7 @@ impl OpenSockets {
                 failed.insert(*key, (*reason).to_string());
             }
         }
+
         self.report_unserved(failed, &affected, desired);
     }
 
@@ -185,6 +186,7 @@ impl OpenSockets {
         self.unserved
             .retain(|key, _| desired.frontends.contains_key(key) && !affected.contains(key));
         self.unserved.extend(failed);
+
         if had_unserved && self.unserved.is_empty() {
             tracing::info!("all frontends are served");
         }

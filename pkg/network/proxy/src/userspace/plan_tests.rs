@@ -18,6 +18,7 @@ fn apply(plan: &Plan, observed: &mut Observed) {
                 assert!(!used, "{ip} is needed");
                 assert!(observed.addresses.remove(&ip), "{ip} does not exist");
             }
+
             Operation::Open(key, filter, rules) => {
                 if let FrontendKey::Address { ip, .. } = key {
                     assert!(observed.addresses.contains(&ip), "{key} has no address");
@@ -28,6 +29,7 @@ fn apply(plan: &Plan, observed: &mut Observed) {
                     "{key} is open"
                 );
             }
+
             Operation::SetFilter(key, filter) => {
                 let (current, _) = observed.sockets.get_mut(&key).unwrap();
                 assert_eq!(current.at, filter.at, "{key} listens elsewhere");

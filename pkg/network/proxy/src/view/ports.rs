@@ -78,6 +78,7 @@ impl View {
                 }
             }
         }
+
         addresses
     }
 
@@ -202,6 +203,7 @@ mod tests {
         let mut view = View::new("n1");
         let mut dirty = BTreeSet::new();
         view.change_services(service("web", json!([])), &mut dirty);
+
         let ports = HeldPorts {
             granted: [("a/web".to_string(), [PORT].into())].into(),
             closed: [Port(30080, Protocol::Tcp)].into(),

@@ -17,7 +17,7 @@ fn first_section(text: &str) -> BTreeSet<String> {
 }
 
 fn assert_ruleset_is_complete(world: &World) {
-    // The same as ipvsadm's output, apart from order and trailing blanks.
+    // The text equals ipvsadm's output, apart from order and trailing blanks.
     let ruleset = world.node.run(|| inspect::Ruleset::read().unwrap()).unwrap();
     let text = ruleset.to_string();
     assert_eq!(first_section(&text), first_section(&listing(world)));
@@ -55,6 +55,7 @@ fn diff(world: &World, on: inspect::OnNode<'_>, desired: &[Frontend]) -> Box<dyn
 fn diff_shows_differences_in_ipvs_mode() {
     let mut world = crate::world();
     let affinity = json!({ "sessionAffinity": "ClientIP" });
+
     let services = vec![
         service("web", "10.96.1.1", with_node_ports(json!({ "type": "NodePort" }))),
         with_scheduler(service("hashed", "10.96.1.2", affinity), "sh"),
@@ -68,6 +69,7 @@ fn diff_shows_differences_in_ipvs_mode() {
         slice("hashed", &[B]),
         slice("six", &["fd00:244:1::5"]),
     ];
+
     world.apply_all(services.clone(), slices.clone());
 
     let config = svcnet_proxy::Config {
@@ -101,6 +103,7 @@ fn diff_shows_differences_in_ipvs_mode() {
     let to = Destination::masquerade(format!("{A}:8080").parse().unwrap(), 7);
     let foreign = Operation::SetDestination(Identity::Address(at(VIP, Protocol::Tcp)), to);
     kernel(&world).apply(&[foreign]).unwrap();
+
     for _ in 0..2 {
         let weight = diff(&world, on, &desired);
         assert_eq!(

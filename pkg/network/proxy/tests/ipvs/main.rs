@@ -105,7 +105,7 @@ fn web(endpoints: &[&str]) -> World {
     world
 }
 
-/// Only the names, because a new link reports its state a moment later.
+/// Returns only the names, because a new link reports its state a moment later.
 fn link_names(world: &World) -> Vec<String> {
     world::run(&world.node, "ip", &["-br", "link"])
         .lines()
@@ -234,6 +234,7 @@ fn schedulers_are_changed_in_place() {
         world.apply_service(with_scheduler(service("web", "10.96.1.1", json!({})), scheduler));
         world.apply_slice(slice("web", &[A, B]));
         assert_eq!(reached_endpoints(&world.client, VIP).len(), 1, "{scheduler}");
+
         for remaining_ip in [A, B] {
             world.apply_slice(slice("web", &[remaining_ip]));
             assert_eq!(
@@ -268,6 +269,7 @@ fn node_ports_answer_on_each_address_of_the_node() {
             "from {what}"
         );
     }
+
     assert_eq!(
         reached_endpoints(&world.b, "10.244.1.1:30080"),
         [Server::A, Server::C],
@@ -285,7 +287,7 @@ fn node_ports_answer_on_each_address_of_the_node() {
         request_udp(&connect_udp(&world.client, &port), TIMEOUT).unwrap();
     }
 
-    // An address that the node gets later.
+    // The node gets another address later.
     ip(&world.node, "addr add 172.30.0.77/24 dev lan");
     assert!(world.engine().check().unwrap(), "the foreign change is noticed");
     world.sync();
@@ -320,6 +322,7 @@ fn external_policy_local_keeps_source_addresses() {
                 "{to}"
             );
         }
+
         request(&world.b, &to).unwrap();
         request(&world.node, &to).unwrap();
     }
@@ -346,7 +349,7 @@ fn external_policy_local_keeps_source_addresses() {
         );
     }
 
-    // An announced address, which is about to move to the other node.
+    // An announced address is still served, because it is about to move to the other node.
     assert_eq!(
         request(&world.client, "203.0.113.7:80").unwrap().server,
         Server::C
@@ -376,12 +379,13 @@ fn nothing_but_the_services_ports_is_open_at_their_addresses() {
 
     world::run(&world.client, "ping", &["-c", "1", "-w", "10", "10.96.1.1"]);
 
-    // Without endpoints it is refused too, though its port stays listed.
+    // A Service without endpoints is refused too, though its port stays listed.
     world.apply_slice(slice("web", &[]));
     for from in [&world.client, &world.a, &world.node] {
         let error = connect(from, VIP, TIMEOUT).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
     }
+
     for from in [&world.client, &world.a] {
         let error = request_udp(&connect_udp(from, VIP), TIMEOUT).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "UDP");
@@ -421,11 +425,12 @@ fn session_affinity_keeps_clients_at_their_endpoint() {
     let removed = server.address();
     let remaining = other.address();
     assert_eq!(affinity_endpoint(&world).as_deref(), Some(removed));
+
     world.apply_slice(slice("web", &[remaining]));
     assert_eq!(reached_endpoints(&world.client, VIP), [other]);
     assert_eq!(affinity_endpoint(&world).as_deref(), Some(remaining));
 
-    // The same after affinity was off, and at a new Service with the same address and port.
+    // The client also moves after affinity was off, and at a new Service with the same address and port.
     world.apply_service(service("web", "10.96.1.1", json!({})));
     world.apply_slice(slice("web", &[removed]));
     world.apply_service(sticky.clone());
@@ -477,6 +482,7 @@ fn an_endpoint_that_goes_keeps_its_connections_until_they_end() {
             .operations,
         0
     );
+
     world.collect_garbage();
     assert_eq!(
         weights(&world, VIP, Protocol::Tcp),
@@ -489,7 +495,7 @@ fn an_endpoint_that_goes_keeps_its_connections_until_they_end() {
         "the connection survives"
     );
 
-    // Closed by a reset, which the kernel soon forgets.
+    // Close the connection with a reset, so that the kernel soon forgets it.
     let linger = socket2::SockRef::from(&established);
     linger.set_linger(Some(Duration::ZERO)).unwrap();
     drop(established);
@@ -539,6 +545,7 @@ fn a_restart_writes_nothing_and_repairs_what_is_wrong() {
     let mut world = web(&[A, B]);
     let mut established = connect(&world.client, VIP, TIMEOUT).unwrap();
     request_on(&mut established).unwrap();
+
     let services = vec![service("web", "10.96.1.1", json!({}))];
     let slices = vec![slice("web", &[A, B])];
 
@@ -659,6 +666,7 @@ fn cleanup_removes_only_our_virtual_services() {
         with_node_ports(json!({ "type": "NodePort" })),
     ));
     world.apply_slice(slice("web", &[A]));
+
     let foreign = Service {
         identity: Identity::Address(at(&format!("{NODE}:3306"), Protocol::Tcp)),
         scheduler: "wlc".into(),

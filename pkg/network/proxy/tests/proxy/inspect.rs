@@ -19,6 +19,7 @@ fn sample_objects() -> (Vec<Value>, Vec<Value>) {
     });
     let mut local = service("local", "10.96.1.3", with_node_ports(local));
     local["status"] = json!({"loadBalancer": {"ingress": [{"ip": "172.30.0.200"}]}});
+
     let services = vec![
         service("web", "10.96.1.1", json!({})),
         service("sticky", "10.96.1.2", sticky.clone()),
@@ -31,6 +32,7 @@ fn sample_objects() -> (Vec<Value>, Vec<Value>) {
         service_with_scheduler("six-hashed", "fd00:96::3", "sh"),
         service_with_scheduler("maglev", "10.96.1.8", "mh"),
     ];
+
     let slices = vec![
         slice("web", &[A, B, C]),
         slice("sticky", &[A, C]),
@@ -42,6 +44,7 @@ fn sample_objects() -> (Vec<Value>, Vec<Value>) {
         slice("six-hashed", &["fd00:244:1::5", "fd00:244:1::6"]),
         slice("maglev", &[A, C]),
     ];
+
     (services, slices)
 }
 
@@ -99,6 +102,7 @@ fn the_tables_print_like_nft() {
 
     let listings = in_node_netns(&world, || nftables::listings().unwrap());
     assert_eq!(listings.len(), 2);
+
     for (listing, family) in listings.iter().zip(["ip", "ip6"]) {
         let expected = run(&world.node, "nft", &["-j", "list", "table", family, "svcnet"]);
         let expected: Value = serde_json::from_str(&expected).unwrap();
@@ -108,6 +112,7 @@ fn the_tables_print_like_nft() {
             .filter(|object| object.get("metainfo").is_none())
             .filter_map(normalize_object)
             .collect();
+
         let actual: BTreeSet<String> = listing
             .objects()
             .filter_map(|object| normalize_object(&object))
@@ -197,6 +202,7 @@ fn diff_shows_differences_and_changes_nothing() {
     let (services, slices) = sample_objects();
     let desired = frontends(&services, &slices);
     world.apply_all(services, slices);
+
     let mut tables = in_node_netns(&world, || {
         Kernel::open(on_node(&config()), Mode::Nftables).unwrap()
     });
@@ -247,6 +253,7 @@ fn diff_finds_missing_relay_addresses_and_sockets() {
     let all = userspace_diff(&world, &desired);
     assert!(all.is_empty(), "{all}");
     assert_eq!(all.impossible().len(), 1, "SCTP is not relayed");
+
     let web = key(&desired, "default/web:http");
     let empty = key(&desired, "default/empty:http");
     assert!(!all.concerns(web));
@@ -266,7 +273,7 @@ fn diff_finds_missing_relay_addresses_and_sockets() {
         "{relays}"
     );
 
-    // One Service to add, and one to delete.
+    // First add a Service to the desired state, and then delete one.
     let mut more = services.clone();
     more.push(service("late", "10.96.1.10", json!({})));
     slices.push(slice("late", &[A]));
@@ -311,6 +318,7 @@ fn live_connections_are_counted_and_closed_ones_are_not() {
     let (services, slices) = sample_objects();
     let desired = frontends(&services, &slices);
     world.apply_all(services, slices);
+
     let web = desired
         .iter()
         .find(|f| &*f.name == "default/web:http")

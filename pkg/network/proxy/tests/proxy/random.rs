@@ -296,7 +296,7 @@ fn open(ns: &OwnedNetNs) -> Nftables {
         .unwrap()
 }
 
-/// Not all addresses: the table changes with the node's address.
+/// Serves node ports on only some addresses, so that the table changes with the node's address.
 fn node_ports() -> NodePortAddresses {
     "primary,10.244.0.0/16".parse().unwrap()
 }
@@ -350,6 +350,7 @@ impl Cluster {
                     engine.apply_change(Update::Services(Change::Delete(object(&service))));
                 }
             }
+
             Step::Slice(spec) => {
                 let slice = slice(spec);
                 engine.apply_change(Update::Slices(Change::Apply(object(&slice))));
@@ -360,10 +361,12 @@ impl Cluster {
                     engine.apply_change(Update::Slices(Change::Delete(object(&slice))));
                 }
             }
+
             Step::Node(spec) => {
                 engine.apply_change(Update::Node(Change::Apply(object(&node(*spec)))));
                 self.node = Some(*spec);
             }
+
             Step::Restart => {
                 let (restarted, _) = self.start(ns);
                 *engine = restarted;

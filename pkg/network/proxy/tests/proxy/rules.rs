@@ -63,6 +63,7 @@ fn node_ports_answer_on_both_loopbacks() {
                 "{to} {policy}"
             );
             assert_eq!(request(&world.node, to).unwrap().peer, peer, "{to} {policy}");
+
             let socket = connect_udp(&world.node, to);
             for _ in 0..3 {
                 assert_eq!(
@@ -131,6 +132,7 @@ fn node_ports_answer_only_on_the_configured_addresses() {
         with_node_ports(json!({ "type": "NodePort" })),
     )];
     let slices = vec![slice("web", &[A, C])];
+
     let node = format!("{NODE}:30080");
     let loopback = "127.0.0.1:30080";
     let bridge = "10.244.1.1:30080";
@@ -150,6 +152,7 @@ fn node_ports_answer_only_on_the_configured_addresses() {
     world.restart_with_node_ports_on("primary");
     world.apply_all(services, slices);
     assert!(!is_served(&world, &node), "the node's address is not known yet");
+
     world.apply_node("zone-a", NODE);
     assert_eq!(served(&world, &all), [node.as_str()]);
 
@@ -174,7 +177,7 @@ fn addresses_of_no_service_are_dropped_and_those_of_the_node_are_left_alone() {
     assert_dropped(&world.b, "10.96.7.7:80");
     assert_dropped(&world.node, "10.96.7.7:80");
 
-    // As the DNS role assigns it.
+    // Assign the address as the DNS role does.
     world::ip(&world.node, "addr add 10.96.0.10/32 dev lo");
     world::serve(&world.node, Server::Node, "10.96.0.10");
     assert_eq!(
@@ -295,6 +298,7 @@ fn external_policy_local_falls_back_to_terminating_endpoints() {
         let response = request(&world.client, &node_port).unwrap();
         assert_eq!(response, Response::new(Server::A, CLIENT), "a node port");
     }
+
     for to in ["203.0.113.7:80", &node_port] {
         assert_eq!(
             reached_endpoints(&world.b, to),
@@ -303,7 +307,7 @@ fn external_policy_local_falls_back_to_terminating_endpoints() {
         );
     }
 
-    // The address is about to move there: the terminating endpoint may refuse connections.
+    // The address is about to move to the other node, and the terminating endpoint may refuse connections.
     assert_eq!(
         reached_endpoints(&world.client, "203.0.113.7:80"),
         [Server::C],
@@ -366,6 +370,7 @@ fn draining_endpoints_keep_their_udp_clients() {
     let local = json!({ "type": "NodePort", "externalTrafficPolicy": "Local" });
     world.apply_slice(slice("web", &[B, C]));
     assert_reach(&clients, Server::C, "both are right");
+
     let report = world.apply_service(service("web", "10.96.1.1", with_node_ports(local)));
     assert_eq!(report.cleared, 1);
     assert_eq!(
@@ -405,7 +410,7 @@ fn named_slice(service: &str, name: &str, ips: &[String]) -> Value {
 #[test]
 fn hundreds_of_endpoints_in_several_slices_and_several_services_on_one_endpoint() {
     let mut world = World::new();
-    // All of them answer: one pod holds most of the addresses.
+    // All endpoints answer, because one pod holds most of the addresses.
     let addresses: Vec<String> = (0..250)
         .map(|n| format!("10.244.1.{n}"))
         .filter(|ip| ip != "10.244.1.1")

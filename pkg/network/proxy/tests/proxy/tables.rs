@@ -17,6 +17,7 @@ fn sample_objects() -> (Vec<Value>, Vec<Value>) {
     for port in sticky["spec"]["ports"].as_array_mut().unwrap() {
         port["nodePort"] = json!(30081);
     }
+
     let services = vec![
         service("web", "10.96.1.1", json!({})),
         sticky,
@@ -48,6 +49,7 @@ fn sample_objects() -> (Vec<Value>, Vec<Value>) {
             json!({ "svcnet.io/scheduler": "mh" }),
         ),
     ];
+
     let slices = vec![
         slice("web", &[A, B, C]),
         slice("sticky", &[A, C]),
@@ -60,6 +62,7 @@ fn sample_objects() -> (Vec<Value>, Vec<Value>) {
         slice("weighted", &[A, B]),
         slice("maglev", &[A, C]),
     ];
+
     (services, slices)
 }
 
@@ -78,7 +81,7 @@ fn a_restart_with_correct_kernel_state_writes_nothing() {
     assert_eq!(world.apply_all(services.clone(), slices.clone()).operations, 0);
     assert_eq!(ruleset_with_handles(&world), before);
 
-    // Only changes made while it was down are written.
+    // Only changes made while the proxy was down are written.
     world.restart();
     let mut fewer = slices.clone();
     fewer[0] = slice("web", &[A, C]);
@@ -202,10 +205,11 @@ fn packets_leave_without_our_priority() {
 
     for from in [&world.a, &world.node] {
         for n in 1..=8 {
-            // With and without endpoints, with and without session affinity.
+            // These Services are with and without endpoints, and with and without session affinity.
             let _ = request(from, &format!("10.96.1.{n}:80"));
         }
     }
+
     for _ in 0..2 {
         let _ = request(&world.client, &format!("{NODE}:30080"));
     }
@@ -225,6 +229,7 @@ fn a_saved_ruleset_loads_again() {
     let mut world = World::new();
     serve(&world.a, Server::A, "fd00:244:1::5");
     serve(&world.b, Server::B, "fd00:244:1::6");
+
     let (mut services, slices) = sample_objects();
     let ranges = json!({
         "type": "LoadBalancer",

@@ -18,7 +18,7 @@ use crate::world::{
 };
 
 const VIP: &str = "10.96.1.1:80";
-/// Long enough for any reply to have arrived.
+/// This timeout is long enough for any reply to have arrived.
 const DROP_TIMEOUT: Duration = Duration::from_millis(700);
 
 fn local_addresses(world: &World) -> Vec<String> {
@@ -65,6 +65,7 @@ fn a_cluster_address_reaches_every_endpoint_from_everywhere() {
             [Server::A, Server::B, Server::C],
             "from {origin}"
         );
+
         let mut responders: Vec<Server> = (0..40)
             .map(|_| request_udp(&connect_udp(from, VIP), TIMEOUT).unwrap().server)
             .collect();
@@ -76,13 +77,14 @@ fn a_cluster_address_reaches_every_endpoint_from_everywhere() {
             "over UDP from {origin}"
         );
     }
+
     let peer = request(&world.a, VIP).unwrap().peer;
     assert!(peer.parse::<Ipv4Addr>().is_ok(), "{peer}");
 
     let other = connect(&world.a, "10.96.1.1:81", TIMEOUT).unwrap_err();
     assert!(is_connection_refused(&other), "a port without a Service: {other}");
 
-    // Only the owner answers ARP for it.
+    // Only the owner of the address answers ARP requests for it.
     let arp = world
         .node
         .run(|| svcnet_netlink::sysctl::read("net/ipv4/conf/all/arp_ignore").unwrap());
@@ -214,6 +216,7 @@ fn external_clients_are_dropped_without_local_endpoints() {
     let port = format!("{NODE}:30080");
     assert_eq!(request(&world.node, &port).unwrap().server, Server::C);
     assert_eq!(request(&world.a, "10.244.1.1:30080").unwrap().server, Server::C);
+
     let error = connect(&world.client, &port, DROP_TIMEOUT).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::TimedOut, "{error}");
 
@@ -239,6 +242,7 @@ fn source_ranges_admit_only_their_addresses() {
     let error = connect(&world.client, "203.0.113.7:80", DROP_TIMEOUT).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::TimedOut, "{error}");
     assert!(request_udp(&connect_udp(&world.client, "203.0.113.7:80"), DROP_TIMEOUT).is_err());
+
     let error = connect(&world.node, "203.0.113.7:80", DROP_TIMEOUT).unwrap_err();
     assert_eq!(
         error.kind(),
@@ -338,6 +342,7 @@ fn each_direction_closes_separately_and_resets_are_forwarded() {
     let (mut accepted, _) = listener.accept().unwrap();
     accepted.read_exact(&mut [0]).unwrap();
     drop(accepted);
+
     client.set_read_timeout(Some(TIMEOUT)).unwrap();
     let error = client.read(&mut [0]).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
@@ -384,6 +389,7 @@ fn foreign_changes_are_repaired() {
         .node
         .run(|| std::net::TcpListener::bind("0.0.0.0:30080").unwrap())
         .unwrap();
+
     world.apply_service(service(
         "web",
         "10.96.1.1",
@@ -548,6 +554,7 @@ fn relays_enforce_network_policies() {
     wait_until("datagrams are lost", || {
         request_udp(&udp_client, DROP_TIMEOUT).is_err()
     });
+
     let mut pending = connect(&world.b, VIP, TIMEOUT).unwrap();
     for stream in [&mut established, &mut pending] {
         stream.write_all(b"?").unwrap();

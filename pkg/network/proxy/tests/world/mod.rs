@@ -24,7 +24,7 @@ use svcnet_proxy::userspace::Relays;
 use svcnet_proxy::{Backend, Engine, Nftables, Report, Settings, Sysctls, Update, Userspace};
 use svcnet_runtime::Change;
 
-/// Longest wait for an event. Generous: machines can be busy.
+/// The longest wait for an event. It is generous, because machines can be busy.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct World {
@@ -77,7 +77,7 @@ pub(crate) fn ip(ns: &OwnedNetNs, arguments: &str) {
     run(ns, "ip", &arguments.split(' ').collect::<Vec<_>>());
 }
 
-/// One command per line, run as one batch: starting a program is slow in an emulated machine.
+/// Runs the lines as one batch of commands, because starting a program is slow in an emulated machine.
 fn ip_batch(ns: &OwnedNetNs, lines: &str) {
     let mut child = ns
         .run(|| {
@@ -122,12 +122,12 @@ impl World {
         Self::with_backend(nftables)
     }
 
-    /// With the userspace proxy.
+    /// Creates a world with the userspace proxy.
     pub(crate) fn userspace() -> Self {
         Self::userspace_with_policy(None)
     }
 
-    /// The userspace proxy with an optional policy for its relays.
+    /// Creates a world with the userspace proxy, and an optional policy for its relays.
     pub(crate) fn userspace_with_policy(policy: Option<Arc<dyn ConnectionPolicy>>) -> Self {
         let mut world = Self::without_engine(nftables);
         let sysctls = Sysctls::new(world.run_dir.path());
@@ -140,7 +140,7 @@ impl World {
         world.with_engine()
     }
 
-    /// With another backend, opened in the node's namespace.
+    /// Creates a world with another backend, which is opened in the node's namespace.
     pub(crate) fn with_backend(open: fn() -> Box<dyn Backend>) -> Self {
         Self::without_engine(open).with_engine()
     }
@@ -160,6 +160,7 @@ impl World {
 
         let node = &world.node;
         configure_node(node);
+
         let client = world.client.name();
         let c = world.c.name();
         let links = format!(
@@ -219,7 +220,7 @@ impl World {
         self.restart_with_node_ports_on("all");
     }
 
-    /// The variant with `--nodeport-addresses`.
+    /// Like [`Self::restart`], with this value of `--nodeport-addresses`.
     pub(crate) fn restart_with_node_ports_on(&mut self, addresses: &str) {
         let relays = self.relays.clone();
         let backend = self
@@ -239,7 +240,7 @@ impl World {
         self.engine.as_mut().unwrap()
     }
 
-    /// Another mode takes over; the previous one's state stays in the kernel.
+    /// Switches to another mode. The previous mode's state stays in the kernel.
     pub(crate) fn switch(&mut self, backend: Box<dyn Backend>) {
         let engine = self.engine.as_mut().unwrap();
         let previous = self.node.run(|| engine.switch(backend)).unwrap();
@@ -294,7 +295,8 @@ impl World {
         result.unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// The node's whole ruleset as `nft list ruleset` prints it, as text and as JSON.
+    /// Returns the node's whole ruleset as `nft list ruleset` prints it. Also checks that nft can list it as
+    /// JSON.
     pub(crate) fn listing(&self) -> String {
         run(&self.node, "nft", &["-j", "list", "ruleset"]);
         run(&self.node, "nft", &["list", "ruleset"])
@@ -312,12 +314,13 @@ fn nftables() -> Box<dyn Backend> {
 /// Configures a node as the overlay and CNI roles do.
 fn configure_node(node: &OwnedNetNs) {
     sysctl(node, "net/ipv4/ip_forward", "1");
-    // As the overlay role does. Redirects also use up the kernel's rate limit for ICMP errors to a host.
+    // The overlay role disables redirects too. They would also use up the kernel's rate limit for ICMP errors
+    // to a host.
     sysctl(node, "net/ipv4/conf/all/send_redirects", "0");
     sysctl(node, "net/ipv4/conf/default/send_redirects", "0");
     sysctl(node, "net/ipv4/conf/all/route_localnet", "1");
     sysctl(node, "net/ipv6/conf/all/forwarding", "1");
-    // As the CNI role does: all pod traffic is routed.
+    // The CNI role disables bridge filtering too, because all pod traffic is routed.
     for filter in [
         "net/bridge/bridge-nf-call-iptables",
         "net/bridge/bridge-nf-call-ip6tables",
@@ -326,7 +329,7 @@ fn configure_node(node: &OwnedNetNs) {
     }
 }
 
-/// A pod as the CNI role sets it up.
+/// Connects a pod as the CNI role does.
 pub(crate) fn attach_pod(node: &OwnedNetNs, pod: &OwnedNetNs, address: &str) {
     let last = address.rsplit('.').next().unwrap();
     let node_commands = format!(
@@ -338,8 +341,8 @@ pub(crate) fn attach_pod(node: &OwnedNetNs, pod: &OwnedNetNs, address: &str) {
     );
     ip_batch(node, &node_commands);
 
-    // As the overlay role does with a rule against ICMPv6 redirects: bridge ports are isolated, so a pod that
-    // is redirected to its neighbour could no longer reach it.
+    // The overlay role has a rule against ICMPv6 redirects for the same purpose. Bridge ports are isolated,
+    // so a pod that is redirected to its neighbour could no longer reach it.
     sysctl(pod, "net/ipv6/conf/eth0/accept_redirects", "0");
 
     let pod_commands = format!(
@@ -366,7 +369,7 @@ pub(crate) fn object<K: serde::de::DeserializeOwned>(value: Value) -> Arc<K> {
     Arc::new(serde_json::from_value(value).unwrap())
 }
 
-/// `default/NAME` with `spec` merged in; port 80 over TCP and UDP.
+/// Returns the Service `default/NAME` with port 80 over TCP and UDP, and with `spec` merged in.
 pub(crate) fn service(name: &str, cluster_ip: &str, spec: Value) -> Value {
     let mut merged = json!({
         "clusterIP": cluster_ip,
@@ -394,7 +397,7 @@ pub(crate) fn with_annotations(mut service: Value, annotations: Value) -> Value 
     service
 }
 
-/// Node ports 30080 for TCP and UDP.
+/// Adds the node port 30080 for TCP and UDP.
 pub(crate) fn with_node_ports(mut spec: Value) -> Value {
     spec["ports"] = json!([
         { "name": "http", "port": 80, "protocol": "TCP", "nodePort": 30080 },
@@ -414,6 +417,7 @@ pub(crate) fn slice(service: &str, endpoints: &[&str]) -> Value {
         .iter()
         .map(|ip| json!({ "addresses": [ip], "nodeName": node_of(ip), "conditions": {} }))
         .collect();
+
     json!({
         "metadata": {
             "namespace": "default",

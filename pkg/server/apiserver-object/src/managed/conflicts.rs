@@ -14,14 +14,17 @@ pub(super) fn error(conflicts: &[Conflict]) -> ApiError {
     let mut lines = Vec::new();
     let mut causes = Vec::new();
     let mut bytes = 0;
+
     for Conflict { manager, fields } in conflicts {
         let message = format!("conflict with {manager}");
         lines.push(format!("conflicts with {manager}:"));
+
         let listed = fields.visit(&mut Path::default(), &mut |path| {
             let field = path.to_string();
             bytes += field.len() + message.len();
             lines.push(format!("- {field}"));
             causes.push(json!({"reason": "FieldManagerConflict", "message": message, "field": field}));
+
             if bytes < MESSAGE_BYTES_MAX {
                 ControlFlow::Continue(())
             } else {

@@ -28,7 +28,7 @@ impl Comparison {
         self.modified.union(&self.added)
     }
 
-    /// [`changed`](Self::changed) without a copy.
+    /// Like [`changed`](Self::changed), but avoids a copy.
     pub(crate) fn into_changed(mut self) -> Set {
         self.added.append(self.modified);
         self.added
@@ -190,7 +190,7 @@ fn merge_at(live: Option<&Value>, applied: Option<&Value>, schema: Option<Shape>
                 Some(Value::Array(out))
             }
         }
-        // A leaf, or two empty containers.
+        // The value is a leaf, or both containers are empty.
         _ => applied.or(live).cloned(),
     }
 }
@@ -222,6 +222,7 @@ fn merge_lists(live: &[Value], applied: &[Value], schema: Option<Shape>) -> Vec<
     let mut merged_keys = BTreeSet::new();
     let mut live_index = 0;
     let mut applied_index = 0;
+
     while live_index < live.len() || applied_index < applied.len() {
         if let Some((live_key, _)) = live.get(live_index)
             && let Some((applied_key, item)) = applied.get(applied_index)
@@ -235,11 +236,13 @@ fn merge_lists(live: &[Value], applied: &[Value], schema: Option<Shape>) -> Vec<
                 ) {
                     out.push(merged);
                 }
+
                 live_index += 1;
                 applied_index += 1;
                 next_shared = shared.pop_front();
                 continue;
             }
+
             if applied_keys.contains(live_key)
                 && next_shared.is_some_and(|next_shared| next_shared != live_key)
             {
@@ -256,6 +259,7 @@ fn merge_lists(live: &[Value], applied: &[Value], schema: Option<Shape>) -> Vec<
                 live_index += 1;
                 continue;
             }
+
             if merged_keys.contains(live_key) {
                 live_index += 1;
             }
@@ -270,6 +274,7 @@ fn merge_lists(live: &[Value], applied: &[Value], schema: Option<Shape>) -> Vec<
             ) {
                 out.push(merged);
             }
+
             applied_index += 1;
             if next_shared == Some(applied_key) {
                 next_shared = shared.pop_front();

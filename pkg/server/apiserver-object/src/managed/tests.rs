@@ -101,6 +101,7 @@ impl Object {
             })
         });
         change(&mut new);
+
         match &self.stored {
             Some(live) => update(writer, live, &mut new),
             None => create(writer, Given::of(writer.kind, &new), &mut new),

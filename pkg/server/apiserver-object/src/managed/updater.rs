@@ -26,11 +26,11 @@ pub(crate) struct Updater<'a> {
 /// The changes of a write, as the owners in each version see them.
 struct Changes<'a> {
     updater: &'a Updater<'a>,
-    /// Without the reset fields.
+    /// The changes without the reset fields.
     filtered: Comparison,
-    /// Including the reset fields. `None` unless `resets_one_version` is set.
+    /// The changes including the reset fields. `None` unless `resets_one_version` is set.
     unfiltered: Option<Comparison>,
-    /// For each of `other_schemas`.
+    /// The changes according to each of `other_schemas`.
     by_version: BTreeMap<&'a str, Comparison>,
 }
 
@@ -59,6 +59,7 @@ impl Updater<'_> {
     /// which others lose, and all managers lose the removed ones.
     pub(crate) fn update(&self, live: &Value, new: &Value, mut owners: Owners, manager: &Manager) -> Owners {
         self.reconcile(&mut owners);
+
         let changes = self.changes(live, new);
         owners.remove_fields(&|entry| &changes.of(entry).modified, Some(manager));
         owners.remove_fields(&|entry| &changes.of(entry).added, Some(manager));
@@ -95,6 +96,7 @@ impl Updater<'_> {
     ) -> Result<ApplyOutcome, Vec<Conflict>> {
         self.reconcile(&mut owners);
         let merged = merge(live, applied, self.schema);
+
         let fields = fields_of(applied, self.schema).recursive_difference(&self.reset);
         let time = owners.entries.get(manager).and_then(|entry| entry.time.clone());
         let entry = ManagedFieldsEntry {
@@ -182,6 +184,7 @@ impl Updater<'_> {
         // (`addBackDanglingItems`).
         let remaining = self.named_fields(&remove(merged, &all.difference(&kept), self.schema));
         drop(kept);
+
         remove(
             merged,
             &all.difference(&remaining).intersection(&last),

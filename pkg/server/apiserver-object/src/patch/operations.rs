@@ -56,6 +56,7 @@ pub fn apply(operations: &[Value], document: &mut Value) -> Result<(), Failure> 
     for operation in operations {
         let path = operation.text("path");
         let value = &operation["value"];
+
         let result = match operation.text("op") {
             "add" => add(document, path, value),
             "remove" => remove(document, path),
@@ -80,6 +81,7 @@ pub fn apply(operations: &[Value], document: &mut Value) -> Result<(), Failure> 
             },
             other => Err(anyhow!("Unexpected kind: {other}")),
         };
+
         result.map_err(Failure::Operation)?;
     }
 
@@ -141,10 +143,12 @@ fn transfer(
                 .remove()
                 .map_err(|error| operation_error(verb, &key, &error))?
         }
+
         Transfer::Copy => {
             let value = source
                 .get()
                 .map_err(|error| anyhow!("error in copy for from: '{from}': {error}"))?;
+
             copied.weight += weight::of(value);
             if copied.weight > OBJECT_MEMORY_MAX {
                 bail!(
@@ -152,6 +156,7 @@ fn transfer(
                      memory"
                 );
             }
+
             value.clone()
         }
     };

@@ -142,6 +142,7 @@ impl Survey {
                 self.checked
             ));
         }
+
         if !self.groups.is_empty() {
             warnings.push(format!(
                 "existing pods in namespace \"{namespace}\" violate the new PodSecurity enforce level \"{}\"",
@@ -192,24 +193,29 @@ fn violations(standard: Standard, pod: &Value) -> Vec<Violation> {
     if !standard.is_restricted_since(22) {
         found.push(baseline::capabilities(pod));
     }
+
     found.push(baseline::host_namespaces(pod));
     if !standard.is_restricted_since(0) {
         found.push(baseline::host_path_volumes(pod));
     }
+
     found.push(baseline::host_ports(pod));
     if minor >= 34 {
         found.push(baseline::probe_hosts(pod));
     }
+
     found.push(baseline::privileged(pod));
     if !standard.is_restricted_since(35) && !has_user_namespace {
         found.push(baseline::proc_mount(pod));
     }
+
     found.push(baseline::se_linux(pod, minor));
     if minor < 19 {
         found.push(baseline::seccomp_annotations(pod));
     } else if !standard.is_restricted_since(19) {
         found.push(baseline::seccomp(pod));
     }
+
     found.push(baseline::sysctls(pod, minor));
     found.push(baseline::host_process(pod));
 
@@ -219,12 +225,14 @@ fn violations(standard: Standard, pod: &Value) -> Vec<Violation> {
     if standard.is_restricted_since(22) && !is_windows {
         found.push(restricted::capabilities(pod));
     }
+
     if standard.is_restricted_since(35) {
         found.push(baseline::proc_mount(pod));
     }
     if standard.is_restricted_since(0) {
         found.push(restricted::volume_types(pod));
     }
+
     if standard.is_restricted_since(0) && !has_user_namespace {
         found.push(restricted::run_as_non_root(pod));
     }

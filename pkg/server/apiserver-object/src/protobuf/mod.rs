@@ -19,7 +19,7 @@ use table::{Field, Type};
 
 pub use self::weight::weight;
 
-/// Start of every body.
+/// The first bytes of every body.
 const MAGIC: &[u8] = b"k8s\0";
 /// Limit on nested messages. Only the schemas of custom resources are recursive, with one message for each
 /// level of objects and two for each level of lists.
@@ -104,6 +104,7 @@ fn for_each<'a>(
 ) -> Result<(), ApiError> {
     while !bytes.is_empty() {
         let (number, wire) = decode_key(&mut bytes).map_err(decode_error)?;
+
         let content = match wire {
             WireType::Varint => Content::Varint(decode_varint(&mut bytes).map_err(decode_error)?),
             WireType::SixtyFourBit => {
@@ -127,6 +128,7 @@ fn for_each<'a>(
 
         visit(number, content)?;
     }
+
     Ok(())
 }
 
@@ -176,6 +178,7 @@ fn message_to_json(
                 object.insert(field.name.to_string(), value);
             }
         }
+
         Ok(())
     })?;
 

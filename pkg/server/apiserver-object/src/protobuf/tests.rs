@@ -85,6 +85,7 @@ fn a_service_as_kubectl_sends_it() {
         .bytes(2, "")
         .bytes(8, "")
         .bytes(11, label);
+
     let target = Writer::default().int(1, 0).int(2, 8080).bytes(3, "");
     let port = Writer::default()
         .bytes(1, "80-8080")
@@ -99,6 +100,7 @@ fn a_service_as_kubectl_sends_it() {
         .bytes(7, "")
         .int(13, 0)
         .int(20, 0);
+
     let raw = Writer::default()
         .bytes(1, meta)
         .bytes(2, spec)
@@ -198,10 +200,12 @@ fn an_ingress_as_kubectl_sends_it() {
         .bytes(1, "/")
         .bytes(2, backend)
         .bytes(3, "Prefix");
+
     // IngressRule embeds IngressRuleValue.
     let value = Writer::default().bytes(1, Writer::default().bytes(1, path));
     let rule = Writer::default().bytes(1, "a.example.com").bytes(2, value);
     let spec = Writer::default().bytes(3, rule).bytes(4, "nginx");
+
     let raw = Writer::default()
         .bytes(1, Writer::default().bytes(1, "web"))
         .bytes(2, spec)
@@ -247,6 +251,7 @@ fn zeros_that_a_client_has_set_are_kept() {
         .int(16, 0)
         .int(18, 0);
     let toleration = Writer::default().bytes(1, "").bytes(2, "Exists").int(5, 0);
+
     let spec = Writer::default()
         .bytes(2, container)
         .int(11, 0)

@@ -114,6 +114,7 @@ fn entries() -> Vec<Entry> {
 fn fields() -> BTreeSet<(String, String)> {
     let index: Value = serde_json::from_slice(schema::index()).unwrap();
     let mut fields = BTreeSet::new();
+
     for path in index["paths"].as_object().unwrap().keys() {
         let document: Value = serde_json::from_slice(&schema::document(path).unwrap().json()).unwrap();
         let schemas = document["components"]["schemas"].as_object().unwrap();
@@ -126,6 +127,7 @@ fn fields() -> BTreeSet<(String, String)> {
             let has_metadata = schema["properties"]["metadata"]
                 .to_string()
                 .contains("v1.ObjectMeta\"");
+
             if !kind.is_empty() && has_metadata && !is_read_only {
                 let mut found = Vec::new();
                 walk(&document, schema, "", &mut found);
@@ -133,6 +135,7 @@ fn fields() -> BTreeSet<(String, String)> {
             }
         }
     }
+
     fields
 }
 
@@ -151,6 +154,7 @@ fn walk(document: &Value, schema: &Value, path: &str, found: &mut Vec<String>) {
         let text = items.to_string();
         text.contains("$ref") || text.contains("properties")
     });
+
     match (schema["properties"].as_object(), items) {
         (Some(properties), _) => {
             for (name, schema) in properties {

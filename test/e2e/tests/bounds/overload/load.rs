@@ -32,13 +32,13 @@ const STORED_BYTES_MAX: usize = 22_000_000;
 const CHURNED_MAX: usize = 3;
 /// The stalled requests of each client.
 const STALLS: usize = 4;
-/// Twice the server's own timeout.
+/// This is twice the server's own timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a client repeats a request that the server is too busy for.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
 /// A size that times out this often counts as too large.
 const TIMEOUTS_MAX: usize = 3;
-/// Enough of a response for the message of an error.
+/// This much of a response is enough for the message of an error.
 const RESPONSE_PREFIX_BYTES: usize = 400;
 
 pub(super) struct Load<'a> {
@@ -52,7 +52,7 @@ pub(super) struct Load<'a> {
     extensions: Arc<Extensions>,
     stored: Vec<StoredObject>,
     churn_slots: Semaphore,
-    /// For unique names.
+    /// A counter that makes names unique.
     created: Cell<usize>,
     random: StdRng,
 }
@@ -81,6 +81,7 @@ impl<'a> Load<'a> {
         let mut actions = Action::ALL.to_vec();
         actions.retain(|action| settings.selects(&action.to_string()));
         actions.shuffle(&mut random);
+
         Ok(Self {
             settings,
             statistics,
@@ -112,6 +113,7 @@ impl<'a> Load<'a> {
         let mut search = Search::new(case.shape.bytes_min(), self.bytes_max(case));
         let mut timeouts = 0;
         let mut last_progress = Instant::now();
+
         while let Some(bytes) = search.next_size() {
             match self.send_case(worker, case, bytes).await {
                 Outcome::Accepted => search.accepted = Some(bytes),
@@ -129,9 +131,11 @@ impl<'a> Load<'a> {
                 }
                 Outcome::Unexpected => break,
             }
+
             timeouts = 0;
             last_progress = Instant::now();
         }
+
         case.accepted.set(search.accepted);
     }
 
@@ -145,7 +149,7 @@ impl<'a> Load<'a> {
         let mut stored = Vec::new();
         let mut total = 0;
         for (case, bytes) in self.storable_cases() {
-            // A Deployment's ReplicaSet is as large.
+            // A Deployment is stored twice, because its ReplicaSet is just as large.
             let copies = if case.shape.target == Target::Deployment {
                 2
             } else {
@@ -167,6 +171,7 @@ impl<'a> Load<'a> {
                 });
             }
         }
+
         self.stored = stored;
         total
     }
@@ -358,6 +363,7 @@ impl<'a> Load<'a> {
                 return Some(reply);
             }
         }
+
         self.statistics.fail(name, "it always gets 429".to_string());
         None
     }
@@ -374,9 +380,11 @@ impl<'a> Load<'a> {
         let row = Action::Churn.to_string();
         let name = self.unique_name();
         let path = format!("{}/{name}", case.shape.target.collection());
+
         let created = self
             .send_with_retries(worker, &row, &case.creation(&name, *bytes))
             .await;
+
         if created.is_some_and(|reply| reply.is_success()) {
             // Each revision is another copy for the watches and their history.
             for revision in 0..5 {
@@ -425,6 +433,7 @@ impl<'a> Load<'a> {
                     if !response.status().is_success() {
                         return Reply::read(response, RESPONSE_PREFIX_BYTES).await;
                     }
+
                     sleep(self.settings.stall).await;
                     Ok(Reply {
                         status: response.status().as_u16(),
@@ -461,6 +470,7 @@ impl<'a> Load<'a> {
                     " ".into()
                 });
                 let body = Body::from_stream(start.chain(end).map(Ok::<_, Infallible>));
+
                 let upload = async {
                     let response =
                         timeout(REQUEST_TIMEOUT, connection.send_streaming_with(&request, body)).await??;
@@ -468,6 +478,7 @@ impl<'a> Load<'a> {
                 };
                 self.count(&name, upload).await;
             });
+
         join_all(uploads).await;
     }
 
@@ -479,6 +490,7 @@ impl<'a> Load<'a> {
                 connections.push(stream);
                 continue;
             }
+
             match worker.client.connect(worker.protocol).await {
                 Ok(connection) => connections.push(connection),
                 Err(error) => self.statistics.fail(name, format!("{error:#}")),
@@ -502,6 +514,7 @@ fn select_cases(settings: &Settings, random: &mut StdRng) -> Vec<Case> {
             }
         }
     }
+
     cases.shuffle(random);
     cases
 }

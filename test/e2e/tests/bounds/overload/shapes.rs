@@ -6,9 +6,9 @@ use std::sync::Mutex;
 use axum::body::Bytes;
 use serde_json::{Value, json};
 
-/// Just below the limit of a request's body.
+/// This size is just below the limit of a request's body.
 pub(super) const BODY_BYTES_MAX: usize = (3 << 20) - 4096;
-/// Beyond what a server accepts from a webhook.
+/// This size is beyond what a server accepts from a webhook.
 const RESPONSE_BYTES_MAX: usize = (16 << 20) - 4096;
 
 /// What receives a document.
@@ -37,7 +37,7 @@ pub(super) enum Target {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Field {
     Known,
-    /// The server drops it.
+    /// The server drops the field.
     Unknown,
     /// Each item fails validation, so that 422 is the result of processing the whole document.
     Invalid,
@@ -254,6 +254,7 @@ pub(super) fn all() -> Vec<Shape> {
             shapes.push(shape.with_field(Field::Unknown));
         }
     }
+
     shapes.extend(free_form(Target::Blob));
     for target in [
         Target::WebhookResponse,
@@ -271,6 +272,7 @@ pub(super) fn all() -> Vec<Shape> {
         shape.protobuf = None;
         shapes.push(shape);
     }
+
     shapes.extend(other_known_fields());
     shapes
 }
@@ -315,6 +317,7 @@ fn containers(target: Target, pointer: &'static str) -> [Shape; 4] {
     let port = r#####"{"containerPort":1####},"#####;
     let named = [field(1, "c"), field(2, "i")].concat();
     let numbered = field(2, [field(1, "c######"), field(2, "i")].concat());
+
     [
         Shape::new(target, "containers", pointer, "[@]", container).with_protobuf(&[2], Vec::new(), numbered),
         Shape::new(target, "empty containers", pointer, "[@]", "{},")
@@ -328,7 +331,7 @@ fn containers(target: Target, pointer: &'static str) -> [Shape; 4] {
             r#######"{"name":"E######"},"#######,
         )
         .with_protobuf(&[2, 2], named, field(7, field(1, "E######"))),
-        // More would repeat port numbers.
+        // More items would repeat port numbers.
         Shape::new(target, "ports", pointer, ports, port).with_bytes_max(10_000 * port.len()),
     ]
 }
@@ -342,6 +345,7 @@ fn other_known_fields() -> Vec<Shape> {
     let group = format!("{},", json!((0..400).collect::<Vec<u32>>()));
     let path = "/spec/nonResourceAttributes/path";
     let config_map = Target::ConfigMap;
+
     vec![
         Shape::new(config_map, "a long value", "/data", r#"{"a":"@"}"#, "x").with_protobuf(
             &[2, 2],

@@ -92,6 +92,7 @@ impl Statistics {
             let accepted = row
                 .accepted_bytes_max
                 .map_or("-".to_string(), |bytes| bytes.to_string());
+
             let mut counts = String::new();
             for (status, count) in &row.statuses {
                 counts += &format!(" {status}×{count}");
@@ -99,6 +100,7 @@ impl Statistics {
             if row.in_flight > 0 {
                 counts += &format!(" ({} in flight)", row.in_flight);
             }
+
             eprintln!("{name:<70} {accepted:>9} {counts}");
         }
     }

@@ -61,6 +61,7 @@ impl Script {
         let key = KeyPair::generate().unwrap();
         let parameters = CertificateParams::new(["*.lab.home.arpa".to_string()]).unwrap();
         let request = parameters.serialize_request(&key).unwrap().pem().unwrap();
+
         let text = include_str!("scenes.yaml")
             .replace(
                 ": $CERTIFICATE",
@@ -74,6 +75,7 @@ impl Script {
             let is_covered = script.scenes.iter().any(|scene| scene.has_kind(kind.kind));
             assert!(is_covered, "add a {} to scenes.yaml", kind.kind);
         }
+
         script
     }
 }
@@ -97,6 +99,7 @@ impl From<Value> for Template {
             .as_str()
             .unwrap_or("soak")
             .to_string();
+
         let collection = match built_in {
             Some(built_in) => {
                 object["apiVersion"] = json!(built_in.api_version());
@@ -120,6 +123,7 @@ impl From<Value> for Template {
         if object.has("status") && built_in.is_some_and(|built_in| !built_in.status_on_create) {
             status = Some(json!({"status": object["status"]}).to_string());
         }
+
         Self {
             kind,
             collection,

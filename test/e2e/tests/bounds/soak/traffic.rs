@@ -55,6 +55,7 @@ impl Traffic {
                     "metadata": {"name": name},
                     "a": name,
                 });
+
                 let reply = api
                     .send(&Request::json(http::Method::POST, collection, &object))
                     .await?;
@@ -69,6 +70,7 @@ async fn resolve(service: &str) -> Result<Ipv4Addr> {
     let name = Name::from_ascii(format!("{service}.soak.svc.cluster.local."))?;
     let mut query = Message::query();
     query.add_query(Query::query(name, RecordType::A));
+
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
     socket.send_to(&query.to_vec()?, (CLUSTER_DNS, 53)).await?;
 
@@ -93,10 +95,11 @@ async fn request(address: Ipv4Addr, host: &str) -> Result<()> {
         .map(drop)
 }
 
-/// The body of a successful response. HTTP/1.0, so that it is not chunked.
+/// Returns the body of a successful response. The request uses HTTP/1.0, so that the body is not chunked.
 pub(super) async fn get(mut stream: TcpStream, host: &str, path: &str) -> Result<String> {
     let request = format!("GET {path} HTTP/1.0\r\nHost: {host}\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
+
     let mut response = String::new();
     stream.read_to_string(&mut response).await?;
 

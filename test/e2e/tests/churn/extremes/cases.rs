@@ -82,6 +82,7 @@ impl Schemas {
                     pending.push([&path[..], &[child]].concat());
                 }
             }
+
             for change in self.changes(base, &path) {
                 let path = path.clone();
                 cases.push(Case {
@@ -92,6 +93,7 @@ impl Schemas {
                 });
             }
         }
+
         cases
     }
 
@@ -114,6 +116,7 @@ impl Schemas {
         {
             children.extend(["cpu", "memory", "storage"].map(|key| (key, values)));
         }
+
         children
             .into_iter()
             .map(|(name, schema)| Field {
@@ -136,7 +139,7 @@ impl Schemas {
                 changes.push(Change::Lengthen);
             }
             "object" if schema["additionalProperties"].is_object() => changes.push(Change::Lengthen),
-            // Without any optional field, and without any field.
+            // Try the object without its optional fields, and without any field.
             "object" if schema.has("properties") => {
                 values.extend([self.sample(name, schema, false), json!({})])
             }
@@ -153,6 +156,7 @@ impl Schemas {
         if base.pointer(&pointer).is_some() || path[0].name == "status" {
             values.push(Value::Null);
         }
+
         values.dedup();
         changes.extend(values.into_iter().map(Change::Set));
         changes
@@ -197,6 +201,7 @@ impl Schemas {
         let mut object = case.base.clone();
         let mut value = &mut object;
         let mut schema = case.root;
+
         for (depth, field) in case.path.iter().enumerate() {
             value = match value {
                 Value::Array(items) => {
@@ -206,6 +211,7 @@ impl Schemas {
                 fields => &mut fields[field.name],
             };
             schema = field.schema;
+
             if value.is_null() {
                 *value = self.sample(
                     field_name(&case.path[..=depth]),
@@ -233,6 +239,7 @@ impl Schemas {
         };
         let item_schema = self.children(schema)[0].schema;
         let sample = self.sample(name, item_schema, false);
+
         match value.clone() {
             Value::Object(mut entries) => {
                 entries.extend((0..length).map(|index| (format!("a{index}"), sample.clone())));
@@ -251,7 +258,7 @@ impl Case<'_> {
         self.path[0].name == "status"
     }
 
-    /// As in `StatefulSet spec.replicas=2147483647`.
+    /// Returns a name such as `StatefulSet spec.replicas=2147483647`.
     pub(super) fn name(&self) -> String {
         let path: Vec<&str> = self.path.iter().map(|field| field.name).collect();
         let change = match &self.change {

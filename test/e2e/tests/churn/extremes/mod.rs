@@ -48,7 +48,7 @@ struct Cluster {
     lab: Lab,
     server_pid: String,
     server_log: String,
-    /// For unique names.
+    /// A counter that makes names unique.
     created: usize,
 }
 
@@ -63,11 +63,13 @@ impl Cluster {
         let lab = Lab::up(&["--nodes", "1"]);
         let server = lab.state()["members"][0].take();
         let server_pid = server["pid"].to_string();
+
         let limit = [
             format!("--pid={server_pid}"),
             format!("--data={MEMORY_BYTES_MAX}"),
         ];
         assert!(Command::new("prlimit").args(limit).status().unwrap().success());
+
         Self {
             api: Api::connect(&lab),
             lab,
@@ -125,6 +127,7 @@ impl Cluster {
                 return Err(error);
             }
         }
+
         Ok(path)
     }
 
@@ -193,6 +196,7 @@ impl Cluster {
             "metadata": {"labels": labels},
             "spec": {"containers": [{"name": "c", "image": "nginx"}]},
         });
+
         let deployment = json!({
             "kind": "Deployment",
             "metadata": {"namespace": "default"},
@@ -203,6 +207,7 @@ impl Cluster {
             "metadata": {"namespace": "default"},
             "spec": {"selector": labels, "ports": [{"port": 80}]},
         });
+
         let deployment_path = self.create(&deployment, kind_of(&deployment)).unwrap();
         let service_path = self.create(&service, kind_of(&service)).unwrap();
 
@@ -214,7 +219,7 @@ impl Cluster {
             node.run(|| probe(address)).unwrap()
         });
 
-        // It may find problems, but it must be able to read all objects.
+        // `svcnet status` may find problems, but it must be able to read all objects.
         let status = self
             .lab
             .exec("n1", &[&svcnet_e2e::binary().to_string_lossy(), "status"]);
@@ -233,6 +238,7 @@ fn probe(address: SocketAddr) -> Option<()> {
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_millis(200)).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(5))).ok()?;
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n").ok()?;
+
     let mut response = String::new();
     stream.read_to_string(&mut response).ok()?;
     response.contains(" 200 ").then_some(())
@@ -279,6 +285,7 @@ fn no_extreme_object_hurts_the_cluster() {
     let mut cases = shuffled_cases(&schemas, bases, seed);
     let names: BTreeSet<String> = cases.iter().map(Case::name).collect();
     assert!(REGRESSIONS.iter().all(|name| names.contains(*name)));
+
     cases.retain(|case| only.split('|').any(|part| case.name().contains(part)));
     cases.sort_by_cached_key(|case| !REGRESSIONS.contains(&case.name().as_str()));
     eprintln!("seed {seed}, {} cases", cases.len());
@@ -287,6 +294,7 @@ fn no_extreme_object_hurts_the_cluster() {
     for fixture in objects.list("fixtures") {
         cluster.create(fixture, kind_of(fixture)).unwrap();
     }
+
     // An invalid base would make all of its cases pass.
     for base in bases {
         let path = cluster.create(base, kind_of(base)).unwrap();
@@ -322,5 +330,6 @@ fn no_extreme_object_hurts_the_cluster() {
         cluster.free_quota();
         stored += batch.len();
     }
+
     cluster.check();
 }

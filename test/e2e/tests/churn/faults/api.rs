@@ -19,12 +19,12 @@ const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// An expired request proves nothing; callers poll.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const WRITE_INTERVAL: Duration = Duration::from_secs(2);
-/// As for the heartbeats of `--api-address`.
+/// This equals the interval of the heartbeats of `--api-address`.
 const PROBE_INTERVAL: Duration = Duration::from_millis(400);
 /// The shortest stall that can delay such a heartbeat beyond its timeout of 1.7 seconds. Two successful
 /// probes are at least that far apart then.
 const STALL_MIN: Duration = Duration::from_millis(1300);
-/// Also how long after a stall its effect on the API address may appear.
+/// This is also how long after a stall its effect on the API address may appear.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A period without a successful `/readyz`.
@@ -55,6 +55,7 @@ async fn send(server: Name, method: Method, path: &str, body: &Value) -> Result<
         .header("content-type", "application/json")
         .body(body.into_bytes())
         .unwrap();
+
     let response = async {
         let client = svcnet_runtime::connect::client(&kubeconfig(server)).await?;
         anyhow::Ok(client.request(request).await?)
@@ -81,6 +82,7 @@ async fn probe_loop(server: Name, stalls: Stalls) {
         .await
         .unwrap();
     let mut last_ready = Instant::now();
+
     loop {
         let request = http::Request::get("/readyz").body(Vec::new()).unwrap();
         if let Ok(Ok(_)) = tokio::time::timeout(PROBE_TIMEOUT, client.request_text(request)).await {
@@ -107,6 +109,7 @@ impl Api {
             runtime.spawn(probe_loop(server.name, stalls.clone()));
             acknowledged.insert(server.name, names);
         }
+
         Self {
             runtime: runtime.clone(),
             acknowledged,

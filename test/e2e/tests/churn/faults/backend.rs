@@ -63,6 +63,7 @@ async fn serve(stream: TcpStream, node: Name) -> io::Result<()> {
                 let head =
                     "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n";
                 stream.write_all(head.as_bytes()).await?;
+
                 let (mut reader, mut writer) = tokio::io::split(stream);
                 return tokio::io::copy(&mut reader, &mut writer).await.map(drop);
             }
@@ -70,6 +71,7 @@ async fn serve(stream: TcpStream, node: Name) -> io::Result<()> {
                 stream
                     .write_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
                     .await?;
+
                 for _ in 0..STREAM_BYTES {
                     stream.write_all(b"1\r\n.\r\n").await?;
                     tokio::time::sleep(STREAM_INTERVAL).await;

@@ -24,8 +24,8 @@ use super::workload::host_name;
 
 pub(crate) const CLUSTER_DNS: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(10, 96, 0, 10)), 53);
-/// Well within the ingress's drain timeout. Connections that only pass the kernel stay open for the whole
-/// run.
+/// This lifetime is well within the ingress's drain timeout. Connections that only pass the kernel stay open
+/// for the whole run.
 const INGRESS_CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
 /// The messages of a busy connection in each exchange. The fast path estimates the rate from samples.
 const BUSY_MESSAGES: u64 = 3 * FAST_PATH_THRESHOLD;
@@ -99,12 +99,14 @@ async fn open(flow: &Flow, tls: &rustls::ClientConfig) -> Result<Option<OpenConn
             let response = sender.send(flow, "/").await.context("request")?;
             finish_request(flow, response, sender).await
         }
+
         Pattern::Stream => {
             let response = sender.send(flow, "/stream").await.context("request")?;
             ensure!(response.status() == StatusCode::OK, "{}", response.status());
             let body = response.into_body();
             Ok(Some(OpenConnection::Stream { body, received: 0 }))
         }
+
         Pattern::Echo | Pattern::Busy => {
             let response = sender.send(flow, "/echo").await.context("request")?;
             ensure!(
@@ -112,6 +114,7 @@ async fn open(flow: &Flow, tls: &rustls::ClientConfig) -> Result<Option<OpenConn
                 "{}",
                 response.status()
             );
+
             let io = TokioIo::new(hyper::upgrade::on(response).await?);
             echo(flow, io, Instant::now(), 0).await
         }
@@ -166,6 +169,7 @@ async fn echo(
     } else {
         1
     };
+
     for message in sent..sent + count {
         let round_trip = async {
             io.write_u64(message).await?;
@@ -197,6 +201,7 @@ async fn connect(flow: &Flow, tls: &rustls::ClientConfig) -> Result<Sender> {
     } else {
         b"http/1.1".to_vec()
     }];
+
     let name = host_name(flow.route.backends[0]).try_into()?;
     let stream = TlsConnector::from(std::sync::Arc::new(tls))
         .connect(name, tcp)
@@ -231,6 +236,7 @@ impl Sender {
                         .header(header::CONNECTION, "upgrade")
                         .header(header::UPGRADE, "websocket");
                 }
+
                 sender.ready().await?;
                 sender.send_request(request.body(Empty::new()).unwrap()).await
             }
@@ -276,6 +282,7 @@ pub(crate) async fn resolve(
         let mut stream = TcpStream::connect(server).await.context("connect")?;
         let length = u16::try_from(query.len())?.to_be_bytes();
         stream.write_all(&[&length[..], &query].concat()).await?;
+
         let mut response = vec![0; stream.read_u16().await?.into()];
         stream.read_exact(&mut response).await?;
         response

@@ -27,7 +27,7 @@ use super::release::Release;
 use super::topology::{FIRST_SERVER, Host, Name, Role, Topology};
 use super::{lived_in, network};
 
-/// On the sandbox's tmpfs.
+/// This directory is on the sandbox's tmpfs.
 const STATE: &str = "/run/hosts";
 const OPS_PORT: u16 = 10249;
 const ETCD_PORT: u16 = 2379;
@@ -163,6 +163,7 @@ pub(crate) fn wireguard_processes(node: &str) -> Vec<Pid> {
         let Ok(pid) = entry.file_name().to_string_lossy().parse() else {
             continue;
         };
+
         let command = fs::read_to_string(entry.path().join("cmdline")).unwrap_or_default();
         let is_inside = fs::metadata(entry.path().join("ns/net")).is_ok_and(|ns| ns.ino() == netns.inode);
         if is_inside && command.split('\0').nth(1) == Some("wireguard-device") {
@@ -170,7 +171,7 @@ pub(crate) fn wireguard_processes(node: &str) -> Vec<Pid> {
         }
     }
 
-    // By interface, so that a seed selects the same one.
+    // Sort by interface, so that a seed selects the same process.
     found.sort();
     found.into_iter().map(|(_, pid)| pid).collect()
 }
@@ -216,6 +217,7 @@ impl Cluster {
 
         cluster.start_all(Host::is_etcd);
         cluster.start_all(|host| host.name == FIRST_SERVER);
+
         for host in cluster
             .topology
             .select(|host| host.runs_svcnet() && host.name != FIRST_SERVER)
@@ -302,6 +304,7 @@ impl Cluster {
         set("cni-conf-dir", &file("cni/net.d"));
         set("cni-bin-dir", &file("cni/bin"));
         set("cri-socket", &file("containerd.sock"));
+
         if self.topology.wireguard {
             set("overlay", "wireguard");
         }
@@ -397,6 +400,7 @@ impl Cluster {
             command
                 .arg("--config")
                 .arg(directory(host.name).join("config.yaml"));
+
             if !self.lacks_failure_timeout || self.installed[host.name] == 1 {
                 command.arg(ANNOUNCER_FAILURE_TIMEOUT);
             }
@@ -406,6 +410,7 @@ impl Cluster {
             if let Some(flags) = self.etcd_flags.get(host.name) {
                 command.args(flags);
             }
+
             command
         };
 

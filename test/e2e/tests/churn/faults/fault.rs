@@ -18,9 +18,9 @@ use super::{kernel, lived_in, membership};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// SIGTERM to a server or an agent.
+    /// A server or an agent gets SIGTERM.
     Restart,
-    /// The same, after its binary is replaced.
+    /// A server or an agent gets SIGTERM after its binary is replaced.
     Upgrade,
     /// A restart while all webhooks and the aggregated API hang. The process must become ready without them.
     RestartWithoutOperator,
@@ -71,7 +71,7 @@ impl Kind {
         Self::Change(Change::InterruptReplacement),
     ];
 
-    /// As in `SVCNET_FAULT_KINDS`.
+    /// Returns the name by which `SVCNET_FAULT_KINDS` selects this kind.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Restart => "Restart",
@@ -150,7 +150,7 @@ pub(crate) struct Fault {
 /// What [`Fault::inject`] has chosen.
 #[derive(Debug, Default)]
 pub(crate) struct Injection {
-    /// For the report.
+    /// A description for the report.
     pub(crate) detail: String,
     paused: Option<Pid>,
     /// The target's kernel objects before one was deleted.
@@ -173,7 +173,7 @@ impl Fault {
     pub(crate) fn failed_components(&self) -> BTreeSet<Component> {
         let name = self.target.name;
         match self.kind {
-            // The keeper serves neither (docs/restarts.md).
+            // The keeper serves neither the API nor LAN names (docs/restarts.md).
             kind if kind.is_planned() => [Component::ApiServer(name), Component::LanNames(name)].into(),
             Kind::PartitionFromEtcd => [Component::ApiServer(name)].into(),
             Kind::RestartBgpRouter => [Component::BgpRouter].into(),
@@ -229,12 +229,14 @@ impl Fault {
     pub(crate) fn inject(&self, cluster: &mut Cluster) -> Injection {
         let name = self.target.name;
         let mut injection = Injection::default();
+
         match self.kind {
             Kind::Restart => cluster.stop(name, Signal::SIGTERM),
             Kind::Upgrade => {
                 cluster.replace_binary(name);
                 cluster.stop(name, Signal::SIGTERM);
             }
+
             Kind::RestartWithoutOperator => {
                 signal_operator(cluster, Signal::SIGSTOP);
                 cluster.stop(name, Signal::SIGTERM);
@@ -246,6 +248,7 @@ impl Fault {
                         .ok()
                 });
             }
+
             Kind::KillEtcd if self.target.manages_etcd => managed_etcd(name).kill(),
             Kind::PauseEtcd if self.target.manages_etcd => {
                 let pid = managed_etcd(name).pid().unwrap();
@@ -257,6 +260,7 @@ impl Fault {
             }
             Kind::PartitionEtcd => managed_etcd(name).block(PEER_PORT, Direction::Both),
             Kind::Change(change) => injection.detail = membership::begin(cluster, change, name, self.choice),
+
             Kind::Kill | Kind::KillEtcd => cluster.stop(name, Signal::SIGKILL),
             Kind::Pause | Kind::PauseEtcd => cluster.signal(name, Signal::SIGSTOP),
             Kind::KillWireGuard | Kind::PauseWireGuard => {
@@ -264,6 +268,7 @@ impl Fault {
                 let pid = processes[self.choice % processes.len()];
                 let command = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap();
                 injection.detail = command.split('\0').nth(2).unwrap_or_default().to_string();
+
                 if self.kind == Kind::PauseWireGuard {
                     injection.paused = Some(pid);
                     kill(pid, Signal::SIGSTOP).unwrap();
@@ -271,6 +276,7 @@ impl Fault {
                     kill(pid, Signal::SIGKILL).unwrap();
                 }
             }
+
             Kind::Partition | Kind::PartitionSite => set_port(&self.target, "nomaster"),
             Kind::Unplug => set_port(&self.target, "down"),
             Kind::PartitionFromEtcd => {
@@ -283,10 +289,12 @@ impl Fault {
                 );
                 on_etcd_hosts(cluster, &script);
             }
+
             Kind::DeleteObject => {
                 let mut classes = kernel::objects(name);
                 classes.retain(|class| !class.is_empty());
                 let class = &classes[self.choice % classes.len()];
+
                 injection
                     .detail
                     .clone_from(&class[self.choice / classes.len() % class.len()]);
@@ -295,13 +303,14 @@ impl Fault {
             }
             Kind::RestartBgpRouter => cluster.stop_peer(name),
         }
+
         injection
     }
 
     pub(crate) fn revert(&self, cluster: &mut Cluster, injection: &Injection) {
         let name = self.target.name;
         match self.kind {
-            // Its server must start it again.
+            // The member's server must start it again.
             Kind::KillEtcd if self.target.manages_etcd => {}
             Kind::PauseEtcd if self.target.manages_etcd => {
                 kill(injection.paused.unwrap(), Signal::SIGCONT).unwrap()

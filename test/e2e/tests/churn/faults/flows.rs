@@ -16,7 +16,7 @@ pub(crate) enum Transport {
     Udp,
     Tcp,
     Tls,
-    /// Over TLS.
+    /// HTTP/2 over TLS.
     Http2,
 }
 
@@ -39,12 +39,12 @@ pub(crate) struct Flow {
     /// The client's network namespace.
     pub(crate) from: String,
     pub(crate) to: SocketAddr,
-    /// What `to` is.
+    /// The kind of address that `to` is.
     frontend: &'static str,
     pub(crate) transport: Transport,
     pub(crate) pattern: Pattern,
     pub(crate) route: Route,
-    /// Set for a DNS client.
+    /// The expected record, if the client is a DNS client.
     pub(crate) record: Option<Record>,
 }
 
@@ -168,6 +168,7 @@ pub(crate) fn all(topology: &Topology, workload: &Workload) -> Vec<Flow> {
         name: "all.default.svc.cluster.local".to_string(),
         address: ALL_CLUSTER_IP,
     };
+
     let mut flows = Vec::new();
     for (index, &node) in nodes.iter().enumerate() {
         let next = nodes[(index + 1) % nodes.len()];
@@ -184,6 +185,7 @@ pub(crate) fn all(topology: &Topology, workload: &Workload) -> Vec<Flow> {
             &[next],
             &[REQUESTS, DATAGRAMS, ECHO],
         );
+
         pod.add(
             "ClusterIP",
             Via::Service,
@@ -191,6 +193,7 @@ pub(crate) fn all(topology: &Topology, workload: &Workload) -> Vec<Flow> {
             &[far],
             &[REQUESTS, DATAGRAMS, ECHO],
         );
+
         pod.add(
             "ClusterIP",
             Via::Service,
@@ -250,6 +253,7 @@ fn add_outside_clients(
     let mut outside = client(flows, topology.client_beside(&node).name, entry);
     let to = (node.address(), node_port(&far)).into();
     outside.add("node port", Via::Service, to, &[far], &[REQUESTS, ECHO]);
+
     if workload.ingress_ip.is_some() {
         outside.add_ingress(node.address(), next);
     }
@@ -301,6 +305,7 @@ fn add_names(flows: &mut Vec<Flow>, topology: &Topology, node: Host, next: Host)
         &[node],
         &styles,
     );
+
     outside.set_record(
         styles.len(),
         &Record {

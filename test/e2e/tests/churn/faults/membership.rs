@@ -52,7 +52,7 @@ struct Choices {
     /// Whether an uninterrupted `svcnet etcd remove` runs on the removed server instead.
     removes_itself: bool,
     removal_victim: Victim,
-    /// From the start of `svcnet etcd remove`.
+    /// The delay from the start of `svcnet etcd remove` to the interruption.
     removal_delay: Duration,
     start_victim: Victim,
     start_moment: Moment,
@@ -61,7 +61,7 @@ struct Choices {
 }
 
 impl Change {
-    /// As in `SVCNET_FAULT_KINDS`.
+    /// Returns the name by which `SVCNET_FAULT_KINDS` selects this change.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::AbortConversion => "AbortConversion",
@@ -102,6 +102,7 @@ impl Choices {
         let mut random = Xoshiro256PlusPlus::seed_from_u64(seed as u64);
         let peers = topology.select(|host| host.is_server() && host.name != target);
         let victims = [Victim::Server, Victim::ServerAndEtcd, Victim::Command];
+
         Self {
             // A server that converts has no peer, and needs none.
             peer: peers
@@ -123,6 +124,7 @@ pub(crate) fn begin(cluster: &mut Cluster, change: Change, target: Name, seed: u
     let mut choices = Choices::new(&cluster.topology, target, seed);
     let peer = choices.peer.name;
     let etcd = managed_etcd(target);
+
     match change {
         Change::AbortConversion => {
             etcd.block(CLIENT_PORT, Direction::Outgoing);
@@ -130,12 +132,14 @@ pub(crate) fn begin(cluster: &mut Cluster, change: Change, target: Name, seed: u
             start_conversion(cluster, target);
             let detail = interrupt_start(cluster, target, &choices);
             etcd.unblock();
+
             assert!(
                 etcd.phase() != Some(Phase::Member),
                 "committed without etcd: {detail}"
             );
             detail
         }
+
         Change::InterruptConversion => {
             start_conversion(cluster, target);
             interrupt_start(cluster, target, &choices)
@@ -147,6 +151,7 @@ pub(crate) fn begin(cluster: &mut Cluster, change: Change, target: Name, seed: u
             });
             String::new()
         }
+
         Change::JoinServer => {
             start_join(cluster, target, &choices.peer);
             format!("through {peer}")
@@ -155,6 +160,7 @@ pub(crate) fn begin(cluster: &mut Cluster, change: Change, target: Name, seed: u
             start_join(cluster, target, &choices.peer);
             format!("through {peer}, {}", interrupt_start(cluster, target, &choices))
         }
+
         Change::RemoveServer => {
             let host = if choices.removes_itself { target } else { peer };
             remove(cluster, host, target);
@@ -162,6 +168,7 @@ pub(crate) fn begin(cluster: &mut Cluster, change: Change, target: Name, seed: u
             format!("by {host}")
         }
         Change::InterruptRemoval => interrupt_removal(cluster, target, choices.removal_victim, &choices),
+
         Change::ReplaceServer => {
             kill_server(cluster, target, Victim::ServerAndEtcd);
             remove(cluster, peer, target);
@@ -186,6 +193,7 @@ pub(crate) fn begin(cluster: &mut Cluster, change: Change, target: Name, seed: u
 pub(crate) fn complete(cluster: &mut Cluster, change: Change, target: Name, seed: usize) {
     let choices = Choices::new(&cluster.topology, target, seed);
     let host = cluster.topology.host(target);
+
     match change {
         Change::Convert | Change::JoinServer => {}
         // The old store takes further writes, which the next attempt must not lose.
@@ -193,6 +201,7 @@ pub(crate) fn complete(cluster: &mut Cluster, change: Change, target: Name, seed
             cluster.set_etcd_flags(target, &[]);
             cluster.spawn(&host);
         }
+
         Change::InterruptJoin | Change::InterruptReplacement => {
             if choices.awaits_cleanup {
                 until("no learner remains", || {
@@ -203,6 +212,7 @@ pub(crate) fn complete(cluster: &mut Cluster, change: Change, target: Name, seed
             }
             cluster.spawn(&host);
         }
+
         Change::RemoveServer => leave_or_rejoin(cluster, &host),
         Change::InterruptRemoval => {
             repeat_removal(cluster, choices.peer.name, target);
@@ -277,6 +287,7 @@ fn start_join(cluster: &mut Cluster, target: Name, peer: &Host) {
     } else {
         cluster.set_role(target, Role::ControlPlane);
     }
+
     cluster.set_etcd_flags(target, &["--server", &format!("https://{}:6443", peer.address())]);
     cluster.spawn(&cluster.topology.host(target));
 }

@@ -41,9 +41,11 @@ const SHORT_RUN: [Kind; 4] = [
     Kind::KillEtcd,
     Kind::RestartWithoutOperator,
 ];
-/// Shorter than the default `--restart-grace-period`, and on both sides of the Lease's duration.
+/// These durations are shorter than the default `--restart-grace-period`, and lie on both sides of the
+/// Lease's duration.
 const PLANNED_SECONDS: [u64; 5] = [0, 0, 0, 3, 10];
-/// On both sides of the timeouts of heartbeats, Leases, WireGuard's probes and leader election.
+/// These durations lie on both sides of the timeouts of heartbeats, Leases, WireGuard's probes and leader
+/// election.
 const FAILURE_SECONDS: [u64; 5] = [1, 3, 8, 12, 25];
 
 /// The comma-separated words of a variable.
@@ -166,16 +168,19 @@ fn random_faults_affect_only_their_own_paths() {
                 "none of {kinds:?} applies to {}",
                 topology.name
             );
+
             for fault in faults {
                 trial.run_fault(&fault, &Tolerance::default());
                 if minutes > 0 && Instant::now() > deadline {
                     break 'run;
                 }
             }
+
             if minutes == 0 {
                 break;
             }
         }
+
         trial.finish();
     });
 }

@@ -52,7 +52,8 @@ pub(crate) enum Via {
 
 #[derive(Debug, Clone)]
 pub(crate) struct Route {
-    /// For a client on a node, that node. A client outside the cluster is on the entry node's network.
+    /// For a client on a node, this is that node. A client outside the cluster is on the entry node's
+    /// network.
     pub(crate) entry: Entry,
     pub(crate) via: Via,
     /// The nodes of all possible backends.
@@ -82,6 +83,7 @@ pub(crate) fn path(route: &Route, topology: &Topology, layout: &Layout) -> BTree
         }
     };
     parts.insert(Component::Host(entry));
+
     match route.via {
         Via::Ingress => _ = parts.insert(Component::Ingress(entry)),
         Via::Dns => _ = parts.insert(Component::Dns(entry)),
@@ -97,6 +99,7 @@ pub(crate) fn path(route: &Route, topology: &Topology, layout: &Layout) -> BTree
         if backend == entry {
             continue;
         }
+
         if route.via == Via::Mdns {
             parts.insert(Component::Host(backend));
             if let Some(router) = topology.host(backend).site {
@@ -117,6 +120,7 @@ pub(crate) fn path(route: &Route, topology: &Topology, layout: &Layout) -> BTree
         }
         parts.extend(nodes.into_iter().map(Component::Host));
     }
+
     parts
 }
 

@@ -44,6 +44,7 @@ fn run_together(test: &str, topologies: &[&str]) -> Vec<String> {
         let logs = format!("faults/{}-{}", Topology::named(topology).name, std::process::id());
         let logs = Path::new(env!("CARGO_TARGET_TMPDIR")).join(logs);
         fs::create_dir_all(&logs).unwrap();
+
         let child = Command::new("setpriv")
             .args(["--pdeathsig", "KILL", "unshare", "--net", "--pid", "--mount-proc"])
             .args(["--kill-child", "sh", "-ec", INIT, "sh"])
@@ -53,6 +54,7 @@ fn run_together(test: &str, topologies: &[&str]) -> Vec<String> {
             .env(LOGS, &logs)
             .spawn()
             .expect("setpriv on the PATH (Debian: util-linux)");
+
         runs.push((topology, child, logs));
     }
 

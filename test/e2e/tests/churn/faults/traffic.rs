@@ -14,12 +14,12 @@ use tokio::time::sleep;
 use super::client::{self, OpenConnection};
 use super::flows::Flow;
 
-/// Generous, so that a busy machine does not fail a test.
+/// The timeout is generous, so that a busy machine does not fail a test.
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// An affected flow only polls for its recovery, so it need not wait for TCP's backoff. This is its first
 /// timeout.
 const AFFECTED_TIMEOUT: Duration = Duration::from_secs(2);
-/// Between the exchanges of a flow. Four topologies must fit on two cores, with debug binaries.
+/// The pause between the exchanges of a flow. Four topologies must fit on two cores, with debug binaries.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The interval of flows through a restarting node, where a gap would be short.
 const FAST_INTERVAL: Duration = Duration::from_millis(125);
@@ -50,7 +50,7 @@ pub(crate) struct Failure {
 pub(crate) struct Traffic {
     pub(crate) flows: Vec<Arc<FlowState>>,
     pub(crate) failures: Arc<Mutex<Vec<Failure>>>,
-    /// By network namespace. Their threads are inside it, and so are the sockets of their tasks.
+    /// The runtimes by network namespace. Their threads are inside it, and so are the sockets of their tasks.
     runtimes: BTreeMap<String, Runtime>,
 }
 
@@ -62,6 +62,7 @@ impl Traffic {
             failures: Arc::default(),
             runtimes: BTreeMap::new(),
         };
+
         for (index, flow) in flows.into_iter().enumerate() {
             let runtime = traffic
                 .runtimes
@@ -75,6 +76,7 @@ impl Traffic {
                         .build()
                         .unwrap()
                 });
+
             let flow_state = Arc::new(FlowState {
                 flow,
                 is_affected: true.into(),
@@ -83,6 +85,7 @@ impl Traffic {
                 attempts: 0.into(),
                 successes: 0.into(),
             });
+
             runtime.spawn(
                 flow_state
                     .clone()
@@ -114,7 +117,7 @@ impl Traffic {
             .map(|flow_state| (flow_state, flow_state.attempts.load(SeqCst)))
             .collect();
         for (flow_state, attempts) in before {
-            // The first one may have started earlier.
+            // Wait for two exchanges, because the first one may have started earlier.
             svcnet_e2e::wait_until(&format!("{} makes progress", flow_state.flow), || {
                 flow_state.attempts.load(SeqCst) >= attempts + 2
             });
@@ -129,7 +132,7 @@ impl FlowState {
         tls: Arc<rustls::ClientConfig>,
         failures: Arc<Mutex<Vec<Failure>>>,
     ) {
-        // Spreads the flows over the interval.
+        // Spread the flows over the interval.
         sleep(INTERVAL * u32::try_from(index * 37 % 100).unwrap() / 100).await;
 
         let mut open_connection = None;
@@ -141,6 +144,7 @@ impl FlowState {
                 result = client::exchange(&self.flow, &tls, open_connection.take()) => result,
                 waited = self.timeout(was_affected) => Err(anyhow!("no answer after {waited:.0?}")),
             };
+
             match result {
                 Ok(connection) => {
                     open_connection = connection;

@@ -26,7 +26,7 @@ use super::workload::{self, PODS, SERVICES, Workload};
 use super::{backend, client, kernel, lived_in, membership};
 
 const NODES: &str = "/api/v1/nodes";
-/// Generous: some repairs wait for a periodic check.
+/// The timeout is generous, because some repairs wait for a periodic check.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(150);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Limits of a report; the directory of the logs has everything.
@@ -115,6 +115,7 @@ impl Trial {
             .unwrap()
             .retain(|failure| !failure.was_affected);
         trial.ready_since = trial.poll(|trial| trial.api.ready_since(NODES));
+
         trial.log(&format!(
             "{} flows work; {:?}",
             trial.traffic.flows.len(),
@@ -176,6 +177,7 @@ impl Trial {
             findings.push(finding);
         }
         findings.extend(self.check_flows(fault, &paths, &exempt_parts));
+
         if !findings.is_empty() {
             self.report(&findings);
             self.violations.push(format!("{}: {}", self.label, findings[0]));
@@ -330,6 +332,7 @@ impl Trial {
             ensure!(hosts.len() == 1, "{address} has the holders {hosts:?}");
             holders.insert(address, hosts[0]);
         }
+
         self.steady_mark = mark;
         Ok(Layout { holders, relays })
     }
@@ -359,10 +362,12 @@ impl Trial {
     ) -> Vec<String> {
         let now = self.poll(|trial| trial.api.ready_since(NODES));
         let mut findings = Vec::new();
+
         for node in self.cluster.topology.nodes() {
             if now[node.name] == self.ready_since[node.name] || fault.isolates(&node) {
                 continue;
             }
+
             let finding = format!("{} was NotReady until {}", node.name, now[node.name]);
             if tolerance.lease_may_expire && node.name == fault.target.name {
                 self.log(&format!("  allowed: {finding}"));
@@ -371,6 +376,7 @@ impl Trial {
                 findings.push(finding);
             }
         }
+
         self.ready_since = now;
         findings
     }
@@ -386,9 +392,11 @@ impl Trial {
         let mut findings = Vec::new();
         let failed = fault.failed_components();
         let recovered = self.holders.since(self.steady_mark);
+
         for (address, mut hosts) in self.holders.since(mark) {
             let mut holder = before.holders[&address];
             let mut held_since = mark;
+
             // Nodes withdraw the address of a Service without ready endpoints.
             let nodes = self.cluster.topology.nodes();
             let backend = nodes
@@ -431,6 +439,7 @@ impl Trial {
                 findings.push(finding);
             }
         }
+
         findings
     }
 
@@ -468,6 +477,7 @@ impl Trial {
             let count = failures.len();
             let time = first.started.strftime("%T%.3f");
             let finding = format!("{flow}: {count} failed, first at {time}: {}", first.error);
+
             if !is_allowed {
                 let hosts = paths[index]
                     .iter()
@@ -475,11 +485,13 @@ impl Trial {
                 findings.push(format!("{finding}; path {:?}", Vec::from_iter(hosts)));
                 continue;
             }
+
             allowed += 1;
             if fault.kind.is_planned() {
                 self.log(&format!("  allowed: {finding}"));
             }
         }
+
         self.log(&format!(
             "  recovered; {allowed} flows had failures that are allowed"
         ));
@@ -499,6 +511,7 @@ impl Trial {
                 .take(FINDINGS_MAX)
                 .map(|finding| format!("  ! {finding}")),
         );
+
         for (label, path) in self.cluster.log_files() {
             let log = std::fs::read(&path).unwrap_or_default();
             let offset = self.log_offsets.get(&path).copied().unwrap_or(0);
@@ -510,6 +523,7 @@ impl Trial {
                     .map(|line| format!("    {label}: {line}")),
             );
         }
+
         self.log(&lines.join("\n"));
     }
 

@@ -22,7 +22,7 @@ pub(crate) const PODS: &str = "/api/v1/namespaces/default/pods";
 pub(crate) const ALL_CLUSTER_IP: Ipv4Addr = Ipv4Addr::new(10, 96, 1, 1);
 
 pub(crate) struct Workload {
-    /// By node.
+    /// The address of each node's pod.
     pub(crate) pod_ips: BTreeMap<Name, Ipv4Addr>,
     /// The ingress's LoadBalancer address, if the release has an ingress.
     pub(crate) ingress_ip: Option<Ipv4Addr>,
@@ -83,6 +83,7 @@ impl Workload {
                 &["app=web", &format!("node={}", node.name)],
             );
         }
+
         create_pool(api, release.pool_namespace);
         create_services(api, &nodes);
 
@@ -167,6 +168,7 @@ fn create_services(api: &Api, nodes: &[Host]) {
                 "nodePort": node_port(node),
             })
         });
+
         let spec = json!({
             "type": "LoadBalancer",
             "clusterIP": cluster_ip(node),
@@ -174,6 +176,7 @@ fn create_services(api: &Api, nodes: &[Host]) {
             "selector": {"node": node.name},
             "ports": ports,
         });
+
         let mut object = service(&pod_name(node), &spec);
         let names = format!("{},{}", lived_in::mdns_name(node), lived_in::zone_name(node));
         object["metadata"]["annotations"] = json!({"svcnet.io/hostname": names});

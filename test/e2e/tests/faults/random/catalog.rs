@@ -87,6 +87,7 @@ pub(super) fn random_faults(random: &mut Random, fixture: &Fixture, connection: 
             index,
         }
         .fault();
+
         if let Some(candidate) = candidate
             && faults.iter().all(|fault| fault.subject != candidate.subject)
         {
@@ -115,6 +116,7 @@ impl FaultGenerator<'_> {
         let is_on_lan = self.connection.source == Source::Client
             && (self.connection.is_through_ingress()
                 || matches!(self.connection.target, Target::LoadBalancer | Target::LanName(_)));
+
         match self.random.random_range(0..33) {
             0..=2 => Some(self.route()),
             3..=5 => Some(self.rule()),
@@ -212,6 +214,7 @@ impl FaultGenerator<'_> {
         let node = self.node();
         let prefix = self.prefix();
         let number = 7100 + self.index;
+
         let selector = self.pick(&[
             "to",
             "to",
@@ -220,6 +223,7 @@ impl FaultGenerator<'_> {
             "ipproto tcp dport 80 to",
             "fwmark 0x77 to",
         ]);
+
         let lookup = format!("lookup {number}");
         let (action, table) = self.pick(&[
             ("prohibit", None),
@@ -265,6 +269,7 @@ impl FaultGenerator<'_> {
         let node = self.node();
         let prefix = self.prefix();
         let table = format!("guard{}", self.index);
+
         let hook = self.pick(&[
             Hook::Prerouting,
             Hook::Input,
@@ -273,6 +278,7 @@ impl FaultGenerator<'_> {
             Hook::Output,
             Hook::Postrouting,
         ]);
+
         let matches = self.pick(&[
             format!("ip daddr {prefix}"),
             format!("ip saddr {prefix}"),
@@ -313,6 +319,7 @@ impl FaultGenerator<'_> {
             ),
             format!("nft delete table {family} {table}"),
         ];
+
         Fault {
             impact: if is_closed && exception.is_none() {
                 Impact::Broken
@@ -343,6 +350,7 @@ impl FaultGenerator<'_> {
             Source::Pod(node) if self.random.random_bool(0.4) => (node.pod(), "Egress", "to"),
             _ => (self.connection.backend_pod(), "Ingress", "from"),
         };
+
         let rules = self.pick(&[
             json!([]),
             json!([{"ports": [{"port": 81}]}]),
@@ -360,6 +368,7 @@ impl FaultGenerator<'_> {
                 direction.to_lowercase(): rules,
             },
         });
+
         Fault {
             class: Class::Policy,
             subject: Subject::Isolation {
@@ -399,6 +408,7 @@ impl FaultGenerator<'_> {
         let edit = |pointer, value, words, impact| {
             Self::edit(Class::Service, &service, pointer, value, words, impact)
         };
+
         match self.random.random_range(0..6) {
             0 => edit(
                 "/spec/selector",
@@ -515,6 +525,7 @@ impl FaultGenerator<'_> {
             // Announce the address again, so that the device is its first holder.
             inject.extend([unadvertised.inject, unadvertised.revert].concat());
         }
+
         Fault {
             class: Class::Device,
             subject: unadvertised.subject,

@@ -74,11 +74,11 @@ impl Lan {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Site {
     Plain,
-    /// With a hostname that is published by mDNS or in the LAN zone.
+    /// The Ingress has a hostname that is published by mDNS or in the LAN zone.
     Published(Lan),
-    /// With a certificate from an administrator.
+    /// The Ingress has a certificate from an administrator.
     Secure,
-    /// With a certificate from the ACME CA.
+    /// The Ingress has a certificate from the ACME CA.
     Issued,
 }
 
@@ -154,7 +154,7 @@ impl Service {
         format!("{}.alias.test", self.name())
     }
 
-    /// In the fixture's pool for BGP.
+    /// An address in the fixture's pool for BGP.
     pub(super) fn routed_ip(self) -> Ipv4Addr {
         Ipv4Addr::new(10, 46, 0, self.number())
     }
@@ -265,6 +265,7 @@ impl Service {
                 }],
             },
         });
+
         if site.has_tls() {
             ingress["spec"]["tls"] =
                 json!([{"hosts": [self.host(site)], "secretName": self.site_name(site)}]);
@@ -272,6 +273,7 @@ impl Service {
         if site == Site::Issued {
             ingress["metadata"]["annotations"] = json!({"kubernetes.io/tls-acme": "true"});
         }
+
         ingress
     }
 }
@@ -343,6 +345,7 @@ impl Fixture {
         let pod_ips = pods
             .map(|pod| (pod.clone(), lab.pod_ip(&pod).parse().unwrap()))
             .collect();
+
         let ingress_ip = until("the Ingresses have an address from the pool", || {
             let address: Ipv4Addr = lab
                 .value("ingress/shop1", "{.status.loadBalancer.ingress[0].ip}")?
@@ -350,6 +353,7 @@ impl Fixture {
                 .ok()?;
             (address.octets()[3] >= 160).then_some(address)
         });
+
         Self {
             tls: authority.client(&lab),
             authority,

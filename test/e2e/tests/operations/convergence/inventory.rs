@@ -89,6 +89,7 @@ pub(super) fn faults(namespace: &str, is_pod: bool) -> BTreeSet<Fault> {
         inventory.add_rules(family, rules);
     }
     inventory.add_neighbours(neighbours, fdb);
+
     if !is_pod {
         for table in shell(namespace, "nft list tables").lines() {
             inventory.add(FaultKind::Table, format!("nft delete {table}"));
@@ -169,7 +170,8 @@ impl Inventory<'_> {
             let to = text(route, "dst");
             let link = text(route, "dev");
             let protocol = text(route, "protocol");
-            // `RTN_…`
+
+            // The numbers are the kernel's `RTN_…` constants.
             let kind = match text(route, "type") {
                 "" | "1" | "unicast" => "unicast",
                 "2" | "local" => "local",
@@ -177,6 +179,7 @@ impl Inventory<'_> {
                 "5" | "multicast" => "multicast",
                 _ => continue,
             };
+
             let is_bridge_port_route = self.link(link).is_some_and(|link| link["master"].is_string());
             if is_bridge_port_route || !has_own_protocol(route) && !self.owns(link, to) {
                 continue;
@@ -187,6 +190,7 @@ impl Inventory<'_> {
             if !protocol.is_empty() {
                 command += &format!(" proto {protocol}");
             }
+
             let fault_kind = if protocol == RTPROT_KERNEL {
                 FaultKind::ImplicitRoute
             } else {

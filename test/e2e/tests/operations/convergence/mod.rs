@@ -194,6 +194,7 @@ impl Node {
         } else {
             samples.clone()
         };
+
         for fault in single_faults {
             println!("{}: {}", fault.namespace, fault.command);
             shell(&fault.namespace, &fault.command);
@@ -209,6 +210,7 @@ impl Node {
         } else {
             vec![others, links]
         };
+
         for faults in batches {
             self.lab.lab(&["node", "stop"], &["n2", "--keep-pods"]).text();
             for fault in &faults {

@@ -17,7 +17,7 @@ use svcnet_netlink::netns::NetNs;
 use super::api::Api;
 use super::sandbox::{BRIDGE, GATEWAY, TIMEOUT, note, poll, shell};
 
-/// On the sandbox's tmpfs.
+/// This directory is on the sandbox's tmpfs.
 const STATE: &str = "/run/hosts";
 const API_PORT: u16 = 6443;
 const OPS_URL: &str = "http://127.0.0.1:10249";
@@ -31,7 +31,7 @@ pub(super) enum Role {
 }
 
 pub(super) struct Host {
-    /// Also that of its network namespace.
+    /// The name of the host, and of its network namespace.
     pub(super) name: String,
     pub(super) address: Ipv4Addr,
     pub(super) etcd: ManagedEtcd,
@@ -66,6 +66,7 @@ impl Host {
         let name = format!("{prefix}{number}");
         let directory = Path::new(STATE).join(&name);
         fs::create_dir_all(&directory).unwrap();
+
         shell(&format!(
             "ip netns add {name}
              ip link add to-{name} master {BRIDGE} up type veth peer name eth0 netns {name}
@@ -138,10 +139,12 @@ impl Host {
         if self.role != Role::Agent {
             command.arg("--kubeconfig-out").arg(self.path("kubeconfig.yaml"));
         }
+
         command.args(["--node-name", &self.name]);
         command.arg("--data-dir").arg(self.path("data"));
         command.arg("--run-dir").arg(self.path("run"));
         command.args(&self.settings).args(flags);
+
         command
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())

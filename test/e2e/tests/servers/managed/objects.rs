@@ -28,7 +28,7 @@ const COLLECTIONS: [&str; 9] = [
 const FILLER_BYTES: usize = 50_000;
 
 pub(super) struct Objects {
-    /// By the path of their collection.
+    /// The objects, by the path of their collection.
     objects: BTreeMap<&'static str, Vec<Value>>,
     revision: u64,
     token_list: String,
@@ -71,6 +71,7 @@ impl Objects {
                 let name = name_of(old);
                 let new = stored.iter().find(|new| name_of(new) == name);
                 let new = new.unwrap_or_else(|| panic!("{collection}/{name} is lost"));
+
                 assert_eq!(
                     lasting_parts(collection, new),
                     lasting_parts(collection, old),
@@ -78,6 +79,7 @@ impl Objects {
                 );
             }
         }
+
         assert!(api.revision() >= self.revision, "the revision has gone back");
 
         assert_eq!(server.svcnet(&["token", "list"]).text(), self.token_list);
@@ -131,18 +133,21 @@ fn create_objects(server: &Host) {
             }],
         },
     });
+
     let widget = json!({
         "apiVersion": "example.test/v1",
         "kind": "Widget",
         "metadata": {"name": "first"},
         "spec": {"size": 3},
     });
+
     let secret = json!({
         "apiVersion": "v1",
         "kind": "Secret",
         "metadata": {"name": "login"},
         "stringData": {"password": "sesame"},
     });
+
     let lease = json!({
         "apiVersion": "coordination.k8s.io/v1",
         "kind": "Lease",

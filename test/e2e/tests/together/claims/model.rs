@@ -1,4 +1,4 @@
-//! The expected holder of each resource, and the steps that can follow. Pure.
+//! A pure model of the expected holder of each resource, and of the steps that can follow.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -203,6 +203,7 @@ impl Model {
             Step::Claim(claim) => {
                 self.state(claim.resource).claims.insert(claim.tenant, claim.kind);
             }
+
             Step::Withdraw(claim) => {
                 let state = self.state(claim.resource);
                 state.claims.remove(&claim.tenant);
@@ -210,6 +211,7 @@ impl Model {
                     state.holder = None;
                 }
             }
+
             Step::StartProgram(port) => {
                 let state = self.state(Resource::Port(port));
                 state.holder = Some(Claimant::Program);
@@ -220,6 +222,7 @@ impl Model {
                 state.holder = None;
                 state.is_reserved = true;
             }
+
             Step::Release(port) => self.state(Resource::Port(port)).is_reserved = false,
             Step::RestartNode(_) => {}
             Step::StopApi => self.is_api_down = true,

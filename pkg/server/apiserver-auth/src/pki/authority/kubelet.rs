@@ -28,6 +28,7 @@ impl Authority {
         params.serial_number = Some(SerialNumber::from_slice(&rand::random::<[u8; 16]>()));
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
+
         self.sign(&params, key)
     }
 

@@ -174,6 +174,7 @@ impl Authority {
         options: CertificateOptions,
     ) -> anyhow::Result<String> {
         let (_, ca) = x509_parser::parse_x509_certificate(&self.der).context(CREATE_FAILED)?;
+
         let Reading { now, latest } = self.clock.read();
         let lifetime = options
             .lifetime

@@ -102,6 +102,7 @@ impl FaultGenerator<'_> {
                 Impact::Partial,
             );
         }
+
         let annotations = json!({"svcnet.io/hostname": wrong});
         Self::edit(
             Class::Service,
@@ -125,6 +126,7 @@ impl FaultGenerator<'_> {
             },
             "spec": {"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": [{"port": 80}]},
         });
+
         let release = self.misspelled_name();
         let claim = vec![
             Action::Apply(rival.to_string()),
@@ -133,11 +135,13 @@ impl FaultGenerator<'_> {
                 namespace: "kube-system",
             },
         ];
+
         let mut causes = names(&[&["rival"], &["NameTaken"]]);
         if self.connection.lan() == Some(Lan::Mdns) {
             // No node announces the rival's address, so none answers for the name.
             causes.extend(names(&[&["NameNotResolved"]]));
         }
+
         Fault {
             class: Class::Name,
             subject: release.subject,
