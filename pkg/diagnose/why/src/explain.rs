@@ -279,6 +279,7 @@ impl Serialize for Explanation {
             #[serde(flatten)]
             reason: ReasonJson<'a>,
         }
+
         let mut out = serializer.serialize_struct("Explanation", 10)?;
         out.serialize_field("from", &self.from)?;
         out.serialize_field("to", &self.to)?;
@@ -292,6 +293,7 @@ impl Serialize for Explanation {
                 stale,
             } => {
                 out.serialize_field("endpoints", endpoints)?;
+
                 let broken: Vec<BrokenJson<'_>> = broken
                     .iter()
                     .map(|BrokenEndpoint { endpoint, reason }| BrokenJson {
@@ -300,6 +302,7 @@ impl Serialize for Explanation {
                     })
                     .collect();
                 out.serialize_field("broken", &broken)?;
+
                 if !stale.is_empty() {
                     let stale: Vec<ReasonJson<'_>> = stale.iter().map(ReasonJson::of).collect();
                     out.serialize_field("staleConnections", &stale)?;
@@ -309,6 +312,7 @@ impl Serialize for Explanation {
             Outcome::NotReached(reason) => {
                 out.serialize_field("reason", reason)?;
                 out.serialize_field("text", &reason.to_string())?;
+
                 if let Some(hint) = &reason.hint {
                     out.serialize_field("hint", hint)?;
                 }

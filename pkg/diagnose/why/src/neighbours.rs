@@ -27,7 +27,7 @@ use crate::reason::{Reason, reason};
 const REPLY_TIMEOUT: Duration = Duration::from_millis(400);
 /// The maximum number of entries to verify per link and address family.
 const ENTRIES_MAX: usize = 256;
-/// Enough for an ARP packet, or a neighbor advertisement with its options.
+/// This size holds an ARP packet, or a neighbor advertisement with its options.
 const FRAME_BYTES_MAX: usize = 256;
 
 /// A permanent neighbor entry that differs from the link-layer address of its neighbor.
@@ -72,12 +72,14 @@ impl WrongNeighbour {
                 .take(ENTRIES_MAX)
                 .copied()
                 .collect();
+
             for verification in verify(rtnl, link, &selected)? {
                 if let Verification::Wrong(entry) = verification {
                     wrong.push(entry);
                 }
             }
         }
+
         Ok(wrong)
     }
 
@@ -110,6 +112,7 @@ impl WrongNeighbour {
                 ..Self::new(&link, &entry, actual)
             });
         }
+
         Ok(wrong)
     }
 
@@ -187,6 +190,7 @@ pub(crate) fn verify(
         .iter()
         .filter_map(|entry| solicitation(entry.address, own_mac, own_ipv6))
         .collect();
+
     let protocol = match first.address {
         IpAddr::V4(_) => Protocol::Arp,
         IpAddr::V6(_) => Protocol::Ndp,
@@ -196,10 +200,12 @@ pub(crate) fn verify(
         .enable_all()
         .build()?;
     let _context = runtime.enter();
+
     let socket = LinkSocket::open(link.index, protocol)?;
     for request in &requests {
         socket.send(request)?;
     }
+
     Ok(runtime.block_on(collect_replies(&socket, link, entries))?)
 }
 
@@ -230,6 +236,7 @@ async fn collect_replies(
             results[index] = Verification::Wrong(WrongNeighbour::new(link, &entries[index], mac));
         }
     }
+
     Ok(results)
 }
 

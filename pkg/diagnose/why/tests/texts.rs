@@ -78,7 +78,7 @@ hint: almost: web1 has app=ngnix
     );
 }
 
-/// The last lines: the reason and the hint.
+/// Returns the last lines of a text, which hold the reason and the hint.
 fn failure_text(text: &str) -> &str {
     text.split_once("\nnot reached: ").map_or(text, |(_, end)| end)
 }
@@ -310,6 +310,7 @@ fn load_balancers_without_address_or_announcement_say_why() {
     let mut world = World::new()
         .service_with("web", json!({"type": "LoadBalancer"}))
         .pods();
+
     let status = json!({
         "conditions": [{
             "type": "svcnet.io/LoadBalancerAddress",
@@ -321,6 +322,7 @@ fn load_balancers_without_address_or_announcement_say_why() {
     });
     let service = Arc::make_mut(&mut world.cluster.services[0]);
     service.status = serde_json::from_value(status).unwrap();
+
     assert_eq!(
         failure_text(&world.why("outside", "web:80")),
         "the Service default/web has no LoadBalancer address yet: no available IPs\n\
@@ -335,6 +337,7 @@ fn load_balancers_without_address_or_announcement_say_why() {
         "no L2Advertisement or BGPAdvertisement selects its pool".to_string(),
     );
     world.cluster.unannounced = [("default/web".to_string(), why)].into();
+
     for target in ["web:80", "172.30.0.240:80"] {
         assert_eq!(
             failure_text(&world.why("outside", target)),

@@ -309,6 +309,7 @@ impl Membership {
                     self.changes += 1;
                 }
             }
+
             Body::Holdings(chunk) => {
                 let is_expected = peer
                     .versions()
@@ -317,6 +318,7 @@ impl Membership {
                     self.changes += 1;
                 }
             }
+
             Body::Heartbeat(mut heartbeat) => {
                 let is_idle = heartbeat.macs.contains(&IDLE_MARK);
                 heartbeat.macs.retain(|mac| *mac != IDLE_MARK);
@@ -329,9 +331,11 @@ impl Membership {
                     versions: Versions::take(&mut heartbeat.macs),
                     heartbeat,
                 };
+
                 if !peer.is_newer(&state) {
                     return false;
                 }
+
                 self.receive_heartbeat(&message.node, state);
             }
         }
@@ -370,9 +374,11 @@ impl Membership {
             }
             Phase::Settling => peer.grace,
         };
+
         let is_cleared = peer
             .holdings
             .observe_version(state.versions.map(|versions| versions.own));
+
         peer.is_returning |= !was_alive;
         peer.alive = true;
         peer.state = Some(state);
@@ -402,6 +408,7 @@ impl Membership {
                 peer.grace = None;
                 self.changes += 1;
             }
+
             if peer.grace.is_some_and(|until| until <= now) {
                 peer.grace = None;
                 self.changes += 1;
@@ -421,6 +428,7 @@ impl Membership {
             .filter(|p| p.alive)
             .filter_map(|p| Some(self.expiry(p.state.as_ref()?)));
         let grace_deadlines = self.peers.values().filter_map(|p| p.grace);
+
         let mut earliest = expiries
             .chain(grace_deadlines)
             .fold(self.next_heartbeat, Instant::min);

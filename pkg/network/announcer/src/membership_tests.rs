@@ -69,6 +69,7 @@ fn a_silent_peer_is_dead() {
 fn messages_of_unknown_nodes_and_outdated_ones_are_ignored() {
     let now = Instant::now();
     let mut membership = settled(now);
+
     let unknown = Message {
         node: "n9".into(),
         ..heartbeat(1, 9, Phase::Active, &list(&[]))
@@ -140,6 +141,7 @@ fn a_list_replaces_the_former_one_when_it_is_complete() {
     let new: Vec<u8> = (0..120).collect();
     let new = list(&new);
     membership.receive(now, heartbeat(1, 3, Phase::Active, &new));
+
     let chunks = new.chunks();
     assert_eq!(chunks.len(), 3);
 
@@ -262,6 +264,7 @@ impl IdlePair {
             membership.set_idle(now, true);
             membership
         });
+
         let mut pair = Self { nodes, now };
         pair.run(ms(1000), 2);
         pair
@@ -271,11 +274,13 @@ impl IdlePair {
     fn run(&mut self, duration: Duration, nodes: usize) -> [usize; 2] {
         let end = self.now + duration;
         let mut sent = [0; 2];
+
         while self.now < end {
             for (node, sent) in sent.iter_mut().enumerate().take(nodes) {
                 if self.nodes[node].deadline() > self.now {
                     continue;
                 }
+
                 self.nodes[node].resettle_after_stall(self.now);
                 self.nodes[node].tick(self.now);
                 for (_, message) in self.nodes[node].messages(self.now) {
@@ -283,6 +288,7 @@ impl IdlePair {
                     self.nodes[1 - node].receive(self.now, message);
                 }
             }
+
             self.now += ms(10);
         }
         sent

@@ -90,6 +90,7 @@ impl Segments {
                 .filter(|(link, _)| *link == index)
                 .map(|(_, network)| *network)
                 .collect();
+
             is_changed |= segment.networks != own;
             segment.networks = own;
         }
@@ -256,10 +257,12 @@ impl Segments {
                 .copied()
                 .filter(|mac| is_live_node(*mac))
                 .collect();
+
             let has_client = segment
                 .client
                 .is_some_and(|(mac, _)| check.witnesses.contains_key(&mac));
             let has_two_witnesses = nodes.len() >= 2 || (has_client && !nodes.is_empty());
+
             if silence >= self.timeout && has_two_witnesses && !check.is_lost {
                 tracing::warn!(
                     link = name,
@@ -279,6 +282,7 @@ impl Segments {
             } else if let Some(node) = nodes.iter().max_by_key(|mac| check.witnesses.get(*mac)) {
                 operations.push(Operation::Check(link, *node, Ipv4Addr::UNSPECIFIED));
             }
+
             check.probed_at = now;
         }
 

@@ -96,6 +96,7 @@ impl fmt::Display for Operation {
 fn plan(desired: &Statuses, observed: &[ObservedStatus]) -> Vec<Operation> {
     let mut operations = Vec::new();
     let mut kept: BTreeMap<&ObjectKey, &ObservedStatus> = BTreeMap::new();
+
     for object in observed {
         if !desired.contains_key(&object.service) || kept.contains_key(&object.service) {
             operations.push(Operation::Delete(object.name.clone()));
@@ -171,6 +172,7 @@ async fn reconcile(api: &Api<DynamicObject>, node: &str, desired: &Statuses) -> 
         tracing::debug!(plan.ops = %operation, "updating the status of announced Services");
         apply(api, node, operation).await?;
     }
+
     Ok(())
 }
 
@@ -181,10 +183,12 @@ async fn apply(api: &Api<DynamicObject>, node: &str, operation: Operation) -> Re
         Operation::Create { service, interfaces } => {
             let object = serde_json::from_value(object(node, &service)).map_err(kube::Error::SerdeError)?;
             let created: DynamicObject = api.create(&PostParams::default(), &object).await?;
+
             let patch = status(node, &service, &interfaces);
             let name = created.metadata.name.unwrap_or_default();
             api.patch_status(&name, &params, &Patch::Merge(&patch)).await?;
         }
+
         Operation::Write {
             name,
             service,
@@ -193,6 +197,7 @@ async fn apply(api: &Api<DynamicObject>, node: &str, operation: Operation) -> Re
             let patch = status(node, &service, &interfaces);
             api.patch_status(&name, &params, &Patch::Merge(&patch)).await?;
         }
+
         Operation::Delete(name) => match api.delete(&name, &DeleteParams::default()).await {
             Err(kube::Error::Api(status)) if status.code == 404 => {}
             Err(error) => return Err(error),
@@ -288,6 +293,7 @@ mod tests {
             (ObjectKey::new("default", "b"), vec!["eth0".to_string()]),
         ]
         .into();
+
         assert_eq!(
             planned(&desired, &[]),
             ["create the status of default/a", "create the status of default/b"]
@@ -323,6 +329,7 @@ mod tests {
 
         complete["metadata"]["name"] = json!("l2-abcde");
         complete["status"] = status("n1", &service, &["eth0".to_string()])["status"].clone();
+
         assert_eq!(complete["metadata"]["labels"]["metallb.io/node"], "n1");
         assert_eq!(complete["status"]["interfaces"], json!([{"name": "eth0"}]));
 

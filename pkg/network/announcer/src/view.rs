@@ -67,7 +67,7 @@ pub(crate) struct Changes {
 /// Identifies the slices of one Service in one address family.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct SliceGroup {
-    /// `NAMESPACE/NAME`.
+    /// The Service, as `NAMESPACE/NAME`.
     service: Arc<str>,
     is_ipv6: bool,
 }
@@ -83,7 +83,7 @@ struct SliceCounts {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Service {
     pub(crate) addresses: Vec<IpAddr>,
-    /// `externalTrafficPolicy: Local`.
+    /// Whether the Service has `externalTrafficPolicy: Local`.
     pub(crate) local: bool,
     /// Whether the Service's endpoints are the ingress of the nodes.
     pub(crate) is_ingress: bool,
@@ -126,7 +126,7 @@ pub(crate) struct Legacy {
 /// An EndpointSlice with usable endpoints.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Slice {
-    /// `NAMESPACE/NAME`.
+    /// The Service, as `NAMESPACE/NAME`.
     service: Arc<str>,
     is_ipv6: bool,
     /// Whether an endpoint is on this node.
@@ -174,6 +174,7 @@ impl View {
         let is_changed = match event {
             Event::Service(change) => return self.observe_service(change),
             Event::Slice(change) => return self.observe_slice(change),
+
             Event::Node(change) => {
                 let updates = self
                     .nodes
@@ -181,6 +182,7 @@ impl View {
                 self.changes.is_bgp_stale |= updates.iter().any(|update| update.key == self.node);
                 !updates.is_empty()
             }
+
             Event::Pool(change) => {
                 let updates = self
                     .pools
@@ -188,12 +190,14 @@ impl View {
                 self.changes.is_bgp_stale |= !updates.is_empty();
                 !updates.is_empty()
             }
+
             Event::Advertisement(change) => {
                 let updates = self.advertisements.take_with(change, |object, last| {
                     or_last_valid(object, Advertisement::read(object), last)
                 });
                 !updates.is_empty()
             }
+
             Event::ConfigMap(change) => {
                 let updates = self.legacy.take_with(change, |map, last| {
                     let config = LegacyConfig::read(map).map(|config| Some(Legacy::new(&config)));
@@ -218,6 +222,7 @@ impl View {
                 self.services_by_address.remove(&(address, key.clone()));
                 self.changes.addresses.insert(address);
             }
+
             for &address in self.services.get(key).iter().flat_map(|new| &new.addresses) {
                 self.services_by_address.insert((address, key.clone()));
                 self.changes.addresses.insert(address);
@@ -248,6 +253,7 @@ impl View {
             service: slice.service.clone(),
             is_ipv6: slice.is_ipv6,
         };
+
         let counts = self.slice_counts.entry(key.clone()).or_default();
         if slice.is_local {
             counts.local = counts.local.saturating_add_signed(step);
@@ -264,6 +270,7 @@ impl View {
         let Some(service) = self.services.get(&ObjectKey::new(namespace, name)) else {
             return false;
         };
+
         self.changes.addresses.extend(&service.addresses);
         true
     }
@@ -414,6 +421,7 @@ impl Slice {
             .filter(Endpoint::is_usable)
             .map(|endpoint| endpoint.node == Some(node))
             .collect();
+
         let service = endpoint_slice::service(slice)?;
         if is_local.is_empty() {
             return None;

@@ -114,6 +114,7 @@ fn an_endpoint_counts_if_it_is_ready_or_serving() {
         (json!({"ready": true}), true),
         (json!({}), true),
     ];
+
     for (conditions, is_serving) in cases {
         let mut view = View::new("n1");
         view.observe(Event::Service(Change::Apply(service("web", "LoadBalancer"))));
@@ -156,6 +157,7 @@ fn conditions_of_a_node_are_read_with_the_revision_of_their_last_change() {
         (vec![("Ready", "False")], Some(NodeFault::NotReady)),
         (Vec::new(), None),
     ];
+
     let mut view = View::new("n1");
     for (revision, (conditions, fault)) in (1u64..).step_by(2).zip(cases) {
         assert!(view.observe(node_event(&revision.to_string(), &conditions)));

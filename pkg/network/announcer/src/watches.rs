@@ -92,12 +92,14 @@ impl Watches {
     ) {
         let mut view = View::new(node);
         let mut configuration = bgp::Configuration::default();
+
         let mut layer2 = Layer2 {
             sender: layer2,
             paused_until: Instant::now(),
             is_pending: false,
         };
         let mut is_bgp_stale = true;
+
         let timeout = tokio::time::sleep(CONFIGURATION_TIMEOUT);
         tokio::pin!(timeout);
 
@@ -131,11 +133,13 @@ impl Watches {
             if !view.is_synced() || !(view.is_configured() || may_skip_rest) {
                 continue;
             }
+
             layer2.update(&view, class, &changes);
 
             if !configuration.is_synced() || !view.pools.is_synced() {
                 continue;
             }
+
             if is_bgp_stale || changes.is_bgp_stale {
                 is_bgp_stale = false;
                 routes.write(|table| table.rebuild(&view, &configuration, class));
@@ -172,6 +176,7 @@ impl Layer2<'_> {
         let count = u32::try_from(desired.addresses.len()).unwrap_or(u32::MAX);
         self.paused_until = Instant::now() + (PAUSE_PER_ADDRESS * count).min(PAUSE_MAX);
         self.is_pending = false;
+
         publish(self.sender, Some(Arc::new(desired)));
     }
 }

@@ -122,6 +122,7 @@ pub fn plan(desired: &Desired, observed: &Observed) -> Vec<Operation> {
             }
             (&observed.addresses, &observed.plugged)
         }
+
         other => {
             if other.is_some() {
                 ops.push(Operation::DeleteLink);
@@ -139,6 +140,7 @@ pub fn plan(desired: &Desired, observed: &Observed) -> Vec<Operation> {
     for address in desired.addresses.difference(addresses) {
         ops.push(Operation::SetAddress(*address));
     }
+
     for port in desired.ports.difference(plugged) {
         if observed.present.contains(port) {
             ops.push(Operation::Plug(port.clone()));
@@ -235,6 +237,7 @@ async fn apply_op(rt: &mut Rtnl<Shared>, op: &Operation, sysctls: &Sysctls) -> R
     match op {
         Operation::DeleteLink => rt.delete_link_named(BRIDGE_NAME).await?,
         Operation::AddLink { mac } => rt.add_bridge(BRIDGE_NAME, Some(mac.octets()), None).await?,
+
         Operation::ChangeLink { mac, mtu } => {
             let change = Change {
                 mac: Some(mac.octets()),
@@ -245,22 +248,26 @@ async fn apply_op(rt: &mut Rtnl<Shared>, op: &Operation, sysctls: &Sysctls) -> R
                 rt.change_link(link, &change).await?;
             }
         }
+
         Operation::DeleteAddress(net) => {
             if let Some(link) = index_of(rt, BRIDGE_NAME).await? {
                 rt.delete_address(Address { link, net: *net }).await?;
             }
         }
+
         Operation::SetAddress(net) => {
             if let Some(link) = index_of(rt, BRIDGE_NAME).await? {
                 rt.replace_address(Address { link, net: *net }).await?;
             }
         }
+
         Operation::StopFilter(name) => sysctls.set(name, "0").map_err(|error| rt::Error {
             operation: "set sysctl",
             object: (*name).to_string(),
             source: std::io::Error::other(error),
             hint: None,
         })?,
+
         Operation::Plug(port) => {
             let change = Change {
                 master: index_of(rt, BRIDGE_NAME).await?,
@@ -270,6 +277,7 @@ async fn apply_op(rt: &mut Rtnl<Shared>, op: &Operation, sysctls: &Sysctls) -> R
                 isolated: true,
                 hairpin: false,
             };
+
             if let Some(link) = index_of(rt, port).await? {
                 rt.change_link(link, &change).await?;
                 rt.set_port(link, isolated).await?;

@@ -49,6 +49,7 @@ pub fn text(socket: &Path, data_dir: &Path) -> String {
             "capabilities": capabilities,
         }],
     });
+
     format!("{value:#}\n")
 }
 
@@ -119,6 +120,7 @@ pub fn install_config(dir: &Path, socket: &Path, data_dir: &Path) -> anyhow::Res
     for path in competing_configs(dir) {
         let mut renamed = path.clone().into_os_string();
         renamed.push(DISABLED_SUFFIX);
+
         match fs::rename(&path, &renamed) {
             Ok(()) => tracing::info!(
                 file = %path.display(),
@@ -249,6 +251,7 @@ pub fn installed(conf_dir: &Path, bin_dir: &Path) -> Vec<PathBuf> {
         bin_dir.join(format!(".{PLUGIN}")),
         bin_dir.join(format!(".{}", loopback::NAME)),
     ];
+
     found.extend(
         temp_paths
             .into_iter()
@@ -291,6 +294,7 @@ mod tests {
                 r#"{"plugins": [{"type": "bridge"}]}"#,
             ),
         ];
+
         for (name, text) in competing.into_iter().chain(harmless) {
             fs::write(dir.path().join(name), text).unwrap();
         }
@@ -301,6 +305,7 @@ mod tests {
             (dir.path().join(format!("{name}.svcnet-off")), path)
         });
         assert_eq!(disabled_configs(dir.path()), disabled);
+
         for (name, _) in competing {
             assert!(!dir.path().join(name).exists(), "{name}");
         }
@@ -342,6 +347,7 @@ mod tests {
             installed(&conf, dir.path()).last(),
             Some(&conf.join(LEGACY_TEMP_FILE))
         );
+
         install_config(&conf, socket, data).unwrap();
         assert_eq!(fs::read_dir(&conf).unwrap().count(), 1);
 
@@ -384,7 +390,8 @@ mod tests {
         let bin = dir.path().join("bin");
         let expected = [bin.join("svcnet-cni"), bin.join("loopback")];
 
-        // An upgrade, and a link that an agent on the host has left.
+        // The first copy replaces a link that an agent on the host has left, and the second one is an
+        // upgrade.
         install_plugin(&bin).unwrap();
         copy_plugin(&bin).unwrap();
         copy_plugin(&bin).unwrap();
@@ -394,6 +401,7 @@ mod tests {
                 .iter()
                 .all(|path| fs::symlink_metadata(path).unwrap().is_file())
         );
+
         let program = fs::metadata(std::env::current_exe().unwrap()).unwrap();
         let copy = fs::metadata(&expected[0]).unwrap();
         assert_eq!(copy.len(), program.len());

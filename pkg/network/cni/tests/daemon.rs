@@ -79,6 +79,7 @@ fn add_attaches_check_verifies_and_del_detaches() {
         container.run("ping -c 1 -W 5 10.244.1.1").success,
         "the gateway answers"
     );
+
     let links = container.json("ip -j link");
     assert!(is_up(&links, "lo"), "{links}");
     assert!(is_up(&links, "eth0"), "{links}");
@@ -114,6 +115,7 @@ fn add_attaches_check_verifies_and_del_detaches() {
     );
     assert!(!container.run("ip link show eth0").success);
     assert!(!node.run(&format!("ip link show {host}")).success);
+
     let error = node.plugin("CHECK", &container, &config).unwrap_err();
     assert_eq!(error["details"], "eth0 of container c1 has no address");
 }
@@ -131,7 +133,7 @@ fn the_nodes_end_matches_the_result_and_has_no_address() {
         end["name"].as_str().unwrap()
     ));
     assert_eq!(found[0]["address"], end["mac"]);
-    // A port of a bridge needs none.
+    // A port of a bridge needs no address.
     assert_eq!(found[0]["addr_info"], json!([]));
 }
 
@@ -147,6 +149,7 @@ fn host_port_config(node: &Node, n: usize) -> Value {
 #[test]
 fn concurrent_containers_get_one_address_each_and_free_it() {
     const CONCURRENCY: usize = 16;
+
     let node = Node::start(FakeApi::default());
     let containers: Vec<Container> = (0..CONCURRENCY)
         .map(|n| Container::new(&format!("many{n}")))
@@ -196,6 +199,7 @@ fn concurrent_containers_get_one_address_each_and_free_it() {
 #[test]
 fn every_version_gets_its_own_shape() {
     let node = Node::start(FakeApi::default());
+
     for (version, ip_version, mtu) in [
         ("0.3.1", Some(json!("4")), None),
         ("0.4.0", Some(json!("4")), None),
@@ -206,9 +210,11 @@ fn every_version_gets_its_own_shape() {
         let result = node
             .plugin("ADD", &container, &node.config(version))
             .expect("ADD");
+
         assert_eq!(result["cniVersion"], version);
         assert_eq!(result["ips"][0].get("version"), ip_version.as_ref());
         assert_eq!(result["interfaces"][2].get("mtu"), mtu.as_ref());
+
         node.plugin("DEL", &container, &node.config(version))
             .expect("DEL");
     }
@@ -258,7 +264,7 @@ fn an_interrupted_add_is_completed_by_the_next() {
     let container = Container::new("short");
     let first = add(&node, &container);
 
-    // The state after a kill before the routes are set.
+    // This is the state after a kill before the routes are set.
     assert!(container.run("ip addr flush dev eth0").success);
     node.restart();
 
@@ -343,7 +349,7 @@ fn gc_keeps_containers_of_other_runtimes() {
     drop(gone);
     let mut config = node.config("1.1.0");
     let no_container = Container::at("", "");
-    // One runtime's list, and no list at all.
+    // GC gets the list of one runtime, and then no list at all.
     for valid in [json!([{ "containerID": "mine", "ifname": "eth0" }]), Value::Null] {
         config["cni.dev/valid-attachments"] = valid;
         eventually("the lease of the vanished container is released", || {
@@ -397,6 +403,7 @@ fn other_bridges_keep_their_filters_while_pods_need_the_hosts_off() {
             is_filtered(&node, bridge) && host.unwrap().unwrap() == "0"
         });
     }
+
     assert!(!is_filtered(&node, "svcnet0"));
 }
 
@@ -428,6 +435,7 @@ fn leases_survive_a_restart_and_no_address_is_given_twice() {
         containers[0].run("ping -c 1 -W 5 10.244.1.1").success,
         "the restart broke nothing"
     );
+
     let to = addresses[12]
         .as_str()
         .unwrap()
@@ -441,6 +449,7 @@ fn leases_survive_a_restart_and_no_address_is_given_twice() {
     for container in &containers {
         node.plugin("DEL", container, &node.config("1.0.0")).unwrap();
     }
+
     assert_eq!(node.lease_count(), 0);
     assert!(!node.run("ip -br link").stdout.contains("veth"));
 }
@@ -533,6 +542,7 @@ fn runtimes_find_configuration_and_plugin() {
 fn loopback_is_set_up_without_the_daemon() {
     let mut node = Node::start(FakeApi::default());
     node.stop();
+
     let container = Container::new("lo");
     let config = json!({ "cniVersion": "1.0.0", "name": "cni-loopback", "type": "loopback" });
     assert_eq!(
@@ -560,6 +570,7 @@ fn loopback_is_set_up_without_the_daemon() {
     for _ in 0..2 {
         assert_eq!(node.plugin("DEL", &container, &config), Ok(Value::Null));
     }
+
     assert!(!container.run("ip link show lo up").stdout.contains("lo"));
     assert_eq!(
         node.plugin("DEL", &Container::without_netns("lo"), &config),

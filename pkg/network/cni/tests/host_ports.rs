@@ -64,6 +64,7 @@ fn a_port_answers_from_everywhere_over_every_transport() {
     let other = Container::new("other");
     let mut mappings: Vec<Value> = Transport::ALL.iter().map(|t| mapping(8080, 80, *t)).collect();
     mappings.push(json!({ "hostPort": 8080, "containerPort": 3869, "protocol": "SCTP" }));
+
     add(&node, &web, &mappings);
     add(&node, &other, &[]);
     let _responders = Transport::ALL.map(|t| Responder::start(web.ns(), t, 80, "web"));
@@ -77,6 +78,7 @@ fn a_port_answers_from_everywhere_over_every_transport() {
             Some("172.30.0.100"),
         );
         assert_reply(&outside, transport, "[fd01::11]:8080", "web", Some("fd01::100"));
+
         for to in [
             "172.30.0.11:8080",
             "127.0.0.1:8080",
@@ -86,6 +88,7 @@ fn a_port_answers_from_everywhere_over_every_transport() {
         ] {
             assert_reply(node.ns(), transport, to, "web", None);
         }
+
         assert_reply(
             other.ns(),
             transport,
@@ -100,7 +103,9 @@ fn a_port_answers_from_everywhere_over_every_transport() {
             "web",
             Some("fd00:10:244:1::3"),
         );
-        // The container itself: the reply must return through the node, so it cannot see its own address.
+
+        // A container that connects to itself cannot see its own address, because the reply must return
+        // through the node.
         assert_reply(web.ns(), transport, "172.30.0.11:8080", "web", Some("10.244.1.1"));
         assert_reply(web.ns(), transport, "[fd01::11]:8080", "web", None);
     }
@@ -127,6 +132,7 @@ fn a_port_answers_from_everywhere_over_every_transport() {
 
     del(&node, &web);
     eventually("nothing is left", || tables(&node).is_empty());
+
     assert!(
         !node
             .run("ip -6 route show table local proto 117")
@@ -146,6 +152,7 @@ fn a_host_address_precedes_and_replaces_all_addresses() {
     let one = Container::new("one");
     let mut on_one = mapping(8080, 80, Transport::Tcp);
     on_one["hostIP"] = json!("172.30.0.12");
+
     add(&node, &all, &[mapping(8080, 80, Transport::Tcp)]);
     add(&node, &one, &[on_one]);
     let _all = Responder::start(all.ns(), Transport::Tcp, 80, "all");
@@ -185,8 +192,10 @@ fn a_taken_host_port_is_refused_without_side_effects() {
     eventually("the namespace is gone, and its link", || {
         !node.run("ip -br link").stdout.contains("veth")
     });
+
     assert!(node.plugin("ADD", &second, &second_config).is_ok());
     assert_eq!(node.lease_count(), 1);
+
     let listed = node.host_ports();
     assert!(listed.contains("tcp . 81"), "{listed}");
     assert!(listed.contains(": 10.244.1.3 . 80"), "{listed}");
@@ -238,6 +247,7 @@ fn the_cluster_dns_and_loopback_are_out_of_reach() {
         .run(|| svcnet_netlink::sysctl::set("net/ipv4/conf/all/route_localnet", "1"))
         .unwrap()
         .unwrap();
+
     for command in [
         "ip address flush dev lo",
         "ip route add 127.0.0.0/8 via 10.244.1.1 dev eth0",
@@ -280,6 +290,7 @@ fn a_port_does_not_capture_what_is_sent_to_a_service() {
         assert_reply(client.ns(), Transport::Tcp, service, "service", None);
         assert_reply(node.ns(), Transport::Tcp, service, "service", None);
     }
+
     assert_reply(client.ns(), Transport::Tcp, "172.30.0.11:443", "ingress", None);
     assert_reply(&outside, Transport::Tcp, "172.30.0.13:443", "ingress", None);
 
@@ -305,7 +316,7 @@ fn changes_by_other_programs_are_repaired_and_del_needs_no_agent() {
         "nft add element ip svcnet-hostport ports { tcp . 8083 : 10.244.1.9 . 80 }",
     ] {
         assert!(node.run(fault).success, "{fault}");
-        // It is checked after each change of the network, and every minute.
+        // The table is checked after each change of the network, and every minute.
         assert!(node.run("ip address flush dev svcnet0").success);
         eventually(fault, || {
             let listed = node.host_ports();

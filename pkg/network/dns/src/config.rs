@@ -79,11 +79,13 @@ impl Config {
         if self.addresses.is_empty() && self.extra_listen.is_empty() {
             errors.push("addresses: no address to listen on".to_string());
         }
+
         for address in &self.addresses {
             if address.is_unspecified() || address.is_multicast() {
                 errors.push(format!("addresses: {address} cannot be a cluster DNS address"));
             }
         }
+
         if self.upstreams.iter().flatten().count() > UPSTREAMS_MAX {
             errors.push(format!("upstreams: more than {UPSTREAMS_MAX}"));
         }

@@ -102,6 +102,7 @@ pub fn client(data: &[u8]) {
         record_type: query.record_type,
         rotation: u32::from(query.id()),
     };
+
     if let Verdict::Ours { answer, .. } = zone().answer(question) {
         for limit in [query.udp_limit(), TCP_MAX] {
             out.clear();
@@ -110,6 +111,7 @@ pub fn client(data: &[u8]) {
                 extended: None,
             };
             encode(&query, reply, limit, &mut out);
+
             assert!(out.len() <= limit, "{} bytes exceed {limit}", out.len());
             let parsed = Message::from_vec(&out).expect("a valid reply");
             assert_eq!(parsed.metadata.id, query.id());
@@ -138,6 +140,7 @@ pub fn upstream(data: &[u8]) {
     message.extend(counts);
     message.extend(query.raw_question());
     message.extend(rest);
+
     let Some(response) = Response::parse(message, Instant::now()) else {
         return;
     };
@@ -159,6 +162,7 @@ pub fn upstream(data: &[u8]) {
             let source = Source::Ready(outcome.clone());
             let external = ExternalQuery::new(&query, client, protocol, aliases, source).expect("a question");
             let (reply, rcode) = external.reply().now_or_never().flatten().expect("a reply");
+
             assert!(reply.len() <= limit);
             let reparsed = Response::parse(reply, Instant::now()).expect("a valid reply");
             assert_eq!(reparsed.rcode, rcode);
@@ -178,6 +182,7 @@ pub fn corefile(data: &[u8]) {
         let Ok((entries, _)) = Entries::parse(&files, zone().apex(), &[]) else {
             continue;
         };
+
         for record_type in [RecordType::A, RecordType::PTR, RecordType::ANY] {
             let message = [
                 b"\0\x01\0\0\0\x01\0\0\0\0\0\0",

@@ -201,6 +201,7 @@ impl Cache {
                 moved.insert(*tuple);
             }
         }
+
         self.remove_where(|cached| moved.contains(&cached.flow.tuple));
         Ok(())
     }
@@ -213,9 +214,11 @@ impl Cache {
             if locator.locate(observed.tuple.destination.ip())?.is_none() {
                 continue;
             }
+
             let Some(entry) = offload::find(&mut self.conntrack, &observed.tuple.inverse())? else {
                 continue;
             };
+
             let connection = Connection::of(&entry);
             let Some(tuple) = connection.ingress_tuple(observed) else {
                 continue;
@@ -249,6 +252,7 @@ impl Cache {
                 added += 1;
             }
         }
+
         Ok(added)
     }
 
@@ -335,6 +339,7 @@ impl Cache {
             let connection = entry.as_ref().map(Connection::of);
             let idle = now - cached.last_used;
             let renewal = plan::renewal(&cached.flow, connection.as_ref(), cached.usage, usage, idle);
+
             match (renewal, entry) {
                 (Renewal::Refresh, Some(entry)) => {
                     // A reset in the other direction, if that is not cached, may only have shortened the
@@ -346,6 +351,7 @@ impl Cache {
                     } else {
                         Some(timeouts.of(&entry))
                     };
+
                     offload::update(&mut self.conntrack, &entry, seconds)?;
                     cached.last_used = now;
                     cached.record_usage(usage);
@@ -369,6 +375,7 @@ impl Cache {
     /// that condition end once its sequence numbers are outdated, so an idle connection would lose its NAT.
     pub(crate) fn restore_timeouts(&mut self) -> Result<()> {
         let timeouts = Timeouts::read();
+
         for tuple in std::mem::take(&mut self.evicted) {
             let entry = offload::find(&mut self.conntrack, &tuple)?;
             let Some(entry) = entry.filter(Entry::can_be_offloaded) else {

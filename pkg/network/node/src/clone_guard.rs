@@ -33,6 +33,7 @@ pub async fn wait_for_other_host(client: kube::Client, node: &str, host: HostId,
             Ok(Ok(None)) => LeaseState::Missing,
             Ok(Err(_)) | Err(_) => LeaseState::Unavailable,
         };
+
         match guard.owner(state, Instant::now()) {
             Owner::ThisHost => return,
             Owner::Unknown => start.not_ready(format!(
@@ -82,6 +83,7 @@ impl CloneGuard {
         let owner = match state {
             LeaseState::Lease(renewal) => self.ownership.owner(renewal, now, LEASE_DURATION),
             LeaseState::Missing | LeaseState::Unavailable if !self.has_competitor => Owner::ThisHost,
+
             LeaseState::Missing => {
                 let since = missing_since.unwrap_or(now);
                 self.missing_since = Some(since);
@@ -91,6 +93,7 @@ impl CloneGuard {
                     Owner::Unknown
                 }
             }
+
             // The other host cannot renew its Lease either, so earlier observations do not count.
             LeaseState::Unavailable => {
                 self.ownership = NodeOwnership::new(self.ownership.host.clone());
@@ -148,7 +151,7 @@ mod tests {
             (2, renewed(3)),
             (3, LeaseState::Missing),
             (5, renewed(6)),
-            // The next restart.
+            // The server restarts again.
             (60, LeaseState::Missing),
             (79, LeaseState::Missing),
             (81, LeaseState::Missing),

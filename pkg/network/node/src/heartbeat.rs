@@ -65,6 +65,7 @@ pub(crate) async fn run(
         version: None,
         overlap,
     };
+
     let mut failures = Backoff::default();
     let mut is_handed_over = false;
     let mut ticks = svcnet_runtime::ticks::every(RENEW_INTERVAL);
@@ -92,6 +93,7 @@ pub(crate) async fn run(
         } else if has_succeeded {
             renewals.renewed();
         }
+
         heartbeat.overlap.record_renewal(has_succeeded);
         if has_kubelet {
             heartbeat.overlap.end();

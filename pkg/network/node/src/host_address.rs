@@ -59,6 +59,7 @@ pub async fn server_on_another_link(client: &kube::Client, own: IpAddr) -> Optio
         .await
         .ok()?
         .ok()?;
+
     let servers: Vec<IpAddr> = slices
         .items
         .iter()
@@ -72,6 +73,7 @@ pub async fn server_on_another_link(client: &kube::Client, own: IpAddr) -> Optio
             return Some(server);
         }
     }
+
     None
 }
 
@@ -84,6 +86,7 @@ async fn is_on_another_link(rt: &mut Rtnl<Shared>, server: IpAddr, own: IpAddr) 
     let is_elsewhere = !addresses
         .iter()
         .any(|address| address.net.addr() == own && address.link == route.link);
+
     let link = rt.link_at(route.link).await?;
     let is_uplink = link.is_some_and(|link| !link.loopback && !OWN_LINKS.contains(&link.name.as_str()));
     Ok(is_elsewhere && is_uplink)
@@ -148,7 +151,7 @@ mod tests {
         let start = health.component("start");
         wait_for_addresses(&start, &["127.0.0.1".parse().unwrap()]).await;
 
-        // Documentation only (RFC 5737): no host has it.
+        // No host has this address, which is reserved for documentation (RFC 5737).
         let absent = ["203.0.113.1".parse().unwrap()];
         let wait = wait_for_addresses(&start, &absent);
         assert!(

@@ -81,6 +81,7 @@ impl NodeRole {
             addresses: config.node_ips.clone(),
             has_ready_kubelet: false,
         };
+
         let component = context.health.component(component::NODE);
         component.set_facts(&facts);
 
@@ -162,6 +163,7 @@ impl NodeRole {
                 reconcile(&mut self.registration, &component, &shutdown),
             );
         };
+
         // Only an identified host counts, because a write without the host annotation may come from a user.
         let replaced = owner.wait_for(|owner| matches!(owner, Owner::Other(Some(_))));
         tokio::select! {
@@ -219,6 +221,7 @@ impl Reconciler for Registration {
                 if desired.addresses == self.desired.addresses {
                     return Some(Trigger::Nothing);
                 }
+
                 tracing::info!(node = self.desired.name, %address, "the node's address has changed");
                 self.desired = desired;
                 self.publish_facts();
@@ -244,6 +247,7 @@ impl Reconciler for Registration {
 
         let address = self.desired.internal_ips().first().copied();
         self.desired.kubelet_certificate = self.certificate.hash(self.node.as_deref(), address).await;
+
         // A new Node must not be ready even briefly, so this does not wait for the condition.
         self.conflict = self.address_conflict();
         self.desired.fault = self
@@ -298,10 +302,12 @@ impl Registration {
                     self.node = Some(Arc::new(node));
                     applied.ops.push(operation);
                 }
+
                 Err(kube::Error::Api(status)) if !operation.is_essential() && is_policy_denial(&status) => {
                     let message = status.message;
                     denied.push(Denial { operation, message });
                 }
+
                 Err(error) => {
                     if matches!(&error, kube::Error::Api(status) if matches!(status.code, 404 | 409)) {
                         // Read the Node directly, because the watch lags behind.
@@ -318,6 +324,7 @@ impl Registration {
         } else if !applied.ops.is_empty() {
             tracing::debug!(node, plan = applied.to_string(), "updated the Node");
         }
+
         Ok(denied)
     }
 
@@ -387,6 +394,7 @@ impl Registration {
                 tracing::info!(node, "the kubelet's Node was deleted: registering the node again");
             }
         }
+
         Trigger::Sync
     }
 }

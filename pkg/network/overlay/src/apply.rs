@@ -43,6 +43,7 @@ pub fn apply<'a, S: Socket>(
         bridge: None,
         wireguard: [None; 3],
     };
+
     rt.run(|mut rt| async move {
         let mut errors = Vec::new();
         for (index, op) in plan.ops.iter().enumerate() {
@@ -117,10 +118,12 @@ async fn apply_op(
             links.vxlan = None;
             rt.delete_link_named(VXLAN_NAME).await?;
         }
+
         Operation::AddLink(link) => {
             links.vxlan = None;
             add_link(link, rt).await?;
         }
+
         Operation::ChangeLink { mac, mtu } => {
             if let Some(index) = links.index(RouteLink::Vxlan, rt).await? {
                 let change = Change {
@@ -132,6 +135,7 @@ async fn apply_op(
                 rt.change_link(index, &change).await?;
             }
         }
+
         Operation::DisableChecksumOffload => {
             ethtool
                 .set_tx_checksum(VXLAN_NAME, false)
@@ -145,6 +149,7 @@ async fn apply_op(
                 delete(*entry, link, rt).await?;
             }
         }
+
         Operation::Set(entry) => {
             let over = entry.over();
             let link = links
@@ -177,15 +182,18 @@ async fn apply_op(
             };
             masquerade::replace(nft, masquerade, nodes).map_err(nft_error)?;
         }
+
         Operation::Nodes { added, removed } => {
             masquerade::change_nodes(nft, added, removed).map_err(nft_error)?;
         }
+
         Operation::SharedFilter(filter) => {
             for chain in filter.chains() {
                 nft.ensure_guest(&chain).map_err(nft_error)?;
             }
         }
     }
+
     Ok(())
 }
 
@@ -204,6 +212,7 @@ async fn add_link(link: &VxlanLink, rt: &mut Rtnl<Shared>) -> anyhow::Result<()>
         }
         _ => false,
     });
+
     Err(match other {
         Some(other) => anyhow!(
             "VNI {} on UDP port {} is in use by link {}: remove it ({}), or choose another --vxlan-vni on \

@@ -161,6 +161,7 @@ pub fn peer(config: &Config, view: &View, facts: &Facts, name: &str, node: &Node
             None if is_unencrypted => network_entries(config, view, facts, name, node, *cidr),
             None => continue,
         };
+
         match entries {
             Ok(entries) => peer.entries.extend(entries),
             Err(reason) => peer.unreachable = peer.unreachable.or(Some(reason)),
@@ -220,6 +221,7 @@ fn network_entries(
             path_mtu,
         )]);
     }
+
     if config.mode == Mode::Direct {
         return Err(Unreachable::NotOnLink(cidr));
     }
@@ -431,6 +433,7 @@ pub fn desired(config: &Config, view: &View, facts: &Facts) -> Result<Desired, W
     if let Some(tunnels) = tunnels {
         entries.extend(tunnel_entries(tunnels));
     }
+
     for cidr in &pods {
         if encapsulates {
             entries.push(Entry::Address(IpNet::from(vxlan_address(*cidr))));
@@ -450,10 +453,12 @@ pub fn desired(config: &Config, view: &View, facts: &Facts) -> Result<Desired, W
     } else {
         None
     };
+
     let mut sources: Vec<IpNet> = own.pod_cidrs.iter().map(|cidr| cidr.net()).collect();
     if let Some(tunnels) = tunnels {
         sources.extend(&tunnels.clients);
     }
+
     let on_underlay = own.addresses.iter().filter(|own| facts.addresses.contains(own));
     let masquerade = Masquerade {
         sources,
@@ -503,6 +508,7 @@ fn all_pods(config: &Config, own: &NodeNet, tunnels: Option<&Tunnels>) -> Vec<Ip
             pods.push(cidr.net());
         }
     }
+
     if tunnels.is_some() {
         pods.push(RANGE);
     }

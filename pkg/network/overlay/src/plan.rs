@@ -102,6 +102,7 @@ impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::DeleteLink => write!(f, "delete link {VXLAN_NAME}"),
+
             Self::AddLink(VxlanLink { vxlan, mac, mtu, .. }) => {
                 let Vxlan { vni, port, local, .. } = vxlan;
                 write!(f, "add link {VXLAN_NAME} vxlan id {vni} port {port}")?;
@@ -110,6 +111,7 @@ impl fmt::Display for Operation {
                 }
                 write!(f, " mac {mac} mtu {mtu}")
             }
+
             Self::ChangeLink { mac, mtu } => write!(f, "change link {VXLAN_NAME} up mac {mac} mtu {mtu}"),
             Self::DisableChecksumOffload => write!(f, "change link {VXLAN_NAME} tx-checksumming off"),
             Self::DeleteUnexpectedRoute(route) => write!(f, "delete unexpected route {route}"),
@@ -117,6 +119,7 @@ impl fmt::Display for Operation {
             Self::Set(entry) => write!(f, "set {entry}"),
             Self::Sysctl { name, value } => write!(f, "sysctl {name} = {value}"),
             Self::SolicitRouters(link) => write!(f, "solicit routers on {link}"),
+
             Self::Masquerade(Masquerade {
                 sources,
                 inside,
@@ -131,6 +134,7 @@ impl fmt::Display for Operation {
                     list(inside)
                 )
             }
+
             Self::Nodes { added, removed } => {
                 f.write_str("node addresses:")?;
                 for (verb, addresses) in [("add", added), ("delete", removed)] {
@@ -140,6 +144,7 @@ impl fmt::Display for Operation {
                 }
                 Ok(())
             }
+
             Self::SharedFilter(filter) => {
                 write!(f, "accept {} in iptables' table filter", list(&filter.pods))
             }
@@ -199,14 +204,17 @@ pub fn plan(desired: &Desired, observed: &Observed) -> Plan {
     ops.extend(obsolete);
 
     plan_sysctls(desired, observed, &mut ops);
+
     if observed.masquerade.as_ref() != Some(&desired.masquerade) {
         desired.replace_table(&mut ops);
     } else if let Some(op) = plan_nodes(&observed.nodes, &desired.nodes) {
         ops.push(op);
     }
+
     if observed.shared_filter.as_ref() != Some(&desired.shared_filter) {
         ops.push(Operation::SharedFilter(desired.shared_filter.clone()));
     }
+
     if link_action == LinkAction::Deleted {
         ops.push(Operation::DeleteLink);
     }
@@ -386,6 +394,7 @@ impl Desired {
         } else if let Some(op) = nodes {
             ops.push(op);
         }
+
         Plan { ops }
     }
 

@@ -107,6 +107,7 @@ impl Objects {
             Ok(pods) => (pods, None),
             Err(error) => (Vec::new(), Some(error)),
         };
+
         let unannounced = balancing.unannounced(&nodes, services.iter().map(AsRef::as_ref));
         let unassigned = balancing
             .missing_addresses(&nodes, services.iter().map(AsRef::as_ref))
@@ -146,7 +147,7 @@ impl Objects {
     }
 }
 
-/// The node with the latest Event, for each Service.
+/// Returns the node with the latest Event for each Service.
 fn announcers(events: Vec<Event>) -> BTreeMap<String, String> {
     #[derive(Default)]
     struct Announcement {

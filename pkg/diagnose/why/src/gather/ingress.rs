@@ -64,6 +64,7 @@ impl Collector<'_> {
             .map_err(|error| anyhow::anyhow!("query the API server: {}", request_reason(&*error)))?;
         let policies = Policies::of(&cluster.namespaces, &cluster.pods, &cluster.policies);
         let policies = policies.as_ref();
+
         if is_url(url) {
             return resolve_url(&objects, policies, url, client);
         }
@@ -135,6 +136,7 @@ impl Collector<'_> {
             report.checks.retain(|check| {
                 !matches!(check.stage, Stage::Balance | Stage::Now) || check.mark != Mark::Ok
             });
+
             match add_routing_checks(cluster, &resolution, &mut report.checks) {
                 Some(refusal) => report.outcome = Outcome::NotReached(refusal),
                 None => {
@@ -330,6 +332,7 @@ fn rejection_reason(cluster: &Cluster, resolution: &Resolution, steps: &mut Vec<
         Some(Refusal::HttpsRedirect | Refusal::WwwRedirect | Refusal::Redirect | Refusal::AppRoot) => {
             (ReasonKind::IngressRedirects, 0)
         }
+
         Some(_) => (ReasonKind::IngressResponds, 0),
     };
 

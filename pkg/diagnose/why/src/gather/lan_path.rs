@@ -72,6 +72,7 @@ impl Collector<'_> {
             .assess_connection(cluster, source, &target, false)
             .await
             .report;
+
         let cause = report.cause()?.clone();
         let subject = format!("queries to the Service {NAMESPACE_SYSTEM}/{ZONE_SERVICE}");
 
@@ -142,6 +143,7 @@ impl Collector<'_> {
             .assess_connection(cluster, source, &target, false)
             .await
             .report;
+
         if !report.has_fault() {
             return None;
         }
@@ -174,6 +176,7 @@ fn requests_name(candidate: &Service, lan_name: &str) -> bool {
     else {
         return false;
     };
+
     names
         .split(',')
         .any(|name| name.trim().trim_end_matches('.').eq_ignore_ascii_case(lan_name))

@@ -48,6 +48,7 @@ impl Collector<'_> {
         let announcers = announcers?;
         let attempt = initial_plan.facts.attempt.as_ref()?;
         let address = attempt.to.ip();
+
         let mut hops = NextHops {
             service: initial_plan.facts.service.clone()?,
             to: attempt.to,
@@ -134,6 +135,7 @@ impl Collector<'_> {
         let mut assessment = self
             .assess_path(cluster, connection_query, *first_port, probe && is_single_hop)
             .await;
+
         let mut probe_report = None;
         if probe && !is_single_hop {
             probe_report = Some(
@@ -158,6 +160,7 @@ impl Collector<'_> {
         if let Some(probe_report) = probe_report {
             add_probe(&mut assessment.report, probe_report);
         }
+
         assessment
     }
 }
@@ -247,7 +250,9 @@ fn add_probe(report: &mut Report, probe_report: Report) {
         .checks
         .into_iter()
         .filter(|check| check.stage == Stage::Probe);
+
     report.checks.extend(probe_checks);
+
     if report.outcome.is_healthy() && !probe_report.outcome.is_healthy() {
         report.outcome = probe_report.outcome;
     }
@@ -322,6 +327,7 @@ mod tests {
             nodes: (0..nodes).map(|node| (format!("n{node}"), client_port)).collect(),
             unchecked: Vec::new(),
         };
+
         let mut first = report(results[0]);
         hops.merge(&mut first, results[1..].iter().copied().map(report).collect());
         first

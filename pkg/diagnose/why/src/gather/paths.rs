@@ -33,12 +33,14 @@ impl Collector<'_> {
             announcers,
             ..PathEvidence::default()
         };
+
         let attempt = plan.facts.attempt.as_ref();
         let Some(query) =
             attempt.and_then(|attempt| self.path_query(plan, attempt, evidence.announcers.as_ref()))
         else {
             return evidence;
         };
+
         let TraceResult::Path(connection) = &plan.trace.end else {
             evidence.attempt = Some(self.simulate_all_links(cluster, query).await);
             return evidence;
@@ -58,6 +60,7 @@ impl Collector<'_> {
         let simulations = endpoints
             .iter()
             .map(|endpoint| self.simulate_endpoint(cluster, connection, endpoint, query.clone()));
+
         evidence.to = endpoints
             .iter()
             .map(|endpoint| endpoint.at)
@@ -66,7 +69,7 @@ impl Collector<'_> {
         evidence
     }
 
-    /// Where the client's first packet starts. `None` if no node is known to receive it.
+    /// Determines where the client's first packet starts. Returns `None` if no node is known to receive it.
     pub(super) fn path_query(
         &self,
         plan: &Plan,
@@ -97,6 +100,7 @@ impl Collector<'_> {
             Origin::Outside { .. } if self.client.is_some() => (Location::Client, HopStart::Host),
             Origin::Outside { .. } => {
                 let node = attempt.node.as_ref()?;
+
                 let links = announcers
                     .into_iter()
                     .flat_map(|all| all.holders(to.ip()))
@@ -155,10 +159,12 @@ impl Collector<'_> {
             {
                 query.packet.to = endpoint.at;
             }
+
             query.server = Some(endpoint.at);
             if connection.frontend.is_some() {
                 query.options.endpoint = Some(endpoint.at);
             }
+
             return self.simulate_all_links(cluster, query).await;
         }
 
@@ -178,6 +184,7 @@ impl Collector<'_> {
                 relayed_query(cluster, &node, endpoint, connection.protocol),
             )
             .await;
+
         round_trip
             .request
             .hops
@@ -185,6 +192,7 @@ impl Collector<'_> {
         round_trip.request.unchecked.extend(upstream.request.unchecked);
         round_trip.reply.hops.splice(..1, upstream.reply.hops);
         round_trip.reply.unchecked.extend(upstream.reply.unchecked);
+
         round_trip.end = upstream.end;
         round_trip.source = None;
         round_trip.server_node = upstream.server_node;
@@ -271,7 +279,7 @@ fn select_endpoints(endpoints: &[Endpoint]) -> Vec<&Endpoint> {
     selected
 }
 
-/// A connection that a node's agent opens, as the ingress or as a relay.
+/// Builds the query for a connection that a node's agent opens, as the ingress or as a relay.
 pub(super) fn relayed_query(
     cluster: &Cluster,
     from: &str,

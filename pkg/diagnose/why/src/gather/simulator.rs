@@ -134,6 +134,7 @@ impl Simulator<'_> {
             .as_ref()
             .and_then(|details| details.sent)
             .unwrap_or(packet);
+
         if let Some(server) = server
             && server != received.to
         {
@@ -167,6 +168,7 @@ impl Simulator<'_> {
                 received.reversed(),
             )
             .await?;
+
         let (host, packet) = match reply {
             Delivery::Socket {
                 location,
@@ -175,6 +177,7 @@ impl Simulator<'_> {
             } => {
                 let is_client = location == origin && !matches!(start, HopStart::Wire(_));
                 let host = self.host_name(&location, pod);
+
                 if !is_client {
                     let reason = reason!(
                         ReplyMisdelivered,
@@ -183,16 +186,20 @@ impl Simulator<'_> {
                     );
                     return Err(self.end_with_root_cause(reason));
                 }
+
                 (host, packet)
             }
+
             Delivery::Outside { location, departure } if matches!(start, HopStart::Wire(_)) => {
                 self.check_egress_link(&location, &departure, sent)?;
                 (self.host_name(&location, None), departure.packet)
             }
+
             Delivery::Outside { location, departure } => {
                 return Err(self.end_outside_cluster(&location, &departure));
             }
         };
+
         if packet != sent.reversed() {
             let from = packet.from;
             let to = sent.to;
@@ -217,6 +224,7 @@ impl Simulator<'_> {
             let HopResult { end, details, state } = self.walk(&location, start.clone(), packet).await?;
             self.states.insert(location.clone(), state);
             self.record_hop(&location, &start, packet, details.clone());
+
             if let Some(entry) = &details.wrong_neighbour {
                 return Err(self.end_at_wrong_neighbour(&location, entry));
             }
@@ -227,24 +235,28 @@ impl Simulator<'_> {
                     if pod.is_some() {
                         self.path.hops.push(self.host_name(&location, pod));
                     }
+
                     return Ok(Delivery::Socket {
                         location,
                         pod,
                         packet,
                     });
                 }
+
                 HopEnd::Lost { pod, loss } => {
                     let dropping_host = pod.map_or_else(|| host.clone(), |pod| format!("the pod {pod}"));
                     let drop_location = DropLocation {
                         host: &dropping_host,
                         ..DropLocation::on_node(&host, self.query.packet.to)
                     };
+
                     let mut end = self.end_with_root_cause(loss.reason(&drop_location));
                     if let Loss::Dropped { packet, .. } = loss {
                         end.packet = Some(packet);
                     }
                     return Err(end);
                 }
+
                 HopEnd::Unknown(why) => {
                     let reason = reason!(
                         NotChecked,
@@ -253,6 +265,7 @@ impl Simulator<'_> {
                     );
                     return Err(self.end_inconclusive(reason));
                 }
+
                 HopEnd::Transmitted(departure) => departure,
             };
 
@@ -334,6 +347,7 @@ impl Simulator<'_> {
     /// Records the hosts of a hop, and what could not be checked there.
     fn record_hop(&mut self, location: &Location, start: &HopStart, packet: Packet, details: HopDetails) {
         let host = self.host_name(location, None);
+
         match (start, &details.arrived_on) {
             (HopStart::Pod(address), _) => self.path.hops.push(self.host_name(location, Some(*address))),
             (HopStart::Wire(_), Some(link)) if self.first_hop.is_none() => {
@@ -343,6 +357,7 @@ impl Simulator<'_> {
                 } else {
                     "a client such as "
                 };
+
                 self.path
                     .hops
                     .extend([format!("{example}{client}"), link.clone()]);
@@ -418,6 +433,7 @@ impl Simulator<'_> {
             inner: departure.inner,
             ..Arrival::default()
         };
+
         if WIREGUARD_LINKS.contains(&departure.link.as_str()) {
             arrival.link = Some(departure.link.clone());
             self.path.is_inferred = true;
@@ -438,6 +454,7 @@ impl Simulator<'_> {
             arrival.mac = departure.mac;
             return Ok(Some((location, arrival)));
         }
+
         let Some(location) = self.owner(from, to) else {
             return Ok(None);
         };
@@ -507,6 +524,7 @@ impl Simulator<'_> {
             .as_ref()
             .and_then(|details| details.arrived_on.clone())
             .unwrap_or_default();
+
         self.path.hops.push(client.to_string());
         self.path.is_inferred = true;
 

@@ -72,12 +72,14 @@ impl Collector<'_> {
         } else {
             format!("http://{url}")
         };
+
         let uri: Uri = url.parse().with_context(|| format!("{url} is not a valid URL"))?;
         let default_port = if uri.scheme_str() == Some("https") {
             443
         } else {
             80
         };
+
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let entry = target(
             query.via.as_deref().unwrap_or(host),
@@ -102,6 +104,7 @@ impl Collector<'_> {
         let reason = Reason::not_checked("the core build of svcnet cannot check Ingresses and routes")
             .hint("run this command with the full build, from any machine with a kubeconfig");
         report.checks.push(Check::unchecked(Stage::Ingress, reason));
+
         // A successful TCP probe says nothing about the request.
         report.is_verified_by_probe = false;
         report.to = uri.to_string();

@@ -39,7 +39,9 @@ impl Tracer<'_> {
         let protocol = port.protocol;
         let requested_key = address.key(protocol, port.number);
         let to = address.socket(port.number);
+
         self.record_attempt(to, Some(protocol), node.as_deref());
+
         if let TargetAddress::Address(ip) = address
             && cluster.proxy.node_local.contains(&ip)
         {
@@ -91,6 +93,7 @@ impl Tracer<'_> {
             (TargetAddress::NodePort { .. }, Some(own)) => node.as_deref() != Some(own),
             (TargetAddress::Address(_), Some(_)) => false,
         };
+
         self.check_traffic_policy(origin, service, &frontend, arrives)?;
         let endpoints = self.select_endpoints(service, port, &frontend, arrives, node.as_deref())?;
 
@@ -115,6 +118,7 @@ impl Tracer<'_> {
         {
             return Some(frontends.swap_remove(index));
         }
+
         let FrontendKey::Address { protocol, port, .. } = requested_key else {
             return None;
         };
@@ -265,9 +269,11 @@ impl Tracer<'_> {
                 self.describe_endpoints(service, &endpoints);
                 Ok(endpoints)
             }
+
             Action::Reject if is_gateway_service(service) && port.app_protocol == Some(APP_PROTOCOL) => {
                 let service = key_of(&service.metadata);
                 let listener = format!("{}/{}", port.number, port.protocol);
+
                 let reason = reason!(
                     ListenerWithoutBackend,
                     {service, listener},
@@ -279,12 +285,14 @@ impl Tracer<'_> {
                     reason.hint("kubectl describe tcproutes,udproutes -A shows the routes' conditions"),
                 ))
             }
+
             Action::Reject => {
                 let v6 = frontend.key.family() == Family::Ip6;
                 let reason = diagnose::no_endpoints(self.cluster, service, Some(port), v6).reason;
                 let subject = format!("the Service {}", key_of(&service.metadata));
                 Err((Stage::Endpoint, reason.with_subject(&subject)))
             }
+
             Action::Drop => {
                 let mut nodes: Vec<String> = targets
                     .values()
@@ -299,9 +307,11 @@ impl Tracer<'_> {
                 } else {
                     "externalTrafficPolicy"
                 };
+
                 let service = key_of(&service.metadata);
                 let node = node.unwrap_or("that node");
                 let elsewhere = list(&nodes);
+
                 let reason = reason!(
                     OnlyElsewhere,
                     {service, policy, node, nodes},
@@ -374,7 +384,7 @@ impl Tracer<'_> {
         }
     }
 
-    /// Why endpoints on a node cannot be reached, according to the API.
+    /// Returns why endpoints on a node cannot be reached, according to the API.
     fn node_fault(&self, node: &str, connection: &ConnectionPath) -> Option<Reason> {
         if let Some(why) = self.cluster.node_down(node) {
             return Some(
@@ -413,6 +423,7 @@ impl Tracer<'_> {
             namespace_of(&service.metadata),
             self.cluster.domain
         );
+
         let found = headless_endpoints(self.cluster, service);
         let mut addresses: Vec<IpAddr> = found.iter().map(|endpoint| endpoint.ip).collect();
         addresses.compact_sort();
@@ -426,6 +437,7 @@ impl Tracer<'_> {
             Stage::Name,
             format!("the Service {service_key} is headless: {dns} is {resolves_to}"),
         );
+
         self.dns = Some(DnsExpected {
             name: dns,
             addresses: addresses.clone(),
@@ -450,8 +462,10 @@ impl Tracer<'_> {
         } else {
             first.is_ipv6()
         };
+
         let endpoints = self.at_requested_port(service, target, &found, v6)?;
         self.describe_endpoints(service, &endpoints);
+
         let to = endpoints
             .first()
             .map_or(SocketAddr::new(*first, 0), |endpoint| endpoint.at);
@@ -492,6 +506,7 @@ impl Tracer<'_> {
                 .collect();
             ports.compact_sort();
             ports.dedup();
+
             let reason = Reason::no_such_port(&key_of(&service.metadata), &requested_port(target), &ports);
             return Err((Stage::Endpoint, reason));
         }
@@ -516,6 +531,7 @@ fn headless_endpoints<'a>(cluster: &'a Cluster, service: &'a Service) -> Vec<Hea
                 number,
             })
             .collect();
+
         for endpoint in endpoint_slice::endpoints(slice).filter(|endpoint| endpoint.ready) {
             if let Some(ip) = endpoint.address() {
                 found.push(HeadlessEndpoint {
@@ -554,6 +570,7 @@ fn resolve_endpoints(
                 node: node.or(pod::node_name(found)).map(str::to_string),
             };
         }
+
         endpoint
     });
 

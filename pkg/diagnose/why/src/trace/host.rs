@@ -38,6 +38,7 @@ impl Tracer<'_> {
         let address = address
             .or_else(|| node::addresses(node).find(|ip| origin.address(ip.is_ipv6()).is_some()))
             .or_else(|| node::addresses(node).next());
+
         let Some(address) = address else {
             return Err((Stage::Frontend, no_such_node_port(cluster, target)));
         };
@@ -78,16 +79,19 @@ impl Tracer<'_> {
                 self.ok(Stage::Frontend, text);
                 endpoint
             }
+
             None => {
                 if DEFAULT_NODE_PORTS.contains(number)
                     && let Some(reason) = self.record_fault(to, no_such_node_port(cluster, target))
                 {
                     return Err((Stage::Frontend, reason));
                 }
+
                 let text = format!("port {number} of the host {node_name}, which is not a node port");
                 if !self.is_lenient() {
                     return Ok(TraceResult::Leads(text));
                 }
+
                 self.ok(Stage::Frontend, text);
                 Endpoint {
                     at: to,
@@ -106,6 +110,7 @@ impl Tracer<'_> {
             endpoints: vec![endpoint],
             dead: Vec::new(),
         };
+
         self.finish_path(origin, connection)
     }
 
@@ -122,10 +127,12 @@ impl Tracer<'_> {
             Some(address) if problem.is_none() || self.is_lenient() => address,
             _ => return Err((Stage::Endpoint, not_ready(&pod_key, problem))),
         };
+
         if origin.node().is_none() {
             let reason = Reason::only_inside(&format!("the pod {pod_key}"), &address.to_string());
             return Err((Stage::Endpoint, reason));
         }
+
         let Some(PortArg::Number(port)) = target.port else {
             let ports = ["only numeric ports, because it is a pod".to_string()];
             let reason = Reason::no_such_port(&pod_key, &requested_port(target), &ports);
@@ -146,7 +153,7 @@ impl Tracer<'_> {
         self.direct_path(origin, endpoint.at, target.protocol, vec![endpoint])
     }
 
-    /// A path without a frontend.
+    /// Completes a path that has no frontend.
     pub(super) fn direct_path(
         &mut self,
         origin: &Origin,
@@ -239,6 +246,7 @@ fn host_port(cluster: &Cluster, node: &str, to: SocketAddr, protocol: Protocol) 
                     && port.protocol == protocol
                     && address.is_none_or(|address| address == to.ip())
             })?;
+
             let address = pod::addresses(pod)
                 .into_iter()
                 .find(|ip| ip.is_ipv6() == to.is_ipv6())?;
@@ -256,6 +264,7 @@ fn no_such_node_port(cluster: &Cluster, target: &TargetArg) -> Reason {
         let numbers = service::ports(service).filter_map(|port| port.node_port);
         ports_in_use.extend(numbers.map(|number| format!("{number} ({})", key_of(&service.metadata))));
     }
+
     let port = requested_port(target);
     reason!(NoSuchNodePort, {port, ports: ports_in_use}, "no Service has the node port {port}")
         .hint(format!("node ports in use: {}", list(&ports_in_use)))

@@ -43,6 +43,7 @@ impl Tracer<'_> {
     ) -> Result<TraceResult, TraceError> {
         let service_key = key_of(&service.metadata);
         self.facts.service = Some(service_key.clone());
+
         if let Some(canonical_name) = service::external_name(service) {
             return self.trace_external_name(origin, target, &service_key, canonical_name, hops);
         }
@@ -83,6 +84,7 @@ impl Tracer<'_> {
         let namespace = namespace_of(&service.metadata);
         let name = name_of(&service.metadata);
         let dns = format!("{name}.{namespace}.svc.{}", self.cluster.domain);
+
         let listed: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         let text = if listed.is_empty() {
             format!("the Service {namespace}/{name}")
@@ -126,7 +128,7 @@ impl Tracer<'_> {
         Ok(external_target(canonical_name))
     }
 
-    /// The address of the connection, and the node that translates it.
+    /// Returns the address of the connection, and the node that translates it.
     pub(super) fn destination(
         &mut self,
         origin: &Origin,
@@ -148,14 +150,17 @@ impl Tracer<'_> {
                     Reason::only_inside(&format!("the Service {service_key}"), &address.to_string()),
                 ))
             }
+
             AddressedBy::Address(address) if is_external_client && load_balancer_ips.contains(address) => {
                 let node = self.check_announcement(&service_key, *address)?;
                 Ok((TargetAddress::Address(*address), node))
             }
+
             AddressedBy::Address(address) => Ok((
                 TargetAddress::Address(*address),
                 client_node.or_else(|| self.announcer(&service_key)),
             )),
+
             AddressedBy::Name if !is_external_client => {
                 let all: Vec<IpAddr> = service::cluster_ips(service).collect();
                 let address = all
@@ -163,15 +168,18 @@ impl Tracer<'_> {
                     .find(|ip| origin.address(ip.is_ipv6()).is_some())
                     .or(all.first())
                     .copied();
+
                 Ok((
                     TargetAddress::Address(address.unwrap_or_else(|| IpAddr::from([0, 0, 0, 0]))),
                     client_node,
                 ))
             }
+
             AddressedBy::Name if node_addresses::is_in_use(service) => {
                 self.facts.is_node_load_balancer = true;
                 self.node_address(service)
             }
+
             AddressedBy::Name => match (load_balancer_ips.first(), port.node_port) {
                 (Some(address), _) => {
                     let node = self.check_announcement(&service_key, *address)?;
@@ -183,6 +191,7 @@ impl Tracer<'_> {
                         let text = format!("no LoadBalancer address yet: {why}; its node port is reachable");
                         self.ok(Stage::Frontend, text);
                     }
+
                     self.any_node_port(&service_key, port)
                 }
                 (None, None) => {

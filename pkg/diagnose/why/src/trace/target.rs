@@ -107,9 +107,11 @@ impl Tracer<'_> {
     ) -> Result<TraceResult, TraceError> {
         let cluster = self.cluster;
         let effective_namespace = namespace.unwrap_or_else(|| Self::default_namespace(origin));
+
         if let Some(service) = cluster.service(effective_namespace, name) {
             return self.trace_service(origin, target, service, &AddressedBy::Name, 0);
         }
+
         if let Some(object) = ObjectRef::parse(namespace, name)
             && matches!(object.kind, "gateway" | "gateways" | "gtw")
         {
@@ -137,6 +139,7 @@ impl Tracer<'_> {
                 self.ok(Stage::Name, format!("{name} is not a name in this cluster"));
                 return Ok(external_target(name));
             }
+
             if let Some(parsed) =
                 names::parse_dns_name(name, &cluster.domain).map_err(|why| (Stage::Name, why))?
             {
@@ -147,7 +150,7 @@ impl Tracer<'_> {
         Err((Stage::Name, self.unknown_name(effective_namespace, name)))
     }
 
-    /// A listener of a Gateway, through the Service that svcnet creates for it.
+    /// Traces a listener of a Gateway through the Service that svcnet creates for it.
     fn trace_gateway(
         &mut self,
         origin: &Origin,

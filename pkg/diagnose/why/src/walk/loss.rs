@@ -84,7 +84,7 @@ pub(crate) struct DropLocation<'a> {
     pub(crate) host: &'a str,
     /// What the client connects to.
     pub(crate) target: SocketAddr,
-    /// Known only for the route from the forwarding node to an endpoint.
+    /// This is known only for the route from the forwarding node to an endpoint.
     pub(crate) expected: Option<ExpectedRoute<'a>>,
 }
 
@@ -158,15 +158,18 @@ impl Loss {
                 let Some(link) = link else {
                     return reason.hint(format!("on {host}: ip route get {to}; ip route show table all"));
                 };
+
                 reason.text += &format!(" (expected one through {link})");
                 reason.hint(OVERLAY_HINT)
             }
+
             Self::Rejected { to, by, remedy } => {
                 let cause = by.as_ref().map(|by| format!(": {by}")).unwrap_or_default();
                 let remedy = remedy.as_deref().unwrap_or("ip rule; ip route show table all");
                 reason!(RouteRefuses, {node, to, by}, "a route on {host} rejects packets to {to}{cause}")
                     .hint(format!("on {host}: {remedy}"))
             }
+
             Self::ForwardingDisabled { packet, sysctl } => reason!(
                 ForwardingDisabled,
                 {node, sysctl},
@@ -175,6 +178,7 @@ impl Loss {
             .hint(format!(
                 "on {host}: sysctl -w {sysctl}=1, and remove the setting from /etc/sysctl.d"
             )),
+
             Self::ReversePath {
                 from,
                 link,
@@ -194,6 +198,7 @@ impl Loss {
                      net.ipv4.conf.all.rp_filter=2"
                 ))
             }
+
             Self::LocalSource { from, link } => reason!(
                 SourceIsLocal,
                 {node, from, link},
@@ -202,6 +207,7 @@ impl Loss {
             .hint(format!(
                 "on {host}: ip address show to {from}; ip route show table local"
             )),
+
             Self::LinkDown { link, no_carrier } => {
                 let (state, hint) = if *no_carrier {
                     ("has no carrier", "check the cable".to_string())
@@ -211,7 +217,9 @@ impl Loss {
                 reason!(LinkDown, {node, link, noCarrier: no_carrier}, "the link {link} of {host} {state}")
                     .hint(hint)
             }
+
             Self::Overlay(fault) => fault.reason(location).hint(OVERLAY_HINT),
+
             Self::NoNeighbour { address, link } => {
                 let next_hop = match expected {
                     Some(route) => route.neighbour.clone(),
@@ -224,6 +232,7 @@ impl Loss {
                 )
                 .hint(format!("check that {next_hop} is up and connected"))
             }
+
             Self::PortClosed { at, protocol, bound } => {
                 let port = at.port();
                 let others = list(bound);
@@ -234,6 +243,7 @@ impl Loss {
                 reason!(PortClosed, {node, endpoint: at, port, protocol}, "{text}")
                     .hint(format!("on {host}: ss -lntup"))
             }
+
             Self::Loop { packet } => {
                 reason!(RoutingLoop, { node }, "packets from {packet} loop through {host}")
                     .hint("ip rule; ip route show table all")

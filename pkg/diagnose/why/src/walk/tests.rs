@@ -61,6 +61,7 @@ impl Network {
                 ),
             );
         }
+
         shell(
             &hosts[ROUTER],
             "ip link set lo up; cd /proc/sys/net/ipv4; echo 1 >ip_forward
@@ -70,6 +71,7 @@ impl Network {
         let server = hosts[SERVER_HOST]
             .run(|| TcpListener::bind(SERVER).unwrap())
             .unwrap();
+
         Self {
             hosts,
             _server: server,
@@ -93,6 +95,7 @@ impl Network {
             protocol: TCP,
             is_reply: false,
         };
+
         let mut host = CLIENT;
         let mut start = HopStart::Host;
         let mut unchecked = Vec::new();
@@ -201,6 +204,7 @@ fn assert_lost(script: &str, to: &str, kind: ReasonKind, fragments: &[&str]) {
     else {
         panic!("{script}: {simulation:?}");
     };
+
     assert_eq!(reason.kind(), Some(kind), "{script}: {reason}");
     for &fragment in fragments {
         let is_in_route = route_overrides.iter().any(|route| route.by.contains(fragment));
@@ -280,6 +284,7 @@ fn permanent_neighbour_entries_are_verified() {
         &network.hosts[SERVER_HOST],
         "ip link set eth0 address 02:00:00:00:00:99",
     );
+
     assert_eq!(
         network.simulate(SERVER),
         Simulation::Passes {
@@ -335,6 +340,7 @@ fn await_reset(address: IpAddr) {
         TcpStream::connect_timeout(&closed_port, Duration::from_secs(1))
             .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
     });
+
     assert!(is_refused, "{address}");
 }
 
@@ -354,6 +360,7 @@ fn wrong_entries_between_a_pod_and_its_node_are_found() {
              ip address add {gateway}/{prefix} dev svcnet0 nodad"
         );
         shell(&node, &script);
+
         let script = format!(
             "ip link set lo up; ip link set eth0 up; ip address add {address}/{prefix} dev eth0 nodad"
         );
@@ -374,6 +381,7 @@ fn wrong_entries_between_a_pod_and_its_node_are_found() {
             let remedy = neighbour_remedy(&node, &lease, from_pod.clone());
             assert_eq!(remedy.is_some(), is_wrong, "{entry}");
         }
+
         shell(&node, &neighbour_remedy(&node, &lease, from_pod.clone()).unwrap());
         assert_eq!(neighbour_remedy(&node, &lease, from_pod), None);
 
@@ -402,12 +410,14 @@ fn strict_reverse_path_filtering_is_named() {
     else {
         panic!("{simulation:?}");
     };
+
     assert_eq!(reason.kind(), Some(ReversePathFilter));
     assert_eq!(
         reason.text,
         "rp_filter on host drops packets from 10.1.0.2 that arrive on west: \
          replies would take the route `10.1.0.2 dev east`"
     );
+
     assert!(route_overrides.is_empty());
     assert!(!network.connects(SERVER));
 }
@@ -513,11 +523,13 @@ fn a_rule_that_cannot_be_evaluated_is_a_doubt() {
     let Simulation::Passes { unchecked } = &simulation else {
         panic!("{simulation:?}");
     };
+
     assert_eq!(unchecked.len(), 1, "{unchecked:?}");
     assert!(
         unchecked[0].starts_with("inet other may drop the packet"),
         "{unchecked:?}"
     );
+
     assert!(unchecked[0].contains("dport 80"), "{unchecked:?}");
     assert!(network.connects(SERVER));
 
@@ -528,6 +540,7 @@ fn a_rule_that_cannot_be_evaluated_is_a_doubt() {
     let Simulation::Unknown(why) = &simulation else {
         panic!("{simulation:?}");
     };
+
     assert!(
         why.starts_with("a rule of inet other may change the packet"),
         "{why}"
@@ -545,6 +558,7 @@ fn losses_keep_the_json_of_the_last_release() {
         mac: [2, 0, 0, 0, 0, 1],
     });
     let sent = json!(loss);
+
     assert_eq!(
         sent,
         json!({"Overlay": "svcnet.1 has no forwarding entry for 02:00:00:00:00:01"})

@@ -34,6 +34,7 @@ impl World {
             "labels": {"app": "nginx"},
             "ownerReferences": [owner],
         });
+
         let pod = json!({"metadata": metadata, "spec": spec, "status": status});
         self.cluster.pods.push(serde_json::from_value(pod).unwrap());
 
@@ -84,7 +85,7 @@ impl World {
         self
     }
 
-    /// Earlier calls are later events.
+    /// Adds an Event that is older than those added before.
     fn event(mut self, kind: &str, name: &str, reason: &str, message: &str) -> Self {
         let event = json!({
             "metadata": {},
@@ -104,6 +105,7 @@ impl World {
         let text = self.why("visitor", "web:80");
         let (text, hint) = failure_text(&text).split_once('\n').unwrap();
         let hint = hint.trim_end().replacen("hint: ", "; ", 1);
+
         assert_eq!(
             format!("the Service default/web {sentence}"),
             format!("{text}{hint}")
@@ -434,6 +436,7 @@ fn ports_that_no_container_declares_are_named() {
     for pod in &mut world.cluster.pods {
         pod.spec.as_mut().unwrap().containers[0].ports.as_mut().unwrap()[0].container_port = 80;
     }
+
     let found = findings::undeclared_ports(&world.cluster);
     assert_eq!(
         found.iter().map(svcnet_why::Reason::sentence).collect::<Vec<_>>(),
@@ -558,6 +561,7 @@ fn an_owner_is_not_confused_with_a_kind_of_another_group() {
     let failing = waiting("ErrImagePull", "not found");
     let empty = json!({});
     let controller = Some("other");
+
     for (kind, other, shown) in [
         ("Shop", "Shop.b.test", "Shop"),
         ("StatefulSet", "StatefulSet", "StatefulSet.a.test"),
@@ -566,6 +570,7 @@ fn an_owner_is_not_confused_with_a_kind_of_another_group() {
             .owned_pod("a.test/v1", kind, &failing)
             .workload(other, "web", controller, &empty, &empty, &empty)
             .reason();
+
         let remedy = format!("edit {}.a.test/web", kind.to_lowercase());
         assert!(
             reason.contains(&format!("its {shown} web cannot")) && reason.ends_with(&remedy),
@@ -596,7 +601,9 @@ fn events_belong_to_the_kind_of_their_group() {
         let mut world = world()
             .workload(kind, "web", None, &app, &json!({"replicas": 1}), &json!({}))
             .event("StatefulSet", "web", "FailedCreate", "no such class");
+
         world.cluster.events[0].involved_object.api_version = Some(api_version.to_string());
+
         assert_eq!(
             world.reason().contains("no such class"),
             is_own,

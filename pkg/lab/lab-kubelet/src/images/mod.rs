@@ -93,13 +93,13 @@ pub struct ImageProgram {
     pub command: Vec<String>,
     /// The container's own variables override these.
     pub env: Vec<(String, String)>,
-    /// Created if it does not exist.
+    /// This directory is created if it does not exist.
     pub working_dir: PathBuf,
     pub user: User,
     /// The root file system of a real image.
     pub root: Option<PathBuf>,
     pub files: Vec<ImageFile>,
-    /// Mounted before the pod's volumes.
+    /// These are mounted before the pod's volumes.
     pub mounts: Vec<Mount>,
     /// The TCP ports on which the stand-in listens, if the container does not replace its program.
     pub ports: Vec<u16>,
@@ -355,6 +355,7 @@ mod tests {
             sibling_ports: vec![80],
             is_task: false,
         };
+
         for (image, command, args, ports) in [
             ("shop/till", "", "--port=7000 --text=x", vec![7000, 7001]),
             (

@@ -9,7 +9,7 @@ pub struct InvalidReference(String);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reference {
-    /// None for Docker Hub.
+    /// The registry, or `None` for Docker Hub.
     pub registry: Option<String>,
     /// The repository, without the prefix `library/`.
     pub repository: String,

@@ -35,6 +35,7 @@ pub(crate) fn resolv_conf(view: &PodView, cluster: &ClusterDns, host: &ResolvCon
     if uses_cluster && !cluster.addresses.is_empty() {
         let namespace = &view.key.namespace;
         let domain = &cluster.domain;
+
         servers.extend(cluster.addresses.iter().map(IpAddr::to_string));
         searches.extend([
             format!("{namespace}.svc.{domain}"),
@@ -42,6 +43,7 @@ pub(crate) fn resolv_conf(view: &PodView, cluster: &ClusterDns, host: &ResolvCon
             domain.clone(),
         ]);
         searches.extend(host.search.iter().cloned());
+
         options.push(ndots_option("5".to_string()));
     } else if spec.dns_policy != DnsPolicy::None {
         servers.extend(host.servers.iter().map(|server| server.address.to_string()));
@@ -54,6 +56,7 @@ pub(crate) fn resolv_conf(view: &PodView, cluster: &ClusterDns, host: &ResolvCon
     let config = &spec.dns_config;
     servers.extend(config.nameservers.iter().cloned());
     searches.extend(config.searches.iter().cloned());
+
     for option in &config.options {
         options.retain(|existing| existing.name != option.name);
         options.push(option.clone());
@@ -64,9 +67,11 @@ pub(crate) fn resolv_conf(view: &PodView, cluster: &ClusterDns, host: &ResolvCon
     if !searches.is_empty() {
         _ = writeln!(text, "search {}", searches.join(" "));
     }
+
     for server in unique(servers, SERVERS_MAX) {
         _ = writeln!(text, "nameserver {server}");
     }
+
     if !options.is_empty() {
         let options: Vec<String> = options
             .into_iter()
@@ -128,6 +133,7 @@ pub(crate) fn hosts(view: &PodView, addresses: &[IpAddr], cluster: &ClusterDns, 
             fe00::1\tip6-allnodes\n\
             fe00::2\tip6-allrouters\n"
             .to_string();
+
         let name = view.hostname();
         for address in addresses {
             _ = match fqdn(view, cluster) {

@@ -162,6 +162,7 @@ impl PodState {
                 format!("Container {name} failed its postStart hook, will be restarted")
             }
         };
+
         Some(PodEvent::normal(name, "Killing", message))
     }
 
@@ -186,6 +187,7 @@ impl PodState {
                     failure
                 }
             }
+
             Observation::Connected(connected) => {
                 if let Ok(addresses) = &connected {
                     self.addresses.clone_from(addresses);
@@ -193,14 +195,18 @@ impl PodState {
                 self.network
                     .record(connected.map(drop), now, "FailedCreatePodSandBox")
             }
+
             Observation::Disconnected(result) => self.disconnection.record(result, now, "FailedKillPod"),
             Observation::Removed(result) => self.removal.record(result, now, "FailedKillPod"),
+
             Observation::Started(name, started) => {
                 let (_, container) = view.spec.container(&name)?;
                 let state = self.containers.entry(name).or_default();
                 state.record_start(container, started, now)
             }
+
             Observation::Exited(name, exit) => self.record_exit(view, &name, exit, now),
+
             Observation::PostStartCompleted(name, result) => {
                 let running = self.running_mut(&name)?;
                 running.post_start = if result.is_ok() { Hook::Done } else { Hook::Failed };
@@ -211,11 +217,13 @@ impl PodState {
                     message.to_string(),
                 ))
             }
+
             Observation::PreStopCompleted(name, result) => {
                 self.running_mut(&name)?.stop.as_mut()?.pre_stop = Hook::Done;
                 let message = result.err()?;
                 Some(PodEvent::warning(&name, "FailedPreStopHook", message.to_string()))
             }
+
             Observation::Probed(name, kind, result) => {
                 let (_, container) = view.spec.container(&name)?;
                 let running = self.running_mut(&name)?;
@@ -231,6 +239,7 @@ impl PodState {
                 let message = format!("{kind} probe failed: {message}");
                 Some(PodEvent::warning(&name, "Unhealthy", message))
             }
+
             Observation::SourceChanged => {
                 self.volumes.invalidate();
                 for container in self.containers.values_mut() {
@@ -351,6 +360,7 @@ impl ContainerState {
                     Some(_) => Hook::Due,
                     None => Hook::Done,
                 };
+
                 self.image_id = started.image_id;
                 self.run = Run::Running(Running {
                     id: started.id,
@@ -358,12 +368,14 @@ impl ContainerState {
                     post_start,
                     ..Running::default()
                 });
+
                 Some(PodEvent::normal(
                     name,
                     "Started",
                     format!("Started container {name}"),
                 ))
             }
+
             Err(StartError::Rejected(rejection)) => {
                 let message = format!("Error: {}", rejection.message);
                 self.run = Run::Created;
@@ -371,6 +383,7 @@ impl ContainerState {
                 self.retry_at = saturating_add(now, seconds(REJECTION_RETRY_SECONDS));
                 Some(PodEvent::warning(name, "Failed", message))
             }
+
             Err(StartError::Failed(message)) => {
                 self.record_termination(Termination {
                     id: String::new(),

@@ -20,7 +20,7 @@ pub(crate) struct VolumeFile {
     pub(crate) mode: u32,
 }
 
-/// The files of a volume; `None` if it does not project objects.
+/// Returns the files of a volume, or `None` if it does not project objects.
 pub(crate) fn files(
     volume: &Volume,
     context: &PodContext<'_>,
@@ -40,6 +40,7 @@ pub(crate) fn files(
         if source == Projection::default() {
             return Ok(None);
         }
+
         projected = [source];
         (None, projected.as_slice())
     };
@@ -49,13 +50,16 @@ pub(crate) fn files(
             let object = Source::ConfigMap(spec.name.clone());
             add_object(&object, spec, mode, context, &mut files)?;
         }
+
         if let Some(spec) = &source.secret {
             let object = Source::Secret(spec.name.clone());
             add_object(&object, spec, mode, context, &mut files)?;
         }
+
         if let Some(spec) = &source.downward_api {
             add_fields(spec, mode, context, &mut files)?;
         }
+
         if let Some(token) = &source.service_account_token
             && let Some(text) = tokens.get(token)
         {

@@ -111,6 +111,7 @@ impl Worker {
                 let task = self.execute(operation);
                 self.tasks.push(task);
             }
+
             if !plan.operations.is_empty() {
                 continue;
             }
@@ -235,14 +236,17 @@ impl Worker {
                     Outcome::Observed(Observation::VolumesWritten(driver.write_volumes(pod).await))
                 })
             }
+
             Operation::Connect => {
                 Box::pin(async move { Outcome::Observed(Observation::Connected(driver.connect(pod).await)) })
             }
+
             Operation::Disconnect => {
                 Box::pin(
                     async move { Outcome::Observed(Observation::Disconnected(driver.disconnect(pod).await)) },
                 )
             }
+
             Operation::Remove => {
                 // The Job controller needs the pod's final status, and keeps its object until then.
                 let final_status = self.unreported_status(self.driver.now());
@@ -250,6 +254,7 @@ impl Worker {
                     Outcome::Observed(Observation::Removed(driver.remove(pod, final_status).await))
                 })
             }
+
             Operation::Start(name) => {
                 let attempt = self.attempt(&name);
                 Box::pin(async move {
@@ -259,6 +264,7 @@ impl Worker {
                     }
                 })
             }
+
             Operation::PostStart(name) => self.hook(name, HookKind::PostStart),
             Operation::PreStop(name) => self.hook(name, HookKind::PreStop),
             Operation::Probe(name, kind) => self.probe(name, kind),
@@ -295,10 +301,12 @@ impl Worker {
                 (Some(target), Some(handler)) => target.handle(handler, None).await,
                 _ => Ok(()),
             };
+
             let observation = match kind {
                 HookKind::PostStart => Observation::PostStartCompleted(name.clone(), result),
                 HookKind::PreStop => Observation::PreStopCompleted(name.clone(), result),
             };
+
             Outcome::ObservedInAttempt {
                 name,
                 attempt,
@@ -319,6 +327,7 @@ impl Worker {
             let Some(probe) = target.view.probe(kind) else {
                 return Outcome::NoChange;
             };
+
             let result = driver.probe(&target, probe).await;
             let observation = Observation::Probed(name.clone(), kind, result);
             Outcome::ObservedInAttempt {
@@ -348,7 +357,7 @@ impl Worker {
         })
     }
 
-    /// `None` if the driver withholds the status, or if the API server has it.
+    /// Returns the status to write, or `None` if the driver withholds it or the API server already has it.
     fn unreported_status(&mut self, now: Timestamp) -> Option<PodStatus> {
         let status = status(&self.view, &mut self.state, self.driver.node_ips(), now);
         self.driver
@@ -393,6 +402,7 @@ impl Worker {
 impl StatusWriter {
     fn complete(&mut self, status: PodStatus, result: Result<(), kube::Error>) {
         self.is_running = false;
+
         match result {
             Ok(()) => {
                 self.accepted = Some(status);

@@ -83,6 +83,7 @@ async fn handle(server: Arc<Server>, request: Request<Body>) -> Result<Response<
         .unwrap()
         .get(path.trim_end_matches('?'))
         .cloned();
+
     let response = match parts.method {
         Method::GET if stored.is_some() => stored.unwrap(),
         Method::PATCH if path.ends_with("/status") => {
@@ -141,6 +142,7 @@ impl ContainerRuntime for Runtime {
         let volume = spec.mounts.iter().find(|mount| mount.to == Path::new("/config"));
         let text = std::fs::read_to_string(volume.unwrap().from.join("greeting"))?;
         *self.volume_content.lock().unwrap() = text;
+
         let container = Arc::new(FakeContainer(watch::Sender::new(None)));
         self.containers
             .lock()
@@ -199,6 +201,7 @@ fn pod() -> WholeObject {
         "name": "WORD",
         "valueFrom": {"configMapKeyRef": {"name": "conf", "key": "greeting"}},
     }]);
+
     let container = json!({
         "name": "web",
         "image": "nginx",
@@ -211,6 +214,7 @@ fn pod() -> WholeObject {
         "containers": [container],
         "volumes": [{"name": "v", "configMap": {"name": "conf"}}],
     });
+
     let metadata = json!({"name": "web", "namespace": "default", "uid": "u-1"});
     serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
 }
@@ -249,6 +253,7 @@ async fn a_pod_lives_from_its_object_to_its_deletion() {
     let dir = tempfile::tempdir().unwrap();
     let server = Arc::new(Server::default());
     *server.greeting.lock().unwrap() = "hello".to_string();
+
     let context = context(dir.path(), server.clone());
     let runtime = Arc::new(Runtime::default());
     let (shared, events) = Shared::new(config(dir.path()), &context, runtime.clone());
@@ -416,6 +421,7 @@ async fn the_journal_neither_revives_nor_ends_a_pod() {
 async fn a_volume_is_mounted_only_on_a_node_that_matches_its_affinity() {
     let dir = tempfile::tempdir().unwrap();
     let server = Arc::new(Server::default());
+
     let term = json!({
         "matchExpressions": [{"key": "rack", "operator": "In", "values": ["a"]}],
     });
@@ -427,6 +433,7 @@ async fn a_volume_is_mounted_only_on_a_node_that_matches_its_affinity() {
             "claimRef": {"namespace": "default", "name": "data"},
         },
     });
+
     let claim = json!({
         "metadata": {"namespace": "default", "name": "data"},
         "spec": {"volumeName": "disk"},
@@ -513,6 +520,7 @@ async fn an_ephemeral_volume_is_mounted_only_from_a_live_claim_of_its_pod() {
             "spec": {"volumeName": "disk"},
             "status": {"phase": "Bound"},
         });
+
         let path = "/api/v1/namespaces/default/persistentvolumeclaims/web-v";
         server.store(path, claim);
 
@@ -522,5 +530,6 @@ async fn an_ephemeral_volume_is_mounted_only_from_a_live_claim_of_its_pod() {
             None => assert_eq!(result.unwrap(), None),
         }
     }
+
     assert!(executor.shared.node_dir.join("mnt/disk").is_dir());
 }

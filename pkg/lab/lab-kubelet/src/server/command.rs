@@ -174,6 +174,7 @@ pub(super) async fn run(
         Command::Exec(words) => pods.exec(container, words, io).await,
         Command::Attach => pods.attach(container, io).await,
     };
+
     let result = match session {
         Ok(session) => Ok(connect(session, stdin, sizes, stdout.as_ref(), stderr.as_ref()).await),
         Err(failure) => Err(failure),
@@ -232,6 +233,7 @@ async fn connect(
                 copy_in(input, to).await;
             }
         };
+
         let sizes = async {
             if let Some(sizes) = sizes
                 && let Some(to) = resize
@@ -239,6 +241,7 @@ async fn connect(
                 copy_sizes(sizes, to).await;
             }
         };
+
         tokio::join!(input, sizes);
         pending().await
     };
@@ -304,6 +307,7 @@ fn status(result: Result<i32, AccessError>, version: Version) -> Option<Vec<u8>>
             let success = json!({"metadata": {}, "status": "Success"});
             return Some(success.to_string().into_bytes());
         }
+
         Ok(code) => {
             let message = format!("command terminated with non-zero exit code: {code}");
             // Clients treat exit codes as bytes, as the kernel does.
@@ -317,6 +321,7 @@ fn status(result: Result<i32, AccessError>, version: Version) -> Option<Vec<u8>>
             });
             (message, status)
         }
+
         Err(failure) => {
             let message = format!("{failure:#}");
             let status = json!({

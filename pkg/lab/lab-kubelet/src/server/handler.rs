@@ -87,6 +87,7 @@ impl Handler {
 
         match parsed? {
             Request::Health => Ok(text("ok")),
+
             Request::Pods => {
                 let list = json!({
                     "kind": "PodList",
@@ -96,6 +97,7 @@ impl Handler {
                 });
                 Ok(json_response(&list))
             }
+
             Request::Summary => {
                 let node = self.authorizer.node.clone();
                 let pods = self.pods.clone();
@@ -104,6 +106,7 @@ impl Handler {
                     .map_err(|error| access_error_response(AccessError::Failed(error.into())))?;
                 Ok(json_response(&summary))
             }
+
             Request::Logs(container, options) => {
                 let lines = self
                     .pods
@@ -113,6 +116,7 @@ impl Handler {
                 let body = StreamBody::new(lines.map_ok(Frame::data));
                 Ok(Response::new(body.boxed_unsync()))
             }
+
             Request::Session(session) => self.upgrade(request, session, permit),
         }
     }
@@ -164,6 +168,7 @@ impl Session {
                 })
                 .await;
             }
+
             Self::Command {
                 container,
                 command,
@@ -176,6 +181,7 @@ impl Session {
                 })
                 .await;
             }
+
             Self::PortForward { namespace, pod } => {
                 port_forward::serve(client, is_websocket, &pod, |port| {
                     connect(pods, &namespace, &pod, port)
@@ -312,7 +318,7 @@ mod tests {
 
     #[test]
     fn every_kubectl_finds_its_protocol() {
-        // 1.28, 1.29, and the Python client.
+        // These are the protocols of kubectl 1.28, kubectl 1.29 and the Python client.
         let old = "v4.channel.k8s.io,v3.channel.k8s.io,v2.channel.k8s.io,channel.k8s.io";
         assert_eq!(spdy(old, false), accepted("v4.channel.k8s.io"));
         assert_eq!(

@@ -19,7 +19,7 @@ use crate::view::{Node, NodeFault, Service, ServingEndpoints, View};
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Desired {
-    /// By name of the BGPPeer.
+    /// The sessions, by the name of their BGPPeer.
     pub(super) sessions: BTreeMap<String, Session>,
     /// The addresses that a BGPAdvertisement selects.
     pub(super) addresses: BTreeMap<IpAddr, Address>,
@@ -87,6 +87,7 @@ impl Desired {
         if bgp.peers.is_empty() && bgp.advertisements.is_empty() {
             return desired;
         }
+
         let Some(node) = view.own_node() else {
             return desired;
         };
@@ -125,6 +126,7 @@ impl Desired {
             subtract(&mut self.sources, &old.sources);
             subtract(&mut self.oversized, &old.oversized);
         }
+
         if let Some(new) = new {
             prefixes.extend(new.sources.iter().map(|source| source.prefix));
             add(&mut self.sources, &new.sources);
@@ -169,6 +171,7 @@ impl Desired {
             .range(first..)
             .map(|(source, _)| source)
             .take_while(|source| source.prefix == prefix);
+
         for source in sources {
             let resolved = &self.advertisements[source.advertisement];
             if !resolved.applies_to(name, session, prefix.addr()) {
@@ -213,6 +216,7 @@ impl Desired {
         if self.advertisements.is_empty() {
             return None;
         }
+
         let node = view.own_node()?;
         let pool = Pool::of(view.pools.iter().map(|(_, pool)| pool), address)?;
 
@@ -243,12 +247,14 @@ impl Desired {
                                 address.into()
                             }
                         };
+
                         sources.insert(Source {
                             prefix,
                             advertisement: index,
                             needs_ingress: service.is_ingress,
                         });
                     }
+
                     self.peers(address, &selecting)
                 }
             };
@@ -361,11 +367,13 @@ impl Desired {
                 CommunityRef::Value(value) => Ok(*value),
                 CommunityRef::Alias(name) => bgp.aliases.get(name).copied().ok_or(name),
             });
+
             match communities.collect() {
                 Ok(communities) => {
                     let mut attributes = Attributes::default();
                     attributes.local_preference = advertisement.local_preference;
                     attributes.communities = communities;
+
                     resolved.push(ResolvedAdvertisement {
                         key: key.clone(),
                         advertisement: advertisement.clone(),

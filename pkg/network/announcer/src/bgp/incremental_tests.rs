@@ -93,6 +93,7 @@ fn configuration() -> Configuration {
             json!({"myASN": 1, "peerASN": 1, "peerAddress": "fd00::1", "dualStackAddressFamily": true}),
         ),
     ];
+
     let advertisements = [
         metallb_object("hosts", json!({"peers": ["a"], "communities": ["1:1"]})),
         metallb_object("narrow", json!({"aggregationLength": 28, "localPref": 7})),
@@ -101,6 +102,7 @@ fn configuration() -> Configuration {
             json!({"aggregationLength": 24, "peers": ["b"], "communities": ["1:2"]}),
         ),
     ];
+
     let mut bgp = Configuration::default();
     bgp.observe(Kind::Peer, list(&peers));
     bgp.observe(Kind::Advertisement, list(&advertisements));
@@ -184,6 +186,7 @@ proptest! {
                 }
                 Step::Read => sync_routes(&mut table, &mut routes, has_ingress),
             }
+
             let changes = incremental.take_changes();
             table.update(&incremental, None, &changes.addresses);
         }
@@ -194,6 +197,7 @@ proptest! {
         let mut fresh_routes = <[Routes; 2]>::default();
         fresh.rebuild(&view(&services, &slices), &bgp, None);
         sync_routes(&mut fresh, &mut fresh_routes, has_ingress);
+
         prop_assert_eq!(table.desired, fresh.desired);
         prop_assert_eq!(routes.map(|it| it.prefixes), fresh_routes.map(|it| it.prefixes));
     }

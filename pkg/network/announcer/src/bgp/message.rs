@@ -78,7 +78,7 @@ pub(super) enum Message {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Open {
     pub(super) asn: u32,
-    /// In seconds.
+    /// The hold time, in seconds.
     pub(super) hold_time: u16,
     pub(super) router_id: Ipv4Addr,
     pub(super) families: Vec<Afi>,
@@ -118,7 +118,7 @@ impl Afi {
         if address.is_ipv4() { Self::V4 } else { Self::V6 }
     }
 
-    /// AFI and SAFI.
+    /// Returns the AFI and the SAFI of the family's unicast routes.
     fn unicast(self) -> [u8; 3] {
         [0, self as u8, UNICAST]
     }
@@ -200,6 +200,7 @@ impl Message {
             (UPDATE..=ROUTE_REFRESH, _) => return Err(Notification::BAD_LENGTH),
             _ => return Err(Notification::BAD_TYPE),
         };
+
         Ok(Some((message, length)))
     }
 }
@@ -237,6 +238,7 @@ impl Open {
             if kind != PARAMETER_CAPABILITIES {
                 continue;
             }
+
             for (code, value) in items(value, 1).ok_or(Notification::MALFORMED_OPEN)? {
                 is_multiprotocol |= code == CAPABILITY_MULTIPROTOCOL;
                 open.add_capability(code, value);
@@ -272,9 +274,11 @@ impl Open {
         for family in &self.families {
             capabilities.extend(item(CAPABILITY_MULTIPROTOCOL, &[0, *family as u8, 0, UNICAST]));
         }
+
         if self.has_four_byte_asn {
             capabilities.extend(item(CAPABILITY_FOUR_BYTE_ASN, &self.asn.to_be_bytes()));
         }
+
         if let Some(Restart {
             seconds,
             has_restarted,
@@ -318,6 +322,7 @@ fn items(mut bytes: &[u8], width: usize) -> Option<Vec<(u8, &[u8])>> {
         items.push((kind, value));
         bytes = rest;
     }
+
     Some(items)
 }
 
@@ -418,6 +423,7 @@ pub(super) fn advertise(prefix: IpNet, next_hop: IpAddr, configured: &Attributes
         .concat();
         attributes.extend(attribute(MP_REACH_NLRI, &reach));
     }
+
     if !sender.is_internal && !sender.has_four_byte_asn && short_asn.is_err() {
         attributes.extend(attribute(AS4_PATH, &long_path));
     }
@@ -470,6 +476,7 @@ mod tests {
             &Attributes::default(),
             sender,
         );
+
         let expected: [&[u8]; 6] = [
             &[0, 0, 0, 27],
             &[0x40, 1, 1, 0],
@@ -520,6 +527,7 @@ mod tests {
         let extended = [
             4, 0x5b, 0xa0, 0, 90, 10, 0, 0, 1, 255, 255, 0, 9, 2, 0, 6, 65, 4, 0, 1, 0, 0,
         ];
+
         assert!(matches!(
             parse_open(&extended),
             Ok(Message::Open(Open { asn: 65536, .. }))

@@ -57,6 +57,7 @@ struct SessionHandle {
     up_gauge: Gauge,
     prefixes_gauge: Gauge,
     stop: CancellationToken,
+
     task: JoinHandle<()>,
 }
 
@@ -115,6 +116,7 @@ impl Speaker {
         loop {
             self.stop_outdated().await;
             self.apply(has_ingress);
+
             let secrets = self.password_secrets();
             self.passwords.retain(&self.context.cache(), &secrets);
 
@@ -164,6 +166,7 @@ impl Speaker {
         let stale_addresses = table.stale_addresses.take();
         let desired = &table.desired;
         let has_stale_prefixes = stale_prefixes != StaleKeys::Only(BTreeSet::new());
+
         for (name, session) in &desired.sessions {
             match self.sessions.get(name) {
                 Some(handle) if has_stale_prefixes => {
@@ -185,7 +188,8 @@ impl Speaker {
         self.report_addresses(desired, stale_addresses);
     }
 
-    /// Includes the Secrets of sessions that have yet to stop, because those may still write their files.
+    /// Returns the names of the password Secrets. It includes those of sessions that have yet to stop,
+    /// because they may still write their files.
     fn password_secrets(&self) -> BTreeSet<String> {
         let table = self.desired.lock();
         let desired = table.desired.sessions.values().map(|session| &session.peer);
@@ -230,11 +234,13 @@ impl Speaker {
                 .iter()
                 .map(|problem| problem.cause.as_str())
                 .collect();
+
             for problem in &problems {
                 if !logged.contains(problem.cause.as_str()) {
                     tracing::warn!(reason = problem.cause, "invalid BGP configuration");
                 }
             }
+
             self.problems.clone_from(&problems);
         }
 
@@ -245,6 +251,7 @@ impl Speaker {
                 self.context.node_name,
                 handle.peer.address.ip()
             );
+
             let status = handle.status.lock();
             let routes = status.sent.len();
             handle.up_gauge.set(f64::from(status.state == State::Established));
@@ -276,6 +283,7 @@ impl Speaker {
                 stale = StaleKeys::All;
                 continue;
             };
+
             for prefix in prefixes {
                 for (address, _) in desired.addresses.range(prefix.network()..=prefix.broadcast()) {
                     stale.insert(*address, desired.addresses.len());
@@ -298,6 +306,7 @@ impl Speaker {
                 .addresses
                 .get(&address)
                 .map(|state| self.routers_of(address, state));
+
             self.advertised.send_if_modified(|advertised| {
                 let is_changed = advertised.get(&address) != routers.as_ref();
                 match routers {

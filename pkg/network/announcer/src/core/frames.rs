@@ -60,12 +60,14 @@ impl Core {
                 self.handle_claim(now, Slot { address, link }, mac);
                 false
             }
+
             FrameKind::ProbeReply(address) => {
                 let is_node = self.membership.host_with(mac) != Host::Foreign;
                 self.segments.record_reply(now, link, mac, is_node);
                 self.handle_claim(now, Slot { address, link }, mac);
                 false
             }
+
             FrameKind::Request(address, sender) => {
                 if let Some(sender) = sender {
                     let claimed = Slot {
@@ -79,16 +81,19 @@ impl Core {
                 self.handle_request(now, slot, mac, sender);
                 self.should_reply(slot)
             }
+
             FrameKind::Probe(address) => {
                 let slot = Slot { address, link };
                 self.handle_probe(now, slot, mac);
                 self.should_reply(slot)
             }
+
             FrameKind::Challenge(address) => {
                 let slot = Slot { address, link };
                 self.handle_challenge(now, slot, mac);
                 self.should_reply(slot)
             }
+
             FrameKind::Check => self.membership.host_with(mac) != Host::Foreign,
         }
     }
@@ -129,6 +134,7 @@ impl Core {
         }
 
         let client = sender.map(|address| (mac, address));
+
         self.is_stale |= self.segments.record_request(now, slot.link, slot.address, client);
         if self.announced.owns(slot) && self.has_clients(slot) {
             self.is_stale |= self.ownership.record_use(now, slot.address);
@@ -162,6 +168,7 @@ impl Core {
     fn handle_challenge(&mut self, now: Instant, slot: Slot, mac: Mac) {
         let host = self.membership.host_with(mac);
         let desired = self.desired.addresses.get(&slot.address);
+
         if matches!(host, Host::Silent(_))
             && self.announced.owns(slot)
             && !self.membership.has_majority()

@@ -158,6 +158,7 @@ impl Segment {
                 is_legacy: false,
             });
         }
+
         segment
     }
 
@@ -366,6 +367,7 @@ impl Segment {
                         operation,
                     });
                 }
+
                 if idle {
                     break;
                 }
@@ -381,6 +383,7 @@ impl Segment {
                 Body::Chunk(_) => {}
             }
         }
+
         self.send(from, to, ETH0, Packet::Message(message));
     }
 
@@ -396,17 +399,21 @@ impl Segment {
                         Packet::Frame(link, ReceivedFrame { mac: [6; 6], kind }),
                     );
                 }
+
                 self.send_frame(host, link, BROADCAST, FrameKind::Probe(address));
             }
+
             Operation::Challenge(Slot { address, link }, mac) => {
                 self.send_frame(host, link, mac, FrameKind::Challenge(address))
             }
+
             Operation::Announce(Slot { address, link }) => {
                 if link == self.lan && !self.hosts[host].cut.contains(&link) {
                     self.cache.insert(address, host);
                 }
                 self.send_frame(host, link, BROADCAST, FrameKind::Claim(address));
             }
+
             Operation::Check(link, CLIENT_MAC, address) => {
                 let kind = FrameKind::ProbeReply(address.into());
                 self.send(
@@ -422,6 +429,7 @@ impl Segment {
                     ),
                 );
             }
+
             Operation::Check(link, mac, _) => self.send_frame(host, link, mac, FrameKind::Check),
             Operation::Claim(_) | Operation::Release(_) | Operation::Report(..) => {}
         }
@@ -457,11 +465,13 @@ impl Segment {
                 if node.cut.contains(&link) || !node.core.handle_frame(self.now, link, frame) {
                     return;
                 }
+
                 let address = match frame.kind {
                     FrameKind::Probe(address) | FrameKind::Challenge(address) => address,
                     FrameKind::Check => Ipv4Addr::UNSPECIFIED.into(),
                     _ => return,
                 };
+
                 self.send_frame(host, link, frame.mac, FrameKind::ProbeReply(address));
             }
         }

@@ -66,6 +66,7 @@ impl LinkRepairer {
                 "cannot watch the namespaces of pods (needs CAP_NET_BROADCAST): checking them once a minute"
             );
         });
+
         Self {
             server,
             peers: peers.ok(),
@@ -118,6 +119,7 @@ impl LinkRepairer {
         } else {
             self.next_run
         };
+
         tokio::select! {
             deletion = await_or_pending(self.peers.as_mut().map(PeerMonitor::next)) => match deletion {
                 Ok(PeerDeletion::In(netns)) => {
@@ -133,12 +135,14 @@ impl LinkRepairer {
                     self.peers = None;
                 }
             },
+
             () = await_or_pending(next_run.map(sleep_until)) => {
                 let server = Arc::clone(&self.server);
                 let dirty = std::mem::take(&mut self.dirty);
                 self.next_run = None;
                 self.running = Some(spawn_blocking(move || server.repair_links(&dirty)));
             }
+
             result = await_or_pending(self.running.as_mut()) => {
                 self.running = None;
                 self.retry(result.unwrap_or_else(|error| Err(error.into())));
@@ -172,6 +176,7 @@ impl LinkRepairer {
             ),
             None => DEBOUNCE,
         };
+
         self.schedule(delay.max(DEBOUNCE));
     }
 }
@@ -254,6 +259,7 @@ impl Server {
             rt.change_link(ifb.index, &Change::up())?;
             is_repaired = true;
         }
+
         if !bandwidth::check(rt, attachment, limits, desired.mtu)?.is_empty() {
             bandwidth::apply(rt, attachment, limits, desired.mtu)?;
             is_repaired = true;

@@ -142,12 +142,14 @@ impl HostPorts {
                     batch.remove_table(&table);
                     table::ruleset(*family, &self.reserved).create(&mut batch);
                 }
+
                 Operation::RemoveTable => {
                     batch.remove_table(&table);
                     if *family == Family::Ip6 {
                         Rtnl::open()?.delete_local_address(LocalFor::HostPorts, LOOPBACK_SOURCE.into())?;
                     }
                 }
+
                 Operation::Change(change) => batch.change(&table, change),
             }
         }
@@ -182,6 +184,7 @@ pub fn forget(addresses: &[IpAddr]) -> Result<(), Error> {
     let mut desired = BTreeMap::new();
     for (family, contents) in &observed {
         let Contents(mut remaining) = contents.clone().unwrap_or_default();
+
         remaining.retain(|(set, key), value| {
             let container = match &**set {
                 HAIRPIN => Fields(key).ip(*family == Family::Ip6),
@@ -206,7 +209,8 @@ pub fn forget(addresses: &[IpAddr]) -> Result<(), Error> {
     HostPorts::new(&[]).apply(&mut socket, &plan)
 }
 
-/// The ports of these leases that are not mapped to their container; `reserved` as for [`HostPorts::new`].
+/// Returns the ports of these leases that are not mapped to their container. `reserved` is the same as for
+/// [`HostPorts::new`].
 pub fn missing<'a>(
     leases: impl Iterator<Item = &'a Lease>,
     reserved: &[IpAddr],

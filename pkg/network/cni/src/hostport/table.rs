@@ -88,6 +88,7 @@ pub(super) fn ruleset(family: Family, reserved: &[IpAddr]) -> Ruleset {
             .comment("to an address of this host");
         ruleset = ruleset.rule(rule);
     }
+
     for address in reserved.iter().filter(|a| Family::of(**a) == family) {
         let rule = Rule::new(DISPATCH)
             .daddr(IpNet::from(*address))
@@ -185,6 +186,7 @@ fn add_loopback_rules(ruleset: Ruleset, family: Family) -> Ruleset {
                 .rule(masquerade(loopback))
                 .rule(guard.comment("no access to loopback from containers"))
         }
+
         Family::Ip6 => {
             let local = IpNet::from(IpAddr::from(Ipv6Addr::LOCALHOST));
             let source = IpNet::from(IpAddr::from(LOOPBACK_SOURCE));

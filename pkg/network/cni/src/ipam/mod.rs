@@ -64,7 +64,7 @@ pub struct Lease {
     /// The pod, if the runtime specified it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<PodRef>,
-    /// The network's name. Missing in leases written by old versions.
+    /// The network's name, which is missing in leases written by old versions.
     #[serde(default = "default_network")]
     pub network: String,
     #[serde(default)]
@@ -109,7 +109,8 @@ pub enum Error {
         path: PathBuf,
         source: io::Error,
     },
-    /// Only logged: the file is deleted, and the daemon rebuilds the lease if its container runs.
+    /// This error is only logged: the file is deleted, and the daemon rebuilds the lease if its container
+    /// runs.
     #[error("{path} is not a lease: {source}")]
     NotALease {
         path: PathBuf,
@@ -182,8 +183,8 @@ impl Unsynced {
     }
 }
 
-/// Reads the leases from a node's data directory, even while its daemon is running. Empty if the daemon has
-/// never run.
+/// Reads the leases from a node's data directory, even while its daemon is running. The result is empty if
+/// the daemon has never run.
 pub fn leases_of(data_dir: &Path) -> Vec<Lease> {
     let files = fs::read_dir(crate::leases_dir(data_dir).join("leases"))
         .into_iter()
@@ -250,6 +251,7 @@ impl Ipam {
                     if let Err(error) = fs::remove_file(&path) {
                         tracing::warn!(%error, lease = name, "cannot delete a damaged lease file");
                     }
+
                     if let Some((id, ifname)) = name.split_once('@')
                         && let Ok(attachment) = Attachment::new(id, ifname)
                     {
@@ -345,6 +347,7 @@ impl Ipam {
         for address in &lease.addresses {
             self.released.remove(address);
         }
+
         self.update_last(&lease);
         self.leases.insert(lease.attachment.clone(), lease.clone());
 
@@ -358,6 +361,7 @@ impl Ipam {
         for (index, set) in sets.iter().enumerate() {
             let position = requested.iter().position(|address| set.contains(*address));
             let preferred = position.map(|position| requested.remove(position));
+
             let address = match preferred {
                 Some(address) if self.is_allocated(address) => {
                     return Err(Error::Taken {
@@ -373,6 +377,7 @@ impl Ipam {
                     set: set.to_string(),
                 })?,
             };
+
             addresses.push(address);
         }
 

@@ -62,18 +62,18 @@ impl Command {
 /// An unparsed call, as the plugin forwards it to the daemon.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invocation {
-    /// `CNI_COMMAND`
+    /// The value of `CNI_COMMAND`.
     pub command: Command,
-    /// `CNI_CONTAINERID`
+    /// The value of `CNI_CONTAINERID`.
     #[serde(default)]
     pub container_id: String,
-    /// `CNI_NETNS`: a path.
+    /// The value of `CNI_NETNS`, which is a path.
     #[serde(default)]
     pub netns: String,
-    /// `CNI_IFNAME`
+    /// The value of `CNI_IFNAME`.
     #[serde(default)]
     pub ifname: String,
-    /// `CNI_ARGS`: `KEY=VALUE;…`.
+    /// The value of `CNI_ARGS`, in the form `KEY=VALUE;…`.
     #[serde(default)]
     pub args: String,
     pub config: Value,
@@ -89,6 +89,7 @@ impl Invocation {
                 "CNI_COMMAND env variable missing",
             ));
         }
+
         let command = Command::parse(&command)
             .ok_or_else(|| CniError::new(code::ENVIRONMENT, format!("unknown CNI_COMMAND: {command}")))?;
 
@@ -121,6 +122,7 @@ impl Invocation {
 
         let needs_attachment = matches!(self.command, Command::Add | Command::Del | Command::Check);
         let needs_netns = matches!(self.command, Command::Add | Command::Check);
+
         let mut missing = Vec::new();
         if needs_attachment && self.container_id.is_empty() {
             missing.push("CNI_CONTAINERID");
@@ -131,6 +133,7 @@ impl Invocation {
         if needs_attachment && self.ifname.is_empty() {
             missing.push("CNI_IFNAME");
         }
+
         if !missing.is_empty() {
             let list = missing.join(",");
             return Err(CniError::new(
@@ -149,6 +152,7 @@ impl Invocation {
         } else {
             Some(PathBuf::from(&self.netns))
         };
+
         let args = Args::parse(&self.args)?;
         // DEL must not fail because of invalid settings.
         let runtime = match self.command {
@@ -208,6 +212,7 @@ impl Attachment {
                     .because(format_args!("CNI_CONTAINERID: {container:?}")),
             );
         }
+
         let ifname = ifname.parse::<IfName>().map_err(|e| {
             CniError::new(code::ENVIRONMENT, "invalid interface name")
                 .because(format_args!("CNI_IFNAME: {e}"))

@@ -129,6 +129,7 @@ impl FakeApi {
                 });
                 (StatusCode::OK, list)
             }
+
             ["namespaces", namespace, "pods"] if *method == Method::POST => {
                 let mut pod = body;
                 pod["metadata"]["uid"] = json!("made");
@@ -136,6 +137,7 @@ impl FakeApi {
                 pods.insert(ObjectKey::new(*namespace, name), pod.clone());
                 (StatusCode::CREATED, pod)
             }
+
             ["namespaces", namespace, "pods", name, rest @ ..] => {
                 let key = ObjectKey::new(*namespace, *name);
                 if *method == Method::DELETE {
@@ -147,6 +149,7 @@ impl FakeApi {
                 let Some(pod) = pods.get_mut(&key) else {
                     return (StatusCode::NOT_FOUND, not_found);
                 };
+
                 if *method == Method::PATCH {
                     // Addresses are in the status; the rest are labels and annotations of a pod that the
                     // daemon has created.
@@ -156,8 +159,10 @@ impl FakeApi {
                         pod[part][field] = value.clone();
                     }
                 }
+
                 (StatusCode::OK, pod.clone())
             }
+
             _ => (StatusCode::NOT_FOUND, not_found),
         }
     }
@@ -279,7 +284,7 @@ impl Node {
         })
         .unwrap();
 
-        // Settings of the overlay role: forwarding, and no ICMP redirects.
+        // Apply the settings of the overlay role: forwarding, and no ICMP redirects.
         for (name, value) in [
             ("net/ipv4/ip_forward", "1"),
             ("net/ipv6/conf/all/forwarding", "1"),
@@ -367,6 +372,7 @@ impl Node {
                 .enable_all()
                 .build()
                 .unwrap();
+
             runtime.block_on(async {
                 let client = api.client();
                 let context = Context {
@@ -413,6 +419,7 @@ impl Node {
             shutdown,
             thread: Some(thread),
         });
+
         eventually("the daemon is ready", || {
             let status: Status = serde_json::from_str(&health.status()).unwrap();
             status

@@ -14,7 +14,7 @@ const DUAL_STACK: &[&str] = &["10.244.1.0/24", "fd00:10:244:1::/64"];
 
 type Corruption = fn(&Path);
 
-/// ADD with a host port and rate limits. Returns the configuration for CHECK.
+/// Calls ADD with a host port and rate limits. Returns the configuration for CHECK.
 fn add_with_settings(node: &Node, container: &Container, host_port: u16) -> Value {
     let mut config = node.config("1.0.0");
     config["runtimeConfig"] = json!({
@@ -68,6 +68,7 @@ fn the_link_of_a_container_is_repaired() {
         assert!(node.run(fault).success, "{fault}");
         eventually(fault, || is_intact(&node, &container, &config));
     }
+
     for fault in inside {
         assert!(container.run(fault).success, "{fault}");
         eventually(fault, || is_intact(&node, &container, &config));
@@ -82,6 +83,7 @@ fn a_container_that_manages_its_network_is_left_alone() {
     for container in [&vpn, &plain] {
         node.plugin("ADD", container, &node.config("1.0.0")).unwrap();
     }
+
     assert!(vpn.run("ip link add tun0 up type veth").success);
     assert!(vpn.run("ip route delete default").success);
 
@@ -91,6 +93,7 @@ fn a_container_that_manages_its_network_is_left_alone() {
             plain.run("ip route").stdout.contains("default")
         });
     }
+
     assert!(!vpn.run("ip route").stdout.contains("default"));
 }
 
@@ -106,7 +109,7 @@ fn a_new_namespace_with_the_name_of_an_old_one_gets_no_link() {
 
     node.stop();
     assert!(old.run("ip link delete eth0").success);
-    // As if the lease were from before a reboot.
+    // The lease now looks as if it were from before a reboot.
     let lease = fs::File::open(node.dir().join("data/cni/leases/old@eth0")).unwrap();
     lease.set_modified(std::time::UNIX_EPOCH).unwrap();
 
@@ -117,6 +120,7 @@ fn a_new_namespace_with_the_name_of_an_old_one_gets_no_link() {
             witness.run("ip route").stdout.contains("default")
         });
     }
+
     assert!(!old.run("ip link show eth0").success);
     eventually("its Pod is deleted", || api.pod("shop", "old").is_none());
 }
@@ -149,6 +153,7 @@ fn recoverable_fields(node: &Node) -> Vec<RecoverableFields> {
 fn lost_leases_are_rebuilt_from_the_kernel() {
     let api = FakeApi::default();
     let mut node = Node::start_with(api.clone(), DUAL_STACK);
+
     let corruptions: [(&str, Corruption); 4] = [
         ("empty", |file| fs::write(file, "").unwrap()),
         ("truncated", |file| {
@@ -157,6 +162,7 @@ fn lost_leases_are_rebuilt_from_the_kernel() {
         ("garbage", |file| fs::write(file, [0xff; 200]).unwrap()),
         ("missing", |file| fs::remove_file(file).unwrap()),
     ];
+
     let containers = corruptions.map(|(name, _)| Container::new(name));
     let configs: Vec<Value> = (8080..)
         .zip(&containers)
@@ -193,12 +199,14 @@ fn lost_leases_are_rebuilt_from_the_kernel() {
         node.run(&format!("ip link delete {}", host_link(&configs[3])))
             .success
     );
+
     for ((container, config), (name, _)) in containers.iter().zip(&configs).zip(corruptions) {
         eventually(name, || node.plugin("CHECK", container, config).is_ok());
         assert!(is_registered(&api, name));
         node.plugin("DEL", container, config).unwrap();
         eventually("the Pod is deleted", || api.pod("shop", name).is_none());
     }
+
     assert_eq!(node.lease_count(), 1);
     assert!(!node.run("ip link").stdout.contains("ifb"));
 }

@@ -51,6 +51,7 @@ impl Hosts {
         let mut ttl = DEFAULT_TTL;
         let mut has_reverse = true;
         let mut entries = Vec::new();
+
         for option in &directive.block {
             match (option.name.as_str(), &option.args[..]) {
                 ("fallthrough", _) => self.fallthrough.extend(zones::fallthrough(option)?),
@@ -166,6 +167,7 @@ impl Hosts {
         {
             return Some(Answer::empty(Rcode::ServFail, false));
         }
+
         None
     }
 }

@@ -130,6 +130,7 @@ impl Entries {
             cluster_names: NameFilter::Any,
         };
         entries.default.serves_cluster = true;
+
         let mut parser = Parser {
             files,
             own_addresses,
@@ -151,6 +152,7 @@ impl Entries {
                     .map(|diagnostic| format!("{key}, {diagnostic}")),
             );
         }
+
         for key in files.keys() {
             if !parser.used_keys.contains(key) {
                 ignored.push(format!(
@@ -195,6 +197,7 @@ impl Entries {
             .filter(|word| !word.is_empty())
             .map(|word| word.trim_start_matches("dns://").trim_end_matches(":53"))
             .collect();
+
         if words
             .iter()
             .any(|word| word.contains(':') && word.parse::<ipnet::IpNet>().is_err())
@@ -212,6 +215,7 @@ impl Entries {
                     "the root zone is the default block: move its directives to a key *.override",
                 ));
             }
+
             let previous = self.by_zone.insert(zone.wire().into(), self.blocks.len());
             if previous.is_some() {
                 return Err(server.diagnostic(format_args!("the zone {zone} has two blocks: merge them")));
@@ -330,6 +334,7 @@ impl Parser<'_> {
             if matches!(plugin, Plugin::Rewrite | Plugin::Template | Plugin::Forward) {
                 self.rule_count += 1;
             }
+
             if self.rule_count > RULES_MAX {
                 return Err(directive.diagnostic(format_args!(
                     "there are more than {RULES_MAX} rules: use `hosts` for single names"
@@ -342,23 +347,27 @@ impl Parser<'_> {
                         block.rewrites.push(rewrite);
                     }
                 }
+
                 Plugin::Template => {
                     let zones = if zones.is_empty() { &root[..] } else { zones };
                     if let Some(template) = Template::parse(directive, zones, patterns, ignored)? {
                         block.templates.push(template);
                     }
                 }
+
                 Plugin::Hosts => {
                     block.hosts.add(directive, zones, self.files, ignored)?;
                     if let Some(key) = hosts::file_key(directive) {
                         self.used_keys.insert(key.to_string());
                     }
                 }
+
                 Plugin::Forward => {
                     block
                         .forwards
                         .push(Forward::parse(directive, self.own_addresses, ignored)?);
                 }
+
                 Plugin::Kubernetes if !zones.is_empty() => block.serves_cluster = true,
                 Plugin::Kubernetes | Plugin::Other => {
                     if !BUILT_IN_DIRECTIVES.contains(&directive.name.as_str()) {

@@ -88,12 +88,14 @@ fn tokenize(mut rest: &str, line: usize, tokens: &mut Vec<(usize, Token)>) -> Re
                 .map(|(at, _)| at)
                 .find(|at| !quoted[..*at].ends_with('\\'))
                 .ok_or_else(|| error(line, "a quote is not closed: add \" at the end of the value"))?;
+
             rest = &quoted[end + 1..];
             Token::Word(quoted[..end].replace("\\\"", "\""))
         } else {
             let end = rest
                 .find(|c: char| c.is_whitespace() || c == '#')
                 .unwrap_or(rest.len());
+
             let word = &rest[..end];
             rest = &rest[end..];
             match word {

@@ -47,6 +47,7 @@ impl Forwarder {
         let mut reread = svcnet_runtime::ticks::every(REREAD_INTERVAL);
         let mut loop_probes = tokio::time::interval(LOOP_INTERVAL);
         loop_probes.tick().await;
+
         let mut backoff = Backoff::new(PROBE_MIN, PROBE_MAX);
         let mut probe_at = Instant::now();
 
@@ -57,6 +58,7 @@ impl Forwarder {
                 .load()
                 .iter()
                 .any(|upstream| upstream.is_down());
+
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 _ = reread.tick(), if self.is_default() => self.load_upstreams(&mut status),
@@ -96,6 +98,7 @@ impl Forwarder {
                         let path = self.inner.resolv_conf.display();
                         tracing::warn!(%path, %error, "cannot read the node's resolvers");
                     }
+
                     if status.has_loaded {
                         // The file may be in the middle of a rewrite: keep the last list.
                         return;
@@ -131,6 +134,7 @@ impl Forwarder {
                 None => upstreams.push(Arc::new(Upstream::new(address))),
             }
         }
+
         self.inner.upstreams.store(Arc::new(upstreams));
         self.probe(|_| true, Self::probe_loop);
     }
@@ -162,6 +166,7 @@ impl Forwarder {
         if !was_looping || upstream.is_looping() {
             return;
         }
+
         if response.is_ok() {
             tracing::info!(
                 dst.addr = %upstream.address,

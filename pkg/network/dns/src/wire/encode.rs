@@ -30,7 +30,8 @@ pub fn encode(query: &Query<'_>, reply: Reply<'_>, limit: usize, out: &mut Vec<u
     if answer.authoritative {
         out[2] |= (flags::AA >> 8) as u8;
     }
-    // QDCOUNT
+
+    // Set QDCOUNT to 1.
     out[5] = 1;
     out.extend_from_slice(query.raw_question());
 
@@ -106,6 +107,7 @@ fn opt_record(rcode: Rcode, dnssec_ok: bool, extended: Option<&Extended>) -> Vec
             opt.extend_from_slice(text.as_bytes());
         }
     }
+
     opt
 }
 
@@ -141,6 +143,7 @@ impl Writer<'_> {
             Owner::Question => self.out.extend_from_slice(&[0xc0, HEADER as u8]),
             Owner::Name(name) => self.name(name),
         }
+
         self.out
             .extend_from_slice(&record.data.record_type().0.to_be_bytes());
         self.out.extend_from_slice(&[0, 1]);
@@ -148,10 +151,12 @@ impl Writer<'_> {
 
         let length_at = self.out.len();
         self.out.extend_from_slice(&[0, 0]);
+
         match &record.data {
             Data::A(ip) => self.out.extend_from_slice(&ip.octets()),
             Data::Aaaa(ip) => self.out.extend_from_slice(&ip.octets()),
             Data::Cname(name) | Data::Ptr(name) | Data::Ns(name) => self.name(name),
+
             Data::Srv { weight, port, target } => {
                 for word in [0, *weight, *port] {
                     self.out.extend_from_slice(&word.to_be_bytes());
@@ -160,10 +165,12 @@ impl Writer<'_> {
                 self.record_offset(target.wire(), self.out.len());
                 self.out.extend_from_slice(target.wire());
             }
+
             Data::Txt(text) => {
                 self.out.push(text.len() as u8);
                 self.out.extend_from_slice(text.as_bytes());
             }
+
             Data::Soa(soa) => self.soa(soa),
         }
 
@@ -175,6 +182,7 @@ impl Writer<'_> {
         // No record follows a SOA, so its names need no offsets.
         self.name_unrecorded(&soa.server);
         self.name_unrecorded(&soa.mailbox);
+
         let [refresh, retry, expire] = Soa::TIMES;
         for number in [soa.serial, refresh, retry, expire, soa.minimum] {
             self.out.extend_from_slice(&number.to_be_bytes());
@@ -235,6 +243,7 @@ impl Writer<'_> {
         while at < start {
             at += 1 + usize::from(self.question[at]);
         }
+
         if at == start {
             Some((HEADER + start) as u16)
         } else {

@@ -14,6 +14,7 @@ fn encode_query(name: &str, record_type: HickoryType, edns: Option<u16>) -> Vec<
         HickoryName::from_ascii(name).unwrap(),
         record_type,
     ));
+
     if let Some(payload) = edns {
         let mut edns = Edns::new();
         edns.set_max_payload(payload);
@@ -51,10 +52,12 @@ fn round_trip(query: &[u8], answer: &Answer, limit: usize) -> Message {
 fn questions_parse() {
     let bytes = encode_query("WWW.Example.com.", HickoryType::AAAA, Some(4096));
     let query = Query::parse(&bytes).unwrap();
+
     assert_eq!(query.name(), b"\x03www\x07example\x03com\x00");
     assert_eq!(query.id(), 4711);
     assert_eq!(query.record_type, RecordType::AAAA);
     assert_eq!(query.class, 1);
+
     assert_eq!(
         query.edns,
         Some(super::Edns {
@@ -99,7 +102,7 @@ fn invalid_questions_are_rejected() {
     assert_eq!(refusal_after(|b| b[12] = 64), Refusal::Malformed);
     assert_eq!(refusal_after(|b| b[11] = 2), Refusal::Malformed);
 
-    // Two OPT records.
+    // A query may not have two OPT records.
     assert_eq!(
         refusal_after(|b| {
             b[11] = 2;
@@ -253,6 +256,7 @@ fn extended_errors_require_edns() {
         code: 22,
         text: "no upstream.",
     };
+
     let bytes = encode_query("a.", HickoryType::A, Some(1232));
     let query = Query::parse(&bytes).unwrap();
     let mut out = Vec::new();

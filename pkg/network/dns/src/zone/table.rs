@@ -93,6 +93,7 @@ impl<V: Entry> Table<V> {
             let number = group.first().map_or(0, |change| shard_of(change.key()));
             let mut entries = shards[number].to_vec();
             length -= entries.len();
+
             for change in group {
                 let position = entries.binary_search_by(|entry| entry.key().cmp(change.key()));
                 match (position, change) {
@@ -171,15 +172,18 @@ mod tests {
         fn behaves_as_a_map(batches in prop::collection::vec(batch(), 0..10)) {
             let mut table = Table::<Pair>::default();
             let mut model = BTreeMap::new();
+
             for batch in batches {
                 let before = table.clone();
                 let model_before = model.clone();
+
                 let mut changes = Vec::new();
                 for (key, value) in batch {
                     changes.push(match value {
                         Some(value) => Change::Put(Arc::new(Pair { key: key.clone(), value })),
                         None => Change::Remove(key.clone().into()),
                     });
+
                     match value {
                         Some(value) => model.insert(key, value),
                         None => model.remove(&key),
@@ -188,6 +192,7 @@ mod tests {
 
                 table = table.with(changes);
                 prop_assert_eq!(table.len(), model.len());
+
                 for (table, model) in [(&table, &model), (&before, &model_before)] {
                     let observed: BTreeMap<_, _> =
                         table.iter().map(|pair| (pair.key.clone(), pair.value)).collect();

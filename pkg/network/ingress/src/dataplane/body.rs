@@ -53,9 +53,9 @@ pub(super) struct Progress {
 /// The body of a response to a client.
 pub(super) struct Body {
     content: Content,
-    /// Written to the log when the body ends or is dropped.
+    /// The record is written to the log when the body ends or is dropped.
     record: Option<Record>,
-    /// Allocated only with `limit-rate`.
+    /// The limiter is allocated only with `limit-rate`.
     limiter: Option<Box<RateLimiter>>,
     /// Whether to close the connection after the response (`keep-alive: 0`).
     pub(super) closes_connection: bool,
@@ -235,6 +235,7 @@ impl Progress {
             } else {
                 send
             };
+
             let deadline = last_read.max(started) + timeout;
             if deadline <= Instant::now() {
                 return;

@@ -179,11 +179,14 @@ impl HttpBody for CompressedBody {
                         continue;
                     }
                 }
+
                 Poll::Ready(None) => {
                     let rest = this.encoder.take().map(Encoder::finish).transpose()?;
                     return Poll::Ready(rest.map(|rest| Ok(Frame::data(rest.into()))));
                 }
+
                 Poll::Pending if this.is_flushed => return Poll::Pending,
+
                 // Flush, so that the client receives everything that the backend has sent.
                 Poll::Pending => {
                     encoder.input().flush()?;

@@ -124,6 +124,7 @@ impl Worker {
         let mut attempts = 0;
         let mut last_failure = None;
         let mut attempts_before_pass = 0;
+
         loop {
             let Some(address) = balance::next(&addresses, &tried, route.order) else {
                 // With a backoff, start another pass over the endpoints, unless all of them were denied.
@@ -143,7 +144,7 @@ impl Worker {
             if attempts > 0
                 && let Some(backoff) = limits.backoff
             {
-                // Boxed, because few requests need it: keeps the future small.
+                // The future is boxed to keep the enclosing one small, because few requests need it.
                 Box::pin(sleep(backoff)).await;
                 timeouts.clamp_to(limits.deadline);
             }
@@ -162,9 +163,11 @@ impl Worker {
                         return Ok((response, address));
                     }
                 }
+
                 Err(_) if progress.is_too_large() => {
                     return Err(Answer::new(StatusCode::PAYLOAD_TOO_LARGE, Reason::BodyTooLarge));
                 }
+
                 Err(failure) => {
                     let stop = !failure.is_retryable(retry_on)
                         || !limits.allows_retry(attempts)
@@ -199,7 +202,7 @@ impl Worker {
         }
     }
 
-    /// `None` if a NetworkPolicy denies the connection.
+    /// Returns `None` if a NetworkPolicy denies the connection.
     fn peer(&self, address: SocketAddr, route: &Route<'_>) -> Option<Peer> {
         let PolicyDecision::Allowed { from: source } = self.shared.decide(address) else {
             return None;
@@ -254,10 +257,12 @@ impl Worker {
         loop {
             let pooled = self.pool.take(peer, check);
             let is_pooled = pooled.is_some();
+
             let mut connect_time = None;
             let sender = match pooled {
                 Some(sender) => sender,
-                // Boxed, because most requests use a pooled connection: keeps the future small.
+                // The future is boxed to keep the enclosing one small, because most requests use a pooled
+                // connection.
                 None => {
                     let started = Instant::now();
                     let sender = Box::pin(self.connect(peer, timeouts)).await?;
@@ -292,6 +297,7 @@ impl Worker {
             let can_resend = unsent.is_some() || (is_replayable && matches!(error, SendError::Connection(_)));
             let was_sent = unsent.is_none() && !matches!(error, SendError::Request(_));
             *upload = unsent;
+
             if !is_pooled || !can_resend {
                 return Err(Failure::new(peer, &error, was_sent));
             }

@@ -59,6 +59,7 @@ pub(super) fn read<'a>(
         id: "",
         entrance: connection.entry_point,
     };
+
     if forwarded || real_ip {
         request.client = forwarded_client(&request, defaults).unwrap_or(connection.client);
     }
@@ -210,6 +211,7 @@ mod tests {
                 use_forwarded_headers.to_string(),
             ),
         ];
+
         let defaults = Defaults::parse(&data.into());
 
         read(parts, &CONNECTION, &defaults).unwrap()

@@ -39,7 +39,7 @@ const BYTES_MAX: usize = 16 << 20;
 /// The timeout for the body of a response. A connection can only be reused after a complete one.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The state that all copies share. Cheap to clone.
+/// The state that all copies share. It is cheap to clone.
 #[derive(Clone)]
 pub(super) struct Mirrors {
     /// The number of copies in flight, by Ingress or route.
@@ -167,6 +167,7 @@ impl Worker {
             if mirror.share < 1.0 && rand::random::<f64>() >= mirror.share {
                 continue;
             }
+
             let Some(permit) = self.shared.mirrors.admit(key) else {
                 self.shared.mirrors.count_failure(key, FailureReason::Busy);
                 continue;
@@ -183,6 +184,7 @@ impl Worker {
                 writers.push(writer);
                 Upload::new(Source::Other(reader.boxed_unsync()), 0, RESPONSE_TIMEOUT)
             };
+
             let worker = self.clone();
             tokio::spawn(async move { worker.send_copy(copy, body, permit).await });
         }
@@ -256,6 +258,7 @@ impl MirroredRequest {
                 scheme: Scheme::Http,
                 tls: tls.clone(),
             },
+
             Destination::Url { url, host, backend } => {
                 let url = matched.render(url, request);
                 let target = Target::of(&url)?;

@@ -63,6 +63,7 @@ impl Shared {
         let Some(mut changes) = self.policy.as_ref().map(|policy| policy.changes()) else {
             return std::future::pending().await;
         };
+
         while self.decide(endpoint).is_allowed() {
             if changes.changed().await.is_err() {
                 // The policy role has stopped, because the process is stopping.
@@ -85,6 +86,7 @@ where
 {
     let started = Instant::now();
     let last_read_ms = Arc::new(AtomicU64::new(0));
+
     let mut client = ActivityTracker {
         stream: client,
         started,

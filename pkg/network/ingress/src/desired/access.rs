@@ -140,11 +140,14 @@ impl Builder<'_> {
                 let Some(host) = self.hosts.get_mut(&rule.host) else {
                     continue;
                 };
-                host.asks_for_certificates |= auth.is_ok();
+
+                host.requests_client_certificate |= auth.is_ok();
+
                 let routes_in_namespace = host
                     .routes
                     .iter_mut()
                     .filter(|route| route.ingress.namespace == key.namespace);
+
                 for route in routes_in_namespace {
                     // The oldest Ingress takes precedence.
                     match &auth {

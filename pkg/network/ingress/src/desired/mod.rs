@@ -88,6 +88,7 @@ fn desired_on_node(view: &View, port_holders: Vec<ForwardedPort>, order: Arc<Cla
         &mut builder.backends,
         &mut builder.table,
     );
+
     for OverriddenPassthrough {
         ingress,
         host,
@@ -99,6 +100,7 @@ fn desired_on_node(view: &View, port_holders: Vec<ForwardedPort>, order: Arc<Cla
 
     builder.table.names.extend(builder.names);
     builder.table.endpoints = Arc::new(builder.backends.addresses());
+
     Desired {
         table: Arc::new(builder.table),
         problems: builder.problems,
@@ -255,6 +257,7 @@ impl<'v> Builder<'v> {
                     path_type: path.kind,
                     path: path.claimed().to_string(),
                 };
+
                 match self.claims.entry(claim) {
                     Entry::Vacant(vacant) => {
                         vacant.insert(host.routes.len());
@@ -325,8 +328,10 @@ impl<'v> Builder<'v> {
                     path_type: path.kind,
                     path: path.claimed().to_string(),
                 };
+
                 let routes = self.hosts.get_mut(&rule.host).map(|host| &mut host.routes);
                 let primary = self.claims.get(&claim).and_then(|index| routes?.get_mut(*index));
+
                 match primary.filter(|route| route.ingress.namespace == key.namespace) {
                     Some(route) => {
                         let backend = self.backends.get(&key.namespace, &path.backend);
@@ -450,6 +455,7 @@ impl<'v> Builder<'v> {
                         self.report(key, tls.problem(reason));
                     }
                 }
+
                 loaded.push(certificate);
             }
         }
@@ -482,6 +488,7 @@ impl<'v> Builder<'v> {
             let Some(host) = ingress.rules.first().map(|rule| &rule.host) else {
                 continue;
             };
+
             for alias in &settings.aliases {
                 match self.names.entry(alias.clone()) {
                     Entry::Vacant(vacant) => {

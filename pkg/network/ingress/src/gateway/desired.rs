@@ -114,6 +114,7 @@ pub(crate) fn add(
                             || claims.holder(host, attempt, gateway_listener).is_none()
                     })
                     .collect();
+
                 let shadowed_by = shadowing_hostnames(&attached, gateway_listener);
                 let port = ports.entry(*entry_point).or_default();
                 for host in &hostnames {
@@ -128,6 +129,7 @@ pub(crate) fn add(
                         );
                     }
                 }
+
                 add_route(
                     view,
                     gateway_listener,
@@ -312,6 +314,7 @@ fn action(view: &View, attempt: &Attempt<'_>, rule: &Rule, backends: &mut Backen
             Ok((backend, tls)) => (Ok(backend), tls),
             Err(error) => (Err(error.to_string()), None),
         };
+
         weighted.push(Weighted {
             weight: reference.weight,
             changes: reference.changes.clone(),
@@ -365,7 +368,7 @@ fn mirrors(
         .collect()
 }
 
-/// A backend and how to connect to it. With an invalid BackendTLSPolicy, no connection is made.
+/// Resolves a backend and how to connect to it. With an invalid BackendTLSPolicy, no connection is made.
 fn resolve_backend(
     view: &View,
     attempt: &Attempt<'_>,

@@ -49,8 +49,8 @@ pub(crate) struct ObjectWriter {
     changes: Receiver<Change<EndpointSlice>>,
     /// The slices that svcnet manages for Gateways.
     slices: Index<EndpointSlice>,
-    /// The objects as last written, with `null` for one that has changed since. `None` until this process
-    /// becomes the leader.
+    /// The objects as last written, with `null` for one that has changed since. The field is `None` until
+    /// this process becomes the leader.
     written: Option<Objects>,
 }
 
@@ -72,6 +72,7 @@ impl ObjectWriter {
     ) -> (Self, WriterHandle) {
         let (desired_sender, desired) = watch::channel(None);
         let (rejections, rejections_receiver) = watch::channel(Rejections::new());
+
         let writer = Self {
             client,
             desired,
@@ -80,6 +81,7 @@ impl ObjectWriter {
             slices: Index::default(),
             written: None,
         };
+
         let handle = WriterHandle {
             desired: desired_sender,
             rejections: rejections_receiver,
@@ -181,7 +183,8 @@ impl Reconciler for ObjectWriter {
                 (Ok(()), None) => {
                     written.remove(&id);
                 }
-                // For example an invalid label, or a terminating namespace. The next sync retries.
+
+                // The cause may be an invalid label or a terminating namespace. The next sync retries.
                 (Err(kube::Error::Api(status)), Some(_)) if matches!(status.code, 400 | 403 | 404 | 422) => {
                     tracing::debug!(
                         object.name = %key,
@@ -192,6 +195,7 @@ impl Reconciler for ObjectWriter {
                         rejections.insert(key.clone(), status.message);
                     }
                 }
+
                 (Err(error @ kube::Error::Api(_)), _) => result = result.and(Err(error)),
                 (Err(error), _) => return Err(error.into()),
             }
@@ -231,6 +235,7 @@ fn plan<'d>(desired: &'d DesiredObjects, written: &Objects) -> Vec<Operation<'d>
         .into_iter()
         .map(|id| Operation { id, object: None })
         .collect();
+
     for (id, object) in &desired.objects {
         let (kind, key) = id;
         let is_missing = *kind == Kind::Service && desired.missing.contains(key);
@@ -273,7 +278,7 @@ async fn write(
     }
 }
 
-/// Whether applying the Service would change nothing. False if it cannot be read.
+/// Whether applying the Service would change nothing. Returns false if it cannot be read.
 async fn is_applied(client: &kube::Client, key: &ObjectKey, desired: &Value) -> bool {
     let services = Api::<Service>::namespaced(client.clone(), &key.namespace);
     let request = Request::new(services.resource_url()).get(&key.name, &GetParams::default());

@@ -1,4 +1,5 @@
-//! The ports of the node that the ingress claims, and the arbiter's decisions about them. No I/O.
+//! The ports of the node that the ingress claims, and the arbiter's decisions about them. This module does no
+//! I/O.
 
 use std::collections::BTreeSet;
 
@@ -74,9 +75,11 @@ impl GrantedPorts {
                 }
                 continue;
             }
+
             if claim.reach == Reach::All {
                 granted.listeners.insert(port);
             }
+
             if let Holder::Gateway(name) = &claim.holder
                 && !PORTS.contains(&port)
                 && let Some(gateway) = parse_key(name)
@@ -120,11 +123,13 @@ pub(super) fn waiting_objects<'a>(
                     waiting.push((object, refusal));
                 }
             }
+
             Holder::Ingress if claim.forward_to.is_some() => {
                 if let Some(service) = claim.forward_to.as_deref().and_then(parse_key) {
                     waiting.push((reference::<Service>(&service, ""), refusal));
                 }
             }
+
             Holder::Ingress if claim.reach == Reach::All => {
                 ingress_refusals.push(refusal);
                 for sharing in entries.iter().filter(|other| other.held == claim.ports) {
@@ -135,6 +140,7 @@ pub(super) fn waiting_objects<'a>(
                     }
                 }
             }
+
             _ => {}
         }
     }

@@ -89,7 +89,7 @@ pub struct IngressRole {
     is_used: bool,
     has_published: bool,
     registration: Option<Registration>,
-    /// Set only if NetworkPolicies are enforced.
+    /// This is set only if NetworkPolicies are enforced.
     sources: Option<SourceAddressing>,
     component: Component,
     shutdown: CancellationToken,
@@ -129,6 +129,7 @@ impl IngressRole {
         let policies_listed = config.policy.as_ref().map(|policy| policy.changes());
         let sources = config.policy.map(SourceAddresses::new).transpose()?.map(Arc::new);
         let self_signed = self_signed().context("cannot create the default certificate")?;
+
         let dataplane_config = dataplane::Config {
             threads: config.threads,
             names,
@@ -142,6 +143,7 @@ impl IngressRole {
                 .clone()
                 .map(|sources| sources as Arc<dyn ConnectionPolicy>),
         };
+
         let server = Server::start_with(dataplane_config, restart.handover.clone()).context(START_FAILED)?;
 
         if let Some(path) = config.access_log {
@@ -307,6 +309,7 @@ impl IngressRole {
         self.server.shutdown();
         self.ports = Ports::default();
         self.server.drained().await;
+
         if let Some(sources) = &self.sources {
             sources.addresses.release();
         }
@@ -323,6 +326,7 @@ impl IngressRole {
             Some(Err(error)) => Err(error.to_string()),
             None => Err("it does not exist, or this node cannot read it".to_string()),
         };
+
         self.server.set_default_certificate(
             certificate
                 .as_ref()
@@ -369,6 +373,7 @@ impl Reconciler for IngressRole {
         {
             return Err(SyncError::Waiting(format!("waiting for {name}")));
         }
+
         if self.awaits_policies() && !self.has_published {
             return Err(SyncError::Waiting("waiting for NetworkPolicies".to_string()));
         }
@@ -382,6 +387,7 @@ impl Reconciler for IngressRole {
         self.desired.order = self.watches.claim_order();
         self.desired
             .update(&self.watches.view, &std::mem::take(&mut self.watches.changes));
+
         let served = self.desired.problems.len();
         let uses_shared_ports = served > 0 || self.desired.table.has_gateways;
         let granted = self.claim_ports(uses_shared_ports).await;
@@ -407,6 +413,7 @@ impl Reconciler for IngressRole {
         let is_foreign = self.registration.as_ref().is_some_and(Registration::is_foreign);
         let opened = self.listen(&granted);
         let ports = self.ports.named_ports();
+
         self.component.set_facts(Facts {
             ingresses: served,
             certificate_problems: certificate_problems(&self.desired, &self.watches),
@@ -420,6 +427,7 @@ impl Reconciler for IngressRole {
             Some(name) if opened.is_ok() => Err(waiting_for(name)),
             _ => opened,
         };
+
         let Some(registration) = &mut self.registration else {
             return opened;
         };
@@ -435,6 +443,7 @@ impl Reconciler for IngressRole {
             .chain(granted.forwarded.iter().map(ToString::to_string));
 
         registration.report_holders(&granted.gateway_listeners);
+
         match registration.update(ports, gateway_ports.collect(), ready).await {
             // The server creates the namespace shortly after it starts.
             Err(kube::Error::Api(status)) if is_namespace_missing(&status) => Err(SyncError::NotYet(

@@ -25,10 +25,12 @@ impl BackendUrls {
     fn rewrite_header(&self, name: &HeaderName, text: &str, render: Render<'_>) -> Option<String> {
         match *name {
             header::LOCATION => self.rewrite_url(text, render),
+
             header::REFRESH => {
                 let (delay, url) = text.split_at(text.to_ascii_lowercase().find("url=")? + "url=".len());
                 Some(delay.to_string() + &self.rewrite_url(url, render)?)
             }
+
             header::SET_COOKIE => {
                 let (cookie, attributes) = text.split_once(';')?;
                 let mut cookie = cookie.to_string();
@@ -39,6 +41,7 @@ impl BackendUrls {
                 }
                 Some(cookie)
             }
+
             _ => None,
         }
     }
@@ -59,6 +62,7 @@ impl BackendUrls {
                 let (from, to) = self.cookie_path.as_ref()?;
                 replace_prefix(value, from, to, render)?
             }
+
             "domain" => {
                 let (from, to) = self.cookie_domain.as_ref()?;
                 let domain = value.trim_start_matches('.');
@@ -67,6 +71,7 @@ impl BackendUrls {
                 }
                 render(to)
             }
+
             _ => return None,
         };
 

@@ -77,6 +77,7 @@ impl ClientAuth {
         roots.add_parsable_certificates(authorities.iter().cloned());
         let verifier =
             WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::new(default_provider()));
+
         let mut hasher = DefaultHasher::new();
         identity.hash(&mut hasher);
 
@@ -186,6 +187,7 @@ impl ClientAuth {
             Some(_) if self.trusts(request.handshake) => "SUCCESS",
             Some(_) => "FAILED:unable to verify the certificate",
         };
+
         let CertificateNames { subject, issuer } = names(chain).unwrap_or_default();
         let escaped_pem = if self.settings.pass_certificate {
             certificate(request)
@@ -256,6 +258,7 @@ fn distinguished_name(name: &X509Name<'_>) -> String {
         .map(|attribute| {
             let kind = attribute.attr_type();
             let kind = oid2abbrev(kind, oid_registry()).map_or_else(|_| kind.to_id_string(), str::to_string);
+
             let mut value = String::new();
             for character in attribute.as_str().unwrap_or_default().chars() {
                 if ",+\"\\<>;".contains(character) {
@@ -263,6 +266,7 @@ fn distinguished_name(name: &X509Name<'_>) -> String {
                 }
                 value.push(character);
             }
+
             format!("{kind}={value}")
         })
         .collect();

@@ -51,12 +51,12 @@ pub struct Publisher {
     /// The Service whose addresses Ingresses get.
     service: ObjectKey,
     built_in: BuiltInObjects,
-    /// Set only under another API server.
+    /// This is set only under another API server.
     retry_support: Option<RetrySupport>,
     /// Whether this agent is the leader, if leader election is used.
     is_leader: Option<watch::Receiver<bool>>,
     reported: BTreeSet<(ObjectKey, String)>,
-    /// Writes the Services and endpoints of Gateways. Taken by [`Self::run`].
+    /// Writes the Services and endpoints of Gateways. [`Self::run`] takes it.
     writer: Option<ObjectWriter>,
     writer_handle: WriterHandle,
     pods: PodEndpoints,
@@ -128,6 +128,7 @@ impl Publisher {
             .event_queue
             .take()
             .map(|event_queue| event_queue.write(self.client.clone(), None));
+
         // A webhook or a policy can refuse any write. That is logged, and concerns single objects rather than
         // the readiness of this process.
         let component = Health::default().component("ingress-status");
@@ -167,6 +168,7 @@ impl Publisher {
                     Err(error) => return Err(error),
                 }
             }
+
             Operation::Report {
                 ingress,
                 uid,
@@ -177,6 +179,7 @@ impl Publisher {
                 self.recorder.warning(object, reason, message.as_str());
                 self.reported.insert((ingress, message));
             }
+
             Operation::ReportConfig {
                 uid,
                 message,
@@ -234,6 +237,7 @@ impl Publisher {
             &parameters,
             &Patch::Apply(&service),
         );
+
         lenient::request::<Value>(&self.client, request).await?;
         self.ports = Some(ports);
         Ok(())
@@ -333,6 +337,7 @@ impl Publisher {
         {
             support.refresh(&self.client).await;
         }
+
         for status in self.plan_statuses(addresses) {
             tracing::debug!(%status, "writing");
             deferred.defer(gateway::publisher::write(&self.client, &status).await)?;
@@ -424,6 +429,7 @@ impl Reconciler for Publisher {
         self.watches.watch_referenced();
         let forwarded = self.forwarded_services();
         self.pods.track(&self.client, forwarded).await?;
+
         self.desired.order = self.watches.claim_order();
         self.desired
             .update(&self.watches.view, &std::mem::take(&mut self.watches.changes));
@@ -453,6 +459,7 @@ impl Reconciler for Publisher {
 
         self.write_statuses(&addresses, &mut deferred).await?;
         deferred.defer(self.add_ports(&ports).await)?;
+
         match deferred.first {
             Some(error) => Err(error.into()),
             None => Ok(()),

@@ -73,11 +73,13 @@ impl Registration {
         let (sender, updates) = mpsc::channel(QUEUE_LENGTH);
         let ports = start_annotation(context, ANNOTATION_INGRESS_PORTS);
         let holders = start_annotation(context, ANNOTATION_GATEWAY_PORTS);
+
         svcnet_runtime::task::spawn(watch_object(
             context.client.clone(),
             name(&context.node_name),
             sender,
         ));
+
         let pod = Pod {
             node: context.node_name.clone(),
             addresses,
@@ -220,6 +222,7 @@ impl Registration {
                 .delete(&name, &DeleteParams::default().grace_period(0))
                 .await?;
         }
+
         if change != PodChange::Status {
             let client = self.pods.clone().into_client();
             match svcnet_runtime::create::<types::Pod>(&client, self.pod.object()).await {
@@ -265,6 +268,7 @@ async fn watch_object(client: kube::Client, name: String, updates: mpsc::Sender<
     let resource = ApiResource::erase::<types::Pod>(&());
     let objects = Api::<DynamicObject>::namespaced_with(client.clone(), NAMESPACE, &resource);
     let mut backoff = Backoff::default();
+
     loop {
         match foreign::is_foreign(&client).await {
             Ok(false) => break,
@@ -379,6 +383,7 @@ async fn sync_annotation(
         desired,
         observed,
     };
+
     let maintain = part.keep(client, &node, |ports: &String, current: &String| {
         if ports == current {
             return None;
@@ -395,6 +400,7 @@ async fn sync_annotation(
             }
         }
     };
+
     tokio::join!(maintain, observe);
 }
 

@@ -127,21 +127,25 @@ impl Watches {
             Some(change) = self.classes.recv() => {
                 all_changes_if(!view.classes.take(change, |object| Some(view::Class::of(object))).is_empty())
             }
+
             Some(change) = self.services.recv() => {
                 let updates = view.services.take(change, |object| Some(view::Service::of(object)));
                 Changes::of_services(updates.into_iter().map(|update| update.key))
             }
+
             Some(change) = slices => {
                 let updates = view.slices.take(change, view::Slice::of);
                 let new = updates.iter().filter_map(|update| view.slices.get(&update.key));
                 let slices = updates.iter().filter_map(|update| update.old.as_ref()).chain(new);
                 Changes::of_services(slices.map(|slice| slice.service.clone()))
             }
+
             Some(change) = self.config_maps.recv() => {
                 let changed = !change.apply_to(&mut self.configs).is_empty();
                 self.apply_config_maps();
                 all_changes_if(changed)
             }
+
             Some(change) = self.claims.recv() => {
                 let updates = self.claim_orders.take(change, |map| Some(Arc::new(ClaimOrder::of(map))));
 
@@ -150,12 +154,15 @@ impl Watches {
                 self.claims_deadline = None;
                 all_changes_if(has_gateways && (was_awaited || !updates.is_empty()))
             }
+
             () = await_or_pending(self.claims_deadline.map(sleep_until)) => {
                 self.awaits_claims = false;
                 self.claims_deadline = None;
                 Changes::all()
             }
+
             Some(changed) = self.gateway.next(&mut view.gateway) => all_changes_if(changed),
+
             // A missing object counts as a change too: routes may have been waiting for that result.
             (name, object) = self.referenced.next() => {
                 let changes = match &name {
@@ -165,6 +172,7 @@ impl Watches {
                 name.apply_to(view, object);
                 changes
             }
+
             else => return None,
         };
 
@@ -253,6 +261,7 @@ impl Config {
         if name != Some(CONTROLLER) {
             return None;
         }
+
         Some(Self {
             uid: object.metadata.uid.clone().unwrap_or_default(),
             defaults: Defaults::parse(&data),

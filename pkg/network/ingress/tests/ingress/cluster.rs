@@ -59,7 +59,7 @@ pub(crate) struct Endpoint<'a> {
 /// A rule of an Ingress with one path.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Rule<'a> {
-    /// Empty for any host.
+    /// The host, which is empty for any host.
     host: &'a str,
     path_type: &'static str,
     path: &'a str,
@@ -145,13 +145,15 @@ impl Rule<'_> {
 }
 
 impl Cluster {
-    /// Services `a` and `b` with one ready pod each, the class `nginx` and one of another controller.
+    /// Creates the Services `a` and `b` with one ready pod each, the class `nginx`, and a class of another
+    /// controller.
     pub(crate) fn new() -> Self {
         let mut cluster = Self {
             view: View::default(),
             order: Arc::default(),
             created: 0,
         };
+
         for (name, controller) in [("nginx", "k8s.io/ingress-nginx"), ("other", "example.com/other")] {
             let default = (name == "nginx").to_string();
             let class = json!({
@@ -161,6 +163,7 @@ impl Cluster {
                 },
                 "spec": {"controller": controller},
             });
+
             let class = Class::of(&serde_json::from_value(class).unwrap());
             cluster.view.classes.set(ObjectKey::new("", name), Some(class));
         }
@@ -182,7 +185,7 @@ impl Cluster {
             .set(ObjectKey::new("default", name), Some(Service::of(&service)));
     }
 
-    /// The EndpointSlice of a Service, for the port with this name.
+    /// Sets the EndpointSlice of a Service, for the port with this name.
     pub(crate) fn endpoints(&mut self, service: &str, port: &str, pods: &[Endpoint<'_>]) {
         self.endpoints_at(service, port, 8080, pods);
     }
@@ -199,11 +202,12 @@ impl Cluster {
             "endpoints": endpoints,
             "ports": [{"name": port, "port": number}],
         });
+
         let slice = Slice::of(&serde_json::from_value(slice).unwrap());
         self.view.slices.set(ObjectKey::new("default", service), slice);
     }
 
-    /// A ConfigMap, `NAMESPACE/NAME`.
+    /// Sets the ConfigMap `NAMESPACE/NAME`.
     pub(crate) fn config_map(&mut self, name: &str, data: &[(&str, &str)]) {
         let data = data
             .iter()
@@ -236,8 +240,8 @@ impl Cluster {
             .set(ObjectKey::new("default", name), Some(Secret::of(&secret)));
     }
 
-    /// An Ingress in the namespace `default`, younger than the previous ones. Annotations of ingress-nginx
-    /// go without their prefix.
+    /// Adds an Ingress in the namespace `default` that is younger than the previous ones. Annotations of
+    /// ingress-nginx are given without their prefix.
     pub(crate) fn ingress(&mut self, name: &str, annotations: &[(&str, &str)], rules: &[Rule<'_>]) {
         self.ingress_with(name, annotations, rules, json!({}));
     }
@@ -274,6 +278,7 @@ impl Cluster {
             },
             "spec": spec,
         });
+
         let ingress = Ingress::of(&serde_json::from_value(object).unwrap());
         self.view
             .ingresses
@@ -379,6 +384,7 @@ impl<'c> Get<'c> {
         if let Some(response) = found.refuse_source(request.client) {
             return Err(response);
         }
+
         let chosen = found.backend(&request, self.random)?;
         Ok((found, chosen.backend.service.name.clone()))
     }

@@ -35,7 +35,7 @@ fn a_request_reaches_the_pod_and_a_change_the_next_request() {
         assert!(response.body.contains("\nx-forwarded-for: 127.0.0.1\n"));
         assert!(response.body.contains("\nhost: w.test\n"));
 
-        // On an open connection too.
+        // A change also applies to the next request on an open connection.
         let mut stream = w.connect();
         assert_eq!(get_on(&mut stream).pod_name(), "a");
 
@@ -50,6 +50,7 @@ fn passwords_are_asked_for_and_not_forwarded() {
     world(|w| {
         w.cluster.secret("file", &[("auth", "# staff\nu:{PLAIN}p\n")]);
         w.cluster.secret("map", &[("u", "{PLAIN}p")]);
+
         for annotations in [
             &[
                 ("auth-type", "basic"),
@@ -191,7 +192,7 @@ fn a_slow_backend_is_a_timeout() {
 #[test]
 fn other_endpoints_are_tried() {
     world(|w| {
-        // Nothing listens at the second one.
+        // Nothing listens at the second endpoint.
         w.cluster
             .endpoints("a", "http", &[ready("10.244.0.1"), ready("10.244.0.3")]);
         w.serve(&[]);
@@ -206,7 +207,8 @@ fn other_endpoints_are_tried() {
         w.apply();
         assert_eq!(w.get("/").status, 502);
 
-        // It accepts requests and closes the connection: a POST may have had an effect.
+        // The second endpoint accepts requests and closes the connection. A POST may have had an effect, so
+        // it is not retried.
         pod(C, |_| String::new());
         w.cluster
             .endpoints("a", "http", &[ready("10.244.0.1"), ready("10.244.0.3")]);

@@ -37,6 +37,7 @@ fn config_maps_have_headers_for_all_ingresses() {
     ];
     let mut cluster = cluster_with(&options, &[]);
     cluster.config_map("ingress-nginx/out", &[("X-Out", "1")]);
+
     cluster.config_map("ingress-nginx/in", &[("X-In", "$host")]);
 
     let desired = cluster.desired();
@@ -340,6 +341,7 @@ fn the_options_are_the_defaults_for_timeouts_retries_and_limits() {
 
         w.cluster
             .endpoints("a", "http", &[ready("10.244.0.1"), ready("10.244.0.3")]);
+
         for (next, failures) in [("error timeout", 2), ("error http_500", 0)] {
             w.cluster.config_map(CONTROLLER, &[("proxy-next-upstream", next)]);
             w.serve(&[]);
@@ -439,6 +441,7 @@ fn the_class_of_a_second_installation_is_served_only_on_request() {
         metadata["name"] = name.into();
         let object = json!({"metadata": metadata, "spec": {"controller": controller}});
         let class = Class::of(&serde_json::from_value(object.clone()).unwrap());
+
         let mut cluster = Cluster::new();
         cluster.view.classes.set(ObjectKey::new("", name), Some(class));
         cluster.ingress_with("w", &[], ROOT, json!({"ingressClassName": name}));
@@ -507,6 +510,7 @@ fn options_that_are_served_in_part_are_named() {
         let cluster = cluster_with(&[(option, value)], &[]);
         let finding = cluster.view.defaults.findings[0].to_string();
         assert!(finding.starts_with(&format!("{option}: {effect}")), "{finding}");
+
         assert!(
             Get::new(&cluster.desired(), "http://w.test/")
                 .response_headers(200)

@@ -106,6 +106,7 @@ fn apply(cluster: &mut Cluster, event: Event) -> Changes {
             cluster.ingress_with(&key.name, annotations, &rules, spec(number));
             Changes::of_ingresses([Update { key, old }])
         }
+
         Event::DeleteIngress(number) => {
             let key = ingress_key(number);
             let old = cluster.view.ingresses.get(&key).cloned();
@@ -113,15 +114,18 @@ fn apply(cluster: &mut Cluster, event: Event) -> Changes {
             cluster.view.ingresses.set(key.clone(), None);
             Changes::of_ingresses([Update { key, old }])
         }
+
         Event::SetEndpoints { service, count } => {
             let port = if service == "a" { "http" } else { "" };
             cluster.endpoints(service, port, &PODS.map(ready)[..count]);
             Changes::of_services([ObjectKey::new("default", service)])
         }
+
         Event::SetSecret => {
             cluster.secret("users", &[("auth", "u:{SHA}x")]);
             Changes::of_secret(secret)
         }
+
         Event::DeleteSecret => {
             cluster.view.secrets.set(secret.clone(), None);
             Changes::of_secret(secret)
@@ -144,10 +148,12 @@ fn reachable_endpoints(desired: &Desired) -> Vec<SocketAddr> {
         Name::Serves(host) => &host.routes[..],
         Name::AliasOf(_) | Name::RedirectsTo(_) => &[],
     });
+
     let backends = routes.flat_map(|route| {
         let canaries = route.canaries.iter().map(|canary| &canary.backend);
         canaries.chain(&route.default_backend).chain([&route.backend])
     });
+
     let endpoints = backends.filter_map(|backend| match &backend.endpoints {
         Ok(Endpoints::Addresses(addresses)) => Some(addresses.clone()),
         _ => None,
@@ -174,6 +180,7 @@ proptest! {
             prop_assert_eq!(&incremental.table.fallback, &rebuilt.table.fallback);
             prop_assert_eq!(&incremental.table.passthrough, &rebuilt.table.passthrough);
             prop_assert_eq!(&incremental.problems, &rebuilt.problems);
+
             for endpoint in reachable_endpoints(&rebuilt) {
                 prop_assert!(incremental.table.endpoints.contains(&endpoint), "{}", endpoint);
             }

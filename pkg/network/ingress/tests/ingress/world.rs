@@ -22,9 +22,9 @@ use crate::outcome::{Outcome, redirect_to, served_by};
 /// The pods of the Services `a` and `b`.
 pub(crate) const A: &str = "10.244.0.1:8080";
 pub(crate) const B: &str = "10.244.0.2:8080";
-/// For another pod.
+/// The address of another pod.
 pub(crate) const C: &str = "10.244.0.3:8080";
-/// Not a pod: an authentication service.
+/// The address of an authentication service, which is not a pod.
 pub(crate) const AUTH: &str = "10.244.0.9:8080";
 
 /// Denies connections to selected endpoints, as NetworkPolicies would.
@@ -64,12 +64,14 @@ pub(crate) fn world(test: impl FnOnce(&mut World) + Send) {
         .run(|| {
             let mut rt = Rtnl::open().unwrap();
             rt.set_loopback_up().unwrap();
+
             let link = rt.link("lo").unwrap().unwrap().index;
             rt.replace_address(Address {
                 link,
                 net: "10.244.0.1/24".parse().unwrap(),
             })
             .unwrap();
+
             for host in ["2", "3", "9"] {
                 rt.replace_address(Address {
                     link,
@@ -94,6 +96,7 @@ pub(crate) fn world(test: impl FnOnce(&mut World) + Send) {
             let server = Server::start(config).unwrap();
             let listeners = [Scheme::Http, Scheme::Https]
                 .map(|scheme| server.listen(([127, 0, 0, 1], 0).into(), scheme).unwrap());
+
             let mut world = World {
                 cluster: Cluster::new(),
                 policy,
@@ -102,8 +105,10 @@ pub(crate) fn world(test: impl FnOnce(&mut World) + Send) {
                 https: listeners[1].address,
                 _listeners: listeners,
             };
+
             pod(A, echo("a"));
             pod(B, echo("b"));
+
             test(&mut world);
         })
         .unwrap();
@@ -143,6 +148,7 @@ pub(crate) fn ok(body: &str) -> String {
 pub(crate) fn pod(address: &str, respond: impl Fn(&ReceivedRequest) -> String + Send + Sync + 'static) {
     let listener = TcpListener::bind(address).unwrap();
     let respond = Arc::new(respond);
+
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let stream = stream.unwrap();
@@ -178,11 +184,13 @@ pub(crate) fn receive(reader: &mut impl BufRead) -> Option<ReceivedRequest> {
     let mut head = String::new();
     let mut length = 0;
     let mut chunked = false;
+
     loop {
         let mut line = String::new();
         if reader.read_line(&mut line).ok()? == 0 {
             return None;
         }
+
         let line = line.trim_end().to_string();
         if line.is_empty() {
             break;
@@ -202,6 +210,7 @@ pub(crate) fn receive(reader: &mut impl BufRead) -> Option<ReceivedRequest> {
 
     let mut body = vec![0; length];
     reader.read_exact(&mut body).ok()?;
+
     while chunked {
         let mut size = String::new();
         reader.read_line(&mut size).ok()?;
@@ -247,7 +256,7 @@ impl World {
         Response::parse(&String::from_utf8_lossy(&response))
     }
 
-    /// `METHOD URI` to `w.test`, with more lines of the head.
+    /// Sends `METHOD URI` to `w.test`, with more lines of the head.
     pub(crate) fn send(&self, line: &str, headers: &str) -> Response {
         self.raw(&format!(
             "{line} HTTP/1.1\r\nHost: w.test\r\nConnection: close\r\n{headers}\r\n"
@@ -322,7 +331,7 @@ pub(crate) fn issue_certificate(host: &str) -> IssuedCertificate {
     issue_certificate_with_uris(host, &[])
 }
 
-/// The certificate also has these URIs.
+/// Like [`issue_certificate`], but the certificate also has these URIs.
 pub(crate) fn issue_certificate_with_uris(host: &str, uris: &[&str]) -> IssuedCertificate {
     let mut authority = rcgen::CertificateParams::default();
     authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);

@@ -1,4 +1,4 @@
-//! The responder of one link (RFC 6762). Pure: the caller passes the time and the messages.
+//! The responder of one link (RFC 6762). It does no I/O: the caller passes the time and the messages.
 //!
 //! A name is probed before it is used. If another host has it, the responder cannot choose another name as a
 //! host would: it stays silent, and probes again later. Several nodes may answer for a name, because
@@ -209,6 +209,7 @@ impl Responder {
                 .answers
                 .push(address_record(&question.name, LEGACY_TTL, address));
         }
+
         Some(reply)
     }
 }
@@ -290,7 +291,8 @@ impl NameState {
             response.answers.push(address_record(&name, ttl, *address));
         }
 
-        // The name itself, window 0, and a bitmap with A (type 1) and AAAA (type 28).
+        // The NSEC data consists of the name itself, window 0, and a bitmap with A (type 1) and AAAA (type
+        // 28).
         let labels = name
             .iter()
             .flat_map(|label| std::iter::once(label.len() as u8).chain(label.iter().copied()));
@@ -305,6 +307,7 @@ impl NameState {
         } else {
             vec![0, 0, 1, a]
         };
+
         let nsec = RData::Unknown {
             code: RecordType::NSEC,
             rdata: NULL::with(labels.chain(bitmap).collect()),
@@ -372,6 +375,7 @@ mod tests {
                 .flat_map(|responder| responder.poll(*now))
                 .collect();
             count += sent.len();
+
             for message in sent.iter().chain(injected) {
                 let message = Message::from_vec(&message.to_vec().unwrap()).unwrap();
                 for responder in &mut *responders {

@@ -42,10 +42,10 @@ pub(super) struct View {
 /// A Service that uses the nodes' addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Request {
-    /// Seconds since the epoch.
+    /// The creation time, in seconds since the epoch.
     created: i64,
     ports: BTreeSet<Port>,
-    /// `externalTrafficPolicy: Local`.
+    /// Whether the Service has `externalTrafficPolicy: Local`.
     is_local: bool,
     is_unconfined: bool,
 }
@@ -101,7 +101,8 @@ impl View {
         claims
     }
 
-    /// `None` until all objects are known. `published_grants` are the grants in the Node's annotation.
+    /// Returns `None` until all objects are known. `published_grants` are the grants in the Node's
+    /// annotation.
     pub(super) fn service_claims(&self, ledger: &Ledger, published_grants: &Grants) -> Option<Vec<Claim>> {
         let node = self.node.as_ref()?;
         if !self.node_ports.is_synced() || !self.local_slices.is_synced() {
@@ -129,6 +130,7 @@ impl View {
         let mut requests = Vec::new();
         for (key, request) in self.requests.iter() {
             let name = key.to_string();
+
             let before = if ledger.knows(Role::Services) {
                 entries.get(name.as_str()).map(|entry| &entry.held)
             } else {
@@ -138,7 +140,8 @@ impl View {
             requests.push(Candidate { name, request, held });
         }
 
-        // Services that already hold ports have priority within the limit. Then the oldest claims first.
+        // Services that already hold ports have priority within the limit. Of those that remain, the oldest
+        // claims first.
         requests.compact_sort_by_key(|candidate| (candidate.held.is_empty(), candidate.request.created));
         requests.truncate(SERVICES_MAX);
         requests.compact_sort_by_key(|candidate| (candidate.request.created, candidate.name.clone()));
@@ -148,6 +151,7 @@ impl View {
             .iter()
             .map(|candidate| count_node_ports(&candidate.held))
             .sum();
+
         let mut claims = Vec::new();
         for Candidate {
             name,
@@ -168,6 +172,7 @@ impl View {
             claim.is_unconfined = request.is_unconfined;
             claims.push(claim);
         }
+
         claims
     }
 
@@ -185,6 +190,7 @@ impl View {
             let Some(entry) = entries.get(name.as_str()) else {
                 continue;
             };
+
             let refusal = match &entry.refusal {
                 // Without a refusal, the controller reports that it is waiting for the node.
                 Some(Refusal::Starting) => None,
@@ -195,8 +201,10 @@ impl View {
                 }
                 None => None,
             };
+
             grants.insert(name, Grant::new(entry.held.clone(), refusal));
         }
+
         grants
     }
 
@@ -210,6 +218,7 @@ impl View {
             let Some(refusal) = &entry.refusal else {
                 continue;
             };
+
             let object = match &entry.claim.holder {
                 Holder::NodePort(name) => {
                     find(&self.node_ports, name).map(|(key, uid)| reference::<Service>(&key, uid))
@@ -217,10 +226,12 @@ impl View {
                 Holder::Pod(name) => find(&self.pods, name).map(|(key, uid)| reference::<Pod>(&key, uid)),
                 _ => None,
             };
+
             if let Some(object) = object {
                 waiting.push((object, refusal));
             }
         }
+
         waiting
     }
 }
@@ -331,6 +342,7 @@ fn node_ports(service: &Service) -> Option<ObjectPorts> {
             ports.insert((Port(number, port.protocol), Reach::All));
         }
     }
+
     if let Some(number) = service::health_check_node_port(service) {
         ports.insert((Port(number, Protocol::Tcp), Reach::All));
     }

@@ -122,6 +122,7 @@ impl VolumeDirectories {
         let mut queue = Queue::default();
         let mut failures = Backoff::default();
         queue.update(&pod_claims.borrow_and_update());
+
         loop {
             for pod_claim in queue.due_batch(Instant::now()) {
                 match self.prepare_claim(&pod_claim, events).await {
@@ -129,6 +130,7 @@ impl VolumeDirectories {
                     Ok(false) => queue.postpone(&pod_claim, Instant::now()),
                     Err(error) => {
                         queue.postpone(&pod_claim, Instant::now());
+
                         let reason = reason(&*error);
                         if failures.should_log(&reason) {
                             tracing::warn!(
@@ -197,6 +199,7 @@ impl VolumeDirectories {
             tracing::warn!("{message}");
             events.warning(pod.clone(), "VolumeRecreated", message);
         }
+
         if prepared.access == Access::OtherUsers {
             let message = format!(
                 "other users of the node can access the volume of claim {claim}: {parent} has another owner \
@@ -206,6 +209,7 @@ impl VolumeDirectories {
             tracing::warn!("{message}");
             events.warning(pod, "VolumeNotPrivate", message);
         }
+
         Ok(true)
     }
 

@@ -139,10 +139,11 @@ impl Prober {
         let id = rand::random();
         let (targets, receiver) = watch::channel(BTreeMap::new());
         let (sender, results) = mpsc::channel(16);
+
         let task = Task {
             udp: udp_without_fragmentation(from.address)?,
             v4: EchoSocket::open(false, id)?,
-            // Fails on a kernel without IPv6, which has no IPv6 peers.
+            // This fails on a kernel without IPv6, which has no IPv6 peers.
             v6: EchoSocket::open(true, id).ok(),
             ethtool: Ethtool::open()?,
             id,
@@ -208,6 +209,7 @@ impl Task {
     async fn run(mut self, mut targets: watch::Receiver<BTreeMap<String, Target>>) {
         loop {
             let due = self.due.first().map(|(at, _)| sleep_until(*at));
+
             tokio::select! {
                 changed = targets.changed() => {
                     if changed.is_err() {
@@ -314,6 +316,7 @@ impl Task {
                     search.end_round()
                 }
             };
+
             let pause = match step {
                 SearchProgress::Round(search) => {
                     self.send(&name, search);
@@ -351,7 +354,8 @@ impl Task {
                 },
             };
 
-            // There is no route, or the packet exceeds the MTU of this node's own link. Counts as no reply.
+            // There is no route, or the packet exceeds the MTU of this node's own link. That counts as no
+            // reply.
             if let Err(error) = sent {
                 tracing::debug!(peer = name, size, %error, "cannot send a probe");
             }
@@ -382,7 +386,7 @@ impl Task {
         if peer.reported != Some(outcome) {
             peer.reported = Some(outcome);
             let name = name.to_string();
-            // Fails if the role has stopped.
+            // Sending fails if the role has stopped.
             _ = self.results.send(ProbeResult::PathMtu { name, mtu }).await;
         }
 
@@ -405,6 +409,7 @@ impl Task {
             .filter(|addresses| addresses.local == own)
             .map(|addresses| addresses.remote)
             .collect();
+
         let result = checksum_offload::test(&self.ethtool, own, &peers).await;
 
         self.checksum_tests_left -= 1;

@@ -86,6 +86,7 @@ fn applied(plan: &Plan, observed: &Observed) -> Observed {
                 next.link = None;
                 next.entries.retain(|e| !e.is_over_vxlan());
             }
+
             Operation::AddLink(link) => {
                 assert!(next.link.is_none(), "the name is free");
                 next.link = Some(ObservedLink {
@@ -96,12 +97,14 @@ fn applied(plan: &Plan, observed: &Observed) -> Observed {
                     has_checksum_offload: true,
                 });
             }
+
             Operation::ChangeLink { mac, mtu } => {
                 let link = next.link.as_mut().unwrap();
                 link.mac = Some(*mac);
                 link.mtu = *mtu;
                 link.up = true;
             }
+
             Operation::DisableChecksumOffload => next.link.as_mut().unwrap().has_checksum_offload = false,
 
             Operation::DeleteUnexpectedRoute(route) => next.unexpected_routes.retain(|r| r.route != *route),
@@ -131,6 +134,7 @@ fn applied(plan: &Plan, observed: &Observed) -> Observed {
                 next.masquerade = Some(masquerade.clone());
                 next.nodes.clear();
             }
+
             Operation::Nodes { added, removed } => {
                 for address in removed {
                     assert!(next.nodes.remove(address), "{address} is there");
@@ -140,6 +144,7 @@ fn applied(plan: &Plan, observed: &Observed) -> Observed {
             Operation::SharedFilter(filter) => next.shared_filter = Some(filter.clone()),
         }
     }
+
     next
 }
 
@@ -165,6 +170,7 @@ fn a_node_among_two_from_nothing() {
          node addresses: add 172.30.0.12\n\
          accept 10.244.0.0/16 in iptables' table filter\n"
     );
+
     let after = applied(&plan, &Observed::default());
     assert!(super::plan(&desired, &after).is_empty());
 }
@@ -190,6 +196,7 @@ fn changes_of_one_peer_affect_no_other() {
         "set fdb 06:80:a9:3d:2e:9b dst 172.30.0.22 dev svcnet.1\n\
          node addresses: add 172.30.0.22 delete 172.30.0.12\n"
     );
+
     let deleted = desired.update_node(&config(), &mut view, &facts, "n2", None);
     assert_eq!(
         deleted.to_string(),
@@ -287,6 +294,7 @@ fn another_service_range_than_the_clusters_is_reported() {
 fn a_route_of_another_program_into_a_nodes_pods_is_reported() {
     let n2 = net("172.30.0.12", &["10.244.2.0/24"]);
     let mut facts = facts(false);
+
     for (destination, conflicts) in [
         ("10.244.2.128/25", true),
         ("10.244.2.0/24", false),
@@ -420,6 +428,7 @@ fn corrupted_checksums_are_not_offloaded() {
         plan_text.contains("change link svcnet.1 tx-checksumming off"),
         "{plan_text}"
     );
+
     let after = applied(&plan(&desired, &Observed::default()), &Observed::default());
     assert!(plan(&desired, &after).is_empty());
 

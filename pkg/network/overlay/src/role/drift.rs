@@ -57,9 +57,11 @@ impl Overlay {
         match event {
             Event::Lost | Event::Address(..) => true,
             Event::LocalDeleted(_) => false,
+
             Event::Link(_, link) => {
                 OWN_LINKS.contains(&link.name.as_str()) || link.name == facts.underlay.name
             }
+
             Event::Neighbour(_, link, _, _) if Some(*link) != links.vxlan => false,
             Event::Neighbour(ChangeKind::Set, _, address, Some(mac)) => {
                 let entry = Entry::Neighbour {
@@ -69,6 +71,7 @@ impl Overlay {
                 contradicts(desired, ChangeKind::Set, entry)
             }
             Event::Neighbour(_, _, address, _) => desired.entries.contains_key(&Key::Neighbour(*address)),
+
             Event::Fdb(change, fdb) => {
                 let entry = Entry::Fdb {
                     mac: MacAddr::new(fdb.mac),
@@ -76,6 +79,7 @@ impl Overlay {
                 };
                 Some(fdb.link) == links.vxlan && contradicts(desired, *change, entry)
             }
+
             Event::Route(change, route) => {
                 let is_set = *change == ChangeKind::Set;
                 let changes_on_link_peers = matches!(self.config.mode, Mode::Direct | Mode::Auto)

@@ -15,7 +15,8 @@ use crate::status::OverlayStatus;
 use crate::view::NodeNet;
 use crate::wireguard::Mesh;
 
-/// Checks before warning. At one check per second, this gives the node time to update its Node.
+/// The number of checks before a warning. At one check per second, this gives the node time to update its
+/// Node.
 const UNLISTED_CHECKS: u8 = 10;
 
 impl Overlay {
@@ -25,6 +26,7 @@ impl Overlay {
         let Some(SyncedState { facts, desired, .. }) = &self.current else {
             return;
         };
+
         let is_guarded = desired.link.is_none() || desired.masquerade.guard.is_some();
         self.unlisted_checks = if is_guarded {
             0
@@ -151,6 +153,7 @@ impl Overlay {
         {
             tracing::warn!(reason, "this node's address ranges do not match the cluster's");
         }
+
         #[expect(clippy::cast_precision_loss, reason = "no cluster has 2^52 nodes")]
         metrics::gauge!("svcnet_overlay_peers").set(self.view.peers().count() as f64);
         self.probes.set_targets(targets);
@@ -160,6 +163,7 @@ impl Overlay {
     fn target(&self, facts: &Facts, name: &str, node: &NodeNet, entries: &[Entry]) -> Option<Target> {
         let own_address = facts.underlay.address;
         let mut neighbour = None;
+
         for entry in entries {
             match entry {
                 Entry::Route {
@@ -182,6 +186,7 @@ impl Overlay {
 
         let to = neighbour?;
         let (mac, peer) = tunnel(&self.config, &self.view, facts, name, node).ok()?;
+
         let from = self
             .view
             .own()?

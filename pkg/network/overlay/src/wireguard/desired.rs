@@ -64,6 +64,7 @@ pub(super) fn desired(cluster: &Cluster, states: &States) -> Desired {
         .filter_map(|state| state.direct.endpoint)
         .map(|endpoint| endpoint.ip())
         .collect();
+
     for (name, member) in &cluster.peers {
         let Some(state) = states.get(name) else { continue };
         let peer = Peer {
@@ -83,6 +84,7 @@ pub(super) fn desired(cluster: &Cluster, states: &States) -> Desired {
             continue;
         };
         desired.transports.insert(name.clone(), transport);
+
         match transport {
             Transport::Wireguard(channel) => desired.add_routes(&peer, channel, &networks, &endpoints),
             Transport::Unencrypted => {
@@ -118,12 +120,14 @@ pub(super) fn ambiguous_addresses(cluster: &Cluster, states: &States) -> BTreeSe
             member,
             state,
         };
+
         found.extend(
             cluster
                 .unique_addresses(member)
                 .filter(|address| peer.is_ambiguous(*address)),
         );
     }
+
     found
 }
 
@@ -171,6 +175,7 @@ pub(super) fn clients(cluster: &Cluster) -> BTreeMap<&str, Vec<&VpnClient>> {
         }
         valid.insert(*name, clients);
     }
+
     valid
 }
 
@@ -302,6 +307,7 @@ impl Peer<'_> {
             .channel(channel)
             .path_mtu
             .unwrap_or(channel_mtu(self.cluster, channel));
+
         let is_flannels_ipv6 = self.member.flannel.is_some() && to.addr().is_ipv6();
         let channel = if is_flannels_ipv6 {
             Channel::Relayed
@@ -370,6 +376,7 @@ impl Desired {
             return;
         };
         self.add_device(cluster, Channel::Vpn, &[]);
+
         for client in clients {
             let networks: Vec<IpNet> = client.addresses.iter().copied().map(IpNet::from).collect();
             self.insert(
@@ -378,6 +385,7 @@ impl Desired {
                 Endpoint::Initial(None),
                 networks.iter().copied().collect(),
             );
+
             let routes = networks
                 .iter()
                 .filter_map(|net| route(cluster, *net, Channel::Vpn, None));
@@ -444,6 +452,7 @@ impl Desired {
                     of_family(networks, Family::Ip).collect(),
                 );
             }
+
             if let Some(address) = member.flannel.and_then(|flannel| flannel.v6) {
                 let endpoint = (address, Channel::Relayed.port(cluster.host.settings.port)).into();
                 let allowed = of_family(networks, Family::Ip6).collect();
@@ -458,6 +467,7 @@ impl Desired {
             initial,
             peer.allowed_ips(networks, AddressKind::Direct),
         );
+
         if cluster.relay_to(name).is_some()
             && let Some(transit) = member.tunnel_address(AddressKind::Transit)
         {
@@ -475,6 +485,7 @@ impl Desired {
             cluster.relay_to(name)
         };
         let key = next.and_then(|next| cluster.key(next));
+
         let direct = self.devices.entry(Channel::Direct).or_default();
         if let Some(next) = key.and_then(|key| direct.peers.get_mut(&key))
             && let Some(transit) = member.tunnel_address(AddressKind::Transit)
@@ -497,6 +508,7 @@ impl Desired {
                 self.tunnels.routes.insert(to, route);
             }
         }
+
         if peer.member.announced.is_none() {
             return;
         }

@@ -53,11 +53,13 @@ pub(super) fn own_port(cluster: &Cluster, current: Option<u16>) -> u16 {
             taken.insert(port);
         }
     }
+
     must_move |= current == configured
         && !taken.is_empty()
         && cluster
             .public_endpoints(&host.name)
             .any(|seen| seen.port() != current);
+
     if !must_move {
         return current;
     }
@@ -82,6 +84,7 @@ pub(super) fn candidates(cluster: &Cluster, name: &str, member: &Member) -> Vec<
     let own = std::iter::once(&announced.address)
         .chain(&member.addresses)
         .map(|address| SocketAddr::new(*address, announced.port));
+
     let mut all: Vec<SocketAddr> = own
         .clone()
         .filter(|endpoint| host.is_on_link(endpoint.ip()))
@@ -109,6 +112,7 @@ pub(super) fn candidates(cluster: &Cluster, name: &str, member: &Member) -> Vec<
                 .map(|address| SocketAddr::new(*address, announced.port)),
         );
     }
+
     all.extend(own.filter(|endpoint| !is_behind_nat(cluster, name, endpoint.ip())));
 
     let mut candidates = Vec::new();

@@ -192,6 +192,7 @@ pub(super) fn peer(
         round_trip_microseconds: None,
         cause: cause.map(|cause| cause.to_string()),
     };
+
     if matches!(status.path, Path::Direct { .. } | Path::Relayed { .. }) {
         status.mtu = Some(used.path_mtu.unwrap_or(channel_mtu(cluster, channel)));
         status.loss_percent = used.loss_percent();
@@ -213,6 +214,7 @@ fn cause(cluster: &Cluster, key: PublicKey, name: &str, member: &Member, state: 
     if cluster.own.key() != Some(key) {
         return Cause::OwnKeyUnknown;
     }
+
     if state.direct.has_session() || state.relayed.has_session() {
         return Cause::DroppedInTunnel;
     }
@@ -240,6 +242,7 @@ fn cause(cluster: &Cluster, key: PublicKey, name: &str, member: &Member, state: 
         let tried = state.direct.candidates().to_vec();
         return Cause::FirstAttempts { tried };
     }
+
     direct_path_cause(cluster, name, &state.direct)
 }
 
@@ -256,6 +259,7 @@ fn direct_path_cause(cluster: &Cluster, name: &str, direct: &ChannelState) -> Ca
             port: host.settings.port,
         };
     }
+
     if is_relay || host.settings.is_relay || cluster.is_at_same_site(name) {
         return Cause::PortBlocked { tried };
     }

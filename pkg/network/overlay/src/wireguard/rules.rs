@@ -53,6 +53,7 @@ fn ruleset(
         .of_family(source.is_ipv6())
         .filter(|all| all.contains(&source))
         .unwrap_or(pods.net());
+
     let mut own = vec![pods.net()];
     own.extend(of_family(clients, family));
 
@@ -66,6 +67,7 @@ fn ruleset(
     let mut ruleset = Ruleset::new(Table::new(family, TABLE), "svcnet overlay")
         .chain(postrouting)
         .chain(Chain::regular(TUNNEL));
+
     for rule in translations(&own, all, source) {
         ruleset = ruleset.rule(rule);
     }
@@ -92,6 +94,7 @@ fn translations(own: &[IpNet], all: IpNet, source: IpAddr) -> Vec<Rule> {
                 .comment("within the cluster"),
         );
     }
+
     for link in [WIREGUARD_NAME, RELAYED_NAME, VXLAN_NAME] {
         rules.push(
             Rule::new(POSTROUTING)
@@ -100,6 +103,7 @@ fn translations(own: &[IpNet], all: IpNet, source: IpAddr) -> Vec<Rule> {
                 .comment("to another node"),
         );
     }
+
     for &net in own {
         for rule in [
             Rule::new(POSTROUTING).saddr(net),

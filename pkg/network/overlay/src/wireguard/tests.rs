@@ -1,4 +1,4 @@
-//! The pure parts together, on a server `n1` with nodes `n2` and `n3` at home and `n4` in a shop.
+//! Tests the pure parts together, on a server `n1` with nodes `n2` and `n3` at home and `n4` in a shop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -83,6 +83,7 @@ fn cluster(name: &str, members: &Members) -> Cluster {
     let mut peers = members.clone();
     let own = peers.remove(name).unwrap();
     let network = IpNet::new(own.addresses[0], 24).unwrap().trunc();
+
     let host = Host {
         name: name.to_string(),
         settings: Settings {
@@ -99,6 +100,7 @@ fn cluster(name: &str, members: &Members) -> Cluster {
         cluster_cidr: parse("10.244.0.0/16"),
         mtu: 1420,
     };
+
     Cluster::new(host, own, peers)
 }
 
@@ -109,7 +111,7 @@ fn lose_probes(channel: &mut ChannelState, probes: u32) {
     }
 }
 
-/// The direct channels respond, except those of `silent`.
+/// Returns states in which the direct channels respond, except those of `silent`.
 fn states(cluster: &Cluster, silent: &[&str]) -> States {
     let mut states = States::new();
     for (name, member) in &cluster.peers {
@@ -292,6 +294,7 @@ fn clients_cannot_take_addresses_of_pods_or_of_other_networks() {
         .zip(addresses)
         .map(|(number, address)| client(number, address))
         .collect();
+
     let cluster = cluster("n1", &members);
 
     assert_eq!(
@@ -471,7 +474,7 @@ fn a_silent_channel_tries_each_endpoint_and_forgets_the_clock_of_a_restarted_pee
     assert_eq!(attempts(&mut state, 6), [restart(first), retry(second)]);
 }
 
-/// A device, with WireGuard's rule that a network has one peer.
+/// Applies a change to a device, with WireGuard's rule that a network has one peer.
 fn apply(device: &mut Device, change: &Change) {
     match change {
         Change::RemovePeer(key) => device.peers.retain(|peer| peer.key != *key),
@@ -482,6 +485,7 @@ fn apply(device: &mut Device, change: &Change) {
                     ..Peer::default()
                 });
             }
+
             for peer in &mut device.peers {
                 peer.allowed.retain(|net| !change.allowed.contains(net));
                 if peer.key == change.key {
@@ -542,6 +546,7 @@ proptest! {
         let desired_networks: BTreeSet<IpNet> =
             after.peers.values().flat_map(|peer| peer.allowed.clone()).collect();
         let kept = &networks(&device) & &desired_networks;
+
         for change in plan(&after, &device) {
             apply(&mut device, &change);
             prop_assert!(networks(&device).is_superset(&kept));

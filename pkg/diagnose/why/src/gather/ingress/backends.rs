@@ -74,6 +74,7 @@ impl Collector<'_> {
         let mut outcome = self
             .check_backend(&context, &resolution.endpoints, broken, &mut report.checks)
             .await;
+
         let mut alternatives = Vec::new();
         let mut refusal = None;
         for other in resolution.other_backends.iter().take(OTHER_BACKENDS_MAX) {
@@ -130,6 +131,7 @@ impl Collector<'_> {
             nodes,
             policies,
         } = *context;
+
         let mut endpoints = Vec::new();
         let mut denial = None;
         for at in addresses {
@@ -152,6 +154,7 @@ impl Collector<'_> {
             .flat_map(|node| endpoints.iter().map(move |endpoint| (*node, endpoint)))
             .take(ENDPOINTS_MAX)
             .collect();
+
         let simulations = pairs
             .iter()
             .map(|(node, endpoint)| self.simulate_backend(cluster, node, endpoint));
@@ -210,11 +213,12 @@ impl Collector<'_> {
             end.reason.text += "; connections that the ingress has kept open still work";
             end.reason = end.reason.clone().mark_suspected();
         }
+
         round_trip
     }
 
-    /// The recent responses of the ingresses for the route. A successful query also shows that they are
-    /// running.
+    /// Checks the responses that the ingresses have recently sent for the route. A successful query also
+    /// shows that they are running.
     async fn check_recent_responses(&self, nodes: &BTreeSet<&str>, resolution: &Resolution) -> Vec<Check> {
         let requests = nodes
             .iter()
@@ -257,6 +261,7 @@ impl Collector<'_> {
                 reason.hint("--probe sends a new request; svcnet ingress log shows client requests"),
             )
         });
+
         checks
     }
 }

@@ -40,8 +40,8 @@ struct DefaultCertificate {
 }
 
 impl Collector<'_> {
-    /// Adds the step to a report whose endpoints are the ingresses of nodes. Returns why clients reject the
-    /// connection, marked as suspected unless `is_certain`.
+    /// Adds the certificate check to a report whose endpoints are the ingresses of nodes. Returns why clients
+    /// reject the connection, marked as suspected unless `is_certain`.
     pub(super) async fn check_certificate(
         &self,
         host: &str,
@@ -65,16 +65,19 @@ impl Collector<'_> {
                 );
                 results.push(Err(reason.hint(HINT)));
             }
+
             // The names of an assumed Secret are unknown.
             ServedCertificate::ForOtherHosts(names) if !resolution.assumes_secrets => {
                 results.push(mismatch(&host, "certificate", names));
             }
+
             ServedCertificate::Default => {
                 let nodes: BTreeSet<&str> = endpoints
                     .iter()
                     .filter_map(|ingress| ingress.node.as_deref())
                     .take(ENDPOINTS_MAX)
                     .collect();
+
                 for node in nodes {
                     results.push(match self.status(node).await {
                         Ok(status) => {
@@ -85,6 +88,7 @@ impl Collector<'_> {
                     });
                 }
             }
+
             _ => {}
         }
 
@@ -142,6 +146,7 @@ fn mismatch(host: &str, what: &str, names: &[String]) -> Result<Check, Reason> {
         let text = format!("whether the {what} is for the address {host} is not checked");
         return Ok(Check::not_checked(Stage::Ingress, text));
     }
+
     let text = format!("{host} gets the {what} for {}, which clients reject", list(names));
     Err(reason!(CertificateMismatch, {host, names}, "{text}").hint(HINT))
 }

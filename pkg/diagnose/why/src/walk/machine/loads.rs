@@ -27,6 +27,7 @@ impl Interpreter<'_> {
                 let bytes = (start..).take(length.min(super::REGISTER_BYTES));
                 bytes.map(|index| header.get(index).copied().flatten()).collect()
             }
+
             Load::Meta => {
                 let key = attributes.number(NFTA_META_KEY)?;
                 // In the bridge family, the links are ports.
@@ -34,6 +35,7 @@ impl Interpreter<'_> {
                     && (NFT_META_IIF..=NFT_META_OIFTYPE).contains(&key);
                 known_or_unknown(if is_port { None } else { meta(skb, key) })
             }
+
             Load::Conntrack => match (attributes.number(NFTA_CT_KEY)?, skb.ct_state) {
                 (NFT_CT_STATE, ct_state) => known(&connection_state(ct_state).to_ne_bytes()),
                 (_, ConntrackState::Invalid | ConntrackState::Untracked) => return Some(Step::Break),
@@ -75,6 +77,7 @@ impl Interpreter<'_> {
                 };
                 Some(kind.to_ne_bytes().to_vec())
             }
+
             // Reverse path filters use this result. Packets on loopback always pass them.
             Some(NFT_FIB_RESULT_OIF) => {
                 let found = match (in_link, hop) {
@@ -91,8 +94,10 @@ impl Interpreter<'_> {
                     _ => vec![u8::from(found.is_some())],
                 })
             }
+
             _ => None,
         };
+
         self.store(attributes.number(NFTA_FIB_DREG), &known_or_unknown(value))
             .context("the expression fib has an unknown form")
     }
@@ -110,20 +115,24 @@ fn header(packet: &Packet, base: u32) -> Bytes {
     let mut header = vec![None; 40];
     match base {
         NFT_PAYLOAD_LL_HEADER => write_bytes(&mut header, 12, &ether_type(packet)),
+
         NFT_PAYLOAD_NETWORK_HEADER => {
             let fields = address_fields(packet);
             write_bytes(&mut header, fields.source, &octets(packet.from.ip()));
             write_bytes(&mut header, fields.destination, &octets(packet.to.ip()));
+
             if packet.to.is_ipv6() {
                 write_bytes(&mut header, 0, &[0x60]);
                 write_bytes(&mut header, 6, &[packet.protocol]);
             } else {
-                // Version and header length, TOS; "don't fragment" without an offset.
+                // These fields are the version and header length, the TOS, and "don't fragment" without an
+                // offset.
                 write_bytes(&mut header, 0, &[0x45, 0]);
                 write_bytes(&mut header, 6, &[0x40, 0]);
                 write_bytes(&mut header, 9, &[packet.protocol]);
             }
         }
+
         NFT_PAYLOAD_TRANSPORT_HEADER => {
             write_bytes(&mut header, 0, &packet.from.port().to_be_bytes());
             write_bytes(&mut header, 2, &packet.to.port().to_be_bytes());
@@ -131,6 +140,7 @@ fn header(packet: &Packet, base: u32) -> Bytes {
                 write_bytes(&mut header, 13, &[tcp_flags(packet)]);
             }
         }
+
         _ => {}
     }
 
@@ -230,6 +240,7 @@ fn conntrack_value(ct_state: ConntrackState, key: u32, use_reply_tuple: bool) ->
             if entry.has_dnat() {
                 status |= DST_NAT;
             }
+
             status.to_ne_bytes().to_vec()
         }
         NFT_CT_MARK => entry.mark.to_ne_bytes().to_vec(),

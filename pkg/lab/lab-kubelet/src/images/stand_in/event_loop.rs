@@ -157,12 +157,14 @@ pub(super) fn run(mut sockets: Sockets, protocol: &mut dyn Protocol) -> io::Resu
 
     // Most of the code that ran so far is not needed for serving.
     memory::drop_code_pages();
+
     loop {
         let timeout = if connections.is_empty() {
             None
         } else {
             Some(IDLE_TIMEOUT)
         };
+
         match poll.poll(&mut events, timeout) {
             Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
             _ => {}
@@ -272,6 +274,7 @@ fn canonical(address: SocketAddr) -> SocketAddr {
 fn receive(socket: &UdpSocket, protocol: &mut dyn Protocol) {
     let mut datagram = [0; 2048];
     let Ok(server) = socket.local_addr() else { return };
+
     loop {
         match socket.recv_from(&mut datagram) {
             Ok((length, client)) => {
@@ -331,6 +334,7 @@ impl Connection {
                     if self.input.len() > INPUT_MAX {
                         return Ok(false);
                     }
+
                     match self.receive() {
                         Ok(0) => return Ok(false),
                         Ok(_) => {}
@@ -412,6 +416,7 @@ mod tests {
 
     fn exchange(stream: &mut TcpStream, request: &str, end: &str) -> String {
         stream.write_all(request.as_bytes()).unwrap();
+
         let mut response = String::new();
         let mut chunk = [0; 4096];
         while !response.contains(end) {
@@ -428,7 +433,7 @@ mod tests {
         let mut stream = TcpStream::connect(address).unwrap();
         for (request, response) in [
             ("GET /a HTTP/1.1\r\n\r\n", "GET /a -no body in request-."),
-            // Two at once.
+            // The client sends two requests at once.
             (
                 "GET /b HTTP/1.1\r\n\r\nGET /c HTTP/1.1\r\n\r\n",
                 "GET /c -no body in request-.",
@@ -486,7 +491,7 @@ mod tests {
     #[tokio::test]
     async fn one_port_passes_http_https_and_grpc_probes() {
         let address = start_protocol(AnyProtocol::new("hi")).tcp;
-        // More than the limit of threads, which must be released.
+        // The probes outnumber the limit of threads, so each must release its thread.
         for _ in 0..40 {
             crate::pod::handler::check_health(address, "").await.unwrap();
         }

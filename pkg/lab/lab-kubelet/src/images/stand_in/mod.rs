@@ -35,7 +35,7 @@ use self::redis::Redis;
 use self::site::{Server, Site};
 use self::threaded::AnyProtocol;
 
-/// `arguments` follow `stand-in`.
+/// Runs the command. `arguments` are the words after `stand-in`.
 pub fn main(arguments: &[String]) -> ExitCode {
     match run(arguments) {
         Ok(()) => ExitCode::SUCCESS,
@@ -54,6 +54,7 @@ fn run(arguments: &[String]) -> anyhow::Result<()> {
     let flags = Flags(arguments);
     match kind.as_str() {
         "nginx" => nginx(&flags),
+
         "httpd" => {
             let site = Site::new(
                 "Apache (svcnet stand-in)",
@@ -61,7 +62,9 @@ fn run(arguments: &[String]) -> anyhow::Result<()> {
             );
             serve(&[80], &[], site)
         }
+
         "answer" => serve_template(arguments),
+
         "http-echo" => {
             let text = flags
                 .last("text")
@@ -71,6 +74,7 @@ fn run(arguments: &[String]) -> anyhow::Result<()> {
                 .context("-text is missing, and the variable ECHO_TEXT is empty")?;
             serve(&flags.ports("listen", &[5678])?, &[], TextHandler::text(&text))
         }
+
         "whoami" => {
             let port = std::env::var("WHOAMI_PORT_NUMBER")
                 .ok()
@@ -79,24 +83,29 @@ fn run(arguments: &[String]) -> anyhow::Result<()> {
                 .last("name")
                 .map(str::to_string)
                 .or_else(|| std::env::var("WHOAMI_NAME").ok());
+
             serve(
                 &flags.ports("port", &[port.unwrap_or(80)])?,
                 &[],
                 TextHandler::whoami(name.as_deref()),
             )
         }
+
         "agnhost" => agnhost(&flags),
         "pause" => pause(),
+
         // The container's arguments follow the message. They are meant for another program.
         "skip" => Ok(writeln!(
             io::stdout(),
             "{}",
             arguments.first().map_or("", String::as_str)
         )?),
+
         "redis-server" => {
             let sockets = Sockets::listen(&flags.ports("port", &[6379])?, &[])?;
             Ok(event_loop::run(sockets, &mut Redis::default())?)
         }
+
         "redis-cli" => {
             let host = flags.last("h").unwrap_or("127.0.0.1");
             let port = flags.ports("p", &[6379])?[0];
@@ -115,6 +124,7 @@ fn run(arguments: &[String]) -> anyhow::Result<()> {
 
             redis::client(host, port, command)
         }
+
         other => bail!("unknown server kind {other:?}"),
     }
 }
@@ -160,6 +170,7 @@ fn nginx(flags: &Flags<'_>) -> anyhow::Result<()> {
             "stop" | "quit" => Signal::SIGTERM,
             other => bail!("unknown signal {other:?}: use reload, quit or stop"),
         };
+
         let pid = std::fs::read_to_string(NGINX_PID)
             .ok()
             .and_then(|pid| pid.trim().parse().ok())

@@ -101,6 +101,7 @@ fn server(block: &[Directive], inherited: &Rules) -> Option<Server> {
             );
             continue;
         }
+
         let port = address.rsplit_once(':').map_or(address, |(_, port)| port);
         // An address alone means port 80.
         ports.push(port.parse().unwrap_or(80));
@@ -128,6 +129,7 @@ fn rules(block: &[Directive], inherited: &Rules) -> Rules {
     for directive in block {
         let args = directive.args();
         let first = args.first().cloned().unwrap_or_default();
+
         match directive.name() {
             "root" => {
                 rules.root = first.into();
@@ -241,12 +243,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("conf.d")).unwrap();
         std::fs::write(dir.path().join("conf.d/site.conf"), text).unwrap();
+
         let main = dir.path().join("nginx.conf");
         std::fs::write(
             &main,
             "events {}\nhttp { include mime.types; include conf.d/*.conf; }",
         )
         .unwrap();
+
         read(&main).unwrap()
     }
 

@@ -138,9 +138,11 @@ fn parse(input: &[u8]) -> Result<Option<Parsed>, ProtocolError> {
         let Some((head, begin)) = line(input, end) else {
             return Ok(None);
         };
+
         let size = head.strip_prefix(b"$").ok_or(ProtocolError::ExpectedBulkString)?;
         let size = parse_length(size, WORD_MAX).ok_or(ProtocolError::InvalidWordLength)?;
         end = begin + size + 2;
+
         let Some(word) = input.get(begin..end) else {
             return Ok(None);
         };
@@ -181,7 +183,7 @@ struct Command {
 }
 
 impl Command {
-    /// None for an empty line.
+    /// Returns `None` for an empty line.
     fn new(words: Vec<Vec<u8>>) -> Option<Self> {
         let mut words = words.into_iter();
         Some(Self {
@@ -246,9 +248,12 @@ impl Redis {
                         removed += 1;
                     }
                 }
+
                 Frame::Integer(removed)
             }
+
             "EXISTS" => count(words.iter().filter(|key| self.live_entry(key).is_some())),
+
             "EXPIRE" => {
                 let time = expiry_time(command.integer(1)?, 1000)?;
                 match self.live_entry(command.word(0)?) {
@@ -259,6 +264,7 @@ impl Redis {
                     None => Frame::Integer(0),
                 }
             }
+
             "TTL" => match self.live_entry(command.word(0)?).map(|entry| entry.expires) {
                 None => Frame::Integer(-2),
                 Some(None) => Frame::Integer(-1),
@@ -267,17 +273,21 @@ impl Redis {
                     Frame::Integer(i64::try_from(remaining_ms.div_ceil(1000)).unwrap_or(i64::MAX))
                 }
             },
+
             "KEYS" => {
                 let pattern = command.word(0)?;
                 let mut keys: Vec<Vec<u8>> = self.entries.keys().cloned().collect();
                 keys.retain(|key| matches(pattern, key) && self.live_entry(key).is_some());
                 Frame::List(keys.into_iter().map(Frame::Text).collect())
             }
+
             "DBSIZE" => count(self.entries.keys()),
+
             "FLUSHALL" | "FLUSHDB" => {
                 self.entries.clear();
                 ok()
             }
+
             name => return Err(CommandError::Unknown(name.to_string())),
         })
     }
@@ -299,18 +309,22 @@ impl Redis {
         let list = self.list(key)?;
         match operation {
             ListOperation::PushBack => list.extend(command.arguments[1..].iter().cloned()),
+
             ListOperation::PushFront => {
                 for value in &command.arguments[1..] {
                     list.push_front(value.clone());
                 }
             }
+
             ListOperation::Range => {
                 let first = list_position(command.integer(1)?, list.len()).unwrap_or(0);
                 let end =
                     list_position(command.integer(2)?, list.len()).map_or(0, |last| last.saturating_add(1));
+
                 let values = list.iter().take(end).skip(first);
                 return Ok(Frame::List(values.cloned().map(Frame::Text).collect()));
             }
+
             ListOperation::Length => {}
         }
 
@@ -525,6 +539,7 @@ impl Frame {
                         lines.push(format!("{}) {}", index + 1, frame.render(false)));
                     }
                 }
+
                 lines.join("\n")
             }
         }
@@ -537,6 +552,7 @@ pub(super) fn client(host: &str, port: u16, command: &[String]) -> anyhow::Resul
         .with_context(|| format!("Could not connect to Redis at {host}:{port}"))?;
     let mut stream = BufReader::new(stream);
     let is_raw = !io::stdout().is_terminal();
+
     if !command.is_empty() {
         return send(&mut stream, command, is_raw);
     }
@@ -579,6 +595,7 @@ fn words(line: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut quote = None;
+
     for c in line.chars() {
         match (c, quote) {
             (c, Some(open)) if c == open => quote = None,
@@ -647,6 +664,7 @@ mod tests {
         ] {
             assert_eq!(run(&mut redis, command), expected, "{command}");
         }
+
         assert!(run(&mut redis, "zadd a 1 b").contains("unknown command 'ZADD'"));
     }
 

@@ -53,6 +53,7 @@ impl Simulation {
             if plan.operations.is_empty() {
                 return;
             }
+
             for operation in plan.operations {
                 self.check(&operation);
                 let event = self.state.begin(&operation, self.now);
@@ -63,6 +64,7 @@ impl Simulation {
                 }
             }
         }
+
         panic!("the plan does not become empty: {:?}", self.log);
     }
 
@@ -139,6 +141,7 @@ impl Simulation {
             }
             Operation::Stop { .. } | Operation::Fail(_) => return,
         };
+
         self.observe(observation);
     }
 
@@ -164,6 +167,7 @@ impl Simulation {
                 | Operation::Signal(of, _) => of != name,
                 _ => true,
             });
+
             let exit = ContainerExit {
                 code,
                 ..ContainerExit::default()

@@ -40,7 +40,7 @@ struct Output {
 }
 
 impl Cluster {
-    /// An API server, and a node with the pod `web`.
+    /// Starts an API server, and a node with the pod `web`.
     async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let stop = CancellationToken::new();
@@ -101,6 +101,7 @@ impl Cluster {
             port,
             _stop: stop.drop_guard(),
         };
+
         cluster.create().await;
         cluster
     }
@@ -160,6 +161,7 @@ impl Cluster {
             "-p",
             &patch,
         ];
+
         let patched = self.kubectl(&kubectls()[0], &args, "").await;
         assert_eq!(patched.code, 0, "{patched:?}");
     }
@@ -226,6 +228,7 @@ fn kubectls() -> Vec<PathBuf> {
             .rev()
             .find_map(|version| versioned_kubectl(&default_kubectl, version)),
     );
+
     if versions.is_empty() {
         vec![default_kubectl]
     } else {
@@ -289,7 +292,7 @@ async fn every_kubectl_runs_commands_and_reads_logs() {
         let logs = cluster.kubectl(&program, &["logs", "web", "--tail=1"], "").await;
         assert_eq!(logs.stdout, "two\n", "{version}");
 
-        // A directory to the container and back.
+        // Copy a directory to the container and back.
         let from = tempfile::tempdir().unwrap();
         let destination = tempfile::tempdir().unwrap();
         let large: String = (0..50_000).map(|number| format!("{number}\n")).collect();
@@ -317,6 +320,7 @@ async fn every_kubectl_forwards_ports() {
     let cluster = Cluster::start().await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
+
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             tokio::spawn(async move {
@@ -330,6 +334,7 @@ async fn every_kubectl_forwards_ports() {
         let args = ["-v=6", "port-forward", "pod/web", &format!(":{port}")];
         let mut child = cluster.command(&program, &args).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+
         let line = timeout(TIMEOUT, lines.next_line())
             .await
             .unwrap()
@@ -370,6 +375,7 @@ async fn get(port: u16, config: ClientConfig, path: &str) -> Response {
     let name = rustls_pki_types::ServerName::try_from("n1").unwrap();
     let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
     let mut stream = connector.connect(name, stream).await.unwrap();
+
     let request = format!("GET {path} HTTP/1.1\r\nHost: n1\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
 
@@ -391,7 +397,9 @@ async fn client_config(kubeconfig: &Path) -> ClientConfig {
     let config = kube::Config::from_custom_kubeconfig(config, &options)
         .await
         .unwrap();
+
     let (certificates, key) = super::super::identity::pair(&config.auth_info).unwrap();
+
     ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()

@@ -67,7 +67,7 @@ fn message(content: &[u8]) -> Vec<u8> {
     [&[0x82, length, 0, 0, 0, 0][..], content].concat()
 }
 
-/// What the server has sent on each stream until it closed the connection.
+/// Returns what the server has sent on each stream until it closed the connection.
 async fn read_messages(client: &mut DuplexStream) -> BTreeMap<u32, Vec<u8>> {
     let mut streams: BTreeMap<u32, Vec<u8>> = BTreeMap::new();
     loop {
@@ -79,6 +79,7 @@ async fn read_messages(client: &mut DuplexStream) -> BTreeMap<u32, Vec<u8>> {
         };
         let mut content = vec![0; length];
         client.read_exact(&mut content).await.unwrap();
+
         match kind {
             0x82 => streams
                 .entry(u32::from(content[0]))
@@ -189,6 +190,7 @@ async fn terminal_sizes_arrive() {
     for content in [&size[..], b"\x04\"Height\":25}", b"\xff\0"] {
         client.write_all(&message(content)).await.unwrap();
     }
+
     read_messages(&mut client).await;
     drop(client);
     let pods = task.await.unwrap();
@@ -241,8 +243,8 @@ impl Spdy {
         Forwarding { errors, data }
     }
 
-    /// What the server sends until these streams have ended. The reader cannot be kept, as it may not be
-    /// cancelled.
+    /// Returns what the server sends until these streams have ended. The reader cannot be kept, as it may not
+    /// be cancelled.
     async fn read_until_closed(&mut self, mut streams: Vec<u32>) -> BTreeMap<u32, Vec<u8>> {
         let mut reader = Reader::new(&mut self.client);
         let mut received: BTreeMap<u32, Vec<u8>> = BTreeMap::new();
@@ -302,6 +304,7 @@ async fn older_clients_run_commands_over_spdy() {
 
         let received = spdy.read_until_closed(vec![errors, stdout, stderr]).await;
         assert_eq!(received[&stdout], b"hello");
+
         let status = String::from_utf8(received[&errors].clone()).unwrap();
         assert!(status.contains(error), "{status}");
 
@@ -333,7 +336,7 @@ async fn ports_are_forwarded_each_by_itself() {
 
     let mut spdy = Spdy::new(client);
     let first = spdy.forward("0", &port).await;
-    // Nothing listens on port 1: only root may.
+    // Nothing listens on port 1, which only root may bind.
     let refused = spdy.forward("1", "1").await;
     let last = spdy.forward("2", &port).await;
 

@@ -45,6 +45,7 @@ fn containerd_and_podman_are_understood_alike() {
 
     let mappings: Vec<String> = parsed.port_mappings.iter().map(ToString::to_string).collect();
     assert_eq!(mappings, ["8080/tcp", "172.30.0.11:53/udp"]);
+
     let ingress = Rate {
         rate_bits: 8_000_000,
         burst_bits: 4_294_967_295,
@@ -56,6 +57,7 @@ fn containerd_and_podman_are_understood_alike() {
             egress: None
         }
     );
+
     assert_eq!(parsed.aliases, ["db", "postgres"]);
     assert_eq!(
         parsed.labels,

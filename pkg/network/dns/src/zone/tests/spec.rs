@@ -68,6 +68,7 @@ fn the_zone_itself() {
             "NOERROR\n@ 30 A 10.96.0.10",
         ),
     ]);
+
     assert_nodata("cluster.local", RecordType::A);
     assert_nodata("dns.cluster.local", RecordType::A);
     assert_nodata("ns.dns.cluster.local", RecordType::AAAA);
@@ -163,6 +164,7 @@ fn empty_nonterminals_exist() {
     for name in ["svc", "pod", "default.svc", "empty.svc", "default.pod"] {
         assert_nodata(&format!("{name}.cluster.local"), RecordType::A);
     }
+
     assert_nxdomain("nowhere.svc.cluster.local", RecordType::A);
     assert_nxdomain("web.nowhere.svc.cluster.local", RecordType::A);
     assert_nxdomain("nowhere.pod.cluster.local", RecordType::A);
@@ -266,7 +268,7 @@ fn reverse_names_of_endpoints_resolve_to_their_address() {
             &["10-244-1-7.web", "10-244-1-7.other"][..],
             "A 10.244.1.7",
         ),
-        // One name that matches the forward records of a StatefulSet.
+        // The endpoint has one name, which matches the forward records of a StatefulSet.
         ("8.1.244.10.in-addr.arpa", &["db-0.db"], "A 10.244.1.8"),
         (ipv6_reverse.as_str(), &["fd00-244--7.web"], "AAAA fd00:244::7"),
     ] {
@@ -275,6 +277,7 @@ fn reverse_names_of_endpoints_resolve_to_their_address() {
             .map(|name| format!("\n@ 30 PTR {name}.default.svc.cluster.local."));
         let expected = format!("NOERROR{}", records.collect::<String>());
         assert_eq!(answer_text(&zone, reverse, RecordType::PTR), expected);
+
         for name in names {
             let answer = answer_text(
                 &zone,
@@ -357,6 +360,7 @@ fn external_names() {
         ),
         ("ping.default.svc.cluster.local", RecordType::A, "SERVFAIL"),
     ]);
+
     assert_nxdomain("sub.out.default.svc.cluster.local", RecordType::A);
     assert_nxdomain("_http._tcp.out.default.svc.cluster.local", RecordType::SRV);
     assert_nxdomain("broken.default.svc.cluster.local", RecordType::A);
@@ -376,6 +380,7 @@ fn pods() {
             "NOERROR\n@ 30 AAAA fd00:244::12",
         ),
     ]);
+
     assert_nodata("10-244-1-2.default.pod.cluster.local", RecordType::AAAA);
     assert_nxdomain("10-244-1-2.prod.pod.cluster.local", RecordType::A);
     assert_nxdomain("10-244-1-9.default.pod.cluster.local", RecordType::A);
@@ -384,7 +389,7 @@ fn pods() {
     assert_nxdomain("a.10-244-1-2.default.pod.cluster.local", RecordType::A);
 }
 
-/// As with `pods insecure` in CoreDNS, the setting of kubeadm.
+/// The setting corresponds to `pods insecure` in CoreDNS, which kubeadm uses.
 #[test]
 fn pod_names_exist_for_every_address() {
     let insecure = Settings {
@@ -430,6 +435,7 @@ fn names_outside_the_zone_are_not_answered() {
     let mut name = b"\x10x\x07cluster\x05local".to_vec();
     name[0] = (name.len() - 1) as u8;
     name.push(0);
+
     let question = crate::zone::Question {
         name: &name,
         record_type: RecordType::A,

@@ -52,6 +52,7 @@ pub(super) fn request(
     let mut parsed = httparse::Request::new(&mut []);
     let target = &mut parsed;
     let fields = &mut fields;
+
     let head_length = parse_if_complete(received, searched, move |bytes| {
         target.parse_with_uninit_headers(bytes, fields)
     });
@@ -71,6 +72,7 @@ pub(super) fn request(
     let uri = span(start, parsed.path.unwrap_or_default().as_bytes());
     let version = version(parsed.version);
     let spans = spans(start, parsed.headers);
+
     let head = received.split_to(length).freeze();
     *searched = 0;
 
@@ -103,9 +105,11 @@ pub(super) fn response(
     let config = httparse::ParserConfig::default();
     let target = &mut parsed;
     let fields = &mut fields;
+
     let head_length = parse_if_complete(received, searched, move |bytes| {
         config.parse_response_with_uninit_headers(target, bytes, fields)
     });
+
     let Some(length) = head_length? else {
         return Ok(None);
     };
@@ -121,6 +125,7 @@ pub(super) fn response(
         .filter(|reason| !reason.is_empty() && Some(*reason) != status.canonical_reason())
         .and_then(|reason| ReasonPhrase::try_from(reason.as_bytes()).ok());
     let spans = spans(start, parsed.headers);
+
     let head = received.split_to(length).freeze();
     *searched = 0;
 
@@ -270,6 +275,7 @@ fn response_framing(
     let Some(first) = lengths.next() else {
         return Ok(Framing::UntilClose);
     };
+
     let length = parse_length(first.trim_ascii()).ok_or(ParseError::Framing)?;
     if lengths.any(|other| parse_length(other.trim_ascii()) != Some(length)) {
         return Err(ParseError::Framing);

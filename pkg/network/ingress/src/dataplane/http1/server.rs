@@ -174,6 +174,7 @@ impl Worker {
             ClientInput::Request(head) => {
                 return self.exchange(client, deadline, *head, origin.clone()).await;
             }
+
             ClientInput::Invalid(status) => {
                 let response_context = ResponseContext {
                     is_head: false,
@@ -241,6 +242,7 @@ impl Client {
     ) -> Poll<io::Result<ClientInput>> {
         let mut connection = self.connection.lock();
         let mut awaits_first_byte = connection.received.is_empty();
+
         loop {
             let Connection {
                 received, searched, ..
@@ -324,6 +326,7 @@ impl Client {
         let is_bodiless = request.is_head
             || status.is_informational()
             || [StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED].contains(&status);
+
         let framing = match body.size_hint().exact() {
             _ if is_bodiless => Framing::Length(0),
             Some(length) => Framing::Length(length),
@@ -339,6 +342,7 @@ impl Client {
         if status != StatusCode::SWITCHING_PROTOCOLS {
             parts.headers.remove(header::CONNECTION);
         }
+
         let mut head = write_head(status, parts.extensions.get(), &parts.headers);
         match (persistent, request.version) {
             _ if status == StatusCode::SWITCHING_PROTOCOLS => {}
@@ -362,6 +366,7 @@ impl Client {
             let polled = outgoing.poll(context, |context, output| {
                 output.poll_write(context, &mut self.connection.lock())
             });
+
             match polled {
                 Ok(None) => return Poll::Ready(Ok(())),
                 Ok(Some(BlockedOn::Body)) => blocked_at = None,
@@ -485,6 +490,7 @@ fn write_date(head: &mut BytesMut) {
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default()
         .as_secs();
+
     DATE.with_borrow_mut(|(second, date)| {
         if *second != now {
             *date = Timestamp::now().strftime("%a, %d %b %Y %H:%M:%S GMT").to_string();

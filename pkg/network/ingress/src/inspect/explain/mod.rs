@@ -90,6 +90,7 @@ fn resolve(
     let uri: Uri = url.parse().map_err(|_| InvalidUrl(url.to_string()))?;
     let scheme = uri.scheme_str().ok_or_else(|| InvalidUrl(url.to_string()))?;
     let authority = uri.authority().ok_or_else(|| InvalidUrl(url.to_string()))?;
+
     let request = Request {
         scheme: if scheme == "https" {
             Scheme::Https
@@ -216,6 +217,7 @@ fn trace_request<'t>(
                 Reason::Closed(reason.to_string()),
             )
         })?;
+
         steps.push(format!("TLS is {mode} to Service {backend}"));
         return match &backend.endpoints {
             Ok(_) => Ok(backend),
@@ -300,6 +302,7 @@ fn trace_route<'t>(
     }
 
     trace_access_checks(matched, request, has_client, steps)?;
+
     let weighted_backends = route.gateway.as_ref().map_or(&[][..], |entry| entry.backends());
     if weighted_backends.len() > 1 {
         for weighted in weighted_backends {
@@ -309,6 +312,7 @@ fn trace_route<'t>(
             });
         }
     }
+
     for canary in &route.canaries {
         steps.push(format!("canary {}: {}", canary.ingress, canary.backend));
     }
@@ -452,6 +456,7 @@ fn describe_no_match(view: &View, table: &Table, request: &Request<'_>, answer: 
                 None => format!("no Ingress matches the host {host}"),
             }
         }
+
         Reason::UnknownPath => {
             let paths = match table.name(&host) {
                 Some(Name::Serves(host)) => host.routes.iter().map(|route| route.path.as_str()).collect(),

@@ -26,7 +26,7 @@ pub struct Resolution {
     /// The Ingress or route, with the host and the path of its rule.
     pub route: Option<(ObjectKey, String, String)>,
     pub backend: Option<(ObjectKey, PortRef)>,
-    /// Empty for an ExternalName.
+    /// The backend's endpoints. The list is empty for an ExternalName.
     pub endpoints: Vec<SocketAddr>,
     /// Whether weights or canaries send some requests to other backends.
     pub has_other_backends: bool,
@@ -38,7 +38,7 @@ pub struct Resolution {
     pub assumes_secrets: bool,
     /// The canaries and weighted backends that get requests besides `backend`.
     pub other_backends: Vec<OtherBackend>,
-    /// `None` unless the ingress terminates TLS.
+    /// The certificate that clients get, or `None` unless the ingress terminates TLS.
     pub certificate: Option<ServedCertificate>,
 }
 
@@ -77,6 +77,7 @@ impl Resolution {
         let weighted_backends = route
             .and_then(|route| route.gateway.as_ref())
             .map(|entry| entry.backends());
+
         let backend = outcome
             .as_ref()
             .ok()
@@ -85,6 +86,7 @@ impl Resolution {
                 Some(weighted_backends) => weighted_backends.last()?.backend.as_deref().ok(),
                 None => Some(&*route?.backend),
             });
+
         let endpoints = match backend.map(|backend| &backend.endpoints) {
             Some(Ok(Endpoints::Addresses(addresses))) => addresses.clone(),
             _ => Vec::new(),
@@ -96,6 +98,7 @@ impl Resolution {
             .any(|(_, ingress)| ingress.rules.iter().any(|rule| rule.host == host));
         let is_unknown = matches!(&outcome, Err(answer) if answer.reason == Reason::UnknownHost);
         let is_catch_all = route.is_some_and(|route| route.host.is_empty());
+
         let ingress = route
             .filter(|route| route.gateway.is_none())
             .and_then(|route| view.ingresses.get(&route.ingress));

@@ -79,7 +79,7 @@ const NO_TRACING: &str = "requests are not traced";
 const ALWAYS_KEEP_ALIVE: &str = "connections to the authentication service always use keep-alive";
 const TLS_DEFAULTS: &str = "svcnet supports TLS 1.2 and 1.3 with a fixed set of secure ciphers";
 
-/// Ordered by topic, as in the documentation of ingress-nginx.
+/// The annotations, ordered by topic as in the documentation of ingress-nginx.
 pub(super) static KEYS: &[Key] = &[
     key("use-regex", set!(use_regex, boolean)),
     key("rewrite-target", set!(rewrite_target, target)),
@@ -522,6 +522,7 @@ pub(crate) fn set_cache_durations(auth: &mut ExternalAuth, value: &str) -> Resul
 fn configuration_snippet(settings: &mut Settings, value: &str) -> Effect {
     let snippet = snippet::read(value, SnippetContext::Path);
     let effect = snippet_effect(&snippet);
+
     let Snippet {
         request,
         response,

@@ -24,7 +24,7 @@ pub(crate) const SSL_PASSTHROUGH: &str = "ssl-passthrough";
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Annotations {
     pub settings: Arc<Settings>,
-    /// The settings to use if `allow-snippet-annotations` is off. `None` if no annotation has a snippet.
+    /// The settings to use if `allow-snippet-annotations` is off, or `None` if no annotation has a snippet.
     pub without_snippets: Option<Arc<Settings>>,
     pub findings: Vec<Finding>,
     /// The raw values, by annotation name without the prefix.
@@ -133,6 +133,7 @@ impl Settings {
     /// Corrects annotations that depend on each other, so that no setting relies on a missing one.
     fn resolve_conflicts(&mut self, namespace: &str) -> Vec<(&'static str, Effect)> {
         let mut conflicts = Vec::new();
+
         let auth = &mut self.basic_auth;
         if auth.enabled {
             if let Err(error) = strip_own_namespace(&mut auth.secret, namespace) {
@@ -244,6 +245,7 @@ fn check_authority(text: &str) -> Result<()> {
         let has_port = !text.trim_end_matches(':').ends_with(host);
         !host.is_empty() && !host.contains("..") && (!has_port || authority.port_u16().is_some())
     });
+
     if is_valid {
         Ok(())
     } else {

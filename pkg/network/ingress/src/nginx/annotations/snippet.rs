@@ -143,6 +143,7 @@ impl Snippet {
             ["satisfy", checks @ ("any" | "all")] if context == SnippetContext::Path => {
                 self.satisfy_any = Some(*checks == "any");
             }
+
             ["location", matcher @ ..] if context == SnippetContext::Server => {
                 let inner = read_location(directive)?;
                 let matcher = location(matcher)?;
@@ -185,6 +186,7 @@ impl Snippet {
 
                 self.auth_variables.insert(name.to_string(), header);
             }
+
             words if context == SnippetContext::Path => self.change_headers(words)?,
             // Paths inherit these directives, except `proxy_set_header`: each path has its own, which
             // overrides the server's.
@@ -217,6 +219,7 @@ impl Snippet {
                     self.response.push(change(name, HeaderAction::Remove)?);
                 }
             }
+
             ["add_header", name, value] => {
                 self.response
                     .push(change(name, HeaderAction::AddOnSuccess(template(value)?))?);
@@ -225,12 +228,14 @@ impl Snippet {
                 self.response
                     .push(change(name, HeaderAction::Add(template(value)?))?);
             }
+
             // svcnet negotiates the connection to the backend itself.
             ["proxy_set_header", name, _]
                 if name.eq_ignore_ascii_case("connection") || name.eq_ignore_ascii_case("upgrade") => {}
             ["proxy_set_header" | "grpc_set_header", name, ""] => {
                 self.request.push(change(name, HeaderAction::Remove)?);
             }
+
             ["proxy_set_header" | "grpc_set_header", name, value] => {
                 let variable = value
                     .strip_prefix('$')
@@ -245,7 +250,9 @@ impl Snippet {
                         .push(change(name, HeaderAction::Set(template(value)?))?),
                 }
             }
+
             ["proxy_hide_header", name] => self.response.push(change(name, HeaderAction::Remove)?),
+
             words => {
                 let directive = words.first().unwrap_or(&"");
                 bail!("only header changes and access restrictions are supported, not `{directive}`");
@@ -298,7 +305,7 @@ fn has_no_options(arguments: &[&str]) -> bool {
     !arguments.is_empty() && arguments.iter().all(|argument| !argument.starts_with('-'))
 }
 
-/// `Name: value`; without a value, the header is removed.
+/// Parses `Name: value`. Without a value, the header is removed.
 fn set_or_remove(header: &str) -> Result<HeaderChange> {
     let (name, value) = header.split_once(':').unwrap_or((header, ""));
     match value.trim() {
@@ -315,7 +322,7 @@ fn change(name: &str, action: HeaderAction) -> Result<HeaderChange> {
     Ok(HeaderChange { name, action })
 }
 
-/// A time with nginx's units, by default seconds.
+/// Parses a time with nginx's units, by default seconds.
 fn duration(text: &str) -> Result<Duration> {
     match text.parse() {
         Ok(seconds) => Ok(Duration::from_secs(seconds)),

@@ -69,7 +69,7 @@ enum BacktrackFrame {
 }
 
 impl LookAround {
-    /// `None` for a pattern without look-around.
+    /// Returns `None` for a pattern without look-around.
     pub(super) fn new(pattern: &str, case_insensitive: bool) -> Result<Option<Self>> {
         let look_arounds = find_look_arounds(pattern)?;
         if look_arounds.is_empty() {
@@ -84,6 +84,7 @@ impl LookAround {
             let inner = &pattern[span.start + kind.opening().len()..span.end - 1];
             let is_ahead = matches!(kind, Kind::Ahead | Kind::NegativeAhead);
             let is_negated = matches!(kind, Kind::NegativeAhead | Kind::NegativeBehind);
+
             let groups = compile_nfa(inner, false, Config::new())?
                 .group_info()
                 .all_group_len()
@@ -141,7 +142,8 @@ impl LookAround {
     /// The ranges of the groups of the first match; an unused group is empty.
     pub(super) fn search(&self, text: &[u8], is_anchored: bool) -> Option<Vec<Range<usize>>> {
         let nfa = &self.nfa;
-        // Computed lazily: most paths fail to match before the search reaches an assertion.
+        // The positions are computed lazily, because most paths fail to match before the search reaches an
+        // assertion.
         let mut positions = vec![None; self.assertions.len()];
         let mut visited = Vec::<u64>::new();
         let mut slots = vec![None; nfa.group_info().slot_len()];
@@ -160,12 +162,14 @@ impl LookAround {
                     continue;
                 }
             };
+
             if !set_bit(&mut visited, at * nfa.states().len() + id.as_usize()) {
                 continue;
             }
 
             match nfa.state(id) {
                 State::Match { .. } => return Some(self.groups(&slots)),
+
                 State::Capture {
                     next,
                     group_index,
@@ -180,6 +184,7 @@ impl LookAround {
                         let (_, assertion) = &self.assertions[index];
                         positions[index].get_or_insert_with(|| assertion.positions(text))[at]
                     });
+
                     if holds {
                         let old = slots[slot.as_usize()].replace(at);
                         stack.push(BacktrackFrame::Restore {
@@ -189,6 +194,7 @@ impl LookAround {
                         stack.push(BacktrackFrame::Visit { state: *next, at });
                     }
                 }
+
                 state => {
                     follow_epsilon(nfa, state, text, at, |next| {
                         stack.push(BacktrackFrame::Visit { state: next, at })
@@ -312,13 +318,16 @@ fn find_look_arounds(pattern: &str) -> Result<Vec<(Kind, Range<usize>)>> {
             '\\' => {
                 characters.next();
             }
+
             '[' => {
                 classes += 1;
                 // The first character of a class may be a bracket.
                 characters.next_if(|(_, next)| *next == '^');
                 characters.next_if(|(_, next)| *next == ']');
             }
+
             ']' if classes > 0 => classes -= 1,
+
             '(' if classes == 0 => {
                 let sets_flags = rest
                     .strip_prefix("(?")
@@ -334,11 +343,13 @@ fn find_look_arounds(pattern: &str) -> Result<Vec<(Kind, Range<usize>)>> {
                     .find(|kind| is_outside && rest.starts_with(kind.opening()));
                 open.push(kind.map(|kind| (kind, at)));
             }
+
             ')' if classes == 0 => {
                 if let Some(Some((kind, start))) = open.pop() {
                     look_arounds.push((kind, start..at + 1));
                 }
             }
+
             _ => {}
         }
     }

@@ -32,7 +32,7 @@ fn nodes(ports: &[u16]) -> Vec<ServingNode> {
     }]
 }
 
-/// A new Gateway of svcnet's class.
+/// Adds a new Gateway of svcnet's class.
 fn add_gateway(cluster: &mut Cluster, name: &str, created: u8, spec: Value) {
     let object: DynamicObject = serde_json::from_value(json!({
         "apiVersion": "gateway.networking.k8s.io/v1",
@@ -46,6 +46,7 @@ fn add_gateway(cluster: &mut Cluster, name: &str, created: u8, spec: Value) {
         "spec": spec,
     }))
     .unwrap();
+
     let gateway = Object::gateway(&object, true);
     let key = ObjectKey::new("default", name);
     cluster.view.gateway.gateways.set(key, Some(gateway));
@@ -96,6 +97,7 @@ fn store_services(cluster: &mut Cluster, shared: &[String], address: Option<&str
                     }],
                 }),
             };
+
             let service = Service::of(&serde_json::from_value(object).unwrap());
             cluster.view.services.set(key, Some(service));
         } else {
@@ -165,7 +167,7 @@ fn routes_of_one_gateway_never_answer_at_another() {
     assert_eq!(get_at(&cluster, EntryPoint::Gateway(11_002)), Status(404));
     assert_status(&cluster, "g", &nodes(&[]), PROGRAMMED, &["203.0.113.16"]);
 
-    // A further Gateway leaves them their ports.
+    // The existing Gateways keep their ports when another one is added.
     add_gateway(&mut cluster, "c", 0, http(8080));
     store_services(&mut cluster, &[], Some("203.0.113."));
     assert_eq!(get_at(&cluster, EntryPoint::Gateway(11_000)), served_by("a"));
@@ -238,6 +240,7 @@ fn a_listener_set_without_its_port_at_the_gateways_addresses_is_not_programmed()
     let mut spec = http(8080);
     spec["allowedListeners"] = json!({"namespaces": {"from": "All"}});
     add_gateway(&mut cluster, "g", 0, spec);
+
     let parent = json!({"name": "g", "namespace": "default"});
     let set = json!({"parentRef": parent, "listeners": http(22)["listeners"]});
     apply(&mut cluster, "ListenerSet", "red/g", set);
@@ -273,6 +276,7 @@ fn a_gateway_at_the_ingress_omits_nodes_without_port_443() {
         "g",
         json!({"gatewayClassName": "svcnet", "listeners": listeners}),
     );
+
     let shared = [SHARED, "172.30.0.12"].map(String::from);
     let mut nodes = nodes_with_ports(&[&[80], &[80, 443]]);
     nodes[0].addresses = vec![SHARED.parse().unwrap()];
@@ -429,6 +433,7 @@ fn the_kernel_forwards_tcp_and_udp_to_the_pods() {
         {"name": "dns-tcp", "port": 53, "protocol": "TCP"},
     ]);
     cluster.service("dns", json!({"ports": ports}));
+
     for kind in ["TCPRoute", "UDPRoute"] {
         let backends = json!([{"name": "dns", "port": 53}]);
         let spec = json!({"parentRefs": [{"name": "g"}], "rules": [{"backendRefs": backends}]});
@@ -449,6 +454,7 @@ fn the_kernel_forwards_tcp_and_udp_to_the_pods() {
             {"name": "dns-tcp", "port": 2053, "protocol": "TCP"},
         ],
     });
+
     pods.set(
         ObjectKey::new("default", "dns-x"),
         serde_json::from_value(slice).unwrap(),

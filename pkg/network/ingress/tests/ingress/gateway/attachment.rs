@@ -79,6 +79,7 @@ fn routes_attach_only_where_a_listener_allows_them() {
         "protocol": "HTTP",
         "allowedRoutes": {"namespaces": {"from": "Selector", "selector": {"matchLabels": {"web": "yes"}}}},
     }]));
+
     for (namespace, value) in [("in", "yes"), ("out", "no")] {
         let object = json!({"metadata": {"name": namespace, "labels": {"web": value}}});
         let labels = labels(&serde_json::from_value(object).unwrap());
@@ -322,6 +323,7 @@ async fn missing_kinds_are_empty_lists() {
                     .unwrap(),
             )
         });
+
         let client = kube::Client::new(refuse, "default");
         let informers = Informers::new(client, None, CancellationToken::new());
         let watches = View::resources().map(|resource| {

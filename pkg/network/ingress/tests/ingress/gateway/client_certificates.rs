@@ -160,6 +160,7 @@ fn the_insecure_fallback_lets_all_clients_pass_and_is_reported() {
 fn invalid_authorities_close_their_own_listeners_alone() {
     site(|s| {
         let clients = Clients::new(s);
+
         for (authority, reason) in [
             ("kind: ConfigMap, name: none", "InvalidCACertificateRef"),
             ("kind: Secret, name: ann", "InvalidCACertificateKind"),
@@ -170,6 +171,7 @@ fn invalid_authorities_close_their_own_listeners_alone() {
                 &validation(&[authority], "AllowValidOnly"),
                 &validation(&[authority, BOB], "AllowValidOnly"),
             );
+
             s.assert_conditions("Gateway g /listeners/0", READY);
             s.assert_conditions(
                 "Gateway g /listeners/1",
@@ -187,6 +189,7 @@ fn invalid_authorities_close_their_own_listeners_alone() {
                     ResolvedRefs.is_false().because(reason),
                 ],
             );
+
             assert_eq!(s.get("g:80", "/"), served_by("a"));
             assert_eq!(clients.get(s, "g:443"), all_get(NoResponse));
             assert_eq!(clients.get(s, "g:8443"), only_bob(NoResponse));

@@ -22,11 +22,13 @@ fn for_tcp_and_udp(test: impl Fn(&mut Site<'_>, &str) + Sync) {
             for name in ["a", "b"] {
                 s.w.cluster.service(name, json!({"ports": ports}));
             }
+
             let rest = format!("protocol: {protocol}, allowedRoutes: {{namespaces: {{from: All}}}}");
             s.apply(
                 "Gateway g",
                 &format!("listeners: [{{name: one, port: 1001, {rest}}}, {{name: two, port: 1002, {rest}}}]"),
             );
+
             test(s, &format!("{protocol}Route"));
         });
     }
@@ -103,6 +105,7 @@ fn routes_get_the_ports_of_the_listeners_that_they_name() {
                     "parentRefs: [{{name: g, {parent}}}], rules: [{{backendRefs: [{{name: a, port: 80}}]}}]"
                 ),
             );
+
             s.assert_conditions(
                 &format!("{kind} r"),
                 &[Accepted.is_true(), ResolvedRefs.is_true()],

@@ -60,6 +60,7 @@ fn the_most_specific_name_gets_a_tls_connection() {
         "rules": [{"backendRefs": to("a")}],
     });
     apply(&mut cluster, "TLSRoute", "r", spec);
+
     let passthrough = [("ssl-passthrough", "true")];
     cluster.view.defaults.ssl_passthrough = true;
     cluster.ingress(
@@ -110,6 +111,7 @@ fn client_hello(name: &str) -> Vec<u8> {
         .unwrap()
         .with_root_certificates(RootCertStore::empty())
         .with_no_client_auth();
+
     let name = name.to_string().try_into().unwrap();
     let mut bytes = Vec::new();
     let mut client = ClientConnection::new(Arc::new(config), name).unwrap();
@@ -125,6 +127,7 @@ fn the_backend_gets_the_bytes_of_a_tls_connection() {
         ]));
         w.cluster.service("tls", json!({"ports": [{"port": 443}]}));
         w.cluster.endpoints("tls", "", &[ready("10.244.0.3")]);
+
         let backends = json!([{"name": "tls", "port": 443}]);
         let spec = json!({
             "parentRefs": [{"name": "g"}],
@@ -147,10 +150,11 @@ fn the_backend_gets_the_bytes_of_a_tls_connection() {
 
         let mut client = TcpStream::connect(w.https).unwrap();
 
-        // In two parts, as hellos with large keys arrive.
+        // Send the hello in two parts, which is how hellos with large keys arrive.
         client.write_all(&hello[..50]).unwrap();
         std::thread::sleep(Duration::from_millis(20));
         client.write_all(&hello[50..]).unwrap();
+
         let mut response = Vec::new();
         client.read_to_end(&mut response).unwrap();
 

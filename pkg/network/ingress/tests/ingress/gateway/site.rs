@@ -51,7 +51,7 @@ pub(super) const HTTP_KINDS: &[&str] = &["HTTPRoute", "GRPCRoute"];
 pub(super) struct Site<'w> {
     pub(super) w: &'w mut World,
     pub(super) has_pool: bool,
-    /// By kind and name.
+    /// The versions of the objects, by kind and name.
     versions: BTreeMap<String, Version>,
     listeners: HashMap<u16, Listener>,
     files: tempfile::TempDir,
@@ -99,6 +99,7 @@ pub(super) fn site(test: impl FnOnce(&mut Site<'_>) + Send) {
             listeners: HashMap::new(),
             files: tempfile::tempdir().unwrap(),
         };
+
         site.certificate("s", "*.test");
         site.apply("GatewayClass svcnet", "controllerName: svcnet.io/gateway");
         site.apply("Gateway g", HTTP);
@@ -106,7 +107,7 @@ pub(super) fn site(test: impl FnOnce(&mut Site<'_>) + Send) {
     });
 }
 
-/// `NAME` or `NAMESPACE/NAME`
+/// Parses `NAME` or `NAMESPACE/NAME`.
 pub(super) fn key(name: &str) -> ObjectKey {
     let (namespace, name) = name.split_once('/').unwrap_or(("default", name));
     ObjectKey::new(namespace, name)
@@ -125,6 +126,7 @@ impl Site<'_> {
         let key = key(name);
         let mut spec = parse(spec);
         let parent = json!({"name": "g", "namespace": "default"});
+
         match kind {
             "Gateway" => spec["gatewayClassName"] = json!("svcnet"),
             "ListenerSet" => spec["parentRef"] = parent,
@@ -147,6 +149,7 @@ impl Site<'_> {
         } else {
             None
         };
+
         let mut object = json!({
             "apiVersion": known.api_version(),
             "kind": kind,
@@ -168,7 +171,7 @@ impl Site<'_> {
         self.reconcile();
     }
 
-    /// The ReferenceGrant in the namespace `default`, for `KIND` of the namespace `team`.
+    /// Applies the ReferenceGrant in the namespace `default`, for `KIND` of the namespace `team`.
     pub(super) fn grant(&mut self, from: &str, to: &str) {
         let from = format!("{{group: gateway.networking.k8s.io, kind: {from}, namespace: team}}");
         self.apply(
@@ -192,7 +195,7 @@ impl Site<'_> {
             .set(ObjectKey::new("", namespace), Some(labels));
     }
 
-    /// A Service with port 80 whose pod has this address.
+    /// Adds a Service with port 80 whose pod has this address.
     pub(super) fn service(&mut self, name: &str, pod: &str) {
         let pod: SocketAddr = pod.parse().unwrap();
         self.w
@@ -203,7 +206,7 @@ impl Site<'_> {
             .endpoints_at(name, "web", pod.port(), &[ready(&pod.ip().to_string())]);
     }
 
-    /// A Secret with a certificate, and a ConfigMap of the same name with its authority. Returns curl's
+    /// Adds a Secret with a certificate, and a ConfigMap of the same name with its authority. Returns curl's
     /// options to use it.
     pub(super) fn certificate(&mut self, name: &str, host: &str) -> [String; 4] {
         let issued = issue_certificate(host);
@@ -214,6 +217,7 @@ impl Site<'_> {
         self.w
             .cluster
             .config_map(&format!("default/{name}"), &[("ca.crt", &issued.authority)]);
+
         let path = self.files.path().join(name).to_string_lossy().into_owned();
         std::fs::write(&path, issued.certificate + &issued.key).unwrap();
         ["--cert".to_string(), path.clone(), "--key".to_string(), path]
@@ -296,6 +300,7 @@ impl Site<'_> {
             .unwrap();
             _ = stream.read_to_string(&mut response);
         }
+
         Response::parse(&response)
     }
 
@@ -309,6 +314,7 @@ impl Site<'_> {
         let Some(address) = self.address(target) else {
             return "closed".to_string();
         };
+
         let output = std::process::Command::new("curl")
             .args([
                 "-sSk",
@@ -368,6 +374,7 @@ impl Site<'_> {
             None if location.contains("Route ") => (location, "/parents/0".to_string()),
             None => (location, String::new()),
         };
+
         let status = self.status(object);
         let actual = conditions_at(&status, &pointer);
 
@@ -390,12 +397,13 @@ pub(super) fn served_over_tls(server_name: &str) -> Outcome {
     served_by(&format!("tls:{server_name}"))
 }
 
-/// A server for HTTPS that responds with `tls:SERVER_NAME`. With an authority, it requires a certificate that
-/// this has signed.
+/// Starts an HTTPS server that responds with `tls:SERVER_NAME`. With an authority, it requires a client
+/// certificate that the authority has signed.
 pub(super) fn tls_pod(address: &str, issued: &IssuedCertificate, authority: Option<&str>) {
     let provider = Arc::new(default_provider());
     let builder = ServerConfig::builder_with_provider(provider.clone());
     let builder = builder.with_safe_default_protocol_versions().unwrap();
+
     let builder = match authority {
         None => builder.with_no_client_auth(),
         Some(authority) => {
@@ -413,6 +421,7 @@ pub(super) fn tls_pod(address: &str, issued: &IssuedCertificate, authority: Opti
 
     let certificate = Certificate::parse(issued.certificate.as_bytes(), issued.key.as_bytes()).unwrap();
     let config = Arc::new(builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(certificate.key))));
+
     let listener = TcpListener::bind(address).unwrap();
     std::thread::spawn(move || {
         for stream in listener.incoming() {

@@ -7,7 +7,7 @@ use crate::desired::RouteLink;
 
 fn any_net() -> impl Strategy<Value = NodeNet> {
     let address = prop::option::of(11..16u8);
-    // Few networks for several nodes, so that their claims conflict.
+    // Several nodes share a few networks, so that their claims conflict.
     let cidrs = prop::collection::btree_set(1..5u8, 0..3);
     (address, cidrs, any_announcement()).prop_map(|(address, cidrs, announced)| NodeNet {
         announced,
@@ -23,7 +23,7 @@ fn any_net() -> impl Strategy<Value = NodeNet> {
     })
 }
 
-/// Few MAC addresses, some of which belong to nodes with svcnet.
+/// Generates announcements with only a few MAC addresses, some of which belong to nodes with svcnet.
 fn any_announcement() -> impl Strategy<Value = Option<Announcement>> {
     let vtep = (2..8u8, 1..3u16).prop_map(|(n, vni)| Vtep {
         mac: crate::desired::vxlan_mac(&format!("n{n}")),
@@ -121,6 +121,7 @@ fn applied_without_outage(plan: &Plan, before: &Observed) -> Observed {
         .intersection(&reachable_networks(&after))
         .copied()
         .collect();
+
     let mut kernel = before.clone();
     for op in &plan.ops {
         kernel = applied(
@@ -129,12 +130,14 @@ fn applied_without_outage(plan: &Plan, before: &Observed) -> Observed {
             },
             &kernel,
         );
+
         let now = reachable_networks(&kernel);
         assert!(
             preserved.is_subset(&now),
             "{op} leaves {now:?} of {preserved:?}:\n{plan}"
         );
     }
+
     after
 }
 
@@ -177,6 +180,7 @@ proptest! {
         for (n, net) in nets.into_iter().enumerate() {
             view.set(&format!("n{}", n + 2), Some(net));
         }
+
         let from = desired(&in_mode(from_mode), &view, &facts(true)).unwrap();
         let to = desired(&in_mode(to_mode), &view, &facts(true)).unwrap();
         let kernel = kernel_with(&from);
@@ -202,6 +206,7 @@ proptest! {
         let config = Config { mode, ..config() };
         let converged = crate::desired::desired(&self::config(), &view, &facts(false)).unwrap().link.unwrap();
         let desired = desired(&config, &view, &facts(false)).unwrap();
+
         let observed = Observed {
             link: link.map(|(matches_desired, up)| ObservedLink {
                 vxlan: if matches_desired { Some(converged.vxlan.clone()) } else { None },
