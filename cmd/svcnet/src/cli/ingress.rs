@@ -23,7 +23,7 @@ use svcnet_ports::{Arbiter, Role};
 use svcnet_runtime::{Context, connect, ops, reported};
 use svcnet_sort::CompactSort as _;
 use svcnet_text::terminal;
-use svcnet_why::gather::ask;
+use svcnet_why::gather::run_requests;
 
 use super::ingress_flags::IngressFlags;
 use super::local_agent::{InspectFlags, Output};
@@ -191,7 +191,7 @@ fn run_report(args: &ReportArgs) -> anyhow::Result<ExitCode> {
     if args.filename.is_empty() {
         args.inspect.require_cluster()?;
         let kubeconfig = args.inspect.kubeconfig(Path::new(DEFAULT_DATA_DIR));
-        block_on(ask(&kubeconfig, async {
+        block_on(run_requests(&kubeconfig, async {
             let client = connect::client(&kubeconfig).await?;
             anyhow::Ok(objects.read_ingresses(&client).await?)
         }))?;

@@ -6,7 +6,7 @@ use anyhow::bail;
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 use svcnet_apiserver::{ApiServer, EtcdConfig, EtcdRoute};
-use svcnet_etcd::{CLIENT_PORT, Config, Directory, Handle, PEER_PORT, ServerData, Wish};
+use svcnet_etcd::{CLIENT_PORT, Config, DatastoreMode, Directory, Handle, PEER_PORT, ServerData};
 use svcnet_runtime::servers;
 
 use crate::flags::Directories;
@@ -39,7 +39,7 @@ pub(super) struct ManagedFlags {
 #[derive(Debug)]
 pub(super) struct Managed {
     flags: ManagedFlags,
-    wish: Wish,
+    mode: DatastoreMode,
 }
 
 /// The other datastore flags that are set.
@@ -107,29 +107,29 @@ impl ManagedFlags {
             problems.add("etcd-peer-port", "must differ from --etcd-port");
         }
 
-        let wish = if others.has_endpoint {
-            Wish::External
+        let mode = if others.has_endpoint {
+            DatastoreMode::External
         } else if joins {
-            Wish::Join
+            DatastoreMode::Join
         } else if self.cluster_init {
-            Wish::Found
+            DatastoreMode::Found
         } else {
-            Wish::Embedded
+            DatastoreMode::Embedded
         };
         Managed {
             flags: self.clone(),
-            wish,
+            mode,
         }
     }
 }
 
 impl Managed {
     pub(super) fn apply_to(&self, config: &mut Config) {
-        config.wish = self.wish;
+        config.mode = self.mode;
         config.client_port = self.flags.etcd_port;
         config.peer_port = self.flags.etcd_peer_port;
         config.etcd_path = etcd_path(self.flags.etcd_path.as_deref());
-        if self.wish == Wish::Join {
+        if self.mode == DatastoreMode::Join {
             config.servers = self.flags.server.clone().unwrap_or_default();
         }
     }
@@ -147,7 +147,7 @@ pub(super) fn etcd_path(flag: Option<&Path>) -> Option<PathBuf> {
 pub(super) fn attach(server: ApiServer, etcd: Handle) -> ApiServer {
     server.with_managed_etcd(move |route| match route {
         EtcdRoute::Invitation => etcd.invitation(),
-        EtcdRoute::Standing => etcd.standing(),
+        EtcdRoute::PeerStatus => etcd.peer_status(),
         _ => etcd.report(),
     })
 }
@@ -213,7 +213,7 @@ mod tests {
     }
 
     /// Checks settings from the configuration file, on a host that has not run a server.
-    fn check(args: &[&str], others: Others) -> anyhow::Result<Wish> {
+    fn check(args: &[&str], others: Others) -> anyhow::Result<DatastoreMode> {
         let cli = Cli::try_parse_from(["svcnet"].iter().chain(args))?;
         let dirs = Directories {
             data_dir: "/nonexistent".into(),
@@ -224,15 +224,18 @@ mod tests {
         let mut problems = Problems::new(&sources);
         let managed = cli.flags.check(others, &dirs, &mut problems);
         problems.check()?;
-        Ok(managed.wish)
+        Ok(managed.mode)
     }
 
     #[test]
     fn the_settings_choose_one_datastore() {
-        assert_eq!(check(&[], NO_OTHERS).unwrap(), Wish::Embedded);
-        assert_eq!(check(&["--cluster-init"], NO_OTHERS).unwrap(), Wish::Found);
-        assert_eq!(check(&[JOIN], WITH_TOKEN).unwrap(), Wish::Join);
-        assert_eq!(check(&[JOIN], WITH_BOTH).unwrap(), Wish::External);
+        assert_eq!(check(&[], NO_OTHERS).unwrap(), DatastoreMode::Embedded);
+        assert_eq!(
+            check(&["--cluster-init"], NO_OTHERS).unwrap(),
+            DatastoreMode::Found
+        );
+        assert_eq!(check(&[JOIN], WITH_TOKEN).unwrap(), DatastoreMode::Join);
+        assert_eq!(check(&[JOIN], WITH_BOTH).unwrap(), DatastoreMode::External);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use svcnet_policy::manifests::{self, Manifests};
 use svcnet_policy::{audit, planned_pods};
 use svcnet_runtime::connect;
 use svcnet_status::RouteAudit;
-use svcnet_why::gather::{ask, block_on, policy_objects, tracked_connections};
+use svcnet_why::gather::{block_on, policy_objects, run_requests, tracked_connections};
 
 use super::local_agent::InspectFlags;
 use super::{exit_code, input};
@@ -63,8 +63,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
 
     let (mut objects, routes) = block_on(async {
         let client = connect::client(&kubeconfig).await?;
-        let objects = ask(&kubeconfig, policy_objects(&client)).await?;
-        Ok((objects, ask(&kubeconfig, RouteAudit::read(&client)).await))
+        let objects = run_requests(&kubeconfig, policy_objects(&client)).await?;
+        Ok((
+            objects,
+            run_requests(&kubeconfig, RouteAudit::read(&client)).await,
+        ))
     })?;
 
     for policy in &objects.invalid {
@@ -75,6 +78,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         Some((path, text)) => {
             let input_name = input::name(path);
             let manifests = parse_manifests(&input_name, &text, &audit.namespace)?;
+
             let networks: Vec<_> = routes
                 .iter()
                 .flat_map(|routes| &routes.cluster().nodes)
@@ -85,6 +89,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
                 ports: &mut objects.ports,
                 networks: &networks,
             };
+
             for (namespace, pods) in planned.add_new_namespaces(&manifests, &text, &audit.namespace)? {
                 eprintln!(
                     "svcnet: the namespace {namespace} does not exist yet; assuming one pod for each of its \

@@ -15,7 +15,7 @@ use svcnet_proxy::inspect;
 use svcnet_proxy::inspect::answers::{self, RulesetQuery, ServicesQuery};
 use svcnet_runtime::lenient::Lenient as _;
 use svcnet_text::terminal;
-use svcnet_why::gather::{ask, block_on, node_of_this_host};
+use svcnet_why::gather::{block_on, node_of_this_host, run_requests};
 
 use super::exit_code;
 use super::local_agent::{InspectFlags, Output};
@@ -118,7 +118,7 @@ impl ProxyTarget {
             return Ok(None);
         };
         let nodes = Api::<Node>::all(agents.client().clone());
-        let Ok(nodes) = ask(&kubeconfig, nodes.list_leniently(&ListParams::default())).await else {
+        let Ok(nodes) = run_requests(&kubeconfig, nodes.list_leniently(&ListParams::default())).await else {
             return Ok(None);
         };
         let Some(node) = node_of_this_host(&nodes.items) else {
@@ -245,7 +245,7 @@ async fn services(args: &ServicesArgs) -> anyhow::Result<ExitCode> {
 async fn list_pods(target: &ProxyTarget) -> anyhow::Result<Vec<Pod>> {
     let (client, kubeconfig) = target.client().await?;
     let api = Api::<Pod>::all(client);
-    let pods = ask(&kubeconfig, api.list_leniently(&ListParams::default())).await?;
+    let pods = run_requests(&kubeconfig, api.list_leniently(&ListParams::default())).await?;
     Ok(pods.items)
 }
 
@@ -256,7 +256,7 @@ async fn missing_frontend_reason(target: &ProxyTarget, key: &str) -> anyhow::Res
     // Under another Kubernetes, the agent may list Services but not get them.
     let params =
         ListParams::default().fields(&format!("metadata.namespace={namespace},metadata.name={name}"));
-    let found = ask(&kubeconfig, Api::<Service>::all(client).list_leniently(&params)).await?;
+    let found = run_requests(&kubeconfig, Api::<Service>::all(client).list_leniently(&params)).await?;
 
     Ok(match found.items.first().map(svcnet_proxy::view::Service::new) {
         None => format!("Service {key} not found; for another namespace write NAMESPACE/NAME"),

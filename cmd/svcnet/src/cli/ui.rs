@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 
 use svcnet_ui::LocalServer;
-use svcnet_why::gather::ask;
+use svcnet_why::gather::run_requests;
 
 use super::block_on;
 use super::local_agent::InspectFlags;
@@ -29,7 +29,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         let (agents, kubeconfig) = args.inspect.agents().await?;
         let client = agents.client();
         // Report a bad kubeconfig here, where it is easier to fix than in the browser.
-        ask(&kubeconfig, client.list_core_api_versions()).await?;
+        run_requests(&kubeconfig, client.list_core_api_versions()).await?;
 
         let server = LocalServer::bind(args.port)
             .await?

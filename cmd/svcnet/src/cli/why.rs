@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use svcnet_api::wellknown::DEFAULT_DATA_DIR;
 use svcnet_text::terminal;
-use svcnet_why::gather::{self, ObservationSources, Query, ask, block_on};
+use svcnet_why::gather::{self, ObservationSources, Query, block_on, run_requests};
 use svcnet_why::{Destination, SourceArg, Verdict};
 
 use super::local_agent::{Fallback, InspectFlags, Output};
@@ -97,7 +97,7 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<ExitC
 
     let report = block_on(async {
         let (agents, kubeconfig) = args.inspect.agents().await?;
-        let cluster = ask(&kubeconfig, gather::cluster(agents.client(), settings)).await?;
+        let cluster = run_requests(&kubeconfig, gather::cluster(agents.client(), settings)).await?;
 
         let name = args.source.to_string();
         if cluster.pod("default", &name).is_none()

@@ -35,6 +35,7 @@ pub fn apply(plan: &Plan, report: &mut dyn FnMut(&Operation, anyhow::Result<()>)
             "some pods could not be stopped, so their network and all data are kept. Restart the container \
              runtime, and repeat this command"
         );
+
         // A failure in one data directory is no reason to keep the next one.
         if !is_ok && !matches!(operation, Operation::Directory(_)) {
             has_failed = true;
@@ -76,16 +77,17 @@ pub(crate) fn execute(operation: &Operation, rtnl: &mut Rtnl) -> anyhow::Result<
         Operation::Address(address) => rtnl.delete_address(*address)?,
         Operation::LocalAddress(purpose, ip) => rtnl.delete_local_address(*purpose, *ip)?,
         Operation::Restore { record, name, value } => {
-            if let Some((bridge, family)) = bridge_filter::of_note(name) {
+            if let Some((bridge, family)) = bridge_filter::parse_record_key(name) {
                 if let Some(link) = rtnl.link(bridge)? {
                     rtnl.set_bridge_filter(link.index, family, false)?;
                 }
-            } else if name == ipvs::TIMEOUTS_NOTE {
-                ipvs::put_back_timeouts(value)?;
+            } else if name == ipvs::TIMEOUTS_KEY {
+                ipvs::restore_recorded_timeouts(value)?;
             } else {
                 record.restore(&[name])?;
                 return Ok(());
             }
+
             record.remove_record(name)?;
         }
         Operation::KeepForwarding { record, name, .. } => record.remove_record(name)?,
@@ -100,6 +102,7 @@ pub(crate) fn execute(operation: &Operation, rtnl: &mut Rtnl) -> anyhow::Result<
         Operation::EmptyDirectory(path) => ignore_missing(std::fs::remove_dir(path))?,
         Operation::Directory(path) => data_directory::remove(path)?,
     }
+
     Ok(())
 }
 

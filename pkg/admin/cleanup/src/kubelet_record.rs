@@ -78,12 +78,12 @@ fn chain_key(table: &Table, chain: &str) -> String {
 }
 
 fn record_parameters(run_dir: &Path) -> anyhow::Result<()> {
-    let record = Sysctls::new(run_dir, "kubelet");
+    let sysctls = Sysctls::new(run_dir, "kubelet");
     for (name, value) in KERNEL_PARAMETERS {
         if let Ok(current) = sysctl::read(name)
             && current != value
         {
-            record.note(name, &current)?;
+            sysctls.record(name, &current)?;
         }
     }
 

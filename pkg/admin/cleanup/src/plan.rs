@@ -103,11 +103,11 @@ impl fmt::Display for Operation {
             Self::Link { name, .. } => write!(f, "delete interface {name}"),
             Self::Address(address) => write!(f, "delete address {}", address.net.addr()),
             Self::LocalAddress(_, ip) => write!(f, "delete local route {ip}"),
-            Self::Restore { name, value, .. } => match bridge_filter::of_note(name) {
+            Self::Restore { name, value, .. } => match bridge_filter::parse_record_key(name) {
                 Some((bridge, family)) => {
                     write!(f, "turn off filtering of bridged {family} packets on {bridge}")
                 }
-                None if name == ipvs::TIMEOUTS_NOTE => write!(f, "restore the ipvs timeouts {value}"),
+                None if name == ipvs::TIMEOUTS_KEY => write!(f, "restore the ipvs timeouts {value}"),
                 None => write!(f, "restore {} = {value}", name.replace('/', ".")),
             },
             Self::KeepForwarding { name, bridge, .. } => {
@@ -328,7 +328,7 @@ fn other_bridges(rtnl: &mut Rtnl) -> anyhow::Result<Vec<String>> {
 /// had done so already.
 pub(crate) fn parameter_restorations(record: &Sysctls, bridges: &[String]) -> Vec<Operation> {
     let mut originals = record.previous_values_in_order();
-    originals.compact_sort_by_key(|(name, _)| bridge_filter::of_note(name).is_some());
+    originals.compact_sort_by_key(|(name, _)| bridge_filter::parse_record_key(name).is_some());
 
     let mut operations = Vec::new();
     for (name, value) in originals {

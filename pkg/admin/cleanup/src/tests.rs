@@ -61,11 +61,12 @@ fn only_svcnets_own_objects_are_removed() {
     let dir = tempfile::tempdir().unwrap();
     let net_d = dir.path().join("net.d");
     let bin = dir.path().join("bin");
+
     let scope = CleanupScope {
         record: HostRecord {
             cluster_dns: [[10, 96, 0, 10].into()].into(),
             run_dirs: [dir.path().to_path_buf()].into(),
-            // Earlier and current settings.
+            // The record has the directories of both earlier and current settings.
             cni_conf_dirs: [net_d.clone(), dir.path().join("none")].into(),
             cni_bin_dirs: [bin.clone()].into(),
             ..HostRecord::default()
@@ -89,7 +90,7 @@ fn only_svcnets_own_objects_are_removed() {
             let mut rtnl = Rtnl::open().unwrap();
             let br0 = rtnl.link("br0").unwrap().unwrap().index;
             sysctls
-                .note(&bridge_filter::note("br0", Family::Ip), "0")
+                .record(&bridge_filter::record_key("br0", Family::Ip), "0")
                 .unwrap();
             rtnl.set_bridge_filter(br0, Family::Ip, true).unwrap();
 
@@ -133,11 +134,13 @@ fn only_svcnets_own_objects_are_removed() {
             let routes = stdout_of("ip", &["route"]);
             assert!(routes.contains("10.8.0.0/24"), "{routes}");
             assert!(!routes.contains("10.7.0.0/24"), "{routes}");
+
             let local6 = stdout_of("ip", &["-6", "route", "show", "table", "local"]);
             assert!(local6.contains("::1"), "{local6}");
             assert!(!local6.contains("fd73:"), "{local6}");
 
             assert_eq!(sysctl::read("net/ipv4/conf/all/arp_ignore").unwrap(), "0");
+
             let local = stdout_of("ip", &["route", "show", "table", "local"]);
             assert!(!local.contains("10.96.0.9"), "{local}");
             let lo = stdout_of("ip", &["-o", "address", "show", "dev", "lo"]);
@@ -456,6 +459,7 @@ fn leftovers_of_other_networks_are_removed_on_request() {
                 delete chains of flannel in table filter of iptables-legacy\n\
                 delete interface flannel.1\n\
                 delete interface cni0\n";
+
             assert_eq!(planned_removals(&[Program::KubeProxy]), of_kube_proxy);
             assert_eq!(planned_removals(&[Program::Flannel]), of_flannel);
             assert_eq!(
@@ -476,10 +480,11 @@ fn leftovers_of_other_networks_are_removed_on_request() {
                 let mangle = shell_output(&format!("iptables-{variant} -t mangle -S | grep KUBE"));
                 assert_eq!(mangle, "-N KUBE-KUBELET-CANARY\n");
             }
+
             assert!(shell_output("nft list tables").contains("table ip svcnet\n"));
             assert!(shell_output("ip link").contains("svcnet0"));
 
-            // A pod on flannel's bridge.
+            // Attach a pod to flannel's bridge.
             shell_output(
                 "ip link add cni0 type bridge && ip link add veth1 type veth peer name eth0 && \
                  ip link set veth1 master cni0",

@@ -39,7 +39,7 @@ pub trait ServerData: Send + Sync {
 /// The datastore that the settings ask for. It matters only until this server is a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Wish {
+pub enum DatastoreMode {
     Embedded,
     /// `--datastore-endpoint`
     External,
@@ -54,7 +54,7 @@ pub enum Wish {
 pub struct Config {
     pub data_dir: PathBuf,
     pub data: Arc<dyn ServerData>,
-    pub wish: Wish,
+    pub mode: DatastoreMode,
     /// The node name, which is also the member's.
     pub name: String,
     pub address: IpAddr,
@@ -76,7 +76,7 @@ impl Config {
         Self {
             data_dir: data_dir.to_path_buf(),
             data,
-            wish: Wish::Embedded,
+            mode: DatastoreMode::Embedded,
             name: name.to_string(),
             address,
             client_port: CLIENT_PORT,

@@ -22,7 +22,7 @@ pub async fn detect_exclusion(data_dir: &Path, data: &dyn ServerData) -> anyhow:
     tls::refresh(&directory, &record);
     let view = Cluster::new(&directory, &record).observe(&record).await;
     match detect(&record, &view, data.peer_token().as_deref()).await {
-        Some(exclusion) => enact(&directory, &view, &exclusion),
+        Some(exclusion) => apply(&directory, &view, &exclusion),
         None => Ok(()),
     }
 }
@@ -31,14 +31,14 @@ pub async fn detect_exclusion(data_dir: &Path, data: &dyn ServerData) -> anyhow:
 pub(crate) async fn detect(record: &Record, view: &View, token: Option<&str>) -> Option<Exclusion> {
     let suspects = exclusion::suspects(record, view);
     let answers = match token {
-        Some(token) => peers::ask(record, &suspects, token).await,
+        Some(token) => peers::query_all(record, &suspects, token).await,
         None => Vec::new(),
     };
     exclusion::decide(record, view, &answers)
 }
 
 /// Records the exclusion, and then stops etcd, which nothing starts again. Blocks.
-pub(crate) fn enact(directory: &Directory, view: &View, exclusion: &Exclusion) -> anyhow::Result<()> {
+pub(crate) fn apply(directory: &Directory, view: &View, exclusion: &Exclusion) -> anyhow::Result<()> {
     directory.update(|record| {
         record.phase = Phase::Excluded;
         record.exclusion = exclusion.to_string();

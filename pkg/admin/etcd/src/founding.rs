@@ -29,7 +29,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(180);
 /// A cluster that has been committed.
 #[derive(Debug)]
 #[non_exhaustive]
-pub struct Founded {
+pub struct BootstrappedCluster {
     pub objects: u64,
     /// The directory with the snapshot and the previous etcd, if there were any.
     pub aside: PathBuf,
@@ -204,7 +204,7 @@ pub(crate) async fn stage(
 }
 
 /// Makes the staged cluster this host's. Its previous etcd must be stopped.
-pub(crate) fn commit(directory: &Directory, staged: Staged) -> anyhow::Result<Founded> {
+pub(crate) fn commit(directory: &Directory, staged: Staged) -> anyhow::Result<BootstrappedCluster> {
     let Staged { mut record, objects } = staged;
     let aside = directory.unused_aside_name();
     record.pending = Some(Pending { aside: aside.clone() });
@@ -212,7 +212,7 @@ pub(crate) fn commit(directory: &Directory, staged: Staged) -> anyhow::Result<Fo
     directory.save(&record)?;
     recover(directory)
         .context("the new cluster is not in place yet; the server continues at its next start")?;
-    Ok(Founded {
+    Ok(BootstrappedCluster {
         objects,
         aside: directory.root().join(aside),
     })

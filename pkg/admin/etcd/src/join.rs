@@ -221,8 +221,8 @@ impl<'a> Joiner<'a> {
         let mut received_bytes = 0;
         loop {
             self.runner.poll();
-            let (view, standing) = tokio::join!(self.observe(), server.standing());
-            let is_reached = standing.is_ok_and(|standing| standing.reachable_learners.contains(&id));
+            let (view, status) = tokio::join!(self.observe(), server.peer_status());
+            let is_reached = status.is_ok_and(|status| status.reachable_learners.contains(&id));
 
             let failure = match plan::promotion(&view, id, is_reached) {
                 Promotion::Commit => return self.commit(),

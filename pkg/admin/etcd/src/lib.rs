@@ -71,10 +71,10 @@ mod supervisor;
 mod tls;
 mod view;
 
-pub use config::{Config, ServerData, Wish};
+pub use config::{Config, DatastoreMode, ServerData};
 pub use directory::{Directory, RESTORED_SNAPSHOT};
 pub use exclusion::detect_exclusion;
-pub use founding::Founded;
+pub use founding::BootstrappedCluster;
 pub use inspect::{datastore, inspect};
 pub use process::stop;
 pub use record::Phase;

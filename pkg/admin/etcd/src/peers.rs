@@ -4,7 +4,7 @@
 //! | path | caller | response |
 //! |---|---|---|
 //! | `/join` | holds the servers' token | [`Invitation`] |
-//! | `/standing` | is authenticated | [`Standing`]; needs no quorum |
+//! | `/standing` | is authenticated | [`PeerStatus`]; needs no quorum |
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -28,7 +28,7 @@ use crate::tls::Authority;
 
 /// A server without a quorum needs eight seconds to say so.
 const INVITATION_TIMEOUT: Duration = Duration::from_secs(10);
-const STANDING_TIMEOUT: Duration = Duration::from_secs(3);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Everything that a further server needs to become a member.
 #[derive(Serialize, Deserialize)]
@@ -43,19 +43,19 @@ pub(crate) struct Invitation {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Standing {
+pub(crate) struct PeerStatus {
     pub(crate) generation: u64,
     pub(crate) has_quorum: bool,
     /// The learners that this server reaches at both of their ports.
     pub(crate) reachable_learners: Vec<u64>,
 }
 
-/// The standing of the server at a URL.
+/// The status of the server at a URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Answer {
     pub(crate) name: String,
     pub(crate) url: String,
-    pub(crate) standing: Standing,
+    pub(crate) status: PeerStatus,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -98,8 +98,8 @@ impl Server {
         serde_json::from_slice(&body).map_err(|_| RequestError::NotManaged)
     }
 
-    pub(crate) async fn standing(&self) -> Result<Standing, RequestError> {
-        let body = self.get("standing", STANDING_TIMEOUT).await?;
+    pub(crate) async fn peer_status(&self) -> Result<PeerStatus, RequestError> {
+        let body = self.get("standing", STATUS_TIMEOUT).await?;
         serde_json::from_slice(&body).map_err(|_| RequestError::NotManaged)
     }
 
@@ -128,20 +128,20 @@ impl Server {
     }
 }
 
-/// Asks the servers of some members for their standing. Those that do not answer are left out.
-pub(crate) async fn ask(record: &Record, peers: &[Peer], token: &str) -> Vec<Answer> {
-    let answers = join_all(peers.iter().map(|peer| ask_one(record, peer, token))).await;
+/// Queries the status of the servers of some members. Those that do not respond are omitted.
+pub(crate) async fn query_all(record: &Record, peers: &[Peer], token: &str) -> Vec<Answer> {
+    let answers = join_all(peers.iter().map(|peer| query_one(record, peer, token))).await;
     answers.into_iter().flatten().collect()
 }
 
-async fn ask_one(record: &Record, peer: &Peer, token: &str) -> Option<Answer> {
+async fn query_one(record: &Record, peer: &Peer, token: &str) -> Option<Answer> {
     let url = record.api_url(peer)?;
     let server = Server::new(&url, token).ok()?;
-    let standing = server.standing().await.ok()?;
+    let status = server.peer_status().await.ok()?;
     Some(Answer {
         name: peer.label(),
         url,
-        standing,
+        status,
     })
 }
 

@@ -148,7 +148,7 @@ impl Removal {
         } else if self.record.phase == Phase::Joining {
             founding::abandon(&self.directory)
         } else {
-            exclusion::enact(&self.directory, &self.view, &Exclusion::Removed)
+            exclusion::apply(&self.directory, &self.view, &Exclusion::Removed)
         }
     }
 

@@ -11,7 +11,7 @@ use svcnet_model::wellknown::API_PORT;
 use crate::cluster::Cluster;
 use crate::config::{DEFAULT_CERTIFICATE_LIFETIME, ServerData};
 use crate::directory::{Directory, EmbeddedStore, RESTORED_SNAPSHOT, remove_tree, unix_time};
-use crate::founding::{self, Founded, Loopback, PrivateEtcd, Staged};
+use crate::founding::{self, BootstrappedCluster, Loopback, PrivateEtcd, Staged};
 use crate::program::{Bootstrap, Program};
 use crate::record::{Identity, Phase, Record};
 use crate::{CLIENT_PORT, PEER_PORT, peers, plan, process, tls};
@@ -23,7 +23,7 @@ pub async fn reset(
     etcd_path: Option<&Path>,
     snapshot: Option<&Path>,
     force: bool,
-) -> anyhow::Result<Founded> {
+) -> anyhow::Result<BootstrappedCluster> {
     let directory = Directory::new(data_dir);
     let token = data.peer_token().with_context(|| {
         format!(
@@ -45,7 +45,10 @@ pub async fn reset(
     tls::refresh(&directory, &record);
     let cluster = Cluster::new(&directory, &record);
     let others: Vec<_> = record.others().cloned().collect();
-    let (view, answers) = tokio::join!(cluster.observe(&record), peers::ask(&record, &others, &token));
+    let (view, answers) = tokio::join!(
+        cluster.observe(&record),
+        peers::query_all(&record, &others, &token)
+    );
     if !force {
         plan::reset::check(&record, &view, &answers, record.needs_etcd(directory.has_data()))?;
     }

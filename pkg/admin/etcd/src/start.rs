@@ -1,4 +1,4 @@
-//! A server's start: founds, converts or joins if it must, and waits for etcd.
+//! Starts a server's etcd: founds, converts or joins a cluster if necessary, and waits for etcd.
 
 use anyhow::{Context as _, ensure};
 use svcnet_runtime::Component;
@@ -21,7 +21,7 @@ pub async fn start(config: &Config, progress: &Component) -> anyhow::Result<Opti
     let directory = Directory::new(&config.data_dir);
     let files = observe(&directory)?;
     // A server without managed etcd creates no files for it.
-    if files.record.is_none() && plan::decide(&files, config.wish)? == Start::Unmanaged {
+    if files.record.is_none() && plan::decide(&files, config.mode)? == Start::Unmanaged {
         return Ok(None);
     }
 
@@ -40,7 +40,7 @@ pub async fn start(config: &Config, progress: &Component) -> anyhow::Result<Opti
 
     let mut runner = None;
     loop {
-        match plan::decide(&observe(&directory)?, config.wish)? {
+        match plan::decide(&observe(&directory)?, config.mode)? {
             Start::Serve => break,
             Start::Unmanaged => {
                 founding::abandon(&directory)?;
@@ -70,6 +70,7 @@ pub async fn start(config: &Config, progress: &Component) -> anyhow::Result<Opti
         Some(runner) => runner,
         None => Runner::new(&directory, config.etcd_path.as_deref())?,
     };
+
     let mut supervisor = Supervisor::new(config, directory, record, runner, server_lock)?;
     supervisor.wait_until_usable(progress).await?;
     Ok(Some(supervisor))
@@ -104,7 +105,7 @@ async fn found(config: &Config, directory: &Directory, source: Source) -> anyhow
     let staged = match stage(config, directory, source).await {
         Ok(staged) => staged,
         Err(error) => {
-            // The next start repeats both.
+            // Errors are ignored, because the next start repeats both steps.
             _ = founding::recover(directory);
             _ = founding::abandon(directory);
             return Err(error.context(match source {

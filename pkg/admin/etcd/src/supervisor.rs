@@ -23,7 +23,7 @@ use crate::cluster::Cluster;
 use crate::config::{Config, ServerData};
 use crate::directory::{Directory, EmbeddedStore, unix_time};
 use crate::fsync::Samples;
-use crate::peers::{Invitation, Standing};
+use crate::peers::{Invitation, PeerStatus};
 use crate::plan::maintenance::{Task, next_task};
 use crate::plan::start::Refusal;
 use crate::record::Record;
@@ -197,11 +197,11 @@ impl Handle {
     }
 
     /// The JSON by which other servers tell whether they are excluded, and a joiner whether it is reachable.
-    pub fn standing(&self) -> String {
+    pub fn peer_status(&self) -> String {
         let generation = self.0.record.lock().generation;
         let view = self.0.view.borrow();
         let learners = view.members.iter().filter(|member| member.peer.is_learner);
-        to_json(&Standing {
+        to_json(&PeerStatus {
             generation,
             has_quorum: view.is_current,
             reachable_learners: learners
@@ -239,8 +239,8 @@ impl Shared {
         let directory = self.directory.clone();
         if let Some(exclusion) = exclusion::detect(&record, &view, self.peer_token()).await {
             let refusal = Refusal::Excluded(exclusion.to_string());
-            let enacted = blocking(move || exclusion::enact(&directory, &view, &exclusion)).await;
-            if let Err(error) = enacted {
+            let applied = blocking(move || exclusion::apply(&directory, &view, &exclusion)).await;
+            if let Err(error) = applied {
                 tracing::warn!(reason = format!("{error:#}"), "cannot record the exclusion");
             }
             return Err(refusal.into());

@@ -7,6 +7,7 @@
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{InfoBridge, InfoData, InfoKind, LinkAttribute, LinkInfo, LinkMessage};
 
+pub use crate::compat::bridge_filter::*;
 use crate::nft::Family;
 use crate::rt::{Answer, Rtnl, Socket};
 
@@ -88,13 +89,13 @@ impl<S: Socket> Rtnl<S> {
 }
 
 /// The key under which [`crate::sysctls::Sysctls`] records a bridge's previous setting.
-pub fn note(bridge: &str, family: Family) -> String {
+pub fn record_key(bridge: &str, family: Family) -> String {
     format!("{KEY_PREFIX}{bridge}/{family}")
 }
 
-/// Parses a key from [`note`] into its bridge and family.
-pub fn of_note(note: &str) -> Option<(&str, Family)> {
-    let (bridge, family) = note.strip_prefix(KEY_PREFIX)?.rsplit_once('/')?;
+/// Parses a key from [`record_key`] into its bridge and family.
+pub fn parse_record_key(key: &str) -> Option<(&str, Family)> {
+    let (bridge, family) = key.strip_prefix(KEY_PREFIX)?.rsplit_once('/')?;
     let family = [Family::Ip, Family::Ip6]
         .into_iter()
         .find(|known| known.to_string() == family)?;
@@ -125,7 +126,10 @@ mod tests {
         assert!(after.ip);
         assert!(!after.ip6);
 
-        assert_eq!(of_note(&note("br1", Family::Ip6)), Some(("br1", Family::Ip6)));
-        assert_eq!(of_note("net/ipv4/ip_forward"), None);
+        assert_eq!(
+            parse_record_key(&record_key("br1", Family::Ip6)),
+            Some(("br1", Family::Ip6))
+        );
+        assert_eq!(parse_record_key("net/ipv4/ip_forward"), None);
     }
 }

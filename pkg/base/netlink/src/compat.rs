@@ -69,6 +69,11 @@ impl crate::sysctls::Sysctls {
         self.previous_values_in_order()
     }
 
+    #[deprecated = "renamed to `record`"]
+    pub fn note(&self, name: &str, value: &str) -> Result<(), crate::sysctls::Error> {
+        self.record(name, value)
+    }
+
     #[deprecated = "renamed to `remove_record`"]
     pub fn strike(&self, name: &str) -> Result<(), crate::sysctls::Error> {
         self.remove_record(name)
@@ -86,6 +91,20 @@ impl crate::nft::Socket {
     #[deprecated = "renamed to `is_guest_applied`"]
     pub fn holds_guest(&mut self, guest: &GuestChain) -> Result<bool, crate::nft::Error> {
         self.is_guest_applied(guest)
+    }
+}
+
+pub(crate) mod bridge_filter {
+    use crate::nft::Family;
+
+    #[deprecated = "renamed to `record_key`"]
+    pub fn note(bridge: &str, family: Family) -> String {
+        crate::bridge_filter::record_key(bridge, family)
+    }
+
+    #[deprecated = "renamed to `parse_record_key`"]
+    pub fn of_note(note: &str) -> Option<(&str, Family)> {
+        crate::bridge_filter::parse_record_key(note)
     }
 }
 
@@ -162,9 +181,10 @@ pub(crate) mod underlay {
 mod tests {
     #[expect(unused_imports, reason = "fails to compile if a released path is missing")]
     use crate::{
-        holder::Holder as _, holder::holders as _, ipvs::Op as _, memory::give_back as _,
-        memory::held_kib as _, memory::let_go_of_text as _, monitor::Happened as _, nft::Slot as _,
-        nft::Step as _, nft::comment_kept as _, packet::echo::uncut_udp as _, route::Way as _,
-        signal::end_on_broken_pipe as _, underlay::Which as _, vantage::Vantage as _,
+        bridge_filter::note as _, bridge_filter::of_note as _, holder::Holder as _, holder::holders as _,
+        ipvs::Op as _, memory::give_back as _, memory::held_kib as _, memory::let_go_of_text as _,
+        monitor::Happened as _, nft::Slot as _, nft::Step as _, nft::comment_kept as _,
+        packet::echo::uncut_udp as _, route::Way as _, signal::end_on_broken_pipe as _, underlay::Which as _,
+        vantage::Vantage as _,
     };
 }

@@ -140,7 +140,7 @@ impl Sysctls {
     }
 
     /// Records the previous value of a setting other than a sysctl, unless one is already recorded.
-    pub fn note(&self, name: &str, value: &str) -> Result<(), Error> {
+    pub fn record(&self, name: &str, value: &str) -> Result<(), Error> {
         let _lock = Lock::of(&self.path);
         let mut previous = self.previous_values();
         if previous.contains_key(name) {

@@ -87,7 +87,7 @@ pub(crate) fn drop_cache(dir: &Path, access: Access) -> Result<(), OpenError> {
 /// Deletes an unfinished compaction, and an incomplete page table (`snap.….generating`), which sled 0.34
 /// would use as the newest one. The previous table still exists, because it is deleted only when the new one
 /// is complete.
-pub(crate) fn remove_drafts(dir: &Path) -> Result<(), OpenError> {
+pub(crate) fn remove_temporary_files(dir: &Path) -> Result<(), OpenError> {
     for name in file_names(dir)? {
         if name.starts_with("snap.") && name.ends_with(".generating") {
             let path = dir.join(name);

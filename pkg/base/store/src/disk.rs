@@ -186,7 +186,7 @@ impl Disk {
         if format == Format::Absent {
             directory::write_format(dir, Format::New)?;
         }
-        directory::remove_drafts(dir)?;
+        directory::remove_temporary_files(dir)?;
         let log = OpenLog::open(dir, verified.records.get(KEY_HEAD)).map_err(|source| io(dir, source))?;
 
         let other_records = verified.records;

@@ -14,7 +14,7 @@ use crate::pki::{Authority, ClusterKeys, hex};
 use crate::records::Records;
 use crate::registry::collection_specs;
 
-/// The user of the [`peer_token`], which only the route of [`EtcdRoute::Standing`] accepts.
+/// The user of the [`peer_token`], which only the route of [`EtcdRoute::PeerStatus`] accepts.
 const PEER_USER: &str = "system:svcnet:server";
 const LEASES: &str = "leases.coordination.k8s.io";
 
@@ -26,7 +26,7 @@ pub enum EtcdRoute {
     /// `/svcnet/v1/etcd/join`, for holders of the servers' token.
     Invitation,
     /// `/svcnet/v1/etcd/standing`, for all authenticated callers.
-    Standing,
+    PeerStatus,
 }
 
 pub(crate) struct Routes {

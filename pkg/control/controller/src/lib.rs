@@ -35,7 +35,7 @@ pub use config::{Config, NO_LOAD_BALANCER, Options};
 pub use controllers::Controllers;
 pub use leader::{Companion, LEASE, lead, lead_with};
 pub use loadbalancer::{
-    AddressObjects, MissingAddress, Note, ObjectNote, missing_addresses, notes, object_notes,
+    AddressObjects, MissingAddress, ObjectWarning, PoolWarning, missing_addresses, object_warnings,
 };
 pub use nodes::{NetworkTooSmall, PodNetworkAdmission};
 pub use selection::{Selection, SelectionNotSupported};

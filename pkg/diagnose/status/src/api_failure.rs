@@ -17,7 +17,7 @@ pub(crate) enum ApiFailure {
 }
 
 impl ApiFailure {
-    /// Classifies an error of [`svcnet_why::gather::ask`].
+    /// Classifies an error of [`svcnet_why::gather::run_requests`].
     pub(crate) fn of(error: &anyhow::Error) -> Self {
         if error.is::<AccessRefused>() {
             return Self::AccessDenied;

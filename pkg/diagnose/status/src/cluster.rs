@@ -11,7 +11,7 @@ use svcnet_model::wellknown::{API_PORT, DEFAULT_DATA_DIR, component};
 use svcnet_proxy::inspect::Facts;
 use svcnet_runtime::{connect, reported};
 use svcnet_why::Cluster;
-use svcnet_why::gather::{ask, block_on, node_of_this_host};
+use svcnet_why::gather::{block_on, node_of_this_host, run_requests};
 
 use crate::api_failure::{ApiFailure, api_error_text};
 use crate::catalogue::{FindingId, Section};
@@ -284,7 +284,7 @@ async fn read_cluster(
         agents = agents.with_local(node, *address);
     }
 
-    let mut view = ask(kubeconfig, ClusterView::read(agents.client())).await?;
+    let mut view = run_requests(kubeconfig, ClusterView::read(agents.client())).await?;
     view.add(query_all(&agents, view.agent_queries(), AGENT_TIMEOUT).await);
     Ok(view)
 }

@@ -54,7 +54,7 @@ impl RoutingObjects {
 
         match listings.take_shared(&INGRESSES) {
             Ok(ingresses) => objects.ingresses = ingresses,
-            Err(error) => objects.note_failure("Ingresses", &error),
+            Err(error) => objects.record_failure("Ingresses", &error),
         }
 
         for kind in RouteKind::ALL {
@@ -62,7 +62,7 @@ impl RoutingObjects {
                 Ok(routes) => objects
                     .routes
                     .extend(routes.into_iter().map(|route| (kind, route))),
-                Err(error) => objects.note_failure(kind.resource().plural, &error),
+                Err(error) => objects.record_failure(kind.resource().plural, &error),
             }
         }
         objects
@@ -72,7 +72,7 @@ impl RoutingObjects {
         !self.ingresses.is_empty() || !self.routes.is_empty()
     }
 
-    fn note_failure(&mut self, what: &str, error: &kube::Error) {
+    fn record_failure(&mut self, what: &str, error: &kube::Error) {
         let why = match Failure::of(error) {
             Failure::Unauthorized(_) => CREDENTIALS_REJECTED.to_string(),
             Failure::Refused(_) => format!("this user may not list {what}"),

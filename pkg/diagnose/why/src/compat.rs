@@ -45,11 +45,21 @@ pub(crate) mod explain {
 }
 
 pub(crate) mod gather {
+    use std::path::Path;
+
     #[deprecated = "renamed to `LocalNode`"]
     pub type Here = crate::gather::LocalNode;
 
     #[deprecated = "renamed to `NodeQuery`"]
     pub type Question = crate::gather::NodeQuery;
+
+    #[deprecated = "renamed to `run_requests`"]
+    pub async fn ask<T, E: Into<anyhow::Error>>(
+        kubeconfig: &Path,
+        requests: impl Future<Output = Result<T, E>>,
+    ) -> anyhow::Result<T> {
+        crate::gather::run_requests(kubeconfig, requests).await
+    }
 }
 
 pub(crate) mod trace {
@@ -77,7 +87,7 @@ mod tests {
     use crate::{
         SourceAsk as _, TargetAsk as _, What as _, ask::AskError as _, ask::Host as _, ask::PortAsk as _,
         ask::SourceAsk as _, ask::TargetAsk as _, explain::Broken as _, explain::What as _,
-        gather::Here as _, gather::Question as _, trace::End as _, trace::SeenAs as _, trace::Way as _,
-        walk::Leg as _, walk::Walked as _,
+        gather::Here as _, gather::Question as _, gather::ask as _, trace::End as _, trace::SeenAs as _,
+        trace::Way as _, walk::Leg as _, walk::Walked as _,
     };
 }

@@ -56,7 +56,7 @@ pub use host_addresses::{ADDRESSES, API_ADDRESS, own_addresses};
 pub use node_query::NodeQuery;
 pub use policies::{PolicyObjects, policy_objects, tracked_connections};
 pub use query::{ClientHost, Query, report};
-pub use requests::{RequestFailed, ask, block_on, request_reason};
+pub use requests::{RequestFailed, block_on, request_reason, run_requests};
 #[cfg(feature = "ingress")]
 pub use url::{answer_url, is_url};
 

@@ -54,7 +54,7 @@ pub(crate) async fn preserve_filters(
 
     let ops = plan(&families, &rt.bridge_filters().await?);
     for op in &ops {
-        sysctls.note(&bridge_filter::note(&op.bridge, op.family), "0")?;
+        sysctls.record(&bridge_filter::record_key(&op.bridge, op.family), "0")?;
         match rt.set_bridge_filter(op.index, op.family, true).await {
             // The bridge has been deleted.
             Err(_) if rt.link_at(op.index).await?.is_none() => {}

@@ -134,6 +134,14 @@ pub(crate) mod ipvs {
     pub fn is_there() -> Result<bool, Error> {
         crate::ipvs::exists()
     }
+
+    #[deprecated = "renamed to `TIMEOUTS_KEY`"]
+    pub const TIMEOUTS_NOTE: &str = crate::ipvs::TIMEOUTS_KEY;
+
+    #[deprecated = "renamed to `restore_recorded_timeouts`"]
+    pub fn put_back_timeouts(record: &str) -> Result<(), Error> {
+        crate::ipvs::restore_recorded_timeouts(record)
+    }
 }
 
 pub(crate) mod nftables {
@@ -167,8 +175,9 @@ mod tests {
         Admission as _, Admitted as _, Error as _, Lack as _, inspect::EndpointShown as _,
         inspect::FrontendShown as _, inspect::ServiceShown as _, inspect::answers::RulesetQuestion as _,
         inspect::answers::ServicesQuestion as _, ipvs::Held as _, ipvs::Listed as _, ipvs::Slot as _,
-        ipvs::Step as _, ipvs::Wanted as _, ipvs::is_there as _, nftables::Place as _, nftables::Shape as _,
-        nftables::ShapeAt as _, nftables::Slot as _, nftables::Stays as _, uplinks::is_there as _,
+        ipvs::Step as _, ipvs::TIMEOUTS_NOTE as _, ipvs::Wanted as _, ipvs::is_there as _,
+        ipvs::put_back_timeouts as _, nftables::Place as _, nftables::Shape as _, nftables::ShapeAt as _,
+        nftables::Slot as _, nftables::Stays as _, uplinks::is_there as _,
     };
 
     use super::*;

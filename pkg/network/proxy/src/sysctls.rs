@@ -72,7 +72,7 @@ impl Sysctls {
 
     /// Records the original value of something other than a parameter, unless there is a record.
     pub(crate) fn record(&self, name: &str, value: &str) -> Result<(), Error> {
-        self.store.note(name, value)
+        self.store.record(name, value)
     }
 
     /// Deletes a record.

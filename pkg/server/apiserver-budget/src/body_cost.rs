@@ -27,11 +27,11 @@ pub async fn reserve_for_object(
     if weight > weight_max {
         let stored_weight = stored().map_or(0, |entry| weight::of_json(&entry.value, usize::MAX));
         if stored_weight <= weight_max {
-            return Err(size::too_heavy(weight_max));
+            return Err(size::weight_limit_error(weight_max));
         }
         weight = weigh(job, media, body, stored_weight).await?;
         if weight > stored_weight {
-            return Err(size::too_heavy(weight_max));
+            return Err(size::weight_limit_error(weight_max));
         }
     }
 

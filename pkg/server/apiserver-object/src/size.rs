@@ -98,10 +98,10 @@ pub fn check_weight(
     if counted <= weight_max || old.is_some_and(|old| counted <= weight::of(old)) {
         return Ok(weight);
     }
-    Err(too_heavy(weight_max))
+    Err(weight_limit_error(weight_max))
 }
 
-pub fn too_heavy(weight_max: usize) -> ApiError {
+pub fn weight_limit_error(weight_max: usize) -> ApiError {
     ApiError::new(
         Reason::RequestEntityTooLarge,
         format!(

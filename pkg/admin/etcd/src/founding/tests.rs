@@ -139,7 +139,7 @@ fn only_a_mount_point_cannot_be_replaced() {
 }
 
 #[test]
-fn an_abandoned_join_leaves_only_the_wish_to_rejoin() {
+fn an_abandoned_join_leaves_only_the_request_to_rejoin() {
     let dir = tempfile::tempdir().unwrap();
     let directory = Directory::new(dir.path());
     let mut record = test_record(Phase::Joining, 2);

@@ -23,9 +23,9 @@ pub(crate) fn suspects(record: &Record, view: &View) -> Vec<Peer> {
 }
 
 pub(crate) fn decide(record: &Record, view: &View, answers: &[Answer]) -> Option<Exclusion> {
-    let newest = answers.iter().max_by_key(|answer| answer.standing.generation);
+    let newest = answers.iter().max_by_key(|answer| answer.status.generation);
     if let Some(answer) = newest
-        && answer.standing.generation > record.generation
+        && answer.status.generation > record.generation
     {
         return Some(Exclusion::Superseded {
             name: answer.name.clone(),
@@ -45,7 +45,7 @@ pub(crate) fn test_answer(number: u8, generation: u64, has_quorum: bool) -> Answ
     Answer {
         name: format!("s{number}"),
         url: format!("https://10.0.0.{number}:6443"),
-        standing: crate::peers::Standing {
+        status: crate::peers::PeerStatus {
             generation,
             has_quorum,
             reachable_learners: Vec::new(),

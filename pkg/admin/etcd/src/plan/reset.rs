@@ -31,14 +31,14 @@ pub(crate) fn check(
     answers: &[Answer],
     can_start: bool,
 ) -> Result<(), Refusal> {
-    if view.is_current || answers.iter().any(|answer| answer.standing.has_quorum) {
+    if view.is_current || answers.iter().any(|answer| answer.status.has_quorum) {
         return Err(Refusal::HasQuorum);
     }
 
     // The current members do not list this server, so they would never learn of its reset.
     let is_superseded = answers
         .iter()
-        .any(|answer| answer.standing.generation > record.generation);
+        .any(|answer| answer.status.generation > record.generation);
     if is_superseded || record.phase == Phase::Excluded {
         return Err(Refusal::Outdated);
     }
@@ -55,7 +55,7 @@ pub(crate) fn check(
 /// A generation above all known ones. It is at least the Unix time, so that it also exceeds the generations
 /// that this host has missed, and two resets on different servers do not tie.
 pub(crate) fn next_generation(record: &Record, answers: &[Answer], now: u64) -> u64 {
-    let known = answers.iter().map(|answer| answer.standing.generation);
+    let known = answers.iter().map(|answer| answer.status.generation);
     known.fold(record.generation, u64::max).saturating_add(1).max(now)
 }
 

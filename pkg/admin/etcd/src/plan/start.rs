@@ -1,6 +1,6 @@
-//! What a server does with its data directory when it starts.
+//! Decides what a server does with its data directory when it starts.
 
-use crate::config::Wish;
+use crate::config::DatastoreMode;
 use crate::directory::EmbeddedStore;
 use crate::record::{Phase, Record};
 
@@ -25,7 +25,7 @@ pub(crate) enum Start {
     Serve,
 }
 
-/// The objects of a new cluster.
+/// The source of a new cluster's objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
     Nothing,
@@ -70,9 +70,9 @@ pub(crate) enum Refusal {
     OwnCluster,
 }
 
-pub(crate) fn decide(files: &Files, wish: Wish) -> Result<Start, Refusal> {
+pub(crate) fn decide(files: &Files, mode: DatastoreMode) -> Result<Start, Refusal> {
     let Some(record) = &files.record else {
-        return follow_wish(files, wish);
+        return decide_by_mode(files, mode);
     };
 
     let name = record.identity.name.clone();
@@ -85,24 +85,24 @@ pub(crate) fn decide(files: &Files, wish: Wish) -> Result<Start, Refusal> {
         // A learner is promoted only after it has data.
         Phase::Joining if record.member_id.is_some() && files.has_data => Ok(Start::ResumeJoin),
         Phase::Joining if !record.rejoin_at.is_empty() => Ok(Start::Join),
-        Phase::Joining | Phase::Founding => return follow_wish(files, wish),
+        Phase::Joining | Phase::Founding => return decide_by_mode(files, mode),
     };
 
-    if wish == Wish::External {
+    if mode == DatastoreMode::External {
         return Err(Refusal::External);
     }
     start
 }
 
-fn follow_wish(files: &Files, wish: Wish) -> Result<Start, Refusal> {
-    match (wish, files.store) {
-        (Wish::Embedded | Wish::Found, EmbeddedStore::Retired) => Err(Refusal::NoStore),
-        (Wish::Embedded | Wish::External, _) => Ok(Start::Unmanaged),
-        (Wish::Found, EmbeddedStore::Present) => Ok(Start::Found(Source::EmbeddedStore)),
-        (Wish::Found, EmbeddedStore::Absent) if files.has_served => Err(Refusal::NoStore),
-        (Wish::Found, EmbeddedStore::Absent) => Ok(Start::Found(Source::Nothing)),
-        (Wish::Join, EmbeddedStore::Present) => Err(Refusal::OwnCluster),
-        (Wish::Join, EmbeddedStore::Absent | EmbeddedStore::Retired) => Ok(Start::Join),
+fn decide_by_mode(files: &Files, mode: DatastoreMode) -> Result<Start, Refusal> {
+    match (mode, files.store) {
+        (DatastoreMode::Embedded | DatastoreMode::Found, EmbeddedStore::Retired) => Err(Refusal::NoStore),
+        (DatastoreMode::Embedded | DatastoreMode::External, _) => Ok(Start::Unmanaged),
+        (DatastoreMode::Found, EmbeddedStore::Present) => Ok(Start::Found(Source::EmbeddedStore)),
+        (DatastoreMode::Found, EmbeddedStore::Absent) if files.has_served => Err(Refusal::NoStore),
+        (DatastoreMode::Found, EmbeddedStore::Absent) => Ok(Start::Found(Source::Nothing)),
+        (DatastoreMode::Join, EmbeddedStore::Present) => Err(Refusal::OwnCluster),
+        (DatastoreMode::Join, EmbeddedStore::Absent | EmbeddedStore::Retired) => Ok(Start::Join),
     }
 }
 
@@ -111,7 +111,8 @@ mod tests {
     use super::*;
     use crate::record::test_record;
 
-    const MANAGED_WISHES: [Wish; 3] = [Wish::Embedded, Wish::Found, Wish::Join];
+    const MANAGED_MODES: [DatastoreMode; 3] =
+        [DatastoreMode::Embedded, DatastoreMode::Found, DatastoreMode::Join];
 
     fn files(record: Option<Record>, has_data: bool, store: EmbeddedStore) -> Files {
         Files {
@@ -130,10 +131,13 @@ mod tests {
     fn a_new_host_follows_its_settings_even_after_an_interrupted_founding() {
         for record in [None, Some(test_record(Phase::Founding, 0))] {
             let files = files(record, false, EmbeddedStore::Absent);
-            assert_eq!(decide(&files, Wish::Embedded), Ok(Start::Unmanaged));
-            assert_eq!(decide(&files, Wish::External), Ok(Start::Unmanaged));
-            assert_eq!(decide(&files, Wish::Found), Ok(Start::Found(Source::Nothing)));
-            assert_eq!(decide(&files, Wish::Join), Ok(Start::Join));
+            assert_eq!(decide(&files, DatastoreMode::Embedded), Ok(Start::Unmanaged));
+            assert_eq!(decide(&files, DatastoreMode::External), Ok(Start::Unmanaged));
+            assert_eq!(
+                decide(&files, DatastoreMode::Found),
+                Ok(Start::Found(Source::Nothing))
+            );
+            assert_eq!(decide(&files, DatastoreMode::Join), Ok(Start::Join));
         }
     }
 
@@ -141,12 +145,12 @@ mod tests {
     fn the_embedded_store_is_in_use_until_a_conversion_commits() {
         for record in [None, Some(test_record(Phase::Founding, 0))] {
             let files = files(record, false, EmbeddedStore::Present);
-            assert_eq!(decide(&files, Wish::Embedded), Ok(Start::Unmanaged));
+            assert_eq!(decide(&files, DatastoreMode::Embedded), Ok(Start::Unmanaged));
             assert_eq!(
-                decide(&files, Wish::Found),
+                decide(&files, DatastoreMode::Found),
                 Ok(Start::Found(Source::EmbeddedStore))
             );
-            assert_eq!(decide(&files, Wish::Join), Err(Refusal::OwnCluster));
+            assert_eq!(decide(&files, DatastoreMode::Join), Err(Refusal::OwnCluster));
         }
     }
 
@@ -160,34 +164,34 @@ mod tests {
         ] {
             let intact = files(Some(test_record(Phase::Member, 3)), true, store);
             let vanished = files(Some(test_record(Phase::Member, 1)), false, store);
-            for wish in MANAGED_WISHES {
-                assert_eq!(decide(&intact, wish), Ok(Start::Serve));
+            for mode in MANAGED_MODES {
+                assert_eq!(decide(&intact, mode), Ok(Start::Serve));
                 assert_eq!(
-                    decide(&vanished, wish),
+                    decide(&vanished, mode),
                     Err(Refusal::DataVanished("s1".to_string()))
                 );
             }
-            assert_eq!(decide(&intact, Wish::External), Err(Refusal::External));
+            assert_eq!(decide(&intact, DatastoreMode::External), Err(Refusal::External));
         }
     }
 
     #[test]
     fn a_server_that_has_lost_its_store_founds_no_empty_cluster() {
         let converted = files(None, false, EmbeddedStore::Retired);
-        assert_eq!(decide(&converted, Wish::Embedded), Err(Refusal::NoStore));
-        assert_eq!(decide(&converted, Wish::Found), Err(Refusal::NoStore));
-        assert_eq!(decide(&converted, Wish::Join), Ok(Start::Join));
+        assert_eq!(decide(&converted, DatastoreMode::Embedded), Err(Refusal::NoStore));
+        assert_eq!(decide(&converted, DatastoreMode::Found), Err(Refusal::NoStore));
+        assert_eq!(decide(&converted, DatastoreMode::Join), Ok(Start::Join));
 
         let mut founded = files(None, false, EmbeddedStore::Absent);
         founded.has_served = true;
-        assert_eq!(decide(&founded, Wish::Found), Err(Refusal::NoStore));
+        assert_eq!(decide(&founded, DatastoreMode::Found), Err(Refusal::NoStore));
     }
 
     #[test]
     fn a_joiner_that_may_be_a_voter_resumes_whatever_its_settings_say() {
-        for wish in MANAGED_WISHES {
+        for mode in MANAGED_MODES {
             assert_eq!(
-                decide(&in_phase(Phase::Joining, 2, true), wish),
+                decide(&in_phase(Phase::Joining, 2, true), mode),
                 Ok(Start::ResumeJoin)
             );
         }
@@ -200,8 +204,8 @@ mod tests {
         not_added.member_id = None;
 
         for files in [not_started, files(Some(not_added), true, EmbeddedStore::Absent)] {
-            assert_eq!(decide(&files, Wish::Join), Ok(Start::Join));
-            assert_eq!(decide(&files, Wish::Embedded), Ok(Start::Unmanaged));
+            assert_eq!(decide(&files, DatastoreMode::Join), Ok(Start::Join));
+            assert_eq!(decide(&files, DatastoreMode::Embedded), Ok(Start::Unmanaged));
         }
     }
 
@@ -210,12 +214,12 @@ mod tests {
         let mut record = test_record(Phase::Excluded, 3);
         record.exclusion = "of a test".to_string();
         record.rejoin_at = vec!["https://10.0.0.2:6443".to_string()];
-        for wish in MANAGED_WISHES {
+        for mode in MANAGED_MODES {
             // An interrupted `rejoin` has moved the data already.
             for has_data in [true, false] {
                 let excluded = files(Some(record.clone()), has_data, EmbeddedStore::Retired);
                 assert_eq!(
-                    decide(&excluded, wish),
+                    decide(&excluded, mode),
                     Err(Refusal::Excluded("of a test".to_string()))
                 );
             }
@@ -224,20 +228,20 @@ mod tests {
         record.phase = Phase::Joining;
         record.member_id = None;
         let rejoining = files(Some(record), false, EmbeddedStore::Retired);
-        for wish in MANAGED_WISHES {
-            assert_eq!(decide(&rejoining, wish), Ok(Start::Join));
+        for mode in MANAGED_MODES {
+            assert_eq!(decide(&rejoining, mode), Ok(Start::Join));
         }
     }
 
     #[test]
     fn a_backup_founds_a_cluster_by_itself_only_if_it_had_no_other_server() {
-        for wish in MANAGED_WISHES {
+        for mode in MANAGED_MODES {
             assert_eq!(
-                decide(&in_phase(Phase::Restored, 1, false), wish),
+                decide(&in_phase(Phase::Restored, 1, false), mode),
                 Ok(Start::Found(Source::Backup))
             );
             assert_eq!(
-                decide(&in_phase(Phase::Restored, 3, false), wish),
+                decide(&in_phase(Phase::Restored, 3, false), mode),
                 Err(Refusal::Restored("s1".to_string()))
             );
         }

@@ -131,9 +131,9 @@ impl CacheFile {
         let path = &self.0.path;
         self.0.cache.prepare(path)?;
 
-        let draft = svcnet_files::temporary_path(path);
-        let replaced = write_draft(&draft, write).and_then(|file| {
-            fs::rename(&draft, path)?;
+        let temporary = svcnet_files::temporary_path(path);
+        let replaced = write_temporary(&temporary, write).and_then(|file| {
+            fs::rename(&temporary, path)?;
             path.parent().map_or(Ok(()), sync_directory)?;
             Ok(file)
         });
@@ -141,7 +141,7 @@ impl CacheFile {
         if replaced.is_ok() {
             self.0.cache.0.problems.written(path);
         } else {
-            _ = fs::remove_file(&draft);
+            _ = fs::remove_file(&temporary);
         }
 
         replaced
@@ -150,9 +150,9 @@ impl CacheFile {
     /// Tests whether the file could be written. Blocks.
     pub(crate) fn probe(&self) -> io::Result<()> {
         self.0.cache.prepare(&self.0.path)?;
-        let draft = svcnet_files::temporary_path(&self.0.path);
-        let written = write_draft(&draft, |out| out.write_all(&[b'\n'; PROBE_BYTES]));
-        _ = fs::remove_file(&draft);
+        let temporary = svcnet_files::temporary_path(&self.0.path);
+        let written = write_temporary(&temporary, |out| out.write_all(&[b'\n'; PROBE_BYTES]));
+        _ = fs::remove_file(&temporary);
         written.map(drop)
     }
 
@@ -181,13 +181,16 @@ impl Drop for Handle {
     }
 }
 
-fn write_draft(draft: &Path, write: impl FnOnce(&mut BufWriter<File>) -> io::Result<()>) -> io::Result<File> {
-    svcnet_files::remove(draft)?;
+fn write_temporary(
+    temporary: &Path,
+    write: impl FnOnce(&mut BufWriter<File>) -> io::Result<()>,
+) -> io::Result<File> {
+    svcnet_files::remove(temporary)?;
     let file = OpenOptions::new()
         .append(true)
         .create_new(true)
         .mode(PRIVATE)
-        .open(draft)?;
+        .open(temporary)?;
 
     let mut out = BufWriter::new(file);
     write(&mut out)?;

@@ -149,6 +149,7 @@ async fn authenticate(
         if store.is_shared() {
             store.sync().await.map_err(unavailable)?;
         }
+
         let caller = caller(&server, &connection, &trail, &request)?;
         return Ok(Box::pin(delegated.serve(&server, connection, caller, request)).await);
     }
@@ -194,6 +195,7 @@ async fn authenticate(
         if needs_sync {
             store.sync().await.map_err(unavailable)?;
         }
+
         let caller = caller(&server, &connection, &trail, &request)?;
         let extensions = request.extensions_mut();
         extensions.insert(caller);
@@ -204,6 +206,7 @@ async fn authenticate(
         }
         Ok(next.run(request).await)
     };
+
     let response = deadline
         .within(response)
         .await
@@ -275,6 +278,7 @@ fn caller(
             Err(refused.error)
         }
     };
+
     caller.map_err(|error| match error.reason {
         Reason::Unauthorized if path == cluster_api::JOIN => cluster_api::invalid_token_error(),
         _ => error,
@@ -282,7 +286,7 @@ fn caller(
 }
 
 fn check_token(server: &Server, path: &str, token: &str) -> TokenCheck {
-    if path == cluster_api::ETCD_STANDING
+    if path == cluster_api::ETCD_PEER_STATUS
         && let Some(routes) = server.managed_etcd.get()
         && routes.is_peer_token(token)
     {

@@ -38,7 +38,7 @@ use crate::object::owner_references::{self, DuplicateSource};
 use crate::object::{self, Subresource, Verb, projection, warnings};
 use crate::registry::catalog::CustomKind;
 use crate::registry::interception::Operation;
-use crate::registry::{AdmissionNotes, Outcome, WriteRequest, WriteResult, revision_required_error};
+use crate::registry::{AdmissionRecorder, Outcome, WriteRequest, WriteResult, revision_required_error};
 use crate::server::Server;
 
 /// A request for objects, without its body.
@@ -57,7 +57,7 @@ pub(super) struct Call {
     /// The pending protocol upgrade, which only HTTP/1.1 offers.
     upgrade: Option<OnUpgrade>,
     permit: Option<Arc<Permit>>,
-    admission: AdmissionNotes,
+    admission: AdmissionRecorder,
 }
 
 impl FromRequestParts<Arc<Server>> for Call {
@@ -81,7 +81,7 @@ impl FromRequestParts<Arc<Server>> for Call {
             form: negotiate::form(&parts.headers),
             upgrade: parts.extensions.remove(),
             permit: parts.extensions.remove(),
-            admission: AdmissionNotes::default(),
+            admission: AdmissionRecorder::default(),
         })
     }
 }
@@ -144,6 +144,7 @@ impl Call {
             .registry
             .authorizer
             .authorize(&self.user, &info.attributes())?;
+
         let is_proxy = info.subresource == Subresource::Proxy;
         // Browsers fetch many files through the proxies of pods and Services.
         if info.subresource.is_pod_or_node_access() && !(is_proxy && info.kind.namespaced) {
@@ -197,6 +198,7 @@ impl Call {
             Verb::Watch => list_options::check_watch(query)?,
             _ => {}
         }
+
         if std::ptr::eq(info.kind, &COMPONENT_STATUS) {
             return component_statuses::serve(&server.registry, info, query, &self.headers).await;
         }
@@ -214,6 +216,7 @@ impl Call {
         } = self;
         let registry = &server.registry;
         let custom = self.custom.as_ref();
+
         match info.verb {
             Verb::List => read::list(registry, &self.allowance, info, custom, query, &self.headers).await,
             Verb::Watch => {
@@ -368,7 +371,7 @@ impl Call {
             dry_run: options.dry_run,
             manager: options.manager.clone(),
             options: options.for_admission(&self.query),
-            notes: self.admission.clone(),
+            recorder: self.admission.clone(),
             ..WriteRequest::internal(info.verb, info.kind.stored(), &info.namespace, &info.name)
         }
     }
@@ -529,6 +532,7 @@ impl Call {
             }
             result => result?,
         };
+
         self.write_response(&result, warnings).await
     }
 

@@ -35,9 +35,9 @@ pub(super) struct Review {
 /// Why a review is invalid.
 #[derive(Debug)]
 enum InvalidReview {
-    /// 400.
+    /// The request is malformed (status 400).
     Request(String),
-    /// 422: the field, and what is wrong.
+    /// A field is invalid (status 422): its path, and what is wrong.
     Field(&'static str, String),
 }
 
@@ -52,7 +52,7 @@ enum Decision {
 static REVIEWS: [Review; 7] = [
     review(&unstored::SELF_SUBJECT_REVIEW, "v1", self_subject),
     review(&unstored::TOKEN_REVIEW, "v1", token),
-    // For kubectl 1.27.
+    // kubectl 1.27 uses this version.
     review(&unstored::SELF_SUBJECT_REVIEW, "v1beta1", self_subject),
     review(&unstored::LOCAL_SUBJECT_ACCESS_REVIEW, "v1", subject_access),
     review(&unstored::SELF_SUBJECT_ACCESS_REVIEW, "v1", self_access),
@@ -112,6 +112,7 @@ async fn handle(
     // The response repeats the body.
     let mut download = allowance.download();
     download.reserve(body.len()).await?;
+
     let job = allowance.job();
     let evaluation = pin!(async {
         let media = request_body::media_type(&headers);
@@ -121,10 +122,10 @@ async fn handle(
         Ok::<_, ApiError>(response::json(201, &reviewed))
     });
     let response = job.run(evaluation).await;
-    trail.set_admission(request.notes.take_annotations());
+    trail.set_admission(request.recorder.take_annotations());
 
     let mut response = response?;
-    response::response_info(&mut response).warnings = request.notes.take_warnings();
+    response::response_info(&mut response).warnings = request.recorder.take_warnings();
     Ok(response)
 }
 
@@ -188,6 +189,7 @@ impl Review {
                 "spec.resourceAttributes.namespace must match namespace: {namespace}"
             )));
         }
+
         // Evaluating the review also validates it, which must precede the validating webhooks. Webhooks do
         // not see the status.
         let status = (self.evaluate)(server, caller, &object).map_err(|cause| self.invalid(cause))?;
@@ -223,6 +225,7 @@ impl Review {
                 let Kind { kind, group, .. } = self.kind;
                 let message = format!("{kind}.{group} \"\" is invalid: {field}: Invalid value: {why}");
                 let mut error = ApiError::new(Reason::Invalid, message);
+
                 let cause = json!({
                     "reason": "FieldValueInvalid",
                     "message": format!("Invalid value: {why}"),
@@ -386,6 +389,7 @@ fn decide_node_write(
     else {
         return Decision::Allowed;
     };
+
     if attributes.name.is_empty() && matches!(kind.plural, "nodes" | "pods") {
         return Decision::Restricted(format!(
             "node \"{node}\" may only do this to its own {}",

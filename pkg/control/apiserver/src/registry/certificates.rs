@@ -147,7 +147,7 @@ fn check_new(request: &WriteRequest, spec: &Value) -> Result<(), ApiError> {
             return Err(ApiError::forbidden(request.kind, &request.name, &why));
         }
     } else if signer.starts_with("kubernetes.io/") {
-        request.notes.warn(format!(
+        request.recorder.warn(format!(
             "spec.signerName: svcnet signs only requests for {CLIENT_SIGNER}; nodes get their certificates \
              when they join"
         ));

@@ -14,7 +14,7 @@ use crate::object::pod_security::{self, PREFIX, Policy, Standard, Survey};
 const EXISTING_PODS_MAX: usize = 3000;
 const EXISTING_PODS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Admits a valid object. Warnings and audit annotations go to the request's notes, also when the object is
+/// Admits a valid object. Warnings and audit annotations go to the recorder, also when the object is
 /// denied.
 pub(super) async fn admit(
     registry: &Registry,
@@ -43,10 +43,10 @@ pub(super) async fn admit(
     };
 
     if let Some(warning) = verdict.warning {
-        request.notes.warn(warning);
+        request.recorder.warn(warning);
     }
     for (key, value) in verdict.annotations {
-        request.notes.annotate(format!("{PREFIX}{key}"), value);
+        request.recorder.annotate(format!("{PREFIX}{key}"), value);
     }
 
     match verdict.denial {
@@ -78,7 +78,7 @@ async fn admit_namespace(
 
     if old.is_some_and(|old| new.enforce.may_be_stricter_than(old.enforce)) {
         let warnings = check_existing_pods(registry, &request.name, new.enforce).await;
-        request.notes.extend(warnings, Vec::new());
+        request.recorder.extend(warnings, Vec::new());
     }
     Ok(())
 }

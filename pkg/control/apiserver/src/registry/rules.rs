@@ -90,7 +90,7 @@ fn validate_custom(
         Part::Object
     };
     let (mut errors, warnings) = custom.schema()?.validate_with_warnings(new, old, part);
-    request.notes.extend(warnings, Vec::new());
+    request.recorder.extend(warnings, Vec::new());
 
     if let Some(paths) = &custom.version().scale {
         errors.extend(scale::validate(new, paths, part));
@@ -150,7 +150,9 @@ impl Registry {
 
         let errors = definition::validate(new, old);
         if errors.is_empty() && request.subresource.is_none() {
-            request.notes.extend(definition::warnings(new, old), Vec::new());
+            request
+                .recorder
+                .extend(definition::warnings(new, old), Vec::new());
         }
         Ok(errors)
     }

@@ -211,7 +211,7 @@ impl Registry {
 
         size::check(request.kind, old, new, weight_max)?;
         let warning = "metadata.managedFields was dropped, because the object would be too large with it";
-        request.notes.warn(warning.to_string());
+        request.recorder.warn(warning.to_string());
         Ok(())
     }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde_json::Value;
 use svcnet_api::{Kind, Operation, Request};
 
-use super::AdmissionNotes;
+use super::AdmissionRecorder;
 use crate::auth::{Attributes, User};
 use crate::object::{Subresource, Verb};
 
@@ -33,7 +33,7 @@ pub(crate) struct WriteRequest {
     /// Whether webhooks and policies are skipped: they have seen the request that causes the write, or it is
     /// [housekeeping](Self::housekeeping).
     pub(crate) is_admitted: bool,
-    pub(crate) notes: AdmissionNotes,
+    pub(crate) recorder: AdmissionRecorder,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,7 +71,7 @@ impl WriteRequest {
             applies: false,
             options: Value::Null,
             is_admitted: false,
-            notes: AdmissionNotes::default(),
+            recorder: AdmissionRecorder::default(),
         }
     }
 

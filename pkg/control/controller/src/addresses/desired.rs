@@ -30,7 +30,7 @@ pub(super) fn address(
         });
     }
 
-    if observed.has_former_label {
+    if observed.has_legacy_label {
         return Some(Plan::Relabel { address });
     }
     None
@@ -80,7 +80,7 @@ mod tests {
         IpAddressView {
             address: "10.96.0.7".parse().unwrap(),
             service: service.map(key),
-            has_former_label: false,
+            has_legacy_label: false,
         }
     }
 
@@ -107,7 +107,7 @@ mod tests {
         assert_eq!(address(ip, None, None), None);
 
         let previous = IpAddressView {
-            has_former_label: true,
+            has_legacy_label: true,
             ..ip_address(Some("web"))
         };
         let relabel = address(ip, Some(&key("web")), Some((&version, &previous)));

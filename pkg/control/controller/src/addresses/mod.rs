@@ -37,7 +37,7 @@ use crate::versioned_index::{Version, VersionedIndex};
 const LABEL_MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
 const MANAGER: &str = "ipallocator.k8s.io";
 /// The value of that label in earlier releases.
-const MANAGER_FORMER: &str = "ipallocator.svcnet.io";
+const LEGACY_MANAGER: &str = "ipallocator.svcnet.io";
 const LABEL_FAMILY: &str = "ipaddress.kubernetes.io/ip-family";
 
 #[derive(Default)]
@@ -55,8 +55,8 @@ struct IpAddressView {
     address: IpAddr,
     /// The Service that it refers to; `None` if another owner maintains it.
     service: Option<ObjectKey>,
-    /// Whether its label is [`MANAGER_FORMER`].
-    has_former_label: bool,
+    /// Whether its label is [`LEGACY_MANAGER`].
+    has_legacy_label: bool,
 }
 
 /// A ServiceCIDR.
@@ -262,7 +262,7 @@ impl IpAddressView {
 
         let parent = &object.spec.parent_ref;
         let service = match manager {
-            Some(MANAGER | MANAGER_FORMER) => Some(ObjectKey::new(
+            Some(MANAGER | LEGACY_MANAGER) => Some(ObjectKey::new(
                 parent.namespace.as_deref().unwrap_or_default(),
                 &parent.name,
             )),
@@ -272,7 +272,7 @@ impl IpAddressView {
         Some(Self {
             address,
             service,
-            has_former_label: manager == Some(MANAGER_FORMER),
+            has_legacy_label: manager == Some(LEGACY_MANAGER),
         })
     }
 }

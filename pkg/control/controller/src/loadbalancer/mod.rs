@@ -38,7 +38,7 @@ use configuration::{Configuration, config_map_key};
 pub use explain::{AddressObjects, MissingAddress, missing_addresses};
 pub(crate) use node_default::NodeDefault;
 use pool::Requester;
-pub use pool_warnings::{Note, ObjectNote, notes, object_notes};
+pub use pool_warnings::{ObjectWarning, PoolWarning, object_warnings};
 use pools::{PoolSet, ReportedObject, Warning, WarningReason};
 pub(crate) use service::ANNOTATION_POOL;
 use service::{LbService, Record, Request};

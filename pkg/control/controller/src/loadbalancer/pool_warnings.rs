@@ -15,39 +15,29 @@ use super::service::LbService;
 
 /// A warning about a pool, the legacy ConfigMap, or a Service's address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Note {
+pub struct PoolWarning {
     /// The message, which starts with the affected object.
     pub text: String,
     /// Whether it breaks something.
     pub is_fault: bool,
 }
 
-/// A [`Note`], with the object that it is about.
+/// A [`PoolWarning`], with the object that it is about.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct ObjectNote {
+pub struct ObjectWarning {
     pub kind: &'static str,
     pub key: ObjectKey,
-    pub note: Note,
+    pub warning: PoolWarning,
 }
 
-/// Like [`object_notes`], without the objects.
-pub fn notes<'a>(
+/// Returns the warnings about the pools, the legacy ConfigMap, and the addresses of the Services.
+pub fn object_warnings<'a>(
     pools: &[IPAddressPool],
     config_map: Option<&ConfigMap>,
     nodes: &[Node],
     services: impl IntoIterator<Item = &'a Service>,
-) -> Vec<Note> {
-    let found = object_notes(pools, config_map, nodes, services);
-    found.into_iter().map(|found| found.note).collect()
-}
-
-pub fn object_notes<'a>(
-    pools: &[IPAddressPool],
-    config_map: Option<&ConfigMap>,
-    nodes: &[Node],
-    services: impl IntoIterator<Item = &'a Service>,
-) -> Vec<ObjectNote> {
+) -> Vec<ObjectWarning> {
     let mut configuration = Configuration::default();
     configuration.observe(Event::Pool(reset(pools)));
     configuration.observe(Event::ConfigMap(reset(config_map)));
@@ -62,12 +52,12 @@ pub fn object_notes<'a>(
         .iter()
         .cloned()
         .chain(of_services)
-        .map(object_note)
+        .map(object_warning)
         .collect()
 }
 
-fn object_note(warning: Warning) -> ObjectNote {
-    let note = Note {
+fn object_warning(warning: Warning) -> ObjectWarning {
+    let pool_warning = PoolWarning {
         text: format!("{}: {}", warning.object, warning.message),
         // A pool that contains a node's address works, without that address.
         is_fault: warning.reason == WarningReason::InvalidConfig
@@ -79,7 +69,11 @@ fn object_note(warning: Warning) -> ObjectNote {
         ReportedObject::ConfigMap => ("ConfigMap", ObjectKey::new(NAMESPACE_METALLB, CONFIG_MAP_NAME)),
         ReportedObject::Service(key) => ("Service", key),
     };
-    ObjectNote { kind, key, note }
+    ObjectWarning {
+        kind,
+        key,
+        warning: pool_warning,
+    }
 }
 
 pub(super) fn reset<'a, K: Clone + 'a>(objects: impl IntoIterator<Item = &'a K>) -> Change<K> {

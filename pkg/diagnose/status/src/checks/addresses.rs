@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
 use svcnet_announcer::NotAnnounced;
 use svcnet_announcer::inspect::AddressState;
-use svcnet_controller::{MissingAddress, ObjectNote};
+use svcnet_controller::MissingAddress;
 use svcnet_model::ingress_names::{self, LABEL_GATEWAY};
 use svcnet_model::metallb::{NamespaceEffect, refusal};
 use svcnet_model::node_addresses;
@@ -352,7 +352,7 @@ fn check_configuration(view: &ClusterView) -> Vec<Finding> {
         cluster, balancing, ..
     } = &view.objects;
     let services = cluster.services.iter().map(AsRef::as_ref);
-    let notes = svcnet_controller::object_notes(
+    let warnings = svcnet_controller::object_warnings(
         &balancing.pools,
         balancing.config_map.as_ref(),
         &cluster.nodes,
@@ -360,13 +360,14 @@ fn check_configuration(view: &ClusterView) -> Vec<Finding> {
     );
 
     let mut found = Vec::new();
-    for ObjectNote { kind, key, note, .. } in notes {
-        let id = if note.is_fault {
+    for object in warnings {
+        let id = if object.warning.is_fault {
             Id::PoolInvalid
         } else {
             Id::PoolMisconfigured
         };
-        found.push(Finding::new(id, ObjectRef::new(kind, key), note.text));
+        let reference = ObjectRef::new(object.kind, object.key);
+        found.push(Finding::new(id, reference, object.warning.text));
     }
 
     for advertisement in balancing.layer2_advertisements() {

@@ -31,7 +31,7 @@ pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
             // The finding `NodeNotReady` already reports such a node.
             Err(_) if cluster.node(name).is_none_or(|node| !node::is_ready(node)) => {}
             // The server's finding reports the cause.
-            Err(_) if paths::is_cut_off_by_server(view, name) => {}
+            Err(_) if paths::is_unreachable_from_server(view, name) => {}
             Err(error) if is_down(cluster, name, error) => {
                 let remedy =
                     format!("start or restart svcnet on {name}, and check that it reaches the API server");

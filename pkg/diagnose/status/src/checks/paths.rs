@@ -88,7 +88,7 @@ pub(super) fn check(view: &ClusterView, node_findings: &[Finding]) -> Vec<Findin
 }
 
 /// Whether a server cannot send to a node, which explains why the node's agent does not respond.
-pub(super) fn is_cut_off_by_server(view: &ClusterView, name: &str) -> bool {
+pub(super) fn is_unreachable_from_server(view: &ClusterView, name: &str) -> bool {
     let cluster = &view.objects.cluster;
     let Some(node) = cluster.node(name) else {
         return false;

@@ -31,7 +31,7 @@ pub(super) fn on_node(
             let (certainty, addresses) = if link.name == BRIDGE_NAME || peers.contains(&address) {
                 (Certainty::Certain, BTreeSet::from([address]))
             } else {
-                match peers_behind(rtnl, address, peers)? {
+                match peers_routed_via(rtnl, address, peers)? {
                     routed if routed.is_empty() => (Certainty::Harmless, BTreeSet::from([address])),
                     // A router may also accept addresses that it does not announce.
                     routed => (Certainty::Suspected, routed),
@@ -50,7 +50,7 @@ pub(super) fn on_node(
     Ok(found)
 }
 
-fn peers_behind(
+fn peers_routed_via(
     rtnl: &mut Rtnl,
     router: IpAddr,
     peers: &BTreeSet<IpAddr>,

@@ -37,7 +37,7 @@ pub fn block_on<T>(requests: impl Future<Output = anyhow::Result<T>>) -> anyhow:
 }
 
 /// Runs requests with a timeout. If the server rejects the kubeconfig, the error explains why.
-pub async fn ask<T, E: Into<anyhow::Error>>(
+pub async fn run_requests<T, E: Into<anyhow::Error>>(
     kubeconfig: &Path,
     requests: impl Future<Output = Result<T, E>>,
 ) -> anyhow::Result<T> {
@@ -138,7 +138,7 @@ mod tests {
         std::fs::write(&path, kubeconfig.to_string()).unwrap();
 
         let error = kube::Error::Service(Box::new(io::Error::other("connection reset")));
-        let error = block_on(ask(&path, async { Err::<(), _>(error) })).unwrap_err();
+        let error = block_on(run_requests(&path, async { Err::<(), _>(error) })).unwrap_err();
         assert_eq!(
             format!("{error:#}"),
             format!(

@@ -27,7 +27,7 @@ pub(crate) const LABELS: [(&str, &str); 3] = [
 /// Not a valid image name, so no registry can have it.
 const IMAGE: &str = "(svcnet agent)";
 /// The image name that earlier releases used.
-const FORMER_IMAGE: &str = "svcnet/ingress";
+const LEGACY_IMAGE: &str = "svcnet/ingress";
 
 /// The relevant fields of the Pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -105,7 +105,7 @@ impl Pod {
     /// Whether svcnet wrote the object, in this release or an earlier one.
     pub(crate) fn is_managed(object: &DynamicObject) -> bool {
         has_annotation(&object.metadata, ANNOTATION_NOT_FOR_KUBELETS)
-            || first_image(object).as_deref() == Some(FORMER_IMAGE)
+            || first_image(object).as_deref() == Some(LEGACY_IMAGE)
     }
 
     /// Whether clients reach the ingress at port 80 of this node.
@@ -243,7 +243,7 @@ mod tests {
             not_for_kubelets: true,
         };
         let mut object = pod.object();
-        object["spec"]["containers"][0]["image"] = FORMER_IMAGE.into();
+        object["spec"]["containers"][0]["image"] = LEGACY_IMAGE.into();
         object["metadata"]["annotations"] = json!({});
 
         assert!(Pod::is_managed(&serde_json::from_value(object.clone()).unwrap()));

@@ -52,7 +52,7 @@ pub use inspect::{ServiceListing, listed, listings};
 pub use plan::{Balancer, Elements, ObservedService, Plan, State, Tables};
 pub use support::{cleanup, exists, probe};
 pub(crate) use tuning::restore as restore_timeouts;
-pub use tuning::{NOTE as TIMEOUTS_NOTE, SetTimeouts, put_back_timeouts};
+pub use tuning::{SetTimeouts, TIMEOUTS_KEY, restore_recorded_timeouts};
 
 use crate::backend::{Backend, HostSettings, Report};
 use crate::error::Error as BackendError;

@@ -15,7 +15,7 @@ use crate::sysctls::Sysctls;
 use crate::tuning::Timeouts;
 
 /// The name under which the original timeouts are recorded.
-pub const NOTE: &str = "ipvs/timeouts";
+pub const TIMEOUTS_KEY: &str = "ipvs/timeouts";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SetTimeouts {
@@ -58,7 +58,7 @@ impl SetTimeouts {
         if let Some(sysctls) = sysctls
             && let Some(previous) = self.previous
         {
-            sysctls.record(NOTE, &format_record(previous))?;
+            sysctls.record(TIMEOUTS_KEY, &format_record(previous))?;
         }
 
         socket.set_timeouts(self.to)?;
@@ -66,7 +66,7 @@ impl SetTimeouts {
         if let Some(sysctls) = sysctls
             && self.previous.is_none()
         {
-            sysctls.delete_record(NOTE)?;
+            sysctls.delete_record(TIMEOUTS_KEY)?;
         }
         Ok(())
     }
@@ -77,7 +77,7 @@ fn format_record(timeouts: kernel::Timeouts) -> String {
 }
 
 fn recorded(sysctls: &Sysctls) -> Option<kernel::Timeouts> {
-    parse_record(sysctls.previous_values().get(NOTE)?)
+    parse_record(sysctls.previous_values().get(TIMEOUTS_KEY)?)
 }
 
 fn parse_record(record: &str) -> Option<kernel::Timeouts> {
@@ -105,8 +105,8 @@ pub(crate) fn restore(sysctls: &Sysctls) -> Result<bool, Error> {
     Ok(current != previous)
 }
 
-/// Sets the timeouts recorded under [`NOTE`]. Ignores invalid records, and does nothing without IPVS.
-pub fn put_back_timeouts(record: &str) -> Result<(), Error> {
+/// Sets the timeouts recorded under [`TIMEOUTS_KEY`]. Ignores invalid records, and does nothing without IPVS.
+pub fn restore_recorded_timeouts(record: &str) -> Result<(), Error> {
     if let Some(mut socket) = kernel::Socket::open()?
         && let Some(previous) = parse_record(record)
     {

@@ -4,7 +4,7 @@ use svcnet_api::{ApiError, Reason};
 
 use super::table::{self, Field, Type};
 use super::{Content, DEPTH_MAX, for_each, malformed, open_envelope};
-use crate::weight::{TooHeavy, Weigher};
+use crate::weight::{Weigher, WeightLimitExceeded};
 
 /// The weight of the decoded body. Stops counting once it exceeds `max`. A malformed body is counted as far
 /// as the decoder would read it.
@@ -16,7 +16,7 @@ pub fn weight(body: &[u8], max: usize) -> usize {
     weigher.weight()
 }
 
-fn limit_error(_: TooHeavy) -> ApiError {
+fn limit_error(_: WeightLimitExceeded) -> ApiError {
     ApiError::new(Reason::RequestEntityTooLarge, "too heavy")
 }
 

@@ -1,6 +1,6 @@
 //! Decides what an installation does about etcd. It mirrors the decision of a starting server.
 
-use svcnet_etcd::{Phase, Wish};
+use svcnet_etcd::{DatastoreMode, Phase};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::install) enum Goal {
@@ -16,7 +16,7 @@ pub(in crate::install) enum Goal {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Facts {
     pub(super) phase: Option<Phase>,
-    pub(super) wish: Wish,
+    pub(super) mode: DatastoreMode,
     /// Whether this command names a server. The settings may still have that of an earlier join.
     pub(super) is_join_requested: bool,
     /// Whether etcd has assigned a member to this host, which the quorum may need.
@@ -52,10 +52,10 @@ impl Goal {
 /// `None` for a server without managed etcd.
 pub(super) fn decide(facts: Facts) -> Result<Option<Goal>, Refusal> {
     let goal = match facts.phase {
-        None => return follow_wish(facts),
+        None => return decide_by_mode(facts),
         // A first join can be given up until it has a member. A server that rejoins has no other store.
-        Some(Phase::Joining) if !facts.has_member && !facts.has_served => return follow_wish(facts),
-        Some(_) if facts.wish == Wish::External => return Err(Refusal::External),
+        Some(Phase::Joining) if !facts.has_member && !facts.has_served => return decide_by_mode(facts),
+        Some(_) if facts.mode == DatastoreMode::External => return Err(Refusal::External),
         Some(Phase::Joining) => Goal::Join,
         Some(Phase::Excluded) if facts.is_join_requested => Goal::Rejoin,
         Some(Phase::Excluded) if facts.starts => return Err(Refusal::Excluded),
@@ -64,11 +64,11 @@ pub(super) fn decide(facts: Facts) -> Result<Option<Goal>, Refusal> {
     Ok(Some(goal))
 }
 
-fn follow_wish(facts: Facts) -> Result<Option<Goal>, Refusal> {
-    match facts.wish {
-        Wish::Found => Ok(Some(Goal::Found)),
-        Wish::Join if facts.has_embedded_store => Err(Refusal::OwnCluster),
-        Wish::Join => Ok(Some(Goal::Join)),
+fn decide_by_mode(facts: Facts) -> Result<Option<Goal>, Refusal> {
+    match facts.mode {
+        DatastoreMode::Found => Ok(Some(Goal::Found)),
+        DatastoreMode::Join if facts.has_embedded_store => Err(Refusal::OwnCluster),
+        DatastoreMode::Join => Ok(Some(Goal::Join)),
         _ => Ok(None),
     }
 }
@@ -77,10 +77,10 @@ fn follow_wish(facts: Facts) -> Result<Option<Goal>, Refusal> {
 mod tests {
     use super::*;
 
-    fn facts(phase: Option<Phase>, wish: Wish) -> Facts {
+    fn facts(phase: Option<Phase>, mode: DatastoreMode) -> Facts {
         Facts {
             phase,
-            wish,
+            mode,
             is_join_requested: false,
             has_member: false,
             has_embedded_store: false,
@@ -91,13 +91,13 @@ mod tests {
 
     #[test]
     fn a_new_server_follows_its_settings() {
-        for (wish, expected) in [
-            (Wish::Embedded, None),
-            (Wish::External, None),
-            (Wish::Found, Some(Goal::Found)),
-            (Wish::Join, Some(Goal::Join)),
+        for (mode, expected) in [
+            (DatastoreMode::Embedded, None),
+            (DatastoreMode::External, None),
+            (DatastoreMode::Found, Some(Goal::Found)),
+            (DatastoreMode::Join, Some(Goal::Join)),
         ] {
-            let mut facts = facts(None, wish);
+            let mut facts = facts(None, mode);
             assert_eq!(decide(facts), Ok(expected));
 
             // After a failed join.
@@ -108,45 +108,45 @@ mod tests {
 
     #[test]
     fn an_interrupted_join_keeps_a_member_that_may_vote() {
-        for (wish, expected) in [
-            (Wish::Embedded, Ok(Some(Goal::Join))),
-            (Wish::Found, Ok(Some(Goal::Join))),
-            (Wish::External, Err(Refusal::External)),
+        for (mode, expected) in [
+            (DatastoreMode::Embedded, Ok(Some(Goal::Join))),
+            (DatastoreMode::Found, Ok(Some(Goal::Join))),
+            (DatastoreMode::External, Err(Refusal::External)),
         ] {
-            let mut facts = facts(Some(Phase::Joining), wish);
+            let mut facts = facts(Some(Phase::Joining), mode);
             facts.has_member = true;
             facts.has_served = false;
 
-            assert_eq!(decide(facts), expected, "{wish:?}");
+            assert_eq!(decide(facts), expected, "{mode:?}");
         }
     }
 
     #[test]
     fn a_single_server_is_converted_but_joins_no_other() {
-        let mut facts = facts(None, Wish::Found);
+        let mut facts = facts(None, DatastoreMode::Found);
         facts.has_embedded_store = true;
         assert_eq!(decide(facts), Ok(Some(Goal::Found)));
 
-        facts.wish = Wish::Join;
+        facts.mode = DatastoreMode::Join;
         assert_eq!(decide(facts), Err(Refusal::OwnCluster));
     }
 
     #[test]
     fn a_member_keeps_its_etcd_whatever_the_settings_say() {
-        for wish in [Wish::Embedded, Wish::Found, Wish::Join] {
-            assert_eq!(decide(facts(Some(Phase::Member), wish)), Ok(Some(Goal::Run)));
-            assert_eq!(decide(facts(Some(Phase::Restored), wish)), Ok(Some(Goal::Run)));
-            assert_eq!(decide(facts(Some(Phase::Joining), wish)), Ok(Some(Goal::Join)));
+        for mode in [DatastoreMode::Embedded, DatastoreMode::Found, DatastoreMode::Join] {
+            assert_eq!(decide(facts(Some(Phase::Member), mode)), Ok(Some(Goal::Run)));
+            assert_eq!(decide(facts(Some(Phase::Restored), mode)), Ok(Some(Goal::Run)));
+            assert_eq!(decide(facts(Some(Phase::Joining), mode)), Ok(Some(Goal::Join)));
         }
         assert_eq!(
-            decide(facts(Some(Phase::Member), Wish::External)),
+            decide(facts(Some(Phase::Member), DatastoreMode::External)),
             Err(Refusal::External)
         );
     }
 
     #[test]
     fn an_excluded_server_rejoins_only_on_request() {
-        let mut facts = facts(Some(Phase::Excluded), Wish::Join);
+        let mut facts = facts(Some(Phase::Excluded), DatastoreMode::Join);
         assert_eq!(decide(facts), Err(Refusal::Excluded));
 
         facts.starts = false;

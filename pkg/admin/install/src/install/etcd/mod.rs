@@ -5,7 +5,7 @@ mod goal;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use svcnet_etcd::{Phase, Report, State, Wish};
+use svcnet_etcd::{DatastoreMode, Phase, Report, State};
 use svcnet_files::search_path::is_program;
 use svcnet_programs::{Component, Directory, EtcdVersion, Server, ServerOffer, Set};
 use svcnet_runtime::join::JoinToken;
@@ -54,7 +54,7 @@ impl Etcd {
         let has_served = data_dir.join("pki").exists();
         let facts = Facts {
             phase,
-            wish: wish(settings, has_served && !request.names_server()),
+            mode: datastore_mode(settings, has_served && !request.names_server()),
             is_join_requested: request.names_server(),
             has_member: report.is_some(),
             has_embedded_store: svcnet_etcd::Directory::new(data_dir).has_embedded_store(),
@@ -191,16 +191,16 @@ impl Etcd {
 }
 
 /// A server that has run ignores the key `server` without a token: its file may also serve an agent.
-fn wish(settings: &Settings, join_needs_token: bool) -> Wish {
+fn datastore_mode(settings: &Settings, join_needs_token: bool) -> DatastoreMode {
     let has_token = settings.get("token").is_some() || settings.get("token-file").is_some();
     if settings.text("datastore-endpoint").is_some() {
-        Wish::External
+        DatastoreMode::External
     } else if settings.text("server").is_some() && (has_token || !join_needs_token) {
-        Wish::Join
+        DatastoreMode::Join
     } else if settings.is_true("cluster-init") {
-        Wish::Found
+        DatastoreMode::Found
     } else {
-        Wish::Embedded
+        DatastoreMode::Embedded
     }
 }
 
@@ -330,18 +330,24 @@ mod tests {
 
     #[test]
     fn the_settings_choose_the_datastore_as_for_the_server() {
-        assert_eq!(wish(&settings_with(&[]), false), Wish::Embedded);
-        assert_eq!(wish(&settings_with(&["cluster-init"]), false), Wish::Found);
+        assert_eq!(
+            datastore_mode(&settings_with(&[]), false),
+            DatastoreMode::Embedded
+        );
+        assert_eq!(
+            datastore_mode(&settings_with(&["cluster-init"]), false),
+            DatastoreMode::Found
+        );
 
         let without_token = settings_with(&["server"]);
-        assert_eq!(wish(&without_token, false), Wish::Join);
-        assert_eq!(wish(&without_token, true), Wish::Embedded);
+        assert_eq!(datastore_mode(&without_token, false), DatastoreMode::Join);
+        assert_eq!(datastore_mode(&without_token, true), DatastoreMode::Embedded);
 
         let rejoined_founder = settings_with(&["server", "token-file", "cluster-init"]);
-        assert_eq!(wish(&rejoined_founder, true), Wish::Join);
+        assert_eq!(datastore_mode(&rejoined_founder, true), DatastoreMode::Join);
 
         let external = settings_with(&["server", "token", "datastore-endpoint"]);
-        assert_eq!(wish(&external, false), Wish::External);
+        assert_eq!(datastore_mode(&external, false), DatastoreMode::External);
     }
 
     #[test]

@@ -16,8 +16,8 @@ pub(super) async fn report(State(server): State<Arc<Server>>) -> Result<Response
     respond(&server, EtcdRoute::Report)
 }
 
-pub(super) async fn standing(State(server): State<Arc<Server>>) -> Result<Response, ErrorResponse> {
-    respond(&server, EtcdRoute::Standing)
+pub(super) async fn peer_status(State(server): State<Arc<Server>>) -> Result<Response, ErrorResponse> {
+    respond(&server, EtcdRoute::PeerStatus)
 }
 
 pub(super) async fn invitation(

@@ -32,7 +32,7 @@ use crate::server::Server;
 pub(super) const ROOT: &str = "/svcnet/";
 pub(super) const JOIN: &str = "/svcnet/v1/join";
 const ETCD_REPORT: &str = "/svcnet/v1/etcd";
-pub(super) const ETCD_STANDING: &str = "/svcnet/v1/etcd/standing";
+pub(super) const ETCD_PEER_STATUS: &str = "/svcnet/v1/etcd/standing";
 
 pub(super) fn routes(server: &Arc<Server>) -> Router<Arc<Server>> {
     Router::new()
@@ -51,7 +51,7 @@ pub(super) fn routes(server: &Arc<Server>) -> Router<Arc<Server>> {
         .route("/svcnet/v1/store", get(store_contents))
         .route("/svcnet/v1/store/snapshot", get(store_snapshot))
         .route(ETCD_REPORT, get(etcd::report))
-        .route(ETCD_STANDING, get(etcd::standing))
+        .route(ETCD_PEER_STATUS, get(etcd::peer_status))
         .route("/svcnet/v1/etcd/join", get(etcd::invitation))
         .method_not_allowed_fallback(method_not_allowed)
         .route_layer(from_fn_with_state(server.clone(), authorize))
@@ -59,7 +59,7 @@ pub(super) fn routes(server: &Arc<Server>) -> Router<Arc<Server>> {
 
 /// Whether a path is an endpoint of this API that needs the datastore's quorum.
 pub(super) fn needs_quorum(path: &str) -> bool {
-    path.starts_with(ROOT) && path != ETCD_REPORT && path != ETCD_STANDING
+    path.starts_with(ROOT) && path != ETCD_REPORT && path != ETCD_PEER_STATUS
 }
 
 /// Rejects callers that may not use an endpoint with any method. The router rejects unsupported methods.

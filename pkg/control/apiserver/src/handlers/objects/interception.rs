@@ -47,7 +47,7 @@ impl Call {
         let request = WriteRequest {
             user: self.user.clone(),
             subresource: info.subresource.clone(),
-            notes: self.admission.clone(),
+            recorder: self.admission.clone(),
             ..WriteRequest::internal(info.verb, info.kind, &info.namespace, &info.name)
         };
         let options = self.connect_options(path);

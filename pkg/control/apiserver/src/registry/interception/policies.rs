@@ -49,7 +49,7 @@ pub(super) async fn validate(
 
     let write = context.write;
     write
-        .notes
+        .recorder
         .extend(verdict.warnings().to_vec(), verdict.annotations());
     let Some((policy, error)) = first_denial else {
         return Ok(());

@@ -23,7 +23,7 @@ pub(super) fn check(
 
     if new["spec"].has("matchConstraints") && Policy::parse(new).criteria.names(LEASES_PLURAL) {
         let warning = "the policy does not apply when nodes or svcnet's controllers write leases";
-        request.notes.warn(warning.to_string());
+        request.recorder.warn(warning.to_string());
     }
 
     // A policy's messages can disclose its parameters, so its author must be able to read them.
@@ -63,7 +63,7 @@ fn warn_of_exemptions(request: &WriteRequest, webhook: &Webhook) {
         .collect();
 
     if !named.is_empty() {
-        request.notes.warn(format!(
+        request.recorder.warn(format!(
             "webhook {:?} is not called when nodes or svcnet's controllers write {}",
             webhook.name,
             named.join(", ")

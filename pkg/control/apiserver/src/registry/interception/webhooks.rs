@@ -75,7 +75,7 @@ impl<'a> Mutator<'a> {
             let key = format!("mutation.webhook.admission.k8s.io/round_{round}_index_{index}");
             let started = Instant::now();
             let called = call(context, hook, &versioned, &key).await;
-            context.write.notes.record_webhook_wait(started);
+            context.write.recorder.record_webhook_wait(started);
 
             let patched = match called {
                 Ok(operations) if operations.is_empty() => Ok(None),
@@ -88,7 +88,7 @@ impl<'a> Mutator<'a> {
                 "webhook": hook.webhook.name,
                 "mutated": is_changed,
             });
-            context.write.notes.annotate(key, record.to_string());
+            context.write.recorder.annotate(key, record.to_string());
 
             if let Some(patched) = patched?
                 && let Some(new) = new.as_deref_mut()
@@ -143,7 +143,7 @@ pub(super) async fn validate(
 
     let started = Instant::now();
     let results = join_all(calls).await;
-    context.write.notes.record_webhook_wait(started);
+    context.write.recorder.record_webhook_wait(started);
     results.into_iter().try_for_each(|result| result.map(drop))
 }
 
@@ -194,7 +194,7 @@ async fn call(
     key: &str,
 ) -> Result<Vec<Value>, ApiError> {
     let registry = context.registry;
-    let notes = &context.write.notes;
+    let recorder = &context.write.recorder;
     let name = &hook.webhook.name;
 
     let response = match exchange(context, hook, versioned).await {
@@ -207,7 +207,7 @@ async fn call(
             if !hook.webhook.fails_open {
                 return Err(internal(&format!("failed calling webhook {name:?}: {why}")));
             }
-            notes.annotate(format!("failed-open.{key}"), name.clone());
+            recorder.annotate(format!("failed-open.{key}"), name.clone());
             return Ok(Vec::new());
         }
         // The failure policy must not apply: a client could overload the server to skip a webhook.
@@ -215,7 +215,7 @@ async fn call(
     };
 
     registry.outbound.record(&hook.caller, None);
-    notes.extend(response.warnings, response.annotations);
+    recorder.extend(response.warnings, response.annotations);
     match response.denial {
         Some(error) => Err(error),
         None => Ok(response.patch),

@@ -74,7 +74,7 @@ pub(super) fn admit(
     };
 
     if let Some(warning) = warning {
-        request.notes.warn(warning);
+        request.recorder.warn(warning);
     }
     Ok(())
 }

@@ -33,7 +33,7 @@ pub(super) fn set(registry: &Registry, request: &WriteRequest, old: Option<&Valu
     } else if kind.is_pod() && has_ephemeral_volume(new) {
         let warning = "spec.volumes: this server creates no claims for generic ephemeral volumes, so the pod \
             stays Pending unless a server runs the full build of svcnet";
-        request.notes.warn(warning.to_string());
+        request.recorder.warn(warning.to_string());
     }
 }
 

@@ -79,7 +79,7 @@ pub struct Host {
     /// Whether an Ingress has a `tls` entry for the host.
     pub tls: bool,
     /// A route needs client certificates, so the handshake requests them.
-    pub asks_for_certificates: bool,
+    pub requests_client_certificate: bool,
     /// `app-root` of an Ingress, for requests to `/` that no rule matches.
     pub app_root: Option<Template>,
     /// The routes by precedence. The first match serves a request.
@@ -258,7 +258,7 @@ impl Table {
         Some(TlsChoice {
             certificate,
             asks_for_certificate: gateway_needs_certificate
-                || name.is_some_and(|name| self.asks_for_certificates(name)),
+                || name.is_some_and(|name| self.requests_client_certificate(name)),
             client_auth: None,
             is_http: true,
         })
@@ -301,8 +301,8 @@ impl Table {
     }
 
     /// Whether the handshake for a host requests a client certificate.
-    pub(crate) fn asks_for_certificates(&self, host: &str) -> bool {
-        matches!(self.name(host), Some(Name::Serves(host)) if host.asks_for_certificates)
+    pub(crate) fn requests_client_certificate(&self, host: &str) -> bool {
+        matches!(self.name(host), Some(Name::Serves(host)) if host.requests_client_certificate)
     }
 
     pub fn certificate(&self, host: &str) -> Option<&Arc<Certificate>> {

@@ -8,7 +8,7 @@ use svcnet_sync::Mutex;
 
 /// Clones share their content.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct AdmissionNotes {
+pub(crate) struct AdmissionRecorder {
     content: Arc<Mutex<Content>>,
 }
 
@@ -19,7 +19,7 @@ struct Content {
     webhook_duration: Duration,
 }
 
-impl AdmissionNotes {
+impl AdmissionRecorder {
     /// Adds a warning, unless an earlier attempt of the same write has added it.
     pub(crate) fn warn(&self, warning: String) {
         let warnings = &mut self.content.lock().warnings;
