@@ -141,7 +141,7 @@ impl Builder<'_> {
                     continue;
                 };
 
-                host.requests_client_certificate |= auth.is_ok();
+                host.asks_for_certificates |= auth.is_ok();
 
                 let routes_in_namespace = host
                     .routes

@@ -79,7 +79,7 @@ pub struct Host {
     /// Whether an Ingress has a `tls` entry for the host.
     pub tls: bool,
     /// A route needs client certificates, so the handshake requests them.
-    pub requests_client_certificate: bool,
+    pub asks_for_certificates: bool,
     /// `app-root` of an Ingress, for requests to `/` that no rule matches.
     pub app_root: Option<Template>,
     /// The routes by precedence. The first match serves a request.
@@ -302,7 +302,7 @@ impl Table {
 
     /// Whether the handshake for a host requests a client certificate.
     pub(crate) fn requests_client_certificate(&self, host: &str) -> bool {
-        matches!(self.name(host), Some(Name::Serves(host)) if host.requests_client_certificate)
+        matches!(self.name(host), Some(Name::Serves(host)) if host.asks_for_certificates)
     }
 
     pub fn certificate(&self, host: &str) -> Option<&Arc<Certificate>> {
