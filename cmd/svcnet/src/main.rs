@@ -36,6 +36,7 @@ fn main() -> ExitCode {
     if cli::cni::is_plugin_call(&args) {
         return cli::cni::plugin();
     }
+
     if let [_, command, rest @ ..] = &args[..]
         && command == svcnet_wireguard::userspace::COMMAND
     {
@@ -46,6 +47,7 @@ fn main() -> ExitCode {
     {
         return svcnet_handover::holder::main(rest);
     }
+
     if let Some(code) = cli::build::run_helper(&args) {
         return code;
     }

@@ -135,9 +135,11 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
     let mut problems = Problems::new(sources);
+
     let name = args.node.name.name(&mut problems);
     let datastore = args.api.check(&args.process.dirs, &mut problems);
     args.cluster.check(&mut problems);
+
     problems.check()?;
 
     process::run(&args.process.logging, RestartConfig::none(), async |process| {
@@ -155,6 +157,7 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
             data_dir: args.process.dirs.data_dir.clone(),
             default_certificate: args.default_ssl_certificate.clone(),
         };
+
         let Started { server, etcd, .. } = start(process, options).await?;
         let server = super::publisher::attach(server, &args.process.dirs.data_dir, None);
 
@@ -217,6 +220,7 @@ impl ApiServerOptions<'_> {
         };
         let mut config =
             svcnet_etcd::Config::new(&self.data_dir, Arc::new(data), &self.node_name, self.node_ip);
+
         config.api_port = self.api.secure_port;
         config.token.clone_from(&self.datastore.token);
         config.certificate_lifetime = self.api.security.cluster_signing_duration;
@@ -239,6 +243,7 @@ impl ApiServerOptions<'_> {
         ] {
             config.settings.insert(flag.to_string(), value);
         }
+
         config
     }
 

@@ -11,7 +11,7 @@ use super::block_on;
 use super::local_agent::Output;
 use super::managed_etcd::{DataDirectory, etcd_path};
 
-/// The cell of a value that a member has not reported.
+/// The table cell for a value that a member has not reported.
 const UNKNOWN: &str = "-";
 
 /// List, remove and recover the members of the servers' etcd
@@ -119,6 +119,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
             return Err(error);
         }
     }
+
     Ok(())
 }
 
@@ -130,6 +131,7 @@ fn print_members(args: &Args, output: Output) -> anyhow::Result<()> {
             args.data_dir.display()
         )
     })?;
+
     if output == Output::Json {
         println!("{}", serde_json::to_string_pretty(&report)?);
         return Ok(());
@@ -140,6 +142,7 @@ fn print_members(args: &Args, output: Output) -> anyhow::Result<()> {
         rows.extend(report.members.iter().map(member_row));
         print!("{}", table(&rows));
     }
+
     for problem in report.problems() {
         println!("\n{}\n  remedy: {}", problem.message(), problem.remedy());
     }

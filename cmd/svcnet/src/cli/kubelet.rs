@@ -226,15 +226,18 @@ async fn prepare(args: &Args, sources: &SettingSources) -> anyhow::Result<Comman
         "kubelet-credentials".into(),
         agent.clone(),
     ];
+
     let service = cluster
         .service_cluster_ip_range
         .iter()
         .next()
         .and_then(|range| nth_host(range, 1));
+
     let agent_config = kubeconfig::read(&agent).with_context(|| agent.display().to_string())?;
     let kubeconfig = settings::kubeconfig(&agent_config, service, &credentials)
         .context("the agent's kubeconfig contains no server")?;
     let authority = settings::authority(&agent_config).context("the agent's kubeconfig contains no CA")?;
+
     files.write(
         &settings.configuration(&files, &user_settings),
         &kubeconfig,

@@ -202,6 +202,7 @@ async fn download_snapshot(body: &mut Body, path: &Path) -> anyhow::Result<u64> 
 
     file.sync_all()?;
     drop(file);
+
     // A broken connection looks like the end of the response; only the checksum reveals it.
     ensure!(
         svcnet_apiserver::is_snapshot(&fs::read(path)?),
@@ -223,6 +224,7 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     let mut problems = Problems::new(&sources);
     let mut etcd = args.etcd.check(&mut problems);
     problems.check()?;
+
     if etcd.is_none() {
         etcd = svcnet_etcd::datastore(&args.data_dir).await?;
     }
@@ -235,6 +237,7 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
                 moved_to.display()
             );
         }
+
         println!(
             "{} objects restored to etcd, at revision {}",
             restored.contents.objects(),
@@ -315,7 +318,7 @@ fn salvage(args: &SalvageArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Cluster-scoped objects have an empty namespace.
+/// Removes the leading slash that the empty namespace of a cluster-scoped object leaves in its path.
 fn object_name(path: &str) -> String {
     path.trim_start_matches('/').to_string()
 }

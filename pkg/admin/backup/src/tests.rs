@@ -28,6 +28,7 @@ impl Fixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let old = dir.path().join("old");
+
         let mut items = Vec::new();
         for (path, file, class) in [
             ("data/agent", "data/agent/kubeconfig.yaml", Class::Identity),
@@ -43,6 +44,7 @@ impl Fixture {
                 parent_mode: 0o755,
             });
         }
+
         fs::create_dir(dir.path().join("new")).unwrap();
 
         let contents = Contents {
@@ -106,7 +108,7 @@ impl Fixture {
         format!("{error:#}")
     }
 
-    /// Writes a backup of one volume from single frames.
+    /// Writes a backup of one volume from individual frames.
     fn write_raw_backup(&self, path: PathBuf, frames: &[Frame]) {
         let mut contents = self.contents.clone();
         contents.items.drain(..3);
@@ -122,6 +124,7 @@ impl Fixture {
                 writer.frame(Tag::Close, &[]).unwrap();
                 continue;
             };
+
             let entry = Entry {
                 name: name.into(),
                 kind,
@@ -308,7 +311,7 @@ fn a_restore_can_be_repeated_until_svcnet_has_started() {
     fixture.restore();
     let complete = fixture.restored_paths();
 
-    // The state after a crash before the last rename.
+    // Simulate a crash before the last rename.
     fs::remove_dir_all(fixture.restored("volumes/pvc-1_a_b")).unwrap();
     fixture.write_restored("volumes/.svcnet-restore/pvc-1_a_b/db", "half");
     fixture.restore();
@@ -327,6 +330,7 @@ fn a_late_failure_is_undone() {
     let mut fixture = Fixture::new();
     fixture.back_up();
     fixture.write_restored("config.yaml", "from a package");
+
     let plan = fixture.plan().unwrap();
     fixture.write_restored("volumes/pvc-1_a_b/appeared", "");
     let before = fixture.restored_paths();

@@ -133,6 +133,7 @@ pub fn plan(programs: &[Program]) -> anyhow::Result<Vec<Operation>> {
     let mut found = Vec::new();
     for program in programs {
         found.extend(tables(*program)?);
+
         for family in FAMILIES {
             for table in SHARED_TABLES {
                 // Without legacy iptables there are no such chains.
@@ -167,10 +168,11 @@ fn tables(program: Program) -> Result<Vec<Operation>, nft::Error> {
     let mut found = Vec::new();
     for family in FAMILIES {
         let tables = match socket.tables(family) {
-            // Without nf_tables there are none.
+            // A kernel without nf_tables has no tables.
             Err(error) if error.is_unsupported() => continue,
             other => other?,
         };
+
         for table in tables.into_iter().map(|observed| observed.table) {
             if program.owns_table(&table.name) {
                 found.push(Operation::Table(table));
@@ -222,6 +224,7 @@ pub fn in_use(programs: &[Program]) -> anyhow::Result<Option<String>> {
             .iter()
             .filter(|link| bridge.is_some() && link.master == bridge)
             .count();
+
         if pods > 0 {
             return Ok(Some(format!(
                 "pods run here on {BRIDGE} ({pods}) and would lose their network: drain this node first \
@@ -270,5 +273,6 @@ pub fn execute(operation: &Operation) -> anyhow::Result<()> {
         }
         Operation::Link { index, .. } => Rtnl::open()?.delete_link(*index)?,
     }
+
     Ok(())
 }

@@ -8,7 +8,7 @@ use crate::plan::maintenance::{Task, next_task};
 use crate::record::{Record, url};
 use crate::view::View;
 
-/// Does nothing if the task needs the lock and another server has that.
+/// Runs the task. Does nothing if it needs the lock and another server holds it.
 pub(crate) async fn run(cluster: &Cluster, record: &Record, view: &View, task: Task) -> anyhow::Result<()> {
     if !task.needs_lock() {
         return apply(cluster, record, view, task).await;
@@ -83,5 +83,6 @@ async fn apply(cluster: &Cluster, record: &Record, view: &View, task: Task) -> a
             tracing::info!("defragmented this member of etcd");
         }
     }
+
     Ok(())
 }

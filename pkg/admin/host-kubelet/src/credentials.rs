@@ -65,6 +65,7 @@ mod tests {
         let path = dir.path().join("kubeconfig.yaml");
         let certificate = encoded_pem("CERTIFICATE");
         let key = encoded_pem("PRIVATE KEY");
+
         let text = format!(
             "\
 current-context: c
@@ -84,6 +85,7 @@ users:
     client-key-data: {key}
 "
         );
+
         std::fs::write(&path, text).unwrap();
 
         let status = of_agent(&path).unwrap()["status"].clone();

@@ -53,6 +53,7 @@ pub(crate) fn extract(
         let Some(&name) = names.iter().find(|name| found.strip_prefix(prefix) == Some(name)) else {
             continue;
         };
+
         ensure!(
             entry.header().entry_type().is_file(),
             "{found} in the archive is not a regular file; use the original archive"
@@ -65,6 +66,7 @@ pub(crate) fn extract(
         let mut sink = Sink::create(&directory.join(name), FILE_BYTES_MAX)?;
         sink.check_size(entry.size()).context(found)?;
         sink.copy(&mut entry, UNREADABLE)?;
+
         let file = sink.finish()?;
         ensure!(file.size == entry.size(), UNREADABLE);
         extracted.insert(name.to_string(), file);

@@ -60,6 +60,7 @@ impl Offer {
             };
             description += &format!("{component} {} {checksum}\n", part.pinned_version(*component));
         }
+
         Self {
             id: SetId::of(&description),
             architecture,
@@ -267,6 +268,7 @@ impl Origin {
             }
             Self::Bundle(path) => bundle::extract(path, programs, directory)
                 .with_context(|| format!("cannot use the bundle {}", path.display()))?,
+
             Self::Server(server, _) => {
                 for (name, expected) in programs {
                     let path = format!("runtime/{architecture}/programs/{name}");
@@ -275,12 +277,14 @@ impl Origin {
                         .await?;
                 }
             }
+
             Self::ServerBundle(server) => {
                 let name = bundle::file_name(architecture);
                 let file = directory.join(&name);
                 server
                     .download(&format!("runtime/{architecture}/bundle"), &name, None, &file)
                     .await?;
+
                 bundle::extract(&file, programs, directory)
                     .with_context(|| format!("cannot use the server's {name}"))?;
                 sink::remove(&file)?;

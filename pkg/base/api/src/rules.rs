@@ -40,13 +40,13 @@ pub(crate) trait Checks {
     /// Requires one of the supported strings, if the field is set.
     fn check_optional_one_of(&self, supported: &[&str]) -> Option<FieldError>;
 
-    /// `ValidateImmutableField`
+    /// Requires the old value, like kube-apiserver's `ValidateImmutableField`.
     fn check_unchanged(&self, old: &Value) -> Option<FieldError>;
 
-    /// `IsDomainPrefixedPath`
+    /// Requires a path such as `acme.io/foo`, like kube-apiserver's `IsDomainPrefixedPath`.
     fn check_domain_prefixed_path(&self) -> Vec<FieldError>;
 
-    /// An address that identifies one endpoint from any host: not loopback, link-local or similar
+    /// Requires an address that identifies one endpoint from any host: not loopback, link-local or similar
     /// (`ValidateNonSpecialIP`).
     fn check_endpoint_address(&self) -> Vec<FieldError>;
 
@@ -54,20 +54,20 @@ pub(crate) trait Checks {
     /// address.
     fn check_legacy_endpoint_address(&self) -> Vec<FieldError>;
 
-    /// Labels, or a selector made of them.
+    /// Validates labels, or a selector made of them.
     fn check_labels(&self) -> Vec<FieldError>;
 
-    /// `ValidateLabelSelector` (k8s.io/apimachinery, pkg/apis/meta/v1/validation)
+    /// Follows `ValidateLabelSelector` (k8s.io/apimachinery, pkg/apis/meta/v1/validation).
     fn check_label_selector(&self) -> Vec<FieldError>;
 
-    /// `ValidateNonnegativeField`
+    /// Rejects a negative number, like kube-apiserver's `ValidateNonnegativeField`.
     fn check_not_negative(&self) -> Option<FieldError>;
 
-    /// A reference to an object of any kind: group, kind and name
+    /// Validates the group, kind and name of a reference to an object of any kind
     /// (`validateIngressTypedLocalObjectReference`).
     fn check_reference(&self) -> Vec<FieldError>;
 
-    /// The addresses of a load balancer (`ValidateLoadBalancerStatus`).
+    /// Validates the addresses of a load balancer (`ValidateLoadBalancerStatus`).
     fn check_load_balancer(&self) -> Vec<FieldError>;
 
     fn check_not_ip_address(&self) -> Option<FieldError>;
@@ -216,6 +216,7 @@ impl Checks for Field<'_> {
         for expression in self.get("matchExpressions").items() {
             let operator = expression.get("operator");
             let values = expression.get("values");
+
             match operator.text() {
                 "In" | "NotIn" if values.is_empty() => {
                     errors.push(values.required("must be specified when `operator` is 'In' or 'NotIn'"));
@@ -257,6 +258,7 @@ impl Checks for Field<'_> {
         let mut errors = Vec::new();
         for ingress in self.get("ingress").items() {
             errors.extend(ingress.get("ip").check_optional(names::ip_address));
+
             let hostname = ingress.get("hostname");
             errors.extend(hostname.check_optional(names::dns_subdomain));
             errors.extend(hostname.check_not_ip_address());
@@ -286,7 +288,7 @@ pub(crate) fn without_preexisting(
     errors
 }
 
-/// One error for each message of a rule.
+/// Returns one error for each message of a rule.
 pub(crate) fn check_text(
     path: &FieldPath,
     text: &str,

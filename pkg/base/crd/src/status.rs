@@ -61,6 +61,7 @@ pub fn desired(definition: &Value, others_of_group: &[&Definition], now: &str) -
             .list("finalizers")
             .iter()
             .any(|name| name == CLEANUP_FINALIZER);
+
         if has_finalizer {
             let message = "CustomResource deletion is in progress";
             conditions.set("Terminating", true, "InstanceDeletionInProgress", message);

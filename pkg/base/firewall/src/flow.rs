@@ -90,6 +90,7 @@ impl Flow {
         if let Some(net) = self.to {
             rule = rule.daddr(net);
         }
+
         if let Some(protocol) = self.protocol {
             rule = rule.l4proto(protocol);
         }

@@ -88,6 +88,7 @@ pub(crate) fn remedy(drop_point: DropPoint<'_>, flow: &Flow, packet: &Packet) ->
             "kubectl get nodes -o wide  # INTERNAL-IP must show {}",
             packet.from
         )),
+
         Owner::Svcnet => {
             let port = packet
                 .ports
@@ -95,6 +96,7 @@ pub(crate) fn remedy(drop_point: DropPoint<'_>, flow: &Flow, packet: &Packet) ->
                 .unwrap_or_default();
             Remedy::persistent(format!("svcnet why {} {}{port}", packet.from, packet.to))
         }
+
         Owner::Firewalld => {
             let mut commands: Vec<String> = rules.iter().map(|rule| firewalld(rule, packet)).collect();
             commands.dedup();
@@ -102,6 +104,7 @@ pub(crate) fn remedy(drop_point: DropPoint<'_>, flow: &Flow, packet: &Packet) ->
             Remedy::persistent(commands.join(" && "))
         }
         Owner::Ufw => Remedy::persistent(join_commands(&rules, |rule| ufw(rule, drop_point.hook))),
+
         // iptables manages these tables. Docker has a separate chain for the operator's rules.
         _ if is_iptables_filter(drop_point.table) => {
             let docker = drop_point.owner == Owner::Docker && drop_point.hook == Some(Hook::Forward);
@@ -166,6 +169,7 @@ fn allow_rules(hook: Option<Hook>, flow: &Flow, packet: &Packet) -> Vec<AllowRul
 
     match hook {
         Some(Hook::Forward) if from_network || to_network => vec![network, network.reversed()],
+
         Some(Hook::Forward) => {
             let rule = AllowRule {
                 to: flow.to,
@@ -175,11 +179,13 @@ fn allow_rules(hook: Option<Hook>, flow: &Flow, packet: &Packet) -> Vec<AllowRul
             rules.dedup();
             rules
         }
+
         Some(Hook::Input) if from_network => vec![network],
         Some(Hook::Input) => {
             let service = LocalService::new(packet.protocol, flow.port);
             vec![AllowRule { service, ..source }]
         }
+
         Some(Hook::Output) if to_network => vec![network.reversed()],
         _ => vec![source],
     }

@@ -57,11 +57,13 @@ fn the_policy_or_rule_that_drops_a_packet_is_named_with_its_remedy() {
                 add rule inet filter input ip protocol icmp accept;
                 add rule inet filter input ct state new jump last;
                 add rule inet filter last udp dport 8472 counter reject'");
+
             for to in ["::ffff:127.0.0.1", "::1"] {
                 let dropped = send(to).unwrap();
                 assert_eq!(dropped.family, "inet");
                 assert_eq!(dropped.chain, "last");
                 assert_eq!(dropped.owner, Owner::Unknown);
+
                 assert!(dropped.rule.contains("th dport 8472"), "{dropped}");
                 assert!(dropped.rule.ends_with("reject"), "{dropped}");
                 assert_eq!(
@@ -69,7 +71,7 @@ fn the_policy_or_rule_that_drops_a_packet_is_named_with_its_remedy() {
                     "nft insert rule inet filter input udp dport 8472 accept"
                 );
 
-                // The remedy works.
+                // The remedy must let the datagram through.
                 sh(&dropped.remedy);
                 assert_eq!(send(to), None);
 

@@ -108,6 +108,7 @@ impl Keeper {
         let served = runtime.block_on(async {
             let mut sigterm = signal(SignalKind::terminate())?;
             let control = control.map(address::register).transpose()?;
+
             let requested = async {
                 match &control {
                     // The client waits for EOF, so the connection must stay open until the process exits.
@@ -115,6 +116,7 @@ impl Keeper {
                     None => std::future::pending().await,
                 }
             };
+
             let terminated = async {
                 tokio::select! {
                     _ = sigterm.recv() => {}

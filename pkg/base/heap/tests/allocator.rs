@@ -76,6 +76,7 @@ fn blocks_keep_their_contents() {
                 Operation::AllocateZeroed(size) => blocks.push(Block::new(0, size)),
                 Operation::Trim => svcnet_heap::trim(),
                 _ if blocks.is_empty() => {}
+
                 Operation::Resize(index, size) => {
                     let block = index.get_mut(&mut blocks);
                     block.bytes.resize(size, block.fill);

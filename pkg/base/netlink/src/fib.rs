@@ -23,7 +23,7 @@ use crate::link::Link;
 use crate::route::{LOCAL, MAIN, PROTOCOL_SVCNET, Packet, RouteLookup, ip_of, table_of};
 use crate::rt::{Blocking, Error, Rtnl, Socket as _};
 
-/// `RT_TABLE_DEFAULT`
+/// The number of the table `default` (`RT_TABLE_DEFAULT`).
 const DEFAULT: u32 = 253;
 
 /// The fields of a packet that routing depends on.
@@ -60,7 +60,7 @@ impl Flow {
 pub enum Lookup {
     /// A route of the type [`Kind::Unicast`] or [`Kind::Local`].
     Found(NextHop),
-    /// No route, a rejecting rule or route, forwarding disabled, or an invalid source.
+    /// There is no route, a rule or route rejects the flow, forwarding is disabled, or the source is invalid.
     Rejected,
 }
 
@@ -92,7 +92,7 @@ impl Kind {
         matches!(self, Self::Blackhole | Self::Unreachable | Self::Prohibit)
     }
 
-    /// As `ip` prints it.
+    /// Returns the name that `ip` prints.
     pub fn word(self) -> &'static str {
         match self {
             Self::Unicast => "unicast",
@@ -143,7 +143,7 @@ pub struct AnyRule {
     pub to: Option<IpNet>,
     pub in_link: Option<String>,
     pub out_link: Option<String>,
-    /// Value and mask.
+    /// The firewall mark to match, and its mask.
     pub mark: Option<(u32, u32)>,
     pub ip_protocol: Option<u8>,
     pub source_ports: Option<RangeInclusive<u16>>,
@@ -220,7 +220,7 @@ impl Rtnl {
         rules.retain(|rule| rule.ipv6 == destination.is_ipv6());
 
         if rules.is_empty() {
-            // A kernel without policy routing.
+            // A kernel without policy routing lists no rules.
             rules.extend(
                 [LOCAL, MAIN].map(|table| AnyRule::new(destination.is_ipv6(), Action::Lookup(table))),
             );
@@ -368,6 +368,7 @@ impl AnyRoute {
             AddressFamily::Inet => [0; 4].into(),
             _ => [0; 16].into(),
         };
+
         let mut link = None;
         let mut gateway = None;
         let mut metric = 0;
@@ -480,6 +481,7 @@ impl AnyRule {
         let mut target = 0;
         let mut mark = None;
         let mut mask = None;
+
         for attribute in &message.attributes {
             match attribute {
                 RuleAttribute::Source(address) => rule.from = IpNet::new(*address, header.src_len).ok(),
@@ -508,6 +510,7 @@ impl AnyRule {
         if mark.is_some() || mask.is_some() {
             rule.mark = Some((mark.unwrap_or(0), mask.unwrap_or(u32::MAX)));
         }
+
         rule.action = match header.action {
             RuleAction::ToTable => Action::Lookup(table),
             RuleAction::Goto => Action::Goto(target),

@@ -12,7 +12,7 @@ use crate::attr::{Reader, Writer};
 use crate::exchange::{Exchange, Failure, detail_suffix};
 use crate::nft::batch::finish_header;
 
-/// `struct genlmsghdr`
+/// The size of `struct genlmsghdr`.
 const HEADER_BYTES: usize = 4;
 /// The maximum number of attempts at a dump that concurrent changes interrupt.
 const ATTEMPTS_MAX: u32 = 20;
@@ -44,7 +44,7 @@ impl Error {
         }
     }
 
-    /// `describe` formats the request at an index.
+    /// Converts the failure of an exchange. `describe` formats the request at an index.
     fn from_failure(failure: Failure, describe: impl FnOnce(usize) -> String) -> Self {
         match failure {
             Failure::Send { source, .. } => Self::Send(source),
@@ -57,7 +57,7 @@ impl Error {
     }
 }
 
-/// A command to a family, with attributes.
+/// Builds a command to a family, with its attributes.
 pub(crate) fn message(
     family: u16,
     command: u8,
@@ -183,6 +183,7 @@ impl Socket {
                     found.push(item);
                 }
             });
+
             let is_consistent =
                 outcome.map_err(|failure| Error::from_failure(failure, |_| description.to_string()))?;
             if is_consistent {
@@ -218,6 +219,7 @@ mod tests {
             "the control family always exists"
         );
         assert_eq!(socket.family("no-such-family").unwrap(), None);
+
         // The socket still works.
         assert_eq!(socket.family("nlctrl").unwrap(), Some(16));
     }

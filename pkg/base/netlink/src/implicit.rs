@@ -17,7 +17,7 @@ use crate::link::{Link, Mac};
 use crate::route::{LOCAL, MAIN, PROTOCOL_KERNEL};
 use crate::rt::{Answer, Error, Rtnl, Shared, Socket};
 
-/// `IP6_RT_PRIO_ADDRCONF`
+/// The metric of the kernel's own IPv6 routes (`IP6_RT_PRIO_ADDRCONF`).
 const IPV6_METRIC: u32 = 256;
 const MULTICAST: IpNet = IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0)), 8);
 
@@ -40,6 +40,7 @@ fn routes_of(net: IpNet, link: &Link) -> Vec<AnyRoute> {
                 ));
             }
         }
+
         IpNet::V6(_) => {
             routes.push(kernel_route(MAIN, RouteType::Unicast, net.trunc(), link));
             if !link.loopback {

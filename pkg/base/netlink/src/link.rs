@@ -43,7 +43,7 @@ pub struct Link {
     /// The kernel's ID of the namespace of `lower`, if it is another one.
     pub peer_netns: Option<i32>,
     pub kind: Kind,
-    /// Present if a bridge is its master.
+    /// The settings of the port, if the link's master is a bridge.
     pub port: Option<Port>,
 }
 
@@ -142,6 +142,7 @@ impl fmt::Display for Change {
         if let Some(mac) = self.mac {
             write!(f, " mac {}", mac_text(mac))?;
         }
+
         if let Some(master) = self.master {
             write!(f, " master #{master}")?;
         }

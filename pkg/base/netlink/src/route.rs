@@ -52,7 +52,7 @@ pub struct Route {
     pub protocol: u8,
     /// Lower is better. The kernel's default is 0 for IPv4 and 1024 for IPv6.
     pub metric: u32,
-    /// None for the link's MTU.
+    /// The MTU of the route; `None` uses the link's.
     pub mtu: Option<u32>,
 }
 
@@ -111,12 +111,14 @@ impl Route {
         if message.header.table == RouteHeader::RT_TABLE_UNSPEC {
             attributes.push(RouteAttribute::Table(table));
         }
+
         if let Some(gateway) = self.gateway {
             attributes.push(RouteAttribute::Gateway(gateway.into()));
         }
         if let Some(source) = self.source {
             attributes.push(RouteAttribute::PrefSource(source.into()));
         }
+
         if self.metric != 0 {
             attributes.push(RouteAttribute::Priority(self.metric));
         }
@@ -127,7 +129,7 @@ impl Route {
         message
     }
 
-    /// A route of the main table.
+    /// Parses a route, unless it belongs to another table than the main one.
     pub(crate) fn from_message(message: &RouteMessage) -> Option<Self> {
         if table_of(message) != MAIN {
             return None;
@@ -318,7 +320,7 @@ impl RouteLookup {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RouteFilter {
     pub link: Option<u32>,
-    /// As in [`PROTOCOL_SVCNET`].
+    /// The protocol that the routes must have, such as [`PROTOCOL_SVCNET`].
     pub protocol: Option<u8>,
 }
 
@@ -347,6 +349,7 @@ impl<S: Socket> Rtnl<S> {
                         _ => None,
                     },
                 );
+
                 match routes.await {
                     Ok(routes) => found.extend(routes),
                     // The kernel creates the IPv4 table with its first route, which an IPv6-only host never
@@ -418,13 +421,13 @@ impl<S: Socket> Rtnl<S> {
         self.delete_route_in(MAIN, route)
     }
 
-    /// [`Self::replace_route`] in another table.
+    /// Like [`Self::replace_route`], but for any table.
     pub fn replace_route_in(&mut self, table: u32, route: Route) -> Answer<'_, S, ()> {
         let message = RouteNetlinkMessage::NewRoute(route.message(table));
         self.request("set route", route, message, NLM_F_CREATE | NLM_F_REPLACE)
     }
 
-    /// [`Self::delete_route`] in another table.
+    /// Like [`Self::delete_route`], but for any table.
     pub fn delete_route_in(&mut self, table: u32, route: Route) -> Answer<'_, S, ()> {
         let message = RouteNetlinkMessage::DelRoute(route.message(table));
         self.delete("delete route", route, message)
@@ -439,6 +442,7 @@ impl<S: Socket> Rtnl<S> {
                 message.header.address_family = family;
                 message.attributes.push(RouteAttribute::Table(table));
                 let message = RouteNetlinkMessage::GetRoute(message);
+
                 let routes = rt.dump(
                     "list routes of table",
                     table,
@@ -450,6 +454,7 @@ impl<S: Socket> Rtnl<S> {
                         _ => None,
                     },
                 );
+
                 match routes.await {
                     Ok(routes) => found.extend(routes),
                     // The kernel creates a table with its first route.

@@ -71,6 +71,7 @@ fn with_bridge() -> (OwnedNetNs, Rtnl, u32) {
     let mut rt = Rtnl::open_in(&ns).unwrap();
     rt.add_bridge("br", Some([2, 0, 0, 0, 0, 1]), Some(1450)).unwrap();
     let bridge = rt.link("br").unwrap().unwrap();
+
     rt.replace_address(Address {
         link: bridge.index,
         net: "10.244.1.1/24".parse().unwrap(),
@@ -106,6 +107,7 @@ fn a_veth_pair_is_plugged_in_with_its_peer_in_another_namespace() {
     };
     rt.set_port(veth.index, isolated).unwrap();
     assert_eq!(rt.link_at(veth.index).unwrap().unwrap().port, Some(isolated));
+
     let output = json(&node, "ip", "-j -d link show dev veth0");
     assert_eq!(output[0]["linkinfo"]["info_slave_data"]["isolated"], true);
 
@@ -119,6 +121,7 @@ fn a_veth_pair_is_plugged_in_with_its_peer_in_another_namespace() {
     rt.delete_link(veth.index).unwrap();
     rt.delete_link(veth.index).unwrap();
     rt.delete_link_named("veth0").unwrap();
+
     let remaining: Vec<String> = Rtnl::open_in(&pod)
         .unwrap()
         .links()
@@ -142,6 +145,7 @@ fn with_vxlan() -> VxlanNode {
     let (ns, mut rt, bridge) = with_bridge();
     rt.add_veth(end("under"), end("other"), None).unwrap();
     let under = rt.link("under").unwrap().unwrap().index;
+
     let local = "172.30.0.11".parse().unwrap();
     rt.replace_address(Address {
         link: under,
@@ -178,6 +182,7 @@ fn routes_read_back_as_set() {
         bridge,
         link,
     } = with_vxlan();
+
     let route = Route::via(
         "10.244.2.0/24".parse().unwrap(),
         "10.244.2.0".parse().unwrap(),
@@ -205,6 +210,7 @@ fn routes_read_back_as_set() {
         protocol: None,
     };
     assert!(rt.routes(by_link).unwrap().contains(&route));
+
     let output = json(&node, "ip", "-j route show 10.244.2.0/24");
     assert_eq!(output[0]["flags"], serde_json::json!(["onlink"]));
 
@@ -226,6 +232,7 @@ fn neighbours_and_forwarding_entries_read_back_as_set() {
         link,
         ..
     } = with_vxlan();
+
     let mac = [2, 2, 2, 2, 2, 2];
     let neighbour = Neighbour {
         link,
@@ -404,7 +411,8 @@ fn sysctls_are_those_of_the_thread() {
     );
 }
 
-/// Addresses without a link: sockets bind to them and get packets. Those of other programs are kept.
+/// Sockets bind to addresses without a link, and receive their packets. The addresses of other programs are
+/// kept.
 #[test]
 fn addresses_are_made_local_and_removed_again() {
     use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -419,6 +427,7 @@ fn addresses_are_made_local_and_removed_again() {
         for (address, source) in [(v4, Some(source)), (v6, None), (v4, None)] {
             rt.add_local_address(LocalFor::Relays, address, source).unwrap();
         }
+
         let mut local_addresses = rt.local_addresses(LocalFor::Relays).unwrap();
         local_addresses.sort();
         assert_eq!(local_addresses, [v4, v6]);
@@ -480,11 +489,12 @@ fn the_last_address_of_a_network_is_claimed_for_each_purpose() {
         assert_eq!(stream.peer_addr().unwrap(), listener.local_addr().unwrap());
         assert_eq!(rt.local_addresses(LocalFor::RelaySource).unwrap(), [last]);
 
-        // Two purposes for one address: it stays as long as one of them needs it.
+        // An address that is claimed for two purposes stays as long as one of them needs it.
         let last6: IpAddr = "fd00:10:244:1:ffff:ffff:ffff:ffff".parse().unwrap();
         let relay = LocalFor::RelaySource;
         let ingress = LocalFor::IngressSource;
         rt.claim_local_address(relay, last6).unwrap();
+
         for (first, second) in [(relay, ingress), (ingress, relay)] {
             for address in [last, last6] {
                 rt.claim_local_address(second, address).unwrap();
@@ -543,7 +553,7 @@ fn dummy_links_are_created_or_reported_as_unsupported() {
             assert!(!link.up, "{link:?}");
             assert!(rt.add_dummy("vip0").unwrap_err().is_exists());
         }
-        // Not every kernel has them.
+        // Not every kernel supports dummy links.
         Err(error) => assert!(error.is_unsupported(), "{error}"),
     }
 }
@@ -588,6 +598,7 @@ fn the_kernel_reports_the_route_of_a_packet() {
         "ip",
         "route add 10.244.2.0/24 via 10.244.1.8 dev br table 100",
     );
+
     let marked = Packet {
         mark: 7,
         ..Packet::to(far)

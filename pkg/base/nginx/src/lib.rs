@@ -89,7 +89,7 @@ struct Reader<'t> {
 /// The escape sequences that are resolved in quoted words.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Escapes {
-    /// Only an escaped quote or backslash.
+    /// Only an escaped quote or backslash is resolved.
     QuotesOnly,
     All,
 }
@@ -204,6 +204,7 @@ impl Reader<'_> {
             .strip_suffix(')')
             .ok_or(SyntaxError::UnclosedCondition)?
             .trim();
+
         let mut words = Vec::new();
         while !rest.is_empty() {
             let word = match rest.chars().next() {
@@ -224,6 +225,7 @@ impl Reader<'_> {
                     word.to_string()
                 }
             };
+
             words.push(word);
             rest = rest.trim_start();
         }
@@ -274,6 +276,7 @@ fn read_quoted(text: &str, quote: char, escapes: Escapes) -> Result<(String, &st
     let resolves_all = escapes == Escapes::All;
     let mut word = String::new();
     let mut characters = text.char_indices();
+
     while let Some((at, character)) = characters.next() {
         match character {
             '\\' => match characters.next() {

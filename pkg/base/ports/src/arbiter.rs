@@ -61,7 +61,7 @@ pub struct Arbiter {
 
 struct Shared {
     process: Role,
-    /// Includes `process`.
+    /// The roles that this process runs, including `process` itself.
     roles: Vec<Role>,
     listeners: Vec<Claim>,
     /// The handovers from the keeper, the process that holds the sockets of the ingress and the relays during
@@ -70,7 +70,7 @@ struct Shared {
     started: Instant,
     pending: Mutex<BTreeMap<Role, Submission>>,
     submitted: Notify,
-    /// Locked for a whole decision.
+    /// The lock is held for a whole decision.
     state: Mutex<State>,
     ledger: watch::Sender<Arc<Ledger>>,
 }
@@ -108,11 +108,13 @@ impl Arbiter {
     /// Reads the ledger, and keeps it up to date until shutdown. Must be called in the runtime.
     pub fn start(mut config: Config, context: &Context) -> Self {
         config.roles.push(config.process);
+
         let timeouts = Timeouts {
             grace: Duration::ZERO,
             drain: Duration::ZERO,
         };
         let keeper = Keeper::new(&context.run_dir, timeouts);
+
         let state = State {
             storage: Storage::new(&context.data_dir, &context.run_dir),
             scanner: Scanner::new(config.cluster_dns),
@@ -206,6 +208,7 @@ impl Arbiter {
         let mut scans = svcnet_runtime::ticks::every(SCAN_INTERVAL);
         let mut skipped = 0;
         let mut paused_until = Instant::now();
+
         loop {
             tokio::select! {
                 _ = scans.tick() => {
@@ -220,6 +223,7 @@ impl Arbiter {
                     }
                 }
             }
+
             skipped = 0;
 
             let started = Instant::now();
@@ -245,6 +249,7 @@ impl Shared {
         let published = self.ledger.borrow().clone();
         let before = state.load(&published);
         let mut ledger = before.clone();
+
         if state.last_input.is_none() || !Arc::ptr_eq(&before, &published) || !self.pending.lock().is_empty()
         {
             state.last_input = None;
@@ -283,6 +288,7 @@ impl Shared {
         if !ledger.has_claims(self.process, &self.listeners) {
             ledger.submit(self.process, self.process, self.listeners.clone(), &Grants::new());
         }
+
         let pending = std::mem::take(&mut *self.pending.lock());
         for (role, submission) in pending {
             ledger.submit(self.process, role, submission.claims, &submission.previous_grants);
@@ -338,6 +344,7 @@ impl State {
             Ok(_) => self.storage.save(ledger),
             Err(error) => Err(anyhow::anyhow!("{error}")),
         };
+
         match saved {
             Ok(()) => {
                 self.is_unsaved = false;

@@ -24,7 +24,7 @@ pub struct WaitingEvents {
 }
 
 impl WaitingEvents {
-    /// Must be called in the runtime.
+    /// Starts the writer of the Events. This must be called in the runtime.
     pub fn start(context: &Context) -> Self {
         let (recorder, writer) = Recorder::new("svcnet-ports");
         let node = context.node_name.clone();
@@ -42,6 +42,7 @@ impl WaitingEvents {
         for (object, refusal) in waiting.into_iter().take(EVENTS_MAX) {
             let message = format!("Node {}: {refusal}", self.node);
             let key = (object.uid.clone(), message.clone());
+
             let recorded = match before.get(&key) {
                 Some(recorded) if recorded.elapsed() < REPEAT_INTERVAL => *recorded,
                 _ => {

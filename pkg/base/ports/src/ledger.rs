@@ -121,6 +121,7 @@ impl Ledger {
             .iter()
             .map(|reservation| reservation.port)
             .collect();
+
         let mut open = BTreeSet::new();
         for entry in self.entries() {
             if matches!(entry.claim.holder, Holder::NodePort(_)) {
@@ -129,6 +130,7 @@ impl Ledger {
                 closed.extend(&entry.held);
             }
         }
+
         &closed - &open
     }
 
@@ -181,6 +183,7 @@ impl Ledger {
                 Holder::Service(name) if is_first => previous_grants.contains_key(name),
                 holder => confined.contains(holder),
             };
+
             let inherited = intersection(&claim.ports, held.get(&identity(&claim)));
             entries.push(Entry {
                 held: inherited,

@@ -69,6 +69,7 @@ impl Writer<'_> {
                 Assertion::WordBoundary => r"(?:\b)",
                 Assertion::NoWordBoundary => r"(?:\B)",
             }),
+
             Node::Capture(group, inner) if self.keeps_groups => {
                 match &*self.tree.group_names[*group as usize - 1] {
                     "" => self.group("(", inner),
@@ -76,12 +77,14 @@ impl Writer<'_> {
                 }
             }
             Node::Capture(_, inner) => self.node(inner),
+
             Node::Repeat(repetition, inner) => {
                 self.group("(?:", inner);
                 let max = repetition.max.map(|max| max.to_string()).unwrap_or_default();
                 let lazy = if repetition.is_lazy { "?" } else { "" };
                 _ = write!(self.text, "{{{},{max}}}{lazy}", repetition.min);
             }
+
             Node::Sequence(nodes) => {
                 for node in nodes {
                     self.node(node);

@@ -182,6 +182,7 @@ mod tests {
     fn failures_that_alternate_or_differ_in_numbers_are_logged_once() {
         let mut backoff = Backoff::default();
         let mut logged = 0;
+
         for attempt in 0..1000 {
             let failure = match attempt % 4 {
                 0 => format!(
@@ -194,6 +195,7 @@ mod tests {
             };
             logged += usize::from(backoff.should_log(&failure));
         }
+
         assert_eq!(logged, 4);
         assert!(backoff.should_log("no pod web-1"));
         assert!(backoff.should_log("no pod web-2"));

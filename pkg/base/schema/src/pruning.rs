@@ -66,6 +66,7 @@ impl Pruner {
                     self.prune_value(shape, item, &location.index(index), mode);
                 }
             }
+
             // Go writes 1.0 as 1, and typed clients cannot decode the former into an integer.
             Value::Number(number) if number.is_f64() => {
                 let float = number.as_f64().unwrap_or_default();

@@ -184,7 +184,7 @@ impl Validator<'_> {
         1
     }
 
-    /// `anyOf`, `oneOf`, `allOf` and `not`. Their subschemas are not ratcheted by themselves.
+    /// Validates `anyOf`, `oneOf`, `allOf` and `not`. Their subschemas are not ratcheted by themselves.
     fn validate_junctors(&mut self, shape: &Shape, value: &Value, location: &Location<'_>) -> usize {
         let constraints = shape.constraints();
         let mut matches = 0;
@@ -217,6 +217,7 @@ impl Validator<'_> {
             }
             matches += self.merge(Some(branch));
         }
+
         if failed > 0 {
             let none = if failed == constraints.all_of.len() {
                 ". None validated"
@@ -246,6 +247,7 @@ impl Validator<'_> {
     ) -> (usize, Option<Branch>) {
         let mut valid = 0;
         let mut best: Option<Branch> = None;
+
         for shape in shapes {
             let retained_errors = best.as_ref().map_or(0, |best| best.errors.len());
             let branch = self.validate_branch(shape, value, location, retained_errors);

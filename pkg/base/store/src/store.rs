@@ -188,6 +188,7 @@ impl Store {
             let shared = Arc::new(Shared::new(listed.revision, tables, specs, keyring));
             memory.insert(shared).clone()
         });
+
         let backend = Backend::Etcd(Arc::new(etcd.await?));
         #[expect(clippy::expect_used, reason = "`open_etcd` has created the memory")]
         let shared = memory.expect("invariant: memory of an open etcd");

@@ -67,6 +67,7 @@ impl Verified {
             }
             Some(head) => head.batch,
         };
+
         Ok(Self {
             records,
             totals,
@@ -109,6 +110,7 @@ impl Verified {
                         continue;
                     }
                 }
+
                 Some(RecordKey::LastChange { collection }) => {
                     if let Some(index) = index_of(specs, collection) {
                         loaded.last[index] = record.number;
@@ -118,6 +120,7 @@ impl Verified {
             }
             self.records.insert(key, record);
         }
+
         Ok(loaded)
     }
 }

@@ -152,6 +152,7 @@ impl Writer {
                     }
                     Request::Close(responder) => closing = Some(responder),
                 }
+
                 let is_full = group.accepted.len() >= GROUP_WRITES_MAX || group.bytes >= GROUP_BYTES_MAX;
                 next = if is_full || closing.is_some() {
                     None
@@ -240,7 +241,7 @@ impl Writer {
         }
     }
 
-    /// All steps that can fail before the disk is involved.
+    /// Performs all steps that can fail before the disk is involved.
     fn prepare(
         &self,
         writes: Vec<Write>,

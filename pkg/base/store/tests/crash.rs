@@ -52,6 +52,7 @@ async fn write(store: Store, writer: u64) {
         let key = Key::new(collection, "default", &name);
         let expect = store.get(&key).map(|e| e.revision);
         let is_delete = expect.is_some() && iteration % 5 == 0;
+
         let template = Template::new("v".repeat((iteration % 900) as usize).into_bytes(), Vec::new());
         let change = if is_delete {
             Change::Delete(template)
@@ -201,6 +202,7 @@ fn acknowledged_writes_survive_kill_9_and_revisions_never_go_back() {
 
         last_revision = store.revision();
         assert!(stored.values().all(|r| *r < last_revision));
+
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(store.close());
     }

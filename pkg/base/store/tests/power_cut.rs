@@ -31,6 +31,7 @@ async fn child_writes_objects_of_all_sizes() {
     let Some(dir) = std::env::var_os(WRITES).map(PathBuf::from) else {
         return;
     };
+
     let store = open(&dir);
     for (iteration, size) in SIZES.into_iter().cycle().enumerate() {
         let name = format!("c{}", iteration % 17);
@@ -41,6 +42,7 @@ async fn child_writes_objects_of_all_sizes() {
             change: Change::Put(Template::new(vec![b'x'; size], Vec::new())),
             guards: Vec::new(),
         };
+
         let committed = store.commit(write).await.unwrap();
         println!("made default/{name} {}", committed.revision);
     }
@@ -109,7 +111,7 @@ async fn child_cuts_the_power() {
             std::thread::sleep(Duration::from_millis(2));
         }
 
-        // At another moment of a write each time. Everything acknowledged by then is on the disk.
+        // Cut at another moment of a write each time. Everything acknowledged by then is on the disk.
         std::thread::sleep(Duration::from_millis(3 * cut as u64));
         run(&format!("kill -STOP {}", child.id()));
         let acknowledged = revisions.lock().unwrap().clone();

@@ -170,7 +170,7 @@ async fn damage_is_reported_and_not_served() {
     let store = open(dir.path());
 
     for i in 0..OBJECTS {
-        // Enough for several segments of sled's log.
+        // The objects are large enough to fill several segments of sled's log.
         let text = "x".repeat(700);
         commit(
             &store,
@@ -186,6 +186,7 @@ async fn damage_is_reported_and_not_served() {
 
     // Wherever the log is torn, either all objects are present, or the store does not open.
     let mut refused = Vec::new();
+
     for at in (0..log.len() - 600_000).step_by(300_000) {
         let mut torn = log.clone();
         torn[at..at + 600_000].fill(0);
@@ -234,7 +235,7 @@ async fn a_log_that_lost_acknowledged_writes_is_refused_unless_accepted() {
     assert!(store.get(&key(&store, "services", "b")).is_none());
 }
 
-/// Stores of releases without the marker, and ones whose marker a power failure left outdated or empty.
+/// Releases without the marker leave none, and a power failure may leave it outdated or empty.
 #[tokio::test]
 async fn a_missing_or_outdated_marker_is_written_again() {
     let dir = tempfile::tempdir().unwrap();
@@ -288,6 +289,7 @@ async fn files_copied_in_the_middle_of_writing_hold_all_that_was_acknowledged() 
                     if stop.load(Ordering::Relaxed) {
                         return;
                     }
+
                     let name = format!("w{w}-{}", iteration % 30);
                     let text = "x".repeat(iteration as usize % 1500);
                     let write = put(key(&store, "services", &name), &text, last.get(&name).copied());
@@ -331,7 +333,7 @@ fn disk_use(path: &Path) -> u64 {
 async fn disk_use_stays_within_a_multiple_of_the_live_data() {
     for (objects, size, rounds) in [(1, 900_000, 120), (40, 20_000, 60), (400, 2_000, 20)] {
         let dir = tempfile::tempdir().unwrap();
-        // An object of a collection that the next start does not know.
+        // Write an object of a collection that the next start does not know.
         let pods = [CollectionSpec {
             name: "pods".to_string(),
             ..CollectionSpec::default()
@@ -356,7 +358,7 @@ async fn disk_use_stays_within_a_multiple_of_the_live_data() {
             peak = peak.max(disk_use(dir.path()));
         }
 
-        // Five times the live data and 32 MiB, and what sled writes for one round.
+        // The limit covers five times the live data and 32 MiB, and what sled writes for one round.
         let live = (objects * size) as u64;
         assert!(peak < 8 * live + (32 << 20), "{objects} of {size} bytes: {peak}");
         store.close().await;
@@ -382,6 +384,7 @@ async fn opening_waits_for_the_threads_of_a_closed_store() {
     open(dir.path()).close().await;
     let file = std::fs::File::open(dir.path().join("db")).unwrap();
     file.lock().unwrap();
+
     let closing = std::thread::spawn(move || {
         std::thread::sleep(Duration::from_millis(500));
         file.unlock().unwrap();
@@ -398,7 +401,7 @@ fn anonymous_mib() -> u64 {
     kib >> 10
 }
 
-/// The history has 8 MiB of them. sled by itself would keep all.
+/// The history keeps 8 MiB of replaced values. sled by itself would keep all.
 #[tokio::test]
 async fn replaced_values_are_freed() {
     let dir = tempfile::tempdir().unwrap();

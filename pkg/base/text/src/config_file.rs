@@ -195,6 +195,7 @@ server: https://a:6443
         let text = with_setting(FILE, "cluster-cidr", "10.2.0.0/16").unwrap();
         let old = "\"cluster-cidr\" : [10.1.0.0/16,\n  fd00::/56\n]\n";
         assert_eq!(text, FILE.replace(old, "cluster-cidr: \"10.2.0.0/16\"\n"));
+
         assert_eq!(
             without_setting(FILE, "cluster-cidr").unwrap(),
             FILE.replace(old, "")
@@ -203,6 +204,7 @@ server: https://a:6443
             with_setting(FILE, "mtu", "1400").unwrap(),
             format!("{FILE}mtu: \"1400\"\n")
         );
+
         assert_eq!(without_setting(FILE, "mtu").unwrap(), FILE);
         assert_eq!(
             with_setting("", "token", "a\"b\\c: #").unwrap(),

@@ -125,6 +125,7 @@ impl Controller {
         loop {
             let requests = self.view.requests();
             let paused_until = Instant::now() + COLLECT_INTERVAL_MIN;
+
             let mut next = None;
             if let Some(requests) = &requests {
                 self.prune_failures(&requests.by_secret);
@@ -216,6 +217,7 @@ impl Controller {
             name.clone(),
             self.failure(&interrupted, request, previous.as_ref()),
         );
+
         let order = Order {
             config: self.config.clone(),
             objects: self.objects.clone(),
@@ -258,7 +260,7 @@ impl Controller {
             }
         }
 
-        // Also removes the challenges. If it fails, they are harmless, and the next order replaces them.
+        // This also removes the challenges. If it fails, they are harmless, and the next order replaces them.
         let objects = self.objects.clone();
         let failures = self.failures.clone();
         _ = self
@@ -303,6 +305,7 @@ impl Controller {
                 }
                 times += &format!("; next attempt at {}", time(failure.retry_at));
             }
+
             problems.push(ObjectProblem {
                 object: &request.object_ref,
                 problem: problem(id, &request.object_ref, &cause, remedy),

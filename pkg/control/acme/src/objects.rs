@@ -23,7 +23,7 @@ const KEY_FAILURES: &str = "failures";
 const FAILURES_BYTES_MAX: usize = 800_000;
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// By `namespace/name` of the Secret.
+/// The failed orders, by `namespace/name` of the Secret.
 pub(crate) type Failures = BTreeMap<String, Failure>;
 
 #[derive(Clone)]
@@ -64,6 +64,7 @@ impl Objects {
             dry_run: mode == WriteMode::DryRun,
             ..PostParams::default()
         };
+
         let body = json!(secret).to_string().into_bytes();
         let request = if secret.is_stored() {
             secrets.replace(&key.name, &params, body)

@@ -37,7 +37,7 @@ pub(crate) struct Heartbeat {
     /// If false, servers of earlier releases take over.
     pub(crate) is_healthy: bool,
     pub(crate) name: String,
-    /// Present if the heartbeat has a valid signature.
+    /// The status is present only if the heartbeat has a valid signature.
     pub(crate) status: Option<Status>,
 }
 
@@ -65,7 +65,7 @@ pub(crate) enum Role {
 /// Identifies a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stamp {
-    /// Random, and new whenever a server enters the election.
+    /// The session is random, and new whenever a server enters the election.
     pub(crate) session: u64,
     pub(crate) number: u64,
 }
@@ -158,6 +158,7 @@ impl Status {
             Role::Holder => (2, BROADCAST),
             Role::Released(successor) => (3, successor.unwrap_or(BROADCAST)),
         };
+
         frame.push(role);
         frame.extend(successor);
         frame.push(self.fitness as u8);
@@ -170,7 +171,7 @@ impl Status {
         }
     }
 
-    /// Also returns the bytes that follow.
+    /// Parses a status, and returns it with the bytes that follow.
     pub(crate) fn parse(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let (&role, rest) = bytes.split_first()?;
         let (&successor, rest) = rest.split_first_chunk()?;
@@ -182,6 +183,7 @@ impl Status {
             3 => Role::Released(Some(successor)),
             _ => return None,
         };
+
         let (&fitness, rest) = rest.split_first()?;
         let fitness = match fitness {
             0 => Fitness::Unfit,
@@ -189,6 +191,7 @@ impl Status {
             2 => Fitness::Stable,
             _ => return None,
         };
+
         let (term, rest) = rest.split_first_chunk()?;
         let (stamp, rest) = Stamp::parse(rest)?;
 

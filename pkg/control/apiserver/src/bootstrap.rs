@@ -205,6 +205,7 @@ fn desired(registry: &Registry, port: u16) -> Vec<DesiredObject<'static>> {
             desired.extend(api_endpoints(&registry.servers.all(port)));
         }
     }
+
     if let Some(dns) = config.cluster_dns.first() {
         desired.push(service(NAMESPACE_SYSTEM, "kube-dns", *dns, dns_service()));
     }
@@ -344,6 +345,7 @@ fn api_endpoints(servers: &BTreeSet<SocketAddr>) -> [DesiredObject<'static>; 2] 
         let ports = json!([{"name": "https", "port": port, "protocol": "TCP"}]);
         subsets.push(json!({"addresses": addresses, "ports": ports}));
     }
+
     let endpoints = json!({
         "metadata": {"labels": {"endpointslice.kubernetes.io/skip-mirror": "true"}},
         "subsets": subsets,

@@ -119,6 +119,7 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
             has_run: dirs.cache().exists(),
         };
         cluster.check_on_host(sources, start)?;
+
         let ctx = process
             .context(
                 &membership.kubeconfig,
@@ -127,11 +128,13 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
                 Some(args.restart.cache(dirs)),
             )
             .await?;
+
         if manages_kubeconfig && (member.is_some() || membership.facts.exists()) {
             let kubeconfig = membership.kubeconfig.clone();
             let renewal = renew::keep(ctx.client.clone(), kubeconfig, name.clone(), ctx.shutdown.clone());
             process.spawn("certificate", renewal);
         }
+
         if underlay.is_open() && member.is_some_and(|member| member.is_new) {
             ips = choose_address(process, &ctx, &membership, ips, &mut underlay).await?;
         }
@@ -225,6 +228,7 @@ impl Args {
         let has_joined = self.api.path(&self.process.dirs).exists();
         self.node.name.name(problems);
         self.cluster.check(problems);
+
         if self.token.is_some() || self.token_file.is_some() {
             self.token(has_joined, problems);
         }

@@ -39,6 +39,7 @@ impl Archive {
         ensure!(path.metadata()?.is_file(), "it is not a regular file");
         let mut reader = Reader::new(File::open(path)?)?;
         ensure!(reader.next()? == Tag::Contents, MALFORMED);
+
         let contents: Contents =
             serde_json::from_slice(reader.payload()).context("it is corrupt (invalid table of contents)")?;
         contents.check()?;
@@ -71,6 +72,7 @@ impl Archive {
 
         let payload = self.reader.payload();
         let kind = &self.open.last().context(MALFORMED)?.entry.kind;
+
         match (tag, kind) {
             (Tag::Data, Kind::File { size, .. }) => {
                 let (offset, bytes) = payload.split_first_chunk().context(MALFORMED)?;

@@ -32,7 +32,7 @@ struct Level {
 }
 
 impl Unpacker {
-    /// The tree will be at `path`.
+    /// Creates an unpacker whose tree will be at `path`.
     pub(crate) fn new(path: &Path) -> anyhow::Result<Self> {
         let directory = path.parent().unwrap_or(path);
         Ok(Self {
@@ -141,6 +141,7 @@ impl Unpacker {
                 last_access: time,
                 last_modification: time,
             };
+
             if matches!(entry.kind, Kind::Symlink(_)) {
                 at::utimensat(self.innermost(), entry.name(), &times, AtFlags::SYMLINK_NOFOLLOW)?;
             } else {

@@ -65,6 +65,7 @@ impl Restore<'_> {
         for staging_dir in &staging_dirs {
             remove_tree(staging_dir)?;
         }
+
         plan.require_space()?;
 
         for step in &steps_to_write {
@@ -200,6 +201,7 @@ impl Restore<'_> {
             if has_same_content(&step.staged_path(), target) {
                 return Ok(());
             }
+
             let renamed = unused_name(target);
             self.rename(target, &renamed)?;
             self.notes.push(format!(

@@ -56,11 +56,12 @@ struct Attempt {
 }
 
 impl Importer {
-    /// `cri_socket` is the value of `--cri-socket`.
+    /// Creates the importer. `cri_socket` is the value of `--cri-socket`.
     pub fn new(node: &str, data_dir: &Path, cri_socket: Option<PathBuf>) -> Self {
         let files = Files::below(data_dir);
         // Without a usable record, all archives are imported again.
         let record = fs::read(files.image_record()).unwrap_or_default();
+
         Self {
             node: node.to_string(),
             dir: data_dir.join("images"),
@@ -126,6 +127,7 @@ impl Importer {
         if self.sandbox_names.is_none() {
             self.sandbox_names = Some(sandbox::names(socket).await?);
         }
+
         let names = self.sandbox_names.as_deref().unwrap_or_default();
         sandbox::restore(socket, names, &image_list).await
     }
@@ -165,6 +167,7 @@ impl Importer {
         let Operation::Import(file, _) = operation else {
             return true;
         };
+
         let is_waiting = self
             .attempts
             .get(file)
@@ -279,6 +282,7 @@ impl Importer {
                 tracing::warn!(reason = problem.cause, "cannot import images");
             }
         }
+
         if feature.problems.is_empty() && !self.reported.problems.is_empty() {
             tracing::info!("no image import fails any more");
         }

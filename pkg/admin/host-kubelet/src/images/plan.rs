@@ -90,6 +90,7 @@ mod tests {
         };
         let shared: ImageName = "shared".parse().unwrap();
         let own: ImageName = "own".parse().unwrap();
+
         let mut folder = Folder::from([
             ("a.tar".to_string(), fingerprint),
             ("b.tar".to_string(), fingerprint),

@@ -136,6 +136,7 @@ pub(crate) fn read(path: &Path) -> Result<File, InvalidFile> {
         let reason = "containerd needs credentials by host; remedy: name each registry";
         warnings.push(format!("configs.*.auth has no effect, because {reason}"));
     }
+
     if !registries.credentials().is_empty() && metadata.permissions().mode() & 0o004 != 0 {
         warnings.push(format!(
             "all users can read its credentials; remedy: chmod 600 {}",
@@ -162,12 +163,14 @@ impl Registries {
         let file: RawRegistries = from_yaml(text)?;
         let mut registries = Self::default();
         let mut problems = Vec::new();
+
         for (key, mirror) in file.mirrors.unwrap_or_default() {
             if let Some(host) = host_of("mirrors", &key, &registries.mirrors, &mut problems) {
                 let endpoints = mirror.unwrap_or_default().validate(&key, &mut problems);
                 registries.mirrors.insert(host, endpoints);
             }
         }
+
         for (key, config) in file.configs.unwrap_or_default() {
             if let Some(host) = host_of("configs", &key, &registries.configs, &mut problems) {
                 let config = config.unwrap_or_default().validate(&key, &mut problems);
@@ -235,6 +238,7 @@ impl Config {
     fn validate(self, key: &str, problems: &mut Vec<String>) -> Self {
         let mut auth = self.auth.unwrap_or_default();
         let mut tls = self.tls.unwrap_or_default();
+
         let secrets = [
             &mut auth.username,
             &mut auth.password,
@@ -253,6 +257,7 @@ impl Config {
                 "configs.{key}.auth needs both username and password; quote a value that starts with # or !"
             ));
         }
+
         if let Some(encoded) = &auth.auth
             && !STANDARD
                 .decode(encoded.trim())
@@ -262,6 +267,7 @@ impl Config {
                 "configs.{key}.auth.auth must be USERNAME:PASSWORD in Base64"
             ));
         }
+
         if tls.cert_file.is_some() != tls.key_file.is_some() {
             problems.push(format!(
                 "configs.{key}.tls needs both cert_file and key_file; the registry's CA belongs in ca_file"

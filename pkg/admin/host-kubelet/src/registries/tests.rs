@@ -199,6 +199,7 @@ fn files_are_checked_and_ineffective_or_exposed_credentials_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("registries.yaml");
     let ca = dir.path().join("ca.pem");
+
     let text = format!(
         "\
 configs:
@@ -213,6 +214,7 @@ configs:
 ",
         ca.display()
     );
+
     fs::write(&path, text).unwrap();
     fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
 

@@ -59,6 +59,7 @@ pub(super) async fn apply(
             return Err(roll_back_files(host, prepared, &mut record, &checkpoint, error).await);
         }
     }
+
     // The service manager does not sync the links that enable services.
     nix::unistd::sync();
 
@@ -73,6 +74,7 @@ pub(super) async fn apply(
     let joins = desired.etcd.is_some_and(Goal::joins);
     if let Err(Failure::Service { unit, error }) = &outcome {
         show_logs(host, desired, *unit);
+
         // An interrupted run may have stopped the service, so that this one only starts it.
         let is_replaced = is_restarted || observed.was_interrupted;
         // A server that has yet to join has no working state to return to.
@@ -223,6 +225,7 @@ fn snapshot(host: &Host) -> anyhow::Result<()> {
     let draft = settings.data_dir().join("before-upgrade-draft.snapshot");
 
     disk::remove_all(&draft)?;
+
     let mut command = installed.command(&["store", "snapshot", "--kubeconfig"]);
     command.arg(settings.admin_kubeconfig()).arg(&draft);
     installed
@@ -280,6 +283,7 @@ async fn run_services(
 ) -> Result<(), Failure> {
     let settings = &prepared.desired.settings;
     let data_dir = settings.data_dir();
+
     for &operation in &prepared.plan.services {
         let unit = operation.unit();
         let outcome = match operation {
@@ -309,6 +313,7 @@ async fn run_services(
             ServiceOperation::AwaitReady(_) => await_ready(host, unit, data_dir, request.ready_timeout).await,
             ServiceOperation::RunTestPod => return run_test_pod(request, &prepared.desired).await,
         };
+
         outcome.map_err(|error| Failure::Service { unit, error })?;
     }
 

@@ -31,6 +31,7 @@ pub(super) fn take(
     let previous = host.record.as_ref().and_then(|record| record.checkpoint.clone());
     let is_healthy =
         observed.is_ready && (observed.is_kubelet_ready || !observed.running.contains(&Unit::Kubelet));
+
     let mut checkpoint = match previous {
         Some(previous) if !is_healthy || !is_outdated(&previous) => previous,
         _ => Checkpoint {
@@ -43,6 +44,7 @@ pub(super) fn take(
             ..Checkpoint::default()
         },
     };
+
     if desired.replaces_etcd && observed.etcd.is_member {
         checkpoint.replaces_etcd = true;
     }
@@ -110,6 +112,7 @@ pub(super) fn restore_files(host: &Host, checkpoint: &Checkpoint) -> anyhow::Res
         SavedBinary::Absent => disk::remove_all(&host.paths.binary())?,
         SavedBinary::Linked => disk::replace_with_link(&host.paths.old_binary(), &host.paths.binary())?,
     }
+
     restore_runtime(host, checkpoint)?;
 
     for saved in &checkpoint.files {
@@ -136,6 +139,7 @@ fn restore_runtime(host: &Host, checkpoint: &Checkpoint) -> anyhow::Result<()> {
     if !directory.path().exists() {
         return Ok(());
     }
+
     directory.activate(checkpoint.runtime.as_ref())?;
 
     let link = host.paths.kubectl();
@@ -157,6 +161,7 @@ pub(super) fn restart_services(host: &Host, checkpoint: &Checkpoint) -> anyhow::
         if unit == Unit::Etcd && !checkpoint.replaces_etcd {
             continue;
         }
+
         if unit.is_main() && !has_keeper {
             // The restored version cannot take over from a keeper (the process that serves clients during a
             // restart), and needs its ports.

@@ -26,7 +26,7 @@ pub(super) struct Desired {
     pub(super) settings_file: DesiredFile,
     /// The keys that differ from the current settings.
     pub(super) changed_keys: Vec<String>,
-    /// Empty without a service manager.
+    /// The files of the services. There are none without a service manager.
     pub(super) unit_files: Vec<DesiredFile>,
     /// Files that svcnet works without.
     pub(super) optional_files: Vec<DesiredFile>,
@@ -36,7 +36,7 @@ pub(super) struct Desired {
     pub(super) download: Option<String>,
     /// Where to link svcnet's kubectl.
     pub(super) kubectl: Option<PathBuf>,
-    /// `None` without managed etcd.
+    /// The goal for the managed etcd; `None` if this host has none.
     pub(super) etcd: Option<Goal>,
     /// Whether a running etcd must restart to use another program.
     pub(super) replaces_etcd: bool,
@@ -65,10 +65,12 @@ pub(super) fn desired(
     if with_kubelet && selection.components.contains(&Component::Containerd) {
         units.push(Unit::Containerd);
     }
+
     // Without a service manager, the server starts etcd.
     if etcd.is_some() && has_init {
         units.push(Unit::Etcd);
     }
+
     units.push(request.role.unit());
     if with_kubelet {
         units.push(Unit::Kubelet);

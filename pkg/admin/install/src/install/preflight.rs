@@ -77,6 +77,7 @@ pub(super) fn check_installation(
              first"
         );
     }
+
     if is_packaged() {
         bail!(
             "svcnet is installed as a package. Configure and start that one:\n  \
@@ -98,6 +99,7 @@ pub(super) fn check_installation(
         (None, Some(installed)) => (installed.build, "this host has".to_string()),
         (None, None) => return Ok(()),
     };
+
     let actual = version.build;
     if actual != expected {
         bail!(
@@ -130,6 +132,7 @@ pub(super) fn check_host(
     if matches!(ranges, RangeSource::Unknown) {
         command.arg("--unknown-ranges");
     }
+
     for key in &request.check_settings {
         if let Some(value) = settings.get(key).or(ranges.get(key)) {
             command.arg(format!("--{key}={value}"));
@@ -168,6 +171,7 @@ pub(super) fn check_existing_cluster(draft: &SettingsDraft) -> anyhow::Result<()
     if !old_dir.join("pki").exists() {
         return Ok(());
     }
+
     if !new_dir.join("pki").exists() {
         bail!(
             "--data-dir: the cluster is in {old}, so a server with {new} would start an empty one; nothing \
@@ -260,6 +264,7 @@ pub(super) async fn check_membership(
              line to run here. Or set SVCNET_SERVER=https://SERVER:6443 and SVCNET_TOKEN"
         );
     };
+
     let token: JoinToken = token.parse()?;
     if dry_run {
         return Ok(RangeSource::Unknown);
@@ -285,6 +290,7 @@ pub(super) fn token(settings: &Settings) -> anyhow::Result<Option<String>> {
     let Some(file) = settings.path("token-file") else {
         return Ok(None);
     };
+
     let text = svcnet_text::read(file).with_context(|| format!("read {} (--token-file)", file.display()))?;
     Ok(Some(text.trim().to_string()))
 }

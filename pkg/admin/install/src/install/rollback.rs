@@ -51,7 +51,7 @@ struct Kept {
 }
 
 impl Kept {
-    /// What stays, and why; `None` if everything is rolled back.
+    /// Describes what stays, and why. Returns `None` if everything is rolled back.
     fn describe(self, was_member: bool) -> Option<&'static str> {
         if self.binary {
             Some("the binary, etcd and its settings, because this server is a member now")
@@ -163,6 +163,7 @@ async fn restore(host: &Host, checkpoint: &mut Checkpoint) -> anyhow::Result<Kep
         checkpoint.binary = SavedBinary::Unchanged;
         keep_unit(host, checkpoint, Unit::Server);
     }
+
     if kept.program {
         checkpoint.replaces_etcd = false;
         if let Some(current) = &current
@@ -172,6 +173,7 @@ async fn restore(host: &Host, checkpoint: &mut Checkpoint) -> anyhow::Result<Kep
             checkpoint.runtime = Some(offer.stage(&directory).await?);
         }
     }
+
     keep_settings(host, checkpoint, kept.settings)?;
 
     checkpoint::restore_files(host, checkpoint)?;
@@ -222,8 +224,9 @@ fn keep_settings(host: &Host, checkpoint: &mut Checkpoint, keys: &[&str]) -> any
     let copy = temp_dir.path().join("config.yaml");
     DesiredFile::new(&copy, saved.content.clone().unwrap_or_default(), PRIVATE).write()?;
     config_file::set(&copy, &values).context("keep the settings of etcd")?;
+
     saved.content = disk::read(&copy)?;
-    // The settings may have a token now.
+    // The file may now contain a token.
     saved.mode = PRIVATE;
     Ok(())
 }
@@ -241,7 +244,7 @@ pub(super) async fn withdraw(host: &Host, data_dir: &Path) -> anyhow::Result<Opt
         return Ok(None);
     }
 
-    // etcd runs until then, because it may be a voter that the quorum needs.
+    // etcd keeps running until its member is removed, because it may be a voter that the quorum needs.
     if let Err(error) = svcnet_etcd::leave(data_dir).await {
         host.init.control(Verb::Start, Unit::Server)?;
         return Ok(Some(format!(

@@ -16,7 +16,7 @@ pub(super) struct Selection {
     /// The programs of svcnet's own set.
     pub(super) components: Vec<Component>,
     pub(super) set: Option<SetId>,
-    /// Present if the set must be downloaded.
+    /// The programs to download; `None` if no download is needed.
     pub(super) offer: Option<Offer>,
 }
 
@@ -48,11 +48,13 @@ pub(super) async fn select(
                 .await?;
         desired.extend(missing);
     }
+
     if provides_etcd {
         desired.insert(Component::Etcd);
     } else {
         desired.remove(&Component::Etcd);
     }
+
     if desired.is_empty() {
         return Ok(Selection::default());
     }
@@ -62,6 +64,7 @@ pub(super) async fn select(
     if let Some(etcd) = etcd {
         sources = with_etcd(sources, etcd);
     }
+
     match sources.choose(&components, current.as_ref()).await {
         Ok(Choice::Fetch(offer)) => Ok(Selection {
             components,

@@ -39,6 +39,7 @@ pub(super) fn print(host: &Host, data_dir: &Path, plan: &[Operation]) -> anyhow:
             _ => print_line(operation),
         }
     }
+
     Ok(())
 }
 
@@ -88,6 +89,7 @@ pub(super) fn apply(host: &Host, data_dir: &Path, plan: &[Operation], force: boo
                 if *unit == Unit::Etcd {
                     etcd::set_service(data_dir, false)?;
                 }
+
                 host.init.disable(*unit)?;
                 disk::remove_all(file)?;
                 host.init.reload()?;
@@ -95,7 +97,7 @@ pub(super) fn apply(host: &Host, data_dir: &Path, plan: &[Operation], force: boo
             Operation::Remove(path) => disk::remove_all(path)?,
             Operation::RemoveIfEmpty(dir) if is_runtime_tree(dir) => disk::remove_empty_directories(dir),
             Operation::RemoveIfEmpty(dir) => {
-                // Fails, as intended, if the directory is not empty.
+                // This fails, as intended, if the directory is not empty.
                 _ = std::fs::remove_dir(dir);
             }
         }

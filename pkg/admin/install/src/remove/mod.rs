@@ -39,7 +39,7 @@ pub struct RemoveRequest {
     pub force: bool,
     /// Keep data, volumes and settings. `stop` always keeps them.
     pub keep_data: bool,
-    /// Leave this server's member in its etcd cluster. `stop` always does.
+    /// Keep this server's member in its etcd cluster. `stop` always keeps it.
     pub keep_member: bool,
 }
 
@@ -92,6 +92,7 @@ fn run(environment: &Environment, request: RemoveRequest, scope: Scope) -> anyho
         apply::print(&host, data_dir, &plan)?;
         return Ok(false);
     }
+
     apply::apply(&host, data_dir, &plan, request.force)?;
 
     if scope == Scope::Everything && data_dir.exists() && !disk::is_empty_directory(data_dir) {
@@ -117,6 +118,7 @@ pub(crate) fn shared_directories(paths: &Paths, settings: &Settings) -> Vec<Path
             directories.push(parent.to_path_buf());
         }
     }
+
     for completion in &user_files::COMPLETIONS {
         let parents = Path::new(completion.path)
             .ancestors()
@@ -166,6 +168,7 @@ fn observe(host: &Host, settings: &Settings, scope: Scope) -> anyhow::Result<Obs
     if scope == Scope::Everything && is_own_root {
         files.push(containerd_root);
     }
+
     if scope != Scope::Stop {
         files.extend(program_files(host, settings)?);
         observed.empty_directories = removable_directories(host, settings);
@@ -177,6 +180,7 @@ fn observe(host: &Host, settings: &Settings, scope: Scope) -> anyhow::Result<Obs
             .empty_directories
             .insert(0, settings.data_dir().to_path_buf());
     }
+
     if scope != Scope::Stop {
         // These come last, so that an interrupted run can be repeated.
         files.push(record::DIRECTORY.into());
@@ -198,6 +202,7 @@ fn program_files(host: &Host, settings: &Settings) -> anyhow::Result<Vec<PathBuf
             files.push(svcnet_files::temporary_path(&file));
         }
     }
+
     for completion in &user_files::COMPLETIONS {
         files.push(completion.path.into());
     }

@@ -61,6 +61,7 @@ impl Mock {
                 let request = read_head(&mut stream).await;
                 let path = request.split(' ').nth(1).unwrap_or_default();
                 let reply = shared.lock().unwrap().get(path).cloned();
+
                 match reply.unwrap_or(Reply::Close(head(404, 0))) {
                     Reply::Close(bytes) => _ = stream.write_all(&bytes).await,
                     Reply::Hang(bytes) => {

@@ -23,6 +23,7 @@ pub(super) fn validate(webhooks: &Field<'_>) {
         for rule in webhook.get("rules").items() {
             validate_rule(&rule);
         }
+
         webhook.get("failurePolicy").check_supported(&["Fail", "Ignore"]);
         webhook
             .get("matchPolicy")

@@ -65,7 +65,7 @@ const COLUMNS: [Column; 6] = [
     AGE,
 ];
 
-/// `formatHosts`
+/// Formats the hosts like kube-apiserver's `formatHosts`.
 fn hosts(rules: &[Value]) -> String {
     let all: Vec<&str> = rules
         .iter()
@@ -92,7 +92,7 @@ fn hosts(rules: &[Value]) -> String {
     }
 }
 
-/// `ingressLoadBalancerStatusStringer`
+/// Formats the addresses like kube-apiserver's `ingressLoadBalancerStatusStringer`.
 fn addresses(load_balancer: &Value) -> String {
     let all: BTreeSet<&str> = load_balancer
         .list("ingress")
@@ -174,7 +174,7 @@ impl LegacyErrors {
     }
 }
 
-/// `validateIngressTLS`
+/// Follows kube-apiserver's `validateIngressTLS`.
 fn validate_tls(tls: &Field<'_>, legacy: &LegacyErrors) -> Vec<FieldError> {
     let mut errors: Vec<FieldError> = tls
         .get("hosts")
@@ -196,7 +196,7 @@ fn check_host_name(host: &str) -> Vec<String> {
     }
 }
 
-/// `validateIngressRules`
+/// Follows kube-apiserver's `validateIngressRules`.
 fn validate_rule(rule: &Field<'_>, legacy: &LegacyErrors) -> Vec<FieldError> {
     let host = rule.get("host");
     let mut errors: Vec<FieldError> = host.check_not_ip_address().into_iter().collect();
@@ -208,7 +208,7 @@ fn validate_rule(rule: &Field<'_>, legacy: &LegacyErrors) -> Vec<FieldError> {
     errors
 }
 
-/// `validateHTTPIngressRuleValue`
+/// Follows kube-apiserver's `validateHTTPIngressRuleValue`.
 fn validate_http(http: &Field<'_>) -> Vec<FieldError> {
     let paths = http.get("paths");
     if http.is_set() && paths.is_empty() {
@@ -217,7 +217,7 @@ fn validate_http(http: &Field<'_>) -> Vec<FieldError> {
     paths.items().flat_map(|path| validate_path(&path)).collect()
 }
 
-/// `validateHTTPIngressPath`
+/// Follows kube-apiserver's `validateHTTPIngressPath`.
 fn validate_path(item: &Field<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let type_ = item.get("pathType");
@@ -230,22 +230,26 @@ fn validate_path(item: &Field<'_>) -> Vec<FieldError> {
             if !text.starts_with('/') {
                 errors.push(path.invalid_text("must be an absolute path"));
             }
+
             for part in ["//", "/./", "/../", "%2f", "%2F"] {
                 if text.contains(part) {
                     errors.push(path.invalid_text(format!("must not contain '{part}'")));
                 }
             }
+
             for end in ["/..", "/."] {
                 if text.ends_with(end) {
                     errors.push(path.invalid_text(format!("cannot end with '{end}'")));
                 }
             }
         }
+
         Some("ImplementationSpecific") => {
             if !text.is_empty() && !text.starts_with('/') {
                 errors.push(path.invalid_text("must be an absolute path"));
             }
         }
+
         Some(other) => {
             let known = ["Exact", "ImplementationSpecific", "Prefix"];
             errors.push(FieldError::not_supported(type_.path, other, &known));
@@ -256,7 +260,7 @@ fn validate_path(item: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// `validateIngressBackend`
+/// Follows kube-apiserver's `validateIngressBackend`.
 fn validate_backend(backend: &Field<'_>) -> Vec<FieldError> {
     let resource = backend.get("resource");
     let service = backend.get("service");
@@ -275,6 +279,7 @@ fn validate_backend(backend: &Field<'_>) -> Vec<FieldError> {
     let port = service.get("port");
     let name = port.get("name");
     let number = port.get("number");
+
     match (name.text(), number.number()) {
         ("", 0) => errors.push(backend.required("port name or number is required")),
         ("", _) => errors.extend(number.check_port()),

@@ -171,6 +171,7 @@ fn validate_names(limit: &Field<'_>) -> Vec<FieldError> {
     let type_ = LimitType::of(&limit.value["type"]);
     let is_container_limit = matches!(type_, Some(LimitType::Container | LimitType::Pod));
     let mut errors = Vec::new();
+
     for field in ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"] {
         for (name, _) in limit.value.entries(field) {
             let path = limit.path.child(field).key(name);

@@ -88,7 +88,7 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
     errors
 }
 
-/// `ValidateNetworkPolicyPort`
+/// Follows kube-apiserver's `ValidateNetworkPolicyPort`.
 fn validate_port(item: &Field<'_>) -> Vec<FieldError> {
     let mut errors: Vec<FieldError> = item
         .get("protocol")
@@ -98,6 +98,7 @@ fn validate_port(item: &Field<'_>) -> Vec<FieldError> {
 
     let port = item.get("port");
     let end = item.get("endPort");
+
     match port.value {
         Value::Number(_) => {
             errors.extend(port.check_port());
@@ -121,7 +122,7 @@ fn validate_port(item: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// `ValidateNetworkPolicyPeer`
+/// Follows kube-apiserver's `ValidateNetworkPolicyPeer`.
 fn validate_peer(peer: &Field<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let selectors = ["podSelector", "namespaceSelector"].map(|name| peer.get(name));
@@ -141,7 +142,7 @@ fn validate_peer(peer: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// `ValidateIPBlock`
+/// Follows kube-apiserver's `ValidateIPBlock`.
 fn validate_block(block: &Field<'_>) -> Vec<FieldError> {
     let cidr = block.get("cidr");
     let Some(net) = legacy::network(cidr.text()) else {

@@ -93,6 +93,7 @@ fn prune_value(value: &mut Value, schema: SchemaNode) {
             let Some(child) = schema.child(name) else {
                 return false;
             };
+
             if value.is_null() && schema.property(name).is_none() {
                 *value = zero(child.type_());
             }
@@ -211,6 +212,7 @@ impl<'a> SchemaChecker<'a> {
             | (Type::String | Type::IntOrString, Value::String(_))
             | (Type::Number, Value::Number(_))
             | (Type::Boolean, Value::Bool(_)) => {}
+
             (Type::Any, value) => self.check_union(value, schema),
             (Type::Object, Value::Object(fields)) if self.is_in_union => {
                 for (name, value) in fields {
@@ -219,6 +221,7 @@ impl<'a> SchemaChecker<'a> {
                     }
                 }
             }
+
             (Type::Object, Value::Object(fields)) => {
                 let previous = std::mem::replace(&mut self.struct_name, schema.struct_name());
                 for (name, value) in fields {
@@ -229,6 +232,7 @@ impl<'a> SchemaChecker<'a> {
                 }
                 self.struct_name = previous;
             }
+
             (Type::Map, Value::Object(entries)) => {
                 if let Some(child) = schema.additional_properties() {
                     for (name, value) in entries {
@@ -243,6 +247,7 @@ impl<'a> SchemaChecker<'a> {
                     }
                 }
             }
+
             (Type::Bytes, Value::String(text)) => self.check_base64(text),
             (Type::Time, Value::String(text)) => self.check_time(text),
             (Type::Quantity, value) => {

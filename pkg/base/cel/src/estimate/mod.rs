@@ -38,7 +38,7 @@ impl<'e> Estimator<'e> {
         })
     }
 
-    /// Boxed to keep the frames of the recursion small.
+    /// Estimates one node. The result is boxed to keep the frames of the recursion small.
     fn visit(&mut self, expr: &Expr) -> Box<NodeEstimate<'e>> {
         let mut estimate = match &expr.kind {
             Kind::Loop(names) => self.comprehension(expr, names.len()),
@@ -69,6 +69,7 @@ impl<'e> Estimator<'e> {
                 ..NodeEstimate::with_cost(inner.saturating_add(1))
             },
             Kind::Literal(_) => NodeEstimate::sized(inner, 1),
+
             Kind::Variable(name) => NodeEstimate {
                 path: Path::To(self.declared(name)),
                 ..NodeEstimate::with_cost(inner.saturating_add(1))
@@ -81,6 +82,7 @@ impl<'e> Estimator<'e> {
                     ..local
                 }
             }
+
             Kind::Select(_, Selection::Optional) => NodeEstimate::with_cost(inner.saturating_add(1)),
             Kind::Select(field, Selection::Required) => {
                 let cost = match &expr.operands[0].ty {
@@ -92,6 +94,7 @@ impl<'e> Estimator<'e> {
                     ..NodeEstimate::with_cost(inner.saturating_add(cost))
                 }
             }
+
             Kind::List(_) => {
                 let entries = Entries {
                     is_list: true,
@@ -115,6 +118,7 @@ impl<'e> Estimator<'e> {
                     ..NodeEstimate::sized(inner.saturating_add(30), operands.len() / 2)
                 }
             }
+
             Kind::Message(_) => NodeEstimate::with_cost(inner.saturating_add(40)),
             Kind::Call(call) => self.call(call, expr, operands).estimate(inner),
             _ => NodeEstimate::with_cost(inner),

@@ -28,6 +28,7 @@ pub(super) fn call<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) 
         (F::Join, []) => join(list, "", meter),
         (F::Join, [Value::String(separator)]) => join(list, separator, meter),
         (F::IsSorted | F::Sum | F::Min | F::Max, []) => reduce(function, list, meter),
+
         (F::Slice, [Value::Int(start), Value::Int(end)]) => slice(list, *start, *end, meter),
         (F::Flatten, [Value::Int(..0)]) => fail!("level must be non-negative"),
         (F::Flatten, [] | [Value::Int(_)]) => {
@@ -36,12 +37,14 @@ pub(super) fn call<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) 
             flatten(list, depth, &mut items, meter)?;
             List::new_value(items)
         }
+
         (F::Sort, []) => sort(list, list, meter),
         (F::SortByKeys, [Value::List(keys)]) => sort(list, keys, meter),
         (F::Reverse, []) => {
             meter.charge_cost(list.len() as u64)?;
             List::new_value(list.to_vec(meter)?.into_iter().rev().collect())
         }
+
         (F::Distinct, []) => {
             let mut distinct = List::build(Vec::new(), &ListKind::Atomic)?;
             for item in list.to_vec(meter)? {
@@ -52,6 +55,7 @@ pub(super) fn call<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) 
 
             Ok(Value::List(distinct))
         }
+
         (F::SetContains, [Value::List(other)]) => Ok(contains_all(list, other, meter)?.into()),
         (F::SetIntersects, [Value::List(other)]) => Ok(contains_any(other, list, meter)?.into()),
         (F::SetEquivalent, [Value::List(other)]) => {
@@ -201,6 +205,7 @@ fn sort<'a>(list: &List<'a>, keys: &List<'a>, meter: &mut Meter) -> Result<Value
         if Some(key.type_name()) != key_type {
             fail!("list elements must have the same type");
         }
+
         match order(key, key, meter) {
             Ok(_) => {}
             Err(error) if error.is_fatal() => return Err(error),

@@ -74,10 +74,12 @@ pub(super) fn arithmetic<'a>(function: F, left: &Value<'a>, right: &Value<'a>) -
             let result = integer_arithmetic(function, (*left).into(), (*right).into())?;
             (u64::try_from(result).ok().map(Uint), "unsigned integer")
         }
+
         (Double(left), F::Add, Double(right)) => return Ok(Double(left + right)),
         (Double(left), F::Subtract, Double(right)) => return Ok(Double(left - right)),
         (Double(left), F::Multiply, Double(right)) => return Ok(Double(left * right)),
         (Double(left), F::Divide, Double(right)) => return Ok(Double(left / right)),
+
         (Duration(left), F::Add | F::Subtract, Duration(right)) => {
             let result = integer_arithmetic(function, (*left).into(), (*right).into())?;
             (i64::try_from(result).ok().map(Duration), "integer")

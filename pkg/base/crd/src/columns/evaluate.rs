@@ -52,18 +52,21 @@ impl Evaluation {
                     output.extend(self.evaluate_path(branch, input)?);
                 }
             }
+
             Step::Wildcard => {
                 for value in input {
                     output.extend(self.children(value)?);
                 }
             }
             Step::Descendants => output = self.descendants(input)?,
+
             Step::Index(index) => {
                 for value in input.iter().filter(|value| !value.is_null()) {
                     let items = value.as_array()?;
                     output.push(items.get(position(*index, items)?)?);
                 }
             }
+
             Step::Slice { start, end, stride } => {
                 for value in input.iter().filter(|value| !value.is_null()) {
                     let items = value.as_array()?;
@@ -84,6 +87,7 @@ impl Evaluation {
                     output.extend(items.iter().step_by(stride));
                 }
             }
+
             Step::Exists(_) | Step::Compare(..) => {
                 for value in input {
                     for item in value.as_array()? {

@@ -151,6 +151,7 @@ fn validate_url(text: &str, path: &FieldPath, errors: &mut Vec<FieldError>) {
     if url.host.is_empty() {
         errors.push(invalid(path, "", &format!("host must be specified{URL_FORMAT}")));
     }
+
     if let Some(user) = url.user {
         errors.push(invalid(
             path,
@@ -158,6 +159,7 @@ fn validate_url(text: &str, path: &FieldPath, errors: &mut Vec<FieldError>) {
             "user information is not permitted in the URL",
         ));
     }
+
     if !url.fragment.is_empty() {
         errors.push(invalid(
             path,

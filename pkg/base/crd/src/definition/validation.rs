@@ -22,6 +22,7 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let accepted = Names::of(&new["status"]["acceptedNames"]);
     let accepted_path = FieldPath::new("status.acceptedNames");
+
     if old.is_some_and(|old| is_status_update(new, old)) {
         validate_names(&accepted, &accepted_path, &mut errors);
         return errors;
@@ -109,6 +110,7 @@ fn validate_spec(spec: &Value, versions: &Versions<'_>, errors: &mut Vec<FieldEr
     let path = FieldPath::new("spec");
     let group = spec.text("group");
     let problems = names::dns_subdomain(group);
+
     if group.is_empty() {
         errors.push(FieldError::required(path.child("group"), ""));
     } else if !problems.is_empty() {

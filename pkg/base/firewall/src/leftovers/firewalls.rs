@@ -79,6 +79,7 @@ fn dropping_chain(settings: &Settings, chain: &ObservedChain) -> Option<Leftover
         NfFamily::IP6 => net.addr().is_ipv6(),
         NfFamily::INet | NfFamily::ARP | NfFamily::NetDev | NfFamily::Bridge => true,
     });
+
     let mut rules = Vec::new();
     for net in nets {
         let family = Family::of(net.addr());
@@ -86,9 +87,11 @@ fn dropping_chain(settings: &Settings, chain: &ObservedChain) -> Option<Leftover
             rules.push(format!("{family} {field} {net}"));
         }
     }
+
     if rules.is_empty() {
         return None;
     }
+
     if chain.hook == Some(Hook::Input) {
         rules.push(format!("udp dport {}", settings.overlay().port));
     }
@@ -97,6 +100,7 @@ fn dropping_chain(settings: &Settings, chain: &ObservedChain) -> Option<Leftover
         .iter()
         .map(|rule| format!("nft insert rule {table} {name} {rule} accept"))
         .collect();
+
     Some(Leftover {
         what: format!("firewall {table}"),
         breaks: true,

@@ -148,7 +148,7 @@ pub enum Mismatch {
 }
 
 impl Claim {
-    /// `fields` are the object's top-level fields other than `metadata`.
+    /// Reads a claim. `fields` are the object's top-level fields other than `metadata`.
     pub fn of(meta: &ObjectMeta, fields: &Map<String, Value>) -> Self {
         let spec = field(fields, "spec");
         let class = annotation(meta, ANNOTATION_CLASS).or(spec["storageClassName"].as_str());
@@ -157,6 +157,7 @@ impl Claim {
         } else {
             None
         };
+
         let controller = meta
             .owner_references
             .iter()
@@ -218,12 +219,14 @@ impl Claim {
         if offered.size_nano < requested.size_nano {
             return Some(Mismatch::Size);
         }
+
         if volume.class != self.class.as_deref().unwrap_or_default() {
             return Some(Mismatch::Class);
         }
         if offered.attributes_class != requested.attributes_class {
             return Some(Mismatch::AttributesClass);
         }
+
         if offered.is_block != requested.is_block {
             return Some(Mismatch::VolumeMode);
         }
@@ -234,6 +237,7 @@ impl Claim {
         {
             return Some(Mismatch::AccessMode);
         }
+
         if self.volume_name.is_empty()
             && let Some(selector) = &self.selector
             && !selector.matches_labels(Some(&volume.labels))
@@ -262,7 +266,7 @@ impl Claim {
         patch
     }
 
-    /// `spec.claimRef` of its volume.
+    /// Returns the `spec.claimRef` by which a volume refers to this claim.
     pub fn reference(&self) -> Value {
         json!({
             "apiVersion": "v1",
@@ -275,7 +279,7 @@ impl Claim {
 }
 
 impl Volume {
-    /// `fields` are the object's top-level fields other than `metadata`.
+    /// Reads a volume. `fields` are the object's top-level fields other than `metadata`.
     pub fn of(meta: &ObjectMeta, fields: &Map<String, Value>) -> Self {
         let spec = field(fields, "spec");
         let claim = match &spec["claimRef"] {
@@ -285,13 +289,16 @@ impl Volume {
             }),
             _ => None,
         };
+
         let path = spec["hostPath"]["path"]
             .as_str()
             .or(spec["local"]["path"].as_str());
+
         let provisioned_on = match annotation(meta, ANNOTATION_PROVISIONED_BY) {
             Some(BUILT_IN_PROVISIONER) => selected_node(meta),
             _ => None,
         };
+
         let class = annotation(meta, ANNOTATION_CLASS).unwrap_or(spec.text("storageClassName"));
 
         Self {
@@ -340,6 +347,7 @@ impl Volume {
             let Some(zones) = self.labels.get(key) else {
                 continue;
             };
+
             // Kubernetes ignores a malformed list.
             if zones.split(ZONE_SEPARATOR).any(str::is_empty) {
                 continue;
@@ -355,7 +363,7 @@ impl Volume {
 }
 
 impl Class {
-    /// `fields` are the object's top-level fields other than `metadata`.
+    /// Reads a class. `fields` are the object's top-level fields other than `metadata`.
     pub fn of(meta: &ObjectMeta, fields: &Map<String, Value>) -> Self {
         let terms = match field(fields, "allowedTopologies") {
             Value::Array(topologies) if !topologies.is_empty() => {
@@ -414,7 +422,7 @@ impl Storage {
         self.size_nano
     }
 
-    /// `spec.volumeAttributesClassName`
+    /// Returns `spec.volumeAttributesClassName`, unless it is empty.
     pub fn attributes_class(&self) -> Option<&str> {
         if self.attributes_class.is_empty() {
             None
@@ -484,7 +492,7 @@ fn selected_node(meta: &ObjectMeta) -> Option<String> {
         .map(str::to_string)
 }
 
-/// Matches every node if `terms` is null.
+/// Builds a selector, which matches every node if `terms` is null.
 fn node_selector(terms: &Value) -> NodeSelector {
     let required = json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}});
     NodeSelector::new(&Labels::new(), Some(&json!({"nodeAffinity": required})))

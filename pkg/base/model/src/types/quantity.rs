@@ -17,7 +17,7 @@ const NANO_MAX: u128 = (i64::MAX as u128) * NANO_PER_UNIT;
 pub enum QuantityError {
     #[error("quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'")]
     Format,
-    /// As in `1K`.
+    /// The suffix is unknown, as in `1K`.
     #[error("unable to parse quantity's suffix")]
     Suffix,
 }
@@ -64,7 +64,7 @@ pub struct QuantityParts<'a> {
 }
 
 impl<'a> QuantityParts<'a> {
-    /// Missing digits count as 0, even in an empty text.
+    /// Parses a quantity. Missing digits count as 0, even in an empty text.
     pub fn parse(text: &'a str) -> Result<Self, QuantityError> {
         let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
         let (whole, rest) = split_digits(unsigned);
@@ -127,6 +127,7 @@ fn format_nano(format: Format, nano: u128) -> String {
         Format::Binary(_) if nano >= 1024 * NANO_PER_UNIT && nano.is_multiple_of(NANO_PER_UNIT) => {
             format_binary(nano / NANO_PER_UNIT)
         }
+
         Format::Exponent(_) => {
             let (amount, exponent) = split_exponent(nano);
             match exponent {
@@ -134,6 +135,7 @@ fn format_nano(format: Format, nano: u128) -> String {
                 _ => format!("{amount}e{exponent}"),
             }
         }
+
         Format::Decimal(_) | Format::Binary(_) => {
             let (mut amount, mut exponent) = split_exponent(nano);
             while exponent > 18 {
@@ -243,6 +245,7 @@ fn parse_suffix(suffix: &str) -> Option<Format> {
     if let Some((_, exponent)) = BINARY.iter().find(|(name, _)| *name == suffix) {
         return Some(Format::Binary(*exponent));
     }
+
     let exponent = suffix.strip_prefix(['e', 'E'])?;
     exponent
         .parse::<i32>()

@@ -15,17 +15,17 @@ use super::{
 use crate::attr::u32_at;
 use crate::nft::Family;
 
-/// `IPT_SO_SET_REPLACE`, `IP6T_SO_SET_REPLACE`
+/// The socket option `IPT_SO_SET_REPLACE`, or `IP6T_SO_SET_REPLACE`.
 const REPLACE: libc::c_int = 64;
-/// `IPT_SO_SET_ADD_COUNTERS`, `IP6T_SO_SET_ADD_COUNTERS`
+/// The socket option `IPT_SO_SET_ADD_COUNTERS`, or `IP6T_SO_SET_ADD_COUNTERS`.
 const ADD_COUNTERS: libc::c_int = 65;
-/// `struct ipt_replace` before the pointer to the counters
+/// The size of `struct ipt_replace` before the pointer to the counters.
 const REPLACE_HEADER: usize = 88;
-/// `struct xt_counters`
+/// The size of `struct xt_counters`.
 const COUNTERS: usize = 16;
 /// Length of a table's name.
 const NAME: usize = 32;
-/// Held by `iptables` while it changes a table.
+/// The file that `iptables` locks while it changes a table.
 const LOCK: &str = "/run/xtables.lock";
 
 /// The chains of a table that are not built in. Empty if the table does not exist.
@@ -145,14 +145,16 @@ fn remove_chains(
     for (index, entry) in entries.iter().enumerate() {
         match &entry.chain_name {
             Some(name) => in_removed_chain = should_remove(name),
-            // The end of the table.
+            // The last entry terminates the table, and belongs to no chain.
             None if index + 1 == entries.len() => in_removed_chain = false,
             None => {}
         }
+
         if in_removed_chain {
             removed.insert(entry.at);
         }
     }
+
     if removed.is_empty() {
         return None;
     }
@@ -162,6 +164,7 @@ fn remove_chains(
         offset_map: Vec::new(),
         counters: Vec::new(),
     };
+
     let mut jumps = Vec::new();
     for entry in entries {
         let jumps_to_removed = entry.target.is_some_and(|target| removed.contains(&target));
@@ -206,12 +209,13 @@ fn replace(
     let mut counters = vec![0u64; old_count * 2];
     let mut request = vec![0; NAME];
     request[..name.len()].copy_from_slice(name.as_bytes());
+
     let hooks = u32_at(&current.info, INFO_VALID_HOOKS_AT).unwrap_or_default();
     request.extend(hooks.to_ne_bytes());
     request.extend(count.to_ne_bytes());
     request.extend(to_u32(after.entries.len())?.to_ne_bytes());
 
-    // First and last entry of each built-in chain.
+    // Append the offsets of the first and last entry of each built-in chain.
     for at in (INFO_HOOK_ENTRY_AT..INFO_NUM_ENTRIES_AT).step_by(4) {
         let offset = u32_at(&current.info, at).unwrap_or_default() as usize;
         request.extend(to_u32(after.new_offset(offset))?.to_ne_bytes());

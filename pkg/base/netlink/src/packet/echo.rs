@@ -59,6 +59,7 @@ pub fn packet(message: &[u8], ends: (IpAddr, IpAddr)) -> Vec<u8> {
             let [high, low] = length_field(20 + message.len());
             let start = [0x45, 0, high, low, 0, 0, 0x40, 0, 64, 1, 0, 0];
             let mut header = [&start[..], &v4(from).octets(), &v4(to).octets()].concat();
+
             let sum = checksum(&[&header]).to_be_bytes();
             header[10..12].copy_from_slice(&sum);
             header
@@ -88,7 +89,7 @@ pub struct EchoSocket {
 }
 
 impl EchoSocket {
-    /// Needs CAP_NET_RAW and a tokio runtime.
+    /// Opens the socket. This needs CAP_NET_RAW and a tokio runtime.
     pub fn open(v6: bool, id: u16) -> io::Result<Self> {
         let (domain, protocol) = if v6 {
             (Domain::IPV6, Protocol::ICMPV6)
@@ -202,7 +203,7 @@ mod tests {
 
     #[test]
     fn checksums_match_the_rfc() {
-        // RFC 1071, section 3.
+        // This is the example of RFC 1071, section 3.
         assert_eq!(
             !checksum(&[&[0x00, 0x01, 0xf2, 0x03, 0xf4, 0xf5, 0xf6, 0xf7]]),
             0xddf2
@@ -232,6 +233,7 @@ mod tests {
             ..Change::default()
         };
         Rtnl::open().unwrap().change_link(1, &change).unwrap();
+
         let oversized = request(7, *b"12345678", 1600, ends);
         let error = socket.send(&oversized, loopback).unwrap_err();
         assert_eq!(error.raw_os_error(), Some(libc::EMSGSIZE));

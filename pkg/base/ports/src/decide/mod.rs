@@ -88,6 +88,7 @@ fn update_reservations(ledger: &mut Ledger, sockets: &[Socket]) {
                 Some(known) => known.is_transient,
                 None => socket.address.is_loopback() && forwarded.contains(&socket.port),
             };
+
             let reservation = Reservation {
                 is_transient,
                 port: socket.port,
@@ -126,6 +127,7 @@ fn expire_unused(ledger: &mut Ledger, host: &Host) {
             counters.push(&mut source.unused_hours);
         }
     }
+
     let unused = ledger
         .reservations
         .iter_mut()
@@ -159,6 +161,7 @@ fn assign_ports(ledger: &mut Ledger, host: &Host) {
     let has_ingress = ledger.knows(Role::Ingress);
     let mut usage = PortUsage::new(host, &ledger.reservations);
     let mut queue: Vec<&mut Entry> = Vec::new();
+
     for entry in ledger.sources.values_mut().flat_map(|source| &mut source.entries) {
         entry.refusal = None;
         match entry.claim.holder {
@@ -173,6 +176,7 @@ fn assign_ports(ledger: &mut Ledger, host: &Host) {
             _ => queue.push(entry),
         }
     }
+
     // The proxy serves a new node port before it is decided, so it goes first.
     queue.compact_sort_by_key(|entry| (!matches!(entry.claim.holder, Holder::NodePort(_)), entry.since));
 
@@ -184,6 +188,7 @@ fn assign_ports(ledger: &mut Ledger, host: &Host) {
         let adopted = std::mem::take(&mut entry.adopted);
         usage.retain_ports(entry, adopted);
     }
+
     for entry in &mut queue {
         if usage.refusal(entry).is_none() {
             usage.grant(entry, &entry.claim.ports - &entry.held);

@@ -110,15 +110,18 @@ impl Model {
                 }
                 node.claim(role, claims.clone());
             }
+
             Step::Program(number) => {
                 if !self.listening.remove(&number) {
                     self.listening.insert(number);
                 }
             }
+
             Step::Release(number) => {
                 node.ledger.release(tcp(number));
                 self.reserved.remove(&number);
             }
+
             Step::Restart => self.restart(node),
             Step::Reboot => {
                 self.listening.clear();

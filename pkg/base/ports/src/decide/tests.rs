@@ -160,6 +160,7 @@ fn a_holder_keeps_its_port_and_waiting_claims_get_it_in_order() {
         Role::Services,
         vec![service("old", &[80, 81]), service("new", &[80])],
     );
+
     node.restart();
     node.decide();
 
@@ -229,6 +230,7 @@ fn a_program_on_one_address_blocks_only_claims_that_need_it() {
             let mut node = Node::new();
             node.listen(vec![program(address.into(), 53)]);
             node.claim(Role::Services, vec![claim.clone()]);
+
             assert_eq!(
                 node.holders(53).is_empty(),
                 is_blocked,
@@ -299,6 +301,7 @@ fn what_is_served_at_an_upgrade_stays_with_its_holder() {
         service("waiting", &[82]),
         service("early", &[83]),
     ];
+
     node.ledger
         .submit(Role::AgentProcess, Role::Services, claims, &previous_grants);
     node.decide();

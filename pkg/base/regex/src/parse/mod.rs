@@ -78,6 +78,7 @@ pub(crate) fn parse(source: &str) -> ParseOutput<'_> {
         uses_unicode: false,
         work: source.len() * WORK_PER_BYTE,
     };
+
     let root = parser.pattern();
     let tree = root.map(|root| Tree {
         root: root.node,
@@ -243,6 +244,7 @@ impl<'s> Parser<'s> {
         let start = self.rest;
         let outer_flags = self.flags;
         let is_truncated = matches!(start, "(?P<" | "(?<");
+
         let name = if !is_truncated && (self.accept("(?P<") || self.accept("(?<")) {
             Some(self.group_name(start)?)
         } else if self.accept("(?") {

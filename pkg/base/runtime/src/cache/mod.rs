@@ -74,6 +74,7 @@ impl Cache {
     pub fn open(layout: Layout, owner: Owner, health: &Health) -> Self {
         let has_kept_markers = layout.markers().is_some_and(is_writable);
         layout.create_directories();
+
         let recorded = Owner::read(&layout);
         let problems = Problems::new(Some(health.clone()), owner.node());
         let cache = Self::from_parts(layout, problems);
@@ -119,8 +120,8 @@ impl Cache {
         cache
     }
 
-    /// A cache in directories that it may share with anything else. It has no owner, and leaves unknown files
-    /// alone.
+    /// Creates a cache in directories that it may share with anything else. It has no owner, and leaves
+    /// unknown files alone.
     pub fn unmanaged(objects: PathBuf, secrets: PathBuf) -> Self {
         Self::from_parts(Layout::unmanaged(objects, secrets), Problems::new(None, ""))
     }
@@ -220,6 +221,7 @@ impl Cache {
             .keys()
             .map(|path| svcnet_files::temporary_path(path))
             .collect();
+
         let mut has_discarded = false;
         for path in self.0.layout.files() {
             let is_used = state.in_use.contains_key(&path) || drafts.contains(&path);

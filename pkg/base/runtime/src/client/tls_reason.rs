@@ -97,9 +97,11 @@ mod tests {
             "the server's certificate does not cover 172.30.0.77: start the server with --tls-san \
              172.30.0.77, or use another of its addresses"
         );
+
         assert!(explain(CertificateError::UnknownIssuer).contains("the CA of another cluster"));
         assert!(explain(CertificateError::Expired).contains("correct the clock"));
         assert!(explain(CertificateError::NotValidYet).ends_with("set the clock"));
+
         assert_eq!(
             explain(Error::AlertReceived(AlertDescription::CertificateExpired)),
             "the server refuses the certificate of this client, which has expired: create a token on the \

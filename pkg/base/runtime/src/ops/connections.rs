@@ -87,6 +87,7 @@ impl Connections {
         let client = client(from);
         let mut open = self.0.open.lock();
         let count = open.by_client.get(&client).copied().unwrap_or_default();
+
         let refused = if open.total >= self.0.total_max {
             Refused::Total(open.total)
         } else if count >= self.0.client_max {

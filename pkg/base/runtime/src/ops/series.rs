@@ -140,7 +140,7 @@ impl Series {
 
     /// Adds to a gauge's value or a histogram's sum.
     pub(super) fn add_float(&self, amount: f64) {
-        // Never fails: the closure always has a new value.
+        // This never fails, because the closure always returns a new value.
         _ = self
             .value
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |bits| {
@@ -168,6 +168,7 @@ impl Series {
         let name = self.key.name;
         let labels = &self.key.labels.0;
         let value = self.value.load(Ordering::Relaxed);
+
         match self.kind {
             Kind::Counter => {
                 _ = writeln!(out, "{name}{{{labels}}} {value}");
@@ -183,6 +184,7 @@ impl Series {
                     let bound = bounds.get(index).map_or("+Inf".to_string(), f64::to_string);
                     _ = writeln!(out, "{name}_bucket{{{labels}{comma}le=\"{bound}\"}} {total}");
                 }
+
                 _ = writeln!(out, "{name}_sum{{{labels}}} {}", f64::from_bits(value));
                 _ = writeln!(out, "{name}_count{{{labels}}} {total}");
             }

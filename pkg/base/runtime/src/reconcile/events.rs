@@ -78,7 +78,7 @@ fn non_empty(text: String) -> Option<String> {
 }
 
 impl Recorder {
-    /// `component` is the source of the Events, as in `svcnet-proxy`.
+    /// Creates a recorder and its queue. `component` is the source of the Events, as in `svcnet-proxy`.
     pub fn new(component: &'static str) -> (Self, Notices) {
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         let notices = Notices {
@@ -199,7 +199,7 @@ impl Writer {
 
     async fn try_write(&mut self, notice: &Notice) -> Result<(), kube::Error> {
         let name = self.event_name(notice);
-        // As client-go does for cluster-scoped objects.
+        // Like client-go, put the Events of cluster-scoped objects in the namespace `default`.
         let namespace = notice.about.namespace.as_deref().unwrap_or("default");
         let event = self.event(notice, namespace, &name);
         let now = Time(Timestamp::now());
@@ -316,6 +316,7 @@ mod tests {
             Method::POST => body["metadata"]["name"].as_str().unwrap(),
             _ => parts.uri.path().rsplit('/').next().unwrap(),
         };
+
         let (status, object) = match (parts.method, stored.get_mut(name)) {
             (Method::POST, None) => {
                 stored.insert(name.to_string(), body.clone());
@@ -337,7 +338,7 @@ mod tests {
         Ok(response.body(object.to_string().into_bytes().into()).unwrap())
     }
 
-    /// A process that reports the same Event this often. Returns the count of the only Event.
+    /// Reports the same Event `times` times from a new recorder. Returns the count of the only Event.
     async fn report(stored: &Stored, times: usize) -> Value {
         let (recorder, notices) = Recorder::new("svcnet-test");
         for _ in 0..times {

@@ -33,6 +33,7 @@ impl<D: Clone, O: Clone> NodePart<D, O> {
         loop {
             let desired = self.desired.borrow_and_update().clone();
             let observed = self.observed.borrow_and_update().clone();
+
             let mut retry = None;
             if let Some(desired) = desired
                 && let Some(observed) = observed

@@ -89,6 +89,7 @@ async fn run<R: Reconciler>(role: &mut R, component: &Component) {
         has_failed: false,
     };
     let mut checks = crate::ticks::every(R::CHECK_INTERVAL);
+
     loop {
         let is_listed = role.is_listed();
         if is_listed && schedule.next <= Instant::now() {
@@ -100,6 +101,7 @@ async fn run<R: Reconciler>(role: &mut R, component: &Component) {
             trigger = role.next() => {
                 let Some(trigger) = trigger else { return };
                 schedule.trigger(trigger);
+
                 for _ in 1..BATCH_MAX {
                     // Tokio's cooperative budget would end the batch early.
                     match unconstrained(role.next()).now_or_never() {
@@ -108,6 +110,7 @@ async fn run<R: Reconciler>(role: &mut R, component: &Component) {
                         None => break,
                     }
                 }
+
                 schedule.trigger(role.apply_pending().await);
             }
             _ = checks.tick(), if is_listed => schedule.trigger(role.check()),
@@ -139,6 +142,7 @@ impl Schedule {
         let role = component.name();
         self.has_failed = false;
         let mut delay = RESYNC_INTERVAL;
+
         match result {
             Ok(()) => {
                 if self.backoff.reset() {

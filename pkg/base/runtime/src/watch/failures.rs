@@ -177,6 +177,7 @@ pub(crate) async fn until_recovered(api: Api<Encoded>, list: &ListParams, shared
                  svcnet here with the new one: --server, or the kubeconfig's server"
             );
         }
+
         if last.elapsed() < QUIET_PERIOD {
             continue;
         }
@@ -255,6 +256,7 @@ impl WatchFailures {
                 }
                 self.unreachable.next_jittered_delay()
             }
+
             Failure::NotServed => {
                 let report = Report::NotServed(self.kind.clone());
                 if self.refused.should_log("not served") && self.shared.mark_not_served(&report) {
@@ -262,6 +264,7 @@ impl WatchFailures {
                 }
                 self.refused.next_jittered_delay()
             }
+
             Failure::Forbidden(message) => {
                 if self.refused.should_log(&message) {
                     reports.push(Report::Forbidden(self.kind.clone(), message));
@@ -277,7 +280,7 @@ impl WatchFailures {
         }
     }
 
-    /// Call after a complete list or a change.
+    /// Records a success. Call it after a complete list or a change.
     pub(crate) fn succeeded(&mut self) -> Vec<Report> {
         self.unreachable.reset();
 
@@ -398,7 +401,7 @@ mod tests {
             lines.extend(log);
         }
 
-        // The other failures happened at the same time for the clock of this test.
+        // The other failures are coalesced, because the clock of this test has not advanced.
         assert_eq!(lines.len(), 1, "{lines:?}");
 
         // The last watch reports the recovery.

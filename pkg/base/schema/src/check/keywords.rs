@@ -57,7 +57,8 @@ struct Scope<'a> {
 }
 
 impl Checker<'_> {
-    /// `shape` is `None` within a junctor (`allOf`, `anyOf`, `oneOf` or `not`).
+    /// Checks a schema and its children. `shape` is `None` within a junctor (`allOf`, `anyOf`, `oneOf` or
+    /// `not`).
     fn check_node(
         &mut self,
         schema: &Value,
@@ -90,6 +91,7 @@ impl Checker<'_> {
                     }
                     shape.and_then(|shape| shape.property(name))
                 }
+
                 (Keyword::AdditionalProperties, _) => {
                     if scope.is_in_meta {
                         inner.defaults_forbidden =
@@ -97,6 +99,7 @@ impl Checker<'_> {
                     }
                     shape.and_then(Shape::values)
                 }
+
                 (Keyword::Items, _) => {
                     if ListType::of(schema) != Some(ListType::Map) {
                         inner.placement.uncorrelatable.get_or_insert(location);
@@ -150,6 +153,7 @@ fn check_supported(schema: &Value, location: &Location<'_>, scope: Scope<'_>, re
             &JsonType::names(),
         ));
     }
+
     if let Some(position) = scope.defaults_forbidden
         && schema.has("default")
     {
@@ -179,6 +183,7 @@ fn check_supported(schema: &Value, location: &Location<'_>, scope: Scope<'_>, re
             "items must be a schema object and not an array",
         );
     }
+
     if scope.is_in_meta && schema.flag(EMBEDDED) {
         report.forbidden(
             location.child(EMBEDDED),
@@ -284,6 +289,7 @@ fn check_map_list(schema: &Value, location: &Location<'_>, report: &mut Report) 
             &format!("must have a schema if {condition}"),
         );
     }
+
     if !items.is_object() {
         return report.invalid(
             location.child("items"),

@@ -200,6 +200,7 @@ impl<'a> Checker<'a> {
                 &format!("must not be used if {EMBEDDED} is set"),
             );
         }
+
         if schema.flag(EMBEDDED) && !schema.flag(PRESERVE) && !is_set(schema, "properties") {
             let detail = format!("must not be empty if {EMBEDDED} is true without {PRESERVE}");
             self.report.required(location.child("properties"), &detail);
@@ -213,12 +214,14 @@ impl<'a> Checker<'a> {
             let Some(property) = schema["properties"].get(name) else {
                 continue;
             };
+
             let path = location.child("properties").key(name);
             if property.text("type") != expected {
                 let detail = format!("must be {expected}");
                 self.report
                     .invalid(path.child("type"), &property.text("type").into(), detail);
             }
+
             if name == "metadata" && level == Level::Root && !specifies_only_names(property) {
                 let detail = "must not specify anything other than name and generateName, but metadata is \
                               implicitly specified";

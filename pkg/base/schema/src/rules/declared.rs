@@ -13,7 +13,7 @@ const CONTENT_BYTES_MAX: u64 = REQUEST_BYTES_MAX - 2;
 /// Object types are named after their paths. Beyond this length they are numbered.
 const NAME_BYTES_MAX: usize = 256;
 
-/// `None` if rules cannot access such values.
+/// Returns the CEL type of a schema, or `None` if rules cannot access such values.
 pub(super) fn declare(shape: &Shape, is_root: bool) -> Option<DeclType> {
     DeclTypeBuilder::default().declare(shape, "selfType", is_root)
 }
@@ -36,6 +36,7 @@ impl DeclTypeBuilder {
             (JsonType::Integer, _) => DeclType::new(Type::Int, 1),
             (JsonType::Number, _) => DeclType::new(Type::Double, 1),
             (JsonType::String, _) => declare_string(shape),
+
             (JsonType::Array, _) => {
                 let items = self.declare_child(shape.items.as_deref()?, name, "@idx")?;
                 let count_max = CONTENT_BYTES_MAX / (items.json_bytes_min + 1);
@@ -47,6 +48,7 @@ impl DeclTypeBuilder {
                 let size_max = constraints.items.limit().unwrap_or(count_max);
                 DeclType::new(Type::list_of_kind(items.type_, kind).bounded(size_max), 2)
             }
+
             (JsonType::Object, Some(values)) => {
                 let values = self.declare_child(values, name, "@elem")?;
                 // Each entry has a key of two characters in quotes, a colon and a comma.
@@ -54,6 +56,7 @@ impl DeclTypeBuilder {
                 let size_max = constraints.properties.limit().unwrap_or(count_max);
                 DeclType::new(Type::map(Type::String, values.type_).bounded(size_max), 2)
             }
+
             (JsonType::Object, None) => self.declare_object(shape, name, is_root || shape.is_embedded),
         })
     }

@@ -15,7 +15,7 @@ use crate::limits::{ERRORS_MAX, FAILED_REGEX_BYTES, RegexBudget};
 use crate::report::{Location, Report, truncate_error};
 use crate::shape::{CompiledRules, InvalidRule, Programs, Reason, Rule, Shape};
 
-/// MaxEvaluatedMessageExpressionSizeBytes
+/// The size limit of a computed message (`MaxEvaluatedMessageExpressionSizeBytes` in Kubernetes).
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;
 const NO_FURTHER_RULES: &str = "no further validation rules will be run";
 
@@ -226,6 +226,7 @@ impl Evaluator<'_> {
                     }
                 }
             }
+
             (Value::Array(items), Some(item_shape)) if item_shape.has_rules => {
                 let old = OldItems::new(shape, old);
                 for (index, item) in items.iter().enumerate() {
@@ -310,6 +311,7 @@ impl Evaluator<'_> {
                     format!("'{error}': {NO_FURTHER_RULES} due to call cost exceeds limit for rule: {name}");
                 self.report.abort(rule_error(shape, location, detail));
             }
+
             EvalError::Failed(_) if error.is_no_overload() => {
                 let problem =
                     "call arguments did not match a supported operator, function or macro signature";
@@ -355,6 +357,7 @@ impl Evaluator<'_> {
             Some(relative) if relative != FieldPath::default() => location.child(&relative.to_string()),
             _ => location.path(),
         };
+
         let type_ = shape.type_.name();
         let detail = match message {
             Message::Computed(message) => message,

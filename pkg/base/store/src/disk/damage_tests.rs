@@ -15,7 +15,7 @@ const DAMAGES_PER_HISTORY: u64 = 24;
 /// Objects by collection and path.
 type Model = BTreeMap<(String, String), Entry>;
 
-/// splitmix64
+/// A random number generator (splitmix64).
 struct Random(u64);
 
 impl Random {
@@ -97,6 +97,7 @@ impl History {
             model,
             revision,
         };
+
         let mut batch = Batch::default();
         batch.set_revision_limit(revision + REVISION_BLOCK);
         history.disk.write(batch).unwrap();
@@ -114,6 +115,7 @@ impl History {
                 let key = (collection.to_string(), path.clone());
                 let before = self.model.remove(&key).map(|entry| entry.revision);
                 self.revision += 1;
+
                 if random.below(100) < delete_percent {
                     if let Some(before) = before {
                         batch.delete(collection, &path, self.revision, before);
@@ -131,6 +133,7 @@ impl History {
                 let revision = self.revision;
                 self.model.insert(key, Entry { revision, value });
             }
+
             self.disk.write(batch).unwrap();
         }
     }
@@ -154,6 +157,7 @@ fn random_store(dir: &Path, seed: u64) -> Model {
         let mut history = History::new(dir);
         assert_eq!(history.model, model, "seed {seed}");
         history.write(&mut random, 60, delete_percent);
+
         if seed % 2 == 1 && delete_percent == 85 {
             history.start_compaction();
             history.write(&mut random, 10, 30);
@@ -162,6 +166,7 @@ fn random_store(dir: &Path, seed: u64) -> Model {
             assert!(history.disk.compaction_failed.is_none());
             history.write(&mut random, 20, delete_percent);
         }
+
         assert_eq!(objects_in_sled(&history.disk), history.model, "seed {seed}");
         model = history.model;
     }
@@ -210,11 +215,13 @@ fn damage(dir: &Path, random: &mut Random) -> Damage {
             let description = "removed".to_string();
             return Damage { path, description };
         }
+
         // A lower number is valid: it is what a power failure leaves.
         _ if path.ends_with("TIP") => {
             bytes.clear();
             "emptied"
         }
+
         1 => {
             bytes.truncate(at);
             "truncated"
@@ -457,7 +464,7 @@ fn a_restore_leaves_the_replaced_store_unchanged() {
     log[1000..2000].fill(0);
     fs::write(store.join(LOG_FILE), log).unwrap();
 
-    // Twice within a second, so that the names of the replaced stores would collide.
+    // Restore twice within a second, so that the names of the replaced stores would collide.
     for _ in 0..2 {
         let before = files(&store);
         let aside = crate::restore(&file, &store, &specs(), true)
@@ -468,7 +475,7 @@ fn a_restore_leaves_the_replaced_store_unchanged() {
     }
 }
 
-/// More leaves than one index node holds.
+/// The store has more leaves than one index node holds.
 #[test]
 fn sled_can_change_a_built_tree_of_three_levels() {
     let dir = tempfile::tempdir().unwrap();

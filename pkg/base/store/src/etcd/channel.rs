@@ -182,6 +182,7 @@ impl Channel {
             .await
             .map_err(|_| CallError::Unreachable(format!("no connection within {limit:?}")))??;
         let connection_id = connection.connection_id;
+
         let exchange = async {
             let (requests, mut responses) = self.open(connection, method, request, Leader::Optional).await?;
             drop(requests);
@@ -194,6 +195,7 @@ impl Channel {
             Ok(Err(error)) => error,
             Err(_) => CallError::Broken(format!("{method}: no response within {limit:?}")),
         };
+
         if matches!(error, CallError::Broken(_)) {
             self.disconnect(connection_id).await;
         }
@@ -220,6 +222,7 @@ impl Channel {
                 self.open(connection, method, first, Leader::Required),
             )
             .await;
+
             let error = match opened {
                 Ok(Ok(opened)) => return Ok(opened),
                 Ok(Err(error)) => error,
@@ -260,6 +263,7 @@ impl Channel {
         // Queue the request before awaiting the response, because etcd sends its headers with the first
         // message.
         _ = requests.try_send(grpc::frame(first));
+
         let authority = &self.endpoints[connection.endpoint];
         let mut request = grpc::request(format!("{authority}{method}"));
         if leader == Leader::Required {
@@ -390,6 +394,7 @@ where
         .handshake(io)
         .await
         .map_err(io::Error::other)?;
+
     tokio::spawn(async move {
         if let Err(error) = connection.await {
             tracing::debug!(reason = %error_chain(&error), "a connection to etcd was closed");

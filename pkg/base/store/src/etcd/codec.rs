@@ -30,7 +30,7 @@ pub(crate) struct Codec {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum DecodeError {
-    /// The fingerprint of a missing key.
+    /// The key with this fingerprint is missing.
     Key(String),
     Damaged(&'static str),
 }
@@ -192,9 +192,11 @@ mod tests {
                 codec.parse_key(&etcd_key),
                 Some((key.collection, key.path().as_ref()))
             );
+
             let (first, end) = codec.all_keys();
             assert!(first <= etcd_key && etcd_key < end);
         }
+
         for foreign in [
             "",
             "/svcnet",

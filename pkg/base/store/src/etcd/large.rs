@@ -29,7 +29,7 @@ pub(super) const OPERATIONS_MAX: usize = 128;
 const NESTED_OPERATIONS_MAX: usize = OPERATIONS_MAX / 2;
 /// The maximum number of attempts while other servers write to the same collections.
 const ATTEMPTS_MAX: usize = 20;
-/// LESS of `Compare.CompareResult`.
+/// The value `LESS` of `Compare.CompareResult`.
 const LESS: i32 = 2;
 
 /// Whether the writes exceed the limit of a plain transaction.
@@ -55,6 +55,7 @@ impl Etcd {
                 check(&state, writes)?;
                 state.revision
             };
+
             let request = self.nested_request(writes, observed_revision)?;
             let response: TxnResponse = self
                 .channel
@@ -89,6 +90,7 @@ impl Etcd {
                 compare.push(self.compare(key, Some(*revision)));
             }
         }
+
         for collection in collections {
             compare.push(self.compare_unchanged(collection, observed_revision));
         }
@@ -101,6 +103,7 @@ impl Etcd {
             .chunks(NESTED_OPERATIONS_MAX)
             .map(nested_transaction)
             .collect();
+
         if compare.len().max(success.len()) > NESTED_OPERATIONS_MAX {
             let why = format!(
                 "{} changes in one transaction are more than etcd allows",

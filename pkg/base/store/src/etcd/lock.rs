@@ -33,7 +33,7 @@ pub struct MaintenanceLock {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LockError {
-    /// The holder's purpose.
+    /// Another server holds the lock, for this purpose.
     #[error("{0}")]
     Busy(String),
     #[error("cannot take etcd's maintenance lock: {0}")]
@@ -47,7 +47,7 @@ impl LockError {
 }
 
 impl MaintenanceLock {
-    /// `purpose` tells those who wait what for, as in `s2 is joining`.
+    /// Takes the lock, unless it is held. `purpose` tells other servers why they wait, as in `s2 is joining`.
     pub async fn try_acquire(config: &EtcdConfig, purpose: &str) -> Result<Self, LockError> {
         let channel = Arc::new(Channel::new(config).map_err(LockError::failed)?);
         let codec = Codec::new(&config.prefix, &[], None);
@@ -79,11 +79,13 @@ impl MaintenanceLock {
             value: purpose.to_string().into(),
             lease: lease.id,
         };
+
         let request = TxnRequest {
             compare: vec![is_absent],
             success: vec![RequestOp::put(put)],
             failure: Vec::new(),
         };
+
         let response: TxnResponse = channel
             .call("/etcdserverpb.KV/Txn", &request)
             .await
@@ -109,7 +111,7 @@ impl MaintenanceLock {
         Ok(response.kvs.first().is_some_and(|kv| kv.lease == self.lease))
     }
 
-    /// After a failure, the lock expires.
+    /// Releases the lock. If that fails, the lock expires.
     pub async fn release(self) {
         let request = LeaseRevokeRequest { id: self.lease };
         let revoke = self

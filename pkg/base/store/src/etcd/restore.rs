@@ -68,6 +68,7 @@ pub async fn restore_etcd(
 
     let channel = Channel::new(config).map_err(OpenError::from)?;
     let (existing, etcd_revision) = existing_data(&channel, &codec).await.map_err(open_error)?;
+
     match existing {
         // The objects of running servers would vanish.
         ExistingData::Servers => {
@@ -167,6 +168,7 @@ async fn existing_data(channel: &Channel, codec: &Codec) -> Result<(ExistingData
             keys_only: true,
             ..RangeRequest::default()
         };
+
         let response: RangeResponse = channel.call("/etcdserverpb.KV/Range", &request).await?;
         let etcd_revision = Revisions::default().of_header(response.header);
         if response.kvs.iter().any(|kv| kv.lease != 0) {
@@ -188,6 +190,7 @@ async fn existing_data(channel: &Channel, codec: &Codec) -> Result<(ExistingData
 async fn replace_objects(channel: &Channel, codec: &Codec, puts: Vec<PutRequest>) -> Result<u64, CallError> {
     let marker = codec.value_key(MARKER_KEY);
     let (key, range_end) = codec.objects();
+
     let set_marker = RequestOp::put(PutRequest {
         key: marker.clone(),
         value: Bytes::from_static(b"1"),

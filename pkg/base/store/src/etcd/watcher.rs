@@ -36,7 +36,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 const LAG_MAX: Duration = Duration::from_secs(3);
 /// gRPC's `OUT_OF_RANGE`: etcd has compacted the requested revision.
 const OUT_OF_RANGE: u32 = 11;
-/// DELETE of `Event.EventType`.
+/// The value `DELETE` of `Event.EventType`.
 const DELETED: i32 = 1;
 
 /// All objects at one revision.
@@ -64,6 +64,7 @@ pub(crate) async fn list(channel: &Channel, codec: &Codec) -> Result<InitialList
             revision: list_revision,
             ..RangeRequest::default()
         };
+
         let response: RangeResponse = match channel.call("/etcdserverpb.KV/Range", &request).await {
             // Start again if etcd compacted the revision in the meantime.
             Err(CallError::Refused {
@@ -81,6 +82,7 @@ pub(crate) async fn list(channel: &Channel, codec: &Codec) -> Result<InitialList
             list_revision = response.header.map_or(0, |h| h.revision);
             listed.revision = codec.revisions.to_client(list_revision);
         }
+
         for kv in &response.kvs {
             add_to_list(codec, kv, &mut listed)?;
         }
@@ -260,6 +262,7 @@ impl EtcdWatcher {
             // `next` keeps partial data when it is dropped.
             let response: Result<Option<WatchResponse>, _> = tokio::select! {
                 response = responses.next() => response,
+
                 changed = self.progress.changed() => {
                     if changed.is_err() {
                         return WatchEnd::Broken("the store is closed".to_string());
@@ -269,6 +272,7 @@ impl EtcdWatcher {
                     self.write_progress_key();
                     continue;
                 }
+
                 () = sleep_until(deadlines.earliest()) => {
                     if deadlines.lag.is_some_and(|lag| lag.deadline <= Instant::now()) {
                         return WatchEnd::Broken("the watched member lags behind the others".to_string());
@@ -355,6 +359,7 @@ impl EtcdWatcher {
         } else {
             Some(&kv.value)
         };
+
         let value = match stored.map(|stored| self.codec.decode(&kv.key, stored, revision)) {
             Some(Ok(value)) => Some(value),
             Some(Err(error)) => {

@@ -22,7 +22,7 @@ const LEAF_RECORDS: usize = 12;
 const LEAF_RECORDS_MIN: usize = 4;
 /// A leaf is read and written as a whole, so one that would be larger than this gets fewer records.
 const LEAF_BYTES: usize = 1 << 20;
-/// For index nodes, these limits are 256 and 64.
+/// The children of an index node. sled splits one with more than 256, and merges one with fewer than 64.
 const INDEX_CHILDREN: usize = 192;
 
 #[derive(Debug)]
@@ -120,6 +120,7 @@ impl Builder {
             .into_iter()
             .map(|(low, leaf)| (low, leaf.page))
             .collect();
+
         let root = loop {
             let first = (Vec::new(), self.allocate());
             let lengths = even_lengths(level.len(), level.len().div_ceil(INDEX_CHILDREN));
@@ -129,6 +130,7 @@ impl Builder {
                 self.append_node(page, &node)?;
                 level.push((node.low, page));
             }
+
             if let [(_, root)] = level[..] {
                 break root;
             }

@@ -71,7 +71,7 @@ struct Tree<'a> {
 }
 
 impl Tree<'_> {
-    /// `None` if sled has not created the tree yet.
+    /// Returns the root page, or `None` if sled has not created the tree yet.
     fn root(&self) -> Result<Option<PageId>, ReadError> {
         self.page_body(COUNTER_PAGE)?;
 
@@ -99,6 +99,7 @@ impl Tree<'_> {
         let Some(Page::Present(pointers)) = self.table.pages.get(&page) else {
             return Err(inconsistent(page));
         };
+
         let mut node = Node::decode(&self.body(pointers[0])?).ok_or_else(|| inconsistent(page))?;
         for pointer in &pointers[1..] {
             let body = self.body(*pointer)?;
@@ -134,7 +135,7 @@ impl Tree<'_> {
     }
 }
 
-/// `None` if the link cannot belong to this node.
+/// Applies a link to a node. Returns `None` if the link cannot belong to this node.
 fn apply(node: &mut Node, link: Link<'_>) -> Option<()> {
     if node.is_merging {
         return None;
@@ -152,12 +153,14 @@ fn apply(node: &mut Node, link: Link<'_>) -> Option<()> {
                 Err(index) => records.insert(index, (key, record)),
             }
         }
+
         (Link::Delete(suffix), Items::Leaf(records)) => {
             records.retain(|(key, _)| key[prefix.len()..] != *suffix);
         }
         (Link::BeginChildMerge(child), Items::Index(_)) if node.merging_child.is_none() => {
             node.merging_child = Some(child);
         }
+
         (Link::EndChildMerge, Items::Index(children)) => {
             let merged = node.merging_child.take()?;
             children.remove(children.iter().position(|(_, child)| *child == merged)?);
@@ -165,6 +168,7 @@ fn apply(node: &mut Node, link: Link<'_>) -> Option<()> {
         (Link::BeginMerge, _) => node.is_merging = true,
         _ => return None,
     }
+
     Some(())
 }
 

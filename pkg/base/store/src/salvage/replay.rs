@@ -78,7 +78,7 @@ struct Replay<'a> {
     pages: HashMap<PageId, PageState>,
 }
 
-/// `acknowledged` is the number of the last acknowledged batch, if it is known.
+/// Replays the log. `acknowledged` is the number of the last acknowledged batch, if it is known.
 pub(super) fn replay(
     files: &LogFiles,
     acknowledged: Option<u64>,
@@ -110,6 +110,7 @@ pub(super) fn replay(
             }
             is_torn = true;
         }
+
         if replay.apply_message(files, *lsn, message).is_none() {
             let page = replay.pages.entry(message.page).or_default();
             page.lost.get_or_insert(*lsn);
@@ -122,6 +123,7 @@ pub(super) fn replay(
         let uncertain_since = origin.map_or(Some(0), |origin| replay.uncertain_since(origin).or(lost_end));
         (low.clone(), uncertain_since)
     });
+
     Replayed {
         uncertain_ranges: uncertain_ranges.collect(),
         versions: replay.versions,
@@ -216,12 +218,14 @@ impl Replay<'_> {
                 version.is_guessed = is_guessed;
                 self.versions.insert(key, version);
             }
+
             Link::Delete(suffix) => {
                 let (key, _) = self.complete_key(origin, suffix, |key| self.versions.contains_key(key))?;
                 self.versions.remove(&key);
             }
             Link::BeginChildMerge(_) | Link::EndChildMerge | Link::BeginMerge => {}
         }
+
         Some(())
     }
 

@@ -37,12 +37,14 @@ impl Etcd {
         let client_port = port::reserve().unwrap();
         let peer_port = port::reserve().unwrap();
         let child = spawn(dir.path(), client_port, peer_port);
+
         let mut etcd = Self {
             dir,
             client_port,
             peer_port,
             child,
         };
+
         assert!(
             etcd.wait_until_ready().await,
             "etcd does not start: {}",

@@ -32,12 +32,14 @@ where
     let (reader, writer) = split(client);
     let (frames, outgoing) = mpsc::channel(QUEUE_LENGTH);
     let (opened, streams) = mpsc::channel(QUEUE_LENGTH);
+
     let open = OpenStreams {
         streams: HashMap::new(),
         last_stream_id: 0,
         frames: frames.clone(),
         opened,
     };
+
     let receiving = open.receive(Reader::new(reader));
     let sending = send_frames(writer, outgoing, encode);
     stream::serve(receiving, sending, session(streams), frames).await;
@@ -90,7 +92,7 @@ impl OpenStreams {
         }
     }
 
-    /// Fails only when nothing can be sent any more.
+    /// Sends a frame. That fails only when nothing can be sent any more.
     async fn send(&self, frame: Vec<u8>) {
         _ = self.frames.send(Frame::Raw(frame.into())).await;
     }
@@ -113,6 +115,7 @@ impl OpenStreams {
             frames: self.frames.clone(),
             is_reset,
         };
+
         let mut open = OpenStream {
             input: Some(sender),
             reset,
@@ -127,7 +130,7 @@ impl OpenStreams {
             input,
             output,
         };
-        // Fails if the session expects no more streams.
+        // This fails if the session expects no more streams.
         _ = self.opened.send(stream).await;
     }
 
@@ -139,7 +142,7 @@ impl OpenStreams {
         if let Some(input) = &open.input
             && !bytes.is_empty()
         {
-            // Fails if the program has closed its input.
+            // This fails if the program has closed its input.
             _ = input.send(bytes).await;
         }
         if is_last {

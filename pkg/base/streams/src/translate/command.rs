@@ -71,6 +71,7 @@ impl Channels {
         if self.stderr && !self.tty {
             streams.push(StreamSpec::new(STDERR, "stderr"));
         }
+
         streams.push(StreamSpec::new(ERROR, "error"));
         if self.tty {
             streams.push(StreamSpec::new(RESIZE, "resize"));
@@ -170,7 +171,7 @@ struct SharedState {
     has_sent_input: AtomicBool,
 }
 
-/// Returns the exit status.
+/// Relays both directions, and returns the exit status.
 async fn relay(
     mut streams: Streams,
     kubelet: impl AsyncRead + AsyncWrite,
@@ -280,7 +281,7 @@ async fn next_input(input: &mut Option<Input>, channel: u32) -> Frame {
 struct Receiver {
     /// The channels whose streams the kubelet has not closed yet.
     outputs: Vec<Output>,
-    /// Held back until all output is delivered, because some clients stop reading at the status.
+    /// The exit status is held back until all output is delivered, because some clients stop reading at it.
     status: Vec<u8>,
     /// `None` once the kubelet has accepted all streams.
     pending_streams: Option<PendingStreams>,
@@ -367,6 +368,7 @@ impl Receiver {
             {
                 return Err(SessionError::OpenTimeout);
             }
+
             // Pings wait behind input that the program has not read. Only TCP can then detect a dead peer.
             let expects_pong = !shared.has_sent_input.load(Ordering::Relaxed);
             if expects_pong && now >= idle_since + IDLE_TIMEOUT {
@@ -390,7 +392,7 @@ impl Receiver {
             }
             self.status.extend(bytes);
         } else if !bytes.is_empty() {
-            // Fails if the client has disconnected, which the other direction handles.
+            // This fails if the client has disconnected, which the other direction handles.
             _ = output.send(bytes).await;
         }
 

@@ -95,6 +95,7 @@ async fn read_messages(client: &mut DuplexStream) -> Vec<Vec<u8>> {
             126 => usize::from(client.read_u16().await.unwrap()),
             length => usize::from(length),
         };
+
         let mut content = vec![0; length];
         client.read_exact(&mut content).await.unwrap();
         match kind {

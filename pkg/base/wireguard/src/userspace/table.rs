@@ -130,6 +130,7 @@ impl Table {
                 allowed: state.allowed,
             };
             table.set_peer(&change, socket);
+
             if let Some(mut peer) = table.peer(&state.key) {
                 let local = state.local;
                 peer.endpoint = state.remote.map(|remote| Endpoint { remote, local });
@@ -222,7 +223,7 @@ impl Table {
 
     fn new_tunnel(&mut self, key: Key) -> Option<Tunnel> {
         let Identity { secret, limiter, .. } = self.identity.as_ref()?;
-        // Random, so that session indices reveal nothing about other peers.
+        // The index is random, so that session indices reveal nothing about other peers.
         let index = std::iter::repeat_with(|| rand::random::<u32>() >> 8)
             .find(|index| !self.tunnels.contains_key(index))?;
         self.tunnels.insert(index, key);

@@ -129,6 +129,7 @@ impl Host {
             Process::Current(election) => {
                 election.set_earlier_release(has_earlier_release && !self.has_stale_membership);
                 election.set_carrier(self.condition != Condition::LinkDown, now);
+
                 for frame in self.queue.drain(..) {
                     match frame {
                         Frame::Claim(mac) => election.observe_claim(mac, now),
@@ -139,11 +140,13 @@ impl Host {
                         }
                     }
                 }
+
                 if let Some(check) = check {
                     election.record_check(check, now);
                 }
                 (election.step(now), election.lifetime(now))
             }
+
             Process::Earlier(election) => {
                 for frame in self.queue.drain(..) {
                     election.receive(frame, now);
@@ -224,7 +227,7 @@ impl Network {
         self.hosts[index] = host;
     }
 
-    /// A planned stop. The process keeps running until it is killed or restarted.
+    /// Simulates a planned stop. The process keeps running until it is killed or restarted.
     pub(super) fn resign(&mut self, index: usize) {
         match &mut self.hosts[index].process {
             Process::Current(election) => election.resign(self.now),

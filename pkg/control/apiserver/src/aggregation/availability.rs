@@ -82,6 +82,7 @@ pub(super) async fn run(registry: Arc<Registry>, remote: Arc<Remote>) {
             Ok(()) => Some(probe(&registry, &remote).await),
             Err(_) => None,
         };
+
         if !matches!(probed, Some(Ok(()))) {
             let mut observed = remote.lock();
             observed.is_available = false;
@@ -141,6 +142,7 @@ async fn wait_until_outdated(
         let changed = next_change(registry, &[services(), slices(), api_services()]);
         let stored = get(registry, api_services(), "", &remote.api.name());
         let is_removed = is_written && stored.is_some_and(|stored| available(&stored).is_none());
+
         if is_removed || check_objects(registry, remote) != *checked {
             return;
         }
@@ -273,6 +275,7 @@ async fn fetch(registry: &Registry, remote: &Remote, path: &str, reuse: Reuse) -
         }
         Ok(document::read(Body::new(response.into_body()), DOCUMENT_MAX).await?)
     };
+
     match timeout(PROBE_TIMEOUT, exchange).await {
         Ok(result) => result,
         Err(_) => bail!("no response within {} s", PROBE_TIMEOUT.as_secs()),

@@ -151,7 +151,7 @@ struct OwnerReference {
 }
 
 impl PrunedJson {
-    /// `bytes_max` limits the text that is kept.
+    /// Creates an empty document. `bytes_max` limits the text that is kept.
     pub(super) fn new(bytes_max: usize) -> Self {
         Self {
             bytes_max,
@@ -205,6 +205,7 @@ impl PrunedJson {
         self.text.push(byte);
         match byte {
             b'"' => self.string_start = self.text.len(),
+
             b'{' | b'[' => {
                 if byte == b'{' && self.is_in_objects && self.object_start.is_none() {
                     self.object_start = Some(ObjectStart {
@@ -214,6 +215,7 @@ impl PrunedJson {
                 }
                 self.depth += 1;
             }
+
             b'}' | b']' => {
                 self.depth = self.depth.saturating_sub(1);
                 if let Some(start) = self.object_start.take_if(|start| start.depth == self.depth) {

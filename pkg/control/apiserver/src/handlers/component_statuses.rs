@@ -33,6 +33,7 @@ pub(super) async fn serve(
     if info.name.is_empty() {
         let selection = Selection::of(info, query)?;
         components.retain(|component| selection.matches(component));
+
         let objects = components
             .iter()
             .map(|component| component.to_string().into())

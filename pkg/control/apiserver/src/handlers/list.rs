@@ -65,7 +65,8 @@ pub(super) struct Page {
     pub(super) revision: u64,
     /// The path of the last object, if more follow.
     more_after: Option<String>,
-    /// Unknown for lists with selectors, as in kube-apiserver (etcd3/store.go, GetList).
+    /// The number of objects that follow. It is unknown for lists with selectors, as in kube-apiserver
+    /// (etcd3/store.go, GetList).
     remaining: Option<usize>,
 }
 
@@ -229,6 +230,7 @@ impl Lister<'_> {
         };
         let mut last = None;
         let mut converted_bytes = 0;
+
         for (paths, entries) in paths.chunks(SLICE_LENGTH).zip(entries.chunks_mut(SLICE_LENGTH)) {
             let is_converted = self.convert_for_selection(entries).await?;
             for (path, entry) in paths.iter().zip(entries) {
@@ -236,10 +238,12 @@ impl Lister<'_> {
                 if !self.selection.selects(job, &value).await? {
                     continue;
                 }
+
                 if window.limit == Some(page.entries.len()) {
                     page.more_after = last.map(ToString::to_string);
                     return Ok(page);
                 }
+
                 if is_converted {
                     converted_bytes += value.len();
                 }
@@ -360,6 +364,7 @@ fn list_error(error: ListError, after: Option<&str>) -> ApiError {
             expired
         }
         (ListError::Compacted(compacted), None) => ApiError::new(Reason::Expired, compacted.to_string()),
+
         (error @ ListError::Future { .. }, _) => {
             let mut timeout = ApiError::new(Reason::Timeout, error.to_string());
             let cause = json!({"reason": "ResourceVersionTooLarge", "message": "Too large resource version"});

@@ -69,6 +69,7 @@ fn list_errors(query: &Query) -> Vec<FieldError> {
                 "resourceVersionMatch is forbidden when continue is provided",
             ));
         }
+
         if let VersionMatch::Unknown(name) = matching {
             let known = ["Exact", "NotOlderThan", ""];
             errors.push(FieldError::not_supported(FieldPath::new(MATCH), name, &known));

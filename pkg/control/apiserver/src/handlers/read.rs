@@ -120,6 +120,7 @@ pub(crate) async fn list(
     let selection = Selection::of(info, query)?;
     let window = Window::of(registry, query)?;
     let form = ListForm::of(info.kind, custom, query, headers)?;
+
     let lister = Lister {
         registry,
         info,

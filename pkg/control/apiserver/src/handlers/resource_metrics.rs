@@ -41,7 +41,7 @@ const WARNINGS_MAX: usize = 5;
 struct Target {
     kind: &'static Kind,
     namespace: String,
-    /// Empty for a list.
+    /// The name of the object; empty for a list.
     name: String,
 }
 
@@ -155,6 +155,7 @@ impl Target {
             ["namespaces", namespace, "pods", name] => ("pods", namespace, name),
             _ => return None,
         };
+
         Some(Self {
             kind: by_resource("", "v1", plural)?,
             namespace: namespace.to_string(),
@@ -175,6 +176,7 @@ impl Target {
             "" => (Verb::List, selected.as_str()),
             name => (Verb::Get, name),
         };
+
         let object = ObjectRef {
             namespace: self.namespace.clone(),
             ..ObjectRef::new(METRICS_GROUP, METRICS_VERSION, self.kind.plural, name)
@@ -235,6 +237,7 @@ impl Target {
                 metadata[field] = object["metadata"][field].clone();
             }
         }
+
         if !self.kind.namespaced {
             return Some(SelectedObject {
                 node: name.to_string(),

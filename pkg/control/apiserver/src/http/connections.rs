@@ -111,6 +111,7 @@ pub(crate) fn tls_config(
         .with_client_cert_verifier(authority.client_verifier()?)
         .with_cert_resolver(serving);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+
     // Neither client-go nor svcnet resumes sessions, and stored ones would keep pages all over the heap
     // resident.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
@@ -126,7 +127,7 @@ pub(crate) async fn serve(
     tls: Arc<ServerConfig>,
 ) {
     let connections = TaskTracker::new();
-    // Half of the process's file descriptors: the store, etcd and an agent need the others.
+    // Use at most half of the process's file descriptors: the store, etcd and an agent need the others.
     let admission = Connections::new(files_max() / 2);
 
     let secure = listeners
@@ -183,7 +184,7 @@ async fn accept(
                 });
             }
             Err(error) => {
-                // Probably out of file descriptors, until connections close.
+                // The process has probably run out of file descriptors, until connections close.
                 tracing::warn!(reason = %error, "cannot accept a connection");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
@@ -222,7 +223,7 @@ async fn serve_connection(
         );
     }
 
-    // Boxed, because the task would otherwise keep room for several copies of the TLS state.
+    // The handshake is boxed, because the task would otherwise keep room for several copies of the TLS state.
     let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, Box::pin(acceptor.accept(stream)));
     let mut stream = match connection.abort.run_until_cancelled(handshake).await {
         Some(Ok(Ok(stream))) => Box::new(stream),

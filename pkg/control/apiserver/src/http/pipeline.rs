@@ -60,6 +60,7 @@ pub(crate) async fn pipeline(
             handshake.accept(Framing::Events, response.into_body(), &connection)
         }
         _ if info.is_forwarded || info.is_output => response,
+
         _ => {
             response::add_warnings(&mut response, &info.warnings);
             let headers = response.headers_mut();

@@ -86,6 +86,7 @@ impl Indenter {
                 };
                 return;
             }
+
             State::Opened if !is_closing => {
                 self.depth += 1;
                 self.break_line(output);

@@ -138,7 +138,7 @@ impl Handshake {
         } = self;
         let abort = connection.abort.clone();
         connection.sockets.spawn(async move {
-            // Fails if the client disconnects before it has the response.
+            // This fails if the client disconnects before it has the response.
             if let Ok(upgraded) = upgrade.await {
                 tokio::select! {
                     () = serve(TokioIo::new(upgraded), framing, content) => {}
@@ -175,8 +175,9 @@ async fn serve<S: AsyncRead + AsyncWrite>(connection: S, framing: Framing, conte
         // This closes the sending half's channel, which makes it exit.
         std::future::pending::<()>().await;
     };
+
     let sending = async {
-        // Fails if the client has disconnected, or does not read (`WriteTimeout`).
+        // This fails if the client has disconnected, or does not read (`WriteTimeout`).
         if let Ok(ClosedBy::Server) = send(&mut writer, framing, content, &mut received).await {
             // The client closes the connection after its own closing frame.
             let closed = async { while !matches!(received.recv().await, None | Some(Control::Close(_))) {} };
@@ -270,7 +271,7 @@ mod tests {
 
     #[test]
     fn a_subprotocol_may_be_the_token() {
-        // base64url of "a.b"
+        // `YS5i` is "a.b" in base64url.
         let token = format!("{BEARER}YS5i");
         let mut request = upgrade_request(&[(
             "sec-websocket-protocol",

@@ -114,7 +114,7 @@ impl Registry {
 
         if let Some(webhook) = &to.installed.definition.conversion {
             let originals: Vec<&Value> = others.iter().map(|object| &**object).collect();
-            // Boxed, so that the futures of requests without a webhook stay small.
+            // The call is boxed, so that the futures of requests without a webhook stay small.
             let converted = Box::pin(self.call_converter(webhook, &originals, to)).await?;
             for (object, converted) in others.iter_mut().zip(converted) {
                 **object = converted;
@@ -142,6 +142,7 @@ impl Registry {
                     "no supported conversion review versions".to_string(),
                 ));
             };
+
             let target = Target::parse(&webhook["clientConfig"])?;
             let request = review.request(originals);
             let body = self

@@ -69,6 +69,7 @@ impl Registry {
         } else {
             NameSource::Client
         };
+
         let mut new = Draft::new(new);
         for _ in 0..GENERATE_ATTEMPTS_MAX {
             request.name = match name_source {
@@ -96,6 +97,7 @@ impl Registry {
         for _ in 0..ATTEMPTS_MAX {
             let mut new = draft.take()?;
             clear_server_fields(request, &mut new);
+
             let metadata = object::metadata(&mut new);
             metadata.insert("name".to_string(), request.name.as_str().into());
             metadata.insert("uid".to_string(), uid.as_str().into());

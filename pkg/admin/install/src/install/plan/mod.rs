@@ -85,12 +85,14 @@ pub(super) fn plan(desired: &Desired, observed: &Observed) -> Plan {
     if !desired.unit_files.is_empty() && (is_changed || has_stopped_unit) {
         files.push(FileOperation::ReloadUnits);
     }
+
     for &unit in &desired.units {
         // The server needs etcd however it is started, and enabling that starts nothing else.
         if (desired.enable || unit == Unit::Etcd) && !observed.enabled.contains(&unit) {
             files.push(FileOperation::Enable(unit));
         }
     }
+
     // This comes last, because a server with the marker waits for the service.
     if desired.units.contains(&Unit::Etcd) && !observed.etcd.has_marker {
         files.push(FileOperation::MarkEtcdService);
@@ -102,6 +104,7 @@ pub(super) fn plan(desired: &Desired, observed: &Observed) -> Plan {
     let is_serving = desired.role == Role::Server
         && observed.running.contains(&Unit::Server)
         && !desired.etcd.is_some_and(Goal::joins);
+
     Plan {
         download: desired.download.clone(),
         snapshot: is_upgrade && is_serving,
@@ -174,6 +177,7 @@ fn services(desired: &Desired, observed: &Observed, is_changed: bool) -> Vec<Ser
             Unit::Containerd => is_changed || observed.has_new_registries,
             Unit::Server | Unit::Agent | Unit::Kubelet => is_changed,
         };
+
         if !observed.running.contains(&unit) || operations.contains(&ServiceOperation::Stop(unit)) {
             operations.push(ServiceOperation::Start(unit));
         } else if must_restart {
@@ -183,6 +187,7 @@ fn services(desired: &Desired, observed: &Observed, is_changed: bool) -> Vec<Ser
         if unit == Unit::Server && desired.etcd.is_some_and(|goal| goal != Goal::Run) {
             operations.push(ServiceOperation::AwaitMembership);
         }
+
         // The kubelet waits for containerd, and etcd may wait for the server.
         if unit != Unit::Containerd && unit != Unit::Etcd {
             operations.push(ServiceOperation::AwaitReady(unit));
@@ -261,12 +266,14 @@ impl Display for Plan {
         if self.snapshot {
             writeln!(f, "save a snapshot of the server's data")?;
         }
+
         for operation in &self.files {
             writeln!(f, "{operation}")?;
         }
         for file in &self.optional_files {
             writeln!(f, "write {}", file.path.display())?;
         }
+
         for operation in &self.services {
             writeln!(f, "{operation}")?;
         }

@@ -98,6 +98,7 @@ fn set_defaults(spec: &mut Value) {
             fields.remove("internalTrafficPolicy");
         }
     }
+
     if type_ == Some(ServiceType::LoadBalancer) {
         set_default(fields, "allocateLoadBalancerNodePorts", true);
     }
@@ -194,6 +195,7 @@ fn drop_type_dependent_fields(spec: &mut Value, old: &Value) {
         }
         unused.extend(["ipFamilies", "ipFamilyPolicy"]);
     }
+
     if needs_health_check(old) && !needs_health_check(spec) {
         unused.push("healthCheckNodePort");
     }

@@ -280,6 +280,7 @@ fn a_new_type_removes_unused_fields() {
         "ipFamilies": ["IPv4"],
         "ipFamilyPolicy": "SingleStack",
     }));
+
     let mut spec = old["spec"].clone();
     spec["type"] = json!("ClusterIP");
     let (new, errors) = write(spec.clone(), Some(&old));
@@ -313,7 +314,7 @@ fn a_new_type_removes_unused_fields() {
         ["spec.internalTrafficPolicy: Unsupported value: \"x\": supported values: \"Cluster\", \"Local\""]
     );
 
-    // A new node port is intended, and an error.
+    // A node port that changes with the type is kept, and validation rejects it.
     spec["type"] = json!("ClusterIP");
     spec["ports"][0]["nodePort"] = json!(30002);
     let expected = "spec.ports[0].nodePort: Forbidden: may not be used when `type` is 'ClusterIP'";
@@ -327,11 +328,13 @@ fn node_ports_stay_with_their_names() {
         "type": "NodePort",
         "ports": [{"name": "a", "port": 80, "nodePort": 30001}, {"name": "b", "port": 81, "nodePort": 30002}],
     }));
+
     let spec = json!({
         "type": "NodePort",
         "ports": [{"name": "b", "port": 8081}, {"name": "c", "port": 82}, {"name": "a", "port": 80}],
     });
     let (new, _) = write(spec, Some(&old));
+
     let ports: Vec<Value> = new["spec"]["ports"]
         .as_array()
         .unwrap()
@@ -352,6 +355,7 @@ fn releasing_an_address_requires_single_stack() {
         "ipFamilies": ["IPv4", "IPv6"],
         "ipFamilyPolicy": "RequireDualStack",
     }));
+
     let mut spec = old["spec"].clone();
     spec["clusterIPs"] = json!(["10.96.0.5"]);
     spec["ipFamilies"] = json!(["IPv4"]);

@@ -241,7 +241,7 @@ fn validate_reclaim_policy(spec: &Field<'_>) -> Option<FieldError> {
     policy.check_optional_one_of(&["Delete", "Recycle", "Retain"])
 }
 
-/// `ValidatePersistentVolumeUpdate`
+/// Follows kube-apiserver's `ValidatePersistentVolumeUpdate`.
 fn validate_change(spec: &Field<'_>, old: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if !has_same_source(spec.value, old) {
@@ -294,6 +294,7 @@ fn has_same_affinity(new: &Value, old: &Value) -> bool {
         for (expression, old_expression) in expressions.zip(old_term.list("matchExpressions")) {
             let old_key = old_expression.text("key");
             let key = expression.get("key").and_then(Value::as_str).unwrap_or_default();
+
             let is_renamed = RENAMED_LABELS
                 .iter()
                 .any(|(before, after)| *before == old_key && *after == key);

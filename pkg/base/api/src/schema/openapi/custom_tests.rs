@@ -116,6 +116,7 @@ fn version_2_omits_what_kubectl_would_reject_valid_objects_for() {
             },
         })
     );
+
     assert_eq!(
         document["definitions"]["com.example.v1.Open"].get("properties"),
         None

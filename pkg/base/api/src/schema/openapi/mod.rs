@@ -112,8 +112,8 @@ pub fn custom_v2_document(kinds: &[(&Kind, Published)]) -> Document {
     writer.finish()
 }
 
-/// The same document as [`V2_PROTOBUF`]: [`Document::json`] and [`Document::gzip`] return the protobuf
-/// message.
+/// The document of [`custom_v2_document`] in the format [`V2_PROTOBUF`]. [`Document::json`] and
+/// [`Document::gzip`] return the protobuf message.
 pub fn custom_v2_protobuf(kinds: &[(&Kind, Published)]) -> Document {
     let sources: Vec<&Source> = SOURCES.iter().collect();
     let mut writer = Writer::new();
@@ -231,11 +231,13 @@ mod tests {
             }
             .path();
             let text: Value = serde_json::from_slice(&document(&root).unwrap().json()).unwrap();
+
             let namespace = if kind.namespaced {
                 "namespaces/{namespace}/"
             } else {
                 ""
             };
+
             let item = &text["paths"][format!("/{root}/{namespace}{}/{{name}}", kind.plural)];
             let gvk = json!({"group": kind.group, "kind": kind.kind, "version": kind.version});
 
@@ -291,11 +293,13 @@ mod tests {
             let path = source.group_version().path();
             (document(&path).unwrap(), "/components/schemas")
         });
+
         for (document, definitions) in v3_documents.chain([(v2_document(), "/definitions")]) {
             let text: Value = serde_json::from_slice(&document.json()).unwrap();
             let mut found = Vec::new();
             references(&text, &mut found);
             assert!(!found.is_empty());
+
             for reference in found {
                 let name = reference.strip_prefix(&format!("#{definitions}/"));
                 let target = name.and_then(|name| text.pointer(definitions)?.get(name));

@@ -17,11 +17,11 @@ use crate::types::GoDuration;
 use crate::wellknown::NAMESPACE_METALLB;
 
 const PORT: u16 = 179;
-/// In seconds, as RFC 4271 suggests.
+/// The default hold time in seconds, as RFC 4271 suggests.
 const DEFAULT_HOLD_TIME: u16 = 90;
 /// The shortest hold time that RFC 4271 allows, except for zero.
 const HOLD_TIME_MIN: Duration = Duration::from_secs(3);
-/// `TCP_MD5SIG_MAXKEYLEN` of Linux.
+/// The longest key that Linux accepts (`TCP_MD5SIG_MAXKEYLEN`).
 const PASSWORD_BYTES_MAX: usize = 80;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -32,7 +32,7 @@ pub struct Peer {
     pub local_asn: u32,
     pub remote_asn: RemoteAsn,
     pub router_id: Option<Ipv4Addr>,
-    /// In seconds; 0 disables keepalives.
+    /// The hold time in seconds; 0 disables keepalives.
     pub hold_time: u16,
     pub keepalive_interval: Option<Duration>,
     /// The longest delay between connection attempts.
@@ -169,12 +169,14 @@ impl Timers {
             errors,
         );
         let hold_time = hold_time.unwrap_or(DEFAULT_HOLD_TIME);
+
         let keepalive = parse_optional(
             &spec.get("keepaliveTime"),
             |text| parse_duration(text).filter(|time| time.as_secs() <= hold_time.into()),
             "a duration up to holdTime",
             errors,
         );
+
         let connect_interval = parse_optional(
             &spec.get("connectTime"),
             |text| parse_duration(text).filter(|time| seconds(*time).is_some_and(|seconds| seconds >= 1)),
@@ -274,6 +276,7 @@ fn read_password(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> Option<Passw
     if !["", NAMESPACE_METALLB].contains(&namespace.text()) {
         errors.push(namespace.invalid(format!("must be {NAMESPACE_METALLB}")));
     }
+
     // The error must not repeat the value.
     if inline.text().len() > PASSWORD_BYTES_MAX {
         errors.push(FieldError::too_long(inline.path.clone(), PASSWORD_BYTES_MAX));

@@ -45,7 +45,7 @@ pub(super) enum Statement {
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum OtherStatement {
-    /// `ct status ! dnat`
+    /// A negated test of flags, as in `ct status ! dnat`.
     Match {
         op: &'static str,
         left: Expr,
@@ -154,6 +154,7 @@ pub(super) fn statements(table_family: NfFamily, expressions: &[u8]) -> Vec<Stat
         let expression = Reader::new(expression);
         let name = expression.text(NFTA_EXPR_NAME).unwrap_or_default();
         let body = Reader::new(expression.find(NFTA_EXPR_DATA).unwrap_or_default());
+
         if let Some((register, expr)) = load(family, name, &body) {
             registers.put(register, expr);
         } else if let Some(statement) = statement(family, name, &body, &mut registers) {
@@ -184,7 +185,7 @@ fn matches_ipv6(expressions: &[u8]) -> bool {
         let body = Reader::new(expression.find(NFTA_EXPR_DATA).unwrap_or_default());
 
         let constant = body.find_nested(NFTA_CMP_DATA, NFTA_DATA_VALUE);
-        // NFPROTO_IPV6, ETH_P_IPV6
+        // The constants are NFPROTO_IPV6 and ETH_P_IPV6.
         if loads_family && name == Some("cmp") && matches!(constant, Some([10] | [0x86, 0xdd])) {
             return true;
         }
@@ -270,7 +271,7 @@ fn field(family: Family, base: u32, offset: u32, length: u32) -> Expr {
             let bases = [PayloadBase::LL, PayloadBase::NH, PayloadBase::TH];
             let raw = PayloadRaw {
                 base: bases.get(base as usize).copied().unwrap_or(PayloadBase::IH),
-                // In bits.
+                // `nft` prints the offset and the length in bits.
                 offset: offset.saturating_mul(8),
                 len: length.saturating_mul(8),
             };
@@ -284,7 +285,7 @@ fn field(family: Family, base: u32, offset: u32, length: u32) -> Expr {
     })))
 }
 
-/// `NFT_META_…`
+/// Decodes an `NFT_META_…` key.
 fn meta_key(number: u32) -> Expr {
     let key = match number {
         0 => MetaKey::Length,
@@ -317,7 +318,7 @@ fn meta_key(number: u32) -> Expr {
     Expr::Named(NamedExpression::Meta(Meta { key }))
 }
 
-/// `NFT_CT_…`
+/// Decodes an `NFT_CT_…` key and its direction.
 fn ct(number: u32, direction: Option<&[u8]>) -> Expr {
     let key = match number {
         0 => "state".into(),
@@ -358,13 +359,16 @@ fn statement(family: Family, name: &str, body: &Reader<'_>, registers: &mut Regi
             loaded.mask = mask.map(<[u8]>::to_vec);
             return None;
         }
+
         "cmp" => {
             let data = body.find_nested(NFTA_CMP_DATA, NFTA_DATA_VALUE)?;
             let loaded = registers.get(register(body, NFTA_CMP_SREG)?)?;
             return Some(compare(family, loaded, body.be32(NFTA_CMP_OP)?, data));
         }
+
         "lookup" => return lookup(body, registers),
         "immediate" => return immediate(body, registers),
+
         "hash" => {
             // The hash input follows the result register, and is consumed here.
             let hash = JHash {
@@ -379,10 +383,12 @@ fn statement(family: Family, name: &str, body: &Reader<'_>, registers: &mut Regi
             );
             return None;
         }
+
         "payload" => S::Mangle(Mangle {
             key: payload(family, body)?,
             value: registers.operand(body, NFTA_PAYLOAD_SREG)?,
         }),
+
         "meta" => {
             let key = body.be32(NFTA_META_KEY)?;
             let value = match registers.operand(body, NFTA_META_SREG)? {
@@ -394,6 +400,7 @@ fn statement(family: Family, name: &str, body: &Reader<'_>, registers: &mut Regi
                 value,
             })
         }
+
         "nat" => {
             let nat = NAT {
                 addr: registers.operand(body, NFTA_NAT_REG_ADDR_MIN),
@@ -409,6 +416,7 @@ fn statement(family: Family, name: &str, body: &Reader<'_>, registers: &mut Regi
                 _ => S::DNAT(Some(nat)),
             }
         }
+
         "masq" => match body.be32(NFTA_MASQ_FLAGS) {
             Some(flags) if flags & NF_NAT_RANGE_PROTO_RANDOM_FULLY != 0 => {
                 return Some(Statement::Other(OtherStatement::Masquerade {
@@ -417,17 +425,20 @@ fn statement(family: Family, name: &str, body: &Reader<'_>, registers: &mut Regi
             }
             _ => S::Masquerade(None),
         },
+
         "redir" => S::Redirect(None),
         "reject" => S::Reject(Some(match (body.be32(NFTA_REJECT_TYPE), family) {
             (Some(NFT_REJECT_TCP_RST), _) => Reject::new(Some(RejectType::TCPReset), None),
             (_, Family::Ip) => Reject::new(Some(RejectType::ICMP), Some(RejectCode::PortUnreach)),
             (_, Family::Ip6) => Reject::new(Some(RejectType::ICMPv6), Some(RejectCode::PortUnreach)),
         })),
+
         "dynset" => return update(body, registers),
         "counter" => S::Counter(Counter::Anonymous(Some(AnonymousCounter {
             packets: counter_value(body, NFTA_COUNTER_PACKETS),
             bytes: counter_value(body, NFTA_COUNTER_BYTES),
         }))),
+
         "match" => return Some(extension(ExtensionKind::Match, body.text(NFTA_MATCH_NAME))),
         "target" => return Some(extension(ExtensionKind::Target, body.text(NFTA_MATCH_NAME))),
         other => return Some(extension(ExtensionKind::Expression, Some(other))),
@@ -469,6 +480,7 @@ fn compare(family: Family, loaded: &RegisterContent, op: u32, data: &[u8]) -> St
             }
             (left.clone(), right, Operator::IN)
         }
+
         (
             Some(mask),
             Expr::Named(NamedExpression::Meta(Meta {
@@ -482,6 +494,7 @@ fn compare(family: Family, loaded: &RegisterContent, op: u32, data: &[u8]) -> St
                 op,
             )
         }
+
         (Some(mask), _) => {
             let len = mask.iter().map(|byte| byte.leading_ones()).sum();
             (left.clone(), prefix(address(family, data), len), op)
@@ -535,7 +548,7 @@ fn constant(family: Family, left: &Expr, bytes: &[u8]) -> Expr {
             key if key.ends_with("addr") => return address(family, bytes),
             _ => None,
         },
-        // RTN_LOCAL
+        // The address type 2 is RTN_LOCAL.
         NamedExpression::Fib(_) if *bytes == 2u32.to_ne_bytes() => return text("local"),
         NamedExpression::Fib(_) => Some(DataType::Integer),
         _ => None,
@@ -608,7 +621,7 @@ pub(super) fn verdict_statement(verdict: Verdict) -> stmt::Statement<'static> {
 }
 
 fn update(body: &Reader<'_>, registers: &Registers) -> Option<Statement> {
-    // NFT_DYNSET_OP_…
+    // The numbers are `NFT_DYNSET_OP_…`.
     let op = match body.be32(NFTA_DYNSET_OP) {
         Some(0) => "add",
         Some(1) => "update",

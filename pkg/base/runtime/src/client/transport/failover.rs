@@ -58,7 +58,7 @@ pub(super) enum CheckReason {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Readiness {
     Unreachable,
-    /// It may still serve reads and heartbeats.
+    /// The server may still serve reads and heartbeats.
     NotReady,
     Ready,
 }
@@ -126,6 +126,7 @@ impl Failover {
     /// Reports a failure, and returns whether another server has replaced that of the session.
     pub(super) async fn fail_over(&self, session: &Session, check_reason: CheckReason) -> bool {
         self.request_check(session, check_reason);
+
         // A round that is already running may have checked the server before it failed, so wait for the next
         // one.
         let checked = async {
@@ -217,6 +218,7 @@ impl Failover {
             .iter()
             .map(|target| self.check_alternative(target))
             .collect();
+
         let mut not_ready = None;
         while current_readiness != Some(Readiness::Ready) || check_reason == CheckReason::Heartbeat {
             tokio::select! {
@@ -281,11 +283,13 @@ async fn check(session: &Session) -> Readiness {
         url.path_and_query = Some(http::uri::PathAndQuery::from_static("/readyz"));
         let request = Request::get(Uri::from_parts(url).ok()?).body(Bytes::new()).ok()?;
         let (response, _) = session.send(&request).await.ok()?;
+
         let (head, mut body) = response.into_parts();
         // A connection is reused only after the whole body has been read.
         while let Some(Ok(_)) = body.frame().await {}
         Some(head.status)
     };
+
     match timeout(CHECK_TIMEOUT, status).await {
         Ok(Some(status)) if is_server_failure(status) => Readiness::NotReady,
         Ok(Some(_)) => Readiness::Ready,

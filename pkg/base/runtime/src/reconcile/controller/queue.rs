@@ -110,7 +110,7 @@ impl<K: Clone + Ord> Queue<K> {
         Some(key)
     }
 
-    /// Returns the number of consecutive failures.
+    /// Ends the attempt on a key, and returns the number of its consecutive failures.
     pub(crate) fn done(&mut self, key: K, attempt: Attempt) -> u32 {
         let is_dirty = self.active.remove(&key).unwrap_or_default();
         let failures = match attempt {
@@ -149,7 +149,7 @@ impl<K: Clone + Ord> Queue<K> {
         failing.count
     }
 
-    /// Queued keys, without retries.
+    /// Returns the number of queued keys, without those that wait for a retry.
     pub(crate) fn depth(&self) -> usize {
         self.ready.len()
     }
@@ -214,6 +214,7 @@ mod tests {
                 assert!(retries_within(&mut queue, HOUR).await);
                 delays.push(failed_at.elapsed().as_millis());
             }
+
             assert_eq!(delays[..3], [50, 100, 200]);
             assert_eq!(delays[11], 10_000);
             attempt(&mut queue, Attempt::Succeeded);
@@ -228,7 +229,7 @@ mod tests {
             attempt(&mut queue, Attempt::Refused);
         }
 
-        // One retry at the earliest deadline, then one a minute.
+        // Expect one retry at the earliest deadline, and then one a minute.
         let deadline = Instant::now() + Duration::from_secs(630);
         let mut attempts = 0;
         while retries_within(&mut queue, deadline - Instant::now()).await {
@@ -257,6 +258,7 @@ mod tests {
         let mut queue = Queue::default();
         queue.add("a");
         attempt(&mut queue, Attempt::Failed);
+
         queue.add("a");
         assert_eq!(queue.take(), Some("a"));
         assert!(!retries_within(&mut queue, HOUR).await);

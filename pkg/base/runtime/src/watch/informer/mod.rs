@@ -108,9 +108,9 @@ pub trait Watched: Resource + Clone + Debug + DeserializeOwned + Serialize + Sen
 
 /// The subscribers of a watch that has not started yet.
 struct Subscription {
-    /// A `Vec<mpsc::Sender<Change<K>>>`.
+    /// The subscribers, as a `Vec<mpsc::Sender<Change<K>>>`.
     senders: Box<dyn Any + Send>,
-    /// [`Watched::watch`] of that kind.
+    /// The [`Watched::watch`] function of that kind.
     start: fn(Box<dyn Any + Send>, Scope, &Informers),
 }
 
@@ -130,7 +130,8 @@ pub struct Informers {
 }
 
 impl Informers {
-    /// With a `journal_dir`, roles start with the last known objects while the server is down.
+    /// Creates the watches. With a `journal_dir`, roles start with the last known objects while the server is
+    /// down.
     pub fn new(client: kube::Client, journal_dir: Option<PathBuf>, shutdown: CancellationToken) -> Self {
         Self {
             client,
@@ -180,7 +181,7 @@ impl Informers {
         }
     }
 
-    /// Separate watches without a journal, which report undecodable objects together with these.
+    /// Returns separate watches without a journal, which report undecodable objects together with these.
     #[must_use]
     pub fn without_journal(&self, shutdown: CancellationToken) -> Self {
         Self {
@@ -200,6 +201,7 @@ impl Informers {
                 senders: Box::new(Vec::<mpsc::Sender<Change<K>>>::new()),
                 start: K::watch,
             });
+
         if let Some(senders) = subscription
             .senders
             .downcast_mut::<Vec<mpsc::Sender<Change<K>>>>()

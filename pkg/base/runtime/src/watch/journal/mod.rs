@@ -145,6 +145,7 @@ impl Journal {
         loop {
             match &mut self.state {
                 State::Inherited | State::AwaitingList => std::future::pending().await,
+
                 State::Current(appender) => {
                     let file = appender.file.clone();
                     match appender.sync.run(move || file.sync_data()).await {
@@ -154,6 +155,7 @@ impl Journal {
                         Err(error) => self.discard_after(&error),
                     }
                 }
+
                 State::Discarded(probe) => {
                     let file = self.file.clone();
                     if probe.run(move || file.probe()).await.is_ok() {

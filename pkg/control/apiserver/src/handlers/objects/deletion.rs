@@ -66,10 +66,12 @@ impl Call {
         for entry in page.entries {
             job.prepare_read(&entry.value).await?;
             let identity = projection::identity(&entry.value).map_err(object::corrupt_object_error)?;
+
             let request = WriteRequest {
                 name: object::meta_text(&identity, "name").to_string(),
                 ..request.clone()
             };
+
             match registry.delete(request, &options).await {
                 // Kubernetes responds with the objects as it has listed them.
                 Ok(_) => deleted.push(entry.value),

@@ -50,6 +50,7 @@ impl Call {
                 registry.budget.job().prepare_read(&entry.value).await?;
             }
         }
+
         let candidates = registry.objects(budgets, Some(&info.namespace));
         if let Decision::Consumes(name) = decide(&pod, candidates)?
             && let Some(kind) = budgets
@@ -91,6 +92,7 @@ impl Call {
         // The deletion's preconditions apply to this write, which changes the revision.
         let uid = deletion.uid.clone();
         let revision = std::mem::take(&mut deletion.revision);
+
         self.server
             .registry
             .modify(request, |pod| {

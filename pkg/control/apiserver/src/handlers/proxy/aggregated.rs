@@ -158,12 +158,14 @@ impl DelegatedRequest {
         } else {
             RequestKind::Request
         };
+
         let client_user = caller.impersonator.as_ref().unwrap_or(&caller.user);
         let from = connection.from.map(|from| from.ip());
         let allowance = server
             .registry
             .budget
             .allowance(client_user, from, connection.abort.clone());
+
         let permit = server.in_flight.enter(client_user, from, kind)?;
         let permit = Arc::new(permit.reserve_memory(&allowance, &request)?);
 
@@ -286,6 +288,7 @@ fn resource(method: &Method, path: &str, query: &Query) -> Result<Option<(Verb, 
         ["namespaces", namespace, ref rest @ ..] => (namespace, rest),
         _ => ("", parts),
     };
+
     let mut parts = parts.iter().map(ToString::to_string);
     let mut object = ObjectRef {
         namespace: namespace.to_string(),

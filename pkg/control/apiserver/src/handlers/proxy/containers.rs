@@ -43,6 +43,7 @@ pub(in crate::handlers) async fn serve(
         Some(entry) => object::parse(&entry)?,
         None => return Err(ApiError::not_found(info.kind, &info.name)),
     };
+
     let is_log = info.subresource == Subresource::Log;
     if !is_log && !requests_upgrade(request.headers()) {
         return Err(ApiError::bad_request("Upgrade request required"));
@@ -66,6 +67,7 @@ pub(in crate::handlers) async fn serve(
         let response = agent_logs::request(server, route, &pod, options).await?;
         return log(info.kind, query, response, closing).await;
     }
+
     if runner == Some(Runner::Ingress)
         && info.subresource == Subresource::PortForward
         && ingress_pod::is_node_ingress(&pod)
@@ -97,6 +99,7 @@ pub(in crate::handlers) async fn serve(
     if is_log {
         return log(info.kind, query, response, closing).await;
     }
+
     response_info(&mut response).is_forwarded = true;
     Ok(response)
 }
@@ -159,10 +162,12 @@ fn path(info: &RequestInfo, pod: &Value, query: &Query) -> Result<String, ApiErr
             }
             ("portForward", None)
         }
+
         Subresource::Log => {
             log_parameters(&info.name, query, &mut parameters)?;
             ("containerLogs", Some(container(pod, query)?))
         }
+
         action => {
             let streams = [
                 ("stdin", "input"),
@@ -170,6 +175,7 @@ fn path(info: &RequestInfo, pod: &Value, query: &Query) -> Result<String, ApiErr
                 ("stderr", "error"),
                 ("tty", "tty"),
             ];
+
             for (_, name) in streams.into_iter().filter(|(requested, _)| query.flag(requested)) {
                 parameters.append_pair(name, "1");
             }

@@ -52,12 +52,14 @@ impl Links {
             80
         };
         let is_backend = authority == self.backend || format!("{authority}:{default_port}") == self.backend;
+
         let origin = match authority {
             "" => "",
             _ if authority == self.host => &url[..url.len() - path.len()],
             _ if is_backend => "",
             _ => return None,
         };
+
         let prefix = if path.starts_with(&self.prefix) {
             ""
         } else {
@@ -185,7 +187,7 @@ fn decode_chunk(decoder: &mut dyn Write, input: &mut Bytes) -> io::Result<()> {
 /// An HTML page in transit.
 struct Page {
     body: axum::body::BodyDataStream,
-    /// Received, but not decoded yet.
+    /// The bytes that were received, but not decoded yet.
     input: Bytes,
     encoding: Encoding,
     /// `None` before the first byte.
@@ -201,6 +203,7 @@ impl Page {
             && let Some(rewriter) = &mut self.rewriter
         {
             tokio::task::consume_budget().await;
+
             if let Some(&first) = self.input.first() {
                 let decoder = self
                     .decoder

@@ -51,6 +51,7 @@ impl LogFile {
                 self.lost = 0;
             }
             Ok(()) => {}
+
             Err(error) => {
                 if self.lost == 0 {
                     tracing::error!(

@@ -88,6 +88,7 @@ pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
     let Some(mut changes) = registry.aggregated.take_changes() else {
         return;
     };
+
     let mut collector = Collector {
         registry,
         index: Index::default(),
@@ -96,6 +97,7 @@ pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
         active: FuturesUnordered::new(),
         waiting: HashMap::new(),
     };
+
     while !shutdown.is_cancelled() {
         // Updates come first, so that checks see a recent index, and many changes of one object cause one
         // check.
@@ -104,6 +106,7 @@ pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
                 collector.update(update);
             }
         }
+
         for _ in 0..changes.len() {
             if let Ok(change) = changes.try_recv() {
                 collector.update_aggregated(change);
@@ -302,6 +305,7 @@ impl Collector {
                     );
                 }
             }
+
             _ => {
                 let was_failing = self.queue.cancel_retry(id).is_some();
                 if was_failing {

@@ -187,7 +187,7 @@ fn is_header_name(name: &str) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
 }
 
-/// A number, or the name of a port.
+/// Validates a port, which is a number or a name.
 fn validate_port(port: &Field<'_>) -> Vec<FieldError> {
     if port.value.is_string() {
         port.check(names::port_name)

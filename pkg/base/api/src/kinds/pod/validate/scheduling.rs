@@ -55,6 +55,7 @@ pub(crate) fn validate_node_selector(required: &Field<'_>) -> Vec<FieldError> {
         let operator = expression.get("operator");
         let values = expression.get("values");
         let count = values.items().count();
+
         match operator.text() {
             "In" | "NotIn" if count == 0 => {
                 let detail = "must be specified when `operator` is 'In' or 'NotIn'";
@@ -78,7 +79,7 @@ pub(crate) fn validate_node_selector(required: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// `ValidateTolerations`
+/// Follows kube-apiserver's `ValidateTolerations`.
 pub(crate) fn validate_toleration(toleration: &Field<'_>) -> Vec<FieldError> {
     let key = toleration.get("key");
     let value = toleration.get("value");

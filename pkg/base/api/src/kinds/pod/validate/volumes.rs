@@ -40,6 +40,7 @@ pub(super) fn validate(volumes: &Field<'_>) -> Vec<FieldError> {
     let mut seen = HashSet::new();
     for volume in volumes.items() {
         errors.extend(validate_source(&volume));
+
         let name = volume.get("name");
         errors.extend(name.check_required(names::dns_label));
         if !name.is_empty() && !seen.insert(name.text()) {
@@ -140,6 +141,7 @@ fn validate_source(volume: &Field<'_>) -> Vec<FieldError> {
             .position(|known| known == name)
             .unwrap_or(SOURCES.len())
     });
+
     let Some((&first, others)) = sources.split_first() else {
         return vec![volume.required("must specify a volume type")];
     };
@@ -244,7 +246,7 @@ fn validate_projected(source: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// `ValidateVolumeMounts`, `ValidateVolumeDevices`
+/// Follows kube-apiserver's `ValidateVolumeMounts` and `ValidateVolumeDevices`.
 pub(super) fn validate_mounts(container: &Field<'_>, volumes: &HashSet<&str>) -> Vec<FieldError> {
     let mounts = container.get("volumeMounts");
     let devices = container.get("volumeDevices");
@@ -255,12 +257,14 @@ pub(super) fn validate_mounts(container: &Field<'_>, volumes: &HashSet<&str>) ->
         for mount in list.items() {
             let name = mount.get("name");
             let path = mount.get(path);
+
             if name.is_empty() {
                 errors.push(name.required(""));
             }
             if !volumes.contains(name.text()) {
                 errors.push(FieldError::not_found(name.path.clone(), name.text()));
             }
+
             if path.is_empty() {
                 errors.push(path.required(""));
             }
@@ -292,7 +296,7 @@ pub(super) fn validate_mounts(container: &Field<'_>, volumes: &HashSet<&str>) ->
     errors
 }
 
-/// A path within a volume (`validateLocalDescendingPath`).
+/// Checks a path within a volume, like kube-apiserver's `validateLocalDescendingPath`.
 fn check_descending_path(path: &str) -> Vec<String> {
     let mut problems = check_no_backsteps(path);
     if path.starts_with('/') {
