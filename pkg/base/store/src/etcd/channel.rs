@@ -353,7 +353,7 @@ impl Channel {
     }
 
     async fn connect(&self, index: usize) -> io::Result<SendRequest<MessageBody>> {
-        let Endpoint { host, port, tls } = &self.endpoints[index];
+        let Endpoint { host, port, tls, .. } = &self.endpoints[index];
         let stream = match (host.parse::<std::net::IpAddr>(), &self.resolve) {
             (Ok(ip), _) => TcpStream::connect((ip, *port)).await?,
             (Err(_), Some(resolve)) => {

@@ -30,6 +30,14 @@ pub struct Endpoint {
     pub(crate) tls: bool,
     pub(crate) host: String,
     pub(crate) port: u16,
+    operator: Operator,
+}
+
+/// Who runs an etcd.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Operator {
+    User,
+    Svcnet,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -62,6 +70,7 @@ impl Endpoint {
             tls,
             host: host.trim_start_matches('[').trim_end_matches(']').to_string(),
             port: uri.port_u16().unwrap_or(CLIENT_PORT),
+            operator: Operator::User,
         })
     }
 }
@@ -112,6 +121,7 @@ impl EtcdConfig {
                 tls: true,
                 host: MANAGED_ETCD_HOST.to_string(),
                 port: CLIENT_PORT,
+                operator: Operator::Svcnet,
             }],
             ca_file: Some(ca_file),
             client_files: Some(client_files),
@@ -122,7 +132,7 @@ impl EtcdConfig {
 
     /// Whether [`managed`](Self::managed) has created this configuration.
     pub fn is_managed(&self) -> bool {
-        matches!(&self.endpoints[..], [only] if only.host == MANAGED_ETCD_HOST)
+        matches!(&self.endpoints[..], [only] if only.operator == Operator::Svcnet)
     }
 
     /// This managed configuration, restricted to the member at a client address.
