@@ -86,12 +86,16 @@ async fn the_requests_in_flight_of_a_client_are_limited() {
     let bearer = format!("authorization: Bearer {alice}\r\nhost: x\r\n");
 
     // The body never arrives, so the request stays in flight.
-    let mut stalled = client.stream("127.0.0.1").await.unwrap();
     let head = format!("POST /api/v1/namespaces HTTP/1.1\r\n{bearer}content-length: 100\r\n\r\n");
-    stalled.write_all(head.as_bytes()).await.unwrap();
+    let mut stalled = Vec::new();
 
     let start = Instant::now();
     loop {
+        // The stalled request itself is refused if the list overtakes it, so each attempt sends one.
+        let mut stream = client.stream("127.0.0.1").await.unwrap();
+        stream.write_all(head.as_bytes()).await.unwrap();
+        stalled.push(stream);
+
         let reply = client
             .send(Method::GET, "/api/v1/pods", &alice, &Value::Null)
             .await;
