@@ -68,7 +68,7 @@ impl ClusterStatus {
     }
 
     /// Like [`Self::read`], with the details of `node` instead of this host's.
-    pub fn read_with_node(
+    pub(crate) fn read_with_node(
         host: &HostStatus,
         node: Option<&str>,
         kubeconfig: impl FnOnce(&Path) -> PathBuf,
@@ -79,10 +79,10 @@ impl ClusterStatus {
         }
     }
 
-    /// Like [`Self::read_with_node`], for a caller that prints while the cluster is being read. As soon as
-    /// etcd's state is known, `on_headline` gets the text that must precede all other output, which is empty
-    /// unless the quorum is lost or this server is excluded. `data_dir` applies unless `host` reports its
-    /// own.
+    /// Like [`Self::read`], with the details of `node`, for a caller that prints while the cluster is being
+    /// read. As soon as etcd's state is known, `on_headline` gets the text that must precede all other
+    /// output, which is empty unless the quorum is lost or this server is excluded. `data_dir` applies unless
+    /// `host` reports its own.
     pub fn read_with_headline(
         host: &HostStatus,
         node: Option<&str>,

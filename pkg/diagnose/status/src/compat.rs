@@ -13,7 +13,7 @@ pub use crate::AgentQuery as Inquiry;
 pub use crate::ReportQuery as ReportQuestion;
 
 impl crate::ClusterStatus {
-    #[deprecated = "renamed to `read_with_node`"]
+    #[deprecated = "use `read_with_headline`"]
     pub fn read_beside(
         host: &HostStatus,
         node: Option<&str>,
