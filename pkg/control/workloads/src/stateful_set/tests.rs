@@ -218,6 +218,9 @@ fn scaling_halts_while_a_pod_is_not_ready_unless_the_set_is_parallel() {
         for name in ["db-0", "db-1", "db-2"] {
             set_ready(&mut cluster, name, false);
         }
+        // Otherwise, the response to a status update shows the new size before the watch shows the pods.
+        cluster.run();
+
         edit(&mut cluster, "/spec/replicas", json!(0));
         cluster.run();
         assert_eq!(pods(&cluster).len(), if is_parallel { 0 } else { 3 });
