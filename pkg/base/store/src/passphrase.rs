@@ -36,8 +36,10 @@ pub fn seal(passphrase: &str, name: &str, plain: &[u8]) -> Result<Vec<u8>, Passp
         .fill(&mut salt)
         .map_err(|_| PassphraseError::Random)?;
 
-    let sealed = derive_cipher(passphrase, &salt).seal(name.as_bytes(), plain);
-    Ok([MAGIC, &salt, &sealed.map_err(passphrase_error)?].concat())
+    let sealed = derive_cipher(passphrase, &salt)
+        .seal(name.as_bytes(), plain)
+        .map_err(passphrase_error)?;
+    Ok([MAGIC, &salt, &sealed].concat())
 }
 
 /// Decrypts a value of [`seal`].

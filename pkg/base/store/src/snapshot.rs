@@ -156,7 +156,8 @@ pub fn is_snapshot(bytes: &[u8]) -> bool {
 
 /// Returns the content before the checksum, or `None` if the checksum is wrong.
 fn verify_checksum(bytes: &[u8]) -> Option<&[u8]> {
-    let (text, digest) = bytes.split_at_checked(bytes.len().checked_sub(SHA256_OUTPUT_LEN)?)?;
+    let text_len = bytes.len().checked_sub(SHA256_OUTPUT_LEN)?;
+    let (text, digest) = bytes.split_at(text_len);
     (ring::digest::digest(&SHA256, text).as_ref() == digest).then_some(text)
 }
 

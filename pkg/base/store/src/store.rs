@@ -187,9 +187,10 @@ impl Store {
             let tables = tables(listed.revision, listed.entries);
             let shared = Arc::new(Shared::new(listed.revision, tables, specs, keyring));
             memory.insert(shared).clone()
-        });
+        })
+        .await?;
 
-        let backend = Backend::Etcd(Arc::new(etcd.await?));
+        let backend = Backend::Etcd(Arc::new(etcd));
         #[expect(clippy::expect_used, reason = "`open_etcd` has created the memory")]
         let shared = memory.expect("invariant: memory of an open etcd");
         Ok(Self { shared, backend })

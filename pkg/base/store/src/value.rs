@@ -43,7 +43,9 @@ impl Template {
 
     /// The approximate length of the value.
     pub(crate) fn len(&self) -> usize {
-        self.before.len() + self.after.len() + 20
+        /// The number of decimal digits of the largest revision.
+        const REVISION_DIGITS_MAX: usize = 20;
+        self.before.len() + self.after.len() + REVISION_DIGITS_MAX
     }
 
     pub(crate) fn parts(&self) -> (&[u8], &[u8]) {

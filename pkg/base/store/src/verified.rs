@@ -138,7 +138,8 @@ fn read_records(dir: &Path) -> Result<(Records, PageId), ReadError> {
 
     let files = LogFiles::open(dir)?;
     let table = PageTable::recover(&files)?;
-    Ok((tree::records(&files, &table)?, table.pages.len() as PageId))
+    let records = tree::records(&files, &table)?;
+    Ok((records, table.pages.len() as PageId))
 }
 
 pub(crate) fn decrypt(

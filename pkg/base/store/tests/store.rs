@@ -97,11 +97,8 @@ async fn heartbeats_do_not_reach_the_disk() {
     let before = file_states(dir.path());
     let mut at = None;
     for _ in 0..2000 {
-        at = Some(
-            commit(&store, put(key(&store, "leases", "n1"), "beat", at))
-                .await
-                .revision,
-        );
+        let heartbeat = put(key(&store, "leases", "n1"), "beat", at);
+        at = Some(commit(&store, heartbeat).await.revision);
     }
     assert_eq!(file_states(dir.path()), before);
 }
@@ -354,7 +351,8 @@ async fn disk_use_stays_within_a_multiple_of_the_live_data() {
         for _ in 0..rounds {
             let writes =
                 (0..objects).map(|i| put(key(&store, "services", &format!("s{i}")), &text, revision));
-            revision = Some(store.commit_all(writes.collect()).await.unwrap()[0].revision);
+            let committed = store.commit_all(writes.collect()).await.unwrap();
+            revision = Some(committed[0].revision);
             peak = peak.max(disk_use(dir.path()));
         }
 

@@ -43,7 +43,8 @@ pub fn set(path: &Path, settings: &[(String, String)]) -> io::Result<()> {
 
 /// Removes a setting. The file keeps its mode.
 pub fn remove(path: &Path, key: &str) -> io::Result<()> {
-    let text = without_setting(&read(path)?, key).map_err(invalid)?;
+    let before = read(path)?;
+    let text = without_setting(&before, key).map_err(invalid)?;
     svcnet_files::rewrite(path, text.as_bytes(), None)
 }
 
@@ -52,7 +53,8 @@ fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Er
 }
 
 fn read(path: &Path) -> io::Result<String> {
-    let text = crate::decode_keeping_line_endings(&fs::read(path)?).map_err(invalid)?;
+    let bytes = fs::read(path)?;
+    let text = crate::decode_keeping_line_endings(&bytes).map_err(invalid)?;
     // Lines may end with `\r` alone, as on classic Mac OS.
     Ok(if text.contains('\n') {
         text

@@ -23,7 +23,7 @@ impl PrivateKey {
         let mut secret: [u8; 32] = rand::random();
         // Clamped as by `wg genkey` (RFC 7748, section 5).
         secret[0] &= 248;
-        secret[31] = secret[31] & 127 | 64;
+        secret[31] = (secret[31] & 127) | 64;
         Self::new(secret)
     }
 

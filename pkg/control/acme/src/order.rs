@@ -167,19 +167,13 @@ impl Order {
         let identifiers: Vec<Identifier> = self.hosts.iter().cloned().map(Identifier::Dns).collect();
         let new_order = NewOrder::new(&identifiers);
 
-        let created = match self
-            .account(https, AccountPolicy::Reuse)
-            .await?
-            .new_order(&new_order)
-            .await
-        {
+        let account = self.account(https, AccountPolicy::Reuse).await?;
+        let created = match account.new_order(&new_order).await {
             Err(instant_acme::Error::Api(problem))
                 if ProblemType::of(&problem) == Some(ProblemType::AccountDoesNotExist) =>
             {
-                self.account(https, AccountPolicy::Replace)
-                    .await?
-                    .new_order(&new_order)
-                    .await
+                let account = self.account(https, AccountPolicy::Replace).await?;
+                account.new_order(&new_order).await
             }
             other => other,
         };

@@ -164,7 +164,8 @@ mod tests {
                 failure.as_ref(),
                 now,
             );
-            now = failure.insert(next).retry_at;
+            now = next.retry_at;
+            failure = Some(next);
         }
 
         assert!(

@@ -260,6 +260,7 @@ impl Requester {
     }
 
     fn of_ingress(object: &Ingress) -> Option<Self> {
+        // An Ingress without a spec requests nothing.
         object.spec.as_ref()?;
         let mut requester = Self::new(
             &object.metadata,

@@ -146,7 +146,8 @@ impl Heartbeat {
 fn verified_status(signed: &[u8], rest: &[u8], key: &Key) -> Option<Status> {
     let (status, rest) = Status::parse(rest)?;
     let covered = &signed[..signed.len() - rest.len()];
-    hmac::verify(&key.0, covered, rest.get(..TAG_LENGTH)?).ok()?;
+    let tag = rest.get(..TAG_LENGTH)?;
+    hmac::verify(&key.0, covered, tag).ok()?;
     Some(status)
 }
 

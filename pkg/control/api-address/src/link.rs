@@ -212,7 +212,8 @@ impl Link {
             return Ok(());
         }
 
-        self.lease(IpNet::new(self.address, self.interface.prefix_len)?, lifetime)?;
+        let net = IpNet::new(self.address, self.interface.prefix_len)?;
+        self.lease(net, lifetime)?;
         self.delete(self.address.into())
     }
 

@@ -87,7 +87,8 @@ pub async fn restore_datastore(
 /// Saves the objects in an etcd to a snapshot. `None` if it has none, or if a server could not read them
 /// either.
 async fn save_datastore(datastore: &EtcdConfig, data_dir: &Path) -> anyhow::Result<Option<PathBuf>> {
-    let store = match Store::open_etcd(datastore, &collection_specs(), existing_keyring(data_dir)?).await {
+    let keyring = existing_keyring(data_dir)?;
+    let store = match Store::open_etcd(datastore, &collection_specs(), keyring).await {
         Ok(store) => store,
         Err(error @ OpenError::Key { .. }) => {
             return Err(error).context("cannot back up the objects in etcd before replacing them");

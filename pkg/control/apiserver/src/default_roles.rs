@@ -49,7 +49,8 @@ pub(crate) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
 pub(crate) async fn reconcile(registry: &Registry) -> Result<(), ApiError> {
     let cluster_roles = by_resource(GROUP, "v1", "clusterroles");
     if let Some(view) = cluster_roles.and_then(|kind| registry.get(kind, "", "view")) {
-        for role in defaults::legacy_roles(&object::parse(&view)?) {
+        let view = object::parse(&view)?;
+        for role in defaults::legacy_roles(&view) {
             restore(registry, &role).await?;
         }
     }

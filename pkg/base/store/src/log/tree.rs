@@ -100,7 +100,8 @@ impl Tree<'_> {
             return Err(inconsistent(page));
         };
 
-        let mut node = Node::decode(&self.body(pointers[0])?).ok_or_else(|| inconsistent(page))?;
+        let base = self.body(pointers[0])?;
+        let mut node = Node::decode(&base).ok_or_else(|| inconsistent(page))?;
         for pointer in &pointers[1..] {
             let body = self.body(*pointer)?;
             Link::decode(&body)
@@ -163,7 +164,8 @@ fn apply(node: &mut Node, link: Link<'_>) -> Option<()> {
 
         (Link::EndChildMerge, Items::Index(children)) => {
             let merged = node.merging_child.take()?;
-            children.remove(children.iter().position(|(_, child)| *child == merged)?);
+            let index = children.iter().position(|(_, child)| *child == merged)?;
+            children.remove(index);
         }
         (Link::BeginMerge, _) => node.is_merging = true,
         _ => return None,

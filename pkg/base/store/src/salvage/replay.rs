@@ -141,7 +141,8 @@ impl Replay<'_> {
     fn apply_message(&mut self, files: &LogFiles, lsn: Lsn, message: &Scanned) -> Option<()> {
         let blob;
         let (body, is_corrected) = if message.kind.is_blob() {
-            blob = scan::read_blob(files, Decoder(&message.body).lsn()?)?;
+            let blob_lsn = Decoder(&message.body).lsn()?;
+            blob = scan::read_blob(files, blob_lsn)?;
             let (body, is_corrected) = &blob;
             (body, *is_corrected)
         } else {
@@ -188,7 +189,9 @@ impl Replay<'_> {
         let mut previous = take_range(&mut self.versions, range);
         for (key, record) in records {
             let mut version = self.version(origin.lsn, record, is_corrected);
-            if let Some(old) = previous.remove(&key).filter(|old| old.record == version.record) {
+            if let Some(old) = previous.remove(&key)
+                && old.record == version.record
+            {
                 version.written_before = old.written_before;
             }
             self.versions.insert(key, version);

@@ -77,10 +77,12 @@ impl HeaderReader {
                     .split_at_checked(2)
                     .ok_or_else(|| invalid("no zlib stream"))?;
                 block = rest;
+
                 if head[1] & HAS_DICTIONARY != 0 {
                     block = block
                         .strip_prefix(&DICTIONARY_ID)
                         .ok_or_else(|| invalid("another dictionary"))?;
+
                     // An uncompressed block has the effect of a dictionary, which this library cannot set.
                     let dictionary = dictionary();
                     let length = u16::try_from(dictionary.len()).unwrap_or_default();
@@ -96,7 +98,8 @@ impl HeaderReader {
             }
         };
 
-        parse(&decompress(inflate, block)?).ok_or_else(|| invalid("incomplete headers"))
+        let text = decompress(inflate, block)?;
+        parse(&text).ok_or_else(|| invalid("incomplete headers"))
     }
 }
 

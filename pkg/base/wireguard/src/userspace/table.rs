@@ -207,14 +207,16 @@ impl Table {
         let keys: Vec<Key> = self.peers.keys().copied().collect();
         for key in keys {
             let tunnel = self.new_tunnel(key);
-            let dropped = self.peer(&key).and_then(|mut peer| {
-                let previous = std::mem::replace(&mut peer.tunnel, tunnel);
-                // The peer may still send through the sessions of the process that this one replaces.
-                if previous.is_none() {
-                    peer.keep_alive(socket);
-                }
-                std::mem::replace(&mut peer.previous_tunnel, previous)
-            });
+            let Some(mut peer) = self.peer(&key) else { continue };
+
+            let previous = std::mem::replace(&mut peer.tunnel, tunnel);
+            // The peer may still send through the sessions of the process that this one replaces.
+            if previous.is_none() {
+                peer.keep_alive(socket);
+            }
+            let dropped = std::mem::replace(&mut peer.previous_tunnel, previous);
+            drop(peer);
+
             if let Some(dropped) = dropped {
                 self.tunnels.remove(&dropped.index);
             }
@@ -228,11 +230,14 @@ impl Table {
             .find(|index| !self.tunnels.contains_key(index))?;
         self.tunnels.insert(index, key);
 
+        let preshared_key = None;
+        // `Peer::tick` sends the keepalives.
+        let persistent_keepalive = None;
         let protocol = Tunn::new(
             secret.clone(),
             key.into(),
-            None,
-            None,
+            preshared_key,
+            persistent_keepalive,
             index,
             Some(limiter.clone()),
         );

@@ -69,7 +69,8 @@ pub(super) fn take_over(control: &Path) -> io::Result<Inherited> {
     control::send(&stream, &Request::HandOver)?;
     stream.set_read_timeout(Some(control::TIMEOUT))?;
 
-    let Ok([tun, socket, predecessor]) = <[_; 3]>::try_from(descriptors::receive(&stream)?) else {
+    let received = descriptors::receive(&stream)?;
+    let Ok([tun, socket, predecessor]) = <[_; 3]>::try_from(received) else {
         return Err(io::Error::other(
             "the running process cannot hand over its device",
         ));

@@ -400,7 +400,8 @@ impl Election {
             // No server has taken over, and a failed API is better than none: it still serves watches.
             _ if self.is_last_holder => silent_at,
             _ if is_fit => {
-                silent_at.max(self.passed_check_during_silence()?.finished_at + (HOLD_DOWN_TIME - CANDIDACY))
+                let check = self.passed_check_during_silence()?;
+                silent_at.max(check.finished_at + (HOLD_DOWN_TIME - CANDIDACY))
             }
             _ => return None,
         };

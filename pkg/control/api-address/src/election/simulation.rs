@@ -400,7 +400,8 @@ impl EarlierElection {
     fn step(&mut self, check: Option<Check>, now: Instant) -> Step {
         let has_passed = check.map_or(self.own.is_healthy, |check| check.has_passed);
         let is_healthy = has_passed && !self.is_stopping;
-        if std::mem::replace(&mut self.own.is_healthy, is_healthy) != is_healthy {
+        if self.own.is_healthy != is_healthy {
+            self.own.is_healthy = is_healthy;
             self.next_frames = now;
         }
 

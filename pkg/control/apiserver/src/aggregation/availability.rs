@@ -89,7 +89,8 @@ pub(super) async fn run(registry: Arc<Registry>, remote: Arc<Remote>) {
             observed.is_current = false;
         }
 
-        let failure = probed.as_ref().unwrap_or(&checked).as_ref().err();
+        let outcome = probed.as_ref().unwrap_or(&checked);
+        let failure = outcome.as_ref().err();
         let reason = failure.map(|failure| failure.reason);
         if logged != reason {
             logged = reason;
@@ -151,7 +152,9 @@ async fn wait_until_outdated(
 }
 
 fn get(registry: &Registry, kind: Option<&Kind>, namespace: &str, name: &str) -> Option<Value> {
-    object::parse(&registry.get(kind?, namespace, name)?).ok()
+    let kind = kind?;
+    let entry = registry.get(kind, namespace, name)?;
+    object::parse(&entry).ok()
 }
 
 /// Checks the Service and its EndpointSlices, without sending a request to the backend.

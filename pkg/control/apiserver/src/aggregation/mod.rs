@@ -132,12 +132,11 @@ impl Aggregator {
 
     /// Starts a probing task for each remote APIService that has none.
     fn start_probes(&self, registry: &Arc<Registry>, shutdown: &CancellationToken) {
-        for remote in self
-            .remotes
-            .read()
-            .values()
-            .filter(|remote| remote.claim_probing())
-        {
+        for remote in self.remotes.read().values() {
+            if !remote.claim_probing() {
+                continue;
+            }
+
             let probing = availability::run(registry.clone(), remote.clone());
             let probing = remote.cancellation.clone().run_until_cancelled_owned(probing);
             spawn(shutdown.clone().run_until_cancelled_owned(probing));

@@ -340,7 +340,10 @@ impl Backend for Remote {
             .header(CONTENT_TYPE, media)
             .body(body);
 
-        Box::pin(async move { exchange(self, registry, request.map_err(ApiError::internal)?).await })
+        Box::pin(async move {
+            let request = request.map_err(ApiError::internal)?;
+            exchange(self, registry, request).await
+        })
     }
 }
 
@@ -398,9 +401,8 @@ async fn prune(body: Body, bytes_max: usize) -> Result<PrunedJson, ApiError> {
     let mut chunks = body.into_data_stream();
     let mut pruned = PrunedJson::new(bytes_max);
     while let Some(chunk) = chunks.next().await {
-        pruned
-            .extend(&chunk.map_err(backend_error)?)
-            .map_err(backend_error)?;
+        let chunk = chunk.map_err(backend_error)?;
+        pruned.extend(&chunk).map_err(backend_error)?;
     }
     Ok(pruned)
 }

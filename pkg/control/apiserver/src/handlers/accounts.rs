@@ -182,7 +182,7 @@ fn is_binding_broken(server: &Server, claims: &Value, bound: BoundKind, now: Tim
     let objects = &claims[KUBERNETES_CLAIM];
     let claimed = &objects[bound.claim()];
     // The node claim in a pod's token is informational.
-    if !claimed.is_object() || bound == BoundKind::Node && !objects["pod"].is_null() {
+    if !claimed.is_object() || (bound == BoundKind::Node && !objects["pod"].is_null()) {
         return false;
     }
 
@@ -268,7 +268,8 @@ fn token_subject(
     let namespace = if kind.namespaced { namespace } else { "" };
     let key = server.registry.key(kind, namespace, name);
     let entry = server.registry.store.get(&key)?;
-    Some((kind, server.token_subjects.read(key, &entry)?))
+    let subject = server.token_subjects.read(key, &entry)?;
+    Some((kind, subject))
 }
 
 /// Issues the token for a TokenRequest.

@@ -247,7 +247,9 @@ fn add_storage_hashes(catalog: &Catalog, group: &str, version: &str, resources: 
 }
 
 fn storage_kind(catalog: &Catalog, custom: &Kind) -> Option<&'static Kind> {
-    Some(catalog.installed(&custom.resource())?.storage()?.kind())
+    let installed = catalog.installed(&custom.resource())?;
+    let storage = installed.storage()?;
+    Some(storage.kind())
 }
 
 /// As in k8s.io/apiserver, pkg/endpoints/discovery.

@@ -84,7 +84,8 @@ impl Continue {
     }
 
     fn decode(text: &str) -> Option<Self> {
-        let value: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(text).ok()?).ok()?;
+        let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
+        let value: Value = serde_json::from_slice(&bytes).ok()?;
         Some(Self {
             revision: value.get("rv")?.as_u64()?,
             after: value.get("after")?.as_str()?.to_string(),

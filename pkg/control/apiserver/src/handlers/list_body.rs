@@ -101,7 +101,8 @@ impl<'a> ListForm<'a> {
                 chunks.push_back(stored.slice(stored_type.len()..));
             } else {
                 job.prepare_read(&stored).await?;
-                chunks.push_back(self.item(&stored, now)?.into_bytes().into_boxed_slice().into());
+                let item = self.item(&stored, now)?;
+                chunks.push_back(item.into_bytes().into_boxed_slice().into());
             }
         }
 
@@ -144,7 +145,8 @@ impl<'a> ListForm<'a> {
     }
 
     fn item(&self, stored: &[u8], now: i64) -> Result<String, ApiError> {
-        let mut item = self.kind.to_served(crate::object::parse_bytes(stored)?);
+        let object = crate::object::parse_bytes(stored)?;
+        let mut item = self.kind.to_served(object);
         match self.form {
             // As in Kubernetes, only custom resources have `apiVersion` and `kind` in a list.
             Form::Plain if self.kind.is_custom() => {}

@@ -413,8 +413,9 @@ impl Call {
     /// The object in the body, with warnings.
     fn decode_object(&self, body: &[u8], options: &Options) -> Result<(Value, Vec<String>), ApiError> {
         let media = request_body::media_type(&self.headers);
+        let schema = self.schema()?;
         let (mut object, mut warnings) =
-            decode::object(self.info.kind, self.schema()?, media, body, options.validation)?;
+            decode::object(self.info.kind, schema, media, body, options.validation)?;
         warnings.extend(owner_references::dedup(&mut object, DuplicateSource::InRequest));
         Ok((object, warnings))
     }
@@ -485,7 +486,8 @@ impl Call {
 
     async fn issue_token(&self, body: &[u8]) -> Result<Response, ApiError> {
         let (mut request, _) = decode::value(request_body::media_type(&self.headers), body)?;
-        self.intercept(&self.request(&self.options()?), Operation::Create, &mut request)
+        let options = self.options()?;
+        self.intercept(&self.request(&options), Operation::Create, &mut request)
             .await?;
         let issued = accounts::issue(&self.server, &self.user, &self.info, request)?;
         Ok(response::json(201, &issued))
@@ -527,8 +529,8 @@ impl Call {
         let result = match replaced {
             Err(error) if is_create && is_missing(&request, &error) => {
                 self.authorize_create()?;
-                let object = kind.to_stored(self.take_object(&mut decoded, body, &options)?);
-                registry.create(request.clone(), object).await?
+                let object = self.take_object(&mut decoded, body, &options)?;
+                registry.create(request.clone(), kind.to_stored(object)).await?
             }
             result => result?,
         };

@@ -116,8 +116,11 @@ async fn v3(
             schema::custom_document,
         )
         .await?;
-    let document = custom.as_deref().or_else(|| schema::document(&path));
-    Ok(serve(document.ok_or_else(not_found)?, response::JSON, &headers))
+    let document = custom
+        .as_deref()
+        .or_else(|| schema::document(&path))
+        .ok_or_else(not_found)?;
+    Ok(serve(document, response::JSON, &headers))
 }
 
 fn path_of(kind: &Kind) -> String {

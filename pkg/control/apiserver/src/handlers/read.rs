@@ -21,14 +21,16 @@ use crate::registry::catalog::CustomKind;
 
 /// The value that the field selector of a list or watch requires of a field.
 pub(crate) fn selected_value(kind: &Kind, query: &Query, field: &str) -> Option<String> {
-    let fields = FieldSelector::parse(query.get("fieldSelector")?, kind).ok()?;
+    let selector = query.get("fieldSelector")?;
+    let fields = FieldSelector::parse(selector, kind).ok()?;
     fields.required(field).map(str::to_string)
 }
 
 /// The name for which a list or watch is authorized, if it selects one. As in kube-apiserver, it has none if
 /// an option does not parse (k8s.io/apiserver, pkg/endpoints/request).
 pub(crate) fn selected_name(query: &Query) -> Option<String> {
-    let fields = FieldSelector::parse_any(query.get("fieldSelector")?).ok()?;
+    let selector = query.get("fieldSelector")?;
+    let fields = FieldSelector::parse_any(selector).ok()?;
     let name = fields.required("metadata.name")?;
     if !names::path_segment(name).is_empty() {
         return None;
@@ -96,11 +98,15 @@ pub(crate) fn render(
     let bytes = served(kind, stored.clone());
     let mut response = match form {
         Form::Plain => response::new(code, response::JSON, bytes),
-        Form::Metadata => response::json(code, &table::metadata_only(&object::parse_bytes(&bytes)?)),
+        Form::Metadata => {
+            let object = object::parse_bytes(&bytes)?;
+            response::json(code, &table::metadata_only(&object))
+        }
         Form::Table => {
             let object = object::parse_bytes(&bytes)?;
             let metadata = json!({"resourceVersion": object::meta_text(&object, "resourceVersion")});
-            let table = table::table(kind, custom, &object, table::include(query)?, &metadata);
+            let include = table::include(query)?;
+            let table = table::table(kind, custom, &object, include, &metadata);
             response::json(code, &table)
         }
     };

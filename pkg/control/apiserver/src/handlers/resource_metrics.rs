@@ -120,7 +120,8 @@ async fn handle(
     }
 
     let form = negotiate::form(&headers);
-    let mut response = match target.encode(items, form, table::include(&query)?) {
+    let include = table::include(&query)?;
+    let mut response = match target.encode(items, form, include) {
         Some(body) => response::json(200, &body),
         None => ErrorResponse(target.not_found_error()).into_response(),
     };
@@ -142,7 +143,8 @@ async fn handle(
 
 impl Target {
     fn parse(path: &str) -> Option<Self> {
-        let path = percent_decode_str(path.strip_prefix(ROOT)?).decode_utf8().ok()?;
+        let encoded = path.strip_prefix(ROOT)?;
+        let path = percent_decode_str(encoded).decode_utf8().ok()?;
         let parts: Vec<&str> = path.trim_end_matches('/').split('/').collect();
         if parts.iter().any(|part| part.is_empty() || part.contains('\0')) {
             return None;

@@ -207,8 +207,8 @@ impl Review {
         let version = text(object, "/apiVersion");
         let kind = text(object, "/kind");
         if !object.is_object()
-            || !version.is_empty() && version != self.api_version()
-            || !kind.is_empty() && kind != self.kind.kind
+            || (!version.is_empty() && version != self.api_version())
+            || (!kind.is_empty() && kind != self.kind.kind)
         {
             return Err(ApiError::bad_request(format!(
                 "the object provided is unrecognized (must be of type {}): {kind} of {version}",

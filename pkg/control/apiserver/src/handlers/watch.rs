@@ -105,7 +105,8 @@ pub(crate) async fn watch(
     let selection = Selection::of(info, query)?;
     let mut from = list::number(query, "resourceVersion")?.unwrap_or_default();
     let duration = duration(query)?;
-    let encoder = Encoder::new(info.kind, custom.clone(), client.form, table::include(query)?);
+    let include = table::include(query)?;
+    let encoder = Encoder::new(info.kind, custom.clone(), client.form, include);
 
     // A client without a revision needs the existing objects first.
     let sends_end_bookmark = query.flag("sendInitialEvents");

@@ -87,7 +87,7 @@ impl Report<'_> {
             .any(|(name, probe)| probe == Probe::Store && is_excluded(query, name));
 
         for (name, probe) in endpoint.checks() {
-            if is_excluded(query, name) || probe == Probe::Store && excludes_store {
+            if is_excluded(query, name) || (probe == Probe::Store && excludes_store) {
                 _ = writeln!(self.lines, "[+]{name} excluded: ok");
             } else if endpoint.depends_on(probe) {
                 self.check(name, probe, Severity::Required).await;

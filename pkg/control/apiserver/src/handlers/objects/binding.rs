@@ -15,7 +15,8 @@ use crate::registry::{WriteRequest, set_namespace};
 
 impl Call {
     pub(super) async fn bind(&self, body: &[u8]) -> Result<Response, ApiError> {
-        let request = self.request(&self.options()?);
+        let options = self.options()?;
+        let request = self.request(&options);
         let (mut object, _) = decode::value(request_body::media_type(&self.headers), body)?;
         self.intercept(&request, Operation::Create, &mut object).await?;
         self.assign(request, &object, Vec::new()).await

@@ -28,7 +28,8 @@ impl Call {
     /// The options of a deletion are in its body: `DeleteOptions` in JSON, YAML or protobuf. Without a body
     /// they are in the query.
     fn parse_deletion(&self, body: &[u8]) -> Result<(WriteRequest, DeleteOptions), ApiError> {
-        let mut request = self.request(&self.options()?);
+        let write_options = self.options()?;
+        let mut request = self.request(&write_options);
         let raw_options = match body {
             [] => delete_parameters(&self.query)?,
             body => {
@@ -58,7 +59,8 @@ impl Call {
             // Deleted objects are no longer shared with the store.
             output: form.output().max(Output::Rendered),
         };
-        let (mut page, download) = lister.page(&Window::of(registry, &self.query)?).await?;
+        let window = Window::of(registry, &self.query)?;
+        let (mut page, download) = lister.page(&window).await?;
         lister.serve(&mut page).await?;
 
         let job = registry.budget.job();

@@ -76,7 +76,8 @@ impl Call {
         // Errors name the fields of the kind that the client has applied. For a subresource, a missing object
         // takes precedence, and the merge checks the configuration.
         if self.info.subresource.is_none() {
-            managed::check(served, self.schema()?, &patch)?;
+            let schema = self.schema()?;
+            managed::check(served, schema, &patch)?;
         }
 
         let patch = served.to_stored(patch);
@@ -123,7 +124,8 @@ impl Call {
             match result {
                 // Another client created it concurrently.
                 Err(error) if error.reason == Reason::AlreadyExists => {}
-                result => return Ok((result?, strict_warnings(strict_errors, options.validation))),
+                Err(error) => return Err(error),
+                Ok(result) => return Ok((result, strict_warnings(strict_errors, options.validation))),
             }
         }
 

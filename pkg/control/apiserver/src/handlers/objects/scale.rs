@@ -58,7 +58,8 @@ impl Call {
             .registry
             .modify(self.request(&options), |workload| {
                 scale::check_types(workload, paths)?;
-                scale::apply(workload, &change(&scale::of(workload, paths))?, paths)
+                let changed = change(&scale::of(workload, paths))?;
+                scale::apply(workload, &changed, paths)
             })
             .await?;
         self.rescale_response(&result).await
@@ -77,9 +78,10 @@ impl Call {
     }
 
     async fn rescale_response(&self, result: &WriteResult) -> Result<Response, ApiError> {
-        let workload =
-            serde_json::from_slice(&self.served_object(result).await?).map_err(ApiError::internal)?;
-        Ok(self.with_warnings(self.scale_response(&workload)?, Vec::new()))
+        let served = self.served_object(result).await?;
+        let workload: Value = serde_json::from_slice(&served).map_err(ApiError::internal)?;
+        let response = self.scale_response(&workload)?;
+        Ok(self.with_warnings(response, Vec::new()))
     }
 
     fn scale_response(&self, workload: &Value) -> Result<Response, ApiError> {

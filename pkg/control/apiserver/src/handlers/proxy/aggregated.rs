@@ -360,8 +360,18 @@ fn with_cutoff(
         let (mut chunks, mut cutoff) = state?;
         tokio::select! {
             biased;
-            () = &mut cutoff => timeout.map(|_| (Err(io::ErrorKind::TimedOut.into()), None)),
-            chunk = chunks.next() => Some((chunk?.map_err(io::Error::other), Some((chunks, cutoff)))),
+            () = &mut cutoff => {
+                if timeout.is_some() {
+                    let error = io::Error::from(io::ErrorKind::TimedOut);
+                    Some((Err(error), None))
+                } else {
+                    None
+                }
+            }
+            chunk = chunks.next() => {
+                let chunk = chunk?.map_err(io::Error::other);
+                Some((chunk, Some((chunks, cutoff))))
+            }
         }
     }))
 }

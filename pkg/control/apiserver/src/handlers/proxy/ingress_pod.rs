@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use anyhow::anyhow;
 use axum::body::Body;
 use axum::response::Response;
 use http::Request;
@@ -72,12 +73,12 @@ fn allowed_ports(pod: &Value, node: &Value) -> Vec<u16> {
         .collect()
 }
 
-async fn connect(ports: &Ports, port: u16) -> Result<TcpStream, String> {
+async fn connect(ports: &Ports, port: u16) -> anyhow::Result<TcpStream> {
     let addresses = ports.get(&port).map(Vec::as_slice).unwrap_or_default();
     match dial::connect_any(addresses).await {
         Ok((_, stream)) => Ok(stream),
-        Err(DialError::Failed { address, reason }) => Err(format!("{address}: {reason}")),
-        Err(_) => Err(format!(
+        Err(DialError::Failed { address, reason }) => Err(anyhow!("{address}: {reason}")),
+        Err(_) => Err(anyhow!(
             "only the ports {:?} of this ingress are forwarded",
             ports.keys()
         )),

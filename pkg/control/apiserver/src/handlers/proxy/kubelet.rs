@@ -83,7 +83,8 @@ pub(super) fn of_name(
     verification: TlsVerification,
     alternative: &str,
 ) -> Result<Upstream, ApiError> {
-    of_node(server, &node(server, name)?, verification, alternative)
+    let node = node(server, name)?;
+    of_node(server, &node, verification, alternative)
 }
 
 pub(super) fn node(server: &Server, name: &str) -> Result<Value, ApiError> {
@@ -193,7 +194,10 @@ fn tls(server: &Server, node: &Value, verification: TlsVerification) -> Result<A
     let identity = Some(client_identity(server)?);
     let config = match verification {
         TlsVerification::Skipped => client_config(Unverified::default(), identity),
-        TlsVerification::Verified => client_config(KubeletVerifier::new(server, node)?, identity),
+        TlsVerification::Verified => {
+            let verifier = KubeletVerifier::new(server, node)?;
+            client_config(verifier, identity)
+        }
     };
     Ok(Arc::new(config))
 }

@@ -208,7 +208,8 @@ impl Page {
                 let decoder = self
                     .decoder
                     .get_or_insert_with(|| Decoder::new(self.encoding, first));
-                rewriter.write(&decoder.step(&mut self.input)?, &mut output);
+                let decoded = decoder.step(&mut self.input)?;
+                rewriter.write(&decoded, &mut output);
             } else if let Some(chunk) = self.body.next().await {
                 self.input = chunk.map_err(io::Error::other)?;
             } else {

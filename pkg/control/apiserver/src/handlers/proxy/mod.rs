@@ -155,12 +155,13 @@ fn targets(
     let slices = endpoints::slices(&registry.store, namespace, reference.name);
     let pods = by_resource("", "v1", "pods");
     target::of_service(reference, &object, slices, |name| {
-        stored(registry, pods?, namespace, name)
+        pods.and_then(|pods| stored(registry, pods, namespace, name))
     })
 }
 
 fn stored(registry: &Registry, kind: &Kind, namespace: &str, name: &str) -> Option<Value> {
-    object::parse(&registry.get(kind, namespace, name)?).ok()
+    let entry = registry.get(kind, namespace, name)?;
+    object::parse(&entry).ok()
 }
 
 /// Adds a hint on why this host may be unable to reach pods.

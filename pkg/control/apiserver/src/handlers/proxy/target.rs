@@ -22,21 +22,17 @@ pub(super) struct Reference<'a> {
 impl<'a> Reference<'a> {
     pub(super) fn parse(text: &'a str) -> Option<Self> {
         let parts: Vec<&str> = text.split(':').collect();
-        let (scheme, name, port) = match parts[..] {
-            [name] => ("", name, ""),
-            [name, port] => ("", name, port),
-            [scheme @ ("" | "http" | "https"), name, port] => (scheme, name, port),
+        let (is_https, name, port) = match parts[..] {
+            [name] => (false, name, ""),
+            [name, port] | ["" | "http", name, port] => (false, name, port),
+            ["https", name, port] => (true, name, port),
             _ => return None,
         };
         if name.is_empty() {
             return None;
         }
 
-        Some(Self {
-            is_https: scheme == "https",
-            name,
-            port,
-        })
+        Some(Self { is_https, name, port })
     }
 
     pub(super) fn number(&self) -> Option<u16> {

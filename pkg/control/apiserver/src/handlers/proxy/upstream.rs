@@ -92,7 +92,8 @@ impl Upstream {
         let (address, stream) = self.connect().await?;
         let stream = self.secure(address, stream).await?;
 
-        let (response, connection) = connection::send(stream, request(address)?)
+        let request = request(address)?;
+        let (response, connection) = connection::send(stream, request)
             .await
             .map_err(|error| self.unreachable(address, &reason(&error)))?;
         Ok(Exchange {

@@ -24,7 +24,9 @@ struct OpenFile {
 
 impl LogFile {
     pub(super) fn open(config: AuditConfig) -> io::Result<Self> {
-        if let Some(dir) = config.path.parent().filter(|d| !d.as_os_str().is_empty()) {
+        if let Some(dir) = config.path.parent()
+            && !dir.as_os_str().is_empty()
+        {
             fs::create_dir_all(dir)?;
         }
         let open = Some(open(&config.path)?);

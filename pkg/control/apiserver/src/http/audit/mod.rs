@@ -22,6 +22,8 @@ use crate::config::AuditConfig;
 
 /// Lines queued for the disk. A full queue delays requests.
 const QUEUE_MAX: usize = 4096;
+/// No further line is added to a batch of this size.
+const BATCH_BYTES: usize = 1 << 20;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Audit {
@@ -66,7 +68,7 @@ fn unwritable(path: &Path) -> String {
     format!("cannot write the audit log {} (--audit-log-path)", path.display())
 }
 
-/// Writes queued lines in batches of about 1 MiB.
+/// Writes queued lines in batches.
 fn write_all(mut log: file::LogFile, mut queue: mpsc::Receiver<Request>) {
     let mut text = String::new();
     let mut flushed = Vec::new();
@@ -84,7 +86,7 @@ fn write_all(mut log: file::LogFile, mut queue: mpsc::Receiver<Request>) {
                     flushed.push(done);
                 }
             }
-            next = if text.len() < 1 << 20 {
+            next = if text.len() < BATCH_BYTES {
                 queue.try_recv().ok()
             } else {
                 None

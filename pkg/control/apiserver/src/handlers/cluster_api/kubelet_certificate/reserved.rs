@@ -177,10 +177,13 @@ impl Reserved {
             return Some(Conflict::NotUnique);
         }
 
-        let wildcard = name.split_once('.').map(|(_, parent)| format!("*.{parent}"));
-        let known = self.names.get(name).or_else(|| self.names.get(&wildcard?));
-        if known.is_some() {
-            return known.cloned();
+        if let Some(conflict) = self.names.get(name) {
+            return Some(conflict.clone());
+        }
+        if let Some((_, parent)) = name.split_once('.')
+            && let Some(conflict) = self.names.get(&format!("*.{parent}"))
+        {
+            return Some(conflict.clone());
         }
 
         // Pods complete these names with their search domains.
