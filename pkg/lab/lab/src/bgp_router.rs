@@ -38,7 +38,9 @@ pub fn start(lab: &LabName) -> anyhow::Result<PathBuf> {
         return Ok(socket);
     }
 
-    std::fs::write(&config_path, config(&dir.record()?)?).context("write the router's configuration")?;
+    let record = dir.record()?;
+    let text = config(&record)?;
+    std::fs::write(&config_path, text).context("write the router's configuration")?;
 
     let netns = NetNs::open(&lab.netns(&Member::Client))?;
     // Hash the ports too, so that the connections of this one client spread over the nodes.

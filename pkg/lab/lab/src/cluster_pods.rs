@@ -56,7 +56,8 @@ impl ClusterPod {
 
     /// The pod's address. `None` without root, or if it has none yet.
     pub fn address(&self) -> Option<IpAddr> {
-        let mut rtnl = Rtnl::open_in(&NetNs::open(&self.netns).ok()?).ok()?;
+        let netns = NetNs::open(&self.netns).ok()?;
+        let mut rtnl = Rtnl::open_in(&netns).ok()?;
         let link = rtnl.link("eth0").ok()??.index;
 
         rtnl.addresses(Some(link))

@@ -37,6 +37,7 @@ pub fn down(lab: &LabName) -> anyhow::Result<Option<Removed>> {
     let nodes = record
         .as_ref()
         .map_or(u32::from(crate::names::NODES_MAX), |record| record.nodes);
+
     let routers = record.iter().flat_map(|record| record.routers());
     let extra_members = dir.pods().into_iter().map(Member::Pod).chain(routers);
     let cluster_pods = cluster_pods::list(lab).into_iter().map(|pod| pod.netns);
@@ -47,10 +48,13 @@ pub fn down(lab: &LabName) -> anyhow::Result<Option<Removed>> {
         .collect();
 
     let mut failures: Vec<anyhow::Error> = Vec::new();
-    let processes = kill_all(&dir, &names).unwrap_or_else(|error| {
-        failures.push(error);
-        0
-    });
+    let processes = match kill_all(&dir, &names) {
+        Ok(count) => count,
+        Err(error) => {
+            failures.push(error);
+            0
+        }
+    };
 
     for node in NodeId::first(nodes).unwrap_or_default() {
         let containers = dir.node(node).run().join(sandbox::DIRECTORY);

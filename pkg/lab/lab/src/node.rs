@@ -36,8 +36,11 @@ pub fn stop(lab: &LabName, node: NodeId, signal: Signal, scope: StopScope) -> an
             .collect();
 
         for (name, mut record) in pods {
-            record.resume = record.process.is_some_and(ProcessId::is_alive) || record.resume;
+            if record.process.is_some_and(ProcessId::is_alive) {
+                record.resume = true;
+            }
             dir.pod(&name).write_record(&record)?;
+
             if signal == Signal::SIGKILL
                 && let Ok(netns) = NetNs::open(&lab.netns(&Member::Pod(name)))
                 && let Ok(id) = netns.id()

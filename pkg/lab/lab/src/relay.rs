@@ -48,7 +48,9 @@ impl Relay {
     pub fn of(lab: &LabName) -> anyhow::Result<Self> {
         let lab = LabDir::of(lab);
         lab.expect_node(NodeId::SERVER)?;
-        let dir = lab.relays().join(NetNs::current()?.id()?.inode.to_string());
+
+        let netns_id = NetNs::current()?.id()?;
+        let dir = lab.relays().join(netns_id.inode.to_string());
         svcnet_files::private_directory(&dir).with_context(|| format!("create {}", dir.display()))?;
         Ok(Self { lab, dir })
     }
@@ -176,7 +178,8 @@ async fn forward(mut client: TcpStream, netns: String, server: SocketAddr) -> an
         SocketAddr::V4(_) => TcpSocket::new_v4,
         SocketAddr::V6(_) => TcpSocket::new_v6,
     };
-    let mut server = NetNs::open(&netns)?.run(open)??.connect(server).await?;
+    let socket = NetNs::open(&netns)?.run(open)??;
+    let mut server = socket.connect(server).await?;
 
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;

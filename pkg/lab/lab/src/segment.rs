@@ -125,12 +125,15 @@ fn add_addresses(rtnl: &mut Rtnl, link: u32, addresses: &[IpNet]) -> anyhow::Res
 
 /// Cuts or reconnects a cable at the bridge's end, so that the member loses its carrier.
 pub fn set_cable(lab: &LabName, member: &Member, up: bool) -> anyhow::Result<()> {
-    let netns = Cable::of(&LabDir::of(lab).record()?, member.clone()).bridge;
-    let mut rtnl = open_rtnl(&netns, &NetNs::open(&netns)?)?;
-    let port = link_index(&mut rtnl, &netns, &member.to_string())?;
+    let record = LabDir::of(lab).record()?;
+    let name = Cable::of(&record, member.clone()).bridge;
+
+    let netns = NetNs::open(&name)?;
+    let mut rtnl = open_rtnl(&name, &netns)?;
+    let port = link_index(&mut rtnl, &name, &member.to_string())?;
+
     let change = if up { Change::up() } else { Change::down() };
-    rtnl.change_link(port, &change)
-        .with_context(netns_context(&netns))
+    rtnl.change_link(port, &change).with_context(netns_context(&name))
 }
 
 /// The members whose cable is cut; empty if the lab does not exist.

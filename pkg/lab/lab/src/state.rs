@@ -89,7 +89,11 @@ impl LabRecord {
 
     /// A node's addresses, on the segment or in its site.
     pub fn addresses(&self, node: NodeId) -> Vec<IpNet> {
-        let network = self.site_of(node).map_or(LAN, |_| site::NETWORK);
+        let network = if self.site_of(node).is_some() {
+            site::NETWORK
+        } else {
+            LAN
+        };
         network.addresses(node.host(), self.stack)
     }
 

@@ -269,10 +269,11 @@ pub fn start_node(dir: &LabDir, record: &LabRecord, plan: &NodePlan) -> anyhow::
     };
 
     let child = launch.start()?;
-    Ok(node_dir.write_record(&NodeRecord {
+    node_dir.write_record(&NodeRecord {
         process: i32::try_from(child.id()).ok().and_then(ProcessId::of),
         args: plan.args.clone(),
-    })?)
+    })?;
+    Ok(())
 }
 
 /// Polls until the check succeeds. Its error says why the node is not ready yet.

@@ -112,7 +112,7 @@ fn members_reach_each_other_until_a_cable_is_cut() {
 fn observed_source(sender: &UdpSocket, to: &str, receiver: &UdpSocket) -> SocketAddr {
     let mut from = None;
     wait_until("a packet arrives", || {
-        // Late copies of an earlier packet.
+        // Discard late copies of an earlier packet.
         while receiver.recv(&mut [0]).is_ok() {}
         _ = sender.send_to(b"x", to);
         from = receiver.recv_from(&mut [0]).ok().map(|(_, from)| from);

@@ -152,7 +152,7 @@ impl Executor {
             "Directory" | "File" => None,
             "FileOrCreate" => {
                 let path = Path::new(path);
-                let Some((parent, name)) = path.parent().zip(path.file_name()) else {
+                let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
                     return Err(PodError::new(format!("{} is not a file", path.display())));
                 };
                 ConfinedPath::open(&self.shared.node_dir, parent, Some(HOST_PATH_MODE))
@@ -396,5 +396,6 @@ fn connect(attachment: &Attachment, run_dir: &Path) -> anyhow::Result<Vec<IpAddr
     };
 
     let deadline = Instant::now() + AGENT_TIMEOUT;
-    Ok(cni::connect(&netns, attachment, run_dir, || Instant::now() < deadline)?.addresses())
+    let added = cni::connect(&netns, attachment, run_dir, || Instant::now() < deadline)?;
+    Ok(added.addresses())
 }

@@ -44,8 +44,9 @@ pub(crate) fn write(dir: &Path, files: &Files, group: Option<u32>, now: Timestam
             fs::create_dir_all(parent)?;
         }
         fs::write(&path, &file.content)?;
-        let readable = if group.is_some() { 0o440 } else { 0 };
         chown(&path, None, group)?;
+
+        let readable = if group.is_some() { 0o440 } else { 0 };
         fs::set_permissions(&path, Permissions::from_mode(file.mode | readable))?;
     }
 

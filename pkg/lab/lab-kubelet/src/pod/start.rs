@@ -68,6 +68,7 @@ impl Executor {
         let image_id = program.image_id.clone();
         let mut note = program.note.clone();
         let is_skipped = program.is_skipped();
+
         if self.view.spec.share_process_namespace || self.view.spec.host_pid {
             note += ". A lab ignores shareProcessNamespace and hostPID: the container sees only its own \
                      processes";
@@ -85,6 +86,7 @@ impl Executor {
         self.files
             .prepare_log(&name, attempt)
             .map_err(|error| StartError::Failed(format!("create the log {}: {error}", spec.log.display())))?;
+
         let started = match container.target_container_name.as_str() {
             "" => self.shared.runtime.start(&spec).await,
             target => self.shared.runtime.start_beside(&spec, target).await,

@@ -287,13 +287,13 @@ impl PodState {
         has_network: bool,
         now: Timestamp,
     ) {
-        for step in [
+        for action in [
             &mut self.volumes,
             &mut self.network,
             &mut self.disconnection,
             &mut self.removal,
         ] {
-            step.resume();
+            action.resume();
         }
 
         let has_finished = outcome(view, self).is_some();

@@ -215,7 +215,7 @@ impl Condition {
         }
     }
 
-    /// A condition that is true if `names` is empty.
+    /// A condition that is true if `container_names` is empty.
     fn for_containers(
         type_: ConditionType,
         container_names: &[String],
@@ -300,8 +300,8 @@ fn container_status(
     kind: ContainerKind,
     container: &Container,
 ) -> ContainerStatus {
-    let new = ContainerState::default();
-    let container_state = state.containers.get(&container.name).unwrap_or(&new);
+    let initial = ContainerState::default();
+    let container_state = state.containers.get(&container.name).unwrap_or(&initial);
     let running = state.running(&container.name);
     let is_done = kind == ContainerKind::Init && has_completed(state, container);
     let is_running_and_ready = running.is_some_and(|running| is_ready(container, running));

@@ -235,7 +235,8 @@ impl PodTasks {
         let is_known = files.state().exists();
         // A pod that is already removed may still have an object, because of finalizers.
         let is_gone = view.deletion == Some(0);
-        if is_known || !(is_gone || view.has_finished()) {
+        let is_runnable = !is_gone && !view.has_finished();
+        if is_known || is_runnable {
             self.start(files, latest);
         }
     }

@@ -39,6 +39,7 @@ impl Executor {
         let Some(attempt) = self.files.attempts(&container.name).first().copied() else {
             return Vec::new();
         };
+
         let options = LogOptions {
             tail_lines: Some(LOG_LINES),
             ..LogOptions::default()

@@ -378,12 +378,9 @@ impl Worker {
             return;
         };
 
-        if self.status_writer.is_running
-            || self
-                .status_writer
-                .retry_at
-                .is_some_and(|retry_at| retry_at > Instant::now())
-        {
+        let retry_at = self.status_writer.retry_at;
+        let is_backing_off = retry_at.is_some_and(|retry_at| retry_at > Instant::now());
+        if self.status_writer.is_running || is_backing_off {
             return;
         }
 

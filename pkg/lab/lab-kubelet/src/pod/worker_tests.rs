@@ -84,8 +84,13 @@ async fn handle(server: Arc<Server>, request: Request<Body>) -> Result<Response<
         .get(path.trim_end_matches('?'))
         .cloned();
 
+    if parts.method == Method::GET
+        && let Some(object) = stored
+    {
+        return Ok(Response::new(object.to_string().into_bytes().into()));
+    }
+
     let response = match parts.method {
-        Method::GET if stored.is_some() => stored.unwrap(),
         Method::PATCH if path.ends_with("/status") => {
             assert_eq!(body["metadata"]["uid"], "u-1");
             *server.status.lock().unwrap() = body["status"].clone();

@@ -72,14 +72,12 @@ impl Cgroup {
                 continue;
             };
 
-            let created = group.add(
-                Group {
-                    name: if hierarchies.is_unified { "" } else { controller }.to_string(),
-                    path: parent.join(format!("svcnet-{}", &id[..16])),
-                },
-                &files,
-            );
-            if let Err(error) = created {
+            let name = if hierarchies.is_unified { "" } else { controller };
+            let child = Group {
+                name: name.to_string(),
+                path: parent.join(format!("svcnet-{}", &id[..16])),
+            };
+            if let Err(error) = group.add(child, &files) {
                 group.remove();
                 return Err(error);
             }

@@ -97,11 +97,8 @@ impl Directory {
     /// container's own path exceeds.
     fn with_socket<T>(&self, body: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
         let directory = File::open(&self.path)?;
-        body(
-            &Path::new("/proc/self/fd")
-                .join(directory.as_raw_fd().to_string())
-                .join("socket"),
-        )
+        let socket = format!("/proc/self/fd/{}/socket", directory.as_raw_fd());
+        body(Path::new(&socket))
     }
 
     /// Deletes the files that only a running container needs.
@@ -155,13 +152,14 @@ impl Directory {
 
     fn read<T: DeserializeOwned>(&self, name: &str) -> anyhow::Result<Option<T>> {
         let path = self.path.join(name);
-        match fs::read(&path) {
-            Ok(text) => Ok(Some(
-                serde_json::from_slice(&text).with_context(|| format!("parse {}", path.display()))?,
-            )),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error).with_context(|| format!("read {}", path.display())),
-        }
+        let text = match fs::read(&path) {
+            Ok(text) => text,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
+        };
+
+        let value: T = serde_json::from_slice(&text).with_context(|| format!("parse {}", path.display()))?;
+        Ok(Some(value))
     }
 
     /// Writes a file atomically.

@@ -84,7 +84,9 @@ pub(super) fn write(to: &Path, spec: &ContainerSpec) -> io::Result<()> {
         let target = to.join(&name);
         if from.is_dir() && !target.exists() {
             fs::create_dir_all(&target)?;
-            DetachedMount::of(&from, true)?.attach(super::root::open(&target)?)?;
+            let mount = DetachedMount::of(&from, true)?;
+            let mount_point = super::root::open(&target)?;
+            mount.attach(mount_point)?;
         }
     }
 

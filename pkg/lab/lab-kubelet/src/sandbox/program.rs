@@ -114,6 +114,7 @@ impl Program<'_> {
             ("cgroup", CloneFlags::CLONE_NEWCGROUP),
             ("mnt", CloneFlags::CLONE_NEWNS),
         ];
+
         let opened =
             namespaces.map(|(name, kind)| (fs::File::open(format!("/proc/{main_pid}/ns/{name}")), kind));
         for (namespace, kind) in opened {

@@ -138,7 +138,10 @@ pub(super) fn enter(directory: &Directory, record: &Record) -> anyhow::Result<()
     let root = directory.root();
     fs::create_dir_all(&root)?;
     let programs = match &spec.root {
-        Some(image) => mount_image(directory, image).map(|()| Vec::new())?,
+        Some(image) => {
+            mount_image(directory, image)?;
+            Vec::new()
+        }
         None => {
             DetachedMount::of(&root, false)
                 .and_then(|bind_mount| bind_mount.attach(open(&root)?))
@@ -359,13 +362,10 @@ fn mount_sys(sys: &Path, staging: &Path, limits: &[Group]) -> anyhow::Result<()>
     }
 
     umount2(staging, MntFlags::MNT_DETACH)?;
-    Ok(attach(
-        None,
-        sys,
-        "",
-        MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY | flags,
-        "",
-    )?)
+
+    let read_only = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
+    attach(None, sys, "", read_only | flags, "")?;
+    Ok(())
 }
 
 /// Opens a mount point, without access to its content.
@@ -395,12 +395,8 @@ fn mount_point(root: &OwnedFd, path: &Path, is_directory: bool) -> anyhow::Resul
                     mkdirat(&opened, name, Mode::from_bits_truncate(0o755))?;
                 } else {
                     let flags = OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
-                    drop(nix::fcntl::openat(
-                        &opened,
-                        name,
-                        flags,
-                        Mode::from_bits_truncate(0o644),
-                    )?);
+                    let file = nix::fcntl::openat(&opened, name, flags, Mode::from_bits_truncate(0o644))?;
+                    drop(file);
                 }
                 openat2(root, &walked, how)?
             }

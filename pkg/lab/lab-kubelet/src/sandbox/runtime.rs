@@ -289,28 +289,19 @@ impl StartedProgram {
             streams.output = streams.terminal.as_ref().map(OwnedFd::try_clone).transpose()?;
             connection
         } else {
-            let (input, client_end) = if io.stdin {
-                pipe(Direction::ToProgram)?
-            } else {
-                (null()?, None)
-            };
-            streams.input = client_end;
+            let input = Pipe::if_requested(io.stdin, Direction::ToProgram)?;
+            let output = Pipe::if_requested(io.stdout, Direction::FromProgram)?;
+            let error_output = Pipe::if_requested(io.stderr, Direction::FromProgram)?;
+            streams.input = input.client_end;
+            streams.output = output.client_end;
+            streams.errors = error_output.client_end;
 
-            let (output, client_end) = if io.stdout {
-                pipe(Direction::FromProgram)?
-            } else {
-                (null()?, None)
-            };
-            streams.output = client_end;
-
-            let (error_output, client_end) = if io.stderr {
-                pipe(Direction::FromProgram)?
-            } else {
-                (null()?, None)
-            };
-            streams.errors = client_end;
-
-            let fds = [&error_pipe, &input, &output, &error_output].map(AsFd::as_fd);
+            let fds = [
+                error_pipe.as_fd(),
+                input.program_end.as_fd(),
+                output.program_end.as_fd(),
+                error_output.program_end.as_fd(),
+            ];
             request.send(directory, &fds).map_err(exited_error)?
         };
         drop(error_pipe);
@@ -337,16 +328,16 @@ fn attach(directory: &Directory, io: Io) -> anyhow::Result<Streams> {
     let mut is_stderr = Vec::new();
 
     if io.stdout {
-        let (program_end, client_end) = pipe(Direction::FromProgram)?;
-        program_ends.push(program_end);
+        let pipe = Pipe::new(Direction::FromProgram)?;
+        program_ends.push(pipe.program_end);
         is_stderr.push(false);
-        streams.output = client_end;
+        streams.output = pipe.client_end;
     }
     if io.stderr {
-        let (program_end, client_end) = pipe(Direction::FromProgram)?;
-        program_ends.push(program_end);
+        let pipe = Pipe::new(Direction::FromProgram)?;
+        program_ends.push(pipe.program_end);
         is_stderr.push(true);
-        streams.errors = client_end;
+        streams.errors = pipe.client_end;
     }
 
     let request = Request::Attach {
@@ -404,21 +395,40 @@ enum Direction {
     FromProgram,
 }
 
-/// Returns the program's end and ours.
-fn pipe(direction: Direction) -> nix::Result<(OwnedFd, Option<OwnedFd>)> {
-    let (reading, writing) = pipe2(OFlag::O_CLOEXEC)?;
-    Ok(match direction {
-        Direction::ToProgram => (reading, Some(writing)),
-        Direction::FromProgram => (writing, Some(reading)),
-    })
+/// One standard stream of a program.
+struct Pipe {
+    program_end: OwnedFd,
+    /// `None` if the program's end is /dev/null.
+    client_end: Option<OwnedFd>,
 }
 
-fn null() -> io::Result<OwnedFd> {
-    Ok(fs::File::options()
-        .read(true)
-        .write(true)
-        .open("/dev/null")?
-        .into())
+impl Pipe {
+    fn new(direction: Direction) -> nix::Result<Self> {
+        let (reading, writing) = pipe2(OFlag::O_CLOEXEC)?;
+        Ok(match direction {
+            Direction::ToProgram => Self {
+                program_end: reading,
+                client_end: Some(writing),
+            },
+            Direction::FromProgram => Self {
+                program_end: writing,
+                client_end: Some(reading),
+            },
+        })
+    }
+
+    /// Creates a pipe if the client has requested the stream, and opens /dev/null otherwise.
+    fn if_requested(is_requested: bool, direction: Direction) -> anyhow::Result<Self> {
+        if is_requested {
+            return Ok(Self::new(direction)?);
+        }
+
+        let null = fs::File::options().read(true).write(true).open("/dev/null")?;
+        Ok(Self {
+            program_end: null.into(),
+            client_end: None,
+        })
+    }
 }
 
 fn into_async(connection: UnixStream) -> io::Result<tokio::net::UnixStream> {

@@ -49,7 +49,9 @@ pub fn supervise(directory: &Path) -> anyhow::Result<()> {
     prctl::set_name(c"svcnet")?;
 
     let directory = Directory::new(directory.to_path_buf());
-    let supervisor = Supervisor::start(&directory, directory.record()?)?;
+    let record = directory.record()?;
+    let supervisor = Supervisor::start(&directory, record)?;
+
     let null = File::options().read(true).write(true).open("/dev/null")?;
     dup2_stdin(&null)?;
     dup2_stdout(&null)?;

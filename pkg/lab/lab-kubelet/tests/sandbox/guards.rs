@@ -1,4 +1,4 @@
-//! What a container must not be able to do. Each attempt would be harmless if it succeeded.
+//! Tests what a container must not be able to do. Each attempt would be harmless if it succeeded.
 
 use std::fs;
 use std::path::Path;
@@ -35,10 +35,7 @@ fn writes_stay_in_the_container() {
             assert!(!Path::new(directory).join("svcnet-guard").exists(), "{directory}");
         }
 
-        let mut spec = node.shell(&format!(
-            "for d in {}; do echo x >$d/svcnet-guard || echo $d; done",
-            directories.join(" ")
-        ));
+        let mut spec = node.shell(&script);
         spec.read_only_root = true;
         let finished = node.run(&spec).await;
         assert_eq!(finished.stdout.len(), directories.len(), "{finished:?}");

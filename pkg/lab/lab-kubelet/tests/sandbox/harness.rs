@@ -65,7 +65,7 @@ pub(crate) fn run(tests: &[Test], args: &[String]) -> ExitCode {
 fn run_isolated(test: fn()) -> bool {
     in_child(|| {
         unshare(CloneFlags::CLONE_NEWPID | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET).unwrap();
-        // The first process of its namespace: all others end with it.
+        // This child is PID 1 of its namespace, so all other processes exit with it.
         in_child(|| {
             isolate();
             test();
@@ -91,7 +91,7 @@ fn mount_filesystem(kind: &str, path: &str, flags: MsFlags) {
 fn isolate() {
     mount_filesystem("", "/", MsFlags::MS_PRIVATE | MsFlags::MS_REC);
     mount_filesystem("proc", "/proc", MsFlags::empty());
-    // Names of network namespaces.
+    // A private /run hides the names of the host's network namespaces.
     mount_filesystem("tmpfs", "/run", MsFlags::empty());
     fs::create_dir("/run/netns").unwrap();
 }

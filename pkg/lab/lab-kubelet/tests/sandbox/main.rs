@@ -335,7 +335,7 @@ fn containers_outlive_the_agent() {
         let spec = node.shell("while [ ! -e /tmp/end ]; do sleep 0.02; done; echo bye; exit 4");
         let before = node.start(&spec).await;
 
-        // As another process of the agent would do.
+        // A restarted agent finds the container.
         let next = SandboxRuntime::new(node.directory.path().join("containers"), [SUPERVISOR.into()]);
         let mut found = next.running().await.unwrap();
         let (found_spec, container) = found.pop().unwrap();

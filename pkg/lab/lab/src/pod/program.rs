@@ -37,6 +37,7 @@ impl Program {
             Some((program, args)) => (program.as_str(), args.to_vec()),
             None => ("/proc/self/exe", responder_args(spec)),
         };
+
         let mut command = Command::new(program);
         command
             .args(args)
@@ -55,7 +56,8 @@ impl Program {
         let (sender, code) = watch::channel(None);
         svcnet_runtime::task::spawn_blocking(move || {
             if let Ok(status) = child.wait() {
-                sender.send_replace(status.code().or(status.signal().map(|signal| 128 + signal)));
+                let signal_code = status.signal().map(|signal| 128 + signal);
+                sender.send_replace(status.code().or(signal_code));
             }
         });
 

@@ -78,10 +78,17 @@ impl Responder {
 
 async fn spawn_server(servers: &mut JoinSet<()>, port: &ContainerPort, names: Arc<Names>) -> io::Result<()> {
     match port.protocol {
-        Protocol::Tcp => servers.spawn(serve_tcp(listen_tcp(port.number).await?, names)),
-        Protocol::Udp => servers.spawn(serve_udp(bind_udp(port.number).await?, names)),
+        Protocol::Tcp => {
+            let listener = listen_tcp(port.number).await?;
+            servers.spawn(serve_tcp(listener, names));
+        }
+        Protocol::Udp => {
+            let socket = bind_udp(port.number).await?;
+            servers.spawn(serve_udp(socket, names));
+        }
         Protocol::Sctp => return Err(io::ErrorKind::Unsupported.into()),
-    };
+    }
+
     Ok(())
 }
 

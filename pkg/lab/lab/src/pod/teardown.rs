@@ -41,12 +41,9 @@ pub(super) async fn remove(
 /// server too.
 pub(super) async fn withdraw(client: &kube::Client, record: &CleanupRecord) {
     let Some(uid) = &record.uid else { return };
-    match timeout(
-        SERVER_TIMEOUT,
-        delete_pod(client, &record.namespace, &record.pod, uid),
-    )
-    .await
-    {
+
+    let deletion = delete_pod(client, &record.namespace, &record.pod, uid);
+    match timeout(SERVER_TIMEOUT, deletion).await {
         Ok(Ok(())) => drain(client, record).await,
         Ok(Err(error)) => tracing::warn!(%error, "cannot delete the Pod object"),
         Err(_) => tracing::warn!("the API server is not responding: the Pod object was not deleted"),
@@ -80,9 +77,13 @@ pub(super) async fn release(record: &CleanupRecord, run_dir: &Path) -> anyhow::R
 fn remove_resolv_conf(netns: &str) {
     let path = resolv_conf_of(netns);
     _ = std::fs::remove_file(&path);
-    if let Some(dir) = path.parent() {
-        // Removes /etc/netns too if this was its last entry.
-        _ = std::fs::remove_dir(dir).and_then(|()| dir.parent().map_or(Ok(()), std::fs::remove_dir));
+
+    // Remove /etc/netns too if this was its last entry.
+    if let Some(dir) = path.parent()
+        && std::fs::remove_dir(dir).is_ok()
+        && let Some(parent) = dir.parent()
+    {
+        _ = std::fs::remove_dir(parent);
     }
 }
 

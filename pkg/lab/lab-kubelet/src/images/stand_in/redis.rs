@@ -12,6 +12,7 @@ use super::event_loop::{Next, Peer, Protocol, Reply};
 
 /// Maximum number of words in a command.
 const WORDS_MAX: usize = 1 << 16;
+/// Maximum length of a word, in bytes.
 const WORD_MAX: usize = 1 << 20;
 
 #[derive(Debug, Default)]
@@ -222,13 +223,12 @@ impl Redis {
             "INCR" => self.add(command.word(0)?, 1)?,
             "DECR" => self.add(command.word(0)?, -1)?,
             "INCRBY" => self.add(command.word(0)?, command.integer(1)?)?,
-            "DECRBY" => self.add(
-                command.word(0)?,
-                command
-                    .integer(1)?
-                    .checked_neg()
-                    .ok_or(CommandError::NotAnInteger)?,
-            )?,
+            "DECRBY" => {
+                let key = command.word(0)?;
+                let decrement = command.integer(1)?;
+                let increment = decrement.checked_neg().ok_or(CommandError::NotAnInteger)?;
+                self.add(key, increment)?
+            }
             "LPUSH" => self.execute_list_command(ListOperation::PushFront, command)?,
             "RPUSH" => self.execute_list_command(ListOperation::PushBack, command)?,
             "LLEN" => self.execute_list_command(ListOperation::Length, command)?,

@@ -206,11 +206,11 @@ impl PodView {
     /// The termination grace period, in seconds.
     pub(crate) fn grace(&self) -> u64 {
         let configured = self.spec.termination_grace_period_seconds;
-        self.deletion.unwrap_or_else(|| {
-            configured.map_or(GRACE_DEFAULT, |configured| {
-                u64::try_from(configured).unwrap_or_default()
-            })
-        })
+        match (self.deletion, configured) {
+            (Some(grace), _) => grace,
+            (None, Some(seconds)) => u64::try_from(seconds).unwrap_or_default(),
+            (None, None) => GRACE_DEFAULT,
+        }
     }
 }
 

@@ -80,7 +80,12 @@ impl Reader {
         // Open the current file first, so that a concurrent rotation cannot hide a file. At worst, the same
         // file is opened twice.
         let current = open(&log).await?;
-        let mut files = VecDeque::from_iter(open(&rotated(&log)).await?);
+        let previous = open(&rotated(&log)).await?;
+
+        let mut files = VecDeque::new();
+        if let Some(previous) = previous {
+            files.push_back(previous);
+        }
         if let Some(current) = current
             && !is_same_file(files.back(), &current).await?
         {

@@ -214,8 +214,8 @@ fn versioned_kubectl(default: &Path, version: u8) -> Option<PathBuf> {
 /// one on the PATH, as `kubectl.1.NN`.
 fn kubectls() -> Vec<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut default_kubectl = std::env::split_paths(&path).map(|dir| dir.join("kubectl"));
-    let default_kubectl = default_kubectl
+    let default_kubectl = std::env::split_paths(&path)
+        .map(|dir| dir.join("kubectl"))
         .find(|file| file.is_file())
         .expect("kubectl on the PATH");
 
@@ -223,11 +223,13 @@ fn kubectls() -> Vec<PathBuf> {
         .into_iter()
         .filter_map(|version| versioned_kubectl(&default_kubectl, version))
         .collect();
-    versions.extend(
-        (31..99)
-            .rev()
-            .find_map(|version| versioned_kubectl(&default_kubectl, version)),
-    );
+
+    let newest = (31..99)
+        .rev()
+        .find_map(|version| versioned_kubectl(&default_kubectl, version));
+    if let Some(newest) = newest {
+        versions.push(newest);
+    }
 
     if versions.is_empty() {
         vec![default_kubectl]

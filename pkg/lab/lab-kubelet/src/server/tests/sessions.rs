@@ -223,6 +223,7 @@ impl Spdy {
     }
 
     async fn open(&mut self, headers: &[(&str, &str)]) -> u32 {
+        // The streams of a client have odd IDs.
         self.last_stream_id += if self.last_stream_id == 0 { 1 } else { 2 };
         let frame = open(self.last_stream_id, headers, &mut self.headers);
         self.client.write_all(&frame).await.unwrap();
@@ -256,7 +257,9 @@ impl Spdy {
             } = reader.next().await.unwrap()
             {
                 received.entry(stream).or_default().extend(bytes);
-                streams.retain(|open| !(is_last && *open == stream));
+                if is_last {
+                    streams.retain(|open| *open != stream);
+                }
             }
         }
         received
@@ -370,6 +373,6 @@ async fn attached_clients_learn_nothing_of_the_exit_code() {
     let streams = read_messages(&mut client).await;
     assert_eq!(streams[&STDOUT], b"main\n");
     assert_eq!(streams[&ERROR], b"{\"metadata\":{},\"status\":\"Success\"}");
-    // Only to name the trait's method.
+
     assert_eq!(FakePods::new().pods().len(), 1);
 }
