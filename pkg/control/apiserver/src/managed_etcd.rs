@@ -74,9 +74,9 @@ pub fn peer_token(data_dir: &Path) -> Option<String> {
     if !Authority::exists(&dir).ok()? {
         return None;
     }
-    Some(token_of(
-        &Authority::open(&dir, DEFAULT_CERTIFICATE_LIFETIME).ok()?,
-    ))
+
+    let authority = Authority::open(&dir, DEFAULT_CERTIFICATE_LIFETIME).ok()?;
+    Some(token_of(&authority))
 }
 
 fn token_of(authority: &Authority) -> String {
@@ -86,7 +86,8 @@ fn token_of(authority: &Authority) -> String {
 
 /// A snapshot of a stopped server's embedded store, including its durable Leases. Changes nothing.
 pub fn export_store(data_dir: &Path) -> anyhow::Result<Vec<u8>> {
-    Ok(svcnet_store::snapshot_stopped(&data_dir.join("store"), &specs_with_leases())?.concat())
+    let chunks = svcnet_store::snapshot_stopped(&data_dir.join("store"), &specs_with_leases())?;
+    Ok(chunks.concat())
 }
 
 /// A snapshot of an etcd, including its Leases. Changes nothing.
@@ -135,7 +136,9 @@ pub async fn import_datastore(
 }
 
 async fn open(datastore: &EtcdConfig, data_dir: &Path) -> anyhow::Result<Store> {
-    Ok(Store::open_etcd(datastore, &specs_with_leases(), existing_keyring(data_dir)?).await?)
+    let keyring = existing_keyring(data_dir)?;
+    let store = Store::open_etcd(datastore, &specs_with_leases(), keyring).await?;
+    Ok(store)
 }
 
 /// Snapshots omit volatile collections. A cluster that only moves keeps its Leases, so that the holders of

@@ -203,7 +203,9 @@ impl VirtualConnections {
     fn clients(&self, handles: &[ListenerHandle]) -> Option<BTreeSet<SocketAddr>> {
         let mut clients = BTreeSet::new();
         for handle in handles {
-            clients.extend(clients_of(SocketAddr::new(self.address, handle.port)).ok()?);
+            let local = SocketAddr::new(self.address, handle.port);
+            let connected = clients_of(local).ok()?;
+            clients.extend(connected);
         }
         Some(clients)
     }

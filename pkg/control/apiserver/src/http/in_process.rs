@@ -36,7 +36,8 @@ async fn send(router: Router, user: User, mut request: Request<Body>) -> Result<
 
     // A handler may block its task, and the caller's task has other work, such as renewing a Lease.
     let handler = AbortOnDropHandle::new(svcnet_runtime::task::spawn(router.oneshot(request)));
-    Ok(handler.await??.map(copy_chunks))
+    let response = handler.await??;
+    Ok(response.map(copy_chunks))
 }
 
 /// Copies each chunk of a body. The original holds a share of the memory budget, and a client keeps the last

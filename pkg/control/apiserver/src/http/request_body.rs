@@ -71,7 +71,8 @@ impl Upload {
         }
 
         let capacity = length.max(2 * self.reserved).min(BODY_MAX);
-        self.shares.push(allowance.upload(capacity - self.reserved)?);
+        let share = allowance.upload(capacity - self.reserved)?;
+        self.shares.push(share);
         self.reserved = capacity;
         self.bytes.reserve_exact(capacity - self.bytes.len());
         Ok(())

@@ -199,7 +199,8 @@ fn reserved_locally(registry: &Registry) -> Reserved {
 }
 
 fn reserved_by_servers(registry: &Registry) -> Option<Reserved> {
-    Reserved::read(reservations(registry)?.entries("data")).ok()
+    let map = reservations(registry)?;
+    Reserved::read(map.entries("data")).ok()
 }
 
 /// The ConfigMap with the reservations of all servers.

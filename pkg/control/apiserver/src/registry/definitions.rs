@@ -193,7 +193,8 @@ async fn delete(registry: &Registry, kind: &'static Kind, entry: Entry) -> Resul
     let job = registry.budget.job();
     job.run(pin!(async {
         job.prepare_write(0, Some(entry.clone())).await?;
-        delete_parsed(registry, kind, object::parse(&entry)?).await
+        let object = object::parse(&entry)?;
+        delete_parsed(registry, kind, object).await
     }))
     .await
 }

@@ -110,8 +110,10 @@ impl Installed {
 
     fn schema(&self, index: usize) -> &Result<Schema, String> {
         let name = &self.definition.versions[index].name;
-        self.serving.schemas[index]
-            .get_or_init(|| Schema::compile(&definition::schema_of(&self.entry.value, name)?))
+        self.serving.schemas[index].get_or_init(|| {
+            let source = definition::schema_of(&self.entry.value, name)?;
+            Schema::compile(&source)
+        })
     }
 
     /// Whether both revisions serve objects in the same way.

@@ -74,7 +74,8 @@ impl Interner {
         kind.selectable_fields = self.list(&version.selectable_fields);
         kind.deprecated = version.deprecation.as_ref().map(|warning| self.text(warning));
 
-        let kind = self.kinds.take(1, MaybeUninit::uninit)[0].write(kind);
+        let slots = self.kinds.take(1, MaybeUninit::uninit);
+        let kind = slots[0].write(kind);
         self.by_digest.insert(digest, kind);
         kind
     }

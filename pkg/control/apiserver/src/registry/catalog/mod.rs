@@ -172,13 +172,15 @@ impl Catalog {
 
     /// The guard of a write that is valid only while a definition is unchanged.
     pub(super) fn guard(&self, installed: &Installed) -> Option<(Key, u64)> {
-        let key = Key::new(self.collection?, "", &installed.definition.name);
+        let collection = self.collection?;
+        let key = Key::new(collection, "", &installed.definition.name);
         Some((key, installed.entry.revision))
     }
 
     /// Watches for later changes of any definition.
     pub(crate) fn changes(&self) -> Option<Watcher> {
-        self.store.watch(self.collection?, self.store.revision()).ok()
+        let collection = self.collection?;
+        self.store.watch(collection, self.store.revision()).ok()
     }
 
     fn current(&self) -> MutexGuard<'_, State> {

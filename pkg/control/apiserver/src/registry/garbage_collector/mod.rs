@@ -190,7 +190,8 @@ impl Collector {
                 let collection = source.collection(registry);
                 let objects = entries.iter().filter_map(|(path, entry)| {
                     let kind = source.kind(registry, path)?;
-                    Some((Resource::Stored(kind), Meta::parse(&entry.value)?))
+                    let meta = Meta::parse(&entry.value)?;
+                    Some((Resource::Stored(kind), meta))
                 });
                 self.index.replace(
                     |resource| match resource {

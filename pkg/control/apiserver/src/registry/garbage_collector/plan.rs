@@ -138,7 +138,10 @@ fn is_blocked(registry: &Registry, index: &Index, uid: &str) -> bool {
 
 fn read(registry: &Registry, id: &Id) -> Option<Meta> {
     match &id.resource {
-        Resource::Stored(kind) => Meta::parse(&registry.get(kind, &id.key.namespace, &id.key.name)?.value),
+        Resource::Stored(kind) => {
+            let entry = registry.get(kind, &id.key.namespace, &id.key.name)?;
+            Meta::parse(&entry.value)
+        }
         Resource::Aggregated(kind) => registry.aggregated.get(kind, &id.key),
     }
 }

@@ -196,13 +196,16 @@ impl Interceptors {
         let mut mutating = PoliciesAndBindings::default();
         for resource in Resource::ALL {
             let plural = resource.plural();
-            let entries = self.list(resource).unwrap_or_else(|why| {
-                let message = format!("cannot list {plural}: {why}");
-                configuration.unreadable.push(LoadFailure { resource, message });
-                // No change may follow, so the next lookup tries again.
-                state.watchers = None;
-                Vec::new()
-            });
+            let entries = match self.list(resource) {
+                Ok(entries) => entries,
+                Err(why) => {
+                    let message = format!("cannot list {plural}: {why}");
+                    configuration.unreadable.push(LoadFailure { resource, message });
+                    // No change may follow, so the next lookup tries again.
+                    state.watchers = None;
+                    continue;
+                }
+            };
 
             let collected = match resource {
                 Resource::MutatingPolicies | Resource::MutatingBindings => &mut mutating,

@@ -119,7 +119,8 @@ impl<'a> Context<'a> {
         let mut objects = [old, new].map(|object| object.map(Cow::Borrowed));
         for object in objects.iter_mut().flatten() {
             if self.needs_conversion(object, version) {
-                *object = Cow::Owned(self.registry.convert(Value::clone(object), version).await?);
+                let converted = self.registry.convert(Value::clone(object), version).await?;
+                *object = Cow::Owned(converted);
             }
         }
 
