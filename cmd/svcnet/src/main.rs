@@ -142,16 +142,16 @@ fn is_agent() -> bool {
 /// often repeat their wrapper's message.
 fn format_error_chain(error: &anyhow::Error) -> String {
     let mut text = String::new();
-    for cause in error
-        .chain()
-        .map(|cause| svcnet_runtime::short(cause.to_string()))
-    {
-        if !text.contains(&cause) {
-            if !text.is_empty() {
-                text += ": ";
-            }
-            text += &cause;
+    for cause in error.chain() {
+        let cause = svcnet_runtime::short(cause.to_string());
+        if text.contains(&cause) {
+            continue;
         }
+
+        if !text.is_empty() {
+            text += ": ";
+        }
+        text += &cause;
     }
     text
 }

@@ -114,7 +114,8 @@ pub(crate) fn run(
     runtime.shutdown_timeout(BLOCKING_TIMEOUT);
     let finished = restart.finish();
 
-    if result? {
+    let must_restart = result?;
+    if must_restart {
         return Err(reexec());
     }
     finished
@@ -257,7 +258,8 @@ impl Process {
                 }
                 bound => {
                     let routes = self.routes.for_root().merge(self.findings.router(address));
-                    break bound?.with_routes(routes.merge(svcnet_proxy::mode_router(self.health.clone())));
+                    let proxy_mode = svcnet_proxy::mode_router(self.health.clone());
+                    break bound?.with_routes(routes.merge(proxy_mode));
                 }
             }
         };

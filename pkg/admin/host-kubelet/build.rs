@@ -27,7 +27,9 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let mut compiler = cc::Build::new().try_get_compiler()?.to_command();
     compiler.args(FLAGS);
-    if FREESTANDING.contains(&env::var("CARGO_CFG_TARGET_ARCH")?.as_str()) {
+
+    let architecture = env::var("CARGO_CFG_TARGET_ARCH")?;
+    if FREESTANDING.contains(&architecture.as_str()) {
         // Without the last two flags, the linker pads the file to several pages.
         compiler.args([
             "-ffreestanding",
@@ -37,7 +39,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         ]);
     }
 
-    let program = Path::new(&env::var("OUT_DIR")?).join("pause");
+    let out_dir = env::var("OUT_DIR")?;
+    let program = Path::new(&out_dir).join("pause");
     let status = compiler.arg(SOURCE).arg("-o").arg(program).status()?;
     if !status.success() {
         return Err(format!("{compiler:?}: {status}").into());

@@ -42,7 +42,10 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
             block_on(write_bundle(file, architecture, mirror))?;
             writeln!(io::stdout(), "wrote {}", file.display())?;
         }
-        None => writeln!(io::stdout(), "{}", release_urls(architecture, mirror)?.join("\n"))?,
+        None => {
+            let urls = release_urls(architecture, mirror)?;
+            writeln!(io::stdout(), "{}", urls.join("\n"))?;
+        }
     }
     Ok(())
 }

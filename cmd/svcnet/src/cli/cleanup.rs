@@ -119,7 +119,8 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<ExitC
         return Ok(ExitCode::SUCCESS);
     }
 
-    for warning in block_on(async { Ok(etcd::abandoned_members(&scope).await) })? {
+    let warnings = block_on(async { Ok(etcd::abandoned_members(&scope).await) })?;
+    for warning in warnings {
         _ = writeln!(terminal::stderr(), "svcnet: warning: {warning}");
     }
 

@@ -107,6 +107,7 @@ fn parse(args: &Args, requirement: FileRequirement) -> anyhow::Result<Settings> 
     argv.extend_from_slice(&args.flags);
     let sources = SettingSources::read(&argv, &command, requirement)?;
     let matches = sources.parse(command.clone(), &argv)?;
+
     let parsed = Cli::from_arg_matches(&matches)?;
     let (role, matches) = matches.subcommand().context("the role is missing")?;
     let role = command.find_subcommand(role).context("the role is missing")?;

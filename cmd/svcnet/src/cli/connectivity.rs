@@ -90,7 +90,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
 
     let report = block_on(async {
         let (agents, _) = args.inspect.agents().await?;
-        svcnet_connectivity::run(&agents, &options, &print_progress, shutdown_signal()?).await
+        let shutdown = shutdown_signal()?;
+        svcnet_connectivity::run(&agents, &options, &print_progress, shutdown).await
     })?;
 
     _ = match args.output {

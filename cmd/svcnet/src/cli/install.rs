@@ -207,9 +207,7 @@ fn parse_in_any_order(words: Vec<OsString>) -> Result<InstallArgs, clap::Error> 
     while let Some(word) = words.next() {
         let text = word.to_string_lossy();
         let name = text.strip_prefix("--").and_then(|flag| flag.split('=').next());
-        let flag = command
-            .get_arguments()
-            .find(|arg| name.is_some() && arg.get_long() == name);
+        let flag = name.and_then(|name| command.get_arguments().find(|arg| arg.get_long() == Some(name)));
         if flag.is_none() && name != Some("help") {
             role_args.push(word);
             continue;
@@ -224,7 +222,8 @@ fn parse_in_any_order(words: Vec<OsString>) -> Result<InstallArgs, clap::Error> 
     }
 
     argv.extend(role_args);
-    InstallArgs::from_arg_matches(&command.try_get_matches_from(argv)?)
+    let matches = command.try_get_matches_from(argv)?;
+    InstallArgs::from_arg_matches(&matches)
 }
 
 /// Rejects flags that resemble the installer's own. The role would reject them too, but could not suggest the

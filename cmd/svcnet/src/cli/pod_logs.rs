@@ -21,6 +21,7 @@ pub(super) fn serve_ingress(process: &Process, ctx: &Context, recent: RecentLine
             "pod {} is not the ingress of its node",
             request.pod
         );
+
         let options = logs::options(&request.options)?;
         ensure!(
             !options.previous,
@@ -39,6 +40,8 @@ pub(super) fn serve_ingress(process: &Process, ctx: &Context, recent: RecentLine
 pub(super) fn serve_processes(process: &Process, ctx: &Context) {
     let run_dir = ctx.run_dir.clone();
     process.routes.add_stream(PROCESS, move |request: LogRequest| {
-        PodLogs::new(&run_dir, &request.uid)?.read(logs::options(&request.options)?)
+        let pod_logs = PodLogs::new(&run_dir, &request.uid)?;
+        let options = logs::options(&request.options)?;
+        pod_logs.read(options)
     });
 }

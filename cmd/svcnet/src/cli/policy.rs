@@ -64,10 +64,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let (mut objects, routes) = block_on(async {
         let client = connect::client(&kubeconfig).await?;
         let objects = run_requests(&kubeconfig, policy_objects(&client)).await?;
-        Ok((
-            objects,
-            run_requests(&kubeconfig, RouteAudit::read(&client)).await,
-        ))
+        let routes = run_requests(&kubeconfig, RouteAudit::read(&client)).await;
+        Ok((objects, routes))
     })?;
 
     for policy in &objects.invalid {
@@ -116,7 +114,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let pairs = audit::pairs(&before, &after, &objects.ports);
     print_findings(&format!("{verdict} between pods"), &pairs);
 
-    let cut_connections = audit::flows(&after, tracked_connections()?);
+    let connections = tracked_connections()?;
+    let cut_connections = audit::flows(&after, connections);
     print_findings(
         "open connections of this host that would be cut",
         &cut_connections,

@@ -62,10 +62,8 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
             if admin::release(&data_dir, &args.run_dir, *port)? {
                 println!("released port {port}");
             } else {
-                println!(
-                    "{}",
-                    not_reserved_message(*port, &admin::list(&data_dir, &args.run_dir)?)
-                );
+                let rows = admin::list(&data_dir, &args.run_dir)?;
+                println!("{}", not_reserved_message(*port, &rows));
             }
         }
         return Ok(());

@@ -156,20 +156,11 @@ pub(crate) fn run(args: &ProxyArgs, sources: &SettingSources) -> anyhow::Result<
             let node_ports = LoadBalancerPorts::new(ctx, false).without_load_balancers();
             process.spawn("node-ports", node_ports.with_arbiter(arbiter.clone()).run());
 
-            let proxy = start(
-                process,
-                ctx,
-                args.proxy.config(&args.cluster, Vec::new()),
-                None,
-                arbiter.clone(),
-            );
-            agent_routes::serve(
-                process,
-                ctx,
-                args.cluster.cluster_cidr.iter().collect(),
-                Some(proxy),
-                arbiter,
-            );
+            let proxy_config = args.proxy.config(&args.cluster, Vec::new());
+            let proxy = start(process, ctx, proxy_config, None, arbiter.clone());
+
+            let cluster_cidrs = args.cluster.cluster_cidr.iter().collect();
+            agent_routes::serve(process, ctx, cluster_cidrs, Some(proxy), arbiter);
             process.spawn(
                 "roles",
                 RolesAnnotation::new(ctx, &["proxy"]).keep_existing().run(),

@@ -117,6 +117,7 @@ impl ProxyTarget {
         let Ok((agents, kubeconfig)) = self.inspect.agents().await else {
             return Ok(None);
         };
+
         let nodes = Api::<Node>::all(agents.client().clone());
         let Ok(nodes) = run_requests(&kubeconfig, nodes.list_leniently(&ListParams::default())).await else {
             return Ok(None);

@@ -31,7 +31,8 @@ pub(super) fn attach_to_server(
 ) -> anyhow::Result<ApiServer> {
     let mut publisher = publisher(data_dir, Some(agent));
     if svcnet_etcd::Directory::new(data_dir).is_member() {
-        publisher = publisher.with_etcd(managed_etcd(data_dir, sources)?);
+        let etcd = managed_etcd(data_dir, sources)?;
+        publisher = publisher.with_etcd(etcd);
     }
     Ok(serve(server, publisher))
 }

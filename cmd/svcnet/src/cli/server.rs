@@ -174,6 +174,7 @@ async fn start(
         allocator,
         etcd,
     } = apiserver::start(process, options).await?;
+
     let mut disabled = args.agent.disabled();
     if args.features.disable_autoscaler {
         disabled.push("autoscaler");
@@ -186,6 +187,7 @@ async fn start(
     let agent_config = server.agent_kubeconfig().to_path_buf();
     let admin_config = server.admin_kubeconfig().to_path_buf();
     let snapshots = Box::new(server.snapshots());
+
     let address_choice = match args.node.node_ip {
         Some(_) => None,
         None => Some(underlay.clone()),

@@ -45,9 +45,11 @@ impl SingleRole {
             self.restart.config(dirs),
             async |process| {
                 process.serve_ops(self.ops.address(default_ops_port)).await?;
+
                 let kubeconfig = self.kubeconfig();
                 let cache = self.restart.cache_of_role(dirs, role);
                 let ctx = process.context(&kubeconfig, &name, dirs, Some(cache)).await?;
+
                 start_role(process, &ctx)?;
                 ctx.informers.start();
                 Ok(())

@@ -48,7 +48,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     // A closed standard output does not change the exit status.
     let mut out = terminal::stdout();
     let host = HostStatus::read(args.inspect.metrics_bind_address);
-    // Only a lost quorum precedes the host, which does not wait for the other nodes' agents.
+
+    // The host's status is printed without waiting for the other nodes' agents. Only the headline about a
+    // lost quorum precedes it.
     let prints_host_first = args.output == Output::Text && args.node.is_none() && host.has_answered();
     let cluster = ClusterStatus::read_with_headline(
         &host,

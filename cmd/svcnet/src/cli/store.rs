@@ -156,7 +156,8 @@ async fn snapshot(args: &SnapshotArgs) -> anyhow::Result<()> {
 
     // Rename the file when it is complete, so that a partial snapshot never has the final name.
     let temp_path = svcnet_files::temporary_path(&args.file);
-    let written = download_snapshot(&mut body, &temp_path).await.and_then(|bytes| {
+    let downloaded = download_snapshot(&mut body, &temp_path).await;
+    let written = downloaded.and_then(|bytes| {
         svcnet_files::rename(&temp_path, &args.file)?;
         Ok(bytes)
     });
@@ -204,8 +205,9 @@ async fn download_snapshot(body: &mut Body, path: &Path) -> anyhow::Result<u64> 
     drop(file);
 
     // A broken connection looks like the end of the response; only the checksum reveals it.
+    let contents = fs::read(path)?;
     ensure!(
-        svcnet_apiserver::is_snapshot(&fs::read(path)?),
+        svcnet_apiserver::is_snapshot(&contents),
         "the connection to the server was interrupted"
     );
     Ok(bytes)

@@ -254,11 +254,12 @@ async fn show_server_token(args: CreateArgs) -> anyhow::Result<()> {
     let token = server.server_token().await?;
 
     // The other servers learn of a rotation only when they start.
+    let is_outdated = Server::with_token(offer.url(), &token)
+        .await?
+        .rejects_token()
+        .await;
     ensure!(
-        !Server::with_token(offer.url(), &token)
-            .await?
-            .rejects_token()
-            .await,
+        !is_outdated,
         "the server at {} has an outdated token: restart svcnet there, which then obtains the current one",
         offer.url()
     );

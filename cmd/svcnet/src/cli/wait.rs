@@ -81,15 +81,18 @@ fn not_ready_reasons(args: &Args) -> Vec<String> {
         Ok(status) if status.is_empty() => vec!["starting".to_string()],
         Ok(status) => {
             let mut reasons = unready_components(&status);
-            if (args.with_kubelet || args.with_pod)
-                && !reported(&status, component::NODE).is_some_and(|node: Facts| node.has_ready_kubelet)
-            {
+            let needs_kubelet = args.with_kubelet || args.with_pod;
+            if needs_kubelet && !has_ready_kubelet(&status) {
                 reasons.push("the kubelet has not reported this node as ready".to_string());
             }
             reasons
         }
         Err(error) => vec![format!("no answer from {address}: {error}")],
     }
+}
+
+fn has_ready_kubelet(status: &Status) -> bool {
+    reported::<Facts>(status, component::NODE).is_some_and(|node| node.has_ready_kubelet)
 }
 
 fn unready_components(status: &Status) -> Vec<String> {

@@ -378,10 +378,9 @@ fn join_booleans(command: &Command, args: &[OsString]) -> Vec<OsString> {
 
     let mut joined: Vec<OsString> = Vec::new();
     for arg in args {
+        let is_boolean_value = arg == "true" || arg == "false";
         match joined.last_mut() {
-            Some(last)
-                if (arg == "true" || arg == "false") && booleans.iter().any(|flag| *last == **flag) =>
-            {
+            Some(last) if is_boolean_value && booleans.iter().any(|flag| *last == **flag) => {
                 last.push("=");
                 last.push(arg);
             }

@@ -54,7 +54,8 @@ impl Host {
         }
         for path in self.referenced_files()? {
             if path.is_file() {
-                items.add(&absolute(&path)?, Class::Referenced)?;
+                let path = absolute(&path)?;
+                items.add(&path, Class::Referenced)?;
             } else {
                 warnings.push(format!(
                     "the settings name {}, which is not a file",

@@ -96,10 +96,13 @@ fn pack(
     contents: &Contents,
     snapshot: &[u8],
 ) -> anyhow::Result<(u64, Vec<String>)> {
-    let mut writer = Writer::new(output.try_clone()?, path.parent().unwrap_or(path))?;
-    writer.frame(Tag::Contents, &[&serde_json::to_vec(contents)?])?;
+    let file = output.try_clone()?;
+    let mut writer = Writer::new(file, path.parent().unwrap_or(path))?;
+    let payload = serde_json::to_vec(contents)?;
+    writer.frame(Tag::Contents, &[&payload])?;
 
-    let mut packer = Packer::new(writer, &output.metadata()?);
+    let metadata = output.metadata()?;
+    let mut packer = Packer::new(writer, &metadata);
     for item in &contents.items {
         match item.class {
             Class::Identity | Class::Settings | Class::Referenced => {

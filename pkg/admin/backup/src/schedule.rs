@@ -87,8 +87,10 @@ impl ScheduledSnapshots {
         source: Source,
         context: &Context,
     ) -> Option<Self> {
+        let schedule = schedule.0.clone()?;
+
         let job = Job {
-            schedule: schedule.0.clone()?,
+            schedule,
             zone: TimeZone::try_system().unwrap_or(TimeZone::UTC),
             directory,
             prefix: format!("scheduled-{}-", context.node_name),

@@ -60,7 +60,8 @@ struct RegistryTls {
 
 impl Settings {
     pub(crate) fn read(path: &Path) -> anyhow::Result<Self> {
-        Ok(serde_json::from_value(read_yaml(path)?).unwrap_or_default())
+        let document = read_yaml(path)?;
+        Ok(serde_json::from_value(document).unwrap_or_default())
     }
 
     /// The files that svcnet reads because a setting names them.
@@ -108,7 +109,8 @@ impl Setting {
 
 /// The certificates and keys that a registries file names.
 pub(crate) fn registry_files(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
-    let registries: Registries = serde_json::from_value(read_yaml(path)?).unwrap_or_default();
+    let document = read_yaml(path)?;
+    let registries: Registries = serde_json::from_value(document).unwrap_or_default();
 
     let mut files = Vec::new();
     for config in registries.configs.into_values() {

@@ -39,9 +39,11 @@ async fn query(host: &Host) -> anyhow::Result<Vec<u8>> {
     require_same_cluster(host)?;
     let client = connect::client(&host.kubeconfig).await?;
     let request = http::Request::get(PATH).body(Body::empty())?;
+
     let exchange = async {
         let (head, body) = client.send(request).await?.into_parts();
-        anyhow::Ok((head.status, body.collect_bytes().await?))
+        let bytes = body.collect_bytes().await?;
+        anyhow::Ok((head.status, bytes))
     };
     let (status, bytes) = tokio::time::timeout(TIMEOUT, exchange)
         .await

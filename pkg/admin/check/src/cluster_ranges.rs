@@ -134,7 +134,8 @@ pub fn refused_ranges(ranges: &Ranges, start: NodeStart<'_>) -> Vec<(&'static st
         let remedy = if index == last { remedy.as_str() } else { "" };
         let text = format!("{conflict}, which would become unreachable{remedy}");
         let flag = conflict.kind.flag();
-        if tolerated && !(start.has_overlay && conflict.breaks_a_running_node()) {
+        let is_fatal = start.has_overlay && conflict.breaks_a_running_node();
+        if tolerated && !is_fatal {
             tracing::warn!("--{flag}: {text}");
         } else {
             refused.push((flag, text));

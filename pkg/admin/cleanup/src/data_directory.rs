@@ -121,7 +121,7 @@ fn removals_excluding_mounts(dir: &Path, mount_points: &[PathBuf]) -> anyhow::Re
 
     // Snapshots are first, because the node's name is in a file that is deleted too.
     let mut snapshots = Vec::new();
-    // So are etcd's data and keys: after an interruption, only the files beside them show whose they are.
+    // etcd's data and keys are next: after an interruption, only the files beside them show whose they are.
     let mut etcd_folders = Vec::new();
     let mut entries = Vec::new();
     for name in &names {

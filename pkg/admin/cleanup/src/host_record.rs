@@ -105,7 +105,8 @@ impl HostRecord {
             record: merged,
             was_unshared: is_unshared,
         };
-        svcnet_files::replace(&dir.join(FILE), &serde_json::to_vec(&stored)?, READABLE)
+        let content = serde_json::to_vec(&stored)?;
+        svcnet_files::replace(&dir.join(FILE), &content, READABLE)
     }
 }
 

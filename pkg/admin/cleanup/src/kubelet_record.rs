@@ -99,8 +99,8 @@ fn write_record(data_dir: &Path) -> anyhow::Result<()> {
     };
 
     let path = Path::new(ROOT_DIR).join(FILE);
-    svcnet_files::replace(&path, &serde_json::to_vec(&record)?, PRIVATE)
-        .with_context(|| format!("write {}", path.display()))
+    let content = serde_json::to_vec(&record)?;
+    svcnet_files::replace(&path, &content, PRIVATE).with_context(|| format!("write {}", path.display()))
 }
 
 fn absent_tables() -> BTreeSet<String> {

@@ -18,7 +18,8 @@ fn is_bound_to_itself(mount: &Mount, parent: &Mount) -> bool {
 /// mount, the kubelet binds it to itself. Any other mount of the directory is the administrator's.
 pub(crate) fn kubelet_mounts(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let resolved = dir.canonicalize().unwrap_or_else(|_| dir.into());
-    Ok(filter_kubelet_mounts(&mountinfo::read()?, &resolved))
+    let mounts = mountinfo::read()?;
+    Ok(filter_kubelet_mounts(&mounts, &resolved))
 }
 
 fn filter_kubelet_mounts(mounts: &[Mount], dir: &Path) -> Vec<PathBuf> {

@@ -213,7 +213,8 @@ pub fn plan(scope: &CleanupScope) -> anyhow::Result<Plan> {
 
     // Restore parameters before deleting tables: one of them exposes traffic that only a rule blocks.
     let records: Vec<Sysctls> = record.run_dirs.iter().flat_map(|dir| Sysctls::all(dir)).collect();
-    let bridges = other_bridges(&mut Rtnl::open()?)?;
+    let mut rtnl = Rtnl::open()?;
+    let bridges = other_bridges(&mut rtnl)?;
     operations.extend(
         records
             .iter()
@@ -233,7 +234,6 @@ pub fn plan(scope: &CleanupScope) -> anyhow::Result<Plan> {
     operations.extend(rules.into_iter().map(Operation::Kubelet));
     operations.extend(existing_tables()?.into_iter().map(Operation::Table));
 
-    let mut rtnl = Rtnl::open()?;
     let filtered_links = svcnet_fast_path::links_with_filters(&mut rtnl)?
         .into_iter()
         .map(|link| link.name)
@@ -363,6 +363,7 @@ fn file_removals(scope: &CleanupScope, records: &[Sysctls]) -> Vec<Operation> {
         .map(|dir| svcnet_handover::directory(dir))
         .filter(|dir| dir.exists())
         .collect();
+
     let mut in_run_dirs: Vec<PathBuf> = records.iter().map(|record| record.path().to_path_buf()).collect();
     in_run_dirs.extend_from_slice(&files);
     in_run_dirs.extend_from_slice(&handovers);

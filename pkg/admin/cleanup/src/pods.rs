@@ -90,13 +90,15 @@ pub(crate) async fn remove(runtime: &Runtime, pods: &[Pod], plugin: &Plugin) -> 
             return Ok(());
         }
 
-        stalled_attempts = if listed.len() < remaining.len() {
-            0
+        if listed.len() < remaining.len() {
+            stalled_attempts = 0;
         } else {
-            stalled_attempts + 1
-        };
+            stalled_attempts += 1;
+        }
         if stalled_attempts == STALLED_ATTEMPTS_MAX {
-            return installed.and(Err(error));
+            // A failed installation of the plugin is the more likely cause.
+            installed?;
+            return Err(error);
         }
 
         // After a power failure, damaged cache files keep the runtime from calling the plugin. If they cannot

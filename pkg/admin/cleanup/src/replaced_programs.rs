@@ -176,13 +176,11 @@ fn tables(program: Program) -> Result<Vec<Operation>, nft::Error> {
         for table in tables.into_iter().map(|observed| observed.table) {
             if program.owns_table(&table.name) {
                 found.push(Operation::Table(table));
-            } else if SHARED_TABLES.contains(&&*table.name)
-                && socket
-                    .chains(&table)?
-                    .iter()
-                    .any(|chain| program.owns_chain(&chain.name))
-            {
-                found.push(Operation::Chains(program, table));
+            } else if SHARED_TABLES.contains(&&*table.name) {
+                let chains = socket.chains(&table)?;
+                if chains.iter().any(|chain| program.owns_chain(&chain.name)) {
+                    found.push(Operation::Chains(program, table));
+                }
             }
         }
     }

@@ -23,7 +23,9 @@ pub fn announce() -> io::Result<()> {
     // A process in another pid namespace may have the same id.
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
     let name = format!("{PREFIX}{}/{now}", std::process::id());
-    let listener = UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?)?;
+    let address = SocketAddr::from_abstract_name(name)?;
+
+    let listener = UnixListener::bind_addr(&address)?;
     listener.set_nonblocking(true)?;
     let listener = tokio::net::UnixListener::from_std(listener)?;
 

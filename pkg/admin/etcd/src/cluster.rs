@@ -72,10 +72,8 @@ impl Cluster {
         view: &View,
         except: Option<u64>,
     ) -> anyhow::Result<Arc<EtcdAdmin>> {
-        self.admin(
-            record,
-            view.healthy_voter(except).context("no member is healthy")?,
-        )
+        let voter = view.healthy_voter(except).context("no member is healthy")?;
+        self.admin(record, voter)
     }
 
     /// Finds the members, starting from the recorded ones, and queries each. It takes a few seconds at most.
@@ -112,7 +110,8 @@ impl Cluster {
 
         let responding = known.voters().find(|member| member.status().is_some())?;
         let admin = self.admin(record, &responding.peer).ok()?;
-        Some((admin.known_members().await.ok()?, false))
+        let members = admin.known_members().await.ok()?;
+        Some((members, false))
     }
 
     fn follow(&self, record: &Record, peers: &[Peer]) {
@@ -187,7 +186,8 @@ impl Cluster {
 
     async fn fsyncs_of(&self, record: &Record, member: &Observed) -> Option<(u64, Histogram)> {
         member.status()?;
-        let metrics = self.get(record.endpoint(&member.peer)?, "/metrics").await.ok()?;
+        let endpoint = record.endpoint(&member.peer)?;
+        let metrics = self.get(endpoint, "/metrics").await.ok()?;
         Some((member.peer.id, Histogram::parse(&metrics)))
     }
 

@@ -258,7 +258,8 @@ impl Directory {
 
     fn write(&self, record: &Record) -> anyhow::Result<()> {
         let path = self.state_file();
-        svcnet_files::replace(&path, &serde_json::to_vec(record)?, PRIVATE)
+        let content = serde_json::to_vec(record)?;
+        svcnet_files::replace(&path, &content, PRIVATE)
             .with_context(|| format!("cannot write {}", path.display()))
     }
 

@@ -99,7 +99,9 @@ impl Samples {
 
     pub(crate) fn p99_millis(&self, id: u64) -> Option<u64> {
         let samples = self.by_member.get(&id)?;
-        samples.back()?.since(samples.front()?).p99_millis()
+        let oldest = samples.front()?;
+        let newest = samples.back()?;
+        newest.since(oldest).p99_millis()
     }
 }
 

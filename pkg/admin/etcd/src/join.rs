@@ -55,7 +55,9 @@ pub(crate) async fn join(
         .unwrap_or_default();
     let mut urls = rejoin_at.clone();
     urls.extend(servers::split(&config.servers).map(str::to_string));
-    let (server, invitation) = request_invitation(&urls, &tokens(config)?, progress).await?;
+
+    let tokens = tokens(config)?;
+    let (server, invitation) = request_invitation(&urls, &tokens, progress).await?;
 
     let differences = plan::differing_settings(&config.settings, &invitation.settings);
     ensure!(

@@ -22,14 +22,15 @@ pub(crate) async fn run(cluster: &Cluster, record: &Record, view: &View, task: T
 
     // The previous holder may have promoted the learner, or left a member that has not recovered yet.
     let view = cluster.observe(record).await;
-    let mut result = Ok(());
-    if next_task(record, &view) == Some(task) {
-        result = match lock.is_held().await {
+    let result = if next_task(record, &view) == Some(task) {
+        match lock.is_held().await {
             Ok(true) => apply(cluster, record, &view, task).await,
             Ok(false) => Ok(()),
             Err(error) => Err(error),
-        };
-    }
+        }
+    } else {
+        Ok(())
+    };
 
     lock.release().await;
     result

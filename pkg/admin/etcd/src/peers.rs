@@ -89,7 +89,8 @@ impl Server {
             *byte = u8::from_str_radix(&hash[2 * index..2 * index + 2], 16)?;
         }
 
-        let client = connect::pinned_client(&[parse_server(url)?], ca_sha256, token.trim())?;
+        let url = parse_server(url)?;
+        let client = connect::pinned_client(&[url], ca_sha256, token.trim())?;
         Ok(Self { client })
     }
 

@@ -164,11 +164,14 @@ pub(crate) fn last_message(directory: &Directory) -> Option<String> {
     let file = File::open(directory.log()).ok()?;
     let length = file.metadata().ok()?.len();
     let offset = length.saturating_sub(LOG_TAIL_BYTES);
-    let mut tail = vec![0; usize::try_from(length - offset).ok()?];
+    let tail_length = usize::try_from(length - offset).ok()?;
+
+    let mut tail = vec![0; tail_length];
     file.read_exact_at(&mut tail, offset).ok()?;
 
     let text = String::from_utf8_lossy(&tail);
-    let line: LogLine = serde_json::from_str(text.lines().next_back()?).ok()?;
+    let last_line = text.lines().next_back()?;
+    let line: LogLine = serde_json::from_str(last_line).ok()?;
     Some(match line.error {
         Some(error) => format!("{}: {error}", line.msg),
         None => line.msg,

@@ -122,8 +122,9 @@ impl Record {
 
     /// The URL of the API on a member's host.
     pub(crate) fn api_url(&self, peer: &Peer) -> Option<String> {
-        let address = SocketAddr::new(peer.address()?, peer.api_port.unwrap_or(self.api_port));
-        Some(url(address))
+        let ip = peer.address()?;
+        let port = peer.api_port.unwrap_or(self.api_port);
+        Some(url(SocketAddr::new(ip, port)))
     }
 }
 

@@ -92,10 +92,8 @@ async fn begin_leaving(data_dir: &Path) -> anyhow::Result<Option<(Removal, u64)>
 
     // The cluster may have been reset while this server was stopped.
     let token = fs::read_to_string(data_dir.join("token")).ok();
-    if exclusion::detect(&removal.record, &removal.view, token.as_deref())
-        .await
-        .is_some()
-    {
+    let detected = exclusion::detect(&removal.record, &removal.view, token.as_deref()).await;
+    if detected.is_some() {
         return Ok(None);
     }
     Err(refusal).context("cannot remove this server from etcd")

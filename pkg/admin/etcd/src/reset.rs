@@ -130,7 +130,8 @@ async fn stage(
     founding::stage_snapshot(directory, &snapshot)?;
     drop(snapshot);
 
-    founding::stage(directory, program, data, record, Loopback::with_free_ports()?).await
+    let loopback = Loopback::with_free_ports()?;
+    founding::stage(directory, program, data, record, loopback).await
 }
 
 /// Reads a copy of the data, because forcing a new cluster changes it irreversibly. The result is not used as
@@ -146,13 +147,8 @@ async fn export_own_data(
         .and_then(|()| copy_tree(&directory.data(), &copy.data()))
         .with_context(|| format!("cannot copy it to {}", copy.root().display()))?;
 
-    let mut etcd = PrivateEtcd::spawn(
-        program,
-        &copy,
-        record,
-        Loopback::with_free_ports()?,
-        Bootstrap::Forced,
-    )?;
+    let loopback = Loopback::with_free_ports()?;
+    let mut etcd = PrivateEtcd::spawn(program, &copy, record, loopback, Bootstrap::Forced)?;
     etcd.wait_until_leader().await?;
     let snapshot = data.export(&etcd.config).await?;
 

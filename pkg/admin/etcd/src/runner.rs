@@ -154,12 +154,8 @@ impl Runner {
             && !self.directory.is_running()
             && let Some((record, lock)) = lock_if_needed(&self.directory)?
         {
-            self.child = Some(process::spawn(
-                program,
-                &self.directory,
-                &Launch::of(&record),
-                lock,
-            )?);
+            let child = process::spawn(program, &self.directory, &Launch::of(&record), lock)?;
+            self.child = Some(child);
             self.started_at = Instant::now();
         }
         Ok(())

@@ -40,7 +40,8 @@ pub async fn start(config: &Config, progress: &Component) -> anyhow::Result<Opti
 
     let mut runner = None;
     loop {
-        match plan::decide(&observe(&directory)?, config.mode)? {
+        let files = observe(&directory)?;
+        match plan::decide(&files, config.mode)? {
             Start::Serve => break,
             Start::Unmanaged => {
                 founding::abandon(&directory)?;
@@ -52,15 +53,15 @@ pub async fn start(config: &Config, progress: &Component) -> anyhow::Result<Opti
             }
             Start::Join => {
                 founding::abandon(&directory)?;
-                let runner = runner.insert(Runner::new(&directory, config.etcd_path.as_deref())?);
-                join::join(config, &directory, runner, progress)
+                let new_runner = Runner::new(&directory, config.etcd_path.as_deref())?;
+                join::join(config, &directory, runner.insert(new_runner), progress)
                     .await
                     .context("cannot join the cluster as a server")?;
             }
             Start::ResumeJoin => {
                 let record = apply_settings(config, &directory)?;
-                let runner = runner.insert(Runner::new(&directory, config.etcd_path.as_deref())?);
-                join::resume(config, &directory, runner, progress, record).await?;
+                let new_runner = Runner::new(&directory, config.etcd_path.as_deref())?;
+                join::resume(config, &directory, runner.insert(new_runner), progress, record).await?;
             }
         }
     }
@@ -146,7 +147,8 @@ async fn stage(config: &Config, directory: &Directory, source: Source) -> anyhow
         Source::Nothing => directory.save(&record)?,
         Source::EmbeddedStore => {
             directory.save(&record)?;
-            founding::stage_snapshot(directory, &config.data.export_embedded()?)?;
+            let snapshot = config.data.export_embedded()?;
+            founding::stage_snapshot(directory, &snapshot)?;
         }
         Source::Backup => {
             // A higher generation would exclude servers that have joined since the backup, and still run.

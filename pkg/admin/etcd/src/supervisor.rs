@@ -225,7 +225,8 @@ impl Shared {
 
     fn peer_token(&self) -> Option<&str> {
         if self.peer_token.get().is_none() {
-            _ = self.peer_token.set(self.data.peer_token()?);
+            let token = self.data.peer_token()?;
+            _ = self.peer_token.set(token);
         }
         self.peer_token.get().map(String::as_str)
     }

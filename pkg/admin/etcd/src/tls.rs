@@ -95,10 +95,8 @@ pub(crate) fn issue(directory: &Directory, record: &Record) -> anyhow::Result<()
         params.extended_key_usages = usages;
 
         let key = read_or_create_key(&tls.join(format!("{file}.key")))?;
-        write(
-            &tls.join(format!("{file}.crt")),
-            &params.signed_by(&key, &issuer)?.pem(),
-        )?;
+        let certificate = params.signed_by(&key, &issuer)?;
+        write(&tls.join(format!("{file}.crt")), &certificate.pem())?;
     }
     Ok(())
 }

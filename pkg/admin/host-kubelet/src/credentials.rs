@@ -42,13 +42,17 @@ pub fn of_agent(path: &Path) -> anyhow::Result<Value> {
 /// The identity of the first user.
 fn client_identity(config: &Kubeconfig) -> Option<Identity> {
     let user = config.auth_infos.first()?.auth_info.as_ref()?;
-    let certificate = pem(user.client_certificate_data.as_ref()?)?;
-    let key = pem(user.client_key_data.as_ref()?.expose_secret())?;
+    let encoded_certificate = user.client_certificate_data.as_ref()?;
+    let encoded_key = user.client_key_data.as_ref()?;
+
+    let certificate = pem(encoded_certificate)?;
+    let key = pem(encoded_key.expose_secret())?;
     Some(Identity { certificate, key })
 }
 
 fn pem(base64: &str) -> Option<String> {
-    String::from_utf8(STANDARD.decode(base64).ok()?).ok()
+    let bytes = STANDARD.decode(base64).ok()?;
+    String::from_utf8(bytes).ok()
 }
 
 #[cfg(test)]

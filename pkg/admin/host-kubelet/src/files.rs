@@ -55,12 +55,14 @@ impl Files {
     /// The configuration that the kubelet was last started with; `None` if svcnet has never configured one
     /// here.
     pub fn configuration(&self) -> Option<Value> {
-        serde_json::from_slice(&fs::read(self.configuration_path()).ok()?).ok()
+        let content = fs::read(self.configuration_path()).ok()?;
+        serde_json::from_slice(&content).ok()
     }
 
     /// The socket of the runtime that the kubelet was last started with.
     pub(crate) fn runtime_socket(&self) -> Option<PathBuf> {
-        let settings: RuntimeSettings = serde_json::from_value(self.configuration()?).ok()?;
+        let configuration = self.configuration()?;
+        let settings: RuntimeSettings = serde_json::from_value(configuration).ok()?;
         let endpoint = settings.container_runtime_endpoint;
         Some(endpoint.trim_start_matches("unix://").into())
     }

@@ -133,7 +133,8 @@ pub fn kubeconfig(agent: &Kubeconfig, api_service: Option<IpAddr>, command: &[Pa
 /// The cluster's CA in a kubeconfig, as PEM.
 pub fn authority(agent: &Kubeconfig) -> Option<Vec<u8>> {
     let cluster = agent.clusters.first()?.cluster.as_ref()?;
-    STANDARD.decode(cluster.certificate_authority_data.as_ref()?).ok()
+    let encoded = cluster.certificate_authority_data.as_ref()?;
+    STANDARD.decode(encoded).ok()
 }
 
 #[cfg(test)]

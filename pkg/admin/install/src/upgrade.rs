@@ -94,10 +94,7 @@ fn install(
     let version = installer.version()?;
 
     // Its installer would not notice the member, and its server would start an empty cluster.
-    if role == Role::Server
-        && !installer.has_command("etcd")
-        && etcd::phase(host.settings()?.data_dir())?.is_some()
-    {
+    if role == Role::Server && !installer.has_command("etcd") && has_managed_etcd(host)? {
         bail!(
             "{} is too old for a server with managed etcd: nothing was changed",
             version.name
@@ -124,4 +121,10 @@ fn install(
     command.arg("--no-enable");
 
     Ok(installer.status(&mut command)?.success())
+}
+
+fn has_managed_etcd(host: &Host) -> anyhow::Result<bool> {
+    let settings = host.settings()?;
+    let phase = etcd::phase(settings.data_dir())?;
+    Ok(phase.is_some())
 }

@@ -164,7 +164,8 @@ fn pod_networks(node: &Node) -> NodeNetworks {
 }
 
 fn service_networks(cidr: &ServiceCIDR) -> Option<CidrList> {
-    cidr.spec.as_ref()?.cidrs.as_ref()?.join(",").parse().ok()
+    let cidrs = cidr.spec.as_ref()?.cidrs.as_ref()?;
+    cidrs.join(",").parse().ok()
 }
 
 fn cluster_configuration(map: &ConfigMap) -> Option<Kubeadm> {

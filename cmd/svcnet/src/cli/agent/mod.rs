@@ -189,11 +189,8 @@ fn remove_join_token(
     id: &str,
     reach: Option<&TokenScope>,
 ) -> Option<LeftoverToken> {
-    let flag = if sources.is_set("token") {
-        "token"
-    } else {
-        "token-file"
-    };
+    let is_inline = sources.is_set("token");
+    let flag = if is_inline { "token" } else { "token-file" };
     let effective_setting = if sources.is_set(flag) {
         Some(sources.display_name(flag))
     } else {
@@ -203,7 +200,7 @@ fn remove_join_token(
     let settings = TokenSettings {
         file: sources.file_containing("token"),
         in_effect: effective_setting.as_deref(),
-        is_in_file: flag == "token" && sources.is_from_file(flag),
+        is_in_file: is_inline && sources.is_from_file(flag),
     };
     remove_token(settings, id, reach)
 }
@@ -239,10 +236,10 @@ impl Args {
         }
 
         for server in self.server.iter().flat_map(|urls| servers::split(urls)) {
-            if !server
+            let is_https = server
                 .parse()
-                .is_ok_and(|url: http::Uri| url.scheme_str() == Some("https"))
-            {
+                .is_ok_and(|url: http::Uri| url.scheme_str() == Some("https"));
+            if !is_https {
                 problems.add(
                     "server",
                     format_args!("{server:?} is not a URL like https://10.0.0.1:6443"),

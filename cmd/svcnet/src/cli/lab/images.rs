@@ -52,19 +52,19 @@ pub(super) fn run(lab: &LabName, command: ImageCommand) -> anyhow::Result<()> {
 }
 
 fn print_images(lab: &LabName, images: &OwnImages) {
-    let mut rows = vec![["IMAGE", "PROGRAM"].map(str::to_string)];
-    for entry in images.iter() {
-        rows.push([entry.image.clone(), entry.command.join(" ")]);
-    }
-
-    if rows.len() == 1 {
+    if images.iter().next().is_none() {
         let option = lab.option();
         println!(
             "no images were added: `svcnet lab image add{option} IMAGE -- PROGRAM [ARGUMENT]...` adds one"
         );
-    } else {
-        print!("{}", table(&rows));
+        return;
     }
+
+    let mut rows = vec![["IMAGE", "PROGRAM"].map(str::to_string)];
+    for entry in images.iter() {
+        rows.push([entry.image.clone(), entry.command.join(" ")]);
+    }
+    print!("{}", table(&rows));
 }
 
 /// Deletes the pods with this image that a controller recreates, and lists the others.

@@ -70,10 +70,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Image(command) => images::run(&name, command)?,
         Command::Node(command) => run_node(&name, command)?,
         Command::Site(SiteCommand::Renumber { site }) => {
-            println!(
-                "the router of {site} has the address {}",
-                router::renumber(&name, &site)?
-            );
+            let address = router::renumber(&name, &site)?;
+            println!("the router of {site} has the address {address}");
         }
         Command::Logs(args) => logs::print(&name, &args)?,
         Command::Ui => relay::print_address(&name)?,

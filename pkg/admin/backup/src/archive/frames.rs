@@ -78,7 +78,8 @@ impl Writer {
         );
 
         self.write(&[tag as u8])?;
-        self.write(&u32::try_from(length)?.to_be_bytes())?;
+        let length = u32::try_from(length)?;
+        self.write(&length.to_be_bytes())?;
         parts.iter().try_for_each(|part| self.write(part))
     }
 
@@ -108,6 +109,7 @@ impl Reader {
         let mut file = BufReader::new(file);
         let mut magic = Vec::new();
         file.by_ref().take(MAGIC.len() as u64).read_to_end(&mut magic)?;
+
         if magic.starts_with(b"svcnet-snapshot") {
             bail!("it is a snapshot of the store, which `svcnet store restore` reads");
         }
@@ -130,10 +132,12 @@ impl Reader {
     pub(super) fn next(&mut self) -> anyhow::Result<Tag> {
         let mut header = [0; 5];
         read_exact(&mut self.file, &mut header)?;
+
         let [tag, length @ ..] = header;
         let tag = Tag::from_byte(tag).context("it is corrupt (unknown record)")?;
         let length = u32::from_be_bytes(length) as usize;
         ensure!(length <= PAYLOAD_BYTES_MAX, "it is corrupt (oversized record)");
+
         self.payload.resize(length, 0);
         read_exact(&mut self.file, &mut self.payload)?;
 

@@ -121,7 +121,8 @@ impl Packer {
             modified: (jiff::Timestamp::now().as_second(), 0),
         };
 
-        self.writer.frame(Tag::Open, &[&serde_json::to_vec(&entry)?])?;
+        let payload = serde_json::to_vec(&entry)?;
+        self.writer.frame(Tag::Open, &[&payload])?;
         for (index, chunk) in content.chunks(CHUNK_BYTES).enumerate() {
             let offset = (index * CHUNK_BYTES) as u64;
             self.writer.frame(Tag::Data, &[&offset.to_be_bytes(), chunk])?;
@@ -303,7 +304,9 @@ impl Packer {
             gid: metadata.gid(),
             modified: (metadata.mtime(), u32::try_from(metadata.mtime_nsec())?),
         };
-        self.writer.frame(Tag::Open, &[&serde_json::to_vec(&entry)?])
+
+        let payload = serde_json::to_vec(&entry)?;
+        self.writer.frame(Tag::Open, &[&payload])
     }
 }
 

@@ -37,7 +37,9 @@ impl Archive {
     pub(crate) fn open(path: &Path) -> anyhow::Result<(Self, Contents)> {
         // A restore reads the file twice, so it cannot be a pipe.
         ensure!(path.metadata()?.is_file(), "it is not a regular file");
-        let mut reader = Reader::new(File::open(path)?)?;
+
+        let file = File::open(path)?;
+        let mut reader = Reader::new(file)?;
         ensure!(reader.next()? == Tag::Contents, MALFORMED);
 
         let contents: Contents =

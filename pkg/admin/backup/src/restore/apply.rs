@@ -109,7 +109,7 @@ impl Restore<'_> {
         // Volumes are world-writable, so only their parent keeps out the host's users.
         let parent_mode = match step.item.class {
             Class::Volume => PRIVATE_DIRECTORY,
-            _ => step.item.parent_mode & PUBLIC_DIRECTORY | PRIVATE_DIRECTORY,
+            _ => (step.item.parent_mode & PUBLIC_DIRECTORY) | PRIVATE_DIRECTORY,
         };
         self.create_directories(step.target.parent().unwrap_or(&step.target), parent_mode)?;
 
@@ -283,7 +283,8 @@ fn create_directory(path: &Path, mode: u32) -> anyhow::Result<()> {
 }
 
 fn sync_file_system(directory: &Path) -> io::Result<()> {
-    Ok(rustix::fs::syncfs(File::open(directory)?)?)
+    let file = File::open(directory)?;
+    Ok(rustix::fs::syncfs(file)?)
 }
 
 fn remove_tree(path: &Path) -> anyhow::Result<()> {

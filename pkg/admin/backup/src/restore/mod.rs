@@ -241,9 +241,9 @@ impl Plan {
             } else {
                 1
             };
-            let (_, bytes) = by_device
-                .entry(directory.metadata()?.dev())
-                .or_insert((directory, 0));
+
+            let device = directory.metadata()?.dev();
+            let (_, bytes) = by_device.entry(device).or_insert((directory, 0));
             *bytes += factor * step.bytes;
         }
 

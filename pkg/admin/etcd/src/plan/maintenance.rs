@@ -62,10 +62,11 @@ pub(crate) fn next_task(record: &Record, view: &View) -> Option<Task> {
         return None;
     }
 
-    let mut successor = None;
-    if view.leader() == record.member_id {
-        successor = view.healthy_voter(record.member_id).map(|peer| peer.id);
-    }
+    let successor = if view.leader() == record.member_id {
+        view.healthy_voter(record.member_id).map(|peer| peer.id)
+    } else {
+        None
+    };
     Some(Task::Defragment { successor })
 }
 

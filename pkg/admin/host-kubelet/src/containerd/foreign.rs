@@ -86,7 +86,8 @@ fn non_empty(text: Option<String>) -> Option<String> {
 
 /// The effective configuration, with defaults and imports.
 async fn dump(socket: Option<&Path>) -> Option<String> {
-    let mut command = Command::new(search::host_program("containerd")?);
+    let program = search::host_program("containerd")?;
+    let mut command = Command::new(program);
     if let Some(socket) = socket
         && let Some(file) = config_of_listener(socket).await
     {
@@ -99,7 +100,8 @@ async fn dump(socket: Option<&Path>) -> Option<String> {
 
 /// The value of `--config` of the process that listens on the socket.
 async fn config_of_listener(socket: &Path) -> Option<String> {
-    let pid = UnixStream::connect(socket).await.ok()?.peer_cred().ok()?.pid()?;
+    let stream = UnixStream::connect(socket).await.ok()?;
+    let pid = stream.peer_cred().ok()?.pid()?;
     let line = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
 
     let mut words = line.split('\0');

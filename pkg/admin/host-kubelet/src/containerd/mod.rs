@@ -134,7 +134,8 @@ impl Containerd {
     }
 
     fn last_valid(&self) -> Option<Registries> {
-        Registries::parse(&fs::read_to_string(self.last_valid_file()).ok()?).ok()
+        let text = fs::read_to_string(self.last_valid_file()).ok()?;
+        Registries::parse(&text).ok()
     }
 
     /// Reads the registries file, falling back to the last valid one: a typo must not keep pods from

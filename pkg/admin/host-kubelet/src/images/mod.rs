@@ -214,7 +214,8 @@ impl Importer {
         }
 
         let path = self.files.image_record();
-        svcnet_files::replace(&path, &serde_json::to_vec(&self.record)?, svcnet_files::PRIVATE)
+        let content = serde_json::to_vec(&self.record)?;
+        svcnet_files::replace(&path, &content, svcnet_files::PRIVATE)
             .with_context(|| format!("write {}", path.display()))
     }
 

@@ -14,7 +14,8 @@ use crate::{container_runtime, sandbox_image};
 /// containerd.
 pub async fn provide_sandbox_image(socket: &Path) -> anyhow::Result<()> {
     let names = names(socket).await?;
-    restore(socket, &names, &store::list(socket).await?).await
+    let image_list = store::list(socket).await?;
+    restore(socket, &names, &image_list).await
 }
 
 /// The names that the image must have. A containerd that svcnet did not install also gets it under the name

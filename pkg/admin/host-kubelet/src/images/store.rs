@@ -145,8 +145,9 @@ impl Store {
 
     /// Imports the sandbox image under this name.
     pub(super) async fn import_sandbox(&self, name: &ImageName) -> anyhow::Result<()> {
-        let archive = io::Cursor::new(sandbox_image::archive(name.as_str())?);
-        self.import_stream(archive, COMMAND_TIMEOUT).await?;
+        let archive = sandbox_image::archive(name.as_str())?;
+        self.import_stream(io::Cursor::new(archive), COMMAND_TIMEOUT)
+            .await?;
         Ok(())
     }
 

@@ -127,7 +127,8 @@ fn split_host(text: &str) -> Option<(&str, Option<u16>)> {
     };
 
     if let Some(address) = name.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
-        return address.parse::<Ipv6Addr>().ok().map(|_| (address, port));
+        let is_valid = address.parse::<Ipv6Addr>().is_ok();
+        return if is_valid { Some((address, port)) } else { None };
     }
 
     let is_valid = text.len() <= HOST_BYTES_MAX

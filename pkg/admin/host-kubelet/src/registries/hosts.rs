@@ -14,13 +14,16 @@ const DEFAULT_DIRECTORY: &str = "_default";
 impl Registries {
     /// The credentials, by the host that containerd connects to.
     pub(crate) fn credentials(&self) -> BTreeMap<&str, &Auth> {
-        self.configs
-            .keys()
-            .map(String::as_str)
-            .chain(DOCKER_HUB_NAMES)
-            .filter(|host| ![WILDCARD, DOCKER_HUB].contains(host))
-            .filter_map(|host| Some((host, self.host_config(host)?.auth.as_ref()?)))
-            .collect()
+        let mut credentials = BTreeMap::new();
+        for host in self.configs.keys().map(String::as_str).chain(DOCKER_HUB_NAMES) {
+            if ![WILDCARD, DOCKER_HUB].contains(&host)
+                && let Some(config) = self.host_config(host)
+                && let Some(auth) = &config.auth
+            {
+                credentials.insert(host, auth);
+            }
+        }
+        credentials
     }
 
     /// The content of each hosts.toml, by the name of its directory.

@@ -137,7 +137,8 @@ pub(crate) fn read(path: &Path) -> Result<File, InvalidFile> {
         warnings.push(format!("configs.*.auth has no effect, because {reason}"));
     }
 
-    if !registries.credentials().is_empty() && metadata.permissions().mode() & 0o004 != 0 {
+    let is_world_readable = metadata.permissions().mode() & 0o004 != 0;
+    if is_world_readable && !registries.credentials().is_empty() {
         warnings.push(format!(
             "all users can read its credentials; remedy: chmod 600 {}",
             path.display()
@@ -153,7 +154,8 @@ pub(crate) fn read(path: &Path) -> Result<File, InvalidFile> {
 
 impl Registries {
     pub(crate) fn parse(text: &str) -> Result<Self, InvalidFile> {
-        let violations = SCHEMA.check(&from_yaml::<Value>(text)?);
+        let document: Value = from_yaml(text)?;
+        let violations = SCHEMA.check(&document);
         if !violations.is_empty() {
             let problems = violations.iter().map(ToString::to_string).collect();
             return Err(InvalidFile { problems });

@@ -129,7 +129,9 @@ fn copy_synced(from: &Path, to: &Path) -> io::Result<()> {
         .create_new(true)
         .mode(EXECUTABLE)
         .open(to)?;
-    io::copy(&mut File::open(from)?, &mut target)?;
+    let mut source = File::open(from)?;
+    io::copy(&mut source, &mut target)?;
+
     // The umask must not hide the program from other users.
     target.set_permissions(Permissions::from_mode(EXECUTABLE))?;
     target.sync_all()

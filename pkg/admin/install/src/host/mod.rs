@@ -177,7 +177,8 @@ impl Host {
     }
 
     pub(crate) fn settings_in(&self, file: &Path) -> anyhow::Result<Settings> {
-        Ok(Settings::from((self.read_settings)(file)?))
+        let values = (self.read_settings)(file)?;
+        Ok(Settings::from(values))
     }
 
     /// A binary whose commands use this host's configuration file.

@@ -94,7 +94,8 @@ impl Record {
 
     /// Writes the record. The file is private, because a checkpoint contains the settings.
     pub(crate) fn save(&self) -> anyhow::Result<()> {
-        DesiredFile::new(FILE, serde_json::to_vec(self)?, PRIVATE).write()
+        let content = serde_json::to_vec(self)?;
+        DesiredFile::new(FILE, content, PRIVATE).write()
     }
 }
 

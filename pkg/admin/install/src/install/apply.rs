@@ -133,7 +133,8 @@ fn check_etcd(prepared: &PreparedInstall) -> anyhow::Result<()> {
         && etcd.is_provided
         && (desired.replaces_etcd || etcd.goal != Goal::Run)
     {
-        etcd.check_set(&Directory::standard().set(id)?)?;
+        let set = Directory::standard().set(id)?;
+        etcd.check_set(&set)?;
     }
     Ok(())
 }

@@ -144,7 +144,9 @@ async fn run(host: &mut Host, environment: &Environment, request: &InstallReques
         apply::fetch_runtime(host, prepared.offer.as_ref()).await?;
         let mut record = apply::record(host, request, &prepared.desired);
         record.save()?;
-        print_line(run_restore(&binary, request.role, backup, RestoreMode::Apply)?.trim_end());
+
+        let output = run_restore(&binary, request.role, backup, RestoreMode::Apply)?;
+        print_line(output.trim_end());
         record.restored = Some(backup.to_path_buf());
         record.save()?;
 
@@ -156,7 +158,9 @@ async fn run(host: &mut Host, environment: &Environment, request: &InstallReques
     if let Err(error) = apply::apply(host, request, &prepared).await {
         // A server that was stopped learns of its exclusion only when it starts.
         let directory = svcnet_etcd::Directory::new(prepared.desired.settings.data_dir());
-        if prepared.desired.etcd != Some(Goal::Run) || !request.names_server() || !directory.is_excluded() {
+        let can_rejoin =
+            prepared.desired.etcd == Some(Goal::Run) && request.names_server() && directory.is_excluded();
+        if !can_rejoin {
             return Err(error);
         }
 

@@ -45,7 +45,8 @@ pub struct RemoveRequest {
 
 /// Stops the services and the kubelet's pods, and removes their kernel state.
 pub fn stop(environment: &Environment, request: RemoveRequest) -> anyhow::Result<()> {
-    if run(environment, request, Scope::Stop)? {
+    let is_complete = run(environment, request, Scope::Stop)?;
+    if is_complete {
         print_line("svcnet is stopped, and no traces of it remain in the kernel; data and settings stay");
     }
     Ok(())
@@ -61,7 +62,8 @@ pub fn uninstall(environment: &Environment, request: RemoveRequest) -> anyhow::R
     } else {
         Scope::Everything
     };
-    if !run(environment, request, scope)? {
+    let is_complete = run(environment, request, scope)?;
+    if !is_complete {
         return Ok(());
     }
 

@@ -155,7 +155,9 @@ impl Etcd {
         let installed = current.and_then(|set| set.version(Component::Etcd));
         let reported = report.members.iter().map(|member| member.version.as_str());
         for version in reported.chain(installed) {
-            self.members.extend(version.parse::<EtcdVersion>().ok());
+            if let Ok(version) = version.parse::<EtcdVersion>() {
+                self.members.push(version);
+            }
         }
     }
 
