@@ -221,9 +221,9 @@ impl Rtnl {
 
         if rules.is_empty() {
             // A kernel without policy routing lists no rules.
-            rules.extend(
-                [LOCAL, MAIN].map(|table| AnyRule::new(destination.is_ipv6(), Action::Lookup(table))),
-            );
+            for table in [LOCAL, MAIN] {
+                rules.push(AnyRule::new(destination.is_ipv6(), Action::Lookup(table)));
+            }
         }
 
         Ok(decide(&rules, &routes, &links, flow))

@@ -29,7 +29,7 @@ pub fn frame(data: &[u8]) {
     let mut frame = data.to_vec();
     let length = data
         .get(18..20)
-        .map_or(0, |b| usize::from(b[0]) << 8 | usize::from(b[1]));
+        .map_or(0, |bytes| usize::from(u16::from_be_bytes([bytes[0], bytes[1]])));
     if length >= 24 && frame.len() >= 54 + length {
         frame[56..58].fill(0);
         let source = ipv6_at(&frame, 22);
@@ -48,7 +48,9 @@ fn ipv6_at(frame: &[u8], offset: usize) -> Ipv6Addr {
 pub fn netlink(data: &[u8]) {
     exchange::messages(data).for_each(drop);
     for message in exchange::Messages(data) {
-        rt::parse(&message).map(monitor::Event::from_message);
+        if let Some(parsed) = rt::parse(&message) {
+            _ = monitor::Event::from_message(parsed);
+        }
     }
 
     conntrack::read(data);

@@ -50,6 +50,7 @@ pub fn list() -> Result<BTreeSet<Listener>, Error> {
                 Protocol::Tcp => (libc::IPPROTO_TCP, TCP_LISTEN),
                 Protocol::Udp => (libc::IPPROTO_UDP, TCP_CLOSE),
             };
+
             let mut request = request(family, number, 1 << state);
             // An inconsistent list is good enough: callers poll.
             socket

@@ -97,7 +97,7 @@ impl Rtnl {
             message.header.protocol = purpose.protocol();
 
             let message = RouteNetlinkMessage::GetRoute(message);
-            found.extend(self.dump(
+            let addresses = self.dump(
                 "list routes of",
                 "the local table",
                 message,
@@ -105,7 +105,8 @@ impl Rtnl {
                     RouteNetlinkMessage::NewRoute(m) => address_of(purpose, &m),
                     _ => None,
                 },
-            )?);
+            )?;
+            found.extend(addresses);
         }
 
         Ok(found)

@@ -64,6 +64,7 @@ pub fn drop_code_pages() {
     let Ok(smaps) = std::fs::read_to_string("/proc/self/smaps") else {
         return;
     };
+
     // The addresses of a function and of a constant identify the mappings of this executable.
     let own = [drop_code_pages as fn() as usize, "a constant".as_ptr() as usize];
     for range in unmodified_ranges(&smaps) {
@@ -87,7 +88,11 @@ fn unmodified_ranges(smaps: &str) -> Vec<Range<usize>> {
         match (words.next(), words.next()) {
             (Some("Anonymous:" | "Swap:"), size) if size != Some("0") => current = None,
             // The last line of a mapping.
-            (Some("VmFlags:"), _) => ranges.extend(current.take()),
+            (Some("VmFlags:"), _) => {
+                if let Some(range) = current.take() {
+                    ranges.push(range);
+                }
+            }
             (Some(addresses), Some("r-xp" | "r--p"))
                 if words.nth(3).is_some_and(|path| path.starts_with('/')) =>
             {

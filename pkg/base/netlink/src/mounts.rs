@@ -18,6 +18,7 @@ impl DetachedMount {
     pub fn of(path: &Path, read_only: bool) -> io::Result<Self> {
         let path = CString::new(path.as_os_str().as_bytes())?;
         let flags = libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC | libc::AT_RECURSIVE.cast_unsigned();
+
         // SAFETY: the kernel reads a NUL-terminated string.
         let opened = unsafe { libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), flags) };
         let raw = match RawFd::try_from(opened) {

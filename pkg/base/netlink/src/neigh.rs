@@ -272,6 +272,7 @@ impl Rtnl {
         message
             .attributes
             .retain(|attribute| matches!(attribute, NeighbourAttribute::Destination(_)));
+
         self.find_neighbour(message, |found| match Resolution::of(found)? {
             Resolution::Permanent(mac) | Resolution::Found(mac) => Some(mac),
             _ => None,

@@ -29,6 +29,7 @@ impl Rtnl {
             let mut message = LinkMessage::default();
             message.header.index = index;
             message.attributes.push(LinkAttribute::IfNetnsId(netns));
+
             let peer = rt
                 .get(
                     "read the peer of",
@@ -44,6 +45,7 @@ impl Rtnl {
             let mut message = AddressMessage::default();
             message.header.index = index;
             message.attributes.push(AddressAttribute::TargetNetNsId(netns));
+
             let addresses = rt
                 .dump(
                     "read the peer of",

@@ -149,6 +149,7 @@ impl Rtnl {
         parms.extend_from_slice(&[0; 8]);
         parms.extend_from_slice(&EGRESS_REDIRECT.to_ne_bytes());
         parms.extend_from_slice(&target.to_ne_bytes());
+
         let action_options = attributes(|w| {
             w.raw(TCA_MIRRED_PARMS, &parms);
         });
@@ -161,6 +162,7 @@ impl Rtnl {
         // flags, shift, number of keys, and offsets; struct tc_u32_key: mask, value, offsets.
         let mut selector = vec![U32_TERMINAL, 0, 1];
         selector.resize(16 + 16, 0);
+
         let actions = attributes(|w| {
             // The attribute type is the position in the list of actions.
             w.raw(1, &action);
@@ -170,7 +172,7 @@ impl Rtnl {
         });
 
         let mut filter = tc_message(link, handle, TcHandle::UNSPEC, "u32", options);
-        filter.header.info = 1 << 16 | ALL_PROTOCOLS;
+        filter.header.info = (1 << 16) | ALL_PROTOCOLS;
         let filter = RouteNetlinkMessage::NewTrafficFilter(filter);
         self.request(
             "redirect incoming traffic of",

@@ -73,6 +73,7 @@ fn kernel_source(link: u32, addresses: &[Address], routes: &[Route]) -> Option<I
     let routes = routes
         .iter()
         .filter(|r| r.link == link && r.destination.addr().is_ipv4() && r.protocol != PROTOCOL_SVCNET);
+
     let default = routes
         .clone()
         .filter(|r| r.destination.prefix_len() == 0)

@@ -38,12 +38,14 @@ impl Lock {
     fn of(path: &Path) -> Self {
         let threads = FILE.lock();
         let dir = path.parent().and_then(|dir| File::open(dir).ok());
+        let processes = match dir {
+            Some(dir) if dir.lock().is_ok() => Some(dir),
+            _ => None,
+        };
+
         Self {
             _threads: threads,
-            _processes: match dir {
-                Some(dir) if dir.lock().is_ok() => Some(dir),
-                _ => None,
-            },
+            _processes: processes,
         }
     }
 }

@@ -50,15 +50,14 @@ impl Rtnl {
         for is_ingress in [true, false] {
             let request = RouteNetlinkMessage::GetTrafficFilter(message(link, hook(is_ingress)));
             let object = format_args!("#{link}");
-            filters.extend(
-                self.dump("list filters of", object, request, |response| match response {
-                    RouteNetlinkMessage::NewTrafficFilter(filter) => Some(TrafficFilter {
-                        is_ingress,
-                        priority: (filter.header.info >> 16) as u16,
-                    }),
-                    _ => None,
-                })?,
-            );
+            let listed = self.dump("list filters of", object, request, |response| match response {
+                RouteNetlinkMessage::NewTrafficFilter(filter) => Some(TrafficFilter {
+                    is_ingress,
+                    priority: (filter.header.info >> 16) as u16,
+                }),
+                _ => None,
+            })?;
+            filters.extend(listed);
         }
 
         filters.dedup();

@@ -167,9 +167,11 @@ fn a_socket_survives_its_link_going_down() {
 
             let mut buffer = [0; 256];
             // The other end sees the carrier a moment later, and loses frames until then.
-            let mut attempts = 0..3000;
+            let mut attempts = 0;
             let length = loop {
-                assert!(attempts.next().is_some(), "no frame arrives");
+                attempts += 1;
+                assert!(attempts <= 3000, "no frame arrives");
+
                 _ = sender.send(&arp.encode());
                 let received = receiver.receive(&mut buffer);
                 if let Ok(received) = tokio::time::timeout(Duration::from_millis(10), received).await {

@@ -152,7 +152,7 @@ fn reservation_row(reservation: &Reservation) -> Row {
 fn add_claim_rows(entry: &Entry, rows: &mut Vec<Row>) {
     let claim = &entry.claim;
     // These claims occupy nothing of their own.
-    if claim.reach == Reach::Nothing || claim.reach == Reach::Shared && claim.holder == Holder::Ingress {
+    if claim.reach == Reach::Nothing || (claim.reach == Reach::Shared && claim.holder == Holder::Ingress) {
         return;
     }
 

@@ -107,7 +107,7 @@ impl Claim {
     /// Whether the two claims conflict if they have a port in common.
     pub(crate) fn conflicts_with(&self, other: &Self) -> bool {
         // Containers can share a port by address and by family. The CNI daemon checks that for each sandbox.
-        if self.holder == other.holder || self.holder.is_container() && other.holder.is_container() {
+        if self.holder == other.holder || (self.holder.is_container() && other.holder.is_container()) {
             return false;
         }
 

@@ -163,6 +163,7 @@ impl Scanner {
             let Some(&address) = addresses.get(id) else {
                 continue;
             };
+
             if address.is_multicast()
                 || self.cluster_dns.contains(&address)
                 || service_addresses.contains(&address)

@@ -60,10 +60,12 @@ pub(crate) fn addresses() -> io::Result<BTreeMap<SocketId, IpAddr>> {
         } else {
             TCP_CLOSE
         };
+
         let file = match File::open(format!("/proc/thread-self/net/{name}")) {
             Err(error) if error.kind() == io::ErrorKind::NotFound && name.ends_with('6') => continue,
             file => file?,
         };
+
         for line in BufReader::new(file).lines().skip(1) {
             let line = line?;
             let words: Vec<&str> = line.split_ascii_whitespace().collect();
@@ -216,9 +218,12 @@ mod tests {
 
         let own = inodes_of(Path::new("/proc/self")).unwrap();
         for (address, protocol) in bound {
-            let mut listed = list().unwrap().into_iter();
-            let id = listed.find(|id| id.port == Port(address.port(), protocol) && own.contains(&id.inode));
-            let id = id.unwrap();
+            let id = list()
+                .unwrap()
+                .into_iter()
+                .find(|id| id.port == Port(address.port(), protocol) && own.contains(&id.inode))
+                .unwrap();
+
             assert_eq!(addresses().unwrap()[&id], address.ip());
             assert!(process_names([id.inode].into()).contains_key(&id.inode));
         }

@@ -112,7 +112,8 @@ impl Writer<'_> {
             .filter(|byte| class.contains((*byte).min(0x80).into()))
             .collect();
         if members.is_empty() {
-            return self.text.push_str(EMPTY_CLASS);
+            self.text.push_str(EMPTY_CLASS);
+            return;
         }
 
         self.text.push('[');

@@ -89,9 +89,10 @@ impl ClassBuilder {
 
         self.ranges.push(ClassUnicodeRange::new(first, last));
         if self.ignores_case && low <= LAST_CASED {
-            let cased =
-                ClassUnicodeRange::new(first, char::from_u32(LAST_CASED).map_or(last, |c| c.min(last)));
+            let last_cased = char::from_u32(LAST_CASED).map_or(last, |limit| limit.min(last));
+            let cased = ClassUnicodeRange::new(first, last_cased);
             self.folded_count += cased.len();
+
             let mut class = ClassUnicode::new([cased]);
             class.case_fold_simple();
             self.ranges.extend(class.ranges());

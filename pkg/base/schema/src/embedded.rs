@@ -231,7 +231,8 @@ fn validate_owners(metadata: &Value, location: &Location<'_>, report: &mut Repor
                  {first} and {name}"
             );
             // One error is enough: each prints the whole list.
-            return report.invalid(path, &metadata["ownerReferences"], detail);
+            report.invalid(path, &metadata["ownerReferences"], detail);
+            return;
         }
     }
 }

@@ -46,7 +46,8 @@ fn walk(shape: &Shape, value: &Value, location: &Location<'_>, report: &mut Repo
 fn check_keys(names: &[String], items: &[Value], location: &Location<'_>, report: &mut Report) {
     if let Some(index) = items.iter().position(|item| !item.is_object() && !item.is_null()) {
         let detail = "must be an object for an array of list-type map";
-        return report.invalid(location.index(index).path(), &items[index], detail);
+        report.invalid(location.index(index).path(), &items[index], detail);
+        return;
     }
     if items.len() < 2 {
         return;

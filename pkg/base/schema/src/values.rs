@@ -50,7 +50,8 @@ pub(crate) fn validate(
         let detail =
             format!("validation takes more than {STEPS_MAX} steps: simplify the schema or the object");
         let path = validator.path(&Location::Root);
-        return report.abort(FieldError::forbidden(path, detail));
+        report.abort(FieldError::forbidden(path, detail));
+        return;
     }
 
     for (index, error) in validator.errors.iter().enumerate() {
@@ -326,7 +327,8 @@ impl Validator<'_> {
             Ok(compiled) => compiled,
             Err(error) => {
                 let detail = format!("should match '{source}, but pattern is invalid: {error}'");
-                return self.report_invalid(location, go_quote(text), &detail);
+                self.report_invalid(location, go_quote(text), &detail);
+                return;
             }
         };
 

@@ -113,7 +113,8 @@ impl Compaction {
     ) -> io::Result<Self> {
         let headers = LogFiles::open(store)?.segment_headers()?;
         let last = headers.iter().map(|(header, _)| header.lsn).max();
-        let first = last.ok_or_else(|| io::Error::other("the log is unreadable"))? + LSN_DISTANCE;
+        let last = last.ok_or_else(|| io::Error::other("the log is unreadable"))?;
+        let first = last + LSN_DISTANCE;
 
         remove_unfinished(store)?;
         fs::create_dir(store.join(DIR))?;
@@ -123,7 +124,11 @@ impl Compaction {
         let flag = canceled.clone();
         let thread = std::thread::Builder::new()
             .name("store-compaction".to_string())
-            .spawn(move || builder.apply(records()?, &flag).map(|()| builder))?;
+            .spawn(move || -> io::Result<Builder> {
+                let changes = records()?;
+                builder.apply(changes, &flag)?;
+                Ok(builder)
+            })?;
 
         Ok(Self {
             store: store.to_path_buf(),

@@ -134,8 +134,9 @@ pub(crate) fn write_pid(dir: &Path, lock: Option<File>) -> Result<File, OpenErro
                 .read(true)
                 .append(true)
                 .create(true)
-                .open(&path);
-            lock_file(dir, opened.map_err(|source| io(&path, source))?, Access::Write)?
+                .open(&path)
+                .map_err(|source| io(&path, source))?;
+            lock_file(dir, opened, Access::Write)?
         }
     };
 

@@ -118,7 +118,9 @@ impl Gateway {
 
 impl ListenerSet {
     pub(super) fn of(object: &DynamicObject) -> Option<Self> {
+        // An object without a namespace cannot claim names.
         object.metadata.namespace.as_ref()?;
+
         let set = read::ListenerSet::new(&object.metadata, &object.data);
 
         let mut request = Request::new(&object.metadata);
@@ -223,7 +225,9 @@ impl Listener {
 
 impl Route {
     pub(super) fn of(object: &DynamicObject) -> Option<Self> {
+        // An object without a namespace cannot claim names.
         object.metadata.namespace.as_ref()?;
+
         let route = read::Route::new(&object.metadata, &object.data);
         let hostnames: Vec<String> = route.hostnames().map(str::to_string).collect();
 

@@ -35,7 +35,7 @@ const SOURCE_NAT: u32 = 1 << 4;
 /// `IPS_DST_NAT`
 const DESTINATION_NAT: u32 = 1 << 5;
 /// `IPS_SEQ_ADJUST` and `IPS_OFFLOAD`: another feature processes the packets.
-const SEQ_ADJUST_OR_OFFLOAD: u32 = 1 << 6 | 1 << 14;
+const SEQ_ADJUST_OR_OFFLOAD: u32 = (1 << 6) | (1 << 14);
 
 /// The timeouts of the calling thread's network namespace, in seconds.
 #[derive(Debug, Clone, Copy)]

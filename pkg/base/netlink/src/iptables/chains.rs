@@ -207,6 +207,7 @@ fn replace(
 
     // The kernel returns the old counters here.
     let mut counters = vec![0u64; old_count * 2];
+
     let mut request = vec![0; NAME];
     request[..name.len()].copy_from_slice(name.as_bytes());
 

@@ -150,7 +150,7 @@ fn policies(family: Family, info: &[u8], entries: &[u8]) -> Vec<DropPolicy> {
     let valid_hooks = u32_at(info, INFO_VALID_HOOKS_AT).unwrap_or_default();
 
     (0..CHAINS.len())
-        .filter(|hook| valid_hooks & 1 << hook != 0)
+        .filter(|hook| valid_hooks & (1 << hook) != 0)
         .filter_map(|hook| drop_policy(&layout, info, entries, hook))
         .collect()
 }

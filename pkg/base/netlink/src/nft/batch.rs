@@ -369,7 +369,11 @@ impl Batch {
     fn message(&mut self, message: Message, flags: u16, table: &Table, body: impl FnOnce(&mut Writer<'_>)) {
         self.close_list();
         self.begin(SUBSYSTEM | message as u16, flags, table.protocol(), 0);
-        body(Writer::new(&mut self.bytes).text(NFTA_TABLE_NAME, &table.name));
+
+        let mut writer = Writer::new(&mut self.bytes);
+        writer.text(NFTA_TABLE_NAME, &table.name);
+        body(&mut writer);
+
         finish_header(&mut self.bytes, self.last_message);
     }
 

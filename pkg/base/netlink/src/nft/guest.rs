@@ -44,6 +44,7 @@ impl Socket {
             let text = listing::rule_text(guest.table.family, &rule.exprs);
             (text, rule.comment.as_deref())
         });
+
         Ok(observed.eq(desired) && self.has_jump(guest)?)
     }
 

@@ -468,7 +468,7 @@ fn layout(fields: &[DataType]) -> (u32, u32) {
     let mut kind = 0;
     let mut len = 0;
     for field in fields {
-        kind = kind << 6 | *field as u32;
+        kind = (kind << 6) | *field as u32;
         len += field.len().next_multiple_of(4) as u32;
     }
     (kind, len)

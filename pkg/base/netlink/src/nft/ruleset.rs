@@ -131,6 +131,7 @@ impl Ruleset {
 
         let sets = socket.sets(&self.table)?;
         let chains = socket.chains(&self.table)?;
+
         let has_sets = self
             .sets
             .iter()

@@ -45,6 +45,7 @@ impl TableMonitor {
         // SAFETY: an `OwnedFd` keeps its descriptor open until it is dropped.
         let readable = unsafe { AsyncFd::register_with_interest(readable, Interest::READABLE) }
             .map_err(|error| Error::Open(error.into()))?;
+
         let shared = Arc::new(Shared {
             watch: Mutex::new(watch),
             resumed: Notify::new(),

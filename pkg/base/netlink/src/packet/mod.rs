@@ -27,6 +27,7 @@ fn checksum(parts: &[&[u8]]) -> u16 {
             sum += u32::from(u16::from_be_bytes([pair[0], pair.get(1).copied().unwrap_or(0)]));
         }
     }
+
     while sum > 0xffff {
         sum = (sum & 0xffff) + (sum >> 16);
     }

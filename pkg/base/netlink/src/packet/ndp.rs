@@ -98,6 +98,7 @@ impl Ndp {
             && frame[21] == HOP_LIMIT
             && length >= MESSAGE_LENGTH
             && icmp[1] == 0;
+
         let source = Ipv6Addr::from(bytes_at::<16>(frame, 22)?);
         let destination = Ipv6Addr::from(bytes_at::<16>(frame, 38)?);
         if !is_valid || icmpv6_checksum(source, destination, icmp) != 0 {
@@ -141,6 +142,7 @@ impl Ndp {
             icmp.extend([option, 1]);
             icmp.extend(mac);
         }
+
         let sum = icmpv6_checksum(self.source, self.destination, &icmp).to_be_bytes();
         icmp[2..4].copy_from_slice(&sum);
 

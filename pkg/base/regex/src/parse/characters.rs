@@ -33,6 +33,7 @@ impl<'s> Parser<'s> {
         if self.rest.starts_with('[') {
             return self.bracketed_class();
         }
+
         if self.accept(".") {
             let mut excluded = ClassBuilder::new(false);
             if !self.flags.dot_matches_newline {
@@ -88,6 +89,7 @@ impl<'s> Parser<'s> {
             if high < low {
                 return syntax_error(INVALID_RANGE, self.consumed_since(range));
             }
+
             self.uses_unicode |= high >= 0x80;
             class.add_range(low, high);
         }

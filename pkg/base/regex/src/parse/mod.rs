@@ -210,12 +210,14 @@ impl<'s> Parser<'s> {
             let (quoted, rest) = self.rest.split_once(r"\E").unwrap_or((self.rest, ""));
             self.rest = rest;
             for character in quoted.chars() {
-                fragments.push(Fragment::leaf(self.literal(character.into())?));
+                let node = self.literal(character.into())?;
+                fragments.push(Fragment::leaf(node));
             }
         } else if let Some(assertion) = self.assertion() {
             fragments.push(Fragment::leaf(Node::Assertion(assertion)));
         } else {
-            fragments.push(Fragment::leaf(self.character_or_class()?));
+            let node = self.character_or_class()?;
+            fragments.push(Fragment::leaf(node));
         }
 
         Ok(())

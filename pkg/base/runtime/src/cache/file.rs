@@ -134,7 +134,9 @@ impl CacheFile {
         let temporary = svcnet_files::temporary_path(path);
         let replaced = write_temporary(&temporary, write).and_then(|file| {
             fs::rename(&temporary, path)?;
-            path.parent().map_or(Ok(()), sync_directory)?;
+            if let Some(directory) = path.parent() {
+                sync_directory(directory)?;
+            }
             Ok(file)
         });
 

@@ -216,7 +216,7 @@ impl Cache {
 
     fn discard_unused(&self, is_selected: impl Fn(&Path) -> bool) {
         let mut state = self.0.state.lock();
-        let drafts: BTreeSet<PathBuf> = state
+        let temporary_files: BTreeSet<PathBuf> = state
             .in_use
             .keys()
             .map(|path| svcnet_files::temporary_path(path))
@@ -224,7 +224,7 @@ impl Cache {
 
         let mut has_discarded = false;
         for path in self.0.layout.files() {
-            let is_used = state.in_use.contains_key(&path) || drafts.contains(&path);
+            let is_used = state.in_use.contains_key(&path) || temporary_files.contains(&path);
             let is_kept = state.kept_secrets.iter().any(|kind| kind.is_kind_of(&path));
             if is_selected(&path) && !is_used && !is_kept {
                 self.remove_or_mark(&mut state, &path);
@@ -304,7 +304,8 @@ impl Cache {
         }
 
         if let Some(owner) = &*unrecorded_owner {
-            svcnet_files::replace(&self.0.layout.owner_file(), &owner.to_json()?, PRIVATE)?;
+            let json = owner.to_json()?;
+            svcnet_files::replace(&self.0.layout.owner_file(), &json, PRIVATE)?;
             *unrecorded_owner = None;
         }
 

@@ -154,6 +154,7 @@ fn with_transport(
                 let headers = request.headers_mut();
                 headers.insert(http::header::AUTHORIZATION, token.header());
             }
+
             let agent = http::HeaderValue::from_static(USER_AGENT);
             request
                 .headers_mut()

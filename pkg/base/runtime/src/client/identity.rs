@@ -28,9 +28,12 @@ pub(crate) struct ClientIdentity {
 impl ClientIdentity {
     /// `None` if the current user has no client certificate.
     pub(crate) fn of(path: &Path, kubeconfig: &Kubeconfig) -> Option<Self> {
+        let user = current_user(kubeconfig)?;
+        let key = certified_key(user)?;
+
         Some(Self {
             path: path.to_path_buf(),
-            last: Mutex::new(certified_key(current_user(kubeconfig)?)?),
+            last: Mutex::new(key),
         })
     }
 }
@@ -52,9 +55,9 @@ impl ResolvesClientCert for ClientIdentity {
 }
 
 fn certified_key(user: &AuthInfo) -> Option<Arc<CertifiedKey>> {
-    let key = STANDARD
-        .decode(user.client_key_data.as_ref()?.expose_secret())
-        .ok()?;
+    let encoded_key = user.client_key_data.as_ref()?;
+    let key = STANDARD.decode(encoded_key.expose_secret()).ok()?;
+
     let pem = certificate_pem(user)?;
     let chain = CertificateDer::pem_slice_iter(&pem)
         .collect::<Result<Vec<_>, _>>()

@@ -30,7 +30,12 @@ pub fn from_str<K: DeserializeOwned>(json: &str) -> serde_json::Result<K> {
 
 /// Calls `strict` with `json`, and again with its normalized form if that fails.
 pub fn decode<T>(json: &str, strict: impl Fn(&str) -> serde_json::Result<T>) -> serde_json::Result<T> {
-    strict(json).or_else(|_| strict(&normalized(serde_json::from_str(json)?).to_string()))
+    if let Ok(decoded) = strict(json) {
+        return Ok(decoded);
+    }
+
+    let value: Value = serde_json::from_str(json)?;
+    strict(&normalized(value).to_string())
 }
 
 /// Sends a request whose response is one object.
@@ -39,7 +44,8 @@ pub async fn request<K: DeserializeOwned>(
     request: Result<http::Request<Vec<u8>>, kube::core::request::Error>,
 ) -> Result<K, kube::Error> {
     let request = request.map_err(kube::Error::BuildRequest)?;
-    from_str(&client.request_text(request).await?).map_err(kube::Error::SerdeError)
+    let text = client.request_text(request).await?;
+    from_str(&text).map_err(kube::Error::SerdeError)
 }
 
 /// Reads that use the lenient decoder.
@@ -62,7 +68,11 @@ impl<K: kube::Resource + Clone + DeserializeOwned> Lenient<K> for Api<K> {
     ) -> impl Future<Output = Result<ObjectList<K>, kube::Error>> + Send {
         let request = list_request(self.resource_url(), params);
         let client = self.clone().into_client();
-        async move { list_from_str(&client.request_text(request?).await?).map_err(kube::Error::SerdeError) }
+        async move {
+            let request = request?;
+            let text = client.request_text(request).await?;
+            list_from_str(&text).map_err(kube::Error::SerdeError)
+        }
     }
 
     fn get_leniently(&self, name: &str) -> impl Future<Output = Result<Option<K>, kube::Error>> + Send {
@@ -83,7 +93,8 @@ pub async fn list_text(
     path: &str,
     params: &ListParams,
 ) -> Result<String, kube::Error> {
-    client.request_text(list_request(path, params)?).await
+    let request = list_request(path, params)?;
+    client.request_text(request).await
 }
 
 fn list_request(path: &str, params: &ListParams) -> Result<http::Request<Vec<u8>>, kube::Error> {

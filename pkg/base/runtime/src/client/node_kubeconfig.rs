@@ -40,9 +40,10 @@ impl NodeKubeconfig {
         let user = current_user(&config)?;
         let cluster = current_cluster(&config)?;
         let servers = servers::urls(&config);
-        let key = STANDARD
-            .decode(user.client_key_data.as_ref()?.expose_secret())
-            .ok()?;
+
+        let certificate = certificate_pem(user)?;
+        let encoded_key = user.client_key_data.as_ref()?;
+        let key = STANDARD.decode(encoded_key.expose_secret()).ok()?;
 
         Some(Self {
             server: if servers.is_empty() {
@@ -51,7 +52,7 @@ impl NodeKubeconfig {
                 servers.join(",")
             },
             ca: cluster.certificate_authority_data.clone()?,
-            certificate: String::from_utf8(certificate_pem(user)?).ok()?,
+            certificate: String::from_utf8(certificate).ok()?,
             key: String::from_utf8(key).ok()?,
         })
     }

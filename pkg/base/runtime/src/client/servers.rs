@@ -39,7 +39,10 @@ pub fn hosts(kubeconfig: &Kubeconfig) -> Vec<String> {
     first
         .into_iter()
         .chain(urls(kubeconfig))
-        .filter_map(|url| Some(host(&url.parse().ok()?)?.to_string()))
+        .filter_map(|url| {
+            let url: Uri = url.parse().ok()?;
+            host(&url).map(str::to_string)
+        })
         .collect()
 }
 

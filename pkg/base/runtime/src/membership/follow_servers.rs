@@ -30,19 +30,23 @@ pub async fn follow_servers(
             return std::future::pending().await;
         };
 
-        if update_kubeconfig(client, kubeconfig, &moved).await.is_some() {
+        if update_kubeconfig(client, kubeconfig, &moved).await {
             return;
         }
         sleep(INTERVAL).await;
     }
 }
 
-/// Updates the kubeconfig if a server has moved. Returns `None` if the file is unchanged.
-async fn update_kubeconfig(client: &kube::Client, kubeconfig: &Path, nodes: &MovedNodes) -> Option<()> {
-    let current = NodeKubeconfig::read(kubeconfig)?;
-    let server = servers::replace_moved_addresses(&current.server, nodes)?;
+/// Updates the kubeconfig if a server has moved. Returns whether the file has changed.
+async fn update_kubeconfig(client: &kube::Client, kubeconfig: &Path, nodes: &MovedNodes) -> bool {
+    let Some(current) = NodeKubeconfig::read(kubeconfig) else {
+        return false;
+    };
+    let Some(server) = servers::replace_moved_addresses(&current.server, nodes) else {
+        return false;
+    };
     if is_reachable(client).await {
-        return None;
+        return false;
     }
 
     let updated = NodeKubeconfig {
@@ -51,7 +55,9 @@ async fn update_kubeconfig(client: &kube::Client, kubeconfig: &Path, nodes: &Mov
     };
     // The client verifies that the server there belongs to the cluster.
     let candidate_path = kubeconfig.with_extension("moved");
-    updated.write(&candidate_path).ok()?;
+    if updated.write(&candidate_path).is_err() {
+        return false;
+    }
 
     let is_candidate_reachable = match connect::client(&candidate_path).await {
         Ok(client) => is_reachable(&client).await,
@@ -60,12 +66,14 @@ async fn update_kubeconfig(client: &kube::Client, kubeconfig: &Path, nodes: &Mov
     _ = std::fs::remove_file(&candidate_path);
 
     if !is_candidate_reachable {
-        return None;
+        return false;
+    }
+    if updated.write(kubeconfig).is_err() {
+        return false;
     }
 
-    updated.write(kubeconfig).ok()?;
     tracing::warn!("the API server has moved from {} to {server}", current.server);
-    Some(())
+    true
 }
 
 async fn is_reachable(client: &kube::Client) -> bool {

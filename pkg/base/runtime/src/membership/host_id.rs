@@ -123,7 +123,8 @@ fn mac_of(address: IpAddr) -> Option<Mac> {
     let mut rtnl = Rtnl::open().ok()?;
     let addresses = rtnl.addresses(None).ok()?;
     let assigned = addresses.iter().find(|known| known.net.addr() == address)?;
-    rtnl.link_at(assigned.link).ok()??.mac
+    let link = rtnl.link_at(assigned.link).ok().flatten()?;
+    link.mac
 }
 
 #[cfg(test)]

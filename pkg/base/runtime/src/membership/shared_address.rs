@@ -78,7 +78,9 @@ impl AddressHolders {
         match change {
             Change::Reset(nodes) => {
                 *self = Self::default();
-                nodes.iter().for_each(|node| self.set(node));
+                for node in nodes {
+                    self.set(node);
+                }
             }
             Change::Apply(node) => self.set(node),
             Change::Delete(node) => self.remove(node.metadata.name.as_deref().unwrap_or_default()),

@@ -58,17 +58,17 @@ impl Health {
 
     /// Sets the facts of a component that is always ready, or removes it.
     pub(crate) fn set_optional(&self, name: &'static str, facts: Option<serde_json::Value>) {
-        match facts {
-            Some(facts) => {
-                let component = ComponentStatus {
-                    ready: true,
-                    reason: None,
-                    facts,
-                };
-                self.components.lock().insert(name, component)
-            }
-            None => self.components.lock().remove(name),
+        let Some(facts) = facts else {
+            self.components.lock().remove(name);
+            return;
         };
+
+        let component = ComponentStatus {
+            ready: true,
+            reason: None,
+            facts,
+        };
+        self.components.lock().insert(name, component);
     }
 
     /// Whether all components are ready, and the text of `/readyz`: `[+]proxy ok`, `[-]dns failed: no address

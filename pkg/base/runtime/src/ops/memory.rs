@@ -35,6 +35,7 @@ pub async fn trim_periodically(shutdown: CancellationToken) {
     let mut heap = Heap::default();
     let mut checks = crate::ticks::every(CHECK_INTERVAL);
     checks.tick().await;
+
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,

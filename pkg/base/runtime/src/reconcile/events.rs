@@ -212,8 +212,9 @@ impl Writer {
             match self.patch(&path, &name, increment).await {
                 // The server deletes Events after a while.
                 Err(kube::Error::Api(status)) if status.code == 404 => {}
-                count => {
-                    self.counts.insert(hash, count?);
+                Err(error) => return Err(error),
+                Ok(count) => {
+                    self.counts.insert(hash, count);
                     return Ok(());
                 }
             }

@@ -48,7 +48,8 @@ impl<D: Clone, O: Clone> NodePart<D, O> {
                     }
                     Err(kube::Error::Api(status)) if status.is_forbidden() && !is_policy_denial(&status) => {
                         let reason = status.message;
-                        return tracing::info!(reason, "not allowed to write the Node's {}", self.name);
+                        tracing::info!(reason, "not allowed to write the Node's {}", self.name);
+                        return;
                     }
                     Err(error) => {
                         let what = format!("cannot write the Node's {}, retrying", self.name);

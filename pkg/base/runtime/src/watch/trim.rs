@@ -96,12 +96,12 @@ pub(crate) fn pod(pod: &mut Pod) {
     }
 
     if let Some(status) = &mut pod.status {
-        status
-            .init_container_statuses
-            .iter_mut()
-            .flatten()
-            .for_each(container);
-        status.container_statuses.iter_mut().flatten().for_each(container);
+        for container_status in status.init_container_statuses.iter_mut().flatten() {
+            container(container_status);
+        }
+        for container_status in status.container_statuses.iter_mut().flatten() {
+            container(container_status);
+        }
     }
 }
 

@@ -179,7 +179,8 @@ pub(super) fn check_programs(
             "internal error: failed to construct type information for {RULES} rules: unable to convert \
              structural schema to CEL declarations"
         );
-        return report.push(FieldError::internal(location.child(RULES), detail));
+        report.push(FieldError::internal(location.child(RULES), detail));
+        return;
     };
 
     let count_max = REQUEST_BYTES_MAX / (compiled.declared.json_bytes_min + 1);

@@ -284,26 +284,29 @@ fn check_map_list(schema: &Value, location: &Location<'_>, report: &mut Report) 
 
     let items = &schema["items"];
     if items.is_null() {
-        return report.required(
+        report.required(
             location.child("items"),
             &format!("must have a schema if {condition}"),
         );
+        return;
     }
 
     if !items.is_object() {
-        return report.invalid(
+        report.invalid(
             location.child("items"),
             items,
             format!("must only have a single schema if {condition}"),
         );
+        return;
     }
     if JsonType::of(items) != JsonType::Object {
         let detail = format!("must be object if parent array's {condition}");
-        return report.invalid(
+        report.invalid(
             location.child("items").child("type"),
             &items.text("type").into(),
             detail,
         );
+        return;
     }
 
     let keys = &schema[LIST_KEYS];

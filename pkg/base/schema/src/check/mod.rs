@@ -103,7 +103,8 @@ fn check_root_with_status(schema: &Value, location: &Location<'_>, report: &mut 
     let suffix = "at the root of the schema if the status subresource is enabled";
     if !["", "object"].contains(&schema.text("type")) {
         let detail = format!("only \"object\" is allowed as the type {suffix}");
-        return report.invalid(location.child("type"), &schema["type"], detail);
+        report.invalid(location.child("type"), &schema["type"], detail);
+        return;
     }
 
     // Kubernetes prints the whole schema here, which can be megabytes.

@@ -294,7 +294,8 @@ impl<'a> Checker<'a> {
     ) {
         if !outer.is_object() {
             let detail = format!("because it is defined in {nested_location}");
-            return self.report.required(outer_location.path(), &detail);
+            self.report.required(outer_location.path(), &detail);
+            return;
         }
 
         for (keyword, slot, child) in subschemas(nested) {

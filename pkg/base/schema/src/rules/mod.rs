@@ -250,9 +250,9 @@ impl Evaluator<'_> {
         };
 
         if self.budget.remaining() == 0 {
-            return self
-                .report
+            self.report
                 .abort(rule_error(shape, location, EvalError::OutOfBudget.to_string()));
+            return;
         }
 
         let type_ = &compiled.declared.type_;

@@ -229,7 +229,8 @@ fn damage(dir: &Path, random: &mut Random) -> Damage {
         2..=4 => {
             at -= at % 512;
             let len = [512, 4096, 65_536, 600_000][random.below(4)];
-            bytes.iter_mut().skip(at).take(len).for_each(|byte| *byte = 0);
+            let end = bytes.len().min(at + len);
+            bytes[at..end].fill(0);
             "zeroed"
         }
         5 => {

@@ -1,6 +1,6 @@
 //! etcd's membership and maintenance calls, for an etcd that svcnet manages.
 //!
-//! A client stands for one member. No call is retried: callers observe the cluster again and decide from
+//! Each client connects to one member. No call is retried: callers observe the cluster again and decide from
 //! that.
 
 use std::collections::BTreeMap;
@@ -114,7 +114,11 @@ impl EtcdAdmin {
         Ok(MemberStatus {
             cluster_id: header.cluster_id,
             member_id: header.member_id,
-            leader: (status.leader != 0).then_some(status.leader),
+            leader: if status.leader == 0 {
+                None
+            } else {
+                Some(status.leader)
+            },
             version: status.version,
             revision: header.revision,
             size_bytes: status.db_size.unsigned_abs(),
@@ -185,7 +189,8 @@ impl EtcdAdmin {
         let response: MemberAddResponse = self
             .call("/etcdserverpb.Cluster/MemberAdd", &request, CHANGE_TIMEOUT)
             .await?;
-        Ok(response.member.context("etcd has returned no member")?.id)
+        let member = response.member.context("etcd has returned no member")?;
+        Ok(member.id)
     }
 
     /// Makes a learner a voter. etcd refuses until it has 90% of the leader's log.
@@ -269,7 +274,7 @@ impl EtcdAdmin {
     }
 }
 
-/// Drops the introduction of an error, which speaks of etcd as a whole.
+/// Drops the prefix of an error's message, which refers to the whole cluster instead of one member.
 fn plain_error(error: CallError) -> anyhow::Error {
     match error {
         CallError::Unreachable(message)

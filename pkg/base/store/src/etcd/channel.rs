@@ -120,11 +120,17 @@ pub(crate) struct Stream {
 impl Channel {
     pub(crate) fn new(config: &EtcdConfig) -> Result<Self, EtcdTlsError> {
         let tls = config.tls()?.map(|tls| TlsConnector::from(Arc::new(tls)));
+        let members = if config.is_managed() {
+            Some(Members::new(config))
+        } else {
+            None
+        };
+
         Ok(Self {
             endpoints: config.endpoints.clone(),
             tls,
             resolve: config.resolve.clone(),
-            members: config.is_managed().then(|| Members::new(config)),
+            members,
             connection: Mutex::new(None),
             next: AtomicUsize::new(0),
             connections: AtomicUsize::new(0),
@@ -374,7 +380,8 @@ impl Channel {
         match &self.tls {
             Some(connector) if *tls => {
                 let name = ServerName::try_from(host.clone()).map_err(io::Error::other)?;
-                handshake(TokioIo::new(connector.connect(name, stream).await?)).await
+                let stream = connector.connect(name, stream).await?;
+                handshake(TokioIo::new(stream)).await
             }
             _ => handshake(TokioIo::new(stream)).await,
         }

@@ -31,7 +31,7 @@ pub(super) struct Members {
     preferred: Arc<Mutex<Preferred>>,
 }
 
-/// The way back to the first member.
+/// The state of failing back to the first member.
 enum Preferred {
     InUse,
     ProbeAt(Instant),
@@ -121,7 +121,8 @@ async fn connect(address: SocketAddr, tls: TlsConnector) -> io::Result<SendReque
     stream.set_nodelay(true)?;
 
     let name = ServerName::try_from(MANAGED_ETCD_HOST).map_err(io::Error::other)?;
-    handshake(TokioIo::new(tls.connect(name, stream).await?)).await
+    let stream = tls.connect(name, stream).await?;
+    handshake(TokioIo::new(stream)).await
 }
 
 async fn probe(config: EtcdConfig, preferred: Arc<Mutex<Preferred>>) {

@@ -189,14 +189,15 @@ impl Etcd {
         };
 
         let response = if large::is_large(&writes) {
-            self.commit_large(&writes).await
+            self.commit_large(&writes).await?
         } else {
-            self.commit_plain(&writes, &first).await
+            self.commit_plain(&writes, &first).await?
         };
 
-        let revision = self.codec.revisions.of_header(response?.header);
+        let revision = self.codec.revisions.of_header(response.header);
         // Wait, so that the next reader sees the write. If the watch is down, the write is committed anyway.
         _ = timeout(VISIBILITY_TIMEOUT, self.shared.wait_for_revision(revision)).await;
+
         let committed = writes.into_iter().map(|write| Committed {
             revision,
             value: match write.change {
@@ -242,6 +243,7 @@ impl Etcd {
             CallError::Broken(why) => return CommitError::Unknown(why.into()),
             CallError::Refused { message, refusal, .. } => (message, refusal),
         };
+
         let why = match refusal.remedy(self.channel.is_managed()) {
             Some(remedy) => format!("{message}: {remedy}"),
             None => message,

@@ -38,10 +38,8 @@ const PAGE_SIZE: i64 = 1000;
 
 /// Whether a restore is running or was interrupted.
 pub(super) async fn is_in_progress(channel: &Channel, codec: &Codec) -> Result<bool, CallError> {
-    Ok(!values::read_value(channel, codec, MARKER_KEY)
-        .await?
-        .kvs
-        .is_empty())
+    let response = values::read_value(channel, codec, MARKER_KEY).await?;
+    Ok(!response.kvs.is_empty())
 }
 
 /// Writes the objects of a snapshot to an etcd. `template` removes the revision from the bytes of an object.

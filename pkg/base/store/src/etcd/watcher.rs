@@ -72,7 +72,9 @@ pub(crate) async fn list(channel: &Channel, codec: &Codec) -> Result<InitialList
             }) if list_revision > 0 => {
                 (key, _) = codec.objects();
                 list_revision = 0;
-                listed.entries.iter_mut().for_each(BTreeMap::clear);
+                for entries in &mut listed.entries {
+                    entries.clear();
+                }
                 continue;
             }
             result => result.map_err(open_error)?,
@@ -166,7 +168,11 @@ impl WatchDeadlines {
         self.idle = Instant::now() + IDLE_TIMEOUT;
         self.is_progress_requested = false;
         if self.lag.is_some_and(|lag| lag.revision <= revision) {
-            self.lag = (requested > revision).then(|| Lag::new(requested));
+            self.lag = if requested > revision {
+                Some(Lag::new(requested))
+            } else {
+                None
+            };
         }
     }
 

@@ -72,6 +72,7 @@ impl Builder {
                 .range::<[u8], _>((Excluded(&key[..]), Unbounded))
                 .next()
                 .map(|(low, leaf)| (low.clone(), leaf.page));
+
             #[expect(clippy::expect_used, reason = "no key is below the empty one")]
             let (low, leaf) = self
                 .leaves

@@ -95,10 +95,14 @@ impl Record {
 impl LogFiles {
     pub(crate) fn open(dir: &Path) -> io::Result<Self> {
         let log = if_found(File::open(dir.join(LOG_FILE)))?;
-        let len = log.as_ref().map(File::metadata).transpose()?;
+        let len = match &log {
+            Some(file) => file.metadata()?.len(),
+            None => 0,
+        };
+
         Ok(Self {
             dir: dir.to_path_buf(),
-            len: len.map_or(0, |metadata| metadata.len()),
+            len,
             log,
         })
     }

@@ -80,7 +80,8 @@ impl PageTable {
             return Ok(Self::default());
         };
         let name = path.file_name().unwrap_or_default().display();
-        Self::decode(&fs::read(&path)?).ok_or_else(|| ReadError::Damaged(format!("{name} is unreadable")))
+        let bytes = fs::read(&path)?;
+        Self::decode(&bytes).ok_or_else(|| ReadError::Damaged(format!("{name} is unreadable")))
     }
 
     /// The saved table with all later messages that sled would apply.
@@ -102,9 +103,10 @@ impl PageTable {
         }
 
         let mut blobs = HashMap::new();
+        let log_end = end_of_log(files, &segments, stable, &mut blobs)?;
         let mut replay = Pass {
             files,
-            last: Some(end_of_log(files, &segments, stable, &mut blobs)? - 1),
+            last: Some(log_end - 1),
             segments,
             on_damage: OnDamage::SkipSegment,
             position: None,
@@ -171,7 +173,7 @@ impl PageTable {
 
         let mut decoder = Decoder(body);
         let end = decoder.lsn()? - 1;
-        let end = (end >= 0).then_some(end);
+        let end = if end >= 0 { Some(end) } else { None };
         let _active_segment = decoder.varint()?;
 
         let mut pages = BTreeMap::new();

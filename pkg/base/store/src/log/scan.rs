@@ -56,9 +56,14 @@ pub(crate) fn scan(files: &LogFiles) -> Scan {
             scan.gaps.push(scan.end..*lsn);
         }
         scan.end = lsn + message.len as Lsn;
+
         let start = lsn - lsn % SEGMENT_LSNS;
         let is_last = message.kind == Kind::Padding || scan.end - start >= MESSAGE_START_MAX as Lsn;
-        next_segment = is_last.then_some(start + SEGMENT_LSNS + SEGMENT_HEADER_LEN as Lsn);
+        next_segment = if is_last {
+            Some(start + SEGMENT_LSNS + SEGMENT_HEADER_LEN as Lsn)
+        } else {
+            None
+        };
     }
     scan
 }

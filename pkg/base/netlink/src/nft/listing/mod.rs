@@ -167,6 +167,7 @@ fn read_chain(table: &Table, attributes: &Reader<'_>) -> Chain {
         dev: None,
         policy: None,
     };
+
     let Some(hook) = attributes.nested(NFTA_CHAIN_HOOK) else {
         return chain;
     };

@@ -362,8 +362,10 @@ fn statement(family: Family, name: &str, body: &Reader<'_>, registers: &mut Regi
 
         "cmp" => {
             let data = body.find_nested(NFTA_CMP_DATA, NFTA_DATA_VALUE)?;
-            let loaded = registers.get(register(body, NFTA_CMP_SREG)?)?;
-            return Some(compare(family, loaded, body.be32(NFTA_CMP_OP)?, data));
+            let source = register(body, NFTA_CMP_SREG)?;
+            let loaded = registers.get(source)?;
+            let op = body.be32(NFTA_CMP_OP)?;
+            return Some(compare(family, loaded, op, data));
         }
 
         "lookup" => return lookup(body, registers),
@@ -377,10 +379,8 @@ fn statement(family: Family, name: &str, body: &Reader<'_>, registers: &mut Regi
                 expr: Box::new(registers.concat(register(body, NFTA_HASH_SREG)?, None)),
                 seed: body.be32(NFTA_HASH_SEED),
             };
-            registers.replace(
-                register(body, NFTA_HASH_DREG)?,
-                Expr::Named(NamedExpression::JHash(hash)),
-            );
+            let destination = register(body, NFTA_HASH_DREG)?;
+            registers.replace(destination, Expr::Named(NamedExpression::JHash(hash)));
             return None;
         }
 
@@ -590,7 +590,8 @@ fn lookup(body: &Reader<'_>, registers: &mut Registers) -> Option<Statement> {
         Some(REG_VERDICT) => stmt::Statement::VerdictMap(VerdictMap { key, data }),
         Some(_) => {
             let map = NamedExpression::Map(Box::new(Map { key, data }));
-            registers.replace(register(body, NFTA_LOOKUP_DREG)?, Expr::Named(map));
+            let destination = register(body, NFTA_LOOKUP_DREG)?;
+            registers.replace(destination, Expr::Named(map));
             return None;
         }
     }))
@@ -606,7 +607,8 @@ fn immediate(body: &Reader<'_>, registers: &mut Registers) -> Option<Statement> 
         bytes => number(bytes, Expr::Number),
     };
 
-    registers.put(register(body, NFTA_IMMEDIATE_DREG)?, value);
+    let destination = register(body, NFTA_IMMEDIATE_DREG)?;
+    registers.put(destination, value);
     None
 }
 

@@ -281,7 +281,9 @@ async fn check(session: &Session) -> Readiness {
     let status = async {
         let mut url = session.url.clone().into_parts();
         url.path_and_query = Some(http::uri::PathAndQuery::from_static("/readyz"));
-        let request = Request::get(Uri::from_parts(url).ok()?).body(Bytes::new()).ok()?;
+        let url = Uri::from_parts(url).ok()?;
+
+        let request = Request::get(url).body(Bytes::new()).ok()?;
         let (response, _) = session.send(&request).await.ok()?;
 
         let (head, mut body) = response.into_parts();

@@ -71,15 +71,17 @@ impl Server {
                 let acceptor = acceptor.clone();
                 let state = shared.clone();
                 tokio::spawn(async move {
-                    let tls = TokioIo::new(acceptor.accept(tcp).await.ok()?);
+                    let Ok(tls) = acceptor.accept(tcp).await else {
+                        return;
+                    };
+
                     let service = service_fn(|request| respond(name, state.clone(), request));
-                    Builder::new(TokioExecutor::new())
-                        .serve_connection(tls, service)
-                        .await
-                        .ok()
+                    let builder = Builder::new(TokioExecutor::new());
+                    _ = builder.serve_connection(TokioIo::new(tls), service).await;
                 });
             }
         });
+
         Self {
             address,
             state,

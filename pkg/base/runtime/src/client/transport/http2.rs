@@ -111,6 +111,7 @@ impl Pool {
         if let Some(reserved) = state.connections.iter().find_map(Connection::reserve) {
             return Ok(Some(reserved));
         }
+
         if state
             .declined_at
             .is_some_and(|at| at.elapsed() < CONNECTION_AGE_MAX)

@@ -157,12 +157,8 @@ impl Transport {
         }
         self.failover.request_check(session, CheckReason::Request);
 
-        if let Ok(result) = timeout(
-            SLOW_HEARTBEAT_THRESHOLD.saturating_sub(SLOW_REQUEST_THRESHOLD),
-            &mut response,
-        )
-        .await
-        {
+        let remaining = SLOW_HEARTBEAT_THRESHOLD.saturating_sub(SLOW_REQUEST_THRESHOLD);
+        if let Ok(result) = timeout(remaining, &mut response).await {
             return result;
         }
         self.failover.request_check(session, check_reason);

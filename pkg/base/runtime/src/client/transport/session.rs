@@ -88,6 +88,7 @@ impl Session {
     }
 
     async fn send_http1(&self, request: &Request<Bytes>) -> Result<Reply, BoxError> {
-        Ok((self.http1.request(request.clone().map(Body::from)).await?, None))
+        let response = self.http1.request(request.clone().map(Body::from)).await?;
+        Ok((response, None))
     }
 }

@@ -386,7 +386,8 @@ pub fn elect(
     crate::task::spawn(async move {
         if candidate.is_forbidden().await {
             is_leader.send_replace(true);
-            return shutdown.cancelled().await;
+            shutdown.cancelled().await;
+            return;
         }
 
         while shutdown
@@ -396,7 +397,8 @@ pub fn elect(
         {
             is_leader.send_replace(true);
             if shutdown.run_until_cancelled(candidate.renew()).await.is_none() {
-                return candidate.release().await;
+                candidate.release().await;
+                return;
             }
             is_leader.send_replace(false);
         }

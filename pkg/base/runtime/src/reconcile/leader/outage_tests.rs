@@ -83,6 +83,7 @@ async fn a_holder_without_a_competitor_outlasts_an_outage_and_writes_nothing_dur
     let stale = tokio::spawn(write(client.clone()));
     sleep(Duration::from_secs(60)).await;
     server.lock().unwrap().is_down = false;
+
     assert!(!stale.await.unwrap());
     assert_eq!(server.lock().unwrap().deletions, 0);
 

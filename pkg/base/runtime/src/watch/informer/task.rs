@@ -262,11 +262,12 @@ impl<K: Watched> Task<K> {
             journal.file().set_awaited(true);
         }
 
-        let next = self.retries.failed(if forbidden && K::MAY_BE_REFUSED {
+        let failure = if forbidden && K::MAY_BE_REFUSED {
             Failure::NotServed
         } else {
             failure
-        });
+        };
+        let next = self.retries.failed(failure);
         for report in &next.reports {
             self.report(report);
         }

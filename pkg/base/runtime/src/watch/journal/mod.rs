@@ -211,8 +211,9 @@ impl Appender {
         let mut objects = match objects {
             Some(objects) => objects,
             None => {
-                let existing = file.usable_path().map(format::read).transpose()?.flatten();
-                Box::new(existing.ok_or_else(file_removed_error)?.into_iter().map(Ok))
+                let path = file.usable_path().ok_or_else(file_removed_error)?;
+                let existing = format::read(path)?.ok_or_else(file_removed_error)?;
+                Box::new(existing.into_iter().map(Ok))
             }
         };
 

@@ -45,7 +45,9 @@ async fn a_crash_at_any_byte_leaves_an_earlier_state_or_none() {
         fs::write(&path, &content[..length]).unwrap();
         let state = replayed(dir.path());
         assert_eq!(state.is_some(), length >= listed_bytes, "{length} bytes");
-        states.extend(state);
+        if let Some(state) = state {
+            states.push(state);
+        }
     }
     states.dedup();
     assert_eq!(states, [vec![1, 2], vec![1, 2, 3], vec![10, 2, 3], vec![10, 3]]);
