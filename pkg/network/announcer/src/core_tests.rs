@@ -259,7 +259,7 @@ fn after_a_cut_behind_a_switch_owners_announce_again() {
     segment.cut(0, false);
     segment.run(Duration::from_secs(20));
 
-    // It seems to be alone.
+    // The isolated node believes that it is alone, and claims all addresses.
     assert!(all.iter().all(|a| segment.hosts[0].core.status(*a).is_ok()));
 
     segment.heal(0);

@@ -41,6 +41,7 @@ pub(crate) fn owner<'a>(
     }
 
     let top = candidates.iter().map(|c| score(scores, c.node)).max()?;
+    // Among holders of equal rank, the lowest node name wins.
     let holder = candidates
         .iter()
         .filter(|c| score(scores, c.node) == top)

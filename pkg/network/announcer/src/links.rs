@@ -81,7 +81,7 @@ pub(crate) fn usable_mac(link: &Link, config: &Config) -> Result<Mac, SkipReason
         Err(SkipReason::Enslaved)
     } else if !is_selected {
         Err(SkipReason::Excluded)
-    } else if !(link.up && link.lower_up) {
+    } else if !link.up || !link.lower_up {
         Err(SkipReason::Down)
     } else {
         Ok(mac)

@@ -30,7 +30,7 @@ pub(crate) struct AddressMetrics {
 struct Series {
     /// Indexed by [`AddressEvent`].
     counters: [Option<Counter>; 4],
-    /// By Service.
+    /// The gauge of each Service.
     announced: Vec<(ObjectKey, Gauge)>,
 }
 
@@ -54,12 +54,12 @@ impl AddressMetrics {
     }
 
     pub(crate) fn count(&mut self, address: IpAddr, event: AddressEvent) {
-        let counter = &mut self.addresses.entry(address).or_default().counters[event as usize];
-        counter
-            .get_or_insert_with(|| {
-                Counter::open(event.metric(), &Labels::new(&[("ip", &address.to_string())]))
-            })
-            .increment(1);
+        let series = self.addresses.entry(address).or_default();
+        let slot = &mut series.counters[event as usize];
+        let counter = slot.get_or_insert_with(|| {
+            Counter::open(event.metric(), &Labels::new(&[("ip", &address.to_string())]))
+        });
+        counter.increment(1);
     }
 
     pub(crate) fn announce(&mut self, address: IpAddr, services: &[Target]) {
@@ -121,7 +121,10 @@ pub(crate) fn record_states(core: &Core) {
 
     let mut counts: BTreeMap<&str, u32> = NotAnnounced::NAMES.iter().map(|name| (*name, 0)).collect();
     for (_, status) in core.statuses() {
-        let name = status.as_ref().map_or_else(NotAnnounced::name, |_| "announced");
+        let name = match status {
+            Ok(_) => "announced",
+            Err(reason) => reason.name(),
+        };
         *counts.entry(name).or_default() += 1;
     }
     counts.entry("announced").or_default();

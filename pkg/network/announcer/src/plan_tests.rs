@@ -136,13 +136,11 @@ fn a_node_that_keeps_answering_is_reported() {
 
     for i in 0..100 {
         let now = start + Duration::from_millis(100 * i);
-        let operations = announced.operations(now, 9);
-        reports.extend(
-            operations
-                .iter()
-                .filter(|o| matches!(o, Operation::Report(..)))
-                .map(|o| o.to_string()),
-        );
+        for operation in announced.operations(now, 9) {
+            if matches!(operation, Operation::Report(..)) {
+                reports.push(operation.to_string());
+            }
+        }
         announced.record_conflict(now, slot(), [2; 6], n2());
     }
 

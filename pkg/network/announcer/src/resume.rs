@@ -90,7 +90,8 @@ impl HoldingsFile {
             fs::create_dir_all(directory)?;
         }
 
-        fs::write(&draft, serde_json::to_vec(&Content { boot, holdings })?)?;
+        let json = serde_json::to_vec(&Content { boot, holdings })?;
+        fs::write(&draft, json)?;
         fs::rename(draft, &self.path)
     }
 }

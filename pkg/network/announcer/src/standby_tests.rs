@@ -104,7 +104,7 @@ fn without_a_ready_node_the_present_owner_keeps_an_address() {
     segment.run(Duration::from_secs(30));
     assert_eq!(segment.all_owners(&all), owners);
 
-    // The first one that recovers gets all.
+    // The first node that recovers gets all addresses.
     segment.report(0, None, 0..3);
     segment.run_in_steps(300, &all);
     assert_eq!(segment.all_owners(&all), [0; 20]);

@@ -245,9 +245,12 @@ fn status(node: &str, service: &ObjectKey, interfaces: &[String]) -> Value {
 
 fn observe(object: &DynamicObject) -> Option<ObservedStatus> {
     let labels = object.metadata.labels.as_ref()?;
+    let namespace = labels.get(LABEL_NAMESPACE)?;
+    let service = labels.get(LABEL_SERVICE)?;
+
     Some(ObservedStatus {
         name: object.metadata.name.clone()?,
-        service: ObjectKey::new(labels.get(LABEL_NAMESPACE)?, labels.get(LABEL_SERVICE)?),
+        service: ObjectKey::new(namespace, service),
         interfaces: observed_interfaces(&object.data),
     })
 }

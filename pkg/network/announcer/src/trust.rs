@@ -273,12 +273,10 @@ impl KeyClient<'_> {
 
     async fn request(&mut self) -> anyhow::Result<KeySupport> {
         // Another Kubernetes would refuse the request and log that.
-        if self.key_support.is_none()
-            && foreign::is_foreign(&self.client)
+        if self.key_support.is_none() {
+            self.is_foreign = foreign::is_foreign(&self.client)
                 .await
-                .map_err(anyhow::Error::msg)?
-        {
-            self.is_foreign = true;
+                .map_err(anyhow::Error::msg)?;
         }
         if self.is_foreign {
             self.key_support = Some(KeySupport::NoKeys);

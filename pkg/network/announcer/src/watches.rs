@@ -130,7 +130,8 @@ impl Watches {
             let changes = view.take_changes();
             let has_pools = view.pools.is_synced() && view.advertisements.is_synced();
             let may_skip_rest = timeout.is_elapsed() && (has_pools || !self.requires_pools);
-            if !view.is_synced() || !(view.is_configured() || may_skip_rest) {
+            let has_configuration = view.is_configured() || may_skip_rest;
+            if !view.is_synced() || !has_configuration {
                 continue;
             }
 

@@ -90,7 +90,8 @@ impl Client {
 
 fn exchange(mut stream: UnixStream, invocation: &Invocation) -> io::Result<Answer> {
     stream.set_read_timeout(Some(TIMEOUT))?;
-    stream.write_all(&serde_json::to_vec(invocation)?)?;
+    let request = serde_json::to_vec(invocation)?;
+    stream.write_all(&request)?;
     stream.shutdown(Shutdown::Write)?;
 
     let mut response = Vec::new();

@@ -195,7 +195,8 @@ fn copy_program(dir: &Path, path: &Path) -> io::Result<()> {
     remove(&temp_path)?;
 
     // Copying preserves the file mode.
-    fs::copy(std::env::current_exe()?, &temp_path)?;
+    let program = std::env::current_exe()?;
+    fs::copy(program, &temp_path)?;
     fs::File::open(&temp_path)?.sync_all()?;
     rename(&temp_path, path)
 }

@@ -64,7 +64,9 @@ pub(crate) fn repair_pod_end(
     else {
         return Ok(false);
     };
-    if is_customized(netns, end, &links, &pod.all_routes(None)?)? {
+
+    let routes = pod.all_routes(None)?;
+    if is_customized(netns, end, &links, &routes)? {
         return Ok(false);
     }
 
@@ -94,7 +96,8 @@ pub(crate) fn repair_pod_end(
     let observed = pod.all_routes(None)?;
     // The pod may have taken over since the first check. It adds its link before it deletes a route, so read
     // the links after the routes.
-    if is_customized(netns, end, &pod.links()?, &observed)? {
+    let current_links = pod.links()?;
+    if is_customized(netns, end, &current_links, &observed)? {
         return Ok(restored > 0);
     }
 

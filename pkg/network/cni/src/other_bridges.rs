@@ -52,7 +52,8 @@ pub(crate) async fn preserve_filters(
         return Ok(Vec::new());
     }
 
-    let ops = plan(&families, &rt.bridge_filters().await?);
+    let bridges = rt.bridge_filters().await?;
+    let ops = plan(&families, &bridges);
     for op in &ops {
         sysctls.record(&bridge_filter::record_key(&op.bridge, op.family), "0")?;
         match rt.set_bridge_filter(op.index, op.family, true).await {

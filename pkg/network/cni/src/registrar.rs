@@ -264,7 +264,8 @@ impl Reporter {
                         match create::<Pod>(&self.client, self.pod_object(key, desired)).await {
                             // Another client has created it first: the next attempt updates its object.
                             Err(kube::Error::Api(e)) if e.code == 409 && e.reason == "AlreadyExists" => {}
-                            created => self.spawn_label_update(api.clone(), &created?, desired),
+                            Err(error) => return Err(error),
+                            Ok(created) => self.spawn_label_update(api.clone(), &created, desired),
                         }
                         Some(running_status(addresses, *host))
                     }
@@ -357,7 +358,10 @@ impl Reporter {
                 return;
             }
 
-            let annotations = uid.map_or_else(|| json!({}), |uid| json!({ ANNOTATION_RUNTIME_UID: uid }));
+            let annotations = match uid {
+                Some(uid) => json!({ ANNOTATION_RUNTIME_UID: uid }),
+                None => json!({}),
+            };
             // The uid prevents patching a newer pod with the same name.
             let patch = Patch::Merge(json!({
                 "metadata": {

@@ -207,18 +207,12 @@ impl Segment {
 
     /// The client resolves the address.
     pub(super) fn request(&mut self, address: IpAddr) {
-        let kind = FrameKind::Request(address, Some(CLIENT));
+        let frame = ReceivedFrame {
+            mac: CLIENT_MAC,
+            kind: FrameKind::Request(address, Some(CLIENT)),
+        };
         for host in 0..self.hosts.len() {
-            self.deliver(
-                host,
-                Packet::Frame(
-                    self.lan,
-                    ReceivedFrame {
-                        mac: CLIENT_MAC,
-                        kind,
-                    },
-                ),
-            );
+            self.deliver(host, Packet::Frame(self.lan, frame));
         }
     }
 
@@ -415,19 +409,11 @@ impl Segment {
             }
 
             Operation::Check(link, CLIENT_MAC, address) => {
-                let kind = FrameKind::ProbeReply(address.into());
-                self.send(
-                    host,
-                    host,
-                    link,
-                    Packet::Frame(
-                        link,
-                        ReceivedFrame {
-                            mac: CLIENT_MAC,
-                            kind,
-                        },
-                    ),
-                );
+                let reply = ReceivedFrame {
+                    mac: CLIENT_MAC,
+                    kind: FrameKind::ProbeReply(address.into()),
+                };
+                self.send(host, host, link, Packet::Frame(link, reply));
             }
 
             Operation::Check(link, mac, _) => self.send_frame(host, link, mac, FrameKind::Check),

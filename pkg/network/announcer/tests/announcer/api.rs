@@ -101,11 +101,10 @@ fn name(item: &Value) -> Value {
 
 /// Streams changes of the file until the server stops.
 fn watch(objects: PathBuf, plural: String, before: Value) -> Reply {
-    let events = stream::unfold(Some(before), move |before| {
+    let events = stream::unfold(before, move |before| {
         let objects = objects.clone();
         let plural = plural.clone();
         async move {
-            let before = before?;
             tokio::time::sleep(POLL).await;
             let after = read(&objects).ok()?;
             let old = items(&before, &plural);
@@ -118,7 +117,7 @@ fn watch(objects: PathBuf, plural: String, before: Value) -> Reply {
             for item in old.iter().filter(|o| new.iter().all(|n| name(n) != name(o))) {
                 lines += &format!("{}\n", json!({"type": "DELETED", "object": item}));
             }
-            Some((lines, Some(after)))
+            Some((lines, after))
         }
     });
 

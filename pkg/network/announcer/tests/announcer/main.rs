@@ -92,7 +92,7 @@ fn a_killed_owner_is_replaced_and_clients_learn_of_it_without_asking() {
     let mut nodes = [1, 2, 3].map(|n| Some(segment.start(n)));
     let owner = segment.wait_for_owners(&all, &[1, 2, 3])[0];
 
-    // Opened before the node dies, to see the whole takeover.
+    // The listener starts before the node dies, to see the whole takeover.
     let announced = std::thread::scope(|scope| {
         let listener = scope.spawn(|| {
             segment.listen(
@@ -113,12 +113,13 @@ fn a_killed_owner_is_replaced_and_clients_learn_of_it_without_asking() {
         std::thread::sleep(Duration::from_millis(300));
         let killed_at = Instant::now();
         nodes[usize::from(owner) - 1].take().unwrap().kill();
-        let announced = listener.join().unwrap();
+
+        let mut announced = listener.join().unwrap();
+        announced.retain(|frame| frame.received_at > killed_at && frame.arp.sender_mac != mac(10 + owner));
+        for frame in &announced {
+            println!("announced {:?} after the death", frame.received_at - killed_at);
+        }
         announced
-            .into_iter()
-            .filter(|frame| frame.received_at > killed_at && frame.arp.sender_mac != mac(10 + owner))
-            .inspect(|frame| println!("announced {:?} after the death", frame.received_at - killed_at))
-            .collect::<Vec<_>>()
     });
 
     let rest: Vec<u8> = [1, 2, 3].into_iter().filter(|n| *n != owner).collect();

@@ -274,7 +274,9 @@ impl Segment {
                     let end = tokio::time::Instant::now() + time;
                     let mut buffer = [0; 256];
                     while let Ok(length) = tokio::time::timeout_at(end, socket.receive(&mut buffer)).await {
-                        found.extend(read(&buffer[..length.unwrap()]));
+                        if let Some(frame) = read(&buffer[..length.unwrap()]) {
+                            found.push(frame);
+                        }
                     }
                     found
                 })

@@ -123,11 +123,13 @@ impl Server {
 
         // Hold the lock, so that the agent does not reclaim its address before the container has it.
         let mut probe = self.probe_namespace.lock();
-        let is_probe_deleted = rejection.code != code::PORT_TAKEN
-            && self.delete_probe(&mut probe).unwrap_or_else(|error| {
-                tracing::warn!(%error, "cannot release the agent's own address");
-                false
-            });
+        let mut is_probe_deleted = false;
+        if rejection.code != code::PORT_TAKEN {
+            match self.delete_probe(&mut probe) {
+                Ok(existed) => is_probe_deleted = existed,
+                Err(error) => tracing::warn!(%error, "cannot release the agent's own address"),
+            }
+        }
 
         if released == 0 && !is_probe_deleted {
             return Err(rejection);
@@ -143,11 +145,11 @@ impl Server {
     ) -> Result<(Lease, Unsynced), CniError> {
         let mut ipam = self.ipam();
         if let Some((mapping, other)) = hostport::conflict(request, ipam.leases()) {
-            let pod = other
-                .pod
-                .as_ref()
-                .map(|p| format!(" (pod {}/{})", p.namespace, p.name));
-            let reason = format!("it is mapped to {}{}", other.attachment, pod.unwrap_or_default());
+            let holder = &other.attachment;
+            let reason = match &other.pod {
+                Some(pod) => format!("it is mapped to {holder} (pod {}/{})", pod.namespace, pod.name),
+                None => format!("it is mapped to {holder}"),
+            };
             return Err(
                 CniError::new(code::PORT_TAKEN, format!("host port {mapping} is already in use"))
                     .because(reason),

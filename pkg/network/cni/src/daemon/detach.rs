@@ -85,8 +85,9 @@ impl Server {
                 continue;
             }
             let written = self.ipam().written_at(attachment);
-            if !is_netns_gone(&lease) && !written.is_some_and(|written| is_from_earlier_boot(&lease, written))
-            {
+            let is_stale =
+                is_netns_gone(&lease) || written.is_some_and(|written| is_from_earlier_boot(&lease, written));
+            if !is_stale {
                 continue;
             }
 

@@ -272,11 +272,8 @@ fn open_leases(dir: &Path) -> Result<Ipam, ipam::Error> {
 async fn serve(mut stream: UnixStream, server: Arc<Server>) {
     let exchange = async {
         let mut request = Vec::new();
-        timeout(
-            REQUEST_TIMEOUT,
-            (&mut stream).take(REQUEST_BYTES_MAX).read_to_end(&mut request),
-        )
-        .await??;
+        let mut limited = (&mut stream).take(REQUEST_BYTES_MAX);
+        timeout(REQUEST_TIMEOUT, limited.read_to_end(&mut request)).await??;
 
         // Kernel and disk operations block briefly.
         let response = svcnet_runtime::task::spawn_blocking(move || server.handle_request(&request)).await?;
@@ -523,8 +520,8 @@ impl BridgeMaintainer {
 
     /// The MTU of pods, and why it is too small for IPv6, if so.
     async fn mtu(&mut self) -> anyhow::Result<(u32, Option<TooSmallForIpv6>)> {
-        let found = underlay::find(&mut self.rt, &self.config.underlay, &OWN_LINKS).await;
-        match (found?, self.config.mtu) {
+        let found = underlay::find(&mut self.rt, &self.config.underlay, &OWN_LINKS).await?;
+        match (found, self.config.mtu) {
             (Ok(underlay), configured) => {
                 self.underlay = Some(underlay.name.clone());
                 if self.has_wireguard {

@@ -46,6 +46,7 @@ impl Server {
                 addresses.push((address, cidr.gateway()));
             }
         }
+
         let probe_addresses: Vec<IpAddr> = addresses.iter().map(|(address, _)| *address).collect();
         let Some(first) = probe_addresses.first() else {
             // No address is free for the probe namespace.
@@ -95,7 +96,8 @@ impl Server {
             return Ok(false);
         }
 
-        self.delete_link(&mut Rtnl::open()?, current)?;
+        let mut rt = Rtnl::open()?;
+        self.delete_link(&mut rt, current)?;
         self.probe_source.send_replace(Some(ProbeSource::host()));
         Ok(true)
     }

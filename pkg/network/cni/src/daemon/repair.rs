@@ -240,7 +240,8 @@ impl Server {
         let mut is_repaired = match (rt.link(&desired.host_name)?, &netns) {
             (Some(host), Some(netns)) => {
                 let is_reattached = link_repair::repair_host_end(rt, &host)?;
-                link_repair::repair_pod_end(rt, &host, netns, &desired)? || is_reattached
+                let is_restored = link_repair::repair_pod_end(rt, &host, netns, &desired)?;
+                is_reattached || is_restored
             }
             (Some(host), None) => link_repair::repair_host_end(rt, &host)?,
             (None, Some(netns)) if self.is_namespace_of(lease, netns)? && !desired.addresses.is_empty() => {

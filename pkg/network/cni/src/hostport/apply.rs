@@ -215,7 +215,8 @@ pub fn missing<'a>(
     leases: impl Iterator<Item = &'a Lease>,
     reserved: &[IpAddr],
 ) -> Result<Vec<(Frontend, Target)>, Error> {
-    let observed = HostPorts::new(reserved).observe(&mut Socket::open()?)?;
+    let mut socket = Socket::open()?;
+    let observed = HostPorts::new(reserved).observe(&mut socket)?;
 
     let mut missing = Vec::new();
     for (family, ports) in desired(leases) {
@@ -233,8 +234,9 @@ pub fn missing<'a>(
 /// The ports that the kernel maps to a container with these addresses.
 pub(crate) fn mappings_to(addresses: &[IpAddr]) -> Result<Vec<PortMapping>, Error> {
     let observed = match Socket::open() {
+        Ok(mut socket) => observe(&mut socket, has_ports_map)?,
         Err(error) if error.is_unsupported() => Observed::new(),
-        socket => observe(&mut socket?, has_ports_map)?,
+        Err(error) => return Err(error.into()),
     };
 
     let mut found = BTreeSet::new();
@@ -305,7 +307,8 @@ fn observe(
         match socket.table(&table) {
             Ok(None) => {}
             Ok(Some(_)) if is_intact(socket, family)? => {
-                observed.insert(family, Some(socket.contents(&table, &SETS)?));
+                let contents = socket.contents(&table, &SETS)?;
+                observed.insert(family, Some(contents));
             }
             Ok(Some(_)) => {
                 observed.insert(family, None);

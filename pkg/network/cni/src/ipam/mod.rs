@@ -198,7 +198,8 @@ pub fn leases_of(data_dir: &Path) -> Vec<Lease> {
                 .is_some_and(|name| name != LAST && !name.starts_with('.'))
         })
         // The file may be deleted in the meantime.
-        .filter_map(|file| serde_json::from_slice(&fs::read(file.path()).ok()?).ok())
+        .filter_map(|file| fs::read(file.path()).ok())
+        .filter_map(|json| serde_json::from_slice(&json).ok())
         .collect()
 }
 
@@ -327,7 +328,8 @@ impl Ipam {
         sets: &[RangeSet],
     ) -> Result<(Lease, Unsynced), Error> {
         if let Some(lease) = self.leases.get(request.attachment) {
-            return Ok((lease.clone(), self.reopen_for_sync(request.attachment)?));
+            let unsynced = self.reopen_for_sync(request.attachment)?;
+            return Ok((lease.clone(), unsynced));
         }
 
         let addresses = self.choose_addresses(&request.runtime.ips, sets)?;
@@ -472,7 +474,8 @@ impl Ipam {
 
         let temp_path = self.dir.join(format!(".{}", file_name(&lease.attachment)));
         let mut file = File::create(&temp_path)?;
-        file.write_all(&serde_json::to_vec(lease)?)?;
+        let json = serde_json::to_vec(lease)?;
+        file.write_all(&json)?;
         fs::rename(&temp_path, path)?;
         Ok(file)
     }

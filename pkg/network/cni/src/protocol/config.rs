@@ -136,7 +136,7 @@ impl Ipam {
                 gateway: self.gateway,
             };
             sets.insert(0, vec![range]);
-        } else if self.rangestart.or(self.rangeend).is_some() {
+        } else if self.rangestart.is_some() || self.rangeend.is_some() {
             return Err(CniError::new(code::CONFIG, "invalid range in ipam")
                 .because("rangeStart and rangeEnd need a subnet"));
         }

@@ -141,9 +141,10 @@ impl FakeApi {
             ["namespaces", namespace, "pods", name, rest @ ..] => {
                 let key = ObjectKey::new(*namespace, *name);
                 if *method == Method::DELETE {
-                    return pods
-                        .remove(&key)
-                        .map_or((StatusCode::NOT_FOUND, not_found), |p| (StatusCode::OK, p));
+                    return match pods.remove(&key) {
+                        Some(pod) => (StatusCode::OK, pod),
+                        None => (StatusCode::NOT_FOUND, not_found),
+                    };
                 }
 
                 let Some(pod) = pods.get_mut(&key) else {
@@ -245,7 +246,9 @@ struct Daemon {
 impl Drop for Daemon {
     fn drop(&mut self) {
         self.shutdown.cancel();
-        let _ = self.thread.take().map(JoinHandle::join);
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
+        }
     }
 }
 

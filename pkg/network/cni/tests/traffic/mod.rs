@@ -113,7 +113,9 @@ fn serve_one(socket: &Socket, transport: Transport, name: &str) -> io::Result<()
 impl Drop for Responder {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::SeqCst);
-        let _ = self.thread.take().map(JoinHandle::join);
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
+        }
     }
 }
 

@@ -50,7 +50,10 @@ impl Forward {
         let mut except = Vec::new();
         for option in &directive.block {
             match option.name.as_str() {
-                "except" => except.extend(zones::parse(option, option.args.iter().map(String::as_str))?),
+                "except" => {
+                    let excepted = zones::parse(option, option.args.iter().map(String::as_str))?;
+                    except.extend(excepted);
+                }
                 "policy" if option.args == ["sequential"] => {}
                 name if TUNING.contains(&name) => {}
                 _ => ignored.push(option.ignored()),
@@ -63,6 +66,7 @@ impl Forward {
                 "only plain DNS to addresses or to /etc/resolv.conf is supported, so these queries fail";
             ignored.push(directive.diagnostic(text));
         }
+
         let from = zones::parse(directive, [from.as_str()])?;
         Ok(Self { from, except, to })
     }

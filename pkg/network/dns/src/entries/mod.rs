@@ -145,12 +145,9 @@ impl Entries {
             entries
                 .add_file(key, text, &mut parser)
                 .map_err(|diagnostic| anyhow!("{key}, {diagnostic}"))?;
-            ignored.extend(
-                parser
-                    .ignored
-                    .drain(..)
-                    .map(|diagnostic| format!("{key}, {diagnostic}")),
-            );
+            for diagnostic in parser.ignored.drain(..) {
+                ignored.push(format!("{key}, {diagnostic}"));
+            }
         }
 
         for key in files.keys() {
@@ -168,7 +165,8 @@ impl Entries {
 
     fn add_file(&mut self, key: &str, text: &str, parser: &mut Parser<'_>) -> Result<(), Diagnostic> {
         if key.ends_with(".override") {
-            parser.add_directives(&mut self.default, &syntax::parse(text)?, &[])?;
+            let directives = syntax::parse(text)?;
+            parser.add_directives(&mut self.default, &directives, &[])?;
         } else if key.ends_with(".server") {
             for server in syntax::parse(text)? {
                 self.add_block(&server, parser)?;
@@ -363,9 +361,8 @@ impl Parser<'_> {
                 }
 
                 Plugin::Forward => {
-                    block
-                        .forwards
-                        .push(Forward::parse(directive, self.own_addresses, ignored)?);
+                    let forward = Forward::parse(directive, self.own_addresses, ignored)?;
+                    block.forwards.push(forward);
                 }
 
                 Plugin::Kubernetes if !zones.is_empty() => block.serves_cluster = true,

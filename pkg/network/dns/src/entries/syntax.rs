@@ -13,7 +13,7 @@ pub(super) struct Directive {
     pub(super) block: Vec<Directive>,
 }
 
-/// An error or a note about one line.
+/// An error or a warning about one line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Diagnostic {
     pub(super) line: usize,
@@ -35,7 +35,7 @@ enum Token {
 }
 
 impl Directive {
-    /// A note that starts with the directive's name.
+    /// Creates a diagnostic that starts with the directive's name.
     pub(super) fn diagnostic(&self, text: impl fmt::Display) -> Diagnostic {
         Diagnostic {
             line: self.line,

@@ -144,7 +144,8 @@ impl Template {
             let is_fixed = parts
                 .iter()
                 .all(|part| matches!(part, Part::Text(_) | Part::Name | Part::Zone));
-            if is_fixed && record(&render(&parts, "a.test.", "test.", RecordType::A, None), &[]).is_none() {
+            let sample = render(&parts, "a.test.", "test.", RecordType::A, None);
+            if is_fixed && record(&sample, &[]).is_none() {
                 let example = "\"{{ .Name }} 60 IN A 192.168.1.20\"";
                 return Err(
                     option.diagnostic(format_args!("{text:?} is not a valid record, such as {example}"))
