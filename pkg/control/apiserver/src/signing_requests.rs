@@ -252,7 +252,8 @@ fn expiry_by_condition(condition: &Value, certificate: &str) -> Option<i64> {
 }
 
 fn seconds_after(time: &str, ttl: i64) -> Option<i64> {
-    Some(time.parse::<Timestamp>().ok()?.as_second() + ttl)
+    let time: Timestamp = time.parse().ok()?;
+    Some(time.as_second() + ttl)
 }
 
 #[cfg(test)]

@@ -48,7 +48,8 @@ pub(crate) async fn ensure(registry: &Registry, node: &str, image: &str) -> Resu
 pub(crate) async fn remove(registry: &Registry, node: &str) -> Result<(), ApiError> {
     let name = name_for(node);
     for plural in ["pods", "services"] {
-        delete(registry, kind(plural)?, &name, "").await?;
+        let kind = kind(plural)?;
+        delete(registry, kind, &name, "").await?;
     }
     Ok(())
 }

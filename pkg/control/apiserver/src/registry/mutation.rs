@@ -74,7 +74,7 @@ impl Registry {
 
         // Omitting a default is not a change, and neither is a default that an earlier release did not set.
         // A custom resource is read with its defaults, so one that only the written version has is a change.
-        let mut is_edited = custom.is_some() && request.subresource.is_none()
+        let mut is_edited = (custom.is_some() && request.subresource.is_none())
             || old.is_some_and(|old| changes_generation(request, old, &new));
         rules::default(request, custom, &mut new, old)?;
         self.check_growth(request.kind, old, &new)?;
@@ -92,8 +92,8 @@ impl Registry {
             let patched = new.to_string();
             if patched != unpatched {
                 if !is_edited && old.is_some() {
-                    is_edited =
-                        changes_generation(request, &object::parse_bytes(unpatched.as_bytes())?, &new);
+                    let before = object::parse_bytes(unpatched.as_bytes())?;
+                    is_edited = changes_generation(request, &before, &new);
                 }
                 rules::default(request, custom, &mut new, old)?;
                 self.check_growth(request.kind, old, &new)?;
@@ -231,8 +231,9 @@ fn track_fields(
     new: &mut Value,
 ) -> Result<(), ApiError> {
     let now = object::now();
+    let schema = custom.map(CustomKind::schema).transpose()?;
     let writer = managed::Writer::new(request.kind, &request.subresource, &request.manager, &now)
-        .with_schema(custom.map(CustomKind::schema).transpose()?)
+        .with_schema(schema)
         .with_versions(custom.map(|custom| custom as &dyn managed::Versions));
 
     match baseline {

@@ -29,7 +29,8 @@ pub(super) async fn admit(
 
     let template = pod_security::template_pointer(kind).and_then(|pointer| new.pointer(pointer));
     let verdict = if kind.is_pod() && old.is_none_or(|old| pod_security::starts_containers(old, new)) {
-        pod_security::admit_pod(&policy(registry, &request.namespace)?, new)
+        let policy = policy(registry, &request.namespace)?;
+        pod_security::admit_pod(&policy, new)
     } else if request.subresource.is_none()
         && let Some(template) = template
     {
@@ -59,7 +60,8 @@ fn policy(registry: &Registry, namespace: &str) -> Result<Policy, ApiError> {
     let entry = by_resource("", "v1", "namespaces")
         .and_then(|kind| registry.get(kind, "", namespace))
         .ok_or_else(|| ApiError::internal(format!("failed to lookup namespace {namespace:?}")))?;
-    Ok(Policy::of(&object::parse(&entry)?))
+    let object = object::parse(&entry)?;
+    Ok(Policy::of(&object))
 }
 
 async fn admit_namespace(

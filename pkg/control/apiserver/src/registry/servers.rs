@@ -150,7 +150,8 @@ impl Servers {
             .into_iter()
             .filter_map(|(_, entry)| {
                 let mut record: Value = serde_json::from_slice(&entry.value).ok()?;
-                serde_json::from_value::<Vec<String>>(record.get_mut("names")?.take()).ok()
+                let names = record.get_mut("names")?.take();
+                serde_json::from_value::<Vec<String>>(names).ok()
             })
             .flatten()
             .collect()

@@ -182,7 +182,7 @@ pub(super) fn changes_generation(request: &WriteRequest, old: &Value, new: &Valu
     let is_changed = is_relabelled
         || is_reannotated
         || is_status_changed
-        || request.subresource != Subresource::Binding && object::spec_differs(old, new);
+        || (request.subresource != Subresource::Binding && object::spec_differs(old, new));
     is_changed && metadata_generation(old).is_some()
 }
 

@@ -317,8 +317,10 @@ pub(super) fn revision_on_create_error() -> ApiError {
 /// Whether an update needs no write. A custom resource is rewritten if its version or defaults are outdated:
 /// storage migrations consist of such updates.
 fn is_unchanged(attempt: &Attempt<'_>, stored: &Stored, new: &Value) -> Result<bool, ApiError> {
-    Ok(match &attempt.custom {
-        Some(_) => managed::is_same(&object::parse(&stored.entry)?, new),
-        None => managed::is_same(&stored.object, new),
-    })
+    if attempt.custom.is_none() {
+        return Ok(managed::is_same(&stored.object, new));
+    }
+
+    let as_stored = object::parse(&stored.entry)?;
+    Ok(managed::is_same(&as_stored, new))
 }

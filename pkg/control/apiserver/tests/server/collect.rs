@@ -173,11 +173,8 @@ async fn a_cycle_of_owners_is_deleted_in_the_foreground() {
         let names: Vec<String> = (0..size).map(|index| format!("ring{size}-{index}")).collect();
         let mut owners = Vec::new();
         for name in &names {
-            owners.push(owner(
-                name,
-                &create_config_map(&server, name, &[], &[]).await,
-                true,
-            ));
+            let uid = create_config_map(&server, name, &[], &[]).await;
+            owners.push(owner(name, &uid, true));
         }
 
         for (index, name) in names.iter().enumerate() {

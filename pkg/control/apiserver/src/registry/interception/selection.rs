@@ -93,7 +93,8 @@ async fn params(
     for entry in entries {
         let object = object::parse(&entry)?;
         if reference.selector.matches_object(&object) {
-            found.push(registry.convert(object, kind).await?);
+            let converted = registry.convert(object, kind).await?;
+            found.push(converted);
         }
     }
 

@@ -166,7 +166,8 @@ fn ingress_class_warning(registry: &Registry, class: &Value) -> Option<String> {
     let is_alias =
         name != ingress_class::BUILT_IN && class["spec"]["controller"] == ingress_class::CONTROLLER_NGINX;
 
-    match ingress_class::owner(&Deserialize::deserialize(class).ok()?) {
+    let class = Deserialize::deserialize(class).ok()?;
+    match ingress_class::owner(&class) {
         Owner::SecondInstallation => Some(format!(
             "svcnet does not serve this class: {}",
             ingress_class::why_not_served(name)

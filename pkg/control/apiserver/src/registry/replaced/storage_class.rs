@@ -110,7 +110,8 @@ pub(super) async fn resume(registry: &Registry) -> Result<(), ApiError> {
 
 /// Whether upstream's manifest has been applied to the built-in class. `None` if the class does not exist.
 pub(crate) fn is_adopted(registry: &Registry) -> Option<bool> {
-    let entry = registry.get(kind()?, "", BUILT_IN_CLASS)?;
+    let kind = kind()?;
+    let entry = registry.get(kind, "", BUILT_IN_CLASS)?;
     Some(object::parse(&entry).is_ok_and(|class| replaced_by(&class).is_some()))
 }
 
@@ -167,5 +168,5 @@ fn is_built_in_class(class: &Value) -> bool {
 /// Whether this is local-path-provisioner. Its chart derives the provisioner's name from the release.
 fn is_upstream(provisioner: &str) -> bool {
     provisioner == "rancher.io/local-path"
-        || provisioner.starts_with("cluster.local/") && provisioner.ends_with("local-path-provisioner")
+        || (provisioner.starts_with("cluster.local/") && provisioner.ends_with("local-path-provisioner"))
 }

@@ -103,9 +103,8 @@ async fn respond(
 
     let mut storage = storage.lock().unwrap();
     if query.contains_key("watch") {
-        return Ok(Response::new(
-            storage.watch(query["resourceVersion"].parse().unwrap()),
-        ));
+        let revision = query["resourceVersion"].parse().unwrap();
+        return Ok(Response::new(storage.watch(revision)));
     }
 
     Ok(storage.handle(head.method, head.uri.path(), body))

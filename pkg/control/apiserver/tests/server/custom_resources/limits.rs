@@ -17,10 +17,11 @@ fn widgets(spec: &Value) -> Value {
 }
 
 fn nested_definition(levels: usize, leaf: Value) -> Value {
-    widgets(&(2..levels).fold(
-        leaf,
-        |inner, _| json!({"type": "object", "properties": {"a": inner}}),
-    ))
+    let mut schema = leaf;
+    for _ in 2..levels {
+        schema = json!({"type": "object", "properties": {"a": schema}});
+    }
+    widgets(&schema)
 }
 
 #[tokio::test]
