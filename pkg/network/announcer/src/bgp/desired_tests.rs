@@ -33,6 +33,7 @@ fn view(policy: &str) -> View {
         "pool",
         json!({"addresses": ["10.1.0.0/24"]}),
     )])));
+
     view.observe(Event::Service(list(&[json!({
         "metadata": {"namespace": "default", "name": "web"},
         "spec": {"type": "LoadBalancer", "externalTrafficPolicy": policy},
@@ -43,6 +44,7 @@ fn view(policy: &str) -> View {
         "addressType": "IPv4",
         "endpoints": [{"addresses": ["10.244.1.2"], "nodeName": "n2"}],
     })])));
+
     view
 }
 

@@ -57,7 +57,6 @@ struct SessionHandle {
     up_gauge: Gauge,
     prefixes_gauge: Gauge,
     stop: CancellationToken,
-
     task: JoinHandle<()>,
 }
 

@@ -94,10 +94,12 @@ impl Session {
             let mut established_at = None;
             let attempt = async {
                 self.update_password(&mut password, cached.as_ref()).await?;
-                let connection = connection.insert(Connection::open(&self.peer, password.as_deref()).await?);
+                let opened = Connection::open(&self.peer, password.as_deref()).await?;
+                let connection = connection.insert(opened);
                 let negotiated = timeout(HANDSHAKE_TIMEOUT, self.negotiate(connection, is_first))
                     .await
                     .map_err(|_| hold_timer_expired("the router does not complete the handshake"))??;
+
                 is_first = false;
                 established_at = Some(Instant::now());
                 self.serve(connection, &negotiated).await
@@ -254,7 +256,7 @@ impl Session {
             return Err(Failure::with_notification(reason, Notification::BAD_PEER_AS));
         }
 
-        if open.router_id.is_unspecified() || is_internal && open.router_id == own.router_id {
+        if open.router_id.is_unspecified() || (is_internal && open.router_id == own.router_id) {
             let reason = format!(
                 "the router's ID {} is invalid, or equals spec.routerID",
                 open.router_id

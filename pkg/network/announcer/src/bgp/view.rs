@@ -86,12 +86,12 @@ impl Configuration {
             .collect();
         self.aliases
             .retain(|name, _| used.contains(&&CommunityRef::Alias(name.clone())));
-        self.aliases.extend(
-            self.communities
-                .iter()
-                .filter_map(|(_, configured)| configured.valid.clone())
-                .flatten(),
-        );
+
+        for (_, configured) in self.communities.iter() {
+            if let Some(aliases) = &configured.valid {
+                self.aliases.extend(aliases.clone());
+            }
+        }
 
         is_changed || was_synced != self.is_synced()
     }
@@ -116,7 +116,8 @@ fn update_index<T: Clone + PartialEq>(
     read: fn(&Value) -> Result<T, Vec<FieldError>>,
 ) -> bool {
     let updates = index.take_with(change, |object, last| {
-        let configured = match read(&serde_json::to_value(object).ok()?) {
+        let json = serde_json::to_value(object).ok()?;
+        let configured = match read(&json) {
             Ok(valid) => ConfigEntry {
                 valid: Some(valid),
                 error: None,
