@@ -21,9 +21,11 @@ impl Admission for EarlierRelease {
         new: Option<&mut Value>,
     ) -> Result<Option<Box<dyn Reservation>>, ApiError> {
         match (request.kind.kind, new) {
-            ("Ingress", Some(Value::Object(fields))) => _ = fields.remove("status"),
+            ("Ingress", Some(Value::Object(fields))) => {
+                fields.remove("status");
+            }
             ("NetworkPolicy", Some(policy)) => {
-                _ = policy["spec"].as_object_mut().unwrap().remove("podSelector")
+                policy["spec"].as_object_mut().unwrap().remove("podSelector");
             }
             _ => {}
         }

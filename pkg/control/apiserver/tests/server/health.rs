@@ -92,10 +92,10 @@ async fn healthy(server: &TestServer) -> Vec<Value> {
     let all = list["items"].as_array().unwrap();
     assert_eq!(all.len(), 3);
 
-    let healthy = all
-        .iter()
-        .filter(|item| item["conditions"][0]["status"] == "True");
-    healthy.map(|item| item["metadata"]["name"].clone()).collect()
+    all.iter()
+        .filter(|item| item["conditions"][0]["status"] == "True")
+        .map(|item| item["metadata"]["name"].clone())
+        .collect()
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use crate::harness::TestServer;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-/// Gives each ConfigMap the number in `data.want`, or the lowest free one. Each number has one owner.
+/// Gives each ConfigMap the number in `data.number`, or the lowest free one. Each number has one owner.
 #[derive(Default)]
 struct NumberAllocator {
     allocated: Arc<Mutex<BTreeMap<u64, String>>>,

@@ -50,6 +50,7 @@ async fn it_is_treated_like_the_controllers_certificate() {
     let endpoints: Api<Endpoints> = Api::namespaced(in_process, "default");
     let own_only = WatchParams::default().fields("metadata.name=web");
     let mut events = pin!(endpoints.watch(&own_only, "0").await.unwrap());
+
     let web = json!({"metadata": {"name": "web", "labels": {"app": "web"}}});
     let web = serde_json::from_value(web).unwrap();
     endpoints.create(&PostParams::default(), &web).await.unwrap();

@@ -48,6 +48,7 @@ async fn only_join_tokens_nodes_and_administrators_may_download() {
     let server = start(dir.clone(), config(dir.path()), last_privilege.clone()).await;
     let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
     let client = Client::anonymous(&server);
+
     let CreatedToken { id, token: join } = admin
         .create_token_with_id(json!({"role": "join", "node": "n2"}))
         .await;

@@ -385,8 +385,8 @@ async fn an_ingress_without_a_class_gets_the_newest_default() {
 async fn subresources_have_exactly_the_verbs_in_discovery() {
     let server = TestServer::start().await;
     let groups = server.get("/apis").await.body;
-    let groups = groups["groups"].as_array().unwrap().iter();
-    let paths = groups.map(|group| {
+    let groups = groups["groups"].as_array().unwrap();
+    let paths = groups.iter().map(|group| {
         format!(
             "/apis/{}",
             group["preferredVersion"]["groupVersion"].as_str().unwrap()

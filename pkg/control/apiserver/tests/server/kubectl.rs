@@ -205,6 +205,7 @@ async fn making_services_and_changing_them_by_hand() {
 async fn editing_and_exposing() {
     let server = TestServer::start().await;
     server.kubectl_with_stdin(&["apply", "-f", "-"], NGINX).await;
+
     let editor = server.path("editor");
     std::fs::write(
         &editor,
@@ -277,6 +278,7 @@ async fn editing_and_exposing() {
 async fn waiting_and_watching() {
     let server = TestServer::start().await;
     server.kubectl_with_stdin(&["apply", "-f", "-"], POD).await;
+
     let watch = server.kubectl_spawn(&["get", "pods", "-w"], "watch.out");
     let watch_only = server.kubectl_spawn(
         &["get", "pods", "--watch-only", "-l", "app=nginx", "-o", "name"],

@@ -47,6 +47,7 @@ async fn join(server: &TestServer, node: &str) -> Client {
 /// Registers a node with a kubelet, or changes its addresses.
 async fn register_node(server: &TestServer, node: &str, addresses: &[&str]) {
     server.post(NODES, &json!({"metadata": {"name": node}})).await;
+
     let addresses: Value = addresses
         .iter()
         .map(|address| json!({"type": "InternalIP", "address": address}))
@@ -260,6 +261,7 @@ async fn the_agent_follows_addresses_and_renews_in_time() {
     let server =
         TestServer::start_with_config(dir, |config| config.certificates_last = Duration::from_secs(12)).await;
     register_node(&server, "n1", &["198.51.100.2"]).await;
+
     let file = server.path(SERVING_PEM);
     svcnet_files::replace(&file, b"damaged", svcnet_files::PRIVATE).unwrap();
 
@@ -295,6 +297,7 @@ async fn the_agent_follows_addresses_and_renews_in_time() {
         expiry(&server.read(SERVING_PEM)) > first
     })
     .await;
+
     shutdown.cancel();
     renewal.await.unwrap().unwrap();
 

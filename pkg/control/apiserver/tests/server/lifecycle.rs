@@ -83,6 +83,7 @@ async fn check_lifecycle(server: &TestServer, kind: &Kind) {
     let Kind { group, plural, .. } = kind;
     let cluster_path = format!("/{group}/{plural}");
     let namespace_path = format!("/{group}/namespaces/default/{plural}");
+
     let list = server.get(&selected(plural, &cluster_path)).await.body;
     let revision = list["metadata"]["resourceVersion"].as_str().unwrap();
     let mut watch = server

@@ -174,6 +174,7 @@ async fn a_watcher_that_does_not_read_is_disconnected() {
     })
     .await;
     let address = server.plain_url.trim_start_matches("http://").to_string();
+
     let mut stalled = connect_with_small_buffer(&address).await;
     let head = "GET /api/v1/configmaps?watch=true HTTP/1.1\r\nhost: x\r\n\r\n";
     stalled.write_all(head.as_bytes()).await.unwrap();
@@ -294,6 +295,7 @@ async fn an_unread_http_2_stream_closes_its_connection() {
         ..Limits::default()
     })
     .await;
+
     let identity = Identity::from_kubeconfig(&server, "etc/kubeconfig.yaml");
     let stream = Client::new(&server, Some(identity), b"h2")
         .stream("127.0.0.1")
@@ -383,6 +385,7 @@ async fn requests_end_at_the_deadline_of_client_or_server() {
     while watch.next_named().await.name != "late" {}
 
     default_server.stop().await;
+
     let short_timeout_server = start_with_limits(Limits {
         request_max: Duration::from_millis(300),
         ..Limits::default()

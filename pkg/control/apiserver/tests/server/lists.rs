@@ -59,8 +59,9 @@ async fn metadata_has_a_type_in_a_list_unless_the_client_prefers_protobuf() {
 
 pub async fn storage_hash(server: &TestServer, path: &str, resource: &str) -> Value {
     let list = server.get(path).await.body;
-    let mut resources = list["resources"].as_array().unwrap().iter();
-    resources.find(|it| it["name"] == resource).unwrap()["storageVersionHash"].clone()
+    let resources = list["resources"].as_array().unwrap();
+    let found = resources.iter().find(|entry| entry["name"] == resource).unwrap();
+    found["storageVersionHash"].clone()
 }
 
 #[tokio::test]

@@ -37,6 +37,7 @@ impl Scrape {
             .split_whitespace()
             .map(|label| label.replace('=', "=\"") + "\"")
             .collect();
+
         let mut sum = 0.0;
         for line in self.text.lines() {
             let (series, value) = line.rsplit_once(' ').unwrap();

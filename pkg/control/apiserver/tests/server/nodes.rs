@@ -357,8 +357,10 @@ async fn the_default_token_of_a_pod_lasts_a_year() {
         let request = token_request(&pod, json!({"expirationSeconds": requested}));
         let issued = Actor::node(&server, "n1").post(TOKENS, &request).await.body;
         let status = &issued["status"];
-        let claims = URL_SAFE_NO_PAD.decode(status["token"].as_str().unwrap().split('.').nth(1).unwrap());
-        let claims: Value = serde_json::from_slice(&claims.unwrap()).unwrap();
+
+        let token = status["token"].as_str().unwrap();
+        let payload = URL_SAFE_NO_PAD.decode(token.split('.').nth(1).unwrap()).unwrap();
+        let claims: Value = serde_json::from_slice(&payload).unwrap();
         let issued_at = claims["iat"].as_i64().unwrap();
         assert_eq!(claims["exp"].as_i64().unwrap() - issued_at, expected);
 

@@ -116,6 +116,7 @@ async fn with_disabled(
 ) -> TestServer {
     // This value only serves as a client.
     let mut client = TestServer::start().await;
+
     let dir = server.stop().await;
     let restarted = ApiServer::start(config(dir.path()))
         .await
@@ -127,6 +128,7 @@ async fn with_disabled(
     let shutdown = CancellationToken::new();
     let task = tokio::spawn(restarted.run(shutdown.clone()));
     check(&client).await;
+
     shutdown.cancel();
     task.await.unwrap().unwrap();
     TestServer::start_with(Arc::clone(&dir), Vec::new()).await

@@ -73,9 +73,11 @@ async fn cluster() -> (TestServer, FakeKubelet) {
 }
 
 fn names(list: &Value) -> Vec<&str> {
-    let items = list["items"].as_array().unwrap().iter();
     assert_eq!(list["items"][0].get("kind"), None);
+
+    let items = list["items"].as_array().unwrap();
     items
+        .iter()
         .map(|item| item["metadata"]["name"].as_str().unwrap())
         .collect()
 }

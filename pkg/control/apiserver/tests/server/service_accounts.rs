@@ -156,6 +156,7 @@ async fn a_token_ends_with_its_pod_and_survives_a_restart_of_the_server() {
     assert_eq!(claims["iss"], API);
     assert_eq!(claims["aud"], json!([API]));
     assert_eq!(claims["kubernetes.io"]["pod"]["name"], "web");
+
     assert_eq!(token(&server, bound_to_pod(&json!("other"))).await.code, 409);
     assert_eq!(token(&server, json!({"expirationSeconds": 5})).await.code, 422);
 

@@ -22,6 +22,7 @@ fn request(name: &str, signer: &str, key: &KeyPair, group: impl Into<DnValue>) -
     subject.push(DnType::CommonName, "alice");
     subject.push(DnType::OrganizationName, "dev");
     subject.push(DnType::CustomDnType(vec![2, 5, 4, 10]), group);
+
     let pem = params.serialize_request(key).unwrap().pem().unwrap();
     json!({
         "metadata": {"name": name},
@@ -46,6 +47,7 @@ async fn approve_and_wait(server: &TestServer, request: Value) -> Value {
     let name = request["metadata"]["name"].as_str().unwrap().to_string();
     create(server, REQUESTS, request).await;
     server.kubectl(&["certificate", "approve", &name]).await;
+
     wait_until("signed", async || {
         let status = status_of(server, &name).await;
         status["certificate"].is_string() || status["conditions"][1].is_object()
@@ -65,14 +67,15 @@ fn log_in(server: &mut TestServer, status: &Value, key: &KeyPair) -> i64 {
     write_private(&server.path("alice"), &config.to_string());
     server.user_kubeconfig = Some(server.path("alice"));
 
-    let (_, pem) =
-        parse_x509_pem(&STANDARD.decode(status["certificate"].as_str().unwrap()).unwrap()).unwrap();
+    let issued = STANDARD.decode(status["certificate"].as_str().unwrap()).unwrap();
+    let (_, pem) = parse_x509_pem(&issued).unwrap();
     let certificate = pem.parse_x509().unwrap();
     let usage = certificate.extended_key_usage().unwrap().unwrap().value;
     assert!(usage.client_auth);
     assert!(!usage.server_auth);
     assert!(!certificate.is_ca());
     assert!(certificate.subject_alternative_name().unwrap().is_some());
+
     certificate.validity().not_after.timestamp() - certificate.validity().not_before.timestamp()
 }
 

@@ -65,6 +65,7 @@ async fn a_watch_ends_with_its_token_and_tokens_survive_a_restart() {
     let long = admin
         .create_token(json!({"role": "admin", "ttlSeconds": 3600}))
         .await;
+
     let mut watch = client.watch("/api/v1/namespaces?watch=true", &short).await;
     while watch.next().await.is_some() {}
 
@@ -85,6 +86,7 @@ async fn no_secret_of_a_token_is_on_disk() {
     let admin = Client::from_kubeconfig(&server, "etc/kubeconfig.yaml");
     let CreatedToken { id, token } = admin.create_token_with_id(json!({"role": "admin"})).await;
     let dir = server.stop().await;
+
     let mut files = vec![dir.path().to_path_buf()];
     let mut seen = false;
     let (_, secret) = token.split_once('.').unwrap();

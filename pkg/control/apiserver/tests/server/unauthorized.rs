@@ -377,10 +377,8 @@ async fn a_node_cannot_write_objects_of_others() {
             }
 
             // For these kinds the object decides, so that missing objects get another response.
-            if is_node_writable
-                && (verb == Verb::Create || kind.plural == "leases")
-                && verb != Verb::DeleteCollection
-            {
+            let depends_on_object = verb == Verb::Create || kind.plural == "leases";
+            if is_node_writable && depends_on_object && verb != Verb::DeleteCollection {
                 continue;
             }
 

@@ -125,11 +125,8 @@ async fn a_watch_from_a_revision_sends_each_change_once() {
     for i in 0..20 {
         let event = watch.next().await.unwrap();
         assert_eq!(event["object"]["metadata"]["name"], format!("m{i}"));
-        let revision = event["object"]["metadata"]["resourceVersion"]
-            .as_str()
-            .unwrap()
-            .parse()
-            .unwrap();
+
+        let revision = revision_of(&event["object"]);
         assert!(revision > last);
         last = revision;
     }
@@ -141,11 +138,7 @@ async fn a_watch_from_a_revision_sends_each_change_once() {
     let event = rest.next().await.unwrap();
     assert_eq!(event["type"], "DELETED");
 
-    let revision: u64 = event["object"]["metadata"]["resourceVersion"]
-        .as_str()
-        .unwrap()
-        .parse()
-        .unwrap();
+    let revision = revision_of(&event["object"]);
     assert!(revision > last, "a deletion has a revision of its own");
 
     server.stop().await;
@@ -272,6 +265,7 @@ async fn resumes_later(server: &TestServer, revision: &str) -> bool {
         tokio::time::resume();
         server.get("/livez").await;
     }
+
     let mut watch = server
         .watch(&format!("{MAPS}?watch=1&resourceVersion={revision}"))
         .await;

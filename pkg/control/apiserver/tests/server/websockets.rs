@@ -41,12 +41,8 @@ async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
 
     let mut response = Vec::new();
     while !response.ends_with(b"\r\n\r\n") {
-        response.push(
-            tokio::time::timeout(TIMEOUT, stream.read_u8())
-                .await
-                .unwrap()
-                .unwrap(),
-        );
+        let byte = tokio::time::timeout(TIMEOUT, stream.read_u8()).await.unwrap();
+        response.push(byte.unwrap());
     }
 
     let response = String::from_utf8(response).unwrap();

@@ -68,14 +68,14 @@ async fn mutations_and_errors_are_those_of_kubernetes() {
 
     let mut differences = Vec::new();
     for case in recording["cases"].as_array().unwrap() {
-        let mutations = case["mutations"].as_array().unwrap().iter();
-        let mutations: Vec<_> = mutations.map(|source| source.as_str().unwrap()).collect();
+        let sources = case["mutations"].as_array().unwrap();
+        let mutations: Vec<_> = sources.iter().map(|source| source.as_str().unwrap()).collect();
         let policy_patch = case.get("policy").cloned().unwrap_or(json!({}));
         let binding_patch = case.get("binding").cloned().unwrap_or(json!({}));
         install(&server, "p", &mutations, &policy_patch, &binding_patch).await;
 
-        let Reply { code, body } =
-            send(&server, &recording["requests"][case["request"].as_str().unwrap()]).await;
+        let request_name = case["request"].as_str().unwrap();
+        let Reply { code, body } = send(&server, &recording["requests"][request_name]).await;
         let found = recorded_parts(case, code, &body);
         if found != *case {
             differences.push(format!("expected {case}\n   found {found}"));
@@ -84,7 +84,7 @@ async fn mutations_and_errors_are_those_of_kubernetes() {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
-/// test/conformance/suites/README.md lists them.
+/// These differences from Kubernetes are listed in test/conformance/suites/README.md.
 #[tokio::test]
 async fn mutations_that_kubernetes_cannot_convert_are_applied() {
     let recording: Value = serde_json::from_str(include_str!("answers.json")).unwrap();

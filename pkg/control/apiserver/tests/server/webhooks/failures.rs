@@ -189,6 +189,7 @@ async fn a_broken_webhook_for_everything_does_not_lock_the_cluster_out() {
     create(&server, "/api/v1/namespaces", json!({"metadata": {"name": "a"}})).await;
     let service = json!({"metadata": {"name": "a"}, "spec": {"clusterIP": "None"}});
     let service = create(&server, &format!("{DEFAULT}/services"), service).await;
+
     let everything = merged(
         mock.webhook("a", "/broken"),
         &json!({"rules": rules("*", "*", "*/*")}),

@@ -67,6 +67,7 @@ impl Mock {
         let key = KeyPair::generate().unwrap();
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let root = ca.self_signed(&key).unwrap();
+
         let leaf = certificate_params()
             .signed_by(&key, &Issuer::from_params(&ca, &key))
             .unwrap();
@@ -81,6 +82,7 @@ impl Mock {
             .with_no_client_auth()
             .with_single_cert(chain, PrivateKeyDer::try_from(key.serialize_der()).unwrap())
             .unwrap();
+
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let state = Arc::new(State {
             calls: Mutex::default(),
@@ -209,10 +211,12 @@ fn converted(request: &Value) -> Value {
     } else {
         ("hostname", "host")
     };
+
     let mut objects = request["objects"].clone();
     for object in objects.as_array_mut().unwrap() {
         object["apiVersion"] = desired.into();
-        object["spec"][to] = object["spec"].as_object_mut().unwrap().remove(from).unwrap();
+        let host = object["spec"].as_object_mut().unwrap().remove(from).unwrap();
+        object["spec"][to] = host;
     }
 
     json!({"convertedObjects": objects, "result": {"status": "Success"}})
