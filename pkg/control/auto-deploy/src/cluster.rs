@@ -190,6 +190,7 @@ impl Cluster {
         if let Some(version) = &stored.resource_version {
             object_meta.insert("resourceVersion".into(), json!(version));
         }
+
         let object = json!({
             "apiVersion": "v1",
             "kind": "ConfigMap",

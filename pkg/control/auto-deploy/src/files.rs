@@ -294,9 +294,10 @@ impl File {
         others: &Files,
         scanned_at: Instant,
     ) {
-        let Some(work) = self.work.as_ref().filter(|work| work.pending.is_empty()) else {
+        let Some(work) = &self.work else { return };
+        if !work.pending.is_empty() {
             return;
-        };
+        }
 
         let removed_objects: Vec<ObjectRef> = stored.record.removed_objects(&self.objects).cloned().collect();
         if !removed_objects.is_empty() {

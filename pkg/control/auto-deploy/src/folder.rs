@@ -139,13 +139,11 @@ impl Listing<'_> {
     }
 
     fn add_folder(&mut self, folder: &Path) {
-        match self.list(folder) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                self.scan
-                    .files
-                    .insert(self.name(folder), Content::Unreadable(error));
-            }
-            _ => {}
+        if let Err(error) = self.list(folder)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            let name = self.name(folder);
+            self.scan.files.insert(name, Content::Unreadable(error));
         }
     }
 

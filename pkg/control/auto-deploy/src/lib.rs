@@ -87,6 +87,7 @@ impl AutoDeploy {
             let watches = watcher.clone();
             let scan = task::spawn_blocking(move || folder::scan(&root, &known, &watches)).await?;
             let scanned_at = Instant::now();
+
             self.absences.update(&scan, scanned_at);
             if self.files.update(scan.files, scanned_at) {
                 backoff.reset();
