@@ -195,6 +195,7 @@ impl Controller for LanZoneController {
         for Endpoint { ip, node, is_ready } in &desired {
             endpoints.push(json!({"addresses": [ip], "nodeName": node, "conditions": {"ready": is_ready}}));
         }
+
         let slice = json!({
             "apiVersion": "discovery.k8s.io/v1",
             "kind": "EndpointSlice",

@@ -114,10 +114,16 @@ impl LeaseHandover {
     /// Deletes the request, and returns whether there was one. After a failure, the next poll retries.
     async fn take_request(&self) -> bool {
         let take = async {
-            self.leases.get_opt(REQUEST).await.ok()??;
-            self.leases.delete(REQUEST, &DeleteParams::default()).await.ok()
+            let exists = matches!(self.leases.get_opt(REQUEST).await, Ok(Some(_)));
+            if !exists {
+                return false;
+            }
+            self.leases
+                .delete(REQUEST, &DeleteParams::default())
+                .await
+                .is_ok()
         };
-        matches!(timeout(self.timing.renew, take).await, Ok(Some(_)))
+        timeout(self.timing.renew, take).await.unwrap_or(false)
     }
 
     /// Gives the full process time to acquire the released Lease.

@@ -110,6 +110,12 @@ impl NodeState {
 }
 
 impl OrphanController {
+    fn has_quarantine_passed(&self, node: &ObjectKey) -> bool {
+        self.missing
+            .get(node)
+            .is_some_and(|since| since.elapsed() >= QUARANTINE)
+    }
+
     fn cause(&self, pod: &PodState) -> Option<Cause> {
         let Some(node) = pod.node.as_deref() else {
             return if pod.is_terminating {
@@ -122,7 +128,7 @@ impl OrphanController {
         match self.nodes.get(node) {
             Some(NodeState::OutOfService) if pod.is_terminating => Some(Cause::NodeOutOfService),
             None if self.nodes.is_unknown(node) => None,
-            None if self.missing.get(node)?.elapsed() >= QUARANTINE => Some(Cause::NodeDeleted),
+            None if self.has_quarantine_passed(node) => Some(Cause::NodeDeleted),
             _ => None,
         }
     }
@@ -187,7 +193,9 @@ impl Controller for OrphanController {
                 Cause::NodeOutOfService => Some(NodeState::OutOfService),
                 Cause::NodeDeleted | Cause::NeverScheduled => None,
             };
-            if nodes.get_leniently(&node.name).await?.as_ref().map(NodeState::of) != expected {
+
+            let stored = nodes.get_leniently(&node.name).await?;
+            if stored.as_ref().map(NodeState::of) != expected {
                 return Ok(());
             }
         }

@@ -12,12 +12,12 @@ fn pool(name: &str, spec: Value) -> IPAddressPool {
 }
 
 /// A Service, with the addresses that it has.
-fn service(name: &str, spec: Value, annotations: Value, addresses: &[&str]) -> Service {
-    let mut spec = spec;
+fn service(name: &str, mut spec: Value, annotations: Value, addresses: &[&str]) -> Service {
     let object = spec.as_object_mut().unwrap();
     object.entry("type").or_insert(json!("LoadBalancer"));
     object.entry("clusterIPs").or_insert(json!(["10.96.0.9"]));
     object.entry("ports").or_insert(json!([{"port": 80}]));
+
     let ingress: Vec<Value> = addresses.iter().map(|ip| json!({"ip": ip})).collect();
     let service = json!({
         "metadata": {"name": name, "namespace": "default", "annotations": annotations},

@@ -63,9 +63,10 @@ impl Server {
     fn update(&self, old: &Value, changes: &Value) -> Result<Value, ApiError> {
         let mut spec = old["spec"].clone();
         for (key, value) in changes.as_object().unwrap() {
-            match value {
-                Value::Null => _ = spec.as_object_mut().unwrap().remove(key),
-                value => spec[key] = value.clone(),
+            if value.is_null() {
+                spec.as_object_mut().unwrap().remove(key);
+            } else {
+                spec[key] = value.clone();
             }
         }
         self.write(Some(old), &spec, false)
@@ -112,7 +113,7 @@ fn node_port_range_and_its_refusals() {
         format!("{prefix}: 30003: provided port is already allocated")
     );
 
-    // By number, so the other protocol conflicts too.
+    // Node ports are allocated by number, so the other protocol conflicts too.
     let udp = json!([{"port": 53, "protocol": "UDP", "nodePort": 30003}]);
     assert_eq!(
         server.create_error(ports("NodePort", udp)),

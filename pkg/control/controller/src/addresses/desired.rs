@@ -42,7 +42,10 @@ pub(super) fn cidr(
     all: &BTreeMap<&str, &Cidr>,
     mut in_use: impl Iterator<Item = IpAddr>,
 ) -> Option<Plan> {
-    let cidr = all.get(name).filter(|cidr| cidr.is_deleted)?;
+    let cidr = all.get(name)?;
+    if !cidr.is_deleted {
+        return None;
+    }
     let finalizers = cidr.other_finalizers.as_ref()?;
 
     let is_needed = in_use.any(|address| {

@@ -76,12 +76,14 @@ pub(super) fn is_well_formed(new: &ServiceFields) -> bool {
     }
 
     let parsed: Vec<Option<Family>> = ips.iter().map(|ip| legacy::address(ip).map(Family::of)).collect();
-    !parsed.contains(&None)
-        && !matches!(parsed[..], [a, b] if a == b)
-        && parsed
-            .iter()
-            .zip(&new.families)
-            .all(|(ip, family)| *ip == Some(*family))
+    if parsed.contains(&None) || matches!(parsed[..], [a, b] if a == b) {
+        return false;
+    }
+
+    parsed
+        .iter()
+        .zip(&new.families)
+        .all(|(ip, family)| *ip == Some(*family))
 }
 
 fn default_policy(new: &ServiceFields, old: Option<&ServiceFields>) -> FamilyPolicy {

@@ -90,11 +90,11 @@ impl NumberRange {
 
     /// Marks the number of a stored object as allocated. Returns false if it was already allocated.
     pub(super) fn restore(&mut self, number: u64) -> bool {
-        let free = self.slots.insert(number);
-        if !free {
+        let was_free = self.slots.insert(number);
+        if !was_free {
             *self.shared.entry(number).or_default() += 1;
         }
-        free
+        was_free
     }
 
     pub(super) fn release(&mut self, number: u64) {

@@ -295,9 +295,9 @@ fn an_update_keeps_what_it_has() {
             update(&allocator, &service, spec).unwrap()["spec"]["clusterIPs"],
             json!([other])
         );
-        create(&allocator, json!({"clusterIP": "10.0.0.9"}))
-            .map(|created| delete(&allocator, &created))
-            .unwrap();
+
+        let created = create(&allocator, json!({"clusterIP": "10.0.0.9"})).unwrap();
+        delete(&allocator, &created);
     }
 }
 
@@ -376,7 +376,8 @@ fn servers_follow_each_others_ranges_addresses_and_taken_ports() {
     let listening = host_ports_claim(&allocator, "30003,30004");
 
     allocator.observe(&previous, true);
-    // In one transaction, in any order.
+
+    // The claims of one transaction may arrive in any order.
     allocator.observe(&listening, true);
     allocator.observe(&previous, false);
 

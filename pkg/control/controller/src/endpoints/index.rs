@@ -95,6 +95,8 @@ impl LabelIndex {
         labels: impl IntoIterator<Item = Pair<'a>>,
     ) -> impl Iterator<Item = &str> {
         let lists = self.namespaces.get(namespace);
+
+        // If no object has one of the labels, there are no candidates.
         let found: Option<Vec<&BTreeSet<SharedKey>>> =
             labels.into_iter().map(|pair| lists?.get(&entry(pair))).collect();
         let shortest = found.and_then(|lists| lists.into_iter().min_by_key(|names| names.len()));

@@ -66,9 +66,9 @@ pub(super) fn pack<'a>(
     while !remaining.is_empty()
         && let Some(name) = packing.delete.pop()
     {
-        packing
-            .update
-            .push((name, remaining.drain(..remaining.len().min(SLICE_MAX)).collect()));
+        let count = remaining.len().min(SLICE_MAX);
+        let endpoints: Vec<Endpoint> = remaining.drain(..count).collect();
+        packing.update.push((name, endpoints));
     }
 
     while remaining.len() >= SLICE_MAX {

@@ -7,8 +7,7 @@ use crate::endpoints::desired::{mirrored, selected};
 use crate::endpoints::model::{Pod, Service};
 use crate::endpoints::topology::HintsDisabledReason;
 
-fn service(spec: Value) -> Service {
-    let mut spec = spec;
+fn service(mut spec: Value) -> Service {
     let fields = spec.as_object_mut().unwrap();
     fields.entry("selector").or_insert(json!({"app": "nginx"}));
     fields

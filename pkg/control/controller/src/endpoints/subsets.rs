@@ -27,7 +27,9 @@ pub(super) fn repack(entries: impl IntoIterator<Item = SubsetEntry>) -> Vec<Subs
     for SubsetEntry { address, port, ready } in entries {
         let uid = address.target.as_ref().map(|target| target.uid.clone());
         let id = (address.ip, uid.unwrap_or_default());
-        let is_ready = by_port.entry(port).or_default().entry(id.clone()).or_default();
+
+        let readiness = by_port.entry(port).or_default();
+        let is_ready = readiness.entry(id.clone()).or_default();
         *is_ready |= ready;
         addresses.entry(id).or_insert(address);
     }

@@ -202,12 +202,11 @@ impl Fixture {
     }
 
     fn endpoints_of(&self, service: &str) -> Vec<Backend> {
-        let slices = self
+        let mut found: Vec<Backend> = self
             .slices
             .values()
-            .filter(|slice| slice.labels.get(LABEL_SERVICE_NAME).map(String::as_str) == Some(service));
-        let endpoints = slices.flat_map(|slice| &slice.endpoints);
-        let mut found: Vec<Backend> = endpoints
+            .filter(|slice| slice.labels.get(LABEL_SERVICE_NAME).map(String::as_str) == Some(service))
+            .flat_map(|slice| &slice.endpoints)
             .map(|endpoint| Backend {
                 address: endpoint.address,
                 is_ready: endpoint.ready,

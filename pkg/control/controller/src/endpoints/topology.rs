@@ -96,7 +96,8 @@ impl NodeZone {
 fn is_excluded(node: &Node) -> bool {
     let is_server = has_role(node, ROLE_SERVER);
     let [control_plane, master] = LABELS_EXCLUDED.map(|label| node.labels().get(label));
-    master.is_some() || control_plane.is_some_and(|value| !(is_server && value == "true"))
+    let is_own_label = is_server && control_plane.is_some_and(|value| value == "true");
+    master.is_some() || (control_plane.is_some() && !is_own_label)
 }
 
 fn millicpus(quantity: &str) -> Option<u64> {
@@ -241,7 +242,7 @@ fn is_balanced(zones: &[String], allocations: &BTreeMap<&str, Allocation>) -> bo
 /// Moves endpoints from zones with a surplus to those with a deficit: `getGivingAndReceivingZones` and
 /// `redistributeHints`.
 fn balance(zones: &mut [String], allocations: &BTreeMap<&str, Allocation>) {
-    // Negative for a deficit. A zone without an allocation keeps its endpoints, as in Kubernetes.
+    // A deficit is a negative surplus. A zone without an allocation keeps its endpoints, as in Kubernetes.
     let mut surplus: BTreeMap<&str, f64> = allocations
         .iter()
         .map(|(zone, allocation)| (*zone, count(zones, zone) - allocation.desired))

@@ -67,6 +67,7 @@ pub fn missing_addresses(objects: AddressObjects<'_>) -> Vec<MissingAddress> {
             )
         })
         .collect();
+
     let namespaces = objects
         .namespaces
         .iter()
@@ -75,6 +76,7 @@ pub fn missing_addresses(objects: AddressObjects<'_>) -> Vec<MissingAddress> {
             Some((namespace.metadata.name.clone()?, labels))
         })
         .collect();
+
     let state = Snapshot {
         pools: configuration.pool_set(),
         services,
@@ -192,10 +194,8 @@ impl Snapshot {
             return Some(explain_not_admitted(&[pool], &key.namespace));
         }
 
-        if let Some(requested_pool) = request
-            .pool
-            .as_ref()
-            .filter(|requested_pool| *requested_pool != pool)
+        if let Some(requested_pool) = &request.pool
+            && requested_pool.as_str() != pool
         {
             let cause = format!(
                 "it requests {address} from the pool {pool:?}, but its address-pool annotation specifies \

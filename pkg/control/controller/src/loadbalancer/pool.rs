@@ -65,7 +65,10 @@ impl Pool {
     }
 
     pub(super) fn contains(&self, address: IpAddr) -> bool {
-        !(self.avoid_buggy && is_buggy(address)) && self.ranges.iter().any(|range| range.contains(address))
+        if self.avoid_buggy && is_buggy(address) {
+            return false;
+        }
+        self.ranges.iter().any(|range| range.contains(address))
     }
 
     /// Whether a Service that does not have the address yet may get it, unless it is reserved.

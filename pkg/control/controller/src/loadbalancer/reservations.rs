@@ -47,12 +47,9 @@ impl Reservations {
 
         // Later entries replace earlier ones: most servers are nodes too.
         let mut holders = BTreeMap::new();
-        holders.extend(
-            reserved
-                .servers
-                .into_iter()
-                .map(|address| (address, Holder::Server)),
-        );
+        for address in reserved.servers {
+            holders.insert(address, Holder::Server);
+        }
 
         let mut excess = BTreeMap::new();
         for (node, addresses) in nodes.iter() {
@@ -68,7 +65,10 @@ impl Reservations {
                 excess.insert(node.name.clone(), rest);
             }
         }
-        holders.extend(reserved.api.into_iter().map(|address| (address, Holder::Api)));
+
+        for address in reserved.api {
+            holders.insert(address, Holder::Api);
+        }
 
         let ranges = ReservedRanges {
             services: reserved.services.into_iter().collect(),

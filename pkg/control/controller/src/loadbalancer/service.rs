@@ -189,8 +189,7 @@ mod tests {
 
     use super::*;
 
-    fn read(annotations: Value, spec: Value) -> LbService {
-        let mut spec = spec;
+    fn read(annotations: Value, mut spec: Value) -> LbService {
         let object = spec.as_object_mut().unwrap();
         object.entry("type").or_insert(json!("LoadBalancer"));
         object.entry("clusterIPs").or_insert(json!(["10.96.0.9"]));

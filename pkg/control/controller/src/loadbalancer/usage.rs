@@ -212,7 +212,8 @@ impl Controller for UsageController {
 
     fn plan(&mut self, key: &ObjectKey) -> Option<Plan> {
         let status = *self.usage.get(key)?;
-        if status == *self.statuses.get(key)? {
+        let observed = self.statuses.get(key)?;
+        if status == *observed {
             return None;
         }
         Some(Plan {

@@ -43,9 +43,9 @@ pub(crate) struct NamespaceController {
 }
 
 fn terminating_uid(namespace: &Namespace) -> Option<String> {
-    namespace.metadata.deletion_timestamp.as_ref()?;
+    let is_terminating = namespace.metadata.deletion_timestamp.is_some();
     let finalizers = namespace.spec.as_ref()?.finalizers.as_ref()?;
-    if !finalizers.iter().any(|finalizer| finalizer == FINALIZER) {
+    if !is_terminating || !finalizers.iter().any(|finalizer| finalizer == FINALIZER) {
         return None;
     }
     namespace.metadata.uid.clone()
@@ -69,7 +69,7 @@ impl Controller for NamespaceController {
                 self.grace_deadlines
                     .insert(update.key, Instant::now() + GRACE_PERIOD);
             } else {
-                // Clears the key's back-off.
+                // Planning the key once more clears its back-off.
                 mark(update.key);
             }
         }

@@ -34,15 +34,24 @@ impl PartitionDetector {
     }
 
     pub(super) fn of_this_host() -> Self {
-        Self::new(|| received_packets(&std::fs::read_to_string("/proc/thread-self/net/dev").ok()?))
+        Self::new(|| {
+            let table = std::fs::read_to_string("/proc/thread-self/net/dev").ok()?;
+            received_packets(&table)
+        })
     }
 
     pub(super) fn is_partitioned(&mut self, now: Instant) -> bool {
-        self.last = (self.read_counter)().map(|count| match self.last {
-            Some((before, since)) if before == count => (count, since),
-            _ => (count, now),
-        });
-        self.last.is_some_and(|(_, since)| now >= since + SILENCE_MIN)
+        let Some(count) = (self.read_counter)() else {
+            self.last = None;
+            return false;
+        };
+
+        let since = match self.last {
+            Some((before, since)) if before == count => since,
+            _ => now,
+        };
+        self.last = Some((count, since));
+        now >= since + SILENCE_MIN
     }
 }
 

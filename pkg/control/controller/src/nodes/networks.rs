@@ -63,7 +63,8 @@ impl NodeNetworks {
     pub(super) fn allocate_exact(&mut self, nets: &[IpNet]) -> Option<Vec<IpNet>> {
         let mut allocated = Vec::new();
         for family in &self.families {
-            allocated.push(*nets.iter().find(|net| family.is_free(**net))?);
+            let net = nets.iter().find(|net| family.is_free(**net))?;
+            allocated.push(*net);
         }
 
         for net in &allocated {

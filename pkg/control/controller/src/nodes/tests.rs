@@ -55,7 +55,7 @@ fn networks_in_use_are_known_before_any_is_assigned() {
     ]));
     assert_eq!(plans, ["assign pod network 10.244.1.0/24 to n1"]);
 
-    // The write was lost: the same network again.
+    // After a lost write, the node gets the same network again.
     assert_eq!(
         fixture.observe(Change::Apply(node("n1", 3, json!({}), json!([])))),
         ["assign pod network 10.244.1.0/24 to n1"]

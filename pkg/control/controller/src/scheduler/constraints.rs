@@ -243,10 +243,11 @@ fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
     long_running_containers(spec)
         .flat_map(|container| container.ports.iter().flatten())
         .filter_map(|port| {
+            let number = port.host_port.filter(|number| *number != 0)?;
             Some(HostPort {
                 protocol: port.protocol.clone().unwrap_or_else(|| "TCP".to_string()),
                 address: port.host_ip.clone().unwrap_or_default(),
-                port: port.host_port.filter(|port| *port != 0)?,
+                port: number,
             })
         })
         .collect()

@@ -49,7 +49,7 @@ impl Candidate {
             .cloned()
             .partition(|taint| TaintEffect::of(taint) == Some(TaintEffect::PreferNoSchedule));
 
-        // Covers the time until a controller has set the taint.
+        // An assumed taint covers the time until a controller has set the real one.
         if !node::is_ready(node) && taints.is_empty() {
             taints.push(Taint {
                 key: NOT_READY.to_string(),

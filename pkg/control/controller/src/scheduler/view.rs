@@ -82,10 +82,13 @@ impl PodState {
                 constraints: Box::new(Constraints::of(watched, &pod_info)),
             },
             None if pod.metadata.deletion_timestamp.is_some() => return None,
-            None => Placement::Nominated {
-                node: SharedKey::of(&node_key(watched.scheduling.nominated_node.as_deref()?)),
-                priority: watched.scheduling.priority,
-            },
+            None => {
+                let nominated_node = watched.scheduling.nominated_node.as_deref()?;
+                Placement::Nominated {
+                    node: SharedKey::of(&node_key(nominated_node)),
+                    priority: watched.scheduling.priority,
+                }
+            }
         };
         Some(Self { pod_info, placement })
     }

@@ -91,9 +91,10 @@ impl NodeState {
 
         let mut desired: Vec<Taint> = observed.iter().filter(|t| !is_managed(t)).cloned().collect();
         for (key, effect) in &MANAGED {
-            let is_desired = (Some(*key) == self.failure && (may_evict || *effect != TaintEffect::NoExecute))
-                || (self.is_cordoned && *key == UNSCHEDULABLE);
-            if !is_desired {
+            let is_allowed = may_evict || *effect != TaintEffect::NoExecute;
+            let marks_failure = Some(*key) == self.failure && is_allowed;
+            let marks_cordon = self.is_cordoned && *key == UNSCHEDULABLE;
+            if !marks_failure && !marks_cordon {
                 continue;
             }
 

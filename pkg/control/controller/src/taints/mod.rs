@@ -203,10 +203,13 @@ impl Controller for TaintController {
         match key {
             Key::Node(key) => {
                 let node = self.nodes.get(key)?;
+                let may_evict = self.limiter.allows(key, &node.health);
+                let taints = node.desired_taints(may_evict, Timestamp::now())?;
+
                 Some(Plan::Taint {
                     node: key.clone(),
                     version: node.version.clone(),
-                    taints: node.desired_taints(self.limiter.allows(key, &node.health), Timestamp::now())?,
+                    taints,
                 })
             }
             Key::Pod(key) => {

@@ -72,7 +72,7 @@ async fn list_addresses(addresses: &Api<IPAddress>) -> Vec<Owned> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_cluster_ip_has_its_object() {
-    let cluster = Cluster::start().await;
+    let mut cluster = Cluster::start().await;
     let addresses: Api<IPAddress> = Api::all(cluster.client.clone());
 
     cluster
@@ -108,7 +108,6 @@ async fn every_cluster_ip_has_its_object() {
 
     // While the controllers are stopped, another Service takes the address. They update the object once
     // restarted.
-    let mut cluster = cluster;
     cluster.stop_controllers().await;
     let services: Api<Service> = cluster.api();
     services.delete("web", &DeleteParams::default()).await.unwrap();

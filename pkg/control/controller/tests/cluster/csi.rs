@@ -116,6 +116,7 @@ async fn pods_that_arrive_together_respect_the_volume_limit() {
     cluster.stop_controllers().await;
     set_limit(&cluster, "n1", 0).await;
     set_limit(&cluster, "n2", 1).await;
+
     let first_claim = csi_claim(&cluster, "a").await;
     let second_claim = csi_claim(&cluster, "b").await;
     let first = consumer(&cluster, "a", "a", None).await;

@@ -170,8 +170,11 @@ fn changed_field(old: Option<&Value>, new: Option<&Value>, part: Part) -> Option
         Part::Spec => "spec",
         Part::Status => "status",
     };
-    let old = &old?[key];
-    let fields = new?[key].as_object()?;
+    let (Some(old), Some(new)) = (old, new) else {
+        return None;
+    };
+    let old = &old[key];
+    let fields = new[key].as_object()?;
 
     let (field, _) = fields.iter().find(|(field, value)| old[field] != **value)?;
     Some(Action::update(part, field))
@@ -267,6 +270,7 @@ fn node(cidr: &str, ready: &str) -> Value {
 async fn create_cluster_objects(cluster: &Cluster) {
     create(cluster, "Node", "bare", json!({})).await;
     create(cluster, "Node", "silent", node("10.244.1.0/24", "True")).await;
+
     let mut down = node("10.244.2.0/24", "Unknown");
     down["status"]["conditions"][0]["reason"] = json!("NodeStatusUnknown");
     down["status"]["nodeInfo"] = Value::Null;

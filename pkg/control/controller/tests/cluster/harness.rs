@@ -55,7 +55,9 @@ impl Cluster {
         let dir = tempfile::tempdir().unwrap();
         let shutdown = CancellationToken::new();
         let mut config = server_config(dir.path());
-        config.admissions.extend(admission);
+        if let Some(admission) = admission {
+            config.admissions.push(admission);
+        }
 
         let server = ApiServer::start(config).await.unwrap();
         // The administrator's kubeconfig has the advertised address, which is not served here.
@@ -230,6 +232,7 @@ impl Cluster {
             status["podIP"] = json!(ip);
             status["podIPs"] = json!([{"ip": ip}]);
         }
+
         let pods = self.api::<k8s_openapi::api::core::v1::Pod>();
         let patch = Patch::Strategic(json!({"status": status}));
         pods.patch_status(name, &PatchParams::default(), &patch)

@@ -392,9 +392,11 @@ impl Cluster {
 
     /// The families of which the pool has an address for the Service.
     fn free_families(&self, pool: usize, service: usize) -> BTreeSet<Family> {
-        let addresses = POOLS[pool].addresses.iter().filter(|ip| self.node != Some(**ip));
-        let addresses = addresses.map(|ip| ip.parse::<IpAddr>().unwrap());
-        addresses
+        POOLS[pool]
+            .addresses
+            .iter()
+            .filter(|ip| self.node != Some(**ip))
+            .map(|ip| ip.parse::<IpAddr>().unwrap())
             .filter(|ip| self.admits(pool, service) && self.is_shareable(service, *ip))
             .map(Family::of)
             .collect()
@@ -408,9 +410,11 @@ impl Cluster {
             .iter()
             .map(|ip| Family::of(ip.parse().unwrap()))
             .collect();
-        let requested: Option<Vec<IpAddr>> = spec.addresses.map_or(Some(Vec::new()), |list| {
-            list.split(',').map(|ip| ip.parse().ok()).collect()
-        });
+
+        let requested: Option<Vec<IpAddr>> = match spec.addresses {
+            Some(list) => list.split(',').map(|ip| ip.parse().ok()).collect(),
+            None => Some(Vec::new()),
+        };
         let requested = requested.filter(|all| {
             all.is_empty() || all.iter().copied().map(Family::of).collect::<BTreeSet<_>>() == families
         });
@@ -450,9 +454,11 @@ impl Cluster {
         }
 
         if let Some(first) = record.addresses.first() {
-            let missing = families.difference(&assigned_families);
-            let free_families = self.free_families(pool_of(first)?, service);
-            let could_have = missing.into_iter().any(|family| free_families.contains(family));
+            let pool = pool_of(first)?;
+            let free_families = self.free_families(pool, service);
+            let could_have = families
+                .difference(&assigned_families)
+                .any(|family| free_families.contains(family));
 
             if !spec.prefers_dual_stack {
                 return Some(Violation::LacksFamily);
@@ -482,9 +488,9 @@ impl Cluster {
                 None => self.pools.get(&pool) != Some(&Access::Named),
             };
             let free_families = self.free_families(pool, service);
-            is_eligible
-                && (families.is_subset(&free_families)
-                    || spec.prefers_dual_stack && !families.is_disjoint(&free_families))
+            let has_all_families = families.is_subset(&free_families);
+            let accepts_one_family = spec.prefers_dual_stack && !families.is_disjoint(&free_families);
+            is_eligible && (has_all_families || accepts_one_family)
         });
         if could_have {
             Some(Violation::CouldHaveAddress)

@@ -26,7 +26,8 @@ impl Storage {
         // A claim that can never work is reported before one that is merely late.
         let mut claims = Vec::new();
         for key in consumer.pod_info.claim_keys() {
-            claims.push(self.usable_claim(consumer, &key)?);
+            let usable = self.usable_claim(consumer, &key)?;
+            claims.push(usable);
         }
 
         for &(version, claim) in &claims {
@@ -39,7 +40,8 @@ impl Storage {
             }
 
             if !claim.volume_name.is_empty() {
-                volumes.existing.push(self.volume_of(claim)?);
+                let volume = self.volume_of(claim)?;
+                volumes.existing.push(volume);
                 continue;
             }
 
@@ -53,11 +55,12 @@ impl Storage {
                 // binder uses that.
                 return Err(ClaimProblem::Shared(claim.key.name.clone()));
             } else {
+                let capacities = self.capacities_for(claim, &class)?;
                 volumes.unbound.push(UnboundClaim {
                     version,
                     claim,
                     candidates: self.candidates(consumer.key, claim),
-                    capacities: self.capacities_for(claim, &class)?,
+                    capacities,
                     class,
                 });
             }

@@ -89,8 +89,9 @@ impl Attachments {
 impl AttachedVolume {
     fn of(object: &WholeObject) -> Option<Self> {
         let attachment = Attachment::of(&object.metadata, &object.fields);
+        let volume = attachment.volume.as_deref()?;
         Some(Self {
-            volume: cluster_key(attachment.volume.as_deref()?),
+            volume: cluster_key(volume),
             node: attachment.node,
         })
     }

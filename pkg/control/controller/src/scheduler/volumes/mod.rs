@@ -185,7 +185,11 @@ impl Storage {
             }
 
             // Its pods may now count another volume toward a limit, or none.
-            if new.is_none_or(|new| old.is_none_or(|old| old.volume_name != new.volume_name)) {
+            let has_same_volume = match (&old, new) {
+                (Some(old), Some(new)) => old.volume_name == new.volume_name,
+                _ => false,
+            };
+            if !has_same_volume {
                 may_free_slot = true;
             }
             changes.claims.insert(key);
