@@ -111,14 +111,15 @@ fn enforce_limits(
     let last = status.last_scale_time.as_ref().filter(|last| last.0 <= now);
     let earliest = last.and_then(|last| last.0.checked_add(RESCALE_INTERVAL).ok());
     if let Some(reason) = reason {
-        match earliest {
-            Some(earliest) if earliest > now => outcome.requeue_at(earliest),
-            _ => {
-                outcome.add(workload.resize(desired));
-                let message = format!("New size: {desired}; reason: Current number of replicas {reason}");
-                outcome.add(Operation::normal("SuccessfulRescale", message));
-                status.last_scale_time = Some(Time(now));
-            }
+        if let Some(earliest) = earliest
+            && earliest > now
+        {
+            outcome.requeue_at(earliest);
+        } else {
+            outcome.add(workload.resize(desired));
+            let message = format!("New size: {desired}; reason: Current number of replicas {reason}");
+            outcome.add(Operation::normal("SuccessfulRescale", message));
+            status.last_scale_time = Some(Time(now));
         }
     }
 

@@ -175,7 +175,8 @@ async fn publish(
     pods: &[PodRef],
     writer: &mut Writer<Event>,
 ) -> Result<(), kube::Error> {
-    if edit_node(&writer.client, id, node, NodeEdit::Publish).await? == NodeResult::Changed {
+    let result = edit_node(&writer.client, id, node, NodeEdit::Publish).await?;
+    if result == NodeResult::Changed {
         let message = format!("AttachVolume.Attach succeeded for volume {volume:?} ");
         for pod in pods {
             writer

@@ -251,7 +251,8 @@ async fn send(
     request: Result<http::Request<Vec<u8>>, kube::core::request::Error>,
 ) -> Result<Event, kube::Error> {
     let request = request.map_err(kube::Error::BuildRequest)?;
-    decode(resource, &client.request_text(request).await?)
+    let response = client.request_text(request).await?;
+    decode(resource, &response)
 }
 
 fn decode(resource: ResourceName, json: &str) -> Result<Event, kube::Error> {

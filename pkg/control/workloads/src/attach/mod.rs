@@ -99,7 +99,9 @@ pub(crate) fn reconcile(view: &mut View, id: &VolumeId, now: Timestamp) -> Outco
 }
 
 fn update_record(record: &mut Record, volume: &CsiVolume<'_>, now: Timestamp) {
-    record.paused_until.take_if(|until| *until <= now);
+    if record.paused_until.is_some_and(|until| until <= now) {
+        record.paused_until = None;
+    }
 
     for (node, site) in &volume.sites {
         if let Some(attachment) = site.attachment

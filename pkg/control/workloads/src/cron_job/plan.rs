@@ -192,7 +192,7 @@ fn schedule(cron: &CronJob, outcome: &mut Outcome) -> Option<(CronSchedule, Time
     }
 
     match cron.spec.schedule.parse::<CronSchedule>() {
-        Ok(schedule) => Some((schedule, zone?)),
+        Ok(schedule) => zone.map(|zone| (schedule, zone)),
         Err(error) => {
             let message = format!("unparseable schedule: {:?}: {error}", cron.spec.schedule);
             outcome.add(Operation::warning("UnparseableSchedule", message));

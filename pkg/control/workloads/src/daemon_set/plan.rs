@@ -190,7 +190,9 @@ impl<'a> Rollout<'a> {
     /// Deletes a failed pod, with back-off, because a kubelet may reject every replacement.
     fn replace_finished(&self, node: &str, pod: &PodView, outcome: &mut Outcome) {
         let at = self.view.pod_failures.retry_at(&self.set.meta, Some(node));
-        if let Some(at) = at.filter(|at| *at > self.now) {
+        if let Some(at) = at
+            && at > self.now
+        {
             outcome.requeue_at(at);
             return;
         }

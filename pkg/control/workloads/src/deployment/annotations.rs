@@ -28,8 +28,8 @@ pub(super) fn revision(set: &ReplicaSet) -> i64 {
     set.meta.numeric_annotation(REVISION).unwrap_or_default()
 }
 
-/// The desired annotations of the newest ReplicaSet that differ from those of `known`, which is `None` for a
-/// new one.
+/// The desired annotations of the newest ReplicaSet that differ from those of `existing`, which is `None` for
+/// a new one.
 pub(super) fn changes(deployment: &Deployment, existing: Option<&Meta>, revision: i64) -> Map<String, Value> {
     let mut changed = Map::new();
     for (name, value) in deployment.meta.annotations.iter() {

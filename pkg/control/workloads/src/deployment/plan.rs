@@ -101,7 +101,8 @@ pub(crate) fn plan(view: &View, deployment: &Deployment, now: Timestamp) -> Outc
     let is_scaled = active
         .iter()
         .any(|set| desired_replicas(set).is_some_and(|desired| desired != spec.replicas));
-    if spec.paused || (is_scaled && (active.len() == 1 || !spec.recreates())) {
+    let is_scalable = active.len() == 1 || !spec.recreates();
+    if spec.paused || (is_scaled && is_scalable) {
         scale(deployment, &sets, &active, &mut outcome);
         if spec.paused {
             prune_history(deployment, &sets, &mut outcome);

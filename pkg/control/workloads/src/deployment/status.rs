@@ -28,7 +28,7 @@ fn terminating_replicas(sets: &Sets<'_>) -> Option<i32> {
         .filter(|set| set.status.observed_generation != 0)
         .map(|set| set.status.terminating_replicas)
         .collect();
-    Some(count::sum(counts?))
+    counts.map(count::sum)
 }
 
 fn sum(sets: &Sets<'_>, field: fn(&ReplicaSet) -> i32) -> i32 {
@@ -210,7 +210,9 @@ impl<'a> Progress<'a> {
                 format!("{subject} is progressing."),
             );
             // Any progress restarts the deadline.
-            if let Some(current) = current.filter(Condition::is_true) {
+            if let Some(current) = current
+                && current.is_true()
+            {
                 condition.last_transition_time = current.last_transition_time;
             }
             status::remove(&mut self.conditions, PROGRESSING);

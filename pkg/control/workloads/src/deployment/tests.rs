@@ -266,8 +266,9 @@ fn a_rollout_without_pods_names_its_replica_set() {
     cluster.run();
 
     let status = &cluster.get(Kind::Deployment, "web")["status"];
-    let messages = status["conditions"].as_array().into_iter().flatten();
-    let messages: Vec<_> = messages
+    let messages: Vec<_> = status
+        .list("conditions")
+        .iter()
         .filter_map(|condition| condition["message"].as_str())
         .collect();
     assert!(

@@ -110,6 +110,7 @@ pub(crate) fn plan(view: &View, job: &Job, now: Timestamp) -> Outcome {
     for pod in &counts.counted {
         outcome.add(remove_finalizer(pod));
     }
+
     outcome.operations.append(&mut pod_changes.operations);
     if let Some(at) = pod_changes.requeue_at {
         outcome.requeue_at(at);
@@ -319,7 +320,9 @@ fn manage_pods(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timest
     if missing <= 0 {
         return;
     }
-    if let Some(at) = backoff(job, pods).filter(|at| *at > now) {
+    if let Some(at) = backoff(job, pods)
+        && at > now
+    {
         outcome.requeue_at(at);
         return;
     }

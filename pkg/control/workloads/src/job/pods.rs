@@ -30,7 +30,8 @@ pub(super) fn has_failed(job: &Job, pod: &PodView) -> bool {
 
 /// The completion index, if it is valid for the Job.
 pub(super) fn index_of(job: &Job, pod: &PodView) -> Option<i32> {
-    let index = i32::try_from(pod.meta.numeric_annotation(ANNOTATION_INDEX)?).ok()?;
+    let annotated = pod.meta.numeric_annotation(ANNOTATION_INDEX)?;
+    let index = i32::try_from(annotated).ok()?;
     if index < 0 || index >= job.spec.completions.unwrap_or_default() {
         return None;
     }

@@ -333,8 +333,8 @@ fn a_success_policy_ends_a_job_before_all_indexes_have_run() {
 
         // Each round terminates all running pods, so that an index that keeps failing does not block the
         // others.
-        while let pods @ [_, ..] = active_pods(&cluster).as_slice() {
-            for pod in pods {
+        while !active_pods(&cluster).is_empty() {
+            for pod in &active_pods(&cluster) {
                 let index = pod.split('-').nth(1).unwrap().parse().unwrap();
                 let code = if completions == 2 {
                     0

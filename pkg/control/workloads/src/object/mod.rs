@@ -89,8 +89,9 @@ pub(crate) enum UpdateStrategyType {
 
 /// Decodes a field of an object. A failure is recorded in `meta`, and yields the default.
 pub(crate) fn decode<T: DeserializeOwned + Default>(meta: &mut Meta, name: &str, value: Option<&Value>) -> T {
-    let Some(value) = value.filter(|value| !value.is_null()) else {
-        return T::default();
+    let value = match value {
+        None | Some(Value::Null) => return T::default(),
+        Some(value) => value,
     };
 
     let decoded = T::deserialize(value).or_else(|_| T::deserialize(&lenient::normalized(value.clone())));

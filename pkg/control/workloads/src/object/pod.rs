@@ -281,7 +281,8 @@ fn finished_at(container: &ContainerStatus) -> Option<Timestamp> {
 
 /// The single node that a pod's required node affinity selects by name.
 pub(crate) fn target_node(spec: &PodSpec) -> Option<String> {
-    let affinity = Affinity::deserialize(spec.affinity.as_ref()?).ok()?;
+    let raw = spec.affinity.as_ref()?;
+    let affinity = Affinity::deserialize(raw).ok()?;
     let term = affinity.node_affinity.required.node_selector_terms.first()?;
     let field = term.match_fields.first()?;
     if field.key != "metadata.name" {

@@ -112,8 +112,9 @@ impl Cluster {
     fn observe(&mut self, event: Event) {
         let now = self.world().api.now;
         let queue = &mut self.queue;
-        self.controller
-            .observe_at(event, now, &mut |key| _ = queue.insert(key));
+        self.controller.observe_at(event, now, &mut |key| {
+            queue.insert(key);
+        });
     }
 
     /// Delivers the next change of a kind. False if there is none.
@@ -134,7 +135,9 @@ impl Cluster {
 
         let now = self.world().api.now;
         let queue = &mut self.queue;
-        self.controller.tick_at(now, &mut |key| _ = queue.insert(key));
+        self.controller.tick_at(now, &mut |key| {
+            queue.insert(key);
+        });
     }
 
     /// Plans and applies one of the queued keys. False if there is none.

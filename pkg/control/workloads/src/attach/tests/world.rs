@@ -89,11 +89,12 @@ impl World {
         }
 
         for (name, disk) in BINDINGS {
-            let modes = [if disk == SHARED {
+            let mode = if disk == SHARED {
                 "ReadWriteMany"
             } else {
                 "ReadWriteOnce"
-            }];
+            };
+            let modes = [mode];
             let claim = json!({
                 "metadata": {
                     "name": name,
@@ -128,7 +129,8 @@ impl World {
     }
 
     pub(super) fn pick<T: Clone>(&mut self, items: &[T]) -> Option<T> {
-        items.get(self.random(items.len().max(1))).cloned()
+        let index = self.random(items.len().max(1));
+        items.get(index).cloned()
     }
 
     pub(super) fn create_pod(&mut self, name: &str, node: &str, claim: &str) {
