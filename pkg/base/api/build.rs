@@ -12,6 +12,7 @@ use flate2::write::GzEncoder;
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=openapi");
     let out = std::env::var("OUT_DIR")?;
+    let out = Path::new(&out);
 
     for entry in fs::read_dir("openapi")? {
         let path = entry?.path();
@@ -22,13 +23,16 @@ fn main() -> Result<(), Box<dyn Error>> {
                 .to_string_lossy()
                 .into_owned();
 
+            let schema = fs::read(&path)?;
             let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
-            encoder.write_all(&fs::read(&path)?)?;
-            fs::write(Path::new(&out).join(format!("{name}.gz")), encoder.finish()?)?;
+            encoder.write_all(&schema)?;
+            let compressed = encoder.finish()?;
+            fs::write(out.join(format!("{name}.gz")), compressed)?;
         }
     }
 
-    fs::write(Path::new(&out).join("time_zones.gz"), time_zones()?)?;
+    let database = time_zones()?;
+    fs::write(out.join("time_zones.gz"), database)?;
     Ok(())
 }
 

@@ -46,7 +46,8 @@ impl Documents {
         // YAML serialization generates much code for each type, so all objects are converted to one type
         // first.
         let object = serde_json::to_value(object)?;
-        self.add_yaml(&serde_saphyr::to_string(&object)?);
+        let yaml = serde_saphyr::to_string(&object)?;
+        self.add_yaml(&yaml);
         Ok(())
     }
 
@@ -95,7 +96,9 @@ pub fn render(settings: &Settings) -> anyhow::Result<String> {
     if settings.roles.has(Role::Ingress) {
         documents.add_ingress(settings)?;
     }
-    documents.add(&pods::config_map(settings)?)?;
+
+    let config_map = pods::config_map(settings)?;
+    documents.add(&config_map)?;
 
     if settings.roles.has_agent() {
         let (role, binding) = access::agent_cluster_role(agent::NAME, &settings.roles);

@@ -49,9 +49,10 @@ pub(crate) fn config_map(settings: &Settings) -> Result<ConfigMap, serde_saphyr:
         }],
     });
 
+    let yaml = serde_saphyr::to_string(&kubeconfig)?;
     Ok(ConfigMap {
         metadata: object_meta(CONFIG, Some(NAMESPACE)),
-        data: Some([(KUBECONFIG.to_string(), serde_saphyr::to_string(&kubeconfig)?)].into()),
+        data: Some([(KUBECONFIG.to_string(), yaml)].into()),
         ..ConfigMap::default()
     })
 }

@@ -84,7 +84,8 @@ pub(crate) fn extract(
 }
 
 fn open(path: &Path) -> anyhow::Result<Archive<Stream>> {
-    let stream = MultiGzDecoder::new(File::open(path)?);
+    let file = File::open(path)?;
+    let stream = MultiGzDecoder::new(file);
     Ok(Archive::new(stream.take(UNPACKED_BYTES_MAX)))
 }
 

@@ -53,7 +53,8 @@ pub(crate) fn extract(
 
 /// Writes a bundle of the programs in a directory. The same programs give the same bytes.
 pub(crate) fn write(path: &Path, manifest: &Manifest, notice: &str, directory: &Path) -> io::Result<()> {
-    let mut archive = tar::Builder::new(GzEncoder::new(File::create(path)?, Compression::fast()));
+    let output = File::create(path)?;
+    let mut archive = tar::Builder::new(GzEncoder::new(output, Compression::fast()));
 
     // The manifest comes first, so that readers find it without decompressing the programs.
     let json = serde_json::to_string_pretty(manifest)?;

@@ -162,7 +162,8 @@ impl Directory {
 }
 
 fn read_manifest(set: &Path) -> anyhow::Result<Manifest> {
-    Ok(serde_json::from_slice(&fs::read(set.join(manifest::FILE_NAME))?)?)
+    let json = fs::read(set.join(manifest::FILE_NAME))?;
+    Ok(serde_json::from_slice(&json)?)
 }
 
 fn replace_link(link: &Path, id: &SetId) -> io::Result<()> {

@@ -82,7 +82,8 @@ impl Offer {
             }
         }
 
-        Ok(Self::new(Architecture::host()?, parts))
+        let architecture = Architecture::host()?;
+        Ok(Self::new(architecture, parts))
     }
 
     pub fn id(&self) -> &SetId {
@@ -117,8 +118,8 @@ impl Offer {
         }
 
         let path = staged.join(manifest::FILE_NAME);
-        fs::write(&path, serde_json::to_vec_pretty(&manifest)?)
-            .map_err(|error| write_error(&path, &error))?;
+        let json = serde_json::to_vec_pretty(&manifest)?;
+        fs::write(&path, json).map_err(|error| write_error(&path, &error))?;
         set_mode(&path, svcnet_files::READABLE)?;
         set_mode(staged, EXECUTABLE)?;
 
@@ -204,7 +205,8 @@ impl Part {
     /// The part that carries a component over from a set, if that has it.
     pub(crate) fn installed(set: &Set, component: Component) -> Option<Self> {
         let origin = Origin::Installed(set.path().to_path_buf());
-        Some(Self::Listed(origin, set.release(component)?.clone()))
+        let release = set.release(component)?;
+        Some(Self::Listed(origin, release.clone()))
     }
 
     pub(crate) fn is_installed(&self) -> bool {

@@ -77,7 +77,9 @@ impl ServerOffer {
     pub fn settings(&self) -> Vec<(&str, &str)> {
         let mut settings = Vec::new();
         for flag in &self.join.flags {
-            settings.extend(flag.trim_start_matches('-').split_once('='));
+            if let Some(setting) = flag.trim_start_matches('-').split_once('=') {
+                settings.push(setting);
+            }
         }
         settings
     }

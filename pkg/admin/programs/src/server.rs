@@ -83,7 +83,8 @@ impl Server {
 
     /// The binary of the server's version, for this host's architecture.
     pub async fn binary(&self, is_core: bool) -> anyhow::Result<BinaryOffer> {
-        let name = binary_name(Architecture::host()?, is_core);
+        let architecture = Architecture::host()?;
+        let name = binary_name(architecture, is_core);
         self.get_json(&format!("binaries/{name}"))
             .await
             .with_context(|| format!("cannot get {name} from the server"))
@@ -151,7 +152,10 @@ impl Server {
         to: &Path,
     ) -> anyhow::Result<()> {
         let sink = Sink::create(to, expected.map_or(FILE_BYTES_MAX, |file| file.size))?;
-        let saved = async { transfer::save(self.get(path).await?, sink, name).await };
+        let saved = async {
+            let response = self.get(path).await?;
+            transfer::save(response, sink, name).await
+        };
         let file = saved
             .await
             .with_context(|| format!("cannot download {name} from the server"))?;
@@ -165,7 +169,8 @@ impl Server {
     }
 
     async fn get_json<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
-        let body = transfer::read_small(self.get(path).await?).await?;
+        let response = self.get(path).await?;
+        let body = transfer::read_small(response).await?;
         serde_json::from_slice(&body).context("the response is not that of an svcnet server")
     }
 
@@ -187,8 +192,8 @@ impl Server {
             return Ok(response);
         }
 
-        let status: Status =
-            serde_json::from_slice(&transfer::read_small(response).await?).unwrap_or_default();
+        let body = transfer::read_small(response).await?;
+        let status: Status = serde_json::from_slice(&body).unwrap_or_default();
         match code {
             StatusCode::NOT_FOUND if status.details.name.is_some() => bail!(NotFound::File(status.message)),
             StatusCode::NOT_FOUND => bail!(NotFound::Endpoint),

@@ -98,7 +98,8 @@ impl StagingDir {
     /// Creates a directory beside `target`, on the same file system. It replaces the one that an interrupted
     /// process has left.
     pub(crate) fn next_to(target: &Path) -> anyhow::Result<Self> {
-        let path = svcnet_files::temporary_path(&std::path::absolute(target)?);
+        let absolute = std::path::absolute(target)?;
+        let path = svcnet_files::temporary_path(&absolute);
         let created_parents = path
             .ancestors()
             .skip(1)

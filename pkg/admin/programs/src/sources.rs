@@ -321,7 +321,8 @@ fn installed_parts(current: Option<&Set>, components: &[Component]) -> Option<BT
     let set = current?;
     let mut parts = BTreeMap::new();
     for &component in components {
-        parts.insert(component, Part::installed(set, component)?);
+        let part = Part::installed(set, component)?;
+        parts.insert(component, part);
     }
     Some(parts)
 }

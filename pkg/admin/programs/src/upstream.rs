@@ -118,7 +118,10 @@ impl Upstream {
     pub(crate) async fn checksum(&self, component: Component) -> anyhow::Result<Checksum> {
         let location = self.layout.locate(component);
         let url = &location.checksum_url;
-        let list = async { transfer::read_small(self.downloader.get(url).await?).await };
+        let list = async {
+            let response = self.downloader.get(url).await?;
+            transfer::read_small(response).await
+        };
         let list = list.await.with_context(|| format!("cannot download {url}"))?;
 
         Checksum::from_list(&list, &location.name)
@@ -137,7 +140,10 @@ impl Upstream {
         let path = directory.join(if prefix.is_some() { &name } else { component.name() });
         let sink = Sink::create(&path, FILE_BYTES_MAX)?;
 
-        let saved = async { transfer::save(self.downloader.get(&url).await?, sink, &name).await };
+        let saved = async {
+            let response = self.downloader.get(&url).await?;
+            transfer::save(response, sink, &name).await
+        };
         let file = saved.await.with_context(|| format!("cannot download {url}"))?;
         ensure!(
             file.sha256 == *expected,

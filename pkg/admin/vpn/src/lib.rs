@@ -86,7 +86,8 @@ impl Vpn {
     }
 
     pub async fn list(&self) -> anyhow::Result<Vec<Listed>> {
-        clients::list(&self.all_nodes().await?)
+        let nodes = self.all_nodes().await?;
+        clients::list(&nodes)
     }
 
     pub async fn remove(&self, name: &str) -> anyhow::Result<()> {

@@ -158,7 +158,8 @@ impl Agents {
     }
 
     pub async fn get<T: DeserializeOwned>(&self, node: &str, path: &str) -> Result<T, QueryError> {
-        parse(node, &self.send(node, &AgentRequest { path, body: None }).await?)
+        let response = self.send(node, &AgentRequest { path, body: None }).await?;
+        parse(node, &response)
     }
 
     pub async fn post<T: DeserializeOwned>(
@@ -168,7 +169,8 @@ impl Agents {
         parameters: &impl Serialize,
     ) -> Result<T, QueryError> {
         let body = Some(encode(node, parameters)?);
-        parse(node, &self.send(node, &AgentRequest { path, body }).await?)
+        let response = self.send(node, &AgentRequest { path, body }).await?;
+        parse(node, &response)
     }
 
     /// Whether the API server handles requests for agents within `limit`. If it does not, for example because
@@ -254,10 +256,15 @@ impl Agents {
             (is_running, pod.metadata.deletion_timestamp.is_none())
         });
 
-        let by_node = pods
-            .iter()
-            .filter_map(|pod| Some((pod::node_name(pod)?.to_string(), pod.metadata.name.clone()?)))
-            .collect();
+        let mut by_node = HashMap::new();
+        for pod in &pods {
+            if let Some(node) = pod::node_name(pod)
+                && let Some(name) = &pod.metadata.name
+            {
+                by_node.insert(node.to_string(), name.clone());
+            }
+        }
+
         AgentPods {
             listed_at: Instant::now(),
             by_node,
@@ -277,10 +284,8 @@ pub async fn query_local<T: DeserializeOwned>(
     parameters: &impl Serialize,
 ) -> Result<T, QueryError> {
     let body = Some(encode(node, parameters)?);
-    parse(
-        node,
-        &send_direct(node, address, &AgentRequest { path, body }).await?,
-    )
+    let response = send_direct(node, address, &AgentRequest { path, body }).await?;
+    parse(node, &response)
 }
 
 async fn send_direct(
@@ -288,7 +293,10 @@ async fn send_direct(
     address: SocketAddr,
     request: &AgentRequest<'_>,
 ) -> Result<Bytes, QueryError> {
-    let response = async { exchange(TcpStream::connect(address).await?, request).await };
+    let response = async {
+        let stream = TcpStream::connect(address).await?;
+        exchange(stream, request).await
+    };
     response_body(node, timeout(RESPONSE_TIMEOUT, response).await.ok())
 }
 

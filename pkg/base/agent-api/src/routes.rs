@@ -100,7 +100,8 @@ impl Routes {
         handler: impl Fn(P) -> anyhow::Result<A> + Send + Sync + 'static,
     ) {
         self.insert_raw(path, required, move |parameters| {
-            let json = serde_json::to_vec(&handler(parameters)?)?;
+            let result = handler(parameters)?;
+            let json = serde_json::to_vec(&result)?;
             Ok(([(header::CONTENT_TYPE, "application/json")], json).into_response())
         });
     }
@@ -113,7 +114,8 @@ impl Routes {
         handler: impl Fn(P) -> anyhow::Result<TextStream> + Send + Sync + 'static,
     ) {
         self.insert_raw(path, Access::Full, move |parameters| {
-            let body = Body::from_stream(handler(parameters)?);
+            let stream = handler(parameters)?;
+            let body = Body::from_stream(stream);
             Ok(([(header::CONTENT_TYPE, "text/plain")], body).into_response())
         });
     }

@@ -108,7 +108,8 @@ async fn next_client(
         status => bail!("the API server returned {status}"),
     }
 
-    let mut stream = TokioIo::new(hyper::upgrade::on(response).await?);
+    let upgraded = hyper::upgrade::on(response).await?;
+    let mut stream = TokioIo::new(upgraded);
     backoff.reset();
 
     let greeting = stream.read_u8().await?;

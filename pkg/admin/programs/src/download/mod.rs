@@ -155,14 +155,17 @@ async fn connect(url: &Uri) -> anyhow::Result<Box<dyn Stream>> {
 async fn tunnel(proxy: &Proxy, url: &Uri) -> anyhow::Result<Box<dyn Stream>> {
     let target = format!("{}:{}", url.host().unwrap_or_default(), port(url));
     let request = with_credentials(Request::connect(&target).header(HOST, &target), proxy);
-    let response = exchange(connect(&proxy.url).await?, request).await?;
+    let stream = connect(&proxy.url).await?;
+    let response = exchange(stream, request).await?;
 
     let status = response.status();
     ensure!(
         status.is_success(),
         "it answered {status} for {target}; check HTTPS_PROXY and NO_PROXY"
     );
-    Ok(Box::new(TokioIo::new(hyper::upgrade::on(response).await?)))
+
+    let upgraded = hyper::upgrade::on(response).await?;
+    Ok(Box::new(TokioIo::new(upgraded)))
 }
 
 fn with_credentials(request: http::request::Builder, proxy: &Proxy) -> http::request::Builder {
@@ -176,7 +179,8 @@ async fn exchange(
     stream: Box<dyn Stream>,
     request: http::request::Builder,
 ) -> anyhow::Result<http::Response<Incoming>> {
-    Ok(http1::send(stream, request.body(Body::empty())?).await?)
+    let request = request.body(Body::empty())?;
+    Ok(http1::send(stream, request).await?)
 }
 
 fn tls_remedy(error: &std::io::Error) -> &'static str {

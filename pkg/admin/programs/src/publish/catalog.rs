@@ -80,7 +80,8 @@ impl Catalog {
     }
 
     pub(super) fn binary(&self, name: &str) -> Result<File, ApiError> {
-        open(name, &self.binary_path(name)?)
+        let path = self.binary_path(name)?;
+        open(name, &path)
     }
 
     pub(super) fn binary_offer(&self, name: &str) -> Result<BinaryOffer, ApiError> {
@@ -210,9 +211,8 @@ impl Catalog {
             let Some(path) = self.host_program(name) else {
                 return Ok(None);
             };
-            release
-                .programs
-                .insert(name.to_string(), self.fingerprint(name, &path)?);
+            let fingerprint = self.fingerprint(name, &path)?;
+            release.programs.insert(name.to_string(), fingerprint);
         }
         Ok(Some(release))
     }

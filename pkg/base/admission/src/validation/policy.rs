@@ -196,11 +196,11 @@ fn kind_name(kind: &str) -> Vec<String> {
 
 fn validate_variable_name(name: &Field<'_>) {
     let text = name.text();
-    let is_identifier = text
+    let is_word = text
         .bytes()
-        .all(|byte| byte == b'_' || byte.is_ascii_alphanumeric())
-        && !text.starts_with(|c: char| c.is_ascii_digit())
-        && !RESERVED.contains(&text);
+        .all(|byte| byte == b'_' || byte.is_ascii_alphanumeric());
+    let starts_with_digit = text.starts_with(|c: char| c.is_ascii_digit());
+    let is_identifier = is_word && !starts_with_digit && !RESERVED.contains(&text);
 
     if text.trim().is_empty() {
         name.required("name is not specified");
@@ -211,17 +211,15 @@ fn validate_variable_name(name: &Field<'_>) {
 
 fn validate_validation(validation: &Field<'_>, compiler: &Compiler) {
     let expression = validation.get("expression");
-    expression.check_expression(
-        &compiler.compile(expression.text(), Purpose::Condition),
-        NO_EXPRESSION,
-    );
+    let condition = compiler.compile(expression.text(), Purpose::Condition);
+    expression.check_expression(&condition, NO_EXPRESSION);
 
     let message_expression = validation.get("messageExpression");
     if is_blank(&message_expression) {
         message_expression.invalid("must be non-empty if specified");
     } else if !message_expression.text().is_empty() {
-        message_expression
-            .check_expression(&compiler.compile(message_expression.text(), Purpose::Message), "");
+        let compiled = compiler.compile(message_expression.text(), Purpose::Message);
+        message_expression.check_expression(&compiled, "");
     }
 
     let message = validation.get("message");

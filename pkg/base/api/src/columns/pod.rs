@@ -31,11 +31,10 @@ pub(crate) const POD: [Column; 9] = [
             .list("podIPs")
             .first()
             .map_or("", |ip| ip.text("ip"));
-        or_none(if first.is_empty() {
-            pod["status"].text("podIP")
-        } else {
-            first
-        })
+        match first {
+            "" => or_none(pod["status"].text("podIP")),
+            ip => or_none(ip),
+        }
     })),
     wide(column(
         "Node",

@@ -108,11 +108,8 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     errors.extend(validate_backend(&spec));
 
     for condition in Field::of(new, "status").get("conditions").items() {
-        errors.extend(
-            condition
-                .get("status")
-                .check_one_of(&["True", "False", "Unknown"]),
-        );
+        let status = condition.get("status");
+        errors.extend(status.check_one_of(&["True", "False", "Unknown"]));
     }
 
     errors
