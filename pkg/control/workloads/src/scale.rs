@@ -176,9 +176,8 @@ async fn request_scale(
             ),
             None => collection.get_subresource("scale", &target.name),
         };
-        client
-            .request::<Value>(request.map_err(kube::Error::BuildRequest)?)
-            .await
+        let request = request.map_err(kube::Error::BuildRequest)?;
+        client.request::<Value>(request).await
     };
 
     let Ok(scale) = tokio::time::timeout(TIMEOUT, response).await else {
@@ -247,8 +246,10 @@ async fn collection(client: &kube::Client, target: &Target) -> Result<String, ku
 
 /// A discovery document, or null if there is none.
 async fn discover(client: &kube::Client, path: &str) -> Result<Value, kube::Error> {
-    let request = http::Request::get(path).body(Vec::new());
-    match client.request(request.map_err(kube::Error::HttpError)?).await {
+    let request = http::Request::get(path)
+        .body(Vec::new())
+        .map_err(kube::Error::HttpError)?;
+    match client.request(request).await {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(Value::Null),
         other => other,
     }

@@ -50,7 +50,10 @@ fn observe_pod(view: &mut View, key: &ObjectKey, old: Option<&PodView>, mark: Ma
     if !old.is_some_and(may_have_claims) && !new.is_some_and(may_have_claims) {
         return;
     }
-    if old.zip(new).is_some_and(|(old, new)| has_same_needs(old, new)) {
+    if let Some(old) = old
+        && let Some(new) = new
+        && has_same_needs(old, new)
+    {
         return;
     }
 

@@ -62,7 +62,10 @@ fn scale(view: &View, set: &ReplicaSet, active: &[&PodView], now: Timestamp, out
     let desired = desired_pods(set);
     if active.len() < desired {
         let burst = match view.pod_failures.retry_at(&set.meta, None) {
-            Some(at) if at > now => return outcome.requeue_at(at),
+            Some(at) if at > now => {
+                outcome.requeue_at(at);
+                return;
+            }
             // After failures, create one pod at a time, so that another failure stops the rest.
             Some(_) => 1,
             None => set.spec.template.burst(0),

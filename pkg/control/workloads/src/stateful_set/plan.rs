@@ -30,7 +30,7 @@ pub(crate) fn plan(view: &View, set: &StatefulSet, now: Timestamp) -> Outcome {
 
     let pods: Pods<'_> = claimed
         .into_iter()
-        .filter_map(|pod| Some((set.ordinal(&pod.meta.key.name)?, pod)))
+        .filter_map(|pod| set.ordinal(&pod.meta.key.name).map(|ordinal| (ordinal, pod)))
         .collect();
 
     let history = History::of(&controller, &view.revisions, &mut outcome);

@@ -36,6 +36,7 @@ impl Links {
                 .or_default()
                 .insert(source.clone());
         }
+
         affected.extend_from_slice(&targets);
         if !targets.is_empty() {
             self.by_source.insert(source.clone(), targets);

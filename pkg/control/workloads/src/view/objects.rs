@@ -79,6 +79,7 @@ impl<V: Entry> Objects<V> {
                 self.orphans.insert(shared.clone());
             }
         }
+
         self.entries.insert(shared, Box::new(object));
         Some(before)
     }

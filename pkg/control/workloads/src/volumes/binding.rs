@@ -49,16 +49,13 @@ fn bind_named_volume(view: &View, claim: &Claim, outcome: &mut Outcome) {
     let was_bound = matches!(claim.spec.phase, Phase::Bound | Phase::Lost);
     let Some(volume) = view.volumes.get(&ObjectKey::new("", name)) else {
         if was_bound {
-            return mark_lost(
-                claim,
-                "ClaimLost",
-                format!("its PersistentVolume {name:?} was deleted"),
-                outcome,
-            );
+            let message = format!("its PersistentVolume {name:?} was deleted");
+            mark_lost(claim, "ClaimLost", message, outcome);
+        } else {
+            let message = format!("volume {name:?} of spec.volumeName does not exist");
+            outcome.add(Operation::warning("FailedBinding", message));
         }
-
-        let message = format!("volume {name:?} of spec.volumeName does not exist");
-        return outcome.add(Operation::warning("FailedBinding", message));
+        return;
     };
 
     if volume.meta.undecodable.is_some() {
@@ -68,9 +65,11 @@ fn bind_named_volume(view: &View, claim: &Claim, outcome: &mut Outcome) {
     if volume.spec.claim.is_some() && !volume.spec.is_for(&claim.spec) {
         let message = format!("volume {name:?} already bound to a different claim.");
         if was_bound {
-            return mark_lost(claim, "ClaimMisbound", message, outcome);
+            mark_lost(claim, "ClaimMisbound", message, outcome);
+        } else {
+            outcome.add(Operation::warning("FailedBinding", message));
         }
-        return outcome.add(Operation::warning("FailedBinding", message));
+        return;
     }
 
     match claim.spec.mismatch(&volume.spec) {

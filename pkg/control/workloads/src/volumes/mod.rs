@@ -30,7 +30,7 @@ use crate::view::View;
 /// may be down, have no such directory, or run a release that leaves the volume.
 const RELEASED_RETENTION: SignedDuration = SignedDuration::from_mins(5);
 
-/// What a volume is to its claim.
+/// The state of the binding between a volume and its claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Binding {
     Unclaimed,
