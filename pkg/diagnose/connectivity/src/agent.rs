@@ -226,16 +226,21 @@ fn prepare(attempt: &Attempt) -> anyhow::Result<PreparedRequest> {
         Attempt::Throughput(to, duration) => {
             prepare_socket(Client::tcp, to, Some(duration.min(DURATION_MAX)))
         }
-        Attempt::Dns { server, ref expected } => match query_dns(cluster_address(server)?, expected) {
-            DnsAnswer::Answered(addresses) if addresses == expected.addresses => Ok(PreparedRequest::Done),
-            DnsAnswer::Answered(addresses) => {
-                bail!(
-                    "the DNS answer is {addresses:?}, expected {:?}",
-                    expected.addresses
-                )
-            }
-            DnsAnswer::Silent { why: reason, .. } => bail!(reason),
-        },
+        Attempt::Dns { server, ref expected } => check_dns(server, expected),
+    }
+}
+
+fn check_dns(server: IpAddr, expected: &DnsExpected) -> anyhow::Result<PreparedRequest> {
+    let server = cluster_address(server)?;
+    match query_dns(server, expected) {
+        DnsAnswer::Answered(addresses) if addresses == expected.addresses => Ok(PreparedRequest::Done),
+        DnsAnswer::Answered(addresses) => {
+            bail!(
+                "the DNS answer is {addresses:?}, expected {:?}",
+                expected.addresses
+            )
+        }
+        DnsAnswer::Silent { why: reason, .. } => bail!(reason),
     }
 }
 
@@ -245,11 +250,8 @@ fn prepare_socket(
     duration: Option<Duration>,
 ) -> anyhow::Result<PreparedRequest> {
     cluster_address(to.ip())?;
-    Ok(PreparedRequest::Socket {
-        client: open(to)?,
-        to,
-        duration,
-    })
+    let client = open(to)?;
+    Ok(PreparedRequest::Socket { client, to, duration })
 }
 
 /// Returns the canonical form of an address, and fails if the test may not connect to it.

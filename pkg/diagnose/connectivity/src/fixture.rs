@@ -128,9 +128,14 @@ impl Fixture {
     pub(crate) async fn start_pods(&self, agents: &Agents, target: &Node, image: &str) -> anyhow::Result<()> {
         let name = target.name_any();
         for pod in [PodRole::Client, PodRole::Server].map(|role| self.pod(&name, role)) {
-            if node::has_kubelet(target) || !agents.post::<bool>(&name, START, &pod).await? {
-                self.create_pod(pod_object(&pod, &name, image)).await?;
+            if !node::has_kubelet(target) {
+                let is_started: bool = agents.post(&name, START, &pod).await?;
+                if is_started {
+                    continue;
+                }
             }
+
+            self.create_pod(pod_object(&pod, &name, image)).await?;
         }
         Ok(())
     }

@@ -138,7 +138,8 @@ impl TestRun<'_> {
             }
         }
 
-        Ok((selected, first_roles.with_context(|| self.no_nodes_message())?))
+        let roles = first_roles.with_context(|| self.no_nodes_message())?;
+        Ok((selected, roles))
     }
 
     /// Queries the roles of a node's agent. Fails if the node cannot participate.
@@ -170,6 +171,7 @@ impl TestRun<'_> {
             2 * nodes.len()
         ));
         self.fixture.create().await?;
+
         let test_nodes = self.start_test_nodes(&nodes).await?;
         self.report.nodes = test_nodes
             .iter()
@@ -464,8 +466,11 @@ impl TestRun<'_> {
 
     /// The cause that `svcnet why --probe` finds, if any.
     async fn diagnose(&self, source: &str, target: &str) -> Option<String> {
-        let explanation = answer(self.agents, &source.parse().ok()?, &target.parse().ok()?, true).await;
-        let reason = match explanation.ok()?.outcome {
+        let source = source.parse().ok()?;
+        let target = target.parse().ok()?;
+        let explanation = answer(self.agents, &source, &target, true).await.ok()?;
+
+        let reason = match explanation.outcome {
             Outcome::NotReached(reason) => reason,
             Outcome::Reaches { broken, .. } => broken.into_iter().next()?.reason,
             Outcome::Leads(_) => return None,

@@ -55,9 +55,13 @@ impl Server {
 
     /// Runs until it is dropped.
     pub(crate) async fn run(self) -> io::Result<()> {
-        let [first, second] = self.tcp.map(|socket| TcpListener::from_std(socket.into()));
+        let [open, restricted] = self.tcp;
         let udp = UdpSocket::from_std(self.udp.into())?;
-        tokio::try_join!(serve_tcp(first?), serve_tcp(second?), serve_udp(udp)).map(drop)
+        let open = TcpListener::from_std(open.into())?;
+        let restricted = TcpListener::from_std(restricted.into())?;
+
+        tokio::try_join!(serve_tcp(open), serve_tcp(restricted), serve_udp(udp))?;
+        Ok(())
     }
 }
 
@@ -159,7 +163,9 @@ impl Client {
                     let length = socket.recv(&mut line).await?;
                     Ok(String::from_utf8_lossy(&line[..length]).into_owned())
                 };
-                parse_greeting(&with_timeout("no response", exchange).await?)
+
+                let greeting = with_timeout("no response", exchange).await?;
+                parse_greeting(&greeting)
             }
         }
     }
