@@ -264,7 +264,10 @@ async fn read(
     let reader = EtcdReader::new(client.as_ref().ok().cloned(), Some(data_dir.to_path_buf()));
 
     let etcd = async { on_etcd(reader.read().await) };
-    let cluster = async { read_cluster(host, local_node, kubeconfig, client?).await };
+    let cluster = async {
+        let client = client?;
+        read_cluster(host, local_node, kubeconfig, client).await
+    };
     let ((), view) = tokio::join!(etcd, cluster);
     view
 }

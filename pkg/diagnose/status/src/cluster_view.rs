@@ -49,7 +49,8 @@ impl ClusterView {
     pub(crate) async fn read(client: &kube::Client) -> Result<Self, kube::Error> {
         let reader = InventoryReader::new(client.clone());
         let (view, inventory) = tokio::join!(Self::read_as_node(client, true), reader.read());
-        Ok(Self { inventory, ..view? })
+        let view = view?;
+        Ok(Self { inventory, ..view })
     }
 
     /// Reads only what nodes may read. Under another Kubernetes, that includes routes only where the ingress
@@ -64,7 +65,8 @@ impl ClusterView {
         };
 
         let (objects, routing) = tokio::join!(gather::objects(client, Settings::default()), routing);
-        Ok(Self::new(objects?, routing))
+        let objects = objects?;
+        Ok(Self::new(objects, routing))
     }
 
     pub(crate) fn new(objects: Objects, routing: RoutingObjects) -> Self {
@@ -114,7 +116,7 @@ impl ClusterView {
     pub(crate) fn received_reports(&self) -> impl Iterator<Item = (&String, &NodeReport)> {
         self.reports
             .iter()
-            .filter_map(|(node, report)| Some((node, report.as_ref().ok()?)))
+            .filter_map(|(node, report)| report.as_ref().ok().map(|report| (node, report)))
     }
 }
 

@@ -208,6 +208,7 @@ fn problem_finding(problem: &Problem, has_quorum: bool) -> Finding {
         Problem::TwoMembers => (Id::EtcdTwoMembers, Some("svcnet token create --role server")),
         _ => (Id::DatastoreUnchecked, None),
     };
+
     let object = match problem.member() {
         Some(name) => ObjectRef::new("EtcdMember", name),
         None => ObjectRef::cluster(),

@@ -151,7 +151,9 @@ async fn send_with_deadline<T>(
     deadline: tokio::time::Instant,
     request: Option<impl Future<Output = Result<T, QueryError>>>,
 ) -> Option<T> {
-    tokio::time::timeout_at(deadline, request?).await.ok()?.ok()
+    let request = request?;
+    let response = tokio::time::timeout_at(deadline, request).await.ok()?;
+    response.ok()
 }
 
 /// The responses of all agents, by node.

@@ -68,5 +68,7 @@ impl NodeReport {
 }
 
 fn missing_operations(proxy: &Inspector) -> anyhow::Result<usize> {
-    Ok(proxy.compare()?.difference?.len())
+    let comparison = proxy.compare()?;
+    let difference = comparison.difference?;
+    Ok(difference.len())
 }

@@ -100,12 +100,16 @@ fn provisioning(metadata: &ObjectMeta) -> Option<(Wait, Timestamp)> {
     if [BUILT_IN_PROVISIONER, NO_PROVISIONER].contains(&provisioner.as_str()) {
         return None;
     }
-    Some((Wait::Provisioner(provisioner.clone()), last_change(metadata)?))
+
+    let since = last_change(metadata)?;
+    Some((Wait::Provisioner(provisioner.clone()), since))
 }
 
 fn resize(object: &WholeObject, claim: &Claim) -> Option<(Wait, Timestamp)> {
-    let status = Status::deserialize(object.fields.get("status")?).ok()?;
-    if claim.storage.size_nano() <= nano_quantity(&status.capacity.storage).ok()? {
+    let status = object.fields.get("status")?;
+    let status = Status::deserialize(status).ok()?;
+    let capacity_nano = nano_quantity(&status.capacity.storage).ok()?;
+    if claim.storage.size_nano() <= capacity_nano {
         return None;
     }
 

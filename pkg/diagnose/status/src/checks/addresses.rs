@@ -249,7 +249,7 @@ fn check_address(
 
     let mut reasons: Vec<_> = states
         .iter()
-        .filter_map(|(node, state)| Some((*node, state.not_announced.as_ref()?)))
+        .filter_map(|(node, state)| state.not_announced.as_ref().map(|why| (*node, why)))
         .collect();
     let is_harmless = reasons
         .iter()

@@ -141,9 +141,10 @@ impl<'a> HeldVolume<'a> {
             return None;
         }
 
+        let claim = volume.claim.as_ref()?;
         let mut held = Self {
             attachment,
-            claim: &volume.claim.as_ref()?.key,
+            claim: &claim.key,
             holders: Vec::new(),
             waiters: Vec::new(),
         };

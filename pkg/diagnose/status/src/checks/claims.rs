@@ -114,7 +114,8 @@ fn explain_resize(
             "check the log of the driver's csi-resizer",
         ),
         ResizeStage::FileSystem => {
-            let node = pod::node_name(users.get(&claim.key).first()?)?;
+            let user = users.get(&claim.key).first()?;
+            let node = pod::node_name(user)?;
             (
                 format!("its file system has been waiting for the kubelet of {node} since {since}"),
                 "check the driver's node plugin, or restart the pod if the driver expands only unused \

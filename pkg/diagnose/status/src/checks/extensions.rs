@@ -124,6 +124,7 @@ fn conversion_finding(conversion: &Conversion, outage: Outage) -> Finding {
         Outage::Service(cause) => (Id::ConversionWebhookDown, cause),
         Outage::LastCall(cause) => (Id::WebhookCallFailed, cause),
     };
+
     let name = &conversion.definition;
     let cause =
         format!("conversion webhook of {name}: {cause}. Requests fail unless they use the stored version");

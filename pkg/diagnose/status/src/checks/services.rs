@@ -95,7 +95,7 @@ fn reason_finding(id: Id, reason: Reason) -> Finding {
 fn is_served_by_agents(view: &ClusterView, service: &Service, key: &ObjectKey) -> bool {
     let is_coredns = *key == ObjectKey::new(NAMESPACE_SYSTEM, "kube-dns");
     service::cluster_ips(service).any(|ip| view.dns.contains(&ip))
-        || is_coredns && view.objects.cluster.nodes.iter().any(nodes::serves_dns)
+        || (is_coredns && view.objects.cluster.nodes.iter().any(nodes::serves_dns))
 }
 
 fn no_endpoints(view: &ClusterView, service: &Service, key: &ObjectKey) -> Finding {
@@ -122,8 +122,11 @@ fn unresolved_port(key: &ObjectKey, port: ServicePort<'_>) -> Finding {
 }
 
 fn pod_state<'a>(view: &'a ClusterView, namespace: &str, endpoint: &Endpoint<'_>) -> Option<&'a PodState> {
-    let host = view.evidence.get(endpoint.node?)?.host.as_ref()?;
-    host.pods.get(&format!("{namespace}/{}", endpoint.pod?))
+    let node = endpoint.node?;
+    let pod = endpoint.pod?;
+
+    let host = view.evidence.get(node)?.host.as_ref()?;
+    host.pods.get(&format!("{namespace}/{pod}"))
 }
 
 /// Ports on which none of the inspected endpoints listens.
@@ -185,7 +188,9 @@ fn policy_denial(
     let mut blocking = BTreeSet::new();
     for port in ports {
         for endpoint in &port.endpoints {
-            blocking.extend(policies.blocking_policies(endpoint.address, port.spec.protocol)?);
+            // One endpoint that accepts clients is enough.
+            let names = policies.blocking_policies(endpoint.address, port.spec.protocol)?;
+            blocking.extend(names);
         }
     }
     if blocking.is_empty() {

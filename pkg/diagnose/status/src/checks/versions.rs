@@ -97,7 +97,8 @@ fn version_skew(node_build: &NodeBuild<'_>, server: &NodeBuild<'_>) -> Finding {
 fn kubelet_skew(name: &str, version: &str, api: &str) -> Option<Finding> {
     let newest = minor(api)?;
     let oldest = newest.saturating_sub(KUBELET_MINORS_OLDER_MAX);
-    if (oldest..=newest).contains(&minor(version)?) {
+    let kubelet = minor(version)?;
+    if (oldest..=newest).contains(&kubelet) {
         return None;
     }
 

@@ -115,10 +115,12 @@ fn finding(id: Id, claim: &ObjectKey, node: &str, cause: String) -> Finding {
 /// The last component of a volume's path. Full paths are not compared, because a lab's node has its own root
 /// directory.
 fn directory_name(volume: &Volume) -> Option<&OsStr> {
-    Path::new(volume.path.as_ref()?).file_name()
+    let path = volume.path.as_ref()?;
+    Path::new(path).file_name()
 }
 
 fn claim_of(directory: &OsStr) -> Option<ObjectKey> {
-    let (namespace, name) = claim_directories::parse_name(directory.to_str()?)?;
+    let directory = directory.to_str()?;
+    let (namespace, name) = claim_directories::parse_name(directory)?;
     Some(ObjectKey::new(namespace, name))
 }

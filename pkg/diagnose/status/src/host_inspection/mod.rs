@@ -100,10 +100,8 @@ impl PodState {
     }
 
     fn read(netns: &Path, interface: &str) -> Option<Self> {
-        NetNs::open_path(netns)
-            .ok()?
-            .run(|| Self::read_current(interface))
-            .ok()?
+        let netns = NetNs::open_path(netns).ok()?;
+        netns.run(|| Self::read_current(interface)).ok().flatten()
     }
 
     /// Reads the network namespace of the calling thread.
@@ -147,9 +145,9 @@ pub fn serve_host_inspection(routes: &Routes, ctx: &Context, cluster_cidrs: Vec<
             inspection.obstacles =
                 routing::obstacles(&mut rtnl, &overlay, &cluster_cidrs, &services.unwrap_or_default())?;
         }
-        inspection
-            .obstacles
-            .extend(neighbours::in_pods(&mut rtnl, &leases)?);
+
+        let wrong_entries = neighbours::in_pods(&mut rtnl, &leases)?;
+        inspection.obstacles.extend(wrong_entries);
         Ok(inspection)
     });
 }
@@ -201,6 +199,9 @@ fn pods(leases: &[Lease], requested: &BTreeSet<String>) -> BTreeMap<String, PodS
     leases_by_pod
         .into_iter()
         .take(PODS_MAX)
-        .filter_map(|(name, lease)| Some((name, PodState::read(&lease.netns, lease.attachment.ifname())?)))
+        .filter_map(|(name, lease)| {
+            let state = PodState::read(&lease.netns, lease.attachment.ifname())?;
+            Some((name, state))
+        })
         .collect()
 }

@@ -84,7 +84,8 @@ pub(super) fn obstacles(
     let (own, foreign): (Vec<AnyRoute>, Vec<AnyRoute>) = routes
         .into_iter()
         .partition(|route| is_own_route_to_pods(route, pods));
-    let selectors = selectors(&foreign, &rtnl.any_rules()?);
+    let rules = rtnl.any_rules()?;
+    let selectors = selectors(&foreign, &rules);
 
     let mut inspector = Inspector {
         rtnl,
@@ -120,7 +121,7 @@ pub(super) fn obstacles(
 }
 
 fn is_own_route_to_pods(route: &AnyRoute, pods: &[IpNet]) -> bool {
-    let is_own = route.protocol == PROTOCOL_SVCNET || route.protocol == PROTOCOL_KERNEL && is_local(route);
+    let is_own = route.protocol == PROTOCOL_SVCNET || (route.protocol == PROTOCOL_KERNEL && is_local(route));
     is_own
         && route.table == MAIN
         && route.link.is_some()
@@ -332,7 +333,8 @@ impl Inspector<'_> {
             let mut candidates: BTreeSet<_> = selectors
                 .iter()
                 .filter_map(|selector| {
-                    Some((sample(route.destination, selector.prefix)?, selector.transport))
+                    let address = sample(route.destination, selector.prefix)?;
+                    Some((address, selector.transport))
                 })
                 .collect();
             if let Some(address) = nth_host(route.destination, FIRST_POD) {
