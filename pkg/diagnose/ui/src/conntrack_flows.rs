@@ -16,7 +16,7 @@ use svcnet_sort::CompactSort as _;
 
 /// The agent's handler that takes a [`FlowQuery`] and returns a [`FlowTable`].
 pub const FLOWS: &str = "/inspect/flows";
-/// A dump cannot be interrupted, and takes in the order of a second of CPU time at this size.
+/// A dump cannot be interrupted, and takes about a second of CPU time at this size.
 const ENTRIES_MAX: u64 = 500_000;
 /// The maximum number of distinct flows to count.
 const TRACKED_FLOWS_MAX: usize = 20_000;

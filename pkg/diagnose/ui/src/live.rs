@@ -204,7 +204,8 @@ impl Builder {
                 || self.samples.has_new_reports()
                 || self.balancing.is_none()
             {
-                self.view_model.warnings = Arc::new(warnings(&snapshot)?);
+                let warnings = warnings(&snapshot)?;
+                self.view_model.warnings = Arc::new(warnings);
                 elapsed = self.update(snapshot).await?;
             }
 

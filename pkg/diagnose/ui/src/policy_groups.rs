@@ -194,11 +194,12 @@ pub(crate) fn groups(view: &View, pods: &[Pod]) -> Vec<Group> {
         };
 
         let group = groups.entry(signature).or_insert(first);
-        group.names.insert(if is_ingress {
+        let name = if is_ingress {
             "ingress".to_string()
         } else {
             workload_name(pod)
-        });
+        };
+        group.names.insert(name);
         if group.address != address {
             group.second.get_or_insert((key, address));
         }

@@ -61,15 +61,17 @@ fn rate_text(rate: f64) -> String {
 }
 
 pub(crate) fn summary(view_model: &ViewModel) -> String {
-    let problems = match view_model
+    let faults = view_model
         .problems
         .values()
         .filter(|problem| problem.fault)
-        .count()
-    {
-        0 => "No problems".to_string(),
-        faults => pluralize(faults, "problem"),
+        .count();
+    let problems = if faults == 0 {
+        "No problems".to_string()
+    } else {
+        pluralize(faults, "problem")
     };
+
     let services = pluralize(view_model.services.len(), "Service");
     let nodes = pluralize(view_model.nodes.len(), "node");
     format!("{problems} among {services} on {nodes}")

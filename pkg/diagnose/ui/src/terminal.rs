@@ -201,6 +201,7 @@ fn draw(lines: &[Line], top: usize, rows: usize, width: usize) -> io::Result<()>
     } else {
         "q: quit".to_string()
     };
+
     let keys = Line::new(Style::Dim, &help);
     let blank = Line::new(Style::Plain, "");
     let visible = lines.iter().skip(top).chain(std::iter::repeat(&blank)).take(rows);

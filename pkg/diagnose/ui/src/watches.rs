@@ -106,6 +106,7 @@ impl Watches {
             is_listed: false,
             failure: None,
         });
+
         let shared = Arc::new(Shared {
             snapshot: Mutex::new(Snapshot {
                 listings: listings.collect(),
@@ -155,7 +156,10 @@ impl Watch {
         loop {
             // A resumed watch does not signal its recovery, so each error starts a new watcher. Its list
             // clears the failure.
-            let Some(failure) = self.list_and_watch().await.err().and_then(classify_error) else {
+            let Err(error) = self.list_and_watch().await else {
+                continue;
+            };
+            let Some(failure) = classify_error(error) else {
                 continue;
             };
 
