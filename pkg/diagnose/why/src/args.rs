@@ -122,9 +122,10 @@ impl FromStr for TargetArg {
         let target = text.trim();
         let (rest, protocol) = split_protocol(target);
         if let Ok(at) = rest.parse::<SocketAddr>() {
+            let port = parse_port(target, &at.port().to_string())?;
             return Ok(Self {
                 host: Host::Address(at.ip()),
-                port: Some(parse_port(target, &at.port().to_string())?),
+                port: Some(port),
                 protocol,
             });
         }
@@ -172,17 +173,19 @@ pub(crate) struct ObjectRef<'a> {
 impl<'a> ObjectRef<'a> {
     /// Parses an argument that was split at its first slash. Returns `None` if it has no slash.
     pub(crate) fn parse(first: Option<&'a str>, rest: &'a str) -> Option<Self> {
-        Some(match rest.split_once('/') {
-            Some((kind, name)) => Self {
+        if let Some((kind, name)) = rest.split_once('/') {
+            return Some(Self {
                 namespace: first,
                 kind,
                 name,
-            },
-            None => Self {
-                namespace: None,
-                kind: first?,
-                name: rest,
-            },
+            });
+        }
+
+        let kind = first?;
+        Some(Self {
+            namespace: None,
+            kind,
+            name: rest,
         })
     }
 }

@@ -139,7 +139,10 @@ impl Cluster {
             .slices
             .iter()
             .filter(|slice| endpoint_slice::endpoints(slice).any(|endpoint| endpoint.ready))
-            .filter_map(|slice| Some((namespace_of(&slice.metadata), endpoint_slice::service(slice)?)))
+            .filter_map(|slice| {
+                let name = endpoint_slice::service(slice)?;
+                Some((namespace_of(&slice.metadata), name))
+            })
             .collect();
 
         self.services
@@ -268,14 +271,16 @@ impl Cluster {
 
     /// Why other nodes cannot reach a node, according to its condition.
     pub fn pod_network_fault(&self, name: &str) -> Option<String> {
-        let network = node::condition(self.node(name)?, CONDITION_POD_NETWORK)?;
+        let node = self.node(name)?;
+        let network = node::condition(node, CONDITION_POD_NETWORK)?;
+        let reason = network.reason.as_deref()?;
+
         let reasons = [
             REASON_NODES_UNREACHABLE,
             REASON_PEERS_SILENT,
             REASON_ADDRESS_TAKEN,
         ];
-        if !ConditionStatus::False.matches(&network.status) || !reasons.contains(&network.reason.as_deref()?)
-        {
+        if !ConditionStatus::False.matches(&network.status) || !reasons.contains(&reason) {
             return None;
         }
 
@@ -302,7 +307,8 @@ impl Cluster {
             .flat_map(pod::addresses)
             .collect();
 
-        node::pod_cidrs(self.node(name)?)
+        let node = self.node(name)?;
+        node::pod_cidrs(node)
             .into_iter()
             .find(|network| is_exhausted(*network, |address| allocated.contains(&address)))
     }

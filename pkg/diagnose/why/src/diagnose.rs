@@ -134,6 +134,7 @@ fn diagnose_unready_pods(cluster: &Cluster, service: &Service, pods: &[&Pod]) ->
         .map(|cause| cause.reason.text.as_str())
         .collect::<Vec<_>>()
         .join(", and ");
+
     let service_key = key_of(&service.metadata);
     let pods = pod_problems(cluster, service);
     let first = causes.into_iter().next();
@@ -186,8 +187,9 @@ fn manual_endpoints(
         .iter()
         .flat_map(|slice| endpoint_slice::endpoints(slice))
         .filter_map(|endpoint| {
+            let address = endpoint.address()?;
             Some(PodProblem {
-                pod: endpoint.address()?.to_string(),
+                pod: address.to_string(),
                 why: "its EndpointSlice marks it as not ready".to_string(),
             })
         })
@@ -241,9 +243,10 @@ pub(crate) fn pod_problems(cluster: &Cluster, service: &Service) -> Vec<PodProbl
     selected_pods(cluster, service)
         .into_iter()
         .filter_map(|pod| {
+            let problem = problem_of(cluster, service, pod, "it")?;
             Some(PodProblem {
                 pod: key_of(&pod.metadata),
-                why: problem_of(cluster, service, pod, "it")?.reason.text,
+                why: problem.reason.text,
             })
         })
         .collect()

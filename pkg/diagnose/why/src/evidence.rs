@@ -86,7 +86,10 @@ impl Announcers {
     pub(crate) fn holders(&self, address: IpAddr) -> impl Iterator<Item = (&String, &Vec<String>)> {
         self.states
             .iter()
-            .filter_map(move |(node, state)| Some((node, &state.addresses.get(&address)?.links)))
+            .filter_map(move |(node, state)| {
+                let address_state = state.addresses.get(&address)?;
+                Some((node, &address_state.links))
+            })
             .filter(|(_, links)| !links.is_empty())
     }
 
@@ -94,7 +97,8 @@ impl Announcers {
     pub(crate) fn advertisers(&self, address: IpAddr) -> impl Iterator<Item = (&String, Vec<IpAddr>)> {
         self.states.iter().filter_map(move |(node, state)| {
             let cause = state.addresses.get(&address)?.not_announced.as_ref()?;
-            Some((node, cause.bgp_routers()?))
+            let routers = cause.bgp_routers()?;
+            Some((node, routers))
         })
     }
 }

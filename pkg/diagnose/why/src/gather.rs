@@ -138,7 +138,7 @@ impl LocalNode {
                 roles: status.keys().cloned().collect(),
                 not_ready: status
                     .iter()
-                    .filter_map(|(role, part)| Some((role.clone(), part.reason.clone()?)))
+                    .filter_map(|(role, part)| part.reason.clone().map(|reason| (role.clone(), reason)))
                     .collect(),
             },
         }

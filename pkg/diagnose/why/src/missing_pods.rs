@@ -86,8 +86,9 @@ fn custom_owner(cluster: &Cluster, workload: &Workload) -> Option<Controller> {
 
 /// The custom owner of a workload, if it is scaled to 0.
 fn scaled_owner<'a>(cluster: &'a Cluster, workload: &Workload) -> Option<&'a Workload> {
+    let controller = custom_owner(cluster, workload)?;
     cluster
-        .workload(&workload.namespace, &custom_owner(cluster, workload)?)
+        .workload(&workload.namespace, &controller)
         .filter(|owner| owner.idle == Some(NoPodsReason::ScaledToZero))
 }
 

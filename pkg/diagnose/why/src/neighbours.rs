@@ -85,7 +85,9 @@ impl WrongNeighbour {
 
     /// Finds the entries of a pod whose frames its node does not accept. `node_links` are the node's links.
     pub fn in_pod(lease: &Lease, node_links: &[Link]) -> anyhow::Result<Vec<Self>> {
-        let mut rtnl = Rtnl::open_in(&NetNs::open_path(&lease.netns)?)?;
+        let netns = NetNs::open_path(&lease.netns)?;
+        let mut rtnl = Rtnl::open_in(&netns)?;
+
         let Some(link) = rtnl.link(lease.attachment.ifname())? else {
             return Ok(Vec::new());
         };
@@ -220,10 +222,12 @@ async fn collect_replies(
 
     // The timeout alone would not expire while frames keep arriving.
     while Instant::now() < deadline && results.iter().any(|result| *result != Verification::Confirmed) {
-        let Ok(length) = timeout_at(deadline, socket.receive(&mut frame)).await else {
+        let Ok(received) = timeout_at(deadline, socket.receive(&mut frame)).await else {
             break;
         };
-        let Some((address, mac)) = parse_reply(&frame[..length?]) else {
+        let length = received?;
+
+        let Some((address, mac)) = parse_reply(&frame[..length]) else {
             continue;
         };
         let Some(index) = entries.iter().position(|entry| entry.address == address) else {
@@ -246,8 +250,9 @@ fn solicitation(address: IpAddr, own_mac: Mac, own_ipv6: Option<Ipv6Addr>) -> Op
     match address {
         IpAddr::V4(address) => Some(Arp::probe(address, own_mac).encode().to_vec()),
         IpAddr::V6(address) => {
+            let source = own_ipv6?;
             let message = Ndp {
-                source: own_ipv6?,
+                source,
                 link_address: Some(own_mac),
                 ..Ndp::probe(address, own_mac)
             };
@@ -266,7 +271,10 @@ fn parse_reply(frame: &[u8]) -> Option<(IpAddr, Mac)> {
 
     let ndp = Ndp::parse(frame)?;
     match ndp.message {
-        Message::Advertisement { .. } => Some((ndp.target.into(), ndp.link_address?)),
+        Message::Advertisement { .. } => {
+            let mac = ndp.link_address?;
+            Some((ndp.target.into(), mac))
+        }
         Message::Solicitation => None,
     }
 }

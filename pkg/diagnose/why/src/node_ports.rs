@@ -79,7 +79,8 @@ impl PortConflicts {
             .iter()
             .any(|reservation| reservation.port == port && !reservation.address.is_unspecified())
         {
-            withheld.programs = programs(admin::list(data_dir, run_dir)?, port);
+            let rows = admin::list(data_dir, run_dir)?;
+            withheld.programs = programs(rows, port);
         }
 
         Ok(withheld)

@@ -17,7 +17,7 @@ use crate::workload::is_built_in;
 
 /// Why a Service should not send connections to a pod. `subject` starts the text, as in `its Deployment web`.
 pub(crate) fn pod_problem(cluster: &Cluster, pod: &Pod, subject: &str) -> Option<Reason> {
-    Some(diagnose_pod(cluster, pod, subject)?.reason)
+    diagnose_pod(cluster, pod, subject).map(|diagnosis| diagnosis.reason)
 }
 
 /// Like [`pod_problem`], with the command of the hint.
@@ -201,27 +201,28 @@ impl<'a> PodCheck<'a> {
 
     /// Why a container is not running.
     fn diagnose_container(&self, container: &ContainerStatus) -> Option<Diagnosis> {
-        let waiting = container.state.as_ref().and_then(|state| state.waiting.as_ref());
-        let why = waiting.and_then(|waiting| waiting.reason.as_deref());
-        match why.map(WaitingReason::parse) {
-            Some(WaitingReason::Starting) => None,
-            Some(WaitingReason::ImageNeverPull | WaitingReason::ImageError) => {
-                Some(self.diagnose_image_pull(container, waiting?))
-            }
-            Some(WaitingReason::CrashLoopBackOff) => Some(self.diagnose_crash_loop(container)),
-            Some(WaitingReason::Other) => {
-                let message = waiting?.message.as_deref().or(why)?;
-                Some(self.start_failure(message).into())
-            }
-            None => {
-                // A running container and a completed init container are not problems.
-                let termination = last_termination(container)?;
-                if termination.is_current && termination.state.exit_code != 0 {
-                    Some(self.diagnose_crash_loop(container))
-                } else {
-                    None
+        if let Some(waiting) = container.state.as_ref().and_then(|state| state.waiting.as_ref())
+            && let Some(why) = waiting.reason.as_deref()
+        {
+            return match WaitingReason::parse(why) {
+                WaitingReason::Starting => None,
+                WaitingReason::ImageNeverPull | WaitingReason::ImageError => {
+                    Some(self.diagnose_image_pull(container, waiting))
                 }
-            }
+                WaitingReason::CrashLoopBackOff => Some(self.diagnose_crash_loop(container)),
+                WaitingReason::Other => {
+                    let message = waiting.message.as_deref().unwrap_or(why);
+                    Some(self.start_failure(message).into())
+                }
+            };
+        }
+
+        // A running container and a completed init container are not problems.
+        let termination = last_termination(container)?;
+        if termination.is_current && termination.state.exit_code != 0 {
+            Some(self.diagnose_crash_loop(container))
+        } else {
+            None
         }
     }
 

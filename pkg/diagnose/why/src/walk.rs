@@ -305,7 +305,8 @@ impl HopQuery {
             let next = departure.gateway.unwrap_or(packet.to.ip());
             position = match (lease, peer) {
                 (Some(lease), Some(peer)) => {
-                    let wrong = WrongNeighbour::in_pod(lease, &Rtnl::open()?.links()?)?;
+                    let node_links = Rtnl::open()?.links()?;
+                    let wrong = WrongNeighbour::in_pod(lease, &node_links)?;
                     if let Some(entry) = wrong.into_iter().find(|entry| entry.address() == next) {
                         let loss = details.record_wrong_neighbour(entry);
                         return Ok(HopEnd::Lost { pod: None, loss });

@@ -20,7 +20,9 @@ const TRANSIENT: &[NotAnnounced] = &[NotAnnounced::Settling, NotAnnounced::Probi
 
 impl<'a> Evaluator<'a> {
     fn announcers(&self) -> Option<(IpAddr, &'a Announcers)> {
-        Some((self.facts.announced?, self.evidence?.announcers.as_ref()?))
+        let address = self.facts.announced?;
+        let announcers = self.evidence?.announcers.as_ref()?;
+        Some((address, announcers))
     }
 
     pub(super) fn check_announced_connection(
@@ -54,11 +56,8 @@ impl<'a> Evaluator<'a> {
         };
         self.checks.insert(at, check);
 
-        match (
-            self.check_connection(connection, origin, observed),
-            conflict,
-            unrouted,
-        ) {
+        let outcome = self.check_connection(connection, origin, observed);
+        match (outcome, conflict, unrouted) {
             (Outcome::NotReached(reason), _, Some(unrouted)) if reason.destination() == Some(address) => {
                 Outcome::NotReached(Reason {
                     text: format!("{reason}: {unrouted}"),
@@ -88,7 +87,7 @@ impl<'a> Evaluator<'a> {
         }
 
         let causes: Vec<(&String, &Cause)> = states(address, announcers)
-            .filter_map(|(node, state)| Some((node, state.not_announced.as_ref()?)))
+            .filter_map(|(node, state)| state.not_announced.as_ref().map(|cause| (node, cause)))
             .collect();
         if causes.iter().all(|(_, cause)| cause.is_one_of(HANDLED_ELSEWHERE)) {
             return None;
@@ -152,7 +151,7 @@ fn states(address: IpAddr, announcers: &Announcers) -> impl Iterator<Item = (&St
     announcers
         .states
         .iter()
-        .filter_map(move |(node, state)| Some((node, state.addresses.get(&address)?)))
+        .filter_map(move |(node, state)| state.addresses.get(&address).map(|state| (node, state)))
 }
 
 /// Describes each node that advertises the address, and the routers that it advertises to.
@@ -164,8 +163,8 @@ fn bgp_routes(address: IpAddr, announcers: &Announcers) -> Vec<String> {
 }
 
 fn address_in_use(address: IpAddr, announcers: &Announcers) -> Option<Reason> {
-    let (node, device) =
-        states(address, announcers).find_map(|(node, state)| Some((node, state.foreign.as_ref()?)))?;
+    let (node, device) = states(address, announcers)
+        .find_map(|(node, state)| state.foreign.as_ref().map(|device| (node, device)))?;
     let mac = &device.mac;
     let link = &device.link;
 

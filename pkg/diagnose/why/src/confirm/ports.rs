@@ -100,7 +100,8 @@ impl NodePort<'_> {
     /// list.
     fn omitted_address(&self, cluster: &Cluster, service: &str, withheld: &PortConflicts) -> Option<Reason> {
         let Self { node, address, port } = *self;
-        if node::addresses(cluster.node(node)?).any(|listed| listed == address) {
+        let object = cluster.node(node)?;
+        if node::addresses(object).any(|listed| listed == address) {
             return None;
         }
 

@@ -38,7 +38,8 @@ pub fn undeclared_ports(cluster: &Cluster) -> Vec<Reason> {
         };
 
         let pods: Vec<&Pod> = endpoint_slice::endpoints(slice)
-            .filter_map(|endpoint| pods.get(&(namespace, endpoint.pod?)).copied())
+            .filter_map(|endpoint| endpoint.pod)
+            .filter_map(|name| pods.get(&(namespace, name)).copied())
             .collect();
 
         for (_, protocol, number) in endpoint_slice::ports(slice) {

@@ -247,8 +247,12 @@ impl Collector<'_> {
             Err(error) => error,
         };
 
+        let Some(here) = self.local_node.filter(|local| local.node == node) else {
+            return Err(error);
+        };
+
         let observer = Observer {
-            here: self.local_node.filter(|local| local.node == node).ok_or(error)?,
+            here,
             proxy: None,
             cluster_cidrs: &cluster.proxy.cluster_cidrs,
         };
@@ -299,7 +303,7 @@ impl Collector<'_> {
 
         let watches = others.iter().map(|node| async move {
             let obstacle: Option<Obstacle> = self.post(node, WATCH, query).await.ok()?;
-            Some((node.to_string(), obstacle?))
+            obstacle.map(|obstacle| (node.to_string(), obstacle))
         });
         let retry = async {
             tokio::time::sleep(TRACE_START_DELAY).await;
@@ -329,10 +333,12 @@ fn forwarding_node(trace: &Trace) -> Option<String> {
 /// Merges the observations of the client's node and the endpoints' nodes into those of the forwarding node.
 fn merge(query: &NodeQuery, mut responses: BTreeMap<&str, Result<Observations, QueryError>>) -> Observations {
     let first = query.first_node();
-    let errors: BTreeMap<String, String> = responses
-        .iter()
-        .filter_map(|(node, response)| Some((node.to_string(), response.as_ref().err()?.to_string())))
-        .collect();
+    let mut errors: BTreeMap<String, String> = BTreeMap::new();
+    for (node, response) in &responses {
+        if let Err(error) = response {
+            errors.insert(node.to_string(), error.to_string());
+        }
+    }
 
     let mut observed = match responses.remove(&*query.node) {
         Some(Ok(observed)) => observed,

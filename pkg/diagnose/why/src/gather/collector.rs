@@ -90,7 +90,7 @@ impl<'a> Collector<'a> {
         nodes
             .into_iter()
             .zip(responses)
-            .filter_map(|(node, status)| Some((node, status.ok()?)))
+            .filter_map(|(node, status)| status.ok().map(|status| (node, status)))
             .collect()
     }
 

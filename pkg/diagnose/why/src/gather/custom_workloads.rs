@@ -180,7 +180,8 @@ fn required_labels(selector: &str) -> BTreeMap<String, String> {
 }
 
 async fn get(client: &kube::Client, request: http::request::Builder) -> Option<Value> {
-    let text = client.request_text(request.body(Vec::new()).ok()?).await.ok()?;
+    let request = request.body(Vec::new()).ok()?;
+    let text = client.request_text(request).await.ok()?;
     serde_json::from_str(&text).ok()
 }
 

@@ -35,10 +35,12 @@ type Response = Result<u16, String>;
 impl Fetch {
     /// Sends the request. Fails if it cannot be attempted. Blocks for up to several seconds.
     pub fn send(&self, data_dir: &Path) -> anyhow::Result<Response> {
-        match &self.pod {
-            Some(pod) => self.send_in(&pod_namespace(data_dir, pod).map_err(anyhow::Error::msg)?),
-            None => self.send_from_current_netns(),
-        }
+        let Some(pod) = &self.pod else {
+            return self.send_from_current_netns();
+        };
+
+        let netns = pod_namespace(data_dir, pod).map_err(anyhow::Error::msg)?;
+        self.send_in(&netns)
     }
 
     pub(super) fn send_in(&self, netns: &NetNs) -> anyhow::Result<Response> {
@@ -61,10 +63,9 @@ impl Fetch {
         let tls = match uri.scheme_str() {
             Some("https") => {
                 let name = ServerName::try_from(authority.host().trim_matches(['[', ']']).to_string())?;
-                Some(ClientConnection::new(
-                    Arc::new(svcnet_tls::unverified_config()),
-                    name,
-                )?)
+                let config = Arc::new(svcnet_tls::unverified_config());
+                let connection = ClientConnection::new(config, name)?;
+                Some(connection)
             }
             _ => None,
         };
@@ -94,7 +95,9 @@ fn exchange(mut stream: impl Read + Write, request: &str) -> io::Result<u16> {
 
     let status = line
         .strip_prefix(b"HTTP/1.")
-        .and_then(|rest| str::from_utf8(rest.get(2..)?).ok()?.parse().ok());
+        .and_then(|rest| rest.get(2..))
+        .and_then(|digits| str::from_utf8(digits).ok())
+        .and_then(|digits| digits.parse().ok());
     status.ok_or_else(|| io::Error::other("the response is not HTTP"))
 }
 

@@ -127,7 +127,8 @@ impl Collector<'_> {
             let received = evidence
                 .to
                 .values()
-                .find_map(|round_trip| Some(round_trip.source?.received));
+                .find_map(|round_trip| round_trip.source)
+                .map(|source| source.received);
             if let Some(own) = origin.address(false).or_else(|| origin.address(true)) {
                 let client = received.unwrap_or(own);
                 (uri, resolution) = self.resolve(cluster, &uri.to_string(), Some(client)).await?;
@@ -253,7 +254,8 @@ fn resolve_url(
     client: Option<IpAddr>,
 ) -> anyhow::Result<(Uri, Resolution)> {
     let resolution = objects.resolve(url, client, &|endpoint| policies?.denied(endpoint))?;
-    Ok((url.parse()?, resolution))
+    let uri: Uri = url.parse()?;
+    Ok((uri, resolution))
 }
 
 fn host_of(uri: &Uri) -> String {
@@ -332,7 +334,6 @@ fn rejection_reason(cluster: &Cluster, resolution: &Resolution, steps: &mut Vec<
         Some(Refusal::HttpsRedirect | Refusal::WwwRedirect | Refusal::Redirect | Refusal::AppRoot) => {
             (ReasonKind::IngressRedirects, 0)
         }
-
         Some(_) => (ReasonKind::IngressResponds, 0),
     };
 

@@ -174,6 +174,7 @@ fn expected_link(
     let node = endpoint.node.as_ref()?;
     // Pods on the host network have the address of the node.
     endpoint.pod.as_ref()?;
+
     let (name, role) = if *node == local_node.node {
         (BRIDGE_NAME, component::CNI)
     } else {
@@ -327,9 +328,11 @@ fn reply_route(
         return None;
     };
 
+    let request_link = rtnl.link_at(ingress_link).ok().flatten()?;
+    let reply_link = rtnl.link_at(route.link).ok().flatten()?;
     Some(ReplyRoute {
-        arrives_on: rtnl.link_at(ingress_link).ok()??.name,
-        leaves_through: rtnl.link_at(route.link).ok()??.name,
+        arrives_on: request_link.name,
+        leaves_through: reply_link.name,
         gateway: route.gateway,
     })
 }

@@ -134,9 +134,11 @@ impl Collector<'_> {
         source: &SourceArg,
         plan: &Plan,
     ) -> Option<Reason> {
+        let attempt = plan.facts.attempt.as_ref()?;
+        let name = attempt.node.clone()?;
         let host = Host::Named {
             namespace: None,
-            name: plan.facts.attempt.as_ref()?.node.clone()?,
+            name,
         };
         let target = udp_target(host, MDNS_PORT);
         let report = self

@@ -81,7 +81,8 @@ impl LanQuery {
     fn send_to(&self, server: SocketAddr) -> io::Result<BTreeSet<IpAddr>> {
         let mut addresses = BTreeSet::new();
         for kind in RECORD_TYPES {
-            addresses.extend(dns::query_records(server, &self.name, kind)?);
+            let records = dns::query_records(server, &self.name, kind)?;
+            addresses.extend(records);
         }
         Ok(addresses)
     }
@@ -133,7 +134,8 @@ impl LanQuery {
         let socket = UdpSocket::bind(from)?;
         socket.set_nonblocking(true)?;
         for kind in RECORD_TYPES {
-            socket.send_to(&dns::encode_query(&self.name, kind)?, group)?;
+            let query = dns::encode_query(&self.name, kind)?;
+            socket.send_to(&query, group)?;
         }
         Ok(socket)
     }

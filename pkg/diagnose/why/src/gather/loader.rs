@@ -186,7 +186,8 @@ impl Listings {
         &mut self,
         kind: &Kind<K>,
     ) -> Result<Vec<Arc<K>>, kube::Error> {
-        Ok(downcast(self.remove(kind.resource.name)?).collect())
+        let objects = self.remove(kind.resource.name)?;
+        Ok(downcast(objects).collect())
     }
 
     /// Like [`Self::take_shared`], but copies the objects that a watch still holds.
@@ -208,7 +209,8 @@ fn downcast<K: Send + Sync + 'static>(objects: Vec<AnyObject>) -> impl Iterator<
 }
 
 fn decode<K: DeserializeOwned + Send + Sync + 'static>(json: &str) -> serde_json::Result<AnyObject> {
-    Ok(Arc::new(serde_json::from_str::<K>(json)?))
+    let object: K = serde_json::from_str(json)?;
+    Ok(Arc::new(object))
 }
 
 fn decode_list<K: Clone + DeserializeOwned + Send + Sync + 'static>(

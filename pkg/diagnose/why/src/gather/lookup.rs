@@ -185,7 +185,8 @@ impl Collector<'_> {
 
     /// Queries the DNS server of the client's node, if it has custom entries.
     async fn query_entries(&self, node: &str, origin: &Origin, name: &str) -> Option<DnsAnswer> {
-        if !self.status(node).await.ok()?.contains_key(component::DNS_ENTRIES) {
+        let roles = self.status(node).await.ok()?;
+        if !roles.contains_key(component::DNS_ENTRIES) {
             return None;
         }
 

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::fib::{Flow, Lookup};
@@ -47,10 +46,11 @@ impl Collector<'_> {
     ) -> Option<NextHops> {
         let announcers = announcers?;
         let attempt = initial_plan.facts.attempt.as_ref()?;
+        let service = initial_plan.facts.service.clone()?;
         let address = attempt.to.ip();
 
         let mut hops = NextHops {
-            service: initial_plan.facts.service.clone()?,
+            service,
             to: attempt.to,
             nodes: BTreeMap::new(),
             unchecked: Vec::new(),
@@ -88,7 +88,7 @@ impl Collector<'_> {
     /// The gateways that the client's kernel selects, each with a source port that selects it. `None` if the
     /// client cannot be inspected.
     async fn client_gateways(&self, attempt: &ConnectionAttempt) -> Option<BTreeMap<IpAddr, u16>> {
-        let client = Arc::clone(self.client.as_ref()?);
+        let client = self.client.clone()?;
         let attempt = attempt.clone();
         let sampling =
             svcnet_runtime::task::spawn_blocking(move || client.netns.run(|| sample_gateways(&attempt)));

@@ -94,7 +94,8 @@ impl Collector<'_> {
                 (Location::Node(node.clone()), HopStart::Wire(arrival))
             }
             Origin::Pod { node, addresses, .. } => {
-                (Location::Node(node.clone()), HopStart::Pod(*addresses.first()?))
+                let address = *addresses.first()?;
+                (Location::Node(node.clone()), HopStart::Pod(address))
             }
             Origin::Node { name, .. } => (Location::Node(name.clone()), HopStart::Host),
             Origin::Outside { .. } if self.client.is_some() => (Location::Client, HopStart::Host),

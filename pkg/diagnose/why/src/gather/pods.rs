@@ -130,7 +130,9 @@ fn network_fault(netns: &NetNs, address: IpAddr, peer: Option<IpAddr>) -> Option
     }
 
     let peer = link.lower?;
-    let at_host = Rtnl::open().ok()?.link_at(peer).ok()??.mtu;
+    let mut host_rtnl = Rtnl::open().ok()?;
+    let host_link = host_rtnl.link_at(peer).ok().flatten()?;
+    let at_host = host_link.mtu;
     if link.mtu <= at_host {
         return None;
     }

@@ -189,7 +189,10 @@ fn probe_result(
 fn timed_connect(to: SocketAddr) -> io::Result<(Duration, SocketAddr)> {
     let started = Instant::now();
     let stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
-    Ok((started.elapsed(), stream.local_addr()?))
+    let elapsed = started.elapsed();
+
+    let local = stream.local_addr()?;
+    Ok((elapsed, local))
 }
 
 /// The endpoint of the connection, according to conntrack.
@@ -199,5 +202,5 @@ fn endpoint_of(from: SocketAddr, connection: &NodeQuery) -> Option<SocketAddr> {
     let entries = conntrack::list(&mut socket, family, connection.protocol.number(), |entry| {
         entry.original.source == from && entry.original.destination == connection.to
     });
-    Some(entries.ok()?.first()?.reply.source)
+    entries.ok()?.first().map(|entry| entry.reply.source)
 }

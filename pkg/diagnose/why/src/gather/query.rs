@@ -73,10 +73,13 @@ impl Query {
 
 /// Reads the API, and runs a query given in command-line syntax.
 pub async fn report(agents: &Agents, source: &str, target: &str, probe: bool) -> anyhow::Result<Report> {
+    let source: SourceArg = source.parse()?;
+    let target: Destination = target.parse()?;
     let query = Query {
         probe,
-        ..Query::new(source.parse()?, target.parse()?)
+        ..Query::new(source, target)
     };
+
     let cluster = cluster(agents.client(), default_settings()).await?;
     ObservationSources { agents, here: None }
         .report(cluster, &query)

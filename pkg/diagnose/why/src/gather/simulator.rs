@@ -65,7 +65,7 @@ struct Simulator<'a> {
     cluster: &'a Cluster,
     query: PathQuery,
     states: BTreeMap<Location, BTreeMap<String, NamespaceState>>,
-    /// The notes of the first hop.
+    /// The details of the first hop.
     first_hop: Option<HopDetails>,
     /// The path in the current direction.
     path: PacketPath,

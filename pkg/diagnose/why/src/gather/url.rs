@@ -49,12 +49,15 @@ impl Policies {
     /// Returns `None` without an ingress. The ingress Pods of all nodes have the same labels.
     pub(super) fn of(namespaces: &[Namespace], pods: &[Pod], policies: &[NetworkPolicy]) -> Option<Self> {
         let (pod, address) = pods.iter().find_map(|pod| {
-            let is_ingress = pod.metadata.namespace.as_deref() == Some(NAMESPACE)
-                && pod.metadata.name.as_deref()?.starts_with(CONTROLLER);
+            let name = pod.metadata.name.as_deref()?;
+            let is_ingress =
+                pod.metadata.namespace.as_deref() == Some(NAMESPACE) && name.starts_with(CONTROLLER);
             if !is_ingress {
                 return None;
             }
-            Some((ObjectKey::of(&pod.metadata), *pod::addresses(pod).first()?))
+
+            let address = *pod::addresses(pod).first()?;
+            Some((ObjectKey::of(&pod.metadata), address))
         })?;
 
         let view = svcnet_policy::view::View::of(namespaces, pods, policies);

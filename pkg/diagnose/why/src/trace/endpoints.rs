@@ -123,7 +123,8 @@ impl Tracer<'_> {
             return None;
         };
 
-        let listed: Vec<FrontendKey> = node::addresses(self.holder?)
+        let holder = self.holder?;
+        let listed: Vec<FrontendKey> = node::addresses(holder)
             .map(|ip| FrontendKey::Address { ip, protocol, port })
             .filter(|key| key.family() == requested_key.family())
             .collect();
@@ -403,7 +404,11 @@ impl Tracer<'_> {
         // Either node may be isolated.
         let (node, why) = match self.cluster.pod_network_fault(node) {
             Some(why) => (node, why),
-            None => (from?, self.cluster.cut_off_from(from?, node)?),
+            None => {
+                let from = from?;
+                let why = self.cluster.cut_off_from(from, node)?;
+                (from, why)
+            }
         };
         let reason = reason!(NodeCutOff, {node, why}, "the node {node} is not ready: {why}");
         Some(reason.hint(format!("svcnet status --node {node}")))

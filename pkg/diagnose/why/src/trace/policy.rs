@@ -94,7 +94,8 @@ impl Tracer<'_> {
         let is_translated_elsewhere = connection.node.is_some() && connection.node != endpoint.node;
         let seen_as = connection.seen_as(origin, endpoint, |ip| self.cluster.is_of_pods(ip));
         let from = if is_translated_elsewhere && seen_as == ClientAddress::Node {
-            let node = self.cluster.node(connection.node.as_deref()?)?;
+            let name = connection.node.as_deref()?;
+            let node = self.cluster.node(name)?;
             node::addresses(node).find(|ip| ip.is_ipv6() == to.is_ipv6())?
         } else {
             origin.address(to.is_ipv6())?

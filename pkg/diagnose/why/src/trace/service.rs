@@ -316,8 +316,10 @@ impl Tracer<'_> {
         let node = self.cluster.nodes.iter().find(|node| {
             ForwardedPort::of(node).any(|forwarded| forwards_to(&forwarded, service_key, port))
         })?;
+
+        let address = node::addresses(node).next()?;
         let destination = TargetAddress::NodePort {
-            node: node::addresses(node).next()?,
+            node: address,
             port: port.number,
         };
         Some((destination, Some(name_of(&node.metadata).to_string())))
@@ -332,10 +334,9 @@ pub(super) enum TargetAddress {
 
 impl TargetAddress {
     fn of_node(node: &Node, port: ServicePort<'_>) -> Option<Self> {
-        Some(Self::NodePort {
-            node: node::addresses(node).next()?,
-            port: port.node_port?,
-        })
+        let node = node::addresses(node).next()?;
+        let port = port.node_port?;
+        Some(Self::NodePort { node, port })
     }
 
     pub(super) fn key(self, protocol: Protocol, port: u16) -> FrontendKey {

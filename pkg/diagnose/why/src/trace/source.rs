@@ -166,11 +166,8 @@ impl Tracer<'_> {
             Some((cluster::name_of(&node.metadata), client))
         })?;
 
-        let text = format!(
-            "the VPN client {} ({}) at {relay}",
-            client.name,
-            client.addresses.first()?
-        );
+        let address = client.addresses.first()?;
+        let text = format!("the VPN client {} ({address}) at {relay}", client.name);
         self.facts.is_vpn = true;
         self.ok(
             Stage::Source,

@@ -117,6 +117,7 @@ impl Rules {
         if let Some(rules) = self.chains.get(&key) {
             return Ok(Rc::clone(rules));
         }
+
         let mut rules = self.socket.rules_in(table, Some(chain))?;
         rules.retain(|rule| rule.chain == chain);
         Ok(Rc::clone(self.chains.entry(key).or_insert(rules.into())))
@@ -170,7 +171,7 @@ impl<'a> Netfilter<'a> {
         // The bridge table only drops spoofed frames, which the simulated ones are not.
         tables.retain(|active| {
             active.table.name != svcnet_policy::layout::TABLE
-                || !options.is_relayed && active.table.family != NfFamily::Bridge
+                || (!options.is_relayed && active.table.family != NfFamily::Bridge)
         });
 
         Ok(Self {

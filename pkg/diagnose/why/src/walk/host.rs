@@ -84,7 +84,8 @@ impl<'a> Host<'a> {
         let all = &self.routing.links;
         if let Some(name) = &arrival.link {
             let named = all.iter().find(|link| link.name == *name);
-            links = vec![named.with_context(|| format!("it has no link {name}"))?.clone()];
+            let link = named.with_context(|| format!("it has no link {name}"))?;
+            links = vec![link.clone()];
         } else if arrival.mac.is_some() {
             // The ports of a bridge or bond, and VLANs, share a link-layer address.
             let link_with_mac = links
@@ -391,7 +392,8 @@ impl<'a> Host<'a> {
 
         // A socket on `::` also accepts IPv4, unless it has opted out, which /proc does not show.
         let is_accepted = bound.iter().any(|socket| {
-            socket.ip() == at.ip() || socket.ip().is_unspecified() && (socket.is_ipv6() || at.is_ipv4())
+            let accepts_family = socket.is_ipv6() || at.is_ipv4();
+            socket.ip() == at.ip() || (socket.ip().is_unspecified() && accepts_family)
         });
         if is_accepted {
             return Ok(Exit::Socket(packet));

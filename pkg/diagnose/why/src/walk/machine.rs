@@ -227,13 +227,15 @@ impl<'a> Interpreter<'a> {
     }
 
     fn read(&self, register: Option<u32>, length: usize) -> Option<Bytes> {
-        let start = offset(register?)?;
-        Some(self.registers.get(start..start.checked_add(length)?)?.to_vec())
+        let start = register.and_then(offset)?;
+        let end = start.checked_add(length)?;
+        let bytes = self.registers.get(start..end)?;
+        Some(bytes.to_vec())
     }
 
     /// Fills the last register with zeros, as the kernel does.
     fn store(&mut self, register: Option<u32>, bytes: &[Option<u8>]) -> Option<Step> {
-        let start = offset(register?)?;
+        let start = register.and_then(offset)?;
         let end = (start + bytes.len().next_multiple_of(4)).min(REGISTER_BYTES);
         for (index, byte) in self.registers.get_mut(start..end)?.iter_mut().enumerate() {
             *byte = bytes.get(index).copied().unwrap_or(Some(0));
@@ -272,16 +274,16 @@ impl<'a> Interpreter<'a> {
         let last = attributes.value(NFTA_RANGE_TO_DATA)?;
         let is_inverted = attributes.number(NFTA_RANGE_OP)? == NFT_RANGE_NEQ;
 
-        let value = all_known(&self.read(attributes.number(NFTA_RANGE_SREG), first.len())?);
+        let bytes = self.read(attributes.number(NFTA_RANGE_SREG), first.len())?;
+        let value = all_known(&bytes);
         let matches = value.map(|value| (first..=last).contains(&value.as_slice()) != is_inverted);
         Some(matches.into())
     }
 
     fn bitwise(&mut self, attributes: &Attributes<'_>) -> Option<Step> {
-        let mut value = self.read(
-            attributes.number(NFTA_BITWISE_SREG),
-            attributes.number(NFTA_BITWISE_LEN)? as usize,
-        )?;
+        let length = attributes.number(NFTA_BITWISE_LEN)? as usize;
+        let mut value = self.read(attributes.number(NFTA_BITWISE_SREG), length)?;
+
         match attributes
             .value(NFTA_BITWISE_MASK)
             .zip(attributes.value(NFTA_BITWISE_XOR))
@@ -304,10 +306,9 @@ impl<'a> Interpreter<'a> {
     }
 
     fn byte_order(&mut self, attributes: &Attributes<'_>) -> Option<Step> {
-        let mut value = self.read(
-            attributes.number(NFTA_BYTEORDER_SREG),
-            attributes.number(NFTA_BYTEORDER_LEN)? as usize,
-        )?;
+        let length = attributes.number(NFTA_BYTEORDER_LEN)? as usize;
+        let mut value = self.read(attributes.number(NFTA_BYTEORDER_SREG), length)?;
+
         if cfg!(target_endian = "little") {
             let size = attributes.number(NFTA_BYTEORDER_SIZE).filter(|size| *size > 0)?;
             value.chunks_mut(size as usize).for_each(<[_]>::reverse);

@@ -171,7 +171,10 @@ impl Routing {
                 Some(loss) => Err(WalkError::Lost(loss)),
                 None => Ok(hop),
             },
-            Lookup::Rejected => Err(WalkError::Lost(self.explain_rejection(skb, &flow)?)),
+            Lookup::Rejected => {
+                let loss = self.explain_rejection(skb, &flow)?;
+                Err(WalkError::Lost(loss))
+            }
         }
     }
 
@@ -242,7 +245,8 @@ impl Routing {
             source: Some(to),
             ..Flow::to(from)
         };
-        let return_route = describe(&self.rtnl.fib_decision(&reverse)?).map(|(by, _)| by);
+        let reverse_decision = self.rtnl.fib_decision(&reverse)?;
+        let return_route = describe(&reverse_decision).map(|(by, _)| by);
         Ok(Loss::ReversePath {
             from,
             link,
@@ -324,12 +328,14 @@ fn describe(decision: &Decision) -> Option<(String, String)> {
         (None, Some(route)) => format!("the route `{route}`"),
         (None, None) => return None,
     };
-    Some((by, decision.delete_command()?))
+    let command = decision.delete_command()?;
+    Some((by, command))
 }
 
 /// Drops a packet from another host if this host does not forward.
 fn forwarding_disabled(skb: &Skb) -> Option<Loss> {
     let packet = skb.packet;
-    let sysctl = forwarding_disabled_by(&skb.in_link.as_ref()?.name, packet.to.is_ipv6())?;
+    let in_link = skb.in_link.as_ref()?;
+    let sysctl = forwarding_disabled_by(&in_link.name, packet.to.is_ipv6())?;
     Some(Loss::ForwardingDisabled { packet, sysctl })
 }

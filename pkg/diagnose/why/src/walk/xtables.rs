@@ -9,15 +9,24 @@ use super::Packet;
 use super::hooks::{ConntrackState, Skb};
 use super::routing::Routing;
 
+const NFTA_MATCH_NAME: u16 = 1;
+const NFTA_MATCH_REV: u16 = 2;
+const NFTA_MATCH_INFO: u16 = 3;
+
 /// Whether the packet matches. `None` for unsupported extensions, revisions and options.
 pub(super) fn matches(attributes: &Attributes<'_>, skb: &Skb, routing: &mut Routing) -> Option<bool> {
-    let info = attributes.bytes(3)?;
+    let info = attributes.bytes(NFTA_MATCH_INFO)?;
+    let name = attributes.text(NFTA_MATCH_NAME)?;
+    let revision = attributes.number(NFTA_MATCH_REV)?;
     let packet = &skb.packet;
 
-    match (attributes.text(1)?, attributes.number(2)?) {
+    match (name, revision) {
         ("comment", _) => Some(true),
         ("conntrack", 2 | 3) => conntrack(info, skb.ct_state),
-        ("udp", 0) => ports(info, *info.get(8)?, packet),
+        ("udp", 0) => {
+            let inverted = *info.get(8)?;
+            ports(info, inverted, packet)
+        }
         ("tcp", 0) => {
             let &[option, mask, expected, inverted] = info.get(8..)?.first_chunk()?;
             let has_flags = (tcp_flags(packet) & mask == expected) != (inverted & 4 != 0);
@@ -52,7 +61,8 @@ pub(super) fn connection_state(ct_state: ConntrackState) -> u32 {
 }
 
 fn read_u16(info: &[u8], offset: usize) -> Option<u16> {
-    Some(u16::from_ne_bytes(*info.get(offset..)?.first_chunk()?))
+    let bytes: &[u8; 2] = info.get(offset..)?.first_chunk()?;
+    Some(u16::from_ne_bytes(*bytes))
 }
 
 fn conntrack(info: &[u8], ct_state: ConntrackState) -> Option<bool> {
@@ -110,20 +120,25 @@ fn multiport(info: &[u8], packet: &Packet) -> Option<bool> {
         index = last + 1;
     }
 
-    Some(is_listed != (*info.get(47)? != 0))
+    let is_inverted = *info.get(47)? != 0;
+    Some(is_listed != is_inverted)
 }
 
 fn address_types(info: &[u8], packet: &Packet, routing: &mut Routing) -> Option<bool> {
-    let flags = u32::from_ne_bytes(*info.get(4..)?.first_chunk()?);
+    let bytes: &[u8; 4] = info.get(4..)?.first_chunk()?;
+    let flags = u32::from_ne_bytes(*bytes);
     // Higher bits limit the lookup to a link.
     if flags >= 4 {
         return None;
     }
 
-    if !has_address_type(routing, packet.from.ip(), read_u16(info, 0)?, flags & 1 != 0)? {
+    let source_types = read_u16(info, 0)?;
+    if !has_address_type(routing, packet.from.ip(), source_types, flags & 1 != 0)? {
         return Some(false);
     }
-    has_address_type(routing, packet.to.ip(), read_u16(info, 2)?, flags & 2 != 0)
+
+    let destination_types = read_u16(info, 2)?;
+    has_address_type(routing, packet.to.ip(), destination_types, flags & 2 != 0)
 }
 
 fn has_address_type(

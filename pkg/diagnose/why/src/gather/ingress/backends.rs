@@ -268,8 +268,9 @@ impl Collector<'_> {
 
 /// Wraps the outcome of a backend. Returns `None` for an ExternalName, whose path is not checked.
 fn alternative(cluster: &Cluster, addresses: &[SocketAddr], outcome: Outcome) -> Option<Alternative> {
+    let first = addresses.first()?;
     Some(Alternative {
-        entry: endpoint(cluster, *addresses.first()?),
+        entry: endpoint(cluster, *first),
         outcome,
     })
 }
@@ -341,7 +342,7 @@ fn endpoint(cluster: &Cluster, at: SocketAddr) -> Endpoint {
     let pod = cluster.pod_at(at.ip());
     let node = pod
         .and_then(pod::node_name)
-        .or_else(|| Some(name_of(&cluster.node_at(at.ip())?.metadata)));
+        .or_else(|| cluster.node_at(at.ip()).map(|node| name_of(&node.metadata)));
     Endpoint {
         at,
         pod: pod.map(|pod| key_of(&pod.metadata)),

@@ -143,7 +143,10 @@ fn assumed_entry(
         .iter()
         .map(|node| name_of(&node.metadata))
         .min_by_key(|node| cluster.node_down(node).is_some());
-    match node.and_then(|node| node::addresses(cluster.node(node)?).next()) {
+    let address = node
+        .and_then(|name| cluster.node(name))
+        .and_then(|node| node::addresses(node).next());
+    match address {
         Some(address) => target(&address.to_string(), port),
         None => target(host, port),
     }

@@ -54,7 +54,8 @@ impl Simulator<'_> {
 
     /// Simulates each server's packets to a node, and returns the neighbor entry that drops them.
     async fn wrong_neighbour_on_servers(&self, name: &str) -> Option<Reason> {
-        let address = node::internal_ips(self.cluster.node(name)?).next()?;
+        let target = self.cluster.node(name)?;
+        let address = node::internal_ips(target).next()?;
         let query = HopQuery {
             start: HopStart::Host,
             packet: Packet {

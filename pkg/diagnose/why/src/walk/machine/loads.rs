@@ -21,7 +21,8 @@ impl Interpreter<'_> {
     pub(super) fn load(&mut self, source: Load, attributes: &Attributes<'_>, skb: &Skb) -> Option<Step> {
         let value = match source {
             Load::Payload => {
-                let header = header(&skb.packet, attributes.number(NFTA_PAYLOAD_BASE)?);
+                let base = attributes.number(NFTA_PAYLOAD_BASE)?;
+                let header = header(&skb.packet, base);
                 let start = attributes.number(NFTA_PAYLOAD_OFFSET)? as usize;
                 let length = attributes.number(NFTA_PAYLOAD_LEN)? as usize;
                 let bytes = (start..).take(length.min(super::REGISTER_BYTES));
@@ -68,7 +69,7 @@ impl Interpreter<'_> {
         let in_link = skb.in_link.as_ref();
 
         let value = match attributes.number(NFTA_FIB_RESULT) {
-            _ if flags & OIF != 0 || flags & MARK != 0 && skb.mark != 0 => None,
+            _ if flags & OIF != 0 || (flags & MARK != 0 && skb.mark != 0) => None,
             Some(NFT_FIB_RESULT_ADDRTYPE) if flags & IIF == 0 => {
                 let kind = if hop.is_some_and(|hop| hop.local) {
                     RTN_LOCAL
@@ -176,8 +177,8 @@ fn meta(skb: &Skb, key: u32) -> Option<Vec<u8>> {
         NFT_META_OIF => link_index(skb.out_link.as_ref()),
         NFT_META_IIFNAME => link_name(skb.in_link.as_ref()),
         NFT_META_OIFNAME => link_name(skb.out_link.as_ref()),
-        NFT_META_IIFTYPE => link_type(skb.in_link.as_ref()?)?,
-        NFT_META_OIFTYPE => link_type(skb.out_link.as_ref()?)?,
+        NFT_META_IIFTYPE => skb.in_link.as_ref().and_then(link_type)?,
+        NFT_META_OIFTYPE => skb.out_link.as_ref().and_then(link_type)?,
         NFT_META_NFPROTO => vec![family(&skb.packet)],
         NFT_META_L4PROTO => vec![skb.packet.protocol],
         NFT_META_PKTTYPE => vec![PACKET_HOST],

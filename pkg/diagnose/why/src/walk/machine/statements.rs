@@ -48,8 +48,15 @@ impl Interpreter<'_> {
         Ok(Step::Verdict(Verdict::Accept))
     }
 
+    /// Reads a register. Returns `None` unless all of the bytes are known.
+    fn read_known(&self, register: Option<u32>, length: usize) -> Option<Vec<u8>> {
+        let bytes = self.read(register, length)?;
+        all_known(&bytes)
+    }
+
     fn read_address(&self, register: Option<u32>, is_ipv6: bool) -> Option<IpAddr> {
-        let bytes = all_known(&self.read(register, if is_ipv6 { 16 } else { 4 })?)?;
+        let length = if is_ipv6 { 16 } else { 4 };
+        let bytes = self.read_known(register, length)?;
         match <[u8; 4]>::try_from(bytes) {
             Ok(bytes) => Some(bytes.into()),
             Err(bytes) => <[u8; 16]>::try_from(bytes).ok().map(IpAddr::from),
@@ -57,13 +64,13 @@ impl Interpreter<'_> {
     }
 
     fn read_port(&self, register: Option<u32>) -> Option<u16> {
-        let bytes = all_known(&self.read(register, 2)?)?;
-        Some(u16::from_be_bytes(bytes.try_into().ok()?))
+        let bytes = self.read_known(register, 2)?;
+        <[u8; 2]>::try_from(bytes).ok().map(u16::from_be_bytes)
     }
 
     fn read_u32(&self, register: Option<u32>) -> Option<u32> {
-        let bytes = all_known(&self.read(register, 4)?)?;
-        Some(u32::from_ne_bytes(bytes.try_into().ok()?))
+        let bytes = self.read_known(register, 4)?;
+        <[u8; 4]>::try_from(bytes).ok().map(u32::from_ne_bytes)
     }
 
     /// Applies a NAT statement. The first address or port of a range represents all of it.
@@ -82,22 +89,25 @@ impl Interpreter<'_> {
             skb.packet.from
         };
         if let register @ Some(_) = attributes.number(NFTA_NAT_REG_ADDR_MIN) {
-            translated.set_ip(self.read_address(register, translated.is_ipv6())?);
+            let address = self.read_address(register, translated.is_ipv6())?;
+            translated.set_ip(address);
         }
         if let register @ Some(_) = attributes.number(NFTA_NAT_REG_PROTO_MIN) {
-            translated.set_port(self.read_port(register)?);
+            let port = self.read_port(register)?;
+            translated.set_port(port);
         }
 
         Some(translated)
     }
 
     fn masquerade(&self, skb: &Skb) -> Option<SocketAddr> {
+        let out_link = skb.out_link.as_ref()?;
         let next = skb
             .gateway
             .filter(|gateway| gateway.is_ipv6() == skb.packet.to.is_ipv6());
         let address = self
             .routing
-            .address_on(skb.out_link.as_ref()?.index, next.unwrap_or(skb.packet.to.ip()))?;
+            .address_on(out_link.index, next.unwrap_or(skb.packet.to.ip()))?;
         Some(SocketAddr::new(address, skb.packet.from.port()))
     }
 
@@ -126,18 +136,22 @@ impl Interpreter<'_> {
         let is_address = length == addresses.length;
         match attributes.number(NFTA_PAYLOAD_BASE)? {
             NFT_PAYLOAD_NETWORK_HEADER if is_address && offset == addresses.source => {
-                packet.from.set_ip(self.read_address(register, is_ipv6)?)
+                let address = self.read_address(register, is_ipv6)?;
+                packet.from.set_ip(address);
             }
             NFT_PAYLOAD_NETWORK_HEADER if is_address && offset == addresses.destination => {
-                packet.to.set_ip(self.read_address(register, is_ipv6)?)
+                let address = self.read_address(register, is_ipv6)?;
+                packet.to.set_ip(address);
             }
             // Fields before the addresses, such as DSCP and TTL, do not affect the path.
             NFT_PAYLOAD_NETWORK_HEADER if offset + length <= addresses.source => {}
             NFT_PAYLOAD_TRANSPORT_HEADER if length == 2 && offset == 0 => {
-                packet.from.set_port(self.read_port(register)?)
+                let port = self.read_port(register)?;
+                packet.from.set_port(port);
             }
             NFT_PAYLOAD_TRANSPORT_HEADER if length == 2 && offset == 2 => {
-                packet.to.set_port(self.read_port(register)?)
+                let port = self.read_port(register)?;
+                packet.to.set_port(port);
             }
             _ => return None,
         }
