@@ -108,7 +108,11 @@ impl Engine {
         .context("keep this network namespace for pulling images")?;
 
         let variables: Vec<_> = std::env::vars_os()
-            .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+            .filter_map(|(name, value)| {
+                let name = name.into_string().ok()?;
+                let value = value.into_string().ok()?;
+                Some((name, value))
+            })
             .filter(|(name, _)| VARIABLES.iter().any(|start| name.starts_with(start)))
             .collect();
 
@@ -145,9 +149,11 @@ impl Engine {
             text => text.with_context(|| format!("read {}", path.display()))?,
         };
 
+        let record: Record =
+            serde_json::from_slice(&text).with_context(|| format!("parse {}", path.display()))?;
         Ok(Some(Self {
             directory: directory.to_path_buf(),
-            record: serde_json::from_slice(&text).with_context(|| format!("parse {}", path.display()))?,
+            record,
         }))
     }
 

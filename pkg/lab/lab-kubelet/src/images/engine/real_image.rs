@@ -40,10 +40,11 @@ impl RealImage {
     pub(super) fn new(engine: EngineKind, stored: StoredImage, root: PathBuf) -> anyhow::Result<Self> {
         let users = read(&root, "etc/passwd").unwrap_or_default();
         let groups = read(&root, "etc/group").unwrap_or_default();
+        let user = user(&stored.config.user, &users, &groups)?;
 
         Ok(Self {
             engine,
-            user: user(&stored.config.user, &users, &groups)?,
+            user,
             id: stored.id,
             config: stored.config,
             root,
@@ -85,12 +86,9 @@ fn read(root: &Path, name: &str) -> Option<String> {
         return None;
     }
 
+    let file = File::open(path).ok()?;
     let mut text = Vec::new();
-    File::open(path)
-        .ok()?
-        .take(ACCOUNTS_MAX)
-        .read_to_end(&mut text)
-        .ok()?;
+    file.take(ACCOUNTS_MAX).read_to_end(&mut text).ok()?;
     Some(String::from_utf8_lossy(&text).into_owned())
 }
 
@@ -105,10 +103,9 @@ fn user(user_spec: &str, users: &str, groups: &str) -> anyhow::Result<User> {
         group => group.parse().ok().or_else(|| account_field(groups, group, 2)),
     };
 
-    Ok(User {
-        uid: uid.with_context(|| format!("its /etc/passwd does not contain its user {user:?}"))?,
-        gid: gid.with_context(|| format!("its /etc/group does not contain its group {group:?}"))?,
-    })
+    let uid = uid.with_context(|| format!("its /etc/passwd does not contain its user {user:?}"))?;
+    let gid = gid.with_context(|| format!("its /etc/group does not contain its group {group:?}"))?;
+    Ok(User { uid, gid })
 }
 
 /// Finds the row `NAME:PASSWORD:ID:…` whose name or ID is `key`, and parses one of its fields.

@@ -72,7 +72,8 @@ fn run(arguments: &[String]) -> anyhow::Result<()> {
                 .or_else(|| std::env::var("ECHO_TEXT").ok())
                 .filter(|text| !text.is_empty())
                 .context("-text is missing, and the variable ECHO_TEXT is empty")?;
-            serve(&flags.ports("listen", &[5678])?, &[], TextHandler::text(&text))
+            let ports = flags.ports("listen", &[5678])?;
+            serve(&ports, &[], TextHandler::text(&text))
         }
 
         "whoami" => {
@@ -84,25 +85,23 @@ fn run(arguments: &[String]) -> anyhow::Result<()> {
                 .map(str::to_string)
                 .or_else(|| std::env::var("WHOAMI_NAME").ok());
 
-            serve(
-                &flags.ports("port", &[port.unwrap_or(80)])?,
-                &[],
-                TextHandler::whoami(name.as_deref()),
-            )
+            let ports = flags.ports("port", &[port.unwrap_or(80)])?;
+            serve(&ports, &[], TextHandler::whoami(name.as_deref()))
         }
 
         "agnhost" => agnhost(&flags),
         "pause" => pause(),
 
         // The container's arguments follow the message. They are meant for another program.
-        "skip" => Ok(writeln!(
-            io::stdout(),
-            "{}",
-            arguments.first().map_or("", String::as_str)
-        )?),
+        "skip" => {
+            let message = arguments.first().map_or("", String::as_str);
+            writeln!(io::stdout(), "{message}")?;
+            Ok(())
+        }
 
         "redis-server" => {
-            let sockets = Sockets::listen(&flags.ports("port", &[6379])?, &[])?;
+            let ports = flags.ports("port", &[6379])?;
+            let sockets = Sockets::listen(&ports, &[])?;
             Ok(event_loop::run(sockets, &mut Redis::default())?)
         }
 
@@ -137,7 +136,8 @@ fn serve(tcp: &[u16], udp: &[u16], handler: impl http::Handler) -> anyhow::Resul
 /// Arguments after `--` are those of the container, for the program that this one replaces.
 fn serve_template(arguments: &[String]) -> anyhow::Result<()> {
     let flags = Flags(arguments.split(|word| word == "--").next().unwrap_or_default());
-    let mut sockets = Sockets::listen(&flags.ports("port", &[])?, &[])?;
+    let ports = flags.ports("port", &[])?;
+    let mut sockets = Sockets::listen(&ports, &[])?;
 
     for port in flags.ports("optional-port", &[])? {
         if let Err(error) = sockets.add_tcp(port) {
@@ -194,14 +194,18 @@ fn agnhost(flags: &Flags<'_>) -> anyhow::Result<()> {
         Some("netexec") => {
             let tcp = flags.ports("http-port", &[8080])?;
             println!("Started HTTP server on port {}", tcp[0]);
-            serve(&tcp, &flags.ports("udp-port", &[8081])?, Agnhost::new())
+
+            let udp = flags.ports("udp-port", &[8081])?;
+            serve(&tcp, &udp, Agnhost::new())
         }
-        Some("serve-hostname") => serve(
-            &flags.ports("port", &[9376])?,
-            &[],
-            TextHandler::text(&handlers::hostname()),
-        ),
-        Some("test-webserver") => serve(&flags.ports("port", &[80])?, &[], TextHandler::text("")),
+        Some("serve-hostname") => {
+            let ports = flags.ports("port", &[9376])?;
+            serve(&ports, &[], TextHandler::text(&handlers::hostname()))
+        }
+        Some("test-webserver") => {
+            let ports = flags.ports("port", &[80])?;
+            serve(&ports, &[], TextHandler::text(""))
+        }
         Some("pause") | None => pause(),
         Some(other) => {
             bail!("agnhost {other}: the lab only supports netexec, serve-hostname, test-webserver and pause")

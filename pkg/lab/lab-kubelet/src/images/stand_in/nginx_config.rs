@@ -55,6 +55,7 @@ pub(super) fn read(path: &Path) -> anyhow::Result<Vec<Server>> {
             unsupported: None,
             ..rules(http.inner(), &defaults)
         };
+
         servers.extend(
             find_directives(http.inner(), "server")
                 .filter_map(|directive| server(directive.inner(), &inherited)),
@@ -191,7 +192,8 @@ fn expand(block: Vec<Directive>, file: &Path, depth: u8) -> anyhow::Result<Vec<D
     for mut directive in block {
         if directive.name() == "include" {
             for path in included_files(file, directive.args().first().map_or("", String::as_str)) {
-                expanded.extend(directives(&path, depth + 1)?);
+                let included = directives(&path, depth + 1)?;
+                expanded.extend(included);
             }
             continue;
         }
