@@ -9,7 +9,7 @@ use crate::kind::Kind;
 use crate::names;
 use crate::rules::{Checks as _, Field, Fields, check_text};
 
-/// TotalAnnotationSizeLimitB: over all keys and values.
+/// The maximum size in bytes of all annotation keys and values (`TotalAnnotationSizeLimitB`).
 const ANNOTATIONS_SIZE_MAX: usize = 256 * 1024;
 
 pub(crate) fn validate(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<FieldError> {

@@ -77,14 +77,18 @@ pub fn matches_scopes(quota: &Value, kind: &Kind, object: &Value) -> bool {
         return false;
     };
 
-    scopes
+    let is_in_all_scopes = scopes
         .iter()
         .filter_map(Value::as_str)
-        .all(|scope| is_in_scope(object, scope, Operator::Exists, &[]))
-        && selectors.iter().all(|term| {
-            let scope = term.text("scopeName");
-            is_in_scope(object, scope, Operator::of(term), term.list("values"))
-        })
+        .all(|scope| is_in_scope(object, scope, Operator::Exists, &[]));
+    if !is_in_all_scopes {
+        return false;
+    }
+
+    selectors.iter().all(|term| {
+        let scope = term.text("scopeName");
+        is_in_scope(object, scope, Operator::of(term), term.list("values"))
+    })
 }
 
 /// While its class changes, a claim counts for the old class and for the new one.

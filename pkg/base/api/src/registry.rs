@@ -103,9 +103,12 @@ impl Kind {
             metadata::validate(self, new, old)
         };
 
-        errors.extend(without_preexisting((self.validate)(new, old), || {
-            old.map_or_else(Vec::new, |old| (self.validate)(old, Some(old)))
-        }));
+        let mut kind_errors = (self.validate)(new, old);
+        if let Some(old) = old {
+            kind_errors = without_preexisting(kind_errors, || (self.validate)(old, Some(old)));
+        }
+
+        errors.extend(kind_errors);
         errors
     }
 

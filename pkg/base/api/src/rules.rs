@@ -165,9 +165,13 @@ impl Checks for Field<'_> {
             return vec![self.invalid("must be a valid IP address")];
         };
 
-        let (link_local, link_local_multicast) = match address {
-            IpAddr::V4(v4) => (v4.is_link_local(), v4.octets().starts_with(&[224, 0, 0])),
-            IpAddr::V6(v6) => (v6.is_unicast_link_local(), v6.segments()[0] & 0xff0f == 0xff02),
+        let link_local = match address {
+            IpAddr::V4(v4) => v4.is_link_local(),
+            IpAddr::V6(v6) => v6.is_unicast_link_local(),
+        };
+        let link_local_multicast = match address {
+            IpAddr::V4(v4) => v4.octets().starts_with(&[224, 0, 0]),
+            IpAddr::V6(v6) => v6.segments()[0] & 0xff0f == 0xff02,
         };
 
         let mut errors = Vec::new();

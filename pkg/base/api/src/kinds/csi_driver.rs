@@ -61,11 +61,11 @@ const COLUMNS: [Column; 8] = [
                 .iter()
                 .map(|request| request.text("audience"))
                 .collect();
-            json!(if audiences.is_empty() {
-                "<unset>".to_string()
+            if audiences.is_empty() {
+                json!("<unset>")
             } else {
-                audiences.join(",")
-            })
+                json!(audiences.join(","))
+            }
         },
     ),
     Column {

@@ -74,8 +74,17 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 }
 
 /// The immutable fields of a driver. Its limit on attached volumes is mutable.
-fn immutable_fields(driver: &Value) -> (&str, &[Value]) {
-    (driver.text("nodeID"), driver.list("topologyKeys"))
+#[derive(PartialEq)]
+struct ImmutableFields<'a> {
+    node_id: &'a str,
+    topology_keys: &'a [Value],
+}
+
+fn immutable_fields(driver: &Value) -> ImmutableFields<'_> {
+    ImmutableFields {
+        node_id: driver.text("nodeID"),
+        topology_keys: driver.list("topologyKeys"),
+    }
 }
 
 #[cfg(test)]

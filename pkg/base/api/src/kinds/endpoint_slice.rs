@@ -81,7 +81,9 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let type_ = Field::of(new, "addressType");
     errors.extend(type_.check_required_one_of(&["FQDN", "IPv4", "IPv6"]));
-    errors.extend(old.and_then(|old| type_.check_unchanged(&old["addressType"])));
+    if let Some(old) = old {
+        errors.extend(type_.check_unchanged(&old["addressType"]));
+    }
 
     let endpoints = Field::of(new, "endpoints");
     let count = new.list("endpoints").len();

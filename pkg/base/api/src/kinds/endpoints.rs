@@ -22,12 +22,11 @@ pub(crate) const KIND: Kind = Kind {
 };
 
 fn default(new: &mut Value, _old: Option<&Value>) {
-    for subset in new
-        .get_mut("subsets")
-        .and_then(Value::as_array_mut)
-        .into_iter()
-        .flatten()
-    {
+    let Some(Value::Array(subsets)) = new.get_mut("subsets") else {
+        return;
+    };
+
+    for subset in subsets {
         for port in subset.objects_mut("ports") {
             set_default(port, "protocol", "TCP");
         }

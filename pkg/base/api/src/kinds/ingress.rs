@@ -56,11 +56,11 @@ const COLUMNS: [Column; 6] = [
         |ingress, _| json!(addresses(&ingress["status"]["loadBalancer"])),
     ),
     column("Ports", "Ports of TLS configurations that open", |ingress, _| {
-        json!(if ingress["spec"].list("tls").is_empty() {
-            "80"
+        if ingress["spec"].list("tls").is_empty() {
+            json!("80")
         } else {
-            "80, 443"
-        })
+            json!("80, 443")
+        }
     }),
     AGE,
 ];
@@ -69,8 +69,8 @@ const COLUMNS: [Column; 6] = [
 fn hosts(rules: &[Value]) -> String {
     let all: Vec<&str> = rules
         .iter()
-        .map(|r| r.text("host"))
-        .filter(|h| !h.is_empty())
+        .map(|rule| rule.text("host"))
+        .filter(|host| !host.is_empty())
         .collect();
     let shown = all.get(..HOSTS_SHOWN).unwrap_or(&all);
 

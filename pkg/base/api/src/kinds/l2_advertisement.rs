@@ -66,10 +66,12 @@ fn default(new: &mut Value, old: Option<&Value>) {
 /// Annotates new objects outside MetalLB's namespace, which have no effect. Updates preserve the annotation:
 /// objects without it predate it and stay in effect.
 pub(super) fn mark_ignored(new: &mut Value, old: Option<&Value>) {
-    let value = match old {
-        _ if new["metadata"].text("namespace") == NAMESPACE_METALLB => Value::Null,
-        Some(old) => ignored_annotation(old).clone(),
-        None => format!("not in {NAMESPACE_METALLB}").into(),
+    let value = if new["metadata"].text("namespace") == NAMESPACE_METALLB {
+        Value::Null
+    } else if let Some(old) = old {
+        ignored_annotation(old).clone()
+    } else {
+        format!("not in {NAMESPACE_METALLB}").into()
     };
 
     if *ignored_annotation(new) == value {

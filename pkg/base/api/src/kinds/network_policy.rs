@@ -42,13 +42,12 @@ fn default(new: &mut Value, _old: Option<&Value>) {
         .or_insert_with(|| json!({}));
 
     let spec = &mut new["spec"];
-    for rules in ["ingress", "egress"] {
-        for rule in spec
-            .get_mut(rules)
-            .and_then(Value::as_array_mut)
-            .into_iter()
-            .flatten()
-        {
+    for direction in ["ingress", "egress"] {
+        let Some(Value::Array(rules)) = spec.get_mut(direction) else {
+            continue;
+        };
+
+        for rule in rules {
             for port in rule.objects_mut("ports") {
                 set_default(port, "protocol", "TCP");
             }

@@ -76,7 +76,7 @@ fn validate_features(features: &Field<'_>) -> Vec<FieldError> {
         errors.extend(feature.check(check_feature_name));
         if previous == Some(feature.text()) {
             errors.push(feature.duplicate());
-        } else if previous > Some(feature.text()) {
+        } else if previous.is_some_and(|previous| previous > feature.text()) {
             errors.push(feature.invalid("list must be sorted alphabetically"));
         }
         previous = Some(feature.text());

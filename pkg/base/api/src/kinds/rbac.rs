@@ -160,10 +160,8 @@ fn validate_cluster_role(role: &Value) -> Vec<FieldError> {
 fn default_binding(new: &mut Value) {
     set_default(ensure_object(new, "roleRef"), "apiGroup", GROUP);
     for subject in objects(new.get_mut("subjects")) {
-        if subject
-            .get("kind")
-            .is_some_and(|kind| kind == "User" || kind == "Group")
-        {
+        let kind = subject.get("kind").and_then(Value::as_str);
+        if matches!(kind, Some("User" | "Group")) {
             set_default(subject, "apiGroup", GROUP);
         }
     }

@@ -101,10 +101,11 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     if names.iter().any(|scope| !SCOPES.contains(scope)) {
         errors.push(scopes.invalid_json("unsupported scope"));
     }
-    if CONFLICTS
+
+    let has_conflict = CONFLICTS
         .iter()
-        .any(|pair| pair.iter().all(|scope| names.contains(scope)))
-    {
+        .any(|pair| pair.iter().all(|scope| names.contains(scope)));
+    if has_conflict {
         errors.push(scopes.invalid_json("conflicting scopes"));
     }
 

@@ -126,7 +126,8 @@ fn validate_docker_config(secret: &Value) -> Option<FieldError> {
         _ => return None,
     };
 
-    let bytes = STANDARD.decode(secret["data"][key].as_str()?).ok()?;
+    let encoded = secret["data"][key].as_str()?;
+    let bytes = STANDARD.decode(encoded).ok()?;
     let error = serde_json::from_slice::<Map<String, Value>>(&bytes).err()?;
 
     // Go's message for the most common error.

@@ -68,7 +68,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors
 }
 
-/// `validateServiceCIDRSpec`
+/// Requires one network, or one of each family (`validateServiceCIDRSpec`).
 fn validate_networks(cidrs: &Field<'_>) -> Vec<FieldError> {
     if cidrs.is_empty() {
         return vec![cidrs.required("at least one CIDR required")];

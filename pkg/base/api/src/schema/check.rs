@@ -271,7 +271,9 @@ impl<'a> SchemaChecker<'a> {
         match (union, value) {
             (_, Value::Object(_)) => self.check_value(value, member),
             (Union::OrArray, Value::Array(items)) => {
-                items.iter().for_each(|item| self.check_value(item, member))
+                for item in items {
+                    self.check_value(item, member);
+                }
             }
             (Union::OrStringArray, Value::Array(_)) => {
                 // `required` is a list of strings too.
@@ -370,7 +372,9 @@ impl<'a> SchemaChecker<'a> {
     }
 
     fn report_error(&mut self, message: String) {
-        self.result.type_error.get_or_insert(message);
+        if self.result.type_error.is_none() {
+            self.result.type_error = Some(message);
+        }
     }
 }
 

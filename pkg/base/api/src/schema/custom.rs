@@ -18,10 +18,8 @@ pub fn custom_schema(kind: &Kind) -> Option<Value> {
     schema.remove("x-kubernetes-group-version-kind");
 
     // The server adds the schema of metadata itself.
-    schema
-        .get_mut("properties")?
-        .as_object_mut()?
-        .insert("metadata".to_string(), json!({"type": "object"}));
+    let properties = schema.get_mut("properties")?.as_object_mut()?;
+    properties.insert("metadata".to_string(), json!({"type": "object"}));
 
     let schema = Value::Object(std::mem::take(schema));
     if has_references(&schema) {

@@ -306,10 +306,10 @@ impl Builder {
         };
 
         // The documents describe neither the members of a union nor that a struct has no fields.
-        if name
+        let is_union = name
             .strip_prefix(SCHEMA_PROPS)
-            .is_some_and(|rest| rest.starts_with("Or"))
-        {
+            .is_some_and(|rest| rest.starts_with("Or"));
+        if is_union {
             let node = self.index_of(SCHEMA_PROPS);
             self.nodes[index].inner = Some(SchemaUse {
                 node,

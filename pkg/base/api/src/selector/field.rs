@@ -59,10 +59,12 @@ impl FieldSelector {
                 term: part.to_string(),
             })?;
             check(term.field)?;
+
+            let value = unescape(term.escaped_value)?;
             terms.push(Term {
                 field: term.field.to_string(),
                 equal: term.equal,
-                value: unescape(term.escaped_value)?,
+                value,
             });
         }
 

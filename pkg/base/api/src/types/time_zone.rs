@@ -28,7 +28,9 @@ fn find_bundled(name: &str) -> Option<TimeZone> {
         line.clear();
         zones.read_line(&mut line).ok()?;
         let mut words = line.split_whitespace();
-        data.resize(words.next()?.parse().ok()?, 0);
+        let length: usize = words.next()?.parse().ok()?;
+
+        data.resize(length, 0);
         zones.read_exact(&mut data).ok()?;
 
         if words.any(|known| known == name) {

@@ -51,13 +51,16 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let spec = Field::of(new, "spec");
     let controller = spec.get("controllerName");
     let mut errors = Vec::new();
-    match controller.text().split_once('/') {
-        _ if controller.is_empty() => errors.push(controller.required("")),
-        Some((domain, path)) if !path.is_empty() => {
-            errors.extend(check_text(&controller.path, domain, names::dns_subdomain));
-            errors.extend(check_text(&controller.path, path, names::http_path));
-        }
-        _ => errors.push(controller.invalid("must be a domain and a path, such as \"example.com/gateway\"")),
+
+    if controller.is_empty() {
+        errors.push(controller.required(""));
+    } else if let Some((domain, path)) = controller.text().split_once('/')
+        && !path.is_empty()
+    {
+        errors.extend(check_text(&controller.path, domain, names::dns_subdomain));
+        errors.extend(check_text(&controller.path, path, names::http_path));
+    } else {
+        errors.push(controller.invalid("must be a domain and a path, such as \"example.com/gateway\""));
     }
 
     if old.is_some_and(|old| old["spec"]["controllerName"] != *controller.value) {

@@ -207,7 +207,8 @@ fn set_annotation(autoscaler: &mut Value, name: &str, value: &Value) {
 }
 
 fn take_field(autoscaler: &mut Value, part: &str, field: &str) -> Option<Value> {
-    take(autoscaler.get_mut(part)?, field)
+    let object = autoscaler.get_mut(part)?;
+    take(object, field)
 }
 
 fn take(object: &mut Value, field: &str) -> Option<Value> {

@@ -23,10 +23,13 @@ pub(super) fn copy_annotations(pod: &mut Value) {
     for list in ["initContainers", "containers"] {
         for container in objects(pod["spec"].get_mut(list)) {
             let name = container.get("name").and_then(Value::as_str).unwrap_or_default();
-            let annotated = profile(annotations.text(&format!("{ANNOTATION_PREFIX}{name}")));
-            let Some(profile) = annotated.filter(|profile| *profile != inherited) else {
+            let key = format!("{ANNOTATION_PREFIX}{name}");
+            let Some(profile) = profile(annotations.text(&key)) else {
                 continue;
             };
+            if profile == inherited {
+                continue;
+            }
 
             let context = container.entry("securityContext").or_insert_with(|| json!({}));
             if let Value::Object(context) = context {

@@ -85,7 +85,10 @@ fn default_host_ports(spec: &mut Value) {
         let containers = spec.objects_mut(list);
         for port in containers.flat_map(|container| objects(container.get_mut("ports"))) {
             let number = port.get("containerPort").cloned().unwrap_or_default();
-            if port.get("hostPort").is_none_or(|p| p.is_null() || *p == 0) && !number.is_null() {
+            let is_unset = port
+                .get("hostPort")
+                .is_none_or(|host| host.is_null() || *host == 0);
+            if is_unset && !number.is_null() {
                 port.insert("hostPort".to_string(), number);
             }
         }

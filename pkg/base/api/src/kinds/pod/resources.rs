@@ -21,10 +21,12 @@ pub(super) fn default_requests(container: &mut Map<String, Value>) {
         return;
     };
 
-    let limits = resources.get("limits").and_then(Value::as_object).cloned();
-    let Some(limits) = limits.filter(|limits| !limits.is_empty()) else {
+    let Some(limits) = resources.get("limits").and_then(Value::as_object).cloned() else {
         return;
     };
+    if limits.is_empty() {
+        return;
+    }
 
     let requests = resources.entry("requests").or_insert_with(|| Map::new().into());
     if let Value::Object(requests) = requests {

@@ -19,7 +19,9 @@ pub(crate) fn default(owner: &mut Value) {
     default_spec(spec);
 
     let account = spec.get("serviceAccountName");
-    if let Some(name) = account.filter(|name| !is_unset(Some(name))).cloned() {
+    if !is_unset(account)
+        && let Some(name) = account.cloned()
+    {
         // Old clients read only the deprecated field.
         spec.insert("serviceAccount".to_string(), name);
     }

@@ -10,10 +10,10 @@ const FILE_MODE: u32 = 0o644;
 const TOKEN_LIFETIME: u32 = 3600;
 
 pub(super) fn default(volume: &mut Map<String, Value>) {
-    if !volume
+    let has_source = volume
         .iter()
-        .any(|(name, source)| name != "name" && !source.is_null())
-    {
+        .any(|(name, source)| name != "name" && !source.is_null());
+    if !has_source {
         volume.insert("emptyDir".to_string(), json!({}));
     }
 

@@ -82,11 +82,11 @@ fn set_defaults(spec: &mut Value) {
     set_default(fields, "sessionAffinity", "None");
     default_affinity(fields);
 
-    let accessible = is_externally_accessible(spec);
+    let is_external = is_externally_accessible(spec);
     let type_ = ServiceType::of(spec);
     let Value::Object(fields) = spec else { return };
 
-    if accessible {
+    if is_external {
         set_default(fields, "externalTrafficPolicy", "Cluster");
     }
     if type_.is_some_and(ServiceType::has_cluster_ip) {

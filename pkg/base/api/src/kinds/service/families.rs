@@ -11,7 +11,8 @@ use crate::field::FieldError;
 use crate::names;
 use crate::rules::{Checks as _, Field, Fields};
 
-/// ValidateServiceClusterIPsRelatedFields. The allocator checks whether the cluster has the families.
+/// Follows kube-apiserver's `ValidateServiceClusterIPsRelatedFields`. The allocator checks whether the
+/// cluster has the families.
 pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
     // An ExternalName Service has none of these fields, which the rules for its type ensure.
     if is_external_name(spec.value) {
@@ -85,8 +86,8 @@ fn validate_addresses(ips: &Field<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// validateUpgradeDowngradeClusterIPs and validateUpgradeDowngradeIPFamilies: the first address never
-/// changes.
+/// Rejects a change of the first address or family (`validateUpgradeDowngradeClusterIPs`,
+/// `validateUpgradeDowngradeIPFamilies`).
 pub(super) fn validate_change(spec: &Field<'_>, old: &Value) -> Vec<FieldError> {
     let is_external = is_external_name(spec.value) || is_external_name(old);
     let headless = is_headless(spec.value);

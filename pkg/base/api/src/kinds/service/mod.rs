@@ -85,7 +85,7 @@ fn needs_node_port(spec: &Value) -> bool {
     )
 }
 
-/// `ExternallyAccessible`
+/// Whether clients outside the cluster can reach the Service (`ExternallyAccessible`).
 fn is_externally_accessible(spec: &Value) -> bool {
     needs_node_port(spec)
         || (ServiceType::of(spec) == Some(ServiceType::ClusterIp) && !spec.list("externalIPs").is_empty())

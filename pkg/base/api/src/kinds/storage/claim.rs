@@ -111,7 +111,7 @@ const COLUMNS: [Column; 9] = [
 
 fn if_bound(claim: &Value, cell: impl Fn() -> String) -> Value {
     let is_bound = !claim["spec"].text("volumeName").is_empty();
-    json!(if is_bound { cell() } else { String::new() })
+    if is_bound { json!(cell()) } else { json!("") }
 }
 
 fn default(new: &mut Value, old: Option<&Value>) {
@@ -120,7 +120,9 @@ fn default(new: &mut Value, old: Option<&Value>) {
     };
 
     default_fields(claim);
-    data_source::default(&mut new["spec"], &old.unwrap_or(&Value::Null)["spec"]);
+
+    let old = old.unwrap_or(&Value::Null);
+    data_source::default(&mut new["spec"], &old["spec"]);
 }
 
 /// The defaults of a claim, and of the template for claims in a StatefulSet.

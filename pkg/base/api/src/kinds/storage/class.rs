@@ -37,7 +37,8 @@ const COLUMNS: [Column; 6] = [
         cell: |class, _| {
             let name = class["metadata"].text("name");
             let is_default = class["metadata"]["annotations"][DEFAULT_CLASS] == "true";
-            json!(format!("{name}{}", if is_default { " (default)" } else { "" }))
+            let suffix = if is_default { " (default)" } else { "" };
+            json!(format!("{name}{suffix}"))
         },
         ..NAME
     },

@@ -58,10 +58,10 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
         .all(|field| source.value[field] == reference.value[field]);
     let detail = if has_namespace(spec.value) {
         "may not be specified when dataSourceRef.namespace is specified"
-    } else if is_same {
-        return errors;
-    } else {
+    } else if !is_same {
         "must match dataSourceRef"
+    } else {
+        return errors;
     };
 
     // kube-apiserver prints an empty object as the value.

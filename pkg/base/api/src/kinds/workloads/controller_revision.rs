@@ -30,7 +30,7 @@ const COLUMNS: [Column; 4] = [
     AGE,
 ];
 
-/// `statefulset.apps/web`
+/// Formats the controller of a revision, as in `statefulset.apps/web`.
 fn controller(revision: &Value) -> String {
     let owners = revision["metadata"].list("ownerReferences");
     let Some(owner) = owners.iter().find(|owner| owner.flag("controller")) else {
@@ -52,7 +52,9 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
 
     errors.extend(Field::of(new, "revision").check_not_negative());
-    errors.extend(old.and_then(|old| data.check_unchanged(&old["data"])));
+    if let Some(old) = old {
+        errors.extend(data.check_unchanged(&old["data"]));
+    }
     errors
 }
 

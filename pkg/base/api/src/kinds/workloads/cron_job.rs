@@ -41,11 +41,11 @@ const COLUMNS: [Column; 10] = [
             "Suspend",
             "This flag tells the controller to suspend subsequent executions.",
             |job, _| {
-                json!(if job["spec"].flag("suspend") {
-                    "True"
+                if job["spec"].flag("suspend") {
+                    json!("True")
                 } else {
-                    "False"
-                })
+                    json!("False")
+                }
             },
         )
     },

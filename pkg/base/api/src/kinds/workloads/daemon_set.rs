@@ -134,7 +134,10 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         &["minReadySeconds", "revisionHistoryLimit"],
     ));
     errors.extend(validate_strategy(&spec.get("updateStrategy")));
-    errors.extend(old.and_then(|old| selector.check_unchanged(&old["spec"]["selector"])));
+
+    if let Some(old) = old {
+        errors.extend(selector.check_unchanged(&old["spec"]["selector"]));
+    }
 
     errors
 }

@@ -87,8 +87,10 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         errors.push(deadline.invalid("must be greater than minReadySeconds"));
     }
 
-    let selector = spec.get("selector");
-    errors.extend(old.and_then(|old| selector.check_unchanged(&old["spec"]["selector"])));
+    if let Some(old) = old {
+        errors.extend(spec.get("selector").check_unchanged(&old["spec"]["selector"]));
+    }
+
     errors
 }
 

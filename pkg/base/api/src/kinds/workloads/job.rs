@@ -275,7 +275,8 @@ fn validate_change(spec: &Field<'_>, old_job: &Value) -> Vec<FieldError> {
     if !job_spec::is_indexed(spec.value) {
         errors.extend(completions.check_unchanged(&old["completions"]));
     } else if completions.is_set()
-        && ![&old["completions"], &spec.value["parallelism"]].contains(&completions.value)
+        && *completions.value != old["completions"]
+        && *completions.value != spec.value["parallelism"]
     {
         errors.push(completions.invalid("can only be modified in tandem with spec.parallelism"));
     }

@@ -43,7 +43,8 @@ pub(super) fn count(ranges: &[RangeInclusive<i64>]) -> i64 {
 /// The lowest index that is in both lists.
 pub(super) fn first_common(a: &[RangeInclusive<i64>], b: &[RangeInclusive<i64>]) -> Option<i64> {
     a.iter().find_map(|range| {
-        let other = b.get(b.partition_point(|other| other.end() < range.start()))?;
+        let position = b.partition_point(|other| other.end() < range.start());
+        let other = b.get(position)?;
         if other.start() > range.end() {
             return None;
         }

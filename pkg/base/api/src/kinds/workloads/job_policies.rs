@@ -101,6 +101,7 @@ fn validate_exit_codes(codes: &Field<'_>, containers: &HashSet<&str>) -> Vec<Fie
             }
         }
     }
+
     errors.extend(values.duplicates());
     if !values.items().map(|value| value.number()).is_sorted() {
         errors.push(values.invalid("must be ordered"));

@@ -43,14 +43,15 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
 
     let pod = spec.get("template");
     errors.extend(template::validate(&pod));
+
     let restarts = pod.get("spec").get("restartPolicy");
-    errors.extend(match restarts.text() {
-        "" | "Always" => Some(restarts.required("valid values: \"OnFailure\", \"Never\"")),
+    match restarts.text() {
+        "" | "Always" => errors.push(restarts.required("valid values: \"OnFailure\", \"Never\"")),
         "OnFailure" if has_failure_policy => {
-            Some(restarts.invalid("only \"Never\" is supported when podFailurePolicy is specified"))
+            errors.push(restarts.invalid("only \"Never\" is supported when podFailurePolicy is specified"));
         }
-        _ => restarts.check_optional_one_of(&["OnFailure", "Never"]),
-    });
+        _ => errors.extend(restarts.check_optional_one_of(&["OnFailure", "Never"])),
+    }
 
     errors
 }

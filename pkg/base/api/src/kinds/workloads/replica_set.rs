@@ -59,8 +59,10 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors.extend(validate_template_labels(&spec));
     errors.extend(validate_template(&spec.get("template"), "ReplicaSet"));
 
-    let selector = spec.get("selector");
-    errors.extend(old.and_then(|old| selector.check_unchanged(&old["spec"]["selector"])));
+    if let Some(old) = old {
+        errors.extend(spec.get("selector").check_unchanged(&old["spec"]["selector"]));
+    }
+
     errors
 }
 

@@ -78,11 +78,11 @@ fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
     }
 
     let labels = template.get("metadata").get("labels");
-    if !spec
+    let is_selected = spec
         .value
         .entries("selector")
-        .all(|(key, value)| labels.value[key] == value)
-    {
+        .all(|(key, value)| labels.value[key] == value);
+    if !is_selected {
         errors.push(labels.invalid("`selector` does not match template `labels`"));
     }
 

@@ -85,7 +85,9 @@ fn convert(schema: &mut Value, format: Format) {
     for (keyword, value) in schema.as_object_mut().into_iter().flatten() {
         match (keyword.as_str(), value) {
             ("properties", Value::Object(properties)) => {
-                properties.values_mut().for_each(|item| convert(item, format))
+                for property in properties.values_mut() {
+                    convert(property, format);
+                }
             }
             ("items" | "additionalProperties", value) => convert(value, format),
             _ => {}

@@ -44,7 +44,8 @@ pub fn document(path: &str) -> Option<&'static Document> {
     static DOCUMENTS: [OnceLock<Document>; SOURCES.len()] = [const { OnceLock::new() }; SOURCES.len()];
     let position = SOURCES.iter().position(|s| s.group_version().path() == path)?;
     let source = SOURCES.get(position)?;
-    Some(DOCUMENTS.get(position)?.get_or_init(|| source.document()))
+    let cached = DOCUMENTS.get(position)?;
+    Some(cached.get_or_init(|| source.document()))
 }
 
 /// The media type of [`v2_protobuf`]. kubectl up to 1.27 requests it with an `@` instead of a dot, which
@@ -141,13 +142,17 @@ fn for_each_path(sources: &[&Source], kinds: &[(&Kind, Published)], visit: &mut 
     for source in sources {
         let mut paths = Map::new();
         paths::add(source.group_version(), &mut paths);
-        paths.iter().for_each(|(path, item)| visit(path, item));
+        for (path, item) in &paths {
+            visit(path, item);
+        }
     }
 
     for (kind, _) in kinds {
         let mut paths = Map::new();
         paths::add_custom(kind, &mut paths);
-        paths.iter().for_each(|(path, item)| visit(path, item));
+        for (path, item) in &paths {
+            visit(path, item);
+        }
     }
 }
 

@@ -131,11 +131,15 @@ pub(super) fn encode_header(info: &Value) -> Vec<u8> {
 }
 
 pub(super) fn encode_path(path: &str, item: &Value) -> Vec<u8> {
-    wrap(8, &wrap(2, &named_entry(path, &path_item_message(item)))).encoded
+    let entry = named_entry(path, &path_item_message(item));
+    let paths = wrap(2, &entry);
+    wrap(8, &paths).encoded
 }
 
 pub(super) fn encode_definition(name: &str, schema: &Value) -> Vec<u8> {
-    wrap(9, &wrap(1, &named_entry(name, &schema_message(schema)))).encoded
+    let entry = named_entry(name, &schema_message(schema));
+    let definitions = wrap(1, &entry);
+    wrap(9, &definitions).encoded
 }
 
 fn path_item_message(item: &Value) -> Message {

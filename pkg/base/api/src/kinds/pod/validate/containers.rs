@@ -50,13 +50,13 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
 
 pub(super) fn validate_container(container: &Field<'_>, volumes: &HashSet<&str>) -> Vec<FieldError> {
     let image = container.get("image");
-    let mut errors = match image.text().trim() {
-        "" => vec![image.required("")],
-        text if text.len() != image.text().len() => {
-            vec![image.invalid("must not have leading or trailing whitespace")]
-        }
-        _ => Vec::new(),
-    };
+    let trimmed = image.text().trim();
+    let mut errors = Vec::new();
+    if trimmed.is_empty() {
+        errors.push(image.required(""));
+    } else if trimmed != image.text() {
+        errors.push(image.invalid("must not have leading or trailing whitespace"));
+    }
 
     errors.extend(probes::validate(container));
     errors.extend(
@@ -201,10 +201,12 @@ fn validate_amounts(list: &Field<'_>) -> Vec<FieldError> {
         errors.extend(validate_container_resource_name(&path, name));
 
         let nano = nano_quantity(amount.as_str().unwrap_or_default()).unwrap_or_default();
-        let detail = match nano {
-            ..0 => "must be greater than or equal to 0",
-            _ if nano % UNIT != 0 && is_extended(name) => "must be an integer",
-            _ => continue,
+        let detail = if nano < 0 {
+            "must be greater than or equal to 0"
+        } else if nano % UNIT != 0 && is_extended(name) {
+            "must be an integer"
+        } else {
+            continue;
         };
         errors.push(FieldError::invalid(path, amount.clone(), detail));
     }

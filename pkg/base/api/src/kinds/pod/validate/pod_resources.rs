@@ -23,11 +23,11 @@ pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
     }
 
     for part in ["limits", "requests"] {
-        for (name, _) in resources
-            .value
-            .entries(part)
-            .filter(|(name, _)| !is_pod_level(name))
-        {
+        for (name, _) in resources.value.entries(part) {
+            if is_pod_level(name) {
+                continue;
+            }
+
             let path = resources.get(part).path.key(name);
             errors.push(FieldError::not_supported(
                 path,
