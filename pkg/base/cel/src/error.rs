@@ -34,7 +34,7 @@ pub(crate) struct Issue {
     pub(crate) message: String,
 }
 
-/// As in cel-go.
+/// The maximum number of issues reported for an expression, as in cel-go.
 pub(crate) const ISSUES_MAX: usize = 100;
 /// Longer lines are not quoted, so that the message is not many times as large as the source.
 const QUOTED_BYTES_MAX: usize = 16384;
@@ -45,13 +45,15 @@ const MESSAGE_BYTES_MAX: usize = 4096;
 pub(crate) const NO_OVERLOAD: &str = "no such overload";
 
 /// A writer that fails when it is full.
-struct BoundedWriter(String);
+struct BoundedWriter {
+    text: String,
+}
 
 impl fmt::Write for BoundedWriter {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        let capacity = MESSAGE_BYTES_MAX - self.0.len();
+        let capacity = MESSAGE_BYTES_MAX - self.text.len();
         let end = (0..=capacity.min(text.len())).rfind(|end| text.is_char_boundary(*end));
-        self.0.push_str(&text[..end.unwrap_or(0)]);
+        self.text.push_str(&text[..end.unwrap_or(0)]);
 
         if text.len() > capacity {
             Err(fmt::Error)
@@ -126,11 +128,11 @@ impl EvalError {
     }
 
     pub(crate) fn formatted(arguments: fmt::Arguments<'_>) -> Self {
-        let mut message = BoundedWriter(String::new());
-        if message.write_fmt(arguments).is_err() {
-            message.0.push_str("...");
+        let mut writer = BoundedWriter { text: String::new() };
+        if writer.write_fmt(arguments).is_err() {
+            writer.text.push_str("...");
         }
-        Self::Failed(message.0.into())
+        Self::Failed(writer.text.into())
     }
 
     pub(crate) fn no_overload() -> Self {

@@ -39,7 +39,8 @@ pub(crate) fn is_reserved(word: &str) -> bool {
 
 /// The identifier that selects a property, or `None` if expressions cannot access it.
 pub fn escape(property: &str) -> Option<Cow<'_, str>> {
-    if property.bytes().next()?.is_ascii_digit() || !property.bytes().all(is_escapable) {
+    let first = property.bytes().next()?;
+    if first.is_ascii_digit() || !property.bytes().all(is_escapable) {
         return None;
     }
     if is_reserved(property) {
@@ -63,7 +64,8 @@ fn is_escapable(byte: u8) -> bool {
 /// The word of an escape sequence at the start of the text, such as `dot` in `__dot__`.
 fn sequence_word(text: &str) -> Option<&str> {
     let after = text.strip_prefix("__")?;
-    let (word, rest) = after.split_at(after.find('_')?);
+    let end = after.find('_')?;
+    let (word, rest) = after.split_at(end);
     if word.is_empty() || !rest.starts_with("__") {
         return None;
     }

@@ -15,11 +15,8 @@ pub fn expression(data: &[u8]) {
         pattern.is_match(source);
     }
 
-    let Ok(program) = Env::kubernetes()
-        .patch_types()
-        .variable("self", Type::Dyn)
-        .compile(source)
-    else {
+    let env = Env::kubernetes().patch_types().variable("self", Type::Dyn);
+    let Ok(program) = env.compile(source) else {
         return;
     };
 

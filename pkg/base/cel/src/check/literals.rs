@@ -219,7 +219,11 @@ fn constant<'a>(expr: &Expr) -> Option<Value<'a>> {
         Kind::Literal(literal) => Some(literal_value(literal)),
         Kind::List(_) => List::new_value(Vec::new()).ok(),
         Kind::Map(_) => Some(Value::Map(Map::empty())),
-        Kind::Call(call) => library::convert_constant(call, constant(expr.operands.first()?)?).ok(),
+        Kind::Call(call) => {
+            let operand = expr.operands.first()?;
+            let value = constant(operand)?;
+            library::convert_constant(call, value).ok()
+        }
         _ => None,
     }
 }

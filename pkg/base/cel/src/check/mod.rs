@@ -199,11 +199,8 @@ impl Checker<'_> {
             if self.types.assign_all(&arguments, &signature.parameters) {
                 overloads.push(signature.overload());
                 let return_type = self.types.resolve(&signature.result);
-                result = Some(if result.is_none_or(|other| other == return_type) {
-                    return_type
-                } else {
-                    Type::Dyn
-                });
+                let is_unambiguous = result.is_none_or(|other| other == return_type);
+                result = Some(if is_unambiguous { return_type } else { Type::Dyn });
             }
         }
 

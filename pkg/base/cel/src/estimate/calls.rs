@@ -252,6 +252,7 @@ impl<'e> CallEstimator<'_, 'e> {
     /// The size of the receiver's items, if it is known to be a list.
     fn item_size(&self) -> Option<Size> {
         self.item_type(0)?;
+
         let declared = match self.operands[0].path {
             Path::None => None,
             path => path.items(None).size(),

@@ -25,7 +25,8 @@ fn parse_finite(text: &str) -> Option<f64> {
         Some(digits) => {
             // An underscore may follow the prefix.
             let digits = digits.strip_prefix('_').unwrap_or(digits);
-            parse_hexadecimal(&strip_underscores(digits, 16)?)?
+            let digits = strip_underscores(digits, 16)?;
+            parse_hexadecimal(&digits)?
         }
         None => strip_underscores(text, 10)?.parse().ok()?,
     };
@@ -54,7 +55,8 @@ fn parse_hexadecimal(text: &str) -> Option<f64> {
         return None;
     }
 
-    let mut exponent = i64::from(exponent.parse::<i32>().ok()?) - 4 * fraction.len() as i64;
+    let exponent: i32 = exponent.parse().ok()?;
+    let mut exponent = i64::from(exponent) - 4 * fraction.len() as i64;
     let mut mantissa: u64 = 0;
     for digit in whole.chars().chain(fraction.chars()) {
         let digit = u64::from(digit.to_digit(16)?);

@@ -153,7 +153,8 @@ impl Quantity {
     }
 
     pub(crate) fn as_integer(&self) -> Option<i64> {
-        if self.scale? < 0 {
+        let scale = self.scale?;
+        if scale < 0 {
             return None;
         }
         self.mantissa(0).parse().ok()

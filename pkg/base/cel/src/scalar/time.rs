@@ -40,7 +40,8 @@ impl Timestamp {
         let clock = Time::new(hour as i8, minute as i8, second as i8, 0).ok()?;
         let local = parse_date(date)?.to_datetime(clock);
 
-        let (fraction, zone) = rest.split_at(rest.find(['Z', '+', '-'])?);
+        let zone_start = rest.find(['Z', '+', '-'])?;
+        let (fraction, zone) = rest.split_at(zone_start);
         let subsecond = match fraction.strip_prefix(['.', ',']) {
             Some(digits) if is_digits(digits) => format!("{digits:0<9.9}").parse().ok()?,
             None if fraction.is_empty() => 0,
@@ -74,7 +75,8 @@ impl Timestamp {
 
     pub(crate) fn plus(self, nanoseconds: i128) -> Option<Self> {
         let sum = self.nanoseconds() + nanoseconds;
-        let whole = Self::from_seconds(sum.div_euclid(SECOND.into()).try_into().ok()?)?;
+        let seconds = i64::try_from(sum.div_euclid(i128::from(SECOND))).ok()?;
+        let whole = Self::from_seconds(seconds)?;
         Some(Self {
             seconds: whole.seconds,
             subsecond: sum.rem_euclid(SECOND.into()) as i32,
@@ -154,9 +156,11 @@ pub(crate) fn parse_duration(text: &str) -> Option<i64> {
 
     let mut total: i128 = 0;
     loop {
-        let (number, after) = rest.split_at(rest.find(|c| !is_numeric(c))?);
+        let unit_start = rest.find(|c| !is_numeric(c))?;
+        let (number, after) = rest.split_at(unit_start);
         let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
         rest = after;
+
         let unit = i128::from(match unit {
             "ns" => 1,
             "us" | "µs" | "μs" => 1000,

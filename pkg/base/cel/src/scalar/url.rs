@@ -89,13 +89,15 @@ impl Url {
 
             let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
             url.host = parse_host(host)?;
-            if !user
+
+            let is_valid_user = user
                 .bytes()
-                .all(|byte| is_alphanumeric_or(byte, "-._:~!$&'()*+,;=%@"))
-            {
+                .all(|byte| is_alphanumeric_or(byte, "-._:~!$&'()*+,;=%@"));
+            if !is_valid_user {
                 return Err("net/url: invalid userinfo".into());
             }
-            url.user = to_string_lossy(&unescape(user)?);
+            let user = unescape(user)?;
+            url.user = to_string_lossy(&user);
         }
 
         unescape(path)?;
@@ -127,11 +129,11 @@ impl Url {
     }
 
     pub(crate) fn escaped_path(&self) -> String {
-        if self
+        let is_escaped = self
             .path
             .bytes()
-            .all(|byte| is_alphanumeric_or(byte, "-_.~$&+,/:;=@!'()*[]%"))
-        {
+            .all(|byte| is_alphanumeric_or(byte, "-_.~$&+,/:;=@!'()*[]%"));
+        if is_escaped {
             return self.path.clone();
         }
 
@@ -154,7 +156,9 @@ impl Url {
             .filter(|pair| !pair.is_empty() && !pair.contains(';'))
             .filter_map(|pair| {
                 let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-                Some((unescape_query(name)?, unescape_query(value)?))
+                let name = unescape_query(name)?;
+                let value = unescape_query(value)?;
+                Some((name, value))
             })
     }
 }
@@ -184,7 +188,8 @@ fn parse_host(host: &str) -> Result<String, ScalarError> {
         return Err(format!("invalid port {} after host", quote(port)).into());
     }
 
-    let decoded = to_string_lossy(&unescape(host)?);
+    let bytes = unescape(host)?;
+    let decoded = to_string_lossy(&bytes);
     for (index, byte) in host.bytes().enumerate() {
         // Only `%` itself and bytes beyond ASCII may be escaped.
         if byte == b'%'
@@ -248,7 +253,11 @@ fn unescape(text: &str) -> Result<Vec<u8>, ScalarError> {
 
 /// Decodes the first two bytes as hexadecimal digits.
 fn hex_byte(digits: &[u8]) -> Option<u8> {
-    let high = char::from(*digits.first()?).to_digit(16)?;
-    let low = char::from(*digits.get(1)?).to_digit(16)?;
+    let [high, low, ..] = digits else {
+        return None;
+    };
+
+    let high = char::from(*high).to_digit(16)?;
+    let low = char::from(*low).to_digit(16)?;
     Some((high * 16 + low) as u8)
 }

@@ -106,10 +106,8 @@ fn scan_token(rest: &str) -> ScanResult<'_> {
 }
 
 fn scan_symbol(rest: &str) -> ScanResult<'_> {
-    if ["==", "!=", "<=", ">=", "&&", "||"]
-        .iter()
-        .any(|symbol| rest.starts_with(symbol))
-    {
+    let pairs = ["==", "!=", "<=", ">=", "&&", "||"];
+    if pairs.iter().any(|symbol| rest.starts_with(symbol)) {
         return Ok((TokenKind::Symbol, 2));
     }
     if rest.starts_with(|c| "<>[]{}().,-!?:+*/%".contains(c)) {
@@ -242,5 +240,6 @@ fn escape_sequence(rest: &str, is_bytes: bool) -> Option<(char, usize)> {
     }
 
     let code = u32::from_str_radix(digits, radix).ok()?;
-    Some((char::from_u32(code)?, length))
+    let character = char::from_u32(code)?;
+    Some((character, length))
 }

@@ -6,7 +6,7 @@ use super::tree::{Expr, HEIGHT_MAX, Initializer, Kind, Literal, Message, Selecti
 use crate::error::{CompileError, Issue};
 use crate::escape::is_reserved;
 
-/// In code points, as in cel-go.
+/// The maximum length of an expression in code points, as in cel-go.
 const LENGTH_MAX: usize = 100_000;
 
 const OPERAND: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, \

@@ -10,7 +10,7 @@ use crate::types::Type;
 
 /// The variable in which a loop collects its result. It is not a valid identifier, so it cannot collide.
 pub(crate) const ACCUMULATOR: &str = "@result";
-/// As in cel-go. Every pass over the tree recurses this deep.
+/// The maximum height of a tree, as in cel-go. Every pass over the tree recurses this deep.
 pub(super) const HEIGHT_MAX: u8 = 250;
 
 #[derive(Debug)]
