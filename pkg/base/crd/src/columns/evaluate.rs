@@ -63,7 +63,9 @@ impl Evaluation {
             Step::Index(index) => {
                 for value in input.iter().filter(|value| !value.is_null()) {
                     let items = value.as_array()?;
-                    output.push(items.get(position(*index, items)?)?);
+                    let index = position(*index, items)?;
+                    let item = items.get(index)?;
+                    output.push(item);
                 }
             }
 
@@ -81,7 +83,11 @@ impl Evaluation {
                         break;
                     }
 
-                    let stride = usize::try_from(*stride).ok().filter(|stride| *stride > 0)?;
+                    let stride = usize::try_from(*stride).ok()?;
+                    if stride == 0 {
+                        return None;
+                    }
+
                     let items = items.get(start..end)?;
                     self.count_visits(items.len())?;
                     output.extend(items.iter().step_by(stride));
@@ -156,7 +162,8 @@ impl Evaluation {
         };
 
         self.count_visits(left.as_str().map_or(0, str::len) / BYTES_PER_VISIT)?;
-        compare(left, (*operator)?, right)
+        let operator = (*operator)?;
+        compare(left, operator, right)
     }
 }
 

@@ -40,6 +40,8 @@ impl Column {
             description = format!("Custom resource definition column (in JSONPath format): {path}");
         }
 
+        let path = Path::parse(path)?;
+
         Some(Self {
             name: column.text("name").to_string(),
             type_: column.text("type").to_string(),
@@ -49,7 +51,7 @@ impl Column {
                 .as_i64()
                 .and_then(|n| n.try_into().ok())
                 .unwrap_or(0),
-            path: Arc::new(Path::parse(path)?),
+            path: Arc::new(path),
         })
     }
 

@@ -123,7 +123,8 @@ fn parse_dot<'a>(mut rest: &'a str, steps: &mut Vec<Step>) -> Option<&'a str> {
         rest = after;
     }
 
-    let (name, after) = rest.split_at(field_name_len(rest)?);
+    let length = field_name_len(rest)?;
+    let (name, after) = rest.split_at(length);
     steps.push(match name {
         "*" => Step::Wildcard,
         name => Step::Field(name.replace('\\', "")),
@@ -149,10 +150,9 @@ fn parse_bracket(inside: &str, depth: usize, steps: &mut Vec<Step>) -> Option<()
     if inside.contains(',') {
         let mut branches = Vec::new();
         for part in inside.split(',') {
-            branches.push(Path::parse_nested(
-                &format!("[{}]", part.trim_matches(' ')),
-                depth + 1,
-            )?);
+            let text = format!("[{}]", part.trim_matches(' '));
+            let branch = Path::parse_nested(&text, depth + 1)?;
+            branches.push(branch);
         }
         steps.push(Step::Union(branches));
         return Some(());
@@ -163,7 +163,8 @@ fn parse_bracket(inside: &str, depth: usize, steps: &mut Vec<Step>) -> Option<()
     if let Some(key) = key
         && !key.contains('\'')
     {
-        steps.extend(Path::parse_nested(&format!(".{key}"), depth + 1)?.0);
+        let Path(fields) = Path::parse_nested(&format!(".{key}"), depth + 1)?;
+        steps.extend(fields);
         return Some(());
     }
 
@@ -219,16 +220,19 @@ fn filter_end(text: &str) -> Option<usize> {
 }
 
 fn parse_filter<'a>(rest: &'a str, depth: usize, steps: &mut Vec<Step>) -> Option<&'a str> {
-    let (inside, after) = rest.split_at(filter_end(rest)?);
+    let end = filter_end(rest)?;
+    let (inside, after) = rest.split_at(end);
     let after = after.strip_prefix(")]")?;
 
     let (left, tail) = inside.split_at(inside.find(is_operator).unwrap_or(inside.len()));
     if left.is_empty() || tail.is_empty() {
-        steps.push(Step::Exists(Path::parse_nested(inside, depth + 1)?));
+        let path = Path::parse_nested(inside, depth + 1)?;
+        steps.push(Step::Exists(path));
         return Some(after);
     }
 
-    let (operator, right) = tail.split_at(tail.find(|character| !is_operator(character))?);
+    let operator_len = tail.find(|character| !is_operator(character))?;
+    let (operator, right) = tail.split_at(operator_len);
     let operator = match operator {
         "==" => Some(Operator::Equal),
         "!=" => Some(Operator::NotEqual),
@@ -289,7 +293,9 @@ fn parse_escape(characters: &mut std::str::Chars<'_>, quote: char) -> Option<cha
 fn code_point(characters: &mut std::str::Chars<'_>, digits: usize, radix: u32) -> Option<char> {
     let (code, rest) = characters.as_str().split_at_checked(digits)?;
     *characters = rest.chars();
-    char::from_u32(u32::from_str_radix(code, radix).ok()?)
+
+    let code = u32::from_str_radix(code, radix).ok()?;
+    char::from_u32(code)
 }
 
 fn parse_number<'a>(rest: &'a str, steps: &mut Vec<Step>) -> Option<&'a str> {

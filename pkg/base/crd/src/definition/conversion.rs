@@ -108,10 +108,10 @@ fn validate_review_versions(versions: &[Value], path: FieldPath, errors: &mut Ve
         }
     }
 
-    if !versions
+    let has_known_version = versions
         .iter()
-        .any(|version| version == "v1" || version == "v1beta1")
-    {
+        .any(|version| version == "v1" || version == "v1beta1");
+    if !has_known_version {
         let detail = "must include at least one of v1, v1beta1";
         errors.push(FieldError::invalid_struct(
             path,

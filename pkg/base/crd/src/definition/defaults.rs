@@ -31,6 +31,7 @@ pub fn default(new: &mut Value, old: Option<&Value>) {
     if old.is_none() || !new["status"].is_object() {
         new["status"] = json!({});
     }
+
     let is_status_update = old.is_some_and(|old| is_status_update(new, old));
     let storage = new["spec"]
         .list("versions")
@@ -60,7 +61,9 @@ pub(super) fn is_status_update(new: &Value, old: &Value) -> bool {
 }
 
 fn default_spec(spec: &mut Value) {
-    if let Some(names) = spec.get_mut("names").filter(|names| names.is_object()) {
+    if let Some(names) = spec.get_mut("names")
+        && names.is_object()
+    {
         let kind = names.text("kind").to_string();
         if names.text("singular").is_empty() {
             names["singular"] = kind.to_lowercase().into();

@@ -7,8 +7,8 @@ use super::{Definition, default, schema_of, validate, warnings};
 use crate::columns::Column;
 use crate::{openapi, status};
 
-/// Lines: a JSONPath, and a definition in JSON, which is also the object that paths select from. Nothing may
-/// panic, and a valid definition must be usable.
+/// The first line of the input is a JSONPath. The rest is a definition in JSON, which is also the object that
+/// paths select from. Nothing may panic, and a valid definition must be usable.
 pub fn definition(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let (path, object) = text.split_once('\n').unwrap_or((&text, "{}"));

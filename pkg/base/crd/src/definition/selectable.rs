@@ -6,7 +6,7 @@ use std::fmt;
 use serde_json::Value;
 use svcnet_api::{FieldError, FieldPath, Fields};
 
-/// Kubernetes' limit.
+/// The maximum number of selectable fields of a version, as in Kubernetes.
 const FIELDS_MAX: usize = 8;
 
 enum PathError<'a> {

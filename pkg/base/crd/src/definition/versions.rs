@@ -142,7 +142,9 @@ impl<'a> Versions<'a> {
             errors.push(invalid_versions(&names, detail));
         }
 
-        if let Some(first) = names.first().filter(|name| !name.is_empty()) {
+        if let Some(first) = names.first()
+            && !first.is_empty()
+        {
             validate_name(first, FieldPath::new("spec.version"), errors);
         }
     }

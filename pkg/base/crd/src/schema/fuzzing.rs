@@ -10,6 +10,7 @@ pub fn custom_schema(data: &[u8]) {
     let Ok(input) = serde_json::from_slice::<Value>(data) else {
         return;
     };
+
     let is_valid = check(&input[0], None, &FieldPath::new("schema"), false).is_empty();
     let Ok(schema) = Schema::compile(&input[0]) else {
         return;

@@ -46,7 +46,8 @@ impl Host for ApiHost {
     }
 
     fn metadata_error(&self, metadata: &Value) -> Option<String> {
-        metadata_type_error(metadata_kind()?, metadata)
+        let kind = metadata_kind()?;
+        metadata_type_error(kind, metadata)
     }
 
     fn time_zones(&self) -> fn(&str) -> Option<TimeZone> {
