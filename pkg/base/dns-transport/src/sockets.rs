@@ -38,8 +38,9 @@ impl Sockets {
     /// offers to share it.
     pub fn bind_exclusive(address: SocketAddr) -> io::Result<Self> {
         let tcp = bind_tcp(address)?;
-        let udp = vec![UdpSocket::bind(tcp.local_addr()?)?];
-        Ok(Self { udp, tcp })
+        let address = tcp.local_addr()?;
+        let udp = UdpSocket::bind(address)?;
+        Ok(Self { udp: vec![udp], tcp })
     }
 
     /// Takes the previous process's sockets of an address, if it had both protocols.
