@@ -22,7 +22,8 @@ pub struct Mount {
 
 /// Returns the mounts in the order of mounting.
 pub fn read() -> io::Result<Vec<Mount>> {
-    Ok(parse(&fs::read("/proc/self/mountinfo")?))
+    let table = fs::read("/proc/self/mountinfo")?;
+    Ok(parse(&table))
 }
 
 /// Parses the file's content, whose paths need not be UTF-8.
@@ -36,11 +37,11 @@ pub fn parse(table: &[u8]) -> Vec<Mount> {
 /// Parses `36 35 98:0 /root /point rw,noatime master:1 - cgroup cgroup rw,memory`.
 fn parse_line(line: &[u8]) -> Option<Mount> {
     let mut fields = line.split(|byte| *byte == b' ');
-    let id = text(fields.next()?);
-    let parent_id = text(fields.next()?);
-    let device = text(fields.next()?);
-    let root = unescape(fields.next()?);
-    let point = unescape(fields.next()?);
+    let id = fields.next().map(text)?;
+    let parent_id = fields.next().map(text)?;
+    let device = fields.next().map(text)?;
+    let root = fields.next().map(unescape)?;
+    let point = fields.next().map(unescape)?;
 
     // The number of fields before the separator varies.
     let mut fields = fields.skip_while(|field| *field != b"-").skip(1);
