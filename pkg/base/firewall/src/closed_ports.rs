@@ -28,12 +28,14 @@ pub fn closed_ports(ports: &[u16]) -> Result<Vec<Leftover>, Error> {
         Err(error) if error.is_unsupported() => Vec::new(),
         other => other?,
     };
+
     for (family, policy) in legacy_policies() {
         if builtin_hook(policy.chain) == Some(Hook::Input) {
-            firewalls.push(Firewall::Iptables(match family {
+            let program = match family {
                 Family::Ip => "iptables-legacy",
                 Family::Ip6 => "ip6tables-legacy",
-            }));
+            };
+            firewalls.push(Firewall::Iptables(program));
         }
     }
 

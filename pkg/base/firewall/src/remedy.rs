@@ -48,10 +48,9 @@ impl LocalService {
             ip_protocol::UDP => "udp",
             _ => return None,
         };
-        Some(Self {
-            protocol,
-            port: port?,
-        })
+        let port = port?;
+
+        Some(Self { protocol, port })
     }
 }
 

@@ -112,7 +112,8 @@ impl Trace {
             })?;
 
             if let Some(DroppedPacket { event, base, packet }) = dropped {
-                return Ok(Some(self.obstacle(&event, &base, &packet)?));
+                let obstacle = self.obstacle(&event, &base, &packet)?;
+                return Ok(Some(obstacle));
             }
 
             if start.elapsed() >= DRAIN_TIMEOUT {

@@ -119,7 +119,8 @@ impl fmt::Display for Leftover {
 
 /// Finds other software on this host that interferes with svcnet.
 pub fn leftovers(settings: &Settings) -> Result<Vec<Leftover>, Error> {
-    Ok(evaluate(settings, &observe::observe(settings)?))
+    let observed = observe::observe(settings)?;
+    Ok(evaluate(settings, &observed))
 }
 
 /// Returns the leftovers. Fatal ones come first.

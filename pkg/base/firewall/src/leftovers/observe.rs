@@ -28,14 +28,18 @@ struct CniPlugin {
 }
 
 pub(super) fn observe(settings: &Settings) -> Result<Observed, Error> {
+    let cni = cni_configs(&settings.cni_conf_dir).unwrap_or_default();
+    let links = links(settings)?;
+    let chains = match chains(settings) {
+        // Without nf_tables there are no rules.
+        Err(error) if error.is_unsupported() => Vec::new(),
+        other => other?,
+    };
+
     Ok(Observed {
-        cni: cni_configs(&settings.cni_conf_dir).unwrap_or_default(),
-        links: links(settings)?,
-        chains: match chains(settings) {
-            // Without nf_tables there are no rules.
-            Err(error) if error.is_unsupported() => Vec::new(),
-            other => other?,
-        },
+        cni,
+        links,
+        chains,
         legacy: crate::trace::legacy_policies(),
         dns: dns_listeners(settings),
     })
