@@ -81,8 +81,10 @@ impl<B: Body<Data = Bytes, Error = hyper::Error> + Unpin> Reader<B> {
     /// Fails if the headers already report an error. A message above `message_bytes_max` is rejected by its
     /// prefix, before it is buffered.
     pub fn new(response: http::Response<B>, message_bytes_max: usize) -> Result<Self, Error> {
+        let is_ok = check_status(response.headers())?;
+
         Ok(Self {
-            is_ok: check_status(response.headers())?,
+            is_ok,
             body: response.into_body(),
             buffer: BytesMut::new(),
             message_bytes_max,
