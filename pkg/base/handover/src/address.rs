@@ -45,7 +45,10 @@ impl Address {
     /// Replaces the file of an earlier listener.
     pub(crate) fn listen(&self) -> io::Result<UnixListener> {
         match self {
-            Self::Abstract(name) => UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?),
+            Self::Abstract(name) => {
+                let address = SocketAddr::from_abstract_name(name)?;
+                UnixListener::bind_addr(&address)
+            }
             Self::File(path) => {
                 if let Some(directory) = path.parent() {
                     svcnet_files::private_directory(directory)?;
@@ -60,7 +63,10 @@ impl Address {
     /// Returns `None` if no process of this user is listening.
     pub(crate) fn connect(&self) -> Option<UnixStream> {
         let stream = match self {
-            Self::Abstract(name) => UnixStream::connect_addr(&SocketAddr::from_abstract_name(name).ok()?),
+            Self::Abstract(name) => {
+                let address = SocketAddr::from_abstract_name(name).ok()?;
+                UnixStream::connect_addr(&address)
+            }
             Self::File(path) => UnixStream::connect(path),
         };
         stream.ok().filter(is_same_user)

@@ -63,7 +63,8 @@ impl Handover {
     }
 
     fn address(&self) -> Option<Address> {
-        Some(Address::of(self.keeper.run_dir.as_ref()?, self.state.part))
+        let run_dir = self.keeper.run_dir.as_ref()?;
+        Some(Address::of(run_dir, self.state.part))
     }
 
     /// Runs a future on a thread that continues in the keeper. Its sockets and tasks must belong to the
@@ -89,7 +90,8 @@ impl Handover {
     /// Takes over from the previous process, if there is one. If that process hangs, this blocks for a few
     /// seconds and then kills it, because its ports would stay in use.
     pub fn take(&self) -> Option<Inherited> {
-        self.acknowledge(self.request()?)
+        let received = self.request()?;
+        self.acknowledge(received)
     }
 
     /// Like [`take`](Self::take), without blocking. If the future is dropped, the previous process keeps its
@@ -97,8 +99,11 @@ impl Handover {
     pub async fn take_over(&self) -> Option<Inherited> {
         for _ in 0..ATTEMPTS_MAX {
             let this = self.clone();
-            let received = tokio::task::spawn_blocking(move || this.request()).await;
-            if let Some(inherited) = self.acknowledge(received.ok()??) {
+            let Ok(Some(received)) = tokio::task::spawn_blocking(move || this.request()).await else {
+                return None;
+            };
+
+            if let Some(inherited) = self.acknowledge(received) {
                 return Some(inherited);
             }
         }
@@ -113,7 +118,9 @@ impl Handover {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock && !self.has_stopped() => {
                 let part = self.state.part.name();
                 tracing::warn!(part, "killing the previous process, which does not respond");
-                kill_keepers(self.keeper.run_dir.as_ref()?);
+                if let Some(run_dir) = &self.keeper.run_dir {
+                    kill_keepers(run_dir);
+                }
                 None
             }
             // The previous process's grace period has just expired.
@@ -125,7 +132,9 @@ impl Handover {
         if self.has_stopped() {
             return None;
         }
-        transfer::acknowledge(received.predecessor.as_ref()?).ok()?;
+
+        let predecessor = received.predecessor.as_ref()?;
+        transfer::acknowledge(predecessor).ok()?;
 
         tracing::debug!(
             part = self.state.part.name(),

@@ -28,10 +28,12 @@ impl Keeper {
     /// parts. After an error the parts continue to serve.
     pub fn pass_sockets_to_holder(&self) -> io::Result<()> {
         let run_dir = self.shared.run_dir.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+        let process_name = std::fs::read_to_string(PROCESS_NAME)?;
+
         let mut command = Command::new("/proc/self/exe");
         command
             // The name in `ps`, by which the next process recognizes svcnet's sockets.
-            .arg0(std::fs::read_to_string(PROCESS_NAME)?.trim_end())
+            .arg0(process_name.trim_end())
             .arg(COMMAND)
             .arg(run_dir)
             .arg(self.shared.timeouts.grace.as_millis().to_string());

@@ -162,6 +162,7 @@ fn release_pipes() -> io::Result<()> {
 }
 
 fn is_pipe(output: BorrowedFd<'_>) -> io::Result<bool> {
-    let file = File::from(output.try_clone_to_owned()?);
-    Ok(file.metadata()?.file_type().is_fifo())
+    let descriptor = output.try_clone_to_owned()?;
+    let metadata = File::from(descriptor).metadata()?;
+    Ok(metadata.file_type().is_fifo())
 }

@@ -43,15 +43,15 @@ pub async fn request(run_dir: &Path) -> io::Result<Option<Predecessor>> {
     let mut stream = tokio::net::UnixStream::from_std(stream)?;
     tokio::time::timeout(STOP_TIMEOUT, stream.read_u8()).await??;
 
-    Ok(Some(Predecessor {
-        _stream: stream.into_std()?,
-    }))
+    let stream = stream.into_std()?;
+    Ok(Some(Predecessor { _stream: stream }))
 }
 
 impl Listener {
     /// Must be called in a tokio runtime.
     pub fn open(run_dir: &Path) -> io::Result<Self> {
-        address::register(Address::named(run_dir, NAME).listen()?).map(Self)
+        let listener = Address::named(run_dir, NAME).listen()?;
+        address::register(listener).map(Self)
     }
 
     pub async fn accept(self) -> Successor {
