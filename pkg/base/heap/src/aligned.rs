@@ -24,7 +24,7 @@ pub(crate) unsafe fn place(outer: *mut u8, layout: Layout) -> *mut u8 {
         return outer;
     }
 
-    // For `outer`, since the caller's pointer may cover only the aligned block.
+    // `outer()` needs this provenance, since the caller's pointer may cover only the aligned block.
     let address = outer.expose_provenance();
     let offset = layout.align() - address % layout.align();
 

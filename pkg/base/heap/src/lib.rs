@@ -109,7 +109,7 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// For a layout whose alignment exceeds `ALIGNMENT`. `allocate` provides the ordinary block.
+/// Allocates a block whose alignment exceeds `ALIGNMENT`. `allocate` provides the ordinary block.
 #[inline(never)]
 fn allocate_aligned(layout: Layout, allocate: unsafe fn(&Allocator, Layout) -> *mut u8) -> *mut u8 {
     let Some(outer_layout) = aligned::outer_layout(layout) else {
@@ -143,7 +143,7 @@ pub fn trim() {
         slabs::lock().sort(class);
     }
 
-    // Bounded, since busy threads keep emptying slabs.
+    // The loop is bounded, since busy threads keep emptying slabs.
     let count = slabs::lock().pages.resident_count();
     for _ in 0..count {
         let Some(page) = slabs::lock().pages.take_resident() else {

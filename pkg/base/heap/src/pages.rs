@@ -162,7 +162,7 @@ fn map_chunk() -> Option<NonNull<u8>> {
     // SAFETY: the advice does not change the contents of the mapping.
     unsafe { libc::madvise(chunk.as_ptr().cast(), CHUNK_BYTES, libc::MADV_NOHUGEPAGE) };
 
-    // For `with_chunk_provenance`.
+    // `with_chunk_provenance` relies on the exposed provenance.
     chunk.expose_provenance();
     Some(chunk)
 }
