@@ -84,7 +84,8 @@ pub fn remove_token(
 impl LeftoverToken {
     /// The line for `svcnet status`; none once the token has expired.
     pub fn note(&self, now: Timestamp) -> Option<String> {
-        Some(format!("Note: {}", self.warning(now)?))
+        let warning = self.warning(now)?;
+        Some(format!("Note: {warning}"))
     }
 
     /// Like [`Self::note`], without its label.

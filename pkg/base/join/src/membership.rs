@@ -72,18 +72,20 @@ pub async fn establish(
     let host = HostId::this(Some(address));
     let Some(token) = &membership.token else {
         let Some(joined) = previous else { return Ok(None) };
-        return Ok(Some(
-            membership.reuse_certificate(server, joined)?.into_member(None),
-        ));
+        let joined = membership.reuse_certificate(server, joined)?;
+        return Ok(Some(joined.into_member(None)));
     };
 
     let is_new = previous
         .as_ref()
         .is_none_or(|joined| joined.ca_hash != token.ca_hash());
-    let Some(joined) = previous.filter(|joined| !is_new && joined.node == membership.node) else {
-        let response = join_with_retries(membership, server, token, &host, start).await?;
-        let member = membership.save(server, token, response)?.into_member(Some(token));
-        return Ok(Some(Member { is_new, ..member }));
+    let joined = match previous {
+        Some(joined) if !is_new && joined.node == membership.node => joined,
+        _ => {
+            let response = join_with_retries(membership, server, token, &host, start).await?;
+            let member = membership.save(server, token, response)?.into_member(Some(token));
+            return Ok(Some(Member { is_new, ..member }));
+        }
     };
 
     let has_expired = renew::has_expired(&membership.kubeconfig);
@@ -102,9 +104,10 @@ pub async fn establish(
     };
 
     match response {
-        Ok(response) => Ok(Some(
-            membership.save(server, token, response)?.into_member(Some(token)),
-        )),
+        Ok(response) => {
+            let joined = membership.save(server, token, response)?;
+            Ok(Some(joined.into_member(Some(token))))
+        }
         Err(error) => {
             let reason = reason(&error);
             tracing::warn!(
@@ -277,7 +280,8 @@ pub fn facts_path(data_dir: &Path) -> PathBuf {
 }
 
 fn load(path: &Path) -> Option<serde_json::Result<JoinRecord>> {
-    Some(serde_json::from_slice(&std::fs::read(path).ok()?))
+    let bytes = std::fs::read(path).ok()?;
+    Some(serde_json::from_slice(&bytes))
 }
 
 /// A damaged file counts as missing: joining writes a new one.
