@@ -91,7 +91,11 @@ impl Announcement {
         let [v4, v6] = FAMILY_ANNOTATIONS.map(|FamilyKeys { data, address }| {
             let address = annotation(&node.metadata, address)?.parse().ok()?;
             let vtep = match backend {
-                VXLAN => Some(Vtep::parse(annotation(&node.metadata, data)?)?),
+                VXLAN => {
+                    let text = annotation(&node.metadata, data)?;
+                    let vtep = Vtep::parse(text)?;
+                    Some(vtep)
+                }
                 HOST_GW => None,
                 _ => return None,
             };
@@ -189,7 +193,8 @@ impl WireguardAnnouncement {
         }
 
         let [v4, v6] = FAMILY_ANNOTATIONS.map(|keys| {
-            let data: WireguardData = serde_json::from_str(annotation(&node.metadata, keys.data)?).ok()?;
+            let text = annotation(&node.metadata, keys.data)?;
+            let data: WireguardData = serde_json::from_str(text).ok()?;
             let address = annotation(&node.metadata, keys.address)?.parse().ok()?;
             Some((data.key, address))
         });

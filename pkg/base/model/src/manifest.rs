@@ -82,7 +82,8 @@ fn json_documents(text: &str) -> Option<Vec<Document>> {
     while let Some(document) = stream.next() {
         document.ok()?;
         let end = stream.byte_offset();
-        let (value, duplicates) = json::decode(text.get(start..end)?.as_bytes()).ok()?;
+        let source = text.get(start..end)?;
+        let (value, duplicates) = json::decode(source.as_bytes()).ok()?;
         let line = 1 + text.get(..start)?.matches('\n').count();
         documents.push(Document {
             line,
@@ -115,12 +116,16 @@ fn yaml_documents(text: &str) -> Result<Vec<Document>, ManifestError> {
             });
         }
 
-        documents.extend(parse_yaml(first_line, &document)?);
+        if let Some(parsed) = parse_yaml(first_line, &document)? {
+            documents.push(parsed);
+        }
         document.clear();
         first_line = index + 2;
     }
 
-    documents.extend(parse_yaml(first_line, &document)?);
+    if let Some(parsed) = parse_yaml(first_line, &document)? {
+        documents.push(parsed);
+    }
     Ok(documents)
 }
 

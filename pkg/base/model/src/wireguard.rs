@@ -72,7 +72,9 @@ pub struct ClusterNetwork {
 impl Announcement {
     /// Reads the annotation. Returns `None` if it is missing, or if flannel has since taken over the node.
     pub fn of(node: &Node) -> Option<Self> {
-        let announcement: Self = serde_json::from_str(annotation(node, ANNOTATION)?).ok()?;
+        let text = annotation(node, ANNOTATION)?;
+        let announcement: Self = serde_json::from_str(text).ok()?;
+
         let name = node.metadata.name.as_deref().unwrap_or_default();
         let has_flannel = flannel::Announcement::of(node)
             .is_some_and(|vxlan| vxlan.is_managed_by_flannel(name))

@@ -287,8 +287,12 @@ impl Announcing {
             .ingress
             .iter()
             .flatten()
-            .filter_map(|ingress| legacy::address(ingress.ip.as_ref()?))
-            .find_map(|address| Some((address, coverage.of(address, &labels).err()?)))
+            .filter_map(|ingress| ingress.ip.as_deref())
+            .filter_map(legacy::address)
+            .find_map(|address| {
+                let reason = coverage.of(address, &labels).err()?;
+                Some((address, reason))
+            })
     }
 }
 

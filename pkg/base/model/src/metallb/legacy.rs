@@ -87,7 +87,8 @@ impl LegacyConfig {
         match (text, bytes) {
             (Some(text), _) => Self::parse(text),
             (None, Some(bytes)) => {
-                Self::parse(&svcnet_text::decode(&bytes.0).map_err(|_| LegacyError::Encoding)?)
+                let text = svcnet_text::decode(&bytes.0).map_err(|_| LegacyError::Encoding)?;
+                Self::parse(&text)
             }
             (None, None) => Ok(Self::default()),
         }

@@ -204,7 +204,9 @@ impl VolumeId {
     /// Reads `spec.csi` from the top-level fields of a PersistentVolume. `None` for other types of volumes.
     pub fn of_volume(fields: &Map<String, Value>) -> Option<Self> {
         let csi = fields.get("spec")?.get("csi")?;
-        Some(Self::new(csi["driver"].as_str()?, csi["volumeHandle"].as_str()?))
+        let driver = csi["driver"].as_str()?;
+        let handle = csi["volumeHandle"].as_str()?;
+        Some(Self::new(driver, handle))
     }
 
     /// Parses an entry of a Node's `volumesAttached` or `volumesInUse`. `None` for other types of volumes.

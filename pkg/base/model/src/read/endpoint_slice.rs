@@ -126,7 +126,8 @@ pub fn targets<'a>(slices: impl IntoIterator<Item = &'a EndpointSlice>) -> HashM
 /// Name, protocol and number of each port. The name is that of the Service's port.
 pub fn ports(slice: &EndpointSlice) -> impl Iterator<Item = (&str, Protocol, u16)> {
     slice.ports.iter().flatten().filter_map(|port| {
-        let number = u16::try_from(port.port?).ok()?;
+        let number = port.port?;
+        let number = u16::try_from(number).ok()?;
         let protocol = Protocol::parse(port.protocol.as_deref())?;
         Some((port.name.as_deref().unwrap_or_default(), protocol, number))
     })

@@ -87,16 +87,20 @@ pub fn ports(pod: &Pod) -> impl Iterator<Item = ContainerPort<'_>> {
 /// The pod's host ports: `hostIP` (`None` for all addresses), `hostPort`, and the container port.
 pub fn host_ports(pod: &Pod) -> impl Iterator<Item = (Option<IpAddr>, u16, ContainerPort<'_>)> {
     declared_ports(pod).filter_map(|port| {
-        let number = u16::try_from(port.host_port?)
-            .ok()
-            .filter(|number| *number != 0)?;
+        let number = port.host_port?;
+        let number = u16::try_from(number).ok()?;
+        if number == 0 {
+            return None;
+        }
+
+        let target = container_port(port)?;
         let host_ip = port
             .host_ip
             .as_ref()
             .and_then(|text| text.parse::<IpAddr>().ok())
             .filter(|address| !address.is_unspecified());
 
-        Some((host_ip, number, container_port(port)?))
+        Some((host_ip, number, target))
     })
 }
 

@@ -138,7 +138,7 @@ fn current_ingress(service: &Service) -> &[LoadBalancerIngress] {
 }
 
 fn ingress_ip(ingress: &LoadBalancerIngress) -> Option<IpAddr> {
-    legacy::address(ingress.ip.as_ref()?)
+    ingress.ip.as_deref().and_then(legacy::address)
 }
 
 /// `loadBalancerClass`: the implementation that assigns the addresses. `None` for the default one.
@@ -203,9 +203,11 @@ pub fn ports(service: &Service) -> impl Iterator<Item = ServicePort<'_>> {
     let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     ports.filter_map(|port| {
         let number = u16::try_from(port.port).ok()?;
+        let protocol = Protocol::parse(port.protocol.as_deref())?;
+
         Some(ServicePort {
             name: port.name.as_deref().unwrap_or_default(),
-            protocol: Protocol::parse(port.protocol.as_deref())?,
+            protocol,
             number,
             node_port: port.node_port.and_then(nonzero_port),
             target: match &port.target_port {
@@ -269,7 +271,8 @@ pub fn health_check_node_port(service: &Service) -> Option<u16> {
         return None;
     }
 
-    nonzero_port(service.spec.as_ref()?.health_check_node_port?)
+    let port = service.spec.as_ref()?.health_check_node_port?;
+    nonzero_port(port)
 }
 
 /// The timeout of `sessionAffinity: ClientIP`, counted from a client's last connection.

@@ -67,7 +67,8 @@ impl<'a> WorkloadFields<'a> {
 
     /// Why the last pod could not be created.
     pub fn replica_failure(self) -> Option<&'a str> {
-        Some(self.true_condition("ReplicaFailure")?.text("message"))
+        let condition = self.true_condition("ReplicaFailure")?;
+        Some(condition.text("message"))
     }
 
     fn true_condition(self, type_: &str) -> Option<&'a Value> {

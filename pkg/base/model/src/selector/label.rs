@@ -228,11 +228,8 @@ impl TryFrom<&meta::LabelSelector> for LabelSelector {
     fn try_from(selector: &meta::LabelSelector) -> Result<Self, SelectorError> {
         let mut requirements = Vec::new();
         for (key, value) in selector.match_labels.iter().flatten() {
-            requirements.push(Requirement::new(
-                key,
-                Operator::Equals,
-                std::slice::from_ref(value),
-            )?);
+            let requirement = Requirement::new(key, Operator::Equals, std::slice::from_ref(value))?;
+            requirements.push(requirement);
         }
 
         for expression in selector.match_expressions.iter().flatten() {
@@ -247,11 +244,13 @@ impl TryFrom<&meta::LabelSelector> for LabelSelector {
                     )));
                 }
             };
+
             let values = expression.values.as_deref().unwrap_or_default();
-            requirements.push(Requirement::new(&expression.key, operator, values)?);
+            let requirement = Requirement::new(&expression.key, operator, values)?;
+            requirements.push(requirement);
         }
 
-        // In the order of kube-apiserver.
+        // kube-apiserver sorts the requirements by key too.
         requirements.compact_sort_by(|a, b| a.key.cmp(&b.key));
         Ok(Self { requirements })
     }

@@ -73,14 +73,14 @@ cidr!(ServiceCidr, "a network like 10.96.0.0/12");
 /// address for IPv6.
 pub fn nth_host(net: IpNet, number: u32) -> Option<IpAddr> {
     let address: IpAddr = match net.network() {
-        IpAddr::V4(a) => a
-            .to_bits()
-            .checked_add(number)
-            .map(|bits| IpAddr::V4(bits.into()))?,
-        IpAddr::V6(a) => a
-            .to_bits()
-            .checked_add(number.into())
-            .map(|bits| IpAddr::V6(bits.into()))?,
+        IpAddr::V4(network) => {
+            let bits = network.to_bits().checked_add(number)?;
+            IpAddr::V4(bits.into())
+        }
+        IpAddr::V6(network) => {
+            let bits = network.to_bits().checked_add(number.into())?;
+            IpAddr::V6(bits.into())
+        }
     };
 
     if net.contains(&address) {

@@ -140,8 +140,15 @@ fn parse_range(text: &str, allowed: &RangeInclusive<u32>, names: &[&str]) -> Res
     let is_any = ["*", "?"].contains(&bounds[0]);
     let (start, mut end) = match bounds[..] {
         _ if is_any => (min, max),
-        [one] => (parse_number(one, min, names)?, parse_number(one, min, names)?),
-        [start, end] => (parse_number(start, min, names)?, parse_number(end, min, names)?),
+        [one] => {
+            let value = parse_number(one, min, names)?;
+            (value, value)
+        }
+        [start, end] => {
+            let start = parse_number(start, min, names)?;
+            let end = parse_number(end, min, names)?;
+            (start, end)
+        }
         _ => return Err(CronError::range(text, "too many hyphens")),
     };
 
@@ -179,7 +186,7 @@ fn parse_range(text: &str, allowed: &RangeInclusive<u32>, names: &[&str]) -> Res
 
     let bits = (start..=end)
         .step_by(step_size)
-        .fold(0, |bits, value| bits | 1_u64 << value);
+        .fold(0, |bits, value| bits | (1_u64 << value));
     Ok(FieldValues {
         bits,
         is_wildcard: is_any && step == 1,

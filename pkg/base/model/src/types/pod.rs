@@ -178,11 +178,11 @@ fn to_units(quantity: &str, per_unit: i128) -> u64 {
 
 impl From<BTreeMap<String, Value>> for Amounts {
     fn from(quantities: BTreeMap<String, Value>) -> Self {
-        Self::of(
-            quantities
-                .iter()
-                .filter_map(|(name, quantity)| Some((name.as_str(), quantity.as_str()?))),
-        )
+        let texts = quantities.iter().filter_map(|(name, quantity)| {
+            let text = quantity.as_str()?;
+            Some((name.as_str(), text))
+        });
+        Self::of(texts)
     }
 }
 

@@ -23,8 +23,12 @@ impl<'a> ResizeStatus<'a> {
             .iter()
             .chain(status.list("initContainerStatuses"))
             .filter(|status| status["resources"].is_object())
-            .filter_map(|status| Some((status["name"].as_str()?, status)))
+            .filter_map(|status| {
+                let name = status["name"].as_str()?;
+                Some((name, status))
+            })
             .collect();
+
         let pending = status
             .list("conditions")
             .iter()

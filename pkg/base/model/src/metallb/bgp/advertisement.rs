@@ -15,7 +15,7 @@ use crate::metallb::layer2::{self, Labels, Pool};
 use crate::metallb::{L2Advertisement, L2AdvertisementSpec};
 use crate::wellknown::NAMESPACE_METALLB;
 
-/// MetalLB's limit.
+/// The maximum number of communities, which is the same as in MetalLB.
 const COMMUNITIES_MAX: usize = 63;
 
 #[derive(Debug, Clone, PartialEq)]

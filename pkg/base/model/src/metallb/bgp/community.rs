@@ -29,8 +29,17 @@ pub enum CommunityRef {
 impl Community {
     pub fn parse(text: &str) -> Option<Self> {
         match text.split(':').collect::<Vec<_>>()[..] {
-            [high, low] => Some(Self::Standard([high.parse().ok()?, low.parse().ok()?])),
-            ["large", a, b, c] => Some(Self::Large([a.parse().ok()?, b.parse().ok()?, c.parse().ok()?])),
+            [high, low] => {
+                let high = high.parse().ok()?;
+                let low = low.parse().ok()?;
+                Some(Self::Standard([high, low]))
+            }
+            ["large", first, second, third] => {
+                let first = first.parse().ok()?;
+                let second = second.parse().ok()?;
+                let third = third.parse().ok()?;
+                Some(Self::Large([first, second, third]))
+            }
             _ => None,
         }
     }

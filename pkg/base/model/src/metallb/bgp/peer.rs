@@ -164,7 +164,7 @@ impl Timers {
     fn read(spec: &Field<'_>, errors: &mut Vec<FieldError>) -> Self {
         let hold_time = parse_optional(
             &spec.get("holdTime"),
-            |text| seconds(parse_duration(text).filter(|time| time.is_zero() || *time >= HOLD_TIME_MIN)?),
+            parse_hold_time,
             "0s, or from 3s to 65535s",
             errors,
         );
@@ -197,6 +197,16 @@ impl Timers {
 
 fn parse_duration(text: &str) -> Option<Duration> {
     text.parse::<GoDuration>().ok()?.positive()
+}
+
+/// Parses a hold time into seconds.
+fn parse_hold_time(text: &str) -> Option<u16> {
+    let time = parse_duration(text)?;
+    if !time.is_zero() && time < HOLD_TIME_MIN {
+        return None;
+    }
+
+    seconds(time)
 }
 
 fn seconds(duration: Duration) -> Option<u16> {

@@ -98,10 +98,12 @@ impl<'a> Rule<'a> {
     }
 
     pub fn retry(self) -> Option<Retry<'a>> {
-        self.json
-            .get("retry")
-            .filter(|retry| retry.is_object())
-            .map(|json| Retry { json })
+        let json = &self.json["retry"];
+        if !json.is_object() {
+            return None;
+        }
+
+        Some(Retry { json })
     }
 }
 
