@@ -149,7 +149,9 @@ impl Claims {
             return None;
         }
 
-        Some(&self.of(&format!("*.{parent}")).first()?.claimant)
+        let wildcard = format!("*.{parent}");
+        let first = self.of(&wildcard).first()?;
+        Some(&first.claimant)
     }
 
     pub(crate) fn find(&self, name: &str, claimant: &Claimant) -> Option<&Claim> {
