@@ -107,12 +107,23 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
                 founded.objects,
                 founded.aside.display()
             );
-            println!("start it, and then run `svcnet etcd rejoin` on each other server that returns");
+            println!(
+                "start it, and delete the Nodes of the lost servers: kubectl delete node NAME\n\
+                 keep the old servers off unless they can reach this one: together they accept writes that \
+                 are later lost\n\
+                 to add one again, run `svcnet etcd rejoin` there"
+            );
         }
         Command::Rejoin { server } => {
             block_on(svcnet_etcd::detect_exclusion(data_dir, &data))?;
-            svcnet_etcd::rejoin(data_dir, server.as_deref())?;
+            let aside = svcnet_etcd::rejoin(data_dir, server.as_deref())?;
             println!("this server joins the cluster at its next start");
+            if let Some(aside) = aside {
+                println!(
+                    "its previous data is in {}; the cluster does not get that data",
+                    aside.display()
+                );
+            }
         }
         Command::Run => {
             let Err(error) = svcnet_etcd::run(data_dir, program.as_deref());
@@ -144,7 +155,10 @@ fn print_members(args: &Args, output: Output) -> anyhow::Result<()> {
     }
 
     for problem in report.problems() {
-        println!("\n{}\n  remedy: {}", problem.message(), problem.remedy());
+        println!("\n{}", problem.message());
+        if let Some(remedy) = report.remedy(&problem) {
+            println!("  remedy: {remedy}");
+        }
     }
     Ok(())
 }

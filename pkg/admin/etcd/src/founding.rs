@@ -167,7 +167,8 @@ pub(crate) fn read_snapshot(path: &Path) -> anyhow::Result<Vec<u8>> {
     let snapshot = fs::read(path).with_context(|| format!("cannot read the snapshot {shown}"))?;
     ensure!(
         svcnet_store::is_snapshot(&snapshot),
-        "{shown} is not a complete snapshot of svcnet; `svcnet store snapshot FILE` creates one"
+        "{shown} is not a complete snapshot of svcnet; `svcnet store snapshot FILE` creates one. If it is a \
+         backup, it needs `svcnet restore` instead"
     );
     Ok(snapshot)
 }
@@ -269,15 +270,16 @@ pub(crate) fn abandon(directory: &Directory) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Keeps this host's etcd data and certificates under another name. Its etcd must be stopped.
-pub(crate) fn move_aside(directory: &Directory) -> anyhow::Result<()> {
+/// Keeps this host's etcd data and certificates in a new directory, and returns its path. Its etcd must be
+/// stopped.
+pub(crate) fn move_aside(directory: &Directory) -> anyhow::Result<PathBuf> {
     let aside = directory.unused_aside_name();
     for entry in ENTRIES {
         if directory.root().join(entry).exists() {
             apply(directory, &aside, Step::MoveAside(entry))?;
         }
     }
-    Ok(())
+    Ok(directory.root().join(aside))
 }
 
 fn delete_staging(directory: &Directory) -> anyhow::Result<()> {

@@ -1,7 +1,7 @@
 //! `svcnet etcd remove` and `rejoin`, and the removal of a server that is uninstalled.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -216,8 +216,8 @@ impl Removal {
 }
 
 /// Moves the data of a stopped server that is no member aside, so that its next start joins: at `server`, or
-/// else at the server that has excluded it and at its former peers.
-pub fn rejoin(data_dir: &Path, server: Option<&str>) -> anyhow::Result<()> {
+/// else at the server that has excluded it and at its former peers. Returns where the data is, if it had any.
+pub fn rejoin(data_dir: &Path, server: Option<&str>) -> anyhow::Result<Option<PathBuf>> {
     let directory = Directory::new(data_dir);
     directory.require_record()?;
     let _server_lock = process::lock_server(&directory)?;
@@ -241,8 +241,10 @@ pub fn rejoin(data_dir: &Path, server: Option<&str>) -> anyhow::Result<()> {
 
     // The data moves first, because a joiner deletes what it finds.
     let _etcd_lock = process::stop_and_lock(&directory)?;
-    founding::move_aside(&directory)?;
-    directory.save(&record)
+    let had_data = directory.has_data();
+    let aside = founding::move_aside(&directory)?;
+    directory.save(&record)?;
+    Ok(had_data.then_some(aside))
 }
 
 fn rejoin_urls(record: &Record, server: Option<&str>) -> anyhow::Result<Vec<String>> {
@@ -287,7 +289,7 @@ mod tests {
         record.rejoin_at = vec!["https://10.0.0.3:6443".to_string()];
         let directory = with_data(dir.path(), &record);
 
-        rejoin(dir.path(), None).unwrap();
+        let aside = rejoin(dir.path(), None).unwrap().unwrap();
 
         let record = directory.require_record().unwrap();
         assert_eq!(record.phase, Phase::Joining);
@@ -296,8 +298,9 @@ mod tests {
             ["https://10.0.0.3:6443", "https://10.0.0.2:6443"]
         );
         assert!(!directory.has_data());
-        let mut entries = fs::read_dir(directory.root()).unwrap().flatten();
-        assert!(entries.any(|entry| entry.path().join("data/member/wal/0.wal").exists()));
+        assert!(aside.join("data/member/wal/0.wal").exists());
+
+        assert_eq!(rejoin(dir.path(), None).unwrap(), None);
     }
 
     #[test]

@@ -158,6 +158,15 @@ impl Report {
         problems
     }
 
+    /// The remedy for one of the problems. Without a quorum, a failed member has none of its own, because it
+    /// cannot be removed.
+    pub fn remedy(&self, problem: &Problem) -> Option<String> {
+        if matches!(problem, Problem::MemberFailed { .. }) && !self.has_quorum() {
+            return None;
+        }
+        Some(problem.remedy())
+    }
+
     /// Whether there is a leader. One that loses its majority steps down within two seconds, so this holds
     /// even if the reporter itself reaches few members.
     pub(crate) fn has_quorum(&self) -> bool {
@@ -328,6 +337,20 @@ mod tests {
             report(&[Leaderless, Unreachable, Unreachable]).problems(),
             [lost, failed("s2", "refused"), failed("s3", "refused")]
         );
+    }
+
+    #[test]
+    fn a_removal_is_advised_only_with_a_quorum() {
+        let problem = failed("s3", "refused");
+
+        let working = report(&[Healthy, Healthy, Unreachable]);
+        let remedy = working.remedy(&problem).unwrap();
+        assert!(remedy.contains("svcnet etcd remove s3"), "{remedy}");
+
+        let lost = report(&[Leaderless, Unreachable, Unreachable]);
+        assert_eq!(lost.remedy(&problem), None);
+        let remedy = lost.remedy(&lost.problems()[0]).unwrap();
+        assert!(remedy.contains("svcnet etcd reset"), "{remedy}");
     }
 
     #[test]

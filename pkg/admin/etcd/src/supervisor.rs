@@ -20,12 +20,12 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::Cluster;
-use crate::config::{Config, ServerData};
+use crate::config::{Config, DatastoreMode, ServerData};
 use crate::directory::{Directory, EmbeddedStore, unix_time};
 use crate::fsync::Samples;
 use crate::peers::{Invitation, PeerStatus};
 use crate::plan::maintenance::{Task, next_task};
-use crate::plan::start::Refusal;
+use crate::plan::start::{Refusal, pin_different_cas};
 use crate::record::Record;
 use crate::report::{Problem, Report};
 use crate::runner::Runner;
@@ -73,6 +73,21 @@ struct Shared {
     fsyncs: Mutex<Samples>,
 }
 
+/// A member ignores `--server`, which is unexpected only if the token is for another cluster.
+fn warn_of_foreign_token(config: &Config) {
+    if config.mode == DatastoreMode::Join
+        && let Some(given) = &config.token
+        && let Some(own) = config.data.peer_token()
+        && pin_different_cas(&own, given)
+    {
+        tracing::warn!(
+            "the token is for another cluster, but this server stays a member of its own: remove --server \
+             and the token, or, to join the other cluster, delete this server's data first (`svcnet \
+             uninstall`)"
+        );
+    }
+}
+
 impl Supervisor {
     pub(crate) fn new(
         config: &Config,
@@ -81,6 +96,8 @@ impl Supervisor {
         runner: Runner,
         server_lock: File,
     ) -> anyhow::Result<Self> {
+        warn_of_foreign_token(config);
+
         let shared = Shared {
             cluster: Cluster::new(&directory, &record),
             authority: Authority::read(&directory)?,

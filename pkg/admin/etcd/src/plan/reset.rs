@@ -18,8 +18,9 @@ pub(crate) enum Refusal {
     )]
     LacksOnlyThisServer,
     #[error(
-        "the cluster has continued without this server, whose data is outdated: run this on one of its \
-         members. If they are all lost, --force resets it here"
+        "the cluster has continued without this server, whose data is outdated: `svcnet etcd rejoin` lets \
+         it join again. If the cluster needs a reset, run this on one of its members. If they are all lost, \
+         --force resets it here"
     )]
     Outdated,
 }
@@ -31,16 +32,16 @@ pub(crate) fn check(
     answers: &[Answer],
     can_start: bool,
 ) -> Result<(), Refusal> {
-    if view.is_current || answers.iter().any(|answer| answer.status.has_quorum) {
-        return Err(Refusal::HasQuorum);
-    }
-
     // The current members do not list this server, so they would never learn of its reset.
     let is_superseded = answers
         .iter()
         .any(|answer| answer.status.generation > record.generation);
     if is_superseded || record.phase == Phase::Excluded {
         return Err(Refusal::Outdated);
+    }
+
+    if view.is_current || answers.iter().any(|answer| answer.status.has_quorum) {
+        return Err(Refusal::HasQuorum);
     }
 
     let others = view
@@ -112,8 +113,18 @@ mod tests {
         let answers = [test_answer(2, 9, true)];
         assert_eq!(
             check(&record, &test_view(&[Down, Down, Down]), &answers, false),
-            Err(Refusal::HasQuorum)
+            Err(Refusal::Outdated)
         );
+    }
+
+    #[test]
+    fn a_removed_member_is_told_to_rejoin() {
+        let record = test_record(Phase::Excluded, 3);
+        let view = test_view(&[Down, Leader, Follower]);
+
+        let refusal = check(&record, &view, &[], false).unwrap_err();
+        assert_eq!(refusal, Refusal::Outdated);
+        assert!(refusal.to_string().contains("svcnet etcd rejoin"));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use crate::config::DatastoreMode;
 use crate::directory::EmbeddedStore;
+use crate::peers::ca_hash;
 use crate::record::{Phase, Record};
 
 /// The data directory, after a committed cluster has been moved into place.
@@ -106,6 +107,14 @@ fn decide_by_mode(files: &Files, mode: DatastoreMode) -> Result<Start, Refusal> 
     }
 }
 
+/// Whether two tokens pin different CAs. A plain password pins none.
+pub(crate) fn pin_different_cas(own: &str, given: &str) -> bool {
+    match (ca_hash(own), ca_hash(given)) {
+        (Some(own), Some(given)) => own != given,
+        _ => false,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -173,6 +182,17 @@ mod tests {
             }
             assert_eq!(decide(&intact, DatastoreMode::External), Err(Refusal::External));
         }
+    }
+
+    #[test]
+    fn only_a_token_with_another_ca_is_of_another_cluster() {
+        let own = format!("K10{}::peer:secret", "a".repeat(64));
+        let same = format!("K10{}::server:other", "a".repeat(64));
+        let foreign = format!("K10{}::server:secret", "b".repeat(64));
+
+        assert!(pin_different_cas(&own, &foreign));
+        assert!(!pin_different_cas(&own, &same));
+        assert!(!pin_different_cas(&own, "password"));
     }
 
     #[test]

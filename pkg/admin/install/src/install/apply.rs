@@ -306,7 +306,7 @@ async fn run_services(
             }
             ServiceOperation::PrepareRejoin => {
                 print_line(operation);
-                svcnet_etcd::rejoin(data_dir, settings.text("server"))
+                svcnet_etcd::rejoin(data_dir, settings.text("server")).map(drop)
             }
             ServiceOperation::AwaitMembership => {
                 await_membership(host, data_dir, request.ready_timeout).await

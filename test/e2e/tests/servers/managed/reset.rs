@@ -177,6 +177,7 @@ fn assert_status_explains_outage(survivor: &Host) {
 
     let members = survivor.etcd_command(&["members"]);
     assert!(members.out.contains("svcnet etcd reset"), "{members:?}");
+    assert!(!members.out.contains("svcnet etcd remove"), "{members:?}");
 }
 
 /// Waits until the servers have exited. Their API must accept no connection until then.
