@@ -39,6 +39,12 @@ pub(crate) fn mount_points() -> io::Result<Vec<PathBuf>> {
     Ok(mountinfo::read()?.into_iter().map(|mount| mount.point).collect())
 }
 
+/// Whether a path resolves to a mount point. Returns false if the mounts cannot be read.
+pub(crate) fn is_mount_point(path: &Path) -> bool {
+    let resolved = path.canonicalize().unwrap_or_else(|_| path.into());
+    mount_points().is_ok_and(|points| points.contains(&resolved))
+}
+
 /// Whether a directory is or contains a mount point. Returns true if the mounts cannot be read.
 pub(crate) fn has_mounts(path: &Path) -> bool {
     let resolved = path.canonicalize().unwrap_or_else(|_| path.into());
@@ -98,6 +104,17 @@ mod tests {
     fn mounts_in(lines: &str) -> Vec<PathBuf> {
         let mounts = mountinfo::parse(format!("{ROOT}{lines}").as_bytes());
         filter_kubelet_mounts(&mounts, Path::new("/var/lib/kubelet"))
+    }
+
+    #[test]
+    fn a_mount_point_is_recognized_through_a_link() {
+        let dir = tempfile::tempdir().unwrap();
+        let link = dir.path().join("link");
+        std::os::unix::fs::symlink("/proc", &link).unwrap();
+
+        assert!(is_mount_point(Path::new("/proc")));
+        assert!(is_mount_point(&link));
+        assert!(!is_mount_point(dir.path()));
     }
 
     #[test]

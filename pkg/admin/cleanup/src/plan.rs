@@ -21,7 +21,7 @@ use svcnet_runtime::cache::{self, SecretKind};
 use svcnet_sort::CompactSort as _;
 
 use crate::host_record::HostRecord;
-use crate::{FAMILIES, data_directory, kubelet, readable_entries};
+use crate::{FAMILIES, data_directory, kubelet, mounts, readable_entries};
 
 pub(crate) const PROXY_TABLE: &str = "svcnet";
 /// The nftables tables of the roles, in both address families.
@@ -395,7 +395,8 @@ fn file_removals(scope: &CleanupScope, records: &[Sysctls]) -> Vec<Operation> {
     }
 
     for dir in &record.run_dirs {
-        if becomes_empty(dir, &in_run_dirs) {
+        // A mount point cannot be removed, so it is only emptied.
+        if becomes_empty(dir, &in_run_dirs) && !mounts::is_mount_point(dir) {
             operations.push(Operation::EmptyDirectory(dir.clone()));
         }
     }
