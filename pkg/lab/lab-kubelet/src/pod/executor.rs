@@ -230,10 +230,12 @@ impl Executor {
             )));
         }
 
-        volume
-            .path
-            .map(PathBuf::from)
-            .ok_or_else(|| PodError::new(format!("persistentvolume {name:?} is not a directory of a node")))
+        volume.path.map(PathBuf::from).ok_or_else(|| {
+            PodError::new(format!(
+                "persistentvolume {name:?} cannot be mounted: a lab supports only hostPath, local and \
+                 local-path volumes, not CSI"
+            ))
+        })
     }
 
     async fn get(&self, path: &str, name: &str) -> Result<WholeObject, PodError> {
