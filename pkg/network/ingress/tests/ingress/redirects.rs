@@ -130,7 +130,7 @@ fn rewriting_replaces_the_path_and_keeps_the_query() {
         "/b?a=1&y"
     );
 
-    // Written before path types were checked.
+    // Ingresses from before path types were checked have patterns in paths of type Prefix.
     assert_eq!(
         rewritten_uri("/$1", prefix("w.test", "/old/(.*)", "a"), "http://w.test/old/x"),
         "/x"

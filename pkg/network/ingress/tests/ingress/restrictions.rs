@@ -332,6 +332,7 @@ fn allowed_origin(origins: &str, origin: &str) -> Option<String> {
         &[("enable-cors", "true"), ("cors-allow-origin", origins)],
         ROOT,
     );
+
     let desired = cluster.desired();
     let headers = Get::new(&desired, "http://w.test/")
         .header("origin", origin)

@@ -101,12 +101,20 @@ fn snippets_and_prefixes_tell_the_backend_about_the_request() {
     assert_eq!(headers["x-original-forwarded-host"], "proxy.test");
 }
 
-fn get_with_replacements(w: &mut World, [from, to, domain, path]: [&str; 4]) -> Response {
+/// The values of the annotations that rewrite a backend's redirects and cookies.
+struct Replacements {
+    redirect_from: &'static str,
+    redirect_to: &'static str,
+    cookie_domain: &'static str,
+    cookie_path: &'static str,
+}
+
+fn get_with_replacements(w: &mut World, replacements: &Replacements) -> Response {
     w.serve(&[
-        ("proxy-redirect-from", from),
-        ("proxy-redirect-to", to),
-        ("proxy-cookie-domain", domain),
-        ("proxy-cookie-path", path),
+        ("proxy-redirect-from", replacements.redirect_from),
+        ("proxy-redirect-to", replacements.redirect_to),
+        ("proxy-cookie-domain", replacements.cookie_domain),
+        ("proxy-cookie-path", replacements.cookie_path),
     ]);
     w.get("/")
 }
@@ -122,10 +130,13 @@ fn redirects_and_cookies_of_a_backend_get_its_public_address() {
 
         w.cluster.endpoints("a", "http", &[ready("10.244.0.3")]);
 
-        let response = get_with_replacements(
-            w,
-            ["http://inner/", "https://$host/app/", "inner w.test", "/ /app/"],
-        );
+        let matching = Replacements {
+            redirect_from: "http://inner/",
+            redirect_to: "https://$host/app/",
+            cookie_domain: "inner w.test",
+            cookie_path: "/ /app/",
+        };
+        let response = get_with_replacements(w, &matching);
         assert_eq!(response.header("location"), Some("https://w.test/app/x"));
         assert_eq!(response.header("refresh"), Some("5; url=https://w.test/app/y"));
         assert_eq!(
@@ -133,12 +144,27 @@ fn redirects_and_cookies_of_a_backend_get_its_public_address() {
             Some("path=/; domain=w.test; path=/app/x; httponly")
         );
 
-        for values in [
-            ["default", "off", "off", "off"],
-            ["http://other/", "/", "other w.test", "/y /"],
-            ["~.*", "/", "x", "~/ /"],
+        for replacements in [
+            Replacements {
+                redirect_from: "default",
+                redirect_to: "off",
+                cookie_domain: "off",
+                cookie_path: "off",
+            },
+            Replacements {
+                redirect_from: "http://other/",
+                redirect_to: "/",
+                cookie_domain: "other w.test",
+                cookie_path: "/y /",
+            },
+            Replacements {
+                redirect_from: "~.*",
+                redirect_to: "/",
+                cookie_domain: "x",
+                cookie_path: "~/ /",
+            },
         ] {
-            let response = get_with_replacements(w, values);
+            let response = get_with_replacements(w, &replacements);
             assert_eq!(response.header("location"), Some("http://inner/x"));
             assert_eq!(response.header("refresh"), Some("5; url=http://inner/y"));
             assert_eq!(
