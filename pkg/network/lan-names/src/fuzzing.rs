@@ -32,6 +32,7 @@ pub fn lan_names(data: &[u8]) {
     let Ok(message) = Message::from_vec(data) else {
         return;
     };
+
     for steps in 0..6 {
         let mut responder = Responder::default();
         let mut now = Instant::now();
@@ -40,6 +41,7 @@ pub fn lan_names(data: &[u8]) {
             |_| true,
             now,
         );
+
         for _ in 0..steps {
             responder.poll(now);
             now += Duration::from_secs(1);

@@ -81,6 +81,7 @@ impl LanNames {
             .zone
             .clone()
             .map(|zone| zone::run(&context, &mut server, zone, names.subscribe()));
+
         let all = async {
             tokio::join!(
                 watch_names(events, &config, &context.node_name, &recorder, &names),

@@ -128,7 +128,11 @@ fn refused_names(holders: &Holders, service_of: impl Fn(&str) -> Option<NameServ
             let problem = request
                 .names()
                 .filter(|(name, addresses)| !addresses.is_empty() && service_of(name) == Some(service))
-                .find_map(|(name, _)| problem(name, claimant, holders.check_address(name, claimant).err()?));
+                .find_map(|(name, _)| {
+                    let refusal = holders.check_address(name, claimant).err()?;
+                    problem(name, claimant, refusal)
+                });
+
             if let Some(problem) = problem {
                 let object = request.reference(claimant);
                 refused.push(RefusedName {

@@ -109,15 +109,19 @@ pub(crate) async fn run(
         }
 
         let local_addresses = announced.borrow_and_update().clone();
-        mdns.error = mdns
-            .update(local_addresses)
-            .await
-            .err()
-            .map(|error| format!("{error:#}"));
-        retry_at = mdns
-            .error
-            .as_ref()
-            .map(|error| Instant::now() + backoff.failed("cannot answer mDNS queries, retrying", error));
+        match mdns.update(local_addresses).await {
+            Ok(()) => {
+                mdns.error = None;
+                retry_at = None;
+            }
+            Err(error) => {
+                let error = format!("{error:#}");
+                let delay = backoff.failed("cannot answer mDNS queries, retrying", &error);
+                mdns.error = Some(error);
+                retry_at = Some(Instant::now() + delay);
+            }
+        }
+
         mdns.report();
     }
 }

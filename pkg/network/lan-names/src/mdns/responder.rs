@@ -296,16 +296,16 @@ impl NameState {
         let labels = name
             .iter()
             .flat_map(|label| std::iter::once(label.len() as u8).chain(label.iter().copied()));
-        let a = if self.addresses.iter().any(IpAddr::is_ipv4) {
+        let a_bit = if self.addresses.iter().any(IpAddr::is_ipv4) {
             0x40
         } else {
             0
         };
         let has_aaaa = self.addresses.iter().any(IpAddr::is_ipv6);
         let bitmap = if has_aaaa {
-            vec![0, 0, 4, a, 0, 0, 0x08]
+            vec![0, 0, 4, a_bit, 0, 0, 0x08]
         } else {
-            vec![0, 0, 1, a]
+            vec![0, 0, 1, a_bit]
         };
 
         let nsec = RData::Unknown {
@@ -325,12 +325,12 @@ impl NameState {
 }
 
 fn is_queried(question: &Query, address: IpAddr) -> bool {
-    let local = if address.is_ipv4() {
+    let record_type = if address.is_ipv4() {
         RecordType::A
     } else {
         RecordType::AAAA
     };
-    [local, RecordType::ANY].contains(&question.query_type)
+    [record_type, RecordType::ANY].contains(&question.query_type)
 }
 
 /// The addresses by name, of the records with at least this TTL.

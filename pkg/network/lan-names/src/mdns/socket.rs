@@ -43,10 +43,10 @@ impl Sockets {
             SocketAddr::from((GROUP_V4, PORT)),
             SocketAddrV6::new(GROUP_V6, PORT, 0, index).into(),
         ];
-        let opened = groups.map(|group| Ok((Arc::new(join(group, index, name)?), group)));
+        let opened = groups.map(|group| join(group, index, name).map(|socket| (Arc::new(socket), group)));
         let sockets: Vec<_> = match opened {
             [Err(error), Err(_)] => return Err(error),
-            [Err(error), _] if io::Error::kind(&error) == io::ErrorKind::AddrInUse => return Err(error),
+            [Err(error), _] if error.kind() == io::ErrorKind::AddrInUse => return Err(error),
             opened => opened.into_iter().flatten().collect(),
         };
 

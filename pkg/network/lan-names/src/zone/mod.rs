@@ -68,9 +68,10 @@ pub(crate) async fn run(
 
         let zone = Zone::new(&apex, Some(&names));
         let error = server.serve(zone, &names.node_addresses).await.err();
-        retry = error
-            .as_ref()
-            .map(|error| backoff.failed("cannot serve the LAN zone, retrying", &error.to_string()));
+        retry = None;
+        if let Some(error) = &error {
+            retry = Some(backoff.failed("cannot serve the LAN zone, retrying", &error.to_string()));
+        }
 
         let entries = names.entries.iter().filter(|(name, _)| is_within(name, &apex));
         let mut feature = Feature::new(

@@ -66,6 +66,7 @@ impl Server {
 
         let mut bound = self.bound.borrow().clone();
         bound.retain(|address, _| addresses.contains(address));
+
         let mut result = Ok(());
         for address in addresses {
             if bound.contains_key(address) {
