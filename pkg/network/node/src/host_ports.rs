@@ -78,7 +78,8 @@ fn own_sockets() -> BTreeSet<u32> {
         return BTreeSet::new();
     };
     files
-        .filter_map(|file| socket_inode(&file.ok()?.path()))
+        .flatten()
+        .filter_map(|file| socket_inode(&file.path()))
         .collect()
 }
 
@@ -93,8 +94,10 @@ fn socket_inode(descriptor: &Path) -> Option<u32> {
 }
 
 fn parse_port_range(text: &str) -> Option<(u16, u16)> {
-    let mut numbers = text.split_whitespace().map(|n| n.parse().ok());
-    Some((numbers.next()??, numbers.next()??))
+    let mut numbers = text.split_whitespace();
+    let first: u16 = numbers.next()?.parse().ok()?;
+    let last: u16 = numbers.next()?.parse().ok()?;
+    Some((first, last))
 }
 
 #[cfg(test)]

@@ -37,7 +37,8 @@ impl KubeletCertificate {
             return Some(hash.clone());
         }
 
-        let kubelet = SocketAddr::new(address?, kubelet_port(node));
+        let address = address?;
+        let kubelet = SocketAddr::new(address, kubelet_port(node));
         let hash = timeout(READ_TIMEOUT, any_certificate::hash_of_server(kubelet)).await;
         match hash {
             Ok(Ok(hash)) => {

@@ -214,7 +214,10 @@ impl Reconciler for Registration {
 
     async fn next(&mut self) -> Option<Trigger> {
         tokio::select! {
-            change = self.changes.recv() => Some(self.observe(change?)),
+            change = self.changes.recv() => {
+                let change = change?;
+                Some(self.observe(change))
+            }
             Ok(()) = self.owner.changed() => Some(Trigger::SyncWithin(Duration::ZERO)),
             address = await_or_pending(self.follow.as_mut().map(Follow::next)) => {
                 let desired = desired(&self.desired.name, &[address], &self.desired.machine);

@@ -61,9 +61,8 @@ impl RolesAnnotation {
             self.context.client.clone(),
             node,
             |roles: &String, annotated: &Option<String>| {
-                if annotated
-                    .as_ref()
-                    .is_some_and(|annotated| annotated == roles || keeps_existing)
+                if let Some(annotated) = annotated
+                    && (annotated == roles || keeps_existing)
                 {
                     return None;
                 }

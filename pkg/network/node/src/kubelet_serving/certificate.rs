@@ -26,7 +26,8 @@ pub(super) struct Certificate {
 
 impl Certificate {
     pub(super) fn read(path: &Path) -> Option<Self> {
-        Self::parse(&std::fs::read(path).ok()?)
+        let pair = std::fs::read(path).ok()?;
+        Self::parse(&pair)
     }
 
     /// `None` unless the PEM contains a certificate and a key.
@@ -35,6 +36,7 @@ impl Certificate {
         if !blocks.iter().any(|block| block.label.contains("PRIVATE")) {
             return None;
         }
+
         let block = blocks.iter().find(|block| block.label == "CERTIFICATE")?;
         let parsed = block.parse_x509().ok()?;
 
@@ -47,6 +49,7 @@ impl Certificate {
         let names = extension
             .iter()
             .flat_map(|extension| &extension.value.general_names);
+
         Some(Self {
             der: block.contents.clone(),
             subject: subject.unwrap_or_default().to_string(),

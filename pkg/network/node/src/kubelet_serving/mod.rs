@@ -59,11 +59,8 @@ pub async fn configure(
 
     // The kubelet must start while the API is down. The agent retries, and logs the failure.
     let mut renewer = Renewer::new(node, data_dir, kubeconfig);
-    _ = timeout(
-        START_TIMEOUT,
-        renewer.check(&DesiredCertificate::new(addresses.iter().copied())),
-    )
-    .await;
+    let desired = DesiredCertificate::new(addresses.iter().copied());
+    _ = timeout(START_TIMEOUT, renewer.check(&desired)).await;
     Ok(config)
 }
 

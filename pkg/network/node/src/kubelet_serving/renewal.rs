@@ -248,13 +248,10 @@ impl Renewer {
         desired: &DesiredCertificate,
     ) -> anyhow::Result<Option<CertificateResponse>> {
         let csr = CertificateParams::default().serialize_request(key)?.pem()?;
+        let body = json!({"csr": csr, "addresses": desired.addresses});
         let request = http::Request::post(ENDPOINT)
             .header(http::header::CONTENT_TYPE, "application/json")
-            .body(
-                json!({"csr": csr, "addresses": desired.addresses})
-                    .to_string()
-                    .into_bytes(),
-            )?;
+            .body(body.to_string().into_bytes())?;
 
         // A server recognizes the agent on its host by the current certificate, which an older connection
         // lacks.

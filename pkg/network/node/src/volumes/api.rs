@@ -57,6 +57,7 @@ pub(super) async fn backing(
     if !volume.is_for(&claim) {
         return Ok(Backing::Pending);
     }
+
     let is_here = volume.provisioned_on.as_deref() == Some(node) && volume.phase != Phase::Released;
     Ok(match volume.path {
         Some(path) if is_here => Backing::Directory(path.into()),
@@ -69,8 +70,10 @@ pub(super) async fn get(
     collection: &str,
     name: &str,
 ) -> Result<WholeObject, kube::Error> {
-    let request = Request::new(collection).get(name, &GetParams::default());
-    client.request(request.map_err(kube::Error::BuildRequest)?).await
+    let request = Request::new(collection)
+        .get(name, &GetParams::default())
+        .map_err(kube::Error::BuildRequest)?;
+    client.request(request).await
 }
 
 #[cfg(test)]

@@ -167,6 +167,7 @@ impl VolumeDirectories {
         } else {
             None
         };
+
         let context = &self.context;
         let path = match api::backing(&context.client, &context.node_name, &claim, owner_uid).await? {
             Backing::Pending => return Ok(false),

@@ -102,11 +102,8 @@ impl Record {
             return Ok(());
         }
 
-        svcnet_files::replace(
-            &data_dir.join(RECORD_FILE),
-            &serde_json::to_vec(&record)?,
-            PRIVATE,
-        )
+        let json = serde_json::to_vec(&record)?;
+        svcnet_files::replace(&data_dir.join(RECORD_FILE), &json, PRIVATE)
     }
 }
 

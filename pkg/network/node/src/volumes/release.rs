@@ -83,11 +83,13 @@ async fn delete_volume(client: &kube::Client, volume: WholeObject) -> Result<(),
         uid: volume.metadata.uid,
         resource_version: None,
     });
-    let request = Request::new(VOLUMES).delete(&volume.metadata.name.unwrap_or_default(), &params);
-    client
-        .request_text(request.map_err(kube::Error::BuildRequest)?)
-        .await
-        .map(drop)
+    let name = volume.metadata.name.unwrap_or_default();
+    let request = Request::new(VOLUMES)
+        .delete(&name, &params)
+        .map_err(kube::Error::BuildRequest)?;
+
+    client.request_text(request).await?;
+    Ok(())
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ struct Level {
 pub(super) fn remove_tree(path: &Path, must_stop: impl Fn() -> bool) -> io::Result<()> {
     let root = CString::new(path.as_os_str().as_bytes())?;
     // Use an explicit stack, because recursion would overflow on a deep tree.
-    let mut levels = Vec::new();
+    let mut levels: Vec<Level> = Vec::new();
     if let Some(level) = unlink_or_open(CWD, &root)? {
         levels.push(level);
     }
@@ -34,7 +34,10 @@ pub(super) fn remove_tree(path: &Path, must_stop: impl Fn() -> bool) -> io::Resu
         }
 
         let Some(entry) = level.entries.read().transpose()? else {
-            let parent = levels.last().map_or(Ok(CWD), |parent| parent.entries.fd())?;
+            let parent = match levels.last() {
+                Some(parent) => parent.entries.fd()?,
+                None => CWD,
+            };
             match unlinkat(parent, level.name.as_c_str(), AtFlags::REMOVEDIR) {
                 Ok(()) | Err(Errno::NOENT) => continue,
                 Err(error) => return Err(error.into()),
