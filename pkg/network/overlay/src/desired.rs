@@ -279,8 +279,12 @@ pub(crate) fn tunnel(
 ) -> Result<(MacAddr, IpAddr), Unreachable> {
     let is_ipv4 = facts.underlay.address.is_ipv4();
     let Some(flannel) = node.flannel(name) else {
-        let address = node.addresses.iter().find(|a| a.is_ipv4() == is_ipv4);
-        return Ok((vxlan_mac(name), *address.ok_or(Unreachable::NoAddress)?));
+        let address = node
+            .addresses
+            .iter()
+            .find(|address| address.is_ipv4() == is_ipv4)
+            .ok_or(Unreachable::NoAddress)?;
+        return Ok((vxlan_mac(name), *address));
     };
 
     let endpoint = if is_ipv4 { flannel.v4 } else { flannel.v6 };

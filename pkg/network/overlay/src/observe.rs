@@ -81,12 +81,14 @@ async fn read_facts(
         }
     }
 
+    let advertised = links_needing_advertisements(underlay.link, is_router, links, &routes, rt).await?;
+
     Ok(Ok(Facts {
         addresses: addresses.iter().map(|address| address.net.addr()).collect(),
         on_link,
         gateways: gateways.into_iter().map(|address| address.net.addr()).collect(),
         foreign,
-        advertised: links_needing_advertisements(underlay.link, is_router, links, &routes, rt).await?,
+        advertised,
         corrupts: false,
         underlay,
     }))
@@ -125,7 +127,7 @@ async fn links_needing_advertisements(
     for link in links {
         let is_physical = link.kind == Kind::Device && !link.loopback && link.master.is_none();
         let needs_advertisements = link.index == underlay
-            || is_physical && !is_router
+            || (is_physical && !is_router)
             || autoconfigured.contains(&link.index)
             || routes
                 .iter()
@@ -250,14 +252,14 @@ pub fn observe<'a, S: Socket>(
         }
 
         if holds_masquerade(nft, desired)? {
-            observed
-                .nodes
-                .extend(masquerade::read_nodes(nft, &desired.masquerade)?);
+            let nodes = masquerade::read_nodes(nft, &desired.masquerade)?;
+            observed.nodes.extend(nodes);
             observed.masquerade = Some(desired.masquerade.clone());
         }
         if holds_shared_filter(nft, desired)? {
             observed.shared_filter = Some(desired.shared_filter.clone());
         }
+
         observed.sysctls = desired
             .sysctls
             .keys()

@@ -183,9 +183,10 @@ impl Overlay {
             () = async { annotation_writer.await; std::future::pending().await } => {}
         }
 
-        self.monitor_error
-            .map_or(Ok(()), Err)
-            .context("watch links and routes")
+        match self.monitor_error {
+            Some(error) => Err(error).context("watch links and routes"),
+            None => Ok(()),
+        }
     }
 }
 
@@ -197,7 +198,10 @@ impl Reconciler for Overlay {
     async fn next(&mut self) -> Option<Trigger> {
         tokio::select! {
             () = self.service_cidr_wait.expired() => Some(Trigger::Nothing),
-            change = self.node_changes.recv() => Some(self.observe_nodes(change?)),
+            change = self.node_changes.recv() => {
+                let change = change?;
+                Some(self.observe_nodes(change))
+            }
             needs_sync = await_or_pending(self.mesh.as_deref_mut().map(Mesh::next)) => {
                 Some(if needs_sync { Trigger::Sync } else { Trigger::Nothing })
             }
@@ -378,6 +382,7 @@ impl Overlay {
             let annotations = own.map(|own| own.metadata.annotations.clone().unwrap_or_default());
             replace(&self.annotations.observed, annotations);
         }
+
         self.wireguard_nodes.take(change.clone(), |node| {
             Announcement::of(node).filter(|own| !own.leaving).map(drop)
         });

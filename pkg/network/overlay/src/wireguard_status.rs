@@ -172,11 +172,11 @@ impl fmt::Display for WireguardStatus {
         }
 
         for (name, client) in &self.vpn_clients {
-            match client.handshake_seconds_ago.zip(client.endpoint) {
-                Some((seconds, from)) => {
+            match (client.handshake_seconds_ago, client.endpoint) {
+                (Some(seconds), Some(from)) => {
                     writeln!(f, "  VPN client {name}: from {from}, handshake {}", Age(seconds))?
                 }
-                None => writeln!(f, "  VPN client {name}: has not connected")?,
+                _ => writeln!(f, "  VPN client {name}: has not connected")?,
             }
         }
 

@@ -142,13 +142,13 @@ fn requests(mode: Mode, peers: u32) -> Requests {
 
 #[test]
 fn changes_take_as_many_requests_with_a_thousand_nodes_as_with_ten() {
-    // The link is looked up, then come forwarding entry, neighbour and route.
+    // A peer needs a lookup of the link, a forwarding entry, a neighbour and a route.
     let vxlan = requests(Mode::Vxlan, 10);
     assert_eq!(vxlan.added, 4);
     assert_eq!(vxlan.moved, 2);
     assert_eq!(vxlan.removed, 4);
 
-    // A route.
+    // A peer on the same link needs only a route.
     let auto = requests(Mode::Auto, 10);
     assert_eq!(auto.added, 1);
     assert_eq!(auto.moved, 1);
@@ -174,6 +174,7 @@ fn a_task_sets_up_a_thousand_peers_and_reads_them_back() {
         let mut kernel = Kernel::shared().unwrap();
         let facts = observe::facts(&config, &mut kernel.rt).await.unwrap().unwrap();
         let desired_state = desired(&config, &view, &facts).unwrap();
+
         let (empty, _) = observe::observe(&mut kernel, &facts, &desired_state)
             .await
             .unwrap();
@@ -185,6 +186,7 @@ fn a_task_sets_up_a_thousand_peers_and_reads_them_back() {
             .unwrap();
         assert!(observed.entries.len() > 3000, "{}", observed.entries.len());
         assert_eq!(plan(&desired_state, &observed), Plan::default());
+
         let (through_socket, _) = observe::observe(&mut blocking, &facts, &desired_state).unwrap();
         assert_eq!(observed.entries, through_socket.entries);
     };

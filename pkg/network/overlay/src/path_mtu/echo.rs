@@ -64,17 +64,20 @@ impl VxlanPath {
     /// The VXLAN datagram around an echo request (RFC 7348, section 5).
     pub(crate) fn datagram(&self, request: &[u8]) -> Vec<u8> {
         const HAS_VNI: u8 = 8;
-        let [_, a, b, c] = self.vni.get().to_be_bytes();
-        let ethertype: [u8; 2] = if self.local.inner.is_ipv4() {
-            [8, 0]
+        const ETHERTYPE_IPV4: u16 = 0x0800;
+        const ETHERTYPE_IPV6: u16 = 0x86dd;
+
+        let [_, vni_high, vni_middle, vni_low] = self.vni.get().to_be_bytes();
+        let ethertype = if self.local.inner.is_ipv4() {
+            ETHERTYPE_IPV4
         } else {
-            [0x86, 0xdd]
+            ETHERTYPE_IPV6
         };
 
-        let mut datagram = vec![HAS_VNI, 0, 0, 0, a, b, c, 0];
+        let mut datagram = vec![HAS_VNI, 0, 0, 0, vni_high, vni_middle, vni_low, 0];
         datagram.extend(self.remote.mac.octets());
         datagram.extend(self.local.mac.octets());
-        datagram.extend(ethertype);
+        datagram.extend(ethertype.to_be_bytes());
         datagram.extend(echo::packet(request, (self.local.inner, self.remote.inner)));
         datagram
     }

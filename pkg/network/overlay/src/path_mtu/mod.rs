@@ -340,7 +340,7 @@ impl Task {
         let number: u32 = rand::random();
         let path = &peer.target.path;
         for size in search.sizes() {
-            let token = u64::from(number) << 32 | u64::from(size);
+            let token = (u64::from(number) << 32) | u64::from(size);
             let request = path.request(self.id, token.to_be_bytes(), size);
             let sent = match path {
                 ProbePath::Encapsulated(path) => {

@@ -23,7 +23,7 @@ impl Overlay {
                     .current
                     .as_ref()
                     .is_some_and(|current| own_links(current.links).any(|link| link == route.link));
-                route.table == ROUTING_TABLE || route.protocol == PROTOCOL_KERNEL && is_on_own_link
+                route.table == ROUTING_TABLE || (route.protocol == PROTOCOL_KERNEL && is_on_own_link)
             }
             Notification::Rule(ChangeKind::Deleted, table) => *table == ROUTING_TABLE,
             _ => false,
@@ -115,9 +115,11 @@ impl Overlay {
             return true;
         }
 
-        let is_overlay_intact = observe::holds_masquerade(nft, desired)
-            .and_then(|is_intact| Ok(is_intact && observe::holds_shared_filter(nft, desired)?))
-            .unwrap_or(true);
+        let is_overlay_intact = match observe::holds_masquerade(nft, desired) {
+            Ok(true) => observe::holds_shared_filter(nft, desired).unwrap_or(true),
+            Ok(false) => false,
+            Err(_) => true,
+        };
         let is_intact = is_overlay_intact && self.mesh.as_ref().is_none_or(|mesh| mesh.are_rules_intact(nft));
         self.checked_generation = if is_intact { generation } else { None };
         is_intact

@@ -89,10 +89,12 @@ impl Overlay {
 
     /// Why pods have no IPv6 although this node has an IPv6 pod CIDR.
     fn ipv6_disabled_reason(&self, facts: &Facts) -> Option<String> {
-        if !self.view.own()?.pod_cidrs.iter().any(is_ipv6) {
+        let own = self.view.own()?;
+        if !own.pod_cidrs.iter().any(is_ipv6) {
             return None;
         }
-        Some(ipv6_mtu_error(&self.config, facts)?.to_string())
+
+        ipv6_mtu_error(&self.config, facts).map(|error| error.to_string())
     }
 
     fn unencrypted_reason(&self) -> Option<String> {

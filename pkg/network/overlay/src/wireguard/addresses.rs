@@ -31,7 +31,7 @@ impl AddressKind {
         let subnet = bits.checked_shr((net.max_prefix_len() - net.prefix_len()).into());
         // Avoid the first and the last address of the network.
         let node = (subnet.unwrap_or(0) as u32 % (1 << NODE_BITS)) % ((1 << NODE_BITS) - 2) + 1;
-        Ipv4Addr::from(254 << 24 | (self as u32) << NODE_BITS | node).into()
+        Ipv4Addr::from((254 << 24) | ((self as u32) << NODE_BITS) | node).into()
     }
 
     /// Like [`Self::address`], with the prefix that routes the addresses of all nodes to the link.

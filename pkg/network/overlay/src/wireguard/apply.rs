@@ -58,9 +58,10 @@ pub(super) async fn pod_routes(
     let desired: BTreeSet<Route> = routes
         .iter()
         .filter_map(|(to, route)| {
+            let device = devices.get(&route.channel)?;
             Some(Route {
                 mtu: route.mtu,
-                ..Route::on_link(*to, devices.get(&route.channel)?.index)
+                ..Route::on_link(*to, device.index)
             })
         })
         .collect();

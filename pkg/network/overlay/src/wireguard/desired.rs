@@ -352,7 +352,7 @@ impl Peer<'_> {
         let responds_from_other_site =
             state.direct.health() == Health::Responsive && !cluster.is_at_same_site(name);
         is_behind_nat(cluster, name, address)
-            || responds_from_other_site && is_remote_private(cluster, address)
+            || (responds_from_other_site && is_remote_private(cluster, address))
     }
 }
 
@@ -368,7 +368,8 @@ impl Desired {
             .peers
             .values()
             .any(|member| member.flannel.is_some_and(|flannel| flannel.v6.is_some()));
-        if !cluster.host.settings.is_relay && cluster.has_relay() || has_flannel_ipv6 {
+        let uses_relay = !cluster.host.settings.is_relay && cluster.has_relay();
+        if uses_relay || has_flannel_ipv6 {
             self.add_device(cluster, Channel::Relayed, &[AddressKind::Relayed]);
         }
 

@@ -32,7 +32,10 @@ impl Keys {
         };
         match key {
             Some(key) => Ok(key),
-            None => Ok(key.insert(PrivateKey::read_or_create(&self.directory.join(file))?)),
+            None => {
+                let loaded = PrivateKey::read_or_create(&self.directory.join(file))?;
+                Ok(key.insert(loaded))
+            }
         }
     }
 

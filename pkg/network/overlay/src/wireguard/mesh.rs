@@ -252,12 +252,14 @@ impl Mesh {
         for (name, state) in &mut self.states {
             state.transport = desired.transports.get(name).copied();
         }
+
         let tunnels = desired.tunnels.clone();
         let vpn_key = if desired.devices.contains_key(&Channel::Vpn) {
             Some(self.keys.of(Channel::Vpn)?.public())
         } else {
             None
         };
+
         self.current = Some(SyncedState {
             vpn_key,
             key: self.keys.of(Channel::Direct)?.public(),
@@ -361,10 +363,11 @@ impl Mesh {
         for (name, member) in &peers {
             self.states.entry(name.clone()).or_insert_with(|| {
                 let route = member.pod_cidrs.first().and_then(|pods| routed.get(&pods.net()));
-                initial_state(
-                    route.and_then(|route| Some((*route, links.get(&route.link)?))),
-                    host.mtu,
-                )
+                let route_with_link = route.and_then(|route| {
+                    let link = links.get(&route.link)?;
+                    Some((*route, link))
+                });
+                initial_state(route_with_link, host.mtu)
             });
         }
 
@@ -467,7 +470,8 @@ impl Mesh {
 
         let pods = cluster.own.pod_cidrs.iter().map(|cidr| cidr.net());
         let sources: Vec<IpNet> = pods.chain(desired.tunnels.clients.iter().copied()).collect();
-        Ok(apply::pod_routes(rt, &sources, &desired.pod_routes, &self.handles).await?)
+        apply::pod_routes(rt, &sources, &desired.pod_routes, &self.handles).await?;
+        Ok(())
     }
 
     pub(crate) fn are_rules_intact(&self, nft: &mut nft::Socket) -> bool {

@@ -126,7 +126,7 @@ impl ChannelState {
     }
 
     fn record(&mut self, bit: u64) {
-        self.history = self.history << 1 | bit;
+        self.history = (self.history << 1) | bit;
         self.probes = u64::BITS.min(self.probes + 1);
     }
 
@@ -196,7 +196,8 @@ impl ChannelState {
 
         let is_due =
             self.misses == MISSES_MAX || self.misses % MISSES_PER_ENDPOINT == MISSES_PER_ENDPOINT - 1;
-        if !(is_early || is_unresponsive && is_due) {
+        let needs_attempt = is_early || (is_unresponsive && is_due);
+        if !needs_attempt {
             return None;
         }
 
@@ -227,7 +228,7 @@ pub(super) struct PeerState {
     pub(super) id: u32,
     pub(super) direct: ChannelState,
     pub(super) relayed: ChannelState,
-    /// The carrier of the current route, which an earlier agent may have installed.
+    /// The transport of the current route, which an earlier agent may have installed.
     pub(super) transport: Option<Transport>,
     /// The key that the peer last announced.
     pub(super) key: Option<PublicKey>,

@@ -50,12 +50,12 @@ impl Prober {
     }
 
     pub(super) fn send(&self, peer: u32, channel: Channel, source: IpAddr, destination: IpAddr) {
-        let subject = if channel == Channel::Relayed {
+        let tagged_id = if channel == Channel::Relayed {
             peer | RELAYED_BIT
         } else {
             peer
         };
-        let token = u64::from(subject) << 32 | u64::from(self.microseconds());
+        let token = (u64::from(tagged_id) << 32) | u64::from(self.microseconds());
         let request = echo::request(self.id, token.to_be_bytes(), 0, (source, destination));
 
         let socket = if destination.is_ipv4() {
@@ -73,15 +73,15 @@ impl Prober {
 
     pub(super) async fn receive(&self) -> io::Result<Reply> {
         let token = tokio::select! {
-            token = self.v4.receive() => token,
-            token = await_or_pending(self.v6.as_ref().map(EchoSocket::receive)) => token,
+            token = self.v4.receive() => token?,
+            token = await_or_pending(self.v6.as_ref().map(EchoSocket::receive)) => token?,
         };
 
-        let token = u64::from_be_bytes(token?);
-        let subject = (token >> 32) as u32;
+        let token = u64::from_be_bytes(token);
+        let tagged_id = (token >> 32) as u32;
         Ok(Reply {
-            peer: subject & !RELAYED_BIT,
-            channel: if subject & RELAYED_BIT == 0 {
+            peer: tagged_id & !RELAYED_BIT,
+            channel: if tagged_id & RELAYED_BIT == 0 {
                 Channel::Direct
             } else {
                 Channel::Relayed

@@ -74,8 +74,10 @@ impl Member {
 
     /// The node's address in the tunnels, if it runs svcnet with WireGuard.
     pub(super) fn tunnel_address(&self, kind: AddressKind) -> Option<IpAddr> {
-        self.announced.as_ref()?;
-        Some(kind.address(*self.pod_cidrs.first()?))
+        match (&self.announced, self.pod_cidrs.first()) {
+            (Some(_), Some(pods)) => Some(kind.address(*pods)),
+            _ => None,
+        }
     }
 
     /// Whether packets from this address come from the node without NAT.
@@ -166,7 +168,8 @@ impl Cluster {
 
     /// The older node that has the same key as this peer, if any.
     pub(super) fn key_holder(&self, name: &str) -> Option<&str> {
-        let holder = self.key_holders.get(&self.peers.get(name)?.key()?)?;
+        let key = self.peers.get(name)?.key()?;
+        let holder = self.key_holders.get(&key)?;
         if holder == name { None } else { Some(holder) }
     }
 

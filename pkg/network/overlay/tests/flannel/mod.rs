@@ -21,6 +21,8 @@ struct Family {
     /// Pod networks of both nodes without their last group, and the length of their prefix.
     pods: [&'static str; 2],
     prefix: u8,
+    /// The last group of a network's address.
+    network_suffix: &'static str,
     /// Prefix length of a single address.
     host_prefix: u8,
     link: &'static str,
@@ -32,6 +34,7 @@ const V4: Family = Family {
     nodes: ["172.30.0.11", "172.30.0.12"],
     pods: ["10.244.1.", "10.244.2."],
     prefix: 24,
+    network_suffix: "0",
     host_prefix: 32,
     link: "flannel.1",
     data: "flannel.alpha.coreos.com/backend-data",
@@ -41,6 +44,7 @@ const V6: Family = Family {
     nodes: ["fd00:30::11", "fd00:30::12"],
     pods: ["fd00:10:244:1::", "fd00:10:244:2::"],
     prefix: 64,
+    network_suffix: "",
     host_prefix: 128,
     link: "flannel-v6.1",
     data: "flannel.alpha.coreos.com/backend-v6-data",
@@ -49,9 +53,7 @@ const V6: Family = Family {
 
 impl Family {
     fn network(&self, node_index: usize) -> String {
-        // An IPv4 network ends in 0, an IPv6 network in nothing.
-        let zero = if self.prefix == 24 { "0" } else { "" };
-        format!("{}{zero}", self.pods[node_index])
+        format!("{}{}", self.pods[node_index], self.network_suffix)
     }
 
     fn node(&self, node_index: usize, annotations: &BTreeMap<String, String>) -> Arc<Node> {

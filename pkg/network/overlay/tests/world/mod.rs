@@ -127,7 +127,9 @@ impl OverlayThread {
 impl Drop for OverlayThread {
     fn drop(&mut self) {
         self.shutdown.cancel();
-        let _ = self.thread.take().map(JoinHandle::join);
+        if let Some(thread) = self.thread.take() {
+            _ = thread.join();
+        }
     }
 }
 

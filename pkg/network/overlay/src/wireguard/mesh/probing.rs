@@ -373,11 +373,14 @@ fn probe_addresses(cluster: &Cluster, name: &str, channel: Channel) -> Option<(I
     };
 
     if member.flannel.is_none() {
-        return Some((kind.address(*own.first()?), member.tunnel_address(kind)?));
+        let own_pods = own.first()?;
+        let to = member.tunnel_address(kind)?;
+        return Some((kind.address(*own_pods), to));
     }
 
     // flannel gives its device the first address of the pod network, like svcnet.
-    let to = vxlan_address(*member.pod_cidrs.first()?);
+    let peer_pods = member.pod_cidrs.first()?;
+    let to = vxlan_address(*peer_pods);
     let from = own
         .iter()
         .map(|cidr| vxlan_address(*cidr))
