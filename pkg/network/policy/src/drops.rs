@@ -160,16 +160,18 @@ fn decode(family: Family, direction: Direction, element: ObservedElement<'_>) ->
     let mut fields = Fields(element.key);
     let client = fields.ip(family == Family::Ip6)?;
     let server = fields.ip(family == Family::Ip6)?;
-    let protocol = Protocol::from_number(fields.proto()?)?;
+    let protocol = fields.proto().and_then(Protocol::from_number)?;
+    let port = fields.port()?;
+    let expires_ms = element.expires_ms?;
 
     let denial = Denial {
         client,
         is_from_ingress: false,
-        server: SocketAddr::new(server, fields.port()?),
+        server: SocketAddr::new(server, port),
         protocol,
         direction,
     };
-    let age = RETENTION.saturating_sub(Duration::from_millis(element.expires_ms?));
+    let age = RETENTION.saturating_sub(Duration::from_millis(expires_ms));
     Some((denial, age))
 }
 

@@ -308,6 +308,7 @@ impl Engine {
             .as_ref()
             .map(|policy| policy_entries(key, policy))
             .unwrap_or_default();
+
         let previous = self.entries_by_policy.remove(key).unwrap_or_default();
         self.replace(&previous, &entries);
         if !entries.is_empty() {
@@ -333,7 +334,7 @@ impl Engine {
         for (key, pod) in of_namespace(&view.pods, &key.namespace).filter(|(_, pod)| pod.local) {
             let was_selected = selects(before.as_ref(), pod);
             let is_selected = selects(policy.as_ref(), pod);
-            if was_selected != is_selected || is_selected && !same_types {
+            if was_selected != is_selected || (is_selected && !same_types) {
                 affected.insert(key.clone());
             }
         }

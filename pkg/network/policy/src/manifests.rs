@@ -62,7 +62,8 @@ pub fn read(text: &str, namespace: &str) -> anyhow::Result<Manifests> {
                 manifests.policies.push(policy(known, &value)?);
             }
             (Some(known), "Namespace") => {
-                let metadata = Metadata::of(&object.check(known, "")?);
+                let value = object.check(known, "")?;
+                let metadata = Metadata::of(&value);
                 let name = metadata.name.unwrap_or_default();
                 let mut labels = Labels::deserialize(&metadata.labels).unwrap_or_default();
                 labels.insert(LABEL_NAME.to_string(), name.clone());

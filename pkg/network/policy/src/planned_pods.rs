@@ -38,6 +38,7 @@ impl Target<'_> {
             .map(|(key, _)| &key.namespace)
             .filter(|name| !self.view.namespaces.contains_key(*name))
             .collect();
+
         let mut added = BTreeMap::new();
         for name in new {
             let labels = match manifests.namespaces.get(name) {
@@ -54,14 +55,15 @@ impl Target<'_> {
             .values()
             .flat_map(|facts| facts.addresses.clone())
             .collect();
-        let family = self
+
+        let is_ipv6 = self
             .networks
             .first()
             .map(|network| network.net().addr().is_ipv6());
         let mut free = self
             .networks
             .iter()
-            .filter(|network| Some(network.net().addr().is_ipv6()) == family)
+            .filter(|network| Some(network.net().addr().is_ipv6()) == is_ipv6)
             .flat_map(|network| network.net().hosts().skip(2))
             .filter(|address| !taken.contains(address));
 

@@ -335,7 +335,7 @@ fn denied_connections_are_reported_with_their_policies() {
     let cluster = cluster();
     let running = RunningRole::start(&ns).with_objects(&cluster);
 
-    // The node forwards what a client sends to the pod `web`.
+    // The node forwards a client's packets to the pod `web`.
     run_successfully(
         &ns,
         &format!(
@@ -353,7 +353,7 @@ fn denied_connections_are_reported_with_their_policies() {
          && ip route add default via 10.9.0.1 && ip route add default via fd09::1",
     );
 
-    // As a relay evaluates its clients: one is denied, the other allowed.
+    // Evaluate two clients as a relay does: the first is denied, and the second allowed.
     for client in ["10.9.0.3", "10.0.1.1"] {
         let client = Client::Address(client.parse().unwrap());
         running

@@ -368,8 +368,12 @@ fn change() -> impl Strategy<Value = Change> {
 fn has_shared_address(engine: &Engine) -> bool {
     let mut seen = BTreeSet::new();
     let view = engine.view();
-    let mut addresses = view.pods.values().flat_map(|pod| &pod.addresses);
-    !addresses.all(|address| seen.insert(*address))
+    for address in view.pods.values().flat_map(|pod| &pod.addresses) {
+        if !seen.insert(*address) {
+            return true;
+        }
+    }
+    false
 }
 
 /// The entries for a view, from scratch.
