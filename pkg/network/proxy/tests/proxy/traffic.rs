@@ -257,16 +257,13 @@ fn clients_keep_their_endpoint_until_it_is_removed() {
     assert!(!world.listing().contains("affinity-600"));
 }
 
-/// The objects of two Services with session affinity, one for each address family, whose only endpoints are
-/// in the pod `server`.
-fn sticky_objects(affinity: &str, server: Server) -> (Vec<Value>, Vec<Value>) {
+/// Two Services with this `sessionAffinity`, one for each address family.
+fn sticky_services(affinity: &str) -> Vec<Value> {
     let spec = json!({"type": "NodePort", "externalIPs": ["203.0.113.7"], "sessionAffinity": affinity});
-    let services = vec![
+    vec![
         service("web", "10.96.1.1", with_node_ports(spec)),
         service("six", "fd00:96::1", json!({ "sessionAffinity": affinity })),
-    ];
-    let (ipv4, ipv6) = if server == Server::A { (A, A6) } else { (B, B6) };
-    (services, vec![slice("web", &[ipv4]), slice("six", &[ipv6])])
+    ]
 }
 
 /// Asserts that clients reach the endpoints that the tables of the previous release recorded for them.
@@ -289,7 +286,7 @@ fn clients_keep_their_endpoint_through_an_upgrade() {
     let mut world = World::new();
     serve(&world.a, Server::A, A6);
     serve(&world.b, Server::B, B6);
-    let (mut services, _) = sticky_objects("ClientIP", Server::A);
+    let mut services = sticky_services("ClientIP");
     let slices = vec![slice("web", &[A, B, C]), slice("six", &[A6, B6])];
 
     world::run(&world.node, "nft", &["flush", "ruleset"]);
@@ -343,9 +340,11 @@ fn assert_all_reach(world: &World, server: Server, when: &str) {
     }
 }
 
+/// Applies the [`sticky_services`], with endpoints only in the pod `server`.
 fn apply_sticky(world: &mut World, affinity: &str, server: Server) {
-    let (services, slices) = sticky_objects(affinity, server);
-    world.apply_all(services, slices);
+    let (ipv4, ipv6) = if server == Server::A { (A, A6) } else { (B, B6) };
+    let slices = vec![slice("web", &[ipv4]), slice("six", &[ipv6])];
+    world.apply_all(sticky_services(affinity), slices);
 }
 
 /// Whatever happened since a client was recorded, it never reaches an endpoint that the frontend lacks.
@@ -568,7 +567,7 @@ fn unserved_ports_of_a_cluster_ip_on_the_node_are_refused() {
     let mut world = World::new();
     world.apply_service(service("web", "10.96.1.1", json!({})));
 
-    // As ipvs mode leaves it: its open connections outlast the mode.
+    // ipvs mode leaves the address on the node, because its open connections outlast the mode.
     world::ip(&world.node, "addr add 10.96.1.1/32 dev lo");
     let _listener = world
         .node

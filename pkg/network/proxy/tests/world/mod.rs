@@ -36,7 +36,7 @@ pub(crate) struct World {
     open: fn() -> Box<dyn Backend>,
     engine: Option<Engine>,
     relays: Option<Arc<Relays>>,
-    #[allow(dead_code, reason = "removed with it")]
+    #[allow(dead_code, reason = "the directory is removed when the world is dropped")]
     run_dir: tempfile::TempDir,
 }
 
@@ -131,11 +131,12 @@ impl World {
     pub(crate) fn userspace_with_policy(policy: Option<Arc<dyn ConnectionPolicy>>) -> Self {
         let mut world = Self::without_engine(nftables);
         let sysctls = Sysctls::new(world.run_dir.path());
-        let pods = ["10.244.0.0/16".parse().unwrap(), "fd00:244::/32".parse().unwrap()];
+        let pods = pod_networks();
         let relays = world
             .node
             .run(|| Relays::start(&pods, sysctls, policy).unwrap())
             .unwrap();
+
         world.relays = Some(relays);
         world.with_engine()
     }
