@@ -57,13 +57,13 @@ pub(crate) async fn is_any_down(client: &kube::Client) -> bool {
         ));
     }
 
-    let connections = connections.join_all().await;
-    let accepted = connections
+    let results = connections.join_all().await;
+    let accepted = results
         .iter()
         .filter(|connected| matches!(connected, Ok(Ok(_))))
         .count();
     // The API has responded, so if no server accepts, the fault is on the path to them.
-    accepted > 0 && accepted < connections.len()
+    accepted > 0 && accepted < results.len()
 }
 
 #[cfg(test)]

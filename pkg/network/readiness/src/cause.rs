@@ -152,6 +152,7 @@ pub(crate) async fn find(
             context.flows(Flow::any())
         };
         flows.extend(&context.tunnels);
+
         if let Some(obstacle) = trace(&flows, probes::ping(probe_source, unresponsive)).await {
             for peer in peers {
                 let obstacle = obstacle.clone();
@@ -184,10 +185,15 @@ async fn trace<T>(flows: &[Flow], probe: impl Future<Output = T>) -> Option<Obst
     let trace = Trace::start(flows);
     probe.await;
     let result = svcnet_runtime::task::spawn_blocking(move || trace.and_then(Trace::finish)).await;
-    result.ok()?.unwrap_or_else(|error| {
-        tracing::debug!(%error, "cannot trace packets");
-        None
-    })
+
+    match result {
+        Ok(Ok(obstacle)) => obstacle,
+        Ok(Err(error)) => {
+            tracing::debug!(%error, "cannot trace packets");
+            None
+        }
+        Err(_) => None,
+    }
 }
 
 /// The link to which packets for the pod network are routed, if that is not the pod bridge.
@@ -212,10 +218,9 @@ async fn find_conflicting_route(context: &ProbeContext) -> Result<Option<Cause>,
             return Ok(Some(Cause::Leftover { leftover }));
         }
 
+        let link_network = network(&mut rt, link.index, *address).await?;
         return Ok(Some(Cause::Route {
-            network: network(&mut rt, link.index, *address)
-                .await?
-                .unwrap_or(route.destination),
+            network: link_network.unwrap_or(route.destination),
             link: link.name,
         }));
     }
@@ -238,6 +243,7 @@ async fn find_duplicate_addresses(
         let Some(local) = addresses.iter().find(|local| local.net.addr() == *address) else {
             continue;
         };
+
         let link = rt.link_at(local.link).await?.map(|link| link.name);
         let cause = Cause::AddressHere {
             node: node.clone(),

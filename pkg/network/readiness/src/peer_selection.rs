@@ -35,12 +35,15 @@ pub(crate) fn next(view: &View, failures: &Failures, cursor: &mut String) -> Pee
 pub(crate) fn unresponsive(view: &View, failures: &Failures) -> Peers {
     failures
         .targets()
-        .filter_map(|target| match target {
-            ProbeTarget::Peer { node } => Some(PeerAddresses {
+        .filter_map(|target| {
+            let ProbeTarget::Peer { node } = target else {
+                return None;
+            };
+            let peer = view.peer(node)?;
+            Some(PeerAddresses {
                 node: node.clone(),
-                addresses: view.peer(node)?.addresses.clone(),
-            }),
-            _ => None,
+                addresses: peer.addresses.clone(),
+            })
         })
         .take(PEERS_MAX)
         .collect()

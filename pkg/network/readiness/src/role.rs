@@ -296,9 +296,12 @@ impl State {
         selection != ProbeSelection::Failed || self.failures.targets().any(|failed| failed == target)
     }
 
-    async fn run_round(&mut self, selection: ProbeSelection) {
-        let peers = match selection {
-            _ if !self.config.peers => Peers::new(),
+    fn select_peers(&mut self, selection: ProbeSelection) -> Peers {
+        if !self.config.peers {
+            return Peers::new();
+        }
+
+        match selection {
             ProbeSelection::Local(_) => Peers::new(),
             ProbeSelection::Failed => {
                 peer_selection::for_retry(&self.view.lock(), &self.failures, &self.servers)
@@ -306,8 +309,11 @@ impl State {
             ProbeSelection::Regular => {
                 peer_selection::next(&self.view.lock(), &self.failures, &mut self.cursor)
             }
-        };
+        }
+    }
 
+    async fn run_round(&mut self, selection: ProbeSelection) {
+        let peers = self.select_peers(selection);
         let timeout = match selection {
             ProbeSelection::Local(timeout) => timeout,
             ProbeSelection::Failed | ProbeSelection::Regular => probes::TIMEOUT,
@@ -414,5 +420,6 @@ fn can_probe(probe_source: &ProbeSource, address: IpAddr) -> bool {
 
 fn address(service: &Service) -> Option<SocketAddr> {
     let port = service::ports(service).next()?.number;
-    Some(SocketAddr::new(service::cluster_ips(service).next()?, port))
+    let ip = service::cluster_ips(service).next()?;
+    Some(SocketAddr::new(ip, port))
 }

@@ -78,13 +78,7 @@ impl State {
         }
 
         let facts = Facts {
-            from: self
-                .config
-                .probe_source
-                .borrow()
-                .as_ref()
-                .map(|source| source.addresses().to_vec())
-                .unwrap_or_default(),
+            from: self.source_addresses(),
             peers: expected.len(),
             service: self.service.address(),
             dns: self.config.dns.clone(),
@@ -93,6 +87,15 @@ impl State {
         };
         let role_fault = self.unready_role(now).map(NodeReadiness::ServicesUnreachable);
         self.report(facts, &verdict, role_fault.as_ref(), shared);
+    }
+
+    /// The source addresses of the probes.
+    fn source_addresses(&self) -> Vec<IpAddr> {
+        let probe_source = self.config.probe_source.borrow();
+        probe_source
+            .as_ref()
+            .map(|source| source.addresses().to_vec())
+            .unwrap_or_default()
     }
 
     /// The causes found on this host, and those that the Nodes explain.
@@ -122,11 +125,10 @@ impl State {
     /// A role that pods need and that has been unready for a while. Probes may still succeed: a single node
     /// has no peers, and the kernel keeps the rules of an earlier run.
     fn unready_role(&mut self, now: Instant) -> Option<String> {
-        let role_fault = self
-            .config
-            .parts
-            .iter()
-            .find_map(|part| Some(format!("{part}: {}", self.health.reason(part)?)));
+        let role_fault = self.config.parts.iter().find_map(|part| {
+            let reason = self.health.reason(part)?;
+            Some(format!("{part}: {reason}"))
+        });
         if role_fault.is_none() {
             self.unready_since = None;
             return None;
@@ -189,7 +191,10 @@ impl State {
         failed
             .iter()
             .filter_map(|target| match target {
-                ProbeTarget::Peer { node } => Some((node.clone(), view.peer(node)?.host?)),
+                ProbeTarget::Peer { node } => {
+                    let host = view.peer(node)?.host?;
+                    Some((node.clone(), host))
+                }
                 ProbeTarget::Service { .. } | ProbeTarget::Dns { .. } => None,
             })
             .collect()
@@ -240,6 +245,7 @@ impl State {
                 tracing::info!("the pod network recovered");
             }
         }
+
         let failing: usize = facts.faults.iter().map(|fault| fault.subjects.len()).sum();
         #[expect(clippy::cast_precision_loss, reason = "no cluster has 2^52 nodes")]
         metrics::gauge!("svcnet_probe_failing").set(failing as f64);
@@ -248,10 +254,10 @@ impl State {
             Some(role_fault) if *verdict == NodeReadiness::Ready => role_fault,
             _ => verdict,
         };
-        let note = shared.as_ref().map(ToString::to_string);
-        let condition = Some(condition(effective, note.as_deref()));
+        let address_conflict = shared.as_ref().map(ToString::to_string);
+        let condition = Some(condition(effective, address_conflict.as_deref()));
         if shared != self.shared {
-            match &note {
+            match &address_conflict {
                 Some(reason) => tracing::warn!(reason, "another node has the same address"),
                 None => tracing::info!("this node's address is unique again"),
             }
