@@ -36,7 +36,7 @@ pub(super) fn impersonated_user(
         if groups.is_empty() && uid.is_none() && extras.is_empty() {
             return Ok(None);
         }
-        // kube-apiserver's message and status.
+        // The message and the status are those of kube-apiserver.
         return Err(ApiError::internal("requested [] without impersonating a user"));
     };
 

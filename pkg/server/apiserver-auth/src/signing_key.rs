@@ -43,8 +43,10 @@ impl SigningKey {
         loop {
             let record = records.get::<Value>(RECORD);
             let stored_key = record.as_ref().and_then(|(record, _)| {
-                let sealed = STANDARD.decode(record["key"].as_str()?).ok()?;
-                Self::parse(&unseal(&secret, &sealed)?)
+                let encoded = record["key"].as_str()?;
+                let sealed = STANDARD.decode(encoded).ok()?;
+                let pkcs8 = unseal(&secret, &sealed)?;
+                Self::parse(&pkcs8)
             });
             if let Some(key) = stored_key {
                 return Ok(key);
@@ -62,10 +64,8 @@ impl SigningKey {
                         .await
                         .map_err(|error| CommitError::Unavailable(error.to_string().into()))?;
                 }
-                result => {
-                    result?;
-                    return Self::parse(&pkcs8).ok_or_else(rng_error);
-                }
+                Err(error) => return Err(error),
+                Ok(()) => return Self::parse(&pkcs8).ok_or_else(rng_error),
             }
         }
     }
@@ -96,14 +96,19 @@ impl SigningKey {
     pub fn verify(&self, token: &str) -> Option<Value> {
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, claims) = signed.split_once('.')?;
-        let header: Value = serde_json::from_slice(&decode(header)?).ok()?;
+
+        let header = decode(header)?;
+        let header: Value = serde_json::from_slice(&header).ok()?;
         if header["alg"] != ALGORITHM {
             return None;
         }
 
         let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, self.pair.public_key().as_ref());
-        key.verify(signed.as_bytes(), &decode(signature)?).ok()?;
-        serde_json::from_slice(&decode(claims)?).ok()
+        let signature = decode(signature)?;
+        key.verify(signed.as_bytes(), &signature).ok()?;
+
+        let claims = decode(claims)?;
+        serde_json::from_slice(&claims).ok()
     }
 
     /// The public key as a JSON Web Key Set (RFC 7517).

@@ -199,6 +199,7 @@ impl Tokens {
     pub fn list(&self) -> Value {
         let mut all = self.all();
         all.compact_sort_by_key(|token| token.created);
+
         let server = json!({
             "id": SERVER_ID,
             "role": TokenRole::Join,
@@ -217,6 +218,7 @@ impl Tokens {
         if id == SERVER_ID {
             return self.rotate_server_token(authority).await;
         }
+
         let Some((_, revision)) = self.records.get::<Token>(id) else {
             return Err(ApiError::new(
                 Reason::NotFound,
@@ -318,6 +320,7 @@ impl Token {
             expires: self.expires,
             claims: None,
         };
+
         let group = match self.role {
             TokenRole::Join => {
                 return User {

@@ -169,10 +169,12 @@ mod tests {
         ));
 
         let cross_namespace = gateway("svcnet", json!({"name": "s", "namespace": "e"}));
-        let grant = json!({"spec": {
-            "from": [{"group": gateway::GROUP, "kind": "Gateway", "namespace": "d"}],
-            "to": [{"group": "", "kind": "Secret"}],
-        }});
+        let grant = json!({
+            "spec": {
+                "from": [{"group": gateway::GROUP, "kind": "Gateway", "namespace": "d"}],
+                "to": [{"group": "", "kind": "Secret"}],
+            },
+        });
 
         assert!(!gateway_needs(&cross_namespace, &[], "e", "s"));
         assert!(gateway_needs(&cross_namespace, &[grant], "e", "s"));

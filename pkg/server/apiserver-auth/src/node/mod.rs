@@ -251,8 +251,8 @@ impl NodeAuthorizer {
 
         self.is_used(node, "secrets", namespace, name)
             || self.is_volume_secret(node, namespace, name)
-            || self.ingress.may_read(node) && self.is_ingress_secret(namespace, name)
-            || namespace == NAMESPACE_METALLB && self.is_bgp_password(name)
+            || (self.ingress.may_read(node) && self.is_ingress_secret(namespace, name))
+            || (namespace == NAMESPACE_METALLB && self.is_bgp_password(name))
     }
 
     /// Whether a pod of the node mounts a PersistentVolume that refers to the Secret.

@@ -137,7 +137,7 @@ fn protected_fields(claim: &Value) -> Value {
 /// Whether the node is the source of an Event.
 fn is_source(event: &Value, node: &str) -> bool {
     let host = event["source"].text("host");
-    host == node || host.is_empty() && event.text("reportingInstance") == node
+    host == node || (host.is_empty() && event.text("reportingInstance") == node)
 }
 
 /// Whether a ServiceL2Status is about the node.

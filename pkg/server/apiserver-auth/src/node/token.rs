@@ -35,12 +35,12 @@ pub(crate) fn restrict_token(
         [only] => only.as_str().unwrap_or_default(),
         _ => bail!("node may only request 0 or 1 audiences"),
     };
+
     let volumes = pod["spec"].list("volumes");
-    if volumes
+    let is_needed = volumes
         .iter()
-        .any(|volume| needs_audience(nodes, &pod, volume, audience))
-        || may_request(audience)
-    {
+        .any(|volume| needs_audience(nodes, &pod, volume, audience));
+    if is_needed || may_request(audience) {
         return Ok(());
     }
 

@@ -216,6 +216,7 @@ impl Authority {
     pub fn client_verifier(self: &Arc<Self>) -> Result<Arc<dyn ClientCertVerifier>, rustls::Error> {
         let mut roots = RootCertStore::empty();
         roots.add(self.der.clone())?;
+
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
             .allow_unauthenticated()
@@ -274,8 +275,10 @@ impl Authority {
         let period = self.period(verified_by, revocation);
 
         let _lock = self.client_files.lock();
-        let stored = files::read(&cert_path)?.zip(files::read(&key_path)?);
-        if let Some((cert, key)) = stored
+        let stored_cert = files::read(&cert_path)?;
+        let stored_key = files::read(&key_path)?;
+        if let Some(cert) = stored_cert
+            && let Some(key) = stored_key
             && self.is_reusable(&cert, period, |certificate| {
                 common_name(certificate.subject()) == Some(name.user)
                     && issued_after(organizations(certificate.subject())) >= revocation
@@ -396,10 +399,12 @@ pub fn common_name<'a>(name: &'a X509Name<'_>) -> Option<&'a str> {
 
 /// The address in a subject alternative name.
 pub(super) fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
-    match <[u8; 4]>::try_from(bytes) {
-        Ok(v4) => Some(v4.into()),
-        Err(_) => Some(<[u8; 16]>::try_from(bytes).ok()?.into()),
+    if let Ok(v4) = <[u8; 4]>::try_from(bytes) {
+        return Some(v4.into());
     }
+
+    let v6 = <[u8; 16]>::try_from(bytes).ok()?;
+    Some(v6.into())
 }
 
 /// The readable attributes O.

@@ -76,9 +76,10 @@ impl Host {
     }
 
     fn issue(&self, name: ClientName<'_>) -> String {
-        let request = CertificateParams::default().serialize_request(&KeyPair::generate().unwrap());
-        let request = CertificateSigningRequestParams::from_pem(&request.unwrap().pem().unwrap());
-        self.authority.sign_node(&request.unwrap(), name, None).unwrap()
+        let key = KeyPair::generate().unwrap();
+        let request = CertificateParams::default().serialize_request(&key).unwrap();
+        let parsed = CertificateSigningRequestParams::from_pem(&request.pem().unwrap()).unwrap();
+        self.authority.sign_node(&parsed, name, None).unwrap()
     }
 
     /// Whether the handshake and the authentication accept a certificate.

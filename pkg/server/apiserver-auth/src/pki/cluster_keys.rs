@@ -135,6 +135,7 @@ impl ClusterKeys {
                 }
                 continue;
             };
+
             let (secret, keys) = cluster.open(configured_token, &sealed).await?;
             if cluster.install(&secret, keys, &sealed).await? {
                 return Ok(cluster);
@@ -157,15 +158,18 @@ impl ClusterKeys {
             NO_TOKEN
         };
 
+        let prepared_token = Token::prepared(&path)?;
         let secrets = current_token
             .into_iter()
-            .chain(Token::prepared(&path)?)
+            .chain(prepared_token)
             .map(|text| Token::secret_of(&text).to_string())
             .collect();
         if let Some(found) = decrypt_with_any(secrets, sealed)? {
             return Ok(found);
         }
-        decrypt_with_any(self.shared_secrets().await?, sealed)?.context(error_message)
+
+        let shared_secrets = self.shared_secrets().await?;
+        decrypt_with_any(shared_secrets, sealed)?.context(error_message)
     }
 
     /// Writes the datastore's keys into the data directory. An encryption key that only exists there goes to
@@ -180,12 +184,11 @@ impl ClusterKeys {
             );
         }
 
-        let has_new_keys = keys.add(&files::read(&paths.encryption_keys)?.unwrap_or_default());
+        let local_keys = files::read(&paths.encryption_keys)?.unwrap_or_default();
+        let has_new_keys = keys.add(&local_keys);
         if has_new_keys {
-            let is_stored = self
-                .values
-                .put(NAME, seal(secret, &keys)?.into(), Some(previous))
-                .await?;
+            let sealed = seal(secret, &keys)?;
+            let is_stored = self.values.put(NAME, sealed.into(), Some(previous)).await?;
             if !is_stored {
                 return Ok(false);
             }
@@ -292,16 +295,15 @@ impl ClusterKeys {
             .get(NAME)
             .await?
             .ok_or_else(|| invalid_keys("they are missing"))?;
+
         let mut candidates = vec![old_secret.to_string()];
         candidates.extend(self.shared_secrets().await?);
         let (old_secret, keys) = decrypt_with_any(candidates, &stored)?.context(WRONG_TOKEN)?;
 
         let sealed = seal(new_secret, &keys)?;
         self.share_secrets(&[new_secret, &old_secret]).await?;
-        ensure!(
-            self.values.put(NAME, sealed.into(), Some(&stored)).await?,
-            TOO_MANY_CONFLICTS
-        );
+        let is_stored = self.values.put(NAME, sealed.into(), Some(&stored)).await?;
+        ensure!(is_stored, TOO_MANY_CONFLICTS);
         Ok(())
     }
 }
@@ -311,10 +313,8 @@ fn decrypt_with_any(secrets: Vec<String>, sealed: &[u8]) -> anyhow::Result<Optio
     for secret in secrets {
         match passphrase::open(&secret, NAME, sealed) {
             Ok(plaintext) => {
-                return Ok(Some((
-                    secret,
-                    serde_json::from_slice(&plaintext).map_err(invalid_keys)?,
-                )));
+                let keys: Keys = serde_json::from_slice(&plaintext).map_err(invalid_keys)?;
+                return Ok(Some((secret, keys)));
             }
             Err(PassphraseError::Other) => {}
             Err(error) => return Err(invalid_keys(error)),

@@ -38,6 +38,7 @@ impl FrontProxy {
         let seed = authority.derived_secret("front-proxy-ca");
         let der = PrivatePkcs8KeyDer::from([PKCS8_HEADER, &seed].concat());
         let key = KeyPair::from_pkcs8_der_and_sign_algo(&der, &PKCS_ED25519).context(CREATE_FAILED)?;
+
         let mut ca = params("front-proxy-ca");
         ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         ca.key_usages.push(KeyUsagePurpose::KeyCertSign);
@@ -49,6 +50,7 @@ impl FrontProxy {
         let certificate = client
             .signed_by(&client_key, &Issuer::new(ca, key))
             .context(CREATE_FAILED)?;
+
         let chain = vec![certificate.der().clone()];
         let client_key = PrivatePkcs8KeyDer::from(client_key.serialize_der());
         let client =

@@ -97,7 +97,8 @@ impl Serving {
     /// The SHA-256 hash of the certificate's public key in base64, as curl's `--pinnedpubkey` takes it.
     pub fn key_sha256(&self) -> anyhow::Result<String> {
         let current = self.current.read().clone();
-        let (_, certificate) = x509_parser::parse_x509_certificate(current.end_entity_cert()?)?;
+        let leaf = current.end_entity_cert()?;
+        let (_, certificate) = x509_parser::parse_x509_certificate(leaf)?;
         Ok(STANDARD.encode(Sha256::digest(certificate.public_key().raw)))
     }
 
@@ -129,11 +130,12 @@ impl ResolvesServerCert for Serving {
 fn load(authority: &Authority, sans: &BTreeSet<String>) -> anyhow::Result<CertifiedKey> {
     let cert_path = authority.dir().join("serving.crt");
     let key_path = authority.dir().join("serving.key");
-    let stored = files::read(&cert_path)?.zip(files::read(&key_path)?);
+    let stored_cert = files::read(&cert_path)?;
+    let stored_key = files::read(&key_path)?;
     let period = authority.period(VerifiedBy::Peers, None);
 
-    let (cert, key) = match stored {
-        Some((cert, key))
+    let (cert, key) = match (stored_cert, stored_key) {
+        (Some(cert), Some(key))
             if authority.is_reusable(&cert, period, |certificate| {
                 names(certificate) == *sans && key_matches(certificate, &key)
             }) =>
@@ -141,7 +143,9 @@ fn load(authority: &Authority, sans: &BTreeSet<String>) -> anyhow::Result<Certif
             (cert, key)
         }
         _ => {
-            let (cert, key) = issue(authority, &load_or_generate_key(&key_path)?, sans, period)?;
+            let key_pair = load_or_generate_key(&key_path)?;
+            let cert = issue(authority, &key_pair, sans, period)?;
+            let key = key_pair.serialize_pem();
             files::write_private(&key_path, &key)?;
             files::write_private(&cert_path, &cert)?;
             (cert, key)
@@ -152,6 +156,7 @@ fn load(authority: &Authority, sans: &BTreeSet<String>) -> anyhow::Result<Certif
         .map_err(|_| invalid_file(&cert_path, "certificate"))?;
     let key =
         PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| invalid_file(&key_path, "private key"))?;
+
     // Joining nodes know the CA only by its hash: they need its certificate.
     let chain = vec![leaf, authority.der().clone()];
     CertifiedKey::from_der(chain, key, &ring::default_provider())
@@ -167,12 +172,13 @@ fn load_or_generate_key(path: &Path) -> anyhow::Result<KeyPair> {
     }
 }
 
+/// Returns a new certificate in PEM.
 fn issue(
     authority: &Authority,
     key: &KeyPair,
     sans: &BTreeSet<String>,
     period: ValidityPeriod,
-) -> anyhow::Result<(String, String)> {
+) -> anyhow::Result<String> {
     let mut params = CertificateParams::default();
     params
         .distinguished_name
@@ -193,8 +199,7 @@ fn issue(
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     period.apply(&mut params);
-    let cert = authority.sign(&params, key)?;
-    Ok((cert, key.serialize_pem()))
+    authority.sign(&params, key)
 }
 
 fn names(certificate: &x509_parser::certificate::X509Certificate<'_>) -> BTreeSet<String> {
@@ -212,7 +217,7 @@ fn names(certificate: &x509_parser::certificate::X509Certificate<'_>) -> BTreeSe
 fn name_text(name: &GeneralName<'_>) -> Option<String> {
     match *name {
         GeneralName::DNSName(name) => Some(name.to_string()),
-        GeneralName::IPAddress(bytes) => Some(ip_address(bytes)?.to_string()),
+        GeneralName::IPAddress(bytes) => ip_address(bytes).map(|address| address.to_string()),
         _ => None,
     }
 }

@@ -79,10 +79,10 @@ impl Rbac {
         attributes: &Attributes<'_>,
         binding: &Value,
     ) -> Result<(), ApiError> {
-        let kind = binding["roleRef"].text("kind");
+        let kind_name = binding["roleRef"].text("kind");
         let name = binding["roleRef"].text("name");
-        let kind = match by_kind(&format!("{GROUP}/v1"), kind) {
-            Some(found) if matches!(kind, "Role" | "ClusterRole") => found,
+        let kind = match by_kind(&format!("{GROUP}/v1"), kind_name) {
+            Some(found) if matches!(kind_name, "Role" | "ClusterRole") => found,
             // Validation rejects the binding later.
             _ => return Ok(()),
         };

@@ -107,8 +107,8 @@ impl Rbac {
             .chain(groups)
             .any(|(kind, name)| {
                 self.any_bound_rule(&self.cluster_bindings, &subject_key("", kind, name), matches)
-                    || !namespace.is_empty()
-                        && self.any_bound_rule(&self.bindings, &subject_key(namespace, kind, name), matches)
+                    || (!namespace.is_empty()
+                        && self.any_bound_rule(&self.bindings, &subject_key(namespace, kind, name), matches))
             })
     }
 

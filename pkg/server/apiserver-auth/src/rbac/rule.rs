@@ -104,7 +104,7 @@ impl PolicyRule {
 
     pub(super) fn has_path(&self, path: &str) -> bool {
         self.paths.iter().any(|entry| {
-            entry == path || entry.ends_with('*') && path.starts_with(entry.trim_end_matches('*'))
+            entry == path || (entry.ends_with('*') && path.starts_with(entry.trim_end_matches('*')))
         })
     }
 }

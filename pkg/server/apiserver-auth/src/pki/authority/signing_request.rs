@@ -103,12 +103,15 @@ impl SigningRequest {
             }
         }
 
+        let names = match (users, groups) {
+            (Some(users), Some(groups)) => Some(SubjectNames { users, groups }),
+            _ => None,
+        };
+
         Ok(Self {
             subject: info.subject.as_raw().to_vec(),
             key: info.subject_pki.raw.to_vec(),
-            names: users
-                .zip(groups)
-                .map(|(users, groups)| SubjectNames { users, groups }),
+            names,
             alternative_names,
         })
     }
@@ -160,7 +163,9 @@ pub fn expiry_of_chain(encoded: &str) -> Result<i64, String> {
         }
 
         let certificate = block.parse_x509().map_err(|_| "x509: malformed certificate")?;
-        expiry.get_or_insert(certificate.validity().not_after.timestamp());
+        if expiry.is_none() {
+            expiry = Some(certificate.validity().not_after.timestamp());
+        }
     }
 
     expiry.ok_or_else(|| "must contain at least one CERTIFICATE PEM block".to_string())
@@ -230,8 +235,10 @@ impl Authority {
         let [content, algorithm, _] = der_children(certificate)?[..] else {
             bail!(CREATE_FAILED);
         };
+
         let mut fields = der_children(content)?;
-        *fields.get_mut(SUBJECT_INDEX).context(CREATE_FAILED)? = subject;
+        let subject_field = fields.get_mut(SUBJECT_INDEX).context(CREATE_FAILED)?;
+        *subject_field = subject;
         let content = der_element(SEQUENCE, &fields.concat());
 
         let signature = self.issuer.key().sign(&content).context(CREATE_FAILED)?;
