@@ -25,7 +25,7 @@ pub(super) enum Capacity {
     Slots(usize),
 }
 
-/// Cheap to clone.
+/// Clones refer to the same pool.
 #[derive(Debug, Clone)]
 pub(super) struct Pool {
     capacity: Capacity,
