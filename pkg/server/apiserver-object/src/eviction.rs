@@ -59,7 +59,7 @@ fn is_ready(pod: &Value) -> bool {
 fn may_evict_unready(budget: &Value) -> bool {
     let healthy = budget["status"].number("currentHealthy");
     let desired = budget["status"].number("desiredHealthy");
-    text(budget, "/spec/unhealthyPodEvictionPolicy") == "AlwaysAllow" || desired > 0 && healthy >= desired
+    text(budget, "/spec/unhealthyPodEvictionPolicy") == "AlwaysAllow" || (desired > 0 && healthy >= desired)
 }
 
 /// The budget with one fewer allowed disruption.

@@ -92,6 +92,7 @@ fn split_at_revision(object: &Value) -> (Vec<u8>, Vec<u8>) {
             before.push(b',');
         }
     }
+
     before.extend_from_slice(br#""metadata":{"#);
     for (name, value) in metadata {
         if name != "resourceVersion" {

@@ -38,7 +38,8 @@ impl Records {
     /// A record and its revision.
     pub fn get<T: DeserializeOwned>(&self, name: &str) -> Option<(T, u64)> {
         let entry = self.store.get(&self.key(name))?;
-        Some((serde_json::from_slice(&entry.value).ok()?, entry.revision))
+        let record: T = serde_json::from_slice(&entry.value).ok()?;
+        Some((record, entry.revision))
     }
 
     pub fn snapshot(&self) -> Option<Snapshot> {

@@ -50,7 +50,10 @@ pub fn of(workload: &Value, paths: Option<&Paths>) -> Value {
 fn copy_metadata(object: &Value, names: &[&str]) -> Value {
     names
         .iter()
-        .filter_map(|name| Some((name.to_string(), object["metadata"].get(name)?.clone())))
+        .filter_map(|name| {
+            let value = object["metadata"].get(name)?;
+            Some((name.to_string(), value.clone()))
+        })
         .collect()
 }
 

@@ -298,7 +298,8 @@ impl<'a> Writer<'a> {
             .filter(|other| *other != api_version)
             .filter_map(|other| {
                 let schema = self.versions?.schema_in(other)?;
-                Some((other.clone(), Shape::root(self.kind, Some(schema))?))
+                let shape = Shape::root(self.kind, Some(schema))?;
+                Some((other.clone(), shape))
             })
             .collect();
 
@@ -433,6 +434,7 @@ fn cap_update_managers(owners: &mut Owners) {
             oldest_by_version.insert(manager.api_version.clone(), manager);
             continue;
         };
+
         if !owners.entries.contains_key(&bucket)
             && let Some(entry) = owners.entries.remove(&first)
         {

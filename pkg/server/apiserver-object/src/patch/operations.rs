@@ -76,8 +76,9 @@ pub fn apply(operations: &[Value], document: &mut Value) -> Result<(), Failure> 
                 &mut copied,
             ),
             "test" => match test(document, path, value) {
+                Ok(true) => Ok(()),
                 Ok(false) => return Err(Failure::Test),
-                other => other.map(drop),
+                Err(error) => Err(error),
             },
             other => Err(anyhow!("Unexpected kind: {other}")),
         };
@@ -240,7 +241,10 @@ impl<'a> Location<'a> {
 
     fn get(&self) -> anyhow::Result<&Value> {
         match &*self.container {
-            Value::Array(items) => Ok(&items[position(&self.key, items.len())?]),
+            Value::Array(items) => {
+                let index = position(&self.key, items.len())?;
+                Ok(&items[index])
+            }
             object => Ok(&object[&self.key]),
         }
     }
@@ -263,7 +267,8 @@ impl<'a> Location<'a> {
             Value::Array(items) => {
                 parse_index(&key)
                     .map_err(|error| anyhow!("value was not a proper array index: '{key}': {error}"))?;
-                items.insert(position(&key, items.len() + 1)?, value);
+                let index = position(&key, items.len() + 1)?;
+                items.insert(index, value);
             }
             object => object[key] = value,
         }
@@ -273,7 +278,10 @@ impl<'a> Location<'a> {
     fn remove(self) -> anyhow::Result<Value> {
         let key = self.key;
         match self.container {
-            Value::Array(items) => Ok(items.remove(position(&key, items.len())?)),
+            Value::Array(items) => {
+                let index = position(&key, items.len())?;
+                Ok(items.remove(index))
+            }
             object => object
                 .as_object_mut()
                 .and_then(|fields| fields.remove(&key))

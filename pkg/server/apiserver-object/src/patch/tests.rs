@@ -34,10 +34,12 @@ fn list_items_merge_by_their_key() {
 #[test]
 fn kubectl_apply_replaces_a_port() {
     let current = ports(json!([{"name": "a", "port": 80}, {"name": "b", "port": 81, "nodePort": 30081}]));
-    let patch = json!({"spec": {
-        "$setElementOrder/ports": [{"port": 82}, {"port": 81}],
-        "ports": [{"name": "c", "port": 82}, {"$patch": "delete", "port": 80}],
-    }});
+    let patch = json!({
+        "spec": {
+            "$setElementOrder/ports": [{"port": 82}, {"port": 81}],
+            "ports": [{"name": "c", "port": 82}, {"$patch": "delete", "port": 80}],
+        },
+    });
 
     assert_eq!(
         strategic(current, patch),

@@ -188,9 +188,10 @@ impl Version {
         }
 
         let digits = text.strip_prefix("v1.")?;
-        let minor = u64::try_from(digits.parse::<i64>().ok()?).ok()?;
+        let signed: i64 = digits.parse().ok()?;
+        let minor = u64::try_from(signed).ok()?;
 
-        // No sign and no leading zeros.
+        // The number must have neither a sign nor leading zeros.
         if minor.to_string() != digits {
             return None;
         }

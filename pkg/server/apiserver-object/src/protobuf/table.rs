@@ -87,7 +87,9 @@ fn table() -> &'static Table {
 
 fn parse_line(line: &'static str) -> Option<(&'static str, Vec<Field>)> {
     let mut words = line.split_whitespace();
-    Some((words.next()?, words.filter_map(parse_field).collect()))
+    let name = words.next()?;
+    let fields = words.filter_map(parse_field).collect();
+    Some((name, fields))
 }
 
 fn parse_field(word: &'static str) -> Option<Field> {

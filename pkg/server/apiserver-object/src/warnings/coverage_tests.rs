@@ -45,9 +45,10 @@ impl Entry {
         let prefix = self.field.strip_suffix(".*").unwrap_or(&self.field);
         let rest = field.strip_prefix(prefix)?;
         let is_subtree = prefix.len() < self.field.len() || self.consumer == Consumer::None;
-        let covers = rest.is_empty() || is_subtree && rest.starts_with(['.', '[']);
+        let covers = rest.is_empty() || (is_subtree && rest.starts_with(['.', '[']));
         let is_same_kind = self.kind == kind;
-        if !covers || !(is_same_kind || self.kind == "*") {
+        let applies_to_kind = is_same_kind || self.kind == "*";
+        if !covers || !applies_to_kind {
             return None;
         }
 
@@ -144,10 +145,12 @@ fn walk(document: &Value, schema: &Value, path: &str, found: &mut Vec<String>) {
     if let Some(reference) = reference.and_then(Value::as_str) {
         // A schema is recursive, and counts as one field.
         if reference.ends_with(".JSONSchemaProps") {
-            return found.push(path.to_string());
+            found.push(path.to_string());
+            return;
         }
         let target = document.pointer(reference.trim_start_matches('#')).unwrap();
-        return walk(document, target, path, found);
+        walk(document, target, path, found);
+        return;
     }
 
     let items = schema.get("items").filter(|items| {

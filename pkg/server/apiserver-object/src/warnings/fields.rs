@@ -209,7 +209,7 @@ pub(super) fn warnings(Row { path, rule, .. }: &Row, object: &Value) -> Vec<Stri
                 found.extend(of_network(field_path, text.trim()));
                 return;
             }
-            // One line, however many items have the field.
+            // There is one warning, however many items have the field.
             Rule::NoEffect(message) if found.is_empty() && !is_empty(value) => {
                 Some(format!("{field_path}: {message}"))
             }
@@ -238,7 +238,8 @@ fn is_empty(value: &Value) -> bool {
 /// Calls `visitor` with the path and value of each field at `path`.
 fn visit(value: &Value, path: &str, field_path: &FieldPath, visitor: &mut dyn FnMut(&FieldPath, &Value)) {
     if path.is_empty() {
-        return visitor(field_path, value);
+        visitor(field_path, value);
+        return;
     }
 
     let (name, rest) = path.split_once('.').unwrap_or((path, ""));

@@ -22,7 +22,7 @@ pub(super) fn of_pool(pool: &Value, is_new: bool) -> Vec<String> {
 }
 
 /// The warnings for a MetalLB object in another namespace, which state whether it has an effect.
-pub(super) fn of_metallb(object: &Value, _: bool) -> Vec<String> {
+pub(super) fn of_metallb(object: &Value, _is_new: bool) -> Vec<String> {
     if object["metadata"].text("namespace") == NAMESPACE_METALLB {
         return Vec::new();
     }
@@ -57,7 +57,7 @@ mod tests {
             range_warnings("223.255.255.250-224.0.0.1"),
             [
                 "spec.addresses: the range 223.255.255.250-224.0.0.1 contains a multicast address: such \
-             addresses are not assigned to any Service"
+                 addresses are not assigned to any Service"
             ]
         );
     }

@@ -110,8 +110,11 @@ pub fn of(kind: &Kind, subresource: &Subresource, before: Option<&Bytes>, writte
         warnings.extend(rule(&object, before.is_none()));
     }
 
-    // Parsed only if a row needs it.
-    let before = LazyCell::new(|| projection::without_managed_fields(before?).ok());
+    // The previous object is parsed only if a row needs it.
+    let before = LazyCell::new(|| {
+        let stored = before?;
+        projection::without_managed_fields(stored).ok()
+    });
     for row in rows {
         if fields::is_triggered(row, &before, &object) {
             warnings.extend(fields::warnings(row, &object));
@@ -199,7 +202,7 @@ fn of_quota(quota: &Value, is_new: bool) -> Vec<String> {
 }
 
 /// kubernetes, pkg/registry/storage/csidriver/strategy.go
-fn of_csi_driver(driver: &Value, _: bool) -> Vec<String> {
+fn of_csi_driver(driver: &Value, _is_new: bool) -> Vec<String> {
     let spec = &driver["spec"];
     if spec.list("tokenRequests").is_empty() || spec.has("serviceAccountTokenInSecrets") {
         return Vec::new();
@@ -478,9 +481,6 @@ mod tests {
         );
 
         driver["spec"]["serviceAccountTokenInSecrets"] = json!(false);
-        assert_eq!(
-            warnings_of("storage.k8s.io/v1", "CSIDriver", &driver, true),
-            [""; 0]
-        );
+        assert!(warnings_of("storage.k8s.io/v1", "CSIDriver", &driver, true).is_empty());
     }
 }

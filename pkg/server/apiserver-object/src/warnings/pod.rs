@@ -12,7 +12,7 @@ use super::{node_labels, storage};
 /// response.
 const COMPARED_PORTS_MAX: usize = 16;
 
-pub(super) fn of_pod(pod: &Value, _: bool) -> Vec<String> {
+pub(super) fn of_pod(pod: &Value, _is_new: bool) -> Vec<String> {
     let spec = &pod["spec"];
     let path = FieldPath::new("spec");
     let mut warnings = Vec::new();

@@ -18,7 +18,7 @@ const KEYS: [(&str, SignatureAlgorithm); 3] = [
     ("1.3.101.112", SignatureAlgorithm::ED25519),
 ];
 
-pub(super) fn of_secret(secret: &Value, _: bool) -> Vec<String> {
+pub(super) fn of_secret(secret: &Value, _is_new: bool) -> Vec<String> {
     if secret["type"] != "kubernetes.io/tls" {
         return Vec::new();
     }

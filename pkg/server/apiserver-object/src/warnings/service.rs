@@ -7,7 +7,7 @@ use svcnet_api::meta::annotation;
 const HINTS: &str = "service.kubernetes.io/topology-aware-hints";
 const MODE: &str = "service.kubernetes.io/topology-mode";
 
-pub(super) fn of_service(service: &Value, _: bool) -> Vec<String> {
+pub(super) fn of_service(service: &Value, _is_new: bool) -> Vec<String> {
     let mut warnings = Vec::new();
     if annotation(service, HINTS).is_some() {
         warnings.push(format!(

@@ -50,7 +50,7 @@ impl RemovedSource {
     }
 }
 
-pub(super) fn of_claim(claim: &Value, _: bool) -> Vec<String> {
+pub(super) fn of_claim(claim: &Value, _is_new: bool) -> Vec<String> {
     let mut warnings = annotations(claim, &[CLASS_ANNOTATION]);
     warnings.extend(of_claim_spec(&claim["spec"], &FieldPath::new("spec")));
     warnings
@@ -72,7 +72,7 @@ pub(super) fn of_claim_spec(spec: &Value, path: &FieldPath) -> Vec<String> {
     warnings
 }
 
-pub(super) fn of_volume(volume: &Value, _: bool) -> Vec<String> {
+pub(super) fn of_volume(volume: &Value, _is_new: bool) -> Vec<String> {
     let spec = &volume["spec"];
     let mut warnings = annotations(volume, &[CLASS_ANNOTATION, MOUNT_OPTIONS_ANNOTATION]);
     if spec.text("persistentVolumeReclaimPolicy") == "Recycle" {
@@ -96,7 +96,7 @@ pub(super) fn of_volume(volume: &Value, _: bool) -> Vec<String> {
     warnings
 }
 
-pub(super) fn of_class(class: &Value, _: bool) -> Vec<String> {
+pub(super) fn of_class(class: &Value, _is_new: bool) -> Vec<String> {
     let mut warnings = Vec::new();
     for (term_index, term) in class.list("allowedTopologies").iter().enumerate() {
         for (index, expression) in term.list("matchLabelExpressions").iter().enumerate() {
@@ -110,7 +110,7 @@ pub(super) fn of_class(class: &Value, _: bool) -> Vec<String> {
     warnings
 }
 
-pub(super) fn of_capacity(capacity: &Value, _: bool) -> Vec<String> {
+pub(super) fn of_capacity(capacity: &Value, _is_new: bool) -> Vec<String> {
     let topology = &capacity["nodeTopology"];
     let mut warnings = match_expressions(topology, "nodeTopology");
     for (label, _) in topology.entries("matchLabels") {
