@@ -299,8 +299,9 @@ impl Engine {
         let node_ports = self.host().node_ports;
         let have_addresses_changed = self.checked_node_ports != node_ports;
         let by_port = match self.locals.take_checks() {
+            Some(changed) => changed,
             None if have_addresses_changed => self.locals.checks(),
-            changed => changed?,
+            None => return None,
         };
 
         self.checked_node_ports.clone_from(&node_ports);

@@ -137,7 +137,8 @@ impl HeldPortsWatch {
             }
 
             self.is_stale = true;
-            return tokio::time::sleep(DEBOUNCE).await;
+            tokio::time::sleep(DEBOUNCE).await;
+            return;
         }
     }
 
@@ -155,7 +156,7 @@ impl HeldPortsWatch {
             return Ok(());
         }
 
-        // Subscribes before reading, so that no change is missed.
+        // Subscribe before reading, so that no change is missed.
         if self.monitor.is_none() {
             self.monitor = Some(Monitor::open(&[Group::Address])?);
         }

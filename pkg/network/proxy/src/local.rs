@@ -52,12 +52,10 @@ impl LocalEndpoints {
         self.changed |= before != check;
 
         let ports = PortsWithoutLocalEndpoints::of(frontends, has_no_local_endpoints(name, view));
-        let before = match ports {
-            PortsWithoutLocalEndpoints {
-                internal: 0,
-                external: 0,
-            } => self.missing.remove(name),
-            ports => self.missing.insert(name.clone(), ports),
+        let before = if ports == PortsWithoutLocalEndpoints::default() {
+            self.missing.remove(name)
+        } else {
+            self.missing.insert(name.clone(), ports)
         };
         self.missing.shrink_if_sparse();
 

@@ -92,10 +92,12 @@ impl Pools {
 
     /// The action for policy `Local`.
     pub(crate) fn local(&self) -> Action {
-        match (self.local.is_empty(), self.cluster.is_empty()) {
-            (false, _) => Action::Balance(self.local.clone()),
-            (true, false) => Action::Drop,
-            (true, true) => Action::Reject,
+        if !self.local.is_empty() {
+            Action::Balance(self.local.clone())
+        } else if self.cluster.is_empty() {
+            Action::Reject
+        } else {
+            Action::Drop
         }
     }
 

@@ -322,10 +322,9 @@ async fn watch_config_map(
     _ = timeout(FIRST_CONFIG_TIMEOUT, configs.wait_for(Option::is_some)).await;
     if configs.borrow().is_none() && cache.is_exhaustive() {
         health.not_ready("waiting for the ConfigMap kube-system/kube-proxy: it is not cached on this node");
-        _ = ctx
-            .shutdown
-            .run_until_cancelled(configs.wait_for(Option::is_some))
-            .await?;
+        let first_config = configs.wait_for(Option::is_some);
+        _ = ctx.shutdown.run_until_cancelled(first_config).await?;
     }
+
     Some(configs)
 }

@@ -89,9 +89,10 @@ fn respond(probe: Probe, proxy_health: &ProxyHealth, now: Timestamp) -> Response
         Probe::Healthz => format!(" \"nodeEligible\": {},", state.eligible),
         Probe::Livez => String::new(),
     };
-    let rest = format!("\"healthy\": {}{}", state.healthy, format_families(&state));
+    let health = format!("\"healthy\": {}{}", state.healthy, format_families(&state));
+
     // Keep the spaces: scripts may grep the body for a field.
-    let body = format!("{{\"lastUpdated\": \"{updated}\",\"currentTime\": \"{now}\",{eligible} {rest}}}");
+    let body = format!("{{\"lastUpdated\": \"{updated}\",\"currentTime\": \"{now}\",{eligible} {health}}}");
     (status, JSON, body).into_response()
 }
 

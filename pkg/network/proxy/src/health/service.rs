@@ -90,12 +90,12 @@ pub(crate) async fn serve_checks(mut checks: watch::Receiver<Checks>, proxy_heal
         }
 
         let retry = async {
-            match (failed.is_empty(), &desired.node_ports) {
-                (false, _) => tokio::time::sleep(RETRY).await,
-                (true, Some(_)) if !desired.by_port.is_empty() => {
-                    tokio::time::sleep(ADDRESSES_INTERVAL).await
-                }
-                _ => std::future::pending().await,
+            if !failed.is_empty() {
+                tokio::time::sleep(RETRY).await;
+            } else if desired.node_ports.is_some() && !desired.by_port.is_empty() {
+                tokio::time::sleep(ADDRESSES_INTERVAL).await;
+            } else {
+                std::future::pending::<()>().await;
             }
         };
         tokio::select! {
@@ -114,7 +114,8 @@ async fn addresses(checks: &HealthChecks) -> Vec<IpAddr> {
         return Vec::new();
     }
 
-    match async { Rtnl::shared()?.addresses(None).await }.await {
+    let read_addresses = async { Rtnl::shared()?.addresses(None).await };
+    match read_addresses.await {
         Ok(own) => listen_at(networks, own.iter().map(|address| address.net.addr())).into(),
         // Fall back to all addresses, as kube-proxy does. Without a response, a load balancer would take the
         // node out of service.

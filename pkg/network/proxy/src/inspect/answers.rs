@@ -71,7 +71,10 @@ pub fn services(proxy: &Inspector, query: &ServicesQuery) -> anyhow::Result<Serv
             }
         },
         connections.as_ref().ok(),
-        &|key| Some(!difference.as_ref().ok()?.concerns(key)),
+        &|key| match &difference {
+            Ok(difference) => Some(!difference.concerns(key)),
+            Err(_) => None,
+        },
     );
 
     Ok(Services {

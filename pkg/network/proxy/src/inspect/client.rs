@@ -27,12 +27,10 @@ pub fn affinity_of_client(
     }
 
     match mode {
-        Mode::Nftables => Ok(nftables::affinity::read(
-            &mut Socket::open()?,
-            client,
-            to,
-            protocol,
-        )?),
+        Mode::Nftables => {
+            let mut socket = Socket::open()?;
+            Ok(nftables::affinity::read(&mut socket, client, to, protocol)?)
+        }
         Mode::Ipvs => {
             let at = Virtual {
                 ip: to.ip(),

@@ -138,8 +138,12 @@ impl Snapshot {
         for endpoint in slices.flat_map(|slice| &slice.endpoints) {
             // Manually managed slices may list the same address without its pod.
             let known = targets.entry(endpoint.ip).or_default();
-            known.pod = known.pod.take().or_else(|| endpoint.pod.clone());
-            known.node = known.node.take().or_else(|| endpoint.node.clone());
+            if known.pod.is_none() {
+                known.pod.clone_from(&endpoint.pod);
+            }
+            if known.node.is_none() {
+                known.node.clone_from(&endpoint.node);
+            }
         }
 
         Some(Self {

@@ -79,9 +79,10 @@ struct ListenerJson {
 impl Ruleset {
     pub fn read() -> Result<Self, Error> {
         let tables = match read_tables() {
+            Ok(tables) => tables,
             // Without nf_tables, the host can only run userspace mode.
             Err(error) if error.is_unsupported() => Vec::new(),
-            tables => tables?,
+            Err(error) => return Err(error.into()),
         };
 
         let mut observed = relays::observe()?;

@@ -38,6 +38,7 @@ impl Kernel {
                 }
             }
         }
+
         if let Some(sysctls) = sysctls
             && !plan.restore.is_empty()
         {

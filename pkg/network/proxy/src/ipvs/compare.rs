@@ -131,7 +131,7 @@ pub(super) fn compare_elements(
     deletes: &mut Vec<ElementKey>,
     adds: &mut Vec<(ElementKey, Arc<str>)>,
 ) {
-    let name_changed = before.map(|w| &w.name) != after.map(|w| &w.name);
+    let name_changed = before.map(|service| &service.name) != after.map(|service| &service.name);
     let old = exclusive_element_keys(before);
     let new = exclusive_element_keys(after);
 

@@ -150,6 +150,7 @@ fn reduce_tables(socket: &mut Socket, plan: &Plan, listed: &BTreeSet<Virtual>) -
             .chain(plan.bound.iter().map(|ip| ElementKey::Bound(*ip)))
             .filter(|element_key| element_key.family() == family)
             .collect();
+
         let ruleset = layout::draining(family);
         let retained = plan.retained.iter().filter(|at| Family::of(at.ip) == family);
         let listed = listed.iter().filter(|at| Family::of(at.ip) == family);
@@ -166,6 +167,7 @@ fn reduce_tables(socket: &mut Socket, plan: &Plan, listed: &BTreeSet<Virtual>) -
         if !element_keys.is_empty() {
             ruleset.create(&mut batch);
         }
+
         let elements = Elements {
             adds: element_keys
                 .into_iter()

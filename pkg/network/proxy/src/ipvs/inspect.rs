@@ -16,7 +16,7 @@ use super::plan::{Balancer, Elements, Plan};
 use super::support::PROBE_MARK_INSPECT;
 use super::{Config, Error, Ipvs, LINK, State, Unavailable, layout, observe};
 use crate::backend::Difference;
-use crate::model::{Frontend, FrontendKey};
+use crate::model::{Frontend, FrontendKey, Protocol};
 use crate::nftables;
 
 pub struct Differences {
@@ -184,13 +184,18 @@ pub struct ServiceListing {
 
 /// Lists the virtual services; `None` if the kernel has no IPVS or no services.
 pub fn listed() -> Result<Option<ServiceListing>, Error> {
-    let addresses = observe::addresses(&mut Rtnl::open()?)?;
+    let mut links = Rtnl::open()?;
+    let addresses = observe::addresses(&mut links)?;
     let Some(mut socket) = kernel::Socket::open()? else {
         return Ok(None);
     };
 
     let mut services = socket.services()?;
-    let bound = addresses.link.map(|_| addresses.bound);
+    let bound = if addresses.link.is_some() {
+        Some(addresses.bound)
+    } else {
+        None
+    };
     if services.is_empty() && bound.is_none() {
         return Ok(None);
     }
@@ -220,11 +225,11 @@ pub fn listings() -> Result<Vec<Listing>, svcnet_netlink::nft::Error> {
 pub(crate) fn describe(identity: Identity) -> (&'static str, String) {
     match identity {
         Identity::Address(Virtual { ip, protocol, port }) => {
-            let protocol = match protocol {
-                6 => "TCP",
-                17 => "UDP",
-                132 => "SCTP",
-                _ => "?",
+            let protocol = match Protocol::from_number(protocol) {
+                Some(Protocol::Tcp) => "TCP",
+                Some(Protocol::Udp) => "UDP",
+                Some(Protocol::Sctp) => "SCTP",
+                None => "?",
             };
             (protocol, SocketAddr::new(ip, port).to_string())
         }

@@ -61,15 +61,14 @@ pub(crate) fn ruleset(family: Family, networks: &Networks) -> Ruleset {
         Hook::Postrouting,
         PRIORITY_SRCNAT - 1,
     );
-    let mut ruleset = filter_chains(
-        Ruleset::new(table(family), "svcnet proxy, IPVS mode"),
-        BEFORE_IPVS,
-    )
-    .chain(postrouting)
-    .chain(Chain::regular("restrict"))
-    .chain(Chain::regular("refuse"))
-    .chain(Chain::regular("outside"))
-    .chain(Chain::regular(REJECT_CHAIN));
+
+    let ruleset = Ruleset::new(table(family), "svcnet proxy, IPVS mode");
+    let mut ruleset = filter_chains(ruleset, BEFORE_IPVS)
+        .chain(postrouting)
+        .chain(Chain::regular("restrict"))
+        .chain(Chain::regular("refuse"))
+        .chain(Chain::regular("outside"))
+        .chain(Chain::regular(REJECT_CHAIN));
     for (id, comment) in SETS {
         ruleset = ruleset.set(id.declare(family, comment));
     }

@@ -192,9 +192,10 @@ impl Ipvs {
         }
 
         let start = Instant::now();
+        let bytes = self.kernel.apply(plan, &self.networks, self.sysctls.as_ref())?;
         let mut report = Report {
             operations: plan.len(),
-            bytes: self.kernel.apply(plan, &self.networks, self.sysctls.as_ref())?,
+            bytes,
             ..Report::default()
         };
         if plan.add_link {

@@ -78,6 +78,7 @@ pub(super) fn balancer(
         let Identity::Address(at) = service.identity else {
             continue;
         };
+
         let destinations = socket
             .destinations(service.identity)?
             .into_iter()

@@ -203,9 +203,10 @@ impl Elements {
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.operations()
-            .iter()
-            .try_for_each(|operation| writeln!(f, "{operation}"))
+        for operation in self.operations() {
+            writeln!(f, "{operation}")?;
+        }
+        Ok(())
     }
 }
 
@@ -305,7 +306,8 @@ impl State {
     }
 
     pub fn wanted(&self, at: Virtual) -> Option<DesiredService> {
-        let frontend = self.frontends.get(&self.frontend_of(at)?)?;
+        let key = self.frontend_of(at)?;
+        let frontend = self.frontends.get(&key)?;
         Some(desired::desired_service(at, frontend, &self.host))
     }
 
@@ -528,7 +530,8 @@ impl State {
                     ops.push(Operation::DeleteDestination(Identity::Address(at), *endpoint));
                     false
                 }
-                found => found.is_some(),
+                Some(_) => true,
+                None => false,
             }
         });
 

@@ -213,7 +213,7 @@ fn foreign_virtual_services_are_kept() {
 
     let foreign = Virtual {
         ip: NODE.parse().unwrap(),
-        protocol: 6,
+        protocol: Protocol::Tcp.number(),
         port: 3306,
     };
     let observed = ObservedService {

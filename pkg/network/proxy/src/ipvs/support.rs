@@ -133,10 +133,13 @@ pub(super) fn has_scheduler(
     };
 
     match socket.apply(&[Operation::AddService(service)]) {
-        Ok(_) => socket.apply(&[Operation::DeleteService(identity)]).map(|_| true),
+        Ok(_) => {
+            socket.apply(&[Operation::DeleteService(identity)])?;
+            Ok(true)
+        }
         Err(error) if error.errno() == Some(Errno::ENOENT) => Ok(false),
         Err(error) if error.errno() == Some(Errno::EEXIST) => {
-            // Left behind by a killed process.
+            // A killed process left this service behind.
             socket.apply(&[Operation::DeleteService(identity)])?;
             has_scheduler(socket, name, mark)
         }

@@ -77,7 +77,9 @@ fn format_record(timeouts: kernel::Timeouts) -> String {
 }
 
 fn recorded(sysctls: &Sysctls) -> Option<kernel::Timeouts> {
-    parse_record(sysctls.previous_values().get(TIMEOUTS_KEY)?)
+    let previous = sysctls.previous_values();
+    let record = previous.get(TIMEOUTS_KEY)?;
+    parse_record(record)
 }
 
 fn parse_record(record: &str) -> Option<kernel::Timeouts> {

@@ -128,8 +128,10 @@ impl ConfigMapWatch {
     fn receive(&mut self, found: Option<ConfigMap>) {
         let parsed = match &found {
             None => Ok((String::new(), KubeProxyConfig::default())),
-            Some(object) => KubeProxyConfig::text(object)
-                .and_then(|text| Ok((text.to_string(), KubeProxyConfig::parse(text)?))),
+            Some(object) => KubeProxyConfig::text(object).and_then(|text| {
+                let config = KubeProxyConfig::parse(text)?;
+                Ok((text.to_string(), config))
+            }),
         };
 
         match parsed {

@@ -105,11 +105,14 @@ impl Modes {
                 self.route_loopback();
                 Box::new(backend)
             }
-            Mode::Ipvs => Box::new(Ipvs::open(&ipvs::Config {
-                pod_networks: config.cluster_cidrs.clone(),
-                service_networks: config.service_cidrs.clone(),
-                sysctls: Some(self.sysctls.clone()),
-            })?),
+            Mode::Ipvs => {
+                let backend = Ipvs::open(&ipvs::Config {
+                    pod_networks: config.cluster_cidrs.clone(),
+                    service_networks: config.service_cidrs.clone(),
+                    sysctls: Some(self.sysctls.clone()),
+                })?;
+                Box::new(backend)
+            }
             Mode::Userspace => {
                 let relays = match &self.relays {
                     Some(relays) => relays.clone(),
@@ -120,7 +123,9 @@ impl Modes {
                         self.restart.clone(),
                     )?,
                 };
-                Box::new(Userspace::open(self.relays.insert(relays))?)
+                let relays = self.relays.insert(relays);
+                let backend = Userspace::open(relays)?;
+                Box::new(backend)
             }
         })
     }
@@ -255,11 +260,11 @@ impl Modes {
                 if let Drained::Pending(_) = result.drained {
                     return Ok(result.drained);
                 }
-                Ok(if restore_ipvs(&self.sysctls)? {
-                    Drained::Done
-                } else {
-                    result.drained
-                })
+
+                if restore_ipvs(&self.sysctls)? {
+                    return Ok(Drained::Done);
+                }
+                Ok(result.drained)
             }
             // Running relays release their addresses themselves.
             (Mode::Userspace, _) if self.relays.is_some() => Ok(Drained::Nothing),

@@ -77,7 +77,7 @@ fn id(at: SocketAddr, salt: u64) -> u32 {
     let hash = choice::hash(at.ip(), at.port(), salt) % u64::from(ENDPOINT_ID);
     // Clear the bit that is set in the codes of all affinity chains: `sticky` may look up a code as if it
     // were an id.
-    ENDPOINT_ID | u32::try_from(hash).unwrap_or_default() & !AFFINITY
+    ENDPOINT_ID | (u32::try_from(hash).unwrap_or_default() & !AFFINITY)
 }
 
 /// The fields that identify a client and the frontend that it connects to, at most 16 bytes: see
@@ -352,9 +352,11 @@ fn read_legacy_element(key: &[u8], value: &[u8], family: Family) -> Option<(Box<
     let from = fields.ip(v6)?;
     let to = fields.ip(v6)?;
     let protocol = Protocol::from_number(fields.proto()?)?;
+    let port = fields.port()?;
+    let endpoint = read_address(value, family)?;
 
-    let key = client_key(from, SocketAddr::new(to, fields.port()?), protocol);
-    let id = id(read_address(value, family)?, 0);
+    let key = client_key(from, SocketAddr::new(to, port), protocol);
+    let id = id(endpoint, 0);
     Some((key.as_bytes().into(), index_code(id).to_ne_bytes()))
 }
 

@@ -255,7 +255,10 @@ impl SetId {
             Self::List(list, kind) => {
                 let element_key = ElementKey::Frontend(list, K::read(&mut fields, family, kind)?);
                 let value = match element.value {
-                    Some(code) => Value::Chain(SharedChain::from_code(Fields(code).number()?)?),
+                    Some(bytes) => {
+                        let code = Fields(bytes).number()?;
+                        Value::Chain(SharedChain::from_code(code)?)
+                    }
                     None => Value::Member,
                 };
                 return Some((element_key, value));
@@ -264,16 +267,17 @@ impl SetId {
             Self::Endpoints(kind) => {
                 let key = K::read(&mut fields, family, kind)?;
                 let element_key = ElementKey::Endpoint(key, index_of(fields.number()?));
-                return Some((
-                    element_key,
-                    Value::Endpoint(read_address(element.value?, family)?),
-                ));
+                let value = element.value?;
+                let endpoint = read_address(value, family)?;
+                return Some((element_key, Value::Endpoint(endpoint)));
             }
 
             Self::Ids(kind, pool) => {
                 let key = K::read(&mut fields, family, kind)?;
                 let element_key = ElementKey::Id(key, pool, index_of(fields.number()?));
-                return Some((element_key, Value::Id(index_of(Fields(element.value?).number()?))));
+                let value = element.value?;
+                let code = Fields(value).number()?;
+                return Some((element_key, Value::Id(index_of(code))));
             }
 
             Self::Hairpins => ElementKey::Hairpin(fields.ip(v6)?),
@@ -291,7 +295,9 @@ impl SetId {
                     (IpAddr::V6(a), IpAddr::V6(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros(),
                     _ => return None,
                 };
-                ElementKey::Source(key, IpNet::new(first, u8::try_from(prefix).ok()?).ok()?)
+                let prefix = u8::try_from(prefix).ok()?;
+                let network = IpNet::new(first, prefix).ok()?;
+                ElementKey::Source(key, network)
             }
         };
 
@@ -302,7 +308,9 @@ impl SetId {
 /// Decodes an address and port, as maps store endpoints.
 pub(crate) fn read_address(bytes: &[u8], family: Family) -> Option<SocketAddr> {
     let mut fields = Fields(bytes);
-    Some(SocketAddr::new(fields.ip(family == Family::Ip6)?, fields.port()?))
+    let ip = fields.ip(family == Family::Ip6)?;
+    let port = fields.port()?;
+    Some(SocketAddr::new(ip, port))
 }
 
 /// The key of an element, and the set that it is in.

@@ -85,9 +85,10 @@ impl Networks {
 
     /// Appends masquerading to a rule.
     pub(crate) fn masquerade(&self, family: Family, rule: Rule) -> Rule {
-        match of_family(&self.own_pods, family).next() {
-            Some(_) => rule.goto(SOURCE_NAT),
-            None => rule.masquerade(),
+        if of_family(&self.own_pods, family).next().is_some() {
+            rule.goto(SOURCE_NAT)
+        } else {
+            rule.masquerade()
         }
     }
 

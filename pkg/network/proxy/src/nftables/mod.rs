@@ -24,6 +24,7 @@ mod plan;
 mod shared_chain;
 mod stale;
 
+use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::os::fd::AsFd as _;
 use std::time::Instant;
@@ -144,8 +145,10 @@ impl Nftables {
         let result = self.socket.commit(batch);
         self.watch.resume()?;
 
-        let own = if result.is_ok() { 1 } else { 0 };
-        self.missed_change |= self.socket.generation()? != before?.wrapping_add(own);
+        let own_commits = if result.is_ok() { 1 } else { 0 };
+        let after = self.socket.generation()?;
+        let before = before?;
+        self.missed_change |= after != before.wrapping_add(own_commits);
         result
     }
 
@@ -299,8 +302,9 @@ fn decode_frontend(key: &[u8], family: Family, state: &State) -> Option<Frontend
     let mut fields = Fields(key);
     let ip = fields.ip(family == Family::Ip6)?;
     let protocol = Protocol::from_number(fields.proto()?)?;
-    let at = SocketAddr::new(ip, fields.port()?);
+    let port = fields.port()?;
 
+    let at = SocketAddr::new(ip, port);
     FrontendKey::find(at, protocol, |key| state.frontend(key).is_some(), |_| true)
 }
 
@@ -323,7 +327,9 @@ fn is_supported(socket: &mut Socket, family: Family) -> Result<bool, Error> {
 /// Deletes the datagram conntrack entries for these frontends, which no backend maintains any more.
 pub fn forget(frontends: impl Iterator<Item = FrontendKey>) -> Result<usize, Error> {
     let mut links = Rtnl::open().map_err(|error| Error::Open(error.source))?;
-    stale::flush_entries(&frontends.collect(), &mut Socket::open()?, &mut links)
+    let frontends: HashSet<FrontendKey> = frontends.collect();
+    let mut socket = Socket::open()?;
+    stale::flush_entries(&frontends, &mut socket, &mut links)
 }
 
 /// Full listings of the existing tables of nftables mode.

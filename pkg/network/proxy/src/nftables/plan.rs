@@ -239,8 +239,11 @@ pub(crate) fn change(
     let mut was_used = BTreeMap::new();
     for (key, desired) in changes {
         let previous = state.frontends.get(&key).map(|frontend| &**frontend);
-        let desired =
-            desired.map(|frontend| keep_indexes(frontend, |pool, index| endpoint_at(previous?, pool, index)));
+        let desired = desired.map(|frontend| {
+            keep_indexes(frontend, |pool, index| {
+                previous.and_then(|previous| endpoint_at(previous, pool, index))
+            })
+        });
         if previous == desired.as_ref() {
             continue;
         }
@@ -250,7 +253,7 @@ pub(crate) fn change(
         let after = desired.as_ref().map(shared_objects).unwrap_or_default();
         state.uses.replace(&before, &after, &mut was_used);
 
-        // Replaced in place: removing and inserting again would fill the hash table with tombstones.
+        // Replace the frontend in place: removing and inserting it would fill the table with tombstones.
         match desired {
             Some(desired) => state.frontends.insert(key, Box::new(desired)),
             None => state.frontends.remove(&key),
@@ -507,10 +510,10 @@ fn shared_objects(frontend: &Frontend) -> BTreeSet<Shared> {
 
 fn endpoint_at(frontend: &Frontend, pool: Pool, index: u32) -> Option<SocketAddr> {
     let action = match pool {
-        Pool::All => Some(&frontend.action),
-        Pool::Local => frontend.outside.as_ref(),
+        Pool::All => &frontend.action,
+        Pool::Local => frontend.outside.as_ref()?,
     };
-    action?.endpoints().get(index as usize).map(|e| e.at)
+    action.endpoints().get(index as usize).map(|e| e.at)
 }
 
 /// Gives each endpoint the index that it has in the kernel, if that is still valid. Scheduler tables define
@@ -543,10 +546,10 @@ fn order_endpoints(
     }
 
     let mut unassigned: BTreeMap<SocketAddr, Endpoint> = endpoints.iter().map(|e| (e.at, *e)).collect();
-    let keep: Vec<Option<Endpoint>> = (0u32..)
-        .take(endpoints.len())
-        .map(|index| unassigned.remove(&current_endpoint(index)?))
-        .collect();
+    let mut keep: Vec<Option<Endpoint>> = Vec::with_capacity(endpoints.len());
+    for index in (0u32..).take(endpoints.len()) {
+        keep.push(current_endpoint(index).and_then(|at| unassigned.remove(&at)));
+    }
 
     let mut rest = unassigned.into_values();
     *endpoints = keep

@@ -104,7 +104,7 @@ impl Spread {
         let affinity = if self.affinity { AFFINITY } else { 0 };
         let choice = match self.choice {
             Choice::Random => 0,
-            Choice::Turn { lane: shard } => ROUND_ROBIN | u32::from(shard) << SHARD_SHIFT,
+            Choice::Turn { lane: shard } => ROUND_ROBIN | (u32::from(shard) << SHARD_SHIFT),
             Choice::Source => SOURCE,
         };
         u32::from(self.count) | affinity | choice

@@ -259,7 +259,8 @@ impl Worker {
         let stopped_relaying = published
             .as_ref()
             .is_some_and(|published| published.relaying && !choice.relaying);
-        if published.as_ref() != Some(&choice) && !stopped_relaying && (previous.is_some() || fell_back) {
+        let has_changed = published.as_ref() != Some(&choice);
+        if has_changed && !stopped_relaying && (previous.is_some() || fell_back) {
             report_mode(&self.outputs.recorder, &self.outputs.node, previous, &choice);
         }
     }
@@ -329,6 +330,7 @@ impl Worker {
         if let Some(sysctls) = self.conntrack_sysctls.take() {
             tracking::raise(&sysctls);
         }
+
         metrics::histogram!("kubeproxy_sync_proxy_rules_duration_seconds").record(sync_start.elapsed());
         self.report();
         if let Some(switching) = &mut self.switching {

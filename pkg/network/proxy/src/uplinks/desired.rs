@@ -144,8 +144,8 @@ fn uplinks(family: Family, routes: &[(u32, Route)], links: &[Link]) -> BTreeSet<
         let is_secondary =
             default.is_some() && default_link.is_some_and(|default_link| default_link != link.index);
         let has_network = own.iter().any(|(_, route)| is_connected_network(route));
-        let has_clients = default.is_some() || has_network && !link.is_inner_bridge(links);
-        if is_secondary || is_diverted && has_clients {
+        let has_clients = default.is_some() || (has_network && !link.is_inner_bridge(links));
+        if is_secondary || (is_diverted && has_clients) {
             uplinks.insert(Uplink {
                 link: link.index,
                 name: link.name.clone(),
@@ -169,8 +169,9 @@ fn default_route(routes: &[(u32, Route)], has_lost_default: bool) -> Option<Rout
     });
 
     let route = default.or(half).or(to_server)?;
+    let destination = IpNet::new(route.destination.addr(), 0).ok()?.trunc();
     Some(Route {
-        destination: IpNet::new(route.destination.addr(), 0).ok()?.trunc(),
+        destination,
         ..*route
     })
 }

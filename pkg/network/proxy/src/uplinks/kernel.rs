@@ -87,9 +87,15 @@ pub(super) fn converge(
 
 /// Returns `None` if the kernel lacks nf_tables.
 fn open_tables() -> anyhow::Result<Option<Socket>> {
-    match Socket::open().and_then(|mut socket| socket.generation().map(|_| socket)) {
+    let probed = Socket::open().and_then(|mut socket| {
+        socket.generation()?;
+        Ok(socket)
+    });
+
+    match probed {
+        Ok(socket) => Ok(Some(socket)),
         Err(error) if error.is_unsupported() => Ok(None),
-        socket => Ok(Some(socket?)),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -167,7 +173,8 @@ fn observe(rtnl: &mut Rtnl, routes: &[(u32, Route)]) -> Result<Routing, rt::Erro
 fn routing(rtnl: &mut Rtnl, desired: &Desired) -> Result<Routing, rt::Error> {
     let mut routing = Routing::default();
     for (family, uplinks) in &desired.by_family {
-        let priority = priority(rtnl.first_foreign_rule(*family == Family::Ip6)?);
+        let first_foreign = rtnl.first_foreign_rule(*family == Family::Ip6)?;
+        let priority = priority(first_foreign);
         for uplink in uplinks {
             routing
                 .routes
@@ -208,6 +215,7 @@ fn apply(
     for rule in observed.rules.difference(&desired.rules) {
         rtnl.delete_routing_rule(*rule)?;
     }
+
     let replaced: BTreeSet<_> = desired
         .routes
         .iter()
@@ -232,8 +240,9 @@ fn apply_table(
     let table = table(family);
     let Some(uplinks) = desired_uplinks.by_family.get(&family) else {
         return match socket.remove(&table) {
+            Ok(removed) => Ok(removed),
             Err(error) if error.is_unsupported() => Ok(false),
-            removed => Ok(removed?),
+            Err(error) => Err(error.into()),
         };
     };
 
@@ -273,9 +282,11 @@ pub fn exists() -> anyhow::Result<bool> {
 pub fn cleanup() -> anyhow::Result<bool> {
     let mut rtnl = Rtnl::open()?;
     let routes = read_routes(&mut rtnl)?;
+    let mut socket = open_tables()?;
+
     apply(
         &mut rtnl,
-        open_tables()?.as_mut(),
+        socket.as_mut(),
         &routes,
         &Desired::default(),
         &BTreeSet::new(),

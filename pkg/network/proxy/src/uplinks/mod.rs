@@ -221,7 +221,7 @@ fn is_relevant(notification: &Notification, state: &UplinkState) -> bool {
         Notification::Route(_, route) if route.table == LOCAL || !route.is_unicast() => false,
         Notification::Route(change, route) if route.table != MAIN => {
             route.protocol != PROTOCOL_SVCNET
-                || *change == ChangeKind::Deleted && desired::is_own_table(route.table)
+                || (*change == ChangeKind::Deleted && desired::is_own_table(route.table))
         }
         Notification::Route(_, route) => {
             let has_tunnel_default = !state.links.is_disjoint(&state.tunnels);

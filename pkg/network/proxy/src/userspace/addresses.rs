@@ -107,7 +107,11 @@ impl Addresses {
 
     /// Returns a guard for the address, or `None` if this process did not make it local.
     pub(crate) fn acquire(&self, ip: IpAddr) -> Option<AddressGuard> {
-        self.0.lock().local.get_mut(&ip)?.guards += 1;
+        let mut inner = self.0.lock();
+        let address = inner.local.get_mut(&ip)?;
+        address.guards += 1;
+        drop(inner);
+
         Some(AddressGuard {
             addresses: self.clone(),
             ip,

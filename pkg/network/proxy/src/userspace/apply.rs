@@ -228,8 +228,8 @@ impl OpenSockets {
         let ip = key.ip();
         let is_local = ip.is_some_and(|ip| self.addresses.contains(&ip));
         self.try_open(key, filter, rules, ip, is_local).map_err(|error| {
-            let failed_addresses = ip.and_then(|ip| self.failed_addresses.get(&ip));
-            match (failed_addresses, error.kind()) {
+            let address_error = ip.and_then(|ip| self.failed_addresses.get(&ip));
+            match (address_error, error.kind()) {
                 (Some(reason), io::ErrorKind::AddrNotAvailable) => {
                     anyhow!(
                         "{reason}; the host does not have the address, and CAP_NET_ADMIN is needed to add it"

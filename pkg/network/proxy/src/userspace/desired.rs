@@ -108,17 +108,16 @@ impl Desired {
         let FrontendKey::Address { ip, .. } = key else {
             return;
         };
-        match (existed, exists) {
-            (false, true) => *self.addresses.entry(ip).or_default() += 1,
-            (true, false) => {
-                let remaining = self.addresses.get(&ip).map_or(0, |count| count - 1);
-                if remaining == 0 {
-                    self.addresses.remove(&ip);
-                } else {
-                    self.addresses.insert(ip, remaining);
-                }
+
+        if exists && !existed {
+            *self.addresses.entry(ip).or_default() += 1;
+        } else if existed && !exists {
+            let remaining = self.addresses.get(&ip).map_or(0, |count| count - 1);
+            if remaining == 0 {
+                self.addresses.remove(&ip);
+            } else {
+                self.addresses.insert(ip, remaining);
             }
-            _ => {}
         }
     }
 }

@@ -154,7 +154,7 @@ impl EndpointChoice {
         let mut state = self.state.lock();
         let rules = state.rules.clone();
 
-        // Only checked if necessary, because it takes a system call.
+        // Classify the client only if necessary, because that takes a system call.
         let needs_origin = rules.outside.is_some() || self.shared.policy.is_some();
         let origin = if needs_origin {
             Client::of(client, local.ip())

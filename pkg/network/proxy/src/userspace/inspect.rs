@@ -163,9 +163,10 @@ pub struct Differences {
 
 impl fmt::Display for Differences {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.operations
-            .iter()
-            .try_for_each(|operation| writeln!(f, "{operation}"))
+        for operation in &self.operations {
+            writeln!(f, "{operation}")?;
+        }
+        Ok(())
     }
 }
 
@@ -219,7 +220,6 @@ pub fn diff(
     }
 
     let mut listen = BTreeSet::new();
-
     for (key, frontend) in &desired.frontends {
         match frontend {
             DesiredFrontend::Relay { filter, .. } => {

@@ -314,11 +314,14 @@ impl Drop for Userspace {
 /// Restores addresses that other programs delete, and retries failed operations, until the backend is
 /// dropped.
 async fn repair(inner: Weak<Mutex<Inner>>, sources: Sources) {
-    let mut monitor = ChangeMonitor::open(&[Group::Route, Group::Address].map(Topic::Of))
-        .inspect_err(
-            |error| tracing::warn!(%error, "cannot watch addresses: deleted ones will not be restored"),
-        )
-        .ok();
+    let topics = [Topic::Of(Group::Route), Topic::Of(Group::Address)];
+    let mut monitor = match ChangeMonitor::open(&topics) {
+        Ok(monitor) => Some(monitor),
+        Err(error) => {
+            tracing::warn!(%error, "cannot watch addresses: deleted ones will not be restored");
+            None
+        }
+    };
 
     loop {
         let notifications = match &mut monitor {

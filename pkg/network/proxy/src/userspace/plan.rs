@@ -53,9 +53,10 @@ pub(crate) struct Plan {
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.operations
-            .iter()
-            .try_for_each(|operation| writeln!(f, "{operation}"))
+        for operation in &self.operations {
+            writeln!(f, "{operation}")?;
+        }
+        Ok(())
     }
 }
 
@@ -84,13 +85,12 @@ fn plan(
     let mut operations = Vec::new();
     let mut releases = Vec::new();
     for ip in addresses {
-        match (
-            desired.addresses.contains_key(&ip),
-            observed.addresses.contains(&ip),
-        ) {
-            (true, false) => operations.push(Operation::AddAddress(ip)),
-            (false, true) => releases.push(Operation::ReleaseAddress(ip)),
-            _ => {}
+        let is_desired = desired.addresses.contains_key(&ip);
+        let exists = observed.addresses.contains(&ip);
+        if is_desired && !exists {
+            operations.push(Operation::AddAddress(ip));
+        } else if exists && !is_desired {
+            releases.push(Operation::ReleaseAddress(ip));
         }
     }
 

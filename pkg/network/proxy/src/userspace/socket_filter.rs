@@ -35,18 +35,25 @@ impl fmt::Display for SocketFilter {
             AllowedClients::AllClients => f.write_str("for all clients")?,
             AllowedClients::Inside(networks) => {
                 f.write_str("for this node")?;
-                networks.iter().try_for_each(|net| write!(f, " {net}"))?;
+                for net in networks {
+                    write!(f, " {net}")?;
+                }
             }
             AllowedClients::NoClient => f.write_str("for no client")?,
         }
 
         if let Some(networks) = &self.sources {
             f.write_str(" from")?;
-            networks.iter().try_for_each(|net| write!(f, " {net}"))?;
+            for net in networks {
+                write!(f, " {net}")?;
+            }
         }
+
         if let Some(addresses) = &self.at {
             f.write_str(" on")?;
-            addresses.iter().try_for_each(|ip| write!(f, " {ip}"))?;
+            for ip in addresses {
+                write!(f, " {ip}")?;
+            }
         }
 
         Ok(())
@@ -90,7 +97,7 @@ impl SocketFilter {
 
 /// Drops packets from outside these networks. Other packets continue after the last instruction.
 fn only_from(networks: &[IpNet], ipv6: bool) -> Vec<SockFilter> {
-    // Built from the end, since each match jumps over the following ones.
+    // Build the filter from the end, since each match jumps over the following ones.
     let mut tail = vec![instruction(RETURN, 0, 0, DROP)];
     for net in networks.iter().rev().filter(|net| net.addr().is_ipv6() == ipv6) {
         let skip = u32::try_from(tail.len()).unwrap_or(u32::MAX);

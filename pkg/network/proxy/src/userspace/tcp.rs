@@ -67,6 +67,7 @@ async fn accept_one(listener: &TcpListener, choice: &Arc<EndpointChoice>) {
     let Ok(permit) = choice.shared.connections.clone().acquire_owned().await else {
         return std::future::pending().await;
     };
+
     match listener.accept().await {
         Ok((client, peer)) => {
             // A socket belongs to the runtime that registered it.
@@ -93,7 +94,7 @@ async fn relay(
 ) {
     let Ok(local) = client.local_addr() else { return };
     let _address = choice.shared.addresses.acquire(local.ip());
-    // Subscribed before the first check, so that no change is missed.
+    // Subscribe before the first check, so that no change is missed.
     let mut changes = choice.shared.changes();
 
     let (server, endpoint, _permit) = match connect(peer, local, &choice).await {

@@ -188,7 +188,7 @@ impl UdpRelay {
 
     async fn receive(self: &Arc<Self>) {
         while self.socket.readable().await.is_ok() {
-            // Allocated only while datagrams arrive: most sockets are idle.
+            // Allocate the buffer only while datagrams arrive: most sockets are idle.
             let mut buffer = vec![0; DATAGRAM_MAX];
             loop {
                 match self
@@ -216,7 +216,7 @@ impl UdpRelay {
         };
 
         session.touch();
-        // Bypasses the runtime, which does not know yet that a new socket is writable.
+        // Bypass the runtime, which does not know yet that a new socket is writable.
         if let Err(error) = SockRef::from(&session.socket).send(datagram) {
             tracing::trace!(%error, src.addr = %peer.client, "send to an endpoint");
         }

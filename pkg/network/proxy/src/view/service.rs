@@ -133,8 +133,10 @@ fn annotation<T, E: std::fmt::Display>(
 
 /// The weights of the Service, including per-port overrides.
 fn weights(service: &core::Service, warnings: &mut Vec<Box<str>>) -> Option<Weights> {
+    let annotations = service.metadata.annotations.as_ref()?;
+
     let mut weights = annotation(service, ANNOTATION_WEIGHTS, Weights::parse, warnings);
-    for name in service.metadata.annotations.as_ref()?.keys() {
+    for name in annotations.keys() {
         let Some(port) = name.strip_prefix(ANNOTATION_PORT_WEIGHTS_PREFIX) else {
             continue;
         };
@@ -150,8 +152,10 @@ fn weights(service: &core::Service, warnings: &mut Vec<Box<str>>) -> Option<Weig
 
 /// Parses the source ranges. An invalid range allows no client.
 fn source_ranges(service: &core::Service, warnings: &mut Vec<Box<str>>) -> Option<Box<[IpNet]>> {
+    let ranges = service::source_ranges(service)?;
+
     let mut networks = Vec::new();
-    for text in service::source_ranges(service)? {
+    for text in ranges {
         match legacy::network(text.trim()) {
             Some(network) => networks.push(network),
             None => warnings.push(format!("source range {text:?} is not a CIDR such as 192.0.2.0/24").into()),

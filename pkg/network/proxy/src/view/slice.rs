@@ -79,10 +79,13 @@ impl Slice {
     /// Returns `None` for slices without a Service, of a headless Service, or with FQDNs instead of
     /// addresses.
     pub fn new(slice: &discovery::EndpointSlice, node_name: &str, names: &mut Names) -> Option<Self> {
-        if slice.metadata.labels.as_ref()?.contains_key(LABEL_HEADLESS) {
+        let labels = slice.metadata.labels.as_ref()?;
+        if labels.contains_key(LABEL_HEADLESS) {
             return None;
         }
+
         let service = endpoint_slice::service(slice)?;
+        // A slice of FQDNs has no address family.
         endpoint_slice::family(slice)?;
 
         let namespace = slice.metadata.namespace.as_deref().unwrap_or_default();

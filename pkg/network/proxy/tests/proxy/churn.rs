@@ -62,14 +62,11 @@ impl Client {
     fn start(ns: &OwnedNetNs, progress: &Arc<Progress>) -> Self {
         let progress = progress.clone();
         // A thread stays in the network namespace it was created in.
-        Self(
-            ns.run(|| {
-                let thread = std::thread::Builder::new().name(ns.name().to_string());
-                thread.spawn(move || connect_until_stopped(&progress))
-            })
-            .unwrap()
-            .unwrap(),
-        )
+        let spawned = ns.run(|| {
+            let thread = std::thread::Builder::new().name(ns.name().to_string());
+            thread.spawn(move || connect_until_stopped(&progress))
+        });
+        Self(spawned.unwrap().unwrap())
     }
 
     fn is_finished(&self) -> bool {
@@ -186,7 +183,7 @@ fn no_connection_is_lost_while_endpoints_come_and_go() {
 #[test]
 fn no_connection_is_lost_in_a_new_chain() {
     churn(|world, _| {
-        // Long after all packets that saw the old rules, as cleanup always is.
+        // As in production, cleanup runs long after all packets that saw the old rules.
         std::thread::sleep(Duration::from_millis(2));
         world.collect_garbage();
     });

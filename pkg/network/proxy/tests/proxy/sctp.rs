@@ -42,9 +42,12 @@ fn crc32c(bytes: &[u8]) -> u32 {
 
 /// A packet with one chunk of the handshake.
 fn packet(kind: u8, from: u16, to: u16, tag: u32) -> Vec<u8> {
+    // The common header has the ports, the verification tag and the checksum.
     let mut bytes = [from.to_be_bytes(), to.to_be_bytes()].concat();
     bytes.extend(tag.to_be_bytes());
     bytes.extend([0; 4]);
+
+    // The chunk has its type, flags and length, and then the fixed fields of INIT and INIT ACK.
     bytes.extend([kind, 0, 0, 20]);
     bytes.extend([0, 0, 0, 7, 0, 1, 0, 0, 0, 1, 0, 1, 0, 0, 0, 1]);
 

@@ -259,13 +259,16 @@ fn a_saved_ruleset_loads_again() {
 }
 
 fn many_services() -> (Vec<Value>, Vec<Value>) {
-    (0..10_000u32)
-        .map(|n| {
-            let name = format!("s{n}");
-            let vip = format!("10.100.{}.{}", n / 250, n % 250 + 1);
-            (service(&name, &vip, json!({})), slice(&name, &[A, B, C]))
-        })
-        .unzip::<Value, Value, Vec<_>, Vec<_>>()
+    let mut services = Vec::new();
+    let mut slices = Vec::new();
+    for n in 0..10_000u32 {
+        let name = format!("s{n}");
+        let vip = format!("10.100.{}.{}", n / 250, n % 250 + 1);
+        services.push(service(&name, &vip, json!({})));
+        slices.push(slice(&name, &[A, B, C]));
+    }
+
+    (services, slices)
 }
 
 #[test]
