@@ -371,22 +371,19 @@ impl<'a> Host<'a> {
             return Ok(Exit::Socket(packet));
         }
 
-        let protocol = match packet.protocol {
-            TCP => "tcp",
-            UDP => "udp",
-            _ => {
-                self.details
-                    .unchecked
-                    .push("SCTP sockets are not listed".to_string());
-                return Ok(Exit::Socket(packet));
-            }
-        };
+        let is_tcp = packet.protocol == TCP;
+        if !is_tcp && packet.protocol != UDP {
+            self.details
+                .unchecked
+                .push("SCTP sockets are not listed".to_string());
+            return Ok(Exit::Socket(packet));
+        }
 
         let at = packet.to;
         let bound: Vec<SocketAddr> =
             listening_processes(SocketAddr::from((Ipv4Addr::UNSPECIFIED, at.port())))
                 .into_iter()
-                .filter(|socket| socket.protocol == protocol)
+                .filter(|socket| socket.is_tcp() == is_tcp)
                 .map(|socket| socket.address)
                 .collect();
 
@@ -399,7 +396,7 @@ impl<'a> Host<'a> {
             return Ok(Exit::Socket(packet));
         }
 
-        let protocol = protocol.to_string();
+        let protocol = if is_tcp { "tcp" } else { "udp" }.to_string();
         Err(WalkError::Lost(Loss::PortClosed { at, protocol, bound }))
     }
 }
