@@ -36,7 +36,7 @@ pub(crate) enum Command {
 /// Write a consistent snapshot of a server's objects to a file
 ///
 /// A snapshot has neither the keys (DATA-DIR/encryption.key, DATA-DIR/pki), nor /etc/svcnet, nor the volumes:
-/// `svcnet backup` saves all of them. Leases that the server keeps only in memory are not included.
+/// `svcnet backup` saves all of them. Leases are not included.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SnapshotArgs {
     /// Snapshot file to create; must not exist

@@ -62,6 +62,12 @@ impl Objects {
         }
     }
 
+    /// The part that a snapshot contains, which has no Leases.
+    pub(super) fn in_snapshot(mut self) -> Self {
+        self.objects.insert(LEASES, Vec::new());
+        self
+    }
+
     /// Asserts that a server has the same objects and tokens. It may have further objects.
     pub(super) fn assert_kept(&self, server: &Host) {
         let api = server.api();

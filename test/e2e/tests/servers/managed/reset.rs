@@ -78,7 +78,7 @@ fn a_reset_from_a_snapshot_excludes_the_running_members() {
     sandbox::run(|| {
         let mut servers = three_servers();
         let [first, second, third] = &mut servers;
-        let objects = Objects::create(first);
+        let objects = Objects::create(first).in_snapshot();
         let snapshot = first.path("snapshot").display().to_string();
         first.svcnet(&["store", "snapshot", &snapshot]).text();
         first.api().create(CONFIG_MAPS, &config_map("late"));
