@@ -108,11 +108,14 @@ fn check_validity(certificate: &[u8], now: UnixTime) -> Result<(), CertificateEr
         x509_parser::parse_x509_certificate(certificate).map_err(|_| CertificateError::BadEncoding)?;
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
 
-    match parsed.validity() {
-        validity if now < validity.not_before.timestamp() => Err(CertificateError::NotValidYet),
-        validity if now > validity.not_after.timestamp() => Err(CertificateError::Expired),
-        _ => Ok(()),
+    let validity = parsed.validity();
+    if now < validity.not_before.timestamp() {
+        return Err(CertificateError::NotValidYet);
     }
+    if now > validity.not_after.timestamp() {
+        return Err(CertificateError::Expired);
+    }
+    Ok(())
 }
 
 /// Rejects a kubelet's serving certificate: any node can get one from the cluster's CA for an address outside
