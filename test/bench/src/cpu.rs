@@ -14,9 +14,8 @@ struct Stat {
 /// The CPU time of one process.
 pub(crate) fn of_process(pid: u32) -> Result<f64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    Ok(parse(&stat)
-        .with_context(|| format!("no times of process {pid}"))?
-        .cpu_seconds)
+    let stat = parse(&stat).with_context(|| format!("no times of process {pid}"))?;
+    Ok(stat.cpu_seconds)
 }
 
 /// The CPU time of a process and its descendants.
@@ -52,9 +51,8 @@ pub(crate) fn of_threads(name: &str) -> Result<f64> {
     for thread in fs::read_dir("/proc/self/task")? {
         let thread = thread?.path();
         if fs::read_to_string(thread.join("comm"))?.trim() == name {
-            seconds += parse(&fs::read_to_string(thread.join("stat"))?)
-                .unwrap_or_default()
-                .cpu_seconds;
+            let stat = fs::read_to_string(thread.join("stat"))?;
+            seconds += parse(&stat).unwrap_or_default().cpu_seconds;
         }
     }
     Ok(seconds)
@@ -69,7 +67,9 @@ pub(crate) fn wake_ups(pid: u32) -> Result<f64> {
         let switches = status
             .lines()
             .find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
-        count += switches.map_or(Ok(0.0), |number| number.trim().parse())?;
+        if let Some(switches) = switches {
+            count += switches.trim().parse::<f64>()?;
+        }
     }
     Ok(count)
 }
@@ -78,12 +78,15 @@ fn parse(stat: &str) -> Option<Stat> {
     // The name in parentheses may contain any character.
     let (_, rest) = stat.rsplit_once(')')?;
     let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
+
+    // The fields `utime` and `stime` of proc(5).
     let ticks: f64 = fields
         .get(11..13)?
         .iter()
         .filter_map(|field| field.parse::<f64>().ok())
         .sum();
     let per_second = nix::unistd::sysconf(nix::unistd::SysconfVar::CLK_TCK).ok()??;
+
     Some(Stat {
         parent: fields.get(1)?.parse().ok()?,
         cpu_seconds: ticks / per_second as f64,

@@ -60,10 +60,10 @@ pub(crate) fn measure(plan: &Plan) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
         measure_objects(plan).await?;
-        match definitions {
-            Some(definitions) => measure_definitions(plan, &definitions).await,
-            None => Ok(()),
+        if let Some(definitions) = definitions {
+            measure_definitions(plan, &definitions).await?;
         }
+        Ok(())
     })
 }
 
@@ -242,16 +242,17 @@ fn read_definitions(folder: &Path) -> Result<Vec<Value>> {
     let mut definitions = Vec::new();
     for entry in std::fs::read_dir(folder).with_context(|| format!("read {}", folder.display()))? {
         let path = entry?.path();
-        if path
-            .extension()
-            .is_some_and(|extension| ["yaml", "yml", "json"].iter().any(|known| extension == *known))
-        {
-            let objects = svcnet_api::manifest::objects(&std::fs::read_to_string(&path)?);
-            let objects = objects.with_context(|| format!("parse {}", path.display()))?;
-            for object in objects {
-                if object.kind() == "CustomResourceDefinition" {
-                    definitions.push(object.value);
-                }
+        let extension = path.extension().and_then(|extension| extension.to_str());
+        if !matches!(extension, Some("yaml" | "yml" | "json")) {
+            continue;
+        }
+
+        let text = std::fs::read_to_string(&path)?;
+        let objects =
+            svcnet_api::manifest::objects(&text).with_context(|| format!("parse {}", path.display()))?;
+        for object in objects {
+            if object.kind() == "CustomResourceDefinition" {
+                definitions.push(object.value);
             }
         }
     }

@@ -188,7 +188,9 @@ impl Side {
 
 fn rate(count: u32, mut operation: impl FnMut() -> io::Result<()>) -> io::Result<f64> {
     let start_time = Instant::now();
-    (0..count).try_for_each(|_| operation())?;
+    for _ in 0..count {
+        operation()?;
+    }
     Ok(f64::from(count) / start_time.elapsed().as_secs_f64())
 }
 

@@ -38,6 +38,7 @@ impl KubeApiserver {
     pub(crate) async fn start_with(flags: &[&str]) -> Result<Self> {
         let etcd = Etcd::start().await;
         let port = port::reserve()?;
+
         let key = rcgen::KeyPair::generate()?;
         fs::write(etcd.file("accounts.key"), key.serialize_pem())?;
         fs::write(etcd.file("accounts.pub"), key.public_key_pem())?;
@@ -52,6 +53,7 @@ impl KubeApiserver {
             etcd.file("tokens.csv"),
             format!("{token},admin,1,system:masters\n"),
         )?;
+
         let kubeconfig = etcd.file("kubeconfig.json");
         let cluster = json!({
             "server": format!("https://127.0.0.1:{port}"),
@@ -137,6 +139,7 @@ fn command(etcd: &Etcd, port: u16) -> Result<Command> {
     ] {
         command.arg(flag).arg(etcd.file(file));
     }
+
     command
         .args(["--etcd-servers", &etcd.url(), "--secure-port", &port.to_string()])
         .args([

@@ -171,11 +171,9 @@ impl Path {
     }
 
     pub(crate) fn stream_both(&self, rates: &mut Rates, seconds: f64) -> Result<()> {
+        let time = Duration::from_secs_f64(seconds);
         for (rate, address) in [(&mut rates.vip, VIP), (&mut rates.direct, DIRECT)] {
-            rate.push(
-                self.client
-                    .run(|| stream_to(address, Duration::from_secs_f64(seconds)))??,
-            );
+            rate.push(self.client.run(|| stream_to(address, time))??);
         }
         Ok(())
     }
@@ -263,6 +261,7 @@ pub(crate) fn round_trips(address: Ipv4Addr, count: u32) -> Result<f64> {
     let mut stream = TcpStream::connect_timeout(&target, TIMEOUT).context("connecting")?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.set_nodelay(true)?;
+
     let start_time = Instant::now();
     for _ in 0..count {
         stream.write_all(&[7])?;
@@ -287,5 +286,7 @@ pub(crate) fn stream_to(address: Ipv4Addr, time: Duration) -> Result<f64> {
 
     stream.shutdown(std::net::Shutdown::Write)?;
     stream.read_exact(&mut [0])?;
-    Ok(f64::from(blocks) * f64::from(1 << 21) / start_time.elapsed().as_secs_f64())
+
+    let bits = f64::from(blocks) * (block.len() * 8) as f64;
+    Ok(bits / start_time.elapsed().as_secs_f64())
 }

@@ -194,12 +194,9 @@ impl Cluster {
             engine.set_pod(&key, Some(pod));
         }
 
-        let (key, client) = Self::pod(
-            self.pods + NAMESPACES - self.pods % NAMESPACES,
-            1,
-            Ipv4Addr::new(10, 244, 2, 2),
-            false,
-        );
+        // The client is in the first pod's namespace, on another node.
+        let client_number = self.pods + NAMESPACES - self.pods % NAMESPACES;
+        let (key, client) = Self::pod(client_number, 1, Ipv4Addr::new(10, 244, 2, 2), false);
         engine.set_pod(&key, Some(client));
 
         for number in 0..self.policies {
@@ -226,7 +223,7 @@ impl Cluster {
             let other = self.pods * 2 + number;
             let label = number % 50;
             for (samples, local) in [(&mut remote_pod_added, false), (&mut local_pod_added, true)] {
-                let number = other + CHANGES * u32::from(local);
+                let number = if local { other + CHANGES } else { other };
                 let (key, pod) = Self::pod(number, label, Self::address(number), local);
                 samples.push(time_change(engine, &mut socket, |engine| {
                     engine.set_pod(&key, Some(pod.clone()));

@@ -217,9 +217,13 @@ fn create_services(kubeconfig: &Path, services: u32) -> Result<()> {
 async fn wait_for_ip_addresses(client: kube::Client, services: u32) -> Result<()> {
     let addresses: Api<IPAddress> = Api::all(client);
     let deadline = Instant::now() + IP_ADDRESS_TIMEOUT;
-    while addresses.list_metadata(&ListParams::default()).await?.items.len() < services as usize {
+    loop {
+        let list = addresses.list_metadata(&ListParams::default()).await?;
+        if list.items.len() >= services as usize {
+            return Ok(());
+        }
+
         ensure!(Instant::now() < deadline, "the addresses are not mirrored");
         tokio::time::sleep(SETTLE).await;
     }
-    Ok(())
 }

@@ -159,12 +159,12 @@ impl Writer {
 
 /// Writes per second of clients that each have one write in flight.
 async fn rate(seconds: u64, writers: Vec<Writer>) -> Result<f64> {
-    let mut tasks = JoinSet::new();
     for (index, writer) in writers.iter().enumerate() {
         // Connect before the measurement starts.
         writer.write(&format!("c{index}")).await?;
     }
 
+    let mut tasks = JoinSet::new();
     let start_time = Instant::now();
     let deadline = start_time + Duration::from_secs(seconds);
     for (index, writer) in writers.into_iter().enumerate() {

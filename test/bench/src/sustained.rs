@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use svcnet_proxy::{Engine, Update};
 use svcnet_runtime::Change;
@@ -54,7 +54,7 @@ pub(crate) fn churn(engine: &mut Engine, services: u32, rate: u32, seconds: u32)
 
     let measured = consume(engine, &receiver);
     drop(receiver);
-    source.join().ok().context("the source of changes ended early")?;
+    anyhow::ensure!(source.join().is_ok(), "the source of changes ended early");
     measured
 }
 

@@ -155,7 +155,8 @@ impl Writer {
 
             if let Some(stored) = stored {
                 let revision = parse_revision(&stored.metadata);
-                return self.record(name, Op::Put { value, revision });
+                self.record(name, Op::Put { value, revision });
+                return;
             }
         }
     }
@@ -170,7 +171,8 @@ impl Writer {
                 }
             };
             if is_deleted {
-                return self.record(name, Op::Delete);
+                self.record(name, Op::Delete);
+                return;
             }
         }
     }

@@ -48,6 +48,7 @@ fn measure(port: u16, rate: f64, seconds: u32) -> Result<Vec<f64>> {
     let mut connections = (0..CONNECTIONS)
         .map(|_| Connection::open(port))
         .collect::<Result<Vec<_>>>()?;
+
     let interval = Duration::from_secs_f64(1.0 / rate);
     let mut times = Vec::new();
     let mut due = Instant::now();
@@ -77,12 +78,14 @@ fn wait(connections: &[Connection], due: Instant) -> Result<()> {
     let mut sockets: Vec<PollFd<'_>> = open
         .map(|connection| PollFd::new(connection.stream.as_fd(), PollFlags::POLLIN))
         .collect();
+
     let has_idle_connection = sockets.len() < connections.len();
     let timeout = if has_idle_connection {
         due.saturating_duration_since(Instant::now())
     } else {
         RESPONSE_TIMEOUT
     };
+
     ppoll(&mut sockets, Some(TimeSpec::from_duration(timeout)), None)?;
     Ok(())
 }
@@ -107,6 +110,7 @@ impl Connection {
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
             Err(error) => return Err(error.into()),
         }
+
         let is_complete = self.received.ends_with(super::programs::BODY.as_bytes());
         if is_complete {
             self.received.clear();

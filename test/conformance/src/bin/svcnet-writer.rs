@@ -67,9 +67,12 @@ fn report_object(map: &ConfigMap) -> Option<String> {
 async fn delete_old_objects(api: Api<ConfigMap>, names: Vec<String>, boot: u64) {
     for name in names {
         let created_in: Option<u64> = name.split('-').nth(1).and_then(|boot| boot.parse().ok());
-        if created_in.is_some_and(|created_in| created_in + 2 <= boot)
-            && api.delete(&name, &DeleteParams::default()).await.is_ok()
-        {
+        let is_old = created_in.is_some_and(|created_in| created_in + 2 <= boot);
+        if !is_old {
+            continue;
+        }
+
+        if api.delete(&name, &DeleteParams::default()).await.is_ok() {
             println!("gone {name}");
         }
     }
