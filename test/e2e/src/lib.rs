@@ -170,10 +170,10 @@ pub fn until<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
             started.elapsed() < TIMEOUT,
             "timed out after {TIMEOUT:?}, waiting until {what}"
         );
+
         // Most probes start programs, which would slow down what they wait for.
-        std::thread::sleep(
-            (started.elapsed() / 8).clamp(Duration::from_millis(50), Duration::from_millis(500)),
-        );
+        let pause = (started.elapsed() / 8).clamp(Duration::from_millis(50), Duration::from_millis(500));
+        std::thread::sleep(pause);
     }
 }
 
@@ -293,10 +293,10 @@ impl Lab {
         let mut install = fixture.install_command();
         install.push("--image=pause".to_string());
         // A test with `--bgp` has its own sessions with the router, and nodes behind NAT cannot have one.
-        if !args
+        let skips_router = args
             .iter()
-            .any(|arg| *arg == "--bgp" || arg.starts_with("--site"))
-        {
+            .any(|arg| *arg == "--bgp" || arg.starts_with("--site"));
+        if !skips_router {
             all_args.push("--bgp".to_string());
             install.push(format!("--router={CLIENT_ADDRESS}"));
         }

@@ -446,12 +446,10 @@ fn annotations_and_flags_work_end_to_end() {
         next.len() == 1 && next != first
     });
 
-    assert_eq!(
-        until("the addresses are those of the published Service", || {
-            addresses_of(&lab, "main")
-        }),
-        "172.30.0.99"
-    );
+    let published = until("the addresses are those of the published Service", || {
+        addresses_of(&lab, "main")
+    });
+    assert_eq!(published, "172.30.0.99");
 
     let pair = rcgen::generate_simple_self_signed(["main.test".to_string()]).unwrap();
     let path = |name: &str| dir.path().join(name).to_string_lossy().into_owned();

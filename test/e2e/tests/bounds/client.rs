@@ -362,10 +362,8 @@ impl Api {
     pub(crate) async fn watch(&self, path: &str) -> Result<Watch> {
         let response = self.send_streaming(&Request::get(path)).await?;
         if !response.status().is_success() {
-            bail!(
-                "GET {path}: {}",
-                Reply::read(response, usize::MAX).await?.summary()
-            );
+            let reply = Reply::read(response, usize::MAX).await?;
+            bail!("GET {path}: {}", reply.summary());
         }
 
         Ok(Watch {

@@ -155,11 +155,9 @@ fn no_request_fails_while_ingresses_and_their_pods_change() {
 
         if change % CHANGES_PER_ROLLOUT == CHANGES_PER_ROLLOUT - 1 {
             let generation = change / CHANGES_PER_ROLLOUT;
-            lab.pod(
-                &format!("web{}", generation + 2),
-                ["n2", "n3"][generation % 2],
-                "app=web",
-            );
+            let node = if generation.is_multiple_of(2) { "n2" } else { "n3" };
+            lab.pod(&format!("web{}", generation + 2), node, "app=web");
+
             let old = format!("web{generation}");
             assert!(lab.kubectl(&["delete", "pod", &old, "--wait=false"]).ok);
         }

@@ -195,11 +195,12 @@ impl PauseGuard {
     fn pause_agent(lab: &Lab) -> Option<Self> {
         let state = lab.state();
         let members = state["members"].as_array().unwrap();
-        let pid = members
+        let node = members
             .iter()
             .find(|member| member["name"] == TARGET_NODE)
-            .unwrap()["pid"]
-            .as_i64()?;
+            .unwrap();
+        let pid = node["pid"].as_i64()?;
+
         let pid = Pid::from_raw(i32::try_from(pid).unwrap());
         kill(pid, Signal::SIGSTOP).unwrap();
         Some(Self(pid))
@@ -299,7 +300,7 @@ fn start_agent(lab: &Lab) {
 fn a_killed_agent_leaves_nothing_wrong() {
     let kills = env_count("SVCNET_CHURN_KILLS", 10);
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
-    let seed = u64::from(now.subsec_nanos()) << 32 | now.as_secs() | 1;
+    let seed = (u64::from(now.subsec_nanos()) << 32) | now.as_secs() | 1;
 
     let lab = Lab::up(&["--dual-stack"]);
     let api = Api::connect(&lab);
@@ -357,7 +358,7 @@ fn a_killed_agent_leaves_nothing_wrong() {
 /// Makes changes until `stop` is set; returns their number.
 fn write_until_stopped(api: &Api, stop: &AtomicBool, writer: u64, seed: u64) -> usize {
     let mut random = Random {
-        state: seed.wrapping_add(writer) | 1 << 63,
+        state: seed.wrapping_add(writer) | (1 << 63),
     };
     let mut changes = 0;
     while !stop.load(Ordering::SeqCst) {

@@ -178,6 +178,8 @@ impl Drop for Endpoint {
         self.stop.store(true, Ordering::SeqCst);
         // Wake the thread that blocks in `accept`.
         let _ = self.netns.run(|| TcpStream::connect(self.at));
-        let _ = self.thread.take().map(JoinHandle::join);
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
+        }
     }
 }

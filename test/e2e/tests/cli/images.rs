@@ -25,11 +25,12 @@ fn wait_for_response(lab: &Lab, service: &str, text: &str) {
 }
 
 fn control_groups(pids: &[i64]) -> Vec<PathBuf> {
-    let groups = pids
+    let listings = pids
         .iter()
         .map(|pid| std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default())
         .collect::<String>();
-    let groups = groups.lines().filter_map(|line| {
+
+    let groups = listings.lines().filter_map(|line| {
         let (_, rest) = line.split_once(':')?;
         let (controllers, path) = rest.split_once(':')?;
         Some(PathBuf::from(format!("/sys/fs/cgroup/{controllers}{path}")))
@@ -102,7 +103,8 @@ fn a_deployment_runs_a_stand_in_then_an_own_program_and_leaves_nothing() {
     assert_eq!(pods.len(), 3, "{state}");
 
     let pids = pods.iter().flat_map(|pod| pod["pids"].as_array().unwrap());
-    let groups = control_groups(&pids.filter_map(serde_json::Value::as_i64).collect::<Vec<_>>());
+    let pids: Vec<i64> = pids.filter_map(serde_json::Value::as_i64).collect();
+    let groups = control_groups(&pids);
     let names: Vec<PathBuf> = pods
         .iter()
         .map(|pod| PathBuf::from("/run/netns").join(pod["netns"].as_str().unwrap()))

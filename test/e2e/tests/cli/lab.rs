@@ -94,12 +94,10 @@ fn a_lab_whose_processes_were_all_killed_goes_down() {
     lab.pod("web1", "n2", "app=nginx");
 
     for member in lab.state()["members"].as_array().unwrap() {
-        for pid in member["pids"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(serde_json::Value::as_i64)
-        {
+        let Some(pids) = member["pids"].as_array() else {
+            continue;
+        };
+        for pid in pids.iter().filter_map(serde_json::Value::as_i64) {
             let pid = nix::unistd::Pid::from_raw(i32::try_from(pid).unwrap());
             nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).unwrap();
         }
@@ -265,13 +263,8 @@ fn a_cni_call_makes_a_pod() {
 
     let added = call("ADD");
     let result: serde_json::Value = serde_json::from_str(added.text()).unwrap();
-    let address = result["ips"][0]["address"]
-        .as_str()
-        .unwrap()
-        .split('/')
-        .next()
-        .unwrap()
-        .to_string();
+    let cidr = result["ips"][0]["address"].as_str().unwrap();
+    let address = cidr.split('/').next().unwrap().to_string();
     assert!(address.starts_with("10.244."), "{result}");
     assert_eq!(result["dns"]["nameservers"][0], "10.96.0.10");
 
@@ -331,6 +324,7 @@ impl StartingLab {
         wait_until("the lab has a directory", || {
             Path::new("/run/svcnet/labs").join(&name).exists()
         });
+
         Self {
             name,
             up,

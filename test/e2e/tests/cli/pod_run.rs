@@ -15,9 +15,8 @@ fn run(lab: &Lab, name: &str, args: &[&str]) -> CommandOutput {
 
 #[track_caller]
 fn wait_for(lab: &Lab, pod: &str, path: &str, expected: &str) {
-    until(&format!("{path} of {pod} is {expected}"), || {
-        lab.value(&format!("pod/{pod}"), path)
-            .filter(|value| value == expected)
+    wait_until(&format!("{path} of {pod} is {expected}"), || {
+        lab.value(&format!("pod/{pod}"), path).as_deref() == Some(expected)
     });
 }
 
@@ -57,6 +56,7 @@ fn kill_supervisor(lab: &Lab, pod: &str) -> Pid {
         .output()
         .unwrap();
     let program: i32 = String::from_utf8_lossy(&listed.stdout).trim().parse().unwrap();
+
     let status = std::fs::read_to_string(format!("/proc/{program}/status")).unwrap();
     let parent = status
         .lines()

@@ -66,18 +66,16 @@ fn config_set_refuses_an_invalid_value_but_accepts_one_half_of_a_pair() {
     let data_dir = format!("data-dir: {}\n", dir.path().join("data").display());
     fs::write(&file, &data_dir).unwrap();
 
-    assert!(
-        !svcnet(&[
-            "config",
-            "set",
-            "server",
-            "--config",
-            path,
-            "--node-name",
-            "My Box"
-        ])
-        .ok
-    );
+    let invalid = svcnet(&[
+        "config",
+        "set",
+        "server",
+        "--config",
+        path,
+        "--node-name",
+        "My Box",
+    ]);
+    assert!(!invalid.ok);
     assert_eq!(fs::read_to_string(&file).unwrap(), data_dir);
 
     let half = svcnet(&[

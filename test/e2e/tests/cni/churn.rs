@@ -69,7 +69,7 @@ fn killed_agents_lose_and_leak_nothing() {
     let pods = std::env::var("SVCNET_CNI_PODS").ok();
     let pods: usize = pods.map_or(40, |text| text.parse().expect("SVCNET_CNI_PODS must be a number"));
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
-    let seed = u64::from(now.subsec_nanos()) << 20 | 1;
+    let seed = (u64::from(now.subsec_nanos()) << 20) | 1;
     println!("seed {seed}");
 
     let lab = Lab::up(&["--dual-stack"]);
@@ -85,17 +85,11 @@ fn killed_agents_lose_and_leak_nothing() {
 
         let workers: Vec<_> = (0..NODES.len() * WORKERS)
             .map(|n| {
-                scope.spawn(move || {
-                    run_runtime(
-                        lab,
-                        ledger,
-                        NODES[n % NODES.len()],
-                        pods,
-                        Random {
-                            state: seed + n as u64 + 1,
-                        },
-                    )
-                })
+                let node = NODES[n % NODES.len()];
+                let random = Random {
+                    state: seed + n as u64 + 1,
+                };
+                scope.spawn(move || run_runtime(lab, ledger, node, pods, random))
             })
             .collect();
 
@@ -162,8 +156,8 @@ fn wait_until_stable(lab: &Lab, node: &str) -> NodeState {
         let listed = lab.kubectl(&["get", "nodes", "-o", "jsonpath={.items[*].spec.podCIDR}"]);
         let now = observe(lab, node);
         let cidrs: Vec<&str> = listed.out.split_whitespace().collect();
-        let pods = cidrs.len() == 3 && cidrs.iter().all(|cidr| now.ipv4_routes.contains(cidr));
-        let is_complete = pods && now.ipv4_routes.contains("10.96.0.0/12");
+        let has_pod_routes = cidrs.len() == 3 && cidrs.iter().all(|cidr| now.ipv4_routes.contains(cidr));
+        let is_complete = has_pod_routes && now.ipv4_routes.contains("10.96.0.0/12");
         let is_unchanged = previous
             .replace(now.clone())
             .is_some_and(|previous| previous == now);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use socket2::Type;
-use svcnet_e2e::{Lab, until, wait_until};
+use svcnet_e2e::{Lab, wait_until};
 use svcnet_netlink::conntrack::{Tuple, offload};
 use svcnet_netlink::ip_protocol::TCP;
 use svcnet_netlink::nft::Socket;
@@ -20,6 +20,12 @@ fn entry(cluster: &Cluster, port: u16) -> String {
         "n1",
         &format!("conntrack -L -p tcp --orig-port-src {port} 2>/dev/null"),
     )
+}
+
+/// The seconds until a conntrack entry expires. `None` if there is no entry.
+fn remaining_seconds(entry: &str) -> Option<u32> {
+    let seconds = entry.split_whitespace().nth(2)?;
+    Some(seconds.parse().unwrap())
 }
 
 fn set_timeouts(cluster: &Cluster, seconds: &str) {
@@ -123,10 +129,10 @@ fn conntrack_sees_the_end_of_a_cached_connection() {
         let port = client.local().port();
         client.socket.set_linger(linger).unwrap();
         drop(client);
-        until(&format!("the entry expires within {timeout} s"), || {
+        wait_until(&format!("the entry expires within {timeout} s"), || {
             let entry = entry(&cluster, port);
-            let seconds: u32 = entry.split_whitespace().nth(2)?.parse().unwrap();
-            (seconds <= timeout && (linger.is_some() || entry.contains("TIME_WAIT"))).then_some(())
+            let is_closed = linger.is_some() || entry.contains("TIME_WAIT");
+            remaining_seconds(&entry).is_some_and(|seconds| seconds <= timeout) && is_closed
         });
     }
 
@@ -135,10 +141,9 @@ fn conntrack_sees_the_end_of_a_cached_connection() {
     // With unacknowledged data, a loss probe would repeat the FIN, and conntrack would count both.
     client.echo(traffic::HOLD);
     client.socket.shutdown(Shutdown::Write).unwrap();
-    until("the entry has the timeout for half-closed connections", || {
+    wait_until("the entry has the timeout for half-closed connections", || {
         let entry = entry(&cluster, client.local().port());
-        let seconds: u32 = entry.split_whitespace().nth(2)?.parse().unwrap();
-        (3000..=3600).contains(&seconds).then_some(())
+        matches!(remaining_seconds(&entry), Some(3000..=3600))
     });
     wait_until("the cache is empty", || {
         cluster
@@ -187,11 +192,10 @@ fn a_connection_that_left_the_cache_gets_its_timeout_back() {
     };
     assert!(cluster.netns("n1").run(shorten_timeout).unwrap());
 
-    // The agent checks once a minute, which is close to the deadline of `until`.
+    // The agent checks once a minute, which is close to the deadline of `wait_until`.
     std::thread::sleep(Duration::from_secs(30));
-    until("the entry has the timeout of an established connection", || {
-        let seconds: u32 = entry(&cluster, port).split_whitespace().nth(2)?.parse().unwrap();
-        (seconds > 300).then_some(())
+    wait_until("the entry has the timeout of an established connection", || {
+        remaining_seconds(&entry(&cluster, port)).is_some_and(|seconds| seconds > 300)
     });
 }
 
@@ -213,9 +217,8 @@ fn a_reset_ends_the_entry_of_a_busy_connection() {
         // If the reset's sequence number is not the expected one, conntrack keeps the state, and may choose
         // its timeout for unacknowledged data (nf_conntrack_tcp_packet). The agent's refresh would set a day.
         let seconds_max = if entry.contains("ESTABLISHED") { 300 } else { 10 };
-        let seconds = entry.split_whitespace().nth(2);
         assert!(
-            seconds.is_none_or(|seconds| seconds.parse::<u32>().unwrap() <= seconds_max),
+            remaining_seconds(&entry).is_none_or(|seconds| seconds <= seconds_max),
             "{entry}"
         );
     }
@@ -287,7 +290,8 @@ fn a_full_cache_leaves_connections_on_the_normal_path() {
             .contains("svcnet_fast_path_overflows_total")
     );
 
-    drop((first, second));
+    drop(first);
+    drop(second);
     cluster.wait_until_cached(&third);
 }
 

@@ -29,12 +29,14 @@ pub(crate) fn serve(netns: &NetNs) {
                 while let Ok(length @ 1..) = (&stream).read(&mut buffer) {
                     _ = (&stream).write_all(&buffer[..length]);
                     if buffer[..length] == *HOLD {
-                        return std::mem::forget(stream);
+                        std::mem::forget(stream);
+                        return;
                     }
                 }
             });
         }
     });
+
     std::thread::spawn(move || {
         let mut buffer = vec![0; 1 << 16];
         while let Ok((length, from)) = socket.recv_from(&mut buffer) {
@@ -119,6 +121,6 @@ impl Client {
 /// Bytes without a short period, so that misplaced segments differ.
 pub(crate) fn pattern(length: usize) -> Vec<u8> {
     (0..length)
-        .map(|index| (index ^ index >> 8 ^ index >> 16) as u8)
+        .map(|index| (index ^ (index >> 8) ^ (index >> 16)) as u8)
         .collect()
 }

@@ -143,10 +143,8 @@ fn stable_lines(ran: &CommandOutput) -> Vec<&str> {
 fn data_dir(lab: &Lab, node: &str) -> String {
     let state = lab.state();
     let mut members = state["members"].as_array().unwrap().iter();
-    members.find(|member| member["name"] == node).unwrap()["dataDir"]
-        .as_str()
-        .unwrap()
-        .to_string()
+    let member = members.find(|member| member["name"] == node).unwrap();
+    member["dataDir"].as_str().unwrap().to_string()
 }
 
 #[track_caller]

@@ -78,6 +78,7 @@ impl Attributes {
         } else {
             name
         };
+
         Some(Self {
             verb,
             group: group.to_string(),
@@ -212,6 +213,7 @@ impl Server {
             })
         };
         netns.run(spawn_server).unwrap();
+
         Self {
             url,
             permissions,
@@ -301,11 +303,11 @@ async fn handle_request(State(access): State<Access>, request: Request) -> Respo
 fn record_creation(access: &Access, account: &str, mut attributes: Attributes) {
     attributes.verb = "create";
     let mut audit_log = access.audit_log.lock().unwrap();
-    match access
+    let permission = access
         .permissions
         .iter()
-        .find(|permission| permission.allows(account, &attributes))
-    {
+        .find(|permission| permission.allows(account, &attributes));
+    match permission {
         Some(permission) => audit_log.used.insert(permission.clone()),
         None => audit_log.refused.insert(format!("{account}: {attributes:?}")),
     };

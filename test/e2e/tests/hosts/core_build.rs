@@ -218,9 +218,8 @@ fn data_and_settings_survive_a_switch_to_core_and_back() {
                 -o jsonpath={.items[*].metadata.uid}{.items[*].spec}{.items[*].data}";
     let stored = until("all objects exist", || {
         let output = kubectl(&host, list);
-        output.ok.then_some(output)
-    })
-    .out;
+        output.ok.then_some(output.out)
+    });
 
     stop_server(&mut host);
 

@@ -114,12 +114,15 @@ impl Host {
     pub(crate) fn start(&mut self, what: &'static str, arguments: &[String]) {
         let log = fs::File::create(self.dir.join(format!("{what}.log"))).unwrap();
         let is_pod = arguments.first().is_some_and(|command| command == "pod");
-        let mut command = Command::new(if is_pod { binary() } else { self.binary.clone() });
+        let program = if is_pod { binary() } else { self.binary.clone() };
+
+        let mut command = Command::new(program);
         command
             .args(arguments)
             .stdin(Stdio::null())
             .env("HOME", self.path("home"));
         command.stdout(log.try_clone().unwrap()).stderr(log);
+
         let child = self.ns.run(|| command.spawn().unwrap()).unwrap();
         self.processes.push((what, child));
     }

@@ -123,10 +123,10 @@ fn cleanup_error(host: &Host) -> String {
     refused.err
 }
 
-/// Returns `None` until `address` is the only destination of the host's VXLAN link.
-fn routes_to(host: &Host, address: &str) -> Option<()> {
+/// Whether `address` is the only destination of the host's VXLAN link.
+fn routes_to(host: &Host, address: &str) -> bool {
     let fdb = host.run("bridge", &["fdb", "show", "dev", "svcnet.1"]).out;
-    (fdb.lines().count() == 1 && fdb.contains(&format!("dst {address} "))).then_some(())
+    fdb.lines().count() == 1 && fdb.contains(&format!("dst {address} "))
 }
 
 fn reaches_web_pod(host: &Host, url: &str) -> bool {
@@ -265,10 +265,10 @@ fn a_nodes_new_address_is_published_and_used_by_the_others() {
     ];
     second.start_node("agent", &[], &agent_flags);
 
-    until("packets go to the address", || routes_to(&first, "172.30.9.12"));
+    wait_until("packets go to the address", || routes_to(&first, "172.30.9.12"));
 
     second.change_address("172.30.9.12", "172.30.9.22");
-    until("packets go to the other address", || {
+    wait_until("packets go to the other address", || {
         routes_to(&first, "172.30.9.22")
     });
 
@@ -292,7 +292,7 @@ fn a_nodes_new_address_is_published_and_used_by_the_others() {
     });
     let written = fs::read_to_string(&kubeconfig).unwrap();
     assert!(written.contains("https://172.30.9.21:6443"), "{written}");
-    until("the other node's packets go to the other address", || {
+    wait_until("the other node's packets go to the other address", || {
         routes_to(&second, "172.30.9.21")
     });
 

@@ -1,6 +1,6 @@
 //! Hosts where something is missing or in the way when svcnet starts.
 
-use svcnet_e2e::{binary, until, wait_until};
+use svcnet_e2e::{binary, wait_until};
 
 use crate::host::Host;
 
@@ -8,10 +8,10 @@ fn readyz(host: &Host) -> String {
     host.run("curl", &["-s", "http://127.0.0.1:10249/readyz"]).out
 }
 
-/// Returns `None` until the route to the gateway uses `link`.
-fn routes_gateway_via(host: &Host, link: &str) -> Option<()> {
+/// Whether the route to the gateway uses `link`.
+fn routes_gateway_via(host: &Host, link: &str) -> bool {
     let route = host.ip("route get 10.100.0.1");
-    route.contains(&format!("dev {link} ")).then_some(())
+    route.contains(&format!("dev {link} "))
 }
 
 /// The host gets its address by DHCP after svcnet has started.
@@ -94,12 +94,12 @@ fn a_gateway_in_the_service_range_stays_reachable() {
 
     host.start_node("server", &[], &["--kubeconfig-out", &kubeconfig]);
 
-    until("the overlay routes the Service range", || {
+    wait_until("the overlay routes the Service range", || {
         routes_gateway_via(&host, "svcnet0")
     });
 
     host.ip("route add default via 10.100.0.1 dev eth0 onlink");
-    until("the host reaches its gateway", || {
+    wait_until("the host reaches its gateway", || {
         routes_gateway_via(&host, "eth0")
     });
     wait_until("the log says why the server has ended", || {

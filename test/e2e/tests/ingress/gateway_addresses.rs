@@ -202,9 +202,9 @@ fn all_protocols_are_served_at_the_nodes_and_then_at_addresses_of_a_pool() {
     await_programmed_message(&lab, "busy", "port 10249 of the nodes, and no node listens on it");
     await_programmed_message(&lab, "a-typo", "the API server rejected the Gateway's Service");
 
-    until("the ListenerSet is programmed", || {
-        condition(&lab, "listenerset/secure", "conditions", "Programmed")
-            .filter(|reason| reason == "Programmed")
+    wait_until("the ListenerSet is programmed", || {
+        let reason = condition(&lab, "listenerset/secure", "conditions", "Programmed");
+        reason.as_deref() == Some("Programmed")
     });
     assert_eq!(
         lab.value("service/svcnet-gateway-one", "{.metadata.labels.team}")

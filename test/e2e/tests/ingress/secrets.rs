@@ -1,7 +1,7 @@
 //! A node that lacks the Secret of an Ingress.
 
 use serde_json::json;
-use svcnet_e2e::{Lab, until, wait_until};
+use svcnet_e2e::{Lab, wait_until};
 
 use super::{NO_RESPONSE, status};
 
@@ -36,7 +36,7 @@ fn a_node_without_its_certificates_is_not_ready_and_presents_no_other() {
             "n2",
             &["curl", "-s", "--noproxy", "*", "http://127.0.0.1:10249/readyz"],
         );
-        readiness.out.contains(text).then_some(())
+        readiness.out.contains(text)
     };
     let directory = std::path::PathBuf::from(format!("/run/svcnet/labs/{}/nodes/n2", lab.name()));
     let copy = directory.join("run/ingress-secret_default_cert.json");
@@ -61,13 +61,13 @@ fn a_node_without_its_certificates_is_not_ready_and_presents_no_other() {
     wait_until("the node serves other hosts", || {
         status(&lab, NODE, &[&format!("https://{NODE}/")]) == 404
     });
-    until("the ingress is not ready", || {
+    wait_until("the ingress is not ready", || {
         reports("[-]ingress failed: waiting for the Secret default/cert")
     });
     assert_eq!(status(&lab, NODE, &["https://w.test/"]), NO_RESPONSE);
 
     assert!(lab.lab(&["node", "start"], &["n1", "--no-wait"]).ok);
-    until("the ingress is ready", || reports("[+]ingress ok"));
+    wait_until("the ingress is ready", || reports("[+]ingress ok"));
     // Only a handshake: the backend stopped with its node, so a request would wait for the connect timeout.
     let address = format!("{NODE}:443");
     let handshake = lab.exec(

@@ -85,14 +85,8 @@ fn bird_gets_the_routes_and_gets_them_again_after_its_restart() {
         &["why", "outside", "10.45.0.1:80"],
         &["advertised with BGP by n1"],
     );
-    assert!(
-        await_output(
-            &lab,
-            &["status"],
-            &["n3: BGP session with router (172.30.0.100) is established"]
-        )
-        .ok
-    );
+    let established = "n3: BGP session with router (172.30.0.100) is established";
+    assert!(await_output(&lab, &["status"], &[established]).ok);
 
     let refused = lab.try_apply(&peer("router", "holdTime: 1s"));
     assert!(

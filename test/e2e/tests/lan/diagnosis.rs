@@ -402,8 +402,12 @@ fn the_watch_agrees(lab: &Lab, feature: &str) {
             let mut current = BTreeSet::new();
             for event in lines.lines().flat_map(serde_json::from_str::<Value>) {
                 match event["event"].as_str()? {
-                    "problem" | "note" => _ = current.insert(event["text"].to_string()),
-                    "ended" => _ = current.remove(&event["text"].to_string()),
+                    "problem" | "note" => {
+                        current.insert(event["text"].to_string());
+                    }
+                    "ended" => {
+                        current.remove(&event["text"].to_string());
+                    }
                     _ => {}
                 }
             }

@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use svcnet_e2e::{Lab, until, wait_until};
+use svcnet_e2e::{Lab, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::{await_healthy_status, await_output, kubectl, restart, svcnet};
@@ -35,9 +35,9 @@ spec:
 
 #[track_caller]
 fn await_addresses(lab: &Lab, service: &str, expected: &str) {
-    until(&format!("{service} has the addresses {expected}"), || {
-        let addresses = lab.value(&format!("svc/{service}"), "{.status.loadBalancer.ingress[*].ip}")?;
-        (addresses == expected).then_some(())
+    wait_until(&format!("{service} has the addresses {expected}"), || {
+        let addresses = lab.value(&format!("svc/{service}"), "{.status.loadBalancer.ingress[*].ip}");
+        addresses.as_deref() == Some(expected)
     });
 }
 

@@ -225,11 +225,8 @@ fn a_load_balancer_answers_on_every_address_and_yields_to_a_program_without_the_
 
     // A program on one address gets only that address. The relays of the former mode may still be closing.
     let netns = NetNs::open(&lab.namespace("n2")).unwrap();
-    until("the port has no socket", || {
-        netns
-            .run(|| TcpListener::bind("0.0.0.0:2222").map(drop))
-            .unwrap()
-            .ok()
+    wait_until("the port has no socket", || {
+        netns.run(|| TcpListener::bind("0.0.0.0:2222").is_ok()).unwrap()
     });
     let program = listen(&lab, "n2", "100.64.0.2:2222");
     await_connection(&lab, &program, "http://100.64.0.2:2222");
@@ -304,12 +301,11 @@ fn why_and_status_name_the_holders_of_ports() {
         &[ingress_message, pod_message, node_port_message, service_message],
     );
     assert!(status.ok, "{status:?}");
-    assert!(
-        await_output(
-            &lab,
-            &["ports", "release", "6443"],
-            &["held by svcnet's API server"]
-        )
-        .ok
+
+    let release = await_output(
+        &lab,
+        &["ports", "release", "6443"],
+        &["held by svcnet's API server"],
     );
+    assert!(release.ok);
 }

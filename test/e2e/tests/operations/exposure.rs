@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use svcnet_e2e::{Lab, until};
+use svcnet_e2e::{Lab, until, wait_until};
 
 use crate::traffic::data_dir;
 
@@ -155,19 +155,19 @@ fn every_listening_socket_is_documented_and_what_a_node_remembers_is_private() {
     let rows = documented_rows();
     let mut last_reported = None;
     // Some sockets are open only briefly, and the Service's health check opens last.
-    until("docs/exposure.md has a row for each socket, and no other", || {
+    wait_until("docs/exposure.md has a row for each socket, and no other", || {
         let mut sockets = listening_sockets(&lab, "n1", "172.30.0.11");
         sockets.extend(listening_sockets(&lab, "n2", "172.30.0.12"));
 
         let differences = Differences::between(&rows, sockets);
         if differences.is_empty() {
-            return Some(());
+            return true;
         }
         if last_reported.as_ref() != Some(&differences) {
             eprintln!("{differences:?}");
             last_reported = Some(differences);
         }
-        None
+        false
     });
 
     lab.apply(POD_WITH_PASSWORD);

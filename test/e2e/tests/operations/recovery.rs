@@ -177,16 +177,16 @@ fn a_cut_node_is_left_out_until_it_heals() {
     lab.reaches("n1", &url, &["web1", "web2"]);
 
     assert!(lab.lab(&["node", "cut"], &["n3"]).ok);
-    until("n3 is not ready", || {
+    wait_until("n3 is not ready", || {
         let ready = lab.value("node/n3", "{.status.conditions[?(@.type==\"Ready\")].status}");
-        (ready? != "True").then_some(())
+        ready.is_some_and(|status| status != "True")
     });
-    until("the pod on n3 is not ready", || {
+    wait_until("the pod on n3 is not ready", || {
         let not_ready = lab.value(
             "endpoints/nginx",
             "{.subsets[0].notReadyAddresses[0].targetRef.name}",
         );
-        (not_ready? == "web2").then_some(())
+        not_ready.as_deref() == Some("web2")
     });
     wait_until("ten requests in a row are answered", || {
         (0..10).all(|_| lab.curl("n1", &url).out.trim() == "web1")

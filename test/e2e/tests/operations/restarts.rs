@@ -119,12 +119,9 @@ fn keepers(lab: &Lab) -> Vec<Pid> {
         .into_iter()
         .flatten();
     let running = entries.flatten().filter_map(|entry| {
-        let pid = entry
-            .file_name()
-            .to_str()?
-            .strip_prefix("keeper-")?
-            .parse()
-            .ok()?;
+        let name = entry.file_name();
+        let pid = name.to_str()?.strip_prefix("keeper-")?.parse().ok()?;
+        // The socket of a keeper that has exited refuses connections.
         UnixStream::connect(entry.path()).ok()?;
         Some(Pid::from_raw(pid))
     });

@@ -94,13 +94,14 @@ fn tokens_are_created_and_revoked_on_the_command_line() {
 
     let log = until("the refusal is in the audit log", || {
         let log = std::fs::read_to_string(&audit).ok()?;
-        log.lines()
-            .any(|l| l.contains("\"alice\"") && l.contains("configmaps") && l.contains("403"))
-            .then_some(log)
+        let has_refusal = log
+            .lines()
+            .any(|line| line.contains("\"alice\"") && line.contains("configmaps") && line.contains("403"));
+        has_refusal.then_some(log)
     });
     assert!(
         log.lines()
-            .any(|l| l.contains("tokens") && l.contains("svcnet-admin")),
+            .any(|line| line.contains("tokens") && line.contains("svcnet-admin")),
         "{log}"
     );
 
@@ -116,7 +117,7 @@ fn tokens_are_created_and_revoked_on_the_command_line() {
     let line = listed
         .text()
         .lines()
-        .find(|l| l.contains("alice"))
+        .find(|line| line.contains("alice"))
         .unwrap()
         .to_string();
     let id = line.split_whitespace().next().unwrap();
@@ -200,8 +201,8 @@ fn agents_outlive_their_certificates() {
     });
     for node in ["n1", "n2"] {
         let ready = "{.status.conditions[?(@.type=='Ready')].status}";
-        until("the node is ready", || {
-            lab.value(&format!("node/{node}"), ready).filter(|s| s == "True")
+        wait_until("the node is ready", || {
+            lab.value(&format!("node/{node}"), ready).as_deref() == Some("True")
         });
     }
 

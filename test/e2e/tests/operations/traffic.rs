@@ -95,8 +95,10 @@ pub(crate) fn request(mut stream: TcpStream) -> Option<String> {
     stream
         .write_all(b"GET / HTTP/1.1\r\nHost: web.test\r\nConnection: close\r\n\r\n")
         .ok()?;
+
     let response = std::io::read_to_string(stream).ok()?;
-    Some(response.split_once("\r\n\r\n")?.1.to_string())
+    let (_, body) = response.split_once("\r\n\r\n")?;
+    Some(body.to_string())
 }
 
 /// Whether a pod whose name starts with `web` responds.

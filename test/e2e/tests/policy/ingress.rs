@@ -1,7 +1,7 @@
 //! Policies apply to requests through the ingress, which the kernel takes for connections of the node.
 
 use http::StatusCode;
-use svcnet_e2e::{CommandOutput, Lab, binary, until};
+use svcnet_e2e::{CommandOutput, Lab, binary, wait_until};
 
 const DENY: &str = "
 apiVersion: networking.k8s.io/v1
@@ -78,8 +78,8 @@ fn await_responses(lab: &Lab, verdict: Verdict) {
     for node in ["172.30.0.11", "172.30.0.12"] {
         for pod in ["near", "far"] {
             let expected = verdict.response(pod);
-            until(&format!("{pod} at {node} answers {expected:?}"), || {
-                get(lab, node, &format!("{pod}.test")).filter(|response| *response == expected)
+            wait_until(&format!("{pod} at {node} answers {expected:?}"), || {
+                get(lab, node, &format!("{pod}.test")).is_some_and(|response| response == expected)
             });
         }
     }

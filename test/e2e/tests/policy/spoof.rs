@@ -53,7 +53,8 @@ fn a_pod_cannot_use_foreign_source_addresses() {
 
     let victim = lab.pod_ip("victim");
     let victim6 = lab.value("pod/victim", "{.status.podIPs[1].ip}").unwrap();
-    let gateway = format!("{}.1", victim.rsplit_once('.').unwrap().0);
+    let (network, _) = victim.rsplit_once('.').unwrap();
+    let gateway = format!("{network}.1");
     let evil = |line: &str| lab.exec("evil", &["sh", "-c", line]);
 
     assert!(
@@ -124,7 +125,9 @@ fn a_pod_cannot_use_foreign_source_addresses() {
 
 fn mac_of(lab: &Lab, pod: &str) -> String {
     let line = lab.exec(pod, &["ip", "-o", "link", "show", "eth0"]);
-    let mut words = line.text().split_whitespace();
-    words.find(|word| *word == "link/ether");
-    words.next().unwrap_or_default().to_string()
+    let mut words = line
+        .text()
+        .split_whitespace()
+        .skip_while(|word| *word != "link/ether");
+    words.nth(1).unwrap_or_default().to_string()
 }

@@ -83,7 +83,7 @@ fn reference_plugins_work_behind_svcnet_in_each_version() {
 
         if version != "0.3.1" {
             // portmap 1.1.1 also looks for its IPv4 rules in ip6tables, and never finds them there.
-            for plugin in chain.plugins.iter().filter(|p| p["type"] != "portmap") {
+            for plugin in chain.plugins.iter().filter(|plugin| plugin["type"] != "portmap") {
                 let checked = chain.call("CHECK", &container, plugin, &result);
                 checked.unwrap_or_else(|error| panic!("{version}, {}: {error}", plugin["type"]));
             }
@@ -114,20 +114,14 @@ fn svcnet_works_behind_a_reference_plugin() {
         .as_array()
         .unwrap()
         .iter()
-        .map(|i| i["name"].as_str().unwrap());
+        .map(|interface| interface["name"].as_str().unwrap());
     let names: Vec<&str> = names.collect();
 
     assert_eq!(names[0], "lo");
     assert_eq!(names[1], "svcnet0");
     assert_eq!(names[3], "eth0");
-    assert!(
-        result["ips"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .any(|ip| ip["interface"] == 3),
-        "{result}"
-    );
+    let ips = result["ips"].as_array().unwrap();
+    assert!(ips.iter().any(|ip| ip["interface"] == 3), "{result}");
 
     chain.check(&container, &result).unwrap();
     chain.del(&container, &result).unwrap();

@@ -179,7 +179,10 @@ fn three_containers_are_a_cluster() {
     let token = |node: &str| {
         until("the server creates tokens", || {
             let created = server.svcnet(&["token", "create", "--role", "join", "--node", node]);
-            created.ok.then(|| created.out.trim().to_string())
+            if !created.ok {
+                return None;
+            }
+            Some(created.out.trim().to_string())
         })
     };
     let agents = [(22, "c2"), (23, "c3")].map(|(number, name)| {

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use svcnet_e2e::{CommandOutput, Lab, until, wait_until};
+use svcnet_e2e::{CommandOutput, Lab, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::image;
@@ -57,9 +57,8 @@ fn kubectl(lab: &Lab, arguments: &str) -> CommandOutput {
 
 fn await_waiting_reason(lab: &Lab, pod: &str, reason: &str) {
     let path = "{.status.containerStatuses[0].state.waiting.reason}";
-    until(&format!("{pod} waits with {reason}"), || {
-        lab.value(&format!("pod/{pod}"), path)
-            .filter(|reported| reported == reason)
+    wait_until(&format!("{pod} waits with {reason}"), || {
+        lab.value(&format!("pod/{pod}"), path).as_deref() == Some(reason)
     });
 }
 

@@ -103,12 +103,8 @@ fn podman_publishes_ports_and_asks_for_addresses() {
     let aliases = site
         .lab
         .value("pod/web", "{.metadata.annotations.svcnet\\.io/aliases}");
-    assert!(
-        aliases
-            .as_deref()
-            .is_some_and(|a| a.split(',').any(|name| name == "front")),
-        "{aliases:?}"
-    );
+    let mut names = aliases.as_deref().unwrap_or_default().split(',');
+    assert!(names.any(|name| name == "front"), "{aliases:?}");
 
     podman.run(&["rm", "-f", "-t", "0", "web"]).text();
     site.await_cleanup();

@@ -87,10 +87,13 @@ impl TestNode {
         let mut found = Vec::new();
         for entry in fs::read_dir(leases).unwrap() {
             let path = entry.unwrap().path();
+            if path.ends_with("last") {
+                continue;
+            }
+
             // Lease files may disappear while they are read.
-            let lease = fs::read(&path).ok().and_then(|b| serde_json::from_slice(&b).ok());
-            if !path.ends_with("last")
-                && let Some(lease) = lease
+            if let Ok(bytes) = fs::read(&path)
+                && let Ok(lease) = serde_json::from_slice(&bytes)
             {
                 found.push(lease);
             }

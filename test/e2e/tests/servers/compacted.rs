@@ -177,12 +177,8 @@ async fn watches_and_pages_recover_after_etcd_compacts() {
 
     let watch_error_code = async {
         loop {
-            match watched
-                .try_next()
-                .await
-                .unwrap()
-                .expect("the watch reports why it ends")
-            {
+            let event = watched.try_next().await.unwrap();
+            match event.expect("the watch reports why it ends") {
                 WatchEvent::Error(status) => return status.code,
                 WatchEvent::Added(map) => assert_eq!(map.metadata.name.as_deref(), Some("told")),
                 WatchEvent::Bookmark(_) => {}
@@ -211,7 +207,7 @@ async fn watches_and_pages_recover_after_etcd_compacts() {
     let names: Vec<String> = rest
         .items
         .iter()
-        .filter_map(|m| m.metadata.name.clone())
+        .filter_map(|map| map.metadata.name.clone())
         .collect();
     assert_eq!(names, ["m4", "m5", "m6", "m7"]);
 

@@ -117,7 +117,9 @@ pub(crate) async fn create_service(client: &kube::Client, name: &str) {
 
 pub(crate) async fn renew_time(client: &kube::Client, node: &str) -> Option<jiff::Timestamp> {
     let leases: Api<Lease> = Api::namespaced(client.clone(), "kube-node-lease");
-    Some(leases.get(node).await.ok()?.spec?.renew_time?.0)
+    let lease = leases.get(node).await.ok()?;
+    let renewed = lease.spec?.renew_time?;
+    Some(renewed.0)
 }
 
 /// A server with an explicit address.

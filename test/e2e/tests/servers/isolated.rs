@@ -159,13 +159,8 @@ async fn child_cuts_members_off() {
     for round in 0..rounds {
         // The server is connected to the first endpoint, and moves to the next one after each cut.
         let member = u8::try_from(round % usize::from(MEMBERS)).unwrap() + 1;
-        let version = maps
-            .list(&Default::default())
-            .await
-            .unwrap()
-            .metadata
-            .resource_version
-            .unwrap();
+        let list = maps.list(&Default::default()).await.unwrap();
+        let version = list.metadata.resource_version.unwrap();
         let mut watch = maps
             .watch(&WatchParams::default(), &version)
             .await

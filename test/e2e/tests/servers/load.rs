@@ -164,8 +164,8 @@ impl WriteLog {
         let found: BTreeMap<String, Allocation> = list
             .items
             .iter()
-            .filter(|s| s.spec.as_ref().unwrap().type_.as_deref() == Some("NodePort"))
-            .map(|s| (s.metadata.name.clone().unwrap(), allocation(s)))
+            .filter(|service| service.spec.as_ref().unwrap().type_.as_deref() == Some("NodePort"))
+            .map(|service| (service.metadata.name.clone().unwrap(), allocation(service)))
             .collect();
 
         for (name, allocation) in &existing {

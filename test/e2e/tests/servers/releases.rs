@@ -346,7 +346,7 @@ fn with_pools_elsewhere(snapshot: &Path, into: &Path) {
     bytes.extend(
         digits
             .chunks(2)
-            .map(|pair| hex_digit(pair[0]) << 4 | hex_digit(pair[1])),
+            .map(|pair| (hex_digit(pair[0]) << 4) | hex_digit(pair[1])),
     );
     fs::write(into, bytes).unwrap();
 }

@@ -27,7 +27,9 @@ pub(crate) async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) 
 pub(crate) async fn controller_leader(client: &kube::Client) -> String {
     let leases: Api<Lease> = Api::namespaced(client.clone(), "kube-system");
     let lease = leases.get_opt("svcnet-controller").await.ok().flatten();
-    lease.and_then(|l| l.spec?.holder_identity).unwrap_or_default()
+    lease
+        .and_then(|lease| lease.spec?.holder_identity)
+        .unwrap_or_default()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -411,15 +413,8 @@ async fn allocations_at_one_server_hold_at_the_other() {
         .delete("more", &DeleteParams::default())
         .await
         .unwrap();
-    assert!(
-        second_ranges
-            .get("more")
-            .await
-            .unwrap()
-            .metadata
-            .deletion_timestamp
-            .is_some()
-    );
+    let terminating = second_ranges.get("more").await.unwrap();
+    assert!(terminating.metadata.deletion_timestamp.is_some());
 
     for name in ["drawn", "gateway"] {
         services.delete(name, &DeleteParams::default()).await.unwrap();
@@ -462,9 +457,6 @@ async fn a_server_with_a_revoked_token_starts_as_long_as_it_has_the_clusters_key
         &Server::etcd_args(&etcd, &old),
     );
     unauthorized.spawn();
-    assert!(
-        unauthorized
-            .await_startup_failure()
-            .contains("the token cannot decrypt")
-    );
+    let log = unauthorized.await_startup_failure();
+    assert!(log.contains("the token cannot decrypt"));
 }

@@ -254,9 +254,9 @@ fn a_range_that_is_added_works_at_once() {
     }
 
     assert!(lab.kubectl(&["delete", "servicecidr", "more", "--wait=false"]).ok);
-    until("the range reports why it is not deleted", || {
+    wait_until("the range reports why it is not deleted", || {
         let path = "{.status.conditions[0].reason}";
-        (lab.value("servicecidr/more", path)? == "Terminating").then_some(())
+        lab.value("servicecidr/more", path).as_deref() == Some("Terminating")
     });
     lab.reaches("web1", "http://10.200.0.7/", &["web1", "web2"]);
 

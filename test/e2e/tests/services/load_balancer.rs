@@ -330,12 +330,12 @@ fn invalid_pools_are_refused() {
     assert!(ip.starts_with("172.30.0.24"), "{ip}");
     lab.reaches("client", &format!("http://{ip}/"), &["web1"]);
 
-    until("the pool reports what is in use", || {
+    wait_until("the pool reports what is in use", || {
         let expected = PoolUsage {
             assigned: 1,
             available: 10,
         };
-        (pool_usage(&lab, "first")? == expected).then_some(())
+        pool_usage(&lab, "first") == Some(expected)
     });
     let from = "{.metadata.annotations.metallb\\.io/ip-allocated-from-pool}";
     assert_eq!(lab.value("svc/nginx", from).as_deref(), Some("first"));

@@ -238,9 +238,9 @@ fn an_unsupported_proxy_mode_falls_back() {
     assert!(is_nftables(&lab, "n1"), "the last good mode stays");
 
     lab.set_proxy_mode("nftables");
-    until("the requested mode is active", || {
+    wait_until("the requested mode is active", || {
         let status = lab.value("node/n1", "{.status.conditions[?(@.type==\"ProxyMode\")].status}");
-        (status? == "True").then_some(())
+        status.as_deref() == Some("True")
     });
 }
 

@@ -172,7 +172,8 @@ fn each_user_sees_what_the_api_allows(lab: &Lab) {
 fn svcnet_ui_requires_its_key(lab: &Lab) {
     let server = Background::start(lab.exec_command("client", &["svcnet", "ui", "--port", "8002"]));
     let address = server.await_line("http://127.0.0.1:8002/#key=");
-    let key = format!("Svcnet-Page: {}", address.split_once("key=").unwrap().1);
+    let (_, key) = address.split_once("key=").unwrap();
+    let key = format!("Svcnet-Page: {key}");
 
     let why = "http://127.0.0.1:8002/why?from=n1&to=cart:80";
     assert_eq!(status_code(lab, why, std::slice::from_ref(&key)), StatusCode::OK);
@@ -225,7 +226,8 @@ fn status_watches(lab: &Lab) {
     await_screen(&recording, "1/1 on n2");
 
     terminal.process.stdin.as_mut().unwrap().write_all(b"q").unwrap();
-    assert!(until("it has ended", || terminal.process.try_wait().unwrap()).success());
+    let exit_status = until("it has ended", || terminal.process.try_wait().unwrap());
+    assert!(exit_status.success());
     // It has left the alternate screen.
     await_screen(&recording, "\x1b[?1049l");
 }

@@ -257,9 +257,8 @@ fn a_large_cluster_is_drawn_without_lag() {
 fn busy_seconds(browser: &mut Browser) -> f64 {
     let metrics = browser.call("Performance.getMetrics", json!({}))["metrics"].take();
     let mut all = metrics.as_array().unwrap().iter();
-    all.find(|metric| metric["name"] == "TaskDuration").unwrap()["value"]
-        .as_f64()
-        .unwrap()
+    let task_duration = all.find(|metric| metric["name"] == "TaskDuration").unwrap();
+    task_duration["value"].as_f64().unwrap()
 }
 
 /// Other load on the machine lengthens the time until a frame, but not the processor time of the page's

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{IpAddr, TcpListener};
 
-use svcnet_e2e::{binary, until, wait_until};
+use svcnet_e2e::{binary, wait_until};
 
 use crate::probe::{self, Destination, Outcome, Transport};
 use crate::stage::{Family, Fixture, Mode};
@@ -272,9 +272,12 @@ fn hundreds_of_endpoints() {
         for member in ["near", "n1"] {
             // Each connection picks one of 300 endpoints: with 1,500 connections, the chance to miss a given
             // one is below 1 %.
-            until(
+            wait_until(
                 &format!("{member} reaches hundreds of endpoints over {family:?}"),
-                || (reached_endpoints(&fixture, member, family, 1500, &all)?.len() > 280).then_some(()),
+                || {
+                    let reached = reached_endpoints(&fixture, member, family, 1500, &all);
+                    reached.is_some_and(|endpoints| endpoints.len() > 280)
+                },
             );
         }
 
@@ -285,9 +288,12 @@ fn hundreds_of_endpoints() {
             .into_iter()
             .flat_map(|number| slice_addresses(&fixture, family, number))
             .collect();
-        until(
+        wait_until(
             &format!("no connection reaches a removed endpoint over {family:?}"),
-            || (reached_endpoints(&fixture, "near", family, 1000, &remaining)?.len() > 180).then_some(()),
+            || {
+                let reached = reached_endpoints(&fixture, "near", family, 1000, &remaining);
+                reached.is_some_and(|endpoints| endpoints.len() > 180)
+            },
         );
     }
 }

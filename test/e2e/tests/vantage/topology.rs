@@ -1,6 +1,6 @@
 //! Endpoints close to the client: `trafficDistribution`, through the hints that the controllers write.
 
-use svcnet_e2e::until;
+use svcnet_e2e::wait_until;
 
 use crate::stage::Fixture;
 
@@ -62,11 +62,11 @@ fn traffic_prefers_nearby_endpoints() {
 
     // A zone without endpoints uses all endpoints of the other zones.
     assert!(fixture.lab.lab(&["pod", "rm"], &["web3"]).ok);
-    until("the pod is no longer an endpoint", || {
+    wait_until("the pod is no longer an endpoint", || {
         let remaining = fixture
             .lab
-            .value("endpoints/zone", "{.subsets[0].addresses[*].targetRef.name}")?;
-        (remaining == "web2").then_some(())
+            .value("endpoints/zone", "{.subsets[0].addresses[*].targetRef.name}");
+        remaining.as_deref() == Some("web2")
     });
 
     for service in ["zone", "node"] {

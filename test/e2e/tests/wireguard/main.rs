@@ -76,7 +76,8 @@ fn get(lab: &Lab, member: &str, address: &str, port: u16, path: &str) -> Option<
     let request = format!("GET {path} HTTP/1.1\r\nHost: {to}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).ok()?;
     let response = std::io::read_to_string(stream).ok()?;
-    Some(response.split_once("\r\n\r\n")?.1.trim().to_string())
+    let (_head, body) = response.split_once("\r\n\r\n")?;
+    Some(body.trim().to_string())
 }
 
 /// Waits until each of these pods has answered a member at an address.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use svcnet_e2e::chain::dir;
-use svcnet_e2e::{CommandOutput, Lab, binary, until, wait_until};
+use svcnet_e2e::{CommandOutput, Lab, binary, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::stream::{Connection, Stream, assert_transfer};
@@ -198,7 +198,7 @@ fn assert_clock_skew_is_reported(lab: &Lab) {
     let cause = "its clock was set back by 3600 seconds";
 
     // n2 may read both changes at once.
-    until("n2 blames the clock of n3", || {
+    wait_until("n2 blames the clock of n3", || {
         lab.kubectl(&["annotate", "--overwrite", "node", "n3", &later])
             .text();
 
@@ -206,10 +206,10 @@ fn assert_clock_skew_is_reported(lab: &Lab) {
             std::thread::sleep(Duration::from_millis(50));
             let reported = peer_status(lab, "n2", "n3").and_then(|peer| peer.cause);
             if reported.is_some_and(|text| text.contains(cause)) {
-                return Some(());
+                return true;
             }
         }
-        None
+        false
     });
 
     await_status_text(lab, "n2", cause);

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
-use svcnet_e2e::{Lab, until, wait_until};
+use svcnet_e2e::{Lab, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::stream::{Stream, assert_transfer};
@@ -103,9 +103,11 @@ fn assert_pods_reach_the_other_sites_host(lab: &Lab) {
 #[track_caller]
 fn await_endpoint(lab: &Lab, from: &str, to: &str, address: &str) {
     let address: IpAddr = address.parse().unwrap();
-    until(&format!("{from} sends to {to} at {address}"), || {
+    wait_until(&format!("{from} sends to {to} at {address}"), || {
         let peer = await_path(lab, from, to, PathKind::Direct);
-        (peer.path.endpoint?.ip() == address).then_some(())
+        peer.path
+            .endpoint
+            .is_some_and(|endpoint| endpoint.ip() == address)
     });
 }
 

@@ -1,6 +1,6 @@
 //! A running cluster changes from VXLAN to WireGuard and back, node by node.
 
-use svcnet_e2e::{Lab, until, wait_until};
+use svcnet_e2e::{Lab, wait_until};
 
 use crate::stream::{Connection, Stream, assert_transfer};
 use crate::{PathKind, await_path, await_status_text, restart, shell, start_pods};
@@ -81,8 +81,8 @@ fn no_packet_is_lost_on_the_way_to_wireguard_and_back() {
     await_path(&lab, "n2", "n1", PathKind::Direct);
     switch(&lab, "n3", "wireguard");
     wait_until_gone(&lab, "svcnet.1");
-    until("n2 announces WireGuard to flannel", || {
-        (flannel_backend(&lab, "n2")? == "wireguard").then_some(())
+    wait_until("n2 announces WireGuard to flannel", || {
+        flannel_backend(&lab, "n2").as_deref() == Some("wireguard")
     });
 
     // These pods still have the larger MTU of VXLAN.

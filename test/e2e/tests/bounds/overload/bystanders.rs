@@ -169,9 +169,11 @@ impl Bystanders<'_> {
                 .context("the controllers' Lease is not renewed")??
             {
                 let lease = &event["object"]["spec"];
-                if lease.has("renewTime")
-                    && let Some(last) = last.replace(lease.clone())
-                {
+                if !lease.has("renewTime") {
+                    continue;
+                }
+
+                if let Some(last) = last.replace(lease.clone()) {
                     self.check_controller_renewal(&last, lease)?;
                 }
             }
@@ -250,11 +252,8 @@ impl Bystanders<'_> {
 
 pub(super) async fn livez(client: &Client) -> Result<()> {
     let mut connection = client.connect(Protocol::Http1).await?;
-    let reply = Reply::read(
-        connection.send_streaming(&Request::get("/livez")).await?,
-        usize::MAX,
-    )
-    .await?;
+    let response = connection.send_streaming(&Request::get("/livez")).await?;
+    let reply = Reply::read(response, usize::MAX).await?;
     ensure!(reply.is_success(), "{}", reply.summary());
     Ok(())
 }

@@ -115,10 +115,10 @@ impl Extensions {
     /// Parses a name of the form `SHAPE-BYTES`.
     fn parse_name(&self, name: &str) -> Option<(&Shape, usize)> {
         let (index, bytes) = name.split_once('-')?;
-        Some((
-            self.shapes.get(index.parse::<usize>().ok()?)?,
-            bytes.parse().ok()?,
-        ))
+        let index: usize = index.parse().ok()?;
+        let bytes = bytes.parse().ok()?;
+        let shape = self.shapes.get(index)?;
+        Some((shape, bytes))
     }
 
     /// An empty list. Only the first response for a namespace is large, so that its deletion completes even

@@ -89,7 +89,12 @@ pub(super) async fn create_workers(client: &Client, admin: &Api, count: usize) -
     for index in 0..count {
         let (client, is_tenant) = users[index % users.len()].clone();
         // Each user has clients of both versions.
-        let protocol = [Protocol::Http1, Protocol::Http2][(index + index / users.len()) % 2];
+        let round = index / users.len();
+        let protocol = if (index + round).is_multiple_of(2) {
+            Protocol::Http1
+        } else {
+            Protocol::Http2
+        };
         workers.push(Worker {
             client,
             protocol,

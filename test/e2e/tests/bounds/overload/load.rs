@@ -163,7 +163,9 @@ impl<'a> Load<'a> {
             let reply = self
                 .send_with_retries(tenant, "store", &case.creation(&name, bytes))
                 .await;
-            if let Some(reply) = reply.filter(Reply::is_success) {
+            if let Some(reply) = reply
+                && reply.is_success()
+            {
                 total += copies * reply.length;
                 stored.push(StoredObject {
                     target: case.shape.target,
@@ -219,12 +221,8 @@ impl<'a> Load<'a> {
             if let Some(bytes) = case.accepted.get()
                 && Instant::now() < deadline
             {
-                join_all(
-                    self.workers
-                        .iter()
-                        .map(|worker| self.run(worker, Job::Send(case, bytes))),
-                )
-                .await;
+                let job = Job::Send(case, bytes);
+                join_all(self.workers.iter().map(|worker| self.run(worker, job))).await;
                 report(&case.name);
             }
         }
@@ -244,7 +242,7 @@ impl<'a> Load<'a> {
                 if let Some(job) = self.random_job(&mut random) {
                     self.run(worker, job).await;
                 }
-                // A job that the selection of cases leaves nothing to do for returns at once.
+                // A job returns at once if none of the selected cases applies to it.
                 sleep(Duration::from_millis(10)).await;
             }
         });
@@ -253,10 +251,8 @@ impl<'a> Load<'a> {
 
     fn random_job(&self, random: &mut StdRng) -> Option<Job<'_>> {
         if random.random_bool(0.3) {
-            return Some(Job::Act(
-                *self.actions.choose(random)?,
-                random.random_range(0..1 << 16),
-            ));
+            let action = *self.actions.choose(random)?;
+            return Some(Job::Act(action, random.random_range(0..1 << 16)));
         }
 
         let case = self.cases.choose(random)?;
@@ -389,11 +385,8 @@ impl<'a> Load<'a> {
             // Each revision is another copy for the watches and their history.
             for revision in 0..5 {
                 let patch = json!({"metadata": {"labels": {"revision": revision.to_string()}}});
-                self.count(
-                    &row,
-                    exchange(worker, &Request::json(Method::PATCH, &path, &patch)),
-                )
-                .await;
+                let request = Request::json(Method::PATCH, &path, &patch);
+                self.count(&row, exchange(worker, &request)).await;
             }
         }
 

@@ -73,6 +73,7 @@ impl Server {
             .stderr(fs::File::create(directory.path().join("log")).unwrap())
             .spawn()
             .unwrap();
+
         Self {
             cgroup,
             address,

@@ -103,7 +103,8 @@ impl Soak {
             Traffic::Service.send(&self.api, "backend").await
         })
         .await?;
-        self.scrape().await.map(drop)
+        self.scrape().await?;
+        Ok(())
     }
 
     /// The memory of each process, once none has changed by 2 % within a second.
@@ -148,6 +149,7 @@ impl Soak {
         let instances: Vec<Instance> = indices
             .map(|index| Instance::new(number, &batch, index))
             .collect();
+
         for_each(&instances, async |instance| {
             for template in &scene.objects {
                 self.create(template, instance).await?;
@@ -215,6 +217,7 @@ impl Soak {
             })
             .await;
         }
+
         let path = format!("{}?{selector}", template.collection);
         self.write(&Request::json(Method::DELETE, path, &options)).await
     }

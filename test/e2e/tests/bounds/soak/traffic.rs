@@ -40,7 +40,10 @@ impl Traffic {
     pub(super) async fn send(self, api: &Api, name: &str) -> Result<()> {
         let host = format!("{name}.test");
         match self {
-            Self::Dns => resolve(name).await.map(drop),
+            Self::Dns => {
+                resolve(name).await?;
+                Ok(())
+            }
             Self::Service => request(resolve(name).await?, &host).await,
             Self::Ingress => {
                 request(SERVER, &host).await?;
@@ -90,9 +93,8 @@ async fn request(address: Ipv4Addr, host: &str) -> Result<()> {
         get(stream, host, "/").await
     };
     let response = timeout(ATTEMPT_TIMEOUT, exchange).await;
-    response
-        .with_context(|| format!("{host} at {address}"))?
-        .map(drop)
+    response.with_context(|| format!("{host} at {address}"))??;
+    Ok(())
 }
 
 /// Returns the body of a successful response. The request uses HTTP/1.0, so that the body is not chunked.

@@ -75,10 +75,10 @@ impl Schemas {
             let schema = path.last().map_or(root, |field| field.schema);
             for child in self.children(schema) {
                 // The schema of a CustomResourceDefinition is recursive.
-                if !path
+                let is_recursive = path
                     .iter()
-                    .any(|ancestor| std::ptr::eq(ancestor.schema, child.schema))
-                {
+                    .any(|ancestor| std::ptr::eq(ancestor.schema, child.schema));
+                if !is_recursive {
                     pending.push([&path[..], &[child]].concat());
                 }
             }
@@ -110,10 +110,8 @@ impl Schemas {
         if let Some(items) = schema.get("items") {
             children.push((ITEM, items));
         }
-        if let Some(values) = schema
-            .get("additionalProperties")
-            .filter(|values| values.is_object())
-        {
+        let values = &schema["additionalProperties"];
+        if values.is_object() {
             children.extend(["cpu", "memory", "storage"].map(|key| (key, values)));
         }
 

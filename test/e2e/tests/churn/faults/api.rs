@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, bail};
 use http::Method;
 use serde_json::{Value, json};
 use svcnet_api::Fields as _;
-use svcnet_e2e::until;
+use svcnet_e2e::wait_until;
 use tokio::runtime::Handle;
 
 use super::cluster::kubeconfig;
@@ -134,7 +134,7 @@ impl Api {
     /// Repeats the request until the object exists.
     pub(crate) fn create(&self, collection: &str, object: &Value) {
         let path = format!("{collection}/{}", object["metadata"]["name"].as_str().unwrap());
-        until(&format!("{path} exists"), || {
+        wait_until(&format!("{path} exists"), || {
             let created = self
                 .runtime
                 .block_on(send(FIRST_SERVER, Method::POST, collection, object));
@@ -143,9 +143,9 @@ impl Api {
                 && self.get(&path).is_err()
             {
                 eprintln!("{error:#}");
-                return None;
+                return false;
             }
-            Some(())
+            true
         });
     }
 

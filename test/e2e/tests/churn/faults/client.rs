@@ -89,7 +89,8 @@ async fn open(flow: &Flow, tls: &rustls::ClientConfig) -> Result<Option<OpenConn
         return Ok(None);
     }
     if flow.transport == Transport::Udp {
-        check_backend(flow, &exchange_datagram(flow.to, b"?").await?)?;
+        let response = exchange_datagram(flow.to, b"?").await?;
+        check_backend(flow, &response)?;
         return Ok(None);
     }
 
@@ -283,7 +284,8 @@ pub(crate) async fn resolve(
         let length = u16::try_from(query.len())?.to_be_bytes();
         stream.write_all(&[&length[..], &query].concat()).await?;
 
-        let mut response = vec![0; stream.read_u16().await?.into()];
+        let response_length = stream.read_u16().await?;
+        let mut response = vec![0; usize::from(response_length)];
         stream.read_exact(&mut response).await?;
         response
     };

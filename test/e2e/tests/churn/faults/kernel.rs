@@ -54,10 +54,9 @@ pub(crate) fn objects(node: &str) -> Vec<Vec<String>> {
             text(&entry["dev"])
         ));
     }
-    for entry in list(node, "bridge -json fdb show")
-        .iter()
-        .filter(|entry| entry["dst"].is_string())
-    {
+
+    let fdb_entries = list(node, "bridge -json fdb show");
+    for entry in fdb_entries.iter().filter(|entry| entry["dst"].is_string()) {
         neighbours.push(format!(
             "bridge fdb delete {} dev {} self",
             text(&entry["mac"]),

@@ -83,6 +83,7 @@ pub(super) fn run(fixture: &Fixture, seed: u64) -> Outcome {
     for fault in &faults {
         _ = writeln!(report, "  {fault}");
     }
+
     let mut case = Case {
         fixture,
         connection,

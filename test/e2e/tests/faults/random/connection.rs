@@ -304,7 +304,10 @@ impl Connection {
                 None
             },
         };
-        (0..attempts(self.has_several_paths())).try_for_each(|_| request.send(to, timeout))
+        for _ in 0..attempts(self.has_several_paths()) {
+            request.send(to, timeout)?;
+        }
+        Ok(())
     }
 }
 

@@ -175,12 +175,15 @@ pub(super) fn perform(fixture: &Fixture, actions: &[Action]) {
             }
             Action::AwaitClaim { name, namespace } => await_claim(lab, name, namespace),
             Action::Reserve(node, port) => reserve(lab, *node, *port),
-            Action::Release(node, port) => _ = ports(lab, *node, &["release", &port.to_string()]).text(),
+            Action::Release(node, port) => {
+                ports(lab, *node, &["release", &port.to_string()]).text();
+            }
             Action::Signal(node, signal) => {
                 let state = lab.state();
                 let mut members = state["members"].as_array().unwrap().iter();
-                let pid = &members.find(|member| member["name"] == node.name()).unwrap()["pid"];
-                kill(Pid::from_raw(pid.as_i64().unwrap().try_into().unwrap()), *signal).unwrap();
+                let member = members.find(|member| member["name"] == node.name()).unwrap();
+                let pid = i32::try_from(member["pid"].as_i64().unwrap()).unwrap();
+                kill(Pid::from_raw(pid), *signal).unwrap();
             }
         }
     }

@@ -41,6 +41,7 @@ fn diagnoses_agree_with_real_connections() {
         Ok(list) => list.split(',').map(|seed| seed.parse().unwrap()).collect(),
         Err(_) => (first..first + cases).collect(),
     };
+
     let seeds = Mutex::new(seeds.into_iter());
     let next_seed = || seeds.lock().unwrap().next();
     let outcomes: Vec<Outcome> = std::thread::scope(|scope| {

@@ -181,7 +181,8 @@ impl Inventory<'_> {
             };
 
             let is_bridge_port_route = self.link(link).is_some_and(|link| link["master"].is_string());
-            if is_bridge_port_route || !has_own_protocol(route) && !self.owns(link, to) {
+            let is_own = has_own_protocol(route) || self.owns(link, to);
+            if is_bridge_port_route || !is_own {
                 continue;
             }
 

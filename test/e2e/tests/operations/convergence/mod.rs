@@ -138,8 +138,8 @@ impl Node {
 
     fn await_traffic(&self, after: &str) {
         for TrafficPath { from, to } in &self.paths {
-            until(&format!("{from} reaches {to} after {after}"), || {
-                responds(from, None, *to).then_some(())
+            wait_until(&format!("{from} reaches {to} after {after}"), || {
+                responds(from, None, *to)
             });
         }
         until(&format!("DNS responds after {after}"), || {
