@@ -136,7 +136,7 @@ pub fn upstream(data: &[u8]) {
     let query = Query::parse(query_bytes).expect("a question");
 
     let mut message = query_bytes[..2].to_vec();
-    message.extend([flags[0] & 0x07 | 0x80, flags[1], 0, 1]);
+    message.extend([(flags[0] & 0x07) | 0x80, flags[1], 0, 1]);
     message.extend(counts);
     message.extend(query.raw_question());
     message.extend(rest);

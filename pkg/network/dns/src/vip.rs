@@ -128,7 +128,8 @@ async fn assign(link: &str, addresses: &[IpAddr]) -> anyhow::Result<()> {
         tracing::info!(link, "set the link up for the cluster DNS address");
     }
 
-    for address in missing_addresses(found.index, addresses, &rtnl.addresses(Some(found.index)).await?) {
+    let observed = rtnl.addresses(Some(found.index)).await?;
+    for address in missing_addresses(found.index, addresses, &observed) {
         rtnl.replace_address(address).await?;
         tracing::info!(link, address = %address.net, "added the cluster DNS address");
     }

@@ -65,9 +65,8 @@ async fn query(upstream: &Upstream, lookup: &Lookup, edns: bool) -> Result<Vec<u
     }
 
     // If TCP is filtered, the client gets the truncated response.
-    Ok(with_timeout(over_tcp(upstream, &message, question_end))
-        .await
-        .unwrap_or(response))
+    let complete = with_timeout(over_tcp(upstream, &message, question_end)).await;
+    Ok(complete.unwrap_or(response))
 }
 
 async fn with_timeout<T>(work: impl Future<Output = Result<T, ExchangeError>>) -> Result<T, ExchangeError> {
@@ -114,7 +113,8 @@ async fn over_tcp(
     let framed = [&(message.len() as u16).to_be_bytes(), message].concat();
     stream.write_all(&framed).await?;
 
-    let mut response = vec![0; usize::from(stream.read_u16().await?)];
+    let length = stream.read_u16().await?;
+    let mut response = vec![0; usize::from(length)];
     stream.read_exact(&mut response).await?;
 
     if is_response_to(&response, message, question_end) {

@@ -230,11 +230,11 @@ impl Forwarder {
         let all_down = upstreams
             .iter()
             .all(|upstream| upstream.is_looping() || upstream.is_down());
-        let mut last = Err(if upstreams.is_empty() {
-            Failure::NoUpstream
+        let mut last = if upstreams.is_empty() {
+            Err(Failure::NoUpstream)
         } else {
-            Failure::AllDown
-        });
+            Err(Failure::AllDown)
+        };
         let started = Instant::now();
 
         for upstream in upstreams.iter() {

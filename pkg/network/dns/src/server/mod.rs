@@ -94,6 +94,7 @@ impl Server {
         let vip = Vip::new(&self.config);
         let forwarder = self.handler.forwarder.clone();
         let upstreams = forwarder.start();
+
         let binder = Arc::new(Binder {
             cluster: self.config.addresses.clone(),
             threads,

@@ -95,7 +95,8 @@ fn restore(from: SocketAddr, to: u16) -> Result<(), Error> {
 
     install(from, to)?;
     tracing::info!(src.addr = %from, "restored the redirect of port 53");
-    delete_conntrack_entries(from, to).map(drop)
+    delete_conntrack_entries(from, to)?;
+    Ok(())
 }
 
 /// Removes the redirect of an address. Returns whether there was one.

@@ -55,15 +55,14 @@ pub(super) async fn finish(config: &Config, handler: &Handler, stopped: Vec<Rele
     let mut sockets = Vec::new();
     let mut connections = Vec::new();
     for ReleasedSockets { address, udp, tcp } in stopped {
-        let (listener, open) = tcp.unzip();
-        sockets.push(OfferedSockets {
-            address,
-            udp,
-            tcp: listener,
-        });
-        if let Some(open) = open {
-            connections.push(open);
-        }
+        let tcp = match tcp {
+            Some((listener, open)) => {
+                connections.push(open);
+                Some(listener)
+            }
+            None => None,
+        };
+        sockets.push(OfferedSockets { address, udp, tcp });
     }
 
     if let Some(handover) = handover {
@@ -112,12 +111,14 @@ async fn serve_until_released(
             ));
         }
 
-        let handler = handler.clone();
-        let released = released.clone();
-        listeners.spawn(async move {
-            let (_, connections) = tcp::serve(handler, tcp?, address, &released).await.ok()?;
-            Some(connections)
-        });
+        if let Some(listener) = tcp {
+            let handler = handler.clone();
+            let released = released.clone();
+            listeners.spawn(async move {
+                let served = tcp::serve(handler, listener, address, &released).await;
+                served.map(|(_listener, connections)| connections)
+            });
+        }
     }
 
     tokio::select! {

@@ -16,6 +16,7 @@ pub(super) fn service(
         // Endpoints of an ExternalName Service have no names.
         Kind::ExternalName(_) | Kind::Unusable => [].into(),
     };
+
     let (v4, v6) = match &facts.kind {
         Kind::ClusterIp(addresses) => split(addresses.iter().copied()),
         Kind::Headless => {

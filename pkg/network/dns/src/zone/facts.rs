@@ -129,10 +129,10 @@ impl SliceFacts {
     /// Reads a slice and the key of its Service. Returns `None` for a slice without a Service, or with domain
     /// names instead of addresses.
     pub fn read(slice: &EndpointSlice) -> Option<(Key, Self)> {
-        let key = Key::service(
-            slice.metadata.namespace.as_deref()?,
-            endpoint_slice::service(slice)?,
-        )?;
+        let namespace = slice.metadata.namespace.as_deref()?;
+        let service_name = endpoint_slice::service(slice)?;
+        let key = Key::service(namespace, service_name)?;
+        // A slice of domain names has no address family.
         endpoint_slice::family(slice)?;
 
         let endpoints = endpoint_slice::endpoints(slice).flat_map(|endpoint| {
@@ -146,6 +146,7 @@ impl SliceFacts {
                 ready: endpoint.ready,
             })
         });
+
         let facts = Self {
             endpoints: endpoints.collect(),
             ports: endpoint_slice::ports(slice)

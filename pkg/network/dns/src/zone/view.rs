@@ -115,7 +115,8 @@ impl View {
     pub fn apply_slice(&mut self, slice: &EndpointSlice) {
         let Some(id) = id(&slice.metadata) else { return };
         let Some((key, facts)) = SliceFacts::read(slice) else {
-            return self.delete_slice(slice);
+            self.delete_slice(slice);
+            return;
         };
         if self.slice_owner.get(&id).is_some_and(|owner| *owner != key) {
             self.delete_slice(slice);
@@ -321,7 +322,9 @@ fn id(metadata: &ObjectMeta) -> Option<Id> {
 }
 
 fn service_key(metadata: &ObjectMeta) -> Option<Key> {
-    Key::service(metadata.namespace.as_deref()?, metadata.name.as_deref()?)
+    let namespace = metadata.namespace.as_deref()?;
+    let name = metadata.name.as_deref()?;
+    Key::service(namespace, name)
 }
 
 fn decrement<K: std::hash::Hash + Eq>(counts: &mut HashMap<K, u32>, key: &K) {

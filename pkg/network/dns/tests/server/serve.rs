@@ -194,14 +194,11 @@ fn the_cluster_addresses_are_added_and_restored() {
         }
 
         server.stop();
-        assert_eq!(
-            rtnl.addresses(Some(lo))
-                .unwrap()
-                .iter()
-                .filter(|a| addresses.contains(&a.net.addr()))
-                .count(),
-            2
-        );
+        let observed = rtnl.addresses(Some(lo)).unwrap();
+        let kept = observed
+            .iter()
+            .filter(|address| addresses.contains(&address.net.addr()));
+        assert_eq!(kept.count(), 2);
     });
 }
 
