@@ -463,5 +463,8 @@ fn locate_flow(
 ) -> Result<Option<Locations>> {
     let from = locator.locate(ingress_tuple.source.ip())?;
     let to = locator.locate(observed.tuple.destination.ip())?;
-    Ok(from.zip(to).map(|(from, to)| Locations { from, to }))
+    match (from, to) {
+        (Some(from), Some(to)) => Ok(Some(Locations { from, to })),
+        _ => Ok(None),
+    }
 }

@@ -80,8 +80,11 @@ impl Programs {
                 .with_context(|| format!("load the eBPF program {}", program.name()))?;
         }
 
-        let epoch = Epoch::new(take_map(&mut ebpf, "svcnet_state")?.try_into()?, threshold);
-        let observations = Observations(take_map(&mut ebpf, "svcnet_events")?.try_into()?);
+        let state = take_map(&mut ebpf, "svcnet_state")?.try_into()?;
+        let epoch = Epoch::new(state, threshold);
+        let events = take_map(&mut ebpf, "svcnet_events")?.try_into()?;
+        let observations = Observations(events);
+
         let programs = Self {
             flows: take_map(&mut ebpf, "svcnet_flows")?.try_into()?,
             exits: take_map(&mut ebpf, "svcnet_exits")?.try_into()?,

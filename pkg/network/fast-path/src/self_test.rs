@@ -63,6 +63,7 @@ pub(crate) fn run(cache: &SharedCache, source: &ProbeSource, shutdown: &Cancella
             if shutdown.is_cancelled() {
                 return Outcome::NoPeer;
             }
+
             outcome = match attempt(cache, source, peer) {
                 Ok(Verdict::Passed) => Outcome::Passed(peer.ip()),
                 Ok(Verdict::Failed(error)) => {
@@ -129,6 +130,7 @@ fn attempt(cache: &SharedCache, source: &ProbeSource, peer: SocketAddr) -> Resul
         stream.write_all(b"x")?;
         std::thread::sleep(BYTE_INTERVAL);
     }
+
     if encapsulated_bytes(cache, &tuple) == 0 {
         bail!("the test connection was not cached");
     }
@@ -137,7 +139,7 @@ fn attempt(cache: &SharedCache, source: &ProbeSource, peer: SocketAddr) -> Resul
     }
 
     let before = encapsulated_bytes(cache, &tuple);
-    let retransmitted = tcp::retransmitted_segments(&stream)?;
+    let retransmitted_before = tcp::retransmitted_segments(&stream)?;
     for _ in 0..REQUESTS {
         if stream.write_all(REQUEST_START).is_err() || complete_request(&mut stream, PADDING).is_err() {
             return Ok(Verdict::Failed("large packets from the cache do not arrive"));
@@ -145,12 +147,15 @@ fn attempt(cache: &SharedCache, source: &ProbeSource, peer: SocketAddr) -> Resul
     }
 
     // TCP recovers from broken segmentation by retransmitting single segments, nearly all of them.
-    let full_segments = REQUESTS * PADDING / tcp::segment_size(&stream)?.max(1) as usize;
-    if (tcp::retransmitted_segments(&stream)? - retransmitted) as usize > full_segments / 2 {
+    let segment_size = tcp::segment_size(&stream)?.max(1) as usize;
+    let full_segments = REQUESTS * PADDING / segment_size;
+    let retransmitted = tcp::retransmitted_segments(&stream)? - retransmitted_before;
+    if retransmitted as usize > full_segments / 2 {
         return Ok(Verdict::Failed(
             "most large packets from the cache are retransmitted",
         ));
     }
+
     if encapsulated_bytes(cache, &tuple).saturating_sub(before) < PADDING as u64 {
         bail!("the test connection left the cache");
     }
@@ -165,7 +170,9 @@ fn encapsulated_bytes(cache: &SharedCache, tuple: &Tuple) -> u64 {
 
 /// Sends the rest of a request, and reads the response.
 fn complete_request(stream: &mut TcpStream, padding: usize) -> io::Result<()> {
-    stream.write_all(&[&vec![b'x'; padding][..], b"\r\n\r\n"].concat())?;
+    let mut rest = vec![b'x'; padding];
+    rest.extend_from_slice(b"\r\n\r\n");
+    stream.write_all(&rest)?;
 
     let mut response = [0; 1024];
     let mut length = 0;

@@ -89,11 +89,12 @@ impl Interface {
 impl Links {
     /// The VXLAN link, if the cache can do its encapsulation.
     pub(crate) fn offloadable_vxlan(&self) -> Option<Interface> {
-        match &self.vxlan {
-            Some(vxlan) if self.underlay.is_some() && vxlan.settings.local?.is_ipv4() => {
-                Some(vxlan.interface)
-            }
-            _ => None,
+        let vxlan = self.vxlan.as_ref()?;
+        let local = vxlan.settings.local?;
+        if self.underlay.is_some() && local.is_ipv4() {
+            Some(vxlan.interface)
+        } else {
+            None
         }
     }
 
@@ -230,9 +231,10 @@ impl<'a> Locator<'a> {
 
         let qdiscs = self.rt.qdiscs(index)?;
         let filters = self.rt.traffic_filters(index)?;
-        Ok(qdiscs
+        let is_unshaped = qdiscs
             .iter()
-            .all(|qdisc| qdisc.is(QdiscKind::NoQueue) || qdisc.is(QdiscKind::Clsact))
-            && filters.iter().all(|filter| filter.priority == FILTER_PRIORITY))
+            .all(|qdisc| qdisc.is(QdiscKind::NoQueue) || qdisc.is(QdiscKind::Clsact));
+        let has_only_own_filters = filters.iter().all(|filter| filter.priority == FILTER_PRIORITY);
+        Ok(is_unshaped && has_only_own_filters)
     }
 }

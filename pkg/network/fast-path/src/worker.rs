@@ -155,7 +155,9 @@ impl Worker {
             cache.refresh_locations()?;
         }
 
-        timers.admit.take_if(|at| *at <= now);
+        if timers.admit.is_some_and(|at| at <= now) {
+            timers.admit = None;
+        }
         if timers.admit.is_none() {
             let batch: Vec<_> = self.observations.by_ref().take(BATCH_MAX).collect();
             if !batch.is_empty() {
