@@ -54,7 +54,8 @@ impl<K: Resource + Send + Sync + 'static, V: Send + 'static> ConvertedWatch<K, V
                 self.conversion = None;
                 self.ready = match result {
                     Ok(batch) => batch,
-                    Err(error) => std::panic::resume_unwind(error.try_into_panic().ok()?),
+                    Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                    Err(_) => return None,
                 };
                 continue;
             }
@@ -84,7 +85,10 @@ impl<K: Resource, V> ConvertedChange<K, V> {
         };
         let entries = objects
             .iter()
-            .filter_map(|object| Some((ObjectKey::of(object.meta()), convert(object)?)))
+            .filter_map(|object| {
+                let converted = convert(object)?;
+                Some((ObjectKey::of(object.meta()), converted))
+            })
             .collect();
         Self { change, entries }
     }

@@ -43,7 +43,8 @@ struct CachedResponse {
 impl Key {
     /// `None` if responses are not cached.
     pub(super) fn of(auth: &ExternalAuth, matched: &RouteMatch<'_>, request: &Request<'_>) -> Option<Self> {
-        let values = matched.identify(auth.cache_key.as_ref()?, request);
+        let template = auth.cache_key.as_ref()?;
+        let values = matched.identify(template, request);
         // As in ingress-nginx, each path has its own cache.
         let text = format!("{} {} {values}", matched.route.host, matched.route.path);
         Some(Self(digest(&SHA256, text.as_bytes()).as_ref().to_vec()))

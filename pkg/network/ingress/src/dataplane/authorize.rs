@@ -89,6 +89,9 @@ impl Denials {
     }
 
     fn outcome(self) -> Result<AuthGrant, Answer> {
-        self.0.map_or_else(|| Ok(AuthGrant::default()), Err)
+        match self.0 {
+            Some(answer) => Err(answer),
+            None => Ok(AuthGrant::default()),
+        }
     }
 }

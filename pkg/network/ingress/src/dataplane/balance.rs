@@ -52,9 +52,9 @@ pub(super) fn hash(bytes: &[u8]) -> u64 {
 
 /// The MurmurHash3 finalizer, which spreads the hashes of similar strings.
 fn mix(mut hash: u64) -> u64 {
-    hash = (hash ^ hash >> 33).wrapping_mul(0xff51_afd7_ed55_8ccd);
-    hash = (hash ^ hash >> 33).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
-    hash ^ hash >> 33
+    hash = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
+    hash = (hash ^ (hash >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
+    hash ^ (hash >> 33)
 }
 
 fn endpoint_hash(endpoint: SocketAddr) -> u64 {

@@ -36,8 +36,9 @@ impl Worker {
             uri: "/".to_string(),
             headers,
         };
+        let endpoints = backend.endpoints.as_ref().ok()?;
         let route = Route {
-            endpoints: backend.endpoints.as_ref().ok()?,
+            endpoints,
             order: Order::RoundRobin(backend.turn.fetch_add(1, Ordering::Relaxed)),
             settings: &Settings::default(),
             defaults: &table.defaults,

@@ -232,8 +232,10 @@ impl Worker {
                 let Some(stream) = Box::pin(self.pass_through(stream, entry_point)).await? else {
                     return Ok(());
                 };
+
                 let accepted = Box::pin(timeout(HEAD_TIMEOUT, self.accept_tls(stream, entry_point))).await;
                 let (stream, handshake) = accepted??;
+
                 let name = handshake.server_name.as_deref();
                 let Some(stream) = Box::pin(self.relay_terminated(stream, entry_point, name)).await? else {
                     return Ok(());

@@ -33,7 +33,9 @@ impl<'t> LiveRoutes<'t> {
         let mut live = Self::default();
         for (_, name) in table.names.iter() {
             if let Name::Serves(host) = name {
-                host.routes.iter().for_each(|route| live.add(route));
+                for route in &host.routes {
+                    live.add(route);
+                }
             }
         }
         if let Some(fallback) = &table.fallback {

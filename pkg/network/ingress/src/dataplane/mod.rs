@@ -180,6 +180,7 @@ impl Server {
             drained: CancellationToken::new(),
             handover,
         });
+
         let workers: Vec<_> = (0..config.threads.max(1))
             .map(|index| Worker::start(&shared, index == 0))
             .collect::<io::Result<_>>()?;

@@ -79,17 +79,14 @@ impl Worker {
         let (backend, endpoint) = self.dial(backend, connect_timeout).await?;
         let denied = self.shared.denied(endpoint);
 
-        let tls = weighted
-            .tls
-            .as_ref()
-            .and_then(|tls| Some((tls.stream_config(), tls.server_name.clone()?)));
-        match tls {
-            Some((config, name)) => {
-                let backend =
-                    timeout(connect_timeout, TlsConnector::from(config).connect(name, backend)).await??;
-                upgrade::relay(client, backend, upgrade::UPGRADE_IDLE_TIMEOUT, denied).await?;
-            }
-            None => upgrade::relay(client, backend, upgrade::UPGRADE_IDLE_TIMEOUT, denied).await?,
+        if let Some(tls) = &weighted.tls
+            && let Some(name) = &tls.server_name
+        {
+            let connector = TlsConnector::from(tls.stream_config());
+            let backend = timeout(connect_timeout, connector.connect(name.clone(), backend)).await??;
+            upgrade::relay(client, backend, upgrade::UPGRADE_IDLE_TIMEOUT, denied).await?;
+        } else {
+            upgrade::relay(client, backend, upgrade::UPGRADE_IDLE_TIMEOUT, denied).await?;
         }
 
         Ok(None)

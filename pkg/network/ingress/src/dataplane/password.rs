@@ -145,7 +145,7 @@ fn md5_crypt(password: &str, magic: &str, rest: &str) -> String {
 
     let mut text = format!("{magic_and_salt}$");
     for (a, b, c) in [(0, 6, 12), (1, 7, 13), (2, 8, 14), (3, 9, 15), (4, 10, 5)] {
-        let bits = u32::from(hash[a]) << 16 | u32::from(hash[b]) << 8 | u32::from(hash[c]);
+        let bits = (u32::from(hash[a]) << 16) | (u32::from(hash[b]) << 8) | u32::from(hash[c]);
         push_crypt_base64(&mut text, bits, 4);
     }
     push_crypt_base64(&mut text, u32::from(hash[11]), 2);

@@ -157,7 +157,8 @@ impl Peer {
                     None => tls::backend_config(self.http2),
                 };
                 let connector = TlsConnector::from(Arc::clone(config));
-                Stream::Tls(Box::new(connector.connect(name.clone(), stream).await?.into()))
+                let stream = connector.connect(name.clone(), stream).await?;
+                Stream::Tls(Box::new(stream.into()))
             }
         };
 

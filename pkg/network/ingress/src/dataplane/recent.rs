@@ -295,7 +295,9 @@ mod tests {
     use super::*;
 
     fn push(recent: &RecentLines, numbers: std::ops::Range<usize>) {
-        numbers.for_each(|number| recent.push(StoredLine::Formatted(number.to_string())));
+        for number in numbers {
+            recent.push(StoredLine::Formatted(number.to_string()));
+        }
     }
 
     fn texts(batch: Vec<(Timestamp, String)>) -> Vec<String> {

@@ -116,6 +116,7 @@ impl Window {
                 *sum += u64::from(count);
             }
         }
+
         let outcome = Outcome {
             status: self.status,
             origin: self.origin,
@@ -146,6 +147,7 @@ pub(super) fn route_id(route: &Route, selected: Option<&Backend>) -> RouteId {
         None if is_only_backend => Some(&*route.backend),
         selected => selected,
     };
+
     let service = backend.map(|backend| &backend.service);
     let kind = route
         .gateway

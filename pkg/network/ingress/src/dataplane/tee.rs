@@ -128,7 +128,8 @@ impl Writer {
         };
         let Some(quota) = quota else {
             drop(state);
-            return self.shared.end(Err(io::ErrorKind::OutOfMemory));
+            self.shared.end(Err(io::ErrorKind::OutOfMemory));
+            return;
         };
 
         match &mut state.quota {

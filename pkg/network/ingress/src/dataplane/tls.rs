@@ -185,7 +185,8 @@ impl Worker {
 
 /// The server name in the form of hosts in the table: in lower case, and without a trailing dot.
 pub(super) fn requested_name(hello: &ClientHello<'_>) -> Option<String> {
-    Some(hello.server_name()?.trim_end_matches('.').to_ascii_lowercase())
+    let name = hello.server_name()?;
+    Some(name.trim_end_matches('.').to_ascii_lowercase())
 }
 
 /// Builds a server configuration. With a verifier, it requests a client certificate.

@@ -208,7 +208,7 @@ impl<'v> Builder<'v> {
             backend_tls,
             default_backend: default_backend
                 .map(|service| self.backends.first_port(&ObjectKey::new(&key.namespace, service))),
-            mirrors: Vec::from_iter(self.mirror(settings)),
+            mirrors: self.mirror(settings).into_iter().collect(),
             ..Route::new(key.clone(), settings.clone(), Backend::none(&key.namespace))
         }
     }
@@ -329,11 +329,13 @@ impl<'v> Builder<'v> {
                     path: path.claimed().to_string(),
                 };
 
-                let routes = self.hosts.get_mut(&rule.host).map(|host| &mut host.routes);
-                let primary = self.claims.get(&claim).and_then(|index| routes?.get_mut(*index));
+                let primary = match (self.hosts.get_mut(&rule.host), self.claims.get(&claim)) {
+                    (Some(host), Some(index)) => host.routes.get_mut(*index),
+                    _ => None,
+                };
 
-                match primary.filter(|route| route.ingress.namespace == key.namespace) {
-                    Some(route) => {
+                match primary {
+                    Some(route) if route.ingress.namespace == key.namespace => {
                         let backend = self.backends.get(&key.namespace, &path.backend);
                         let settings = ingress.annotations.settings.clone();
                         route.canaries.push(Canary {
@@ -342,7 +344,7 @@ impl<'v> Builder<'v> {
                             backend,
                         });
                     }
-                    None => {
+                    _ => {
                         let problem = Problem::NoMainIngress {
                             host: rule.host.clone(),
                             path: path.path.clone(),
@@ -361,9 +363,9 @@ impl<'v> Builder<'v> {
 
         let backend = self.backends.first_port(key);
         self.table.default_backend = Some(backend.clone());
-        self.table
-            .fallback
-            .get_or_insert_with(|| Route::new(ObjectKey::new("", ""), Arc::default(), backend));
+        if self.table.fallback.is_none() {
+            self.table.fallback = Some(Route::new(ObjectKey::new("", ""), Arc::default(), backend));
+        }
     }
 
     /// A TLS connection has no path: the backend of `/` gets all connections to the host.

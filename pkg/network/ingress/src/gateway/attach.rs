@@ -159,7 +159,8 @@ fn own_gateway<'v>(view: &'v View, parent: &'v Parent) -> Option<&'v ObjectKey> 
     let key = match &parent.gateway {
         Some(key) => key,
         None => {
-            let set = view.listener_sets.get(parent.set.as_ref()?)?;
+            let set_key = parent.set.as_ref()?;
+            let set = view.listener_sets.get(set_key)?;
             set.spec.gateway.as_ref()?
         }
     };

@@ -98,12 +98,12 @@ pub(crate) fn add(
     parents.compact_sort_by_key(|attempt| (attempt.route.created, attempt.key, attempt.kind));
     for attempt in parents {
         for binding in attempt.outcome.iter().flatten() {
-            let gateway_listener = attached.listeners.get(binding.listener);
-            let Some(gateway_listener) =
-                gateway_listener.filter(|gateway_listener| gateway_listener.is_programmed())
-            else {
+            let Some(gateway_listener) = attached.listeners.get(binding.listener) else {
                 continue;
             };
+            if !gateway_listener.is_programmed() {
+                continue;
+            }
 
             for entry_point in gateway_ports.of(gateway_listener.gateway, gateway_listener.listener.port) {
                 let hostnames: Vec<&String> = binding

@@ -102,10 +102,9 @@ fn backends_of(view: &View, attempt: &Attempt<'_>) -> Vec<Backend> {
         .iter()
         .flat_map(|rule| &rule.backends)
         .filter_map(|backend| {
+            let service = check_backend_ref(view, attempt.kind, attempt.key, backend).ok()?;
             Some(Backend {
-                service: check_backend_ref(view, attempt.kind, attempt.key, backend)
-                    .ok()?
-                    .clone(),
+                service: service.clone(),
                 port: PortRef::Number(backend.port),
                 weight: backend.weight,
             })
@@ -120,8 +119,8 @@ pub fn of_config_maps(view: &View) -> (Vec<Forward>, Vec<String>) {
 
     for (name, protocol) in CONFIG_MAPS {
         for (port, target) in view.port_services.get(name).into_iter().flatten() {
-            match Forward::parse(protocol, port, target).and_then(|forward| forward.validate(view, &forwards))
-            {
+            let parsed = Forward::parse(protocol, port, target);
+            match parsed.and_then(|forward| forward.validate(view, &forwards)) {
                 Ok(forward) => forwards.push(forward),
                 Err(error) => problems.push(format!("ConfigMap {name}: {port}: {error}")),
             }
@@ -247,7 +246,8 @@ impl Forward {
                     endpoint_slice::endpoints(source.slice)
                         .filter(|endpoint| endpoint.ready)
                         .filter_map(move |endpoint| {
-                            Some(SocketAddr::new(endpoint.address()?, source.target_port))
+                            let address = endpoint.address()?;
+                            Some(SocketAddr::new(address, source.target_port))
                         })
                 })
                 .partition(SocketAddr::is_ipv4);
@@ -354,6 +354,7 @@ impl Forward {
                     PortRef::Name(name) => port.name == *name,
                 })
                 .map(|port| port.name.as_str());
+
             let slices = pods.iter().filter(|(key, slice)| {
                 key.namespace == backend.service.namespace
                     && endpoint_slice::service(slice) == Some(&backend.service.name)

@@ -126,7 +126,10 @@ impl Reconciler for ObjectWriter {
                 changed.ok()?;
                 true
             }
-            change = self.changes.recv() => self.observe(change?),
+            change = self.changes.recv() => {
+                let change = change?;
+                self.observe(change)
+            }
         };
         Some(if changed { Trigger::Sync } else { Trigger::Nothing })
     }

@@ -116,8 +116,10 @@ impl RetrySupport {
 }
 
 async fn get<T: DeserializeOwned>(client: &kube::Client, url: &str) -> anyhow::Result<T> {
-    let request = http::Request::get(url).header(http::header::ACCEPT, "application/json");
-    let text = client.request_text(request.body(Vec::new())?).await?;
+    let request = http::Request::get(url)
+        .header(http::header::ACCEPT, "application/json")
+        .body(Vec::new())?;
+    let text = client.request_text(request).await?;
     Ok(serde_json::from_str(&text)?)
 }
 

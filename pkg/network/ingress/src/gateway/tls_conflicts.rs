@@ -77,8 +77,14 @@ impl<'a, 'v> TlsConflicts<'a, 'v> {
     /// Whether the host's certificate is that of an Ingress in another namespace.
     fn has_foreign_certificate(&self, host: &str, namespace: &str, table: &Table) -> bool {
         let exact = self.ingress_certificates.get(host);
-        let from_ingress = exact.or_else(|| self.ingress_certificates.get(&wildcard(host)?));
-        let Some((from_ingress, selected)) = from_ingress.zip(table.certificate(host)) else {
+        let from_ingress = exact.or_else(|| {
+            let wildcard = wildcard(host)?;
+            self.ingress_certificates.get(&wildcard)
+        });
+        let Some(from_ingress) = from_ingress else {
+            return false;
+        };
+        let Some(selected) = table.certificate(host) else {
             return false;
         };
         if !Arc::ptr_eq(from_ingress, selected) {

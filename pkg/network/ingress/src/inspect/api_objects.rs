@@ -101,7 +101,12 @@ impl Objects {
             let objects = Api::<DynamicObject>::all_with(client.clone(), &resource.into());
             match objects.list_leniently(&all).await {
                 Err(kube::Error::Api(status)) if status.code == 404 => {}
-                objects => objects?.iter().for_each(|object| view.add(resource, object)),
+                listed => {
+                    let objects = listed?;
+                    for object in &objects.items {
+                        view.add(resource, object);
+                    }
+                }
             }
         }
 

@@ -309,7 +309,7 @@ fn concerns_manifest(problem: &Problem) -> bool {
 fn differences(view: &View, served: &BTreeMap<ObjectKey, Item>) -> Vec<(ObjectKey, String)> {
     let ingresses: Vec<_> = served
         .keys()
-        .filter_map(|key| Some((key, view.ingresses.get(key)?)))
+        .filter_map(|key| view.ingresses.get(key).map(|ingress| (key, ingress)))
         .collect();
 
     let mut regex_hosts: BTreeMap<&str, &ObjectKey> = BTreeMap::new();

@@ -56,7 +56,8 @@ impl Restart {
             }
             drop(ports);
         };
-        handover.spawn("ingress", serving).map(drop)
+        handover.spawn("ingress", serving)?;
+        Ok(())
     }
 
     async fn withdraw(&self, withdrawal: &Withdrawal) {

@@ -27,8 +27,10 @@ impl BackendUrls {
             header::LOCATION => self.rewrite_url(text, render),
 
             header::REFRESH => {
-                let (delay, url) = text.split_at(text.to_ascii_lowercase().find("url=")? + "url=".len());
-                Some(delay.to_string() + &self.rewrite_url(url, render)?)
+                let key_start = text.to_ascii_lowercase().find("url=")?;
+                let (delay, url) = text.split_at(key_start + "url=".len());
+                let url = self.rewrite_url(url, render)?;
+                Some(delay.to_string() + &url)
             }
 
             header::SET_COOKIE => {
@@ -47,12 +49,9 @@ impl BackendUrls {
     }
 
     fn rewrite_url(&self, url: &str, render: Render<'_>) -> Option<String> {
-        replace_prefix(
-            url,
-            self.redirect_from.as_ref()?,
-            self.redirect_to.as_ref()?,
-            render,
-        )
+        let from = self.redirect_from.as_ref()?;
+        let to = self.redirect_to.as_ref()?;
+        replace_prefix(url, from, to, render)
     }
 
     fn rewrite_attribute(&self, attribute: &str, render: Render<'_>) -> Option<String> {
@@ -84,5 +83,6 @@ impl BackendUrls {
 }
 
 fn replace_prefix(text: &str, from: &Template, to: &Template, render: Render<'_>) -> Option<String> {
-    Some(render(to) + text.strip_prefix(&render(from))?)
+    let rest = text.strip_prefix(&render(from))?;
+    Some(render(to) + rest)
 }

@@ -244,7 +244,8 @@ fn pem(certificate: &CertificateDer<'_>) -> String {
 
 /// Subject and issuer of the first certificate.
 fn names(chain: &[CertificateDer<'_>]) -> Option<CertificateNames> {
-    let (_, certificate) = X509Certificate::from_der(chain.first()?).ok()?;
+    let leaf = chain.first()?;
+    let (_, certificate) = X509Certificate::from_der(leaf).ok()?;
     Some(CertificateNames {
         subject: distinguished_name(certificate.subject()),
         issuer: distinguished_name(certificate.issuer()),

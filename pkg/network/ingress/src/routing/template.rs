@@ -242,13 +242,15 @@ impl Variable {
             "proxy_host" | "proxy_upstream_name" => Self::UpstreamName,
             _ => {
                 if let Some(header) = after_prefix(name, "http_") {
-                    Self::Header(header.replace('_', "-").parse().ok()?)
+                    let header = header.replace('_', "-").parse().ok()?;
+                    Self::Header(header)
                 } else if let Some(cookie) = after_prefix(name, "cookie_") {
                     Self::Cookie(cookie.to_string())
                 } else if let Some(arg) = after_prefix(name, "arg_") {
                     Self::Arg(arg.to_string())
                 } else {
-                    Self::Capture(name.parse().ok()?)
+                    let number = name.parse().ok()?;
+                    Self::Capture(number)
                 }
             }
         })

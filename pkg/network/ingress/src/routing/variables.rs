@@ -33,7 +33,8 @@ impl Variables for RequestVariables<'_> {
             // Re-escape the path, so that a decoded line break cannot terminate a header.
             Variable::Uri => path::escape(&path::normalise(request.path()).unwrap_or_default()).into(),
             Variable::Args => request.query().unwrap_or_default().into(),
-            Variable::IsArgs => if request.query().is_some() { "?" } else { "" }.into(),
+            Variable::IsArgs if request.query().is_some() => "?".into(),
+            Variable::IsArgs => "".into(),
             Variable::ServerName => self.route_value(|route| route.host.clone()),
             Variable::RequestMethod => request.method.as_str().into(),
             Variable::RemoteAddr => request.client.to_string().into(),

@@ -70,7 +70,9 @@ pub(crate) fn plan(
             None if !addresses.is_empty() && ingress.addresses == addresses => Some(&[][..]),
             None => None,
         };
-        if let Some(desired) = desired.filter(|desired| ingress.addresses != *desired) {
+        if let Some(desired) = desired
+            && ingress.addresses != desired
+        {
             operations.push(Operation::SetAddresses {
                 ingress: key.clone(),
                 addresses: desired.to_vec(),
@@ -87,6 +89,7 @@ pub(crate) fn plan(
         {
             reports.push(("ClassNotServed", format!("not served: {reason}")));
         }
+
         for (reason, message) in reports {
             if !reported.contains(&(key.clone(), message.clone())) {
                 operations.push(Operation::Report {

@@ -90,7 +90,10 @@ impl NamedPort {
 
 impl Pod {
     pub(crate) fn of(object: &types::Pod) -> Option<Self> {
-        let ports = pod::ports(object).filter_map(|port| Some(NamedPort::new(port.name?, port.number)));
+        let ports = pod::ports(object).filter_map(|port| {
+            let name = port.name?;
+            Some(NamedPort::new(name, port.number))
+        });
         Some(Self {
             node: pod::node_name(object)?.to_string(),
             addresses: pod::addresses(object),

@@ -274,7 +274,8 @@ async fn watch_object(client: kube::Client, name: String, updates: mpsc::Sender<
             Ok(false) => break,
             Ok(true) => {
                 _ = updates.send(ObservedPod::Foreign).await;
-                return delete_previous(&objects, &name).await;
+                delete_previous(&objects, &name).await;
+                return;
             }
             Err(reason) => {
                 tracing::debug!(reason, "cannot determine the type of the API server");
@@ -312,7 +313,8 @@ async fn watch_object(client: kube::Client, name: String, updates: mpsc::Sender<
 }
 
 fn parse_pod(object: DynamicObject) -> Option<Pod> {
-    Pod::of(&object.try_parse().ok()?)
+    let pod: types::Pod = object.try_parse().ok()?;
+    Pod::of(&pod)
 }
 
 /// Deletes the Pod that an earlier release wrote to another API server, where a kubelet tries to start it.
@@ -337,13 +339,15 @@ async fn delete_previous(pods: &Api<DynamicObject>, name: &str) {
 
         match (existing, deleted) {
             (Ok(_), Ok(())) => {
-                return tracing::info!(object.name = name, "deleted the Pod object of an earlier release");
+                tracing::info!(object.name = name, "deleted the Pod object of an earlier release");
+                return;
             }
             (Ok(_), Err(kube::Error::Api(status))) if status.is_forbidden() => {
-                return tracing::warn!(
+                tracing::warn!(
                     "kubelets try to run the Pod object of an earlier release, which this agent may not \
                      delete: kubectl -n {NAMESPACE} delete pod {name}"
                 );
+                return;
             }
             // An earlier release that lacked the permission to get the Pod cannot have written one.
             (Err(kube::Error::Api(status)), _) if status.code < 500 => return,

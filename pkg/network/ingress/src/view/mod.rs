@@ -462,12 +462,13 @@ impl Slice {
             })
         });
 
+        let namespace = object.metadata.namespace.as_deref()?;
+        let service_name = endpoint_slice::service(object)?;
+        let family = endpoint_slice::family(object)?;
+
         Some(Self {
-            service: ObjectKey::new(
-                object.metadata.namespace.as_deref()?,
-                endpoint_slice::service(object)?,
-            ),
-            v6: endpoint_slice::family(object)? == Family::V6,
+            service: ObjectKey::new(namespace, service_name),
+            v6: family == Family::V6,
             ports: endpoint_slice::ports(object)
                 .map(|(name, _, number)| (name.to_string(), number))
                 .collect(),

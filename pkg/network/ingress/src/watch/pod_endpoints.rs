@@ -35,7 +35,8 @@ impl PodEndpoints {
         };
 
         let updates = self.slices.take(change, |slice| {
-            if self.services.contains(&service_of(slice)?) {
+            let service = service_of(slice)?;
+            if self.services.contains(&service) {
                 Some(slice.clone())
             } else {
                 None
@@ -76,5 +77,6 @@ impl PodEndpoints {
 
 fn service_of(slice: &EndpointSlice) -> Option<ObjectKey> {
     let namespace = slice.metadata.namespace.as_deref()?;
-    Some(ObjectKey::new(namespace, endpoint_slice::service(slice)?))
+    let name = endpoint_slice::service(slice)?;
+    Some(ObjectKey::new(namespace, name))
 }

@@ -115,14 +115,15 @@ fn public_manifests_get_the_responses_of_ingress_nginx() {
                     let words = words(request);
                     let words: Vec<&str> = words.iter().map(String::as_str).collect();
                     response = w.curl(&[&["-i"], &words[..]].concat());
-                } else if let Some(expected) = line.strip_prefix("#> ")
-                    && !response.contains(if expected == "from other" {
+                } else if let Some(expected) = line.strip_prefix("#> ") {
+                    let text = if expected == "from other" {
                         "\nb\n"
                     } else {
                         expected
-                    })
-                {
-                    failures.push(format!("{title}: no {expected:?} in\n{response}"));
+                    };
+                    if !response.contains(text) {
+                        failures.push(format!("{title}: no {expected:?} in\n{response}"));
+                    }
                 }
             }
         }

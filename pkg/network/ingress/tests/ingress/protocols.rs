@@ -78,6 +78,7 @@ fn serve_with_certificate(w: &mut World, name: &str) {
     let pem = params.self_signed(&key).unwrap().pem();
     w.cluster
         .secret(name, &[("tls.crt", &pem), ("tls.key", &key.serialize_pem())]);
+
     let tls = json!({"tls": [{"hosts": ["w.test"], "secretName": name}]});
     w.cluster.ingress_with("w", &[], ROOT, tls);
     w.apply();
@@ -197,6 +198,7 @@ fn upgraded_connections_are_relayed_and_outlive_their_ingress() {
         });
         w.cluster.endpoints("a", "http", &[ready("10.244.0.3")]);
         w.serve(&[]);
+
         let mut stream = open_websocket(w);
         w.cluster
             .ingress("w", &[("proxy-read-timeout", "1")], &[prefix("v.test", "/", "a")]);

@@ -171,7 +171,8 @@ fn block_on<F: Future>(future: F) -> F::Output {
 }
 
 async fn collect_body(body: Incoming) -> Option<Vec<u8>> {
-    Some(body.collect().await.ok()?.to_bytes().to_vec())
+    let collected = body.collect().await.ok()?;
+    Some(collected.to_bytes().to_vec())
 }
 
 fn parse_requests_with_hyper(data: &[u8]) -> Vec<Message> {

@@ -181,9 +181,10 @@ fn insecure_condition(gateway: &Gateway) -> Option<Condition> {
 }
 
 fn resolved_refs_condition(view: &View, gateway: &ObjectKey, own_listeners: &Listeners<'_>) -> Condition {
-    let unresolved = own_listeners
-        .iter()
-        .find_map(|gateway_listener| Some((&gateway_listener.listener.name, gateway_listener.unresolved()?)));
+    let unresolved = own_listeners.iter().find_map(|gateway_listener| {
+        let error = gateway_listener.unresolved()?;
+        Some((&gateway_listener.listener.name, error))
+    });
     match (backend_certificate(view, gateway), unresolved) {
         (Err(error), _) => Condition::new("ResolvedRefs", Err(error.reason()), error),
         (Ok(_), Some((name, error))) => Condition::new(

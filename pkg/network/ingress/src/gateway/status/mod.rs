@@ -221,10 +221,10 @@ fn parent_conditions(
     attempt: &Attempt<'_>,
 ) -> Vec<Condition> {
     let rules = &attempt.route.spec.rules;
-    let invalid = rules
-        .iter()
-        .enumerate()
-        .find_map(|(index, rule)| Some(format!("spec.rules[{index}]: {}", rule.unsupported.as_ref()?)));
+    let invalid = rules.iter().enumerate().find_map(|(index, rule)| {
+        let reason = rule.unsupported.as_ref()?;
+        Some(format!("spec.rules[{index}]: {reason}"))
+    });
     let all_invalid = rules.iter().all(|rule| rule.unsupported.is_some());
 
     let mut first_conflict = None;
@@ -365,11 +365,8 @@ pub(crate) fn problems(view: &View, gateway: &ObjectKey) -> Vec<String> {
     attach(view)
         .of(gateway)
         .filter_map(|gateway_listener| {
-            Some(format!(
-                "listener {}: {}",
-                gateway_listener.listener.name,
-                gateway_listener.problem()?
-            ))
+            let problem = gateway_listener.problem()?;
+            Some(format!("listener {}: {problem}", gateway_listener.listener.name))
         })
         .collect()
 }

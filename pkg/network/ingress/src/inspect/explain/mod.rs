@@ -398,7 +398,7 @@ fn check_network_policies(
 
     let reasons: Vec<String> = addresses
         .iter()
-        .filter_map(|address| Some(format!("{address}: {}", denied(*address)?)))
+        .filter_map(|address| denied(*address).map(|reason| format!("{address}: {reason}")))
         .collect();
     let all_denied = reasons.len() == addresses.len();
     steps.extend(reasons);
@@ -451,9 +451,11 @@ fn describe_no_match(view: &View, table: &Table, request: &Request<'_>, answer: 
                 .filter(|name| !name.is_empty())
                 .map(|name| (strsim::levenshtein(name, &host), name))
                 .min();
-            match nearest.filter(|(distance, _)| *distance <= 1 + host.len() / 4) {
-                Some((_, name)) => format!("no Ingress matches the host {host}; similar: {name}"),
-                None => format!("no Ingress matches the host {host}"),
+            match nearest {
+                Some((distance, name)) if distance <= 1 + host.len() / 4 => {
+                    format!("no Ingress matches the host {host}; similar: {name}")
+                }
+                _ => format!("no Ingress matches the host {host}"),
             }
         }
 

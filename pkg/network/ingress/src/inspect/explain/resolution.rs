@@ -74,18 +74,16 @@ impl Resolution {
     ) -> Self {
         let host = request.host_name();
         let route = table.find(request).ok().map(|matched| matched.route);
-        let weighted_backends = route
-            .and_then(|route| route.gateway.as_ref())
-            .map(|entry| entry.backends());
+        let gateway_entry = route.and_then(|route| route.gateway.as_ref());
+        let weighted_backends = gateway_entry.map(|entry| entry.backends());
 
-        let backend = outcome
-            .as_ref()
-            .ok()
-            .copied()
-            .or_else(|| match weighted_backends {
-                Some(weighted_backends) => weighted_backends.last()?.backend.as_deref().ok(),
-                None => Some(&*route?.backend),
-            });
+        let backend = match (&outcome, weighted_backends) {
+            (Ok(backend), _) => Some(*backend),
+            (Err(_), Some(weighted_backends)) => weighted_backends
+                .last()
+                .and_then(|weighted| weighted.backend.as_deref().ok()),
+            (Err(_), None) => route.map(|route| &*route.backend),
+        };
 
         let endpoints = match backend.map(|backend| &backend.endpoints) {
             Some(Ok(Endpoints::Addresses(addresses))) => addresses.clone(),
@@ -107,11 +105,7 @@ impl Resolution {
         Self {
             explanation,
             knows_host: is_listed || (!is_unknown && !is_catch_all),
-            entry: entry_service(
-                view,
-                request,
-                route.and_then(|route| Some(&route.gateway.as_ref()?.gateway)),
-            ),
+            entry: entry_service(view, request, gateway_entry.map(|entry| &entry.gateway)),
             addresses: addresses.filter_map(|address| address.parse().ok()).collect(),
             route: route.map(|route| (route.ingress.clone(), route.host.clone(), route.path.clone())),
             backend: backend.map(|backend| (backend.service.clone(), backend.port.clone())),

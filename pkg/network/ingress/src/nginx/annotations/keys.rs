@@ -568,10 +568,9 @@ fn modsecurity_snippet(settings: &mut Settings, value: &str) -> Effect {
 }
 
 fn forwarded_prefix(settings: &mut Settings, value: &str) -> Result<()> {
-    let header = format!("proxy_set_header X-Forwarded-Prefix {value:?};");
-    settings
-        .request_headers
-        .extend(snippet::headers(&header)?.request);
+    let directive = format!("proxy_set_header X-Forwarded-Prefix {value:?};");
+    let parsed = snippet::headers(&directive)?;
+    settings.request_headers.extend(parsed.request);
     Ok(())
 }
 

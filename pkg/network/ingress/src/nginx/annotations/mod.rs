@@ -35,7 +35,10 @@ impl Annotations {
     pub fn parse(annotations: &BTreeMap<String, String>, namespace: &str) -> Self {
         let nginx_annotations: BTreeMap<&str, &str> = annotations
             .iter()
-            .filter_map(|(name, value)| Some((name.strip_prefix(PREFIX)?, value.trim())))
+            .filter_map(|(name, value)| {
+                let name = name.strip_prefix(PREFIX)?;
+                Some((name, value.trim()))
+            })
             .collect();
 
         let mut settings = Settings::default();

@@ -180,7 +180,7 @@ impl Snippet {
                 let header = value
                     .strip_prefix("$upstream_http_")
                     .and_then(|header| header.replace('_', "-").parse().ok());
-                let Some((name, header)) = name.zip(header) else {
+                let (Some(name), Some(header)) = (name, header) else {
                     bail!("`auth_request_set` only reads headers, not {value}");
                 };
 
@@ -221,12 +221,12 @@ impl Snippet {
             }
 
             ["add_header", name, value] => {
-                self.response
-                    .push(change(name, HeaderAction::AddOnSuccess(template(value)?))?);
+                let action = HeaderAction::AddOnSuccess(template(value)?);
+                self.response.push(change(name, action)?);
             }
             ["add_header", name, value, "always"] => {
-                self.response
-                    .push(change(name, HeaderAction::Add(template(value)?))?);
+                let action = HeaderAction::Add(template(value)?);
+                self.response.push(change(name, action)?);
             }
 
             // svcnet negotiates the connection to the backend itself.
@@ -245,9 +245,10 @@ impl Snippet {
                         let HeaderChange { name, .. } = change(name, HeaderAction::Remove)?;
                         self.copied_headers.push((name, header.clone()));
                     }
-                    None => self
-                        .request
-                        .push(change(name, HeaderAction::Set(template(value)?))?),
+                    None => {
+                        let action = HeaderAction::Set(template(value)?);
+                        self.request.push(change(name, action)?);
+                    }
                 }
             }
 

@@ -94,7 +94,8 @@ fn is_status_or_any(word: &str) -> bool {
 
 /// Parses a duration with nginx's units.
 pub(super) fn time(text: &str) -> Option<Duration> {
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit())?);
+    let unit_start = text.find(|c: char| !c.is_ascii_digit())?;
+    let (number, unit) = text.split_at(unit_start);
     let milliseconds: u64 = match unit {
         "ms" => 1,
         "s" => 1000,
@@ -125,7 +126,10 @@ pub(crate) fn size(text: &str) -> Result<u64> {
         .parse::<u64>()
         .ok()
         .and_then(|number| number.checked_mul(1 << shift));
-    size.map_or_else(|| invalid_value(text, "a size like 8m"), Ok)
+    match size {
+        Some(size) => Ok(size),
+        None => invalid_value(text, "a size like 8m"),
+    }
 }
 
 pub(crate) fn template(text: &str) -> Result<Option<Template>> {
@@ -208,10 +212,11 @@ pub(crate) fn networks(text: &str) -> Result<Vec<IpNet>> {
 
 /// Parses a non-empty list of networks. An empty list would restrict no client.
 pub(crate) fn non_empty_networks(text: &str) -> Result<Vec<IpNet>> {
-    match networks(text)? {
-        networks if networks.is_empty() => Err(anyhow!("no network is specified")),
-        networks => Ok(networks),
+    let networks = networks(text)?;
+    if networks.is_empty() {
+        bail!("no network is specified");
     }
+    Ok(networks)
 }
 
 pub(crate) fn protocol(text: &str) -> Result<BackendProtocol> {

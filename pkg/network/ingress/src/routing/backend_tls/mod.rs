@@ -45,11 +45,13 @@ impl BackendTls {
             verifier,
             client_certificate.map(|certificate| certificate.key.clone()),
         );
+        let server_name = ServerName::try_from(host.to_string()).ok()?;
+
         Some(Self {
             id: hasher.finish(),
             http1: with_alpn(config.clone(), b"http/1.1"),
             http2: with_alpn(config, b"h2"),
-            server_name: Some(ServerName::try_from(host.to_string()).ok()?),
+            server_name: Some(server_name),
         })
     }
 

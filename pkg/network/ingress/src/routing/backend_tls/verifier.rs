@@ -53,7 +53,8 @@ impl PolicyVerifier {
 
     fn has_name(&self, certificate: &CertificateDer<'_>) -> Option<bool> {
         let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
-        let presented = &certificate.subject_alternative_name().ok()??.value.general_names;
+        let extension = certificate.subject_alternative_name().ok().flatten()?;
+        let presented = &extension.value.general_names;
 
         Some(presented.iter().any(|presented| {
             self.names

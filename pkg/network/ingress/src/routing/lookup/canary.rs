@@ -48,7 +48,8 @@ pub(super) fn choose_canary<'c, T>(
 impl Canary {
     /// Whether the request's header selects or excludes this canary. `None` if it does neither.
     fn by_header(&self, request: &Request<'_>) -> Option<bool> {
-        let header_value = request.header(self.header.as_ref()?.as_str())?;
+        let name = self.header.as_ref()?;
+        let header_value = request.header(name.as_str())?;
         if self.pattern_is_invalid && self.value.is_none() {
             return Some(false);
         }

@@ -335,7 +335,8 @@ impl<'t> RouteMatch<'t> {
     }
 
     fn redirect(&self, redirect: &Redirect, default: StatusCode, request: &Request<'_>) -> Option<Answer> {
-        let mut location = self.render(redirect.target.as_ref()?, request);
+        let target = redirect.target.as_ref()?;
+        let mut location = self.render(target, request);
         if location.starts_with('/') && !self.route.settings.relative_redirects {
             location.insert_str(0, &request.origin());
         }

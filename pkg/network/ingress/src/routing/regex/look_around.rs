@@ -217,7 +217,10 @@ impl LookAround {
             .chunks(2)
             .enumerate()
             .filter(|(group, _)| self.assertions.iter().all(|(marker, _)| marker != group))
-            .map(|(_, ends)| ends[0].zip(ends[1]).map_or(0..0, |(start, end)| start..end))
+            .map(|(_, ends)| match (ends[0], ends[1]) {
+                (Some(start), Some(end)) => start..end,
+                _ => 0..0,
+            })
             .collect()
     }
 }

@@ -85,8 +85,10 @@ impl GatewayPort {
             .certificates
             .iter()
             .find(|certificate| certificate.covers(name));
+        let certificate = matching.or(listener.certificates.first())?;
+
         Some(TlsChoice {
-            certificate: Some(matching.or(listener.certificates.first())?),
+            certificate: Some(certificate),
             asks_for_certificate: listener.client_auth.is_some(),
             client_auth: listener.client_auth.as_deref().filter(|auth| auth.is_required()),
             is_http,

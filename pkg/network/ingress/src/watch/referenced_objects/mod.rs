@@ -287,9 +287,10 @@ async fn watch_object(
         return;
     }
 
-    let cached: Option<Option<DynamicObject>> = file
-        .as_ref()
-        .and_then(|file| serde_json::from_slice(&file.read()?).ok());
+    let cached: Option<Option<DynamicObject>> = file.as_ref().and_then(|file| {
+        let json = file.read()?;
+        serde_json::from_slice(&json).ok()
+    });
     let mut unavailable = if cached.is_some() {
         None
     } else {

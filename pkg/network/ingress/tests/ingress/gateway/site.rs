@@ -269,7 +269,10 @@ impl Site<'_> {
     fn address(&self, target: &str) -> Option<SocketAddr> {
         let (gateway, port) = target.split_once(':').unwrap();
         let listener_port = match (self.has_pool, port.parse().unwrap()) {
-            (true, port) => service(&self.w.cluster.view, &key(gateway))?.target(i64::from(port))?,
+            (true, port) => {
+                let service = service(&self.w.cluster.view, &key(gateway))?;
+                service.target(i64::from(port))?
+            }
             (false, 80) => return Some(self.w.http),
             (false, 443) => return Some(self.w.https),
             (false, port) => port,
@@ -280,7 +283,8 @@ impl Site<'_> {
     }
 
     pub(super) fn connect(&self, target: &str) -> Option<TcpStream> {
-        TcpStream::connect(self.address(target)?).ok()
+        let address = self.address(target)?;
+        TcpStream::connect(address).ok()
     }
 
     /// Sends `[METHOD ]HOST/PATH[ NAME:VALUE]…` without TLS.
