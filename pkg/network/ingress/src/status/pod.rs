@@ -9,7 +9,6 @@ use std::net::IpAddr;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::DynamicObject;
-use serde::Deserialize;
 use serde_json::{Value, json};
 use svcnet_model::read::pod;
 use svcnet_model::types;
@@ -46,22 +45,6 @@ pub(crate) struct Pod {
 pub(crate) struct NamedPort {
     pub(crate) name: String,
     pub(crate) number: u16,
-}
-
-/// The part of a Pod that identifies one of an earlier release.
-#[derive(Deserialize)]
-struct PodImages {
-    spec: ImagesSpec,
-}
-
-#[derive(Deserialize)]
-struct ImagesSpec {
-    containers: Vec<ContainerImage>,
-}
-
-#[derive(Deserialize)]
-struct ContainerImage {
-    image: Option<String>,
 }
 
 /// How to change the observed Pod into the desired one.
@@ -108,7 +91,10 @@ impl Pod {
     /// Whether svcnet wrote the object, in this release or an earlier one.
     pub(crate) fn is_managed(object: &DynamicObject) -> bool {
         has_annotation(&object.metadata, ANNOTATION_NOT_FOR_KUBELETS)
-            || first_image(object).as_deref() == Some(LEGACY_IMAGE)
+            || object
+                .data
+                .pointer("/spec/containers/0/image")
+                .is_some_and(|image| image == LEGACY_IMAGE)
     }
 
     /// Whether clients reach the ingress at port 80 of this node.
@@ -202,11 +188,6 @@ impl Pod {
 fn condition(type_: &str, is_true: bool, now: &str) -> Value {
     let status = if is_true { "True" } else { "False" };
     json!({"type": type_, "status": status, "lastTransitionTime": now})
-}
-
-fn first_image(object: &DynamicObject) -> Option<String> {
-    let pod = PodImages::deserialize(&object.data).ok()?;
-    pod.spec.containers.into_iter().next()?.image
 }
 
 fn has_annotation(metadata: &ObjectMeta, name: &str) -> bool {
