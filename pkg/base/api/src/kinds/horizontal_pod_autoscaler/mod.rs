@@ -127,7 +127,27 @@ fn default(new: &mut Value, _old: Option<&Value>) {
         new["spec"]["metrics"] = json!([{"type": "Resource", "resource": {"name": "cpu", "target": target}}]);
     }
 
+    if new["spec"]["behavior"].is_object() {
+        default_behavior(&mut new["spec"]["behavior"]);
+    }
+
     set_default(ensure_object(new, "status"), "desiredReplicas", 0);
+}
+
+/// kube-controller-manager crashes on a behavior without these defaults. It has its own default for the
+/// stabilization window of `scaleDown`.
+fn default_behavior(behavior: &mut Value) {
+    let four_pods = json!({"type": "Pods", "value": 4, "periodSeconds": 15});
+    let all_pods = json!({"type": "Percent", "value": 100, "periodSeconds": 15});
+
+    let scale_up = ensure_object(behavior, "scaleUp");
+    set_default(scale_up, "selectPolicy", "Max");
+    set_default(scale_up, "stabilizationWindowSeconds", 0);
+    set_default(scale_up, "policies", json!([four_pods, all_pods]));
+
+    let scale_down = ensure_object(behavior, "scaleDown");
+    set_default(scale_down, "selectPolicy", "Max");
+    set_default(scale_down, "policies", json!([all_pods]));
 }
 
 fn validate(new: &Value, _old: Option<&Value>) -> Vec<FieldError> {
@@ -180,4 +200,40 @@ fn validate_metric(metric: &Field<'_>) -> Vec<FieldError> {
     }
 
     Vec::new()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_partial_behavior_gets_the_defaults_of_both_directions() {
+        let mut autoscaler = json!({"spec": {"behavior": {"scaleDown": {"stabilizationWindowSeconds": 0}}}});
+        default(&mut autoscaler, None);
+
+        let expected = json!({
+            "scaleUp": {
+                "selectPolicy": "Max",
+                "stabilizationWindowSeconds": 0,
+                "policies": [
+                    {"type": "Pods", "value": 4, "periodSeconds": 15},
+                    {"type": "Percent", "value": 100, "periodSeconds": 15},
+                ],
+            },
+            "scaleDown": {
+                "selectPolicy": "Max",
+                "stabilizationWindowSeconds": 0,
+                "policies": [{"type": "Percent", "value": 100, "periodSeconds": 15}],
+            },
+        });
+        assert_eq!(autoscaler["spec"]["behavior"], expected);
+    }
+
+    #[test]
+    fn an_autoscaler_without_a_behavior_gets_none() {
+        let mut autoscaler = json!({"spec": {"maxReplicas": 2}});
+        default(&mut autoscaler, None);
+
+        assert!(autoscaler["spec"].get("behavior").is_none());
+    }
 }
