@@ -1,9 +1,10 @@
 //! The settings in a configuration file that matter to an installation.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use svcnet_model::wellknown::{DEFAULT_DATA_DIR, DEFAULT_KUBECONFIG};
+use svcnet_model::wellknown::{API_PORT, DEFAULT_DATA_DIR, DEFAULT_KUBECONFIG};
 
 pub(crate) const CNI_CONF_DIR: &str = "/etc/cni/net.d";
 pub(crate) const CNI_BIN_DIR: &str = "/opt/cni/bin";
@@ -43,6 +44,16 @@ impl Settings {
     pub(crate) fn admin_kubeconfig(&self) -> &Path {
         self.path("kubeconfig-out")
             .unwrap_or(Path::new(DEFAULT_KUBECONFIG))
+    }
+
+    /// The API's virtual address, to which the administrator's kubeconfig refers.
+    pub(crate) fn api_address(&self) -> Option<SocketAddr> {
+        let address = self.text("api-address")?.parse().ok()?;
+        let port = match self.text("secure-port") {
+            Some(port) => port.parse().ok()?,
+            None => API_PORT,
+        };
+        Some(SocketAddr::new(address, port))
     }
 
     /// The credentials of this host's node. They exist once it has joined.

@@ -1,9 +1,10 @@
 //! Runs a plan, and rolls it back if it breaks a service that was working.
 
 use std::collections::BTreeSet;
+use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail};
 use svcnet_host_kubelet::host_programs;
@@ -19,6 +20,10 @@ use crate::host::services::{Unit, Verb};
 use crate::host::{Host, disk, etcd, print_line, warn};
 use crate::remove::{OWN_DIRECTORIES, is_runtime_tree, shared_directories};
 use crate::test_pod::{self, Route, TestError};
+
+/// An election of the API address takes a few seconds.
+const API_ADDRESS_TIMEOUT: Duration = Duration::from_secs(15);
+const API_ADDRESS_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Why the services of a plan are not working.
 enum Failure {
@@ -328,8 +333,29 @@ async fn await_ready(host: &Host, unit: Unit, data_dir: &Path, timeout: Duration
         host.own_binary().wait(timeout, unit == Unit::Kubelet)?;
     }
 
+    if unit == Unit::Server
+        && let Some(address) = host.settings()?.api_address()
+    {
+        wait_for_api_address(address);
+    }
+
     print_line(format_args!("{unit} is ready"));
     Ok(())
+}
+
+/// Only a ready server takes the address, and the user's next command needs it. The server works without it,
+/// so a timeout is no reason for a rollback.
+fn wait_for_api_address(address: SocketAddr) {
+    let deadline = Instant::now() + API_ADDRESS_TIMEOUT;
+    while TcpStream::connect_timeout(&address, API_ADDRESS_POLL_INTERVAL).is_err() {
+        if Instant::now() >= deadline {
+            warn(format_args!(
+                "no server answers at {address} (--api-address); `svcnet status` reports why"
+            ));
+            return;
+        }
+        std::thread::sleep(API_ADDRESS_POLL_INTERVAL);
+    }
 }
 
 async fn await_membership(host: &Host, data_dir: &Path, timeout: Duration) -> anyhow::Result<()> {
