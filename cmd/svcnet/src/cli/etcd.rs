@@ -51,7 +51,7 @@ enum Command {
     },
     /// Remove a member, unless that would lose the quorum
     ///
-    /// Its server exits if it still runs. Its Node remains: delete that with kubectl.
+    /// The removed server exits if it is running. Delete its Node with `kubectl delete node`.
     Remove {
         /// Name of the member, as `svcnet etcd members` lists it
         #[arg(value_name = "NAME")]
@@ -71,7 +71,7 @@ enum Command {
     },
     /// Let this stopped, excluded server join again at its next start
     ///
-    /// Its previous data is kept in DATA-DIR/etcd/before-TIME.
+    /// The previous etcd data is kept in DATA-DIR/etcd/before-TIME.
     Rejoin {
         /// Server to join [default: the one that has excluded this server, otherwise its former peers]
         #[arg(long, value_name = "URL")]

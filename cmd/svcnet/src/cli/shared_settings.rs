@@ -76,7 +76,7 @@ const SHARED_FILES: &[&str] = &["acme-ca-file", "announcer-key-file", "private-r
 
 #[derive(Debug, Default)]
 pub(super) struct SharedSettings {
-    /// Those that the user has set, each as `--NAME=VALUE`.
+    /// The settings that the user has set, each as `--NAME=VALUE`.
     pub(super) flags: Vec<String>,
     pub(super) files: Vec<String>,
     /// `--etcd-path`, which is not shared, but names the program that this server offers.

@@ -28,7 +28,7 @@ pub struct Directory {
 pub(crate) enum EmbeddedStore {
     Absent,
     Present,
-    /// Its objects have moved to etcd.
+    /// The directory has only a marker, because the objects are in etcd.
     Retired,
 }
 
