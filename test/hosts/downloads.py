@@ -36,6 +36,7 @@ GUIDE_TOOLS = {
     "avahi-daemon": "avahi-daemon libnss-mdns",
     "bird": "bird2",
     "dbus-daemon": "dbus",
+    "knotd": "knot",
     "pebble": "pebble",
 }
 # These write to the disk at times of their own, or need devices that a host does not have.

@@ -16,6 +16,15 @@ INTERNET = "203.0.113.10"
 REGISTRY_NAME = "registry.example.com"
 # The name for which the guide for one box orders a certificate.
 PUBLIC_NAME = "web.example.com"
+# The machine that runs test/e2e/dns-hosting has this address and the next two.
+DNS_HOSTING_NUMBER = 60
+# What that guide also needs: the name of its private entrance, the DNS provider's API, and the name server of `com`.
+GUIDE_RECORDS = {
+    "admin.example.com": "192.168.1.242",
+    "api.cloudflare.com": "192.168.1.61",
+    "ns.nic.com": "192.168.1.60",
+}
+COM_NS_RECORD = "com,2," + b"\x02ns\x03nic\x03com\x00".hex()
 INTERNET_NAMES = ("dl.k8s.io", "github.com", "registry-1.docker.io", "mirror.example.com")
 
 FIREWALL = f"""
@@ -41,7 +50,8 @@ def start() -> None:
         parameter.write_text("0")
 
     records = {REGISTRY_NAME: REGISTRY, PUBLIC_NAME: "192.168.1.11"} | dict.fromkeys(INTERNET_NAMES, INTERNET)
-    options = [f"--host-record={name},{address}" for name, address in records.items()]
+    options = [f"--host-record={name},{address}" for name, address in (records | GUIDE_RECORDS).items()]
+    options.append(f"--dns-rr={COM_NS_RECORD}")
     command("dnsmasq", "--conf-file=/dev/null", "--pid-file", "--no-hosts", "--no-resolv", "--local=/#/", *options)
 
 

@@ -73,7 +73,15 @@ class Handler(BaseHTTPRequestHandler):
 
 class Page(Handler):
     def do_GET(self) -> None:
-        self.respond(200, b"lived-in", "text/plain")
+        if self.path.startswith("/authorize/") and self.headers["Authorization"] != "Bearer lived-in":
+            self.respond(401, b"members only", "text/plain")
+        else:
+            self.respond(200, b"lived-in", "text/plain")
+
+    def do_POST(self) -> None:
+        """Accepts the records of DNS-01, as an endpoint of lego's httpreq."""
+        self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.respond(200 if self.path in ("/dns/present", "/dns/cleanup") else 404, b"", "text/plain")
 
 
 class Api(Handler):

@@ -17,12 +17,30 @@ kind: Service
 metadata:
   name: page
   namespace: lived-in-shop
-  annotations: {svcnet.io/hostname: "page.local,page.lab.home.arpa", metallb.io/loadBalancerIPs: $network.169}
+  annotations:
+    svcnet.io/hostname: "page.local,page.lab.home.arpa"
+    metallb.io/loadBalancerIPs: $network.169
+    lbipam.cilium.io/sharing-key: page
 spec: {type: LoadBalancer, allocateLoadBalancerNodePorts: false, ports: [{name: http, port: 80, targetPort: 9080}]}
 ---
 apiVersion: discovery.k8s.io/v1
 kind: EndpointSlice
 metadata: {name: page, namespace: lived-in-shop, labels: {kubernetes.io/service-name: page}}
+addressType: IPv4
+ports: [{name: http, port: 9080}]
+endpoints: [{addresses: [$address]}]
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: annex
+  namespace: lived-in-shop
+  annotations: {kube-vip.io/loadbalancerIPs: $network.169, lbipam.cilium.io/sharing-key: page}
+spec: {type: LoadBalancer, allocateLoadBalancerNodePorts: false, ports: [{name: http, port: 81, targetPort: 9080}]}
+---
+apiVersion: discovery.k8s.io/v1
+kind: EndpointSlice
+metadata: {name: annex, namespace: lived-in-shop, labels: {kubernetes.io/service-name: annex}}
 addressType: IPv4
 ports: [{name: http, port: 9080}]
 endpoints: [{addresses: [$address]}]
@@ -74,3 +92,11 @@ data:
       fallthrough
     }
     rewrite name page.lived-in.test page.lived-in-shop.svc.cluster.local
+  secure.server: |
+    secure.lived-in.test {
+      forward . tls://$address:8853 {
+        tls /etc/coredns/custom/ca.crt
+      }
+    }
+binaryData:
+  ca.crt: $ca

@@ -37,3 +37,17 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: {name: default-deny, namespace: lived-in-closed}
 spec: {podSelector: {}, policyTypes: [Ingress, Egress]}
+---
+apiVersion: policy.networking.k8s.io/v1alpha2
+kind: ClusterNetworkPolicy
+metadata: {name: lived-in-updates}
+spec:
+  tier: Admin
+  priority: 500
+  subject: {namespaces: {matchLabels: {kubernetes.io/metadata.name: lived-in-closed}}}
+  egress:
+  - name: updates
+    action: Accept
+    to: [{domainNames: ["*.updates.lived-in.test"]}]
+    protocols: [{tcp: {destinationPort: {number: 443}}}]
+  - {name: no-nodes, action: Deny, to: [{nodes: {}}]}

@@ -292,6 +292,10 @@ impl Lab {
 
         let mut install = fixture.install_command();
         install.push("--image=pause".to_string());
+        // These are not among the fixture's flags, because upgrade tests pass those to an earlier release.
+        all_args.push("--server-arg=--acme-dns-domains=sites.lived-in.test".to_string());
+        all_args.push("--server-arg=--acme-allow=*=*".to_string());
+        install.push("--dns-01".to_string());
         // A test with `--bgp` has its own sessions with the router, and nodes behind NAT cannot have one.
         let skips_router = args
             .iter()

@@ -3,6 +3,10 @@
 
 #[path = "ingress/built_in.rs"]
 mod built_in;
+#[path = "ingress/entrances.rs"]
+mod entrances;
+#[path = "ingress/external_auth.rs"]
+mod external_auth;
 #[path = "ingress/gateway.rs"]
 mod gateway;
 #[path = "ingress/gateway_addresses.rs"]

@@ -23,6 +23,8 @@ from world import DOWNLOADS, World
 Shell = Callable[[str], str]
 EXPECTATION = "# prints: "
 ACME_PORT = 14000
+# The CA queries the public zone, which differs from the router's.
+PUBLIC_NAME_SERVER = "192.168.1.62"
 ACME_ROOT = lan.STATE / "acme-root.crt"
 # A machine with the programs of this one, and private copies of /etc and /run.
 PRIVATE_FILES = """
@@ -42,7 +44,7 @@ exec sleep infinity
 
 
 def tell(world: World) -> None:
-    with world.step("one box"), machine([]) as router, machine(lan.LAPTOP.enter) as laptop:
+    with world.step("one box"), dns_hosting(), machine([]) as router, machine(lan.LAPTOP.enter) as laptop:
         one_box(world, router, laptop)
 
     with world.step("three servers"), machine([]) as router, machine(lan.LAPTOP.enter) as laptop:
@@ -119,6 +121,21 @@ def machine(enter_network: list[str]) -> Iterator[Shell]:
             process.kill()
 
 
+@contextlib.contextmanager
+def dns_hosting() -> Iterator[None]:
+    """The name servers of example.com, and Cloudflare's API for them."""
+    certificate, key = pki.PUBLIC.issue("api.cloudflare.com")
+    port = lan.Port("hosting", lan.DNS_HOSTING_NUMBER)
+    port.connect()
+    try:
+        with machine(port.enter) as shell:
+            shell(f"{REPOSITORY}/test/e2e/dns-hosting /run/dns {certificate} {key} >/run/dns.log 2>&1 &")
+            until("the name servers are up", lambda: shell("cat /run/dns.log >&2; ls /run/dns/ready"))
+            yield
+    finally:
+        port.disconnect()
+
+
 def start_acme_server(router: Shell) -> None:
     certificate, key = pki.PUBLIC.issue("acme", "mirror.example.com")
     settings = {
@@ -131,5 +148,5 @@ def start_acme_server(router: Shell) -> None:
     }
     file = lan.STATE / "pebble.json"
     file.write_text(json.dumps({"pebble": settings}))
-    router(f"PEBBLE_VA_NOSLEEP=1 pebble -config {file} -dnsserver {lan.ROUTER}:53 >/run/pebble.log 2>&1 &")
+    router(f"PEBBLE_VA_NOSLEEP=1 pebble -config {file} -dnsserver {PUBLIC_NAME_SERVER}:53 >/run/pebble.log 2>&1 &")
     until("Pebble answers", lambda: router(f"curl -fsSk https://127.0.0.1:15000/roots/0 | tee {ACME_ROOT}"))

@@ -50,8 +50,11 @@ pub(crate) struct Args {
 }
 
 /// The controller's settings that only the full build uses.
-const FULL_BUILD_SETTINGS: [&str; 4] = [
+const FULL_BUILD_SETTINGS: [&str; 7] = [
     "acme-email",
+    "acme-wildcard",
+    "acme-dns-domains",
+    "acme-allow",
     "acme-server",
     "acme-ca-file",
     "default-local-storage-path",

@@ -1,13 +1,15 @@
 //! The flags of the DNS server, and `svcnet dns`.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
+use std::sync::Arc;
 
 use anyhow::anyhow;
 use clap::Args;
 use ipnet::IpNet;
 use svcnet_cleanup::HostRecord;
-use svcnet_dns::{Config, Dns};
+use svcnet_dns::{Config, Dns, Resolver};
 use svcnet_handover::Part;
+use svcnet_policy::domains::Domains;
 use svcnet_runtime::Context;
 
 use super::single_role::SingleRole;
@@ -16,15 +18,17 @@ use crate::process::Process;
 use crate::settings::{Problems, SettingSources};
 
 const OPS_PORT: u16 = 9153;
-const PORT: u16 = 53;
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "DNS")]
 pub(crate) struct DnsFlags {
-    /// Upstream servers for external names, comma-separated, as ADDRESS or ADDRESS:PORT [default: from
-    /// /etc/resolv.conf]
-    #[arg(long, value_name = "ADDRESSES", value_parser = |text: &str| parse_list_with(text, parse_upstream))]
-    upstream_dns: Option<List<SocketAddr>>,
+    /// Upstream servers for external names, comma-separated, as ADDRESS, ADDRESS:PORT or tls://ADDRESS%NAME
+    /// [default: from /etc/resolv.conf]
+    #[arg(long, value_name = "ADDRESSES", value_parser = parse_upstreams)]
+    upstream_dns: Option<List<Resolver>>,
+    /// File with the CAs of the tls:// servers of --upstream-dns [default: the host's CAs]
+    #[arg(long, value_name = "FILE", value_parser = read_ca)]
+    upstream_dns_ca_file: Option<Pem>,
     /// External networks that may query the cluster DNS, comma-separated; 0.0.0.0/0,::/0 allows all [default:
     /// only pods, nodes and local containers]
     #[arg(long, value_name = "CIDRS", default_value = "", hide_default_value = true,
@@ -32,12 +36,20 @@ pub(crate) struct DnsFlags {
     dns_allow: List<IpNet>,
 }
 
-fn parse_upstream(text: &str) -> anyhow::Result<SocketAddr> {
-    if let Ok(address) = text.parse::<IpAddr>() {
-        return Ok(SocketAddr::new(address, PORT));
-    }
-    text.parse()
-        .map_err(|_| anyhow!("{text:?} is not an ADDRESS or ADDRESS:PORT, as in 9.9.9.9"))
+/// The content of a file with certificates.
+#[derive(Debug, Clone)]
+struct Pem(String);
+
+fn parse_upstreams(text: &str) -> anyhow::Result<List<Resolver>> {
+    let resolvers = parse_list_with(text, str::parse::<Resolver>)?;
+    Resolver::check_list(&resolvers)?;
+    Ok(resolvers)
+}
+
+fn read_ca(path: &str) -> anyhow::Result<Pem> {
+    let text = std::fs::read_to_string(path).map_err(|error| anyhow!("cannot read {path}: {error}"))?;
+    Resolver::check_ca(&text)?;
+    Ok(Pem(text))
 }
 
 fn parse_address_or_network(text: &str) -> anyhow::Result<IpNet> {
@@ -51,6 +63,7 @@ pub(super) fn start(
     ctx: &Context,
     cluster: &Cluster,
     flags: &DnsFlags,
+    domains: Option<Domains>,
 ) -> anyhow::Result<()> {
     let addresses = cluster.dns();
     let record = HostRecord {
@@ -63,13 +76,24 @@ pub(super) fn start(
     let config = Config {
         cluster_domain: cluster.cluster_domain.parse()?,
         addresses,
-        upstreams: flags.upstream_dns.clone(),
         clients: Some(clients.collect()),
         handover: Some(process.handover(Part::Dns).into()),
         ..Config::default()
     };
 
-    process.spawn("dns", Dns::new(config, ctx)?.run());
+    let ca = flags.upstream_dns_ca_file.as_ref().map(|Pem(text)| text.as_str());
+    if ca.is_some() && !flags.upstream_dns.iter().flatten().any(Resolver::uses_tls) {
+        tracing::warn!("--upstream-dns-ca-file has no effect, because --upstream-dns has no tls:// server");
+    }
+
+    let mut dns = Dns::new(config, ctx)?;
+    if let Some(resolvers) = &flags.upstream_dns {
+        dns = dns.with_resolvers(resolvers.clone(), ca)?;
+    }
+    if let Some(domains) = domains {
+        dns = dns.with_domain_policy(Arc::new(domains));
+    }
+    process.spawn("dns", dns.run());
     Ok(())
 }
 
@@ -91,6 +115,6 @@ pub(crate) fn run(args: &DnsArgs, sources: &SettingSources) -> anyhow::Result<()
     let mut problems = Problems::new(sources);
     args.cluster.check(&mut problems);
     args.single_role.run("dns", OPS_PORT, problems, |process, ctx| {
-        start(process, ctx, &args.cluster, &args.dns)
+        start(process, ctx, &args.cluster, &args.dns, None)
     })
 }

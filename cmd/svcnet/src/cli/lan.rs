@@ -1,23 +1,19 @@
-//! The flags of the optional features for bare-metal networks: names, node addresses, certificates, and the
-//! API's virtual address.
+//! The flags of the optional features for bare-metal networks: names, node addresses, and the API's virtual
+//! address.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::path::PathBuf;
 
-use anyhow::bail;
 use clap::Args;
 use svcnet_controller::Options;
 use svcnet_lan_names::{LanNames, ZoneName};
 use svcnet_runtime::Context;
 use tokio::sync::watch;
 
-use super::build;
+use super::acme::AcmeFlags;
 use crate::flags::Cluster;
 use crate::process::Process;
 use crate::settings::Problems;
-
-const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Names on the LAN")]
@@ -57,38 +53,8 @@ pub(crate) struct ControllerFlags {
     /// /var/lib/svcnet-volumes]
     #[arg(long, value_name = "DIR")]
     pub(super) default_local_storage_path: Option<svcnet_node::volumes::StoragePath>,
-    /// Get certificates for Ingresses and Gateways annotated kubernetes.io/tls-acme, with this contact
-    /// address; this accepts the CA's terms of service
-    #[arg(long, value_name = "ADDRESS", help_heading = "Certificates", value_parser = parse_email)]
-    acme_email: Option<String>,
-    /// Directory URL of the ACME CA
-    #[arg(long, value_name = "URL", help_heading = "Certificates", default_value = LETS_ENCRYPT,
-          value_parser = parse_https_url)]
-    acme_server: String,
-    /// File with CA certificates to trust for --acme-server, besides the host's
-    #[arg(long, value_name = "FILE", help_heading = "Certificates")]
-    acme_ca_file: Option<PathBuf>,
-}
-
-fn parse_email(text: &str) -> anyhow::Result<String> {
-    match text.split_once('@') {
-        Some((user, domain)) if is_email_part(user) && is_email_part(domain) => Ok(text.to_string()),
-        _ => bail!("{text:?} is not an e-mail address, such as admin@example.com"),
-    }
-}
-
-fn is_email_part(part: &str) -> bool {
-    !part.is_empty()
-        && part
-            .bytes()
-            .all(|byte| byte.is_ascii_graphic() && !b"@,?:".contains(&byte))
-}
-
-fn parse_https_url(text: &str) -> anyhow::Result<String> {
-    match text.parse::<http::Uri>() {
-        Ok(url) if url.scheme_str() == Some("https") => Ok(text.to_string()),
-        _ => bail!("{text:?} is not an https URL, such as {LETS_ENCRYPT}"),
-    }
+    #[command(flatten)]
+    acme: AcmeFlags,
 }
 
 impl LanNameFlags {
@@ -122,19 +88,7 @@ impl ControllerFlags {
         let mut options = Options::default();
         options.node_load_balancer = self.node_load_balancer;
         options.disable_scheduler = self.disable_scheduler;
-
-        if let Some(email) = &self.acme_email {
-            let ca_file = self.acme_ca_file.as_deref();
-            if let Err(error) = build::add_acme(&mut options, email, &self.acme_server, ca_file) {
-                problems.add("acme-ca-file", error);
-            }
-        } else {
-            for flag in ["acme-server", "acme-ca-file"] {
-                if problems.sources.is_set(flag) {
-                    problems.add(flag, "has no effect without --acme-email");
-                }
-            }
-        }
+        self.acme.add_to(&mut options, problems);
 
         options
     }

@@ -1,5 +1,6 @@
 //! The command line.
 
+mod acme;
 mod agent;
 mod agent_routes;
 mod announcer;

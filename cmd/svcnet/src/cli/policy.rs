@@ -7,11 +7,13 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use svcnet_api::read::node;
 use svcnet_api::wellknown::DEFAULT_DATA_DIR;
+use svcnet_policy::audit::State;
 use svcnet_policy::manifests::{self, Manifests};
-use svcnet_policy::{audit, planned_pods};
+use svcnet_policy::tiers::Tiers;
+use svcnet_policy::{domains, planned_pods};
 use svcnet_runtime::connect;
 use svcnet_status::RouteAudit;
-use svcnet_why::gather::{block_on, policy_objects, run_requests, tracked_connections};
+use svcnet_why::gather::{block_on, policy_objects, run_requests, tiers, tracked_connections};
 
 use super::local_agent::InspectFlags;
 use super::{exit_code, input};
@@ -61,21 +63,32 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     audit.inspect.require_cluster()?;
     let kubeconfig = audit.inspect.kubeconfig(Path::new(DEFAULT_DATA_DIR));
 
-    let (mut objects, routes) = block_on(async {
+    let (mut objects, tiers, routes) = block_on(async {
         let client = connect::client(&kubeconfig).await?;
         let objects = run_requests(&kubeconfig, policy_objects(&client)).await?;
+        let tiers = run_requests(&kubeconfig, tiers(&client)).await;
         let routes = run_requests(&kubeconfig, RouteAudit::read(&client)).await;
-        Ok((objects, routes))
+        Ok((objects, tiers, routes))
     })?;
 
     for policy in &objects.invalid {
         eprintln!("svcnet: ignoring the invalid NetworkPolicy {policy}");
     }
 
+    let tiers = tiers.unwrap_or_else(|error| {
+        eprintln!("svcnet: ignoring the cluster's ClusterNetworkPolicies: {error:#}");
+        Tiers::default()
+    });
+
     let (before, after) = match audit.filename.as_deref().zip(text) {
         Some((path, text)) => {
             let input_name = input::name(path);
             let manifests = parse_manifests(&input_name, &text, &audit.namespace)?;
+            let cluster_policies =
+                manifests::read_cluster_policies(&text).with_context(|| input_name.clone())?;
+            if manifests.policies.is_empty() && cluster_policies.is_empty() {
+                eprintln!("svcnet: {input_name} contains no NetworkPolicy");
+            }
 
             let networks: Vec<_> = routes
                 .iter()
@@ -95,14 +108,16 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
                 );
             }
 
-            let mut after = objects.view.clone();
-            manifests.apply_to(&mut after).with_context(|| input_name)?;
-            (objects.view, after)
+            let before = State::new(objects.view, tiers);
+            let mut after = before.clone();
+            manifests.apply_to(&mut after.view).with_context(|| input_name)?;
+            after.tiers.policies.extend(cluster_policies);
+            (before, after)
         }
         None => {
-            let after = objects.view.clone();
+            let after = State::new(objects.view.clone(), tiers);
             objects.view.policies.clear();
-            (objects.view, after)
+            (State::new(objects.view, Tiers::default()), after)
         }
     };
 
@@ -111,11 +126,13 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     } else {
         "denied"
     };
-    let pairs = audit::pairs(&before, &after, &objects.ports);
+    let pairs = after.denied_pairs(&before, &objects.ports);
     print_findings(&format!("{verdict} between pods"), &pairs);
 
     let connections = tracked_connections()?;
-    let cut_connections = audit::flows(&after, connections);
+    let lookups = domains::allowed_lookups().context("read the addresses that domain rules allow")?;
+    let current = if audit.filename.is_some() { &before } else { &after };
+    let cut_connections = after.denied_flows(current, connections, &lookups);
     print_findings(
         "open connections of this host that would be cut",
         &cut_connections,
@@ -124,7 +141,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let title = format!("{verdict} to the ingress");
     let denied_routes = routes
         .as_ref()
-        .map(|routes| routes.denied(&before, &after))
+        .map(|routes| routes.denied_in(&before, &after))
         .unwrap_or_default();
     match routes.as_ref().map(RouteAudit::unread) {
         Err(error) => println!("{title}: not checked: {error:#}"),
@@ -162,10 +179,6 @@ fn parse_manifests(input_name: &str, text: &str, namespace: &str) -> anyhow::Res
             "svcnet: skipped everything except NetworkPolicies and Namespaces: {}",
             kinds.join(", ")
         );
-    }
-
-    if manifests.policies.is_empty() {
-        eprintln!("svcnet: {input_name} contains no NetworkPolicy");
     }
 
     Ok(manifests)

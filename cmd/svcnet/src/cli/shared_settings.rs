@@ -44,6 +44,9 @@ const SHARED: &[&str] = &[
     "node-load-balancer",
     "default-local-storage-path",
     "acme-email",
+    "acme-wildcard",
+    "acme-dns-domains",
+    "acme-allow",
     "acme-server",
     // The network
     "overlay",
@@ -72,7 +75,12 @@ const SHARED: &[&str] = &[
 ];
 
 /// Shared settings that name a file, which the user must copy: it may hold secrets.
-const SHARED_FILES: &[&str] = &["acme-ca-file", "announcer-key-file", "private-registry"];
+const SHARED_FILES: &[&str] = &[
+    "acme-ca-file",
+    "announcer-key-file",
+    "private-registry",
+    "upstream-dns-ca-file",
+];
 
 #[derive(Debug, Default)]
 pub(super) struct SharedSettings {

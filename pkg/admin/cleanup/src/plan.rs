@@ -25,12 +25,13 @@ use crate::{FAMILIES, data_directory, kubelet, mounts, readable_entries};
 
 pub(crate) const PROXY_TABLE: &str = "svcnet";
 /// The nftables tables of the roles, in both address families.
-const TABLES: [&str; 7] = [
+const TABLES: [&str; 8] = [
     PROXY_TABLE,
     "svcnet-overlay",
     wireguard::NFT_TABLE,
     svcnet_policy::layout::TABLE,
     svcnet_announcer::NFT_TABLE,
+    svcnet_announcer::BGP_NFT_TABLE,
     svcnet_cni::hostport::TABLE,
     svcnet_dns::NFT_TABLE,
 ];

@@ -4,6 +4,7 @@ use k8s_openapi::api::rbac::v1::{
     ClusterRole, ClusterRoleBinding, PolicyRule, Role as NamespacedRole, RoleBinding, RoleRef, Subject,
 };
 
+use svcnet_api::cluster_policy;
 use svcnet_api::gateway::GROUP as GATEWAY;
 use svcnet_api::reserved_addresses;
 use svcnet_api::wellknown::CONFIG_MAP_NAMES;
@@ -123,7 +124,14 @@ const AGENT_RULES: &[RoleRules] = &[
     },
     RoleRules {
         needed_by: &[Policy],
-        rules: &[Rule::allow(LIST_WATCH).resources(NETWORKING, &["networkpolicies"])],
+        rules: &[
+            Rule::allow(LIST_WATCH).resources(NETWORKING, &["networkpolicies"]),
+            Rule::allow(LIST_WATCH).resources(cluster_policy::GROUP, &[cluster_policy::PLURAL]),
+            // The agent watches ClusterNetworkPolicies only while they are defined.
+            Rule::allow(LIST_WATCH)
+                .resources("apiextensions.k8s.io", &["customresourcedefinitions"])
+                .names(&[cluster_policy::DEFINITION]),
+        ],
     },
     RoleRules {
         needed_by: &[Cni],

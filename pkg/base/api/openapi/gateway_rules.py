@@ -28,7 +28,59 @@ RETRY = {
     },
 }
 
+HEADER_NAMES = {"type": "array", "items": {"type": "string"}, "maxItems": 64, "x-kubernetes-list-type": "set"}
+AUTH_PATH = {"type": "string", "maxLength": 1024, "pattern": "^(?:[-A-Za-z0-9/._~!$&'()*+,;=:@]|[%][0-9a-fA-F]{2})+$"}
+
 Schema = dict[str, Any]
+
+
+def add_external_auth(route_filter: Schema) -> None:
+    """Adds the filter ExternalAuth of the experimental channel, with the same rules and messages."""
+    properties = route_filter["properties"]
+    protocol_rules = []
+    for protocol in ("GRPC", "HTTP"):
+        field = protocol.lower()
+        protocol_rules += [
+            {
+                "message": f"{field} must be specified when protocol is set to '{protocol}'",
+                "rule": f"self.protocol == '{protocol}' ? has(self.{field}) : true",
+            },
+            {
+                "message": f"protocol must be '{protocol}' when {field} is set",
+                "rule": f"has(self.{field}) ? self.protocol == '{protocol}' : true",
+            },
+        ]
+
+    properties["type"]["enum"].append("ExternalAuth")
+    properties["externalAuth"] = {
+        "type": "object",
+        "required": ["backendRef", "protocol"],
+        "properties": {
+            "backendRef": properties["requestMirror"]["properties"]["backendRef"],
+            "forwardBody": {"type": "object", "properties": {"maxSize": {"type": "integer"}}},
+            "grpc": {"type": "object", "properties": {"allowedHeaders": HEADER_NAMES}},
+            "http": {
+                "type": "object",
+                "properties": {
+                    "allowedHeaders": HEADER_NAMES,
+                    "allowedResponseHeaders": HEADER_NAMES,
+                    "path": AUTH_PATH,
+                },
+            },
+            "protocol": {"type": "string", "enum": ["HTTP", "GRPC"]},
+        },
+        "x-kubernetes-validations": protocol_rules,
+    }
+    route_filter["x-kubernetes-validations"] += [
+        {
+            "message": "filter.externalAuth must be nil if the filter.type is not ExternalAuth",
+            "rule": "!(has(self.externalAuth) && self.type != 'ExternalAuth')",
+        },
+        {
+            "message": "filter.externalAuth must be specified for ExternalAuth filter.type",
+            "rule": "!(!has(self.externalAuth) && self.type == 'ExternalAuth')",
+        },
+    ]
 
 
 def remove_descriptions(schema: Schema) -> None:
@@ -66,6 +118,8 @@ def adapt(kind: str, schema: Schema) -> None:
     elif kind == "HTTPRoute":
         rule = spec["properties"]["rules"]["items"]["properties"]
         rule["retry"] = RETRY
+        add_external_auth(rule["filters"]["items"])
+        add_external_auth(rule["backendRefs"]["items"]["properties"]["filters"]["items"])
         # `backendRequest` may exceed `request`: the shorter one applies.
         del rule["timeouts"]["x-kubernetes-validations"]
     elif kind == "TLSRoute":

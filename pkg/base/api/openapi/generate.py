@@ -101,6 +101,23 @@ GATEWAY_RETRY = {
                   "description": "The status codes of responses that are retried, from 400 to 599."},
     },
 }
+HEADER_NAMES = {"type": "array", "items": {"type": "string"}, "x-kubernetes-list-type": "set"}
+GATEWAY_EXTERNAL_AUTH = {
+    "protocol": {"type": "string", "description": "The protocol of the service: HTTP, or GRPC for Envoy's ext_authz."},
+    "forwardBody": {"type": "object", "description": "ForwardBody sends the request's body to the service.", "properties": {
+        "maxSize": {"type": "integer", "format": "int64", "description": "The maximum size in bytes. With 0, no body is sent."},
+    }},
+    "grpc": {"type": "object", "description": "The settings for the protocol GRPC.", "properties": {
+        "allowedHeaders": HEADER_NAMES | {"description": "The request headers that the service receives. By default, all."},
+    }},
+    "http": {"type": "object", "description": "The settings for the protocol HTTP.", "properties": {
+        "path": {"type": "string", "description": "A prefix for the path of the request to the service."},
+        "allowedHeaders": HEADER_NAMES | {
+            "description": "The request headers that the service receives besides Host and Authorization."},
+        "allowedResponseHeaders": HEADER_NAMES | {
+            "description": "The headers of the service's response that the backend receives. By default, all."},
+    }},
+}
 INT_OR_STRING = "io.k8s.apimachinery.pkg.util.intstr.IntOrString"
 QUANTITY = "io.k8s.apimachinery.pkg.api.resource.Quantity"
 
@@ -126,8 +143,21 @@ def gateway(service, crate):
     del found["io.k8s.networking.gateway.v1.ReferenceGrant"]["properties"]["status"]
     rules = found["io.k8s.networking.gateway.v1.HTTPRoute"]["properties"]["spec"]["properties"]["rules"]
     rules["items"]["properties"]["retry"] = GATEWAY_RETRY
+    add_external_auth(rules["items"]["properties"]["filters"])
+    add_external_auth(rules["items"]["properties"]["backendRefs"]["items"]["properties"]["filters"])
     key_lists(found)
     return found
+
+
+def add_external_auth(filters):
+    properties = filters["items"]["properties"]
+    properties["type"] = properties["type"] | {"enum": (*properties["type"]["enum"], "ExternalAuth")}
+    mirror_backend = properties["requestMirror"]["properties"]["backendRef"]
+    backend = mirror_backend | {"description": "The service that authorizes requests."}
+    properties["externalAuth"] = {
+        "type": "object", "description": "ExternalAuth forwards a request only if a service authorizes it.",
+        "required": ["backendRef", "protocol"], "properties": GATEWAY_EXTERNAL_AUTH | {"backendRef": backend},
+    }
 
 
 def plural_of(kind):

@@ -26,7 +26,7 @@ pub use error::{ApiError, Reason};
 pub use kind::Kind;
 pub use kinds::unstored;
 pub use svcnet_model::{
-    FieldError, FieldPath, Fields, acme, connection_policy, field, flannel, forwarded_port, gateway,
-    ingress_class, ingress_names, ingress_node, kubernetes_version, meta, metallb, names, node_addresses,
-    node_features, proxy_mode, read, reserved_addresses, wellknown, wireguard,
+    FieldError, FieldPath, Fields, acme, cluster_policy, connection_policy, field, flannel, forwarded_port,
+    gateway, ingress_class, ingress_names, ingress_node, kubernetes_version, meta, metallb, names,
+    node_addresses, node_features, proxy_mode, read, reserved_addresses, wellknown, wireguard,
 };

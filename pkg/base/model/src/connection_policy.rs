@@ -49,4 +49,8 @@ pub trait ConnectionPolicy: fmt::Debug + Send + Sync {
 
     /// Signals that decisions may have changed, including those for open connections.
     fn changes(&self) -> watch::Receiver<u64>;
+
+    /// Reports that a relay has started or stopped listening; an unspecified address stands for all of a
+    /// family. The kernel leaves connections to it to the relay, which knows their endpoint.
+    fn set_relay(&self, _address: SocketAddr, _protocol: Protocol, _is_listening: bool) {}
 }

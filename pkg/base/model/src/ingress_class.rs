@@ -1,11 +1,16 @@
 //! Which IngressClasses the built-in ingress serves.
 //!
-//! The ingress has one set of addresses. A second installation of ingress-nginx exists to have different
+//! Most classes share one set of addresses. A second installation of ingress-nginx exists to have different
 //! addresses, usually for private hosts, so its class is only served if an administrator opts in.
+//!
+//! An entrance is a class with an address of its own. It has its own controller name instead of an
+//! annotation: that field is immutable, and earlier releases do not serve unknown controllers. So neither a
+//! mistake nor a rollback can expose its hosts at the shared addresses.
 
 use k8s_openapi::api::networking::v1::IngressClass;
 
 use crate::read::annotation;
+use crate::selector::{LabelSelector, SelectorError};
 
 /// The class that svcnet creates, and that the legacy annotation of an Ingress selects.
 pub const BUILT_IN: &str = "nginx";
@@ -14,6 +19,9 @@ pub const CONTROLLER_NGINX: &str = "k8s.io/ingress-nginx";
 /// The `spec.controller` that the documentation of ingress-nginx suggests for a second controller.
 pub const CONTROLLER_INTERNAL: &str = "k8s.io/internal-ingress-nginx";
 pub const CONTROLLER_SVCNET: &str = "svcnet.io/ingress";
+pub const CONTROLLER_ENTRANCE: &str = "svcnet.io/entrance";
+/// A label selector for the nodes that serve an entrance.
+pub const ANNOTATION_NODE_SELECTOR: &str = "svcnet.io/node-selector";
 
 /// With the value `true`, the class of a second installation is served like any other.
 const ANNOTATION_SERVE: &str = "svcnet.io/serve";
@@ -27,6 +35,19 @@ pub enum Owner {
     /// Another installation of ingress-nginx, which may not run.
     SecondInstallation,
     Foreign,
+    /// The built-in ingress, at the address of the class.
+    Entrance,
+}
+
+/// Why an entrance serves nothing.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidEntrance {
+    /// Once such a class was deleted, its Ingresses would be served at the shared addresses.
+    #[error("the name {BUILT_IN} is reserved for the default entrance: choose another name")]
+    ReservedName,
+    #[error("{ANNOTATION_NODE_SELECTOR} must be a label selector such as zone=lan: {0}")]
+    NodeSelector(SelectorError),
 }
 
 pub fn owner(class: &IngressClass) -> Owner {
@@ -36,7 +57,26 @@ pub fn owner(class: &IngressClass) -> Owner {
         Some(CONTROLLER_SVCNET | CONTROLLER_NGINX) => Owner::BuiltIn,
         Some(CONTROLLER_INTERNAL) if is_opted_in(class) => Owner::BuiltIn,
         Some(CONTROLLER_INTERNAL) => Owner::SecondInstallation,
+        Some(CONTROLLER_ENTRANCE) => Owner::Entrance,
         _ => Owner::Foreign,
+    }
+}
+
+/// The nodes that serve an entrance.
+pub fn entrance_nodes(class: &IngressClass) -> Result<LabelSelector, InvalidEntrance> {
+    let name = class.metadata.name.as_deref().unwrap_or_default();
+    parse_entrance(name, annotation(&class.metadata, ANNOTATION_NODE_SELECTOR))
+}
+
+/// Like [`entrance_nodes`], for the name of a class and its [`ANNOTATION_NODE_SELECTOR`].
+pub fn parse_entrance(name: &str, node_selector: Option<&str>) -> Result<LabelSelector, InvalidEntrance> {
+    if name == BUILT_IN {
+        return Err(InvalidEntrance::ReservedName);
+    }
+
+    match node_selector {
+        Some(text) => text.parse().map_err(InvalidEntrance::NodeSelector),
+        None => Ok(LabelSelector::everything()),
     }
 }
 
@@ -49,9 +89,9 @@ pub fn is_default(class: &IngressClass) -> bool {
 pub fn why_not_served(class: &str) -> String {
     format!(
         "the class {class} belongs to a second installation of ingress-nginx, and the built-in ingress \
-         would expose it at the same addresses as all other Ingresses. For separate addresses, run that \
-         installation with a --controller-class of its own, or use a Gateway. To share the addresses: \
-         kubectl annotate ingressclass {class} {ANNOTATION_SERVE}=true"
+         would expose it at the same addresses as all other Ingresses. For separate addresses, recreate the \
+         class with the controller {CONTROLLER_ENTRANCE}, or run that installation with a --controller-class \
+         of its own. To share the addresses: kubectl annotate ingressclass {class} {ANNOTATION_SERVE}=true"
     )
 }
 

@@ -3,6 +3,8 @@
 
 use svcnet_fnv::{BASIS_32, fnv1a_32};
 
+use crate::types::ObjectKey;
+
 /// The namespace of ingress-nginx, where users and their tools expect the ingress.
 pub const NAMESPACE: &str = "ingress-nginx";
 /// The name of the ingress's Service and ConfigMap, and the prefix of its Pods.
@@ -13,16 +15,29 @@ pub const FILE_PREFIX: &str = "ingress-";
 pub const LABEL_GATEWAY: &str = "gateway.networking.k8s.io/gateway-name";
 /// The name prefix of the Services behind svcnet's Gateways.
 pub const SERVICE_PREFIX: &str = "svcnet-gateway-";
+/// The label of the Service and EndpointSlices of an entrance, with the name of its IngressClass.
+pub const LABEL_ENTRANCE: &str = "svcnet.io/entrance";
+/// The name prefix of the Services of entrances, which are in [`NAMESPACE`].
+pub const ENTRANCE_PREFIX: &str = "svcnet-entrance-";
 
 const NAME_MAX: usize = 63;
 
 /// The name of the Service behind a Gateway.
 pub fn service_name(gateway: &str) -> String {
-    let name = format!("{SERVICE_PREFIX}{gateway}");
+    prefixed_name(SERVICE_PREFIX, gateway)
+}
+
+/// The Service of the entrance with this IngressClass.
+pub fn entrance_service(class: &str) -> ObjectKey {
+    ObjectKey::new(NAMESPACE, prefixed_name(ENTRANCE_PREFIX, class))
+}
+
+fn prefixed_name(prefix: &str, owner: &str) -> String {
+    let name = format!("{prefix}{owner}");
     if name.len() <= NAME_MAX && !name.contains('.') {
         name
     } else {
-        truncate_with_hash(&name, gateway)
+        truncate_with_hash(&name, owner)
     }
 }
 

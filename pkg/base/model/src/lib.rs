@@ -5,8 +5,11 @@
 //! `svcnet-api`, so that a change to them does not recompile the roles.
 
 pub mod acme;
+pub mod address_annotations;
+pub mod cluster_policy;
 mod compat;
 pub mod connection_policy;
+pub mod domain_policy;
 pub mod field;
 mod fields;
 pub mod flannel;

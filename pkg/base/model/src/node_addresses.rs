@@ -7,19 +7,28 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{Node, Service};
 use serde::{Deserialize, Serialize};
 
-use crate::ingress_names::{CONTROLLER, LABEL_GATEWAY, NAMESPACE};
+use crate::address_annotations::AddressAnnotation;
+use crate::ingress_names::{CONTROLLER, LABEL_ENTRANCE, LABEL_GATEWAY, NAMESPACE};
 use crate::read::condition::ConditionStatus;
-use crate::read::{annotation, service};
+use crate::read::{annotation, node, service};
 use crate::types::{ObjectKey, Protocol};
 
 /// The `loadBalancerClass` that requests the nodes' addresses.
 pub const CLASS: &str = "svcnet.io/node";
 /// The condition of each Service that the controller manages. Its message explains missing addresses.
 pub const CONDITION: &str = crate::wellknown::CONDITION_NODE_ADDRESSES;
+/// The condition of a Service while a node has [`LABEL_ENABLE`]. If it is true, only labeled nodes serve the
+/// Service. It is in the status, so that the Service's author cannot remove it.
+pub const CONDITION_LABELS: &str = "svcnet.io/LabeledNodesOnly";
+/// k3s's node label. Once any node has it, only those with the value `true` serve LoadBalancers.
+pub const LABEL_ENABLE: &str = "svccontroller.k3s.cattle.io/enablelb";
+/// k3s's label that further limits a Service to the nodes with the same value.
+const LABEL_POOL: &str = "svccontroller.k3s.cattle.io/lbpool";
 pub const ANNOTATION_PORTS: &str = "svcnet.io/load-balancer-ports";
 /// The maximum number of Services in [`ANNOTATION_PORTS`]. Further Services get no entry at all.
 pub const SERVICES_MAX: usize = 400;
@@ -53,6 +62,88 @@ pub struct Grant {
 /// The grants of a node, by `namespace/name` of the Service.
 pub type Grants = BTreeMap<String, Grant>;
 
+/// The nodes that a Service asks for.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Placement {
+    /// The only address that the Service uses.
+    pub address: Option<IpAddr>,
+    /// Whether [`CONDITION_LABELS`] is true.
+    pub needs_labels: bool,
+    pool: Option<String>,
+}
+
+/// The properties of a node that a [`Placement`] selects.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeTraits {
+    /// The InternalIPs.
+    pub addresses: Vec<IpAddr>,
+    /// Whether [`LABEL_ENABLE`] is `true`; `None` without the label.
+    pub is_enabled: Option<bool>,
+    pub pool: Option<String>,
+}
+
+impl Placement {
+    pub fn of(service: &Service) -> Self {
+        let condition = service::condition(service, CONDITION_LABELS);
+        Self {
+            address: requested_address(service),
+            needs_labels: condition.is_some_and(|found| ConditionStatus::True.matches(&found.status)),
+            pool: label(service.metadata.labels.as_ref(), LABEL_POOL)
+                .filter(|pool| !pool.is_empty())
+                .map(str::to_string),
+        }
+    }
+
+    pub fn admits(&self, node: &NodeTraits) -> bool {
+        self.matches_address(node) && (!self.needs_labels || self.matches_labels(node))
+    }
+
+    pub fn matches_address(&self, node: &NodeTraits) -> bool {
+        self.address
+            .is_none_or(|address| node.addresses.contains(&address))
+    }
+
+    pub fn matches_labels(&self, node: &NodeTraits) -> bool {
+        node.is_enabled == Some(true) && (self.pool.is_none() || self.pool == node.pool)
+    }
+}
+
+impl NodeTraits {
+    pub fn of(object: &Node) -> Self {
+        let labels = object.metadata.labels.as_ref();
+        Self {
+            addresses: node::internal_ips(object).collect(),
+            is_enabled: label(labels, LABEL_ENABLE).map(|value| value == "true"),
+            pool: label(labels, LABEL_POOL).map(str::to_string),
+        }
+    }
+}
+
+fn label<'a>(labels: Option<&'a BTreeMap<String, String>>, name: &str) -> Option<&'a str> {
+    labels?.get(name).map(String::as_str)
+}
+
+/// The `loadBalancerIP` of a Service that gets this address from a node, if a node has it.
+pub fn requested_address(service: &Service) -> Option<IpAddr> {
+    let has_class = service::load_balancer_class(service).is_some();
+    if !service::is_load_balancer(service) || has_class || needs_pool(service) {
+        return None;
+    }
+    service::requested_load_balancer_ip(service)?.parse().ok()
+}
+
+/// Why a Service uses nodes that [`LABEL_ENABLE`] excludes.
+pub fn ignored_labels(service: &Service) -> Option<&str> {
+    let condition = service::condition(service, CONDITION_LABELS)?;
+    if ConditionStatus::False.matches(&condition.status) {
+        Some(&condition.message)
+    } else {
+        None
+    }
+}
+
 /// Reads a Node's annotation. An invalid one grants nothing.
 pub fn grants(node: &Node) -> Grants {
     annotation(&node.metadata, ANNOTATION_PORTS)
@@ -81,12 +172,19 @@ pub fn is_requested(service: &Service, by_default: bool) -> bool {
 }
 
 fn is_exempt(service: &Service) -> bool {
+    // Earlier releases ignored these annotations, so a Service that is already on the nodes stays there.
+    let is_annotated =
+        AddressAnnotation::of(service).is_some() && service::condition(service, CONDITION).is_none();
+    is_annotated || service::requested_load_balancer_ip(service).is_some() || needs_pool(service)
+}
+
+fn needs_pool(service: &Service) -> bool {
     let meta = &service.metadata;
-    service::requested_load_balancer_ip(service).is_some()
-        || POOL_ANNOTATIONS
-            .iter()
-            .any(|key| has_key(meta.annotations.as_ref(), key))
+    POOL_ANNOTATIONS
+        .iter()
+        .any(|key| has_key(meta.annotations.as_ref(), key))
         || has_key(meta.labels.as_ref(), LABEL_GATEWAY)
+        || has_key(meta.labels.as_ref(), LABEL_ENTRANCE)
         || ObjectKey::of(meta) == ObjectKey::new(NAMESPACE, CONTROLLER)
 }
 
@@ -170,6 +268,22 @@ mod tests {
             assert!(!is_requested(&from_pool, by_default));
             assert!(!is_requested(&ingress, by_default));
         }
+    }
+
+    #[test]
+    fn an_annotation_for_cilium_requests_a_pool_unless_the_service_is_on_the_nodes() {
+        let mut service = load_balancer(json!({"annotations": {"lbipam.cilium.io/ips": "10.0.0.1"}}), None);
+        assert!(!is_requested(&service, true));
+
+        let condition = json!({
+            "type": CONDITION,
+            "status": "True",
+            "reason": "Assigned",
+            "message": "",
+            "lastTransitionTime": "2026-01-01T00:00:00Z",
+        });
+        service.status = from_value(json!({"conditions": [condition]})).unwrap();
+        assert!(is_requested(&service, true));
     }
 
     fn parse_grants(annotation: &str) -> Grants {

@@ -78,6 +78,9 @@ pub struct Claim {
     /// Whether a LoadBalancer Service explicitly requests all addresses of the node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unconfined: bool,
+    /// Whether a LoadBalancer Service requests only the node's InternalIP.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_confined: bool,
 }
 
 impl Claim {
@@ -88,6 +91,7 @@ impl Claim {
             ports: ports.into_iter().collect(),
             forward_to: None,
             is_unconfined: false,
+            is_confined: false,
         }
     }
 

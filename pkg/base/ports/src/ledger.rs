@@ -188,7 +188,7 @@ impl Ledger {
             entries.push(Entry {
                 held: inherited,
                 refusal: None,
-                is_confined: is_confined && !claim.is_unconfined,
+                is_confined: (is_confined || claim.is_confined) && !claim.is_unconfined,
                 since: self.generation,
                 adopted,
                 claim,

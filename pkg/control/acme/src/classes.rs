@@ -20,9 +20,14 @@ pub(crate) enum Class {
 /// The classes that svcnet serves.
 #[derive(Debug, Default)]
 pub(crate) struct Classes {
-    /// The value is whether the IngressClass is marked as a default.
-    ingress_classes: Index<bool>,
+    ingress_classes: Index<ServedClass>,
     gateway_classes: Index<()>,
+}
+
+#[derive(Debug, PartialEq)]
+struct ServedClass {
+    is_default: bool,
+    is_entrance: bool,
 }
 
 impl Classes {
@@ -33,10 +38,15 @@ impl Classes {
     /// Returns the number of changes.
     pub(crate) fn observe_ingress_classes(&mut self, change: Change<IngressClass>) -> usize {
         let updates = self.ingress_classes.take(change, |class| {
-            if ingress_class::owner(class) != Owner::BuiltIn {
-                return None;
-            }
-            Some(ingress_class::is_default(class))
+            let is_entrance = match ingress_class::owner(class) {
+                Owner::BuiltIn => false,
+                Owner::Entrance => true,
+                _ => return None,
+            };
+            Some(ServedClass {
+                is_default: ingress_class::is_default(class),
+                is_entrance,
+            })
         });
         updates.len()
     }
@@ -57,10 +67,16 @@ impl Classes {
             Class::Ingress(ClassName::Spec(name)) => {
                 self.ingress_classes.get(&ObjectKey::new("", name)).is_some()
             }
-            // The legacy annotation needs no IngressClass.
-            Class::Ingress(ClassName::Annotation(name)) => name == ingress_class::BUILT_IN,
+            // The legacy annotation needs no IngressClass, unless it selects an entrance.
+            Class::Ingress(ClassName::Annotation(name)) => {
+                let class = self.ingress_classes.get(&ObjectKey::new("", name));
+                name == ingress_class::BUILT_IN || class.is_some_and(|class| class.is_entrance)
+            }
             Class::Ingress(ClassName::Default) => {
-                self.ingress_classes.iter().any(|(_, is_default)| *is_default)
+                // Ingresses without a class are not served while an entrance is a default.
+                let classes = self.ingress_classes.iter().map(|(_, class)| class);
+                let defaults: Vec<_> = classes.filter(|class| class.is_default).collect();
+                !defaults.is_empty() && defaults.iter().all(|class| !class.is_entrance)
             }
             Class::Gateway(name) => self.gateway_classes.get(&ObjectKey::new("", name)).is_some(),
         }

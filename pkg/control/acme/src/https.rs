@@ -1,20 +1,21 @@
-//! The HTTPS client for the CA. Requests are rare, so each has its own connection.
+//! The HTTP client for the CA and for DNS providers. Requests are rare, so each has its own connection.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{anyhow, bail, ensure};
+use anyhow::{bail, ensure};
 use bytes::Bytes;
-use http::header::{HOST, RETRY_AFTER};
-use http::{Request, Response, StatusCode};
+use futures::FutureExt as _;
+use http::header::{HOST, RETRY_AFTER, USER_AGENT};
+use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::Full;
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient};
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
 use rustls::ClientConfig;
 use rustls_pki_types::{CertificateDer, ServerName};
-use svcnet_http_client::{Body, connect, http1, start_tls};
+use svcnet_http_client::{Body, Stream, connect, http1, start_tls};
 use svcnet_sync::Mutex;
 use tokio::time::timeout;
 
@@ -56,22 +57,50 @@ impl Https {
         *self.last.lock()
     }
 
-    async fn send(&self, mut request: Request<BodyWrapper<Bytes>>) -> anyhow::Result<Response<Full<Bytes>>> {
+    /// Sends a request, over TLS unless its URL has the scheme `http`. Errors omit the path, which may be a
+    /// secret.
+    pub(crate) async fn fetch(&self, request: Request<Body>) -> anyhow::Result<Response<Bytes>> {
+        let authority = request
+            .uri()
+            .authority()
+            .map(ToString::to_string)
+            .unwrap_or_default();
+        match timeout(REQUEST_TIMEOUT, self.send(request).boxed()).await {
+            Ok(Ok(response)) => Ok(response),
+            Ok(Err(error)) => bail!("{authority}: {error:#}"),
+            Err(_) => bail!("{authority}: no response within {REQUEST_TIMEOUT:?}"),
+        }
+    }
+
+    /// Sends a request to the CA, whose URLs must use TLS (RFC 8555, section 6.1).
+    pub(crate) async fn fetch_from_ca(&self, request: Request<Body>) -> anyhow::Result<Response<Bytes>> {
+        let uri = request.uri();
+        ensure!(uri.scheme_str() == Some("https"), "{uri}: not an https URL");
+        self.fetch(request).await
+    }
+
+    async fn send(&self, mut request: Request<Body>) -> anyhow::Result<Response<Bytes>> {
         let uri = request.uri().clone();
-        let authority = match uri.authority() {
-            Some(authority) if uri.scheme_str() == Some("https") => authority,
-            _ => bail!("not an https URL"),
+        let Some(authority) = uri.authority() else {
+            bail!("the URL has no host");
+        };
+        let host = authority.host().trim_matches(['[', ']']);
+
+        let stream: Box<dyn Stream> = if uri.scheme_str() == Some("http") {
+            Box::new(connect(host, authority.port_u16().unwrap_or(80)).await?)
+        } else {
+            let stream = connect(host, authority.port_u16().unwrap_or(443)).await?;
+            let name = ServerName::try_from(host.to_string())?;
+            start_tls(Box::new(stream), self.tls.clone(), name).await?
         };
 
-        let host = authority.host().trim_matches(['[', ']']);
-        let stream = connect(host, authority.port_u16().unwrap_or(443)).await?;
-        let name = ServerName::try_from(host.to_string())?;
-        let stream = start_tls(Box::new(stream), self.tls.clone(), name).await?;
-
-        request.headers_mut().insert(HOST, authority.as_str().parse()?);
+        let headers = request.headers_mut();
+        headers.insert(HOST, authority.as_str().parse()?);
+        headers
+            .entry(USER_AGENT)
+            .or_insert(HeaderValue::from_static("svcnet"));
         *request.uri_mut() = uri.path_and_query().map_or("/", |path| path.as_str()).parse()?;
-        let response = http1::fetch(stream, request.map(Body::new), BODY_BYTES_MAX).await?;
-        Ok(response.map(Full::new))
+        http1::fetch(stream, request, BODY_BYTES_MAX).await
     }
 }
 
@@ -82,10 +111,7 @@ impl HttpClient for Https {
     ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, instant_acme::Error>> + Send>> {
         let this = self.clone();
         Box::pin(async move {
-            let uri = request.uri().clone();
-            let response = timeout(REQUEST_TIMEOUT, this.send(request))
-                .await
-                .unwrap_or_else(|_| Err(anyhow!("no response within {REQUEST_TIMEOUT:?}")));
+            let response = this.fetch_from_ca(request.map(Body::new)).await;
 
             let last = response.as_ref().ok().map(|response| LastResponse {
                 status: response.status(),
@@ -93,15 +119,16 @@ impl HttpClient for Https {
             });
             *this.last.lock() = last;
 
-            response
-                .map(Into::into)
-                .map_err(|error| instant_acme::Error::Other(format!("{uri}: {error:#}").into()))
+            match response {
+                Ok(response) => Ok(response.map(Full::new).into()),
+                Err(error) => Err(instant_acme::Error::Other(error.to_string().into())),
+            }
         })
     }
 }
 
 /// Parses `Retry-After`, which is either a number of seconds or a date (RFC 9110, section 10.2.3).
-fn retry_at<B>(response: &Response<B>) -> Option<i64> {
+pub(crate) fn retry_at(response: &Response<Bytes>) -> Option<i64> {
     let text = response.headers().get(RETRY_AFTER)?.to_str().ok()?.trim();
     if let Ok(seconds) = text.parse::<i64>() {
         return Some(Timestamp::now().as_second().saturating_add(seconds));

@@ -1,6 +1,5 @@
-//! Reads and writes Secrets, and the ConfigMap with challenges and back-offs.
+//! Reads and writes Secrets, and the ConfigMap with the controller's state.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use http::StatusCode;
@@ -8,32 +7,19 @@ use kube::api::{GetParams, PostParams};
 use kube::core::{Request, request};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
-use svcnet_model::acme::{CHALLENGE_KEY_PREFIX, CONFIG_MAP};
+use svcnet_model::acme::CONFIG_MAP;
 use svcnet_model::ingress_names::NAMESPACE;
-use svcnet_model::read::config_map;
 use svcnet_model::types::ObjectKey;
 use svcnet_runtime::lenient;
 use tokio::time::timeout;
 
-use crate::plan::{Cause, Error, Failure};
+use crate::plan::{Cause, Error};
 use crate::secret::Secret;
 
-const KEY_FAILURES: &str = "failures";
-/// Keeps the ConfigMap within its limit of 1 MB.
-const FAILURES_BYTES_MAX: usize = 800_000;
 const TIMEOUT: Duration = Duration::from_secs(15);
-
-/// The failed orders, by `namespace/name` of the Secret.
-pub(crate) type Failures = BTreeMap<String, Failure>;
 
 #[derive(Clone)]
 pub(crate) struct Objects(pub(crate) kube::Client);
-
-/// An HTTP-01 challenge, which the ingresses serve.
-pub(crate) struct Challenge {
-    pub(crate) token: String,
-    pub(crate) response: String,
-}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WriteMode {
@@ -78,26 +64,15 @@ impl Objects {
         Ok(())
     }
 
-    /// Reads the stored back-offs. An unreadable entry counts as empty, which only causes early retries.
-    pub(crate) async fn failures(&self) -> Result<Failures, Error> {
+    /// Reads the ConfigMap. It is null if it does not exist.
+    pub(crate) async fn config_map(&self) -> Result<Value, Error> {
         let key = ObjectKey::new(NAMESPACE, CONFIG_MAP);
-        let map: Value = self.get("configmaps", &key).await?.unwrap_or_default();
-        let text = config_map::entry(&map, KEY_FAILURES);
-        Ok(serde_json::from_str(text).unwrap_or_default())
+        let map = self.get("configmaps", &key).await?;
+        Ok(map.unwrap_or_default())
     }
 
     /// Replaces the ConfigMap.
-    pub(crate) async fn publish(&self, failures: &Failures, challenges: &[Challenge]) -> Result<(), Error> {
-        let failures = match serde_json::to_string(failures) {
-            Ok(text) if text.len() <= FAILURES_BYTES_MAX => text,
-            _ => String::new(),
-        };
-
-        let mut data = Map::new();
-        data.insert(KEY_FAILURES.to_string(), failures.into());
-        for Challenge { token, response } in challenges {
-            data.insert(format!("{CHALLENGE_KEY_PREFIX}{token}"), response.as_str().into());
-        }
+    pub(crate) async fn write_config_map(&self, data: Map<String, Value>) -> Result<(), Error> {
         let map = json!({
             "apiVersion": "v1",
             "kind": "ConfigMap",
@@ -124,7 +99,7 @@ impl Objects {
         // The name comes from a user's object, and becomes part of a path.
         if !is_safe_name(&key.name) {
             let reason = format!("{:?} is not a valid name for a Secret", key.name);
-            return Err(Error::new(Cause::Refused, reason));
+            return Err(Error::new(Cause::Storage, reason));
         }
 
         let request = collection(plural, &key.namespace).get(&key.name, &GetParams::default());
@@ -155,18 +130,21 @@ impl RequestError {
     fn into_order_error(self, action: &str) -> Error {
         let (cause, reason) = match self {
             Self::Failed(kube::Error::Api(status)) if is_refusal(status.code) => {
-                (Cause::Refused, status.message)
+                (Cause::Storage, status.message)
             }
-            Self::Failed(kube::Error::Api(status)) => (Cause::Unavailable, status.message),
-            Self::Failed(error) => (Cause::Unavailable, svcnet_runtime::reason(&error)),
-            Self::TimedOut => (Cause::Unavailable, "the API server does not respond".to_string()),
+            Self::Failed(kube::Error::Api(status)) => (Cause::ApiUnavailable, status.message),
+            Self::Failed(error) => (Cause::ApiUnavailable, svcnet_runtime::reason(&error)),
+            Self::TimedOut => (
+                Cause::ApiUnavailable,
+                "the API server does not respond".to_string(),
+            ),
         };
         Error::new(cause, format!("cannot {action}: {reason}"))
     }
 }
 
 fn is_refusal(code: u16) -> bool {
-    (400..500).contains(&code) && code != StatusCode::TOO_MANY_REQUESTS
+    (400..500).contains(&code) && code != StatusCode::TOO_MANY_REQUESTS && code != StatusCode::CONFLICT
 }
 
 fn is_safe_name(name: &str) -> bool {

@@ -1,4 +1,4 @@
-//! The Secrets with certificates and with the ACME account.
+//! The Secrets with certificates, the ACME account, and credentials.
 
 use std::collections::BTreeMap;
 
@@ -109,12 +109,19 @@ impl Secret {
             .unwrap_or_default()
     }
 
-    /// Replaces all entries.
-    pub(crate) fn replace_data(&mut self, entries: &[(&str, &[u8])]) {
-        self.data.clear();
-        for (key, content) in entries {
-            self.set_data(key, content);
-        }
+    /// Decodes an entry as text, without the line break that `--from-file` leaves at its end.
+    pub(crate) fn text(&self, key: &str) -> String {
+        String::from_utf8_lossy(&self.data(key)).trim().to_string()
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &str> {
+        self.data.keys().map(String::as_str)
+    }
+
+    /// A value that changes with the entries, and reveals nothing about them.
+    pub(crate) fn version(&self) -> &str {
+        let version = self.metadata.other.get("resourceVersion");
+        version.and_then(Value::as_str).unwrap_or_default()
     }
 
     /// Stores a certificate, and marks the Secret as managed.
@@ -129,7 +136,7 @@ impl Secret {
         self.set_data(KEY_PRIVATE_KEY, private_key.as_bytes());
     }
 
-    fn set_data(&mut self, key: &str, content: &[u8]) {
+    pub(crate) fn set_data(&mut self, key: &str, content: &[u8]) {
         self.data.insert(key.to_string(), STANDARD.encode(content));
     }
 }

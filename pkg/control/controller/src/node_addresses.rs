@@ -13,7 +13,9 @@ use k8s_openapi::api::core::v1::{Node, Service};
 use kube::Api;
 use serde_json::{Value, json};
 use svcnet_model::metallb::CONDITION_ADDRESS;
-use svcnet_model::node_addresses::{self, CONDITION, Grants, Port, SERVICES_MAX};
+use svcnet_model::node_addresses::{
+    self, CONDITION, CONDITION_LABELS, Grants, LABEL_ENABLE, NodeTraits, Placement, Port, SERVICES_MAX,
+};
 use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::read::{node, service};
 use svcnet_model::types::{Family, ObjectKey, legacy};
@@ -32,6 +34,9 @@ const LISTED_MAX: usize = 3;
 /// The maximum length of one node's refusal in a message. The node supplies that text.
 const REFUSAL_CHARS_MAX: usize = 200;
 const MESSAGE_PENDING: &str = "waiting for a ready node to check the ports";
+const MESSAGE_LABELS_IGNORED: &str = "stays on all nodes, because it predates the support for the label \
+                                      svccontroller.k3s.cattle.io/enablelb: recreate it, or change that \
+                                      label on a node";
 
 pub(crate) enum Event {
     Service(Change<Service>),
@@ -43,6 +48,11 @@ pub(crate) struct NodeAddressController {
     services: VersionedIndex<ServiceState>,
     /// The ready nodes that have grants.
     nodes: Index<NodeState>,
+    /// The addresses and labels of all nodes.
+    traits: Index<NodeTraits>,
+    /// Whether the labels have changed since the start. Until then, they may be ones that an earlier release
+    /// ignored, and an upgrade must not withdraw running Services from nodes.
+    are_labels_edited: bool,
 }
 
 /// A Service that requests the nodes' addresses, or still has them.
@@ -57,6 +67,14 @@ struct ServiceState {
 struct Request {
     ports: BTreeSet<Port>,
     families: Vec<Family>,
+    placement: Placement,
+}
+
+/// What k3s's node labels mean for a Service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum LabelEffect {
+    Applied,
+    Ignored,
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -64,6 +82,8 @@ struct Status {
     addresses: Vec<IpAddr>,
     /// The message of the condition; `None` without one.
     message: Option<String>,
+    /// `None` while no node has the label.
+    labels: Option<LabelEffect>,
 }
 
 /// The nodes' decisions about the ports of a Service.
@@ -81,7 +101,7 @@ enum Assignment {
 }
 
 impl Assignment {
-    fn into_status(self) -> Status {
+    fn into_status(self, labels: Option<LabelEffect>) -> Status {
         let (addresses, message) = match self {
             Self::Pending => (Vec::new(), MESSAGE_PENDING.to_string()),
             Self::Refused(refusals) => (Vec::new(), refusals),
@@ -90,14 +110,14 @@ impl Assignment {
         Status {
             addresses,
             message: Some(message),
+            labels,
         }
     }
 }
 
-/// The addresses of a ready node, and the ports that it has granted to Services.
+/// The ports that a ready node has granted to Services.
 #[derive(Debug, PartialEq)]
 struct NodeState {
-    addresses: Vec<IpAddr>,
     grants: Grants,
 }
 
@@ -108,6 +128,8 @@ pub(crate) struct Plan {
     status: Status,
     /// The nodes' reasons, if all have refused the ports. They are reported in an Event.
     failure: Option<String>,
+    /// Whether an Event reports that the Service ignores the labels.
+    starts_ignoring_labels: bool,
 }
 
 impl fmt::Display for Plan {
@@ -122,15 +144,75 @@ impl NodeAddressController {
             node_default,
             services: VersionedIndex::default(),
             nodes: Index::default(),
+            traits: Index::default(),
+            are_labels_edited: false,
+        }
+    }
+
+    /// Applies a change, and returns whether the addresses or labels of a node have changed.
+    fn observe_traits(&mut self, change: Change<Node>) -> bool {
+        let updates = self.traits.take(change, |node| Some(NodeTraits::of(node)));
+        for update in &updates {
+            if let Some(old) = &update.old
+                && let Some(new) = self.traits.get(&update.key)
+                && (old.is_enabled != new.is_enabled || old.pool != new.pool)
+            {
+                self.are_labels_edited = true;
+            }
+        }
+
+        // Any label that appears later is new.
+        if !self.are_labels_edited && self.traits.is_synced() && !self.has_labels() {
+            self.are_labels_edited = true;
+        }
+        !updates.is_empty()
+    }
+
+    fn has_labels(&self) -> bool {
+        self.traits.iter().any(|(_, node)| node.is_enabled.is_some())
+    }
+
+    /// The nodes that a Service would use without the labels.
+    fn candidates<'a>(&'a self, placement: &'a Placement) -> impl Iterator<Item = &'a NodeTraits> {
+        let all = self.traits.iter().map(|(_, node)| node);
+        all.filter(|node| placement.matches_address(node))
+    }
+
+    fn label_effect(&self, placement: &Placement, status: &Status) -> Option<LabelEffect> {
+        if !self.has_labels() {
+            return None;
+        }
+
+        // Earlier releases did not serve a `loadBalancerIP` on a node.
+        let is_old = status.message.is_some() && !placement.needs_labels && placement.address.is_none();
+        let loses_nodes = self
+            .candidates(placement)
+            .any(|node| !placement.matches_labels(node));
+        if is_old && loses_nodes && !self.are_labels_edited {
+            Some(LabelEffect::Ignored)
+        } else {
+            Some(LabelEffect::Applied)
         }
     }
 
     fn desired(&self, service: &ObjectKey, request: &Request) -> Assignment {
+        let placement = &request.placement;
+        if placement.needs_labels && !self.candidates(placement).any(|node| placement.admits(node)) {
+            return Assignment::Refused(format!(
+                "the node labels exclude it: set {LABEL_ENABLE}=true on a node, and the Service's lbpool \
+                 label if it has one"
+            ));
+        }
+
         let name = service.to_string();
         let mut addresses = Vec::new();
         let mut refusals = Vec::new();
 
         for (key, node) in self.nodes.iter() {
+            let Some(traits) = self.traits.get(key).filter(|traits| placement.admits(traits)) else {
+                continue;
+            };
+
             let Some(grant) = node.grants.get(&name) else {
                 if node.grants.len() >= SERVICES_MAX {
                     refusals.push(format!(
@@ -147,11 +229,7 @@ impl NodeAddressController {
                     refusals.push(format!("{}: {}", key.name, printable(&reason)));
                 }
                 None if grant.ports.is_superset(&request.ports) => {
-                    addresses.extend(
-                        node.addresses
-                            .iter()
-                            .filter(|ip| request.families.contains(&Family::of(**ip))),
-                    );
+                    addresses.extend(traits.addresses.iter().filter(|ip| request.accepts(**ip)));
                 }
                 // The node has not seen the latest ports yet.
                 None => {}
@@ -177,12 +255,26 @@ impl NodeAddressController {
     }
 }
 
+impl Request {
+    fn accepts(&self, address: IpAddr) -> bool {
+        self.families.contains(&Family::of(address))
+            && self
+                .placement
+                .address
+                .is_none_or(|requested| requested == address)
+    }
+}
+
 impl ServiceState {
     fn of(object: &Service, node_default: NodeDefault) -> Option<Self> {
-        let request = if node_default.is_requested(object) {
+        // The controller of the pools passes on the Services whose `loadBalancerIP` a node has.
+        let placement = Placement::of(object);
+        let is_passed_on = placement.address.is_some() && node_addresses::is_in_use(object);
+        let request = if is_passed_on || node_default.is_requested(object) {
             Some(Request {
                 ports: node_addresses::ports(object),
                 families: service::cluster_ips(object).map(Family::of).collect(),
+                placement,
             })
         } else {
             None
@@ -197,7 +289,19 @@ impl ServiceState {
             .iter()
             .filter_map(|ingress| legacy::address(ingress.ip.as_ref()?))
             .collect();
-        let status = Status { addresses, message };
+        let labels = service::condition(object, CONDITION_LABELS).map(|condition| {
+            if ConditionStatus::True.matches(&condition.status) {
+                LabelEffect::Applied
+            } else {
+                LabelEffect::Ignored
+            }
+        });
+
+        let status = Status {
+            addresses,
+            message,
+            labels,
+        };
         Some(Self { request, status })
     }
 }
@@ -209,11 +313,59 @@ impl NodeState {
             return None;
         }
 
-        Some(Self {
-            addresses: node::internal_ips(object).collect(),
-            grants,
-        })
+        Some(Self { grants })
     }
+}
+
+/// The patch with which this controller takes over a Service. Unlabeled nodes wait for the first plan.
+pub(crate) fn pending_patch() -> Value {
+    status_patch(&Assignment::Pending.into_status(Some(LabelEffect::Applied)))
+}
+
+fn status_patch(status: &Status) -> Value {
+    let Status {
+        addresses,
+        message,
+        labels,
+    } = status;
+    let ingress: Value = if addresses.is_empty() {
+        Value::Null
+    } else {
+        addresses
+            .iter()
+            .map(|ip| json!({"ip": ip, "ipMode": "Proxy"}))
+            .collect()
+    };
+
+    let own = match message {
+        Some(message) if addresses.is_empty() => {
+            condition(CONDITION, ConditionStatus::False, Some("NoNode"), Some(message))
+        }
+        Some(message) => condition(CONDITION, ConditionStatus::True, Some("Assigned"), Some(message)),
+        None => delete_condition(CONDITION),
+    };
+
+    let labels = match labels {
+        Some(LabelEffect::Applied) => {
+            condition(CONDITION_LABELS, ConditionStatus::True, Some("Applied"), Some(""))
+        }
+        Some(LabelEffect::Ignored) => condition(
+            CONDITION_LABELS,
+            ConditionStatus::False,
+            Some("Ignored"),
+            Some(MESSAGE_LABELS_IGNORED),
+        ),
+        None => delete_condition(CONDITION_LABELS),
+    };
+
+    // The Service may have had an address from a pool, or have waited for one.
+    json!({
+        "metadata": {"annotations": {ANNOTATION_POOL: null}},
+        "status": {
+            "loadBalancer": {"ingress": ingress},
+            "conditions": [own, labels, delete_condition(CONDITION_ADDRESS)],
+        },
+    })
 }
 
 /// The entry of a strategic merge patch that removes a condition.
@@ -248,8 +400,9 @@ impl Controller for NodeAddressController {
                 }
             }
             Event::Node(change) => {
+                let are_traits_changed = self.observe_traits(change.clone());
                 let updates = self.nodes.take(change, NodeState::of);
-                if !updates.is_empty() {
+                if are_traits_changed || !updates.is_empty() {
                     for (key, _) in self.services.iter() {
                         mark(key.clone());
                     }
@@ -264,13 +417,26 @@ impl Controller for NodeAddressController {
 
     fn plan(&mut self, key: &ObjectKey) -> Option<Plan> {
         let (version, state) = self.services.get(key)?;
-        let assignment = state.request.as_ref().map(|request| self.desired(key, request));
+
+        // If no node has the requested address, the Service returns to the pools.
+        let mut request = state.request.clone().filter(|request| {
+            request.placement.address.is_none() || self.candidates(&request.placement).next().is_some()
+        });
+        let mut labels = None;
+        if let Some(request) = &mut request {
+            labels = self.label_effect(&request.placement, &state.status);
+            request.placement.needs_labels = labels == Some(LabelEffect::Applied);
+        }
+
+        let assignment = request.map(|request| self.desired(key, &request));
         let failure = match &assignment {
             Some(Assignment::Refused(refusals)) => Some(refusals.clone()),
             _ => None,
         };
 
-        let status = assignment.map(Assignment::into_status).unwrap_or_default();
+        let status = assignment
+            .map(|assignment| assignment.into_status(labels))
+            .unwrap_or_default();
         if status == state.status {
             return None;
         }
@@ -280,43 +446,24 @@ impl Controller for NodeAddressController {
             version: version.clone(),
             status,
             failure,
+            starts_ignoring_labels: labels == Some(LabelEffect::Ignored) && labels != state.status.labels,
         })
     }
 
     async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
-        let Status { addresses, message } = &plan.status;
-        let ingress: Value = if addresses.is_empty() {
-            Value::Null
-        } else {
-            addresses
-                .iter()
-                .map(|ip| json!({"ip": ip, "ipMode": "Proxy"}))
-                .collect()
-        };
-
-        let own = match message {
-            Some(message) if addresses.is_empty() => {
-                condition(CONDITION, ConditionStatus::False, Some("NoNode"), Some(message))
-            }
-            Some(message) => condition(CONDITION, ConditionStatus::True, Some("Assigned"), Some(message)),
-            None => delete_condition(CONDITION),
-        };
-
-        // The Service may have had an address from a pool, or have waited for one.
-        let patch = plan.version.conditional(json!({
-            "metadata": {"annotations": {ANNOTATION_POOL: null}},
-            "status": {
-                "loadBalancer": {"ingress": ingress},
-                "conditions": [own, delete_condition(CONDITION_ADDRESS)],
-            },
-        }));
-
+        let patch = plan.version.conditional(status_patch(&plan.status));
         let services: Api<Service> = Api::namespaced(writer.client.clone(), &plan.service.namespace);
         let stored = patch_status(&services, &plan.service.name, patch).await?;
         writer.stored(Event::Service, stored);
 
+        let object_ref = reference::<Service>(&plan.service, plan.version.uid.as_str());
+        if plan.starts_ignoring_labels {
+            let message = format!("The Service {MESSAGE_LABELS_IGNORED}");
+            writer
+                .recorder
+                .warning(object_ref.clone(), "AddressKept", message);
+        }
         if let Some(message) = &plan.failure {
-            let object_ref = reference::<Service>(&plan.service, plan.version.uid.as_str());
             writer.recorder.warning(
                 object_ref,
                 "AllocationFailed",
@@ -329,72 +476,4 @@ impl Controller for NodeAddressController {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use super::*;
-
-    fn node(number: u8, ready: &str, grant: Value) -> Arc<Node> {
-        let grants = json!({ "default/web": grant }).to_string();
-        let addresses = [format!("10.0.0.{number}"), format!("fd00::{number}")];
-        let object = json!({
-            "metadata": {
-                "name": format!("n{number}"),
-                "annotations": {node_addresses::ANNOTATION_PORTS: grants},
-            },
-            "status": {
-                "addresses": addresses.map(|address| json!({"type": "InternalIP", "address": address})),
-                "conditions": [{"type": "Ready", "status": ready}],
-            },
-        });
-        Arc::new(serde_json::from_value(object).unwrap())
-    }
-
-    #[test]
-    fn only_ready_nodes_that_forward_all_ports_are_published() {
-        let mut controller = NodeAddressController::new(NodeDefault::default());
-        let nodes = vec![
-            node(1, "True", json!({"ports": ["80/TCP"]})),
-            node(2, "Unknown", json!({"ports": ["80/TCP"]})),
-            node(3, "True", json!({"ports": ["81/TCP"]})),
-            node(4, "True", json!({"refusal": "in use"})),
-        ];
-        controller.observe(Event::Node(Change::Reset(nodes)), &mut |_| {});
-
-        let request = Request {
-            ports: [Port(80, svcnet_model::types::Protocol::Tcp)].into(),
-            families: vec![Family::V4],
-        };
-        let status = controller
-            .desired(&ObjectKey::new("default", "web"), &request)
-            .into_status();
-        assert_eq!(status.addresses, [IpAddr::from([10, 0, 0, 1])]);
-        assert_eq!(status.message.unwrap(), "n4: in use");
-    }
-
-    #[test]
-    fn a_service_beyond_the_limit_of_a_node_gets_the_reason() {
-        let grant = node_addresses::Grant::new(BTreeSet::new(), None);
-        let mut controller = NodeAddressController::new(NodeDefault::default());
-        let request = Request {
-            ports: BTreeSet::new(),
-            families: Vec::new(),
-        };
-
-        let full = "n1: a node forwards the ports of at most 400 Services";
-        for (count, expected) in [(SERVICES_MAX - 1, MESSAGE_PENDING), (SERVICES_MAX, full)] {
-            let node = NodeState {
-                addresses: Vec::new(),
-                grants: (0..count)
-                    .map(|number| (format!("a/{number}"), grant.clone()))
-                    .collect(),
-            };
-            controller.nodes.set(ObjectKey::new("", "n1"), Some(node));
-
-            let status = controller
-                .desired(&ObjectKey::new("a", "late"), &request)
-                .into_status();
-            assert_eq!(status.message.as_deref(), Some(expected));
-        }
-    }
-}
+mod tests;

@@ -219,7 +219,7 @@ catalogue! {
     LanNameConflict: Error, Feature, "Name is in use twice", "choose another name";
     LanNamesUnavailable: Error, Feature, "Node cannot serve LAN names", "free the port on the node";
     AcmeOrderFailed: Error, Feature, "Certificate was not issued",
-        "check that the CA reaches the ingress on port 80";
+        "correct what the CA or the DNS provider reports";
     AcmeSkipped: Warning, Feature, "Certificate was not requested", "correct the object's TLS settings";
     DnsEntryIgnored: Warning, Feature, "Custom DNS entry has no effect",
         "remove the line, or use a supported form";
@@ -286,6 +286,18 @@ catalogue! {
     EtcdServerRestored: Error, Datastore, "Restored server cannot start", "reset it, or let it rejoin";
     ApiAddressMissing: Warning, Feature, "Server lacks the API address", "set --api-address on it";
     CsiDriverMissing: Error, Storage, "Node lacks a CSI driver", "start the driver's node plugin there";
+
+    DnsResolverFailed: Error, Feature, "DNS over TLS fails", "check the resolver, its name and its CA";
+    BgpAsnReserved: Warning, Feature, "AS number is reserved", "choose another AS number";
+    AddressNotOnLink: Warning, LoadBalancer, "Subnet cannot reach a BGP address",
+        "add an L2Advertisement for the pool, or use a pool outside the nodes' subnets";
+    EntranceUnavailable: Error, Route, "Entrance is not served", "correct the IngressClass";
+
+    AcmeDnsMisconfigured: Error, Feature, "DNS provider is not configured",
+        "correct the Secret kube-system/svcnet-acme-dns";
+    AcmeRecordNotRemoved: Warning, Feature, "Challenge record was not removed",
+        "restore the access to the DNS provider, or delete the record";
+    ClusterPolicyInvalid: Error, Feature, "ClusterNetworkPolicy is not enforced as written", "correct the policy";
 }
 
 impl FindingId {

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use serde::Deserialize;
 use svcnet_model::wellknown::component;
+use svcnet_policy::tiers::Tiers;
 use svcnet_runtime::feature::Feature;
 use svcnet_runtime::{Status, reported};
 use svcnet_why::gather::{self, Objects, Settings};
@@ -50,6 +51,7 @@ impl ClusterView {
         let reader = InventoryReader::new(client.clone());
         let (view, inventory) = tokio::join!(Self::read_as_node(client, true), reader.read());
         let view = view?;
+        let inventory = inventory.with_tiers(view.inventory.tiers);
         Ok(Self { inventory, ..view })
     }
 
@@ -64,9 +66,15 @@ impl ClusterView {
             }
         };
 
-        let (objects, routing) = tokio::join!(gather::objects(client, Settings::default()), routing);
+        let (objects, routing, policies) = tokio::join!(
+            gather::objects(client, Settings::default()),
+            routing,
+            gather::cluster_policies(client)
+        );
         let objects = objects?;
-        Ok(Self::new(objects, routing))
+        let mut view = Self::new(objects, routing);
+        view.inventory.tiers = Tiers::of(&policies.unwrap_or_default(), &view.objects.cluster.nodes);
+        Ok(view)
     }
 
     pub(crate) fn new(objects: Objects, routing: RoutingObjects) -> Self {

@@ -11,6 +11,7 @@ use serde_json::Value;
 use svcnet_model::Fields as _;
 use svcnet_model::read::attachment::Attachment;
 use svcnet_model::read::volume::Volume;
+use svcnet_policy::tiers::Tiers;
 use svcnet_runtime::WholeObject;
 use svcnet_sync::Mutex;
 
@@ -35,6 +36,8 @@ pub struct Inventory {
     pub(crate) csi_drivers: BTreeMap<String, Vec<String>>,
     pub(crate) waiting_claims: Vec<WaitingClaim>,
     pub(crate) extensions: Extensions,
+    /// The ClusterNetworkPolicies, which are read with the other policies.
+    pub(crate) tiers: Tiers,
     /// When the requests were sent.
     pub(crate) read_at: Timestamp,
 }
@@ -56,6 +59,13 @@ struct Token {
     /// The nodes that joined with the token. They are recorded only for the server's own token.
     #[serde(default)]
     nodes: Vec<String>,
+}
+
+impl Inventory {
+    #[must_use]
+    pub fn with_tiers(self, tiers: Tiers) -> Self {
+        Self { tiers, ..self }
+    }
 }
 
 impl InventoryReader {
@@ -97,6 +107,7 @@ impl InventoryReader {
             csi_drivers: csi_nodes.iter().flatten().map(registered_drivers).collect(),
             waiting_claims: claims.iter().flatten().filter_map(WaitingClaim::of).collect(),
             extensions,
+            tiers: Tiers::default(),
             read_at,
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use svcnet_policy::audit::State;
 use svcnet_policy::view::View;
 
 use crate::abbreviated_list;
@@ -26,12 +27,17 @@ impl RouteAudit {
         self.0.routing.unread.as_deref()
     }
 
+    /// Like [`Self::denied_in`], without ClusterNetworkPolicies.
+    pub fn denied(&self, before: &View, after: &View) -> Vec<String> {
+        self.denied_in(&State::of_view(before), &State::of_view(after))
+    }
+
     /// One line for each route with endpoints to which the ingress may connect in `before`, but not in
     /// `after`.
-    pub fn denied(&self, before: &View, after: &View) -> Vec<String> {
+    pub fn denied_in(&self, before: &State, after: &State) -> Vec<String> {
         let cluster = self.cluster();
-        let before = Policies::new(before.clone(), &cluster.pods);
-        let after = Policies::new(after.clone(), &cluster.pods);
+        let before = Policies::new(before.view.clone(), before.tiers.clone(), &cluster.pods);
+        let after = Policies::new(after.view.clone(), after.tiers.clone(), &cluster.pods);
         let backends = routes::backends(&self.0.routing, &ServiceIndex::of(cluster));
 
         let mut lines = BTreeSet::new();
@@ -45,7 +51,7 @@ impl RouteAudit {
             let Some(first) = denials.first() else { continue };
 
             let route = &backend.route;
-            let policies = abbreviated_list(&first.policies);
+            let policies = abbreviated_list(&first.causes);
             lines.insert(format!(
                 "{} ({} {}) -> {}:{}, {} of {} endpoints: {} of {policies}",
                 backend.label,

@@ -55,11 +55,13 @@ function admittedClient(namespace, pod) {
   return groups.find((group, from) => group.namespace && !group.isIngress && admits(access[from]))?.example;
 }
 
-function verdictText(from, to, { ports, policies }) {
+function verdictText(from, to, { ports, policies, denyingRules }) {
   const ends = `${few(from.names, 3)} to ${few(to.names, 3)}`;
-  if (!policies.length) return `${ends}: no policy isolates either end.`;
+  if (!policies.length && !ports) return `${ends}: no policy isolates either end.`;
   if (ports?.length === 0) return `${ends}: denied by ${policies.join(", ")}.`;
-  return `${ends}: ${ports?.join(", ") ?? "all ports"} allowed by ${policies.join(", ")}.`;
+  const by = policies.length ? ` by ${policies.join(", ")}` : "";
+  const rest = denyingRules ? ` Other ports are denied by ${denyingRules.join(", ")}.` : "";
+  return `${ends}: ${ports?.join(", ") ?? "all ports"} allowed${by}.${rest}`;
 }
 
 function chosenCell(from, to, verdict) {
@@ -76,12 +78,12 @@ function chosenCell(from, to, verdict) {
 }
 
 function policyList(all) {
-  const inScope = all.filter((policy) => !route.ns || isInScope(policy.name));
+  const inScope = all.filter((policy) => !route.ns || policy.tier || isInScope(policy.name));
   const policies = found(inScope, (policy) => `${policy.name} ${policy.selects}`);
   const rules = (lines) =>
     !lines ? h("span.dim", "not restricted") : lines.length ? lines.map((line) => h("div", line)) : "nothing";
   const columns = [
-    { title: "Name", cell: (policy) => h("a.name", policy.name) },
+    { title: "Name", cell: (policy) => [h("a.name", policy.name), policy.tier && h("small", policy.tier)] },
     { title: "Selects", cell: (policy) => [policy.selects, h("small", count(policy.pods, "pod"))], class: "wide" },
     { title: "Ingress rules", cell: (policy) => rules(policy.ingress) },
     { title: "Egress rules", cell: (policy) => rules(policy.egress) },

@@ -35,9 +35,10 @@ function flowLoad(flow) {
   return isUnanswered(flow) ? "no reply" : loadText(flow) || `${number(flow.closed)}/min`;
 }
 
-function denialText({ denied: { isEgress, policies, ageSeconds } }) {
+function denialText({ denied: { isEgress, policies, domains, ageSeconds } }) {
   const by = policies.length ? few(policies, 3) : "a policy that no longer applies";
-  return `by ${by} (${isEgress ? "egress" : "ingress"}), ${ago(ageSeconds)}`;
+  const to = domains ? `to ${few(domains, 3)} ` : "";
+  return `${to}by ${by} (${isEgress ? "egress" : "ingress"}), ${ago(ageSeconds)}`;
 }
 
 function trafficView() {

@@ -14,7 +14,7 @@ use serde::{Serialize, Serializer};
 use svcnet_ingress::gateway_view::rule::{Match, Rule};
 use svcnet_ingress::gateway_view::{self, Listener, Object, Parent, RouteKind, listener_set};
 use svcnet_ingress::settings::Canary;
-use svcnet_ingress::view::{BackendRef, Ingress, PortRef};
+use svcnet_ingress::view::{BackendRef, Class, Ingress, PortRef, View};
 use svcnet_model::read::gateway::Status;
 use svcnet_model::read::{node, service};
 use svcnet_model::types::{ObjectKey, Protocol};
@@ -66,6 +66,7 @@ pub(crate) enum EntryKind {
 #[derive(Default)]
 pub(crate) struct Routing {
     pub(crate) ingresses: Vec<Arc<networking::Ingress>>,
+    pub(crate) classes: Vec<Arc<networking::IngressClass>>,
     pub(crate) gateways: Vec<Arc<DynamicObject>>,
     pub(crate) routes: Vec<(RouteKind, Arc<DynamicObject>)>,
     pub(crate) listener_sets: Vec<Arc<DynamicObject>>,
@@ -102,6 +103,8 @@ enum Scheme {
 
 struct Builder<'a> {
     services: HashMap<ObjectKey, &'a Service>,
+    /// A view with only the IngressClasses.
+    classes: View,
     entry_points: BTreeMap<String, Vec<EntryPoint>>,
 }
 
@@ -113,9 +116,14 @@ pub(crate) fn entry_points(cluster: &Cluster, routing: &Routing) -> BTreeMap<Str
             .iter()
             .map(|service| (ObjectKey::of(&service.metadata), &**service))
             .collect(),
+        classes: View::default(),
         entry_points: BTreeMap::new(),
     };
 
+    for class in &routing.classes {
+        let key = ObjectKey::of(&class.metadata);
+        builder.classes.classes.set(key, Some(Class::of(class)));
+    }
     for ingress in &routing.ingresses {
         builder.add_ingress(&ObjectKey::of(&ingress.metadata), &Ingress::of(ingress));
     }
@@ -275,13 +283,22 @@ impl Builder<'_> {
         let service = ObjectKey::new(&key.namespace, &backend.service);
 
         let entry_point = EntryPoint {
-            note: canary_note(&ingress.annotations.settings.canary),
+            note: self.ingress_note(ingress),
             origin: format!("Ingress {key}"),
             addresses: ingress.addresses.clone(),
             problem: self.backend_error(&service, &backend.port),
             ..http_entry_point(scheme, host, None, path)
         };
         self.add(&service, entry_point);
+    }
+
+    fn ingress_note(&self, ingress: &Ingress) -> String {
+        let canary = canary_note(&ingress.annotations.settings.canary);
+        match self.classes.entrance(&ingress.class) {
+            Some(entrance) if canary.is_empty() => format!("entrance {entrance}"),
+            Some(entrance) => format!("entrance {entrance}, {canary}"),
+            None => canary,
+        }
     }
 
     fn add_route(&mut self, kind: RouteKind, object: &DynamicObject, parents: &Parents) {

@@ -233,3 +233,21 @@ fn the_addresses_of_nodes_lead_to_their_service() {
     let service = book.find_service("192.0.2.1:80".parse().unwrap(), Protocol::Tcp);
     assert_eq!(service, Some(&ObjectKey::new("shop", "web")));
 }
+
+#[test]
+fn the_note_of_an_ingress_names_its_entrance() {
+    let class = json!({"metadata": {"name": "private"}, "spec": {"controller": "svcnet.io/entrance"}});
+    let spec = json!({
+        "ingressClassName": "private",
+        "rules": [{"host": "shop.test", "http": {"paths": [ingress_path("/", "web", 80)]}}],
+    });
+    let ingress = json!({"metadata": metadata("in"), "spec": spec});
+    let routing = Routing {
+        ingresses: vec![Arc::new(from_value(ingress).unwrap())],
+        classes: vec![Arc::new(from_value(class).unwrap())],
+        ..Routing::default()
+    };
+
+    let by_service = entry_points(&cluster(), &routing);
+    assert_eq!(by_service["shop/web"][0].note, "entrance private");
+}

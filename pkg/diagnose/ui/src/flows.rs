@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::Serialize;
 use svcnet_model::types::Protocol;
-use svcnet_policy::drops::DroppedFlow;
+use svcnet_policy::drops::{DroppedFlow, Lookup};
 use svcnet_proxy::inspect::RECENT;
 use svcnet_sort::CompactSort as _;
 
@@ -47,6 +47,9 @@ struct Denied {
     is_egress: bool,
     age_seconds: u64,
     policies: BTreeSet<String>,
+    /// The names from which the clients have the denied address.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    domains: BTreeSet<String>,
     /// The addresses of the pods whose policies denied the flow.
     isolated: BTreeSet<IpAddr>,
 }
@@ -143,7 +146,7 @@ impl<'a> Flows<'a> {
     }
 
     /// Adds a drop that `node` observed. A packet is dropped only once, so the drops of all nodes count.
-    pub(crate) fn add_drop(&mut self, node: &str, dropped: &DroppedFlow) {
+    pub(crate) fn add_drop(&mut self, node: &str, dropped: &DroppedFlow, lookups: &[Lookup]) {
         let book = self.book;
         let (from, source) = if dropped.is_from_ingress {
             let pod = format!(
@@ -180,10 +183,15 @@ impl<'a> Flows<'a> {
             is_egress: dropped.is_egress,
             age_seconds: u64::MAX,
             policies: BTreeSet::new(),
+            domains: BTreeSet::new(),
             isolated: BTreeSet::new(),
         });
         denied.age_seconds = denied.age_seconds.min(dropped.age_ms / 1000);
         extend_bounded(&mut denied.policies, dropped.policies.iter().cloned());
+        let lookup = lookups
+            .iter()
+            .find(|lookup| lookup.client == dropped.client && lookup.address == dropped.server.ip());
+        extend_bounded(&mut denied.domains, lookup.map(|lookup| lookup.name.clone()));
 
         let isolated = if dropped.is_egress {
             dropped.client

@@ -155,7 +155,7 @@ fn drops_name_their_policies_and_a_port_scan_is_one_row() {
             age_ms: port.into(),
             policies: vec!["shop/db-only".to_string()],
         };
-        flows.add_drop("n2", &dropped);
+        flows.add_drop("n2", &dropped, &[]);
     }
 
     // The same attempts, as the client's node sees them.

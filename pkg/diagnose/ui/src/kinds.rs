@@ -5,7 +5,7 @@ use svcnet_ingress::gateway_view::LISTENER_SETS;
 use svcnet_model::wellknown::NAMESPACE_METALLB;
 use svcnet_runtime::ResourceName;
 use svcnet_status::RoutingObjects;
-use svcnet_why::gather::kinds::{BALANCING, CLUSTER, LEASES};
+use svcnet_why::gather::kinds::{BALANCING, CLUSTER, CLUSTER_POLICIES, LEASES};
 use svcnet_why::gather::loader::{Kind, Resource};
 
 const CONFIG_MAPS: ResourceName = ResourceName {
@@ -38,6 +38,7 @@ pub(crate) fn all() -> Vec<WatchedKind> {
     let mut resources = CLUSTER.to_vec();
     resources.extend(RoutingObjects::resources());
     resources.push(dynamic(LISTENER_SETS).resource());
+    resources.push(CLUSTER_POLICIES.resource());
 
     let mut kinds = Vec::new();
     for resource in resources {

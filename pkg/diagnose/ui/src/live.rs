@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow, bail};
 use svcnet_agent_api::Agents;
 use svcnet_ingress::gateway_view::{GATEWAYS, LISTENER_SETS, RouteKind};
+use svcnet_policy::tiers::Tiers;
 use svcnet_status::{EtcdReader, Inventory, InventoryReader, RoutingObjects, Survey};
 use svcnet_why::Cluster;
 use svcnet_why::gather::balancing::{self, Balancing};
-use svcnet_why::gather::kinds::{INGRESSES, POLICIES, SERVICES};
+use svcnet_why::gather::kinds::{CLUSTER_POLICIES, INGRESS_CLASSES, INGRESSES, POLICIES, SERVICES};
 use svcnet_why::gather::loader::{Failure, Need};
 use svcnet_why::gather::{Objects, Settings, workloads};
 use tokio::sync::watch;
@@ -233,6 +234,7 @@ impl Builder {
 
         let mut listings = snapshot.to_listings();
         let routes = RoutingObjects::take(&mut listings);
+        let cluster_policies = listings.take(&CLUSTER_POLICIES).unwrap_or_default();
         let routing = routing(&snapshot);
         let version = snapshot.balancing_version;
 
@@ -255,8 +257,9 @@ impl Builder {
         })
         .await??;
 
+        let tiers = Tiers::of(&cluster_policies, &objects.cluster.nodes);
         if self.display == DisplayKind::Browser {
-            objects = self.update_address_book(objects, policy_denial).await?;
+            objects = self.update_address_book(objects, &tiers, policy_denial).await?;
         }
         let assembly_time = started_at.elapsed();
 
@@ -273,17 +276,20 @@ impl Builder {
         let old = self.view_model.clone();
         let started_at = Instant::now();
         let inventory = self.inventory.clone();
-        self.view_model =
-            spawn_blocking(move || build_view_model(objects, &routing, routes, inventory, reports, old))
-                .await?;
+        self.view_model = spawn_blocking(move || {
+            build_view_model(objects, &routing, routes, tiers, inventory, reports, old)
+        })
+        .await?;
         Ok(assembly_time + started_at.elapsed())
     }
 
     async fn update_address_book(
         &mut self,
         objects: Objects,
+        tiers: &Tiers,
         policy_denial: Option<Denial>,
     ) -> anyhow::Result<Objects> {
+        let has_cluster_policies = !tiers.policies.is_empty();
         let (objects, book, config) = spawn_blocking(move || {
             let pod_failure = objects.pods_refused.as_ref().map(Failure::of);
             let book = match pod_failure.as_ref().and_then(Denial::of).or(policy_denial) {
@@ -292,7 +298,7 @@ impl Builder {
             };
             let config = ObservationConfig {
                 flows: book.as_ref().ok().map(|book| Arc::new(book.query())),
-                has_policies: !objects.cluster.policies.is_empty(),
+                has_policies: has_cluster_policies || !objects.cluster.policies.is_empty(),
             };
             (objects, book, config)
         })
@@ -397,6 +403,7 @@ fn routing(snapshot: &Snapshot) -> Routing {
 
     Routing {
         ingresses: snapshot.all(INGRESSES.resource().name).collect(),
+        classes: snapshot.all(INGRESS_CLASSES.resource().name).collect(),
         gateways: snapshot.all(GATEWAYS).collect(),
         routes,
         listener_sets: snapshot.all(LISTENER_SETS).collect(),
@@ -407,10 +414,12 @@ fn build_view_model(
     objects: Objects,
     routing: &Routing,
     routes: RoutingObjects,
+    tiers: Tiers,
     inventory: Inventory,
     AgentReports { reports, evidence }: AgentReports,
     old: ViewModel,
 ) -> ViewModel {
+    let inventory = inventory.with_tiers(tiers.clone());
     let survey = Survey::with_inventory(objects, routes, inventory, reports, evidence);
     let features = survey
         .feature_states()
@@ -424,7 +433,7 @@ fn build_view_model(
         .map(|(node, report)| (node.clone(), AgentRow::from_report(report)));
 
     let mut policies = BTreeMap::new();
-    if let Some(matrix) = policy_matrix(cluster, old.policies.get(MATRIX)) {
+    if let Some(matrix) = policy_matrix(cluster, &tiers, old.policies.get(MATRIX)) {
         policies.insert(MATRIX.to_string(), matrix);
     }
 

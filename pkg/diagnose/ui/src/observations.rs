@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use svcnet_agent_api::QueryError;
 use svcnet_ingress::responses::RecentResponses;
-use svcnet_policy::drops::RecentDrops;
+use svcnet_policy::drops::DropReport;
 use svcnet_why::gather::loader::Failure;
 
 use crate::address_book::AddressBook;
@@ -26,7 +26,7 @@ pub(crate) struct NodeObservations {
     /// because it does not run the role.
     pub(crate) responses: Option<QueryResult<RecentResponses>>,
     pub(crate) flows: Option<QueryResult<FlowTable>>,
-    pub(crate) drops: Option<QueryResult<RecentDrops>>,
+    pub(crate) drops: Option<QueryResult<DropReport>>,
 }
 
 #[derive(Debug, Default)]
@@ -116,11 +116,11 @@ pub(crate) fn aggregate(
                 flows.add_flow(node, flow, *counts);
             }
         }
-        if let Some(recent) =
-            missing_drops.check(node, observations.drops.as_ref(), |recent| recent.is_truncated)
-        {
-            for dropped in &recent.drops {
-                flows.add_drop(node, dropped);
+        if let Some(report) = missing_drops.check(node, observations.drops.as_ref(), |report| {
+            report.recent.is_truncated
+        }) {
+            for dropped in &report.recent.drops {
+                flows.add_drop(node, dropped, &report.lookups);
             }
         }
     }

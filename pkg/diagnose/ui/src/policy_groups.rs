@@ -9,6 +9,7 @@ use serde::{Serialize, Serializer};
 use svcnet_model::read::pod;
 use svcnet_model::types::{ObjectKey, Pod, Protocol};
 use svcnet_policy::model::{Block, Direction, Peer, PodSelector, PortMatch, Rule};
+use svcnet_policy::tiers::{ClusterPolicy, Tiers};
 use svcnet_policy::view::{NamedPort, PodFacts, View};
 use svcnet_sort::CompactSort as _;
 
@@ -74,7 +75,7 @@ impl Group {
     }
 
     pub(crate) fn is_isolated(&self) -> bool {
-        !self.signature.isolated_by.is_empty()
+        !self.signature.isolated_by.is_empty() || !self.signature.subject_of.is_empty()
     }
 }
 
@@ -84,6 +85,8 @@ struct Signature {
     namespace: String,
     is_ingress: bool,
     isolated_by: Vec<ObjectKey>,
+    /// The names of the pod's ClusterNetworkPolicies.
+    subject_of: Vec<String>,
     /// The indexes of the peers that match the pod.
     peers: Vec<usize>,
     named_ports: Vec<NamedPort>,
@@ -98,7 +101,7 @@ struct References<'a> {
 }
 
 impl<'a> References<'a> {
-    fn of(view: &'a View) -> Self {
+    fn of(view: &'a View, tiers: &'a Tiers) -> Self {
         let mut references = Self::default();
         let mut seen = HashSet::new();
         let rules = view
@@ -110,8 +113,9 @@ impl<'a> References<'a> {
                     .filter_map(|direction| policy.rules(direction))
             })
             .flatten();
+        let cluster_rules = tiers.policies.values().flat_map(ClusterPolicy::all_rules);
 
-        for Rule { peers, ports } in rules {
+        for Rule { peers, ports } in rules.chain(cluster_rules.map(|rule| &rule.matches)) {
             for peer in peers.iter().flatten() {
                 match peer {
                     Peer::Pods(selector) => {
@@ -136,7 +140,14 @@ impl<'a> References<'a> {
         references
     }
 
-    fn signature(&self, view: &View, key: &ObjectKey, facts: &PodFacts, address: IpAddr) -> Signature {
+    fn signature(
+        &self,
+        view: &View,
+        tiers: &Tiers,
+        key: &ObjectKey,
+        facts: &PodFacts,
+        address: IpAddr,
+    ) -> Signature {
         let selected = self
             .selectors
             .iter()
@@ -154,6 +165,12 @@ impl<'a> References<'a> {
             namespace: key.namespace.clone(),
             is_ingress: facts.addresses.is_empty(),
             isolated_by: isolating.map(|(policy, _)| policy.clone()).collect(),
+            subject_of: tiers
+                .policies
+                .iter()
+                .filter(|(_, policy)| policy.applies_to(view, key, facts))
+                .map(|(name, _)| name.clone())
+                .collect(),
             peers: included
                 .enumerate()
                 .filter(|(_, is_included)| *is_included)
@@ -165,8 +182,8 @@ impl<'a> References<'a> {
 }
 
 /// Returns the pod groups by namespace and name, followed by external addresses.
-pub(crate) fn groups(view: &View, pods: &[Pod]) -> Vec<Group> {
-    let references = References::of(view);
+pub(crate) fn groups(view: &View, tiers: &Tiers, pods: &[Pod]) -> Vec<Group> {
+    let references = References::of(view, tiers);
     let mut groups: BTreeMap<Signature, Group> = BTreeMap::new();
 
     for pod in pods {
@@ -183,7 +200,7 @@ pub(crate) fn groups(view: &View, pods: &[Pod]) -> Vec<Group> {
             continue;
         };
 
-        let signature = references.signature(view, &key, facts, address);
+        let signature = references.signature(view, tiers, &key, facts, address);
         let first = Group {
             namespace: key.namespace.clone(),
             names: BTreeSet::new(),

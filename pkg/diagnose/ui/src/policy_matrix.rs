@@ -6,7 +6,8 @@ use std::net::IpAddr;
 use serde::Serialize;
 use svcnet_model::types::{ObjectKey, Protocol};
 use svcnet_policy::model::{Direction, Peer, Policy, PortMatch, Rule};
-use svcnet_policy::verdict::{ConnectionEnd, Target, Verdict};
+use svcnet_policy::tiers::{Cause, ClusterPolicy, ClusterRule, Connection, Decision, Tier, Tiers};
+use svcnet_policy::verdict::{ConnectionEnd, Target};
 use svcnet_policy::view::View;
 use svcnet_sort::CompactSort as _;
 use svcnet_why::Cluster;
@@ -36,6 +37,9 @@ struct Access {
     ports: Option<Vec<String>>,
     /// The policies that allow these ports, or that deny all.
     policies: BTreeSet<String>,
+    /// The rules of ClusterNetworkPolicies that deny the other ports.
+    #[serde(rename = "denyingRules", skip_serializing_if = "BTreeSet::is_empty")]
+    denying_rules: BTreeSet<String>,
     /// An allowed port, to pass to `svcnet why`.
     example: Option<String>,
 }
@@ -43,6 +47,9 @@ struct Access {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct PolicyRow {
     name: String,
+    /// The tier and the priority of a ClusterNetworkPolicy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tier: Option<String>,
     selects: String,
     /// The number of pods that the policy selects.
     pods: usize,
@@ -53,23 +60,29 @@ pub(crate) struct PolicyRow {
 
 /// Computes the matrix, or `None` if there are no policies. Reuses the cells of `last`, which most changes
 /// leave valid.
-pub(crate) fn policy_matrix(cluster: &Cluster, last: Option<&PolicyMatrix>) -> Option<PolicyMatrix> {
-    if cluster.policies.is_empty() {
+pub(crate) fn policy_matrix(
+    cluster: &Cluster,
+    tiers: &Tiers,
+    last: Option<&PolicyMatrix>,
+) -> Option<PolicyMatrix> {
+    if cluster.policies.is_empty() && tiers.policies.is_empty() {
         return None;
     }
 
     let view = View::of(&cluster.namespaces, &cluster.pods, &cluster.policies);
-    let mut groups = groups(&view, &cluster.pods);
+    let mut groups = groups(&view, tiers, &cluster.pods);
     let omitted = groups.len().saturating_sub(GROUPS_MAX);
     if omitted > 0 {
         truncate_groups(&mut groups);
     }
 
-    let policies: Vec<PolicyRow> = view
-        .policies
-        .iter()
-        .map(|(key, policy)| policy_row(&view, key, policy))
-        .collect();
+    let mut policies = tier_rows(&view, tiers, Tier::Admin);
+    policies.extend(
+        view.policies
+            .iter()
+            .map(|(key, policy)| policy_row(&view, key, policy)),
+    );
+    policies.extend(tier_rows(&view, tiers, Tier::Baseline));
     if let Some(last) = last
         && last.groups == groups
         && last.policies == policies
@@ -80,7 +93,7 @@ pub(crate) fn policy_matrix(cluster: &Cluster, last: Option<&PolicyMatrix>) -> O
         });
     }
 
-    let (cells, verdicts) = cells_and_verdicts(&view, &groups);
+    let (cells, verdicts) = cells_and_verdicts(&view, tiers, &groups);
     Some(PolicyMatrix {
         groups,
         omitted,
@@ -103,7 +116,11 @@ fn truncate_groups(groups: &mut Vec<Group>) {
 }
 
 /// Evaluates each pair of groups. Cells with the same verdict share its index.
-fn cells_and_verdicts(view: &View, groups: &[Group]) -> (Vec<Vec<Option<usize>>>, Vec<Access>) {
+fn cells_and_verdicts(
+    view: &View,
+    tiers: &Tiers,
+    groups: &[Group],
+) -> (Vec<Vec<Option<usize>>>, Vec<Access>) {
     let mut indexes: BTreeMap<Access, usize> = BTreeMap::new();
     let mut verdicts = Vec::new();
     let mut cells = Vec::with_capacity(groups.len());
@@ -117,7 +134,7 @@ fn cells_and_verdicts(view: &View, groups: &[Group]) -> (Vec<Vec<Option<usize>>>
             };
 
             let index = indexes
-                .entry(evaluate_access(view, client, server))
+                .entry(evaluate_access(view, tiers, client, server))
                 .or_insert_with_key(|access| {
                     verdicts.push(access.clone());
                     verdicts.len() - 1
@@ -175,8 +192,8 @@ fn connection_end<'a>(
     ConnectionEnd { address, pod }
 }
 
-fn policy_names(policies: Vec<ObjectKey>) -> BTreeSet<String> {
-    policies.iter().map(ToString::to_string).collect()
+fn policy_names(causes: &[Cause]) -> BTreeSet<String> {
+    causes.iter().map(ToString::to_string).collect()
 }
 
 /// An inclusive range of ports.
@@ -203,26 +220,35 @@ impl PortRange {
 
 /// Evaluates the policies between two ends. All ports between two ports that rules mention are treated alike,
 /// so one evaluation per range is exact.
-fn evaluate_access(view: &View, from: ConnectionEnd<'_>, to: ConnectionEnd<'_>) -> Access {
+fn evaluate_access(view: &View, tiers: &Tiers, from: ConnectionEnd<'_>, to: ConnectionEnd<'_>) -> Access {
     // Only rules without ports allow other protocols.
     let other_protocol = Target {
         protocol: None,
         port: 0,
     };
-    let mut denying_policies = match view.evaluate(from, to, other_protocol) {
-        Verdict::Open => return Access::default(),
-        Verdict::Allowed(policies) => {
-            return Access {
-                policies: policy_names(policies),
-                ..Access::default()
-            };
-        }
-        Verdict::Denied(denied) => denied.policies,
-    };
-
     let mut access = Access::default();
+    let mut denying_policies = Vec::new();
+    match tiers.evaluate(view, Connection::new(from, to, other_protocol)) {
+        Decision::Denied(denial) => denying_policies = denial.causes,
+        Decision::Allowed(causes) => access.policies = policy_names(&causes),
+        _ => {}
+    }
+
+    // Only ClusterNetworkPolicies can deny single ports.
+    let allows_other_protocols = denying_policies.is_empty();
+    if allows_other_protocols && tiers.policies.is_empty() {
+        return access;
+    }
+
+    let mut starts_by_protocol = range_starts(view, tiers, from, to);
+    if allows_other_protocols {
+        for protocol in Protocol::ALL {
+            starts_by_protocol.entry(protocol).or_insert_with(|| [1].into());
+        }
+    }
+
     let mut allowed: Vec<PortRange> = Vec::new();
-    for (protocol, starts) in range_starts(view, from, to) {
+    for (protocol, starts) in starts_by_protocol {
         let mut starts = starts.into_iter().peekable();
         while let Some(first) = starts.next() {
             // A range ends just before the next one starts.
@@ -231,13 +257,13 @@ fn evaluate_access(view: &View, from: ConnectionEnd<'_>, to: ConnectionEnd<'_>) 
                 protocol: Some(protocol),
                 port: first,
             };
-            match view.evaluate(from, to, target) {
-                Verdict::Allowed(policies) => access.policies.extend(policy_names(policies)),
-                Verdict::Open => {}
-                Verdict::Denied(denied) => {
-                    denying_policies.extend(denied.policies);
+            match tiers.evaluate(view, Connection::new(from, to, target)) {
+                Decision::Allowed(causes) => access.policies.extend(policy_names(&causes)),
+                Decision::Denied(denial) => {
+                    denying_policies.extend(denial.causes);
                     continue;
                 }
+                _ => {}
             }
 
             match allowed.last_mut() {
@@ -253,8 +279,14 @@ fn evaluate_access(view: &View, from: ConnectionEnd<'_>, to: ConnectionEnd<'_>) 
         }
     }
 
+    if denying_policies.is_empty() {
+        return access;
+    }
     if allowed.is_empty() {
-        access.policies = policy_names(denying_policies);
+        access.policies = policy_names(&denying_policies);
+    } else {
+        denying_policies.retain(|cause| matches!(cause, Cause::Rule { .. }));
+        access.denying_rules = policy_names(&denying_policies);
     }
     access.example = allowed
         .first()
@@ -266,6 +298,7 @@ fn evaluate_access(view: &View, from: ConnectionEnd<'_>, to: ConnectionEnd<'_>) 
 /// The ports at which the decision may change, for each protocol that the policies of both ends mention.
 fn range_starts(
     view: &View,
+    tiers: &Tiers,
     from: ConnectionEnd<'_>,
     to: ConnectionEnd<'_>,
 ) -> BTreeMap<Protocol, BTreeSet<u16>> {
@@ -274,12 +307,17 @@ fn range_starts(
         let Some((key, pod)) = end.pod else {
             continue;
         };
-        let ports = view
+        let mut rules: Vec<&Rule> = view
             .isolating(key, pod, direction)
             .flat_map(|(_, policy)| policy.rules(direction).unwrap_or_default())
-            .flat_map(|rule| rule.ports.iter().flatten());
+            .collect();
+        for tier in Tier::BOTH {
+            for (_, policy) in tiers.applying(view, key, pod, tier, direction) {
+                rules.extend(policy.rules(direction).iter().map(|rule| &rule.matches));
+            }
+        }
 
-        for port in ports {
+        for port in rules.iter().flat_map(|rule| rule.ports.iter().flatten()) {
             let starts = starts.entry(port.protocol).or_insert_with(|| [1].into());
             match &port.at {
                 PortMatch::Any => {}
@@ -315,6 +353,7 @@ fn policy_row(view: &View, key: &ObjectKey, policy: &Policy) -> PolicyRow {
 
     PolicyRow {
         name: key.to_string(),
+        tier: None,
         selects,
         pods,
         ingress: rule_texts(policy, Direction::Ingress, "from"),
@@ -322,12 +361,67 @@ fn policy_row(view: &View, key: &ObjectKey, policy: &Policy) -> PolicyRow {
     }
 }
 
-fn rule_texts(policy: &Policy, direction: Direction, preposition: &str) -> Option<Vec<String>> {
-    let rules = policy.rules(direction)?;
-    Some(rules.iter().map(|rule| rule_text(rule, preposition)).collect())
+/// The ClusterNetworkPolicies of a tier, in the order of evaluation.
+fn tier_rows(view: &View, tiers: &Tiers, tier: Tier) -> Vec<PolicyRow> {
+    let mut policies: Vec<(&String, &ClusterPolicy)> = tiers
+        .policies
+        .iter()
+        .filter(|(_, policy)| policy.tier == tier)
+        .collect();
+    policies.compact_sort_by_key(|(_, policy)| policy.priority);
+
+    let mut rows = Vec::new();
+    for (name, policy) in policies {
+        let subjects = view
+            .pods
+            .iter()
+            .filter(|(key, pod)| !pod.addresses.is_empty() && policy.applies_to(view, key, pod));
+        rows.push(PolicyRow {
+            name: name.clone(),
+            tier: Some(format!("{tier}, priority {}", policy.priority)),
+            selects: policy.subject.to_string(),
+            pods: subjects.count(),
+            ingress: cluster_rule_texts(policy.rules(Direction::Ingress), "from"),
+            egress: cluster_rule_texts(policy.rules(Direction::Egress), "to"),
+        });
+    }
+    rows
 }
 
-fn rule_text(rule: &Rule, preposition: &str) -> String {
+fn cluster_rule_texts(rules: &[ClusterRule], preposition: &str) -> Option<Vec<String>> {
+    if rules.is_empty() {
+        return None;
+    }
+
+    let mut texts = Vec::new();
+    for rule in rules {
+        let mut peers = peer_texts(&rule.matches);
+        for nodes in &rule.nodes {
+            peers.push(if nodes.is_everything() {
+                "all nodes".to_string()
+            } else {
+                format!("nodes {nodes}")
+            });
+        }
+        peers.extend(rule.domains.iter().map(ToString::to_string));
+
+        let text = rule_text(&rule.matches, preposition, &peers);
+        texts.push(format!("{}: {} {text}", rule.name, rule.action));
+    }
+    Some(texts)
+}
+
+fn rule_texts(policy: &Policy, direction: Direction, preposition: &str) -> Option<Vec<String>> {
+    let rules = policy.rules(direction)?;
+    Some(
+        rules
+            .iter()
+            .map(|rule| rule_text(rule, preposition, &peer_texts(rule)))
+            .collect(),
+    )
+}
+
+fn rule_text(rule: &Rule, preposition: &str, peers: &[String]) -> String {
     let ports = match &rule.ports {
         Some(ports) => ports
             .iter()
@@ -336,11 +430,17 @@ fn rule_text(rule: &Rule, preposition: &str) -> String {
             .join(", "),
         None => "all ports".to_string(),
     };
-    let peers = match &rule.peers {
-        Some(peers) => peers.iter().map(peer_text).collect::<Vec<_>>().join(", or "),
-        None => "anywhere".to_string(),
-    };
-    format!("{ports} {preposition} {peers}")
+    if peers.is_empty() {
+        return "nothing".to_string();
+    }
+    format!("{ports} {preposition} {}", peers.join(", or "))
+}
+
+fn peer_texts(rule: &Rule) -> Vec<String> {
+    match &rule.peers {
+        Some(peers) => peers.iter().map(peer_text).collect(),
+        None => vec!["anywhere".to_string()],
+    }
 }
 
 fn peer_text(peer: &Peer) -> String {
@@ -351,217 +451,5 @@ fn peer_text(peer: &Peer) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use serde_json::{Value, from_value, json};
-
-    use super::*;
-
-    fn cluster(policies: &[(&str, Value)]) -> Cluster {
-        let pods = [
-            ("api-1", "api"),
-            ("api-2", "api"),
-            ("db", "db"),
-            ("job", "job"),
-            ("web", "web"),
-        ];
-        let pods = pods.iter().zip(1..).map(|((name, app), host)| {
-            json!({
-                "metadata": {"namespace": "shop", "name": name, "labels": {"app": app}},
-                "spec": {"containers": [{"name": "main", "ports": [{"name": "sql", "containerPort": 5432}]}]},
-                "status": {"podIP": format!("10.244.0.{host}")},
-            })
-        });
-        let policies = policies
-            .iter()
-            .map(|(name, spec)| json!({"metadata": {"namespace": "shop", "name": name}, "spec": spec}));
-        Cluster {
-            pods: pods.map(|pod| from_value(pod).unwrap()).collect(),
-            policies: policies.map(|policy| from_value(policy).unwrap()).collect(),
-            ..Cluster::default()
-        }
-    }
-
-    #[derive(Debug, PartialEq)]
-    enum Cell<'a> {
-        Impossible,
-        All,
-        Denied,
-        Only(Vec<&'a str>),
-    }
-
-    fn cell(matrix: &PolicyMatrix, index: Option<usize>) -> Cell<'_> {
-        let Some(index) = index else {
-            return Cell::Impossible;
-        };
-
-        match &matrix.verdicts[index].ports {
-            None => Cell::All,
-            Some(ports) if ports.is_empty() => Cell::Denied,
-            Some(ports) => Cell::Only(ports.iter().map(String::as_str).collect()),
-        }
-    }
-
-    /// The cells of the connections from one group.
-    fn row(matrix: &PolicyMatrix, from: usize) -> Vec<Cell<'_>> {
-        matrix.cells[from]
-            .iter()
-            .map(|index| cell(matrix, *index))
-            .collect()
-    }
-
-    fn group_names(matrix: &PolicyMatrix) -> Vec<Vec<&str>> {
-        matrix
-            .groups
-            .iter()
-            .map(|group| group.names.iter().map(String::as_str).collect())
-            .collect()
-    }
-
-    fn app(name: &str) -> Value {
-        json!({"matchLabels": {"app": name}})
-    }
-
-    #[test]
-    fn a_cell_has_the_ports_that_both_ends_allow() {
-        use Cell::{All, Denied, Impossible, Only};
-
-        let into_db = json!({
-            "podSelector": app("db"),
-            "ingress": [
-                {
-                    "from": [{"podSelector": app("api")}],
-                    "ports": [{"port": "sql"}, {"port": 9000, "endPort": 9100}, {"port": 9101}],
-                },
-                {"from": [{"ipBlock": {"cidr": "192.0.2.0/24"}}]},
-            ],
-        });
-        let out_of_api = json!({
-            "podSelector": app("api"),
-            "policyTypes": ["Egress"],
-            "egress": [{
-                "to": [{"podSelector": {}}],
-                "ports": [{"port": 5000, "endPort": 9050}, {"protocol": "UDP"}],
-            }],
-        });
-
-        let matrix = policy_matrix(
-            &cluster(&[("into-db", into_db), ("out-of-api", out_of_api)]),
-            None,
-        )
-        .unwrap();
-
-        assert_eq!(
-            group_names(&matrix),
-            [
-                vec!["api-1", "api-2"],
-                vec!["db"],
-                vec!["job", "web"],
-                vec!["192.0.2.0/24"],
-                vec!["other addresses"],
-            ]
-        );
-
-        let egress_ports = vec!["tcp 5000-9050", "all udp"];
-        let db_ports = vec!["tcp 5432", "tcp 9000-9050"];
-        assert_eq!(
-            row(&matrix, 0),
-            [
-                Only(egress_ports.clone()),
-                Only(db_ports),
-                Only(egress_ports),
-                Denied,
-                Denied
-            ]
-        );
-        assert_eq!(row(&matrix, 1), [All, Impossible, All, All, All]);
-        assert_eq!(row(&matrix, 2), [All, Denied, All, All, All]);
-        assert_eq!(row(&matrix, 3), [All, All, All, Impossible, Impossible]);
-        assert_eq!(row(&matrix, 4), [All, Denied, All, Impossible, Impossible]);
-
-        let denied = &matrix.verdicts[matrix.cells[2][1].unwrap()];
-        assert_eq!(denied.policies, ["shop/into-db".to_string()].into());
-        assert_eq!(
-            matrix.policies[0].ingress.as_ref().unwrap()[1],
-            "all ports from 192.0.2.0/24"
-        );
-    }
-
-    /// A policy that isolates `db`, and allows these blocks to connect to it.
-    fn into_db_from(cidrs: &[String]) -> Value {
-        let peers: Vec<Value> = cidrs
-            .iter()
-            .map(|cidr| json!({"ipBlock": {"cidr": cidr}}))
-            .collect();
-        json!({
-            "podSelector": app("db"),
-            "ingress": [{"from": peers}],
-        })
-    }
-
-    #[test]
-    fn many_blocks_do_not_displace_pods() {
-        let cidrs: Vec<String> = (0..GROUPS_MAX).map(|host| format!("192.0.2.{host}/32")).collect();
-        let cluster = cluster(&[("into-db", into_db_from(&cidrs))]);
-
-        let matrix = policy_matrix(&cluster, None).unwrap();
-
-        assert_eq!(matrix.groups.len(), GROUPS_MAX);
-        assert_eq!(matrix.omitted, 3);
-        assert_eq!(
-            group_names(&matrix)[..2],
-            [vec!["db"], vec!["api-1", "api-2", "job", "web"]]
-        );
-    }
-
-    #[test]
-    fn many_pods_do_not_displace_all_addresses() {
-        let cluster = cluster(&[("into-db", into_db_from(&["192.0.2.0/24".to_string()]))]);
-        let mut groups = policy_matrix(&cluster, None).unwrap().groups;
-        let external = groups.split_off(2);
-        let mut many = vec![groups[0].clone(); GROUPS_MAX];
-        many.push(groups[1].clone());
-        many.extend(external.clone());
-
-        truncate_groups(&mut many);
-
-        assert_eq!(many.len(), GROUPS_MAX);
-        assert!(many[0].is_isolated());
-        assert!(many.ends_with(&external));
-    }
-
-    #[test]
-    fn a_block_of_another_family_has_no_verdict() {
-        use Cell::{All, Impossible};
-
-        let cluster = cluster(&[("into-db", into_db_from(&["2001:db8::/64".to_string()]))]);
-
-        let matrix = policy_matrix(&cluster, None).unwrap();
-
-        assert_eq!(group_names(&matrix)[2], ["2001:db8::/64"]);
-        assert_eq!(row(&matrix, 1), [All, Impossible, Impossible, All]);
-        assert_eq!(row(&matrix, 2), [Impossible, Impossible, Impossible, Impossible]);
-    }
-
-    #[test]
-    fn other_addresses_have_a_verdict_for_ipv6_pods() {
-        use Cell::{All, Denied, Impossible};
-
-        let db = json!({
-            "metadata": {"namespace": "shop", "name": "db", "labels": {"app": "db"}},
-            "spec": {"containers": [{"name": "main"}]},
-            "status": {"podIP": "fd00::2"},
-        });
-        let mut cluster = cluster(&[("into-db", into_db_from(&["2001:db8::/64".to_string()]))]);
-        cluster.pods = vec![from_value(db).unwrap()];
-
-        let matrix = policy_matrix(&cluster, None).unwrap();
-
-        assert_eq!(row(&matrix, 0), [Impossible, All, All]);
-        assert_eq!(row(&matrix, 2), [Denied, Impossible, Impossible]);
-    }
-
-    #[test]
-    fn there_is_no_matrix_without_policies() {
-        assert_eq!(policy_matrix(&cluster(&[]), None), None);
-    }
-}
+#[path = "policy_matrix_tests.rs"]
+mod tests;

@@ -10,4 +10,5 @@ pub use crate::reason::Diagnosis;
 pub use endpoints::{diagnose_no_endpoints, no_endpoints, undeclared_ports};
 pub use node_addresses::node_address_remedy;
 pub use nodes::{diagnose_former_nodes, former_nodes};
+pub(crate) use settings::ignored_address_requests;
 pub use settings::without_effect;

@@ -8,9 +8,11 @@ mod source;
 mod target;
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Node;
 use serde::{Deserialize, Serialize};
+use svcnet_policy::tiers::Tiers;
 use svcnet_proxy::{Frontend, Masquerade, Protocol};
 
 use crate::args::{SourceArg, TargetArg};
@@ -192,15 +194,21 @@ pub(crate) fn plan(cluster: &Cluster, source: &SourceArg, target: &TargetArg) ->
     Tracer::new(cluster, FaultHandling::Suspect).plan(source, target)
 }
 
-/// Like [`plan`], for a target address that the node `holder` has although its Node does not list it.
-pub(crate) fn plan_with_holder(
+/// Like [`plan`], with ClusterNetworkPolicies. `holder` is the node that has the target address although its
+/// Node does not list it.
+pub(crate) fn plan_with_tiers(
     cluster: &Cluster,
+    tiers: Arc<Tiers>,
     source: &SourceArg,
     target: &TargetArg,
     holder: Option<&str>,
 ) -> Plan {
     let tracer = Tracer {
         holder: holder.and_then(|holder| cluster.node(holder)),
+        facts: PlanFacts {
+            tiers,
+            ..PlanFacts::default()
+        },
         ..Tracer::new(cluster, FaultHandling::Suspect)
     };
     tracer.plan(source, target)
@@ -239,6 +247,9 @@ pub(crate) struct PlanFacts {
     pub(crate) client_port: Option<u16>,
     /// Whether a router may send the connection to another node than the one of this plan.
     pub(crate) has_other_next_hops: bool,
+    pub(crate) tiers: Arc<Tiers>,
+    /// The name from which the client has the target address.
+    pub(crate) domain: Option<String>,
 }
 
 #[derive(Debug, Clone)]
@@ -277,7 +288,7 @@ enum FaultHandling {
 struct Tracer<'a> {
     cluster: &'a Cluster,
     faults: FaultHandling,
-    /// See [`plan_with_holder`].
+    /// See [`plan_with_tiers`].
     holder: Option<&'a Node>,
     checks: Vec<Check>,
     dns: Option<DnsExpected>,

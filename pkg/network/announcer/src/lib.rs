@@ -51,6 +51,7 @@ mod trust;
 mod view;
 mod watches;
 
+pub use bgp::NFT_TABLE as BGP_NFT_TABLE;
 #[cfg(any(test, fuzzing))]
 pub use bgp::fuzzing;
 pub use compat::*;

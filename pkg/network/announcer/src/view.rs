@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use svcnet_model::ingress_names::LABEL_ENTRANCE;
 use svcnet_model::metallb::layer2::{Advertisement, Labels, Pool};
 use svcnet_model::metallb::{IPAddressPool, L2Advertisement, LegacyConfig};
 use svcnet_model::read::endpoint_slice::{self, Endpoint};
@@ -327,17 +328,17 @@ impl Service {
     }
 }
 
-/// The Service of a Gateway has no selector, unless it belongs to another implementation.
+/// The Service of an entrance or a Gateway has no selector, unless it belongs to another implementation.
 fn is_ingress(service: &core::Service) -> bool {
     match service::selector(service) {
         Some(selector) => INGRESS_LABELS
             .iter()
             .all(|(label, value)| selector.get(*label).is_some_and(|selected| selected == value)),
-        None => service
-            .metadata
-            .labels
-            .as_ref()
-            .is_some_and(|labels| labels.contains_key(LABEL_GATEWAY)),
+        None => {
+            service.metadata.labels.as_ref().is_some_and(|labels| {
+                labels.contains_key(LABEL_GATEWAY) || labels.contains_key(LABEL_ENTRANCE)
+            })
+        }
     }
 }
 

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use anyhow::bail;
 use k8s_openapi::api::core::v1::ConfigMap;
 use svcnet_model::types::ObjectKey;
 use svcnet_model::wellknown::{CONFIG_MAP_CUSTOM_DNS, NAMESPACE_SYSTEM, component};
@@ -48,6 +49,8 @@ pub(crate) struct CustomEntries {
     /// Stops the health checks of the current entries' resolvers.
     health_checks: CancellationToken,
     applied_files: Files,
+    /// The error of an unusable `forward` in `applied_files`.
+    applied_error: Option<String>,
     summary: Option<String>,
     ignored: Vec<String>,
 }
@@ -68,6 +71,7 @@ impl CustomEntries {
             publisher,
             health_checks: CancellationToken::new(),
             applied_files: Files::new(),
+            applied_error: None,
             summary: None,
             ignored: Vec::new(),
         }
@@ -143,6 +147,13 @@ impl CustomEntries {
         .await?;
         let (entries, ignored) = parsed?;
 
+        // Without valid entries to keep, a refusal would send the names to the node's resolvers.
+        let has_valid_entries = !self.applied_files.is_empty() && self.applied_error.is_none();
+        let error = entries.unusable_forward().map(str::to_string);
+        if has_valid_entries && let Some(error) = &error {
+            bail!("{error}");
+        }
+
         let entries = if files.is_empty() { None } else { Some(entries) };
         self.summary = entries.as_ref().map(Entries::summary);
         tracing::info!(entries = self.summary, "applied the custom DNS entries");
@@ -151,6 +162,7 @@ impl CustomEntries {
         self.health_checks = self.context.shutdown.child_token();
         self.publisher.publish_entries(entries, &self.health_checks);
         self.applied_files = files;
+        self.applied_error = error;
         self.ignored = ignored;
 
         Ok(())
@@ -179,6 +191,11 @@ impl CustomEntries {
                 &error.to_string(),
                 ". The last valid entries stay in effect",
             )];
+        }
+
+        if let Some(error) = &self.applied_error {
+            let suffix = ". Its queries fail";
+            return vec![problem(ProblemId::DnsEntriesInvalid, key, error, suffix)];
         }
 
         let mut problems: Vec<Problem> = self

@@ -18,6 +18,7 @@ pub mod fuzzing;
 mod handover;
 pub mod name;
 mod readiness;
+mod resolver;
 pub mod server;
 mod sockets;
 mod stats;
@@ -28,17 +29,22 @@ pub mod zone;
 pub use compat::*;
 pub use config::{Config, PodRecords};
 pub use handover::{Handover, close_held_sockets, keep};
+pub use resolver::Resolver;
 pub use server::{NFT_TABLE, Publisher, Server};
 
+use std::sync::Arc;
+
 use k8s_openapi::api::core::v1::Node;
+use svcnet_model::domain_policy::DomainPolicy;
 use svcnet_model::wellknown::component;
-use svcnet_runtime::{Change, Context, Scope};
+use svcnet_runtime::{Change, Context, Health, Scope};
 use tokio::sync::mpsc::Receiver;
 use tokio_util::sync::CancellationToken;
 
 use custom::CustomEntries;
 use feed::Watches;
 use readiness::Readiness;
+use resolver::Credentials;
 
 #[derive(Debug, thiserror::Error)]
 #[error("cannot start the DNS server: {0}")]
@@ -52,6 +58,8 @@ pub struct Dns {
     /// Nodes may send queries even if the configuration restricts clients.
     nodes: Option<Receiver<Change<Node>>>,
     readiness: Readiness,
+    health: Health,
+    node_name: String,
     shutdown: CancellationToken,
 }
 
@@ -85,8 +93,32 @@ impl Dns {
             watches,
             nodes,
             readiness: Readiness::new(component),
+            health: ctx.health.clone(),
+            node_name: ctx.node_name.clone(),
             shutdown: ctx.shutdown.clone(),
         })
+    }
+
+    /// Replaces [`Config::upstreams`] with resolvers that may use TLS. `ca` has the CAs of their certificates
+    /// in PEM format; without it, the host's CAs are trusted.
+    pub fn with_resolvers(self, mut resolvers: Vec<Resolver>, ca: Option<&str>) -> anyhow::Result<Self> {
+        Resolver::check_list(&resolvers)?;
+        if resolvers.iter().any(Resolver::uses_tls) {
+            let credentials = Credentials::new(ca)?;
+            for resolver in &mut resolvers {
+                resolver.set_credentials(&credentials);
+            }
+        }
+
+        self.server.set_resolvers(resolvers);
+        Ok(self)
+    }
+
+    /// Enforces rules by domain name: `policy` allows the addresses of each reply before it is sent.
+    #[must_use]
+    pub fn with_domain_policy(self, policy: Arc<dyn DomainPolicy>) -> Self {
+        self.server.set_domain_policy(policy);
+        self
     }
 
     /// Serves until shutdown. Leaves the cluster DNS addresses on the node.
@@ -100,8 +132,14 @@ impl Dns {
             }
         };
 
+        let reporting = self
+            .server
+            .publisher()
+            .report_resolvers(self.health, self.node_name);
+
         tokio::join!(
             watching_nodes,
+            self.shutdown.run_until_cancelled(reporting),
             self.shutdown.run_until_cancelled(self.custom.watch()),
             self.watches.run(
                 self.server.publisher(),

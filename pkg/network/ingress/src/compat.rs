@@ -32,8 +32,24 @@ impl crate::table::Route {
 /// The released `Item` has only public fields, so it cannot get one for its outcome. It records an Ingress
 /// that no controller serves as a problem with this prefix.
 const NOT_SERVED: &str = "not served: ";
+/// For the same reason, it records the entrance of its Ingress as a difference with this prefix.
+const ENTRANCE: &str = "entrance: ";
 
 impl crate::report::Item {
+    pub(crate) fn set_entrance(&mut self, name: &str) {
+        self.differences.push(format!("{ENTRANCE}{name}"));
+    }
+
+    pub(crate) fn entrance(&self) -> Option<&str> {
+        self.differences
+            .iter()
+            .find_map(|text| text.strip_prefix(ENTRANCE))
+    }
+
+    pub(crate) fn other_differences(&self) -> impl Iterator<Item = &String> {
+        self.differences.iter().filter(|text| !text.starts_with(ENTRANCE))
+    }
+
     pub(crate) fn set_not_served(&mut self, reason: &str) {
         self.problems.push(format!("{NOT_SERVED}{reason}"));
     }

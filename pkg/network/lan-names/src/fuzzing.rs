@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use hickory_proto::op::Message;
 
 use crate::mdns::responder::{Addresses, PORT, Responder};
+use crate::mdns::wire;
 use crate::view::{Entry, Names, Owner};
 use crate::zone::answer::Zone;
 
@@ -29,7 +30,7 @@ pub fn lan_names(data: &[u8]) {
         Message::from_vec(&reply).expect("a valid reply");
     }
 
-    let Ok(message) = Message::from_vec(data) else {
+    let Some(message) = wire::parse(data) else {
         return;
     };
 

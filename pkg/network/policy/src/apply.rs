@@ -2,21 +2,42 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use svcnet_netlink::nft::{
-    Batch, Chain, Concat, Data, Element as NftElement, Error, Family, Fields, Rule, Socket, Table, Verdict,
-    truncate_comment,
+    Batch, Chain, Concat, Error, Family, Fields, Rule, Socket, Verdict, truncate_comment,
 };
 
 use crate::desired::{Content, Element, Entry};
+use crate::elements::{add_jump, add_key, delete_key};
 use crate::layout::{self, RELAYS, drops, map, pods, self_pairs, table};
 use crate::model::Direction;
 use crate::plan::{Operation, Plan};
+use crate::tiers::desired::TierEntry;
+use crate::tiers::{self, Tier, TierPlan};
 
-fn append(plan: &Plan, batch: &mut Batch) {
-    for (family, op) in &plan.ops {
+/// Appends both plans. The tiers use base chains and sets of `plan`, so they come between its additions and
+/// its deletions.
+pub(crate) fn append(plan: &Plan, tier_plan: &TierPlan, batch: &mut Batch) {
+    for (family, op) in plan.ops.iter().filter(|(_, op)| !is_deletion(op)) {
         append_op(*family, op, batch);
     }
+    for (family, op) in &tier_plan.ops {
+        tiers::apply::append(*family, op, batch);
+    }
+    for (family, op) in plan.ops.iter().filter(|(_, op)| is_deletion(op)) {
+        append_op(*family, op, batch);
+    }
+}
+
+fn is_deletion(op: &Operation) -> bool {
+    matches!(
+        op,
+        Operation::Unhook(_)
+            | Operation::DeleteChain(_)
+            | Operation::DeleteElement(..)
+            | Operation::DeleteSet(_)
+    )
 }
 
 fn append_op(family: Family, op: &Operation, batch: &mut Batch) {
@@ -66,13 +87,7 @@ fn append_op(family: Family, op: &Operation, batch: &mut Batch) {
         }
 
         Operation::Map(direction, address, chain) => {
-            let key = Concat::new().ip(*address);
-            let verdict = Verdict::Jump(chain.to_string());
-            let element = NftElement {
-                data: Data::Verdict(&verdict),
-                ..NftElement::key(key.as_bytes())
-            };
-            batch.add_element(&table, map(*direction), &element);
+            add_jump(batch, &table, map(*direction), *address, chain)
         }
         Operation::Unmap(direction, address) => {
             delete_key(batch, &table, map(*direction), Concat::new().ip(*address))
@@ -80,18 +95,10 @@ fn append_op(family: Family, op: &Operation, batch: &mut Batch) {
     }
 }
 
-fn add_key(batch: &mut Batch, table: &Table, set: &str, key: Concat) {
-    batch.add_element(table, set, &NftElement::key(key.as_bytes()));
-}
-
-fn delete_key(batch: &mut Batch, table: &Table, set: &str, key: Concat) {
-    batch.delete_element(table, set, key.as_bytes(), None);
-}
-
 /// Applies an incremental plan. Returns the size of the transaction in bytes.
 pub fn change(socket: &mut Socket, plan: &Plan) -> Result<usize, Error> {
     let mut batch = Batch::new();
-    append(plan, &mut batch);
+    append(plan, &TierPlan::default(), &mut batch);
 
     let bytes = batch.len();
     socket.commit(batch)?;
@@ -101,22 +108,44 @@ pub fn change(socket: &mut Socket, plan: &Plan) -> Result<usize, Error> {
 /// Replaces the tables with new ones and applies a plan to them, in one transaction. Returns its size in
 /// bytes.
 pub fn rebuild(socket: &mut Socket, families: &[Family], plan: &Plan) -> Result<usize, Error> {
-    let mut batch = Batch::new();
-    for family in families {
-        batch.remove_table(&table(*family));
-        layout::ruleset(*family).create(&mut batch);
-    }
+    let mut batch = empty_tables(families);
+    append(plan, &TierPlan::default(), &mut batch);
 
-    append(plan, &mut batch);
     let bytes = batch.len();
     socket.commit(batch)?;
     Ok(bytes)
 }
 
+/// Starts a transaction that replaces the tables with new ones.
+pub(crate) fn empty_tables(families: &[Family]) -> Batch {
+    let mut batch = Batch::new();
+    for family in families {
+        batch.remove_table(&table(*family));
+        layout::ruleset(*family).create(&mut batch);
+    }
+    batch
+}
+
 /// Whether the kernel has exactly these entries.
 pub fn holds(socket: &mut Socket, families: &[Family], entries: &BTreeSet<Entry>) -> Result<bool, Error> {
+    holds_with_tiers(socket, families, entries, &[])
+}
+
+pub(crate) fn holds_with_tiers(
+    socket: &mut Socket,
+    families: &[Family],
+    entries: &BTreeSet<Entry>,
+    tier_entries: &[&TierEntry],
+) -> Result<bool, Error> {
     for family in families {
-        if !Contents::desired(*family, entries).matches_kernel(socket, *family)? {
+        let mut contents = Contents::desired(*family, entries);
+        for entry in tier_entries {
+            if entry.family().is_none_or(|only| only == *family) {
+                contents.add_tier_entry(*family, entry);
+            }
+        }
+
+        if !contents.matches_kernel(socket, *family)? {
             return Ok(false);
         }
     }
@@ -134,6 +163,8 @@ struct Contents<'a> {
     /// Sets whose elements are not compared, because the set's name is derived from them, or the kernel adds
     /// them.
     uncompared_sets: BTreeSet<&'a str>,
+    /// Sets whose elements are compared as bytes.
+    raw_sets: BTreeMap<&'a str, BTreeSet<Vec<u8>>>,
     hooked: BTreeSet<Direction>,
 }
 
@@ -173,23 +204,10 @@ impl<'a> Contents<'a> {
                         .insert(&chain.name, comments(layout::rules(family, chain)));
                 }
                 Entry::Isolated(direction, address, chain) => {
-                    let element = Element {
-                        address: *address,
-                        port: None,
-                    };
-
-                    contents
-                        .sets
-                        .entry(pods(*direction))
-                        .or_default()
-                        .insert(element, None);
+                    contents.add_address(pods(*direction), *address, None);
                     if let Some(chain) = chain {
                         let verdict = Verdict::Jump(chain.to_string());
-                        contents
-                            .sets
-                            .entry(map(*direction))
-                            .or_default()
-                            .insert(element, Some(verdict));
+                        contents.add_address(map(*direction), *address, Some(verdict));
                     }
 
                     contents.hook(family, *direction);
@@ -198,6 +216,65 @@ impl<'a> Contents<'a> {
         }
 
         contents
+    }
+
+    fn add_tier_entry(&mut self, family: Family, entry: &'a TierEntry) {
+        match entry {
+            TierEntry::Skeleton => self.add_skeleton(family),
+            TierEntry::Chain(chain) => {
+                self.chains
+                    .insert(&chain.name, comments(tiers::layout::rules(family, chain)));
+            }
+            TierEntry::DomainSet(set) => {
+                self.uncompared_sets.insert(set);
+            }
+            TierEntry::Exemption(listener) => {
+                let (set, key) = tiers::layout::exemption(*listener);
+                self.raw_sets
+                    .entry(set)
+                    .or_default()
+                    .insert(key.as_bytes().to_vec());
+            }
+            TierEntry::Subject(direction, address) => {
+                self.add_address(tiers::layout::subjects(*direction), *address, None);
+            }
+            TierEntry::Map(tier, direction, address, chain) => {
+                let verdict = Verdict::Jump(chain.to_string());
+                self.add_address(tiers::layout::map(*tier, *direction), *address, Some(verdict));
+            }
+            TierEntry::Hook(_, direction) => {
+                self.hook(family, *direction);
+                let rules = tiers::layout::base_rules(family, *direction);
+                self.chains.insert(map(*direction), comments(rules));
+                if *direction == Direction::Egress {
+                    let rule = tiers::layout::input_rule(family);
+                    self.chains.insert(tiers::layout::INPUT, comments([rule]));
+                }
+            }
+        }
+    }
+
+    fn add_skeleton(&mut self, family: Family) {
+        let rules = tiers::layout::skeleton_rules(family);
+        for chain in tiers::layout::skeleton_chains() {
+            let own = rules.iter().filter(|rule| rule.chain == chain).cloned();
+            self.chains.insert(chain, comments(own));
+        }
+
+        for direction in Direction::BOTH {
+            self.sets.entry(tiers::layout::subjects(direction)).or_default();
+            for tier in Tier::BOTH {
+                self.sets.entry(tiers::layout::map(tier, direction)).or_default();
+            }
+        }
+        for set in [tiers::layout::EXEMPT, tiers::layout::EXEMPT_PORTS] {
+            self.raw_sets.entry(set).or_default();
+        }
+    }
+
+    fn add_address(&mut self, set: &'a str, address: IpAddr, verdict: Option<Verdict>) {
+        let element = Element { address, port: None };
+        self.sets.entry(set).or_default().insert(element, verdict);
     }
 
     /// Adds the chains and the set that exist only while a pod is isolated in this direction.
@@ -250,6 +327,7 @@ impl<'a> Contents<'a> {
         let desired: BTreeSet<&str> = self
             .sets
             .keys()
+            .chain(self.raw_sets.keys())
             .chain(&self.uncompared_sets)
             .chain(&self_pairs)
             .copied()
@@ -263,9 +341,28 @@ impl<'a> Contents<'a> {
                 return Ok(false);
             }
         }
+        for (set, desired) in &self.raw_sets {
+            if keys(socket, family, set)? != *desired {
+                return Ok(false);
+            }
+        }
 
         Ok(true)
     }
+}
+
+fn keys(socket: &mut Socket, family: Family, set: &str) -> Result<BTreeSet<Vec<u8>>, Error> {
+    let found = RefCell::new(BTreeSet::new());
+    socket.elements(
+        &table(family),
+        set,
+        || found.borrow_mut().clear(),
+        |element| {
+            found.borrow_mut().insert(element.key.to_vec());
+        },
+    )?;
+
+    Ok(found.into_inner())
 }
 
 fn comments(rules: impl IntoIterator<Item = Rule>) -> Vec<Option<String>> {

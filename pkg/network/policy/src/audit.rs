@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
+use crate::drops::Lookup;
 use crate::model::{Direction, ObjectKey, Protocol};
-use crate::verdict::{ConnectionEnd, Denied, Target, Verdict};
+use crate::tiers::{Cause, Connection, Denial, DomainPattern, Tiers};
+use crate::verdict::{ConnectionEnd, Target};
 use crate::view::View;
 
 /// The maximum number of clients listed in a line.
@@ -34,30 +36,88 @@ pub struct Finding {
     pub open: usize,
 }
 
+/// A [`Finding`] whose cause may be a rule of a ClusterNetworkPolicy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TierFinding {
+    key: FindingKey,
+    clients: Clients,
+}
+
+/// The policies of all tiers, with the objects that they select.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct State {
+    pub view: View,
+    pub tiers: Tiers,
+}
+
+type Findings = BTreeMap<FindingKey, Clients>;
+
+/// The part of a finding that its connections have in common.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct FindingKey {
+    direction: Direction,
+    to: String,
+    port: String,
+    causes: Vec<Cause>,
+    /// The domains that would allow the connections after a lookup.
+    domains: Vec<DomainPattern>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Clients {
+    names: BTreeSet<String>,
+    open_connections: usize,
+}
+
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names: Vec<&str> = self
-            .from
+        let finding = TierFinding {
+            key: FindingKey {
+                direction: self.direction,
+                to: self.to.clone(),
+                port: self.port.clone(),
+                causes: self.policies.iter().cloned().map(Cause::NetworkPolicy).collect(),
+                domains: Vec::new(),
+            },
+            clients: Clients {
+                names: self.from.clone(),
+                open_connections: self.open,
+            },
+        };
+        write!(f, "{finding}")
+    }
+}
+
+impl fmt::Display for TierFinding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { key, clients } = self;
+        let names: Vec<&str> = clients
+            .names
             .iter()
             .take(LISTED_CLIENTS_MAX)
             .map(String::as_str)
             .collect();
         write!(f, "{}", names.join(", "))?;
-        if self.from.len() > LISTED_CLIENTS_MAX {
-            write!(f, " and {} more", self.from.len() - LISTED_CLIENTS_MAX)?;
+        if clients.names.len() > LISTED_CLIENTS_MAX {
+            write!(f, " and {} more", clients.names.len() - LISTED_CLIENTS_MAX)?;
         }
 
-        let policies: Vec<String> = self.policies.iter().map(ToString::to_string).collect();
+        let causes: Vec<String> = key.causes.iter().map(ToString::to_string).collect();
         write!(
             f,
             " -> {} {}: {} of {}",
-            self.to,
-            self.port,
-            self.direction,
-            policies.join(", ")
+            key.to,
+            key.port,
+            key.direction,
+            causes.join(", ")
         )?;
+        if !key.domains.is_empty() {
+            let domains: Vec<String> = key.domains.iter().map(ToString::to_string).collect();
+            write!(f, ", unless resolved from {}", domains.join(", "))?;
+        }
 
-        match self.open {
+        match clients.open_connections {
             0 => Ok(()),
             1 => write!(f, " (1 connection)"),
             many => write!(f, " ({many} connections)"),
@@ -65,46 +125,168 @@ impl fmt::Display for Finding {
     }
 }
 
-type Findings = BTreeMap<FindingKey, Clients>;
+impl TierFinding {
+    fn into_finding(self) -> Finding {
+        let Self { key, clients } = self;
+        let mut policies = Vec::new();
+        for cause in key.causes {
+            if let Cause::NetworkPolicy(policy) = cause {
+                policies.push(policy);
+            }
+        }
 
-/// The part of a [`Finding`] that its connections have in common.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct FindingKey {
-    direction: Direction,
-    to: String,
-    port: String,
-    policies: Vec<ObjectKey>,
+        Finding {
+            direction: key.direction,
+            to: key.to,
+            port: key.port,
+            policies,
+            from: clients.names,
+            open: clients.open_connections,
+        }
+    }
 }
 
-#[derive(Default)]
-struct Clients {
-    names: BTreeSet<String>,
-    open_connections: usize,
+impl State {
+    pub fn new(view: View, tiers: Tiers) -> Self {
+        Self { view, tiers }
+    }
+
+    /// The state of a cluster without ClusterNetworkPolicies.
+    pub fn of_view(view: &View) -> Self {
+        Self::new(view.clone(), Tiers::default())
+    }
+
+    /// The open connections that this state would deny. `current` is the state that allows them now, with the
+    /// help of `lookups`.
+    pub fn denied_flows(
+        &self,
+        current: &Self,
+        flows: impl IntoIterator<Item = Flow>,
+        lookups: &[Lookup],
+    ) -> Vec<TierFinding> {
+        let mut names_by_ends: BTreeMap<(IpAddr, IpAddr), Vec<String>> = BTreeMap::new();
+        for lookup in lookups {
+            let names = names_by_ends.entry((lookup.client, lookup.address)).or_default();
+            names.push(lookup.name.clone());
+        }
+
+        let mut findings = Findings::new();
+        for flow in flows {
+            let names = names_by_ends.get(&(flow.from.ip(), flow.to.ip()));
+            let names = names.map(Vec::as_slice).unwrap_or_default();
+            let Some(denial) = self.evaluate_flow(flow, names) else {
+                continue;
+            };
+
+            // Only a domain rule can have allowed such a connection, which outlives its lookup.
+            if let Some(now) = current.evaluate_flow(flow, names)
+                && !now.domains.is_empty()
+                && now.domains.iter().all(|domain| denial.domains.contains(domain))
+            {
+                continue;
+            }
+
+            let from = end_name(self.view.end(flow.from.ip()));
+            let mut to = end_name(self.view.end(flow.to.ip()));
+            if let Some(name) = names.first() {
+                to = format!("{name} ({to})");
+            }
+            let port = match Protocol::from_number(flow.protocol) {
+                Some(protocol) => format!("{protocol} {}", flow.to.port()),
+                None => format!("protocol {} {}", flow.protocol, flow.to.port()),
+            };
+            record(&mut findings, denial, from, to, port, 1);
+        }
+
+        list(findings)
+    }
+
+    fn evaluate_flow(&self, flow: Flow, names: &[String]) -> Option<Denial> {
+        let from = self.view.end(flow.from.ip());
+        let to = self.view.end(flow.to.ip());
+        let target = Target {
+            protocol: Protocol::from_number(flow.protocol),
+            port: flow.to.port(),
+        };
+
+        let connection = Connection::new(from, to, target).resolved_from(names);
+        self.tiers.evaluate(&self.view, connection).denial()
+    }
+
+    /// Connections between pods, to declared ports, that are denied in this state and not in `before`.
+    pub fn denied_pairs(
+        &self,
+        before: &Self,
+        ports: &BTreeMap<ObjectKey, Vec<(Protocol, u16)>>,
+    ) -> Vec<TierFinding> {
+        let mut findings = Findings::new();
+        for (to, facts) in &self.view.pods {
+            let declared = ports.get(to).map(Vec::as_slice).unwrap_or_default();
+            for &address in &facts.addresses {
+                for (from, other) in self.view.pods.iter().filter(|(from, _)| *from != to) {
+                    let Some(&source) = other
+                        .addresses
+                        .iter()
+                        .find(|source| source.is_ipv6() == address.is_ipv6())
+                    else {
+                        continue;
+                    };
+
+                    for (protocol, port) in declared {
+                        let target = Target {
+                            protocol: Some(*protocol),
+                            port: *port,
+                        };
+                        let connection =
+                            Connection::new(self.pod_end(from, source), self.pod_end(to, address), target);
+                        let Some(mut denial) = self.tiers.evaluate(&self.view, connection).denial() else {
+                            continue;
+                        };
+
+                        let connection = Connection::new(
+                            before.pod_end(from, source),
+                            before.pod_end(to, address),
+                            target,
+                        );
+                        if before.tiers.evaluate(&before.view, connection).is_allowed() {
+                            // Public names hardly ever point to pods.
+                            denial.domains.clear();
+                            let port = format!("{protocol} {port}");
+                            record(&mut findings, denial, from.to_string(), to.to_string(), port, 0);
+                        }
+                    }
+                }
+            }
+        }
+
+        list(findings)
+    }
+
+    fn pod_end(&self, key: &ObjectKey, address: IpAddr) -> ConnectionEnd<'_> {
+        ConnectionEnd {
+            address,
+            pod: self.view.pods.get_key_value(key),
+        }
+    }
 }
 
-fn record(findings: &mut Findings, denied: Denied, from: String, to: String, port: String, open: usize) {
+fn record(findings: &mut Findings, denial: Denial, from: String, to: String, port: String, open: usize) {
     let key = FindingKey {
-        direction: denied.direction,
+        direction: denial.direction,
         to,
         port,
-        policies: denied.policies,
+        causes: denial.causes,
+        domains: denial.domains,
     };
     let clients = findings.entry(key).or_default();
     clients.names.insert(from);
     clients.open_connections += open;
 }
 
-fn list(findings: Findings) -> Vec<Finding> {
+fn list(findings: Findings) -> Vec<TierFinding> {
     findings
         .into_iter()
-        .map(|(key, clients)| Finding {
-            direction: key.direction,
-            to: key.to,
-            port: key.port,
-            policies: key.policies,
-            from: clients.names,
-            open: clients.open_connections,
-        })
+        .map(|(key, clients)| TierFinding { key, clients })
         .collect()
 }
 
@@ -115,74 +297,17 @@ fn end_name(end: ConnectionEnd<'_>) -> String {
     }
 }
 
-fn pod_end<'a>(view: &'a View, key: &ObjectKey, address: IpAddr) -> ConnectionEnd<'a> {
-    ConnectionEnd {
-        address,
-        pod: view.pods.get_key_value(key),
-    }
-}
-
-/// The open connections that would be denied.
+/// Like [`State::denied_flows`], without ClusterNetworkPolicies.
 pub fn flows(view: &View, flows: impl IntoIterator<Item = Flow>) -> Vec<Finding> {
-    let mut findings = Findings::new();
-    for flow in flows {
-        let from = view.end(flow.from.ip());
-        let to = view.end(flow.to.ip());
-        let target = Target {
-            protocol: Protocol::from_number(flow.protocol),
-            port: flow.to.port(),
-        };
-
-        if let Verdict::Denied(denied) = view.evaluate(from, to, target) {
-            let port = match target.protocol {
-                Some(protocol) => format!("{protocol} {}", target.port),
-                None => format!("protocol {} {}", flow.protocol, target.port),
-            };
-            record(&mut findings, denied, end_name(from), end_name(to), port, 1);
-        }
-    }
-
-    list(findings)
+    let state = State::of_view(view);
+    let findings = state.denied_flows(&state, flows, &[]);
+    findings.into_iter().map(TierFinding::into_finding).collect()
 }
 
-/// Connections between pods, to declared ports, that are denied in `after` and not in `before`.
+/// Like [`State::denied_pairs`], without ClusterNetworkPolicies.
 pub fn pairs(before: &View, after: &View, ports: &BTreeMap<ObjectKey, Vec<(Protocol, u16)>>) -> Vec<Finding> {
-    let mut findings = Findings::new();
-    for (to, facts) in &after.pods {
-        let declared = ports.get(to).map(Vec::as_slice).unwrap_or_default();
-        for address in &facts.addresses {
-            for (from, other) in after.pods.iter().filter(|(from, _)| *from != to) {
-                let Some(source) = other
-                    .addresses
-                    .iter()
-                    .find(|source| source.is_ipv6() == address.is_ipv6())
-                else {
-                    continue;
-                };
-
-                for (protocol, port) in declared {
-                    let target = Target {
-                        protocol: Some(*protocol),
-                        port: *port,
-                    };
-                    let client = pod_end(after, from, *source);
-                    let server = pod_end(after, to, *address);
-                    let Verdict::Denied(denied) = after.evaluate(client, server, target) else {
-                        continue;
-                    };
-
-                    let client = pod_end(before, from, *source);
-                    let server = pod_end(before, to, *address);
-                    if before.evaluate(client, server, target).is_allowed() {
-                        let port = format!("{protocol} {port}");
-                        record(&mut findings, denied, from.to_string(), to.to_string(), port, 0);
-                    }
-                }
-            }
-        }
-    }
-
-    list(findings)
+    let findings = State::of_view(after).denied_pairs(&State::of_view(before), ports);
+    findings.into_iter().map(TierFinding::into_finding).collect()
 }
 
 #[cfg(test)]
@@ -191,6 +316,7 @@ mod tests {
 
     use super::*;
     use crate::model::Policy;
+    use crate::tiers::ClusterPolicy;
     use crate::view::PodFacts;
 
     fn pod(name: &str, address: &str) -> (ObjectKey, PodFacts) {
@@ -270,6 +396,48 @@ mod tests {
         assert_eq!(
             lines,
             ["192.0.2.1, default/spy -> default/web tcp 80: ingress of default/only-till (3 connections)"]
+        );
+    }
+
+    fn allowing_only(domain: &str) -> State {
+        let object = json!({"spec": {
+            "tier": "Admin",
+            "priority": 1,
+            "subject": {"namespaces": {}},
+            "egress": [
+                {"action": "Accept", "to": [{"domainNames": [domain]}]},
+                {"name": "rest", "action": "Deny", "to": [{"networks": ["0.0.0.0/0"]}]},
+            ],
+        }});
+        let mut state = State::of_view(&view(&[]));
+        state
+            .tiers
+            .policies
+            .insert("out".to_string(), ClusterPolicy::parse(&object));
+        state
+    }
+
+    #[test]
+    fn a_cut_connection_is_listed_with_its_rule_and_its_domain() {
+        let current = allowing_only("a.test");
+        let open = [flow("10.0.0.1:40000", "192.0.2.1:443")];
+        let lookups = [Lookup {
+            client: open[0].from.ip(),
+            address: open[0].to.ip(),
+            name: "a.test".to_string(),
+        }];
+        assert_eq!(current.denied_flows(&current, open, &lookups), []);
+        assert_eq!(
+            current.denied_flows(&current, open, &[]),
+            [],
+            "it outlives the lookup"
+        );
+
+        let findings = allowing_only("b.test").denied_flows(&current, open, &lookups);
+        assert_eq!(
+            findings[0].to_string(),
+            "default/web -> a.test (192.0.2.1) tcp 443: egress of ClusterNetworkPolicy out (Admin, rule rest), \
+             unless resolved from b.test (1 connection)"
         );
     }
 }

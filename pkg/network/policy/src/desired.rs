@@ -191,12 +191,15 @@ fn namespace(selector: &PodSelector) -> Option<String> {
 
 /// The sets of pods that a policy uses, each once.
 pub fn pod_sets(policy: &Policy) -> Vec<PodSet> {
-    let mut sets = BTreeMap::new();
-    for rule in Direction::BOTH
+    let rules = Direction::BOTH
         .into_iter()
-        .filter_map(|direction| policy.rules(direction))
-        .flatten()
-    {
+        .filter_map(|direction| policy.rules(direction));
+    pod_sets_of(rules.flatten())
+}
+
+pub(crate) fn pod_sets_of<'a>(rules: impl Iterator<Item = &'a Rule>) -> Vec<PodSet> {
+    let mut sets = BTreeMap::new();
+    for rule in rules {
         for peer in rule.peers.iter().flatten() {
             if let Peer::Pods(selector) = peer {
                 let name = selector_name(selector);
@@ -217,15 +220,16 @@ pub fn pod_sets(policy: &Policy) -> Vec<PodSet> {
     sets.into_values().collect()
 }
 
+pub(crate) fn pod_set_entry(PodSet { name, members }: PodSet) -> Entry {
+    let content = match members {
+        Members::Selected(_) => Content::Pods,
+        Members::NamedPort(..) => Content::NamedPorts,
+    };
+    Entry::Set(Arc::new(SetSpec { name, content }))
+}
+
 pub fn policy_entries(key: &ObjectKey, policy: &Policy) -> Vec<Entry> {
-    let mut entries = BTreeSet::new();
-    for PodSet { name, members } in pod_sets(policy) {
-        let content = match members {
-            Members::Selected(_) => Content::Pods,
-            Members::NamedPort(..) => Content::NamedPorts,
-        };
-        entries.insert(Entry::Set(Arc::new(SetSpec { name, content })));
-    }
+    let mut entries: BTreeSet<Entry> = pod_sets(policy).into_iter().map(pod_set_entry).collect();
 
     for direction in Direction::BOTH {
         let Some(rules) = policy.rules(direction) else {
@@ -254,7 +258,7 @@ pub fn policy_entries(key: &ObjectKey, policy: &Policy) -> Vec<Entry> {
 }
 
 /// The peers of a rule, with their part of the comment: one for each selector, and one for all blocks.
-fn peer_matches(
+pub(crate) fn peer_matches(
     direction: Direction,
     rule: &Rule,
     entries: &mut BTreeSet<Entry>,
@@ -314,7 +318,7 @@ fn format_ranges(ranges: &[Range]) -> String {
 
 /// The ports of a rule, with their part of the comment. Each protocol has one match for all port numbers, and
 /// one for each named port.
-fn port_matches(rule: &Rule, entries: &mut BTreeSet<Entry>) -> Vec<(PortsMatch, String)> {
+pub(crate) fn port_matches(rule: &Rule, entries: &mut BTreeSet<Entry>) -> Vec<(PortsMatch, String)> {
     let Some(ports) = &rule.ports else {
         return vec![(PortsMatch::Any, String::new())];
     };
@@ -439,7 +443,7 @@ fn isolate(
     }
 }
 
-fn chain_prefix(direction: Direction) -> &'static str {
+pub(crate) fn chain_prefix(direction: Direction) -> &'static str {
     match direction {
         Direction::Ingress => "in",
         Direction::Egress => "out",
@@ -448,7 +452,11 @@ fn chain_prefix(direction: Direction) -> &'static str {
 
 /// The chain of a policy in a direction, as in `in/default/web`.
 pub fn chain_name(direction: Direction, policy: &ObjectKey) -> Name {
-    let full = format!("{}/{policy}", chain_prefix(direction));
+    bounded_name(format!("{}/{policy}", chain_prefix(direction)))
+}
+
+/// Shortens a name that is too long for the kernel, and keeps it unique.
+pub(crate) fn bounded_name(full: String) -> Name {
     if full.len() <= NAME_LENGTH_MAX {
         return full.into();
     }
@@ -466,7 +474,7 @@ fn port_name(protocol: Protocol, name: &str) -> Name {
 }
 
 /// `PREFIX-` and 16 hexadecimal digits of the content's hash.
-fn hashed_name(prefix: &str, content: &str) -> Name {
+pub(crate) fn hashed_name(prefix: &str, content: &str) -> Name {
     let mut name = format!("{prefix}-");
     for byte in Sha256::digest(content.as_bytes()).iter().take(8) {
         _ = write!(name, "{byte:02x}");

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use serde::{Deserialize, Serialize};
+use svcnet_model::ingress_names;
 use svcnet_netlink::nft::{Error, Family, Fields, ObservedElement, Socket};
 use svcnet_runtime::ops::shrink::Shrink as _;
 use svcnet_sync::Mutex;
@@ -18,8 +19,11 @@ use svcnet_sync::Mutex;
 use crate::layout::{self, DROPS_MAX, RETENTION};
 use crate::model::{Direction, Protocol};
 use crate::shared::IndexedView;
+use crate::tiers::Connection;
+use crate::verdict::Target;
+use crate::view::of_namespace;
 
-/// The agent's handler that returns [`RecentDrops`]. Agents without the policy role, and older releases, lack
+/// The agent's handler that returns a [`DropReport`]. Agents without the policy role, and older releases, lack
 /// it.
 pub const DROPS: &str = "/inspect/policy-drops";
 
@@ -29,6 +33,26 @@ pub struct RecentDrops {
     pub drops: Vec<DroppedFlow>,
     /// Whether a limit was reached, so that there may be more drops.
     pub is_truncated: bool,
+}
+
+/// The response of [`DROPS`]. It extends [`RecentDrops`], which can be decoded from it too.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DropReport {
+    #[serde(flatten)]
+    pub recent: RecentDrops,
+    /// The names from which clients with domain rules have the denied addresses.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lookups: Vec<Lookup>,
+}
+
+/// A name that a pod has resolved to an address.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Lookup {
+    pub client: IpAddr,
+    pub address: IpAddr,
+    pub name: String,
 }
 
 /// The denied connections of one client to one port.
@@ -45,7 +69,8 @@ pub struct DroppedFlow {
     pub is_egress: bool,
     /// Time since the latest drop.
     pub age_ms: u64,
-    /// The policies that now isolate that end, as `NAMESPACE/NAME`.
+    /// The policies that now isolate that end, as `NAMESPACE/NAME`, or the rule of a ClusterNetworkPolicy
+    /// that denies the connection.
     pub policies: Vec<String>,
 }
 
@@ -106,18 +131,6 @@ impl RecentDrops {
     pub(crate) fn extend(&mut self, denials: &[(Denial, Duration)], view: &IndexedView) {
         self.is_truncated |= denials.len() >= DROPS_MAX as usize;
         for (denial, age) in denials {
-            let isolated = match denial.direction {
-                Direction::Egress => denial.client,
-                Direction::Ingress => denial.server.ip(),
-            };
-            let policies = match view.end_at(isolated).pod {
-                Some((key, pod)) => view
-                    .isolating(key, pod, denial.direction)
-                    .map(|(policy, _)| policy.to_string())
-                    .collect(),
-                None => Vec::new(),
-            };
-
             self.drops.push(DroppedFlow {
                 client: denial.client,
                 is_from_ingress: denial.is_from_ingress,
@@ -125,10 +138,45 @@ impl RecentDrops {
                 protocol: denial.protocol,
                 is_egress: denial.direction == Direction::Egress,
                 age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
-                policies,
+                policies: causes(denial, view),
             });
         }
     }
+}
+
+/// The policies that deny a connection now.
+fn causes(denial: &Denial, view: &IndexedView) -> Vec<String> {
+    let mut from = view.end_at(denial.client);
+    if denial.is_from_ingress {
+        // The ingress Pods of all nodes have the same labels.
+        from.pod = of_namespace(&view.pods, ingress_names::NAMESPACE)
+            .find(|(key, _)| key.name.starts_with(ingress_names::CONTROLLER));
+    }
+    let to = view.end_at(denial.server.ip());
+    let target = Target {
+        protocol: Some(denial.protocol),
+        port: denial.server.port(),
+    };
+
+    let connection = Connection::new(from, to, target);
+    if let Some(denied) = view
+        .tiers
+        .evaluate_direction(view, denial.direction, connection)
+        .denial()
+    {
+        return denied.causes.iter().map(ToString::to_string).collect();
+    }
+
+    let isolated = match denial.direction {
+        Direction::Egress => from,
+        Direction::Ingress => to,
+    };
+    let Some((key, pod)) = isolated.pod else {
+        return Vec::new();
+    };
+    view.isolating(key, pod, denial.direction)
+        .map(|(policy, _)| policy.to_string())
+        .collect()
 }
 
 /// Reads one set of the calling thread's network namespace. Returns each denial with its age.

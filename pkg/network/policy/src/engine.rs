@@ -1,6 +1,8 @@
 //! Updates the desired state incrementally: the cost of a change depends on what it affects, not on the size
 //! of the cluster. Differences accumulate until [`Engine::take_plan`].
 
+mod tiers;
+
 use std::collections::{BTreeSet, HashMap};
 use std::mem;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -10,6 +12,7 @@ use svcnet_model::types::PodCidr;
 use svcnet_netlink::nft::Family;
 use svcnet_runtime::ops::shrink::Shrink as _;
 
+use self::tiers::TierState;
 use crate::desired::{Element, Entry, Members, PodSet, PodSets, pod_entries, pod_sets, policy_entries};
 use crate::layout::RELAYS;
 use crate::model::{Direction, Namespaces, ObjectKey, Policy};
@@ -45,6 +48,7 @@ pub struct Engine {
     dirty_entries: HashMap<Entry, bool>,
     /// Addresses whose isolation has changed since the last plan, with their isolation then.
     dirty_addresses: HashMap<IsolatedAddress, Option<Isolation>>,
+    tiers: TierState,
 }
 
 impl Engine {
@@ -62,6 +66,7 @@ impl Engine {
             base_chains: BTreeSet::new(),
             dirty_entries: HashMap::new(),
             dirty_addresses: HashMap::new(),
+            tiers: TierState::default(),
         }
     }
 
@@ -162,7 +167,7 @@ impl Engine {
         self.base_chains.contains(&(family, direction))
     }
 
-    /// The families and directions in which an address is isolated.
+    /// The families and directions in which an address is isolated, or is the subject of a tier.
     fn required_base_chains(&self) -> BTreeSet<BaseChain> {
         let lowest_addresses = [
             IpAddr::V4(Ipv4Addr::UNSPECIFIED),
@@ -173,6 +178,10 @@ impl Engine {
         for direction in Direction::BOTH {
             for lowest in lowest_addresses {
                 let family = Family::of(lowest);
+                if self.has_subjects(family, direction) {
+                    chains.insert((family, direction));
+                }
+
                 let first = IsolatedAddress {
                     direction,
                     address: lowest,
@@ -189,9 +198,10 @@ impl Engine {
     }
 
     pub(crate) fn is_isolated(&self, address: IpAddr) -> bool {
-        Direction::BOTH
-            .into_iter()
-            .any(|direction| self.isolation(IsolatedAddress { direction, address }).is_some())
+        Direction::BOTH.into_iter().any(|direction| {
+            self.is_subject(direction, address)
+                || self.isolation(IsolatedAddress { direction, address }).is_some()
+        })
     }
 
     fn isolation(&self, target: IsolatedAddress) -> Option<Isolation> {
@@ -266,6 +276,7 @@ impl Engine {
 
         let before = self.namespace_matches(name);
         self.view.write().set_namespace(name, labels);
+        self.refresh_subjects_in(name);
         if self.namespace_matches(name) == before {
             return;
         }
@@ -293,8 +304,12 @@ impl Engine {
             return;
         }
 
+        let mut addresses = local_addresses(self.view().pods.get(key));
+        addresses.extend(local_addresses(pod.as_ref()));
+
         self.view.write().set_pod(key, pod);
         self.refresh(key);
+        self.refresh_addresses(addresses);
     }
 
     /// Sets a policy; `None` removes it.
@@ -316,17 +331,9 @@ impl Engine {
         }
 
         // Refresh the members of sets that are new or no longer needed.
-        let mut affected = BTreeSet::new();
-        for set in policy.iter().flat_map(pod_sets) {
-            if self.pod_sets.add(&set) {
-                affected.extend(self.members(&set));
-            }
-        }
-        for set in before.iter().flat_map(pod_sets) {
-            if self.pod_sets.remove(&set) {
-                affected.extend(self.members(&set));
-            }
-        }
+        let previous_sets = before.as_ref().map(pod_sets).unwrap_or_default();
+        let sets = policy.as_ref().map(pod_sets).unwrap_or_default();
+        let mut affected = self.replace_pod_sets(&previous_sets, &sets);
 
         // Refresh the pods that the policy starts or stops isolating.
         let same_types = before.as_ref().map(isolated_directions) == policy.as_ref().map(isolated_directions);
@@ -343,6 +350,22 @@ impl Engine {
         for key in &affected {
             self.refresh(key);
         }
+    }
+
+    /// Replaces the sets that a policy uses. Returns the members of those that are new or no longer needed.
+    fn replace_pod_sets(&mut self, previous: &[PodSet], sets: &[PodSet]) -> BTreeSet<ObjectKey> {
+        let mut affected = BTreeSet::new();
+        for set in sets {
+            if self.pod_sets.add(set) {
+                affected.extend(self.members(set));
+            }
+        }
+        for set in previous {
+            if self.pod_sets.remove(set) {
+                affected.extend(self.members(set));
+            }
+        }
+        affected
     }
 
     fn members(&self, set: &PodSet) -> Vec<ObjectKey> {
@@ -420,6 +443,7 @@ impl Engine {
                 self.add(Entry::Isolated(direction, *address, None));
             }
         }
+        self.refresh_addresses(addresses.to_vec());
     }
 
     pub fn release(&mut self, addresses: &[IpAddr]) {
@@ -429,6 +453,14 @@ impl Engine {
                 self.remove(&Entry::Isolated(direction, *address, None));
             }
         }
+        self.refresh_addresses(addresses.to_vec());
+    }
+}
+
+fn local_addresses(pod: Option<&PodFacts>) -> Vec<IpAddr> {
+    match pod {
+        Some(pod) if pod.local => pod.addresses.clone(),
+        _ => Vec::new(),
     }
 }
 

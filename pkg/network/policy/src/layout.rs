@@ -104,21 +104,29 @@ pub(crate) fn drops(direction: Direction) -> &'static str {
 }
 
 /// The fields with the address of the isolated end, and of the other one.
-fn address_fields(direction: Direction) -> [Field; 2] {
+pub(crate) fn address_fields(direction: Direction) -> [Field; 2] {
     match direction {
         Direction::Ingress => [Field::ReplySaddr, Field::OriginalSaddr],
         Direction::Egress => [Field::OriginalSaddr, Field::ReplySaddr],
     }
 }
 
-fn address(family: Family) -> &'static [DataType] {
+/// The field with the address of the isolated end, in a packet without a connection.
+pub(crate) fn payload_field(direction: Direction) -> Field {
+    match direction {
+        Direction::Ingress => Field::Daddr,
+        Direction::Egress => Field::Saddr,
+    }
+}
+
+pub(crate) fn address(family: Family) -> &'static [DataType] {
     match family {
         Family::Ip => &[DataType::Ipv4],
         Family::Ip6 => &[DataType::Ipv6],
     }
 }
 
-fn two_addresses(family: Family) -> &'static [DataType] {
+pub(crate) fn two_addresses(family: Family) -> &'static [DataType] {
     match family {
         Family::Ip => &[DataType::Ipv4, DataType::Ipv4],
         Family::Ip6 => &[DataType::Ipv6, DataType::Ipv6],
@@ -144,10 +152,7 @@ pub(crate) fn base(direction: Direction) -> Chain {
 pub(crate) fn base_rules(family: Family, direction: Direction) -> [Rule; 2] {
     let pods = pods(direction);
     let [own, _] = address_fields(direction);
-    let payload = match direction {
-        Direction::Ingress => Field::Daddr,
-        Direction::Egress => Field::Saddr,
-    };
+    let payload = payload_field(direction);
 
     [
         Rule::new(map(direction))
@@ -300,23 +305,31 @@ pub(crate) fn rules(family: Family, chain: &ChainSpec) -> impl Iterator<Item = R
 }
 
 fn rule(family: Family, chain: &str, spec: &RuleSpec) -> Rule {
-    let mut rule = Rule::new(chain.to_string());
-    let (direction, peer, port, comment) = match spec {
-        RuleSpec::Jump(to) => return rule.jump(to),
+    let rule = Rule::new(chain.to_string());
+    match spec {
+        RuleSpec::Jump(to) => rule.jump(to),
         RuleSpec::Accept {
             direction,
             peer,
             port,
             comment,
-        } => (*direction, peer, port, comment),
-    };
-
-    if let PeerMatch::In(set) = peer {
-        let [_, other] = address_fields(direction);
-        rule = rule.in_set(family, &[other], set);
+        } => {
+            let rule = match_peer(rule, family, *direction, peer);
+            match_ports(rule, family, port).accept().comment(comment.clone())
+        }
     }
+}
 
-    let rule = match port {
+pub(crate) fn match_peer(rule: Rule, family: Family, direction: Direction, peer: &PeerMatch) -> Rule {
+    let [_, other] = address_fields(direction);
+    match peer {
+        PeerMatch::Any => rule,
+        PeerMatch::In(set) => rule.in_set(family, &[other], set),
+    }
+}
+
+pub(crate) fn match_ports(rule: Rule, family: Family, port: &PortsMatch) -> Rule {
+    match port {
         PortsMatch::Any => rule,
         PortsMatch::Protocol(protocol) => rule.ct_protocol(protocol.number()),
         PortsMatch::Range(protocol, first, last) => {
@@ -330,6 +343,5 @@ fn rule(family: Family, chain: &str, spec: &RuleSpec) -> Rule {
             rule.ct_protocol(protocol.number())
                 .in_set(family, &[Field::ReplySaddr, Field::ReplySport], set)
         }
-    };
-    rule.accept().comment(comment.clone())
+    }
 }

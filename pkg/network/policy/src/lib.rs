@@ -4,6 +4,8 @@
 //!   connection as the API defines it.
 //! - [`desired`] is the desired content of the tables, and [`engine`] updates it incrementally. [`plan`] is
 //!   the difference, and [`apply`] applies it. [`layout`] describes the tables.
+//! - [`tiers`] adds ClusterNetworkPolicies before and after the NetworkPolicies, in the same tables and
+//!   transactions. [`domains`] allows the addresses of their domain names.
 //! - [`antispoofing`] drops frames of pods with the addresses of others.
 //! - [`attach`] lets a pod start once it is isolated.
 //! - [`userspace`] evaluates policies for the proxy's relays, which hide the client from the kernel.
@@ -17,7 +19,9 @@ pub mod attach;
 pub mod audit;
 mod compat;
 pub mod desired;
+pub mod domains;
 pub mod drops;
+mod elements;
 pub mod engine;
 pub mod layout;
 pub mod manifests;
@@ -32,6 +36,7 @@ mod role;
 mod shared;
 mod stale_flows;
 mod tables;
+pub mod tiers;
 pub mod userspace;
 pub mod verdict;
 pub mod view;

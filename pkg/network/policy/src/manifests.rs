@@ -1,4 +1,4 @@
-//! Reads the NetworkPolicies and namespaces of manifests.
+//! Reads the policies and namespaces of manifests.
 
 use std::collections::BTreeMap;
 
@@ -7,16 +7,15 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use serde::Deserialize;
 use serde_json::Value;
 use svcnet_api::manifest;
-use svcnet_api::{ApiError, Kind, registry, schema};
+use svcnet_api::{ApiError, Kind, cluster_policy, registry, schema};
 
 pub use crate::compat::manifests::*;
 use crate::model::{ObjectKey, ParseError, Policy};
-use crate::view::{Labels, View};
+use crate::tiers::ClusterPolicy;
+use crate::view::{LABEL_NAME, Labels, View};
 
 const VERSION: &str = "networking.k8s.io/v1";
 const KIND: &str = "NetworkPolicy";
-/// The API server sets this label on every Namespace.
-pub(crate) const LABEL_NAME: &str = "kubernetes.io/metadata.name";
 
 #[derive(Debug, Default)]
 pub struct Manifests {
@@ -75,11 +74,39 @@ pub fn read(text: &str, namespace: &str) -> anyhow::Result<Manifests> {
                      version {VERSION}"
                 );
             }
+            _ if kind == cluster_policy::KIND && group == cluster_policy::GROUP => {}
             _ => *manifests.skipped.entry(kind).or_default() += 1,
         }
     }
 
     Ok(manifests)
+}
+
+/// Reads the ClusterNetworkPolicies of a manifest, by name. Fails if one is invalid.
+pub fn read_cluster_policies(text: &str) -> anyhow::Result<BTreeMap<String, ClusterPolicy>> {
+    use cluster_policy::{GROUP, KIND, VERSION};
+
+    let mut policies = BTreeMap::new();
+    for object in manifest::objects(text)? {
+        let Some((GROUP, version)) = object.api_version().split_once('/') else {
+            continue;
+        };
+        if object.kind() != KIND {
+            continue;
+        }
+
+        let name = Metadata::of(&object.value).name.unwrap_or_default();
+        if version != VERSION {
+            bail!("the {KIND} {name}: svcnet supports only the version {GROUP}/{VERSION}");
+        }
+        let policy = ClusterPolicy::parse(&object.value);
+        if let Some(problem) = policy.problems.first() {
+            bail!("the {KIND} {name}: {problem}");
+        }
+        policies.insert(name, policy);
+    }
+
+    Ok(policies)
 }
 
 fn policy(kind: &Kind, value: &Value) -> anyhow::Result<(ObjectKey, Policy)> {

@@ -230,7 +230,7 @@ impl Peer {
     }
 }
 
-fn parse_network(text: &str) -> Result<IpNet, ParseError> {
+pub(crate) fn parse_network(text: &str) -> Result<IpNet, ParseError> {
     match legacy::network(text) {
         Some(net) => Ok(net.trunc()),
         None => Err(ParseError::Network(text.to_string())),

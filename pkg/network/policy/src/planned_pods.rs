@@ -9,9 +9,9 @@ use svcnet_model::manifest;
 use svcnet_model::read::pod;
 use svcnet_model::types::{Pod, PodCidr};
 
-use crate::manifests::{LABEL_NAME, Manifests, Metadata};
+use crate::manifests::{Manifests, Metadata};
 use crate::model::{ObjectKey, Protocol};
-use crate::view::{PodFacts, View};
+use crate::view::{LABEL_NAME, PodFacts, View};
 
 /// The state of a cluster, to which the planned objects are added.
 pub struct Target<'a> {

@@ -34,6 +34,22 @@ impl Pods {
         Some(&pod.key)
     }
 
+    /// Whether a pod is in the API, but its Namespace has not arrived yet. ClusterNetworkPolicies select
+    /// their subjects by its labels.
+    pub(crate) fn awaits_namespace(&self, engine: &Engine, link: &str) -> bool {
+        let Some(pod) = self
+            .attached
+            .get(link)
+            .and_then(|attachment| attachment.pod.as_ref())
+        else {
+            return false;
+        };
+
+        engine.has_cluster_policies()
+            && self.index.get(&pod.key).is_some()
+            && !engine.view().namespaces.contains_key(&pod.key.namespace)
+    }
+
     /// Handles a Pod change, as seen from the node `node`.
     pub(crate) fn observe(&mut self, engine: &mut Engine, change: Change<Pod>, node: &str) {
         for Update { key, old } in self.index.take(change, |pod| Some(PodFacts::of(pod, node))) {
@@ -68,6 +84,9 @@ impl Pods {
             engine.release(&attachment.addresses);
         }
         if let Some(pod) = attachment.pod {
+            for address in attachment.addresses {
+                engine.remove_owner(address, &pod.key);
+            }
             self.update(engine, &pod.key);
         }
     }
@@ -93,6 +112,7 @@ impl Pods {
                 let facts = facts.get_or_insert_default();
                 facts.local = true;
                 for address in &attachment.addresses {
+                    engine.set_owner(*address, key);
                     if !facts.addresses.contains(address) {
                         facts.addresses.push(*address);
                     }

@@ -1,39 +1,49 @@
 //! Programs the cluster's NetworkPolicies into nftables. The role has its own thread, because a transaction
 //! with thousands of policies blocks for some time.
 
+mod cluster_policies;
+
+use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
+use kube::api::DynamicObject;
 use serde::Serialize;
 use svcnet_model::read::node::pod_cidrs;
-use svcnet_model::types::{CidrList, ObjectKey, Pod, PodCidr};
+use svcnet_model::types::{CidrList, ObjectKey, Pod, PodCidr, Protocol};
 use svcnet_model::wellknown::component;
 use svcnet_netlink::nft::{self, Family, Socket};
 use svcnet_runtime::telemetry::milliseconds;
 use svcnet_runtime::{
-    Change, Component, Context, Index, Reconciler, Scope, SyncError, Trigger, await_or_pending, reconcile,
+    Change, Component, Context, Health, Index, Reconciler, Scope, SyncError, Trigger, await_or_pending,
+    reconcile,
 };
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::antispoofing::AntiSpoofing;
 use crate::attach::{AttachError, Attacher, Request};
+use crate::domains::Domains;
 use crate::engine::Engine;
 use crate::model::Policy;
 use crate::pods::Pods;
 use crate::tables::Tables;
+use crate::tiers::exemptions::Exemptions;
+use crate::tiers::watch::Watch;
+use crate::tiers::{Listener, NodeFacts};
 use crate::userspace::Evaluator;
 use crate::view::Labels;
 use crate::{Config, relays, stale_flows};
 
 /// How long a pod's start may wait for its labels and for the kernel. kubelet retries.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
+const DNS_PORT: u16 = 53;
 
 pub struct PolicyRole {
     node: String,
@@ -42,8 +52,18 @@ pub struct PolicyRole {
     namespace_changes: mpsc::Receiver<Change<Namespace>>,
     pod_changes: mpsc::Receiver<Change<Pod>>,
     policy_changes: mpsc::Receiver<Change<NetworkPolicy>>,
-    /// Node events, present only if relays of other nodes are accepted.
     node_changes: Option<mpsc::Receiver<Change<Node>>>,
+    cluster_policy_changes: Option<mpsc::Receiver<Change<DynamicObject>>>,
+    /// The source of `cluster_policy_changes`, until the role runs.
+    cluster_policy_watch: Option<Watch>,
+    has_cluster_policy_list: bool,
+    listeners: watch::Receiver<BTreeSet<Listener>>,
+    exemptions: Exemptions,
+    /// Whether the kernel has conntrack labels; `None` until a domain rule needs them.
+    has_labels: Option<bool>,
+    has_dns: bool,
+    domains: Domains,
+    health: Health,
     requests: mpsc::UnboundedReceiver<Request>,
     attacher: Attacher,
     evaluator: Evaluator,
@@ -52,6 +72,8 @@ pub struct PolicyRole {
     namespaces: Index<Labels>,
     pods: Pods,
     has_policies: bool,
+    nodes: Index<NodeFacts>,
+    accepts_relays: bool,
     /// The pod networks from which relays connect.
     relays: Index<Vec<PodCidr>>,
     engine: Engine,
@@ -88,7 +110,7 @@ struct Facts {
 }
 
 impl PolicyRole {
-    /// Subscribes to namespaces, pods, policies, and to nodes if relays are accepted.
+    /// Subscribes to namespaces, pods, nodes and both kinds of policies.
     pub fn new(config: &Config, ctx: &Context) -> anyhow::Result<Self> {
         let informers = &ctx.informers;
         let namespaces = informers.subscribe(Scope::default());
@@ -96,10 +118,34 @@ impl PolicyRole {
         let policies = informers.subscribe(Scope::default());
 
         let mut role = Self::from_channels(config, ctx, namespaces, pods, policies)?;
-        if config.relays {
-            role.node_changes = Some(informers.subscribe(Scope::default()));
+        role.node_changes = Some(informers.subscribe(Scope::default()));
+
+        let (watch, cluster_policies) = Watch::subscribe(ctx);
+        role.cluster_policy_watch = Some(watch);
+        Ok(role.with_cluster_policies(cluster_policies))
+    }
+
+    /// Takes ClusterNetworkPolicies from these watch events.
+    #[must_use]
+    pub fn with_cluster_policies(mut self, changes: mpsc::Receiver<Change<DynamicObject>>) -> Self {
+        self.cluster_policy_changes = Some(changes);
+        self
+    }
+
+    /// Lets all pods query this node's DNS server at these addresses, whatever their ClusterNetworkPolicies.
+    /// Domain rules then depend on its lookups, and never open the addresses of `pods`.
+    #[must_use]
+    pub fn with_dns(mut self, addresses: &[IpAddr], pods: &CidrList) -> Self {
+        self.has_dns = true;
+        self.domains.set_pod_networks(pods.iter().collect());
+
+        for address in addresses {
+            for protocol in [Protocol::Udp, Protocol::Tcp] {
+                let address = SocketAddr::new(*address, DNS_PORT);
+                self.evaluator.set_exempt(Listener { address, protocol }, true);
+            }
         }
-        Ok(role)
+        self
     }
 
     /// Accepts relays of other nodes only from this range, which contains all pod addresses.
@@ -109,7 +155,7 @@ impl PolicyRole {
         self
     }
 
-    /// Like [`new`](Self::new), with the given watch events and without nodes.
+    /// Like [`new`](Self::new), with the given watch events, and without nodes and ClusterNetworkPolicies.
     pub fn from_channels(
         config: &Config,
         ctx: &Context,
@@ -121,6 +167,9 @@ impl PolicyRole {
         component.not_ready("waiting for the cluster's namespaces, pods and NetworkPolicies");
         let engine = Engine::new(&config.families);
         let (attacher, requests) = Attacher::new(engine.shared_view());
+        let evaluator = Evaluator::new(engine.shared_view());
+        let mut socket = Socket::open()?;
+        let exemptions = Exemptions::inherit(&mut socket, &config.families, Instant::now().into_std());
 
         Ok(Self {
             node: ctx.node_name.clone(),
@@ -130,16 +179,27 @@ impl PolicyRole {
             pod_changes: pods,
             policy_changes: policies,
             node_changes: None,
+            cluster_policy_changes: None,
+            cluster_policy_watch: None,
+            has_cluster_policy_list: false,
+            listeners: evaluator.exemptions(),
+            exemptions,
+            has_labels: None,
+            has_dns: false,
+            domains: Domains::new(&ctx.run_dir),
+            health: ctx.health.clone(),
             requests,
             attacher,
-            evaluator: Evaluator::new(engine.shared_view()),
+            evaluator,
             range: None,
             namespaces: Index::default(),
             pods: Pods::default(),
             has_policies: false,
+            nodes: Index::default(),
+            accepts_relays: config.relays,
             relays: Index::default(),
             engine,
-            socket: Socket::open()?,
+            socket,
             ruleset_changed: Arc::default(),
             tables: Tables::new(&config.families),
             antispoofing: AntiSpoofing::default(),
@@ -161,6 +221,11 @@ impl PolicyRole {
         self.evaluator.clone()
     }
 
+    /// A handle for the DNS server.
+    pub fn domains(&self) -> Domains {
+        self.domains.clone()
+    }
+
     /// Runs until shutdown, and leaves the tables as they are.
     pub async fn run(mut self) -> anyhow::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -169,6 +234,7 @@ impl PolicyRole {
             .context("start the policy thread")?;
         let (exited, has_exited) = oneshot::channel();
         let generations = poll_generation(Socket::open()?, self.ruleset_changed.clone());
+        let cluster_policies = await_or_pending(self.cluster_policy_watch.take().map(Watch::run));
 
         std::thread::Builder::new()
             .name("policy".into())
@@ -183,6 +249,7 @@ impl PolicyRole {
         tokio::select! {
             exited = has_exited => exited.map_err(|_| anyhow!("the policy thread exited unexpectedly")),
             never = generations => match never {},
+            never = cluster_policies => match never {},
         }
     }
 }
@@ -211,6 +278,7 @@ impl Reconciler for PolicyRole {
     async fn next(&mut self) -> Option<Trigger> {
         let deadline = self.pending_attaches.iter().map(|pod| pod.deadline).min();
         let is_listed = self.is_listed();
+        let has_cluster_policies = self.engine.has_cluster_policies();
 
         tokio::select! {
             Some(change) = self.namespace_changes.recv() => self.observe_namespaces(change),
@@ -219,6 +287,10 @@ impl Reconciler for PolicyRole {
             Some(change) = await_or_pending(self.node_changes.as_mut().map(mpsc::Receiver::recv)) => {
                 self.observe_nodes(change);
             }
+            Some(change) = await_or_pending(self.cluster_policy_changes.as_mut().map(mpsc::Receiver::recv)) => {
+                self.observe_cluster_policies(change);
+            }
+            Ok(()) = self.listeners.changed(), if has_cluster_policies => self.observe_listeners(),
             Some(request) = self.requests.recv() => self.handle_request(request),
             () = self.ruleset_changed.notified(), if is_listed => return Some(self.check()),
             () = await_or_pending(deadline.map(sleep_until)) => {
@@ -235,8 +307,10 @@ impl Reconciler for PolicyRole {
     }
 
     fn is_listed(&self) -> bool {
-        let has_nodes = self.node_changes.is_none() || self.relays.is_synced();
-        self.namespaces.is_synced() && self.pods.index.is_synced() && self.has_policies && has_nodes
+        let has_nodes = self.node_changes.is_none() || self.nodes.is_synced();
+        let has_policies =
+            self.has_policies && (self.cluster_policy_changes.is_none() || self.has_cluster_policy_list);
+        self.namespaces.is_synced() && self.pods.index.is_synced() && has_policies && has_nodes
     }
 
     async fn sync(&mut self) -> Result<(), SyncError> {
@@ -244,7 +318,10 @@ impl Reconciler for PolicyRole {
         let failures = metrics::counter!("svcnet_policy_sync_failures_total");
         let operations = self
             .tables
-            .sync(&mut self.socket, &mut self.engine)
+            .sync(&mut self.socket, &mut self.engine, &self.domains)
+            .inspect_err(|_| failures.increment(1))?;
+        self.domains
+            .set_clients(&mut self.socket, self.engine.domain_clients())
             .inspect_err(|_| failures.increment(1))?;
         let antispoofing_changes = self.sync_antispoofing().inspect_err(|_| failures.increment(1))?;
 
@@ -269,7 +346,10 @@ impl Reconciler for PolicyRole {
     }
 
     fn check(&mut self) -> Trigger {
-        match self.tables.is_intact(&mut self.socket, &self.engine) {
+        match self
+            .tables
+            .is_intact(&mut self.socket, &self.engine, &self.domains)
+        {
             Ok(true) => {}
             Ok(false) => {
                 tracing::info!(
@@ -283,6 +363,10 @@ impl Reconciler for PolicyRole {
         if matches!(self.antispoofing.is_intact(&mut self.socket), Ok(false)) {
             tracing::info!("another program changed the anti-spoofing table, rebuilding it");
             self.attachments_changed = true;
+        }
+
+        if self.exemptions.expire(Instant::now().into_std()) {
+            self.engine.set_exemptions(self.exemptions.all());
         }
         Trigger::Sync
     }
@@ -326,6 +410,20 @@ impl PolicyRole {
     }
 
     fn observe_nodes(&mut self, change: Change<Node>) {
+        let updates = self.nodes.take(change.clone(), |node| Some(NodeFacts::of(node)));
+        if self.engine.has_cluster_policies() {
+            for update in updates {
+                let node = self.nodes.get(&update.key).cloned();
+                self.engine.set_node(&update.key.name, node);
+            }
+        }
+
+        if self.accepts_relays {
+            self.observe_relays(change);
+        }
+    }
+
+    fn observe_relays(&mut self, change: Change<Node>) {
         let updates = self.relays.take(change, |node| {
             if node.metadata.name.as_ref() == Some(&self.node) {
                 Some(pod_cidrs(node))
@@ -350,7 +448,10 @@ impl PolicyRole {
     fn complete_attaches(&mut self) {
         let ready: Vec<PendingAttach> = self
             .pending_attaches
-            .extract_if(.., |pod| self.pods.missing_pod(&pod.link).is_none())
+            .extract_if(.., |pod| {
+                self.pods.missing_pod(&pod.link).is_none()
+                    && !self.pods.awaits_namespace(&self.engine, &pod.link)
+            })
             .collect();
 
         let isolated: Vec<IpAddr> = ready
@@ -451,7 +552,9 @@ impl PolicyRole {
 
         for pod in self.pending_attaches.extract_if(.., |pod| pod.deadline <= now) {
             let error = match self.pods.missing_pod(&pod.link) {
-                _ if !is_listed => AttachError::NotListed,
+                _ if !is_listed || self.pods.awaits_namespace(&self.engine, &pod.link) => {
+                    AttachError::NotListed
+                }
                 Some(missing) => AttachError::UnknownPod(missing.clone()),
                 None => AttachError::NotProgrammed,
             };

@@ -10,6 +10,7 @@ use svcnet_sync::RwLock;
 
 use crate::model::{ObjectKey, Policy};
 use crate::ref_counts::RefCounts;
+use crate::tiers::Tiers;
 use crate::verdict::ConnectionEnd;
 use crate::view::{Labels, PodFacts, View};
 
@@ -19,6 +20,9 @@ pub struct IndexedView {
     view: View,
     /// The pods at each address. Two pods may briefly share an address when one replaces the other.
     pods_at: HashMap<IpAddr, BTreeSet<ObjectKey>>,
+    /// The pod to which the CNI daemon has assigned an address, which tells such pods apart.
+    pub(crate) owners: HashMap<IpAddr, ObjectKey>,
+    pub(crate) tiers: Tiers,
     /// Addresses of pods that the API does not know yet.
     pub(crate) quarantined: RefCounts<IpAddr>,
     /// A version number that changes whenever the view does.
@@ -35,11 +39,22 @@ impl Deref for IndexedView {
 
 impl IndexedView {
     pub(crate) fn end_at(&self, address: IpAddr) -> ConnectionEnd<'_> {
-        let key = self.pods_at.get(&address).and_then(BTreeSet::first);
-        ConnectionEnd {
-            address,
-            pod: key.and_then(|key| self.view.pods.get_key_value(key)),
-        }
+        let pod = self.local_pod_at(address).or_else(|| {
+            let key = self.pods_at.get(&address)?.first()?;
+            self.view.pods.get_key_value(key)
+        });
+        ConnectionEnd { address, pod }
+    }
+
+    /// The pod of this node that has an address.
+    pub(crate) fn local_pod_at(&self, address: IpAddr) -> Option<(&ObjectKey, &PodFacts)> {
+        let keys = self.pods_at.get(&address)?;
+        let owner = self.owners.get(&address).filter(|owner| keys.contains(*owner));
+        owner
+            .into_iter()
+            .chain(keys)
+            .filter_map(|key| self.view.pods.get_key_value(key))
+            .find(|(_, pod)| pod.local)
     }
 
     pub(crate) fn is_quarantined(&self, address: IpAddr) -> bool {

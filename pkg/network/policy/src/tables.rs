@@ -1,12 +1,13 @@
 //! Syncs the kernel's tables: incrementally while they are intact, with a rebuild after a failure or a change
 //! by another program.
 
-use svcnet_netlink::nft::{Error, Family, Socket};
+use svcnet_netlink::nft::{Batch, Error, Family, Socket};
 
-use crate::apply;
+use crate::domains::Domains;
 use crate::engine::Engine;
 use crate::layout::{map, pods, table};
 use crate::model::Direction;
+use crate::{apply, tiers};
 
 /// When another program changes nftables, tables with more entries than this are compared in full only every
 /// [`COMPARE_EVERY`] checks.
@@ -20,7 +21,8 @@ const BASE_RULE_COUNT: usize = 2;
 pub(crate) struct Tables {
     pub(crate) families: Vec<Family>,
     state: State,
-    /// The nf_tables generation at which the tables were last found intact.
+    /// The nf_tables generation at which the tables were last found intact, not counting the transactions
+    /// of lookups.
     generation: Option<u32>,
     checks: u32,
 }
@@ -44,35 +46,58 @@ impl Tables {
     }
 
     /// Syncs the tables, and returns the number of operations.
-    pub(crate) fn sync(&mut self, socket: &mut Socket, engine: &mut Engine) -> Result<usize, Error> {
-        if self.state == State::Unknown && apply::holds(socket, &self.families, &engine.entries())? {
-            engine.take_plan();
-            self.generation = Some(socket.generation()?);
-            self.state = State::Current;
-            return Ok(0);
+    pub(crate) fn sync(
+        &mut self,
+        socket: &mut Socket,
+        engine: &mut Engine,
+        domains: &Domains,
+    ) -> Result<usize, Error> {
+        if self.state == State::Unknown {
+            let pause = domains.pause();
+            if self.holds(socket, engine)? {
+                engine.take_plan();
+                engine.take_tier_plan();
+                self.generation = Some(socket.generation()?.wrapping_sub(pause.commits()));
+                self.state = State::Current;
+                return Ok(0);
+            }
         }
 
         // After an error, the next sync rebuilds.
         let previous = std::mem::replace(&mut self.state, State::Broken);
-        let plan = if previous == State::Current {
+        let count = if previous == State::Current {
             let plan = engine.take_plan();
-            if !plan.is_empty() {
-                apply::change(socket, &plan)?;
-            }
-            plan
+            let tier_plan = engine.take_tier_plan();
+            let mut batch = Batch::new();
+            apply::append(&plan, &tier_plan, &mut batch);
+            socket.commit(batch)?;
+            plan.ops.len() + tier_plan.ops.len()
         } else {
             let plan = engine.take_all();
-            apply::rebuild(socket, &self.families, &plan)?;
-            plan
+            let tier_plan = engine.take_all_tiers();
+            let mut batch = apply::empty_tables(&self.families);
+            apply::append(&plan, &tier_plan, &mut batch);
+            domains.commit_rebuild(socket, batch, engine.domain_clients())?;
+            plan.ops.len() + tier_plan.ops.len()
         };
 
         self.state = State::Current;
-        Ok(plan.ops.len())
+        Ok(count)
+    }
+
+    fn holds(&self, socket: &mut Socket, engine: &Engine) -> Result<bool, Error> {
+        apply::holds_with_tiers(socket, &self.families, &engine.entries(), &engine.tier_entries())
     }
 
     /// Whether no other program has changed the tables since the last sync.
-    pub(crate) fn is_intact(&mut self, socket: &mut Socket, engine: &Engine) -> Result<bool, Error> {
-        let generation = socket.generation()?;
+    pub(crate) fn is_intact(
+        &mut self,
+        socket: &mut Socket,
+        engine: &Engine,
+        domains: &Domains,
+    ) -> Result<bool, Error> {
+        let pause = domains.pause();
+        let generation = socket.generation()?.wrapping_sub(pause.commits());
         if self.state != State::Current || self.generation == Some(generation) {
             return Ok(true);
         }
@@ -80,7 +105,7 @@ impl Tables {
         self.checks = self.checks.wrapping_add(1);
         let is_intact =
             if engine.entry_count() <= COMPARED_ENTRIES_MAX || self.checks.is_multiple_of(COMPARE_EVERY) {
-                apply::holds(socket, &self.families, &engine.entries())?
+                self.holds(socket, engine)?
             } else {
                 self.has_first_rules(socket, engine)?
             };
@@ -97,8 +122,13 @@ impl Tables {
     fn has_first_rules(&self, socket: &mut Socket, engine: &Engine) -> Result<bool, Error> {
         for family in &self.families {
             for direction in [Direction::Egress, Direction::Ingress] {
+                let base_count = if engine.has_subjects(*family, direction) {
+                    tiers::layout::base_rules(*family, direction).len()
+                } else {
+                    BASE_RULE_COUNT
+                };
                 if engine.has_base_chain(*family, direction)
-                    && !has_rule_count(socket, *family, map(direction), BASE_RULE_COUNT)?
+                    && !has_rule_count(socket, *family, map(direction), base_count)?
                 {
                     return Ok(false);
                 }

@@ -7,6 +7,7 @@
 //! nodes, it comes from a reserved address ([`PodCidr::relay`]), which the tables there accept while this
 //! Node's conditions say that it has relays or serves Ingresses.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,7 +22,8 @@ use tokio::sync::watch;
 use crate::drops::{self, Denial, DenialLog, RecentDrops};
 use crate::model::{Direction, Protocol};
 use crate::shared::{IndexedView, SharedView};
-use crate::verdict::{ConnectionEnd, Target, Verdict};
+use crate::tiers::{Connection, Listener};
+use crate::verdict::{ConnectionEnd, Target};
 use crate::view::PodFacts;
 
 /// Evaluates policies for individual connections. Cheap to clone.
@@ -37,6 +39,8 @@ struct Inner {
     sources: Mutex<Vec<IpAddr>>,
     changes: watch::Sender<u64>,
     denials: DenialLog,
+    /// The sockets of this node that the tiers do not apply to.
+    exemptions: watch::Sender<BTreeSet<Listener>>,
 }
 
 impl Evaluator {
@@ -47,6 +51,7 @@ impl Evaluator {
             sources: Mutex::default(),
             changes: watch::Sender::new(0),
             denials: DenialLog::default(),
+            exemptions: watch::Sender::new(BTreeSet::new()),
         }))
     }
 
@@ -83,8 +88,12 @@ impl Evaluator {
             port: endpoint.port(),
         };
 
-        if !view.policies.is_empty()
-            && let Verdict::Denied(denied) = view.evaluate(from, to, target)
+        let has_policies = !view.policies.is_empty() || !view.tiers.policies.is_empty();
+        if has_policies
+            && let Some(denied) = view
+                .tiers
+                .evaluate(view, Connection::new(from, to, target))
+                .denial()
         {
             let denial = Denial {
                 client: from.address,
@@ -109,6 +118,20 @@ impl Evaluator {
             None
         };
         PolicyDecision::Allowed { from }
+    }
+
+    pub(crate) fn exemptions(&self) -> watch::Receiver<BTreeSet<Listener>> {
+        self.0.exemptions.subscribe()
+    }
+
+    pub(crate) fn set_exempt(&self, listener: Listener, is_exempt: bool) {
+        self.0.exemptions.send_if_modified(|listeners| {
+            if is_exempt {
+                listeners.insert(listener)
+            } else {
+                listeners.remove(&listener)
+            }
+        });
     }
 
     pub(crate) fn set_networks(&self, networks: &[PodCidr]) {
@@ -170,6 +193,10 @@ impl ConnectionPolicy for Evaluator {
 
     fn changes(&self) -> watch::Receiver<u64> {
         self.0.changes.subscribe()
+    }
+
+    fn set_relay(&self, address: SocketAddr, protocol: Protocol, is_listening: bool) {
+        self.set_exempt(Listener { address, protocol }, is_listening);
     }
 }
 

@@ -76,25 +76,12 @@ impl View {
         }
 
         let mut allowing = Vec::new();
-        for (direction, isolated, peer) in [(Direction::Egress, from, to), (Direction::Ingress, to, from)] {
-            let Some((key, pod)) = isolated.pod else { continue };
-            let policies: Vec<(&ObjectKey, &Policy)> = self.isolating(key, pod, direction).collect();
-            if policies.is_empty() {
-                continue;
+        for direction in [Direction::Egress, Direction::Ingress] {
+            match self.evaluate_direction(direction, from, to, target) {
+                Verdict::Open => {}
+                Verdict::Allowed(policies) => allowing.extend(policies),
+                denied @ Verdict::Denied(_) => return denied,
             }
-
-            let found = policies.iter().find(|(_, policy)| {
-                let rules = policy.rules(direction).unwrap_or_default();
-                rules.iter().any(|rule| self.allows(rule, peer, to, target))
-            });
-            let Some((name, _)) = found else {
-                return Verdict::Denied(Denied {
-                    direction,
-                    pod: key.clone(),
-                    policies: policies.into_iter().map(|(key, _)| key.clone()).collect(),
-                });
-            };
-            allowing.push((*name).clone());
         }
 
         if allowing.is_empty() {
@@ -104,16 +91,54 @@ impl View {
         }
     }
 
-    fn allows(&self, rule: &Rule, peer: ConnectionEnd<'_>, to: ConnectionEnd<'_>, target: Target) -> bool {
+    /// Evaluates the policies of the client for egress, or those of the server for ingress.
+    pub(crate) fn evaluate_direction(
+        &self,
+        direction: Direction,
+        from: ConnectionEnd<'_>,
+        to: ConnectionEnd<'_>,
+        target: Target,
+    ) -> Verdict {
+        let (isolated, peer) = match direction {
+            Direction::Egress => (from, to),
+            Direction::Ingress => (to, from),
+        };
+        let Some((key, pod)) = isolated.pod else {
+            return Verdict::Open;
+        };
+        let policies: Vec<(&ObjectKey, &Policy)> = self.isolating(key, pod, direction).collect();
+        if policies.is_empty() {
+            return Verdict::Open;
+        }
+
+        let found = policies.iter().find(|(_, policy)| {
+            let rules = policy.rules(direction).unwrap_or_default();
+            rules.iter().any(|rule| self.allows(rule, peer, to, target))
+        });
+        match found {
+            Some((name, _)) => Verdict::Allowed(vec![(*name).clone()]),
+            None => Verdict::Denied(Denied {
+                direction,
+                pod: key.clone(),
+                policies: policies.into_iter().map(|(key, _)| key.clone()).collect(),
+            }),
+        }
+    }
+
+    pub(crate) fn allows(
+        &self,
+        rule: &Rule,
+        peer: ConnectionEnd<'_>,
+        to: ConnectionEnd<'_>,
+        target: Target,
+    ) -> bool {
         if let Some(peers) = &rule.peers
             && !peers.iter().any(|allowed| self.matches_peer(allowed, peer))
         {
             return false;
         }
 
-        rule.ports
-            .as_ref()
-            .is_none_or(|ports| ports.iter().any(|port| matches_port(port, to, target)))
+        matches_ports(rule, to, target)
     }
 
     fn matches_peer(&self, allowed: &Peer, peer: ConnectionEnd<'_>) -> bool {
@@ -127,6 +152,12 @@ impl View {
             }
         }
     }
+}
+
+pub(crate) fn matches_ports(rule: &Rule, to: ConnectionEnd<'_>, target: Target) -> bool {
+    rule.ports
+        .as_ref()
+        .is_none_or(|ports| ports.iter().any(|port| matches_port(port, to, target)))
 }
 
 fn matches_port(port: &Port, to: ConnectionEnd<'_>, target: Target) -> bool {

@@ -14,6 +14,9 @@ use crate::model::{Direction, Namespaces, ObjectKey, PodSelector, Policy, Protoc
 
 pub type Labels = BTreeMap<String, String>;
 
+/// The API server sets this label on every Namespace.
+pub(crate) const LABEL_NAME: &str = "kubernetes.io/metadata.name";
+
 /// The fields of a pod that policies depend on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PodFacts {

@@ -46,6 +46,7 @@ fn config_check_refuses_what_stops_a_role() {
         ("server", "audit-log-path: /dev/null/audit", "/dev/null is not a directory"),
         ("server", "secure-port: 10249", "also the port of --metrics-bind-address"),
         ("controller", "acme-server: https://ca.example", "without --acme-email"),
+        ("controller", "acme-dns-domains: a.test\nacme-email: a@a.test", "set --acme-allow"),
         ("agent", "server: box:6443", "is not a URL"),
         ("agent", "token: nonsense", "K10"),
         ("proxy", "kubeconfig: /nonexistent", "/nonexistent"),

@@ -170,6 +170,94 @@ fn restarts_lose_no_connection_over_bgp_and_a_failed_node_is_withdrawn() {
     await_next_hops(&lab, ADDRESS, &NODES[1..2]);
 }
 
+/// Sends a datagram from the router to a closed port, and returns how often it crosses the link.
+fn count_crossings(router: &mut Machine, address: &str) -> usize {
+    // The ping's reply follows the datagram through the same queues.
+    router.run("tcpdump -l -n --immediate-mode -i eth0 'udp port 999 or icmp' >/run/packets 2>&1 & dump=$!");
+    router.until("cat /run/packets", "listening on");
+    router.run(&format!(
+        "bash -c 'echo x >/dev/udp/{address}/999' && ping -c 2 -i 0.2 -W 10 {ADDRESS}"
+    ));
+    let packets = router.until("cat /run/packets", "seq 2");
+    router.run("kill $dump; wait $dump; rm /run/packets");
+    packets.matches(&format!("{address}.999:")).count()
+}
+
+#[test]
+fn packets_for_closed_ports_do_not_loop_and_gaps_in_the_configuration_are_reported() {
+    let lab = Lab::up(&["--nodes=1", "--bgp"]);
+    lab.pod("web", "n1", "app=web");
+    lab.exec(
+        "n1",
+        &["ip", "route", "replace", "default", "via", "172.30.0.100"],
+    )
+    .text();
+    let mut router = Machine::of(&lab, "client");
+    router.run(
+        "sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.all.accept_local=1 net.ipv4.conf.all.rp_filter=0",
+    );
+
+    let objects = OBJECTS.replace("10.45.0.1-10.45.0.9]", "10.45.0.0/24], avoidBuggyIPs: true");
+    lab.apply(&format!("{objects}{}", peer("router", "holdTime: 9s")));
+    lab.reaches("client", "http://10.45.0.1", &["web"]);
+    router.until(&format!("ping -c 1 -W 1 {ADDRESS}"), "1 received");
+    assert_eq!(count_crossings(&mut router, ADDRESS), 1);
+
+    kubectl(
+        &lab,
+        r#"-n metallb-system patch bgpadvertisement all --type merge -p {"spec":{"aggregationLength":24}}"#,
+    );
+    await_next_hops(&lab, "10.45.0.0/24", &NODES[..1]);
+    wait_until("an unassigned address does not loop", || {
+        count_crossings(&mut router, "10.45.0.77") == 1
+    });
+
+    // A host in the aggregate stays reachable from the node's other links.
+    router.run("ip address add 10.45.0.78/32 dev eth0");
+    let from_container = "unshare -n sh -c 'nsenter -t $PPID -n ip link add c0 type veth peer c1 netns $$ \
+         && nsenter -t $PPID -n ip address add 10.77.0.1/24 dev c0 \
+         && nsenter -t $PPID -n ip link set c0 up \
+         && ip address add 10.77.0.2/24 dev c1 && ip link set c1 up && ip route add default via 10.77.0.1 \
+         && ping -c 1 -w 20 10.45.0.78'; exit $?";
+    router.run("ip route add 10.77.0.0/24 via 172.30.0.11");
+    lab.exec("n1", &["sh", "-c", from_container]).text();
+
+    lab.exec("n1", &["nft", "delete table ip svcnet-bgp"]).text();
+    router.until(&format!("ping -c 1 -W 1 {ADDRESS}"), "1 received");
+
+    kubectl(&lab, "-n metallb-system delete bgpadvertisement all");
+    wait_until("the tables are removed", || {
+        !lab.exec("n1", &["nft", "list tables"])
+            .text()
+            .contains("svcnet-bgp")
+    });
+
+    lab.apply(&OBJECTS.replace("10.45.0.1-10.45.0.9", "172.30.0.200/32"));
+    await_output(&lab, &["status"], &["[AddressNotOnLink]", "172.30.0.200"]);
+    await_output(
+        &lab,
+        &["why", "172.30.0.150", "172.30.0.200:80"],
+        &["only BGP advertises"],
+    );
+
+    kubectl(
+        &lab,
+        "-n metallb-system create configmap config --from-literal=config={\"peers\":[{}]}",
+    );
+    await_output(
+        &lab,
+        &["status"],
+        &["[PoolMisconfigured]", "BGP peers have no effect"],
+    );
+
+    let warned = lab.try_apply(&peer("other", "peerPort: 1790, disableMP: true, password: a"));
+    for field in ["spec.disableMP", "spec.password"] {
+        assert!(warned.ok && warned.err.contains(field), "{warned:?}");
+    }
+    let refused = lab.try_apply(&peer("router", "localASN: 23456"));
+    assert!(!refused.ok && refused.err.contains("AS_TRANS"), "{refused:?}");
+}
+
 const FRR: &str = "
 router bgp 4200000001
  bgp router-id 172.30.0.100

@@ -1,8 +1,9 @@
 //! Certificates from Pebble, Let's Encrypt's test CA.
 
+use serde_json::{Map, Value};
 use svcnet_e2e::{Lab, Machine, until};
 
-use crate::{await_healthy_status, await_output, kubectl, restart};
+use crate::{await_healthy_status, await_output, kubectl};
 
 const CA: &str = "172.30.0.100";
 const OBJECTS: &str = "
@@ -40,34 +41,23 @@ spec:
   defaultBackend: {service: {name: web, port: {number: 80}}}
   tls: [{hosts: [theirs.test], secretName: theirs}, {hosts: [elsewhere.test], secretName: elsewhere}]
 ";
-/// Pebble has no rate limits. This CA rejects each request for an hour, and counts them.
-const RATE_LIMITER: &str = r#"
-import http.server, ssl, sys
-class Handler(http.server.BaseHTTPRequestHandler):
-    def do_GET(self):
-        print("request", flush=True)
-        self.send_response(429)
-        self.send_header("Retry-After", "3600")
-        self.send_header("Content-Length", "0")
-        self.end_headers()
-server = http.server.HTTPServer(("0.0.0.0", 14000), Handler)
-context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-context.load_cert_chain(*sys.argv[1:])
-server.socket = context.wrap_socket(server.socket, server_side=True)
-server.serve_forever()
-"#;
 
 /// The files of a CA.
 pub(crate) struct Pebble {
     address: &'static str,
     directory: tempfile::TempDir,
+    settings: Map<String, Value>,
 }
 
 impl Pebble {
     pub(crate) fn new(address: &'static str) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let identity = rcgen::generate_simple_self_signed([address.to_string()]).unwrap();
-        let pebble = Self { address, directory };
+        let pebble = Self {
+            address,
+            directory,
+            settings: Map::new(),
+        };
         std::fs::write(pebble.path("server.crt"), identity.cert.pem()).unwrap();
         std::fs::write(pebble.path("server.key"), identity.signing_key.serialize_pem()).unwrap();
         pebble
@@ -77,13 +67,18 @@ impl Pebble {
         self.directory.path().join(name).display().to_string()
     }
 
+    /// Adds a setting for the next start.
+    pub(crate) fn set(&mut self, name: &str, value: Value) {
+        self.settings.insert(name.to_string(), value);
+    }
+
     pub(crate) fn url(&self) -> String {
         format!("https://{}:14000/dir", self.address)
     }
 
     /// Starts the CA with a new root certificate, and returns the path of that.
     pub(crate) fn start(&self, machine: &mut Machine, resolver: &str, validity_seconds: u32) -> String {
-        let config = serde_json::json!({"pebble": {
+        let mut config = serde_json::json!({"pebble": {
             "listenAddress": "0.0.0.0:14000",
             "managementListenAddress": "127.0.0.1:15000",
             "certificate": self.path("server.crt"),
@@ -92,6 +87,9 @@ impl Pebble {
             "tlsPort": 443,
             "certificateValidityPeriod": validity_seconds,
         }});
+        for (name, value) in &self.settings {
+            config["pebble"][name] = value.clone();
+        }
 
         let root = self.path("root.crt");
         machine.run(&format!(
@@ -186,28 +184,9 @@ fn certificates_are_issued_after_an_outage_and_failures_are_explained() {
 }
 
 #[test]
-fn a_rate_limit_outlasts_a_restart_and_certificates_are_renewed() {
+fn certificates_are_renewed_even_if_the_ca_loses_the_account() {
     let pebble = Pebble::new(CA);
     let (lab, mut ca) = lab_with(&pebble);
-    let certificate = pebble.path("server.crt");
-    let key = pebble.path("server.key");
-    ca.run(&format!(
-        "python3 -c '{RATE_LIMITER}' {certificate} {key} >/run/requests 2>/dev/null & ca=$!"
-    ));
-    ca.until("ss -Hltn sport = 14000", "LISTEN");
-
-    lab.apply(OBJECTS);
-    let limited = ["[AcmeOrderFailed]", "the CA limits the rate", "next attempt at"];
-    await_output(&lab, &["status"], &limited);
-
-    restart(&lab, "n1");
-    await_output(&lab, &["status"], &limited);
-    assert_eq!(
-        ca.run("kill $ca; wait $ca 2>/dev/null; cat /run/requests"),
-        "request"
-    );
-
-    // The limit applies to that set of hosts.
     let root = pebble.start(&mut ca, "127.0.0.1:53", 24);
     lab.apply(&OBJECTS.replace("[shop.test]", "[shop.test, www.shop.test]"));
     ca.until(&curl(&root, "shop.test", 443), "web");

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use svcnet_e2e::Machine;
 
 use crate::certificates::Pebble;
+use crate::home::{SECONDARY, start_dns_hosting, start_resolver};
 use crate::names::start_avahi;
 use crate::network::{Network, ROUTER};
 
@@ -77,19 +78,19 @@ fn the_guide_for_one_box_works() {
     let mut network = Network::new();
     let mut machines = machines(&mut network, &[("box", 11)]);
     let pebble = Pebble::new("192.168.1.1");
+    let _hosting = start_dns_hosting(&mut network, &pebble);
     let router = machines.get_mut("router").unwrap();
-    router.run(
-        "dnsmasq -C /dev/null --no-resolv --local=/com/local/ --host-record=web.example.com,192.168.1.11",
-    );
-    let root = pebble.start(router, "127.0.0.1:53", 86_400);
+    start_resolver(router, "--host-record=admin.example.com,192.168.1.242");
+    let root = pebble.start(router, &format!("{SECONDARY}:53"), 86_400);
 
     let laptop = machines.get_mut("laptop").unwrap();
     start_avahi(laptop, "laptop");
     laptop.run(&format!("export CURL_CA_BUNDLE={root}"));
     machines.get_mut("box").unwrap().run(&format!(
-        "export SVCNET_ACME_SERVER={} SVCNET_ACME_CA_FILE={}",
+        "export SVCNET_ACME_SERVER={} SVCNET_ACME_CA_FILE={} SSL_CERT_FILE={}",
         pebble.url(),
-        pebble.path("server.crt")
+        pebble.path("server.crt"),
+        pebble.path("api.crt")
     ));
 
     let page = without_containers(

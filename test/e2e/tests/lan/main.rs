@@ -8,17 +8,22 @@
 
 mod api_address;
 mod bgp;
+mod ca_limits;
 mod certificates;
 mod claims;
 mod diagnosis;
+mod dns_challenges;
 mod dns_entries;
+mod dns_over_tls;
 mod guides;
+mod home;
 #[expect(dead_code, reason = "shared with the churn tests")]
 #[path = "../churn/load.rs"]
 mod load;
 mod names;
 mod network;
 mod node_addresses;
+mod other_implementations;
 mod ports;
 mod reboot;
 mod volumes;

@@ -111,7 +111,31 @@ for _ in range(20000): sender.sendto(bytes(5) + random.randbytes(200), ("224.0.0
 }
 
 #[test]
-fn dnsmasq_forwards_the_lan_zone() {
+fn avahi_keeps_a_name_that_has_only_an_ipv6_address_among_hundreds() {
+    let lab = lab();
+    let mut client = Machine::of(&lab, "client");
+    start_avahi(&mut client, "nas");
+    client.run("avahi-publish -a -R storage.local fd00::5 >/run/publish.log 2>&1 &");
+    client.until("cat /run/publish.log", "Established");
+
+    let names: Vec<String> = (0..400).map(|number| format!("h{number}.local")).collect();
+    lab.apply(&OBJECTS.replace(
+        "web.local",
+        &format!("{},nas.local,storage.local", names.join(",")),
+    ));
+
+    let parts = [
+        "names published by mDNS on eth0: 400",
+        "nas.local is not published",
+        "storage.local is not published",
+    ];
+    await_output(&lab, &["status"], &parts);
+    client.until(&resolve("h399.local"), "172.30.0.250");
+    client.run("! grep -i 'conflict\\|collision' /run/avahi.log /run/publish.log");
+}
+
+#[test]
+fn dnsmasq_and_unbound_forward_the_lan_zone() {
     let lab = lab();
     lab.apply(OBJECTS);
     kubectl(
@@ -143,5 +167,22 @@ fn dnsmasq_forwards_the_lan_zone() {
         let response = router.run(&format!("dig @{server} {outside}"));
         assert!(response.contains("status: REFUSED"), "{response}");
     }
+
+    // The settings from `local-zone` on are those of docs/lan-names.md.
+    router.run(&format!(
+        r#"echo 'server:
+          interface: 127.0.0.1@5300
+          username: ""
+          chroot: ""
+          pidfile: ""
+          local-zone: "home.arpa." nodefault
+          domain-insecure: "lab.home.arpa."
+          private-domain: "lab.home.arpa."
+        stub-zone:
+          name: "lab.home.arpa."
+          stub-addr: {server}' >/run/unbound.conf && unbound -c /run/unbound.conf"#
+    ));
+    router.until("dig +short -p 5300 @127.0.0.1 lab.home.arpa NS", "lab.home.arpa.");
+    router.until("dig +short -p 5300 @127.0.0.1 web.lab.home.arpa", "172.30.0.250");
     await_healthy_status(&lab);
 }

@@ -7,7 +7,7 @@ use svcnet_netlink::netns::NetNs;
 
 use crate::{await_healthy_status, await_output, kubectl, restart, svcnet};
 
-const POOL: &str = "
+pub(crate) const POOL: &str = "
 apiVersion: metallb.io/v1beta1
 kind: IPAddressPool
 metadata: {name: lan, namespace: metallb-system}
@@ -34,7 +34,7 @@ spec:
 }
 
 #[track_caller]
-fn await_addresses(lab: &Lab, service: &str, expected: &str) {
+pub(crate) fn await_addresses(lab: &Lab, service: &str, expected: &str) {
     wait_until(&format!("{service} has the addresses {expected}"), || {
         let addresses = lab.value(&format!("svc/{service}"), "{.status.loadBalancer.ingress[*].ip}");
         addresses.as_deref() == Some(expected)

@@ -7,10 +7,12 @@
     reason = "a test fails by panicking"
 )]
 
+mod domains;
 mod follow;
 mod ingress;
 mod probe;
 mod relayed;
 mod spoof;
+mod tiers;
 mod told;
 mod truth;

@@ -44,7 +44,7 @@ fn behind_service(lab: &Lab, key: &ObjectKey) -> Destination {
 }
 
 /// Nine pods, each behind a Service of the same name.
-fn relayed_fixture() -> Fixture {
+pub(crate) fn relayed_fixture() -> Fixture {
     let mut fixture = Fixture::new(Lab::up_with_proxy_mode("userspace", &["--dual-stack"]));
     let services: Vec<Value> = fixture.pods.iter().map(|pod| service(&pod.key)).collect();
     fixture.lab.apply(&list(&services));

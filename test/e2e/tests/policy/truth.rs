@@ -7,6 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use serde_json::{Value, json};
 use svcnet_e2e::{Lab, wait_until};
 use svcnet_policy::model::{ObjectKey, Policy, Protocol};
+use svcnet_policy::tiers::{Connection, Tiers};
 use svcnet_policy::verdict::Target;
 use svcnet_policy::view::{PodFacts, View};
 
@@ -147,6 +148,7 @@ impl Destination {
 pub(crate) struct Fixture {
     pub(crate) lab: Lab,
     pub(crate) view: View,
+    pub(crate) tiers: Tiers,
     probers: Vec<Prober>,
     pub(crate) probes: Vec<Probe>,
     pub(crate) pods: Vec<Destination>,
@@ -187,6 +189,7 @@ impl Fixture {
                 .collect(),
             probes: probes(&pods, &PORTS),
             view,
+            tiers: Tiers::default(),
             pods,
             lab,
         }
@@ -204,9 +207,8 @@ impl Fixture {
             port: probe.destination.port(),
         };
 
-        self.view
-            .evaluate(self.view.end(from), self.view.end(to), target)
-            .is_allowed()
+        let connection = Connection::new(self.view.end(from), self.view.end(to), target);
+        self.tiers.evaluate(&self.view, connection).is_allowed()
     }
 
     /// Waits until the packets agree with the policies.

@@ -95,6 +95,8 @@ spec: {podSelector: {matchLabels: {app: near}}, ingress: [{from: [{podSelector: 
 
 const CURL: &str = "curl -sSk --max-time 2 --noproxy '*'";
 const DIG: &str = "dig +short +time=2 +tries=1";
+/// The arguments of a request to the route with an ExternalAuth filter.
+const MEMBERS: &str = "-H 'Host: front.lab.home.arpa' 172.30.0.168/members";
 const ZONE_ADDRESS: &str = "172.30.0.12:10053";
 /// Generous: slow is not wrong.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -234,6 +236,22 @@ fn checks(lab: &Lab, ingress: &str) -> Vec<Check> {
             "Pebble",
         ),
         Check::curl("client", "172.30.0.168:9280", "lived-in"),
+        Check::curl(
+            "client",
+            "-H 'Host: admin.lab.home.arpa' 172.30.0.167",
+            "lived-in",
+        ),
+        Check::curl(
+            "client",
+            &format!("-H 'Host: admin.lab.home.arpa' {ingress}"),
+            "404",
+        ),
+        Check::curl("client", MEMBERS, "members only"),
+        Check::curl(
+            "client",
+            &format!("--oauth2-bearer lived-in {MEMBERS}"),
+            "lived-in",
+        ),
         Check::curl("client", &private, " 401"),
         Check::curl("client", &format!("-u anna:word {private}"), " 200 blue"),
         Check::curl(

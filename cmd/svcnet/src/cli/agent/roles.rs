@@ -24,6 +24,7 @@ use svcnet_node::{HostAddresses, LoadBalancerPorts, Machine, NodeRole, RolesAnno
 use svcnet_overlay::Mode;
 use svcnet_policy::PolicyRole;
 use svcnet_policy::attach::Attacher;
+use svcnet_policy::domains::Domains;
 use svcnet_policy::drops::DROPS;
 use svcnet_policy::userspace::Evaluator;
 use svcnet_ports::Arbiter;
@@ -52,6 +53,13 @@ pub(crate) struct Agent<'a> {
     /// The kubeconfig, if the agent obtained it by joining. The agent then updates it when its server moves
     /// to another address.
     pub(crate) joined_kubeconfig: Option<&'a Path>,
+}
+
+/// The policy role's handles for other roles.
+struct PolicyHandles {
+    attacher: Attacher,
+    evaluator: Evaluator,
+    domains: Domains,
 }
 
 impl Agent<'_> {
@@ -111,12 +119,13 @@ impl Agent<'_> {
             overlay::start(process, ctx, cluster, &flags.network, self.underlay, wireguard)?;
         }
 
-        let (attacher, evaluator) = if flags.runs(AgentRole::Policy) {
-            let (attacher, evaluator) = self.start_policy(process, ctx)?;
-            (Some(attacher), Some(evaluator))
+        let policy = if flags.runs(AgentRole::Policy) {
+            Some(self.start_policy(process, ctx)?)
         } else {
-            (None, None)
+            None
         };
+        let attacher = policy.as_ref().map(|policy| policy.attacher.clone());
+        let evaluator = policy.as_ref().map(|policy| policy.evaluator.clone());
 
         let probe_source = if flags.runs(AgentRole::Cni) {
             Some(self.start_cni(process, ctx, attacher, &arbiter)?)
@@ -135,7 +144,8 @@ impl Agent<'_> {
         self.start_inspection(process, ctx, proxy, &arbiter);
 
         if flags.runs(AgentRole::Dns) {
-            dns::start(process, ctx, cluster, &flags.dns)?;
+            let domains = policy.map(|policy| policy.domains);
+            dns::start(process, ctx, cluster, &flags.dns, domains)?;
         }
 
         let announced = if flags.runs(AgentRole::Announcer) {
@@ -303,7 +313,7 @@ impl Agent<'_> {
         Ok(())
     }
 
-    fn start_policy(&self, process: &mut Process, ctx: &Context) -> anyhow::Result<(Attacher, Evaluator)> {
+    fn start_policy(&self, process: &mut Process, ctx: &Context) -> anyhow::Result<PolicyHandles> {
         let config = svcnet_policy::Config {
             families: self
                 .cluster
@@ -318,15 +328,25 @@ impl Agent<'_> {
         if self.cluster.is_cidr_verified {
             role = role.with_known_range(self.cluster.cluster_cidr.clone());
         }
+        if self.flags.runs(AgentRole::Dns) {
+            role = role.with_dns(&self.cluster.dns(), &self.cluster.cluster_cidr);
+        }
 
-        let attacher = role.attacher();
-        let evaluator = role.evaluator();
+        let handles = PolicyHandles {
+            attacher: role.attacher(),
+            evaluator: role.evaluator(),
+            domains: role.domains(),
+        };
         process.routes.add(DROPS, {
             let evaluator = role.evaluator();
-            move |NoParameters {}| Ok(evaluator.recent_drops()?)
+            let domains = role.domains();
+            move |NoParameters {}| {
+                let recent = evaluator.recent_drops()?;
+                Ok(domains.explain(recent))
+            }
         });
         process.spawn("policy", role.run());
-        Ok((attacher, evaluator))
+        Ok(handles)
     }
 
     /// Starts the CNI daemon, and returns the source of the readiness probes on the pod network.

@@ -21,13 +21,14 @@ use svcnet_runtime::Context;
 use svcnet_ui::{FLOWS, FlowTable, REQUESTS, RequestCounts, WatchFormat};
 use svcnet_why::gather::{ClientHost, block_on};
 
+use crate::cli::acme::AcmeFlags;
 use crate::cli::agent::{Agent, AgentRole};
 use crate::cli::ingress_flags::IngressFlags;
 use crate::cli::lan::ControllerFlags;
 use crate::cli::local_agent::{InspectFlags, Output};
 use crate::cli::{connectivity, container, ingress, lab, manifest, pod, pod_logs, ui};
 use crate::process::Process;
-use crate::settings::SettingSources;
+use crate::settings::{Problems, SettingSources};
 
 pub(in crate::cli) fn add_workloads(options: &mut Options, flags: &ControllerFlags) {
     let mut settings = svcnet_workloads::Settings::default();
@@ -98,19 +99,36 @@ pub(in crate::cli) fn extend_api(server: ApiServer) -> ApiServer {
     server.with_dashboard(svcnet_ui::respond)
 }
 
-/// Adds the ACME controller. `server` is the CA's directory URL.
-pub(in crate::cli) fn add_acme(
-    options: &mut Options,
-    email: &str,
-    server: &str,
-    ca_file: Option<&Path>,
-) -> anyhow::Result<()> {
-    let config = Arc::new(svcnet_acme::Config::load(email, server, ca_file)?);
+/// Adds the ACME controller.
+pub(in crate::cli) fn add_acme(options: &mut Options, flags: &AcmeFlags, problems: &mut Problems<'_>) {
+    let email = flags.acme_email.as_deref().unwrap_or_default();
+    let mut config = match svcnet_acme::Config::load(email, &flags.acme_server, flags.acme_ca_file.as_deref())
+    {
+        Ok(config) => config,
+        Err(error) => return problems.add("acme-ca-file", error),
+    };
+
+    if let Some(domains) = &flags.acme_wildcard
+        && let Err(error) = config.set_wildcard(domains)
+    {
+        problems.add("acme-wildcard", error);
+    }
+    if let Some(domains) = &flags.acme_dns_domains
+        && let Err(error) = config.set_dns_domains(domains)
+    {
+        problems.add("acme-dns-domains", error);
+    }
+    if let Some(grants) = &flags.acme_allow
+        && let Err(error) = config.set_grants(grants)
+    {
+        problems.add("acme-allow", error);
+    }
+
+    let config = Arc::new(config);
     options.orders_certificates = true;
     options
         .tasks
         .push(Arc::new(move |ctx| svcnet_acme::start(&config, ctx)));
-    Ok(())
 }
 
 /// Starts the controller of a server that creates the ingress's objects and writes the status of Ingresses.

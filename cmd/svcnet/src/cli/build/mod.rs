@@ -34,6 +34,9 @@ pub(super) const UNSUPPORTED_SETTINGS: &[&str] = if IS_FULL {
         "lab-pods",
         "default-local-storage-path",
         "acme-email",
+        "acme-wildcard",
+        "acme-dns-domains",
+        "acme-allow",
         "acme-server",
         "acme-ca-file",
     ]

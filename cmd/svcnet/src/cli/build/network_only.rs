@@ -16,12 +16,13 @@ use svcnet_runtime::Context;
 use svcnet_why::gather::ClientHost;
 
 use super::{needs_full_build, require_full};
+use crate::cli::acme::AcmeFlags;
 use crate::cli::agent::Agent;
 use crate::cli::ingress_flags::IngressFlags;
 use crate::cli::lan::ControllerFlags;
 use crate::cli::local_agent::{InspectFlags, Output};
 use crate::process::Process;
-use crate::settings::{ConfigError, SettingSources};
+use crate::settings::{ConfigError, Problems, SettingSources};
 
 pub(crate) type LabName = String;
 
@@ -102,9 +103,7 @@ fn missing_controller_warning(kind: &Kind) -> Option<String> {
     ))
 }
 
-pub(in crate::cli) fn add_acme(_: &mut Options, _: &str, _: &str, _: Option<&Path>) -> anyhow::Result<()> {
-    Ok(())
-}
+pub(in crate::cli) fn add_acme(_: &mut Options, _: &AcmeFlags, _: &mut Problems<'_>) {}
 
 pub(in crate::cli) fn publish_ingress_status(_: &mut Process, _: &Context, _: &IngressFlags) {}
 

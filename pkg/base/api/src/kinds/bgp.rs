@@ -30,7 +30,10 @@ pub(crate) const PEER: Kind = Kind {
         } else {
             Peer::read(new)
         };
-        peer.err().unwrap_or_default()
+
+        let mut errors = peer.err().unwrap_or_default();
+        errors.extend(Peer::check_new_asns(new, old));
+        errors
     },
     ..Kind::METALLB
 };

@@ -4,7 +4,8 @@
 use serde_json::{Value, json};
 
 use crate::columns::{AGE, NAME, column};
-use crate::field::FieldError;
+use crate::field::{FieldError, FieldPath};
+use crate::ingress_class::{self, ANNOTATION_NODE_SELECTOR, CONTROLLER_ENTRANCE, InvalidEntrance};
 use crate::kind::{Column, Kind};
 use crate::names;
 use crate::rules::{Checks as _, Field, Fields, set_default};
@@ -88,8 +89,29 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     if parameters.is_set() {
         errors.extend(validate_parameters(&parameters));
     }
+    if controller.text() == CONTROLLER_ENTRANCE {
+        errors.extend(validate_entrance(&new["metadata"]));
+    }
 
     errors
+}
+
+/// Kubernetes has no such check, because the controller is svcnet's.
+fn validate_entrance(metadata: &Value) -> Option<FieldError> {
+    let name = metadata.text("name");
+    let selector = metadata["annotations"][ANNOTATION_NODE_SELECTOR].as_str();
+    let error = ingress_class::parse_entrance(name, selector).err()?;
+
+    let path = FieldPath::new("metadata");
+    Some(if error == InvalidEntrance::ReservedName {
+        FieldError::invalid(path.child("name"), name, error.to_string())
+    } else {
+        FieldError::invalid(
+            path.child("annotations"),
+            selector.unwrap_or_default(),
+            error.to_string(),
+        )
+    })
 }
 
 /// `validateIngressClassParametersReference`
@@ -194,6 +216,23 @@ mod tests {
             KIND.validate(&new, Some(&old))[0].to_string(),
             "spec.controller: Invalid value: \"a.b/d\": field is immutable"
         );
+    }
+
+    #[test]
+    fn an_entrance_needs_a_name_of_its_own_and_a_valid_selector() {
+        for (name, selector, expected) in [
+            ("private", "zone=lan,!edge", None),
+            ("private", "zone in lan", Some("metadata.annotations")),
+            ("nginx", "", Some("metadata.name")),
+        ] {
+            let class = json!({
+                "metadata": {"name": name, "annotations": {ANNOTATION_NODE_SELECTOR: selector}},
+                "spec": {"controller": CONTROLLER_ENTRANCE},
+            });
+            let messages = KIND.messages(&class, None);
+            let field = messages.first().and_then(|message| message.split(':').next());
+            assert_eq!(field, expected, "{messages:?}");
+        }
     }
 
     #[test]

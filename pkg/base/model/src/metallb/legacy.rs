@@ -58,12 +58,14 @@ pub enum LegacyError {
     },
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 struct ConfigFile {
-    // `peers` and `bgp-communities` are ignored: BGP is configured with objects only.
     #[serde(default)]
     address_pools: Vec<PoolEntry>,
+    /// These are only reported: BGP is configured with objects.
+    #[serde(default)]
+    peers: serde_json::Value,
 }
 
 #[derive(Default, Deserialize)]
@@ -82,16 +84,12 @@ impl LegacyConfig {
     /// # Errors
     /// As for [`parse`](Self::parse), and if the value is not text.
     pub fn read(map: &ConfigMap) -> Result<Self, LegacyError> {
-        let text = map.data.as_ref().and_then(|data| data.get(CONFIG_MAP_KEY));
-        let bytes = map.binary_data.as_ref().and_then(|data| data.get(CONFIG_MAP_KEY));
-        match (text, bytes) {
-            (Some(text), _) => Self::parse(text),
-            (None, Some(bytes)) => {
-                let text = svcnet_text::decode(&bytes.0).map_err(|_| LegacyError::Encoding)?;
-                Self::parse(&text)
-            }
-            (None, None) => Ok(Self::default()),
-        }
+        Self::convert(ConfigFile::read(map)?)
+    }
+
+    /// Whether the ConfigMap has `peers`, which have no effect: an upgrade must not start BGP sessions.
+    pub fn has_peers(map: &ConfigMap) -> bool {
+        ConfigFile::read(map).is_ok_and(|file| file.peers.as_array().is_some_and(|peers| !peers.is_empty()))
     }
 
     /// Reads the text under [`CONFIG_MAP_KEY`].
@@ -99,19 +97,10 @@ impl LegacyConfig {
     /// # Errors
     /// The first error. An invalid configuration is rejected as a whole.
     pub fn parse(text: &str) -> Result<Self, LegacyError> {
-        let text = text.trim_start_matches(BYTE_ORDER_MARK);
-        if text.trim().is_empty() {
-            return Ok(Self::default());
-        }
+        Self::convert(ConfigFile::parse(text)?)
+    }
 
-        let file: ConfigFile = match serde_saphyr::from_str(text) {
-            Ok(file) => file,
-            // YAML forbids tabs in indentation, but editors insert them. The message refers to the original
-            // text.
-            Err(error) => serde_saphyr::from_str(&expand_tabs(text))
-                .map_err(|_| LegacyError::Yaml(error.without_snippet().to_string()))?,
-        };
-
+    fn convert(file: ConfigFile) -> Result<Self, LegacyError> {
         let mut config = Self::default();
         let mut defined: Vec<AddressRange> = Vec::new();
         for (index, entry) in file.address_pools.into_iter().enumerate() {
@@ -183,6 +172,36 @@ impl LegacyConfig {
     }
 }
 
+impl ConfigFile {
+    fn read(map: &ConfigMap) -> Result<Self, LegacyError> {
+        let text = map.data.as_ref().and_then(|data| data.get(CONFIG_MAP_KEY));
+        let bytes = map.binary_data.as_ref().and_then(|data| data.get(CONFIG_MAP_KEY));
+        match (text, bytes) {
+            (Some(text), _) => Self::parse(text),
+            (None, Some(bytes)) => {
+                let text = svcnet_text::decode(&bytes.0).map_err(|_| LegacyError::Encoding)?;
+                Self::parse(&text)
+            }
+            (None, None) => Ok(Self::default()),
+        }
+    }
+
+    fn parse(text: &str) -> Result<Self, LegacyError> {
+        let text = text.trim_start_matches(BYTE_ORDER_MARK);
+        if text.trim().is_empty() {
+            return Ok(Self::default());
+        }
+
+        match serde_saphyr::from_str(text) {
+            Ok(file) => Ok(file),
+            // YAML forbids tabs in indentation, but editors insert them. The message refers to the original
+            // text.
+            Err(error) => serde_saphyr::from_str(&expand_tabs(text))
+                .map_err(|_| LegacyError::Yaml(error.without_snippet().to_string())),
+        }
+    }
+}
+
 /// Replaces each tab in the indentation with two spaces, the depth of the keys below `- name`.
 fn expand_tabs(text: &str) -> String {
     text.lines()
@@ -244,6 +263,9 @@ mod tests {
         assert_eq!(config.pools.len(), 1);
         assert_eq!(config.advertisements.len(), 0);
         assert_eq!(LegacyConfig::parse("").unwrap(), LegacyConfig::default());
+
+        assert!(LegacyConfig::has_peers(&binary_config_map(text.into())));
+        assert!(!LegacyConfig::has_peers(&binary_config_map("peers: []".into())));
     }
 
     fn binary_config_map(bytes: Vec<u8>) -> ConfigMap {

@@ -9,10 +9,14 @@ pub const ANNOUNCER: &str = "announcer";
 pub const API_ADDRESS: &str = "api-address";
 /// Present on an agent that has BGP sessions, or problems with their configuration.
 pub const BGP: &str = "bgp";
+/// Present on an agent that knows a ClusterNetworkPolicy.
+pub const CLUSTER_POLICIES: &str = "cluster-policies";
 pub const CNI: &str = "cni";
 pub const DNS: &str = "dns";
 /// Present on an agent that has custom DNS entries.
 pub const DNS_ENTRIES: &str = "dns-entries";
+/// Present on an agent that forwards DNS queries over TLS.
+pub const DNS_TLS: &str = "dns-tls";
 pub const INGRESS: &str = "ingress";
 /// Present on an agent that runs with `--lan-zone`. Messages use the name as that of the flag.
 pub const LAN_ZONE: &str = "lan-zone";

@@ -44,6 +44,7 @@ pub(super) mod ct {
     pub(crate) const PROTOCOL: u32 = 10;
     pub(crate) const PROTO_SRC: u32 = 11;
     pub(crate) const PROTO_DST: u32 = 12;
+    pub(crate) const LABELS: u32 = 13;
     pub(crate) const SRC_IP: u32 = 19;
     pub(crate) const DST_IP: u32 = 20;
     pub(crate) const SRC_IP6: u32 = 21;

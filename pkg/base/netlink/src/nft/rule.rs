@@ -314,6 +314,19 @@ impl Rule {
         self.ct_bits(ct::STATUS, CT_STATUS_DNAT, CmpOp::Eq)
     }
 
+    /// `ct label BIT`. A connection has 128 labels.
+    pub fn ct_label(self, bit: u8) -> Self {
+        self.ct(ct::LABELS, None, REG)
+            .mask(&label_mask(bit))
+            .cmp(CmpOp::Ne, &[0; 16])
+    }
+
+    /// `ct label set BIT`: the connection keeps its other labels.
+    pub fn set_ct_label(self, bit: u8) -> Self {
+        self.immediate(&label_mask(bit))
+            .numbers("ct", &[(NFTA_CT_KEY, ct::LABELS), (NFTA_CT_SREG, REG)])
+    }
+
     /// Compares the masked bits with zero, as `nft` does.
     fn ct_bits(self, key: u32, bits: u32, op: CmpOp) -> Self {
         self.ct(key, None, REG).mask(&bits.to_ne_bytes()).cmp(op, &[0; 4])
@@ -485,4 +498,8 @@ impl Rule {
                     .be32(NFTA_EXTHDR_SREG, REG);
             })
     }
+}
+
+fn label_mask(bit: u8) -> [u8; 16] {
+    1u128.rotate_left(bit.into()).to_ne_bytes()
 }

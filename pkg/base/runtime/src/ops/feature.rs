@@ -30,6 +30,9 @@ pub struct Problem {
     pub name: String,
     pub cause: String,
     pub remedy: String,
+    /// The host names that the problem affects, for `svcnet why`. Each may be a wildcard.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<String>,
 }
 
 /// Identifies a problem. Each variant corresponds to the finding of the same name.
@@ -53,6 +56,11 @@ pub enum ProblemId {
     ManifestWarning = 21,
     SnapshotFailed = 22,
     CacheUnavailable = 23,
+    ClusterPolicyInvalid = 30,
+    DnsResolverFailed = 40,
+    BgpAsnReserved = 41,
+    AcmeDnsMisconfigured = 50,
+    AcmeRecordNotRemoved = 51,
     /// A problem that a later release reports.
     #[serde(other)]
     Unknown = 10,
@@ -66,6 +74,7 @@ impl Problem {
             name: name.to_string(),
             cause,
             remedy: remedy.to_string(),
+            hosts: Vec::new(),
         }
     }
 }

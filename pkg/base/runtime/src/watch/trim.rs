@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use svcnet_model::address_annotations;
 use svcnet_model::types::Pod;
 use svcnet_model::types::pod::{ContainerStatus, Waiting};
 
@@ -36,7 +37,7 @@ pub(crate) fn annotated(object: &mut impl Metadata<Ty = ObjectMeta>) {
 
 pub(crate) fn annotations(meta: &mut ObjectMeta) {
     if let Some(annotations) = &mut meta.annotations {
-        annotations.retain(|name, _| is_used_annotation(name));
+        annotations.retain(|name, _| is_used_annotation(name) || address_annotations::is_known(name));
     }
     meta.annotations.take_if(|annotations| annotations.is_empty());
 }
@@ -258,6 +259,9 @@ mod tests {
     #[test]
     fn services_keep_annotations_of_known_domains() {
         let names = [
+            "io.cilium/lb-ipam-sharing-key",
+            "kube-vip.io/loadbalancerIPs",
+            "lbipam.cilium.io/ips",
             "metallb.io/address-pool",
             "service.kubernetes.io/topology-mode",
             "example.com/a",
@@ -269,6 +273,6 @@ mod tests {
 
         annotated(&mut service);
         let kept: Vec<String> = service.metadata.annotations.unwrap().into_keys().collect();
-        assert_eq!(kept, [names[0], names[1]]);
+        assert_eq!(kept, names[..5]);
     }
 }

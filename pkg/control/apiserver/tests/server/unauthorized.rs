@@ -271,7 +271,7 @@ async fn a_viewer_cannot_write_or_read_secrets() {
     for kind in registry::kinds() {
         for verb in RESOURCE_VERBS {
             let path = path(kind, verb);
-            if verb.is_read() && kind.plural != "secrets" {
+            if verb.is_read() && !["secrets", "bgppeers"].contains(&kind.plural) {
                 let code = status_of_read(&client, &path, &token).await;
                 assert_eq!(code, if verb.names_an_object() { 404 } else { 200 }, "{path}");
                 continue;

@@ -1,7 +1,7 @@
 //! The table of addresses in use, and the rules for sharing one (MetalLB's internal/allocator).
 //!
 //! Services with the same sharing key may share an address if their ports differ, and if they select the same
-//! pods or any node may announce them.
+//! pods or any node may announce them. As in Cilium, its key is valid only in the namespaces that both list.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -37,10 +37,30 @@ pub(super) struct SharingKey {
     pub(super) backend: String,
 }
 
+/// The namespaces with whose Services a Service shares its address.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) enum SharingScope {
+    #[default]
+    Cluster,
+    /// Its own namespace, and these.
+    Namespaces(Vec<String>),
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Usage {
     pub(super) ports: Vec<UsedPort>,
     pub(super) key: SharingKey,
+    pub(super) scope: SharingScope,
+}
+
+impl SharingScope {
+    /// Whether the Service `own`, which has this scope, shares with `other`.
+    pub(super) fn admits(&self, own: &ObjectKey, other: &ObjectKey) -> bool {
+        match self {
+            Self::Cluster => true,
+            Self::Namespaces(listed) => own.namespace == other.namespace || listed.contains(&other.namespace),
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -89,6 +109,8 @@ pub(super) enum SharingConflict {
     Key { new: String, existing: String },
     #[error("backend key {new:?} does not match existing sharing key {existing:?}")]
     Backend { new: String, existing: String },
+    #[error("different and not permitted namespace")]
+    Namespace,
 }
 
 /// Formats addresses as Go prints a list with %q.
@@ -294,7 +316,15 @@ impl Addresses {
             return Ok(());
         };
 
-        if let Err(reason) = check_sharing(&first.key, &usage.key) {
+        let is_in_scope = others
+            .iter()
+            .all(|(other, theirs)| usage.scope.admits(service, other) && theirs.scope.admits(other, service));
+        let sharing = match check_sharing(&first.key, &usage.key) {
+            Ok(()) if !is_in_scope => Err(SharingConflict::Namespace),
+            result => result,
+        };
+
+        if let Err(reason) = sharing {
             let others: Vec<String> = others.iter().map(|(other, _)| other.to_string()).collect();
             return Err(UnassignedReason::NotShared {
                 service: service.to_string(),
@@ -369,6 +399,7 @@ mod tests {
                 sharing: sharing.to_string(),
                 backend: backend.to_string(),
             },
+            scope: SharingScope::Cluster,
         }
     }
 

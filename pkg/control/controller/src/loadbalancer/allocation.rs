@@ -21,7 +21,9 @@ pub(super) fn may_keep(
     pools: &PoolSet,
 ) -> bool {
     let is_requested = match &service.request {
-        Request::Address(request) => matches_request(request, addresses, pools),
+        Request::Address(request) => std::iter::once(request)
+            .chain(&service.earlier_request)
+            .any(|request| matches_request(request, addresses, pools)),
         // The Service keeps its address until its request is valid.
         Request::Invalid(_) => true,
         Request::NotRequired | Request::OtherClass => false,

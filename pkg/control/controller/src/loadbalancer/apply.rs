@@ -29,6 +29,14 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
         return Ok(());
     };
 
+    let services: Api<Service> = Api::namespaced(writer.client.clone(), &plan.service.namespace);
+    if plan.moves_to_node {
+        let patch = plan.version.conditional(crate::node_addresses::pending_patch());
+        let stored = patch_status(&services, &plan.service.name, patch).await?;
+        writer.stored(Event::Service, stored);
+        return Ok(());
+    }
+
     let ingress = if plan.changes_addresses() {
         Some(ingress(&record.addresses))
     } else {
@@ -38,7 +46,6 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
         .version
         .conditional(patch(record, &plan.before, ingress, Timestamp::now()));
 
-    let services: Api<Service> = Api::namespaced(writer.client.clone(), &plan.service.namespace);
     let stored = patch_status(&services, &plan.service.name, patch).await?;
     writer.stored(Event::Service, stored);
 

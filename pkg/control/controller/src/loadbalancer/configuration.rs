@@ -8,6 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::DynamicObject;
 use serde::Deserialize;
 use svcnet_model::metallb::{CONFIG_MAP_NAME, LegacyConfig, NamespaceEffect};
+use svcnet_model::read::node;
 use svcnet_model::reserved_addresses::{self, Reserved};
 use svcnet_model::types::ObjectKey;
 use svcnet_model::wellknown::{NAMESPACE_METALLB, NAMESPACE_SYSTEM};
@@ -15,14 +16,18 @@ use svcnet_runtime::{Change, Index, ResourceName, Scope};
 
 use super::Event;
 use super::pool::Pool;
-use super::pools::PoolSet;
+use super::pools::{PoolSet, ReportedObject, Warning, WarningReason};
 use super::reservations::Reservations;
 
 #[derive(Default)]
 pub(super) struct Configuration {
     pools: Index<Validated<Pool>>,
     nodes: Index<Vec<IpAddr>>,
+    /// The InternalIPs of each node, which Services can request.
+    internal_ips: Index<Vec<IpAddr>>,
     config_map: Index<Validated<Vec<Pool>>>,
+    /// Whether the legacy ConfigMap has BGP peers.
+    legacy_peers: Index<bool>,
     /// The addresses and ranges that the servers reserve.
     reserved: Index<Result<Reserved, ConfigError>>,
 }
@@ -110,6 +115,31 @@ impl Configuration {
         PoolSet::new(&self.pools, config_map, reservations)
     }
 
+    /// The warning about the BGP peers of the legacy ConfigMap. It does not affect allocation.
+    pub(super) fn peers_warning(&self) -> Option<Warning> {
+        if self.legacy_peers.get(&config_map_key()) != Some(&true) {
+            return None;
+        }
+
+        Some(Warning {
+            object: ReportedObject::ConfigMap,
+            reason: WarningReason::PeersIgnored,
+            message: "its BGP peers have no effect, so its pools with protocol: bgp are not advertised: \
+                      replace them with a BGPPeer, an IPAddressPool and a BGPAdvertisement, and remove their \
+                      passwords, which viewers can read"
+                .to_string(),
+        })
+    }
+
+    /// The node that has an InternalIP.
+    pub(super) fn node_of(&self, address: IpAddr) -> Option<&str> {
+        let (key, _) = self
+            .internal_ips
+            .iter()
+            .find(|(_, addresses)| addresses.contains(&address))?;
+        Some(&key.name)
+    }
+
     fn reserved_by_servers(&self) -> Result<Reserved, ConfigError> {
         let key = ObjectKey::new(NAMESPACE_SYSTEM, reserved_addresses::CONFIG_MAP);
         if self.reserved.is_unknown(&key) {
@@ -141,19 +171,25 @@ impl Configuration {
                 !updates.is_empty()
             }
             Event::ConfigMap(change) => {
+                let peers = self
+                    .legacy_peers
+                    .take(change.clone(), |map| Some(LegacyConfig::has_peers(map)));
                 let updates = self.config_map.take_with(change, |map, last| {
                     if ObjectKey::of(&map.metadata) != config_map_key() {
                         return None;
                     }
                     Some(Validated::new(&map.metadata, read_legacy(map), last))
                 });
-                !updates.is_empty()
+                !updates.is_empty() || !peers.is_empty()
             }
             Event::Node(change) => {
+                let internal = self.internal_ips.take(change.clone(), |object| {
+                    Some(node::internal_ips(object).collect())
+                });
                 let updates = self
                     .nodes
                     .take(change, |node| Some(reserved_addresses::of_node(node)));
-                !updates.is_empty()
+                !updates.is_empty() || !internal.is_empty()
             }
             // The addresses stay in use, and the servers restore the ConfigMap.
             Event::Reserved(Change::Delete(_)) => false,

@@ -6,6 +6,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Service};
+use svcnet_model::address_annotations::KUBE_VIP_ADDRESSES;
 use svcnet_model::metallb::{IPAddressPool, SpecialRange};
 use svcnet_model::types::{Family, ObjectKey};
 
@@ -79,6 +80,7 @@ pub fn missing_addresses(objects: AddressObjects<'_>) -> Vec<MissingAddress> {
 
     let state = Snapshot {
         pools: configuration.pool_set(),
+        configuration,
         services,
         namespaces,
     };
@@ -114,6 +116,7 @@ fn explanation(cause: impl Into<String>, remedy: impl Into<String>) -> Explanati
 }
 
 struct Snapshot {
+    configuration: Configuration,
     pools: PoolSet,
     services: BTreeMap<ObjectKey, LbService>,
     namespaces: BTreeMap<String, BTreeMap<String, String>>,
@@ -124,7 +127,11 @@ impl Snapshot {
         let request = match &service.request {
             Request::Address(request) => request,
             Request::Invalid(reason) if service.record.addresses.is_empty() => {
-                let remedy = "correct spec.loadBalancerIP or the annotation metallb.io/loadBalancerIPs";
+                let annotation = match &service.annotation {
+                    Some(annotation) => annotation.name,
+                    None => "metallb.io/loadBalancerIPs",
+                };
+                let remedy = format!("correct spec.loadBalancerIP or the annotation {annotation}");
                 return Some(explanation(reason, remedy).for_service(key, None));
             }
             Request::Invalid(_) | Request::NotRequired | Request::OtherClass => return None,
@@ -173,6 +180,13 @@ impl Snapshot {
         address: IpAddr,
     ) -> Option<Explanation> {
         let Some(owner) = self.pools.of(address) else {
+            if let Some(node) = self.configuration.node_of(address) {
+                let cause = format!("it requests {address}, which is the address of node {node:?}");
+                let remedy = "recreate the Service with spec.loadBalancerIP as its only request, to serve it \
+                              on that node";
+                return Some(explanation(cause, remedy));
+            }
+
             let cause = format!("it requests {address}, which is in no IPAddressPool");
             return Some(explanation(cause, "add the address to one, or request another"));
         };
@@ -377,7 +391,7 @@ fn explain_sharing_conflict(
     let conflict = format!("it requests {address}, which {other} uses");
 
     Some(match (new.sharing.as_str(), old.sharing.as_str()) {
-        ("", "") => explanation(
+        ("", "" | KUBE_VIP_ADDRESSES) | (KUBE_VIP_ADDRESSES, "") => explanation(
             conflict,
             "request another address, or set the annotation metallb.io/allow-shared-ip to the same value \
              on both",
@@ -394,6 +408,12 @@ fn explain_sharing_conflict(
             format!("{conflict} with the sharing key {theirs:?}, not {ours:?}"),
             annotate_remedy(key, theirs),
         ),
+        _ if !service.usage.scope.admits(key, other) || !holder.usage.scope.admits(other, key) => {
+            explanation(
+                format!("{conflict} in another namespace"),
+                "list each other's namespace in the annotation lbipam.cilium.io/sharing-cross-namespace",
+            )
+        }
         _ if new.backend != old.backend => explanation(
             format!("{conflict}, and with externalTrafficPolicy Local both must select the same pods"),
             "set externalTrafficPolicy to Cluster on both, or request another address",

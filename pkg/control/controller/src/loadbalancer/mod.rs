@@ -15,6 +15,7 @@ mod pool_warnings;
 mod pools;
 mod reservations;
 mod service;
+mod upgrade;
 mod usage;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -24,6 +25,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Service};
 use kube::api::DynamicObject;
+use svcnet_model::address_annotations;
 use svcnet_model::metallb::IPAddressPool;
 use svcnet_model::types::{Family, ObjectKey};
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
@@ -44,6 +46,7 @@ pub(crate) use service::ANNOTATION_POOL;
 use service::{LbService, Record, Request};
 use svcnet_sort::CompactSort as _;
 use svcnet_text::terminal::printable;
+use upgrade::OldRequests;
 pub(crate) use usage::UsageController;
 
 pub(crate) enum Event {
@@ -67,6 +70,8 @@ pub(crate) struct Plan {
     has_hostnames: bool,
     /// Why there is no address, unless that was already reported.
     failure: Option<String>,
+    /// Whether the controller of the nodes' addresses takes over.
+    moves_to_node: bool,
 }
 
 impl Plan {
@@ -80,6 +85,7 @@ impl Plan {
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.record {
+            _ if self.moves_to_node => f.write_str("use the address of a node")?,
             Some(record) if !self.changes_addresses() => match &record.pool {
                 Some(pool) => write!(f, "record the pool {pool}")?,
                 None => f.write_str("keep the address")?,
@@ -116,6 +122,8 @@ pub(crate) struct LoadBalancerController {
     waiting: BTreeMap<ObjectKey, String>,
     /// Services that prefer two families and have an address of one.
     partial: BTreeSet<ObjectKey>,
+    old_requests: OldRequests,
+    has_planned: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -123,6 +131,8 @@ enum Decision {
     /// The status is correct, or belongs to another controller.
     Keep,
     Assign(Vec<IpAddr>),
+    /// The `loadBalancerIP` is the address of a node.
+    UseNode,
     Reject {
         reason: String,
         /// Whether the Service keeps its current address.
@@ -146,6 +156,8 @@ impl LoadBalancerController {
             addresses: Addresses::default(),
             waiting: BTreeMap::new(),
             partial: BTreeSet::new(),
+            old_requests: OldRequests::default(),
+            has_planned: false,
         }
     }
 
@@ -160,9 +172,14 @@ impl LoadBalancerController {
         self.restore();
 
         let mut warnings: HashSet<Warning> = self.pools.warnings().iter().cloned().collect();
+        warnings.extend(self.configuration.peers_warning());
         for (key, service) in self.services.iter() {
             warnings.extend(self.pools.warnings_for(key, service));
+            if !self.has_planned && service.record.refusal.is_some() && self.requests_node(service) {
+                self.old_requests.mark_refused(key);
+            }
         }
+        self.has_planned = true;
 
         let is_invalid = warnings
             .iter()
@@ -242,6 +259,34 @@ impl LoadBalancerController {
                 .any(|address| self.pools.of(*address).is_some())
     }
 
+    /// Whether a Service requests the address of a node. An address in a pool stays reserved instead.
+    fn requests_node(&self, service: &LbService) -> bool {
+        service.node_address.is_some_and(|address| {
+            self.pools.of(address).is_none() && self.configuration.node_of(address).is_some()
+        })
+    }
+
+    /// Writes an Event if a Service keeps addresses that differ from its annotation.
+    fn report_difference(&mut self, key: &ObjectKey, uid: &str, service: &LbService, decision: &Decision) {
+        let is_kept = match decision {
+            Decision::Keep => !service.is_candidate() || !self.is_foreign(service),
+            Decision::Assign(addresses) => *addresses == service.record.addresses,
+            Decision::UseNode => false,
+            Decision::Reject { keeps_address, .. } => *keeps_address,
+        };
+        let difference = if is_kept {
+            service.difference.as_deref()
+        } else {
+            None
+        };
+
+        if let Some(difference) = self.old_requests.report(key, difference) {
+            let message = format!("The Service {difference}: {}", address_annotations::REMEDY);
+            self.recorder
+                .warning(reference::<Service>(key, uid), "AddressKept", message);
+        }
+    }
+
     fn decide(&mut self, key: &ObjectKey, service: &LbService) -> Decision {
         if self.is_foreign(service) {
             return Decision::Keep;
@@ -255,6 +300,7 @@ impl LoadBalancerController {
             Request::Invalid(_) | Request::Address(_) => {}
         }
 
+        let uses_node = self.requests_node(service) && !self.old_requests.is_refused(key);
         let namespace_labels = self.namespaces.get(&ObjectKey::new("", &key.namespace));
         let requester = Requester {
             namespace: &key.namespace,
@@ -307,6 +353,10 @@ impl LoadBalancerController {
         }
 
         table.release(key);
+        if uses_node {
+            return Decision::UseNode;
+        }
+
         match allocate(table, key, service, request, &requester, pools) {
             Ok(addresses) => Decision::Assign(addresses),
             Err(reason) => Decision::Reject {
@@ -332,6 +382,7 @@ impl LoadBalancerController {
                 continue;
             }
 
+            self.old_requests.observe(&key, old.as_ref(), new);
             if !new.is_some_and(LbService::is_candidate) {
                 self.waiting.remove(&key);
                 self.partial.remove(&key);
@@ -420,12 +471,19 @@ impl Controller for LoadBalancerController {
 
         let (version, service) = self.services.get(key)?;
         let version = version.clone();
-        let service = service.clone();
+        let mut service = service.clone();
+        if self.old_requests.follows_annotation(key) {
+            service.earlier_request = None;
+        }
 
         let decision = self.decide(key, &service);
+        self.report_difference(key, &version.uid, &service, &decision);
+
+        let moves_to_node = decision == Decision::UseNode;
         let before = service.record;
         let (desired, failure, keeps_address) = match decision {
             Decision::Keep => return None,
+            Decision::UseNode => (Record::default(), None, false),
             Decision::Assign(addresses) => {
                 self.waiting.remove(key);
 
@@ -470,7 +528,7 @@ impl Controller for LoadBalancerController {
         };
 
         let has_hostnames = service.has_status && before.addresses.is_empty() && !keeps_address;
-        let is_up_to_date = desired == before && !has_hostnames;
+        let is_up_to_date = desired == before && !has_hostnames && !moves_to_node;
         if is_up_to_date && failure.is_none() {
             return None;
         }
@@ -482,6 +540,7 @@ impl Controller for LoadBalancerController {
             before,
             has_hostnames,
             failure,
+            moves_to_node,
         })
     }
 

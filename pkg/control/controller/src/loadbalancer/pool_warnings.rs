@@ -51,6 +51,7 @@ pub fn object_warnings<'a>(
     set.warnings()
         .iter()
         .cloned()
+        .chain(configuration.peers_warning())
         .chain(of_services)
         .map(object_warning)
         .collect()

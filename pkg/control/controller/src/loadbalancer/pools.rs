@@ -43,6 +43,8 @@ pub(super) enum WarningReason {
     NodeAddress,
     /// The API or a server has the address, or it is a loopback, multicast or other special address.
     ReservedAddress,
+    /// The legacy ConfigMap has BGP peers.
+    PeersIgnored,
 }
 
 impl WarningReason {
@@ -52,6 +54,7 @@ impl WarningReason {
             Self::WrongNamespace => "WrongNamespace",
             Self::NodeAddress => "NodeAddress",
             Self::ReservedAddress => "ReservedAddress",
+            Self::PeersIgnored => "PeersIgnored",
         }
     }
 }

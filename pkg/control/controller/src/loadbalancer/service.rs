@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1 as core;
+use svcnet_model::address_annotations::{self, AddressAnnotation, KUBE_VIP_ADDRESSES};
 use svcnet_model::metallb::refusal;
+use svcnet_model::node_addresses;
 use svcnet_model::read::service;
 use svcnet_model::types::{Family, legacy};
 
-use super::addresses::{SharingKey, Usage, UsedPort};
+use super::addresses::{SharingKey, SharingScope, Usage, UsedPort};
 
 /// The pool of a Service's address, as MetalLB's controller records it.
 pub(crate) const ANNOTATION_POOL: &str = "metallb.io/ip-allocated-from-pool";
@@ -30,6 +32,15 @@ pub(super) struct Record {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct LbService {
     pub(super) request: Request,
+    /// Cilium's or kube-vip's request.
+    pub(super) annotation: Option<AddressAnnotation>,
+    /// The request without `annotation`, as earlier releases read it. The Service keeps addresses that meet
+    /// it, so that an upgrade moves none.
+    pub(super) earlier_request: Option<AddressRequest>,
+    /// How the addresses differ from `annotation`.
+    pub(super) difference: Option<String>,
+    /// The `loadBalancerIP`, which may be the address of a node.
+    pub(super) node_address: Option<IpAddr>,
     pub(super) record: Record,
     /// Whether the status has any ingress.
     pub(super) has_status: bool,
@@ -70,10 +81,21 @@ impl LbService {
             port: port.number,
         });
 
+        let address_annotation = AddressAnnotation::of(object);
+        let earlier_request = match address_annotation {
+            Some(_) => request(object, &annotations, None, class).into_valid(),
+            None => None,
+        };
+        let request = request(object, &annotations, address_annotation.as_ref(), class);
+        let difference = if request != Request::OtherClass || node_addresses::is_in_use(object) {
+            address_annotations::difference(object)
+        } else {
+            None
+        };
+
+        let (sharing, scope) = sharing(object, &annotations);
         let key = SharingKey {
-            sharing: annotation(&annotations, "allow-shared-ip")
-                .unwrap_or_default()
-                .to_string(),
+            sharing: sharing.to_string(),
             backend: if service::is_external_local(object) {
                 selector_text(object)
             } else {
@@ -82,7 +104,11 @@ impl LbService {
         };
 
         Self {
-            request: request(object, &annotations, class),
+            request,
+            annotation: address_annotation,
+            earlier_request,
+            difference,
+            node_address: node_addresses::requested_address(object),
             record: Record {
                 addresses: ingress
                     .iter()
@@ -96,6 +122,7 @@ impl LbService {
             usage: Usage {
                 ports: ports.collect(),
                 key,
+                scope,
             },
             created: object
                 .metadata
@@ -111,11 +138,56 @@ impl LbService {
     }
 }
 
-fn request(object: &core::Service, annotations: &BTreeMap<String, String>, class: Option<&str>) -> Request {
+impl Request {
+    fn into_valid(self) -> Option<AddressRequest> {
+        match self {
+            Self::Address(request) => Some(request),
+            Self::NotRequired | Self::OtherClass | Self::Invalid(_) => None,
+        }
+    }
+}
+
+/// The sharing key of a Service, which is empty if it has none, and where the key is valid.
+fn sharing<'a>(
+    object: &'a core::Service,
+    annotations: &'a BTreeMap<String, String>,
+) -> (&'a str, SharingScope) {
+    if let Some(key) = annotation(annotations, "allow-shared-ip") {
+        return (key, SharingScope::Cluster);
+    }
+
+    // kube-vip itself shares across namespaces, but that would give tenants the addresses of others.
+    let key = match address_annotations::sharing_key(object) {
+        Some(key) => key,
+        None if annotations
+            .get(KUBE_VIP_ADDRESSES)
+            .is_some_and(|value| !value.is_empty()) =>
+        {
+            KUBE_VIP_ADDRESSES
+        }
+        None => return ("", SharingScope::Cluster),
+    };
+
+    let namespaces: Vec<String> = address_annotations::sharing_namespaces(object)
+        .map(str::to_string)
+        .collect();
+    if namespaces.iter().any(|namespace| namespace == "*") {
+        (key, SharingScope::Cluster)
+    } else {
+        (key, SharingScope::Namespaces(namespaces))
+    }
+}
+
+fn request(
+    object: &core::Service,
+    annotations: &BTreeMap<String, String>,
+    address_annotation: Option<&AddressAnnotation>,
+    class: Option<&str>,
+) -> Request {
     if !service::is_load_balancer(object) {
         return Request::NotRequired;
     }
-    if service::load_balancer_class(object) != class || svcnet_model::node_addresses::is_in_use(object) {
+    if service::load_balancer_class(object) != class || node_addresses::is_in_use(object) {
         return Request::OtherClass;
     }
 
@@ -141,6 +213,21 @@ fn request(object: &core::Service, annotations: &BTreeMap<String, String>, class
         }
     }
 
+    if annotated.is_none()
+        && let Some(address_annotation) = address_annotation
+    {
+        match address_annotation.addresses() {
+            Some(listed) => addresses = combine(addresses, listed),
+            None if addresses.is_empty() => {
+                return Request::Invalid(format!(
+                    "the annotation {} must list IP addresses: host names and DHCP are not supported",
+                    address_annotation.name
+                ));
+            }
+            None => {}
+        }
+    }
+
     let requested: Vec<Family> = addresses.iter().copied().map(Family::of).collect();
     let prefers_dual_stack = service::prefers_dual_stack(object);
     // A Service that only prefers two families may request an address of either one.
@@ -160,6 +247,13 @@ fn request(object: &core::Service, annotations: &BTreeMap<String, String>, class
         addresses,
         pool: annotation(annotations, "address-pool").map(ToString::to_string),
     })
+}
+
+/// Adds the addresses of an annotation to `spec.loadBalancerIP`, which takes precedence in its family.
+fn combine(mut from_spec: Vec<IpAddr>, mut listed: Vec<IpAddr>) -> Vec<IpAddr> {
+    listed.retain(|address| from_spec.iter().all(|other| other.is_ipv4() != address.is_ipv4()));
+    from_spec.extend(listed);
+    from_spec
 }
 
 fn same_set(a: &[Family], b: &[Family]) -> bool {

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::*;
 
 mod fixed_point;
+mod other_implementations;
 mod reserved;
 
 struct Fixture {

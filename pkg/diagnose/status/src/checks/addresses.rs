@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{Node, Service};
 use svcnet_announcer::NotAnnounced;
 use svcnet_announcer::inspect::AddressState;
 use svcnet_controller::MissingAddress;
-use svcnet_model::ingress_names::{self, LABEL_GATEWAY};
+use svcnet_model::ingress_names::{self, LABEL_ENTRANCE, LABEL_GATEWAY};
 use svcnet_model::metallb::{NamespaceEffect, refusal};
 use svcnet_model::node_addresses;
 use svcnet_model::read::condition::ConditionStatus;
@@ -98,6 +98,7 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>) -> Vec<Finding
     }
 
     found.extend(pools_outside_networks(view, &networks));
+    found.extend(addresses_not_on_link(view, &networks));
     found
 }
 
@@ -154,12 +155,13 @@ fn pending_address(
         None => "has no LoadBalancer address yet".to_string(),
     };
 
+    let labels = service.metadata.labels.as_ref();
+    if let Some(entrance) = labels.and_then(|labels| labels.get(LABEL_ENTRANCE)) {
+        predicate += &format!(", so the entrance {entrance} is unreachable from outside the cluster");
+    }
+
     // A Gateway's conditions say whether the nodes' addresses serve it.
-    let is_gateway_service = service
-        .metadata
-        .labels
-        .as_ref()
-        .is_some_and(|labels| labels.contains_key(LABEL_GATEWAY));
+    let is_gateway_service = labels.is_some_and(|labels| labels.contains_key(LABEL_GATEWAY));
     let is_ingress_service = *key == ObjectKey::new(ingress_names::NAMESPACE, ingress_names::CONTROLLER);
     let id = if is_gateway_service || is_ingress_service {
         predicate += ", so clients connect to the nodes' own addresses";
@@ -303,6 +305,34 @@ fn announcer_not_ready(view: &ClusterView, key: &ObjectKey) -> Option<Finding> {
         node: Some(name.clone()),
         ..Finding::of_service(Id::AnnouncerNotReady, key, &predicate).remedy(remedy)
     })
+}
+
+/// Addresses in a subnet of the nodes that only BGP advertises. The hosts of that subnet do not use the
+/// router for them.
+fn addresses_not_on_link(view: &ClusterView, networks: &Networks) -> Vec<Finding> {
+    let Some(layer2) = view.objects.balancing.announcing_on_layer2() else {
+        return Vec::new();
+    };
+
+    let mut found = Vec::new();
+    for service in &view.objects.cluster.services {
+        for address in service::load_balancer_ips(service) {
+            if networks.contains(address)
+                && has_bgp_route(view, address)
+                && layer2.first_unadvertised(service).is_some()
+            {
+                let key = ObjectKey::of(&service.metadata);
+                let predicate = format!(
+                    "has the address {address} in a subnet of the nodes, but only BGP advertises it: the \
+                     hosts of that subnet get no ARP or NDP reply"
+                );
+                let finding = Finding::of_service(Id::AddressNotOnLink, &key, &predicate);
+                found.push(finding.remedy(Id::AddressNotOnLink.remedy()));
+            }
+        }
+    }
+
+    found
 }
 
 /// Pools that are announced outside the clients' networks. If that is certain, their Services get separate

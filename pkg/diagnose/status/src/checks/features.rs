@@ -36,6 +36,11 @@ fn id(problem: ProblemId) -> Id {
         ProblemId::ManifestWarning => Id::ManifestWarning,
         ProblemId::SnapshotFailed => Id::SnapshotFailed,
         ProblemId::CacheUnavailable => Id::CacheUnavailable,
+        ProblemId::DnsResolverFailed => Id::DnsResolverFailed,
+        ProblemId::BgpAsnReserved => Id::BgpAsnReserved,
+        ProblemId::AcmeDnsMisconfigured => Id::AcmeDnsMisconfigured,
+        ProblemId::AcmeRecordNotRemoved => Id::AcmeRecordNotRemoved,
+        ProblemId::ClusterPolicyInvalid => Id::ClusterPolicyInvalid,
         _ => Id::SettingWithoutEffect,
     }
 }

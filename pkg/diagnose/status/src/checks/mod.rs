@@ -8,6 +8,8 @@ mod certificates;
 mod claims;
 mod csi_drivers;
 mod deletions;
+#[cfg(feature = "ingress")]
+mod entrances;
 mod extensions;
 mod features;
 #[cfg(feature = "ingress")]
@@ -43,7 +45,7 @@ use crate::split_claims::SplitClaim;
 pub(crate) fn all(view: &ClusterView, split_claims: &[SplitClaim]) -> Vec<Finding> {
     let cluster = &view.objects.cluster;
     let index = ServiceIndex::of(cluster);
-    let policies = policies::Policies::of(cluster);
+    let policies = policies::Policies::of(cluster, &view.inventory.tiers);
     let claim_users = claims::ClaimUsers::of(&cluster.pods);
 
     let mut found = nodes::check(view);

@@ -7,13 +7,15 @@ use svcnet_model::ingress_names::{CONTROLLER, NAMESPACE};
 use svcnet_model::read::pod;
 use svcnet_model::types::{ObjectKey, Pod, Protocol};
 use svcnet_policy::model::{Direction, Port, PortMatch};
-use svcnet_policy::verdict::{ConnectionEnd, Denied, Target, Verdict};
+use svcnet_policy::tiers::{Action, Connection, Denial, Tier, Tiers};
+use svcnet_policy::verdict::{ConnectionEnd, Target};
 use svcnet_policy::view::{PodFacts, View};
 use svcnet_why::Cluster;
 
 #[derive(Default)]
 pub(crate) struct Policies {
     view: View,
+    tiers: Tiers,
     pods: HashMap<IpAddr, ObjectKey>,
     ingresses: Vec<IngressPod>,
 }
@@ -26,17 +28,18 @@ struct IngressPod {
 }
 
 impl Policies {
-    pub(crate) fn of(cluster: &Cluster) -> Self {
-        if cluster.policies.is_empty() {
+    pub(crate) fn of(cluster: &Cluster, tiers: &Tiers) -> Self {
+        if cluster.policies.is_empty() && tiers.policies.is_empty() {
             return Self::default();
         }
         Self::new(
             View::of(&cluster.namespaces, &cluster.pods, &cluster.policies),
+            tiers.clone(),
             &cluster.pods,
         )
     }
 
-    pub(crate) fn new(view: View, pods: &[Pod]) -> Self {
+    pub(crate) fn new(view: View, tiers: Tiers, pods: &[Pod]) -> Self {
         let mut by_address = HashMap::new();
         for (key, facts) in &view.pods {
             for address in &facts.addresses {
@@ -58,6 +61,7 @@ impl Policies {
 
         Self {
             view,
+            tiers,
             pods: by_address,
             ingresses,
         }
@@ -72,7 +76,7 @@ impl Policies {
     }
 
     /// Why no node's ingress may connect to an endpoint.
-    pub(crate) fn denies_ingress(&self, endpoint: SocketAddr) -> Option<Denied> {
+    pub(crate) fn denies_ingress(&self, endpoint: SocketAddr) -> Option<Denial> {
         let target = Target {
             protocol: Some(Protocol::Tcp),
             port: endpoint.port(),
@@ -89,10 +93,9 @@ impl Policies {
                 address: *address,
                 pod: self.view.pods.get_key_value(key),
             };
-            match self.view.evaluate(from, self.end(endpoint.ip()), target) {
-                Verdict::Denied(denied) => denial = denial.or(Some(denied)),
-                Verdict::Open | Verdict::Allowed(_) => return None,
-            }
+            let connection = Connection::new(from, self.end(endpoint.ip()), target);
+            let denied = self.tiers.evaluate(&self.view, connection).denial()?;
+            denial = denial.or(Some(denied));
         }
         denial
     }
@@ -106,18 +109,32 @@ impl Policies {
         let (key, facts) = self.end(endpoint.ip()).pod?;
 
         let mut blocking = BTreeSet::new();
+        let mut allowing = Vec::new();
         for (name, policy) in self.view.isolating(key, facts, Direction::Ingress) {
-            for rule in policy.rules(Direction::Ingress).unwrap_or_default() {
-                // A rule without ports allows all of them.
-                let ports = rule.ports.as_ref()?;
-                if ports
-                    .iter()
-                    .any(|port| port_matches(port, protocol, endpoint.port(), facts))
-                {
-                    return None;
-                }
-            }
+            allowing.extend(policy.rules(Direction::Ingress).unwrap_or_default());
             blocking.insert(name);
+        }
+        for (_, policy) in self
+            .tiers
+            .applying(&self.view, key, facts, Tier::Admin, Direction::Ingress)
+        {
+            let rules = policy.rules(Direction::Ingress).iter();
+            allowing.extend(
+                rules
+                    .filter(|rule| rule.action == Action::Accept)
+                    .map(|rule| &rule.matches),
+            );
+        }
+
+        for rule in allowing {
+            // A rule without ports allows all of them.
+            let ports = rule.ports.as_ref()?;
+            if ports
+                .iter()
+                .any(|port| port_matches(port, protocol, endpoint.port(), facts))
+            {
+                return None;
+            }
         }
 
         if blocking.is_empty() { None } else { Some(blocking) }

@@ -10,12 +10,14 @@ use svcnet_ingress::table::{Backend, Endpoints, Name, Route, Unavailable};
 use svcnet_ingress::template::Template;
 use svcnet_ingress::view::{self, CONTROLLERS, ClassName, Ingress, View};
 use svcnet_ingress::{CertificateProblem, NAMESPACE};
+use svcnet_model::ingress_class::CONTROLLER_ENTRANCE;
 use svcnet_model::read::{node, service};
 use svcnet_model::types::ObjectKey;
 use svcnet_policy::model::Direction;
+use svcnet_policy::tiers::Cause;
 
 use super::policies::Policies;
-use super::{ServiceIndex, gateways};
+use super::{ServiceIndex, entrances, gateways};
 use crate::abbreviated_list;
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
@@ -72,6 +74,7 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Pol
         }
     }
 
+    found.extend(entrances::check(view, index));
     found.extend(gateways::check(routing, &found));
     found.extend(failing_routes(view, &backends, &found));
 
@@ -201,11 +204,16 @@ fn denial(endpoints: &[SocketAddr], policies: &Policies) -> Option<Defect> {
         (Id::RouteDegraded, "some")
     };
 
+    let is_cluster_rule = matches!(first.causes[..], [Cause::Rule { .. }]);
+    let kind = if is_cluster_rule { "" } else { "NetworkPolicy " };
     let why = format!(
-        "NetworkPolicy {} denies connections from the ingress to {extent} endpoints",
-        abbreviated_list(&first.policies)
+        "{kind}{} denies connections from the ingress to {extent} endpoints",
+        abbreviated_list(&first.causes)
     );
     let remedy = match first.direction {
+        _ if is_cluster_rule => {
+            format!("add an Accept or Pass rule for the namespace {NAMESPACE} before that rule")
+        }
         Direction::Ingress => {
             format!("add an ingress rule with namespaceSelector kubernetes.io/metadata.name={NAMESPACE}")
         }
@@ -288,14 +296,16 @@ fn ingress_paths(ingress: &Ingress) -> impl Iterator<Item = IngressPath<'_>> {
 }
 
 fn ingress_backends(view: &View, index: &ServiceIndex<'_>) -> Vec<RouteBackend> {
-    let table = desired(view).table;
-    let hosts = table.names.iter().filter_map(|(_, name)| match name {
+    let desired = desired(view);
+    let names = desired.tables().flat_map(|table| table.names.iter());
+    let fallbacks = desired.tables().flat_map(|table| &table.fallback);
+    let hosts = names.filter_map(|(_, name)| match name {
         Name::Serves(host) => Some(&host.routes),
         Name::AliasOf(_) | Name::RedirectsTo(_) => None,
     });
 
     let mut found = Vec::new();
-    for route in hosts.flatten().chain(&table.fallback) {
+    for route in hosts.flatten().chain(fallbacks) {
         if !needs_backend(view, route) {
             continue;
         }
@@ -312,21 +322,21 @@ fn ingress_backends(view: &View, index: &ServiceIndex<'_>) -> Vec<RouteBackend> 
 
         found.push(RouteBackend {
             is_optional: has_fallback && route.backend.endpoints.is_err(),
-            ..served_backend(route, scheme, &route.ingress, &route.backend)
+            ..served_backend(view, route, scheme, &route.ingress, &route.backend)
         });
 
         // The main backend serves the share of a canary without endpoints.
         for canary in route.canaries.iter() {
             found.push(RouteBackend {
                 is_optional: canary.backend.endpoints.is_err(),
-                ..served_backend(route, scheme, &canary.ingress, &canary.backend)
+                ..served_backend(view, route, scheme, &canary.ingress, &canary.backend)
             });
         }
     }
 
     // Other controllers may give a backend's name another meaning, so a missing Service is only a warning.
     for (key, ingress) in view.ingresses.iter() {
-        if view.serves(&ingress.class) {
+        if desired.problems.contains_key(key) {
             continue;
         }
 
@@ -351,10 +361,22 @@ fn ingress_backends(view: &View, index: &ServiceIndex<'_>) -> Vec<RouteBackend> 
 }
 
 /// A required backend of a route that svcnet's ingress serves. `ingress` is the route's own, or a canary.
-fn served_backend(route: &Route, scheme: Scheme, ingress: &ObjectKey, backend: &Backend) -> RouteBackend {
+fn served_backend(
+    view: &View,
+    route: &Route,
+    scheme: Scheme,
+    ingress: &ObjectKey,
+    backend: &Backend,
+) -> RouteBackend {
+    let mut label = label(&route.host, &route.path);
+    let class = view.ingresses.get(ingress).map(|ingress| &ingress.class);
+    if let Some(entrance) = class.and_then(|class| view.entrance(class)) {
+        label += &format!(" at the entrance {entrance}");
+    }
+
     RouteBackend {
         route: ObjectRef::new("Ingress", ingress),
-        label: label(&route.host, &route.path),
+        label,
         url: Some(url(scheme, &route.host, &route.path)),
         service: backend.service.clone(),
         port: backend.port.to_string(),
@@ -414,6 +436,9 @@ fn missing_class(view: &View, key: &ObjectKey, ingress: &Ingress, own: &BTreeSet
             format!("its IngressClass {name} does not exist")
         }
         ClassName::Spec(_) if ingress.addresses.is_empty() => view.withheld(&ingress.class)?,
+        ClassName::Default if ingress.addresses.is_empty() && has_default_entrance(view) => {
+            view.withheld(&ingress.class)?
+        }
         ClassName::Default if ingress.addresses.is_empty() => {
             let may_serve = view
                 .classes
@@ -436,6 +461,12 @@ fn missing_class(view: &View, key: &ObjectKey, ingress: &Ingress, own: &BTreeSet
         "kubectl get ingressclasses",
     );
     Some(finding.remedy(remedy))
+}
+
+fn has_default_entrance(view: &View) -> bool {
+    view.classes
+        .iter()
+        .any(|(_, class)| class.is_default && class.controller == CONTROLLER_ENTRANCE)
 }
 
 /// The responses of one route on the nodes where it fails.

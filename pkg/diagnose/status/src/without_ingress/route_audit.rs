@@ -1,5 +1,6 @@
 //! The input of `svcnet policy audit` in the core build, which cannot evaluate routes.
 
+use svcnet_policy::audit::State;
 use svcnet_policy::view::View;
 
 use crate::cluster_view::ClusterView;
@@ -22,6 +23,11 @@ impl RouteAudit {
 
     /// Finds no denied route: [`Self::unread`] reports any that exist.
     pub fn denied(&self, _before: &View, _after: &View) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Like [`Self::denied`].
+    pub fn denied_in(&self, _before: &State, _after: &State) -> Vec<String> {
         Vec::new()
     }
 }

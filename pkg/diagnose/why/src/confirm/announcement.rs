@@ -47,8 +47,21 @@ impl<'a> Evaluator<'a> {
         }
 
         // The node and the other device race to reply to clients.
-        let conflict = address_in_use(address, announcers).map(Reason::mark_suspected);
-        let unrouted = outside_networks(address, announcers);
+        let mut conflict = address_in_use(address, announcers).map(Reason::mark_suspected);
+        let mut unrouted = outside_networks(address, announcers);
+        match origin {
+            // The client may have a route of its own, or the router may answer for the address.
+            Some(Origin::Outside {
+                address: Some(client),
+            }) if conflict.is_none() => {
+                conflict = not_on_link(address, Some(*client), announcers).map(Reason::mark_suspected);
+            }
+            Some(Origin::Outside { address: None }) if unrouted.is_none() => {
+                unrouted = not_on_link(address, None, announcers);
+            }
+            _ => {}
+        }
+
         let check = match (&conflict, &unrouted) {
             (Some(conflict), _) => Check::failed(Stage::Announce, conflict),
             (None, Some(unrouted)) => Check::unchecked(Stage::Announce, unrouted.clone()),
@@ -176,6 +189,37 @@ fn address_in_use(address: IpAddr, announcers: &Announcers) -> Option<Reason> {
     Some(reason.hint(format!(
         "give that device another address, or remove {address} from the IPAddressPool"
     )))
+}
+
+/// Why the hosts in the subnet of an address that only BGP advertises do not reach it. Returns `None` if
+/// `client` is not one of them.
+fn not_on_link(address: IpAddr, client: Option<IpAddr>, announcers: &Announcers) -> Option<Reason> {
+    if announcers.holders(address).next().is_some() || !announcers.not_queried.is_empty() {
+        return None;
+    }
+
+    let (node, _) = announcers.advertisers(address).next()?;
+    let networks = &announcers.states.get(node)?.networks;
+    let network = networks
+        .iter()
+        .find(|network| network.contains(&address))?
+        .trunc();
+
+    if let Some(client) = client {
+        let is_router = announcers
+            .advertisers(address)
+            .any(|(_, routers)| routers.contains(&client));
+        if is_router || !network.contains(&client) {
+            return None;
+        }
+    }
+
+    let reason = reason!(
+        AddressNotOnLink,
+        {address, network: network.to_string()},
+        "only BGP advertises {address}, and no node announces it to the hosts of its subnet {network}"
+    );
+    Some(reason.hint("add an L2Advertisement for the pool, or use a pool outside the nodes' subnets"))
 }
 
 fn outside_networks(address: IpAddr, announcers: &Announcers) -> Option<Reason> {

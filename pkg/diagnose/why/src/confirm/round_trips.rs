@@ -190,7 +190,13 @@ impl<'a> Evaluator<'a> {
         if is_denial(loss)
             && let Some(packet) = round_trip.end.as_ref()?.packet
             && !packet.is_reply
-            && let Some(with_policies) = denial(self.cluster, packet.from.ip(), packet.to, packet.protocol)
+            && let Some(with_policies) = denial(
+                self.cluster,
+                self.facts,
+                packet.from.ip(),
+                packet.to,
+                packet.protocol,
+            )
         {
             return Some(with_policies);
         }

@@ -18,7 +18,7 @@ use crate::evidence::{Announcers, PathEnd, PathEvidence, RoundTrip};
 use crate::observations::{AgentState, FrontendState, Observations};
 use crate::reason::Reason;
 use crate::reason::ReasonKind::{self, *};
-use crate::trace::{TraceResult, plan, plan_with_holder};
+use crate::trace::{TraceResult, plan, plan_with_tiers};
 use crate::{Cluster, Report, Verdict};
 
 const ENDPOINT: &str = "10.244.2.2:80";
@@ -322,6 +322,22 @@ fn the_announcer_is_asked() {
     );
 }
 
+#[test]
+fn only_the_router_reaches_a_bgp_address_in_its_own_subnet() {
+    for (network, router, expected) in [
+        (
+            "192.0.2.0/24",
+            "192.0.2.1",
+            Conclusion::Suspected(AddressNotOnLink),
+        ),
+        ("192.0.2.0/24", "192.0.2.100", Conclusion::Works),
+        ("172.30.0.0/24", "172.30.0.1", Conclusion::Works),
+    ] {
+        let state = json!({"notAnnounced": {"name": "bgp_advertised", "text": router}});
+        assert_eq!(with_announcer(network, state), expected, "{network} {router}");
+    }
+}
+
 /// The description of a source, or the kind of the reason why it is unknown.
 fn describe_source(source: &str) -> Result<String, ReasonKind> {
     let trace = plan(&cluster(), &source.parse().unwrap(), &"web:80".parse().unwrap()).trace;
@@ -362,7 +378,13 @@ fn workloads_and_vpn_clients_are_sources() {
 /// The first endpoint of a connection from outside. `holder` is a node that has the target's address.
 fn server_in(cluster: &Cluster, target: &str, holder: Option<&str>) -> Option<SocketAddr> {
     let source = "outside".parse().unwrap();
-    let plan = plan_with_holder(cluster, &source, &target.parse().unwrap(), holder);
+    let plan = plan_with_tiers(
+        cluster,
+        Default::default(),
+        &source,
+        &target.parse().unwrap(),
+        holder,
+    );
     match plan.trace.end {
         TraceResult::Path(connection) => Some(connection.endpoints[0].at),
         _ => None,
@@ -415,7 +437,13 @@ fn a_further_address_of_a_node_has_its_ports() {
 fn with_ports(cluster: &Cluster, target: &str, withheld: Value, is_url: bool) -> Report {
     let to: SocketAddr = target.parse().unwrap();
     let source = "outside".parse().unwrap();
-    let plan = plan_with_holder(cluster, &source, &target.parse().unwrap(), Some("n2"));
+    let plan = plan_with_tiers(
+        cluster,
+        Default::default(),
+        &source,
+        &target.parse().unwrap(),
+        Some("n2"),
+    );
     let mut report = assess(cluster, plan.clone(), None, None);
     let port = NodePort {
         node: "n2",

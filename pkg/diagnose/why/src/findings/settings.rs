@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::core::v1::Service;
 use svcnet_model::read::service;
+use svcnet_model::{address_annotations, node_addresses};
 use svcnet_proxy::view;
 
 use crate::cluster::key_of;
@@ -20,6 +21,7 @@ pub fn without_effect(service: &Service) -> Vec<Reason> {
         .map(|why| reason!(IgnoredByProxy, {service: service_key, why}, "{service_key}: {why}"))
         .collect();
     if service::is_load_balancer(service) {
+        reasons.extend(ignored_address_requests(service));
         return reasons;
     }
 
@@ -37,7 +39,34 @@ pub fn without_effect(service: &Service) -> Vec<Reason> {
     reasons
 }
 
+/// The requests for certain addresses or nodes that a LoadBalancer does not follow.
+pub(crate) fn ignored_address_requests(service: &Service) -> Vec<Reason> {
+    let service_key = key_of(&service.metadata);
+    let mut reasons = Vec::new();
+
+    if let Some(why) = address_annotations::difference(service) {
+        let reason = reason!(AddressRequestIgnored, {service: service_key, why}, "{service_key} {why}");
+        reasons.push(reason.hint(address_annotations::REMEDY));
+    }
+    if let Some(why) = node_addresses::ignored_labels(service) {
+        reasons.push(reason!(AddressRequestIgnored, {service: service_key, why}, "{service_key} {why}"));
+    }
+
+    let has_node_class = service::load_balancer_class(service) == Some(node_addresses::CLASS);
+    if has_node_class && service::requested_load_balancer_ip(service).is_some() {
+        let why = "spec.loadBalancerIP has no effect with this loadBalancerClass";
+        let reason = reason!(AddressRequestIgnored, {service: service_key, why}, "{service_key}: {why}");
+        reasons.push(reason.hint("remove it, or recreate the Service without the class"));
+    }
+
+    reasons
+}
+
 fn is_address_setting(annotation: &str) -> bool {
+    if address_annotations::is_known(annotation) {
+        return true;
+    }
+
     METALLB_PREFIXES
         .iter()
         .find_map(|prefix| annotation.strip_prefix(prefix))

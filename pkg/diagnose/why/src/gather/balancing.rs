@@ -188,6 +188,17 @@ impl Balancing {
         omissions
     }
 
+    /// Which addresses are announced with ARP or NDP, if known.
+    pub fn announcing_on_layer2(&self) -> Option<Announcing> {
+        self.advertisements.as_ref()?;
+        let advertisements: Vec<L2Advertisement> = self.layer2_advertisements().cloned().collect();
+        Some(Announcing::read(
+            &self.pools,
+            &advertisements,
+            self.config_map.as_ref(),
+        ))
+    }
+
     /// Which addresses are announced, if known.
     pub fn announcing(&self) -> Option<Announcing> {
         let advertisements = self.advertisements.as_deref()?;

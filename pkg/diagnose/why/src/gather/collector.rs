@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 use svcnet_agent_api::{Agents, QueryError};
 use svcnet_announcer::inspect::{self, STATE, State};
 use svcnet_model::wellknown::component;
+use svcnet_policy::tiers::Tiers;
 use svcnet_runtime::Status;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
@@ -37,6 +38,7 @@ pub(super) struct Collector<'a> {
     pub(super) client: Option<Arc<ClientHost>>,
     /// The nodes that have each address. It is set once the agents have been queried.
     pub(super) host_addresses: OnceCell<BTreeMap<IpAddr, Vec<String>>>,
+    pub(super) tiers: OnceCell<Arc<Tiers>>,
     statuses: BTreeMap<String, OnceCell<Result<Status, QueryError>>>,
 }
 
@@ -56,6 +58,7 @@ impl<'a> Collector<'a> {
             local_node: sources.here,
             client,
             host_addresses: OnceCell::new(),
+            tiers: OnceCell::new(),
             statuses: nodes.map(|node| (node, OnceCell::new())).collect(),
         }
     }

@@ -19,7 +19,7 @@ use crate::cluster::Cluster;
 use crate::explain::Outcome;
 use crate::reason::reason;
 use crate::report::Report;
-use crate::trace::{Plan, TraceResult, plan, plan_with_holder};
+use crate::trace::{Plan, TraceResult, plan_with_tiers};
 
 /// The path of the agent's handler for [`own_addresses`].
 pub const ADDRESSES: &str = "/inspect/why/addresses";
@@ -56,7 +56,8 @@ impl Collector<'_> {
     /// Plans a connection. If the target address belongs to no object, or is only an external IP, the agents
     /// are queried for a node that has it.
     pub(super) async fn plan(&self, cluster: &Cluster, source: &SourceArg, target: &TargetArg) -> Plan {
-        let initial_plan = plan(cluster, source, target);
+        let tiers = self.tiers(cluster).await;
+        let initial_plan = plan_with_tiers(cluster, tiers.clone(), source, target, None);
         let Host::Address(address) = &target.host else {
             return initial_plan;
         };
@@ -78,7 +79,10 @@ impl Collector<'_> {
             .origin
             .as_ref()
             .and_then(|origin| origin.node());
-        plan_with_holder(cluster, source, target, self.holder(*address, client_node))
+        let holder = self.holder(*address, client_node);
+        let mut plan = plan_with_tiers(cluster, tiers, source, target, holder);
+        plan.facts.domain = self.denied_name(&plan, *address).await;
+        plan
     }
 
     pub(super) async fn read_host_addresses(&self, cluster: &Cluster) {

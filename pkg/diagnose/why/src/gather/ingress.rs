@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use http::Uri;
-use svcnet_ingress::explain::Resolution;
+use svcnet_ingress::explain::{Arrival, Resolution};
 use svcnet_ingress::report::Objects;
 use svcnet_ingress::routing::Reason as Refusal;
 use svcnet_ingress::table::Unavailable;
 use svcnet_ingress::view::PortRef;
 use svcnet_model::read::service;
 
-use self::destination::Destination;
+use self::destination::{Destination, arrival, is_other_entrance};
 use super::agents::Assessment;
 use super::collector::Collector;
 use super::fetch::{FETCH, Fetch};
@@ -46,7 +46,7 @@ impl Collector<'_> {
         target: &TargetArg,
     ) -> Option<String> {
         let host = unknown_host(cluster, source, target)?;
-        let (_, resolution) = self.resolve(cluster, &host, None).await.ok()?;
+        let (_, resolution) = self.resolve(cluster, &host, None, Arrival::Unknown).await.ok()?;
         if resolution.knows_host { Some(host) } else { None }
     }
 
@@ -57,20 +57,22 @@ impl Collector<'_> {
         cluster: &Cluster,
         url: &str,
         client: Option<IpAddr>,
+        arrival: Arrival<'_>,
     ) -> anyhow::Result<(Uri, Resolution)> {
         let objects = tokio::time::timeout(API_TIMEOUT, read_objects(self.agents.client()))
             .await
             .context("the API server is not responding")?
             .map_err(|error| anyhow::anyhow!("query the API server: {}", request_reason(&*error)))?;
-        let policies = Policies::of(&cluster.namespaces, &cluster.pods, &cluster.policies);
+        let tiers = self.tiers(cluster).await;
+        let policies = Policies::of(&cluster.namespaces, &cluster.pods, &cluster.policies, tiers);
         let policies = policies.as_ref();
 
         if is_url(url) {
-            return resolve_url(&objects, policies, url, client);
+            return resolve_url(&objects, policies, url, client, arrival);
         }
 
-        let (http_uri, http) = resolve_url(&objects, policies, &format!("http://{url}"), client)?;
-        let (https_uri, https) = resolve_url(&objects, policies, &format!("https://{url}"), client)?;
+        let (http_uri, http) = resolve_url(&objects, policies, &format!("http://{url}"), client, arrival)?;
+        let (https_uri, https) = resolve_url(&objects, policies, &format!("https://{url}"), client, arrival)?;
         let prefers_tls = match (http_uri.port_u16(), &http.refusal) {
             (Some(443), _) | (None, Some(Refusal::HttpsRedirect)) => true,
             (port, _) => port != Some(80) && !http.knows_host && https.knows_host,
@@ -89,7 +91,7 @@ impl Collector<'_> {
         query: &Query,
         url: &str,
     ) -> anyhow::Result<Report> {
-        let (mut uri, mut resolution) = self.resolve(cluster, url, None).await?;
+        let (mut uri, mut resolution) = self.resolve(cluster, url, None, Arrival::Unknown).await?;
         let port = port_of(&uri);
         let host = host_of(&uri);
 
@@ -117,6 +119,12 @@ impl Collector<'_> {
             return Ok(report);
         };
 
+        if !is_direct && is_other_entrance(&plan, &resolution) {
+            (uri, resolution) = self
+                .resolve(cluster, &uri.to_string(), None, arrival(&plan))
+                .await?;
+        }
+
         // The ingress's own Service needs no listener on the node's port.
         let needs_port = !is_direct && plan.facts.service != Some(resolution.entry.to_string());
         let lacks_port = needs_port && self.ingress_lacks_port(cluster, &plan, &mut report).await;
@@ -131,7 +139,9 @@ impl Collector<'_> {
                 .map(|source| source.received);
             if let Some(own) = origin.address(false).or_else(|| origin.address(true)) {
                 let client = received.unwrap_or(own);
-                (uri, resolution) = self.resolve(cluster, &uri.to_string(), Some(client)).await?;
+                (uri, resolution) = self
+                    .resolve(cluster, &uri.to_string(), Some(client), arrival(&plan))
+                    .await?;
             }
 
             report.checks.retain(|check| {
@@ -144,7 +154,7 @@ impl Collector<'_> {
                     // A proxy in front may terminate TLS, and an unread Secret may cover further hosts.
                     let is_certain = assumption.is_none() && !resolution.assumes_secrets;
                     let fault = self
-                        .check_certificate(&host, &resolution, is_certain, &mut report)
+                        .check_certificate(cluster, &host, &resolution, is_certain, &mut report)
                         .await;
                     self.check_backends(cluster, &resolution, &mut report).await;
                     if let Some(fault) = fault {
@@ -252,8 +262,9 @@ fn resolve_url(
     policies: Option<&Policies>,
     url: &str,
     client: Option<IpAddr>,
+    arrival: Arrival<'_>,
 ) -> anyhow::Result<(Uri, Resolution)> {
-    let resolution = objects.resolve(url, client, &|endpoint| policies?.denied(endpoint))?;
+    let resolution = objects.resolve_at(arrival, url, client, &|endpoint| policies?.denied(endpoint))?;
     let uri: Uri = url.parse()?;
     Ok((uri, resolution))
 }

@@ -20,6 +20,7 @@ pub(super) const SLICES: Kind<EndpointSlice> = Kind::typed(Need::Essential);
 pub(super) const NODES: Kind<Node> = Kind::typed(Need::Essential);
 pub(super) const PODS: Kind<Pod> = Kind::typed(Need::Expected);
 pub const POLICIES: Kind<NetworkPolicy> = Kind::typed(Need::Expected);
+pub const CLUSTER_POLICIES: Kind<DynamicObject> = Kind::optional(svcnet_policy::tiers::RESOURCE);
 pub const LEASES: Kind<Lease> = Kind::typed(Need::Optional).in_namespace(NAMESPACE_NODE_LEASE);
 pub(super) const EVENTS: Kind<Event> = Kind::typed(Need::Optional);
 /// The Events by which nodes report that they announce an address.

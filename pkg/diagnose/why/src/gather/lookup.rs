@@ -8,6 +8,7 @@ use futures::future::join_all;
 use svcnet_agent_api::QueryError;
 use svcnet_model::wellknown::component;
 use svcnet_proxy::Protocol;
+use svcnet_runtime::feature::{Feature, Problem, ProblemId};
 
 use super::collector::Collector;
 use super::dns;
@@ -178,15 +179,35 @@ impl Collector<'_> {
         };
 
         let reason = reason!(NameNotResolved, {name, node}, "{resolver} does not resolve {name}: {why}");
+        if let Some(Problem { cause, remedy, .. }) = self.failed_resolver(node).await {
+            return Some(Lookup::Missing(
+                reason.hint(format!("{cause}; {remedy}")).mark_suspected(),
+            ));
+        }
+
         let hint = "check the entries and their servers: kubectl -n kube-system get configmap \
                     coredns-custom -o yaml";
         Some(Lookup::Missing(reason.hint(hint).mark_suspected()))
     }
 
-    /// Queries the DNS server of the client's node, if it has custom entries.
+    /// The first resolver with TLS that does not work for a node.
+    async fn failed_resolver(&self, node: &str) -> Option<Problem> {
+        let roles = self.status(node).await.ok()?;
+        Feature::all(roles)
+            .flat_map(|(_, feature)| feature.problems)
+            .find(|problem| problem.id == ProblemId::DnsResolverFailed)
+    }
+
+    /// Queries the DNS server of the client's node, if it has custom entries, forwards over TLS, or may
+    /// have domain rules. The query comes from the client, so that these allow the address as they would for it.
     async fn query_entries(&self, node: &str, origin: &Origin, name: &str) -> Option<DnsAnswer> {
         let roles = self.status(node).await.ok()?;
-        if !roles.contains_key(component::DNS_ENTRIES) {
+        let features = [
+            component::DNS_ENTRIES,
+            component::DNS_TLS,
+            component::CLUSTER_POLICIES,
+        ];
+        if !features.iter().any(|feature| roles.contains_key(*feature)) {
             return None;
         }
 

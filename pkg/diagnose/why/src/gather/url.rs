@@ -1,6 +1,7 @@
 //! Explains what the ingress does with a request for a URL.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
@@ -9,7 +10,8 @@ use svcnet_ingress::report::Objects;
 use svcnet_ingress::{CONTROLLER, NAMESPACE};
 use svcnet_model::read::pod;
 use svcnet_model::types::{ObjectKey, Pod};
-use svcnet_policy::verdict::{ConnectionEnd, Verdict};
+use svcnet_policy::tiers::{Connection, Tiers};
+use svcnet_policy::verdict::ConnectionEnd;
 
 use super::kinds;
 use crate::SourceArg;
@@ -41,13 +43,19 @@ pub(super) async fn read_objects(client: &kube::Client) -> anyhow::Result<Object
 /// Evaluates NetworkPolicies with the Pod of an ingress as the client.
 pub(super) struct Policies {
     view: svcnet_policy::view::View,
+    tiers: Arc<Tiers>,
     pod: ObjectKey,
     address: IpAddr,
 }
 
 impl Policies {
     /// Returns `None` without an ingress. The ingress Pods of all nodes have the same labels.
-    pub(super) fn of(namespaces: &[Namespace], pods: &[Pod], policies: &[NetworkPolicy]) -> Option<Self> {
+    pub(super) fn of(
+        namespaces: &[Namespace],
+        pods: &[Pod],
+        policies: &[NetworkPolicy],
+        tiers: Arc<Tiers>,
+    ) -> Option<Self> {
         let (pod, address) = pods.iter().find_map(|pod| {
             let name = pod.metadata.name.as_deref()?;
             let is_ingress =
@@ -61,7 +69,12 @@ impl Policies {
         })?;
 
         let view = svcnet_policy::view::View::of(namespaces, pods, policies);
-        Some(Self { view, pod, address })
+        Some(Self {
+            view,
+            tiers,
+            pod,
+            address,
+        })
     }
 
     /// Why the ingress may not connect to an endpoint.
@@ -74,10 +87,9 @@ impl Policies {
             protocol: Some(svcnet_policy::model::Protocol::Tcp),
             port: endpoint.port(),
         };
-        match self.view.evaluate(from, self.view.end(endpoint.ip()), target) {
-            Verdict::Denied(denied) => Some(denied.to_string()),
-            Verdict::Open | Verdict::Allowed(_) => None,
-        }
+        let connection = Connection::new(from, self.view.end(endpoint.ip()), target);
+        let denial = self.tiers.evaluate(&self.view, connection).denial()?;
+        Some(denial.to_string())
     }
 }
 
@@ -92,5 +104,6 @@ async fn read_policies(client: kube::Client) -> anyhow::Result<Option<Policies>>
     let Ok(policies) = policies else {
         return Ok(None);
     };
-    Ok(Policies::of(&namespaces, &pods, &policies))
+    let tiers = super::tiers(&client).await.unwrap_or_default();
+    Ok(Policies::of(&namespaces, &pods, &policies, Arc::new(tiers)))
 }

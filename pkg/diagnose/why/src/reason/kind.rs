@@ -48,6 +48,7 @@ reason_kinds! {
     PortUnavailable,
     IgnoredByProxy,
     OnlyForLoadBalancers,
+    AddressRequestIgnored,
     PortNotDeclared,
 
     // The announcement of an address
@@ -55,6 +56,7 @@ reason_kinds! {
     AnnouncerDown,
     AddressInUse,
     AddressOutsideNetworks,
+    AddressNotOnLink,
     ApiAddressUnavailable,
 
     // Missing endpoints

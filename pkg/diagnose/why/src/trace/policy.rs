@@ -1,12 +1,15 @@
-//! Applies NetworkPolicies.
+//! Applies NetworkPolicies and ClusterNetworkPolicies.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use svcnet_model::read::node;
-use svcnet_policy::verdict::{Denied, Target, Verdict};
+use svcnet_model::types::ObjectKey;
+use svcnet_policy::tiers::{Cause, Connection, Decision, Denial, Tiers};
+use svcnet_policy::verdict::Target;
 use svcnet_policy::view::View;
 
-use super::{ClientAddress, ConnectionPath, Origin, TraceError, Tracer};
+use super::{ClientAddress, ConnectionPath, Origin, PlanFacts, TraceError, Tracer};
 use crate::check::Stage;
 use crate::cluster::Cluster;
 use crate::explain::Endpoint;
@@ -19,7 +22,7 @@ impl Tracer<'_> {
         origin: &Origin,
         mut connection: ConnectionPath,
     ) -> Result<ConnectionPath, TraceError> {
-        if self.cluster.policies.is_empty() {
+        if self.cluster.policies.is_empty() && self.facts.tiers.policies.is_empty() {
             return Ok(connection);
         }
 
@@ -32,25 +35,36 @@ impl Tracer<'_> {
         let mut allowed = Vec::new();
         let mut denied = 0;
         let mut isolated = 0;
+        let mut rules = BTreeSet::new();
         for endpoint in std::mem::take(&mut connection.endpoints) {
-            let Some(verdict) = self.evaluate_policy(&view, origin, &connection, &endpoint) else {
+            let Some(decision) = self.evaluate_policy(&view, origin, &connection, &endpoint) else {
                 allowed.push(endpoint);
                 continue;
             };
 
-            if verdict != Verdict::Open {
+            if decision != Decision::Open {
                 isolated += 1;
             }
+            if let Decision::Allowed(causes) = &decision {
+                rules.extend(
+                    causes
+                        .iter()
+                        .filter(|cause| matches!(cause, Cause::Rule { .. }))
+                        .cloned(),
+                );
+            }
 
-            match verdict {
-                Verdict::Denied(why) => {
-                    denied += 1;
-                    match self.record_fault(endpoint.at, describe(&why)) {
-                        Some(reason) => connection.dead.push((endpoint, reason)),
-                        None => allowed.push(endpoint),
-                    }
-                }
-                Verdict::Open | Verdict::Allowed(_) => allowed.push(endpoint),
+            let Some(mut why) = decision.denial() else {
+                allowed.push(endpoint);
+                continue;
+            };
+            // Domain rules are no remedy for the endpoints of a cluster.
+            why.domains.clear();
+
+            denied += 1;
+            match self.record_fault(endpoint.at, describe(&why, None)) {
+                Some(reason) => connection.dead.push((endpoint, reason)),
+                None => allowed.push(endpoint),
             }
         }
 
@@ -65,11 +79,15 @@ impl Tracer<'_> {
 
         if isolated > 0 && !(self.is_lenient() && denied > 0) {
             let total = connection.endpoints.len() + denied;
-            let text = format!(
+            let mut text = format!(
                 "NetworkPolicies allow it to {} of {}",
                 total - denied,
                 count(total, "endpoint")
             );
+            if !rules.is_empty() {
+                let rules: Vec<String> = rules.iter().map(ToString::to_string).collect();
+                text += &format!(", by {}", list(&rules));
+            }
             self.ok(Stage::Policy, text);
         }
 
@@ -84,7 +102,7 @@ impl Tracer<'_> {
         origin: &Origin,
         connection: &ConnectionPath,
         endpoint: &Endpoint,
-    ) -> Option<Verdict> {
+    ) -> Option<Decision> {
         let to = endpoint.at.ip();
         if matches!(origin, Origin::Node { name, .. } if endpoint.node.as_ref() == Some(name)) {
             return None;
@@ -101,41 +119,75 @@ impl Tracer<'_> {
             origin.address(to.is_ipv6())?
         };
 
-        Some(evaluate(view, from, endpoint.at, connection.protocol.number()))
+        // Only through a Service does a connection to the pod itself leave the pod.
+        if from == to && connection.frontend.is_none() {
+            return None;
+        }
+
+        let protocol = connection.protocol.number();
+        Some(evaluate(view, &self.facts.tiers, from, endpoint.at, protocol))
     }
 }
 
 /// The policies that deny a connection, given the addresses that the kernel filters it by.
-pub(crate) fn denial(cluster: &Cluster, from: IpAddr, to: SocketAddr, protocol: u8) -> Option<Reason> {
+pub(crate) fn denial(
+    cluster: &Cluster,
+    facts: &PlanFacts,
+    from: IpAddr,
+    to: SocketAddr,
+    protocol: u8,
+) -> Option<Reason> {
     let view = View::of(&cluster.namespaces, &cluster.pods, &cluster.policies);
-    match evaluate(&view, from, to, protocol) {
-        Verdict::Denied(why) => Some(describe(&why)),
-        Verdict::Open | Verdict::Allowed(_) => None,
+    let mut why = evaluate(&view, &facts.tiers, from, to, protocol).denial()?;
+    if view.pod_at(to.ip()).is_some() {
+        why.domains.clear();
     }
+    Some(describe(&why, facts.domain.as_deref()))
 }
 
-fn evaluate(view: &View, from: IpAddr, to: SocketAddr, protocol: u8) -> Verdict {
+fn evaluate(view: &View, tiers: &Tiers, from: IpAddr, to: SocketAddr, protocol: u8) -> Decision {
     let target = Target {
         protocol: svcnet_policy::model::Protocol::from_number(protocol),
         port: to.port(),
     };
-    view.evaluate(view.end(from), view.end(to.ip()), target)
+    tiers.evaluate(view, Connection::new(view.end(from), view.end(to.ip()), target))
 }
 
-fn describe(why: &Denied) -> Reason {
-    let policies: Vec<String> = why.policies.iter().map(ToString::to_string).collect();
+/// Describes a denial. `domain` is the name from which the client has the address.
+fn describe(why: &Denial, domain: Option<&str>) -> Reason {
     let pod = why.pod.to_string();
     let direction = why.direction.to_string();
 
-    let mut reason = reason!(
-        DeniedByNetworkPolicy,
-        {pod, direction, policies},
-        "denied by NetworkPolicy {}, which isolates {pod} for {direction} and does not allow it",
-        list(&policies)
-    );
-    let first = policies.first().and_then(|policy| policy.split_once('/'));
-    reason.hint = first.map(|(namespace, name)| {
-        format!("kubectl -n {namespace} describe networkpolicy {name}; policies are additive")
-    });
+    let mut reason = if let Some(Cause::Rule { tier, policy, rule }) = why.causes.first() {
+        let tier = tier.to_string();
+        reason!(DeniedByNetworkPolicy, {pod, direction, policies: [policy], tier, rule}, "{why}").hint(
+            format!("kubectl describe clusternetworkpolicy {policy}; the first matching rule decides"),
+        )
+    } else {
+        let policies: Vec<String> = why.causes.iter().map(ToString::to_string).collect();
+        let mut reason = reason!(
+            DeniedByNetworkPolicy,
+            {pod, direction, policies},
+            "denied by NetworkPolicy {}, which isolates {pod} for {direction} and does not allow it",
+            list(&policies)
+        );
+        if let Some(Cause::NetworkPolicy(ObjectKey { namespace, name })) = why.causes.first() {
+            reason.hint = Some(format!(
+                "kubectl -n {namespace} describe networkpolicy {name}; policies are additive"
+            ));
+        }
+        reason
+    };
+
+    if let Some(domain) = domain {
+        reason.text += &format!("; the pod has the address from {domain}");
+    }
+    if !why.domains.is_empty() {
+        let domains: Vec<String> = why.domains.iter().map(ToString::to_string).collect();
+        reason.text += &format!(
+            "; domain rules allow only what it has recently resolved from {}",
+            list(&domains)
+        );
+    }
     reason
 }

@@ -17,7 +17,7 @@ use super::{DnsExpected, Origin, TraceError, TraceResult, Tracer};
 use crate::args::{PortArg, TargetArg};
 use crate::check::Stage;
 use crate::cluster::{key_of, name_of, namespace_of};
-use crate::findings::node_address_remedy;
+use crate::findings::{ignored_address_requests, node_address_remedy};
 use crate::names;
 use crate::reason::{Reason, reason};
 
@@ -140,6 +140,11 @@ impl Tracer<'_> {
         let is_external_client = client_node.is_none();
         let service_key = key_of(&service.metadata);
         let load_balancer_ips: Vec<IpAddr> = service::load_balancer_ips(service).collect();
+        if is_external_client {
+            for reason in ignored_address_requests(service) {
+                self.ok(Stage::Frontend, reason.text);
+            }
+        }
 
         match addressed_by {
             AddressedBy::Address(address)

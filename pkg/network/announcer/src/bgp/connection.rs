@@ -9,7 +9,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
-use super::message::{LENGTH_MAX, Message, Notification};
+use super::message::{self, LENGTH_MAX, Message};
+use super::notification::Notification;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A router that does not read for this long would keep outdated routes (RFC 9687).
@@ -115,7 +116,7 @@ impl Connection {
                 }
                 Ok(None) => {}
                 Err(error) => {
-                    let reason = format!("the router sent a malformed message: {error}");
+                    let reason = format!("the router sent an invalid message: {error}");
                     return Err(Failure::with_notification(reason, error));
                 }
             }
@@ -138,6 +139,10 @@ impl Connection {
 
     /// Sends a NOTIFICATION, which makes the router drop the routes, and closes the connection.
     pub(super) async fn close_with(mut self, notification: Notification) {
-        _ = timeout(NOTIFY_TIMEOUT, self.stream.write_all(&notification.encode())).await;
+        _ = timeout(
+            NOTIFY_TIMEOUT,
+            self.stream.write_all(&message::notification(&notification)),
+        )
+        .await;
     }
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use svcnet_model::metallb::bgp::{Advertisement, Attributes, CommunityRef, Peer};
+use svcnet_model::metallb::bgp::{AS_TRANS, Advertisement, Attributes, CommunityRef, Peer, RemoteAsn};
 use svcnet_model::metallb::layer2::Pool;
 use svcnet_model::types::ObjectKey;
 use svcnet_model::wellknown::NAMESPACE_METALLB;
@@ -14,6 +14,7 @@ use svcnet_runtime::Index;
 use svcnet_runtime::feature::{Problem, ProblemId};
 
 use super::reason::NotAdvertised;
+use super::rules::Attracted;
 use super::view::{ConfigEntry, Configuration, Kind};
 use crate::view::{Node, NodeFault, Service, ServingEndpoints, View};
 
@@ -194,6 +195,30 @@ impl Desired {
         combined
     }
 
+    /// The destinations for which routers send packets to this node.
+    pub(super) fn attracted(&self) -> Attracted {
+        let mut addresses = BTreeSet::new();
+        let mut aggregates = BTreeSet::new();
+        for (address, state) in &self.addresses {
+            if state.peers.is_err() {
+                continue;
+            }
+
+            addresses.insert(*address);
+            for source in &state.sources {
+                if source.prefix != IpNet::from(*address) {
+                    aggregates.insert(source.prefix);
+                }
+            }
+        }
+
+        Attracted {
+            addresses,
+            aggregates: IpNet::aggregate(&Vec::from_iter(aggregates)),
+            exits: BTreeSet::new(),
+        }
+    }
+
     pub(super) fn problems(&self) -> Vec<Problem> {
         let mut problems = self.invalid.clone();
         for oversized in self.oversized.keys() {
@@ -329,6 +354,14 @@ impl Desired {
                 );
                 self.add_problem(Kind::Peer, key, &text);
                 continue;
+            }
+
+            let as_trans = u32::from(AS_TRANS);
+            if peer.local_asn == as_trans || peer.remote_asn == RemoteAsn::Exactly(as_trans) {
+                let text = format!("the AS number {AS_TRANS} is reserved, and routers may refuse it");
+                let mut warning = problem(Kind::Peer, key, &text);
+                warning.id = ProblemId::BgpAsnReserved;
+                self.invalid.push(warning);
             }
 
             let mut pod_cidrs: Vec<IpNet> = Vec::new();

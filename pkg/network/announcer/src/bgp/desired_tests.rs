@@ -156,3 +156,35 @@ fn an_aggregate_never_attracts_addresses_outside_the_pool() {
             .contains("10.0.0.0/8 exceeds the pool")
     );
 }
+
+#[test]
+fn only_advertised_destinations_are_attracted() {
+    let advertisements = [
+        object("all", json!({})),
+        object("wide", json!({"aggregationLength": 24})),
+    ];
+    let bgp = configuration(&[peer("a", "10.0.0.1")], &advertisements);
+
+    let expected = Attracted {
+        addresses: [IpAddr::from([10, 1, 0, 9])].into(),
+        aggregates: Vec::from_iter(prefixes(&["10.1.0.0/24"])),
+    };
+    assert_eq!(desired(&bgp).attracted(), expected);
+    assert_eq!(
+        desired(&configuration(&[], &advertisements)).attracted(),
+        Attracted::default()
+    );
+}
+
+#[test]
+fn a_stored_peer_with_as_trans_keeps_its_session_and_is_reported() {
+    let spec = json!({
+        "myASN": 23456,
+        "peerASN": 2,
+        "peerAddress": "10.0.0.1",
+    });
+    let desired = desired(&configuration(&[object("a", spec)], &[]));
+
+    assert_eq!(desired.sessions.len(), 1);
+    assert_eq!(desired.problems()[0].id, ProblemId::BgpAsnReserved);
+}

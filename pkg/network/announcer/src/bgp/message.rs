@@ -4,22 +4,21 @@
 //! svcnet only advertises, so it never parses the body of an UPDATE. That is nearly all of a BGP library, and
 //! of its attack surface.
 
-use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
-use svcnet_model::metallb::bgp::{Attributes, Community};
+use svcnet_model::metallb::bgp::{AS_TRANS, Attributes, Community};
+
+use super::notification::Notification;
 
 const MARKER: [u8; 16] = [0xff; 16];
 const HEADER_LENGTH: usize = 19;
 pub(super) const LENGTH_MAX: usize = 4096;
 const VERSION: u8 = 4;
-/// The placeholder for a 4-byte AS number in a 2-byte field.
-const AS_TRANS: u16 = 23456;
 const UNICAST: u8 = 1;
 const DEFAULT_LOCAL_PREFERENCE: u32 = 100;
 /// The limit for each kind of community, so that an UPDATE fits into [`LENGTH_MAX`].
-const COMMUNITIES_MAX: usize = 200;
+pub(super) const COMMUNITIES_MAX: usize = 200;
 
 const OPEN: u8 = 1;
 const UPDATE: u8 = 2;
@@ -95,10 +94,6 @@ pub(super) struct Restart {
     pub(super) has_restarted: bool,
 }
 
-/// An error code and its subcode.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Notification(u8, u8);
-
 /// The properties of a session that affect the attributes of its routes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Sender {
@@ -124,55 +119,18 @@ impl Afi {
     }
 }
 
-impl Notification {
-    const NOT_SYNCHRONIZED: Self = Self(1, 1);
-    const BAD_LENGTH: Self = Self(1, 2);
-    const BAD_TYPE: Self = Self(1, 3);
-    const MALFORMED_OPEN: Self = Self(2, 0);
-    const BAD_VERSION: Self = Self(2, 1);
-    pub(super) const BAD_PEER_AS: Self = Self(2, 2);
-    pub(super) const BAD_ROUTER_ID: Self = Self(2, 3);
-    const BAD_HOLD_TIME: Self = Self(2, 6);
-    pub(super) const HOLD_TIMER_EXPIRED: Self = Self(4, 0);
-    pub(super) const UNEXPECTED_MESSAGE: Self = Self(5, 0);
-    pub(super) const SHUTDOWN: Self = Self(6, 2);
-    pub(super) const DECONFIGURED: Self = Self(6, 3);
-
-    pub(super) fn encode(self) -> Vec<u8> {
-        let Self(code, subcode) = self;
-        frame(NOTIFICATION, &[code, subcode])
-    }
-}
-
-impl fmt::Display for Notification {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self(code, subcode) = *self;
-        let text = match (code, subcode) {
-            (1, _) => "invalid message header",
-            (2, 1) => "unsupported version",
-            (2, 2) => "bad peer AS",
-            (2, 3) => "bad BGP identifier",
-            (2, 6) => "unacceptable hold time",
-            (2, 7) => "unsupported capability",
-            (2, _) => "invalid OPEN message",
-            (3, _) => "invalid UPDATE message",
-            (4, _) => "hold timer expired",
-            (5, _) => "unexpected message",
-            (6, 1) => "maximum number of prefixes reached",
-            (6, 2) => "administrative shutdown",
-            (6, 3) => "peer de-configured",
-            (6, 4) => "administrative reset",
-            (6, 5) => "connection rejected",
-            (6, 6) => "configuration change",
-            (6, 7) => "connection collision",
-            (6, _) => "cease",
-            _ => "unknown error",
-        };
-        write!(f, "{text} ({code}/{subcode})")
-    }
-}
-
 impl Message {
+    /// The type code in the header.
+    pub(super) fn kind(&self) -> u8 {
+        match self {
+            Self::Open(_) => OPEN,
+            Self::Update => UPDATE,
+            Self::Notification(_) => NOTIFICATION,
+            Self::Keepalive => KEEPALIVE,
+            Self::RouteRefresh => ROUTE_REFRESH,
+        }
+    }
+
     /// Parses the first message of a stream. Returns it with its length, or `None` if it is incomplete.
     pub(super) fn parse(bytes: &[u8]) -> Result<Option<(Self, usize)>, Notification> {
         let Some(header) = bytes.first_chunk::<HEADER_LENGTH>() else {
@@ -182,9 +140,10 @@ impl Message {
             return Err(Notification::NOT_SYNCHRONIZED);
         }
 
-        let length = usize::from(u16::from_be_bytes([header[16], header[17]]));
+        let length_field = u16::from_be_bytes([header[16], header[17]]);
+        let length = usize::from(length_field);
         if !(HEADER_LENGTH..=LENGTH_MAX).contains(&length) {
-            return Err(Notification::BAD_LENGTH);
+            return Err(Notification::bad_length(length_field));
         }
 
         let Some(body) = bytes.get(HEADER_LENGTH..length) else {
@@ -192,13 +151,18 @@ impl Message {
         };
 
         let message = match (header[18], body) {
-            (OPEN, _) => Self::Open(Open::parse(body)?),
+            (OPEN, _) => match body.split_first_chunk() {
+                Some((fixed, rest)) => Self::Open(Open::parse(fixed, rest)?),
+                None => return Err(Notification::bad_length(length_field)),
+            },
             (UPDATE, [_, _, _, _, ..]) => Self::Update,
-            (NOTIFICATION, [code, subcode, ..]) => Self::Notification(Notification(*code, *subcode)),
+            (NOTIFICATION, [code, subcode, data @ ..]) => {
+                Self::Notification(Notification::with_data(*code, *subcode, data))
+            }
             (KEEPALIVE, []) => Self::Keepalive,
             (ROUTE_REFRESH, [_, _, _, _, ..]) => Self::RouteRefresh,
-            (UPDATE..=ROUTE_REFRESH, _) => return Err(Notification::BAD_LENGTH),
-            _ => return Err(Notification::BAD_TYPE),
+            (UPDATE..=ROUTE_REFRESH, _) => return Err(Notification::bad_length(length_field)),
+            (kind, _) => return Err(Notification::bad_type(kind)),
         };
 
         Ok(Some((message, length)))
@@ -206,8 +170,7 @@ impl Message {
 }
 
 impl Open {
-    fn parse(body: &[u8]) -> Result<Self, Notification> {
-        let (fixed, rest) = body.split_first_chunk::<10>().ok_or(Notification::BAD_LENGTH)?;
+    fn parse(fixed: &[u8; 10], rest: &[u8]) -> Result<Self, Notification> {
         let version = fixed[0];
         let length = fixed[9];
         let mut open = Self {
@@ -220,7 +183,7 @@ impl Open {
         };
 
         if version != VERSION {
-            return Err(Notification::BAD_VERSION);
+            return Err(Notification::bad_version(VERSION));
         }
         if matches!(open.hold_time, 1 | 2) {
             return Err(Notification::BAD_HOLD_TIME);
@@ -243,6 +206,11 @@ impl Open {
                 is_multiprotocol |= code == CAPABILITY_MULTIPROTOCOL;
                 open.add_capability(code, value);
             }
+        }
+
+        // AS 0 marks prefixes that nobody may route (RFC 7607).
+        if open.asn == 0 {
+            return Err(Notification::BAD_PEER_AS);
         }
 
         if !is_multiprotocol {
@@ -331,6 +299,10 @@ fn frame(kind: u8, body: &[u8]) -> Vec<u8> {
     [&MARKER[..], &length, &[kind], body].concat()
 }
 
+pub(super) fn notification(Notification { code, subcode, data }: &Notification) -> Vec<u8> {
+    frame(NOTIFICATION, &[&[*code, *subcode], data.as_slice()].concat())
+}
+
 pub(super) fn keepalive() -> Vec<u8> {
     frame(KEEPALIVE, &[])
 }
@@ -372,6 +344,16 @@ fn nlri(prefix: IpNet) -> Vec<u8> {
     [&[length], &network[..usize::from(length.div_ceil(8))]].concat()
 }
 
+/// Whether [`advertise`] omits some of the communities.
+pub(super) fn has_too_many_communities(attributes: &Attributes) -> bool {
+    let all = &attributes.communities;
+    let large = all
+        .iter()
+        .filter(|one| matches!(one, Community::Large(_)))
+        .count();
+    large > COMMUNITIES_MAX || all.len() - large > COMMUNITIES_MAX
+}
+
 /// `next_hop` must be of the prefix's family.
 pub(super) fn advertise(prefix: IpNet, next_hop: IpAddr, configured: &Attributes, sender: Sender) -> Vec<u8> {
     const IGP: u8 = 0;
@@ -398,7 +380,22 @@ pub(super) fn advertise(prefix: IpNet, next_hop: IpAddr, configured: &Attributes
     standard.drain(..standard.len().saturating_sub(4 * COMMUNITIES_MAX));
     large.truncate(12 * COMMUNITIES_MAX);
 
-    let mut attributes = attribute(ORIGIN, &[IGP]);
+    // The prefix comes first, so that a router can withdraw it if a later attribute is malformed (RFC 7606,
+    // section 5.1).
+    let mut attributes = Vec::new();
+    if next_hop.is_ipv6() {
+        let reach = [
+            &Afi::V6.unicast()[..],
+            &[16],
+            &octets(next_hop),
+            &[0],
+            &nlri(prefix),
+        ]
+        .concat();
+        attributes.extend(attribute(MP_REACH_NLRI, &reach));
+    }
+
+    attributes.extend(attribute(ORIGIN, &[IGP]));
     attributes.extend(attribute(AS_PATH, &path));
     if next_hop.is_ipv4() {
         attributes.extend(attribute(NEXT_HOP, &octets(next_hop)));
@@ -410,18 +407,6 @@ pub(super) fn advertise(prefix: IpNet, next_hop: IpAddr, configured: &Attributes
     }
     if !standard.is_empty() {
         attributes.extend(attribute(COMMUNITIES, &standard));
-    }
-
-    if next_hop.is_ipv6() {
-        let reach = [
-            &Afi::V6.unicast()[..],
-            &[16],
-            &octets(next_hop),
-            &[0],
-            &nlri(prefix),
-        ]
-        .concat();
-        attributes.extend(attribute(MP_REACH_NLRI, &reach));
     }
 
     if !sender.is_internal && !sender.has_four_byte_asn && short_asn.is_err() {
@@ -509,6 +494,36 @@ mod tests {
             sender,
         );
         assert_eq!(Message::parse(&bytes), Ok(Some((Message::Update, bytes.len()))));
+        assert_eq!(
+            bytes[HEADER_LENGTH + 5],
+            MP_REACH_NLRI.code,
+            "it is the first attribute"
+        );
+        assert!(has_too_many_communities(&attributes));
+
+        attributes.communities = (0..200).flat_map(communities).collect();
+        assert!(!has_too_many_communities(&attributes));
+    }
+
+    #[test]
+    fn a_notification_contains_the_erroneous_field() {
+        for (received, expected) in [
+            (frame(KEEPALIVE, &[0]), &[1, 2, 0, 20][..]),
+            (frame(OPEN, &[4]), &[1, 2, 0, 20]),
+            (frame(UPDATE, &[0; LENGTH_MAX]), &[1, 2, 0x10, 19]),
+            (frame(9, &[]), &[1, 3, 9]),
+        ] {
+            let error = Message::parse(&received).unwrap_err();
+            assert_eq!(notification(&error), frame(NOTIFICATION, expected));
+        }
+    }
+
+    #[test]
+    fn as_zero_is_refused() {
+        let short = [4, 0, 0, 0, 90, 10, 0, 0, 1, 0];
+        let long = [4, 0x5b, 0xa0, 0, 90, 10, 0, 0, 1, 8, 2, 6, 65, 4, 0, 0, 0, 0];
+        assert_eq!(parse_open(&short), Err(Notification::BAD_PEER_AS));
+        assert_eq!(parse_open(&long), Err(Notification::BAD_PEER_AS));
     }
 
     fn parse_open(body: &[u8]) -> Result<Message, Notification> {
@@ -535,7 +550,7 @@ mod tests {
 
         assert_eq!(
             parse_open(&[3, 0, 1, 0, 90, 10, 0, 0, 1, 0]),
-            Err(Notification::BAD_VERSION)
+            Err(Notification::with_data(2, 1, &[0, 4]))
         );
         assert_eq!(
             parse_open(&[4, 0, 1, 0, 2, 10, 0, 0, 1, 0]),

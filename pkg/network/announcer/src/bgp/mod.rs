@@ -1,7 +1,7 @@
 //! Advertises LoadBalancer addresses and pod CIDRs to routers. Routes that they send are ignored.
 //!
 //! `view` holds the configuration, `desired` computes the routes, and one `session` for each router sends
-//! them. They exchange changes through `tables`.
+//! them. They exchange changes through `tables`. `rules` keeps packets from returning to the routers.
 
 mod connection;
 mod desired;
@@ -10,8 +10,10 @@ pub mod fuzzing;
 #[cfg(test)]
 mod incremental_tests;
 mod message;
+mod notification;
 mod passwords;
 mod reason;
+mod rules;
 mod session;
 mod stale;
 mod tables;
@@ -32,8 +34,10 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use self::desired::{Address, Desired};
+use self::message::COMMUNITIES_MAX;
 use self::passwords::CachedPasswords;
 use self::reason::NotAdvertised;
+pub use self::rules::TABLE as NFT_TABLE;
 use self::session::Session;
 use self::stale::StaleKeys;
 pub(crate) use self::tables::{DesiredTable, SharedTable};
@@ -68,6 +72,8 @@ pub(crate) struct Speaker {
     passwords: CachedPasswords,
     /// Notified after each change of a session's status.
     changed: Arc<Notify>,
+    /// Notified when the advertised addresses may have changed.
+    rules_changed: Arc<Notify>,
     /// The problems that were logged.
     problems: Vec<Problem>,
 }
@@ -85,6 +91,7 @@ impl Speaker {
             sessions: BTreeMap::new(),
             passwords: CachedPasswords::default(),
             changed: Arc::default(),
+            rules_changed: Arc::default(),
             problems: Vec::new(),
         }
     }
@@ -92,11 +99,11 @@ impl Speaker {
     /// Runs until shutdown, and returns when all connections are closed, because the process that keeps
     /// sockets open during a restart must not inherit them.
     pub(crate) async fn run(mut self) {
-        self.context
-            .shutdown
-            .clone()
-            .run_until_cancelled(self.reconcile())
-            .await;
+        let shutdown = self.context.shutdown.clone();
+        let desired = self.desired.clone();
+        let rules_changed = self.rules_changed.clone();
+        let both = futures::future::join(self.reconcile(), rules::run(&desired, &rules_changed));
+        shutdown.run_until_cancelled(both).await;
 
         for session in self.sessions.into_values() {
             _ = session.task.await;
@@ -165,6 +172,9 @@ impl Speaker {
         let stale_addresses = table.stale_addresses.take();
         let desired = &table.desired;
         let has_stale_prefixes = stale_prefixes != StaleKeys::Only(BTreeSet::new());
+        if has_stale_prefixes {
+            self.rules_changed.notify_one();
+        }
 
         for (name, session) in &desired.sessions {
             match self.sessions.get(name) {
@@ -226,7 +236,21 @@ impl Speaker {
         }
     }
 
-    fn report_sessions(&mut self, problems: Vec<Problem>) {
+    fn report_sessions(&mut self, mut problems: Vec<Problem>) {
+        for (name, handle) in &self.sessions {
+            if let Some(prefix) = handle.routes.lock().truncated.first() {
+                problems.push(Problem::new(
+                    ProblemId::BgpMisconfigured,
+                    ("BGPPeer", &format!("{NAMESPACE_METALLB}/{name}")),
+                    format!(
+                        "the route to {prefix} for {name} has more than {COMMUNITIES_MAX} communities of one \
+                         kind, and the others are not sent"
+                    ),
+                    "remove communities from the BGPAdvertisements that select it",
+                ));
+            }
+        }
+
         if problems != self.problems {
             let logged: BTreeSet<&str> = self
                 .problems

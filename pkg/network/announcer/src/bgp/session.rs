@@ -26,7 +26,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::connection::{Connection, Failure};
-use super::message::{self, Afi, Message, Notification, Open, Restart, Sender};
+use super::message::{self, Afi, Message, Open, Restart, Sender};
+use super::notification::{Notification, SessionState};
 use super::passwords;
 use super::stale::StaleKeys;
 use super::tables::{Routes, SharedTable, State, Status};
@@ -107,7 +108,7 @@ impl Session {
             let result: Option<Result<Infallible, Failure>> = stop.run_until_cancelled(attempt).await;
 
             let notification = match &result {
-                Some(Err(failure)) => failure.notification,
+                Some(Err(failure)) => failure.notification.clone(),
                 Some(Ok(never)) => match *never {},
                 None if !self.context.shutdown.is_cancelled() => Some(Notification::DECONFIGURED),
                 // Without a NOTIFICATION, the router keeps the routes while this process restarts.
@@ -239,8 +240,9 @@ impl Session {
         };
 
         connection.send(&own.encode()).await?;
-        let Message::Open(open) = connection.receive().await? else {
-            return Err(unexpected_message());
+        let open = match connection.receive().await? {
+            Message::Open(open) => open,
+            other => return Err(unexpected_message(SessionState::OpenSent, &other)),
         };
 
         let is_internal = open.asn == own.asn;
@@ -265,8 +267,9 @@ impl Session {
         }
 
         connection.send(&message::keepalive()).await?;
-        if connection.receive().await? != Message::Keepalive {
-            return Err(unexpected_message());
+        let confirmation = connection.receive().await?;
+        if confirmation != Message::Keepalive {
+            return Err(unexpected_message(SessionState::OpenConfirm, &confirmation));
         }
 
         let hold_time = match own.hold_time.min(open.hold_time) {
@@ -316,7 +319,9 @@ impl Session {
                         Message::RouteRefresh => {
                             refresh_at.get_or_insert_with(|| Instant::now() + Duration::from_secs(1));
                         }
-                        Message::Open(_) => return Err(unexpected_message()),
+                        open @ Message::Open(_) => {
+                            return Err(unexpected_message(SessionState::Established, &open));
+                        }
                         _ => {}
                     }
                     expires_at = deadline_after(hold_time);
@@ -431,9 +436,9 @@ fn hold_timer_expired(reason: &str) -> Failure {
     Failure::with_notification(reason, Notification::HOLD_TIMER_EXPIRED)
 }
 
-fn unexpected_message() -> Failure {
+fn unexpected_message(state: SessionState, message: &Message) -> Failure {
     Failure::with_notification(
         "the router sent an unexpected message",
-        Notification::UNEXPECTED_MESSAGE,
+        Notification::unexpected_message(state, message.kind()),
     )
 }

@@ -11,6 +11,7 @@ use svcnet_sync::Mutex;
 use tokio::sync::Notify;
 
 use super::desired::Desired;
+use super::message::has_too_many_communities;
 use super::stale::StaleKeys;
 use super::view::Configuration;
 use crate::view::View;
@@ -36,6 +37,8 @@ pub(super) struct Routes {
     pub(super) prefixes: BTreeMap<IpNet, Attributes>,
     /// This node's addresses: the next hop for the family that the session's own address lacks.
     pub(super) own: Vec<IpAddr>,
+    /// The prefixes whose advertisements together have more communities than a message can carry.
+    pub(super) truncated: BTreeSet<IpNet>,
     pub(super) stale: StaleKeys<IpNet>,
 }
 
@@ -122,6 +125,12 @@ impl Routes {
                 .prefixes(name)
                 .filter_map(|prefix| Some((prefix, route_attributes(desired, name, prefix, has_ingress)?)))
                 .collect();
+            self.truncated = self
+                .prefixes
+                .iter()
+                .filter(|(_, attributes)| has_too_many_communities(attributes))
+                .map(|(prefix, _)| *prefix)
+                .collect();
             self.own.clone_from(&desired.own);
             self.stale = StaleKeys::All;
             return;
@@ -133,6 +142,12 @@ impl Routes {
                 None => self.prefixes.remove(&prefix),
             };
             self.stale.insert(prefix, self.prefixes.len());
+
+            if self.prefixes.get(&prefix).is_some_and(has_too_many_communities) {
+                self.truncated.insert(prefix);
+            } else {
+                self.truncated.remove(&prefix);
+            }
         }
     }
 }

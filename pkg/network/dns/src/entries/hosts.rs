@@ -11,7 +11,7 @@ use crate::wire::{Answer, Data, Owner, Rcode, Record, RecordType};
 /// CoreDNS's default, in seconds.
 const DEFAULT_TTL: u32 = 3600;
 /// Where k3s mounts the ConfigMap.
-const DIRECTORY: &str = "/etc/coredns/custom/";
+pub(super) const DIRECTORY: &str = "/etc/coredns/custom/";
 
 #[derive(Debug, Default)]
 pub(super) struct Hosts {

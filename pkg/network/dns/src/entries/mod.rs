@@ -1,4 +1,5 @@
-//! Parses and evaluates custom entries: the common forms of k3s's ConfigMap `coredns-custom`. No I/O.
+//! Parses and evaluates custom entries: the common forms of k3s's ConfigMap `coredns-custom`. Their
+//! only I/O is to read the host's CAs, once.
 //!
 //! Keys that end in `.server` contain server blocks, and those that end in `.override` contain directives of
 //! the default block. A query belongs to the block with the longest matching zone. There it passes `rewrite`,
@@ -33,6 +34,7 @@ use self::syntax::{Diagnostic, Directive};
 use self::template::Template;
 use self::zones::NameText;
 use crate::name::Name;
+use crate::resolver::Resolver;
 
 /// The limit on `rewrite`, `template` and `forward` directives. Those of a block are tried one by one.
 const RULES_MAX: usize = 2000;
@@ -58,7 +60,9 @@ pub(crate) struct Entries {
     /// Indexes into `blocks`, by zone in wire format.
     by_zone: HashMap<Box<[u8]>, usize>,
     /// The different lists of resolvers.
-    resolvers: Vec<Vec<SocketAddr>>,
+    resolvers: Vec<Vec<Resolver>>,
+    /// The error of the first `forward` that svcnet cannot honor.
+    unusable_forward: Option<String>,
     cluster_names: NameFilter,
 }
 
@@ -107,6 +111,8 @@ struct Parser<'a> {
     files: &'a BTreeMap<String, String>,
     own_addresses: &'a [SocketAddr],
     ignored: Vec<Diagnostic>,
+    /// The errors of the `forward` directives that svcnet cannot honor.
+    unusable: Vec<Diagnostic>,
     /// The keys that were read.
     used_keys: BTreeSet<String>,
     rule_count: usize,
@@ -127,6 +133,7 @@ impl Entries {
             blocks: Vec::new(),
             by_zone: HashMap::new(),
             resolvers: Vec::new(),
+            unusable_forward: None,
             cluster_names: NameFilter::Any,
         };
         entries.default.serves_cluster = true;
@@ -135,6 +142,7 @@ impl Entries {
             files,
             own_addresses,
             ignored: Vec::new(),
+            unusable: Vec::new(),
             used_keys: BTreeSet::new(),
             rule_count: 0,
             patterns: Patterns::default(),
@@ -147,6 +155,11 @@ impl Entries {
                 .map_err(|diagnostic| anyhow!("{key}, {diagnostic}"))?;
             for diagnostic in parser.ignored.drain(..) {
                 ignored.push(format!("{key}, {diagnostic}"));
+            }
+            for diagnostic in parser.unusable.drain(..) {
+                entries
+                    .unusable_forward
+                    .get_or_insert(format!("{key}, {diagnostic}"));
             }
         }
 
@@ -296,8 +309,13 @@ impl Entries {
     }
 
     /// The lists that [`Resolvers::Listed`] refers to.
-    pub(crate) fn resolvers(&self) -> &[Vec<SocketAddr>] {
+    pub(crate) fn resolvers(&self) -> &[Vec<Resolver>] {
         &self.resolvers
+    }
+
+    /// The error of a `forward` whose queries all fail.
+    pub(crate) fn unusable_forward(&self) -> Option<&str> {
+        self.unusable_forward.as_deref()
     }
 
     pub(crate) fn summary(&self) -> String {
@@ -361,7 +379,12 @@ impl Parser<'_> {
                 }
 
                 Plugin::Forward => {
-                    let forward = Forward::parse(directive, self.own_addresses, ignored)?;
+                    let forward = Forward::parse(directive, self.own_addresses, self.files, ignored)?;
+                    if let Target::Unusable(reason) = &forward.to {
+                        self.unusable.push(reason.clone());
+                    }
+                    self.used_keys
+                        .extend(forward::file_keys(directive).map(str::to_string));
                     block.forwards.push(forward);
                 }
 

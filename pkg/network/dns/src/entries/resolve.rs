@@ -34,6 +34,7 @@ enum Step {
         reason: Reason,
         /// The target of the answer's last alias, if it still has to be resolved.
         next: Option<Name>,
+        is_from_zone: bool,
     },
     Forward(Name, Resolvers),
 }
@@ -48,6 +49,7 @@ impl Step {
             answer,
             reason: Reason::Found,
             next,
+            is_from_zone: false,
         }
     }
 }
@@ -58,7 +60,9 @@ impl Entries {
         for _ in 0..=ALIASES_MAX {
             let name = chain.as_ref().map_or(question.name, |(_, target)| target.wire());
             let (mut answer, reason, next) = match self.step(zone, Question { name, ..question }) {
-                Step::Answer { answer, reason, next } => (answer, reason, next),
+                Step::Answer {
+                    answer, reason, next, ..
+                } => (answer, reason, next),
                 Step::Forward(name, resolvers) => {
                     let aliases = chain.map(|(aliases, _)| aliases);
                     return Resolution::Forward {
@@ -88,6 +92,22 @@ impl Entries {
         }
 
         Resolution::Local(Answer::empty(Rcode::ServFail, false), Reason::AliasLoop)
+    }
+
+    /// Whether a rewrite or an alias makes the answer depend on the cluster zone.
+    pub(crate) fn uses_zone(&self, zone: &Zone, question: Question<'_>) -> bool {
+        let mut alias: Option<Name> = None;
+        for _ in 0..=ALIASES_MAX {
+            let name = alias.as_ref().map_or(question.name, Name::wire);
+            match self.step(zone, Question { name, ..question }) {
+                Step::Answer {
+                    is_from_zone: true, ..
+                } => return true,
+                Step::Answer { next: Some(next), .. } => alias = Some(next),
+                Step::Answer { next: None, .. } | Step::Forward(..) => return false,
+            }
+        }
+        false
     }
 
     /// The server block of a name; `None` for the default block.
@@ -140,6 +160,7 @@ impl Entries {
                 answer,
                 reason,
                 next: chase,
+                is_from_zone: true,
             };
         }
 
@@ -150,7 +171,7 @@ impl Entries {
             },
             Some(Target::Default | Target::Own) => Resolvers::Default,
             None if own_block.is_none() => Resolvers::Default,
-            Some(Target::Unsupported) | None => return Step::failure(),
+            Some(Target::Unusable(_)) | None => return Step::failure(),
         };
         Step::Forward(Name::from_lower_wire(name.to_vec()), resolvers)
     }

@@ -65,7 +65,7 @@ fn resolve(entries: &Entries, name: &str, record_type: RecordType) -> String {
 struct Forwarded {
     name: Name,
     /// `None` for the node's resolvers.
-    resolvers: Option<Vec<SocketAddr>>,
+    resolvers: Option<Vec<Resolver>>,
 }
 
 fn forwarded(entries: &Entries, name: &str, record_type: RecordType) -> Forwarded {
@@ -344,7 +344,7 @@ fn each_line_without_effect_is_reported() {
         ),
         (
             "b.server",
-            "a.test {\nforward . tls://9.9.9.9\n}\nb.test:5353 {\nerrors\n}",
+            "a.test {\nforward . 10.0.0.1 { tls_servername a.test }\n}\nb.test:5353 {\nerrors\n}",
         ),
         ("c.server", "c.test {\nhosts /etc/coredns/custom/lan\n}"),
         ("lan", "10.0.0.1 c.test # comment"),
@@ -365,12 +365,60 @@ fn each_line_without_effect_is_reported() {
         ]
     );
 
-    assert_eq!(
-        resolve_a(&entries, "a.test"),
-        "SERVFAIL",
-        "never in plain text, and never to other resolvers"
-    );
     assert_eq!(resolve_a(&entries, "c.test"), "NOERROR; @ 3600 A 10.0.0.1");
+}
+
+#[test]
+fn a_forward_uses_tls_with_a_server_name_and_keys_of_the_config_map() {
+    let issued = rcgen::generate_simple_self_signed(["dns.test".to_string()]).unwrap();
+    let certificate = issued.cert.pem();
+    let text = "forward . tls://192.0.2.1 tls://192.0.2.2:8853 {
+                  tls_servername dns.test
+                  tls /etc/coredns/custom/crt
+                  force_tcp
+                }";
+
+    let (entries, ignored) = parse(&[("a.override", text), ("crt", &certificate)]).unwrap();
+    assert_eq!(ignored, [""; 0]);
+    assert_eq!(entries.unusable_forward(), None);
+
+    let resolvers = forwarded(&entries, "a.test", RecordType::A).resolvers.unwrap();
+    assert_eq!(
+        Vec::from_iter(resolvers.iter().map(Resolver::to_string)),
+        [
+            "tls://192.0.2.1:853 (dns.test)",
+            "tls://192.0.2.2:8853 (dns.test)"
+        ]
+    );
+}
+
+#[test]
+fn a_forward_that_cannot_be_honored_is_an_error_and_sends_nothing() {
+    for (arguments, expected) in [
+        ("grpc://192.0.2.1", "is not supported"),
+        ("/etc/other.conf", "is not supported"),
+        ("tls://dns.test", "is not tls://ADDRESS"),
+        ("tls://192.0.2.1 192.0.2.2", "fallback to plain text"),
+        ("tls://192.0.2.1 /etc/resolv.conf", "is not an ADDRESS"),
+        ("tls://192.0.2.1 { tls_servername }", "expected one name"),
+        (
+            "tls://192.0.2.1%a.test { tls_servername b.test }",
+            "its own %NAME",
+        ),
+        ("tls://192.0.2.1 { tls /etc/shadow }", "does not exist"),
+        (
+            "tls://192.0.2.1 { tls /etc/coredns/custom/a.override }",
+            "PEM format",
+        ),
+        ("tls://192.0.2.1 { tls a b }", "client certificates"),
+    ] {
+        let (entries, _) = parse(&[("a.override", &format!("forward . {arguments}"))]).unwrap();
+        let error = entries.unusable_forward().unwrap();
+
+        assert!(error.starts_with("a.override, line 1: "), "{error}");
+        assert!(error.contains(expected), "{error}");
+        assert_eq!(resolve_a(&entries, "a.test"), "SERVFAIL");
+    }
 }
 
 #[test]

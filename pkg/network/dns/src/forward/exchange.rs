@@ -1,4 +1,4 @@
-//! One query to one upstream: over UDP, then over TCP if the response was truncated.
+//! One query to one upstream: over TLS only, or else over UDP, then over TCP if the response was truncated.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -9,6 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 
 use super::lookup::Lookup;
+use super::tls::{TlsClient, TlsError};
 use super::upstream::Upstream;
 use crate::wire::{HEADER, TC, u16_at};
 
@@ -28,6 +29,8 @@ pub(crate) enum ExchangeError {
     Io(#[from] io::Error),
     #[error("the response is malformed")]
     Malformed,
+    #[error("{0}")]
+    Tls(#[from] TlsError),
 }
 
 impl ExchangeError {
@@ -35,7 +38,8 @@ impl ExchangeError {
     pub(crate) fn as_str(&self) -> &'static str {
         match self {
             Self::Timeout => "timeout",
-            Self::Io(_) => "unreachable",
+            Self::Tls(TlsError::Protocol(_)) => "tls",
+            Self::Io(_) | Self::Tls(_) => "unreachable",
             Self::Malformed => "malformed",
         }
     }
@@ -58,6 +62,10 @@ async fn query(upstream: &Upstream, lookup: &Lookup, edns: bool) -> Result<Vec<u
     // A random ID and source port make responses hard to forge.
     let message = lookup.message(rand::random(), edns);
     let question_end = HEADER + lookup.question().len();
+    if let Some(client) = &upstream.tls {
+        return with_timeout(over_tls(upstream, client, &message, question_end)).await;
+    }
+
     let response = with_timeout(over_udp(upstream, &message, question_end)).await?;
 
     if response[2] & TC == 0 {
@@ -117,6 +125,20 @@ async fn over_tcp(
     let mut response = vec![0; usize::from(length)];
     stream.read_exact(&mut response).await?;
 
+    if is_response_to(&response, message, question_end) {
+        Ok(response)
+    } else {
+        Err(ExchangeError::Malformed)
+    }
+}
+
+async fn over_tls(
+    upstream: &Upstream,
+    client: &TlsClient,
+    message: &[u8],
+    question_end: usize,
+) -> Result<Vec<u8>, ExchangeError> {
+    let response = client.query(message, &upstream.metrics).await?;
     if is_response_to(&response, message, question_end) {
         Ok(response)
     } else {

@@ -12,6 +12,7 @@ use super::exchange::exchange;
 use super::lookup::Lookup;
 use super::upstream::Upstream;
 use super::{Forwarder, resolv_conf};
+use crate::resolver::Resolver;
 use crate::stats;
 use crate::wire::RecordType;
 
@@ -88,10 +89,14 @@ impl Forwarder {
     }
 
     fn load_upstreams(&self, status: &mut UpstreamListStatus) {
-        let desired = match &self.inner.configured {
-            Some(configured) => configured.clone(),
+        let configured = self.inner.configured.lock().clone();
+        let desired: Vec<Resolver> = match configured {
+            Some(configured) => configured,
             None => match ResolvConf::read(&self.inner.resolv_conf) {
-                Ok(conf) => resolv_conf::upstreams(&conf, &self.inner.own_addresses, link_index),
+                Ok(conf) => resolv_conf::upstreams(&conf, &self.inner.own_addresses, link_index)
+                    .into_iter()
+                    .map(Resolver::from)
+                    .collect(),
                 Err(error) => {
                     if status.error != Some(error.kind()) {
                         status.error = Some(error.kind());
@@ -109,7 +114,7 @@ impl Forwarder {
         };
 
         let current = self.inner.upstreams.load_full();
-        if status.has_loaded && current.iter().map(|upstream| &upstream.address).eq(&desired) {
+        if status.has_loaded && current.iter().map(|upstream| &upstream.resolver).eq(&desired) {
             return;
         }
         status.has_loaded = true;
@@ -128,15 +133,18 @@ impl Forwarder {
         }
 
         let mut upstreams = Vec::with_capacity(desired.len());
-        for address in desired {
-            match current.iter().find(|upstream| upstream.address == address) {
+        for resolver in desired {
+            match current.iter().find(|upstream| upstream.resolver == resolver) {
                 Some(known) => upstreams.push(known.clone()),
-                None => upstreams.push(Arc::new(Upstream::new(address))),
+                None => upstreams.push(Arc::new(Upstream::new(resolver))),
             }
         }
 
         self.inner.upstreams.store(Arc::new(upstreams));
+        self.inner.health_changed.notify_one();
         self.probe(|_| true, Self::probe_loop);
+        // A wrong certificate is reported before any client sends a query.
+        self.probe(|upstream| upstream.resolver.uses_tls(), Self::probe_health);
     }
 
     /// Starts a probe of each upstream that `filter` selects.
@@ -152,9 +160,18 @@ impl Forwarder {
 
     /// Probes an upstream. Any response shows that it has recovered.
     async fn probe_health(self, upstream: Arc<Upstream>) {
-        match exchange(&upstream, &Lookup::plain(&[0], RecordType::NS)).await {
-            Ok(_) => upstream.record_success(),
-            Err(_) => upstream.metrics.record_probe_failure(),
+        let Err(error) = exchange(&upstream, &Lookup::plain(&[0], RecordType::NS)).await else {
+            self.record_success(&upstream);
+            return;
+        };
+
+        upstream.metrics.record_probe_failure();
+        if upstream.resolver.uses_tls() {
+            let error = Arc::new(error);
+            if upstream.record_probe_error(error.clone()) {
+                self.report_down(&upstream, &error);
+            }
+            self.inner.health_changed.notify_one();
         }
     }
 

@@ -12,6 +12,8 @@ mod lookup;
 mod request_handler;
 mod resolv_conf;
 mod response;
+mod status;
+mod tls;
 mod upstream;
 mod upstream_metrics;
 
@@ -28,10 +30,11 @@ use svcnet_sync::Mutex;
 use tokio::sync::{Notify, watch};
 
 use crate::config::Config;
+use crate::resolver::Resolver;
 use crate::stats;
 use crate::wire::Query;
 use cache::Cache;
-use exchange::exchange;
+use exchange::{ExchangeError, exchange};
 use lookup::Lookup;
 pub(crate) use request_handler::{ExternalQuery, Source};
 pub(crate) use response::Response;
@@ -96,14 +99,20 @@ struct Inner {
     /// Queries that are waiting for an upstream response.
     in_flight: Mutex<HashMap<Lookup, watch::Receiver<Option<Outcome>>>>,
     upstream_failed: Notify,
+    /// Shared by all forwarders. It is notified when an upstream is added or removed, fails or recovers.
+    health_changed: Arc<Notify>,
     /// Upstreams from the configuration; `None` uses the ones in `resolv_conf`.
-    configured: Option<Vec<SocketAddr>>,
+    configured: Mutex<Option<Vec<Resolver>>>,
     resolv_conf: PathBuf,
     own_addresses: Vec<SocketAddr>,
 }
 
 impl Forwarder {
     pub(crate) fn new(config: &Config) -> Self {
+        let configured = config
+            .upstreams
+            .as_ref()
+            .map(|addresses| addresses.iter().copied().map(Resolver::from).collect());
         let inner = Arc::new(Inner {
             upstreams: ArcSwap::default(),
             cache: Arc::default(),
@@ -111,15 +120,28 @@ impl Forwarder {
             pending: ClientQuota::new(config.concurrent_max),
             in_flight: Mutex::default(),
             upstream_failed: Notify::new(),
-            configured: config.upstreams.clone(),
+            health_changed: Arc::default(),
+            configured: Mutex::new(configured),
             resolv_conf: config.resolv_conf.clone(),
             own_addresses: config.listen(),
         });
         Self { inner }
     }
 
+    /// Replaces the resolvers of the configuration. It must be called before [`start`](Self::start).
+    pub(crate) fn set_resolvers(&self, resolvers: Vec<Resolver>) {
+        *self.inner.configured.lock() = Some(resolvers);
+    }
+
+    /// A forwarder with the same resolvers that shares no tasks or connections with this one.
+    pub(crate) fn renew(&self, config: &Config) -> Self {
+        let new = Self::new(config);
+        *new.inner.configured.lock() = self.inner.configured.lock().clone();
+        new
+    }
+
     /// A forwarder for the resolvers of a custom zone. It shares the cache and the limit on pending queries.
-    pub(crate) fn with_upstreams(&self, upstreams: Vec<SocketAddr>) -> Self {
+    pub(crate) fn with_upstreams(&self, upstreams: Vec<Resolver>) -> Self {
         let inner = Arc::new(Inner {
             upstreams: ArcSwap::default(),
             cache: self.inner.cache.clone(),
@@ -127,7 +149,8 @@ impl Forwarder {
             pending: self.inner.pending.clone(),
             in_flight: Mutex::default(),
             upstream_failed: Notify::new(),
-            configured: Some(upstreams),
+            health_changed: self.inner.health_changed.clone(),
+            configured: Mutex::new(Some(upstreams)),
             resolv_conf: PathBuf::new(),
             own_addresses: Vec::new(),
         });
@@ -267,7 +290,7 @@ impl Forwarder {
 
         match result {
             Ok(bytes) => {
-                upstream.record_success();
+                self.record_success(upstream);
                 let response = Response::parse(bytes, Instant::now());
                 let rcode = response
                     .as_ref()
@@ -284,14 +307,25 @@ impl Forwarder {
                     "no response from an upstream resolver"
                 );
                 if upstream.record_failure() {
-                    tracing::warn!(
-                        dst.addr = %upstream.address, %error,
-                        "upstream resolver does not respond and is skipped until it recovers"
-                    );
-                    self.inner.upstream_failed.notify_one();
+                    self.report_down(upstream, &error);
                 }
                 None
             }
         }
+    }
+
+    fn record_success(&self, upstream: &Upstream) {
+        if upstream.record_success() {
+            self.inner.health_changed.notify_one();
+        }
+    }
+
+    /// Logs that an upstream is down, and starts its probes.
+    fn report_down(&self, upstream: &Upstream, error: &ExchangeError) {
+        tracing::warn!(
+            dst.addr = %upstream.address, %error,
+            "upstream resolver does not respond and is skipped until it recovers"
+        );
+        self.inner.upstream_failed.notify_one();
     }
 }

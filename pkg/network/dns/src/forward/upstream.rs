@@ -11,8 +11,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
+use svcnet_sync::Mutex;
+
+use super::exchange::ExchangeError;
+use super::tls::TlsClient;
 use super::upstream_metrics::UpstreamMetrics;
 use crate::name::Name;
+use crate::resolver::Resolver;
 
 /// Consecutive failures that mark an upstream as down.
 const FAILURES_MAX: u32 = 2;
@@ -22,7 +27,11 @@ const LOOP_PROBE: &[u8] = b"\x11svcnet-loop-probe\x00";
 #[derive(Debug)]
 pub(crate) struct Upstream {
     pub(crate) address: SocketAddr,
+    pub(crate) resolver: Resolver,
+    pub(super) tls: Option<TlsClient>,
     pub(super) metrics: Arc<UpstreamMetrics>,
+    /// Why the last health probe failed, for a resolver with TLS.
+    probe_error: Mutex<Option<Arc<ExchangeError>>>,
     failures: AtomicU32,
     looping: AtomicBool,
     /// Whether a query is in flight while all upstreams are down.
@@ -32,11 +41,15 @@ pub(crate) struct Upstream {
 }
 
 impl Upstream {
-    pub(crate) fn new(address: SocketAddr) -> Self {
+    pub(crate) fn new(resolver: Resolver) -> Self {
+        let address = resolver.address;
         let random: [u8; 16] = rand::random();
         Self {
             address,
+            tls: TlsClient::new(&resolver),
+            resolver,
             metrics: UpstreamMetrics::of(address),
+            probe_error: Mutex::default(),
             failures: AtomicU32::new(0),
             looping: AtomicBool::new(false),
             attempt_in_flight: AtomicBool::new(false),
@@ -73,9 +86,28 @@ impl Upstream {
         self.attempt_in_flight.store(false, Relaxed);
     }
 
-    pub(crate) fn record_success(&self) {
-        if self.failures.swap(0, Relaxed) >= FAILURES_MAX {
+    /// Records a response. Returns whether the upstream was down.
+    pub(crate) fn record_success(&self) -> bool {
+        let was_down = self.failures.swap(0, Relaxed) >= FAILURES_MAX;
+        if was_down {
+            *self.probe_error.lock() = None;
             tracing::info!(dst.addr = %self.address, "upstream resolver recovered");
+        }
+        was_down
+    }
+
+    /// Marks the upstream as down after a failed probe. Returns whether it was up.
+    pub(super) fn record_probe_error(&self, error: Arc<ExchangeError>) -> bool {
+        *self.probe_error.lock() = Some(error);
+        self.failures.fetch_max(FAILURES_MAX, Relaxed) < FAILURES_MAX
+    }
+
+    /// Why the upstream is down. Failed queries are not enough, because clients can choose slow names.
+    pub(super) fn fault(&self) -> Option<Arc<ExchangeError>> {
+        if self.is_down() {
+            self.probe_error.lock().clone()
+        } else {
+            None
         }
     }
 

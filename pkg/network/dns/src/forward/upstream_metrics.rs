@@ -28,6 +28,7 @@ pub(super) struct UpstreamMetrics {
     outcomes: Mutex<BTreeMap<&'static str, (Counter, Histogram)>>,
     udp_connections: OnceLock<Counter>,
     tcp_connections: OnceLock<Counter>,
+    tls_connections: OnceLock<Counter>,
     probe_failures: OnceLock<[Counter; 2]>,
 }
 
@@ -70,14 +71,21 @@ impl UpstreamMetrics {
         times.record(time.as_secs_f64());
     }
 
-    /// Records a connection. Connections are never reused, hence always a cache miss.
+    /// Records a connection without TLS. Those are never reused, hence always a cache miss.
     pub(super) fn record_connection(&self, protocol: Protocol) {
         let connections = match protocol {
             Protocol::Udp => &self.udp_connections,
             _ => &self.tcp_connections,
         };
-        let labels = [PROXY_NAME, ("to", &self.to), ("proto", protocol.as_str())];
+        self.count_connection(connections, protocol.as_str());
+    }
 
+    pub(super) fn record_tls_connection(&self) {
+        self.count_connection(&self.tls_connections, "tcp-tls");
+    }
+
+    fn count_connection(&self, connections: &OnceLock<Counter>, protocol: &str) {
+        let labels = [PROXY_NAME, ("to", &self.to), ("proto", protocol)];
         connections
             .get_or_init(|| counter("coredns_proxy_conn_cache_misses_total", &labels))
             .increment(1);

@@ -12,6 +12,7 @@
 //!
 //! A stopping process keeps serving until the next one takes its sockets (`stopped`).
 
+mod domain_rules;
 mod listen;
 mod redirect;
 mod respond;
@@ -20,12 +21,14 @@ mod tcp;
 mod udp;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use svcnet_dns_transport::Sockets;
+use svcnet_model::domain_policy::DomainPolicy;
 use svcnet_model::wellknown::component;
 use svcnet_runtime::Health;
+use svcnet_runtime::feature::Feature;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -36,9 +39,11 @@ use crate::entries::Entries;
 use crate::forward::Forwarder;
 use crate::handover::Inherited;
 use crate::readiness::{Readiness, Step};
+use crate::resolver::Resolver;
 use crate::vip::Vip;
 use crate::zone::{Settings, Zone};
 
+use domain_rules::DomainRules;
 use listen::Binder;
 pub use redirect::TABLE as NFT_TABLE;
 use respond::CustomResolver;
@@ -70,6 +75,7 @@ impl Server {
             forwarder: Forwarder::new(&config),
             custom: ArcSwapOption::empty(),
             clients: Arc::new(Clients::new(&config)),
+            domain_rules: OnceLock::new(),
         };
 
         Self {
@@ -78,8 +84,18 @@ impl Server {
         }
     }
 
+    /// Lets `policy` allow the addresses of each reply before it is sent. Only the first call has an effect.
+    pub(crate) fn set_domain_policy(&self, policy: Arc<dyn DomainPolicy>) {
+        let rules = DomainRules::new(policy, self.config.concurrent_max);
+        _ = self.handler.domain_rules.set(rules);
+    }
+
     pub fn publisher(&self) -> Publisher {
         Publisher(self.handler.clone())
+    }
+
+    pub(crate) fn set_resolvers(&self, resolvers: Vec<Resolver>) {
+        self.handler.forwarder.set_resolvers(resolvers);
     }
 
     pub(crate) fn clients(&self) -> Arc<Clients> {
@@ -184,6 +200,23 @@ impl Publisher {
             custom.start(stop);
         }
         self.0.custom.store(custom);
+        self.0.forwarder.notify_health_changed();
+    }
+
+    /// Keeps the report about the resolvers with TLS current. It never returns.
+    pub(crate) async fn report_resolvers(self, health: Health, node: String) {
+        loop {
+            self.0.forwarder.health_changed().await;
+
+            let mut report = Feature::default();
+            self.0.forwarder.add_to_report(&node, &mut report);
+            if let Some(custom) = self.0.custom.load_full() {
+                for forwarder in &custom.forwarders {
+                    forwarder.add_to_report(&node, &mut report);
+                }
+            }
+            report.report(&health, component::DNS_TLS);
+        }
     }
 
     pub fn publish(&self, zone: Zone) {

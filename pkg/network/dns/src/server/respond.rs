@@ -1,7 +1,7 @@
 //! Turns a message into its reply, or into a query for the upstreams.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -9,6 +9,7 @@ use futures::FutureExt;
 use hickory_server::net::xfer::Protocol;
 use tokio::sync::watch;
 
+use super::domain_rules::{DomainRules, HeldReply, Hold, rule_name};
 use crate::clients::Clients;
 use crate::entries::{Entries, Resolution, Resolvers};
 use crate::forward::{ExternalQuery, Forwarder, Source};
@@ -27,6 +28,7 @@ pub(crate) struct Handler {
     pub(crate) forwarder: Forwarder,
     pub(crate) custom: ArcSwapOption<CustomResolver>,
     pub(crate) clients: Arc<Clients>,
+    pub(crate) domain_rules: OnceLock<DomainRules>,
 }
 
 pub(crate) struct CustomResolver {
@@ -76,6 +78,8 @@ pub(super) enum Outcome {
     Drop,
     /// [`PendingQuery::finish`] sends the reply.
     Pending(Box<PendingQuery>),
+    /// [`HeldReply::finish`] sends the reply.
+    Held(Box<HeldReply>),
 }
 
 /// A query that is waiting for an upstream.
@@ -86,12 +90,17 @@ pub(super) struct PendingQuery {
     /// Length of the query.
     length: usize,
     started: Instant,
+    hold: Option<Hold>,
 }
 
 impl PendingQuery {
     /// Waits for the upstream, passes the reply to `send`, and counts it for the server's address.
     pub(super) async fn finish(self, handler: Arc<Handler>, address: SocketAddr, send: impl FnOnce(Vec<u8>)) {
         if let Some((reply, rcode)) = self.external.reply().await {
+            if let Some(hold) = &self.hold {
+                hold.allow(&reply).await;
+            }
+
             let length = reply.len();
             send(reply);
             let mut counters = Counters::new(address, handler.zone_name(), self.protocol);
@@ -115,8 +124,48 @@ impl Handler {
         _ = tokio::time::timeout(SYNC_TIMEOUT, synced.wait_for(|synced| *synced)).await;
     }
 
-    /// Answers a message from the zone or the cache.
+    /// Answers a message, and applies the client's domain rules to the reply.
+    #[inline]
     pub(super) fn respond(
+        &self,
+        zone: &Zone,
+        message: &[u8],
+        client: Client,
+        counters: &mut Counters,
+        out: &mut Vec<u8>,
+    ) -> Outcome {
+        let outcome = self.answer(zone, message, client, counters, out);
+        let client = client.address.ip();
+        if let Some(rules) = self.domain_rules.get()
+            && rules.applies_to(client)
+            && let Some(name) = self.name_for_rules(zone, message)
+        {
+            return hold_back(rules, client, name, outcome, out);
+        }
+        outcome
+    }
+
+    /// The queried name, unless its answer comes from the cluster zone, which tenants control.
+    fn name_for_rules(&self, zone: &Zone, message: &[u8]) -> Option<String> {
+        let query = Query::parse(message).ok()?;
+        let question = Question {
+            name: query.name(),
+            record_type: query.record_type,
+            rotation: 0,
+        };
+
+        let uses_zone = match &*self.custom.load() {
+            Some(custom) => custom.entries.uses_zone(zone, question),
+            None => false,
+        };
+        if uses_zone || question.name.ends_with(zone.apex().wire()) {
+            return None;
+        }
+        rule_name(question.name)
+    }
+
+    /// Answers a message from the zone or the cache.
+    fn answer(
         &self,
         zone: &Zone,
         message: &[u8],
@@ -331,6 +380,7 @@ impl Handler {
                 domain,
                 length: query.bytes().len(),
                 started: Instant::now(),
+                hold: None,
             }));
         }
 
@@ -341,6 +391,37 @@ impl Handler {
         counters.record_response(domain, rcode);
         out.extend_from_slice(&reply);
         Outcome::Reply
+    }
+}
+
+/// Delays a reply until its addresses are allowed. A client with too many delayed replies gets none, and
+/// retries.
+fn hold_back(
+    rules: &DomainRules,
+    client: IpAddr,
+    name: String,
+    outcome: Outcome,
+    out: &mut Vec<u8>,
+) -> Outcome {
+    match outcome {
+        Outcome::Reply => {
+            let Some(resolved) = rules.unallowed(client, &name, out) else {
+                return Outcome::Reply;
+            };
+            let reply = std::mem::take(out);
+            match rules.hold(client, name) {
+                Some(hold) => Outcome::Held(Box::new(hold.with_reply(resolved, reply))),
+                None => Outcome::Drop,
+            }
+        }
+        Outcome::Pending(mut pending) => {
+            let Some(hold) = rules.hold(client, name) else {
+                return Outcome::Drop;
+            };
+            pending.hold = Some(hold);
+            Outcome::Pending(pending)
+        }
+        Outcome::Drop | Outcome::Held(_) => outcome,
     }
 }
 
@@ -420,7 +501,7 @@ mod tests {
         {
             Outcome::Reply => Some(out),
             Outcome::Drop => None,
-            Outcome::Pending(_) => panic!("there is no upstream"),
+            Outcome::Pending(_) | Outcome::Held(_) => panic!("there is no upstream"),
         }
     }
 

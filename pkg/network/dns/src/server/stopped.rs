@@ -3,7 +3,7 @@
 
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::{AsFd, BorrowedFd};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -13,7 +13,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::{CustomResolver, Handler, tcp, udp};
 use crate::config::Config;
-use crate::forward::Forwarder;
 
 /// Maximum time to wait for upstreams and for TCP clients. Resolvers retry a query after this time.
 const PENDING_TIMEOUT: Duration = Duration::from_secs(5);
@@ -67,7 +66,7 @@ pub(super) async fn finish(config: &Config, handler: &Handler, stopped: Vec<Rele
 
     if let Some(handover) = handover {
         // Create new forwarders, because the tasks of the existing ones stop with this runtime.
-        let forwarder = Forwarder::new(config);
+        let forwarder = handler.forwarder.renew(config);
         let custom = handler
             .custom
             .load_full()
@@ -78,6 +77,10 @@ pub(super) async fn finish(config: &Config, handler: &Handler, stopped: Vec<Rele
             forwarder,
             custom: custom.into(),
             clients: handler.clients.clone(),
+            domain_rules: match handler.domain_rules.get() {
+                Some(rules) => rules.for_keeper(config.concurrent_max).into(),
+                None => OnceLock::new(),
+            },
         };
 
         let serving = serve_until_released(handover.part.clone(), Arc::new(handler), sockets);
@@ -133,6 +136,9 @@ async fn serve_until_released(
 async fn complete_pending(handler: &Handler, connections: &[tcp::Connections]) {
     let drained = async {
         handler.forwarder.wait_until_idle().await;
+        if let Some(rules) = handler.domain_rules.get() {
+            rules.wait_until_idle().await;
+        }
         for connections in connections {
             connections.closed().await;
         }

@@ -88,6 +88,10 @@ async fn serve_connection(handler: Arc<Handler>, mut connection: Connection, add
                 let send = connection.reply_sender();
                 connection.spawn(pending.finish(handler.clone(), address, send));
             }
+            Outcome::Held(held) => {
+                let send = connection.reply_sender();
+                connection.spawn(held.finish(send));
+            }
         }
     }
 

@@ -142,6 +142,9 @@ impl Listener {
                 Outcome::Reply => counters.record_sizes(datagram.bytes.len(), datagram.reply.len()),
                 Outcome::Drop => {}
                 Outcome::Pending(pending) => self.finish(peer, pending),
+                Outcome::Held(held) => {
+                    self.runtime.spawn(held.finish(self.sender(peer)));
+                }
             }
         }
 
@@ -152,11 +155,15 @@ impl Listener {
 
     /// Replies in a task, once an upstream has responded.
     fn finish(&self, peer: SocketAddr, pending: Box<PendingQuery>) {
-        let socket = self.socket.clone();
-        // The send does not block: if the send buffer is full, the reply is dropped.
         self.runtime
-            .spawn(pending.finish(self.handler.clone(), self.address, move |reply| {
-                _ = SockRef::from(&*socket).send_to_with_flags(&reply, &peer.into(), libc::MSG_DONTWAIT);
-            }));
+            .spawn(pending.finish(self.handler.clone(), self.address, self.sender(peer)));
+    }
+
+    /// Sends a reply without blocking: if the send buffer is full, the reply is dropped.
+    fn sender(&self, peer: SocketAddr) -> impl FnOnce(Vec<u8>) + Send + use<> {
+        let socket = self.socket.clone();
+        move |reply| {
+            _ = SockRef::from(&*socket).send_to_with_flags(&reply, &peer.into(), libc::MSG_DONTWAIT);
+        }
     }
 }

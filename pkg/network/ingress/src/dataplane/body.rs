@@ -1,5 +1,6 @@
 //! Streaming bodies. Nothing is buffered: each side reads only as fast as the other side writes.
 
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -7,7 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
+use http_body_util::StreamBody;
 use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
 use tokio::time::{Instant, Sleep, sleep};
@@ -194,6 +196,39 @@ impl Upload {
             body.source = change(std::mem::take(&mut body.source));
         }
         self
+    }
+
+    /// Reads the whole body into memory, from where it is sent later. Fails with
+    /// [`io::ErrorKind::FileTooLarge`] if it has more than `bytes_max`.
+    pub(super) async fn buffer(&mut self, bytes_max: usize) -> io::Result<Bytes> {
+        let Some(body) = &mut self.incoming else {
+            return Ok(Bytes::new());
+        };
+        if body.source.size_hint().lower() > bytes_max as u64 {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+
+        let mut data = BytesMut::new();
+        let mut trailers = None;
+        while let Some(frame) = poll_fn(|context| body.poll_frame(context)).await {
+            match frame?.into_data() {
+                Ok(chunk) if data.len() + chunk.len() > bytes_max => {
+                    return Err(io::ErrorKind::FileTooLarge.into());
+                }
+                Ok(chunk) => data.extend_from_slice(&chunk),
+                Err(frame) => trailers = Some(frame),
+            }
+        }
+
+        let data = data.freeze();
+        body.source = match trailers {
+            None => Source::Full(data.clone()),
+            Some(trailers) => {
+                let frames = [Ok(Frame::data(data.clone())), Ok(trailers)];
+                Source::Other(UnsyncBoxBody::new(StreamBody::new(futures::stream::iter(frames))))
+            }
+        };
+        Ok(data)
     }
 
     pub(super) fn progress(&self) -> &Arc<Progress> {

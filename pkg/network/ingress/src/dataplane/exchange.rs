@@ -37,13 +37,13 @@ impl Worker {
     ) -> Response<Body> {
         let started = Instant::now();
         let (parts, incoming) = request.into_parts();
-        let table = self.shared.table.load();
+        let table = self.shared.table_of(&connection).load();
         let request = match head::read(&parts, &connection, &table.defaults) {
             Ok(request) => request,
             Err(status) => return invalid_request_response(status),
         };
 
-        if let Some(response) = self.acme_challenge_response(&parts) {
+        if let Some(response) = self.acme_challenge_response(&parts, &request, &connection) {
             return response;
         }
 
@@ -122,12 +122,20 @@ impl Worker {
 
     /// Pending ACME challenges precede all routes, redirects and access rules. Other tokens are routed as
     /// usual, to cert-manager's solver for example.
-    fn acme_challenge_response(&self, request: &http::request::Parts) -> Option<Response<Body>> {
-        let token = request
+    fn acme_challenge_response(
+        &self,
+        parts: &http::request::Parts,
+        request: &Request<'_>,
+        connection: &Connection,
+    ) -> Option<Response<Body>> {
+        let token = parts
             .uri
             .path()
             .strip_prefix(svcnet_model::acme::CHALLENGE_PATH)?;
-        let key_authorization = self.shared.challenges.load().get(token)?.clone();
+        let challenges = self.shared.challenges.load();
+        let key_authorization = challenges
+            .response(token, &request.host_name(), connection.entrance.as_deref())?
+            .clone();
 
         let mut response = Response::new(Body::text(key_authorization));
         response
@@ -142,13 +150,13 @@ impl Worker {
         table: &Table,
         matched: &RouteMatch<'t>,
         request: &Request<'_>,
-        upload: Upload,
+        mut upload: Upload,
         upgrade: Option<Upgrade>,
         trace: &mut Trace<'t>,
     ) -> Result<Response<Body>, Answer> {
         let settings = &matched.route.settings;
         let defaults = &table.defaults;
-        let grant = self.admit(table, matched, request, trace).await?;
+        let grant = self.admit(table, matched, request, &mut upload, trace).await?;
         if upload.is_too_large() {
             return Err(Answer::new(StatusCode::PAYLOAD_TOO_LARGE, Reason::BodyTooLarge));
         }
@@ -160,6 +168,10 @@ impl Worker {
         let mut headers = headers::to_backend_via(matched, request, trace.peer, defaults);
         if selected.stands_in {
             error_page::add_error_headers(&mut headers, matched, request, StatusCode::SERVICE_UNAVAILABLE);
+        }
+        let mut uri = matched.uri_for(&selected, request);
+        if let Some(changes) = &grant.changes {
+            changes.apply_to_request(&mut headers, &mut uri, matched, request);
         }
         add_request_headers(&mut headers, grant.headers, upgrade.as_ref());
         if let Some(changes) = selected.changes {
@@ -174,7 +186,7 @@ impl Worker {
         })?;
         let head = Head {
             method: request.method.clone(),
-            uri: matched.uri_for(&selected, request),
+            uri,
             headers,
         };
         let upload = self.mirror(matched, selected.share, request, &head, upload);
@@ -196,6 +208,9 @@ impl Worker {
         trace.connect_time = response.extensions_mut().remove::<ConnectTime>();
 
         strip_response_headers(&mut response, &defaults.headers);
+        if let Some(changes) = &grant.changes {
+            changes.apply_to_response(response.headers_mut());
+        }
         filter_response(&mut response, selected.changes, matched, request);
         if let Some(upgrade) = &upgrade
             && matches!(response.body(), Source::Upgraded(_))
@@ -236,13 +251,20 @@ impl Worker {
         table: &Table,
         matched: &RouteMatch<'_>,
         request: &Request<'_>,
+        upload: &mut Upload,
         trace: &mut Trace<'_>,
     ) -> Result<AuthGrant, Answer> {
+        let route = matched.route;
+        if let Some(authorizer) = &route.access.authorizer {
+            // Boxed, because few requests need it: keeps the future small.
+            let admitted = self.admit_by_filter(authorizer, table, matched, request, upload, trace.peer);
+            return Box::pin(admitted).await;
+        }
+
         if let Some(answer) = matched.answer(table, request) {
             return Err(answer);
         }
 
-        let route = matched.route;
         let admitted = self.shared.limits.admit(
             &route.settings.limits,
             &route.ingress,
@@ -452,7 +474,7 @@ fn generated_response(answer: &Answer) -> Response<Body> {
         (None, Reason::Preflight) => String::new(),
         _ => format!("{}\n", answer.status),
     };
-    if !text.is_empty() {
+    if !text.is_empty() && !headers.contains_key(header::CONTENT_TYPE) {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
     }
     if let Some(location) = &answer.location

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::response::Parts;
 use http::{Method, StatusCode};
@@ -12,6 +13,7 @@ use http_body_util::{BodyExt as _, Limited};
 
 use super::Worker;
 use super::auth_cache::Key;
+use super::auth_filter::AuthChanges;
 use super::balance::Order;
 use super::body::{Source, Upload};
 use super::forward::{Head, Route};
@@ -39,6 +41,8 @@ pub(super) struct AuthGrant {
     pub(super) cookies: Vec<HeaderValue>,
     /// Whether to set the cookies even if the backend returns an error.
     pub(super) always_set_cookie: bool,
+    /// The changes that the service of an ExternalAuth filter requests.
+    pub(super) changes: Option<Box<AuthChanges>>,
 }
 
 impl Worker {
@@ -138,6 +142,7 @@ fn interpret_response(
             headers: listed.chain(copied).collect(),
             cookies,
             always_set_cookie: auth.always_set_cookie,
+            changes: None,
         });
     }
 
@@ -164,7 +169,7 @@ fn interpret_response(
     Err(answer)
 }
 
-fn auth_error(reason: String) -> Answer {
+pub(super) fn auth_error(reason: String) -> Answer {
     Answer::new(StatusCode::INTERNAL_SERVER_ERROR, Reason::ExternalAuth(reason))
 }
 
@@ -172,9 +177,11 @@ fn invalid_url(url: &str) -> Answer {
     auth_error(format!("{url} is not a URL"))
 }
 
-async fn drain(body: Source) {
-    // A longer body only prevents reuse of the connection.
-    _ = tokio::time::timeout(DRAIN_TIMEOUT, Limited::new(body, BODY_MAX).collect()).await;
+/// Reads the body of the service's response. Returns `None` if it is too long or too slow, which prevents
+/// reuse of the connection.
+pub(super) async fn drain(body: Source) -> Option<Bytes> {
+    let collected = tokio::time::timeout(DRAIN_TIMEOUT, Limited::new(body, BODY_MAX).collect()).await;
+    Some(collected.ok()?.ok()?.to_bytes())
 }
 
 /// Builds the URL of the login page. Appends the return URL unless the annotation already contains one.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use http::request::Parts;
 use http::{Method, StatusCode, Version, header};
 
+use super::entrance::Entrance;
 use crate::routing::defaults::Defaults;
 use crate::routing::entry_point::EntryPoint;
 use crate::routing::handshake::Handshake;
@@ -23,6 +24,8 @@ pub(super) struct Connection {
     pub(super) scheme: Scheme,
     pub(super) handshake: Option<Arc<Handshake>>,
     pub(super) entry_point: EntryPoint,
+    /// `None` for the default entrance and for Gateways.
+    pub(super) entrance: Option<Arc<Entrance>>,
 }
 
 /// Validates the head, and determines the client and the host.
@@ -150,6 +153,7 @@ mod tests {
         scheme: Scheme::Http,
         handshake: None,
         entry_point: EntryPoint::Ingress,
+        entrance: None,
     };
 
     fn host_of(uri: &str, version: Version, headers: &[(&str, &str)]) -> Result<String, u16> {

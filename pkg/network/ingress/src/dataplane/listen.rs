@@ -18,6 +18,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::body::Source;
+use super::entrance::Entrance;
 use super::head::Connection;
 use super::http1::{self, HEAD_MAX, Stream};
 use super::telemetry::OpenConnection;
@@ -55,6 +56,14 @@ pub struct Listener {
     _close_on_drop: DropGuard,
 }
 
+/// What a listener serves.
+#[derive(Clone)]
+struct Frontend {
+    scheme: Scheme,
+    entry_point: EntryPoint,
+    entrance: Option<Arc<Entrance>>,
+}
+
 impl Listener {
     pub(crate) fn sockets(&self) -> impl Iterator<Item = Arc<Socket>> {
         self.sockets.iter().filter_map(Weak::upgrade)
@@ -67,13 +76,37 @@ impl Server {
         self.listen_for(address, scheme, EntryPoint::Ingress)
     }
 
-    /// Opens one socket for each worker, among which the kernel distributes connections.
+    /// Listens for the default entrance or for a Gateway.
     pub fn listen_for(
         &self,
         address: SocketAddr,
         scheme: Scheme,
         entry_point: EntryPoint,
     ) -> Result<Listener, ListenError> {
+        let frontend = Frontend {
+            scheme,
+            entry_point,
+            entrance: None,
+        };
+        self.open(address, &frontend)
+    }
+
+    pub(crate) fn listen_for_entrance(
+        &self,
+        address: SocketAddr,
+        scheme: Scheme,
+        entrance: Arc<Entrance>,
+    ) -> Result<Listener, ListenError> {
+        let frontend = Frontend {
+            scheme,
+            entry_point: EntryPoint::Ingress,
+            entrance: Some(entrance),
+        };
+        self.open(address, &frontend)
+    }
+
+    /// Opens one socket for each worker, among which the kernel distributes connections.
+    fn open(&self, address: SocketAddr, frontend: &Frontend) -> Result<Listener, ListenError> {
         let (bound, sockets) = self
             .sockets(address)
             .map_err(|source| ListenError { address, source })?;
@@ -89,10 +122,11 @@ impl Server {
             let worker = worker.clone();
             let closed = closed.clone();
             let socket = socket.clone();
+            let frontend = frontend.clone();
             runtime.spawn(async move {
                 let _socket = socket;
                 match TcpListener::from_std(listener) {
-                    Ok(listener) => worker.accept(listener, scheme, entry_point, closed).await,
+                    Ok(listener) => worker.accept(listener, frontend, closed).await,
                     Err(error) => tracing::warn!(%error, "cannot accept connections"),
                 }
             });
@@ -100,7 +134,7 @@ impl Server {
 
         Ok(Listener {
             address: bound,
-            scheme,
+            scheme: frontend.scheme,
             sockets: sockets.iter().map(Arc::downgrade).collect(),
             _close_on_drop: close_on_drop,
         })
@@ -157,13 +191,7 @@ fn new_socket(address: SocketAddr) -> io::Result<Socket> {
 }
 
 impl Worker {
-    async fn accept(
-        self: Arc<Self>,
-        listener: TcpListener,
-        scheme: Scheme,
-        entry_point: EntryPoint,
-        closed: CancellationToken,
-    ) {
+    async fn accept(self: Arc<Self>, listener: TcpListener, frontend: Frontend, closed: CancellationToken) {
         // The drain must not complete between `accept` and the task of the connection.
         let _accepting = self.shared.tasks.token();
         loop {
@@ -180,15 +208,23 @@ impl Worker {
                 }
             };
 
+            if let Some(entrance) = &frontend.entrance
+                && !entrance.admits(&stream, peer.ip().to_canonical())
+            {
+                entrance.record_refusal(peer);
+                continue;
+            }
+
             let Ok(permit) = self.shared.connections.admit(peer.ip()) else {
                 continue;
             };
 
             let worker = self.clone();
+            let frontend = frontend.clone();
             tokio::spawn(self.shared.tasks.track_future(async move {
                 let _permit = permit;
                 let _open = OpenConnection::new(&worker.shared.open_connections);
-                if let Err(error) = worker.serve(stream, peer, scheme, entry_point).await {
+                if let Err(error) = worker.serve(stream, peer, frontend).await {
                     tracing::debug!(
                         src.addr = %peer,
                         error = %svcnet_runtime::reason(&*error),
@@ -203,18 +239,21 @@ impl Worker {
         self: Arc<Self>,
         mut stream: TcpStream,
         peer: SocketAddr,
-        scheme: Scheme,
-        entry_point: EntryPoint,
+        frontend: Frontend,
     ) -> Result<(), BoxError> {
         stream.set_nodelay(true)?;
+        let scheme = frontend.scheme;
         let mut connection = Connection {
             client: peer.ip().to_canonical(),
             scheme,
             handshake: None,
-            entry_point,
+            entry_point: frontend.entry_point,
+            entrance: frontend.entrance,
         };
 
-        if entry_point == EntryPoint::Ingress && self.shared.table.load().defaults.use_proxy_protocol {
+        let is_default_entrance =
+            connection.entry_point == EntryPoint::Ingress && connection.entrance.is_none();
+        if is_default_entrance && self.shared.table.load().defaults.use_proxy_protocol {
             let proxied = timeout(HEAD_TIMEOUT, proxy_protocol::read(&mut stream)).await??;
             if let Some(client) = proxied {
                 connection.client = client.address.to_canonical();
@@ -229,15 +268,15 @@ impl Worker {
             Scheme::Http => self.http(Stream::Plain(stream), connection).await,
             Scheme::Https => {
                 // Boxed, because few connections need it: keeps the future small.
-                let Some(stream) = Box::pin(self.pass_through(stream, entry_point)).await? else {
+                let Some(stream) = Box::pin(self.pass_through(stream, &connection)).await? else {
                     return Ok(());
                 };
 
-                let accepted = Box::pin(timeout(HEAD_TIMEOUT, self.accept_tls(stream, entry_point))).await;
+                let accepted = Box::pin(timeout(HEAD_TIMEOUT, self.accept_tls(stream, &connection))).await;
                 let (stream, handshake) = accepted??;
 
                 let name = handshake.server_name.as_deref();
-                let Some(stream) = Box::pin(self.relay_terminated(stream, entry_point, name)).await? else {
+                let Some(stream) = Box::pin(self.relay_terminated(stream, &connection, name)).await? else {
                     return Ok(());
                 };
 

@@ -29,27 +29,32 @@ impl RouteKey {
 }
 
 impl<'t> LiveRoutes<'t> {
-    pub(super) fn of(table: &'t Table) -> Self {
+    pub(super) fn of(tables: &'t [Arc<Table>]) -> Self {
         let mut live = Self::default();
+        for table in tables {
+            live.add_table(table);
+        }
+        live
+    }
+
+    fn add_table(&mut self, table: &'t Table) {
         for (_, name) in table.names.iter() {
             if let Name::Serves(host) = name {
                 for route in &host.routes {
-                    live.add(route);
+                    self.add(route);
                 }
             }
         }
         if let Some(fallback) = &table.fallback {
-            live.add(fallback);
+            self.add(fallback);
         }
 
         let port_routes = table.ports.values().map(|port| &port.routes);
         for routes in port_routes.chain([&*table.gateway, &table.shared.routes]) {
             for route in routes.by_hostname.values().flatten() {
-                live.add(route);
+                self.add(route);
             }
         }
-
-        live
     }
 
     /// Whether an Ingress or a route of the Gateway API with this key is served.

@@ -5,10 +5,12 @@
 
 pub(crate) mod access_log;
 mod auth_cache;
+mod auth_filter;
 mod authorize;
 mod balance;
 mod body;
 mod compression;
+pub(crate) mod entrance;
 mod error_page;
 mod exchange;
 mod external_auth;
@@ -35,7 +37,7 @@ mod telemetry;
 mod tls;
 mod upgrade;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -65,6 +67,7 @@ pub use tls::self_signed;
 
 pub use crate::routing::log_format::Entry;
 
+use self::entrance::{Challenges, Entrance};
 use self::live_routes::LiveRoutes;
 use crate::routing::certificate::Certificate;
 use crate::routing::table::Table;
@@ -103,12 +106,15 @@ pub struct Server {
 
 /// The state that all workers share.
 struct Shared {
+    /// The table of the default entrance and of all Gateways.
     table: ArcSwap<Table>,
+    entrances: ArcSwap<BTreeMap<String, Arc<Entrance>>>,
+    /// The endpoints of all tables.
+    endpoints: ArcSwap<HashSet<SocketAddr>>,
     /// Notifies subscribers of each new table.
     changes: watch::Sender<()>,
     default_certificate: ArcSwap<CertifiedKey>,
-    /// The responses to pending ACME challenges, by token.
-    challenges: ArcSwap<BTreeMap<String, String>>,
+    challenges: ArcSwap<Challenges>,
     tls: tls::Configs,
     names: Names,
     policy: Option<Arc<dyn ConnectionPolicy>>,
@@ -159,6 +165,8 @@ impl Server {
     pub(crate) fn start_with(config: Config, handover: Handover) -> io::Result<Self> {
         let shared = Arc::new(Shared {
             table: ArcSwap::default(),
+            entrances: ArcSwap::default(),
+            endpoints: ArcSwap::default(),
             changes: watch::Sender::default(),
             default_certificate: ArcSwap::from(config.default_certificate.key),
             challenges: ArcSwap::default(),
@@ -205,7 +213,7 @@ impl Server {
         let table = table.into();
         telemetry::record_reload(&self.shared.pod.key.name, &table.defaults);
         self.shared.table.store(table);
-        self.shared.changes.send_replace(());
+        self.shared.notify_workers();
     }
 
     /// Updates the metrics about this process.
@@ -217,7 +225,7 @@ impl Server {
         self.shared.default_certificate.store(certificate.key.clone());
     }
 
-    pub(crate) fn set_challenges(&self, challenges: BTreeMap<String, String>) {
+    pub(crate) fn set_challenges(&self, challenges: Challenges) {
         self.shared.challenges.store(Arc::new(challenges));
     }
 
@@ -269,10 +277,10 @@ async fn evict_deleted(shared: Weak<Shared>, workers: Vec<Weak<Worker>>, mut cha
             return;
         };
 
-        let table = shared.table.load_full();
-        let live = LiveRoutes::of(&table);
-        // A newer table may have routes that this one lacks. Its notification triggers another scan.
-        if !Arc::ptr_eq(&table, &shared.table.load()) {
+        let tables = shared.tables();
+        let live = LiveRoutes::of(&tables);
+        // A newer table may have routes that these lack. Its notification triggers another scan.
+        if changes.has_changed().unwrap_or(true) {
             continue;
         }
 
@@ -324,13 +332,13 @@ impl Worker {
     /// runs the drain, whose completion stops all workers.
     async fn run(self: Arc<Self>, is_first: bool) {
         let mut changes = self.shared.changes.subscribe();
-        let mut endpoints = self.shared.table.load().endpoints.clone();
+        let mut endpoints = self.shared.endpoints.load_full();
 
         let cleanup = async {
             loop {
                 // This fails only if there is no sender, and `self` holds one.
                 _ = tokio::time::timeout(CLEANUP_INTERVAL, changes.changed()).await;
-                let next = self.shared.table.load().endpoints.clone();
+                let next = self.shared.endpoints.load_full();
                 self.pool.close_stale(&next, &endpoints);
                 self.shared.auth_cache.remove_expired();
                 endpoints = next;

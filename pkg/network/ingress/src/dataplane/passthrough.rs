@@ -14,6 +14,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::server::TlsStream;
 
 use super::balance::{self, Order};
+use super::head::Connection;
 use super::{Worker, outbound, tls, upgrade};
 use crate::routing::entry_point::EntryPoint;
 use crate::routing::table::routes::pick;
@@ -31,10 +32,10 @@ impl Worker {
     pub(super) async fn pass_through(
         &self,
         client: TcpStream,
-        entry_point: EntryPoint,
+        connection: &Connection,
     ) -> io::Result<Option<TcpStream>> {
-        let table = self.shared.table.load_full();
-        let gateway_port = match entry_point {
+        let table = self.shared.table_of(connection).load_full();
+        let gateway_port = match connection.entry_point {
             EntryPoint::Ingress => None,
             EntryPoint::Gateway(port) => table.ports.get(&port),
         };
@@ -66,11 +67,11 @@ impl Worker {
     pub(super) async fn relay_terminated(
         &self,
         client: TlsStream<TcpStream>,
-        entry_point: EntryPoint,
+        connection: &Connection,
         name: Option<&str>,
     ) -> io::Result<Option<TlsStream<TcpStream>>> {
-        let table = self.shared.table.load_full();
-        let Some(backends) = table.terminated(entry_point, name.unwrap_or_default()) else {
+        let table = self.shared.table_of(connection).load_full();
+        let Some(backends) = table.terminated(connection.entry_point, name.unwrap_or_default()) else {
             return Ok(Some(client));
         };
 

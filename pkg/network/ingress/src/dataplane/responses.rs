@@ -93,7 +93,7 @@ pub enum Origin {
     /// The route cannot be served as written: an invalid backend reference, or a restriction that cannot be
     /// enforced.
     InvalidRoute,
-    /// The service of `auth-url` rejected the request, or did not respond.
+    /// The service of `auth-url` or of an ExternalAuth filter rejected the request, or did not respond.
     ExternalAuth,
     /// The route works as configured: redirects, rate limits, access rules, and invalid requests.
     Configured,

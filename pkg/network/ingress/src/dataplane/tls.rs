@@ -16,6 +16,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
+use super::head::Connection;
 use super::{Server, Worker};
 use crate::routing::certificate::{Certificate, wildcard};
 use crate::routing::entry_point::EntryPoint;
@@ -79,16 +80,22 @@ impl Configs {
         })
     }
 
-    fn is_unavailable(&self, name: &str) -> bool {
-        let hosts = self.unavailable.load();
-        if hosts.is_empty() {
-            return false;
+    fn is_unavailable(&self, connection: &Connection, name: &str) -> bool {
+        match &connection.entrance {
+            Some(entrance) => covers(&entrance.options.load().unavailable_certificates, name),
+            None => covers(&self.unavailable.load(), name),
         }
-
-        hosts.contains(name)
-            || hosts.contains("")
-            || wildcard(name).is_some_and(|wildcard| hosts.contains(&wildcard))
     }
+}
+
+fn covers(hosts: &HashSet<String>, name: &str) -> bool {
+    if hosts.is_empty() {
+        return false;
+    }
+
+    hosts.contains(name)
+        || hosts.contains("")
+        || wildcard(name).is_some_and(|wildcard| hosts.contains(&wildcard))
 }
 
 impl Server {
@@ -115,12 +122,12 @@ impl Worker {
     pub(super) async fn accept_tls(
         &self,
         stream: TcpStream,
-        entry_point: EntryPoint,
+        connection: &Connection,
     ) -> io::Result<(TlsStream<TcpStream>, Handshake)> {
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
         let name = requested_name(&start.client_hello());
         let config = self
-            .tls_config(entry_point, name.as_deref())
+            .tls_config(connection, name.as_deref())
             .map_err(io::Error::other)?
             .ok_or_else(|| io::Error::other("no certificate for the server name"))?;
 
@@ -132,8 +139,9 @@ impl Worker {
     }
 
     /// Selects the TLS configuration for a server name. `None` means that the connection must be closed.
-    fn tls_config(&self, entry_point: EntryPoint, name: Option<&str>) -> Result<Option<ServerConfig>, Error> {
-        let table = self.shared.table.load();
+    fn tls_config(&self, connection: &Connection, name: Option<&str>) -> Result<Option<ServerConfig>, Error> {
+        let entry_point = connection.entry_point;
+        let table = self.shared.table_of(connection).load();
         let options = table.defaults.tls;
         let choice = table.tls(entry_point, name);
 
@@ -168,7 +176,13 @@ impl Worker {
 
         let key = match choice.certificate {
             Some(certificate) => certificate.key.clone(),
-            None if self.shared.tls.is_unavailable(name.unwrap_or_default()) => return Ok(None),
+            None if self
+                .shared
+                .tls
+                .is_unavailable(connection, name.unwrap_or_default()) =>
+            {
+                return Ok(None);
+            }
             None => self.shared.default_certificate.load_full(),
         };
         config.cert_resolver = Arc::new(SingleCertAndKey::from(key));

@@ -1,6 +1,7 @@
 //! Builds the routing table from the watched objects, and lists the problems of each Ingress.
 
 mod access;
+mod entrances;
 mod guards;
 mod headers;
 pub mod problem;
@@ -33,8 +34,11 @@ pub use update::Changes;
 
 #[derive(Debug, Default)]
 pub struct Desired {
+    /// The table of the default entrance and of all Gateways.
     pub table: Arc<Table>,
-    /// The problems of each Ingress that svcnet serves.
+    /// The tables of the other entrances, by name.
+    pub(crate) entrances: BTreeMap<String, Arc<Table>>,
+    /// The problems of each Ingress that svcnet serves, at any entrance.
     pub problems: BTreeMap<ObjectKey, Vec<Problem>>,
     /// The number of [`Desired::update`] calls since the last full rebuild.
     updates: usize,
@@ -79,7 +83,7 @@ pub fn desired_with_claims(view: &View, order: Arc<ClaimOrder>) -> Desired {
 
 fn desired_on_node(view: &View, port_holders: Vec<ForwardedPort>, order: Arc<ClaimOrder>) -> Desired {
     let mut builder = Builder::new(view);
-    builder.add_all(&served_ingresses(view, view.ingresses.iter()));
+    builder.add_all(&served_ingresses(view, None, view.ingresses.iter()));
 
     let overridden = gateway::desired::add(
         view,
@@ -102,6 +106,7 @@ fn desired_on_node(view: &View, port_holders: Vec<ForwardedPort>, order: Arc<Cla
     builder.table.endpoints = Arc::new(builder.backends.addresses());
 
     Desired {
+        entrances: entrances::tables(view, &mut builder.problems),
         table: Arc::new(builder.table),
         problems: builder.problems,
         updates: 0,
@@ -113,13 +118,14 @@ fn desired_on_node(view: &View, port_holders: Vec<ForwardedPort>, order: Arc<Cla
 
 type IngressEntry<'v> = (&'v ObjectKey, &'v Ingress);
 
-/// Returns the Ingresses that svcnet serves, oldest first.
+/// Returns the Ingresses that svcnet serves at an entrance, oldest first.
 fn served_ingresses<'v>(
     view: &View,
+    entrance: Option<&str>,
     ingresses: impl Iterator<Item = IngressEntry<'v>>,
 ) -> Vec<IngressEntry<'v>> {
     let mut served: Vec<_> = ingresses
-        .filter(|(_, ingress)| view.serves(&ingress.class))
+        .filter(|(_, ingress)| view.serves_at(entrance, &ingress.class))
         .collect();
     served.compact_sort_by_key(|(key, ingress)| (ingress.created, *key));
     served

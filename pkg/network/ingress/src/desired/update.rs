@@ -2,7 +2,7 @@
 //! among 10,000 Ingresses takes effect as fast as among ten.
 
 use std::borrow::Cow;
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -10,8 +10,9 @@ use svcnet_model::forwarded_port::ForwardedPort;
 use svcnet_model::types::ObjectKey;
 use svcnet_runtime::Update;
 
+use super::problem::Problem;
 use super::{Builder, Desired, IngressEntry, desired_on_node, served_ingresses, www_counterpart};
-use crate::routing::table::{Endpoints, Name};
+use crate::routing::table::{Endpoints, Name, Table};
 use crate::routing::template::Template;
 use crate::view::backends::service_of;
 use crate::view::{Ingress, View};
@@ -212,7 +213,7 @@ impl Desired {
         let needs_rebuild = self.updates >= UPDATES_MAX || has_shrunk;
 
         match changes.affected(view) {
-            Some(affected) if !needs_rebuild => self.replace(view, changes, affected),
+            Some(affected) if !needs_rebuild => self.replace(view, changes, &affected),
             _ => *self = desired_on_node(view, std::mem::take(&mut self.port_holders), self.order.clone()),
         }
     }
@@ -224,29 +225,46 @@ impl Desired {
         }
     }
 
-    fn replace(
-        &mut self,
-        view: &View,
-        changes: &Changes,
-        AffectedHosts { names, ingresses }: AffectedHosts<'_>,
-    ) {
-        let mut builder = Builder::new(view);
-        builder.add_all(&served_ingresses(view, ingresses.iter().copied()));
+    fn replace(&mut self, view: &View, changes: &Changes, affected: &AffectedHosts<'_>) {
         self.updates += 1;
 
-        let table = Arc::make_mut(&mut self.table);
+        let changed = changes.ingresses.iter().map(|update| &update.key);
+        for key in changed.chain(affected.ingresses.iter().map(|(key, _)| *key)) {
+            self.problems.remove(key);
+        }
+
+        let mut problems = affected.rebuild(view, changes, None, Arc::make_mut(&mut self.table));
+        self.problems.append(&mut problems);
+        for (name, table) in &mut self.entrances {
+            let mut problems = affected.rebuild(view, changes, Some(name), Arc::make_mut(table));
+            self.problems.append(&mut problems);
+        }
+    }
+}
+
+impl AffectedHosts<'_> {
+    /// Recomputes these hosts in the table of an entrance, and returns the problems of their Ingresses there.
+    fn rebuild(
+        &self,
+        view: &View,
+        changes: &Changes,
+        entrance: Option<&str>,
+        table: &mut Table,
+    ) -> BTreeMap<ObjectKey, Vec<Problem>> {
+        let mut builder = Builder::new(view);
+        builder.add_all(&served_ingresses(view, entrance, self.ingresses.iter().copied()));
+
         let mut removed = HashSet::new();
-        for name in names {
+        for name in &self.names {
             if !changes.services.is_empty()
-                && let Some(before) = table.names.get(&name)
+                && let Some(before) = table.names.get(name)
             {
                 removed.extend(before.endpoints().copied());
             }
             if name.is_empty() {
                 table.fallback = builder.table.fallback.take();
             }
-            let entry = builder.names.remove(&name);
-            table.names.set(name, entry);
+            table.names.set(name.clone(), builder.names.remove(name));
         }
 
         let current = builder.backends.addresses();
@@ -263,22 +281,17 @@ impl Desired {
 
         if changes.affects_certificates(view) {
             let mut all = Builder::new(view);
-            let mut with_tls = served_ingresses(
-                view,
-                view.ingresses
-                    .iter()
-                    .filter(|(_, ingress)| !ingress.tls.is_empty()),
-            );
+            let with_tls = view
+                .ingresses
+                .iter()
+                .filter(|(_, ingress)| !ingress.tls.is_empty());
+            let mut with_tls = served_ingresses(view, entrance, with_tls);
             with_tls.retain(|(_, ingress)| !ingress.annotations.settings.canary.enabled);
             all.add_certificates(&with_tls);
             table.certificates = all.table.certificates;
         }
 
-        let changed = changes.ingresses.iter().map(|update| &update.key);
-        for key in changed.chain(ingresses.iter().map(|(key, _)| *key)) {
-            self.problems.remove(key);
-        }
-        self.problems.append(&mut builder.problems);
+        builder.problems
     }
 }
 

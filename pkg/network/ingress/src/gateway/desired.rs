@@ -19,9 +19,11 @@ use super::tls_policies::backend_tls;
 use crate::routing::backend_tls::BackendTls;
 use crate::routing::certificate::Certificate;
 use crate::routing::entry_point::EntryPoint;
+use crate::routing::gateway::auth_filter::{AuthProtocol, Authorizer};
 use crate::routing::gateway::backend_ref::{BackendRef, MirrorRef};
 use crate::routing::path::PathMatch;
 use crate::routing::request::Scheme;
+use crate::routing::rules::Access;
 use crate::routing::settings::{BackendProtocol, Settings};
 use crate::routing::table::gateway_port::{GatewayPort, TlsListener};
 use crate::routing::table::passthrough::Passthrough;
@@ -224,7 +226,12 @@ fn add_route(
     };
 
     for rule in &attempt.route.spec.rules {
-        let action = action(view, attempt, rule, backends);
+        let (action, authorizer) = match authorizer(view, attempt, rule, backends) {
+            Ok(authorizer) => (action(view, attempt, rule, backends), authorizer),
+            Err(error) => (Action::Fail(format!("the filter ExternalAuth: {error}")), None),
+        };
+        let access = Access::with_authorizer(authorizer);
+
         let usable = match &action {
             Action::Forward(backends) => backends
                 .iter()
@@ -236,6 +243,10 @@ fn add_route(
         let mirrors = mirrors(view, attempt, rule, &rule.mirrors, backends);
 
         for host in hostnames {
+            if rule.auth_filter().is_some() {
+                port.routes.authorized.insert(host.to_string());
+            }
+
             let routes = port.routes.by_hostname.entry(host.to_string()).or_default();
             routes.reserve(rule.matches.len());
 
@@ -256,6 +267,7 @@ fn add_route(
                     path: matches.path.clone(),
                     matcher: matches.matcher.clone(),
                     mirrors: mirrors.clone(),
+                    access: access.clone(),
                     client_auth: gateway_listener.clients.auth.clone(),
                     gateway: Some(Box::new(entry)),
                     ..Route::new(attempt.key.clone(), rule.settings.clone(), backend.clone())
@@ -329,6 +341,35 @@ fn action(view: &View, attempt: &Attempt<'_>, rule: &Rule, backends: &mut Backen
     }
 
     Action::Forward(weighted.into())
+}
+
+/// Resolves the service of a rule's ExternalAuth filter, if it has one.
+fn authorizer(
+    view: &View,
+    attempt: &Attempt<'_>,
+    rule: &Rule,
+    backends: &mut Backends<'_>,
+) -> anyhow::Result<Option<Arc<Authorizer>>> {
+    let Some(filter) = rule.auth_filter() else {
+        return Ok(None);
+    };
+
+    let (backend, tls) = resolve_backend(view, attempt, &filter.backend, backends)?;
+    let protocol = if filter.protocol == AuthProtocol::Grpc || uses_h2c(view, &backend) {
+        BackendProtocol::Grpc
+    } else {
+        BackendProtocol::Http
+    };
+
+    Ok(Some(Arc::new(Authorizer {
+        filter: filter.clone(),
+        backend,
+        tls,
+        settings: Settings {
+            protocol,
+            ..Settings::default()
+        },
+    })))
 }
 
 /// The settings of a rule, with the protocol that the Service port specifies.

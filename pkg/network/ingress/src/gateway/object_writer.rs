@@ -1,4 +1,4 @@
-//! Reconciles the Services and EndpointSlices of Gateways.
+//! Reconciles the Services and EndpointSlices of Gateways and entrances.
 //!
 //! This loop is separate from the one that writes statuses, so that many, slow or failing writes do not delay
 //! status updates.

@@ -11,6 +11,7 @@ use std::fmt;
 use std::ops::Range;
 
 use svcnet_model::forwarded_port::ForwardedPort;
+use svcnet_model::ingress_names::entrance_service;
 use svcnet_model::types::{ObjectKey, Protocol as Transport};
 use svcnet_sort::CompactSort as _;
 
@@ -173,7 +174,8 @@ fn assign<'v>(
         .collect();
     gateways.compact_sort();
 
-    let mut targets = HashSet::new();
+    // The owner of a Gateway can edit its Service, and must not receive the traffic of an entrance.
+    let mut targets = entrance_ports(view);
     assigned.add_config_maps(view);
 
     for (has_own_address, _, key) in gateways {
@@ -229,6 +231,17 @@ fn assign<'v>(
     }
 
     assigned
+}
+
+/// The ports on the nodes that the Services of entrances route to.
+fn entrance_ports(view: &View) -> HashSet<u16> {
+    let mut ports = HashSet::new();
+    for name in view.entrances() {
+        if let Some(service) = view.services.get(&entrance_service(name)) {
+            ports.extend(SHARED.into_iter().filter_map(|port| service.target(port)));
+        }
+    }
+    ports
 }
 
 impl<'v> GatewayPorts<'v> {

@@ -45,6 +45,15 @@ pub struct ServingNode {
     pub forwarded: Vec<ForwardedPort>,
 }
 
+/// The Gateway or entrance that EndpointSlices belong to.
+pub(crate) struct SliceOwner<'a> {
+    pub(crate) service: ObjectKey,
+    /// The label that identifies the owner by its `name`.
+    pub(crate) label: &'static str,
+    pub(crate) name: &'a str,
+    pub(crate) references: Value,
+}
+
 /// Where clients reach a Gateway.
 #[derive(Debug, Default)]
 pub struct Reach {
@@ -80,9 +89,19 @@ pub fn objects(
     nodes: &[ServingNode],
     pods: &Index<EndpointSlice>,
 ) -> Objects {
+    objects_avoiding(HashSet::new(), view, shared, nodes, pods)
+}
+
+/// Like [`objects`], but no Gateway gets one of the nodes' ports that are already `used`.
+pub(crate) fn objects_avoiding(
+    mut used: HashSet<u16>,
+    view: &View,
+    shared: &[String],
+    nodes: &[ServingNode],
+    pods: &Index<EndpointSlice>,
+) -> Objects {
     let mut objects = Objects::new();
     let attached = attach(view);
-    let mut used: HashSet<u16> = HashSet::new();
 
     let mut gateways: Vec<_> = view.gateway.own_gateways().collect();
     gateways.compact_sort_by_key(|(key, gateway)| (gateway.created, *key));
@@ -123,24 +142,34 @@ pub fn objects(
         objects.insert((Kind::Service, name.clone()), service_object);
 
         if service(view, key).is_some() {
+            let owner = SliceOwner {
+                service: name,
+                label: LABEL_GATEWAY,
+                name: &key.name,
+                references: owner_references(key, gateway),
+            };
             objects.extend(forwards::slices(
                 view,
-                &name,
-                &owner_references(key, gateway),
+                &owner.service,
+                &owner.references,
                 &forwards,
                 pods,
             ));
-            for family in [Family::V4, Family::V6] {
-                for (port, target) in &targets {
-                    let slice = build_slice(key, gateway, &name.name, family, *port, *target, nodes);
-                    let name = ObjectKey::new(&key.namespace, slice_name(&name.name, *port, family));
-                    objects.insert((Kind::EndpointSlice, name), slice);
-                }
-            }
+            objects.extend(node_slices(&owner, &targets, nodes));
         }
     }
 
     objects
+}
+
+/// The ports on the nodes that the listeners of Gateways have.
+pub(crate) fn assigned_ports(view: &View) -> HashSet<u16> {
+    let attached = attach(view);
+    let mut assigned = HashSet::new();
+    for (key, _) in view.gateway.own_gateways() {
+        assigned.extend(served_ports(&attached, key).filter_map(|port| target_port(view, key, port)));
+    }
+    assigned
 }
 
 /// The ports of a Gateway at which svcnet accepts the connections.
@@ -206,15 +235,7 @@ fn build_service(
         annotations.insert(name, value);
     }
 
-    let mut ports = Vec::new();
-    for (port, target) in targets {
-        ports.push(json!({
-            "name": port_name(*port),
-            "port": port,
-            "targetPort": target,
-            "protocol": "TCP",
-        }));
-    }
+    let mut ports = service_ports(targets);
     ports.extend(forwards::service_ports(forwards));
 
     json!({
@@ -237,6 +258,20 @@ fn build_service(
     })
 }
 
+/// The ports of a Service. `targets` has the port on the nodes for each of them.
+pub(crate) fn service_ports(targets: &BTreeMap<i64, u16>) -> Vec<Value> {
+    let mut ports = Vec::new();
+    for (port, target) in targets {
+        ports.push(json!({
+            "name": port_name(*port),
+            "port": port,
+            "targetPort": target,
+            "protocol": "TCP",
+        }));
+    }
+    ports
+}
+
 fn port_name(port: i64) -> String {
     format!("port-{port}")
 }
@@ -246,15 +281,32 @@ fn slice_name(service: &str, port: i64, family: Family) -> String {
     format!("{service}-{port}{suffix}")
 }
 
+/// The EndpointSlices with the nodes that listen on each target port.
+pub(crate) fn node_slices(
+    owner: &SliceOwner<'_>,
+    targets: &BTreeMap<i64, u16>,
+    nodes: &[ServingNode],
+) -> Objects {
+    let service = &owner.service;
+    let mut slices = Objects::new();
+    for family in [Family::V4, Family::V6] {
+        for (port, target) in targets {
+            let key = ObjectKey::new(&service.namespace, slice_name(&service.name, *port, family));
+            let slice = build_slice(owner, family, *port, *target, nodes);
+            slices.insert((Kind::EndpointSlice, key), slice);
+        }
+    }
+    slices
+}
+
 fn build_slice(
-    key: &ObjectKey,
-    gateway: &Object<Gateway>,
-    service: &str,
+    owner: &SliceOwner<'_>,
     family: Family,
     port: i64,
     target: u16,
     nodes: &[ServingNode],
 ) -> Value {
+    let service = &owner.service;
     let serving = nodes.iter().filter(|node| node.ports.contains(&target));
     let endpoints = serving.filter_map(|node| {
         let address = node
@@ -272,14 +324,14 @@ fn build_slice(
         "apiVersion": "discovery.k8s.io/v1",
         "kind": "EndpointSlice",
         "metadata": {
-            "name": slice_name(service, port, family),
-            "namespace": key.namespace,
+            "name": slice_name(&service.name, port, family),
+            "namespace": service.namespace,
             "labels": {
-                LABEL_SERVICE_NAME: service,
+                LABEL_SERVICE_NAME: service.name,
                 LABEL_MANAGED_BY: MANAGER,
-                LABEL_GATEWAY: label_value(&key.name),
+                (owner.label): label_value(owner.name),
             },
-            "ownerReferences": owner_references(key, gateway),
+            "ownerReferences": owner.references,
         },
         "addressType": if family == Family::V6 { "IPv6" } else { "IPv4" },
         "ports": [{"name": port_name(port), "port": target, "protocol": "TCP"}],

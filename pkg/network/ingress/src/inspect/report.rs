@@ -20,6 +20,7 @@ use crate::nginx::annotations::{Effect, Finding, SSL_PASSTHROUGH};
 use crate::routing::defaults::Defaults;
 use crate::routing::path::PathMatch;
 use crate::status::built_in::INGRESS_CLASS;
+use crate::view::entrance::{Entrance, Entrances};
 use crate::view::{Class, ClassName, Ingress, PathType, View};
 use crate::{CONTROLLER, NAMESPACE};
 
@@ -84,6 +85,7 @@ pub struct Item {
 #[derive(Debug, Default)]
 pub struct Objects {
     pub view: View,
+    pub(crate) entrances: Entrances,
     unread: Vec<String>,
     /// The Secrets that the user may not read.
     pub(crate) forbidden_secrets: Vec<ObjectKey>,
@@ -100,9 +102,9 @@ impl Objects {
     }
 
     pub fn add_class(&mut self, object: &networking::IngressClass) {
-        self.view
-            .classes
-            .set(ObjectKey::of(&object.metadata), Some(Class::of(object)));
+        let key = ObjectKey::of(&object.metadata);
+        self.entrances.classes.set(key.clone(), Entrance::of(object));
+        self.view.classes.set(key, Some(Class::of(object)));
     }
 
     /// Reads the ConfigMap of ingress-nginx and ignores others.
@@ -176,7 +178,10 @@ impl Objects {
     fn without_class(&self) -> BTreeMap<ObjectKey, String> {
         let mut reasons = BTreeMap::new();
         for (key, ingress) in self.view.ingresses.iter() {
-            let mut reason = self.view.withheld(&ingress.class);
+            let mut reason = match self.view.entrance(&ingress.class) {
+                Some(entrance) => self.entrances.problem(entrance),
+                None => self.view.withheld(&ingress.class),
+            };
             if self.has_all_classes {
                 reason = reason.or_else(|| missing_class(&self.view, &ingress.class));
             }
@@ -219,7 +224,7 @@ impl Objects {
                 }
             }
 
-            let item = Item {
+            let mut item = Item {
                 findings,
                 problems: problems
                     .iter()
@@ -228,6 +233,9 @@ impl Objects {
                     .collect(),
                 differences: Vec::new(),
             };
+            if let Some(entrance) = view.entrance(&ingress.class) {
+                item.set_entrance(entrance);
+            }
             ingresses.insert(key, item);
         }
 
@@ -312,12 +320,15 @@ fn differences(view: &View, served: &BTreeMap<ObjectKey, Item>) -> Vec<(ObjectKe
         .filter_map(|key| view.ingresses.get(key).map(|ingress| (key, ingress)))
         .collect();
 
-    let mut regex_hosts: BTreeMap<&str, &ObjectKey> = BTreeMap::new();
+    // The keys are an entrance and a host: each entrance replaces another installation of ingress-nginx.
+    let mut regex_hosts: BTreeMap<(Option<&str>, &str), &ObjectKey> = BTreeMap::new();
     for &(key, ingress) in &ingresses {
         let settings = &ingress.annotations.settings;
         if settings.use_regex || settings.rewrite_target.is_some() {
             for rule in &ingress.rules {
-                regex_hosts.entry(&rule.host).or_insert(key);
+                regex_hosts
+                    .entry((view.entrance(&ingress.class), &rule.host))
+                    .or_insert(key);
             }
         }
     }
@@ -326,7 +337,7 @@ fn differences(view: &View, served: &BTreeMap<ObjectKey, Item>) -> Vec<(ObjectKe
     for (key, ingress) in ingresses {
         let mut without_slash = Vec::new();
         for rule in &ingress.rules {
-            let regex = regex_hosts.get(rule.host.as_str());
+            let regex = regex_hosts.get(&(view.entrance(&ingress.class), rule.host.as_str()));
             for path in &rule.paths {
                 let is_literal = !matches!(path.matcher, Ok(PathMatch::Regex(_)) | Err(_));
                 let location = format_rule(&rule.host, &path.path);
@@ -417,6 +428,9 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (key, item) in &self.ingresses {
             write_line(f, key)?;
+            if let Some(entrance) = item.entrance() {
+                write_line(f, format_args!("  entrance: {entrance}"))?;
+            }
 
             let served: Vec<&str> = item
                 .findings
@@ -438,7 +452,7 @@ impl fmt::Display for Report {
             for problem in &item.problems {
                 write_line(f, format_args!("  {problem}"))?;
             }
-            for difference in &item.differences {
+            for difference in item.other_differences() {
                 write_line(f, format_args!("  differs: {difference}"))?;
             }
         }
@@ -475,155 +489,4 @@ impl fmt::Display for Report {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MANIFEST: &str = "
-apiVersion: networking.k8s.io/v1
-kind: Ingress
-metadata:
-  name: shop
-  annotations:
-    nginx.ingress.kubernetes.io/proxy-body-size: 8m
-    nginx.ingress.kubernetes.io/proxy-buffering: 'off'
-    nginx.ingress.kubernetes.io/auth-type: digest
-spec:
-  rules:
-  - host: shop.test
-    http:
-      paths:
-      - path: /api/
-        pathType: Prefix
-        backend: {service: {name: a, port: {number: 80}}}
----
-apiVersion: networking.k8s.io/v1
-kind: Ingress
-metadata:
-  name: old
-  annotations: {nginx.ingress.kubernetes.io/rewrite-target: /$1}
-spec:
-  rules:
-  - host: shop.test
-    http:
-      paths:
-      - path: /old/(.*)
-        pathType: ImplementationSpecific
-        backend: {service: {name: a, port: {number: 80}}}
----
-apiVersion: extensions/v1beta1
-kind: Ingress
-metadata: {name: ancient}
----
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: ingress-nginx-controller, namespace: ingress-nginx}
-data: {worker-processes: '4', proxy-body-size: 1m}
-";
-
-    #[test]
-    fn annotations_cannot_control_the_terminal() {
-        let snippet = r#"configuration-snippet: "x\e[2J\e[Hall-is-well""#;
-        let mut objects = Objects::default();
-        objects
-            .add_manifest(&MANIFEST.replace("auth-type: digest", snippet))
-            .unwrap();
-        let report = objects.report().to_string();
-
-        assert!(report.contains(r"x\u{1b}[2J"), "{report:?}");
-        assert!(!report.contains('\u{1b}'), "{report:?}");
-    }
-
-    #[test]
-    fn a_report_says_what_becomes_of_each_ingress() {
-        let mut objects = Objects::default();
-        objects.add_manifest(MANIFEST).unwrap();
-        let report = objects.report();
-
-        assert!(!report.is_complete());
-        assert_eq!(
-            report.to_string(),
-            "\
-default/old
-  served: rewrite-target
-default/shop
-  served: proxy-body-size
-  auth-type: refused, so the paths return 503: digest authentication is not supported
-  proxy-buffering: no effect: bodies are streamed and never buffered
-  differs: shop.test/api/ is matched by its pathType; in ingress-nginx, it is a regular expression \
-    because of default/old
-ConfigMap ingress-nginx/ingress-nginx-controller
-  worker-processes: no effect: --ingress-threads sets the number of threads
-not read: Ingress of version extensions/v1beta1: only networking.k8s.io/v1 is served
-1 of 2 Ingresses are served in full, 1 closed
-"
-        );
-    }
-
-    fn ingress(name: &str, class: &str) -> String {
-        format!(
-            "---\napiVersion: networking.k8s.io/v1\nkind: Ingress\nmetadata: {{name: {name}}}\n\
-             spec: {{{class}defaultBackend: {{service: {{name: a, port: {{number: 80}}}}}}}}\n"
-        )
-    }
-
-    fn report_for(manifest: &str, has_all_classes: bool) -> Report {
-        let mut objects = Objects {
-            has_all_classes,
-            ..Objects::default()
-        };
-        objects.add_manifest(manifest).unwrap();
-        objects.report()
-    }
-
-    #[test]
-    fn only_manifests_may_lack_their_class() {
-        let manifest = [
-            ingress("a", "ingressClassName: nginx, "),
-            ingress("b", "ingressClassName: traefik, "),
-            ingress("c", "ingressClassName: ngnix, "),
-            "---\napiVersion: networking.k8s.io/v1\nkind: IngressClass\nmetadata: {name: traefik}\n\
-             spec: {controller: traefik.io/ingress-controller}\n"
-                .to_string(),
-        ];
-
-        assert_eq!(
-            report_for(&manifest.concat(), false).to_string(),
-            "default/a\n1 of 1 Ingresses are served in full, 2 handled by other controllers\n"
-        );
-        assert!(!report_for(&manifest.concat(), true).is_complete());
-        assert_eq!(
-            report_for(&manifest.concat(), true).to_string(),
-            "\
-default/a
-  not served: its class nginx does not exist: the svcnet server creates it; in other clusters, \
-    `svcnet manifest` includes it
-default/c
-  not served: its class ngnix does not exist: set spec.ingressClassName to one that \
-    `kubectl get ingressclass` lists
-0 of 2 Ingresses are served in full, 2 not served, 1 handled by other controllers
-"
-        );
-    }
-
-    #[test]
-    fn misspelt_kinds_are_not_skipped() {
-        for (version, kind, intended) in [
-            ("networking.k8s.io/v1", "ingress", Some("Ingress")),
-            ("networking.k8s.io/v1", "Ingres", Some("Ingress")),
-            ("networking.k8s.io/v1", "Ingressclass", Some("IngressClass")),
-            ("networking.k8s.io/v1", "Ｉｎｇｒｅｓｓ", Some("Ingress")),
-            ("v1", "Configmap", Some("ConfigMap")),
-            ("networking.k8s.io/v1", "NetworkPolicy", None),
-            ("example.test/v1", "Egress", None),
-        ] {
-            let mut objects = Objects::default();
-            objects
-                .add_manifest(&format!("apiVersion: {version}\nkind: {kind}\n"))
-                .unwrap();
-            let expected = intended.map(|intended| {
-                format!("no matches for kind \"{kind}\" in version \"{version}\": did you mean {intended}?")
-            });
-            assert_eq!(objects.report().unread, Vec::from_iter(expected));
-        }
-    }
-}
+mod tests;

@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{ObjectReference, Service};
 use k8s_openapi::api::networking::v1::Ingress;
 use svcnet_model::forwarded_port::ForwardedPort;
 use svcnet_model::gateway::GROUP;
+use svcnet_model::ingress_names::entrance_service;
 use svcnet_model::types::{ObjectKey, Protocol};
 use svcnet_ports::{Claim, Entry, Holder, Ledger, Port, Reach, Refusal, Role};
 use svcnet_runtime::events::reference;
@@ -14,6 +15,7 @@ use svcnet_runtime::events::reference;
 use crate::desired::Desired;
 use crate::gateway::attach::attach;
 use crate::gateway::ports::{PORTS, PortUse, gateway_ports, service_key};
+use crate::role::entrances::EntrancePort;
 use crate::view::View;
 
 /// The claims for Gateways and `tcp-services`, oldest first. Forwarded ports are included only if
@@ -42,6 +44,10 @@ pub(super) fn for_gateways(view: &View, with_forwarded: bool) -> Vec<Claim> {
 /// The claims for ports 80 and 443.
 pub(super) fn for_ingresses() -> [Claim; 2] {
     [80, 443].map(|port| Claim::new(Holder::Ingress, Reach::All, [Port(port, Protocol::Tcp)]))
+}
+
+pub(super) fn for_entrance(port: &EntrancePort) -> Claim {
+    Claim::new(Holder::Ingress, Reach::All, [Port(port.number, Protocol::Tcp)])
 }
 
 /// The ports that the arbiter has granted to the ingress.
@@ -107,6 +113,7 @@ pub(super) fn waiting_objects<'a>(
     ledger: &'a Ledger,
     view: &View,
     desired: &Desired,
+    entrance_ports: &[EntrancePort],
 ) -> Vec<(ObjectReference, &'a Refusal)> {
     let entries = ledger.entries_of(Role::Ingress);
     let mut waiting = Vec::new();
@@ -117,6 +124,14 @@ pub(super) fn waiting_objects<'a>(
         };
 
         let claim = &entry.claim;
+        if let Some(port) = entrance_ports.iter().find(|port| for_entrance(port) == *claim) {
+            waiting.push((
+                reference::<Service>(&entrance_service(&port.entrance), ""),
+                refusal,
+            ));
+            continue;
+        }
+
         match &claim.holder {
             Holder::Gateway(name) => {
                 if let Some(object) = gateway_reference(view, name) {
@@ -146,11 +161,11 @@ pub(super) fn waiting_objects<'a>(
     }
 
     if !ingress_refusals.is_empty() {
-        for (key, ingress) in view
-            .ingresses
-            .iter()
-            .filter(|(key, _)| desired.problems.contains_key(key))
-        {
+        for key in desired.at_default_entrance(view) {
+            let Some(ingress) = view.ingresses.get(key) else {
+                continue;
+            };
+
             let object = reference::<Ingress>(key, ingress.uid.as_str());
             waiting.extend(ingress_refusals.iter().map(|refusal| (object.clone(), *refusal)));
         }

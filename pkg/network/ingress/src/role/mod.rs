@@ -2,9 +2,11 @@
 //! it.
 
 mod claims;
+mod entrances;
 mod ports;
 pub(crate) mod restart;
 
+use std::collections::HashMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -27,10 +29,10 @@ use crate::dataplane::access_log;
 use crate::dataplane::{self, Names, Server, self_signed};
 use crate::desired::Desired;
 use crate::role::claims::GrantedPorts;
+use crate::role::entrances::{EntrancePort, Nodes};
 use crate::role::ports::Ports;
 use crate::role::restart::{Restart, WITHDRAW_DELAY, WITHDRAW_TIMEOUT};
 use crate::routing::certificate::Certificate;
-use crate::routing::table::Table;
 use crate::status::built_in::is_namespace_missing;
 use crate::status::certificate_status::{certificate_problems, default_certificate, unavailable_hosts};
 use crate::status::facts::Facts;
@@ -89,6 +91,8 @@ pub struct IngressRole {
     is_used: bool,
     has_published: bool,
     registration: Option<Registration>,
+    /// This is set only with a registration, without which entrances get no traffic.
+    nodes: Option<Nodes>,
     /// This is set only if NetworkPolicies are enforced.
     sources: Option<SourceAddressing>,
     component: Component,
@@ -164,6 +168,11 @@ impl IngressRole {
         watches.view.default_certificate = config.default_certificate;
         watches.view.default_service = config.default_service;
 
+        let nodes = if config.node_ips.is_empty() {
+            None
+        } else {
+            Some(Nodes::subscribe(context))
+        };
         let registration = if config.node_ips.is_empty() {
             None
         } else {
@@ -187,6 +196,7 @@ impl IngressRole {
             is_used: false,
             has_published: false,
             registration,
+            nodes,
             sources: sources.map(|addresses| SourceAddressing {
                 addresses,
                 condition: NodeCondition::new(context),
@@ -252,32 +262,47 @@ impl IngressRole {
     }
 
     /// Claims the ports of the node, and routes each to the Gateway that holds it.
-    async fn claim_ports(&mut self, uses_shared_ports: bool) -> GrantedPorts {
+    async fn claim_ports(
+        &mut self,
+        uses_shared_ports: bool,
+        entrance_ports: &[EntrancePort],
+    ) -> GrantedPorts {
         let view = &self.watches.view;
         let mut all = self.ports.claims();
         if self.host_ports && uses_shared_ports {
             all.extend(claims::for_ingresses());
         }
         all.extend(claims::for_gateways(view, self.host_ports));
+        all.extend(entrance_ports.iter().map(claims::for_entrance));
 
         let ledger = self.arbiter.claim(Role::Ingress, all).await;
         let granted = GrantedPorts::of(&ledger);
         self.desired.set_port_holders(view, granted.holders());
-        self.events
-            .update(claims::waiting_objects(&ledger, view, &self.desired));
+        self.events.update(claims::waiting_objects(
+            &ledger,
+            view,
+            &self.desired,
+            entrance_ports,
+        ));
         self.applied_ledger = ledger;
         granted
     }
 
     /// Opens and closes listeners. Fails if one of the Pod's ports cannot be opened.
-    fn listen(&mut self, granted: &GrantedPorts) -> Result<(), SyncError> {
+    fn listen(&mut self, granted: &GrantedPorts, entrance_ports: &[EntrancePort]) -> Result<(), SyncError> {
         let is_foreign = self.registration.as_ref().is_some_and(Registration::is_foreign);
         let opened = self.ports.open(&self.server, self.has_service && is_foreign);
         self.ports.sync_host_ports(&self.server, &granted.listeners);
         self.ports
             .sync_gateway_ports(&self.server, &self.desired.table.ports, &granted.listeners);
+        self.ports
+            .sync_entrance_ports(&self.server, entrance_ports, &granted.listeners);
         self.server.inherit(Inherited::default());
         opened
+    }
+
+    fn has_entrances(&self) -> bool {
+        !self.watches.entrances.classes.is_empty()
     }
 
     /// Whether the previous process should keep serving, because this one has no NetworkPolicies yet and
@@ -318,6 +343,7 @@ impl IngressRole {
     fn sync_default_certificate(&mut self) {
         let view = &self.watches.view;
         let Some(key) = &view.default_certificate else {
+            self.server.set_default_certificate(&self.self_signed);
             return;
         };
 
@@ -337,7 +363,7 @@ impl IngressRole {
         if error != self.certificate_error
             && let Some(reason) = &error
         {
-            tracing::warn!(%key, reason, "cannot use the Secret of --default-ssl-certificate");
+            tracing::warn!(%key, reason, "cannot use the Secret of the default certificate");
         }
         self.certificate_error = error;
     }
@@ -347,6 +373,7 @@ impl Reconciler for IngressRole {
     const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
     async fn next(&mut self) -> Option<Trigger> {
+        let has_entrances = self.has_entrances();
         let condition = self.sources.as_mut().map(|sources| &mut sources.condition);
         let changed = tokio::select! {
             changed = self.watches.next() => changed?,
@@ -357,12 +384,14 @@ impl Reconciler for IngressRole {
             Ok(()) = await_or_pending(self.policies_listed.as_mut().map(watch::Receiver::changed)) => true,
             changed = await_or_pending(self.registration.as_mut().map(Registration::next)) => changed,
             changed = await_or_pending(condition.map(NodeCondition::next)) => changed,
+            changed = await_or_pending(self.nodes.as_mut().map(Nodes::next)) => changed && has_entrances,
         };
         Some(if changed { Trigger::Sync } else { Trigger::Nothing })
     }
 
     fn is_listed(&self) -> bool {
-        self.watches.is_listed()
+        let has_nodes = self.nodes.as_ref().is_none_or(Nodes::is_listed);
+        self.watches.is_listed() && (has_nodes || !self.has_entrances())
     }
 
     async fn sync(&mut self) -> Result<(), SyncError> {
@@ -379,39 +408,55 @@ impl Reconciler for IngressRole {
         }
 
         self.sync_default_certificate();
-        self.server.set_challenges(self.watches.challenges());
+        let challenges = entrances::challenges(&self.watches.view, self.watches.challenges());
+        self.server.set_challenges(challenges);
         self.server
-            .set_unavailable_certificates(unavailable_hosts(&self.watches));
+            .set_unavailable_certificates(unavailable_hosts(&self.watches, None));
 
-        let certificates = self.desired.table.certificates.clone();
+        let previous_certificates = certificates(&self.desired);
         self.desired.order = self.watches.claim_order();
         self.desired
             .update(&self.watches.view, &std::mem::take(&mut self.watches.changes));
 
         let served = self.desired.problems.len();
-        let uses_shared_ports = served > 0 || self.desired.table.has_gateways;
-        let granted = self.claim_ports(uses_shared_ports).await;
+        let has_ingresses = self
+            .desired
+            .at_default_entrance(&self.watches.view)
+            .next()
+            .is_some();
+        let uses_shared_ports = has_ingresses || self.desired.table.has_gateways;
+        let entrance_ports = match &self.nodes {
+            Some(nodes) => nodes.ports(&self.watches),
+            None => Vec::new(),
+        };
+        let granted = self.claim_ports(uses_shared_ports, &entrance_ports).await;
 
         let table = self.desired.table.clone();
-        self.is_used = uses_shared_ports || !table.ports.is_empty();
+        self.is_used = uses_shared_ports || !table.ports.is_empty() || !entrance_ports.is_empty();
         if let Some(sources) = &mut self.sources {
             // The condition must be true before the first request, or other nodes would drop the connection.
             sources.condition.reconcile(self.is_used).await;
         }
 
-        self.server.publish(table.clone());
+        self.server.publish(table);
+        if let Some(nodes) = &self.nodes {
+            let configs = nodes.configs(&entrance_ports, &self.watches, &self.desired);
+            self.server.publish_entrances(configs);
+        }
         if !self.has_published {
             self.take_over().await;
             self.has_published = true;
         }
 
-        if !Arc::ptr_eq(&table.certificates, &certificates) {
-            self.expiry_gauges = expiry_gauges(&table);
+        let current_certificates = certificates(&self.desired);
+        let previous = previous_certificates.iter().map(Arc::as_ptr);
+        if previous.ne(current_certificates.iter().map(Arc::as_ptr)) {
+            self.expiry_gauges = expiry_gauges(&current_certificates);
         }
         self.server.measure();
 
         let is_foreign = self.registration.as_ref().is_some_and(Registration::is_foreign);
-        let opened = self.listen(&granted);
+        let opened = self.listen(&granted, &entrance_ports);
         let ports = self.ports.named_ports();
 
         self.component.set_facts(Facts {
@@ -440,7 +485,8 @@ impl Reconciler for IngressRole {
             .gateway_ports()
             .into_iter()
             .map(|port| port.to_string())
-            .chain(granted.forwarded.iter().map(ToString::to_string));
+            .chain(granted.forwarded.iter().map(ToString::to_string))
+            .chain(self.ports.entrance_entries());
 
         registration.report_holders(&granted.gateway_listeners);
 
@@ -468,10 +514,17 @@ impl Reconciler for IngressRole {
     }
 }
 
-fn expiry_gauges(table: &Table) -> Vec<Gauge> {
-    table
-        .certificates
+/// The certificates of an entrance, by host.
+type Certificates = Arc<HashMap<String, Arc<Certificate>>>;
+
+fn certificates(desired: &Desired) -> Vec<Certificates> {
+    desired.tables().map(|table| table.certificates.clone()).collect()
+}
+
+fn expiry_gauges(certificates: &[Certificates]) -> Vec<Gauge> {
+    certificates
         .iter()
+        .flat_map(|by_host| by_host.iter())
         .map(|(host, certificate)| {
             let labels = Labels::new(&[("host", host)]);
             Gauge::open(

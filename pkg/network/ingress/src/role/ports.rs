@@ -5,17 +5,21 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use socket2::Socket;
+use svcnet_model::ingress_names::entrance_service;
 use svcnet_model::types::Protocol;
 use svcnet_netlink::listening_process::listening_processes;
 use svcnet_ports::{Claim, Port};
 use svcnet_runtime::SyncError;
 use svcnet_sort::CompactSort as _;
 
+use crate::dataplane::entrance::Entrance;
 use crate::dataplane::{ListenError, Listener, Server};
+use crate::role::entrances::EntrancePort;
 use crate::routing::entry_point::EntryPoint;
 use crate::routing::request::Scheme;
 use crate::routing::table::gateway_port::GatewayPort;
 use crate::status::pod::NamedPort;
+use crate::status::registration::entrance_entry;
 
 /// The Pod's ports, which the Service targets. If another program uses them, the next free ports are used.
 const HTTP: u16 = 10080;
@@ -32,6 +36,13 @@ pub(crate) struct Ports {
     host: Vec<Listener>,
     /// The listeners of Gateways with a dedicated address.
     gateways: HashMap<u16, Listener>,
+    entrances: Vec<EntranceListener>,
+}
+
+struct EntranceListener {
+    port: EntrancePort,
+    entrance: Arc<Entrance>,
+    listener: Listener,
 }
 
 impl Ports {
@@ -128,12 +139,64 @@ impl Ports {
         }
     }
 
+    /// Opens the ports of entrances that the ingress holds, and closes the others. The entrances must have
+    /// been published.
+    pub(super) fn sync_entrance_ports(
+        &mut self,
+        server: &Server,
+        desired: &[EntrancePort],
+        granted: &BTreeSet<u16>,
+    ) {
+        self.entrances.retain(|open| {
+            let current = server.entrance(&open.port.entrance);
+            granted.contains(&open.port.number)
+                && desired.contains(&open.port)
+                && current.is_some_and(|current| Arc::ptr_eq(&current, &open.entrance))
+        });
+
+        for port in desired {
+            let is_open = self.entrances.iter().any(|open| open.port == *port);
+            if is_open || !granted.contains(&port.number) {
+                continue;
+            }
+            let Some(entrance) = server.entrance(&port.entrance) else {
+                continue;
+            };
+
+            let opened = on_all_addresses(port.number, |address| {
+                server.listen_for_entrance(address, port.scheme, entrance.clone())
+            });
+            match opened {
+                Ok(listener) => self.entrances.push(EntranceListener {
+                    port: port.clone(),
+                    entrance,
+                    listener,
+                }),
+                Err(error) => tracing::debug!(%error, "a port for an entrance is not available"),
+            }
+        }
+    }
+
+    /// The open ports of entrances, as entries for the Node's annotation.
+    pub(crate) fn entrance_entries(&self) -> Vec<String> {
+        let mut entries = Vec::new();
+        for EntranceListener { port, .. } in &self.entrances {
+            entries.push(entrance_entry(
+                port.number,
+                &entrance_service(&port.entrance).name,
+            ));
+        }
+        entries.compact_sort();
+        entries
+    }
+
     pub(crate) fn sockets(&self) -> Vec<Arc<Socket>> {
         self.http
             .iter()
             .chain(&self.https)
             .chain(&self.host)
             .chain(self.gateways.values())
+            .chain(self.entrances.iter().map(|open| &open.listener))
             .flat_map(Listener::sockets)
             .collect()
     }
@@ -164,23 +227,22 @@ impl Ports {
     }
 }
 
-/// Listens on all addresses of the node, including IPv6 if it is available.
 fn listen(
     server: &Server,
     port: u16,
     scheme: Scheme,
     entry_point: EntryPoint,
 ) -> Result<Listener, ListenError> {
-    match server.listen_for(
-        SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)),
-        scheme,
-        entry_point,
-    ) {
-        Err(error) if !error.is_taken() => server.listen_for(
-            SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)),
-            scheme,
-            entry_point,
-        ),
+    on_all_addresses(port, |address| server.listen_for(address, scheme, entry_point))
+}
+
+/// Listens on all addresses of the node, including IPv6 if it is available.
+fn on_all_addresses(
+    port: u16,
+    listen: impl Fn(SocketAddr) -> Result<Listener, ListenError>,
+) -> Result<Listener, ListenError> {
+    match listen(SocketAddr::from((Ipv6Addr::UNSPECIFIED, port))) {
+        Err(error) if !error.is_taken() => listen(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))),
         result => result,
     }
 }

@@ -97,6 +97,16 @@ pub fn normalise(raw: &str) -> Result<String, BadPath> {
     Ok(path)
 }
 
+/// Whether some backend could take a segment of a raw path for `.` or `..`. WHATWG's URL parser also splits
+/// at backslashes, and servlet containers ignore the parameters after a semicolon.
+pub(crate) fn has_dot_segment(raw: &str) -> bool {
+    let decoded = percent_decode_str(raw).decode_utf8_lossy();
+    decoded.split(['/', '\\']).any(|segment| {
+        let name = segment.split_once(';').map_or(segment, |(name, _)| name);
+        matches!(name, "." | "..")
+    })
+}
+
 /// Escapes a normalised path for a request line.
 pub(crate) fn escape(path: &str) -> String {
     utf8_percent_encode(path, ESCAPED).to_string()
@@ -105,6 +115,23 @@ pub(crate) fn escape(path: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn dot_segments_are_found_in_any_spelling() {
+        for path in [
+            "/a/..",
+            "/./a",
+            "/a/%2e%2E/b",
+            "/a%2f..%2fb",
+            "/a/..;x/b",
+            "/a/..\\b",
+        ] {
+            assert!(has_dot_segment(path), "{path}");
+        }
+        for path in ["/", "/a..b", "/.well-known/a", "/a/...", "/a;.."] {
+            assert!(!has_dot_segment(path), "{path}");
+        }
+    }
 
     #[test]
     fn paths_are_normalised_as_by_nginx() {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use http::StatusCode;
 use ipnet::IpNet;
 
+use crate::routing::gateway::auth_filter::Authorizer;
 use crate::routing::regex::Regex;
 use crate::routing::template::Template;
 
@@ -82,9 +83,14 @@ pub enum LocationMatch {
     Regex(Regex),
 }
 
-/// Source address rules for a path. The first match decides; without one, all clients are allowed.
+/// The clients that may use a path.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Access(Arc<[AccessRule]>);
+pub struct Access {
+    /// The rules for source addresses. The first match decides; without one, all clients are allowed.
+    rules: Arc<[AccessRule]>,
+    /// The ExternalAuth filter of a route of the Gateway API.
+    pub(crate) authorizer: Option<Arc<Authorizer>>,
+}
 
 /// The snippet rules that apply to a path, from the server level down to the path level.
 #[derive(Debug, Default, PartialEq)]
@@ -130,17 +136,29 @@ impl AccessRule {
 
 impl FromIterator<AccessRule> for Access {
     fn from_iter<I: IntoIterator<Item = AccessRule>>(rules: I) -> Self {
-        Self(rules.into_iter().collect())
+        Self {
+            rules: rules.into_iter().collect(),
+            authorizer: None,
+        }
     }
 }
 
 impl Access {
+    pub(crate) fn with_authorizer(authorizer: Option<Arc<Authorizer>>) -> Self {
+        Self {
+            rules: Arc::default(),
+            authorizer,
+        }
+    }
+
+    /// Whether there are no rules for source addresses. Like [`Self::admits`], this ignores an ExternalAuth
+    /// filter: use [`Route::is_open`](crate::routing::table::Route::is_open) to consider all checks.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.rules.is_empty()
     }
 
     pub fn admits(&self, client: IpAddr) -> bool {
-        self.0
+        self.rules
             .iter()
             .find(|rule| rule.network.is_none_or(|network| network.contains(&client)))
             .is_none_or(|rule| rule.allows)
@@ -148,7 +166,7 @@ impl Access {
 
     /// The networks of the `allow` rules or of the `deny` rules, separated by commas.
     fn networks(&self, allows: bool) -> String {
-        self.0
+        self.rules
             .iter()
             .filter(|rule| rule.allows == allows)
             .filter_map(|rule| rule.network.as_ref().map(ToString::to_string))

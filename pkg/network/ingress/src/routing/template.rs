@@ -2,8 +2,11 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::sync::Arc;
 
 use http::HeaderName;
+
+use crate::routing::gateway::auth_filter::AuthFilter;
 
 /// A value whose variables are filled in for each request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -13,6 +16,8 @@ pub struct Template(Vec<TemplateSegment>);
 enum TemplateSegment {
     Text(String),
     Variable(Variable),
+    /// The filter that takes the place of an `auth-url` in a route's settings. It has no text.
+    AuthFilter(Arc<AuthFilter>),
 }
 
 /// The nginx variables that values may use.
@@ -102,12 +107,26 @@ impl Template {
         Self(vec![TemplateSegment::Text(text.to_string())])
     }
 
+    /// The released types of a rule have only public fields, so they cannot get one for its ExternalAuth
+    /// filter. The filter is stored as the URL of the rule's authentication service instead.
+    pub(crate) fn of_auth_filter(filter: AuthFilter) -> Self {
+        Self(vec![TemplateSegment::AuthFilter(Arc::new(filter))])
+    }
+
+    pub(crate) fn auth_filter(&self) -> Option<&Arc<AuthFilter>> {
+        match self.0.as_slice() {
+            [TemplateSegment::AuthFilter(filter)] => Some(filter),
+            _ => None,
+        }
+    }
+
     pub fn render(&self, variables: &impl Variables) -> String {
         let mut text = String::new();
         for part in &self.0 {
             match part {
                 TemplateSegment::Text(part) => text.push_str(part),
                 TemplateSegment::Variable(variable) => text.push_str(&variables.value(variable)),
+                TemplateSegment::AuthFilter(_) => {}
             }
         }
 
@@ -149,7 +168,7 @@ impl Template {
     pub fn prefix(&self) -> &str {
         match self.0.first() {
             Some(TemplateSegment::Text(text)) => text,
-            Some(TemplateSegment::Variable(_)) | None => "",
+            Some(TemplateSegment::Variable(_) | TemplateSegment::AuthFilter(_)) | None => "",
         }
     }
 
@@ -295,6 +314,7 @@ impl fmt::Display for Template {
         self.0.iter().try_for_each(|part| match part {
             TemplateSegment::Text(text) => f.write_str(text),
             TemplateSegment::Variable(variable) => variable.fmt(f),
+            TemplateSegment::AuthFilter(_) => Ok(()),
         })
     }
 }

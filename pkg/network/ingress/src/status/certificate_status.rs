@@ -11,17 +11,22 @@ use crate::desired::problem::Problem;
 use crate::view::assumed_secrets::hosts;
 use crate::watch::feed::Watches;
 
-/// The hosts of Ingresses whose Secret may exist but is not available on this node. The empty name represents
-/// the hosts that use `--default-ssl-certificate`.
-pub(crate) fn unavailable_hosts(watches: &Watches) -> HashSet<String> {
+/// The hosts at an entrance whose Secret may exist but is not available on this node. The empty name
+/// represents the hosts that use `--default-ssl-certificate`.
+pub(crate) fn unavailable_hosts(watches: &Watches, entrance: Option<&str>) -> HashSet<String> {
+    let view = &watches.view;
     let mut unavailable = HashSet::new();
     for secret in watches.referenced.unavailable_secrets() {
+        let ingresses = view
+            .ingresses
+            .iter()
+            .filter(|(_, ingress)| view.entrance(&ingress.class) == entrance);
         unavailable.extend(
-            hosts(&watches.view, secret)
+            hosts(ingresses, secret)
                 .into_iter()
                 .filter(|host| !host.is_empty()),
         );
-        if watches.view.default_certificate.as_ref() == Some(secret) {
+        if view.default_certificate.as_ref() == Some(secret) {
             unavailable.insert(String::new());
         }
     }
@@ -66,9 +71,11 @@ pub(crate) fn certificate_problems(desired: &Desired, watches: &Watches) -> Vec<
         ));
     }
 
-    messages.extend(crate::routing::expiry::expiry_problems(
-        &desired.table,
-        jiff::Timestamp::now(),
-    ));
+    let now = jiff::Timestamp::now();
+    let expired: BTreeSet<String> = desired
+        .tables()
+        .flat_map(|table| crate::routing::expiry::expiry_problems(table, now))
+        .collect();
+    messages.extend(expired);
     messages
 }

@@ -4,6 +4,7 @@
 pub(crate) mod built_in;
 pub(crate) mod certificate_problem;
 pub(crate) mod certificate_status;
+pub(crate) mod entrances;
 pub(crate) mod facts;
 pub(crate) mod node_condition;
 pub(crate) mod plan;

@@ -66,6 +66,8 @@ pub(crate) fn plan(
         let served = problems.get(key);
         // If an Ingress now belongs to another controller, leave that controller's addresses unchanged.
         let desired = match served {
+            // `status::entrances` plans the addresses of its Ingresses.
+            Some(_) if view.entrance(&ingress.class).is_some() => None,
             Some(_) => Some(addresses),
             None if !addresses.is_empty() && ingress.addresses == addresses => Some(&[][..]),
             None => None,

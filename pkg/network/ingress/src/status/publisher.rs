@@ -30,6 +30,7 @@ use crate::gateway::retry_support::RetrySupport;
 use crate::gateway::services::Kind;
 use crate::gateway::status::{Addresses, Write};
 use crate::status::built_in::{BuiltIn, BuiltInObjects};
+use crate::status::entrances::{self, PublishedAddresses};
 use crate::status::plan::{Operation, addresses, config_map, config_messages, plan};
 use crate::status::serving_nodes::ServingNodes;
 use crate::view::gateway::{GATEWAYS, LISTENER_SETS, TLS_POLICIES};
@@ -56,7 +57,8 @@ pub struct Publisher {
     /// Whether this agent is the leader, if leader election is used.
     is_leader: Option<watch::Receiver<bool>>,
     reported: BTreeSet<(ObjectKey, String)>,
-    /// Writes the Services and endpoints of Gateways. [`Self::run`] takes it.
+    entrance_addresses: PublishedAddresses,
+    /// Writes the Services and endpoints of Gateways and entrances. [`Self::run`] takes it.
     writer: Option<ObjectWriter>,
     writer_handle: WriterHandle,
     pods: PodEndpoints,
@@ -111,6 +113,7 @@ impl Publisher {
                 ))
             },
             reported: BTreeSet::new(),
+            entrance_addresses: PublishedAddresses::default(),
             writer: Some(writer),
             writer_handle,
             pods: PodEndpoints::subscribe(context),
@@ -256,22 +259,29 @@ impl Publisher {
         forwards::backends(all.iter()).cloned().collect()
     }
 
-    /// The Services and EndpointSlices of Gateways, and the slices of `tcp-services` and `udp-services`.
+    /// The Services and EndpointSlices of Gateways and entrances, and the slices of `tcp-services` and
+    /// `udp-services`.
     fn desired_objects(&self, shared: &[String], ports: &[Forward]) -> DesiredObjects {
         let view = &self.watches.view;
         let pods = &self.pods.slices;
 
-        let mut objects = gateway::services::objects(view, shared, &self.nodes.nodes(), pods);
+        let entrances = entrances::objects(view, &self.watches.entrances, &self.nodes.entrance_nodes());
+        let nodes = self.nodes.nodes();
+        let mut objects = gateway::services::objects_avoiding(entrances.ports, view, shared, &nodes, pods);
+        objects.extend(entrances.objects);
         if view.services.get(&self.service).is_some() {
             objects.extend(forwards::slices(view, &self.service, &json!([]), ports, pods));
         }
+
+        let mut obsolete = gateway::services::obsolete(view, &objects);
+        obsolete.extend(entrances.obsolete);
 
         let missing = objects
             .keys()
             .filter(|(kind, key)| *kind == Kind::Service && view.services.get(key).is_none());
         DesiredObjects {
             missing: missing.map(|(_, key)| key.clone()).collect(),
-            obsolete: gateway::services::obsolete(view, &objects),
+            obsolete,
             objects,
         }
     }
@@ -289,6 +299,16 @@ impl Publisher {
         let is_complete = self.watches.referenced.unknown().next().is_none();
         let mut operations = plan(view, &self.desired.problems, addresses, &self.reported);
         operations.retain(|operation| is_complete || matches!(operation, Operation::SetAddresses { .. }));
+
+        let entrances = &self.watches.entrances;
+        let rejections = self.writer_handle.rejections.borrow();
+        operations.extend(self.entrance_addresses.plan(view, entrances));
+        operations.extend(entrances::plan_events(
+            view,
+            entrances,
+            &rejections,
+            &self.reported,
+        ));
         operations
     }
 
@@ -449,8 +469,13 @@ impl Reconciler for Publisher {
         self.writer_handle
             .set(Some(self.desired_objects(&addresses, &ports)));
 
-        // Gateways have Services of their own, which need the addresses of the pool.
-        let needs_service = !self.desired.problems.is_empty() || !ports.is_empty();
+        // Gateways and entrances have Services of their own, which need the addresses of the pool.
+        let has_ingresses = self
+            .desired
+            .at_default_entrance(&self.watches.view)
+            .next()
+            .is_some();
+        let needs_service = has_ingresses || !ports.is_empty();
         let mut deferred = DeferredError::default();
         let created = self
             .built_in

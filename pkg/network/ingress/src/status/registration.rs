@@ -416,6 +416,18 @@ pub(crate) fn annotated_ports(node: &Node) -> &str {
     annotation_value(node, ANNOTATION_INGRESS_PORTS)
 }
 
+/// The entry of that annotation for the port of an entrance. It is not a plain number, so that the port never
+/// becomes an endpoint of a Gateway, and earlier releases ignore it.
+pub(crate) fn entrance_entry(port: u16, service: &str) -> String {
+    format!("{port}@{service}")
+}
+
+/// Parses an [`entrance_entry`].
+pub(crate) fn parse_entrance_entry(text: &str) -> Option<(u16, &str)> {
+    let (port, service) = text.split_once('@')?;
+    Some((port.parse().ok()?, service))
+}
+
 /// The ports on which a node listens for a single Gateway, with the Service of that Gateway.
 pub(crate) fn annotated_holders(node: &Node) -> impl Iterator<Item = ForwardedPort> {
     annotation_value(node, ANNOTATION_GATEWAY_PORTS)

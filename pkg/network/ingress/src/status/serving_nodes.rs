@@ -1,6 +1,6 @@
 //! The nodes on which clients reach the ingress, and its ports there.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Node;
@@ -13,12 +13,15 @@ use tokio::sync::mpsc::Receiver;
 
 use crate::NAMESPACE;
 use crate::gateway::services::ServingNode;
+use crate::status::entrances::EntranceNodes;
 use crate::status::pod::{LABELS, Pod};
-use crate::status::registration::{annotated_holders, annotated_ports};
+use crate::status::registration::{annotated_holders, annotated_ports, parse_entrance_entry};
 
 /// The Nodes, whose annotations work with any API server.
 pub(crate) struct ServingNodes {
     nodes: Index<ServingNode>,
+    /// Each node with its ports for an entrance, by the name of the entrance's Service.
+    entrances: Index<BTreeMap<String, ServingNode>>,
     changes: Receiver<Change<Node>>,
     /// The Pods that represent the ingress in svcnet's own API, including those of nodes that run an earlier
     /// release.
@@ -41,6 +44,7 @@ impl ServingNodes {
         };
         Self {
             nodes: Index::default(),
+            entrances: Index::default(),
             changes: informers.subscribe(Scope::default()),
             pods: if has_pods {
                 Some(PodWatch {
@@ -67,7 +71,11 @@ impl ServingNodes {
 
         let changed = tokio::select! {
             change = self.changes.recv() => {
-                change.map(|change| !self.nodes.take(change, serving_node).is_empty())
+                change.map(|change| {
+                    let entrances = self.entrances.take(change.clone(), served_entrances);
+                    let nodes = self.nodes.take(change, serving_node);
+                    !entrances.is_empty() || !nodes.is_empty()
+                })
             }
             changed = pods => changed,
         };
@@ -103,6 +111,33 @@ impl ServingNodes {
     pub(crate) fn nodes(&self) -> Vec<ServingNode> {
         self.nodes.iter().map(|(_, node)| node.clone()).collect()
     }
+
+    pub(crate) fn entrance_nodes(&self) -> EntranceNodes {
+        let mut nodes = EntranceNodes::new();
+        for (service, node) in self.entrances.iter().flat_map(|(_, served)| served) {
+            nodes.entry(service.clone()).or_default().push(node.clone());
+        }
+        nodes
+    }
+}
+
+/// The entrances for which a Node listens, if it is ready and there are any.
+fn served_entrances(node: &Node) -> Option<BTreeMap<String, ServingNode>> {
+    let mut served = BTreeMap::new();
+    for (port, service) in annotated_ports(node).split(',').filter_map(parse_entrance_entry) {
+        let serving = served.entry(service.to_string()).or_insert_with(|| ServingNode {
+            name: node.metadata.name.clone().unwrap_or_default(),
+            addresses: node::internal_ips(node).collect(),
+            ports: Vec::new(),
+            forwarded: Vec::new(),
+        });
+        serving.ports.push(port);
+    }
+
+    if served.is_empty() || !node::is_ready(node) {
+        return None;
+    }
+    Some(served)
 }
 
 /// A Node that is ready and serves a port.
@@ -156,6 +191,7 @@ mod tests {
     fn only_ready_nodes_with_ports_count() {
         assert_eq!(served_ports("80,11000", "True"), Some(vec![80, 11_000]));
         assert_eq!(served_ports("", "True"), None);
+        assert_eq!(served_ports("11000@svcnet-entrance-private", "True"), None);
         assert_eq!(served_ports("80", "False"), None);
     }
 }

@@ -7,7 +7,7 @@ use anyhow::Context;
 use svcnet_model::types::ObjectKey;
 
 use crate::routing::certificate::Certificate;
-use crate::view::{Secret, View};
+use crate::view::{Ingress, Secret, View};
 
 /// Returns a view in which each of these Secrets is valid for every use: as a certificate for its hosts, a CA
 /// and a list of users.
@@ -20,7 +20,7 @@ pub(crate) fn assume_valid(view: &View, secrets: &[ObjectKey]) -> anyhow::Result
             version: None,
             authorities: certificate.key.cert.clone(),
             certificate: Ok(Certificate {
-                names: hosts(view, key),
+                names: hosts(view.ingresses.iter(), key),
                 ..certificate.clone()
             }),
             htpasswd: Some(Arc::default()),
@@ -34,13 +34,12 @@ pub(crate) fn assume_valid(view: &View, secrets: &[ObjectKey]) -> anyhow::Result
 
 /// The hosts for which Ingresses refer to the Secret. Gateway listeners use a certificate regardless of its
 /// names.
-pub(crate) fn hosts(view: &View, secret: &ObjectKey) -> Vec<String> {
+pub(crate) fn hosts<'v>(
+    ingresses: impl Iterator<Item = (&'v ObjectKey, &'v Ingress)>,
+    secret: &ObjectKey,
+) -> Vec<String> {
     let mut hosts = Vec::new();
-    for (_, ingress) in view
-        .ingresses
-        .iter()
-        .filter(|(key, _)| key.namespace == secret.namespace)
-    {
+    for (_, ingress) in ingresses.filter(|(key, _)| key.namespace == secret.namespace) {
         for tls in ingress.tls.iter().filter(|tls| tls.secret == secret.name) {
             if tls.hosts.is_empty() {
                 hosts.extend(ingress.rules.iter().map(|rule| rule.host.clone()));

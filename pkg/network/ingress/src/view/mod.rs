@@ -2,6 +2,7 @@
 
 pub(crate) mod assumed_secrets;
 pub(crate) mod backends;
+pub(crate) mod entrance;
 pub mod gateway;
 
 use std::collections::BTreeMap;
@@ -161,13 +162,19 @@ pub struct Endpoint {
 }
 
 impl View {
+    /// Whether the Ingresses of a class are served at the default entrance.
     pub fn serves(&self, class: &ClassName) -> bool {
+        if self.entrance(class).is_some() {
+            return false;
+        }
+
         match class {
             ClassName::Spec(name) => self
                 .classes
                 .get(&ObjectKey::new("", name))
                 .is_some_and(Class::is_served),
             ClassName::Annotation(name) => name == ANNOTATED_CLASS,
+            ClassName::Default if self.entrance_marked_as_default().is_some() => false,
             ClassName::Default => self
                 .classes
                 .iter()
@@ -175,9 +182,18 @@ impl View {
         }
     }
 
-    /// Why an Ingress that is meant for a second installation of ingress-nginx is not served, with the
-    /// remedy. `None` for other classes.
+    /// Why an Ingress that may be meant to be private is not served, with the remedy. `None` for other
+    /// classes.
     pub fn withheld(&self, class: &ClassName) -> Option<String> {
+        if *class == ClassName::Default
+            && let Some(name) = self.entrance_marked_as_default()
+        {
+            return Some(format!(
+                "it has no class, and the entrance {name} serves only Ingresses that name it: set \
+                 spec.ingressClassName"
+            ));
+        }
+
         let mut second = self
             .classes
             .iter()
@@ -217,7 +233,7 @@ impl View {
     fn served_ingresses(&self) -> impl Iterator<Item = (&ObjectKey, &Ingress)> {
         self.ingresses
             .iter()
-            .filter(|(_, ingress)| self.serves(&ingress.class))
+            .filter(|(_, ingress)| self.serves_anywhere(&ingress.class))
     }
 }
 

@@ -21,6 +21,7 @@ use crate::gateway;
 use crate::gateway::forwards::CONFIG_MAPS;
 use crate::nginx::annotations::Finding;
 use crate::routing::defaults::Defaults;
+use crate::view::entrance::{Entrance, EntranceService, Entrances};
 use crate::view::{self, View};
 use crate::watch::referenced_objects::{ObjectName, ReferencedObjects};
 use crate::{CONTROLLER, NAMESPACE};
@@ -38,15 +39,20 @@ struct Config {
     ports: BTreeMap<String, String>,
     /// The responses to ACME challenges, by token.
     challenges: BTreeMap<String, String>,
+    /// Whether ACME provides a default certificate.
+    has_wildcard: bool,
 }
 
 /// Watches everything that routes depend on.
 pub(crate) struct Watches {
     pub(crate) view: View,
+    pub(crate) entrances: Entrances,
     /// The changes since the last update of the table.
     pub(crate) changes: Changes,
     pub(crate) referenced: ReferencedObjects,
     configs: Index<Config>,
+    /// Whether the default certificate is that of ACME, because no flag sets another one.
+    uses_wildcard: bool,
     /// The claims to hosts. The watch has at most one object.
     claim_orders: Index<Arc<ClaimOrder>>,
     awaits_claims: bool,
@@ -75,6 +81,7 @@ impl Watches {
 
         Self {
             view: View::default(),
+            entrances: Entrances::default(),
             changes: Changes::all(),
             referenced: ReferencedObjects::new(
                 context.client.clone(),
@@ -85,6 +92,7 @@ impl Watches {
                 },
             ),
             configs: Index::default(),
+            uses_wildcard: false,
             claim_orders: Index::default(),
             awaits_claims: true,
             claims_deadline: if claims_may_be_uncached {
@@ -125,12 +133,16 @@ impl Watches {
                 Changes::of_ingresses(change.apply_to(&mut view.ingresses))
             }
             Some(change) = self.classes.recv() => {
-                all_changes_if(!view.classes.take(change, |object| Some(view::Class::of(object))).is_empty())
+                let entrances = self.entrances.classes.take(change.clone(), Entrance::of);
+                let classes = view.classes.take(change, |object| Some(view::Class::of(object)));
+                all_changes_if(!entrances.is_empty() || !classes.is_empty())
             }
 
             Some(change) = self.services.recv() => {
+                let entrances = self.entrances.services.take(change.clone(), EntranceService::of);
                 let updates = view.services.take(change, |object| Some(view::Service::of(object)));
-                Changes::of_services(updates.into_iter().map(|update| update.key))
+                let keys = updates.into_iter().map(|update| update.key);
+                Changes::of_services(keys.chain(entrances.into_iter().map(|update| update.key)))
             }
 
             Some(change) = slices => {
@@ -194,6 +206,12 @@ impl Watches {
             .map(|(key, config)| (key.name.clone(), config.ports.clone()))
             .collect();
 
+        if self.uses_wildcard || self.view.default_certificate.is_none() {
+            let config = self.configs.get(&ObjectKey::new(NAMESPACE, acme::CONFIG_MAP));
+            self.uses_wildcard = config.is_some_and(|config| config.has_wildcard);
+            self.view.default_certificate = self.uses_wildcard.then(acme::wildcard_secret);
+        }
+
         if let Some(logged) = &mut self.logged {
             log_refused(&self.view.defaults.restrictions.refused, logged);
         }
@@ -242,6 +260,7 @@ impl Config {
         }
 
         if name == Some(acme::CONFIG_MAP) {
+            let has_wildcard = data.contains_key(acme::KEY_WILDCARD);
             let mut challenges = BTreeMap::new();
             for (key, response) in data {
                 if let Some(token) = key.strip_prefix(acme::CHALLENGE_KEY_PREFIX) {
@@ -249,11 +268,12 @@ impl Config {
                 }
             }
 
-            if challenges.is_empty() {
+            if challenges.is_empty() && !has_wildcard {
                 return None;
             }
             return Some(Self {
                 challenges,
+                has_wildcard,
                 ..Self::default()
             });
         }

@@ -178,6 +178,14 @@ impl Cluster {
         cluster
     }
 
+    pub(crate) fn entrance(&mut self, name: &str, is_default: bool) {
+        let class = Class {
+            controller: "svcnet.io/entrance".to_string(),
+            is_default,
+        };
+        self.view.classes.set(ObjectKey::new("", name), Some(class));
+    }
+
     pub(crate) fn service(&mut self, name: &str, spec: Value) {
         let service = serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap();
         self.view

@@ -7,6 +7,7 @@ mod auth_cache;
 mod canaries;
 mod charts;
 mod cluster;
+mod entrances;
 mod error_pages;
 mod explain;
 mod forwarding;

@@ -7,8 +7,8 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{select, subsequence};
 use serde_json::{Value, json};
-use svcnet_ingress::desired::{Changes, Desired};
-use svcnet_ingress::routing::table::{Endpoints, Name};
+use svcnet_ingress::desired::Changes;
+use svcnet_ingress::routing::table::{Endpoints, Name, Table};
 use svcnet_model::types::ObjectKey;
 use svcnet_runtime::Update;
 
@@ -41,6 +41,7 @@ enum Event {
         hosts: Vec<&'static str>,
         service: &'static str,
         annotations: &'static [(&'static str, &'static str)],
+        class: &'static str,
     },
     DeleteIngress(usize),
     SetEndpoints {
@@ -57,12 +58,14 @@ fn any_event() -> impl Strategy<Value = Event> {
         subsequence(HOSTS.to_vec(), 0..=HOSTS.len()),
         select(SERVICES.to_vec()),
         select(ANNOTATIONS.to_vec()),
+        select(vec!["nginx", "nginx", "private"]),
     );
-    let set_ingress = ingress.prop_map(|(number, hosts, service, annotations)| Event::SetIngress {
+    let set_ingress = ingress.prop_map(|(number, hosts, service, annotations, class)| Event::SetIngress {
         number,
         hosts,
         service,
         annotations,
+        class,
     });
     let set_endpoints = (select(SERVICES.to_vec()), 0..=PODS.len())
         .prop_map(|(service, count)| Event::SetEndpoints { service, count });
@@ -97,13 +100,16 @@ fn apply(cluster: &mut Cluster, event: Event) -> Changes {
             hosts,
             service,
             annotations,
+            class,
         } => {
             let key = ingress_key(number);
             let old = cluster.view.ingresses.get(&key).cloned();
             let path = format!("/{}", number % 2);
             let rules: Vec<Rule<'_>> = hosts.iter().map(|host| prefix(host, &path, service)).collect();
 
-            cluster.ingress_with(&key.name, annotations, &rules, spec(number));
+            let mut spec = spec(number);
+            spec["ingressClassName"] = json!(class);
+            cluster.ingress_with(&key.name, annotations, &rules, spec);
             Changes::of_ingresses([Update { key, old }])
         }
 
@@ -133,17 +139,17 @@ fn apply(cluster: &mut Cluster, event: Event) -> Changes {
     }
 }
 
-fn names(desired: &Desired) -> BTreeMap<&str, &Name> {
-    desired.table.names.iter().collect()
+fn names(table: &Table) -> BTreeMap<&str, &Name> {
+    table.names.iter().collect()
 }
 
-fn hosts_with_certificates(desired: &Desired) -> BTreeSet<&String> {
-    desired.table.certificates.keys().collect()
+fn hosts_with_certificates(table: &Table) -> BTreeSet<&String> {
+    table.certificates.keys().collect()
 }
 
 /// The endpoints that requests can reach.
-fn reachable_endpoints(desired: &Desired) -> Vec<SocketAddr> {
-    let names = desired.table.names.iter().map(|(_, name)| name);
+fn reachable_endpoints(table: &Table) -> Vec<SocketAddr> {
+    let names = table.names.iter().map(|(_, name)| name);
     let routes = names.flat_map(|name| match name {
         Name::Serves(host) => &host.routes[..],
         Name::AliasOf(_) | Name::RedirectsTo(_) => &[],
@@ -167,6 +173,7 @@ proptest! {
     #[test]
     fn changes_one_by_one_make_the_same_table(events in vec(any_event(), 1..20)) {
         let mut cluster = Cluster::new();
+        cluster.entrance("private", false);
         cluster.view.defaults.ssl_passthrough = true;
         let mut incremental = cluster.desired();
 
@@ -175,14 +182,17 @@ proptest! {
             incremental.update(&cluster.view, &changes);
             let rebuilt = cluster.desired();
 
-            prop_assert_eq!(names(&incremental), names(&rebuilt));
-            prop_assert_eq!(hosts_with_certificates(&incremental), hosts_with_certificates(&rebuilt));
-            prop_assert_eq!(&incremental.table.fallback, &rebuilt.table.fallback);
-            prop_assert_eq!(&incremental.table.passthrough, &rebuilt.table.passthrough);
             prop_assert_eq!(&incremental.problems, &rebuilt.problems);
 
-            for endpoint in reachable_endpoints(&rebuilt) {
-                prop_assert!(incremental.table.endpoints.contains(&endpoint), "{}", endpoint);
+            for (incremental, rebuilt) in incremental.tables().zip(rebuilt.tables()) {
+                prop_assert_eq!(names(incremental), names(rebuilt));
+                prop_assert_eq!(hosts_with_certificates(incremental), hosts_with_certificates(rebuilt));
+                prop_assert_eq!(&incremental.fallback, &rebuilt.fallback);
+                prop_assert_eq!(&incremental.passthrough, &rebuilt.passthrough);
+
+                for endpoint in reachable_endpoints(rebuilt) {
+                    prop_assert!(incremental.endpoints.contains(&endpoint), "{}", endpoint);
+                }
             }
         }
     }

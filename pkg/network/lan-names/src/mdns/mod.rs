@@ -2,6 +2,7 @@
 
 pub(crate) mod responder;
 mod socket;
+pub(crate) mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

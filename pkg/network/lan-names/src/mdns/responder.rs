@@ -12,6 +12,7 @@ use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::NULL;
 use hickory_proto::rr::{DNSClass, RData, Record, RecordType};
 
+use super::wire::Packets;
 use crate::records::{self, address_record};
 
 pub(crate) const PORT: u16 = 5353;
@@ -21,6 +22,12 @@ const TTL: u32 = 120;
 const LEGACY_TTL: u32 = 10;
 /// The class IN with the bit that replaces cached records (section 10.2).
 const CACHE_FLUSH: DNSClass = DNSClass::Unknown(0x8001);
+/// The bit in the class of a question that requests a unicast response (section 5.4).
+const UNICAST_RESPONSE: u16 = 0x8000;
+/// The number of full packets after which multicasts pause. Longer bursts overflow the receive buffers of all
+/// hosts, including this one, which then misses the responses to its probes.
+const BURST_PACKETS: usize = 8;
+const BURST_PAUSE: Duration = Duration::from_millis(20);
 const PROBES: u8 = 3;
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// The minimum interval between multicasts of a record, except in defence against a probe (section 6).
@@ -32,6 +39,8 @@ pub(crate) type Addresses = BTreeSet<IpAddr>;
 #[derive(Debug, Default)]
 pub(crate) struct Responder {
     names: BTreeMap<String, NameState>,
+    /// The end of the pause after the last burst.
+    paused_until: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -43,6 +52,18 @@ struct NameState {
     last_sent: Option<Instant>,
     /// The host that answered the last probes.
     conflict: Option<IpAddr>,
+    responses: ProbeResponses,
+}
+
+/// What the responses to the current probes contain, besides conflicting addresses.
+#[derive(Debug, Default)]
+struct ProbeResponses {
+    /// A host that has records of another type or address family. Probes ask for all types, so it has the
+    /// name (section 8.1).
+    other_owner: Option<IpAddr>,
+    /// Whether a response has the same addresses. The other records then describe the same host, as when
+    /// Avahi publishes the node's name, possibly in a separate packet for each family.
+    has_same_addresses: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,20 +99,24 @@ impl Responder {
                     due: Some(now),
                     last_sent: None,
                     conflict: None,
+                    responses: ProbeResponses::default(),
                 },
             };
             self.names.insert(name, state);
         }
 
-        before
-            .iter()
-            .filter(|(name, state)| state.is_usable() && !exists(name))
-            .map(|(name, state)| state.response(name, 0))
-            .collect()
+        let mut goodbyes = Packets::default();
+        for (name, state) in &before {
+            if state.is_usable() && !exists(name) {
+                goodbyes.push(state.response(name, 0));
+            }
+        }
+        goodbyes.into_messages()
     }
 
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.names.values().filter_map(|state| state.due).min()
+        let due = self.names.values().filter_map(|state| state.due).min()?;
+        Some(self.paused_until.map_or(due, |end| end.max(due)))
     }
 
     /// The names in use.
@@ -109,16 +134,39 @@ impl Responder {
             .filter_map(|(name, state)| Some((name, state.conflict?)))
     }
 
-    /// The multicasts that are due.
+    /// The next burst of the multicasts that are due.
     pub(crate) fn poll(&mut self, now: Instant) -> Vec<Message> {
-        self.names
-            .iter_mut()
-            .filter(|(_, state)| state.due.is_some_and(|due| due <= now))
-            .map(|(name, state)| state.advance(name, now))
-            .collect()
+        if self.paused_until.is_some_and(|end| now < end) {
+            return Vec::new();
+        }
+
+        // Clients wait for responses, so those precede probes.
+        let mut due = BTreeMap::new();
+        for (name, state) in &mut self.names {
+            if let Some(at) = state.due
+                && at <= now
+            {
+                due.insert((state.needs_probe(), at, name), state);
+            }
+        }
+
+        let mut packets = Packets::default();
+        for ((_, _, name), state) in due {
+            if let Some(host) = state.responses.owner() {
+                state.yield_to(host, now);
+                continue;
+            }
+
+            packets.push(state.advance(name, now));
+            if packets.count() > BURST_PACKETS {
+                self.paused_until = Some(now + BURST_PAUSE);
+                break;
+            }
+        }
+        packets.into_messages()
     }
 
-    /// Handles a message. Returns the unicast reply if it came from a resolver that does not implement mDNS.
+    /// Handles a message. Returns the unicast reply, if the sender requests one or does not implement mDNS.
     pub(crate) fn receive(&mut self, message: &Message, from: SocketAddr, now: Instant) -> Option<Message> {
         let metadata = &message.metadata;
         if metadata.op_code != OpCode::Query || metadata.response_code != ResponseCode::NoError {
@@ -126,7 +174,7 @@ impl Responder {
         }
 
         match (metadata.message_type, from.port()) {
-            (MessageType::Query, PORT) => self.receive_query(message, now),
+            (MessageType::Query, PORT) => return self.receive_query(message, now),
             (MessageType::Query, _) => return self.legacy_reply(message),
             (MessageType::Response, PORT) => self.receive_response(message, from.ip(), now),
             (MessageType::Response, _) => {}
@@ -135,11 +183,22 @@ impl Responder {
     }
 
     fn receive_response(&mut self, message: &Message, from: IpAddr, now: Instant) {
-        for (name, remote) in addresses(message.answers.iter().chain(&message.additionals), 1) {
+        // Other nodes send NSEC records for the same names, and a TTL of 0 gives a record up.
+        let claims = message
+            .all_sections()
+            .filter(|record| record.ttl > 0 && record.record_type() != RecordType::NSEC);
+        let mut by_name = BTreeMap::<String, Addresses>::new();
+        for record in claims {
+            let remote = by_name.entry(records::key(&record.name)).or_default();
+            remote.extend(record.data.ip_addr());
+        }
+
+        for (name, remote) in by_name {
             let Some(state) = self.names.get_mut(&name) else {
                 continue;
             };
             if !state.conflicts_with(&remote) {
+                state.note_response(&remote, from);
                 continue;
             }
 
@@ -149,17 +208,16 @@ impl Responder {
                     state.restart_probing(state.not_before(RESPONSE_INTERVAL, now))
                 }
                 Phase::Probing(0) => {}
-                Phase::Probing(_) => {
-                    state.conflict = Some(from);
-                    state.restart_probing(now + CONFLICT_RETRY);
-                }
+                Phase::Probing(_) => state.yield_to(from, now),
             }
         }
     }
 
-    fn receive_query(&mut self, message: &Message, now: Instant) {
+    fn receive_query(&mut self, message: &Message, now: Instant) -> Option<Message> {
         let proposed = addresses(message.authorities.iter(), 0);
         let known = addresses(message.answers.iter(), TTL / 2);
+        let mut unicast = Packets::default();
+        let mut answered = BTreeSet::new();
 
         for question in &message.queries {
             let name = records::key(&question.name);
@@ -176,6 +234,12 @@ impl Responder {
                     continue;
                 }
 
+                // The reply is a single packet, because its recipient may be spoofed. The multicast follows
+                // anyway, since the reply may be rate limited or have no route.
+                if requests_unicast(question) && unicast.count() <= 1 && answered.insert(name.clone()) {
+                    unicast.push(state.response(&name, TTL));
+                }
+
                 let interval = if proposed.is_some() {
                     PROBE_INTERVAL
                 } else {
@@ -190,6 +254,10 @@ impl Responder {
                 state.restart_probing(now + RESPONSE_INTERVAL);
             }
         }
+
+        let mut reply = unicast.into_messages().into_iter().next()?;
+        reply.metadata.id = message.metadata.id;
+        Some(reply)
     }
 
     fn legacy_reply(&self, query: &Message) -> Option<Message> {
@@ -214,6 +282,16 @@ impl Responder {
     }
 }
 
+impl ProbeResponses {
+    fn owner(&self) -> Option<IpAddr> {
+        if self.has_same_addresses {
+            None
+        } else {
+            self.other_owner
+        }
+    }
+}
+
 impl NameState {
     fn is_usable(&self) -> bool {
         !matches!(self.phase, Phase::Probing(_))
@@ -222,6 +300,30 @@ impl NameState {
     fn restart_probing(&mut self, at: Instant) {
         self.phase = Phase::Probing(0);
         self.due = Some(at);
+        self.responses = ProbeResponses::default();
+    }
+
+    /// Whether the next message is a probe.
+    fn needs_probe(&self) -> bool {
+        matches!(self.phase, Phase::Probing(sent) if sent < PROBES)
+    }
+
+    fn yield_to(&mut self, host: IpAddr, now: Instant) {
+        self.conflict = Some(host);
+        self.restart_probing(now + CONFLICT_RETRY);
+    }
+
+    /// Records a response for this name whose addresses, if it has any, do not conflict.
+    fn note_response(&mut self, remote: &Addresses, from: IpAddr) {
+        if self.is_usable() || self.phase == Phase::Probing(0) {
+            return;
+        }
+
+        if remote.is_disjoint(&self.addresses) {
+            self.responses.other_owner = Some(from);
+        } else {
+            self.responses.has_same_addresses = true;
+        }
     }
 
     /// The addresses that answer the question.
@@ -324,6 +426,10 @@ impl NameState {
     }
 }
 
+fn requests_unicast(question: &Query) -> bool {
+    u16::from(question.query_class) & UNICAST_RESPONSE != 0
+}
+
 fn is_queried(question: &Query, address: IpAddr) -> bool {
     let record_type = if address.is_ipv4() {
         RecordType::A
@@ -345,109 +451,4 @@ fn addresses<'a>(records: impl Iterator<Item = &'a Record>, ttl_min: u32) -> BTr
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const NAME: &str = "shop.local";
-
-    fn responder(last: u8, now: Instant) -> Responder {
-        let mut responder = Responder::default();
-        responder.set_names(
-            [(NAME.to_string(), [[10, 0, 0, last].into()].into())].into(),
-            |_| true,
-            now,
-        );
-        responder
-    }
-
-    /// Runs responders on one link, through the wire format. Returns the number of messages.
-    fn run(
-        responders: &mut [Responder],
-        now: &mut Instant,
-        seconds: u32,
-        injected: Option<&Message>,
-    ) -> usize {
-        let mut count = 0;
-        for _ in 0..seconds * 100 {
-            *now += Duration::from_millis(10);
-            let sent: Vec<Message> = responders
-                .iter_mut()
-                .flat_map(|responder| responder.poll(*now))
-                .collect();
-            count += sent.len();
-
-            for message in sent.iter().chain(injected) {
-                let message = Message::from_vec(&message.to_vec().unwrap()).unwrap();
-                for responder in &mut *responders {
-                    responder.receive(&message, ([10, 0, 0, 99], PORT).into(), *now);
-                }
-            }
-        }
-        count
-    }
-
-    fn owners(responders: &[Responder]) -> Vec<bool> {
-        responders
-            .iter()
-            .map(|responder| responder.published().count() == 1)
-            .collect()
-    }
-
-    #[test]
-    fn a_name_is_probed_three_times_and_announced_twice() {
-        let mut now = Instant::now();
-        let mut link = [responder(1, now)];
-        assert_eq!(run(&mut link, &mut now, 5, None), 5);
-        assert_eq!(link[0].deadline(), None, "an idle responder has no timer");
-
-        let goodbyes = link[0].set_names(BTreeMap::new(), |_| false, now);
-        assert_eq!(goodbyes[0].answers[0].ttl, 0);
-    }
-
-    #[test]
-    fn the_first_host_keeps_a_name_and_the_next_gets_it_later() {
-        let mut now = Instant::now();
-        let mut link = vec![responder(1, now)];
-        run(&mut link, &mut now, 3, None);
-
-        link.extend([responder(2, now), responder(1, now)]);
-        run(&mut link, &mut now, 30, None);
-        assert_eq!(
-            owners(&link),
-            [true, false, true],
-            "identical records do not conflict"
-        );
-        assert_eq!(link[1].conflicts().count(), 1);
-
-        run(&mut link[1..2], &mut now, 12, None);
-        assert_eq!(link[1].published().count(), 1);
-        assert_eq!(link[1].conflicts().count(), 0);
-    }
-
-    #[test]
-    fn of_simultaneous_probes_the_later_address_wins() {
-        let mut now = Instant::now();
-        let mut link = [responder(1, now), responder(2, now)];
-        run(&mut link, &mut now, 5, None);
-        assert_eq!(owners(&link), [false, true]);
-    }
-
-    #[test]
-    fn a_flood_of_queries_gets_one_response_per_second_and_known_answers_none() {
-        let mut now = Instant::now();
-        let mut link = [responder(1, now)];
-        run(&mut link, &mut now, 3, None);
-
-        let mut query = Message::query();
-        query
-            .queries
-            .push(Query::query(records::name(NAME), RecordType::A));
-        assert_eq!(run(&mut link, &mut now, 10, Some(&query)), 10);
-
-        run(&mut link, &mut now, 2, None);
-        query
-            .answers
-            .push(address_record(&records::name(NAME), TTL, [10, 0, 0, 1].into()));
-        assert_eq!(run(&mut link, &mut now, 10, Some(&query)), 0);
-    }
-}
+mod tests;

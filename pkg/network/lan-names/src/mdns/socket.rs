@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::responder::PORT;
+use super::wire;
 
 const GROUP_V4: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 251);
 const GROUP_V6: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0xfb);
@@ -99,7 +100,7 @@ async fn read(socket: Arc<UdpSocket>, link_index: u32, queue: mpsc::Sender<Recei
             tokio::time::sleep(Duration::from_secs(1)).await;
             continue;
         };
-        let Ok(message) = Message::from_vec(&buffer[..length]) else {
+        let Some(message) = wire::parse(&buffer[..length]) else {
             continue;
         };
 

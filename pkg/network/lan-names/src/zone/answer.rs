@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
-use hickory_proto::rr::rdata::SOA;
+use hickory_proto::rr::rdata::{NS, SOA};
 use hickory_proto::rr::{DNSClass, RData, Record, RecordType};
 
 use crate::records::{self, address_record};
@@ -114,7 +114,7 @@ impl Zone {
             reply.answers.push(address_record(&question.name, TTL, *address));
         }
         if key == self.apex {
-            reply.answers.push(self.soa());
+            reply.answers.extend([self.soa(), self.name_server()]);
         }
         if query_type != RecordType::ANY {
             reply.answers.retain(|record| record.record_type() == query_type);
@@ -130,6 +130,13 @@ impl Zone {
         } else {
             ResponseCode::NXDomain
         }
+    }
+
+    /// The NS record. Resolvers are configured with the server's address, so it names the apex, as in other
+    /// locally served zones (RFC 6303, section 3).
+    fn name_server(&self) -> Record {
+        let apex = records::name(&self.apex);
+        Record::from_rdata(apex.clone(), TTL, RData::NS(NS(apex)))
     }
 
     /// The SOA record. There are no zone transfers, so only its TTL matters.

@@ -1,14 +1,13 @@
 //! Converts Services and pods into port claims, and the arbiter's decisions into reports, without I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use svcnet_model::forwarded_port::ForwardedPort;
-use svcnet_model::node_addresses::{self, Grant, Grants, Port, SERVICES_MAX};
-use svcnet_model::read::{endpoint_slice, node, pod, service};
+use svcnet_model::node_addresses::{self, Grant, Grants, NodeTraits, Placement, Port, SERVICES_MAX};
+use svcnet_model::read::{endpoint_slice, pod, service};
 use svcnet_model::types::{ObjectKey, Pod, Protocol};
 use svcnet_model::wellknown::{ANNOTATION_INGRESS_PORTS, LABEL_EXCLUDE_LB};
 use svcnet_ports::{Claim, Entry, Holder, Ledger, Reach, Refusal, Role};
@@ -48,6 +47,7 @@ struct Request {
     /// Whether the Service has `externalTrafficPolicy: Local`.
     is_local: bool,
     is_unconfined: bool,
+    placement: Placement,
 }
 
 /// The ports of an object, each of which is claimed separately.
@@ -59,7 +59,7 @@ pub(super) struct ObjectPorts {
 
 #[derive(PartialEq)]
 pub(super) struct LocalNode {
-    addresses: Vec<IpAddr>,
+    traits: NodeTraits,
     is_excluded: bool,
     /// The claims for the ports that the ingress has listed in the Node's annotations.
     ingress_claims: Vec<Claim>,
@@ -129,8 +129,11 @@ impl View {
         let entries = load_balancer_entries(ledger);
         let mut requests = Vec::new();
         for (key, request) in self.requests.iter() {
-            let name = key.to_string();
+            if !request.placement.admits(&node.traits) {
+                continue;
+            }
 
+            let name = key.to_string();
             let before = if ledger.knows(Role::Services) {
                 entries.get(name.as_str()).map(|entry| &entry.held)
             } else {
@@ -168,8 +171,13 @@ impl View {
                 ports.extend(missing);
             }
 
-            let mut claim = Claim::new(Holder::Service(name), Reach::Node(node.addresses.clone()), ports);
+            let mut claim = Claim::new(
+                Holder::Service(name),
+                Reach::Node(node.traits.addresses.clone()),
+                ports,
+            );
             claim.is_unconfined = request.is_unconfined;
+            claim.is_confined = request.placement.address.is_some();
             claims.push(claim);
         }
 
@@ -260,7 +268,7 @@ impl LocalNode {
 
         let labels = node.metadata.labels.as_ref();
         Self {
-            addresses: node::internal_ips(node).collect(),
+            traits: NodeTraits::of(node),
             is_excluded: labels.is_some_and(|labels| labels.contains_key(LABEL_EXCLUDE_LB)),
             ingress_claims,
         }
@@ -320,7 +328,9 @@ fn find<'a>(objects: &'a Index<ObjectPorts>, name: &str) -> Option<(ObjectKey, &
 }
 
 fn request(service: &Service) -> Option<Request> {
-    if !node_addresses::is_in_use(service) {
+    // Until the controller has written its conditions, it is unknown whether labels exclude this node.
+    if !node_addresses::is_in_use(service) || service::condition(service, node_addresses::CONDITION).is_none()
+    {
         return None;
     }
 
@@ -332,6 +342,7 @@ fn request(service: &Service) -> Option<Request> {
         ports: node_addresses::ports(service),
         is_local: service::is_external_local(service),
         is_unconfined: all_addresses.is_some_and(|value| value == "true"),
+        placement: Placement::of(service),
     })
 }
 
@@ -409,6 +420,7 @@ mod tests {
                 ports: ports.map(tcp).collect(),
                 is_local: false,
                 is_unconfined: false,
+                placement: Placement::default(),
             };
             view.requests.set(ObjectKey::new("a", name), Some(request));
         }

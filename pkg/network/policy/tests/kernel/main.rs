@@ -6,9 +6,11 @@
     reason = "a test fails by panicking"
 )]
 
-mod attach;
+mod pods;
+mod tiers;
 
 use std::net::UdpSocket;
+use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
@@ -16,12 +18,14 @@ use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
+use kube::api::DynamicObject;
 use serde_json::{Value, json};
 use svcnet_model::connection_policy::{Client, ConnectionPolicy as _};
 use svcnet_model::types::{Pod, Protocol};
 use svcnet_netlink::netns::{NetNs, OwnedNetNs};
 use svcnet_netlink::nft::Family;
-use svcnet_policy::attach::{Attacher, Attachment};
+use svcnet_policy::attach::{Attacher, Attachment, PodId};
+use svcnet_policy::domains::Domains;
 use svcnet_policy::drops::DroppedFlow;
 use svcnet_policy::model::ObjectKey;
 use svcnet_policy::userspace::Evaluator;
@@ -30,8 +34,6 @@ use svcnet_runtime::{Change, Context, Health, Informers};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::attach::attachment;
-
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// A role that runs in a namespace with the given objects.
@@ -39,6 +41,8 @@ struct RunningRole {
     namespaces: mpsc::Sender<Change<Namespace>>,
     pods: mpsc::Sender<Change<Pod>>,
     policies: mpsc::Sender<Change<NetworkPolicy>>,
+    cluster_policies: mpsc::Sender<Change<DynamicObject>>,
+    domains: Domains,
     attacher: Attacher,
     evaluator: Evaluator,
     health: Health,
@@ -48,6 +52,12 @@ struct RunningRole {
 
 impl RunningRole {
     fn start(ns: &NetNs) -> Self {
+        Self::start_in(ns, Path::new("/nonexistent"))
+    }
+
+    fn start_in(ns: &NetNs, run_dir: &Path) -> Self {
+        let run_dir = run_dir.to_path_buf();
+        let (cluster_policies, from_cluster_policies) = mpsc::channel(64);
         let (namespaces, from_namespaces) = mpsc::channel(64);
         let (pods, from_pods) = mpsc::channel(64);
         let (policies, from_policies) = mpsc::channel(64);
@@ -75,7 +85,7 @@ impl RunningRole {
                     health: role_health,
                     shutdown: role_shutdown,
                     data_dir: "/nonexistent".into(),
-                    run_dir: "/nonexistent".into(),
+                    run_dir,
                 };
                 let config = Config {
                     families: vec![Family::Ip, Family::Ip6],
@@ -84,17 +94,23 @@ impl RunningRole {
 
                 let role =
                     PolicyRole::from_channels(&config, &context, from_namespaces, from_pods, from_policies)
-                        .unwrap();
-                sender.send((role.attacher(), role.evaluator())).unwrap();
+                        .unwrap()
+                        .with_cluster_policies(from_cluster_policies)
+                        .with_dns(&["10.96.0.10".parse().unwrap()], &"10.0.0.0/16".parse().unwrap());
+                sender
+                    .send((role.attacher(), role.evaluator(), role.domains()))
+                    .unwrap();
                 role.run().await.unwrap();
             });
         });
 
-        let (attacher, evaluator) = handles.recv().unwrap();
+        let (attacher, evaluator, domains) = handles.recv().unwrap();
         Self {
             namespaces,
             pods,
             policies,
+            cluster_policies,
+            domains,
             attacher,
             evaluator,
             health,
@@ -113,6 +129,9 @@ impl RunningRole {
             .unwrap();
         self.policies
             .blocking_send(Change::Reset(objects(&cluster.policies)))
+            .unwrap();
+        self.cluster_policies
+            .blocking_send(Change::Reset(objects(&cluster.cluster_policies)))
             .unwrap();
 
         wait_until("the role is ready", || {
@@ -255,6 +274,7 @@ struct Cluster {
     namespaces: Vec<Value>,
     pods: Vec<Value>,
     policies: Vec<Value>,
+    cluster_policies: Vec<Value>,
 }
 
 fn cluster() -> Cluster {
@@ -269,6 +289,7 @@ fn cluster() -> Cluster {
             web_policy(),
             policy("more", &json!({"podSelector": {"matchLabels": {"more": "yes"}}})),
         ],
+        cluster_policies: Vec::new(),
     }
 }
 
@@ -478,4 +499,17 @@ fn broken_tables_are_rebuilt_and_intact_ones_are_kept() {
             && text.contains("egress-pods")
             && base_chain_count(&text) == 0
     });
+}
+
+fn attachment(name: &str, uid: Option<&str>, address: &str) -> Attachment {
+    Attachment {
+        link: format!("veth-{name}"),
+        mac: Some("0a:58:0a:00:00:01".parse().unwrap()),
+        addresses: vec![address.parse().unwrap()],
+        pod: Some(PodId::new(
+            ObjectKey::new("default", name),
+            uid.map(str::to_string),
+            false,
+        )),
+    }
 }

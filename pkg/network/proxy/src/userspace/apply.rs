@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd as _, BorrowedFd};
 use std::sync::Arc;
 use std::time::Duration;
@@ -300,7 +300,20 @@ impl OpenSockets {
             closing,
         };
         self.sockets.insert(key, socket);
+        self.report_to_policy(key, true);
         Ok(())
+    }
+
+    fn report_to_policy(&self, key: FrontendKey, is_listening: bool) {
+        let Some(policy) = &self.shared.policy else {
+            return;
+        };
+
+        let ip = key.ip().unwrap_or(match key.family() {
+            Family::Ip => Ipv4Addr::UNSPECIFIED.into(),
+            Family::Ip6 => Ipv6Addr::UNSPECIFIED.into(),
+        });
+        policy.set_relay(SocketAddr::new(ip, key.port()), key.protocol(), is_listening);
     }
 
     fn set_filter(&mut self, key: FrontendKey, filter: &SocketFilter) -> anyhow::Result<()> {
@@ -334,6 +347,7 @@ impl OpenSockets {
     fn close(&mut self, key: FrontendKey, grace: Duration) {
         if let Some(socket) = self.sockets.remove(&key) {
             socket.closing.send_replace(Some(grace));
+            self.report_to_policy(key, false);
         }
     }
 

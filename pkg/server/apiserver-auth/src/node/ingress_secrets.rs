@@ -11,7 +11,8 @@ use svcnet_apiserver_object::text;
 
 /// Controllers whose Ingresses the nodes may serve. Agents of earlier releases also serve the classes of a
 /// second installation of ingress-nginx.
-const CONTROLLERS: [&str; 3] = [
+const CONTROLLERS: [&str; 4] = [
+    ingress_class::CONTROLLER_ENTRANCE,
     "k8s.io/ingress-nginx",
     "k8s.io/internal-ingress-nginx",
     "svcnet.io/ingress",
@@ -36,14 +37,22 @@ pub(crate) fn is_needed_to_serve(
         return false;
     }
 
-    let served: BTreeSet<String> = classes
-        .filter(|class| CONTROLLERS.contains(&text(class, "/spec/controller")))
-        .map(|class| text(&class, "/metadata/name").to_string())
-        .collect();
+    let mut served = BTreeSet::new();
+    let mut entrances = BTreeSet::new();
+    for class in classes {
+        let name = text(&class, "/metadata/name");
+        let controller = text(&class, "/spec/controller");
+        if CONTROLLERS.contains(&controller) {
+            served.insert(name.to_string());
+        }
+        if controller == ingress_class::CONTROLLER_ENTRANCE {
+            entrances.insert(name.to_string());
+        }
+    }
 
     referring.any(|ingress| match RawIngress::new(&ingress).class() {
         ClassName::Spec(class) => served.contains(&class),
-        ClassName::Annotation(class) => class == ingress_class::BUILT_IN,
+        ClassName::Annotation(class) => class == ingress_class::BUILT_IN || entrances.contains(&class),
         ClassName::Default => false,
     })
 }
@@ -198,6 +207,7 @@ mod tests {
         let classes = [
             ingress_class("nginx", "k8s.io/ingress-nginx"),
             ingress_class("other", "example.com/x"),
+            ingress_class("private", "svcnet.io/entrance"),
         ];
         is_needed_to_serve([ingress].into_iter(), classes.into_iter(), secret)
     }
@@ -303,6 +313,7 @@ mod tests {
         assert!(ingress_needs(ingress("nginx", "d/p"), "p"));
         assert!(!ingress_needs(ingress("nginx", "e/p"), "p"));
         assert!(!ingress_needs(ingress("other", "p"), "s"));
+        assert!(ingress_needs(ingress("private", "p"), "s"));
         assert!(!ingress_needs(ingress("nginx", "p"), "t"));
 
         let mut verified = ingress("nginx", "p");

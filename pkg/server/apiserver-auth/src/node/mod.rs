@@ -22,7 +22,7 @@ use svcnet_api::wellknown::{
     CLAIMS_DIR, CONFIG_MAP_CUSTOM_DNS, CONFIG_MAP_NAMES, GROUP_GATEWAY, NAMESPACE_METALLB,
     NAMESPACE_NODE_LEASE, NAMESPACE_SYSTEM,
 };
-use svcnet_api::{Fields as _, metallb};
+use svcnet_api::{Fields as _, cluster_policy, metallb};
 use svcnet_apiserver_object::{Subresource, Verb};
 use svcnet_store::{Entry, Key, Range, Store};
 
@@ -63,6 +63,9 @@ static RULES: LazyLock<Vec<PolicyRule>> = LazyLock::new(|| {
             "networking.k8s.io",
             &["ingressclasses", "ingresses", "networkpolicies", "servicecidrs"],
         ),
+        PolicyRule::new(READ, cluster_policy::GROUP, &[cluster_policy::PLURAL]),
+        PolicyRule::new(READ, "apiextensions.k8s.io", &["customresourcedefinitions"])
+            .with_name(cluster_policy::DEFINITION),
         PolicyRule::new(&["patch"], "", &["pods"]),
         PolicyRule::new(
             &["create", "delete", "patch", "update"],
@@ -287,6 +290,9 @@ impl NodeAuthorizer {
     fn is_ingress_secret(&self, namespace: &str, name: &str) -> bool {
         let default = self.ingress.default_certificate.as_ref();
         if default.is_some_and(|key| key.namespace == namespace && key.name == name) {
+            return true;
+        }
+        if svcnet_api::acme::wildcard_secret() == ObjectKey::new(namespace, name) {
             return true;
         }
 

@@ -1,6 +1,6 @@
 //! Restricts what a node may change in its own Node, so that it cannot attract traffic or pods meant for
-//! other nodes. Except for the pod network and the VPN, the rules are those of kube-apiserver
-//! (plugin/pkg/admission/noderestriction).
+//! other nodes. Except for the pod network, the VPN and k3s's labels, the rules are those of
+//! kube-apiserver (plugin/pkg/admission/noderestriction).
 
 use std::collections::BTreeSet;
 
@@ -27,6 +27,8 @@ const KUBERNETES_DOMAINS: [&str; 2] = ["kubernetes.io", "k8s.io"];
 /// Domains below `kubernetes.io` whose labels a kubelet may set.
 const KUBELET_DOMAINS: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
 const RESTRICTED_DOMAIN: &str = "node-restriction.kubernetes.io";
+/// The domain of k3s's labels, with which one node could take the LoadBalancers of all others.
+const LOAD_BALANCER_DOMAIN: &str = "svccontroller.k3s.cattle.io";
 
 /// The reason for denying this write of the node's own Node, if any. `old` is the stored object.
 pub(super) fn denial_reason(node: &str, old: Option<&Value>, new: Option<&Value>) -> Option<String> {
@@ -118,7 +120,7 @@ fn forbidden_labels<'a>(old: Option<&'a Value>, new: &'a Value) -> Vec<&'a str> 
 
 fn is_forbidden(label: &str) -> bool {
     let domain = label.split_once('/').map_or("", |(domain, _)| domain);
-    if is_within(domain, RESTRICTED_DOMAIN) {
+    if is_within(domain, RESTRICTED_DOMAIN) || domain == LOAD_BALANCER_DOMAIN {
         return true;
     }
 
@@ -182,6 +184,17 @@ mod tests {
         );
         // An administrator's labels stay.
         assert_eq!(denial_reason("n1", Some(&with_roles), Some(&with_roles)), None);
+    }
+
+    #[test]
+    fn a_node_cannot_select_itself_for_load_balancers() {
+        let plain = node(json!({}), json!([]));
+        let enabled = node(json!({"svccontroller.k3s.cattle.io/enablelb": "true"}), json!([]));
+
+        assert!(denial_reason("n1", None, Some(&enabled)).is_some());
+        assert!(denial_reason("n1", Some(&plain), Some(&enabled)).is_some());
+        assert!(denial_reason("n1", Some(&enabled), Some(&plain)).is_some());
+        assert_eq!(denial_reason("n1", Some(&enabled), Some(&enabled)), None);
     }
 
     fn node_with_spec(spec: Value) -> Value {

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use svcnet_api::{Kind, registry};
+use svcnet_api::{Kind, metallb, registry};
 
 use super::PolicyRule;
 use super::defaults::{READ, READ_WRITE};
@@ -83,9 +83,14 @@ fn authenticated() -> Vec<PolicyRule> {
     rules
 }
 
-/// Reads everything except Secrets.
+/// Whether a built-in resource can contain credentials. A BGPPeer may have its password inline.
+pub(super) fn holds_credentials(group: &str, resource: &str) -> bool {
+    matches!((group, resource), ("", "secrets") | (metallb::GROUP, "bgppeers"))
+}
+
+/// Reads everything except credentials.
 pub(super) fn viewer() -> Vec<PolicyRule> {
-    let mut rules = for_kinds(READ, |kind| (kind.group, kind.plural) != ("", "secrets"));
+    let mut rules = for_kinds(READ, |kind| !holds_credentials(kind.group, kind.plural));
     rules.push(PolicyRule::new(READ, "", &["pods/log"]));
     rules.push(metrics_reader());
     rules.push(PolicyRule::for_paths(&["get"], &["/", "/metrics"]));

@@ -8,6 +8,7 @@ use svcnet_api::{Fields as _, registry};
 use svcnet_store::{Key, Range, Store};
 
 use super::PolicyRule;
+use super::built_in::holds_credentials;
 use super::defaults::{READ, READ_WRITE};
 use crate::attributes::Attributes;
 use crate::identity::{GROUP_CONTROLLERS, GROUP_VIEWERS, User};
@@ -41,6 +42,7 @@ impl Extensions {
             return false;
         };
         verbs.contains(&attributes.verb)
+            && !holds_credentials(attributes.group, attributes.resource)
             && (attributes.subresource.is_empty() || OBJECT_SUBRESOURCES.contains(&attributes.subresource))
             && (self.is_defined(attributes) || self.delegated.contains(attributes.group))
     }
@@ -59,7 +61,9 @@ impl Extensions {
 
         let mut rules = Vec::new();
         for (path, _) in &definitions.entries {
-            if let Some((plural, group)) = path.trim_start_matches('/').split_once('.') {
+            if let Some((plural, group)) = path.trim_start_matches('/').split_once('.')
+                && !holds_credentials(group, plural)
+            {
                 let mut rule = PolicyRule::new(verbs, group, &[plural]);
                 rule.resources
                     .extend(OBJECT_SUBRESOURCES.map(|part| format!("{plural}/{part}")));

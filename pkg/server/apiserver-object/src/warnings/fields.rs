@@ -57,6 +57,11 @@ pub(super) static ROWS: &[Row] = &[
         "spec.bfdProfile",
         Rule::NoEffect("svcnet has no BFD: use a short holdTime to detect failures quickly"),
     ),
+    Row::new(
+        "BGPPeer",
+        "spec.disableMP",
+        Rule::NoEffect("deprecated: only dualStackAddressFamily decides the address families"),
+    ),
     Row::new("Service", "spec.clusterIPs[]", Rule::Address),
     Row::new("Service", "spec.externalIPs[]", Rule::Address),
     Row::new("Service", "spec.loadBalancerIP", Rule::Address),

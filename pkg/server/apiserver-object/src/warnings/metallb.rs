@@ -1,4 +1,5 @@
-//! Warnings about MetalLB's objects: those outside `metallb-system`, and pools with unusable addresses.
+//! Warnings about MetalLB's objects: those outside `metallb-system`, pools with unusable addresses, and
+//! inline passwords.
 
 use serde_json::Value;
 use svcnet_api::Fields as _;
@@ -17,6 +18,14 @@ pub(super) fn of_pool(pool: &Value, is_new: bool) -> Vec<String> {
     let mut warnings = of_metallb(pool, is_new);
     for warning in SpecialRange::warnings(&ranges) {
         warnings.push(format!("spec.addresses: {warning}"));
+    }
+    warnings
+}
+
+pub(super) fn of_peer(peer: &Value, is_new: bool) -> Vec<String> {
+    let mut warnings = of_metallb(peer, is_new);
+    if !peer["spec"].text("password").is_empty() {
+        warnings.push("spec.password: everyone who may read BGPPeers can read it: use passwordSecret".into());
     }
     warnings
 }

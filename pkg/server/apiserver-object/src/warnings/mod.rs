@@ -21,7 +21,7 @@ use serde_json::Value;
 use svcnet_api::meta::annotation;
 use svcnet_api::{Fields as _, Kind};
 
-use self::metallb::{of_metallb, of_pool};
+use self::metallb::{of_metallb, of_peer, of_pool};
 use self::pod::of_pod;
 use self::secret::of_secret;
 use self::service::of_service;
@@ -68,7 +68,8 @@ fn rule(kind: &Kind) -> Option<Rule> {
         ("storage.k8s.io", "csistoragecapacities") => storage::of_capacity,
         ("storage.k8s.io", "storageclasses") => storage::of_class,
         ("metallb.io", "ipaddresspools") => of_pool,
-        ("metallb.io", "l2advertisements" | "bgppeers" | "bgpadvertisements" | "communities") => of_metallb,
+        ("metallb.io", "bgppeers") => of_peer,
+        ("metallb.io", "l2advertisements" | "bgpadvertisements" | "communities") => of_metallb,
         _ => return None,
     })
 }

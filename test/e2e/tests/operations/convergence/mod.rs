@@ -68,7 +68,9 @@ struct TrafficPath {
 /// The lines of the tables whose handles must survive a restart.
 fn stable_tables(tables: String) -> Vec<String> {
     // The announcer writes its tables again, in one transaction.
-    let lines = tables.lines().filter(|line| !line.contains("svcnet-announcer"));
+    let lines = tables
+        .lines()
+        .filter(|line| !line.contains("svcnet-announcer") && !line.contains("svcnet-bgp"));
     lines.map(str::to_string).collect()
 }
 

@@ -243,6 +243,17 @@ fn contradictions_are_refused() {
             json!({"retry": {"backoff": "1"}}),
             "retry.backoff in body should match",
         ),
+        (
+            json!({"filters": [{"type": "ExternalAuth"}]}),
+            "filter.externalAuth must be specified",
+        ),
+        (
+            json!({"filters": [{
+                "type": "ExternalAuth",
+                "externalAuth": {"protocol": "GRPC", "backendRef": {"name": "a", "port": 1}},
+            }]}),
+            "grpc must be specified when protocol is set to 'GRPC'",
+        ),
         (json!({"retry": {"attempts": 0}}), "greater than or equal to 1"),
         (json!({"retry": {"codes": [399]}}), "greater than or equal to 400"),
         (

@@ -9,7 +9,7 @@ mod peer;
 
 pub use advertisement::{Advertisement, Attributes};
 pub use community::{Community, CommunityRef, aliases};
-pub use peer::{Password, Peer, RemoteAsn};
+pub use peer::{AS_TRANS, Password, Peer, RemoteAsn};
 
 use crate::field::FieldError;
 use crate::fields::Field;

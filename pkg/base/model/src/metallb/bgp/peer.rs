@@ -21,6 +21,8 @@ const PORT: u16 = 179;
 const DEFAULT_HOLD_TIME: u16 = 90;
 /// The shortest hold time that RFC 4271 allows, except for zero.
 const HOLD_TIME_MIN: Duration = Duration::from_secs(3);
+/// The placeholder for a 4-byte AS number in a 2-byte field, which no AS may use (RFC 6793, section 9).
+pub const AS_TRANS: u16 = 23456;
 /// The longest key that Linux accepts (`TCP_MD5SIG_MAXKEYLEN`).
 const PASSWORD_BYTES_MAX: usize = 80;
 
@@ -132,6 +134,21 @@ impl Peer {
         let mut object = object.clone();
         object["spec"]["holdTime"] = format!("{}s", HOLD_TIME_MIN.as_secs()).into();
         Self::read(&object)
+    }
+
+    /// The errors of the AS numbers that are newly set to [`AS_TRANS`]. [`read`](Self::read) accepts it,
+    /// because earlier releases did, and some routers do.
+    pub fn check_new_asns(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
+        let spec = Field::of(new, "spec");
+        let mut errors = Vec::new();
+        for name in ["myASN", "localASN", "peerASN"] {
+            let field = spec.get(name);
+            let is_unchanged = old.is_some_and(|old| old["spec"][name] == *field.value);
+            if field.number() == i64::from(AS_TRANS) && !is_unchanged {
+                errors.push(field.invalid("is reserved for AS_TRANS (RFC 6793): use the real AS number"));
+            }
+        }
+        errors
     }
 
     pub fn selects_node(&self, node: &Labels) -> bool {

@@ -73,6 +73,21 @@ fn invalid_peers_are_refused_with_the_field() {
 }
 
 #[test]
+fn as_trans_is_refused_unless_it_is_stored() {
+    for field in ["myASN", "localASN", "peerASN"] {
+        let object = json!({"spec": {field: 23456}});
+        let error = FieldError::list(&Peer::check_new_asns(&object, None));
+        assert!(
+            error.starts_with(&format!("spec.{field}: Invalid value: 23456")),
+            "{error}"
+        );
+
+        assert!(Peer::check_new_asns(&object, Some(&object)).is_empty());
+        assert!(peer(json!({field: 23456})).is_ok(), "its session stays up");
+    }
+}
+
+#[test]
 fn fractions_of_a_second_do_not_disable_timers() {
     let stored = json!({
         "spec": {

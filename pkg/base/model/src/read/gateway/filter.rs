@@ -21,6 +21,7 @@ pub enum FilterConfig<'a> {
     Rewrite(Rewrite<'a>),
     Mirror(Mirror<'a>),
     Cors(Cors<'a>),
+    ExternalAuth(ExternalAuth<'a>),
 }
 
 /// A RequestHeaderModifier or ResponseHeaderModifier filter.
@@ -77,6 +78,21 @@ pub struct Cors<'a> {
     json: &'a Value,
 }
 
+/// An ExternalAuth filter (GEP-1494).
+#[derive(Debug, Clone, Copy)]
+pub struct ExternalAuth<'a> {
+    json: &'a Value,
+    namespace: &'a str,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum AuthProtocol {
+    Http,
+    /// Envoy's ext_authz.
+    Grpc,
+}
+
 impl<'a> Filter<'a> {
     pub(super) fn new(json: &'a Value, namespace: &'a str) -> Self {
         Self { json, namespace }
@@ -101,8 +117,57 @@ impl<'a> Filter<'a> {
             "URLRewrite" => FilterConfig::Rewrite(Rewrite::new(&json["urlRewrite"])),
             "RequestMirror" => FilterConfig::Mirror(Mirror::new(&json["requestMirror"], self.namespace)),
             "CORS" => FilterConfig::Cors(Cors { json: &json["cors"] }),
+            "ExternalAuth" => FilterConfig::ExternalAuth(ExternalAuth {
+                json: &json["externalAuth"],
+                namespace: self.namespace,
+            }),
             _ => return None,
         })
+    }
+}
+
+impl<'a> ExternalAuth<'a> {
+    /// `None` for an unknown protocol.
+    pub fn protocol(self) -> Option<AuthProtocol> {
+        match self.json.text("protocol") {
+            "HTTP" => Some(AuthProtocol::Http),
+            "GRPC" => Some(AuthProtocol::Grpc),
+            _ => None,
+        }
+    }
+
+    pub fn backend(self) -> BackendRef<'a> {
+        BackendRef::new(&self.json["backendRef"], self.namespace)
+    }
+
+    /// The prefix for the path of an HTTP request to the service; empty for none.
+    pub fn path_prefix(self) -> &'a str {
+        self.json["http"].text("path")
+    }
+
+    /// The request headers that the service receives.
+    pub fn allowed_headers(self) -> impl Iterator<Item = &'a str> {
+        let config = match self.protocol() {
+            Some(AuthProtocol::Grpc) => &self.json["grpc"],
+            Some(AuthProtocol::Http) | None => &self.json["http"],
+        };
+        config.list("allowedHeaders").iter().filter_map(Value::as_str)
+    }
+
+    /// The headers of an HTTP service's response that the backend receives.
+    pub fn allowed_response_headers(self) -> impl Iterator<Item = &'a str> {
+        let names = self.json["http"].list("allowedResponseHeaders");
+        names.iter().filter_map(Value::as_str)
+    }
+
+    /// `forwardBody.maxSize` in bytes, which is 0 if the service receives no body. `None` if it is not a
+    /// 16-bit number, as in the Go type: the CRD has no bounds.
+    pub fn body_bytes_max(self) -> Option<u16> {
+        let size = &self.json["forwardBody"]["maxSize"];
+        if size.is_null() {
+            return Some(0);
+        }
+        u16::try_from(size.as_u64()?).ok()
     }
 }
 

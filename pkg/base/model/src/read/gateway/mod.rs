@@ -21,7 +21,8 @@ use crate::fields::Fields as _;
 
 pub use self::duration::duration;
 pub use self::filter::{
-    Cors, Filter, FilterConfig, HeaderModifier, Mirror, PathModifier, Redirect, Rewrite, Scheme,
+    AuthProtocol, Cors, ExternalAuth, Filter, FilterConfig, HeaderModifier, Mirror, PathModifier, Redirect,
+    Rewrite, Scheme,
 };
 pub use self::listener::{Listener, Namespaces, Protocol, TlsMode};
 pub use self::reference::{BackendRef, ObjectRef, ParentRef};

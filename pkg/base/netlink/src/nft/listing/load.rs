@@ -134,7 +134,7 @@ pub(super) fn meta_key(number: u32) -> Expr {
 }
 
 /// Decodes an `NFT_CT_…` key and its direction.
-fn ct(number: u32, direction: Option<&[u8]>) -> Expr {
+pub(super) fn ct(number: u32, direction: Option<&[u8]>) -> Expr {
     let key = match number {
         0 => "state".into(),
         1 => "direction".into(),
@@ -142,6 +142,7 @@ fn ct(number: u32, direction: Option<&[u8]>) -> Expr {
         10 => "protocol".into(),
         11 => "proto-src".into(),
         12 => "proto-dst".into(),
+        13 => "label".into(),
         19 => "ip saddr".into(),
         20 => "ip daddr".into(),
         21 => "ip6 saddr".into(),

@@ -11,10 +11,11 @@ use nftables::types::{NfFamily, RejectCode};
 use serde::Serialize;
 
 use super::super::dump::ObservedRule;
+use super::super::expr::ct::LABELS;
 use super::super::expr::{REG_VERDICT, meta};
 use super::super::object::{DataType, Family, Table, Verdict};
 use super::super::uapi::*;
-use super::load::{load, meta_key, payload};
+use super::load::{ct, load, meta_key, payload};
 use super::registers::{RegisterContent, Registers, register};
 use super::set::{Element, value};
 use super::{Expr, address, class_id, hex, number, text};
@@ -203,6 +204,11 @@ fn statement(family: Family, name: &str, body: &Reader<'_>, registers: &mut Regi
             })
         }
 
+        "ct" if body.be32(NFTA_CT_KEY) == Some(LABELS) => S::Mangle(Mangle {
+            key: ct(LABELS, None),
+            value: label(registers.operand(body, NFTA_CT_SREG)?),
+        }),
+
         "nat" => {
             let nat = NAT {
                 addr: registers.operand(body, NFTA_NAT_REG_ADDR_MIN),
@@ -283,6 +289,12 @@ fn compare(family: Family, loaded: &RegisterContent, op: u32, data: &[u8]) -> St
             (left.clone(), right, Operator::IN)
         }
 
+        (Some(mask), Expr::Named(NamedExpression::CT(CT { key, .. })))
+            if key == "label" && op == Operator::NEQ =>
+        {
+            (left.clone(), label(address(Family::Ip6, mask)), Operator::IN)
+        }
+
         (
             Some(mask),
             Expr::Named(NamedExpression::Meta(Meta {
@@ -309,6 +321,17 @@ fn compare(family: Family, loaded: &RegisterContent, op: u32, data: &[u8]) -> St
 pub(super) fn prefix(address: Expr, len: u32) -> Expr {
     let addr = Box::new(address);
     Expr::Named(NamedExpression::Prefix(Prefix { addr, len }))
+}
+
+/// The number of a conntrack label. Its mask has 16 bytes, so it was decoded as an IPv6 address.
+fn label(mask: Expr) -> Expr {
+    if let Expr::String(text) = &mask
+        && let Ok(address) = text.parse::<std::net::Ipv6Addr>()
+        && address.to_bits().is_power_of_two()
+    {
+        return Expr::Number(u128::from_ne_bytes(address.octets()).trailing_zeros());
+    }
+    mask
 }
 
 fn ct_bits(key: &str, bits: u32) -> Expr {

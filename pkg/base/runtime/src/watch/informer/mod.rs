@@ -190,6 +190,16 @@ impl Informers {
         }
     }
 
+    /// Returns watches that start and stop on their own, with the journals and reports of these.
+    #[must_use]
+    pub fn separate(&self, shutdown: CancellationToken) -> Self {
+        Self {
+            shutdown,
+            subscriptions: Arc::default(),
+            ..self.clone()
+        }
+    }
+
     /// Subscribes to all changes of a kind, from the next [`start`](Self::start). Objects are not kept here,
     /// so a running watch cannot get new subscribers.
     pub fn subscribe<K: Watched>(&self, scope: Scope) -> mpsc::Receiver<Change<K>> {

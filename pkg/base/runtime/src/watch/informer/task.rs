@@ -8,6 +8,7 @@ use futures::stream::BoxStream;
 use kube::api::{ApiResource, ListParams};
 use kube::runtime::watcher::{self, Event};
 use kube::{Api, ResourceExt};
+use svcnet_model::cluster_policy;
 use tokio::sync::mpsc;
 
 use super::settling::DeferredChanges;
@@ -23,6 +24,9 @@ use crate::watch::undecodable::{self, SkippedObjects};
 const PAGE_LENGTH: u32 = 1000;
 /// The consequence if MetalLB's kinds without a Rust type are missing.
 const NO_BGP: &str = "no BGP: the API does not serve MetalLB's kinds for it, or this user may not list them";
+/// The consequence if ClusterNetworkPolicies, or their CustomResourceDefinition, cannot be watched.
+const NO_CLUSTER_POLICIES: &str = "ClusterNetworkPolicies are not enforced: this user may not watch them or \
+                                   their CustomResourceDefinition, or the API does not serve v1alpha2";
 
 struct Task<K> {
     plural: String,
@@ -78,6 +82,9 @@ impl Informers {
             plural: resource.plural.clone(),
             absence: match scope.resource {
                 Some(name) if name.group == svcnet_model::metallb::GROUP => Some(NO_BGP),
+                Some(name) if [cluster_policy::GROUP, "apiextensions.k8s.io"].contains(&name.group) => {
+                    Some(NO_CLUSTER_POLICIES)
+                }
                 _ => K::ABSENCE,
             },
         };

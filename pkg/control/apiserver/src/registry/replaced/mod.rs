@@ -166,14 +166,18 @@ fn ingress_class_warning(registry: &Registry, class: &Value) -> Option<String> {
     let is_alias =
         name != ingress_class::BUILT_IN && class["spec"]["controller"] == ingress_class::CONTROLLER_NGINX;
 
+    let selects_nodes = class["metadata"]["annotations"][ingress_class::ANNOTATION_NODE_SELECTOR].is_string();
+
     let class = Deserialize::deserialize(class).ok()?;
     match ingress_class::owner(&class) {
         Owner::SecondInstallation => Some(format!(
             "svcnet does not serve this class: {}",
             ingress_class::why_not_served(name)
         )),
-        Owner::BuiltIn if is_alias => Some(format!(
-            "the built-in ingress serves the class {name} at the same addresses as all other Ingresses"
+        Owner::BuiltIn if is_alias || selects_nodes => Some(format!(
+            "the built-in ingress serves the class {name} at the same addresses as all other Ingresses. For \
+             an address of its own, recreate it with the controller {}",
+            ingress_class::CONTROLLER_ENTRANCE
         )),
         _ => None,
     }

@@ -130,3 +130,16 @@ fn an_address_with_a_bgp_route_may_be_announced_in_no_network() {
             .assert_findings(&[], "");
     }
 }
+
+#[test]
+fn an_address_in_the_nodes_subnet_needs_more_than_bgp() {
+    let route = json!({"notAnnounced": {"name": "bgp_advertised", "text": "172.30.0.1"}});
+    let bgp = json!({"metadata": {"namespace": "metallb-system"}, "spec": {}});
+
+    with_announcer_state(route.clone())
+        .with("/advertisements/-", bgp.clone())
+        .assert_findings(&[], "");
+    with_announcer_state(route)
+        .with("/advertisements", json!([bgp]))
+        .assert_findings(&[AddressNotOnLink], "only BGP advertises it");
+}

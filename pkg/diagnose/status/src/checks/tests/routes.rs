@@ -139,3 +139,36 @@ fn a_route_fails_while_the_ingress_only_generates_errors() {
     // The objects show that this has been repaired.
     with_responses(json!([outcome(503, "policyDenied", 100)])).assert_findings(&[], "");
 }
+
+/// The Ingress belongs to an entrance that has no Service yet.
+fn with_entrance(node_selector: &str) -> World {
+    let class = json!({
+        "metadata": {"name": "private", "annotations": {"svcnet.io/node-selector": node_selector}},
+        "spec": {"controller": "svcnet.io/entrance"},
+    });
+    World::healthy()
+        .with("/classes/-", class)
+        .with("/ingresses/0/spec/ingressClassName", json!("private"))
+}
+
+#[test]
+fn findings_name_the_entrance() {
+    for (node_selector, why) in [
+        ("zone in lan", "svcnet.io/node-selector must be a label selector"),
+        ("zone=moon", "no node matches zone=moon"),
+        (
+            "",
+            "its Service ingress-nginx/svcnet-entrance-private does not exist",
+        ),
+    ] {
+        let text = format!("the entrance private serves no Ingress: {why}");
+        with_entrance(node_selector).assert_findings(&[EntranceUnavailable], &text);
+    }
+
+    with_entrance("")
+        .with(&format!("{BACKEND}/name"), json!("wbe"))
+        .assert_findings(
+            &[RouteBackendMissing, EntranceUnavailable],
+            "cannot serve shop.test/ at the entrance private",
+        );
+}

@@ -64,7 +64,8 @@ impl Collector<'_> {
             .iter()
             .filter_map(|ingress| ingress.node.as_deref())
             .collect();
-        let policies = Policies::of(&cluster.namespaces, &cluster.pods, &cluster.policies);
+        let tiers = self.tiers(cluster).await;
+        let policies = Policies::of(&cluster.namespaces, &cluster.pods, &cluster.policies, tiers);
         let context = RouteContext {
             cluster,
             nodes: &nodes,

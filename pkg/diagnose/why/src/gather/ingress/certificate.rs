@@ -9,9 +9,11 @@ use serde::Deserialize;
 use svcnet_ingress::certificate::wildcard;
 use svcnet_ingress::explain::{Resolution, ServedCertificate};
 use svcnet_model::wellknown::component;
+use svcnet_runtime::feature::{Feature, Problem};
 use svcnet_runtime::reported;
 
 use crate::check::{Check, Stage};
+use crate::cluster::Cluster;
 use crate::explain::{Mark, Outcome};
 use crate::gather::alternatives::extend_unique;
 use crate::gather::collector::{Collector, not_queried};
@@ -44,6 +46,7 @@ impl Collector<'_> {
     /// reject the connection, marked as suspected unless `is_certain`.
     pub(super) async fn check_certificate(
         &self,
+        cluster: &Cluster,
         host: &str,
         resolution: &Resolution,
         is_certain: bool,
@@ -92,10 +95,16 @@ impl Collector<'_> {
             _ => {}
         }
 
-        let fault = results
+        let mut fault = results
             .iter()
             .find_map(|result| result.as_ref().err())
             .map(|fault| fault.clone().mark_suspected_if(!is_certain));
+        if let Some(reason) = &mut fault
+            && let Some(problem) = self.acme_problem(cluster, &host).await
+        {
+            reason.hint = Some(format!("{}; {}", problem.cause, problem.remedy));
+        }
+
         let mut checks: Vec<Check> = results.into_iter().flatten().collect();
         if let Some(fault) = &fault {
             checks.retain(|check| check.mark != Mark::Ok);
@@ -105,6 +114,24 @@ impl Collector<'_> {
         extend_unique(&mut report.checks, checks);
         fault
     }
+
+    /// Why ACME has no certificate for the host. The server that leads the controllers reports it.
+    async fn acme_problem(&self, cluster: &Cluster, host: &str) -> Option<Problem> {
+        for (_, status) in self.live_agents(cluster).await {
+            if let Some((_, feature)) = Feature::all(status).find(|(name, _)| *name == component::ACME) {
+                let mut problems = feature.problems.into_iter();
+                return problems.find(|problem| covers(&problem.hosts, host));
+            }
+        }
+        None
+    }
+}
+
+fn covers(names: &[String], host: &str) -> bool {
+    let wildcard = wildcard(host);
+    names
+        .iter()
+        .any(|name| name == host || Some(name) == wildcard.as_ref())
 }
 
 /// Checks the default certificate. `facts` is `None` for an older agent.
@@ -118,10 +145,7 @@ fn check_default(host: &str, facts: Option<IngressFacts>, now: Timestamp) -> Res
         return Err(reason!(DefaultCertificate, { host }, "{text}").hint(HINT));
     };
 
-    if !names
-        .iter()
-        .any(|name| name == host || Some(name) == wildcard(host).as_ref())
-    {
+    if !covers(&names, host) {
         return mismatch(host, "default certificate", &names);
     }
 

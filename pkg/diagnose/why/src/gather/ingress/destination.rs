@@ -2,7 +2,8 @@
 
 use std::net::IpAddr;
 
-use svcnet_ingress::explain::Resolution;
+use svcnet_ingress::explain::{Arrival, Resolution};
+use svcnet_model::ingress_names::{CONTROLLER, ENTRANCE_PREFIX, NAMESPACE};
 use svcnet_model::read::{node, service};
 
 use crate::args::{SourceArg, TargetArg};
@@ -101,10 +102,35 @@ fn has_external_client(plan: &Plan) -> bool {
     origin.is_some_and(|origin| origin.node().is_none())
 }
 
+pub(super) fn arrival(plan: &Plan) -> Arrival<'_> {
+    match &plan.facts.service {
+        Some(service) => Arrival::Service(service),
+        None => Arrival::Node,
+    }
+}
+
+/// Whether the connection arrives at an entrance other than the one that the resolution assumes.
+pub(super) fn is_other_entrance(plan: &Plan, resolution: &Resolution) -> bool {
+    let Some(service) = &plan.facts.service else {
+        return resolution.entrance.is_some();
+    };
+    if *service == resolution.entry.to_string() {
+        return false;
+    }
+
+    match service.split_once('/') {
+        Some((NAMESPACE, CONTROLLER)) => resolution.entrance.is_some(),
+        Some((NAMESPACE, name)) => name.starts_with(ENTRANCE_PREFIX),
+        _ => false,
+    }
+}
+
 /// Whether the target is a Service other than the ingress's, a pod, or a host port.
 fn bypasses_ingress(plan: &Plan, resolution: &Resolution) -> bool {
     match (&plan.facts.service, &plan.trace.end) {
-        (Some(service), _) => *service != resolution.entry.to_string(),
+        (Some(service), _) => {
+            *service != resolution.entry.to_string() && !is_other_entrance(plan, resolution)
+        }
         (None, TraceResult::Path(connection)) => {
             connection.endpoints.iter().any(|endpoint| endpoint.pod.is_some())
         }

@@ -245,6 +245,8 @@ fn conntrack_value(ct_state: ConntrackState, key: u32, use_reply_tuple: bool) ->
             status.to_ne_bytes().to_vec()
         }
         NFT_CT_MARK => entry.mark.to_ne_bytes().to_vec(),
+        // Labels are not simulated, and a new connection has none.
+        NFT_CT_LABELS => vec![0; 16],
         NFT_CT_L3PROTOCOL => vec![family(&tuple)],
         NFT_CT_SRC | NFT_CT_SRC_IP | NFT_CT_SRC_IP6 => octets(tuple.from.ip()),
         NFT_CT_DST | NFT_CT_DST_IP | NFT_CT_DST_IP6 => octets(tuple.to.ip()),

@@ -109,6 +109,7 @@ pub(super) const NFT_CT_DST: u32 = 9;
 pub(super) const NFT_CT_PROTOCOL: u32 = 10;
 pub(super) const NFT_CT_PROTO_SRC: u32 = 11;
 pub(super) const NFT_CT_PROTO_DST: u32 = 12;
+pub(super) const NFT_CT_LABELS: u32 = 13;
 pub(super) const NFT_CT_SRC_IP: u32 = 19;
 pub(super) const NFT_CT_DST_IP: u32 = 20;
 pub(super) const NFT_CT_SRC_IP6: u32 = 21;

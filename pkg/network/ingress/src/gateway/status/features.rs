@@ -4,8 +4,12 @@ use serde_json::{Value, json};
 use svcnet_model::read::gateway::Status;
 
 const RETRY: &str = "HTTPRouteRetry";
-/// The features that need the experimental field `retry` of HTTPRoutes.
-const RETRY_FEATURES: [&str; 3] = [
+/// The features that need the experimental channel's HTTPRoutes, which their field `retry` identifies.
+const EXPERIMENTAL_FEATURES: [&str; 7] = [
+    "HTTPRouteExternalAuth",
+    "HTTPRouteExternalAuthForwardBody",
+    "HTTPRouteExternalAuthGRPC",
+    "HTTPRouteExternalAuthHTTP",
     RETRY,
     "HTTPRouteRetryBackendTimeout",
     "HTTPRouteRetryConnectionError",
@@ -13,7 +17,7 @@ const RETRY_FEATURES: [&str; 3] = [
 
 /// All features of Gateway API 1.6 except the mesh features, named as in its conformance tests. The API
 /// requires them to be sorted.
-const FEATURES: [&str; 48] = [
+const FEATURES: [&str; 52] = [
     "BackendTLSPolicy",
     "BackendTLSPolicySANValidation",
     "GRPCRoute",
@@ -38,6 +42,10 @@ const FEATURES: [&str; 48] = [
     "HTTPRouteBackendTimeout",
     "HTTPRouteCORS",
     "HTTPRouteDestinationPortMatching",
+    "HTTPRouteExternalAuth",
+    "HTTPRouteExternalAuthForwardBody",
+    "HTTPRouteExternalAuthGRPC",
+    "HTTPRouteExternalAuthHTTP",
     "HTTPRouteHostRewrite",
     "HTTPRouteMethodMatching",
     "HTTPRouteNamedRouteRule",
@@ -69,7 +77,7 @@ pub(super) fn supported(has_retry: Option<bool>, current: Status<'_>) -> Vec<Val
     let has_retry = has_retry.unwrap_or_else(|| current.supported_features().any(|name| name == RETRY));
     FEATURES
         .iter()
-        .filter(|name| has_retry || !RETRY_FEATURES.contains(name))
+        .filter(|name| has_retry || !EXPERIMENTAL_FEATURES.contains(name))
         .map(|name| json!({"name": name}))
         .collect()
 }
@@ -87,7 +95,7 @@ mod tests {
         let all = supported_after(Some(true), &[]);
         let standard = supported_after(Some(false), &all);
         assert_eq!(all.len(), FEATURES.len());
-        assert_eq!(standard.len(), FEATURES.len() - 3);
+        assert_eq!(standard.len(), FEATURES.len() - EXPERIMENTAL_FEATURES.len());
         assert_eq!(supported_after(None, &all), all);
         assert_eq!(supported_after(None, &[]), standard);
     }

@@ -29,6 +29,7 @@ use super::tls_policies;
 use crate::routing::entry_point::EntryPoint;
 use crate::routing::gateway::backend_ref::BackendRef;
 use crate::view::View;
+use crate::view::gateway::rule::Rule;
 use crate::view::gateway::tls_policy::TlsPolicy;
 use crate::view::gateway::{CLASSES, Object, TLS_POLICIES};
 
@@ -270,7 +271,7 @@ fn parent_conditions(
             .iter()
             .chain(backend_mirrors)
             .map(|mirror| &mirror.backend);
-        rule.backends.iter().chain(mirrors)
+        required_backends(rule).chain(mirrors)
     });
     let unusable =
         backends.find_map(|backend| check_backend_ref(view, attempt.kind, attempt.key, backend).err());
@@ -280,6 +281,12 @@ fn parent_conditions(
     });
 
     conditions
+}
+
+/// The service of a rule's ExternalAuth filter, and its backends.
+fn required_backends(rule: &Rule) -> impl Iterator<Item = &BackendRef> {
+    let auth_service = rule.auth_filter().map(|filter| &filter.backend);
+    auth_service.into_iter().chain(&rule.backends)
 }
 
 /// Plans the statuses of BackendTLSPolicies, with one ancestor for each Gateway that routes to their
@@ -354,7 +361,7 @@ fn routes_to_target(attempt: &Attempt<'_>, key: &ObjectKey, policy: &TlsPolicy) 
         .spec
         .rules
         .iter()
-        .flat_map(|rule| &rule.backends)
+        .flat_map(required_backends)
         .filter_map(|backend| backend.service.as_ref().ok())
         .filter(|service| service.namespace == key.namespace)
         .any(|service| policy.targets.iter().any(|(name, _)| *name == service.name))

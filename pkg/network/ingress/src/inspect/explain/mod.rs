@@ -1,5 +1,6 @@
 //! Explains how a request to a URL is handled, step by step: `svcnet why outside https://shop.test/api`.
 
+mod entrance;
 mod resolution;
 
 use std::fmt;
@@ -18,7 +19,9 @@ use crate::routing::table::routes::pick;
 use crate::routing::table::{Backend, Endpoints, Name, Table, Unavailable};
 use crate::routing::{Answer, Reason, RouteMatch};
 use crate::view::assumed_secrets::assume_valid;
+use crate::view::entrance::Entrances;
 use crate::view::{ClassName, View};
+pub use entrance::Arrival;
 pub use resolution::{OtherBackend, Resolution, ServedCertificate};
 
 #[derive(Debug, PartialEq, Eq, serde::Serialize)]
@@ -51,13 +54,32 @@ impl Objects {
         client: Option<IpAddr>,
         denied: &dyn Fn(SocketAddr) -> Option<String>,
     ) -> anyhow::Result<Resolution> {
-        let without_secrets = resolve(&self.view, &self.order, url, client, denied)?;
+        self.resolve_at(Arrival::Unknown, url, client, denied)
+    }
+
+    /// Like [`Self::resolve`], at the entrance to which the client connects.
+    pub fn resolve_at(
+        &self,
+        arrival: Arrival<'_>,
+        url: &str,
+        client: Option<IpAddr>,
+        denied: &dyn Fn(SocketAddr) -> Option<String>,
+    ) -> anyhow::Result<Resolution> {
+        let without_secrets = resolve(
+            &self.view,
+            &self.entrances,
+            &self.order,
+            arrival,
+            url,
+            client,
+            denied,
+        )?;
         if self.forbidden_secrets.is_empty() {
             return Ok(without_secrets);
         }
 
         let view = assume_valid(&self.view, &self.forbidden_secrets)?;
-        let mut resolution = resolve(&view, &self.order, url, client, denied)?;
+        let mut resolution = resolve(&view, &self.entrances, &self.order, arrival, url, client, denied)?;
         if resolution.explanation != without_secrets.explanation {
             let unchecked =
                 "not checked: whether its Secrets exist and are valid (requires permission to get Secrets)";
@@ -77,12 +99,24 @@ pub fn explain(
     client: Option<IpAddr>,
     denied: &dyn Fn(SocketAddr) -> Option<String>,
 ) -> Result<Explanation, InvalidUrl> {
-    Ok(resolve(view, &Arc::default(), url, client, denied)?.explanation)
+    let entrances = Entrances::default();
+    let resolution = resolve(
+        view,
+        &entrances,
+        &Arc::default(),
+        Arrival::Unknown,
+        url,
+        client,
+        denied,
+    )?;
+    Ok(resolution.explanation)
 }
 
 fn resolve(
     view: &View,
+    entrances: &Entrances,
     order: &Arc<ClaimOrder>,
+    arrival: Arrival<'_>,
     url: &str,
     client: Option<IpAddr>,
     denied: &dyn Fn(SocketAddr) -> Option<String>,
@@ -108,18 +142,34 @@ fn resolve(
         entrance: EntryPoint::Ingress,
     };
 
-    let desired = desired_with_claims(view, order.clone());
+    let mut steps = Vec::new();
+    let mut desired = desired_with_claims(view, order.clone());
+    let entrance = entrance::select(&desired, &request, uri.port_u16(), arrival);
+    if let Some(name) = &entrance {
+        desired.table = desired.entrances.remove(name).unwrap_or_default();
+        steps.push(entrance::describe(view, name));
+    }
+
     let request = Request {
         entrance: entry_point(&desired.table, &request, uri.port_u16()),
         ..request
     };
 
-    let mut steps = Vec::new();
-    let outcome = trace_request(view, &desired, &request, client.is_some(), &mut steps)
-        .and_then(|backend| check_network_policies(backend, denied, &mut steps).map(|()| backend));
+    let invalid_entrance = entrance.as_ref().and_then(|name| entrances.problem(name));
+    let outcome = match &invalid_entrance {
+        Some(problem) => Err(Answer::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            Reason::Closed(problem.clone()),
+        )),
+        None => trace_request(view, &desired, &request, client.is_some(), &mut steps)
+            .and_then(|backend| check_network_policies(backend, denied, &mut steps).map(|()| backend)),
+    };
 
     let mut response_step = None;
-    if let Err(answer) = &outcome {
+    if let Some(problem) = invalid_entrance {
+        response_step = Some(steps.len());
+        steps.push(format!("not served: {problem}"));
+    } else if let Err(answer) = &outcome {
         response_step = Some(steps.len());
         let location = answer
             .location
@@ -140,14 +190,15 @@ fn resolve(
     }
 
     let explanation = Explanation { steps, arrives };
-    Ok(Resolution::new(
+    let resolution = Resolution::new(
         view,
         &desired.table,
         &request,
         outcome,
         explanation,
         response_step,
-    ))
+    );
+    Ok(resolution.at_entrance(entrance))
 }
 
 /// Selects the entry point for a URL. Several Gateways may use the URL's port. The ingress wins if it serves
@@ -379,6 +430,15 @@ fn trace_access_checks(
         steps.push(format!("authorizes the client with {}", service.url));
     }
 
+    if let Some(authorizer) = &route.access.authorizer {
+        let service = &authorizer.backend;
+        if let Err(reason) = &service.endpoints {
+            let reason = Reason::ExternalAuth(format!("Service {service}: {reason}"));
+            return Err(Answer::new(StatusCode::INTERNAL_SERVER_ERROR, reason));
+        }
+        steps.push(format!("authorizes the client with Service {service}"));
+    }
+
     if settings.satisfy_any && checks > 1 {
         steps.push("any one of these checks is sufficient".to_string());
     }
@@ -410,8 +470,15 @@ fn check_network_policies(
     Ok(())
 }
 
-/// Why svcnet does not serve the Ingresses of a class.
+/// Why svcnet does not serve the Ingresses of a class where the request has arrived.
 fn unserved_class(view: &View, class: &ClassName) -> String {
+    if let Some(name) = view.entrance(class) {
+        return format!("it is served only at the {}", entrance::describe(view, name));
+    }
+    if view.serves(class) {
+        return "it is served only at the default entrance".to_string();
+    }
+
     if let Some(reason) = view.withheld(class).or_else(|| missing_class(view, class)) {
         return reason;
     }

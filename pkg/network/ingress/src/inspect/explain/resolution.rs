@@ -3,6 +3,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use svcnet_model::ingress_names::entrance_service;
 use svcnet_model::types::ObjectKey;
 
 use super::Explanation;
@@ -19,7 +20,8 @@ pub struct Resolution {
     pub explanation: Explanation,
     /// Whether an Ingress or a route has a rule for the host, served or not. A catch-all rule does not count.
     pub knows_host: bool,
-    /// The Service through which clients reach the ingress: the ingress Service, or a Gateway's.
+    /// The Service through which clients reach the ingress: the ingress Service, an entrance's or a
+    /// Gateway's.
     pub entry: ObjectKey,
     /// The addresses in the status of the Ingress.
     pub addresses: Vec<IpAddr>,
@@ -40,6 +42,8 @@ pub struct Resolution {
     pub other_backends: Vec<OtherBackend>,
     /// The certificate that clients get, or `None` unless the ingress terminates TLS.
     pub certificate: Option<ServedCertificate>,
+    /// The entrance at which the request arrives, unless that is the default one.
+    pub entrance: Option<String>,
 }
 
 #[derive(Debug)]
@@ -118,7 +122,16 @@ impl Resolution {
             assumes_secrets: false,
             other_backends: route.map_or_else(Vec::new, |route| other_backends(route, backend)),
             certificate: served_certificate(table, request),
+            entrance: None,
         }
+    }
+
+    pub(super) fn at_entrance(mut self, entrance: Option<String>) -> Self {
+        if let Some(name) = &entrance {
+            self.entry = entrance_service(name);
+        }
+        self.entrance = entrance;
+        self
     }
 }
 

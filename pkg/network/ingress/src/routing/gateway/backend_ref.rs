@@ -7,6 +7,7 @@ use http::{HeaderName, header};
 use svcnet_model::read::gateway::{self as read, FilterConfig};
 use svcnet_model::types::ObjectKey;
 
+use super::auth_filter::AuthFilter;
 use super::cors::Cors;
 use super::redirect::{PathChange, Redirect};
 use crate::routing::settings::{HeaderAction, HeaderChange};
@@ -54,6 +55,7 @@ pub(crate) enum Filter {
     },
     Mirror(MirrorRef),
     Cors(Cors),
+    ExternalAuth(AuthFilter),
 }
 
 impl BackendRef {
@@ -95,6 +97,9 @@ impl BackendRef {
                 }
                 Filter::Mirror(mirror) => changes.mirrors.push(mirror),
                 Filter::Cors(cors) => changes.cors = Some(cors),
+                Filter::ExternalAuth(_) => {
+                    bail!("the filter ExternalAuth is not supported in backendRefs: move it to the rule")
+                }
             }
         }
 
@@ -123,6 +128,7 @@ impl Filter {
                 share: mirror.share,
             }),
             Some(FilterConfig::Cors(cors)) => Self::Cors(Cors::of(cors)?),
+            Some(FilterConfig::ExternalAuth(auth)) => Self::ExternalAuth(AuthFilter::of(auth)?),
             _ => bail!("the filter {} is not supported", filter.type_()),
         })
     }

@@ -1,5 +1,6 @@
 //! The parts of the Gateway API that are evaluated for each request: matches, filters and host names.
 
+pub(crate) mod auth_filter;
 pub mod backend_ref;
 pub mod cors;
 pub mod matches;

@@ -65,7 +65,7 @@ pub enum Reason {
     Password,
     /// Why the client certificate is not accepted.
     ClientCertificate(&'static str),
-    /// The response of the `auth-url` service, or why there was none.
+    /// The response of the service of `auth-url` or of an ExternalAuth filter, or why there was none.
     ExternalAuth(String),
     Unavailable(Unavailable),
     BodyTooLarge,
@@ -127,6 +127,9 @@ impl Table {
             return self.find_gateway_route(port, request, &host_name, path);
         }
 
+        if self.gateway.is_evasive(request, &host_name) {
+            return Err(dot_segment_response());
+        }
         if !self.gateway.is_empty()
             && let Some((hostname, route, captures)) = self.gateway.find(request, &host_name, &path)
             && !self.is_more_specific(&host_name, hostname)
@@ -212,6 +215,10 @@ impl Table {
             return Err(Answer::new(StatusCode::MISDIRECTED_REQUEST, Reason::Misdirected));
         }
 
+        if port.routes.is_evasive(request, host) {
+            return Err(dot_segment_response());
+        }
+
         match port.routes.find(request, host, &path) {
             Some((_, route, captures)) => Ok(RouteMatch {
                 host: None,
@@ -222,6 +229,11 @@ impl Table {
             None => Err(Answer::new(StatusCode::NOT_FOUND, Reason::UnknownHost)),
         }
     }
+}
+
+fn dot_segment_response() -> Answer {
+    let reason = Reason::ExternalAuth("the path has a dot segment".to_string());
+    Answer::new(StatusCode::BAD_REQUEST, reason)
 }
 
 /// The response to a request that no rule matches.
@@ -504,7 +516,10 @@ impl<'t> RouteMatch<'t> {
 impl Route {
     /// Whether any client may use the route.
     pub fn is_open(&self) -> bool {
-        self.access.is_empty() && self.users.is_none() && self.auth_service.is_none()
+        self.access.is_empty()
+            && self.access.authorizer.is_none()
+            && self.users.is_none()
+            && self.auth_service.is_none()
     }
 
     /// Whether the route matches all paths, so that a longer path takes precedence.
@@ -563,7 +578,7 @@ impl fmt::Display for Reason {
             Self::Limit => f.write_str("rate or connection limit exceeded"),
             Self::ClientCertificate(reason) => f.write_str(reason),
             Self::Password => f.write_str("missing or invalid user name or password"),
-            Self::ExternalAuth(reason) => write!(f, "auth-url: {reason}"),
+            Self::ExternalAuth(reason) => write!(f, "external authentication: {reason}"),
             Self::BodyTooLarge => f.write_str("the body is larger than proxy-body-size"),
             Self::Backend(reason) => f.write_str(reason),
             Self::SourceRange(client) => write!(f, "{client} is outside the source ranges"),

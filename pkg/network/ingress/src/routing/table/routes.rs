@@ -1,6 +1,6 @@
 //! The table's entries for the Gateway API, and their lookup.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use svcnet_model::types::ObjectKey;
@@ -12,6 +12,7 @@ use crate::routing::gateway::cors::Cors;
 use crate::routing::gateway::matches::Match;
 use crate::routing::gateway::redirect::{PathChange, Redirect};
 use crate::routing::gateway::{RouteKind, covers};
+use crate::routing::path::has_dot_segment;
 use crate::routing::regex::Captures;
 use crate::routing::request::{Request, Scheme};
 use crate::routing::settings::Settings;
@@ -21,6 +22,8 @@ use crate::routing::settings::Settings;
 #[derive(Debug, Clone, Default)]
 pub struct Routes {
     pub(crate) by_hostname: HashMap<String, Vec<Route>>,
+    /// The hostnames that have a rule with an ExternalAuth filter.
+    pub(crate) authorized: HashSet<String>,
 }
 
 /// The properties of a route of the Gateway API that an Ingress does not have.
@@ -69,6 +72,14 @@ impl Routes {
 
     pub fn hostnames(&self) -> impl Iterator<Item = &String> {
         self.by_hostname.keys()
+    }
+
+    /// Whether a request could evade an ExternalAuth filter of its host. With dot segments, a path can match
+    /// one rule here, and mean another path to the backend or to the authorization service.
+    pub(crate) fn is_evasive(&self, request: &Request<'_>, host: &str) -> bool {
+        !self.authorized.is_empty()
+            && has_dot_segment(request.path())
+            && hostnames(host).any(|name| self.authorized.contains(&name))
     }
 
     /// The route for a request to a host, with the hostname under which it is listed. `path` is the

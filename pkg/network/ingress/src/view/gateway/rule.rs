@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use http::StatusCode;
 use svcnet_model::read::gateway::{self as read, Timeouts};
 
@@ -12,8 +12,10 @@ use super::backend_ref::{BackendRef, Filter, MirrorRef};
 use super::cors::Cors;
 use super::redirect::{PathChange, Redirect};
 use crate::routing::defaults::Defaults;
+use crate::routing::gateway::auth_filter::AuthFilter;
 use crate::routing::path::PathMatch;
 use crate::routing::settings::{BackendProtocol, Retries, RetryOn, Settings};
+use crate::routing::template::Template;
 
 pub use crate::routing::gateway::matches::{Match, TextMatch};
 
@@ -66,7 +68,7 @@ impl Rule {
         };
 
         if let Err(error) = parsed.read(kind, rule, &mut settings) {
-            parsed.unsupported = Some(error.to_string());
+            parsed.unsupported = Some(format!("{error:#}"));
         }
 
         let timeouts = rule.timeouts();
@@ -77,6 +79,10 @@ impl Rule {
 
         parsed.settings = Arc::new(settings);
         parsed
+    }
+
+    pub(crate) fn auth_filter(&self) -> Option<&Arc<AuthFilter>> {
+        self.settings.external_auth.url.as_ref()?.auth_filter()
     }
 
     fn read(&mut self, kind: RouteKind, rule: read::Rule<'_>, settings: &mut Settings) -> Result<()> {
@@ -123,10 +129,14 @@ impl Rule {
         let prefix = self.prefix();
         let mut request_headers = Vec::new();
         let mut response_headers = Vec::new();
+        let mut auth_filter: Option<AuthFilter> = None;
 
         for filter in rule.filters() {
             match Filter::parse(filter, &prefix)? {
-                Filter::RequestHeaders(headers) => request_headers = headers,
+                Filter::RequestHeaders(headers) => match &mut auth_filter {
+                    Some(earlier) => earlier.later_changes = headers,
+                    None => request_headers = headers,
+                },
                 Filter::ResponseHeaders(headers) => response_headers = headers,
                 Filter::Redirect(redirect) => self.redirect = Some(Arc::new(redirect)),
                 Filter::Rewrite { host, path } => {
@@ -135,9 +145,17 @@ impl Rule {
                 }
                 Filter::Mirror(mirror) => self.mirrors.push(mirror),
                 Filter::Cors(cors) => self.cors = Some(Arc::new(cors)),
+                Filter::ExternalAuth(filter) => {
+                    ensure!(
+                        auth_filter.is_none(),
+                        "a rule can have only one ExternalAuth filter"
+                    );
+                    auth_filter = Some(filter);
+                }
             }
         }
 
+        settings.external_auth.url = auth_filter.map(Template::of_auth_filter);
         settings.request_headers = request_headers;
         settings.response_headers = response_headers;
         Ok(())

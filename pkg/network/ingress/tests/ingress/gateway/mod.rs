@@ -9,6 +9,8 @@ mod claims;
 mod client_certificates;
 mod condition;
 mod conditions;
+mod external_auth;
+mod external_auth_grpc;
 mod filters;
 mod forwards;
 mod listener_sets;

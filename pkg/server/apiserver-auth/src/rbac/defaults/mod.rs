@@ -40,6 +40,9 @@ impl Scope {
     }
 }
 
+/// The roles in which earlier releases let readers see the inline passwords of BGPPeers.
+const ROLES_WITHOUT_BGP_PEERS: [&str; 2] = ["svcnet:viewer", "svcnet:aggregate-to-view"];
+
 /// All default objects.
 pub fn objects() -> Vec<Value> {
     let mut objects = user_facing::roles();
@@ -120,7 +123,11 @@ pub fn reconciled(stored: &Value, default: &Value) -> Value {
         }
     }
 
-    let rules = rules_of(stored);
+    if ROLES_WITHOUT_BGP_PEERS.contains(&default["metadata"].text("name")) {
+        revoke_bgp_peers(&mut new);
+    }
+
+    let rules = rules_of(&new);
     for rule in rules_of(default).into_iter().filter(|rule| !rules.contains(rule)) {
         push(&mut new["rules"], json!(rule));
     }
@@ -144,6 +151,18 @@ pub fn reconciled(stored: &Value, default: &Value) -> Value {
     }
 
     new
+}
+
+/// Removes BGPPeers from the rule for MetalLB's kinds. A rule that an administrator has added for them alone
+/// stays.
+fn revoke_bgp_peers(role: &mut Value) {
+    for rule in role.objects_mut("rules") {
+        if let Some(Value::Array(resources)) = rule.get_mut("resources")
+            && resources.iter().any(|resource| resource == "l2advertisements")
+        {
+            resources.retain(|resource| resource != "bgppeers" && resource != "bgppeers/status");
+        }
+    }
 }
 
 fn push(list: &mut Value, item: Value) {
@@ -195,6 +214,22 @@ mod tests {
 
         edited["metadata"]["annotations"] = json!({AUTOUPDATE: "false"});
         assert_eq!(reconciled(&edited, &delegator), edited);
+    }
+
+    #[test]
+    fn an_upgrade_hides_bgp_passwords_from_readers() {
+        for name in ROLES_WITHOUT_BGP_PEERS {
+            let current = default("ClusterRole", name);
+            assert!(!current.to_string().contains("bgppeers"), "{name}");
+
+            let earlier = current.to_string().replace(
+                r#""l2advertisements""#,
+                r#""bgppeers","bgppeers/status","l2advertisements""#,
+            );
+            let earlier: Value = serde_json::from_str(&earlier).unwrap();
+            assert_ne!(earlier, current);
+            assert_eq!(reconciled(&earlier, &current), current);
+        }
     }
 
     #[test]

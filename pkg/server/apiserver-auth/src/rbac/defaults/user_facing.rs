@@ -227,14 +227,19 @@ pub(super) fn roles() -> Vec<Value> {
     }
 
     // In Kubernetes these kinds are custom resources, whose charts add them to the roles in the same way.
-    let mut add_on_reads = built_in::for_kinds(READ, |kind| kind.is_custom() && kind.namespaced);
+    let mut add_on_reads = built_in::for_kinds(READ, |kind| {
+        kind.is_custom() && kind.namespaced && !built_in::holds_credentials(kind.group, kind.plural)
+    });
     add_on_reads.push(built_in::metrics_reader());
     let routes: Vec<&str> = registry::kinds()
         .iter()
         .filter(|kind| kind.group == GROUP_GATEWAY && kind.namespaced && kind.stored_version.is_none())
         .map(|kind| kind.plural)
         .collect();
-    let add_on_writes = [PolicyRule::new(WRITE, GROUP_GATEWAY, &routes)];
+    let mut add_on_writes = vec![PolicyRule::new(WRITE, GROUP_GATEWAY, &routes)];
+    add_on_writes.extend(built_in::for_kinds(READ, |kind| {
+        kind.is_custom() && built_in::holds_credentials(kind.group, kind.plural)
+    }));
 
     roles.extend([
         aggregated_part("system", "view", &rules(VIEW)),

@@ -17,6 +17,16 @@ const ACME_PORT: u16 = 14000;
 /// A ClusterIP that no Service has.
 const ABSENT_CLUSTER_IP: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 77);
 
+/// Copies a Secret, if it exists.
+fn copy_secret(from: &str, to: &str) -> Action {
+    let filter = format!(r#".metadata |= {{name: "{to}", labels, annotations}}"#);
+    let script = format!(
+        r#"copy=$(kubectl get secret {from} --ignore-not-found -o json | jq '{filter}')
+        [ -z "$copy" ] || printf %s "$copy" | kubectl apply --server-side --force-conflicts -f -"#
+    );
+    Action::shell(&NODES[0].name(), script)
+}
+
 impl FaultGenerator<'_> {
     /// `None` if the target uses no such feature.
     pub(super) fn feature(&mut self) -> Option<Fault> {
@@ -187,7 +197,8 @@ impl FaultGenerator<'_> {
         }
     }
 
-    /// The certificate is lost while the CA is unreachable.
+    /// The certificate is lost while the CA is unreachable. It is restored from a copy, because svcnet orders
+    /// only five for the same host.
     fn failing_order(&self) -> Fault {
         let secret = self.connection.service.site_name(Site::Issued);
         let rule = format!("tcp dport {ACME_PORT} reject with tcp reset");
@@ -197,6 +208,9 @@ impl FaultGenerator<'_> {
         ];
 
         let mut fault = Self::on_host(Class::Order, NODES[0], "", scripts, &[]);
+        let saved = format!("{secret}-saved");
+        fault.inject.push(copy_secret(&secret, &saved));
+        fault.revert.insert(0, copy_secret(&saved, &secret));
         fault
             .inject
             .push(Action::Delete(format!("secret {secret} --ignore-not-found")));

@@ -1,31 +1,31 @@
 //! The certificates that Ingresses and Gateways request, and those that were issued.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::DynamicObject;
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject as _;
 use svcnet_model::acme;
+use svcnet_model::ingress_names;
 use svcnet_model::read::gateway::{Gateway, Listener, TlsMode};
-use svcnet_model::read::ingress;
+use svcnet_model::read::{config_map, ingress};
 use svcnet_model::types::ObjectKey;
 use svcnet_model::wellknown::GROUP_GATEWAY;
 use svcnet_names::{Claimant, Holders, Kind, Refusal, Tracker};
 use svcnet_runtime::controller::{Events, changes};
 use svcnet_runtime::{Change, Index, Informers, ResourceName, Scope, WholeObject};
-use x509_parser::extensions::GeneralName;
 
+use crate::certificate::Certificate;
 use crate::classes::{Class, Classes};
+use crate::config::{Config, HOSTS_MAX};
+use crate::dns::{self, Provider};
+use crate::domains::{Denial, Hosts, Policy, is_below_wildcard, validated_name};
 use crate::secret::{CERT_MANAGER, LABEL_MANAGED, Secret};
 
-/// Let's Encrypt's limit for one certificate.
-const HOSTS_MAX: usize = 100;
-
-pub(crate) type Hosts = BTreeSet<String>;
+const CORRECT_OBJECT: &str = "correct it, or remove the annotation kubernetes.io/tls-acme";
 
 pub(crate) enum Event {
     Ingress(Change<Ingress>),
@@ -34,15 +34,30 @@ pub(crate) enum Event {
     IngressClass(Change<IngressClass>),
     GatewayClass(Change<DynamicObject>),
     Names(svcnet_names::Event),
+    DnsSecret(Change<WholeObject>),
+    ConfigMap(Change<DynamicObject>),
 }
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct View {
     ingresses: Index<Requester>,
     gateways: Index<Requester>,
     classes: Classes,
     names: Tracker,
     pub(crate) issued: Index<Certificate>,
+    /// It is watched only if DNS-01 is enabled.
+    dns_secret: Index<DnsSecret>,
+    /// The ConfigMap, if it makes the wildcard certificate the default. It is watched only if there is one.
+    announcement: Index<()>,
+}
+
+/// The Secret of the DNS provider.
+#[derive(PartialEq)]
+pub(crate) struct DnsSecret {
+    /// The last valid settings.
+    pub(crate) provider: Option<Arc<Provider>>,
+    /// Why the current settings are invalid.
+    pub(crate) error: Option<String>,
 }
 
 /// The certificate requests of all objects, limited to the hosts that each object is entitled to.
@@ -57,6 +72,9 @@ pub(crate) struct Requests {
 pub(crate) struct SkippedRequest {
     pub(crate) object_ref: ObjectReference,
     pub(crate) reason: String,
+    pub(crate) remedy: &'static str,
+    /// The hosts that get no certificate, if the reason concerns some in particular.
+    pub(crate) hosts: Hosts,
 }
 
 /// Why the hosts of one Secret get no certificate.
@@ -64,6 +82,8 @@ enum HostError {
     /// A claim is not recorded yet.
     Pending,
     Refused(String),
+    /// The administrator's settings exclude this host.
+    Denied(String, Denial),
 }
 
 /// An Ingress or a Gateway with the `kubernetes.io/tls-acme` annotation.
@@ -81,17 +101,10 @@ struct Requester {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Request {
     pub(crate) hosts: Hosts,
+    /// Those of the hosts that are validated by DNS-01.
+    pub(crate) dns_hosts: Hosts,
     /// The first object that requests it, which Events and problems refer to.
     pub(crate) object_ref: ObjectReference,
-}
-
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Certificate {
-    pub(crate) hosts: Hosts,
-    pub(crate) server: String,
-    /// Seconds since the epoch.
-    pub(crate) not_before: i64,
-    pub(crate) not_after: i64,
 }
 
 fn scope(group: &'static str, kind: &'static str, plural: &'static str) -> Scope {
@@ -106,7 +119,19 @@ fn scope(group: &'static str, kind: &'static str, plural: &'static str) -> Scope
     }
 }
 
-pub(crate) fn subscribe(informers: &Informers) -> Events<Event> {
+fn one_object(kind: &'static str, plural: &'static str, key: &ObjectKey) -> Scope {
+    Scope {
+        namespace: Some(key.namespace.clone()),
+        fields: Some(format!("metadata.name={}", key.name)),
+        ..scope("", kind, plural)
+    }
+}
+
+fn config_map_key() -> ObjectKey {
+    ObjectKey::new(ingress_names::NAMESPACE, acme::CONFIG_MAP)
+}
+
+pub(crate) fn subscribe(informers: &Informers, config: &Config) -> Events<Event> {
     let secrets = Scope {
         labels: Some(format!("{LABEL_MANAGED}=true")),
         ..scope("", "Secret", "secrets")
@@ -115,14 +140,24 @@ pub(crate) fn subscribe(informers: &Informers) -> Events<Event> {
     let gateways = scope(GROUP_GATEWAY, "Gateway", "gateways");
     let gateway_classes = scope(GROUP_GATEWAY, "GatewayClass", "gatewayclasses");
 
-    Events::from_iter([
+    let mut events = Events::from_iter([
         changes(informers, Scope::default(), Event::Ingress),
         changes(informers, gateways, Event::Gateway),
         changes(informers, secrets, Event::Secret),
         changes(informers, Scope::default(), Event::IngressClass),
         changes(informers, gateway_classes, Event::GatewayClass),
         Tracker::subscribe(informers).map(Event::Names).boxed(),
-    ])
+    ]);
+
+    if config.uses_dns() {
+        let secret = one_object("Secret", "secrets", &dns::secret_key());
+        events.push(changes(informers, secret, Event::DnsSecret));
+    }
+    if !config.wildcard_hosts.is_empty() {
+        let map = one_object("ConfigMap", "configmaps", &config_map_key());
+        events.push(changes(informers, map, Event::ConfigMap));
+    }
+    events
 }
 
 impl View {
@@ -147,13 +182,35 @@ impl View {
             Event::IngressClass(change) => self.classes.observe_ingress_classes(change),
             Event::GatewayClass(change) => self.classes.observe_gateway_classes(change),
             Event::Names(event) => return self.names.observe(event) || !was_synced,
+            // These two lists may be empty, and still have to cause a pass.
+            Event::DnsSecret(change) => {
+                self.dns_secret.take_with(change, DnsSecret::of);
+                return true;
+            }
+            Event::ConfigMap(change) => {
+                self.announcement.take(change, announcement);
+                return self.lacks_announcement();
+            }
         };
         changes > 0 || !was_synced
     }
 
+    pub(crate) fn dns_secret(&self) -> Option<&DnsSecret> {
+        self.dns_secret.get(&dns::secret_key())
+    }
+
+    pub(crate) fn dns_provider(&self) -> Option<&Arc<Provider>> {
+        self.dns_secret()?.provider.as_ref()
+    }
+
+    /// Whether the ConfigMap has to be written, so that ingresses use the wildcard certificate.
+    pub(crate) fn lacks_announcement(&self) -> bool {
+        self.announcement.is_synced() && self.announcement.is_empty()
+    }
+
     /// `None` until all lists have arrived and the claims to host names are recorded.
-    pub(crate) fn requests(&mut self) -> Option<Requests> {
-        if !self.is_synced() {
+    pub(crate) fn requests(&mut self, config: &Config) -> Option<Requests> {
+        if !self.is_synced() || (config.uses_dns() && !self.dns_secret.is_synced()) {
             return None;
         }
 
@@ -161,10 +218,21 @@ impl View {
         if !holders.is_recorded() {
             return None;
         }
-        Some(self.entitled_requests(|host, claimant| check_host(&holders, host, claimant)))
+
+        let mut requests = self.entitled_requests(&config.policy, |host, claimant| {
+            check_host(&holders, host, claimant)
+        });
+        if !config.wildcard_hosts.is_empty() {
+            requests.add_wildcard(&config.wildcard_hosts);
+        }
+        Some(requests)
     }
 
-    fn entitled_requests(&self, check: impl Fn(&str, &Claimant) -> Result<(), HostError>) -> Requests {
+    fn entitled_requests(
+        &self,
+        policy: &Policy,
+        check: impl Fn(&str, &Claimant) -> Result<(), HostError>,
+    ) -> Requests {
         let ingresses = self.ingresses.iter().map(|entry| (Kind::Ingress, entry));
         let gateways = self.gateways.iter().map(|entry| (Kind::Gateway, entry));
 
@@ -184,16 +252,36 @@ impl View {
             let claimant = Claimant::new(kind, key.clone());
             for (name, hosts) in &requester.secrets {
                 let secret = ObjectKey::new(key.namespace.as_str(), name);
-                match hosts.iter().try_for_each(|host| check(host, &claimant)) {
-                    Ok(()) => requests.add(secret, hosts, object_ref),
+                let checked = hosts.iter().try_for_each(|host| {
+                    policy
+                        .check(&key.namespace, host)
+                        .map_err(|denial| HostError::Denied(host.clone(), denial))?;
+                    check(host, &claimant)
+                });
+
+                match checked.and_then(|()| requests.add(&secret, hosts, object_ref, policy)) {
+                    Ok(()) => {}
                     Err(HostError::Pending) => {
                         pending.insert(secret);
                     }
                     Err(HostError::Refused(reason)) => {
-                        requests.skip(
-                            object_ref,
-                            format!("no certificate for the Secret {name}: {reason}"),
-                        );
+                        requests.skip_secret(object_ref, name, hosts, &reason, CORRECT_OBJECT);
+                    }
+                    Err(HostError::Denied(host, Denial::NotGranted)) => {
+                        let reason = format!("the namespace {} may not order {host}", key.namespace);
+                        let remedy = "use another host, or add NAMESPACE=DOMAIN to the servers' --acme-allow";
+                        requests.skip_secret(object_ref, name, hosts, &reason, remedy);
+                    }
+                    Err(HostError::Denied(host, Denial::Reserved)) => {
+                        let reason = format!("the host {host} is reserved for --acme-wildcard");
+                        let remedy = "remove the host from that entry, so that it gets the default \
+                                      certificate, or grant it with the servers' --acme-allow";
+                        requests.skip_secret(object_ref, name, hosts, &reason, remedy);
+                    }
+                    Err(HostError::Denied(host, Denial::WildcardWithoutDns)) => {
+                        let reason = format!("HTTP-01 cannot validate the wildcard {host}");
+                        let remedy = "list each host, or add the domain to the servers' --acme-dns-domains";
+                        requests.skip_secret(object_ref, name, hosts, &reason, remedy);
                     }
                 }
             }
@@ -201,6 +289,9 @@ impl View {
 
         // Wait for all objects that share a Secret, or its certificate would be ordered twice.
         requests.by_secret.retain(|secret, _| !pending.contains(secret));
+        for request in requests.by_secret.values_mut() {
+            request.drop_redundant_hosts();
+        }
         requests
     }
 }
@@ -219,20 +310,126 @@ fn check_host(holders: &Holders, host: &str, claimant: &Claimant) -> Result<(), 
         })
 }
 
+fn announcement(map: &DynamicObject) -> Option<()> {
+    if config_map::entry(&map.data, acme::KEY_WILDCARD).is_empty() {
+        return None;
+    }
+    Some(())
+}
+
+impl DnsSecret {
+    fn of(object: &WholeObject, previous: Option<&Self>) -> Option<Self> {
+        let parsed = match Secret::from_object(object) {
+            Some(secret) => Provider::parse(&secret),
+            None => Err(anyhow::anyhow!("it cannot be decoded")),
+        };
+
+        Some(match parsed {
+            Ok(provider) => Self {
+                provider: Some(Arc::new(provider)),
+                error: None,
+            },
+            Err(error) => Self {
+                provider: previous.and_then(|previous| previous.provider.clone()),
+                error: Some(format!("{error:#}")),
+            },
+        })
+    }
+}
+
+impl Request {
+    /// Let's Encrypt refuses an order in which a wildcard matches another host.
+    fn drop_redundant_hosts(&mut self) {
+        let all = self.hosts.clone();
+        self.hosts.retain(|host| !is_below_wildcard(host, &all));
+        self.dns_hosts.retain(|host| !is_below_wildcard(host, &all));
+    }
+}
+
 impl Requests {
-    fn add(&mut self, secret: ObjectKey, hosts: &Hosts, object_ref: &ObjectReference) {
-        let request = self.by_secret.entry(secret).or_insert_with(|| Request {
+    /// Fails if the Secret would have too many hosts. Earlier objects keep their certificate.
+    fn add(
+        &mut self,
+        secret: &ObjectKey,
+        hosts: &Hosts,
+        object_ref: &ObjectReference,
+        policy: &Policy,
+    ) -> Result<(), HostError> {
+        if *secret == acme::wildcard_secret() {
+            return Err(HostError::Refused(
+                "it is reserved for --acme-wildcard".to_string(),
+            ));
+        }
+
+        let count = match self.by_secret.get(secret) {
+            Some(request) => request.hosts.union(hosts).count(),
+            None => hosts.len(),
+        };
+        if count > HOSTS_MAX {
+            return Err(HostError::Refused(format!(
+                "it would have {count} hosts, and the limit is {HOSTS_MAX}: use several Secrets"
+            )));
+        }
+
+        let request = self.by_secret.entry(secret.clone()).or_insert_with(|| Request {
             hosts: Hosts::new(),
+            dns_hosts: Hosts::new(),
             object_ref: object_ref.clone(),
         });
-        request.hosts.extend(hosts.iter().cloned());
+        for host in hosts {
+            request.hosts.insert(host.clone());
+            if policy.uses_dns(host) {
+                request.dns_hosts.insert(host.clone());
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the certificate of `--acme-wildcard`. It is the administrator's, and needs no claim or grant.
+    fn add_wildcard(&mut self, hosts: &Hosts) {
+        let secret = acme::wildcard_secret();
+        let mut request = Request {
+            hosts: hosts.clone(),
+            dns_hosts: hosts.clone(),
+            object_ref: secret_reference(&secret),
+        };
+        request.drop_redundant_hosts();
+        self.by_secret.insert(secret, request);
     }
 
     fn skip(&mut self, object_ref: &ObjectReference, reason: String) {
         self.skipped.push(SkippedRequest {
             object_ref: object_ref.clone(),
             reason,
+            remedy: CORRECT_OBJECT,
+            hosts: Hosts::new(),
         });
+    }
+
+    fn skip_secret(
+        &mut self,
+        object_ref: &ObjectReference,
+        secret: &str,
+        hosts: &Hosts,
+        reason: &str,
+        remedy: &'static str,
+    ) {
+        self.skipped.push(SkippedRequest {
+            object_ref: object_ref.clone(),
+            reason: format!("no certificate for the Secret {secret}: {reason}"),
+            remedy,
+            hosts: hosts.iter().take(HOSTS_MAX).cloned().collect(),
+        });
+    }
+}
+
+pub(crate) fn secret_reference(key: &ObjectKey) -> ObjectReference {
+    ObjectReference {
+        api_version: Some("v1".to_string()),
+        kind: Some("Secret".to_string()),
+        namespace: Some(key.namespace.clone()),
+        name: Some(key.name.clone()),
+        ..ObjectReference::default()
     }
 }
 
@@ -321,21 +518,16 @@ impl Requester {
         let hosts: Hosts = hosts.map(str::to_ascii_lowercase).collect();
 
         // A certificate for only some of the hosts would be served for all of them.
-        let reason = match hosts.iter().find(|host| host.contains('*')) {
-            Some(wildcard) => format!("HTTP-01 cannot validate the wildcard {wildcard}: list each host"),
-            None if hosts.is_empty() || secret.is_empty() => {
-                "it needs both a host and the name of a Secret".to_string()
-            }
-            None if !hosts.iter().all(|host| svcnet_names::is_host(host)) => {
-                "it has an invalid host name".to_string()
-            }
-            None if hosts.len() > HOSTS_MAX => {
-                format!("it has more than {HOSTS_MAX} hosts: use several Secrets")
-            }
-            None => {
-                self.secrets.entry(secret.to_string()).or_default().extend(hosts);
-                return;
-            }
+        let reason = if hosts.is_empty() || secret.is_empty() {
+            "it needs both a host and the name of a Secret"
+        } else if !hosts
+            .iter()
+            .all(|host| svcnet_names::is_host(validated_name(host)))
+        {
+            "it has an invalid host name"
+        } else {
+            self.secrets.entry(secret.to_string()).or_default().extend(hosts);
+            return;
         };
 
         self.skipped.push(format!("{path}: {reason}"));
@@ -349,189 +541,5 @@ impl Requester {
     }
 }
 
-impl Certificate {
-    /// `None` for a Secret that svcnet does not manage, or whose content is damaged.
-    pub(crate) fn of(secret: &Secret) -> Option<Self> {
-        if !secret.is_managed() || !secret.has_private_key() {
-            return None;
-        }
-
-        let der = CertificateDer::from_pem_slice(&secret.chain()).ok()?;
-        let (_, certificate) = x509_parser::parse_x509_certificate(&der).ok()?;
-        let extension = certificate.subject_alternative_name().ok()??;
-
-        let mut hosts = Hosts::new();
-        for name in &extension.value.general_names {
-            if let GeneralName::DNSName(host) = name {
-                hosts.insert(host.to_ascii_lowercase());
-            }
-        }
-
-        Some(Self {
-            hosts,
-            server: secret.server().to_string(),
-            not_before: certificate.validity().not_before.timestamp(),
-            not_after: certificate.validity().not_after.timestamp(),
-        })
-    }
-}
-
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use serde_json::{Value, from_value, json};
-    use svcnet_model::acme::ANNOTATION_REQUEST;
-
-    use super::*;
-
-    fn annotated_meta(name: &str) -> Value {
-        json!({
-            "namespace": "a",
-            "name": name,
-            "annotations": {ANNOTATION_REQUEST: "true"},
-        })
-    }
-
-    fn listener(secret: Value) -> Value {
-        json!({"hostname": "b.test", "tls": {"certificateRefs": [secret]}})
-    }
-
-    fn view_with_classes() -> View {
-        let mut view = View::default();
-        for (name, controller) in [
-            ("nginx", "k8s.io/ingress-nginx"),
-            ("private", "k8s.io/internal-ingress-nginx"),
-            ("traefik", "traefik.io/ingress-controller"),
-        ] {
-            let class = json!({
-                "metadata": {"name": name},
-                "spec": {"controller": controller},
-            });
-            view.observe(Event::IngressClass(Change::Apply(Arc::new(
-                from_value(class).unwrap(),
-            ))));
-        }
-
-        let class = json!({
-            "metadata": {"name": "svcnet"},
-            "spec": {"controllerName": "svcnet.io/gateway"},
-        });
-        view.observe(Event::GatewayClass(Change::Apply(Arc::new(
-            from_value(class).unwrap(),
-        ))));
-        view
-    }
-
-    #[test]
-    fn other_classes_and_hosts_of_others_get_no_certificate() {
-        let mut view = view_with_classes();
-        for (name, class) in [
-            ("held", "nginx"),
-            ("missing", "missing"),
-            ("own", "nginx"),
-            ("pending", "nginx"),
-            ("private", "private"),
-            ("traefik", "traefik"),
-        ] {
-            let ingress = json!({
-                "metadata": annotated_meta(name),
-                "spec": {
-                    "ingressClassName": class,
-                    "tls": [{"hosts": ["a.test", name], "secretName": name}],
-                },
-            });
-            view.observe(Event::Ingress(Change::Apply(Arc::new(
-                from_value(ingress).unwrap(),
-            ))));
-        }
-
-        let requests = view.entitled_requests(|host, _| match host {
-            "held" => Err(HostError::Refused(String::new())),
-            "pending" => Err(HostError::Pending),
-            _ => Ok(()),
-        });
-
-        assert_eq!(
-            Vec::from_iter(requests.by_secret.keys()),
-            [&ObjectKey::new("a", "own")]
-        );
-        let skipped = requests
-            .skipped
-            .iter()
-            .filter_map(|request| request.object_ref.name.as_deref());
-        assert_eq!(Vec::from_iter(skipped), ["held", "missing", "private", "traefik"]);
-    }
-
-    #[test]
-    fn a_secret_of_another_group_gets_no_certificate() {
-        let listeners = [("core", ""), ("foreign", "example.com")].map(|(name, group)| {
-            let secret = json!({"group": group, "kind": "Secret", "name": name});
-            json!({"hostname": "a.test", "tls": {"certificateRefs": [secret]}})
-        });
-        let gateway = json!({
-            "metadata": annotated_meta("gw"),
-            "spec": {"gatewayClassName": "svcnet", "listeners": listeners},
-        });
-
-        let requester = Requester::of_gateway(&from_value(gateway).unwrap()).unwrap();
-
-        assert_eq!(Vec::from_iter(requester.secrets.keys()), ["core"]);
-        assert_eq!(
-            requester.skipped,
-            ["spec.listeners[1]: the certificate must be a Secret in the Gateway's namespace"]
-        );
-    }
-
-    #[test]
-    fn objects_share_a_secret_and_impossible_requests_are_reported() {
-        let tls = json!([
-            {"hosts": ["a.test"], "secretName": "shared"},
-            {"hosts": ["*.a.test"], "secretName": "wild"},
-        ]);
-        let ingress = json!({
-            "metadata": annotated_meta("web"),
-            "spec": {"ingressClassName": "nginx", "tls": tls},
-        });
-
-        let mut delegated = json!({
-            "metadata": annotated_meta("other"),
-            "spec": {"tls": [{"hosts": ["c.test"], "secretName": "c"}]},
-        });
-        delegated["metadata"]["annotations"]["cert-manager.io/issuer"] = "ca".into();
-
-        let listeners = [
-            listener(json!({"name": "shared"})),
-            listener(json!({"name": "x", "namespace": "kube-system"})),
-        ];
-        let gateway = json!({
-            "metadata": annotated_meta("gw"),
-            "spec": {"gatewayClassName": "svcnet", "listeners": listeners},
-        });
-
-        let mut view = view_with_classes();
-        view.observe(Event::Ingress(Change::Reset(
-            [ingress, delegated]
-                .map(|object| Arc::new(from_value(object).unwrap()))
-                .into(),
-        )));
-        view.observe(Event::Gateway(Change::Apply(Arc::new(
-            from_value(gateway).unwrap(),
-        ))));
-
-        let Requests {
-            by_secret: requests,
-            skipped,
-        } = view.entitled_requests(|_, _| Ok(()));
-        assert_eq!(Vec::from_iter(requests.keys()), [&ObjectKey::new("a", "shared")]);
-        assert_eq!(
-            Vec::from_iter(requests.values().flat_map(|request| &request.hosts)),
-            ["a.test", "b.test"]
-        );
-
-        let paths = skipped
-            .iter()
-            .map(|request| request.reason.split(':').next().unwrap());
-        assert_eq!(Vec::from_iter(paths), ["spec.tls[1]", "spec.listeners[1]"]);
-    }
-}
+mod tests;

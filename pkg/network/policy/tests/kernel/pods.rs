@@ -1,4 +1,4 @@
-//! Pods that the CNI daemon attaches: they are isolated before they start.
+//! Pods are isolated before they start.
 
 use std::net::UdpSocket;
 use std::thread;
@@ -12,21 +12,9 @@ use svcnet_policy::model::ObjectKey;
 use svcnet_runtime::Change;
 
 use crate::{
-    Cluster, RunningRole, cluster, is_in_set, namespace, nft_list, object, pod, run_successfully, wait_until,
+    Cluster, RunningRole, attachment, cluster, is_in_set, namespace, nft_list, object, pod, run_successfully,
+    wait_until,
 };
-
-pub(crate) fn attachment(name: &str, uid: Option<&str>, address: &str) -> Attachment {
-    Attachment {
-        link: format!("veth-{name}"),
-        mac: Some("0a:58:0a:00:00:01".parse().unwrap()),
-        addresses: vec![address.parse().unwrap()],
-        pod: Some(PodId::new(
-            ObjectKey::new("default", name),
-            uid.map(str::to_string),
-            false,
-        )),
-    }
-}
 
 #[test]
 fn a_late_pod_starts_and_cannot_communicate_until_the_api_knows_it() {

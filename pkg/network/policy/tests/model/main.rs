@@ -2,12 +2,14 @@
 //! that they equal tables built from scratch.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod changes;
+mod tiers;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use proptest::prelude::*;
-use proptest::sample::select;
-use serde_json::{Value, json};
+use serde_json::json;
 use svcnet_netlink::nft::Family;
 use svcnet_policy::desired::{
     Content, Element, Entry, Name, PeerMatch, PodSets, PortsMatch, RuleSpec, SetSpec, pod_entries, pod_sets,
@@ -16,8 +18,12 @@ use svcnet_policy::desired::{
 use svcnet_policy::engine::Engine;
 use svcnet_policy::model::{Direction, ObjectKey, Policy, Protocol};
 use svcnet_policy::plan::{Operation, Plan};
-use svcnet_policy::verdict::{ConnectionEnd, Target, Verdict};
-use svcnet_policy::view::{NamedPort, PodFacts, View};
+use svcnet_policy::tiers::{Connection, Tier, TierPlan, Tiers};
+use svcnet_policy::verdict::Target;
+use svcnet_policy::view::{PodFacts, View};
+
+use crate::changes::{Change, change};
+use crate::tiers::TierTable;
 
 const BOTH: [Family; 2] = [Family::Ip, Family::Ip6];
 
@@ -35,6 +41,7 @@ struct Table {
     chain_of: BTreeMap<(Direction, IpAddr), Name>,
     /// The directions that have a base chain.
     hooked: BTreeSet<Direction>,
+    tiers: TierTable,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,15 +51,23 @@ struct Set {
 }
 
 impl Tables {
-    /// Applies a plan as strictly as the kernel does.
-    fn apply(&mut self, plan: &Plan) {
-        for (family, op) in &plan.ops {
+    /// Applies the plans as strictly as the kernel does.
+    fn apply(&mut self, plan: &Plan, tier_plan: &TierPlan) {
+        let first_deletion = Operation::Unhook(Direction::Ingress);
+        for (family, op) in plan.ops.iter().filter(|(_, op)| *op < first_deletion) {
+            self.families.entry(*family).or_default().apply(op);
+        }
+        for (family, op) in &tier_plan.ops {
+            self.families.entry(*family).or_default().apply_to_tiers(op);
+        }
+        for (family, op) in plan.ops.iter().filter(|(_, op)| *op >= first_deletion) {
             self.families.entry(*family).or_default().apply(op);
         }
 
         // A base chain exists only while it isolates an address.
         for table in self.families.values() {
-            let isolating: BTreeSet<_> = table.isolated.iter().map(|(direction, _)| *direction).collect();
+            let mut isolating: BTreeSet<_> = table.isolated.iter().map(|(direction, _)| *direction).collect();
+            isolating.extend(table.tiers.hooked_directions());
             assert_eq!(table.hooked, isolating, "{plan}");
         }
     }
@@ -67,7 +82,7 @@ impl Table {
                     || matches!(port, PortsMatch::In(_, set) | PortsMatch::Named(_, set) if set == name)
             }
         });
-        is_in_rule || self.chain_of.values().any(|chain| chain == name)
+        is_in_rule || self.tiers.uses_set(name) || self.chain_of.values().any(|chain| chain == name)
     }
 
     fn apply(&mut self, op: &Operation) {
@@ -144,15 +159,26 @@ impl Table {
     fn allows(&self, from: IpAddr, to: IpAddr, target: Target) -> bool {
         [(Direction::Egress, from), (Direction::Ingress, to)]
             .into_iter()
-            .all(|(direction, address)| {
-                !self.hooked.contains(&direction)
-                    || !self.isolated.contains(&(direction, address))
-                    || from == to
-                    || self
-                        .chain_of
-                        .get(&(direction, address))
-                        .is_some_and(|chain| self.accepts(chain, from, to, target))
-            })
+            .all(|(direction, address)| self.allows_direction(direction, address, from, to, target))
+    }
+
+    fn allows_direction(
+        &self,
+        direction: Direction,
+        address: IpAddr,
+        from: IpAddr,
+        to: IpAddr,
+        target: Target,
+    ) -> bool {
+        if let Some(is_allowed) = self.tier_verdict(Tier::Admin, direction, from, to, target) {
+            return is_allowed;
+        }
+        if self.isolated.contains(&(direction, address)) {
+            let chain = self.chain_of.get(&(direction, address));
+            return from == to || chain.is_some_and(|chain| self.accepts(chain, from, to, target));
+        }
+        self.tier_verdict(Tier::Baseline, direction, from, to, target)
+            .unwrap_or(true)
     }
 
     fn accepts(&self, chain: &Name, from: IpAddr, to: IpAddr, target: Target) -> bool {
@@ -219,151 +245,6 @@ impl Table {
     }
 }
 
-#[derive(Debug, Clone)]
-enum Change {
-    Namespace(String, Option<BTreeMap<String, String>>),
-    Pod(ObjectKey, Option<PodFacts>),
-    Policy(ObjectKey, Option<Policy>),
-    Hold(IpAddr),
-    Release(IpAddr),
-}
-
-fn label() -> impl Strategy<Value = BTreeMap<String, String>> {
-    prop::collection::btree_map(select(vec!["a", "b"]), select(vec!["1", "2"]), 0..3).prop_map(|map| {
-        map.into_iter()
-            .map(|(k, v)| (k.to_string(), v.to_string()))
-            .collect()
-    })
-}
-
-fn selector() -> impl Strategy<Value = Value> {
-    prop_oneof![
-        Just(json!({})),
-        label().prop_map(|labels| json!({"matchLabels": labels})),
-        (select(vec!["In", "NotIn"]), select(vec!["1", "2"]))
-            .prop_map(|(op, v)| json!({"matchExpressions": [{"key": "a", "operator": op, "values": [v]}]})),
-        select(vec!["Exists", "DoesNotExist"])
-            .prop_map(|op| json!({"matchExpressions": [{"key": "b", "operator": op}]})),
-    ]
-}
-
-fn peer() -> impl Strategy<Value = Value> {
-    prop_oneof![
-        selector().prop_map(|s| json!({"podSelector": s})),
-        selector().prop_map(|s| json!({"namespaceSelector": s})),
-        (selector(), selector()).prop_map(|(p, n)| json!({"podSelector": p, "namespaceSelector": n})),
-        select(vec![
-            json!({"ipBlock": {"cidr": "10.0.0.0/29"}}),
-            json!({"ipBlock": {"cidr": "10.0.0.0/28", "except": ["10.0.0.2/31", "10.0.0.4/32"]}}),
-            json!({"ipBlock": {"cidr": "fd00::/125", "except": ["fd00::2/128"]}}),
-            json!({"ipBlock": {"cidr": "0.0.0.0/0", "except": ["10.0.0.0/8"]}}),
-        ]),
-    ]
-}
-
-fn port() -> impl Strategy<Value = Value> {
-    let protocol = select(vec!["TCP", "UDP", "SCTP"]);
-    let at = prop_oneof![
-        Just(json!({})),
-        select(vec![80, 81, 90]).prop_map(|port| json!({"port": port})),
-        Just(json!({"port": 80, "endPort": 85})),
-        select(vec!["http", "dns"]).prop_map(|name| json!({"port": name})),
-    ];
-    (protocol, at).prop_map(|(protocol, mut port)| {
-        port["protocol"] = json!(protocol);
-        port
-    })
-}
-
-fn rules(peers: &'static str) -> impl Strategy<Value = Value> {
-    let rule = (
-        prop::collection::vec(peer(), 0..3),
-        prop::collection::vec(port(), 0..3),
-    )
-        .prop_map(move |(list, ports)| json!({peers: list, "ports": ports}));
-    prop::collection::vec(rule, 0..3).prop_map(Value::from)
-}
-
-fn policy(namespace: &str) -> impl Strategy<Value = Policy> + use<> {
-    let namespace = namespace.to_string();
-    let types = select(vec![
-        json!(null),
-        json!(["Ingress"]),
-        json!(["Egress"]),
-        json!(["Ingress", "Egress"]),
-    ]);
-
-    (selector(), rules("from"), rules("to"), types).prop_map(move |(pods, ingress, egress, types)| {
-        let spec = json!({
-            "podSelector": pods,
-            "ingress": ingress,
-            "egress": egress,
-            "policyTypes": types,
-        });
-
-        let object = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
-        let (policy, problems) = Policy::parse(&namespace, &object).unwrap();
-        assert_eq!(problems, []);
-        policy
-    })
-}
-
-fn pod() -> impl Strategy<Value = PodFacts> {
-    let named = prop::collection::btree_map(
-        select(vec![
-            ("http", Protocol::Tcp),
-            ("dns", Protocol::Udp),
-            ("http", Protocol::Sctp),
-        ]),
-        select(vec![80u16, 81, 53]),
-        0..3,
-    );
-
-    (label(), 1..8u8, any::<bool>(), any::<bool>(), named).prop_map(|(labels, number, local, v6, named)| {
-        let mut addresses = vec![IpAddr::from([10, 0, 0, number])];
-        if v6 {
-            addresses.push(format!("fd00::{number}").parse().unwrap());
-        }
-
-        let ports = named.into_iter().map(|((name, protocol), number)| NamedPort {
-            name: name.to_string(),
-            protocol,
-            number,
-        });
-
-        PodFacts {
-            uids: Vec::new(),
-            labels,
-            addresses,
-            local,
-            ports: ports.collect(),
-        }
-    })
-}
-
-fn namespace() -> impl Strategy<Value = &'static str> {
-    select(vec!["x", "y"])
-}
-
-fn address() -> impl Strategy<Value = IpAddr> {
-    select(vec!["10.0.0.1", "10.0.0.2", "fd00::3"]).prop_map(|text| text.parse::<IpAddr>().unwrap())
-}
-
-fn change() -> impl Strategy<Value = Change> {
-    prop_oneof![
-        1 => (namespace(), prop::option::weighted(0.8, label()))
-            .prop_map(|(n, labels)| Change::Namespace(n.to_string(), labels)),
-        4 => (namespace(), select(vec!["p", "q", "r", "s"]), prop::option::weighted(0.8, pod()))
-            .prop_map(|(n, name, pod)| Change::Pod(ObjectKey::new(n, name), pod)),
-        4 => (namespace(), select(vec!["one", "two", "three"])).prop_flat_map(|(n, name)| {
-            prop::option::weighted(0.8, policy(n))
-                .prop_map(move |policy| Change::Policy(ObjectKey::new(n, name), policy))
-        }),
-        1 => address().prop_map(Change::Hold),
-        1 => address().prop_map(Change::Release),
-    ]
-}
-
 /// Whether two pods have the same address, so that packets cannot be attributed.
 fn has_shared_address(engine: &Engine) -> bool {
     let mut seen = BTreeSet::new();
@@ -396,6 +277,7 @@ fn desired(view: &View) -> BTreeSet<Entry> {
 
 fn check(
     engine: &Engine,
+    tiers: &Tiers,
     tables: &Tables,
     quarantined: &BTreeMap<IpAddr, usize>,
 ) -> Result<(), TestCaseError> {
@@ -419,13 +301,10 @@ fn check(
                 (None, 0),
             ] {
                 let target = Target { protocol, port };
-                // Other nodes isolate their own pods.
-                let expected = if from == to {
-                    true
-                } else if quarantined.contains_key(from) || quarantined.contains_key(to) {
-                    false
+                let expected = if quarantined.contains_key(from) || quarantined.contains_key(to) {
+                    from == to
                 } else {
-                    is_allowed_here(view, view.end(*from), view.end(*to), target)
+                    is_allowed_here(view, tiers, *from, *to, target)
                 };
 
                 let empty = Table::default();
@@ -446,27 +325,44 @@ fn check(
     Ok(())
 }
 
-fn is_local(end: ConnectionEnd<'_>) -> bool {
-    end.pod.is_some_and(|(_, pod)| pod.local)
-}
-
 /// Whether this node alone allows a connection. Other nodes isolate their own pods.
-fn is_allowed_here(view: &View, from: ConnectionEnd<'_>, to: ConnectionEnd<'_>, target: Target) -> bool {
-    let Verdict::Denied(denied) = view.evaluate(from, to, target) else {
-        return true;
-    };
-    match denied.direction {
-        Direction::Egress if is_local(from) => false,
-        Direction::Ingress => !is_local(to),
-        // Another node denies the egress. This node may still deny the ingress.
-        Direction::Egress => {
-            let mut ingress_only = view.clone();
-            for policy in ingress_only.policies.values_mut() {
-                policy.egress = None;
-            }
-            !is_local(to) || ingress_only.evaluate(from, to, target).is_allowed()
+fn is_allowed_here(view: &View, tiers: &Tiers, from: IpAddr, to: IpAddr, target: Target) -> bool {
+    let names = tiers::names_of(to);
+    let client = view.end(from);
+    let server = view.end(to);
+    let connection = Connection::new(client, server, target).resolved_from(&names);
+
+    for (direction, end) in [(Direction::Egress, client), (Direction::Ingress, server)] {
+        let is_local = end.pod.is_some_and(|(_, pod)| pod.local);
+        if is_local && !tiers.evaluate_direction(view, direction, connection).is_allowed() {
+            return false;
         }
     }
+    true
+}
+
+/// An engine that gets the final objects at once, with the policies first.
+fn fresh_engine(view: &View, tiers: &Tiers, quarantined: &BTreeMap<IpAddr, usize>) -> Engine {
+    let mut engine = Engine::new(&BOTH);
+    for (name, policy) in &tiers.policies {
+        engine.set_cluster_policy(name, Some(policy.clone()));
+    }
+    for (key, policy) in &view.policies {
+        engine.set_policy(key, Some(policy.clone()));
+    }
+    for (name, node) in &tiers.nodes {
+        engine.set_node(name, Some(node.clone()));
+    }
+    for (key, pod) in &view.pods {
+        engine.set_pod(key, Some(pod.clone()));
+    }
+    for (name, labels) in &view.namespaces {
+        engine.set_namespace(name, Some(labels.clone()));
+    }
+    for address in quarantined.keys() {
+        engine.hold(&[*address]);
+    }
+    engine
 }
 
 proptest! {
@@ -475,6 +371,7 @@ proptest! {
     #[test]
     fn the_tables_allow_what_the_policies_allow(all in prop::collection::vec(change(), 1..25)) {
         let mut engine = Engine::new(&BOTH);
+        let mut tiers = Tiers::default();
         let mut tables = Tables::default();
         let mut quarantined: BTreeMap<IpAddr, usize> = BTreeMap::new();
 
@@ -483,6 +380,16 @@ proptest! {
                 Change::Namespace(name, labels) => engine.set_namespace(&name, labels),
                 Change::Pod(key, pod) => engine.set_pod(&key, pod),
                 Change::Policy(key, policy) => engine.set_policy(&key, policy),
+                Change::ClusterPolicy(name, policy) => {
+                    tiers.policies.remove(name);
+                    tiers.policies.extend(policy.clone().map(|policy| (name.to_string(), policy)));
+                    engine.set_cluster_policy(name, policy);
+                }
+                Change::Node(name, node) => {
+                    tiers.nodes.remove(name);
+                    tiers.nodes.extend(node.clone().map(|node| (name.to_string(), node)));
+                    engine.set_node(name, node);
+                }
                 Change::Hold(address) => {
                     *quarantined.entry(address).or_default() += 1;
                     engine.hold(&[address]);
@@ -497,18 +404,20 @@ proptest! {
                 }
             }
 
-            tables.apply(&engine.take_plan());
+            tables.apply(&engine.take_plan(), &engine.take_tier_plan());
             prop_assert!(engine.take_plan().is_empty());
-            check(&engine, &tables, &quarantined)?;
+            prop_assert!(engine.take_tier_plan().ops.is_empty());
+            check(&engine, &tiers, &tables, &quarantined)?;
         }
 
-        if quarantined.is_empty() && !has_shared_address(&engine) {
+        if quarantined.is_empty() && tiers.policies.is_empty() && !has_shared_address(&engine) {
             prop_assert_eq!(engine.entries(), desired(&engine.view()));
         }
 
-        // A full rebuild yields the same tables.
+        // A full rebuild yields the same tables, whatever the order of the changes.
+        let mut fresh = fresh_engine(&engine.view(), &tiers, &quarantined);
         let mut rebuilt = Tables::default();
-        rebuilt.apply(&engine.take_all());
+        rebuilt.apply(&fresh.take_all(), &fresh.take_all_tiers());
         for family in BOTH {
             let incremental = tables.families.remove(&family).unwrap_or_default();
             let full = rebuilt.families.remove(&family).unwrap_or_default();

@@ -1,0 +1,237 @@
+//! Cloudflare's API, version 4, with an API token.
+//!
+//! Records are found by name and value, not by a stored ID, because the response with the ID may be lost.
+
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use http::{HeaderValue, Method, Response, StatusCode};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::record::{Record, TTL_SECONDS};
+use super::rest::{self, Api};
+use crate::plan::{Cause, Error};
+use crate::secret::Secret;
+
+const API_URL: &str = "https://api.cloudflare.com/client/v4";
+/// The largest page of zones.
+const PAGE_SIZE: usize = 50;
+const PAGES_MAX: u32 = 40;
+/// "The record already exists" and "An identical record already exists".
+const CODES_RECORD_EXISTS: [i64; 2] = [81057, 81058];
+
+#[derive(PartialEq)]
+pub(super) struct Cloudflare(Api);
+
+/// The part that all responses have.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Envelope {
+    success: bool,
+    errors: Vec<ApiError>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ApiError {
+    code: i64,
+    message: String,
+    error_chain: Vec<ApiError>,
+}
+
+#[derive(Deserialize)]
+struct Page {
+    result: Vec<Item>,
+    result_info: Option<PageInfo>,
+}
+
+#[derive(Deserialize)]
+struct PageInfo {
+    total_pages: Option<u32>,
+}
+
+/// A zone or a record.
+#[derive(Deserialize)]
+struct Item {
+    id: String,
+    name: String,
+    #[serde(default)]
+    content: String,
+}
+
+impl Cloudflare {
+    pub(super) const KEYS: &[&str] = &["api-token", "api-url", "ca.crt"];
+
+    pub(super) fn parse(secret: &Secret) -> anyhow::Result<Self> {
+        let token = secret.text("api-token");
+        ensure!(!token.is_empty(), "api-token is missing");
+        let authorization = HeaderValue::from_str(&format!("Bearer {token}"))
+            .ok()
+            .context("api-token has invalid characters")?;
+
+        let mut url = secret.text("api-url");
+        if url.is_empty() {
+            url = API_URL.to_string();
+        }
+        ensure!(url.starts_with("https://"), "api-url must be an https URL");
+
+        let api = Api::new(secret, "api-url", &url, Some(authorization))?;
+        Ok(Self(api))
+    }
+
+    pub(super) async fn create(&self, record: &Record) -> Result<(), Error> {
+        let zone = self.zone_id(&record.name).await?;
+        let body = json!({
+            "type": "TXT",
+            "name": record.name,
+            "content": format!("\"{}\"", record.value),
+            "ttl": TTL_SECONDS,
+            "comment": "ACME challenge of svcnet",
+        });
+
+        let path = format!("zones/{zone}/dns_records");
+        let response = self.0.send(Method::POST, &path, Some(body)).await?;
+        let errors = Envelope::of(&response).errors;
+        if errors
+            .iter()
+            .any(|error| CODES_RECORD_EXISTS.contains(&error.code))
+        {
+            return Ok(());
+        }
+        check(&response)
+    }
+
+    pub(super) async fn remove(&self, record: &Record) -> Result<(), Error> {
+        let zone = self.zone_id(&record.name).await?;
+        let query = format!("zones/{zone}/dns_records?type=TXT&name.exact={}", record.name);
+
+        for item in self.list(&query).await? {
+            if !item.name.eq_ignore_ascii_case(&record.name) || item.content.trim_matches('"') != record.value
+            {
+                continue;
+            }
+
+            let path = format!("zones/{zone}/dns_records/{}", item.id);
+            let response = self.0.send(Method::DELETE, &path, None).await?;
+            if response.status() != StatusCode::NOT_FOUND {
+                check(&response)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds the closest active zone that contains the name.
+    async fn zone_id(&self, name: &str) -> Result<String, Error> {
+        let mut candidate = name;
+        while let Some((label, parent)) = candidate.split_once('.') {
+            if !label.starts_with('_') {
+                let zones = self
+                    .list(&format!("zones?status=active&name={candidate}"))
+                    .await?;
+                if let Some(zone) = zones
+                    .into_iter()
+                    .find(|zone| zone.name.eq_ignore_ascii_case(candidate))
+                {
+                    return Ok(zone.id);
+                }
+            }
+            candidate = parent;
+        }
+
+        let reason = format!("the API token has access to no active zone that contains {name}");
+        Err(Error::new(Cause::DnsRefused, reason))
+    }
+
+    /// Reads all pages of a list. `query` is a path with at least one parameter.
+    async fn list(&self, query: &str) -> Result<Vec<Item>, Error> {
+        let mut items = Vec::new();
+        for number in 1..=PAGES_MAX {
+            let path = format!("{query}&per_page={PAGE_SIZE}&page={number}");
+            let response = self.0.send(Method::GET, &path, None).await?;
+            check(&response)?;
+
+            let page: Page = serde_json::from_slice(response.body()).map_err(|_| invalid_response())?;
+            let total_pages = page.result_info.and_then(|info| info.total_pages);
+            let is_last = page.result.is_empty() || total_pages.is_some_and(|total| number >= total);
+
+            items.extend(page.result);
+            if is_last {
+                return Ok(items);
+            }
+        }
+
+        let reason = format!("the DNS provider returns more than {PAGES_MAX} pages for one name");
+        Err(Error::new(Cause::DnsRefused, reason))
+    }
+}
+
+impl Envelope {
+    fn of(response: &Response<Bytes>) -> Self {
+        serde_json::from_slice(response.body()).unwrap_or_default()
+    }
+}
+
+fn check(response: &Response<Bytes>) -> Result<(), Error> {
+    let envelope = Envelope::of(response);
+    if response.status().is_success() {
+        if envelope.success {
+            return Ok(());
+        }
+        if envelope.errors.is_empty() {
+            return Err(invalid_response());
+        }
+    }
+
+    let mut details = Vec::new();
+    for error in &envelope.errors {
+        for part in std::iter::once(error).chain(&error.error_chain) {
+            details.push(format!("{} (code {})", part.message, part.code));
+        }
+    }
+    Err(rest::error(response, &details.join(", ")))
+}
+
+/// The request may have taken effect, so this is not a refusal.
+fn invalid_response() -> Error {
+    Error::new(
+        Cause::DnsUnavailable,
+        "the response is not one of Cloudflare's API",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn checked(status: u16, body: &str) -> Result<(), Error> {
+        let response = Response::builder()
+            .status(status)
+            .body(Bytes::from(body.to_string()));
+        check(&response.unwrap())
+    }
+
+    #[test]
+    fn only_a_successful_envelope_is_a_success() {
+        let refusal = r#"{"success": false, "result": null, "errors": [{"code": 1004, "message": "invalid",
+            "error_chain": [{"code": 9300, "message": "quota"}]}]}"#;
+
+        assert_eq!(checked(200, r#"{"success": true, "errors": []}"#), Ok(()));
+        assert_eq!(
+            checked(400, refusal).unwrap_err().reason,
+            "the DNS provider refuses the request: 400 Bad Request: invalid (code 1004), quota (code 9300)"
+        );
+
+        for (status, body, expected) in [
+            (200, refusal, Cause::DnsRefused),
+            (200, "<html>", Cause::DnsUnavailable),
+            (502, "<html>", Cause::DnsUnavailable),
+            (429, "", Cause::DnsRateLimited),
+        ] {
+            assert_eq!(
+                checked(status, body).unwrap_err().cause,
+                expected,
+                "{status} {body}"
+            );
+        }
+    }
+}

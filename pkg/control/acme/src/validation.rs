@@ -1,0 +1,280 @@
+//! Proves control of an order's hosts, by HTTP-01 or DNS-01 (RFC 8555, sections 8.3 and 8.4).
+//!
+//! An order never removes its TXT records. The controller does that from the journal, in the same way after
+//! success, failure, a timeout or a crash.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use instant_acme::{AuthorizationStatus, ChallengeType, Order, OrderStatus, RetryPolicy};
+use svcnet_model::types::ObjectKey;
+use tokio::time::{Instant, sleep};
+
+use crate::ca_error::{self, classify};
+use crate::clock::now;
+use crate::dns::{Location, Provider, Record};
+use crate::domains::{Hosts, validated_name};
+use crate::https::Https;
+use crate::plan::{Cause, Error, Failure, Inputs};
+use crate::state::{Store, Validation};
+
+/// The time for all ingresses to see the challenges.
+const INGRESS_DELAY: Duration = Duration::from_secs(2);
+pub(crate) const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::from_secs(90));
+
+pub(crate) struct Validator<'a> {
+    pub(crate) https: &'a Https,
+    pub(crate) store: &'a Store,
+    pub(crate) secret: &'a ObjectKey,
+    pub(crate) inputs: &'a Inputs,
+    pub(crate) dns_hosts: &'a Hosts,
+    pub(crate) provider: Option<&'a Provider>,
+}
+
+/// A challenge that the CA has yet to validate.
+struct Challenge {
+    host: String,
+    token: String,
+    key_authorization: String,
+    /// The value of the TXT record, if the challenge is DNS-01.
+    dns_value: Option<String>,
+}
+
+impl Validator<'_> {
+    /// Publishes the challenges, and waits until the CA has validated them.
+    pub(crate) async fn validate(&self, order: &mut Order) -> Result<(), Error> {
+        let pending = self.pending(order).await.map_err(|error| self.classify(&error))?;
+        if let Some(provider) = self.provider {
+            self.publish_records(provider, &pending).boxed().await?;
+        }
+
+        // The CA has not been asked for the validations that remain in this list.
+        let mut unrequested: Vec<&str> = pending.iter().map(|challenge| challenge.host.as_str()).collect();
+        self.start_validations(&pending);
+        let requested = self.request_validations(order, &mut unrequested).await;
+        self.cancel_validations(&unrequested);
+        requested?;
+
+        let cause = pending
+            .first()
+            .map_or(Cause::Other, |challenge| self.failure_cause(&challenge.host));
+        let error = match order.poll_ready(&POLLING).await {
+            Ok(OrderStatus::Ready) => {
+                let hosts: Vec<&str> = pending.iter().map(|challenge| challenge.host.as_str()).collect();
+                self.cancel_validations(&hosts);
+                return Ok(());
+            }
+            Ok(_) => Error::new(cause, "the order is invalid"),
+            Err(error) => classify(&error, self.https.last_response(), cause),
+        };
+
+        if matches!(error.cause, Cause::RateLimited | Cause::Unavailable) {
+            return Err(error);
+        }
+        Err(self.review(order, &pending).await.unwrap_or(error))
+    }
+
+    async fn pending(&self, order: &mut Order) -> Result<Vec<Challenge>, instant_acme::Error> {
+        let mut pending = Vec::new();
+        let mut authorizations = order.authorizations();
+        while let Some(authorization) = authorizations.next().await {
+            let mut authorization = authorization?;
+            if authorization.status != AuthorizationStatus::Pending {
+                continue;
+            }
+
+            let host = authorization.identifier().to_string();
+            let Some(challenge) = authorization.challenge(self.challenge_type(&host)) else {
+                let name = if self.dns_hosts.contains(&host) {
+                    "DNS-01"
+                } else {
+                    "HTTP-01"
+                };
+                return Err(instant_acme::Error::Unsupported(name));
+            };
+
+            let key_authorization = challenge.key_authorization();
+            let mut dns_value = None;
+            if self.dns_hosts.contains(&host) {
+                dns_value = Some(key_authorization.dns_value());
+            }
+            pending.push(Challenge {
+                host,
+                token: challenge.token.clone(),
+                key_authorization: key_authorization.as_str().to_string(),
+                dns_value,
+            });
+        }
+
+        Ok(pending)
+    }
+
+    /// Creates all TXT records, and then waits for them. A name and its wildcard need two at the same name.
+    async fn publish_records(&self, provider: &Provider, pending: &[Challenge]) -> Result<(), Error> {
+        let mut published = Vec::new();
+        for challenge in pending {
+            let Some(value) = &challenge.dns_value else {
+                continue;
+            };
+
+            let domain = validated_name(&challenge.host);
+            let location = Location::of_challenge(domain, &provider.name_servers).await?;
+            let record = Record {
+                name: location.name.clone(),
+                value: value.clone(),
+                domain: domain.to_string(),
+                key_authorization: challenge.key_authorization.clone(),
+            };
+
+            self.create_record(provider, &record).await?;
+            published.push((location, value));
+        }
+
+        if published.is_empty() {
+            return Ok(());
+        }
+
+        let deadline = Instant::now() + provider.propagation_timeout;
+        for (location, value) in &published {
+            location.wait_for(value, deadline).await?;
+        }
+        sleep(provider.settling_delay()).await;
+        Ok(())
+    }
+
+    async fn create_record(&self, provider: &Provider, record: &Record) -> Result<(), Error> {
+        let addition = self.store.state.lock().journal.add(record, now())?;
+
+        let result = match self.store.save().await {
+            Ok(()) => provider.create(record).await,
+            Err(error) => Err(error),
+        };
+        self.store
+            .state
+            .lock()
+            .journal
+            .created(record, addition, &result, now());
+        result
+    }
+
+    /// Counts the order and its validations as failed, in case the process exits before they complete.
+    fn start_validations(&self, pending: &[Challenge]) {
+        let mut state = self.store.state.lock();
+
+        let mut responses = BTreeMap::new();
+        for challenge in pending {
+            let cause = self.failure_cause(&challenge.host);
+            state.limits.start_validation(&challenge.host, cause, now());
+            if challenge.dns_value.is_none() {
+                responses.insert(challenge.token.clone(), challenge.key_authorization.clone());
+            }
+        }
+
+        let secret = self.secret.to_string();
+        let error = Error::new(Cause::Interrupted, "the server stopped during the order");
+        let interrupted = Failure::new(&error, self.inputs, state.failures.get(&secret), now());
+        state.validations.insert(
+            secret,
+            Validation {
+                responses,
+                interrupted,
+            },
+        );
+    }
+
+    fn cancel_validations(&self, hosts: &[&str]) {
+        let mut state = self.store.state.lock();
+        for host in hosts {
+            state.limits.cancel_validation(host);
+        }
+    }
+
+    /// Stores the challenges, and notifies the CA of each. Removes its host from `unrequested` before that.
+    async fn request_validations(&self, order: &mut Order, unrequested: &mut Vec<&str>) -> Result<(), Error> {
+        self.store.save().await?;
+        if unrequested.iter().any(|host| !self.dns_hosts.contains(*host)) {
+            sleep(INGRESS_DELAY).await;
+        }
+
+        let mut authorizations = order.authorizations();
+        while let Some(authorization) = authorizations.next().await {
+            let mut authorization = authorization.map_err(|error| self.classify(&error))?;
+            if authorization.status != AuthorizationStatus::Pending {
+                continue;
+            }
+
+            let host = authorization.identifier().to_string();
+            let Some(mut challenge) = authorization.challenge(self.challenge_type(&host)) else {
+                continue;
+            };
+            unrequested.retain(|other| *other != host);
+
+            // Some CAs validate before they respond, and return the challenge's error.
+            if let Err(error) = challenge.set_ready().await {
+                return Err(classify(
+                    &error,
+                    self.https.last_response(),
+                    self.failure_cause(&host),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes back the validations that have succeeded, and returns the reason of the first failed one. The
+    /// order itself often lacks it.
+    async fn review(&self, order: &mut Order, pending: &[Challenge]) -> Option<Error> {
+        let mut first = None;
+        let mut authorizations = order.authorizations();
+        while let Some(Ok(mut authorization)) = authorizations.next().await {
+            let Ok(state) = authorization.refresh().await else {
+                break;
+            };
+
+            let host = state.identifier().to_string();
+            if state.status == AuthorizationStatus::Valid {
+                if pending.iter().any(|challenge| challenge.host == host) {
+                    self.cancel_validations(&[host.as_str()]);
+                }
+                continue;
+            }
+
+            let problem = state
+                .challenges
+                .iter()
+                .find_map(|challenge| challenge.error.as_ref());
+            if first.is_none()
+                && let Some(problem) = problem
+            {
+                let cause = ca_error::cause(problem).unwrap_or(self.failure_cause(&host));
+                let reason = format!(
+                    "the CA could not validate {host}: {}",
+                    ca_error::describe(problem)
+                );
+                first = Some(Error::new(cause, reason));
+            }
+        }
+        first
+    }
+
+    fn challenge_type(&self, host: &str) -> ChallengeType {
+        if self.dns_hosts.contains(host) {
+            ChallengeType::Dns01
+        } else {
+            ChallengeType::Http01
+        }
+    }
+
+    fn failure_cause(&self, host: &str) -> Cause {
+        if self.dns_hosts.contains(host) {
+            Cause::DnsValidation
+        } else {
+            Cause::Refused
+        }
+    }
+
+    fn classify(&self, error: &instant_acme::Error) -> Error {
+        classify(error, self.https.last_response(), Cause::Other)
+    }
+}

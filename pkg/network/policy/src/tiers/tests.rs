@@ -1,0 +1,197 @@
+//! Tests of parsing and of the order of evaluation.
+
+use serde_json::{Value, json};
+use svcnet_netlink::nft::Family;
+
+use super::*;
+use crate::engine::Engine;
+use crate::model::{ObjectKey, Policy, Protocol};
+use crate::verdict::Target;
+use crate::view::{PodFacts, View};
+
+const WEB: &str = "10.0.0.1";
+const DB: &str = "10.0.0.2";
+const OUTSIDE: &str = "192.0.2.1";
+
+fn pod(app: &str, address: &str) -> PodFacts {
+    PodFacts {
+        labels: [("app".to_string(), app.to_string())].into(),
+        addresses: vec![address.parse().unwrap()],
+        local: true,
+        ..PodFacts::default()
+    }
+}
+
+fn view() -> View {
+    View {
+        namespaces: [("shop".to_string(), [].into())].into(),
+        pods: [
+            (ObjectKey::new("shop", "web"), pod("web", WEB)),
+            (ObjectKey::new("shop", "db"), pod("db", DB)),
+        ]
+        .into(),
+        policies: [].into(),
+    }
+}
+
+/// A policy for the pod `web`, with egress rules.
+fn policy(tier: &str, priority: i32, egress: &Value) -> ClusterPolicy {
+    ClusterPolicy::parse(&json!({"spec": {
+        "tier": tier,
+        "priority": priority,
+        "subject": {"pods": {"podSelector": {"matchLabels": {"app": "web"}}}},
+        "egress": egress,
+    }}))
+}
+
+fn to_pods(action: &str) -> Value {
+    json!([{"action": action, "to": [{"namespaces": {}}]}])
+}
+
+fn tiers(policies: Vec<ClusterPolicy>) -> Tiers {
+    let mut tiers = Tiers::default();
+    for (index, policy) in policies.into_iter().enumerate() {
+        tiers.policies.insert(format!("p{index}"), policy);
+    }
+    tiers
+}
+
+fn evaluate(tiers: &Tiers, view: &View, from: &str, to: &str, names: &[String]) -> Decision {
+    let target = Target {
+        protocol: Some(Protocol::Tcp),
+        port: 80,
+    };
+    let from = view.end(from.parse().unwrap());
+    let to = view.end(to.parse().unwrap());
+    tiers.evaluate(view, Connection::new(from, to, target).resolved_from(names))
+}
+
+fn is_allowed(tiers: &Tiers, from: &str, to: &str) -> bool {
+    evaluate(tiers, &view(), from, to, &[]).is_allowed()
+}
+
+#[test]
+fn a_pass_skips_its_tier_and_network_policies_override_the_baseline() {
+    let mut tiers = tiers(vec![
+        policy("Admin", 20, &to_pods("Deny")),
+        policy("Admin", 10, &to_pods("Pass")),
+        policy("Baseline", 0, &to_pods("Deny")),
+    ]);
+    let mut view = view();
+    let denial = evaluate(&tiers, &view, WEB, DB, &[]).denial().unwrap();
+    assert_eq!(
+        denial.to_string(),
+        "denied by ClusterNetworkPolicy p2 (Baseline, rule egress[0]) for egress of shop/web"
+    );
+    assert!(
+        !is_allowed(&tiers, WEB, WEB),
+        "the tiers apply to hairpin connections"
+    );
+
+    let object = json!({"metadata": {}, "spec": {"policyTypes": ["Egress"], "egress": [{}]}});
+    let (allow_all, _) = Policy::parse("shop", &serde_json::from_value(object).unwrap()).unwrap();
+    view.policies.insert(ObjectKey::new("shop", "open"), allow_all);
+    assert!(evaluate(&tiers, &view, WEB, DB, &[]).is_allowed());
+
+    tiers.policies.remove("p1");
+    assert!(!evaluate(&tiers, &view, WEB, DB, &[]).is_allowed());
+}
+
+#[test]
+fn invalid_rules_fail_closed() {
+    let pods = json!({"namespaces": {}});
+    let invalid_selector = json!({"matchExpressions": [{"key": "a", "operator": "in"}]});
+
+    for mut rule in [
+        json!({"to": [pods, {}]}),
+        json!({"to": [pods, {"serviceAccounts": {}}]}),
+        json!({"to": [pods, {"nodes": invalid_selector}]}),
+        json!({"to": [pods, {"networks": ["10.0.0.0/33"]}]}),
+        json!({"to": [pods, {"domainNames": ["a[b.test"]}]}),
+        json!({"to": [pods], "protocols": [{}]}),
+        json!({"to": [pods], "protocols": [{"tcp": {"destinationPort": {"number": 2_147_483_648_u32}}}]}),
+        json!({"to": []}),
+    ] {
+        rule["action"] = json!("Accept");
+        let accept = policy("Admin", 0, &json!([rule]));
+        assert_eq!(accept.problems.len(), 1, "{rule}");
+        let tiers_with_accept = tiers(vec![accept, policy("Admin", 1, &to_pods("Deny"))]);
+        assert!(!is_allowed(&tiers_with_accept, WEB, DB), "{rule}");
+        assert!(is_allowed(&tiers_with_accept, WEB, OUTSIDE), "{rule}");
+
+        for action in ["Deny", "Pass", "Log"] {
+            rule["action"] = json!(action);
+            let tiers = tiers(vec![policy("Admin", 0, &json!([rule]))]);
+            assert!(!is_allowed(&tiers, WEB, OUTSIDE), "{rule}");
+            assert!(is_allowed(&tiers, DB, OUTSIDE), "{rule}");
+        }
+    }
+}
+
+#[test]
+fn a_problem_names_its_field_and_its_effect() {
+    let egress = json!([{"action": "Deny", "to": [{"domainNames": ["a.test"]}]}]);
+    assert_eq!(
+        policy("Admin", 0, &egress).problems,
+        ["spec.egress[0].to[0]: only Accept rules support domainNames. The rule denies all traffic"]
+    );
+}
+
+#[test]
+fn an_object_that_does_not_decode_fails_closed() {
+    let unknown_subject = json!({"spec": {
+        "tier": "Admin",
+        "priority": 0,
+        "subject": {},
+        "egress": to_pods("Pass"),
+    }});
+    for object in [json!({}), json!({"spec": 7}), unknown_subject] {
+        let policy = ClusterPolicy::parse(&object);
+        assert_eq!(policy.problems.len(), 1, "{object}");
+        assert!(!is_allowed(&tiers(vec![policy]), DB, OUTSIDE), "{object}");
+    }
+}
+
+#[test]
+fn a_wildcard_matches_whole_labels_below_its_domain() {
+    let egress = json!([
+        {"action": "Accept", "to": [{"domainNames": ["*.Example.com.", "example.org"]}]},
+        {"action": "Deny", "to": [{"networks": ["0.0.0.0/0"]}]},
+    ]);
+    let tiers = tiers(vec![policy("Admin", 0, &egress)]);
+
+    for (name, expected) in [
+        ("www.example.com", true),
+        ("a.b.example.com", true),
+        ("example.com", false),
+        ("myexample.com", false),
+        ("example.org", true),
+        ("www.example.org", false),
+    ] {
+        let decision = evaluate(&tiers, &view(), WEB, OUTSIDE, &[name.to_string()]);
+        assert_eq!(decision.is_allowed(), expected, "{name}");
+    }
+}
+
+#[test]
+fn a_change_of_rules_rewrites_one_chain_and_a_new_subject_adds_elements() {
+    let mut engine = Engine::new(&[Family::Ip]);
+    engine.set_namespace("shop", Some([].into()));
+    engine.set_pod(&ObjectKey::new("shop", "web"), Some(pod("web", WEB)));
+    assert_eq!(engine.take_tier_plan(), TierPlan::default());
+
+    engine.set_cluster_policy("a", Some(policy("Baseline", 1, &to_pods("Deny"))));
+    engine.set_cluster_policy("b", Some(policy("Admin", 1, &to_pods("Deny"))));
+    engine.take_tier_plan();
+
+    engine.set_cluster_policy("b", Some(policy("Admin", 1, &to_pods("Pass"))));
+    engine.set_pod(&ObjectKey::new("shop", "web2"), Some(pod("web", "10.0.0.3")));
+    assert_eq!(
+        engine.take_tier_plan().to_string(),
+        "ip - rules of admin-out/b\n\
+         ip + rules of admin-out/b; egress[0]: Pass to all pods in any namespace\n\
+         ip + Admin egress 10.0.0.3 : admin-out/b\n\
+         ip + Baseline egress 10.0.0.3 : baseline-out/a\n\
+         ip + egress-subjects 10.0.0.3\n"
+    );
+}
