@@ -87,13 +87,22 @@ struct State {
     scanner: Scanner,
     /// The input of the last decision, unless the ledger has changed since.
     last_input: Option<Host>,
-    is_unsaved: bool,
+    unsaved: Unsaved,
     /// Whether a keeper ran when this process started; the first scan resets it. A keeper whose grace period
     /// has just ended offers nothing, but may not have closed its sockets yet.
     started_beside_keeper: bool,
     load_failures: Backoff,
     save_failures: Backoff,
     scan_failures: Backoff,
+}
+
+/// The changes that the files lack, in ascending order of importance.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Unsaved {
+    Nothing,
+    /// Only claims of sandboxes. A CNI call does not wait for the disk to store them.
+    Sandboxes,
+    Durable,
 }
 
 impl Config {
@@ -122,7 +131,7 @@ impl Arbiter {
             storage: Storage::new(&context.data_dir, &context.run_dir),
             scanner: Scanner::new(config.cluster_dns),
             last_input: None,
-            is_unsaved: false,
+            unsaved: Unsaved::Nothing,
             started_beside_keeper: has_keepers(&context.run_dir),
             load_failures: Backoff::default(),
             save_failures: Backoff::default(),
@@ -248,27 +257,32 @@ impl Shared {
         let started_beside_keeper = std::mem::take(&mut state.started_beside_keeper);
         let has_keeper = started_beside_keeper || self.keepers.iter().any(Handover::has_predecessor);
         // Other processes do not wait for this slow step.
-        let updated = state.scanner.update();
+        let mut updated = state.scanner.update();
 
         let file_lock = state.storage.lock();
         let published = self.ledger.borrow().clone();
         let before = state.load(&published);
         let mut ledger = before.clone();
 
-        if state.last_input.is_none() || !Arc::ptr_eq(&before, &published) || !self.pending.lock().is_empty()
-        {
+        let was_replaced = !Arc::ptr_eq(&before, &published);
+        if was_replaced && updated.is_ok() {
+            // The administrator may have stopped a program and released its port since the update.
+            updated = state.scanner.forget_closed().map(drop);
+        }
+
+        if state.last_input.is_none() || was_replaced || !self.pending.lock().is_empty() {
             state.last_input = None;
             self.apply_pending_claims(Arc::make_mut(&mut ledger));
         }
 
-        let sockets = updated.and_then(|()| state.scanner.scan(&ledger, &self.roles, has_keeper));
+        let sockets = updated.map(|()| state.scanner.scan(&ledger, &self.roles, has_keeper));
         let host = self.observe(&mut state, &ledger, sockets);
         if state.last_input.as_ref() != Some(&host) {
             let changed = Arc::make_mut(&mut ledger);
             decide(changed, &host);
             if *changed != *before {
                 changed.generation = changed.generation.saturating_add(1);
-                state.is_unsaved = true;
+                state.record_change(&before, changed);
                 log_refusals(&before, changed);
             }
             state.last_input = Some(host);
@@ -328,31 +342,38 @@ impl State {
         match self.storage.load() {
             Ok(None) => {}
             Ok(Some(stored)) if stored.generation >= own.generation => return Arc::new(stored),
-            Ok(Some(_)) => self.is_unsaved = true,
+            Ok(Some(_)) => self.unsaved = Unsaved::Durable,
             Err(error) => {
                 let what =
                     "the record of the node's ports is unreadable: rebuilding it from the ports in use";
                 self.load_failures.failed(what, &format!("{error:#}"));
-                self.is_unsaved = true;
+                self.unsaved = Unsaved::Durable;
             }
         }
 
         own.clone()
     }
 
-    fn save(&mut self, ledger: &Ledger, file_lock: &anyhow::Result<Option<File>>) {
-        if !self.is_unsaved {
-            return;
-        }
+    fn record_change(&mut self, before: &Ledger, after: &Ledger) {
+        let change = if after.differs_only_in_sandboxes(before) {
+            Unsaved::Sandboxes
+        } else {
+            Unsaved::Durable
+        };
+        self.unsaved = self.unsaved.max(change);
+    }
 
-        let saved = match file_lock {
-            Ok(_) => self.storage.save(ledger),
-            Err(error) => Err(anyhow::anyhow!("{error}")),
+    fn save(&mut self, ledger: &Ledger, file_lock: &anyhow::Result<Option<File>>) {
+        let saved = match (self.unsaved, file_lock) {
+            (Unsaved::Nothing, _) => return,
+            (_, Err(error)) => Err(anyhow::anyhow!("{error}")),
+            (Unsaved::Sandboxes, Ok(_)) => self.storage.save_until_reboot(ledger),
+            (Unsaved::Durable, Ok(_)) => self.storage.save(ledger),
         };
 
         match saved {
             Ok(()) => {
-                self.is_unsaved = false;
+                self.unsaved = Unsaved::Nothing;
                 if self.save_failures.reset() {
                     tracing::info!("saved the record of the node's ports");
                 }

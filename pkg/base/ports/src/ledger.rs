@@ -134,6 +134,18 @@ impl Ledger {
         &closed - &open
     }
 
+    /// Whether a reboot makes all differences from `other` obsolete. No sandbox survives one.
+    pub(crate) fn differs_only_in_sandboxes(&self, other: &Self) -> bool {
+        self.aged_at_seconds == other.aged_at_seconds
+            && self.reservations == other.reservations
+            && self.knows(Role::Cni) == other.knows(Role::Cni)
+            && self.durable_sources().eq(other.durable_sources())
+    }
+
+    fn durable_sources(&self) -> impl Iterator<Item = (&Role, &Source)> {
+        self.sources.iter().filter(|(role, _)| **role != Role::Cni)
+    }
+
     /// Replaces the claims of a role. A new or changed claim starts with the ports that its holder has.
     ///
     /// The first claims of a role, after an upgrade or the loss of the file, describe the ports that it

@@ -56,21 +56,13 @@ impl Scanner {
         }
     }
 
-    /// Classifies the sockets of the last [`Self::update`] that are still open. `roles` are those of this
-    /// process. `has_keeper` must have been determined before that update, because the keeper's sockets move
-    /// to this process.
-    pub(crate) fn scan(
-        &mut self,
-        ledger: &Ledger,
-        roles: &[Role],
-        has_keeper: bool,
-    ) -> io::Result<Vec<Socket>> {
+    /// Classifies the sockets of the last [`Self::update`]. `roles` are those of this process. `has_keeper`
+    /// must have been determined before that update, because the keeper's sockets move to this process.
+    pub(crate) fn scan(&mut self, ledger: &Ledger, roles: &[Role], has_keeper: bool) -> Vec<Socket> {
         let now = Instant::now();
-        // The administrator may have stopped a program and released its port since the update.
-        let open = sockets::list()?;
-        self.known.retain(|id, _| open.contains(id));
 
-        let mut entries: BTreeMap<Port, Vec<&Entry>> = open.iter().map(|id| (id.port, Vec::new())).collect();
+        let mut entries: BTreeMap<Port, Vec<&Entry>> =
+            self.known.keys().map(|id| (id.port, Vec::new())).collect();
         for entry in ledger.entries() {
             for port in &entry.claim.ports {
                 if let Some(port_entries) = entries.get_mut(port) {
@@ -116,14 +108,20 @@ impl Scanner {
             found.push(socket);
         }
 
-        Ok(found)
+        found
+    }
+
+    /// Forgets the sockets that have been closed, and returns all open ones.
+    pub(crate) fn forget_closed(&mut self) -> io::Result<BTreeSet<SocketId>> {
+        let open = sockets::list()?;
+        self.known.retain(|id, _| open.contains(id));
+        Ok(open)
     }
 
     /// Classifies new sockets, which may read all of /proc.
     pub(crate) fn update(&mut self) -> io::Result<()> {
         let now = Instant::now();
-        let open = sockets::list()?;
-        self.known.retain(|id, _| open.contains(id));
+        let open = self.forget_closed()?;
 
         let ephemeral = sockets::ephemeral_ports();
         let mut new = Vec::new();

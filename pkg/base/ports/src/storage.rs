@@ -1,12 +1,12 @@
 //! The ledger's file, which the processes of a node share.
 //!
 //! A process locks the directory, reads the file if it has changed, and replaces it atomically. While the
-//! disk is full, the ledger goes to the run directory instead, where it still survives a restart. The copy
-//! with the highest generation applies.
+//! disk is full, and after changes that a reboot makes obsolete, the ledger goes to the run directory instead,
+//! where it still survives a restart. The copy with the highest generation applies.
 
 use std::fs::{self, File, TryLockError};
-use std::io;
-use std::os::unix::fs::MetadataExt as _;
+use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ pub const DIRECTORY: &str = "ports";
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 const LOCK_POLL: Duration = Duration::from_millis(5);
 
-/// Where the ledger is while the data directory cannot be written.
+/// The copy of the ledger that need not survive a reboot.
 pub fn fallback_file(run_dir: &Path) -> PathBuf {
     run_dir.join("ports.json")
 }
@@ -107,6 +107,15 @@ impl Storage {
         }
         saved.with_context(|| format!("write {}", self.durable.path.display()))
     }
+
+    /// Like [`Self::save`], but a reboot may restore the previous ledger. It does not wait for the disk.
+    pub(crate) fn save_until_reboot(&mut self, ledger: &Ledger) -> anyhow::Result<()> {
+        let content = serde_json::to_vec(ledger)?;
+        if self.fallback.save_unsynced(&content).is_err() {
+            return self.save(ledger);
+        }
+        Ok(())
+    }
 }
 
 impl LedgerFile {
@@ -144,6 +153,22 @@ impl LedgerFile {
         self.stamp = self.current_stamp().ok();
         Ok(())
     }
+
+    /// Like [`Self::save`], but a power failure may leave the file empty.
+    fn save_unsynced(&mut self, content: &[u8]) -> io::Result<()> {
+        let temporary = svcnet_files::temporary_path(&self.path);
+        let mut file = File::options()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(svcnet_files::PRIVATE)
+            .open(&temporary)?;
+        file.write_all(content)?;
+        fs::rename(temporary, &self.path)?;
+
+        self.stamp = self.current_stamp().ok();
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -159,6 +184,21 @@ mod tests {
 
     fn open(root: &Path) -> Storage {
         Storage::new(&root.join("data"), &root.join("run"))
+    }
+
+    #[test]
+    fn a_reboot_restores_the_last_durable_ledger() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("run")).unwrap();
+        let mut storage = open(dir.path());
+        storage.save(&ledger(1)).unwrap();
+
+        storage.save_until_reboot(&ledger(2)).unwrap();
+        assert_eq!(open(dir.path()).load().unwrap(), Some(ledger(2)));
+
+        // The run directory may be on a disk, where a power failure can empty the file.
+        fs::write(&storage.fallback.path, "").unwrap();
+        assert_eq!(open(dir.path()).load().unwrap(), Some(ledger(1)));
     }
 
     #[test]

@@ -392,3 +392,24 @@ fn a_loopback_listener_only_borrows_a_forwarded_port() {
     assert_eq!(node.holders(5432), [Holder::Gateway("g".into())]);
     assert_eq!(node.holders(6379), [], "this program was there first");
 }
+
+#[test]
+fn only_the_claims_of_sandboxes_need_not_survive_a_reboot() {
+    let port = Port(8080, Protocol::Tcp);
+    let mut node = Node::new();
+    let empty = node.ledger.clone();
+
+    let container = Claim::new(Holder::Container("c".into()), Reach::HostPort, [port]);
+    node.claim(Role::Cni, vec![container]);
+    let with_container = node.ledger.clone();
+    assert!(with_container.differs_only_in_sandboxes(&empty));
+
+    let service = Claim::new(Holder::Service("a/b".into()), Reach::All, [port]);
+    node.claim(Role::Services, vec![service]);
+    let with_waiting_service = node.ledger.clone();
+    assert!(!with_waiting_service.differs_only_in_sandboxes(&with_container));
+
+    // The Service gets the container's port.
+    node.claim(Role::Cni, Vec::new());
+    assert!(!node.ledger.differs_only_in_sandboxes(&with_waiting_service));
+}

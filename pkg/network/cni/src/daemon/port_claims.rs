@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use svcnet_model::node_addresses::Grants;
 use svcnet_ports::{Claim, Entry, Holder, Ledger, Port, Reach, Role};
 use tokio::task::spawn_blocking;
 
@@ -12,30 +13,65 @@ use crate::ipam::Lease;
 use crate::protocol::{Attachment, CniError, HostIp, PortMapping, code};
 
 impl Server {
-    /// Claims the ports of all leases except that of `excluded`, and returns the ports to map.
-    pub(super) fn claim_host_ports(&self, excluded: Option<&Attachment>) -> hostport::Desired {
-        let mut leases = Vec::new();
-        for lease in self.ipam().leases() {
-            if !lease.runtime.port_mappings.is_empty() && Some(&lease.attachment) != excluded {
-                leases.push(lease.clone());
-            }
+    /// Claims the ports of all leases, and returns the ports to map.
+    pub(super) fn claim_host_ports(&self) -> hostport::Desired {
+        let leases = self.leases_with_ports();
+        let Some(arbiter) = self.arbiter.get() else {
+            return hostport::desired(leases.iter());
+        };
+
+        let ledger = arbiter.claim_blocking(Role::Cni, self.claims_of(&leases));
+        self.granted_ports(leases, &ledger)
+    }
+
+    /// Releases the ports of an attachment, and returns the ports to map. It waits for the decision only
+    /// if another lease has a new claim.
+    pub(super) fn release_host_ports(&self, attachment: &Attachment) -> hostport::Desired {
+        let mut leases = self.leases_with_ports();
+        leases.retain(|lease| lease.attachment != *attachment);
+        let Some(arbiter) = self.arbiter.get() else {
+            return hostport::desired(leases.iter());
+        };
+
+        let claims = self.claims_of(&leases);
+        let mut ledger = arbiter.ledger();
+        if are_decided(&claims, &ledger) {
+            arbiter.submit(Role::Cni, claims, &Grants::new());
+        } else {
+            ledger = arbiter.claim_blocking(Role::Cni, claims);
         }
+        self.granted_ports(leases, &ledger)
+    }
 
-        if let Some(arbiter) = self.arbiter.get() {
-            let claims: BTreeSet<Claim> = leases
-                .iter()
-                .flat_map(|lease| claims(lease, self.has_kubelet))
-                .collect();
-            let ledger = arbiter.claim_blocking(Role::Cni, claims.into_iter().collect());
-            let pending: BTreeSet<&Claim> = pending_entries(&ledger).map(|entry| &entry.claim).collect();
+    fn leases_with_ports(&self) -> Vec<Lease> {
+        self.ipam()
+            .leases()
+            .filter(|lease| !lease.runtime.port_mappings.is_empty())
+            .cloned()
+            .collect()
+    }
 
-            for lease in &mut leases {
-                let holder = holder(lease, self.has_kubelet);
-                let mappings = &mut lease.runtime.port_mappings;
-                mappings.retain(|mapping| !pending.contains(&claim(&holder, mapping)));
-            }
+    fn claims_of(&self, leases: &[Lease]) -> Vec<Claim> {
+        let claims: BTreeSet<Claim> = leases
+            .iter()
+            .flat_map(|lease| claims(lease, self.has_kubelet))
+            .collect();
+        claims.into_iter().collect()
+    }
+
+    fn granted_ports(&self, mut leases: Vec<Lease>, ledger: &Ledger) -> hostport::Desired {
+        let granted: BTreeSet<&Claim> = ledger
+            .entries_of(Role::Cni)
+            .iter()
+            .filter(|entry| !entry.held.is_empty())
+            .map(|entry| &entry.claim)
+            .collect();
+
+        for lease in &mut leases {
+            let holder = holder(lease, self.has_kubelet);
+            let mappings = &mut lease.runtime.port_mappings;
+            mappings.retain(|mapping| granted.contains(&claim(&holder, mapping)));
         }
-
         hostport::desired(leases.iter())
     }
 
@@ -84,6 +120,12 @@ pub(super) async fn watch_arbiter(server: Arc<Server>) {
 
         previous = entries;
     }
+}
+
+fn are_decided(claims: &[Claim], ledger: &Ledger) -> bool {
+    let entries = ledger.entries_of(Role::Cni);
+    let decided: BTreeSet<&Claim> = entries.iter().map(|entry| &entry.claim).collect();
+    claims.iter().all(|claim| decided.contains(claim))
 }
 
 fn pending_entries(ledger: &Ledger) -> impl Iterator<Item = &Entry> {

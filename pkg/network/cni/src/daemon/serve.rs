@@ -179,7 +179,7 @@ impl Server {
         let mut host_ports = self.host_ports.lock();
         host_ports.invalidate();
 
-        let desired = self.claim_host_ports(None);
+        let desired = self.claim_host_ports();
         if !desired.is_empty() {
             self.ports_mapped.notify_one();
         }
@@ -193,7 +193,7 @@ impl Server {
         }
 
         let mut host_ports = self.host_ports.lock();
-        let desired = self.claim_host_ports(None);
+        let desired = self.claim_host_ports();
         self.check_ports_granted(lease)?;
         self.ports_mapped.notify_one();
         sync(&mut host_ports, &desired, EmptyTables::Keep).context(code::KERNEL, "failed to map host ports")
@@ -209,7 +209,7 @@ impl Server {
         let mut host_ports;
         if lease.is_some_and(|lease| !lease.runtime.port_mappings.is_empty()) {
             host_ports = self.host_ports.lock();
-            let desired = self.claim_host_ports(Some(attachment));
+            let desired = self.release_host_ports(attachment);
             sync(&mut host_ports, &desired, EmptyTables::Keep)
                 .context(code::KERNEL, "failed to unmap host ports")?;
             if host_ports.has_empty() {
