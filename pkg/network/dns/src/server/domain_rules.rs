@@ -8,8 +8,8 @@ use hickory_proto::op::Message;
 use hickory_proto::rr::{Name, RData};
 use svcnet_dns_transport::{ClientQuota, Permit};
 use svcnet_model::domain_policy::{DomainPolicy, ResolvedName};
-use tokio::sync::Semaphore;
 
+use super::turns::Turns;
 use crate::name::Labels;
 
 /// The longest chain of aliases that is followed.
@@ -21,34 +21,10 @@ const MDNS_DOMAIN: &[u8] = b"\x05local\0";
 pub(crate) struct DomainRules {
     policy: Arc<dyn DomainPolicy>,
     pending: ClientQuota,
-    /// `None` blocks the calling thread instead, because a process with additional threads could not fork
+    turns: Arc<Turns>,
+    /// Whether transactions block the calling thread, because a process with additional threads could not fork
     /// the keeper.
-    thread: Option<Arc<Turns>>,
-}
-
-/// The queues for the one blocking thread: transactions are serialized anyway. Each client waits in its own
-/// queue first, so that its backlog delays the others by one transaction only.
-struct Turns {
-    /// The queues by the last byte of the client's address.
-    clients: Vec<Semaphore>,
-    thread: Semaphore,
-}
-
-impl Turns {
-    fn new() -> Self {
-        Self {
-            clients: (0..=u8::MAX).map(|_| Semaphore::new(1)).collect(),
-            thread: Semaphore::new(1),
-        }
-    }
-
-    fn of_client(&self, client: IpAddr) -> &Semaphore {
-        let last_byte = match client {
-            IpAddr::V4(address) => address.octets()[3],
-            IpAddr::V6(address) => address.octets()[15],
-        };
-        &self.clients[usize::from(last_byte)]
-    }
+    is_keeper: bool,
 }
 
 /// The obligation to allow the addresses of one reply before it is sent.
@@ -71,7 +47,8 @@ impl DomainRules {
         Self {
             policy,
             pending: ClientQuota::new(pending_max),
-            thread: Some(Arc::new(Turns::new())),
+            turns: Arc::new(Turns::new()),
+            is_keeper: false,
         }
     }
 
@@ -80,7 +57,8 @@ impl DomainRules {
         Self {
             policy: self.policy.clone(),
             pending: ClientQuota::new(pending_max),
-            thread: None,
+            turns: Arc::new(Turns::new()),
+            is_keeper: true,
         }
     }
 
@@ -114,15 +92,22 @@ impl DomainRules {
     }
 
     async fn allow(&self, resolved: ResolvedName) {
-        let Some(turns) = &self.thread else {
-            self.policy.allow(&resolved);
+        let queue = self
+            .turns
+            .queue_of(resolved.client, |client| self.applies_to(client));
+        let mut budget = queue.lock().await;
+        // An earlier lookup may have allowed the same addresses.
+        if self.policy.try_allow(&resolved) {
             return;
-        };
+        }
 
-        let _first_of_client = turns.of_client(resolved.client).acquire().await;
-        let _turn = turns.thread.acquire().await;
-        let policy = self.policy.clone();
-        _ = svcnet_runtime::task::spawn_blocking(move || policy.allow(&resolved)).await;
+        let _turn = self.turns.wait(&mut budget, resolved.addresses.len()).await;
+        if self.is_keeper {
+            self.policy.allow(&resolved);
+        } else {
+            let policy = self.policy.clone();
+            _ = svcnet_runtime::task::spawn_blocking(move || policy.allow(&resolved)).await;
+        }
     }
 }
 

@@ -18,6 +18,7 @@ mod redirect;
 mod respond;
 mod stopped;
 mod tcp;
+mod turns;
 mod udp;
 
 use std::net::SocketAddr;
