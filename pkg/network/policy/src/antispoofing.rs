@@ -12,9 +12,15 @@
 //!                    ip6 saddr :: icmpv6 type { nd-neighbor-solicit, nd-router-solicit,
 //!                                               mld2-listener-report } accept
 //!                    iifname . ether saddr . ip6 saddr @addresses6 accept
+//!                    icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert, mld2-listener-report }
+//!                        iifname . ether saddr . ip6 saddr @discovery6 accept
 //!                    drop
 //! ```
+//!
+//! ClusterNetworkPolicies know a pod by its assigned addresses, so its link-local address would bypass their
+//! egress rules for its own node. Their subjects may use that address only for neighbour discovery.
 
+use std::collections::BTreeSet;
 use std::net::Ipv6Addr;
 
 use svcnet_model::types::MacAddr;
@@ -30,13 +36,15 @@ use crate::layout::TABLE;
 const PRIORITY: i32 = -300;
 const BASE: &str = "prerouting";
 const POD: &str = "pod";
-const SETS: [Set; 5] = [
+const SETS: [Set; 6] = [
     Set::of("links", &[DataType::IfName]).comment("host-side links of pods"),
     Set::of("macs", &[DataType::IfName, DataType::Ether]).comment("link . MAC address of its pod"),
     Set::of("addresses", &[DataType::IfName, DataType::Ether, DataType::Ipv4])
         .comment("link . addresses of its pod"),
     Set::of("addresses6", &[DataType::IfName, DataType::Ether, DataType::Ipv6])
         .comment("link . addresses of its pod"),
+    Set::of("discovery6", &[DataType::IfName, DataType::Ether, DataType::Ipv6])
+        .comment("link . address that its pod may use only for neighbour discovery"),
     // `type_of` instead of plain types: `nft` would read the target as a number, and a saved ruleset would
     // not load again.
     Set::of("targets6", &[DataType::IfName, DataType::Ipv6])
@@ -95,6 +103,9 @@ pub fn ruleset() -> Ruleset {
             .in_set(Family::Ip6, &source, "addresses6")
             .accept()
             .comment("IPv6 from the pod's own address"),
+        accept_discovery(NEIGHBOUR_SOLICIT, &source),
+        accept_discovery(NEIGHBOUR_ADVERT, &source),
+        accept_discovery(MLD2_REPORT, &source),
         Rule::new(POD).counter().drop().comment("everything else"),
     ];
 
@@ -126,6 +137,14 @@ fn accept_unspecified_source(icmp_type: u8) -> Rule {
         .comment("pods without an address yet")
 }
 
+fn accept_discovery(icmp_type: u8, source: &[Field]) -> Rule {
+    ipv6_rule()
+        .icmpv6(icmp_type)
+        .in_set(Family::Ip6, source, "discovery6")
+        .accept()
+        .comment("neighbour discovery from a link-local address")
+}
+
 /// The link-local address that is derived from a MAC address (RFC 4291, appendix A).
 fn link_local(mac: MacAddr) -> Ipv6Addr {
     let [a, b, c, d, e, f] = mac.octets();
@@ -133,7 +152,10 @@ fn link_local(mac: MacAddr) -> Ipv6Addr {
 }
 
 /// The set elements for these pods.
-fn desired<'a>(attachments: impl IntoIterator<Item = &'a Attachment>) -> Contents {
+fn desired<'a>(
+    attachments: impl IntoIterator<Item = &'a Attachment>,
+    restricted: &BTreeSet<String>,
+) -> Contents {
     let mut contents = Contents::default();
     for Attachment {
         link, mac, addresses, ..
@@ -148,7 +170,8 @@ fn desired<'a>(attachments: impl IntoIterator<Item = &'a Attachment>) -> Content
             if address.is_ipv4() {
                 contents.add("addresses", source);
             } else {
-                contents.add("addresses6", source);
+                let is_restricted = restricted.contains(link) && !addresses.contains(&address);
+                contents.add(if is_restricted { "discovery6" } else { "addresses6" }, source);
                 contents.add("targets6", Concat::new().link(link).ip(address));
             }
         }
@@ -161,16 +184,25 @@ fn desired<'a>(attachments: impl IntoIterator<Item = &'a Attachment>) -> Content
 pub struct AntiSpoofing {
     /// The elements in the kernel; `None` if unknown.
     current: Option<Contents>,
+    /// The links of the pods whose link-local address is restricted to neighbour discovery.
+    restricted: BTreeSet<String>,
 }
 
 impl AntiSpoofing {
+    /// Sets the restricted links for the next [`set`](Self::set), and returns whether they have changed.
+    pub(crate) fn restrict(&mut self, links: BTreeSet<String>) -> bool {
+        let has_changed = self.restricted != links;
+        self.restricted = links;
+        has_changed
+    }
+
     /// Programs the elements for exactly these pods. Returns the number of changed elements.
     pub fn set<'a>(
         &mut self,
         socket: &mut Socket,
         attachments: impl IntoIterator<Item = &'a Attachment>,
     ) -> Result<usize, Error> {
-        let desired = desired(attachments);
+        let desired = desired(attachments, &self.restricted);
         let mut batch = Batch::new();
         let current = match self.current.take() {
             Some(current) => current,
@@ -207,7 +239,14 @@ impl AntiSpoofing {
 }
 
 fn matches_kernel(socket: &mut Socket, desired: &Contents) -> Result<bool, Error> {
-    let sets = ["links", "macs", "addresses", "addresses6", "targets6"];
+    let sets = [
+        "links",
+        "macs",
+        "addresses",
+        "addresses6",
+        "discovery6",
+        "targets6",
+    ];
     Ok(ruleset().holds(socket, |_| false)? && socket.contents(&table(), &sets)? == *desired)
 }
 

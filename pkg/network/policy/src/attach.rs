@@ -35,7 +35,7 @@ pub struct PodId {
 pub enum AttachError {
     #[error("waiting for the Pod {0} in the API, which determines its NetworkPolicies")]
     UnknownPod(ObjectKey),
-    #[error("this node has not received the cluster's NetworkPolicies yet")]
+    #[error("this node has not received the cluster's NetworkPolicies yet: see `svcnet status`")]
     NotListed,
     #[error("the NetworkPolicies cannot be programmed: see the agent's log")]
     NotProgrammed,

@@ -9,7 +9,7 @@ use svcnet_runtime::{Change, Index, Update};
 
 use crate::attach::Attachment;
 use crate::engine::Engine;
-use crate::model::ObjectKey;
+use crate::model::{Direction, ObjectKey};
 use crate::view::PodFacts;
 
 #[derive(Debug, Default)]
@@ -48,6 +48,18 @@ impl Pods {
         engine.has_cluster_policies()
             && self.index.get(&pod.key).is_some()
             && !engine.view().namespaces.contains_key(&pod.key.namespace)
+    }
+
+    /// The links of the pods that have egress rules of ClusterNetworkPolicies.
+    pub(crate) fn egress_subjects(&self, engine: &Engine) -> BTreeSet<String> {
+        let mut links = BTreeSet::new();
+        for (link, attachment) in &self.attached {
+            let mut addresses = attachment.addresses.iter();
+            if addresses.any(|address| engine.is_subject(Direction::Egress, *address)) {
+                links.insert(link.clone());
+            }
+        }
+        links
     }
 
     /// Handles a Pod change, as seen from the node `node`.

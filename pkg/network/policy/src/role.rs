@@ -12,7 +12,6 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow};
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
-use kube::api::DynamicObject;
 use serde::Serialize;
 use svcnet_model::read::node::pod_cidrs;
 use svcnet_model::types::{CidrList, ObjectKey, Pod, PodCidr, Protocol};
@@ -36,7 +35,7 @@ use crate::pods::Pods;
 use crate::tables::Tables;
 use crate::tiers::exemptions::Exemptions;
 use crate::tiers::watch::Watch;
-use crate::tiers::{Listener, NodeFacts};
+use crate::tiers::{Listener, NodeFacts, PolicyUpdate};
 use crate::userspace::Evaluator;
 use crate::view::Labels;
 use crate::{Config, relays, stale_flows};
@@ -53,10 +52,12 @@ pub struct PolicyRole {
     pod_changes: mpsc::Receiver<Change<Pod>>,
     policy_changes: mpsc::Receiver<Change<NetworkPolicy>>,
     node_changes: Option<mpsc::Receiver<Change<Node>>>,
-    cluster_policy_changes: Option<mpsc::Receiver<Change<DynamicObject>>>,
+    cluster_policy_changes: Option<mpsc::Receiver<PolicyUpdate>>,
     /// The source of `cluster_policy_changes`, until the role runs.
     cluster_policy_watch: Option<Watch>,
     has_cluster_policy_list: bool,
+    /// Whether ClusterNetworkPolicies are defined, but not listed yet. No pod starts meanwhile.
+    awaits_cluster_policies: bool,
     listeners: watch::Receiver<BTreeSet<Listener>>,
     exemptions: Exemptions,
     /// Whether the kernel has conntrack labels; `None` until a domain rule needs them.
@@ -127,7 +128,7 @@ impl PolicyRole {
 
     /// Takes ClusterNetworkPolicies from these watch events.
     #[must_use]
-    pub fn with_cluster_policies(mut self, changes: mpsc::Receiver<Change<DynamicObject>>) -> Self {
+    pub fn with_cluster_policies(mut self, changes: mpsc::Receiver<PolicyUpdate>) -> Self {
         self.cluster_policy_changes = Some(changes);
         self
     }
@@ -182,11 +183,12 @@ impl PolicyRole {
             cluster_policy_changes: None,
             cluster_policy_watch: None,
             has_cluster_policy_list: false,
+            awaits_cluster_policies: false,
             listeners: evaluator.exemptions(),
             exemptions,
             has_labels: None,
             has_dns: false,
-            domains: Domains::new(&ctx.run_dir),
+            domains: Domains::new(&ctx.run_dir, engine.shared_view()),
             health: ctx.health.clone(),
             requests,
             attacher,
@@ -411,11 +413,12 @@ impl PolicyRole {
 
     fn observe_nodes(&mut self, change: Change<Node>) {
         let updates = self.nodes.take(change.clone(), |node| Some(NodeFacts::of(node)));
-        if self.engine.has_cluster_policies() {
+        if self.engine.has_cluster_policies() && !updates.is_empty() {
             for update in updates {
                 let node = self.nodes.get(&update.key).cloned();
                 self.engine.set_node(&update.key.name, node);
             }
+            self.update_pod_networks();
         }
 
         if self.accepts_relays {
@@ -449,7 +452,8 @@ impl PolicyRole {
         let ready: Vec<PendingAttach> = self
             .pending_attaches
             .extract_if(.., |pod| {
-                self.pods.missing_pod(&pod.link).is_none()
+                (pod.new_addresses.is_empty() || !self.awaits_cluster_policies)
+                    && self.pods.missing_pod(&pod.link).is_none()
                     && !self.pods.awaits_namespace(&self.engine, &pod.link)
             })
             .collect();
@@ -505,6 +509,9 @@ impl PolicyRole {
 
     /// Syncs the anti-spoofing table, and returns the number of changed elements.
     fn sync_antispoofing(&mut self) -> Result<usize, nft::Error> {
+        self.attachments_changed |= self
+            .antispoofing
+            .restrict(self.pods.egress_subjects(&self.engine));
         if !self.attachments_changed || !self.is_restored {
             return Ok(0);
         }
@@ -548,7 +555,7 @@ impl PolicyRole {
     /// Fails the start of pods that have waited too long.
     fn expire_attaches(&mut self) {
         let now = Instant::now();
-        let is_listed = self.is_listed();
+        let is_listed = self.is_listed() && !self.awaits_cluster_policies;
 
         for pod in self.pending_attaches.extract_if(.., |pod| pod.deadline <= now) {
             let error = match self.pods.missing_pod(&pod.link) {

@@ -140,6 +140,14 @@ fn a_rule_for_nodes_covers_the_own_node_and_survives_a_restart_without_the_api()
     start_echo_server(&lab.namespace("n2"), 7);
     assert!(nodes.iter().all(|node| reaches(&lab, "app", node)));
 
+    lab.exec(
+        "n2",
+        &["ip", "address", "add", "fe80::1/64", "dev", "svcnet0", "nodad"],
+    )
+    .text();
+    let ping = ["ping", "-c", "1", "-W", "1", "fe80::1%eth0"];
+    wait_until("the node has a link-local address", || lab.exec("app", &ping).ok);
+
     install_definition(&lab);
     let spec = json!({
         "tier": "Admin",
@@ -154,6 +162,16 @@ fn a_rule_for_nodes_covers_the_own_node_and_survives_a_restart_without_the_api()
     lab.apply(&policy("hosts", &spec).to_string());
     wait_until("the nodes are denied", || {
         !nodes.iter().any(|node| reaches(&lab, "app", node))
+    });
+
+    wait_until("its link-local address is denied", || !lab.exec("app", &ping).ok);
+    lab.exec("app", &["ip", "-6", "neighbour", "flush", "dev", "eth0"])
+        .text();
+    wait_until("neighbour discovery still works", || {
+        assert!(!lab.exec("app", &ping).ok);
+        lab.exec("app", &["ip", "neighbour", "show", "fe80::1"])
+            .out
+            .contains("lladdr")
     });
 
     assert_eq!(
@@ -186,4 +204,67 @@ fn a_rule_for_nodes_covers_the_own_node_and_survives_a_restart_without_the_api()
     wait_until("the policy is restored from the cache", || {
         !reaches(&lab, "app", nodes[1])
     });
+}
+
+/// Whether `curl` with these arguments gets a response, rather than a timeout.
+fn gets_response(lab: &Lab, member: &str, args: &[&str]) -> bool {
+    let curl = ["curl", "-sS", "--max-time", "1", "--noproxy", "*"];
+    lab.exec(member, &[&curl, args].concat()).ok
+}
+
+#[test]
+fn a_deny_for_pods_covers_unknown_pods_and_node_ports() {
+    let lab = Lab::up(&["--nodes=2"]);
+    lab.pod("app", "n2", "app=app");
+    lab.pod("vault", "n1", "app=vault");
+    lab.pod("web", "n1", "app=web");
+    for (name, port) in [("vault", 30080), ("app", 30081)] {
+        lab.apply(&format!(
+            "{{apiVersion: v1, kind: Service, metadata: {{name: {name}}}, \
+             spec: {{type: NodePort, selector: {{app: {name}}}, ports: [{{port: 80, nodePort: {port}}}]}}}}"
+        ));
+    }
+
+    // To n2, this address of n1 looks like that of a pod whose status is late.
+    let web = lab.pod_ip("web");
+    let (network, _) = web.rsplit_once('.').unwrap();
+    let unknown = format!("{network}.77");
+    lab.exec("n1", &["ip", "address", "add", &unknown, "dev", "lo"])
+        .text();
+    start_echo_server(&lab.namespace("n1"), 7);
+
+    let app = lab.pod_ip("app");
+    let try_all = || {
+        [
+            reaches(&lab, "app", &unknown),
+            gets_response(&lab, "n1", &["--interface", &unknown, &app]),
+            gets_response(&lab, "app", &["172.30.0.11:30080"]),
+            gets_response(&lab, "app", &[&format!("{network}.1:30080")]),
+        ]
+    };
+    wait_until("everything is allowed", || try_all() == [true; 4]);
+
+    install_definition(&lab);
+    let vault = json!([{"pods": {"podSelector": {"matchLabels": {"app": "vault"}}}}]);
+    let spec = json!({
+        "tier": "Admin",
+        "priority": 1,
+        "subject": {"pods": {"podSelector": {"matchLabels": {"app": "app"}}}},
+        "ingress": [{"action": "Deny", "from": vault}],
+        "egress": [{"action": "Deny", "to": vault}],
+    });
+    lab.apply(&policy("vault", &spec).to_string());
+    wait_until("everything is denied", || try_all() == [false; 4]);
+
+    // Known pods, nodes and the external clients that they masquerade are not affected.
+    wait_until("the other connections work", || {
+        gets_response(&lab, "app", &[&web])
+            && gets_response(&lab, "web", &[&app])
+            && gets_response(&lab, "n1", &[&app])
+            && gets_response(&lab, "client", &["172.30.0.11:30081"])
+            && reaches(&lab, "app", "172.30.0.11")
+    });
+
+    let why = svcnet(&lab, "n1", &["why", "app", "172.30.0.11:30080"]);
+    assert!(!why.ok && why.out.contains("which covers node ports"), "{why:?}");
 }

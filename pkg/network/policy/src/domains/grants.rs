@@ -34,7 +34,8 @@ pub(super) struct Grant {
     pub(super) owner: String,
     pub(super) name: String,
     pub(super) expires: Instant,
-    pub(super) last_resolved: Instant,
+    /// `None` for a grant of another process, which counts as older than those of this one.
+    pub(super) last_resolved: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
@@ -65,7 +66,7 @@ impl Grants {
         for key in &keys {
             match grants.get_mut(key) {
                 Some(grant) if grant.expires >= needed_until => {
-                    grant.last_resolved = now;
+                    grant.last_resolved = Some(now);
                     continue;
                 }
                 Some(_) => {}
@@ -76,7 +77,7 @@ impl Grants {
                 owner: client.id.clone(),
                 name: resolved.name.clone(),
                 expires: needed_until + MARGIN,
-                last_resolved: now,
+                last_resolved: Some(now),
             };
             changes.granted.push((key.clone(), grant));
         }
@@ -84,7 +85,8 @@ impl Grants {
         if count > GRANTS_PER_POD_MAX && !changes.granted.is_empty() {
             let mut others: Vec<(&Key, &Grant)> =
                 grants.iter().filter(|(key, _)| !keys.contains(*key)).collect();
-            others.compact_sort_by_key(|(_, grant)| (grant.expires > now, grant.last_resolved));
+            others
+                .compact_sort_by_key(|(_, grant)| (grant.expires > now, grant.last_resolved, grant.expires));
 
             // Revoking an eighth at once spares the next lookups this sort.
             let excess = count - GRANTS_PER_POD_MAX + GRANTS_PER_POD_MAX / 8;

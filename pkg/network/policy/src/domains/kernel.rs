@@ -56,7 +56,7 @@ fn decode(family: Family, set: &Name, element: ObservedElement<'_>, now: Instant
         owner: owner.to_string(),
         name: name.to_string(),
         expires: now + Duration::from_millis(element.expires_ms.unwrap_or_default()),
-        last_resolved: now,
+        last_resolved: None,
     };
     Some((key, grant))
 }

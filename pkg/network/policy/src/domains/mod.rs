@@ -32,6 +32,7 @@ use self::files::Files;
 use self::grants::{Changes, Grants};
 use crate::drops::{DropReport, Lookup, RecentDrops};
 use crate::model::{Direction, ObjectKey};
+use crate::shared::SharedView;
 use crate::tiers::{DomainPattern, Tier, Tiers, is_routable};
 use crate::view::{PodFacts, View};
 
@@ -67,6 +68,8 @@ struct Inner {
     recent: Mutex<HashMap<String, RecentNames>>,
     /// The networks of pods, whose addresses are never granted.
     pod_networks: OnceLock<Vec<IpNet>>,
+    /// For the pods outside those networks: in an existing cluster, the networks are only a setting.
+    view: SharedView,
     files: Files,
 }
 
@@ -140,7 +143,7 @@ pub fn allowed_lookups() -> Result<Vec<Lookup>, Error> {
 
 impl Domains {
     /// Starts with the clients of the previous process.
-    pub(crate) fn new(run_dir: &Path) -> Self {
+    pub(crate) fn new(run_dir: &Path, view: SharedView) -> Self {
         let files = Files::new(run_dir);
         let clients = files.read_clients();
         Self(Arc::new(Inner {
@@ -150,6 +153,7 @@ impl Domains {
             state: Mutex::default(),
             recent: Mutex::default(),
             pod_networks: OnceLock::new(),
+            view,
             files,
         }))
     }
@@ -171,9 +175,13 @@ impl Domains {
     /// A lookup without the addresses that no domain may open.
     fn grantable(&self, resolved: &ResolvedName) -> ResolvedName {
         let networks = self.0.pod_networks.get().map(Vec::as_slice).unwrap_or_default();
+        let view = self.0.view.read();
+
         let mut resolved = resolved.clone();
         resolved.addresses.retain(|address| {
-            is_routable(*address) && !networks.iter().any(|network| network.contains(address))
+            is_routable(*address)
+                && view.end_at(*address).pod.is_none()
+                && !networks.iter().any(|network| network.contains(address))
         });
         resolved
     }

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use svcnet_model::selector::LabelSelector;
+use svcnet_model::types::PodCidr;
 use svcnet_netlink::nft::Family;
 use svcnet_runtime::ops::shrink::Shrink as _;
 
@@ -52,13 +53,7 @@ impl Engine {
             Some(policy) => self.view.write().tiers.policies.insert(name.to_string(), policy),
             None => self.view.write().tiers.policies.remove(name),
         };
-        let contribution = policy
-            .as_ref()
-            .map(|policy| desired::of_policy(name, policy, !self.tiers.lacks_labels));
-        self.contribute(
-            Contributor::Policy(name.to_string()),
-            contribution.unwrap_or_default(),
-        );
+        self.refresh_cluster_policy(name);
 
         let previous_sets = before.as_ref().map(desired::pod_sets).unwrap_or_default();
         let sets = policy.as_ref().map(desired::pod_sets).unwrap_or_default();
@@ -91,6 +86,19 @@ impl Engine {
             None => self.view.write().tiers.nodes.remove(name),
         };
         self.refresh_node(name);
+    }
+
+    /// Sets the networks from which svcnet assigns pod addresses.
+    pub fn set_pod_networks(&mut self, networks: Vec<PodCidr>) {
+        if self.view().tiers.pod_networks == networks {
+            return;
+        }
+
+        self.view.write().tiers.pod_networks = networks;
+        let names: Vec<String> = self.view().tiers.policies.keys().cloned().collect();
+        for name in &names {
+            self.refresh_cluster_policy(name);
+        }
     }
 
     /// Records that the CNI daemon has assigned an address to a pod.
@@ -160,7 +168,7 @@ impl Engine {
         self.families.contains(&family) && self.tiers.entries.contains(&TierEntry::Hook(family, direction))
     }
 
-    pub(super) fn is_subject(&self, direction: Direction, address: IpAddr) -> bool {
+    pub(crate) fn is_subject(&self, direction: Direction, address: IpAddr) -> bool {
         self.tiers
             .entries
             .contains(&TierEntry::Subject(direction, address))
@@ -226,6 +234,19 @@ impl Engine {
         drop(view);
 
         self.contribute(Contributor::Address(address), contribution);
+    }
+
+    fn refresh_cluster_policy(&mut self, name: &str) {
+        let view = self.view();
+        let contribution = match view.tiers.policies.get(name) {
+            Some(policy) => {
+                desired::of_policy(name, policy, &view.tiers.pod_networks, !self.tiers.lacks_labels)
+            }
+            None => Contribution::default(),
+        };
+        drop(view);
+
+        self.contribute(Contributor::Policy(name.to_string()), contribution);
     }
 
     fn refresh_node_sets(&mut self) {

@@ -10,19 +10,25 @@ use svcnet_runtime::Change;
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};
 
 use super::PolicyRole;
-use crate::tiers::{self, ClusterPolicy};
+use crate::tiers::{self, ClusterPolicy, PolicyUpdate};
 
 /// The maximum number of problems in `/status`.
 const REPORTED_MAX: usize = 20;
 
 impl PolicyRole {
-    pub(super) fn observe_cluster_policies(&mut self, change: Change<DynamicObject>) {
+    pub(super) fn observe_cluster_policies(&mut self, update: PolicyUpdate) {
+        let PolicyUpdate::Changed(change) = update else {
+            self.awaits_cluster_policies = true;
+            return;
+        };
+
         let had_policies = self.engine.has_cluster_policies();
         match change {
             Change::Apply(object) => self.apply_cluster_policy(&object),
             Change::Delete(object) => self.engine.set_cluster_policy(name_of(&object), None),
             Change::Reset(objects) => {
                 self.has_cluster_policy_list = true;
+                self.awaits_cluster_policies = false;
                 let listed: BTreeSet<&str> = objects.iter().map(|object| name_of(object)).collect();
                 let known: Vec<String> = self.engine.view().tiers.policies.keys().cloned().collect();
 
@@ -42,9 +48,22 @@ impl PolicyRole {
                 let node = if has_policies { Some(node.clone()) } else { None };
                 self.engine.set_node(&key.name, node);
             }
+            self.update_pod_networks();
             self.observe_listeners();
         }
         self.report_cluster_policies();
+    }
+
+    pub(super) fn update_pod_networks(&mut self) {
+        let mut networks = Vec::new();
+        if self.accepts_relays && self.engine.has_cluster_policies() {
+            for (_, node) in self.nodes.iter() {
+                networks.extend(&node.pod_networks);
+            }
+        }
+
+        networks.retain(|network| self.range.as_ref().is_none_or(|range| range.covers(*network)));
+        self.engine.set_pod_networks(networks);
     }
 
     pub(super) fn observe_listeners(&mut self) {

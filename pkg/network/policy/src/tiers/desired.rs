@@ -6,12 +6,14 @@ use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 use svcnet_model::selector::LabelSelector;
+use svcnet_model::types::PodCidr;
 use svcnet_netlink::nft::Family;
 
 use super::model::{Action, ClusterPolicy, ClusterRule, DomainPattern, NodeFacts, Tier, Tiers};
+use super::parse::all_pods_in;
 use crate::desired::{
-    Content, Element, Entry, Name, PeerMatch, PodSet, PortsMatch, SetSpec, bounded_name, chain_prefix,
-    hashed_name, peer_matches, pod_set_entry, pod_sets_of, port_matches,
+    Content, Element, Entry, Members, Name, PeerMatch, PodSet, PortsMatch, SetSpec, bounded_name,
+    chain_prefix, hashed_name, peer_matches, pod_set_entry, pod_sets_of, port_matches, selector_name,
 };
 use crate::model::{Direction, ObjectKey, Protocol};
 use crate::view::{PodFacts, View};
@@ -45,6 +47,15 @@ pub enum TierRule {
         peer: PeerMatch,
         port: PortsMatch,
         action: Action,
+        comment: String,
+    },
+    /// Denies the addresses of the pod networks that belong to no known pod.
+    UnknownPods {
+        direction: Direction,
+        networks: PeerMatch,
+        /// The set of all pods.
+        known: Name,
+        port: PortsMatch,
         comment: String,
     },
     /// Accepts connections to the addresses that the client has resolved, except those of the cluster.
@@ -105,7 +116,20 @@ pub(crate) struct Contribution {
 }
 
 pub(crate) fn pod_sets(policy: &ClusterPolicy) -> Vec<PodSet> {
-    pod_sets_of(policy.all_rules().map(|rule| &rule.matches))
+    let mut sets = pod_sets_of(policy.all_rules().map(|rule| &rule.matches));
+    let known = known_pods();
+    if policy.all_rules().any(ClusterRule::denies_pods) && !sets.contains(&known) {
+        sets.push(known);
+    }
+    sets
+}
+
+fn known_pods() -> PodSet {
+    let selector = all_pods_in(LabelSelector::everything());
+    PodSet {
+        name: selector_name(&selector),
+        members: Members::Selected(Arc::new(selector)),
+    }
 }
 
 /// The sets of nodes that policies use, by name.
@@ -117,7 +141,7 @@ pub(crate) fn node_sets<'a>(
         for selector in &rule.nodes {
             sets.insert(node_set_name(selector), selector.clone());
         }
-        if !rule.domains.is_empty() {
+        if !rule.domains.is_empty() || rule.denies_pods() {
             let all = LabelSelector::everything();
             sets.insert(node_set_name(&all), all);
         }
@@ -125,7 +149,12 @@ pub(crate) fn node_sets<'a>(
     sets
 }
 
-pub(crate) fn of_policy(name: &str, policy: &ClusterPolicy, has_labels: bool) -> Contribution {
+pub(crate) fn of_policy(
+    name: &str,
+    policy: &ClusterPolicy,
+    pod_networks: &[PodCidr],
+    has_labels: bool,
+) -> Contribution {
     let mut contribution = Contribution::default();
     contribution.own.insert(TierEntry::Skeleton);
     contribution
@@ -152,6 +181,18 @@ pub(crate) fn of_policy(name: &str, policy: &ClusterPolicy, has_labels: bool) ->
                 has_labels,
                 &mut contribution,
             ));
+            if let Some(rule) = rule.for_unknown_pods(direction, pod_networks) {
+                rules.extend(unknown_pod_rules(direction, &rule, &mut contribution));
+            }
+            if let Some(rule) = rule.for_node_ports(direction, pod_networks) {
+                rules.extend(tier_rules(
+                    policy.tier,
+                    direction,
+                    &rule,
+                    has_labels,
+                    &mut contribution,
+                ));
+            }
         }
 
         let name = chain_name(policy.tier, direction, name);
@@ -203,6 +244,28 @@ fn tier_rules(
                 nodes: node_set_name(&LabelSelector::everything()),
                 port: port.clone(),
                 comment: comment(rule, &format!("to {pattern}{port_text}")),
+            });
+        }
+    }
+    rules
+}
+
+fn unknown_pod_rules(
+    direction: Direction,
+    rule: &ClusterRule,
+    contribution: &mut Contribution,
+) -> Vec<TierRule> {
+    let ports = port_matches(&rule.matches, &mut contribution.shared);
+
+    let mut rules = Vec::new();
+    for (networks, peer_text) in peer_matches(direction, &rule.matches, &mut contribution.shared) {
+        for (port, port_text) in &ports {
+            rules.push(TierRule::UnknownPods {
+                direction,
+                networks: networks.clone(),
+                known: known_pods().name,
+                port: port.clone(),
+                comment: comment(rule, &format!("{peer_text}{port_text}")),
             });
         }
     }

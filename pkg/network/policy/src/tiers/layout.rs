@@ -302,6 +302,18 @@ pub(crate) fn rules(family: Family, chain: &TierChain) -> Vec<Rule> {
                     (Action::Deny, _) => rule.goto(denied(*direction)),
                 });
             }
+            TierRule::UnknownPods {
+                direction,
+                networks,
+                known,
+                port,
+                comment,
+            } => {
+                let [_, other] = address_fields(*direction);
+                let rule = match_peer(rule, family, *direction, networks).not_in_set(family, &[other], known);
+                let rule = match_ports(rule, family, port).comment(comment.clone());
+                rules.push(rule.goto(denied(*direction)));
+            }
             TierRule::Domain {
                 set,
                 nodes,

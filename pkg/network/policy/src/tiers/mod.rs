@@ -12,6 +12,7 @@ mod parse;
 mod plan;
 #[cfg(test)]
 mod tests;
+mod unknown;
 mod verdict;
 pub(crate) mod watch;
 
@@ -23,6 +24,7 @@ pub use model::{Action, ClusterPolicy, ClusterRule, DomainPattern, NodeFacts, Ti
 pub use plan::{TierOperation, TierPlan};
 pub(crate) use verdict::is_routable;
 pub use verdict::{Cause, Connection, Decision, Denial};
+pub use watch::PolicyUpdate;
 
 pub const RESOURCE: ResourceName = ResourceName {
     group: cluster_policy::GROUP,

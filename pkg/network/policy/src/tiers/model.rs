@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::Node;
 use serde::{Deserialize, Serialize};
 use svcnet_model::read::node;
 use svcnet_model::selector::LabelSelector;
+use svcnet_model::types::PodCidr;
 use svcnet_sort::CompactSort as _;
 
 use crate::model::{Direction, Namespaces, ObjectKey, PodSelector, Rule};
@@ -66,6 +67,7 @@ pub struct DomainPattern(String);
 pub struct NodeFacts {
     pub(crate) labels: Labels,
     pub(crate) addresses: Vec<IpAddr>,
+    pub(crate) pod_networks: Vec<PodCidr>,
 }
 
 /// The part of the cluster's state that a [`View`] lacks, by name.
@@ -74,6 +76,9 @@ pub struct NodeFacts {
 pub struct Tiers {
     pub policies: BTreeMap<String, ClusterPolicy>,
     pub nodes: BTreeMap<String, NodeFacts>,
+    /// The networks from which svcnet assigns pod addresses. Empty with another network plugin, which may use
+    /// any of their addresses for its nodes.
+    pub pod_networks: Vec<PodCidr>,
 }
 
 impl Tier {
@@ -145,6 +150,7 @@ impl NodeFacts {
         Self {
             labels: node.metadata.labels.clone().unwrap_or_default(),
             addresses: node::addresses(node).collect(),
+            pod_networks: node::pod_cidrs(node),
         }
     }
 }

@@ -182,7 +182,7 @@ impl ClusterRule {
     }
 }
 
-fn all_pods_in(namespaces: LabelSelector) -> PodSelector {
+pub(super) fn all_pods_in(namespaces: LabelSelector) -> PodSelector {
     PodSelector {
         namespaces: Namespaces::Labelled(namespaces),
         pods: LabelSelector::everything(),

@@ -145,7 +145,9 @@ impl fmt::Display for TierRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Jump(chain) => write!(f, "jump {chain}"),
-            Self::Match { comment, .. } | Self::Domain { comment, .. } => f.write_str(comment),
+            Self::Match { comment, .. }
+            | Self::UnknownPods { comment, .. }
+            | Self::Domain { comment, .. } => f.write_str(comment),
         }
     }
 }

@@ -98,6 +98,49 @@ fn a_pass_skips_its_tier_and_network_policies_override_the_baseline() {
 }
 
 #[test]
+fn a_deny_for_pods_covers_unknown_pods_and_node_ports() {
+    let egress = json!([{
+        "name": "vault",
+        "action": "Deny",
+        "to": [{"pods": {"podSelector": {"matchLabels": {"app": "vault"}}}}],
+        "protocols": [{"destinationNamedPort": "http"}],
+    }]);
+    let mut tiers = tiers(vec![policy("Admin", 0, &egress)]);
+    let node = json!({"status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.2"}]}});
+    let node = NodeFacts::of(&serde_json::from_value(node).unwrap());
+    tiers.nodes.insert("n2".to_string(), node);
+    tiers.pod_networks = vec!["10.0.0.0/24".parse().unwrap(), "10.0.1.0/24".parse().unwrap()];
+    let view = view();
+
+    for (to, port, covered) in [
+        (DB, 30080, None),
+        (OUTSIDE, 30080, None),
+        ("10.0.1.9", 80, Some("unknown pods")),
+        ("10.0.1.1", 80, None),
+        ("10.0.1.1", 30080, Some("node ports")),
+        ("192.0.2.2", 80, None),
+        ("192.0.2.2", 30080, Some("node ports")),
+    ] {
+        let target = Target {
+            protocol: Some(Protocol::Tcp),
+            port,
+        };
+        let connection = Connection::new(
+            view.end(WEB.parse().unwrap()),
+            view.end(to.parse().unwrap()),
+            target,
+        );
+        let denial = tiers.evaluate(&view, connection).denial();
+
+        let expected = covered.map(|covered| {
+            let rule = format!("(Admin, rule vault, which covers {covered})");
+            format!("denied by ClusterNetworkPolicy p0 {rule} for egress of shop/web")
+        });
+        assert_eq!(denial.map(|denial| denial.to_string()), expected, "{to} {port}");
+    }
+}
+
+#[test]
 fn invalid_rules_fail_closed() {
     let pods = json!({"namespaces": {}});
     let invalid_selector = json!({"matchExpressions": [{"key": "a", "operator": "in"}]});

@@ -1,6 +1,7 @@
 //! Evaluates all tiers for one connection, as the API defines them. The kernel's tables are tested against
 //! this module, and users see its reasons.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::net::IpAddr;
 
@@ -152,21 +153,12 @@ impl Tiers {
 
         for (name, policy) in self.applying(view, key, pod, tier, direction) {
             for rule in policy.rules(direction) {
-                if !matches_ports(&rule.matches, connection.to, connection.target) {
+                let Some(rule) = self.matching(view, rule, direction, connection) else {
+                    if matches_ports(&rule.matches, connection.to, connection.target) {
+                        domains.extend_from_slice(self.usable_domains(rule, peer));
+                    }
                     continue;
-                }
-
-                let patterns = self.usable_domains(rule, peer);
-                let is_match = view.allows(&rule.matches, peer, connection.to, connection.target)
-                    || rule
-                        .nodes
-                        .iter()
-                        .any(|nodes| self.is_of_node(nodes, peer.address))
-                    || covers_any(patterns, connection.names);
-                if !is_match {
-                    domains.extend_from_slice(patterns);
-                    continue;
-                }
+                };
 
                 let causes = vec![Cause::Rule {
                     tier,
@@ -187,6 +179,66 @@ impl Tiers {
         }
 
         Decision::Open
+    }
+
+    /// The rule if it matches a connection, or else its extension that does.
+    fn matching<'a>(
+        &self,
+        view: &View,
+        rule: &'a ClusterRule,
+        direction: Direction,
+        connection: Connection<'_>,
+    ) -> Option<Cow<'a, ClusterRule>> {
+        if self.matches(view, rule, direction, connection) {
+            return Some(Cow::Borrowed(rule));
+        }
+        if !rule.denies_pods() {
+            return None;
+        }
+
+        // Without its Namespace, a pod's labels are incomplete.
+        let [_, peer] = connection.ends(direction);
+        let is_known = peer
+            .pod
+            .is_some_and(|(key, _)| view.namespaces.contains_key(&key.namespace));
+
+        // Only a network that contains the peer can match.
+        let mut networks = Vec::new();
+        for network in &self.pod_networks {
+            if network.net().contains(&peer.address) {
+                networks.push(*network);
+            }
+        }
+
+        let mut extensions = Vec::new();
+        if !is_known {
+            extensions.extend(rule.for_unknown_pods(direction, &networks));
+        }
+        extensions.extend(rule.for_node_ports(direction, &networks));
+        extensions
+            .into_iter()
+            .find(|extension| self.matches(view, extension, direction, connection))
+            .map(Cow::Owned)
+    }
+
+    fn matches(
+        &self,
+        view: &View,
+        rule: &ClusterRule,
+        direction: Direction,
+        connection: Connection<'_>,
+    ) -> bool {
+        if !matches_ports(&rule.matches, connection.to, connection.target) {
+            return false;
+        }
+
+        let [_, peer] = connection.ends(direction);
+        view.allows(&rule.matches, peer, connection.to, connection.target)
+            || rule
+                .nodes
+                .iter()
+                .any(|nodes| self.is_of_node(nodes, peer.address))
+            || covers_any(self.usable_domains(rule, peer), connection.names)
     }
 
     /// The domains of a rule, unless the peer belongs to the cluster: tenants can point names at it.

@@ -2,51 +2,91 @@
 //! served would poll, and would notice the installation only a minute later.
 //!
 //! Informers report a custom kind that the API refuses as an empty list. Here that would remove every Deny, so
-//! an empty list counts only once a request has confirmed it.
+//! an empty list counts only once a request has confirmed it. An agent whose permissions predate the kind may
+//! not read the definition, and polls the API's discovery instead.
 
+mod definition;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use kube::Resource as _;
-use kube::api::{DynamicObject, ListParams};
-use serde::Deserialize;
-use serde::de::IgnoredAny;
+use kube::ResourceExt as _;
+use kube::api::DynamicObject;
 use svcnet_model::cluster_policy::{DEFINITION, VERSION};
 use svcnet_runtime::cache::CacheFile;
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};
-use svcnet_runtime::undecodable::is_placeholder;
-use svcnet_runtime::{Change, Context, ResourceName, Scope, await_or_pending, lenient, reason};
+use svcnet_runtime::{Change, Context, Scope, await_or_pending};
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::DropGuard;
 
+use self::definition::{Availability, DEFINITIONS, REQUEST_TIMEOUT, RequestError, availability};
 use super::RESOURCE;
 
-const DEFINITIONS: ResourceName = ResourceName {
-    group: "apiextensions.k8s.io",
-    version: "v1",
-    kind: "CustomResourceDefinition",
-    plural: "customresourcedefinitions",
-};
 /// The component in `/status`, which exists while the policies cannot be read.
 const COMPONENT: &str = "cluster-policy-watch";
 const QUEUE_LENGTH: usize = 64;
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The back-off while the API refuses the policies. A starting server does so for a few seconds.
 const RETRY_FIRST: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(30);
+/// The interval of requests for the definition while the answer is open, and while it cannot be watched.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
+/// How long discovery must lack a kind that was served: a starting server lists custom kinds last.
+const REMOVAL_DELAY: Duration = Duration::from_secs(60);
+
+/// The contents of the file with the last known availability.
+const SERVED: &[u8] = b"served\n";
+/// The kind is served, and is known to have no objects.
+const EMPTY: &[u8] = b"empty\n";
+const ABSENT: &[u8] = b"absent\n";
+
+/// What a node has learnt about the ClusterNetworkPolicies.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub enum PolicyUpdate {
+    /// The kind is served, but its objects are unknown until the next list.
+    Unknown,
+    Changed(Change<DynamicObject>),
+}
 
 pub(crate) struct Watch {
     ctx: Context,
     definitions: mpsc::Receiver<Change<DynamicObject>>,
-    output: mpsc::Sender<Change<DynamicObject>>,
+    output: mpsc::Sender<PolicyUpdate>,
     /// The journal of the policies. Without this handle, the cache would discard it before their watch starts.
     journal: CacheFile,
-    /// Whether the cache is that of a release without ClusterNetworkPolicies. The role then starts without
-    /// any, as that release would, instead of waiting for the API.
-    is_upgraded: bool,
+    /// Tells an empty journal from one that a refusal has emptied.
+    state_file: CacheFile,
+    state: State,
     policies: Option<Policies>,
+    /// The names of the listed policies.
+    names: BTreeSet<String>,
     retry_delay: Duration,
+    /// When to request the definition, unless its watch reports it first.
+    check_at: Option<Instant>,
+    /// Since when discovery has lacked the kind.
+    undiscovered_since: Option<Instant>,
+    /// When to report that the first list of policies is missing.
+    list_deadline: Option<Instant>,
+    definition_problem: Option<String>,
+    list_problem: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    /// The role waits for the API.
+    Unknown,
+    /// The cache is that of a release without ClusterNetworkPolicies. The role starts without any, as that
+    /// release would, instead of waiting for the API.
+    Upgraded,
+    Absent,
+    /// The kind is served, but the role has no list of it.
+    Served,
+    Listed,
 }
 
 /// The watch of the policies, which stops when this is dropped.
@@ -57,77 +97,51 @@ struct Policies {
     _stop: DropGuard,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Availability {
-    Absent,
-    Served,
-    /// The definition exists, but does not serve the version that svcnet reads.
-    OtherVersion,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Definition {
-    spec: DefinitionSpec,
-    status: DefinitionStatus,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct DefinitionSpec {
-    versions: Vec<Version>,
-}
-
-#[derive(Deserialize)]
-struct Version {
-    name: String,
-    served: bool,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct DefinitionStatus {
-    conditions: Option<Vec<Condition>>,
-}
-
-#[derive(Deserialize)]
-struct Condition {
-    r#type: String,
-    status: String,
-}
-
-#[derive(Deserialize)]
-struct List {
-    items: Vec<IgnoredAny>,
-}
-
 impl Watch {
-    /// Returns the watch, and the changes of the policies. The list is empty while they are not defined.
-    pub(crate) fn subscribe(ctx: &Context) -> (Self, mpsc::Receiver<Change<DynamicObject>>) {
+    /// Returns the watch, and its updates. The list is empty while the policies are not defined.
+    pub(crate) fn subscribe(ctx: &Context) -> (Self, mpsc::Receiver<PolicyUpdate>) {
         let definitions = ctx.informers.subscribe(Scope {
-            fields: Some(definition_selector()),
+            fields: Some(definition::selector()),
             resource: Some(DEFINITIONS),
             ..Scope::default()
         });
 
         let cache = ctx.cache();
-        let has_watched = cache.file(&journal_name(DEFINITIONS)).read().is_some();
-        let (output, changes) = mpsc::channel(QUEUE_LENGTH);
+        let journal = cache.file(&format!("{}.{}.journal", RESOURCE.plural, RESOURCE.group));
+        let state_file = cache.file("cluster-policy-kind");
+        let state = match state_file.read().as_deref() {
+            _ if journal.read().is_some() => State::Served,
+            Some(SERVED | EMPTY) => State::Served,
+            Some(ABSENT) => State::Absent,
+            None if !cache.is_exhaustive() => State::Upgraded,
+            _ => State::Unknown,
+        };
+
+        let (output, updates) = mpsc::channel(QUEUE_LENGTH);
         let watch = Self {
             ctx: ctx.clone(),
             definitions,
             output,
-            journal: cache.file(&journal_name(RESOURCE)),
-            is_upgraded: !cache.is_exhaustive() && !has_watched,
+            journal,
+            state_file,
+            state,
             policies: None,
+            names: BTreeSet::new(),
             retry_delay: RETRY_FIRST,
+            check_at: Some(Instant::now() + REQUEST_TIMEOUT),
+            undiscovered_since: None,
+            list_deadline: None,
+            definition_problem: None,
+            list_problem: None,
         };
-        (watch, changes)
+        (watch, updates)
     }
 
     pub(crate) async fn run(mut self) -> Infallible {
-        if self.is_upgraded && !self.knows_policies() {
-            self.send(Change::Reset(Vec::new())).await;
+        match self.state {
+            State::Unknown => {}
+            State::Upgraded | State::Absent => self.send_empty_list().await,
+            State::Served | State::Listed => self.set_served().await,
         }
 
         loop {
@@ -135,50 +149,122 @@ impl Watch {
             tokio::select! {
                 Some(change) = self.definitions.recv() => self.observe_definition(change).await,
                 Some(change) = await_or_pending(changes) => self.observe_policies(change).await,
-                else => std::future::pending::<()>().await,
+                () = await_or_pending(self.check_at.map(sleep_until)) => self.check_definition().await,
+                () = await_or_pending(self.list_deadline.map(sleep_until)) => {
+                    self.list_deadline = None;
+                    self.list_problem.get_or_insert_with(|| RequestError::Timeout.to_string());
+                }
+            }
+            self.report();
+        }
+    }
+
+    async fn observe_definition(&mut self, change: Change<DynamicObject>) {
+        let observed = match &change {
+            Change::Apply(definition) => Some(availability(definition)),
+            Change::Delete(_) => Some(Availability::Absent),
+            Change::Reset(definitions) => definitions.first().map(|definition| availability(definition)),
+        };
+
+        if let Some(availability) = observed {
+            self.check_at = None;
+            self.set_availability(availability).await;
+        } else if self.policies.is_some() {
+            // The request may hang, and must not delay the policies from the journal.
+            self.check_at = Some(Instant::now() + CHECK_INTERVAL);
+        } else {
+            self.check_definition().await;
+        }
+    }
+
+    /// Requests what the watch of the definition has left open.
+    async fn check_definition(&mut self) {
+        self.check_at = None;
+        let error = match definition::read(&self.ctx.client).await {
+            Ok(availability) => return self.set_availability(availability).await,
+            Err(error) => error,
+        };
+
+        let discovered = match error {
+            RequestError::Forbidden(_) | RequestError::NotFound => {
+                definition::discover(&self.ctx.client).await
+            }
+            RequestError::Timeout | RequestError::Failed(_) => Err(error),
+        };
+        let interval = match discovered {
+            Ok(Availability::Absent) if !self.is_absence_settled() => CHECK_INTERVAL,
+            Ok(availability) => {
+                self.set_availability(availability).await;
+                POLL_INTERVAL
+            }
+            Err(error) => {
+                self.undiscovered_since = None;
+                // Like all other roles, this one uses its last known state while the API is down.
+                let has_state = matches!(self.state, State::Absent | State::Listed);
+                if !has_state || matches!(error, RequestError::Forbidden(_)) {
+                    self.definition_problem = Some(error.to_string());
+                }
+                CHECK_INTERVAL
+            }
+        };
+        self.check_at = Some(Instant::now() + interval);
+    }
+
+    /// Whether discovery has lacked the kind for longer than a starting server explains.
+    fn is_absence_settled(&mut self) -> bool {
+        let delay = match self.state {
+            State::Upgraded | State::Absent => Duration::ZERO,
+            State::Unknown => CHECK_INTERVAL,
+            State::Served | State::Listed => REMOVAL_DELAY,
+        };
+        self.undiscovered_since.get_or_insert_with(Instant::now).elapsed() >= delay
+    }
+
+    async fn set_availability(&mut self, availability: Availability) {
+        self.undiscovered_since = None;
+        self.definition_problem = None;
+
+        match availability {
+            Availability::Absent => self.set_absent().await,
+            Availability::Served => self.set_served().await,
+            Availability::OtherVersion => {
+                self.definition_problem = Some(format!("their definition does not serve {VERSION}"));
+                if self.policies.is_none() {
+                    self.set_absent().await;
+                }
             }
         }
     }
 
-    fn knows_policies(&self) -> bool {
-        self.policies.is_some() || self.journal.read().is_some()
+    async fn set_absent(&mut self) {
+        if self.state == State::Absent {
+            return;
+        }
+
+        self.state = State::Absent;
+        self.list_deadline = None;
+        self.list_problem = None;
+        if self.policies.take().is_some() {
+            self.journal.remove();
+        }
+
+        self.send_empty_list().await;
+        self.state_file.store(ABSENT.to_vec());
     }
 
-    async fn observe_definition(&mut self, change: Change<DynamicObject>) {
-        let availability = match &change {
-            Change::Apply(definition) => availability(definition),
-            Change::Delete(_) => Availability::Absent,
-            Change::Reset(definitions) => match definitions.first() {
-                Some(definition) => availability(definition),
-                None => self.confirm_absence().await,
-            },
-        };
-
-        if availability == Availability::OtherVersion {
-            self.report(Some(format!("their definition does not serve {VERSION}")));
-        } else {
-            self.report(None);
+    async fn set_served(&mut self) {
+        if self.policies.is_some() {
+            return;
         }
 
-        let keeps_policies = availability == Availability::OtherVersion && self.knows_policies();
-        if availability != Availability::Served && !keeps_policies {
-            self.stop();
-            self.send(Change::Reset(Vec::new())).await;
-        } else if self.policies.is_none() {
-            self.start();
-        }
-    }
-
-    /// The meaning of an empty list of definitions. Known policies stay unless the API confirms it.
-    async fn confirm_absence(&self) -> Availability {
-        if !self.knows_policies() {
-            return Availability::Absent;
+        self.send(PolicyUpdate::Unknown).await;
+        if self.state != State::Served {
+            self.state = State::Served;
+            self.state_file.store(SERVED.to_vec());
         }
 
-        match self.is_empty(DEFINITIONS, Some(definition_selector())).await {
-            Ok(true) => Availability::Absent,
-            Ok(false) | Err(_) => Availability::Served,
-        }
+        self.list_deadline = Some(Instant::now() + REQUEST_TIMEOUT);
+        self.start();
     }
 
     async fn observe_policies(&mut self, change: Change<DynamicObject>) {
@@ -188,40 +274,37 @@ impl Watch {
         };
 
         let is_empty_list = matches!(&change, Change::Reset(objects) if objects.is_empty());
-        if is_empty_list && !is_replay {
-            match self.is_empty(RESOURCE, None).await {
-                Ok(true) => {}
-                Ok(false) => return self.restart().await,
+        let is_confirmed = is_replay && self.state_file.read().as_deref() == Some(EMPTY);
+        if is_empty_list && !is_confirmed {
+            match definition::first(&self.ctx.client, RESOURCE, None).await {
+                Ok(None) => {}
+                Ok(Some(_)) => return self.restart().await,
                 Err(error) => {
-                    self.report(Some(error.to_string()));
+                    self.list_problem = Some(error.to_string());
+                    self.report();
                     return self.restart().await;
                 }
             }
         }
 
-        if !is_replay {
-            self.retry_delay = RETRY_FIRST;
-            self.report(None);
-        }
-        self.send(change).await;
+        self.state = State::Listed;
+        self.retry_delay = RETRY_FIRST;
+        self.list_deadline = None;
+        self.list_problem = None;
+        self.record(&change);
+        self.send(PolicyUpdate::Changed(change)).await;
     }
 
-    /// Requests a list, and returns whether it is empty.
-    async fn is_empty(&self, name: ResourceName, field_selector: Option<String>) -> anyhow::Result<bool> {
-        let path = DynamicObject::url_path(&name.into(), None);
-        let params = ListParams {
-            field_selector,
-            ..ListParams::default().limit(1)
-        };
+    /// Stores whether there are policies.
+    fn record(&mut self, change: &Change<DynamicObject>) {
+        match change {
+            Change::Reset(objects) => self.names = objects.iter().map(|object| object.name_any()).collect(),
+            Change::Apply(object) => _ = self.names.insert(object.name_any()),
+            Change::Delete(object) => _ = self.names.remove(&object.name_any()),
+        }
 
-        let response = timeout(
-            REQUEST_TIMEOUT,
-            lenient::list_text(&self.ctx.client, &path, &params),
-        )
-        .await?;
-        let text = response.map_err(|error| anyhow::anyhow!(reason(&error)))?;
-        let list: List = serde_json::from_str(&text)?;
-        Ok(list.items.is_empty())
+        let content = if self.names.is_empty() { EMPTY } else { SERVED };
+        self.state_file.store(content.to_vec());
     }
 
     fn start(&mut self) {
@@ -240,16 +323,10 @@ impl Watch {
         informers.start();
     }
 
-    fn stop(&mut self) {
-        if self.knows_policies() {
-            self.policies = None;
-            self.journal.remove();
-        }
-    }
-
     /// Restarts the watch without its journal, which has the unconfirmed list.
     async fn restart(&mut self) {
-        self.stop();
+        self.policies = None;
+        self.journal.remove();
         sleep(self.retry_delay).await;
         self.retry_delay = RETRY_MAX.min(self.retry_delay * 2);
 
@@ -259,123 +336,35 @@ impl Watch {
     }
 
     /// Reports why the policies cannot be read, or that they can.
-    fn report(&self, cause: Option<String>) {
+    fn report(&self) {
+        let effect = match self.state {
+            State::Unknown | State::Served => "starts no pods",
+            State::Upgraded | State::Absent => "enforces none",
+            State::Listed => "enforces the last known ones",
+        };
+
         let mut problems = Vec::new();
-        if let Some(cause) = cause {
+        if let Some(cause) = self.definition_problem.as_ref().or(self.list_problem.as_ref()) {
+            let node = &self.ctx.node_name;
             problems.push(Problem::new(
                 ProblemId::ClusterPolicyInvalid,
                 (DEFINITIONS.kind, DEFINITION),
-                format!(
-                    "{} cannot read ClusterNetworkPolicies: {cause}",
-                    self.ctx.node_name
+                format!("{node} cannot read ClusterNetworkPolicies, and {effect}: {cause}"),
+                &format!(
+                    "serve the version {VERSION}, and let the agents list and watch it, as a current \
+                     `svcnet manifest` does"
                 ),
-                &format!("serve the version {VERSION}, and let the agents list and watch it"),
             ));
         }
         Feature::new(Vec::new(), problems).report(&self.ctx.health, COMPONENT);
     }
 
-    async fn send(&self, change: Change<DynamicObject>) {
+    async fn send_empty_list(&self) {
+        self.send(PolicyUpdate::Changed(Change::Reset(Vec::new()))).await;
+    }
+
+    async fn send(&self, update: PolicyUpdate) {
         // Fails if the role has stopped.
-        _ = self.output.send(change).await;
-    }
-}
-
-fn definition_selector() -> String {
-    format!("metadata.name={DEFINITION}")
-}
-
-/// The name under which informers keep the journal of a kind.
-fn journal_name(name: ResourceName) -> String {
-    format!("{}.{}.journal", name.plural, name.group)
-}
-
-/// A definition that does not decode may be served.
-fn availability(definition: &DynamicObject) -> Availability {
-    if is_placeholder(&definition.metadata) {
-        return Availability::Served;
-    }
-    let Ok(Definition { spec, status }) = Definition::deserialize(&definition.data) else {
-        return Availability::Served;
-    };
-
-    let mut conditions = status.conditions.iter().flatten();
-    if !conditions.any(|condition| condition.r#type == "Established" && condition.status == "True") {
-        Availability::Absent
-    } else if spec
-        .versions
-        .iter()
-        .any(|version| version.name == VERSION && version.served)
-    {
-        Availability::Served
-    } else {
-        Availability::OtherVersion
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::path::Path;
-    use std::sync::Arc;
-
-    use serde_json::{Value, json};
-    use svcnet_runtime::{Health, Informers};
-    use tokio_util::sync::CancellationToken;
-
-    use super::*;
-
-    /// A watch whose requests all fail.
-    fn watch_without_api(dir: &Path) -> (Watch, mpsc::Receiver<Change<DynamicObject>>) {
-        let unreachable = kube::Config::new("http://127.0.0.1:9".parse().unwrap());
-        let client = kube::Client::try_from(unreachable).unwrap();
-        let shutdown = CancellationToken::new();
-
-        Watch::subscribe(&Context {
-            node_name: "n1".to_string(),
-            informers: Informers::new(client.clone(), None, shutdown.clone()),
-            client,
-            health: Health::default(),
-            shutdown,
-            data_dir: dir.into(),
-            run_dir: dir.into(),
-        })
-    }
-
-    fn definition(version: &str) -> Change<DynamicObject> {
-        let object: Value = json!({
-            "metadata": {"name": DEFINITION},
-            "spec": {"versions": [{"name": version, "served": true}]},
-            "status": {"conditions": [{"type": "Established", "status": "True"}]},
-        });
-        Change::Apply(Arc::new(serde_json::from_value(object).unwrap()))
-    }
-
-    fn has_problem(watch: &Watch) -> bool {
-        watch.ctx.health.components().contains_key(COMPONENT)
-    }
-
-    #[tokio::test]
-    async fn an_unconfirmed_empty_list_removes_no_policy() {
-        let dir = tempfile::tempdir().unwrap();
-        let (mut watch, mut changes) = watch_without_api(dir.path());
-        watch.observe_definition(definition(VERSION)).await;
-
-        watch.observe_policies(Change::Reset(Vec::new())).await;
-        assert!(has_problem(&watch));
-        watch.observe_definition(Change::Reset(Vec::new())).await;
-        watch.observe_definition(definition("v1")).await;
-        assert!(changes.try_recv().is_err());
-    }
-
-    #[tokio::test]
-    async fn a_node_without_policies_starts_without_a_usable_definition() {
-        let dir = tempfile::tempdir().unwrap();
-        let (mut watch, mut changes) = watch_without_api(dir.path());
-
-        for (change, is_problem) in [(Change::Reset(Vec::new()), false), (definition("v1"), true)] {
-            watch.observe_definition(change).await;
-            assert!(matches!(changes.try_recv(), Ok(Change::Reset(objects)) if objects.is_empty()));
-            assert_eq!(has_problem(&watch), is_problem);
-        }
+        _ = self.output.send(update).await;
     }
 }

@@ -18,7 +18,6 @@ use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
-use kube::api::DynamicObject;
 use serde_json::{Value, json};
 use svcnet_model::connection_policy::{Client, ConnectionPolicy as _};
 use svcnet_model::types::{Pod, Protocol};
@@ -28,6 +27,7 @@ use svcnet_policy::attach::{Attacher, Attachment, PodId};
 use svcnet_policy::domains::Domains;
 use svcnet_policy::drops::DroppedFlow;
 use svcnet_policy::model::ObjectKey;
+use svcnet_policy::tiers::PolicyUpdate;
 use svcnet_policy::userspace::Evaluator;
 use svcnet_policy::{Config, PolicyRole};
 use svcnet_runtime::{Change, Context, Health, Informers};
@@ -41,7 +41,7 @@ struct RunningRole {
     namespaces: mpsc::Sender<Change<Namespace>>,
     pods: mpsc::Sender<Change<Pod>>,
     policies: mpsc::Sender<Change<NetworkPolicy>>,
-    cluster_policies: mpsc::Sender<Change<DynamicObject>>,
+    cluster_policies: mpsc::Sender<PolicyUpdate>,
     domains: Domains,
     attacher: Attacher,
     evaluator: Evaluator,
@@ -131,7 +131,9 @@ impl RunningRole {
             .blocking_send(Change::Reset(objects(&cluster.policies)))
             .unwrap();
         self.cluster_policies
-            .blocking_send(Change::Reset(objects(&cluster.cluster_policies)))
+            .blocking_send(PolicyUpdate::Changed(Change::Reset(objects(
+                &cluster.cluster_policies,
+            ))))
             .unwrap();
 
         wait_until("the role is ready", || {

@@ -1,6 +1,6 @@
 //! ClusterNetworkPolicies in the kernel's tables, and the addresses of their domains.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -8,7 +8,9 @@ use svcnet_model::connection_policy::ConnectionPolicy as _;
 use svcnet_model::domain_policy::{DomainPolicy as _, ResolvedName};
 use svcnet_model::types::Protocol;
 use svcnet_netlink::netns::NetNs;
+use svcnet_policy::attach::AttachError;
 use svcnet_policy::domains::allowed_lookups;
+use svcnet_policy::tiers::PolicyUpdate;
 use svcnet_runtime::Change;
 
 use crate::{
@@ -112,7 +114,7 @@ fn the_tiers_survive_a_restart_and_a_reload_and_leave_nothing_behind() {
 
     running
         .cluster_policies
-        .blocking_send(Change::Delete(object(&allowlist())))
+        .blocking_send(PolicyUpdate::Changed(Change::Delete(object(&allowlist()))))
         .unwrap();
     wait_until("nothing of the policy is left", || {
         let text = nft_list(&ns, "table ip svcnet-policy");
@@ -154,6 +156,32 @@ fn resolved_addresses_survive_restarts_and_rebuilds() {
 }
 
 #[test]
+fn the_addresses_of_the_previous_process_make_room_first() {
+    let ns = namespace();
+    let run_dir = tempfile::tempdir().unwrap();
+    let cluster = cluster_with_allowlist();
+    let running = RunningRole::start_in(&ns, run_dir.path()).with_objects(&cluster);
+
+    let addresses = (0..4096).map(|host| Ipv4Addr::from_bits(0xc612_0000 + host).into());
+    let name = "www.example.test".to_string();
+    let resolved = ResolvedName::new(
+        WEB.parse().unwrap(),
+        name,
+        addresses.collect(),
+        Duration::from_secs(600),
+    );
+    ns.run(|| running.domains.allow(&resolved)).unwrap();
+    drop(running);
+
+    // The next process learns of those addresses only after its first lookup.
+    let running = RunningRole::start_in(&ns, run_dir.path());
+    resolve(&ns, &running, "192.0.2.1");
+    let running = running.with_objects(&cluster);
+    resolve(&ns, &running, "192.0.2.2");
+    assert!(is_granted(&ns, "192.0.2.1"));
+}
+
+#[test]
 fn a_new_pod_is_a_subject_before_it_starts_and_inherits_no_address() {
     let ns = namespace();
     let run_dir = tempfile::tempdir().unwrap();
@@ -180,12 +208,46 @@ fn a_new_pod_is_a_subject_before_it_starts_and_inherits_no_address() {
 }
 
 #[test]
+fn no_pod_starts_while_the_policies_are_defined_but_unknown() {
+    let ns = namespace();
+    let running = RunningRole::start(&ns).with_objects(&cluster());
+    running.attacher.restore(Vec::new());
+    let updates = &running.cluster_policies;
+    updates.blocking_send(PolicyUpdate::Unknown).unwrap();
+    wait_until("the role has the update", || {
+        updates.capacity() == updates.max_capacity()
+    });
+
+    let web = attachment("web", Some("uid-web"), WEB);
+    assert_eq!(running.attacher.attach(web.clone()), Err(AttachError::NotListed));
+
+    running.apply_pod(&pod("web2", &json!({"app": "web"}), &["10.0.0.3"], "n1"));
+    wait_until("NetworkPolicies are still updated", || {
+        is_in_set(&ns, "ingress-pods", "10.0.0.3")
+    });
+
+    let list = Change::Reset(vec![object(&allowlist())]);
+    updates.blocking_send(PolicyUpdate::Changed(list)).unwrap();
+    running.attacher.attach(web).unwrap();
+    assert!(is_in_set(&ns, "egress-subjects", WEB));
+}
+
+#[test]
 fn a_name_opens_neither_a_pod_nor_the_local_link() {
     let ns = namespace();
     let run_dir = tempfile::tempdir().unwrap();
-    let running = RunningRole::start_in(&ns, run_dir.path()).with_objects(&cluster_with_allowlist());
+    let mut cluster = cluster_with_allowlist();
+    cluster.pods.push(pod("stray", &json!({}), &["10.1.0.1"], "n2"));
+    let running = RunningRole::start_in(&ns, run_dir.path()).with_objects(&cluster);
 
-    let addresses = ["10.0.1.1", "169.254.1.1", "127.0.0.1", "fe80::1", "192.0.2.1"];
+    let addresses = [
+        "10.0.1.9",
+        "10.1.0.1",
+        "169.254.1.1",
+        "127.0.0.1",
+        "fe80::1",
+        "192.0.2.1",
+    ];
     let addresses = Vec::from(addresses.map(|address| address.parse().unwrap()));
     let name = "www.example.test".to_string();
     let resolved = ResolvedName::new(WEB.parse().unwrap(), name, addresses, Duration::ZERO);

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use proptest::prelude::*;
 use proptest::sample::select;
 use serde_json::{Value, json};
+use svcnet_model::types::PodCidr;
 use svcnet_policy::model::{ObjectKey, Policy, Protocol};
 use svcnet_policy::tiers::{ClusterPolicy, NodeFacts};
 use svcnet_policy::view::{NamedPort, PodFacts};
@@ -19,6 +20,7 @@ pub(crate) enum Change {
     Policy(ObjectKey, Option<Policy>),
     ClusterPolicy(&'static str, Option<ClusterPolicy>),
     Node(&'static str, Option<NodeFacts>),
+    PodNetworks(Vec<PodCidr>),
     Hold(IpAddr),
     Release(IpAddr),
 }
@@ -144,6 +146,10 @@ fn address() -> impl Strategy<Value = IpAddr> {
     select(vec!["10.0.0.1", "10.0.0.2", "fd00::3"]).prop_map(|text| text.parse::<IpAddr>().unwrap())
 }
 
+fn pod_network() -> impl Strategy<Value = PodCidr> {
+    select(vec!["10.0.0.0/29", "10.0.0.4/30", "fd00::/125"]).prop_map(|text| text.parse().unwrap())
+}
+
 pub(crate) fn change() -> impl Strategy<Value = Change> {
     prop_oneof![
         1 => (namespace(), prop::option::weighted(0.8, label()))
@@ -158,6 +164,7 @@ pub(crate) fn change() -> impl Strategy<Value = Change> {
             .prop_map(|(name, policy)| Change::ClusterPolicy(name, policy)),
         1 => (select(vec!["n1", "n2"]), prop::option::weighted(0.8, node()))
             .prop_map(|(name, node)| Change::Node(name, node)),
+        2 => prop::collection::vec(pod_network(), 0..3).prop_map(Change::PodNetworks),
         1 => address().prop_map(Change::Hold),
         1 => address().prop_map(Change::Release),
     ]

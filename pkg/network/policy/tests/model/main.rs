@@ -298,6 +298,7 @@ fn check(
                 (Some(Protocol::Tcp), 84),
                 (Some(Protocol::Udp), 53),
                 (Some(Protocol::Sctp), 81),
+                (Some(Protocol::Udp), 30080),
                 (None, 0),
             ] {
                 let target = Target { protocol, port };
@@ -353,6 +354,7 @@ fn fresh_engine(view: &View, tiers: &Tiers, quarantined: &BTreeMap<IpAddr, usize
     for (name, node) in &tiers.nodes {
         engine.set_node(name, Some(node.clone()));
     }
+    engine.set_pod_networks(tiers.pod_networks.clone());
     for (key, pod) in &view.pods {
         engine.set_pod(key, Some(pod.clone()));
     }
@@ -389,6 +391,10 @@ proptest! {
                     tiers.nodes.remove(name);
                     tiers.nodes.extend(node.clone().map(|node| (name.to_string(), node)));
                     engine.set_node(name, node);
+                }
+                Change::PodNetworks(networks) => {
+                    tiers.pod_networks.clone_from(&networks);
+                    engine.set_pod_networks(networks);
                 }
                 Change::Hold(address) => {
                     *quarantined.entry(address).or_default() += 1;

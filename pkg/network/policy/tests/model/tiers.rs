@@ -43,6 +43,12 @@ fn sets_of(rule: &TierRule) -> Vec<&Name> {
             ..
         } => (vec![set], port),
         TierRule::Match { port, .. } => (Vec::new(), port),
+        TierRule::UnknownPods {
+            networks: PeerMatch::In(set),
+            known,
+            port,
+            ..
+        } => (vec![set, known], port),
         TierRule::Domain { set, nodes, port, .. } => (vec![set, nodes], port),
         _ => return Vec::new(),
     };
@@ -168,6 +174,19 @@ impl Table {
                 let other = if *direction == Direction::Egress { to } else { from };
                 let is_match = self.matches_peer(peer, other) && self.matches_port(port, to, target);
                 is_match.then_some(*action)
+            }
+            TierRule::UnknownPods {
+                direction,
+                networks,
+                known,
+                port,
+                ..
+            } => {
+                let other = if *direction == Direction::Egress { to } else { from };
+                let is_match = self.matches_peer(networks, other)
+                    && !self.matches_peer(&PeerMatch::In(known.clone()), other)
+                    && self.matches_port(port, to, target);
+                is_match.then_some(Action::Deny)
             }
             TierRule::Domain { set, nodes, port, .. } => {
                 let is_match = RESOLVED_SETS.contains(&&**set)
