@@ -18,7 +18,6 @@ mod loadbalancer;
 mod multimap;
 mod names;
 mod namespaces;
-mod node_addresses;
 mod node_lifecycle;
 mod nodes;
 mod orphans;

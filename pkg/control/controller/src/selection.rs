@@ -6,6 +6,8 @@ use std::str::FromStr;
 
 use svcnet_model::wellknown::LEASE_CONTROLLER;
 
+use crate::loadbalancer::node_addresses;
+
 /// The controller that other distributions lack.
 const LOADBALANCER: &str = "loadbalancer";
 /// The values of `--only`.
@@ -53,7 +55,7 @@ impl Selection {
     }
 
     pub(crate) fn runs(&self, controller: &str) -> bool {
-        let name = if [POOL_USAGE, crate::names::NAME, crate::node_addresses::NAME].contains(&controller) {
+        let name = if [POOL_USAGE, crate::names::NAME, node_addresses::NAME].contains(&controller) {
             LOADBALANCER
         } else {
             controller

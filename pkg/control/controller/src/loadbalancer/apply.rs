@@ -11,6 +11,7 @@ use svcnet_runtime::controller::Writer;
 use svcnet_runtime::events::reference;
 
 use super::addresses::quoted_list;
+use super::node_addresses::pending_patch;
 use super::service::{ANNOTATION_POOL, Record};
 use super::{Event, Plan};
 use crate::requests::patch_status;
@@ -31,7 +32,7 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
 
     let services: Api<Service> = Api::namespaced(writer.client.clone(), &plan.service.namespace);
     if plan.moves_to_node {
-        let patch = plan.version.conditional(crate::node_addresses::pending_patch());
+        let patch = plan.version.conditional(pending_patch());
         let stored = patch_status(&services, &plan.service.name, patch).await?;
         writer.stored(Event::Service, stored);
         return Ok(());

@@ -13,7 +13,7 @@ use svcnet_model::types::{Family, legacy};
 use super::addresses::{SharingKey, SharingScope, Usage, UsedPort};
 
 /// The pool of a Service's address, as MetalLB's controller records it.
-pub(crate) const ANNOTATION_POOL: &str = "metallb.io/ip-allocated-from-pool";
+pub(super) const ANNOTATION_POOL: &str = "metallb.io/ip-allocated-from-pool";
 
 /// The prefixes of MetalLB's annotations, the current one first.
 const PREFIXES: [&str; 2] = ["metallb.io", "metallb.universe.tf"];

@@ -24,7 +24,8 @@ use svcnet_runtime::events::reference;
 use svcnet_runtime::{Change, Index, Informers, Scope};
 use svcnet_text::terminal::printable;
 
-use crate::loadbalancer::{ANNOTATION_POOL, NodeDefault};
+use super::NodeDefault;
+use super::service::ANNOTATION_POOL;
 use crate::requests::{condition, patch_status};
 use crate::versioned_index::{Version, VersionedIndex};
 
@@ -318,7 +319,7 @@ impl NodeState {
 }
 
 /// The patch with which this controller takes over a Service. Unlabeled nodes wait for the first plan.
-pub(crate) fn pending_patch() -> Value {
+pub(super) fn pending_patch() -> Value {
     status_patch(&Assignment::Pending.into_status(Some(LabelEffect::Applied)))
 }
 
