@@ -168,6 +168,7 @@ fn only_advertised_destinations_are_attracted() {
     let expected = Attracted {
         addresses: [IpAddr::from([10, 1, 0, 9])].into(),
         aggregates: Vec::from_iter(prefixes(&["10.1.0.0/24"])),
+        exits: BTreeSet::new(),
     };
     assert_eq!(desired(&bgp).attracted(), expected);
     assert_eq!(
