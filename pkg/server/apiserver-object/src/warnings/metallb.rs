@@ -25,7 +25,9 @@ pub(super) fn of_pool(pool: &Value, is_new: bool) -> Vec<String> {
 pub(super) fn of_peer(peer: &Value, is_new: bool) -> Vec<String> {
     let mut warnings = of_metallb(peer, is_new);
     if !peer["spec"].text("password").is_empty() {
-        warnings.push("spec.password: everyone who may read BGPPeers can read it: use passwordSecret".into());
+        let warning = "spec.password: it is stored unencrypted, and all nodes and everyone who may read \
+                       BGPPeers can read it: use passwordSecret";
+        warnings.push(warning.into());
     }
     warnings
 }
