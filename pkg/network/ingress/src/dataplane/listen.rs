@@ -6,7 +6,8 @@ use std::net::{Ipv6Addr, SocketAddr, TcpListener as StdListener};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use http::Request;
+use http::{Method, Request, Response, StatusCode, header};
+use hyper::body::Body as _;
 use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
@@ -17,7 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::body::Source;
+use super::body::{Body, Source};
 use super::entrance::Entrance;
 use super::head::Connection;
 use super::http1::{self, HEAD_MAX, Stream};
@@ -321,8 +322,10 @@ impl Worker {
             let worker = self.clone();
             let connection = connection.clone();
             async move {
-                let request = request.map(Source::Http2);
-                Ok::<_, Infallible>(worker.respond(connection, request, None).await)
+                let is_head = request.method() == Method::HEAD;
+                let mut response = worker.respond(connection, request.map(Source::Http2), None).await;
+                remove_forbidden_content(&mut response, is_head);
+                Ok::<_, Infallible>(response)
             }
         });
 
@@ -333,6 +336,25 @@ impl Worker {
         }
         Ok(serving.await?)
     }
+}
+
+/// Over HTTP/2, hyper sends any body, but clients treat one as a protocol error in a response to HEAD, or with
+/// the status 204 or 304 (RFC 9113, section 8.1.1).
+fn remove_forbidden_content(response: &mut Response<Body>, is_head: bool) {
+    let is_bodiless = [StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED].contains(&response.status());
+    if !is_head && !is_bodiless {
+        return;
+    }
+
+    if !is_bodiless
+        && response.body().is_generated()
+        && let Some(length) = response.body().size_hint().exact()
+    {
+        response
+            .headers_mut()
+            .insert(header::CONTENT_LENGTH, length.into());
+    }
+    response.body_mut().discard_content();
 }
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;

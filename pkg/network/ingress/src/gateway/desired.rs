@@ -243,7 +243,7 @@ fn add_route(
         let mirrors = mirrors(view, attempt, rule, &rule.mirrors, backends);
 
         for host in hostnames {
-            if rule.auth_filter().is_some() {
+            if rule.requires_auth() {
                 port.routes.authorized.insert(host.to_string());
             }
 
@@ -477,7 +477,11 @@ fn precedence(route: &Route) -> impl Ord + use<> {
 
     let is_exact = matches!(route.matcher, PathMatch::Exact(_));
     let length = route.path.trim_end_matches('/').len();
-    Reverse((is_exact, length, method, headers, query))
+
+    // An invalid rule with ExternalAuth may have lost the conditions that gave it precedence.
+    let auth_url = route.settings.external_auth.url.as_ref();
+    let fails_closed = auth_url.is_some_and(|url| url.auth_filter().is_none());
+    Reverse((is_exact, length, fails_closed, method, headers, query))
 }
 
 fn uses_h2c(view: &View, backend: &Backend) -> bool {

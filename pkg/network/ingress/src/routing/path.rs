@@ -1,5 +1,7 @@
 //! Path normalisation and matching.
 
+use std::collections::BTreeSet;
+
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use crate::routing::regex::{Captures, Regex};
@@ -44,6 +46,13 @@ pub enum BadPath {
     Nul,
 }
 
+/// How to treat `..` at the root directory.
+#[derive(Clone, Copy, PartialEq)]
+enum AboveRoot {
+    Reject,
+    Ignore,
+}
+
 impl PathMatch {
     /// Matches a path, and returns the capture groups. Only a regex has any.
     pub fn matches(&self, path: &str) -> Option<Captures> {
@@ -63,6 +72,10 @@ impl PathMatch {
 
 /// Decodes the path, merges slashes and resolves dot segments, as nginx does before it looks for a location.
 pub fn normalise(raw: &str) -> Result<String, BadPath> {
+    resolve(raw, AboveRoot::Reject)
+}
+
+fn resolve(raw: &str, above_root: AboveRoot) -> Result<String, BadPath> {
     if !raw.starts_with('/') {
         return Err(BadPath::Relative);
     }
@@ -79,7 +92,10 @@ pub fn normalise(raw: &str) -> Result<String, BadPath> {
         match segment {
             "" | "." => {}
             ".." => {
-                segments.pop().ok_or(BadPath::OutsideRoot)?;
+                let parent = segments.pop();
+                if parent.is_none() && above_root == AboveRoot::Reject {
+                    return Err(BadPath::OutsideRoot);
+                }
             }
             name => segments.push(name),
         }
@@ -101,10 +117,44 @@ pub fn normalise(raw: &str) -> Result<String, BadPath> {
 /// at backslashes, and servlet containers ignore the parameters after a semicolon.
 pub(crate) fn has_dot_segment(raw: &str) -> bool {
     let decoded = percent_decode_str(raw).decode_utf8_lossy();
-    decoded.split(['/', '\\']).any(|segment| {
-        let name = segment.split_once(';').map_or(segment, |(name, _)| name);
-        matches!(name, "." | "..")
-    })
+    decoded
+        .split(['/', '\\'])
+        .any(|segment| matches!(without_parameters(segment), "." | ".."))
+}
+
+/// The normalised paths that backends may take a raw path for, if it has a semicolon or a backslash.
+///
+/// Servlet containers drop the parameters of each segment, some routers stop at the first semicolon, and
+/// WHATWG's URL parser splits at backslashes. Each of them may run before or after percent-decoding.
+pub(crate) fn interpretations(raw: &str) -> BTreeSet<String> {
+    if !raw.bytes().any(|byte| matches!(byte, b';' | b'\\' | b'%')) {
+        return BTreeSet::new();
+    }
+    let decoded = percent_decode_str(raw).decode_utf8_lossy();
+    if !decoded.contains([';', '\\']) {
+        return BTreeSet::new();
+    }
+
+    // `resolve` decodes, and must not do so twice.
+    let decoded = decoded.replace('%', "%25");
+    let mut variants = BTreeSet::new();
+    for path in [raw, &decoded] {
+        for path in [path, &path.replace('\\', "/")] {
+            let segments: Vec<&str> = path.split('/').map(without_parameters).collect();
+            variants.insert(segments.join("/"));
+            variants.insert(without_parameters(path).to_string());
+            variants.insert(path.to_string());
+        }
+    }
+
+    variants
+        .iter()
+        .filter_map(|path| resolve(path, AboveRoot::Ignore).ok())
+        .collect()
+}
+
+fn without_parameters(text: &str) -> &str {
+    text.split_once(';').map_or(text, |(name, _)| name)
 }
 
 /// Escapes a normalised path for a request line.
@@ -131,6 +181,27 @@ mod tests {
         for path in ["/", "/a..b", "/.well-known/a", "/a/...", "/a;.."] {
             assert!(!has_dot_segment(path), "{path}");
         }
+    }
+
+    #[test]
+    fn parameters_and_backslashes_have_several_interpretations() {
+        for raw in [
+            "/a/b;x",
+            "/a;x/b",
+            "/a%3Bx/b",
+            "/;x/a/b",
+            "/;%2fx/a/b",
+            "/a/b;x/c",
+            "/a\\b",
+            "/a;x%5cb",
+            "/c/..;/a/b",
+            "/..\\a/b",
+        ] {
+            assert!(interpretations(raw).contains("/a/b"), "{raw}");
+        }
+
+        assert!(!interpretations("/%2561;x").contains("/a"));
+        assert!(interpretations("/a%20b/c").is_empty());
     }
 
     #[test]

@@ -108,7 +108,8 @@ impl Template {
     }
 
     /// The released types of a rule have only public fields, so they cannot get one for its ExternalAuth
-    /// filter. The filter is stored as the URL of the rule's authentication service instead.
+    /// filter. The filter is stored as the URL of the rule's authentication service instead. An empty URL
+    /// stands for the filter of an invalid rule.
     pub(crate) fn of_auth_filter(filter: AuthFilter) -> Self {
         Self(vec![TemplateSegment::AuthFilter(Arc::new(filter))])
     }

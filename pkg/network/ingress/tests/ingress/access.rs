@@ -52,6 +52,40 @@ fn one_of_several_checks_can_be_enough() {
     });
 }
 
+#[test]
+fn path_parameters_and_backslashes_do_not_bypass_a_restriction() {
+    world(|w| {
+        w.cluster.secret("file", &[("auth", "u:{PLAIN}p\n")]);
+        let password = [("auth-type", "basic"), ("auth-secret", "file")];
+        let restrictions: [&[(&str, &str)]; 4] = [
+            &password,
+            &[("auth-type", "basic"), ("auth-secret", "missing")],
+            &[("auth-url", "http://10.244.0.9/")],
+            &[("whitelist-source-range", "192.0.2.0/24")],
+        ];
+
+        for annotations in restrictions {
+            w.cluster
+                .ingress("admin", annotations, &[prefix("w.test", "/admin", "a")]);
+            w.serve(&[]);
+
+            for path in ["/admin;x", "/;x/admin", "/open/..;/admin", "/admin%5cusers"] {
+                assert_eq!(w.get(path).status, 400, "{path}, {annotations:?}");
+            }
+            assert_eq!(w.get("/shop;jsessionid=1").status, 200);
+        }
+
+        // The paths of one Ingress have the same restrictions.
+        let paths = [
+            prefix("w.test", "/admin", "a"),
+            prefix("w.test", "/admin/users", "a"),
+        ];
+        w.cluster.ingress("admin", &password, &paths);
+        w.apply();
+        assert_eq!(w.send("GET /admin/users;jsessionid=1", PASSWORD).status, 200);
+    });
+}
+
 fn set_global_auth_url(w: &mut World, url: &str) {
     let data = [("global-auth-url".to_string(), url.to_string())];
     w.cluster.view.defaults = svcnet_ingress::routing::defaults::Defaults::parse(&data.into());

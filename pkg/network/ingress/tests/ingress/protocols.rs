@@ -62,6 +62,26 @@ fn requests_that_two_servers_could_read_differently_are_refused() {
     });
 }
 
+#[test]
+fn generated_responses_over_http2_have_no_forbidden_content() {
+    world(|w| {
+        w.serve(&[]);
+        for (url, status) in [("https://unknown.test/", 404), ("https://w.test/%00", 400)] {
+            let length = w.curl(&["--http2", url]).len();
+            let head = w.curl(&["--http2", "--head", url]);
+
+            assert!(head.starts_with(&format!("HTTP/2 {status}")), "{head}");
+            assert!(head.contains(&format!("content-length: {length}\r\n")), "{head}");
+            assert!(!head.contains("curl:"), "{head}");
+        }
+
+        w.serve(&[("configuration-snippet", "return 204;")]);
+        let response = w.curl(&["--http2", "-i", "https://w.test/"]);
+        assert!(response.starts_with("HTTP/2 204"), "{response}");
+        assert!(response.ends_with("\r\n\r\n"), "{response}");
+    });
+}
+
 fn certificate_subject(w: &World) -> String {
     let output = w.curl(&["-v", "https://w.test/", "-o", "/dev/null"]);
     output

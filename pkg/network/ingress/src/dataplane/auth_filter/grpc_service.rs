@@ -48,7 +48,7 @@ pub(super) fn request_body(check: &Check<'_>) -> Bytes {
         method: request.method.to_string(),
         headers: request_headers(check),
         path: request.uri.to_string(),
-        host: request.host.to_string(),
+        host: check.authority.clone(),
         scheme: request.scheme.to_string(),
         size: length.unwrap_or(-1),
         body: String::new(),
@@ -90,7 +90,7 @@ fn request_headers(check: &Check<'_>) -> Vec<ext_authz::Entry> {
 
     // Envoy sends the pseudo-headers too, and policies refer to them.
     if allowed.is_empty() {
-        entries.push(entry(":authority", request.host.to_string()));
+        entries.push(entry(":authority", check.authority.clone()));
         entries.push(entry(":method", request.method.to_string()));
         entries.push(entry(":path", request.uri.to_string()));
         entries.push(entry(":scheme", request.scheme.to_string()));

@@ -25,7 +25,7 @@ use super::forward::{Head, Route};
 use crate::routing::defaults::Defaults;
 use crate::routing::gateway::auth_filter::{AuthProtocol, Authorizer};
 use crate::routing::headers::{strip_body, strip_connection, to_backend_via};
-use crate::routing::request::Request;
+use crate::routing::request::{Request, without_port};
 use crate::routing::table::Table;
 use crate::routing::{Answer, Reason, RouteMatch};
 
@@ -36,6 +36,8 @@ const DECISION_TIMEOUT: Duration = Duration::from_secs(10);
 struct Check<'a> {
     authorizer: &'a Authorizer,
     request: &'a Request<'a>,
+    /// The host name that selected the route, and the client's port.
+    authority: String,
     defaults: &'a Defaults,
     /// The headers as the backend would receive them, so with trustworthy forwarding headers.
     headers: HeaderMap,
@@ -70,8 +72,10 @@ impl Worker {
         let mut headers = to_backend_via(matched, request, peer, &table.defaults);
         strip_body(&mut headers);
         // The service must judge the host that selected the route, and not one from a URLRewrite filter or
-        // from the client's `X-Forwarded-Host`.
-        if let Ok(host) = HeaderValue::from_str(request.host) {
+        // from the client's `X-Forwarded-Host`. Its policies may not cover capitals or a trailing dot.
+        let port = &request.host[without_port(request.host).len()..];
+        let authority = request.host_name() + port;
+        if let Ok(host) = HeaderValue::from_str(&authority) {
             headers.insert("x-forwarded-host", host.clone());
             headers.insert(header::HOST, host);
         }
@@ -79,6 +83,7 @@ impl Worker {
         let check = Check {
             authorizer,
             request,
+            authority,
             defaults: &table.defaults,
             headers,
             body,

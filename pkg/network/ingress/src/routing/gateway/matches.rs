@@ -40,11 +40,7 @@ impl Match {
 
     pub(crate) fn http(spec: read::Match<'_>) -> Result<Self> {
         let path = spec.path();
-        let matcher = match spec.path_type() {
-            PathType::Exact => PathMatch::Exact(path.to_string()),
-            PathType::Regex => PathMatch::Regex(compile_anchored("path", path)?),
-            _ => PathMatch::Prefix(path.trim_end_matches('/').to_string()),
-        };
+        let matcher = path_matcher(spec)?;
 
         let mut query: Vec<(String, TextMatch)> = Vec::new();
         for parameter in spec.query_parameters() {
@@ -62,6 +58,16 @@ impl Match {
             headers: headers(spec)?,
             query,
         })
+    }
+
+    /// Replaces an invalid match with one that accepts at least the same requests.
+    pub(crate) fn widened(spec: read::Match<'_>) -> Self {
+        let any = Self::any();
+        Self {
+            path: spec.path().to_string(),
+            matcher: path_matcher(spec).unwrap_or_else(|_| any.matcher.clone()),
+            ..any
+        }
     }
 
     pub(crate) fn grpc(spec: read::Match<'_>) -> Result<Self> {
@@ -104,6 +110,15 @@ impl Match {
                 .iter()
                 .all(|(name, expected)| expected.accepts_parameter(request, name))
     }
+}
+
+fn path_matcher(spec: read::Match<'_>) -> Result<PathMatch> {
+    let path = spec.path();
+    Ok(match spec.path_type() {
+        PathType::Exact => PathMatch::Exact(path.to_string()),
+        PathType::Regex => PathMatch::Regex(compile_anchored("path", path)?),
+        _ => PathMatch::Prefix(path.trim_end_matches('/').to_string()),
+    })
 }
 
 fn or_any_segment(pattern: &str) -> &str {

@@ -1,6 +1,7 @@
 //! Decides how to handle a request: with a generated response, or by a backend. Limits and authentication
 //! need more than the table, and run between [`RouteMatch::answer`] and [`RouteMatch::backend`].
 
+mod ambiguity;
 mod canary;
 mod entry;
 mod guard;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 use svcnet_model::types::ObjectKey;
 
+use self::ambiguity::dot_segment_response;
 use self::canary::choose_canary;
 use crate::routing::client_auth::AuthRejection;
 use crate::routing::entry_point::EntryPoint;
@@ -122,12 +124,21 @@ impl Table {
     pub fn find(&self, request: &Request<'_>) -> Result<RouteMatch<'_>, Answer> {
         let path = normalise(request.path())
             .map_err(|error| Answer::new(StatusCode::BAD_REQUEST, Reason::BadPath(error)))?;
+        let matched = self.find_path(request, path)?;
+        self.check_interpretations(request, matched.route)?;
+        Ok(matched)
+    }
+
+    /// Finds the route of a request, given its normalised path.
+    fn find_path(&self, request: &Request<'_>, path: String) -> Result<RouteMatch<'_>, Answer> {
         let host_name = request.host_name();
         if let EntryPoint::Gateway(port) = request.entrance {
             return self.find_gateway_route(port, request, &host_name, path);
         }
 
-        if self.gateway.is_evasive(request, &host_name) {
+        if let Some(hostname) = self.gateway.evaded_hostname(request, &host_name)
+            && !self.is_more_specific(&host_name, &hostname)
+        {
             return Err(dot_segment_response());
         }
         if !self.gateway.is_empty()
@@ -215,7 +226,7 @@ impl Table {
             return Err(Answer::new(StatusCode::MISDIRECTED_REQUEST, Reason::Misdirected));
         }
 
-        if port.routes.is_evasive(request, host) {
+        if port.routes.evaded_hostname(request, host).is_some() {
             return Err(dot_segment_response());
         }
 
@@ -229,11 +240,6 @@ impl Table {
             None => Err(Answer::new(StatusCode::NOT_FOUND, Reason::UnknownHost)),
         }
     }
-}
-
-fn dot_segment_response() -> Answer {
-    let reason = Reason::ExternalAuth("the path has a dot segment".to_string());
-    Answer::new(StatusCode::BAD_REQUEST, reason)
 }
 
 /// The response to a request that no rule matches.

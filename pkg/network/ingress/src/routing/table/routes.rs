@@ -74,12 +74,13 @@ impl Routes {
         self.by_hostname.keys()
     }
 
-    /// Whether a request could evade an ExternalAuth filter of its host. With dot segments, a path can match
-    /// one rule here, and mean another path to the backend or to the authorization service.
-    pub(crate) fn is_evasive(&self, request: &Request<'_>, host: &str) -> bool {
-        !self.authorized.is_empty()
-            && has_dot_segment(request.path())
-            && hostnames(host).any(|name| self.authorized.contains(&name))
+    /// The most specific hostname with an ExternalAuth filter that a request could evade. With dot segments,
+    /// a path can match one rule here, and mean another path to the backend or to the authorization service.
+    pub(crate) fn evaded_hostname(&self, request: &Request<'_>, host: &str) -> Option<String> {
+        if self.authorized.is_empty() || !has_dot_segment(request.path()) {
+            return None;
+        }
+        hostnames(host).find(|name| self.authorized.contains(name))
     }
 
     /// The route for a request to a host, with the hostname under which it is listed. `path` is the

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use http::StatusCode;
-use svcnet_model::read::gateway::{self as read, Timeouts};
+use svcnet_model::read::gateway::{self as read, FilterConfig, Timeouts};
 
 use super::RouteKind;
 use super::backend_ref::{BackendRef, Filter, MirrorRef};
@@ -69,6 +69,9 @@ impl Rule {
 
         if let Err(error) = parsed.read(kind, rule, &mut settings) {
             parsed.unsupported = Some(format!("{error:#}"));
+            if declares_auth_filter(rule) {
+                settings.external_auth.url = Some(Template::default());
+            }
         }
 
         let timeouts = rule.timeouts();
@@ -83,6 +86,11 @@ impl Rule {
 
     pub(crate) fn auth_filter(&self) -> Option<&Arc<AuthFilter>> {
         self.settings.external_auth.url.as_ref()?.auth_filter()
+    }
+
+    /// Whether the rule has an ExternalAuth filter, even if the filter or the rule is invalid.
+    pub(crate) fn requires_auth(&self) -> bool {
+        self.settings.external_auth.url.is_some()
     }
 
     fn read(&mut self, kind: RouteKind, rule: read::Rule<'_>, settings: &mut Settings) -> Result<()> {
@@ -106,7 +114,13 @@ impl Rule {
         for spec in rule.matches() {
             match parse(spec) {
                 Ok(parsed) => self.matches.push(parsed),
-                Err(reason) => outcome = Err(reason),
+                Err(reason) => {
+                    // Its requests must not fall through to a rule without the filter.
+                    if declares_auth_filter(rule) {
+                        self.matches.push(Match::widened(spec));
+                    }
+                    outcome = Err(reason);
+                }
             }
         }
 
@@ -160,6 +174,13 @@ impl Rule {
         settings.response_headers = response_headers;
         Ok(())
     }
+}
+
+fn declares_auth_filter(rule: read::Rule<'_>) -> bool {
+    let backend_filters = rule.backends().flat_map(|backend| backend.filters());
+    rule.filters()
+        .chain(backend_filters)
+        .any(|filter| matches!(filter.config(), Some(FilterConfig::ExternalAuth(_))))
 }
 
 /// Applies `timeouts.request` and `timeouts.backendRequest`; the former includes the latter. Without `retry`,

@@ -13,8 +13,8 @@ use crate::outcome::Outcome::Status;
 use crate::outcome::{redirect_to, served_by};
 use crate::world::{C, ReceivedRequest, Response, issue_certificate, ok, pod};
 
-const SERVICE: &str = "backendRef: {name: c, port: 80}";
-const BACKEND: &str = "backendRefs: [{name: a, port: 80}]";
+pub(super) const SERVICE: &str = "backendRef: {name: c, port: 80}";
+pub(super) const BACKEND: &str = "backendRefs: [{name: a, port: 80}]";
 /// The credentials `ann:word`.
 const ANN: &str = "Authorization: Basic YW5uOndvcmQ=\r\n";
 
@@ -85,7 +85,7 @@ impl Drop for Nginx {
     }
 }
 
-fn filter(config: &str) -> String {
+pub(super) fn filter(config: &str) -> String {
     format!("{{type: ExternalAuth, externalAuth: {{protocol: HTTP, {config}}}}}")
 }
 
@@ -216,34 +216,6 @@ fn without_a_list_the_backend_receives_all_headers_that_describe_the_client() {
 }
 
 #[test]
-fn dot_segments_do_not_lead_around_the_filter() {
-    site(|s| {
-        let filter = filter(&format!("{SERVICE}, http: {{}}"));
-        let admin = format!("{{matches: [{{path: {{value: /admin}}}}], filters: [{filter}], {BACKEND}}}");
-        s.service("c", C);
-        s.apply("HTTPRoute r", &format!("hostnames: [w.test], rules: [{admin}]"));
-        s.apply("HTTPRoute open", &format!("rules: [{{{BACKEND}}}]"));
-
-        // Without a pool, the Gateway shares the port of the ingress.
-        for has_pool in [true, false] {
-            s.has_pool = has_pool;
-            s.reconcile();
-
-            for path in [
-                "/admin/../open",
-                "/admin/x%2f..%2f..%2fopen",
-                "/open/..;/admin",
-                "/open/..%5cadmin",
-            ] {
-                assert_eq!(s.get("g:80", path), Status(400), "{path}");
-                assert_eq!(s.get("g:80", &format!("v.test{path}")), served_by("a"), "{path}");
-            }
-            assert_eq!(s.get("g:80", "/open"), served_by("a"));
-        }
-    });
-}
-
-#[test]
 fn the_service_judges_the_host_that_selected_the_route() {
     site(|s| {
         let requests = auth_service("HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n");
@@ -254,6 +226,12 @@ fn the_service_judges_the_host_that_selected_the_route() {
         let head = requests.try_recv().unwrap().head;
         assert_eq!(values(&head, "host"), ["w.test"]);
         assert_eq!(values(&head, "x-forwarded-host"), ["w.test"]);
+
+        let mut stream = s.connect("g:80").unwrap();
+        stream
+            .write_all(b"GET / HTTP/1.1\r\nHost: W.test.:80\r\n\r\n")
+            .unwrap();
+        assert_eq!(values(&requests.recv().unwrap().head, "host"), ["w.test:80"]);
     });
 }
 

@@ -11,6 +11,7 @@ mod condition;
 mod conditions;
 mod external_auth;
 mod external_auth_grpc;
+mod external_auth_paths;
 mod filters;
 mod forwards;
 mod listener_sets;
