@@ -1,4 +1,5 @@
-//! DNS answers for cluster names with and without 1,000 custom entries, from a lab's server.
+//! DNS answers for cluster names from a lab's server: with and without 1,000 custom entries, and with and
+//! without a domain rule for another pod.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -16,12 +17,19 @@ use crate::{cpu, lab};
 const ENTRIES: usize = 200;
 /// Each round alternates this often between both sides, and reports the best result of each.
 const BATCHES: usize = 3;
+const POLICY_DEFINITION: &str = include_str!("../../e2e/lived-in/cluster-policy-definition.yaml");
 
-/// One configuration of the server.
+/// A feature that must not slow down the queries that do not use it.
+#[derive(Debug, Clone, Copy)]
+enum Feature {
+    Entries,
+    /// A domain rule for a pod other than the client.
+    DomainRule,
+}
+
+/// The results with or without a feature.
+#[derive(Default)]
 struct Side {
-    /// The data of the ConfigMap `coredns-custom`.
-    data: Value,
-    has_entries: bool,
     /// The results of the current round's batches.
     batches: Samples,
     /// The best results of each round.
@@ -30,23 +38,39 @@ struct Side {
 
 pub(crate) fn measure(rounds: usize, seconds: u64) -> Result<()> {
     let lab = Lab::up(&["--nodes=1", "--agent-arg=--upstream-dns=127.0.0.1:5399"]);
-    let node = NetNs::open(&lab.namespace("n1"))?;
-    let pid = lab::pid(&lab, "n1")?;
+    compare(&lab, Feature::Entries, "n1", rounds, seconds)?;
+
+    lab.apply(POLICY_DEFINITION);
+    wait_until("the kind is served", || {
+        lab.kubectl(&["get", "clusternetworkpolicies"]).ok
+    });
+    lab.pod("limited", "n1", "egress=limited");
+    lab.pod("free", "n1", "egress=free");
+    compare(&lab, Feature::DomainRule, "free", rounds, seconds)
+}
+
+/// Queries from the lab's member `client`, alternately with and without a feature.
+fn compare(lab: &Lab, feature: Feature, client: &str, rounds: usize, seconds: u64) -> Result<()> {
+    let client = NetNs::open(&lab.namespace(client))?;
+    let pid = lab::pid(lab, "n1")?;
     let queries = tempfile::NamedTempFile::new()?;
     fs::write(
         &queries,
         "kubernetes.default.svc.cluster.local A\nwww.example.com.default.svc.cluster.local A\n",
     )?;
 
-    let mut with_entries = Side::new(entries()?, true);
-    let mut without_entries = Side::new(json!({}), false);
+    let mut with = Side::default();
+    let mut without = Side::default();
     for _ in 0..rounds {
         for _ in 0..BATCHES {
-            for side in [&mut with_entries, &mut without_entries] {
-                side.configure(&lab);
+            for (side, is_enabled) in [(&mut with, true), (&mut without, false)] {
+                match feature {
+                    Feature::Entries => set_entries(lab, is_enabled)?,
+                    Feature::DomainRule => set_domain_rule(lab, is_enabled),
+                }
 
                 let before = cpu::of_process(pid)?;
-                let run = node.run(|| dnsperf("10.96.0.10", queries.path(), seconds))??;
+                let run = client.run(|| dnsperf("10.96.0.10", queries.path(), seconds))??;
                 let used = cpu::of_process(pid)? - before;
 
                 side.batches.rates.push(run.rate);
@@ -54,51 +78,77 @@ pub(crate) fn measure(rounds: usize, seconds: u64) -> Result<()> {
             }
         }
 
-        with_entries.finish_round();
-        without_entries.finish_round();
+        with.finish_round();
+        without.finish_round();
     }
 
+    let sides = match feature {
+        Feature::Entries => "with 1,000 entries, without",
+        Feature::DomainRule => "with another pod's domain rule, without",
+    };
     print_pair(
-        "DNS answers per second for cluster names: with 1,000 entries, without",
-        &with_entries.rounds.rates,
-        &without_entries.rounds.rates,
+        &format!("DNS answers per second for cluster names: {sides}"),
+        &with.rounds.rates,
+        &without.rounds.rates,
         0,
     );
     print_pair(
-        "CPU time for such an answer in us: with 1,000 entries, without",
-        &with_entries.rounds.costs,
-        &without_entries.rounds.costs,
+        &format!("CPU time for such an answer in us: {sides}"),
+        &with.rounds.costs,
+        &without.rounds.costs,
         2,
     );
     Ok(())
 }
 
+/// Returns when the server uses this configuration.
+fn set_entries(lab: &Lab, is_enabled: bool) -> Result<()> {
+    let data = if is_enabled { entries()? } else { json!({}) };
+    let config_map = json!({
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {"name": "coredns-custom", "namespace": "kube-system"},
+        "data": data,
+    });
+    lab.apply(&config_map.to_string());
+
+    wait_until("the entries have changed", || {
+        let has_entries = lab.dig("n1", &["h0.test"]) == ["10.0.0.1"];
+        has_entries == is_enabled
+    });
+    Ok(())
+}
+
+/// Returns when the kernel has this configuration.
+fn set_domain_rule(lab: &Lab, is_enabled: bool) {
+    if is_enabled {
+        let policy = json!({
+            "apiVersion": "policy.networking.k8s.io/v1alpha2",
+            "kind": "ClusterNetworkPolicy",
+            "metadata": {"name": "allowlist"},
+            "spec": {
+                "tier": "Admin",
+                "priority": 1,
+                "subject": {"pods": {"podSelector": {"matchLabels": {"egress": "limited"}}}},
+                "egress": [
+                    {"action": "Accept", "to": [{"domainNames": ["*.example.com"]}]},
+                    {"action": "Deny", "to": [{"networks": ["0.0.0.0/0"]}]},
+                ],
+            },
+        });
+        lab.apply(&policy.to_string());
+    } else {
+        lab.kubectl(&["delete", "clusternetworkpolicy", "allowlist"])
+            .text();
+    }
+
+    wait_until("the rule has changed", || {
+        let table = lab.exec("n1", &["nft", "list", "table", "ip", "svcnet-policy"]);
+        table.out.contains("jump admin-out/allowlist") == is_enabled
+    });
+}
+
 impl Side {
-    fn new(data: Value, has_entries: bool) -> Self {
-        Self {
-            data,
-            has_entries,
-            batches: Samples::default(),
-            rounds: Samples::default(),
-        }
-    }
-
-    /// Returns when the server uses this configuration.
-    fn configure(&self, lab: &Lab) {
-        let config_map = json!({
-            "apiVersion": "v1",
-            "kind": "ConfigMap",
-            "metadata": {"name": "coredns-custom", "namespace": "kube-system"},
-            "data": self.data,
-        });
-        lab.apply(&config_map.to_string());
-
-        wait_until("the entries have changed", || {
-            let has_entries = lab.dig("n1", &["h0.test"]) == ["10.0.0.1"];
-            has_entries == self.has_entries
-        });
-    }
-
     fn finish_round(&mut self) {
         let batches = std::mem::take(&mut self.batches);
         let best_rate = batches.rates.into_iter().fold(0.0, f64::max);

@@ -97,7 +97,7 @@ enum Benchmark {
         #[arg(long, default_value_t = 4)]
         seconds: u64,
     },
-    /// DNS answers per second for cluster names, with and without custom entries (Debian: dnsperf).
+    /// DNS answers per second for cluster names, with and without custom entries or domain rules (Debian: dnsperf).
     DnsEntries {
         /// Rounds; each measures both, one after the other.
         #[arg(long, default_value_t = 5)]
