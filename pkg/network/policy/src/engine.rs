@@ -143,6 +143,11 @@ impl Engine {
         Plan::of_delta(delta, &self.families)
     }
 
+    /// Whether the next plan may have operations.
+    pub(crate) fn has_changes(&self) -> bool {
+        !self.dirty_entries.is_empty() || !self.dirty_addresses.is_empty() || self.has_tier_changes()
+    }
+
     /// A plan for empty tables.
     pub fn take_all(&mut self) -> Plan {
         self.dirty_entries = HashMap::new();

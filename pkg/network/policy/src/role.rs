@@ -80,6 +80,7 @@ pub struct PolicyRole {
     engine: Engine,
     socket: Socket,
     ruleset_changed: Arc<Notify>,
+    is_check_deferred: bool,
     tables: Tables,
     antispoofing: AntiSpoofing,
     /// Whether the CNI daemon has reported all attached pods. Until then, the table of the previous run
@@ -203,6 +204,7 @@ impl PolicyRole {
             engine,
             socket,
             ruleset_changed: Arc::default(),
+            is_check_deferred: false,
             tables: Tables::new(&config.families),
             antispoofing: AntiSpoofing::default(),
             is_restored: false,
@@ -327,6 +329,10 @@ impl Reconciler for PolicyRole {
             .inspect_err(|_| failures.increment(1))?;
         let antispoofing_changes = self.sync_antispoofing().inspect_err(|_| failures.increment(1))?;
 
+        if std::mem::take(&mut self.is_check_deferred) {
+            self.ruleset_changed.notify_one();
+        }
+
         let total = operations + antispoofing_changes;
         if total > 0 {
             metrics::counter!("svcnet_policy_operations_total").increment(total as u64);
@@ -348,6 +354,12 @@ impl Reconciler for PolicyRole {
     }
 
     fn check(&mut self) -> Trigger {
+        // Changes that await their sync would look like those of another program.
+        if self.engine.has_changes() {
+            self.is_check_deferred = true;
+            return Trigger::Sync;
+        }
+
         match self
             .tables
             .is_intact(&mut self.socket, &self.engine, &self.domains)

@@ -151,6 +151,10 @@ impl Engine {
         TierPlan::of_delta(&entries, &[], &self.families)
     }
 
+    pub(super) fn has_tier_changes(&self) -> bool {
+        !self.tiers.dirty_entries.is_empty()
+    }
+
     pub(crate) fn tier_entries(&self) -> Vec<&TierEntry> {
         self.tiers.entries.keys().collect()
     }

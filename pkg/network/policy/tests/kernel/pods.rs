@@ -2,6 +2,7 @@
 
 use std::net::UdpSocket;
 use std::thread;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
 use svcnet_netlink::conntrack;
@@ -13,7 +14,7 @@ use svcnet_runtime::Change;
 
 use crate::{
     Cluster, RunningRole, attachment, cluster, is_in_set, namespace, nft_list, object, pod, run_successfully,
-    wait_until,
+    table_handle, wait_until,
 };
 
 #[test]
@@ -198,4 +199,19 @@ fn an_isolated_pod_inherits_no_connection_of_its_address() {
     running.attacher.attach(web).unwrap();
     assert_eq!(flow_count(&ns, Family::Ip), 3);
     assert_eq!(flow_count(&ns, Family::Ip6), 2);
+}
+
+#[test]
+fn changes_that_await_their_sync_cause_no_rebuild() {
+    let ns = namespace();
+    let running = RunningRole::start(&ns).with_objects(&cluster());
+    let first = table_handle(&ns);
+
+    // The role checks its tables once a second.
+    let end = Instant::now() + Duration::from_secs(3);
+    for host in (2..=250).cycle().take_while(|_| Instant::now() < end) {
+        let address = format!("10.0.1.{host}");
+        running.apply_pod(&pod("moving", &json!({"app": "till"}), &[&address], "n2"));
+    }
+    assert_eq!(table_handle(&ns), first);
 }
