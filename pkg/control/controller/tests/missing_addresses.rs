@@ -166,3 +166,16 @@ fn the_holder_of_a_requested_address_is_named() {
             .contains("it requests 192.0.2.1, which is in no IPAddressPool")
     );
 }
+
+#[test]
+fn a_pool_that_is_full_or_serves_an_entrance_is_not_suggested() {
+    let other = service("other", json!({}), json!({}), &["10.0.0.1"]);
+    let mut entrance = other.clone();
+    entrance.metadata.labels = Some([("svcnet.io/entrance".to_string(), "private".to_string())].into());
+
+    for (range, holder) in [("10.0.0.1/32", other), ("10.0.0.1-10.0.0.9", entrance)] {
+        let pools = [pool("a", json!({"addresses": [range], "autoAssign": false}))];
+        let text = explain(&pools, &[holder, service("web", json!({}), json!({}), &[])]).concat();
+        assert!(text.contains("autoAssign: false; create a pool for it"), "{text}");
+    }
+}

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::json;
+use svcnet_model::ingress_names::LABEL_ENTRANCE;
 use svcnet_model::read::service::{self, ServicePort, TargetPort};
 use svcnet_model::read::{endpoint_slice, pod};
 use svcnet_model::selector::LabelSelector;
@@ -33,6 +34,18 @@ pub(crate) fn no_endpoints(
 ) -> Diagnosis {
     let service_key = key_of(&service.metadata);
     let selector = selector(service);
+
+    let labels = service.metadata.labels.as_ref();
+    if let Some(entrance) = labels.and_then(|labels| labels.get(LABEL_ENTRANCE)) {
+        return reason!(
+            NoEndpointsWritten,
+            {service: service_key},
+            "has no endpoints: no node serves the entrance {entrance}"
+        )
+        .hint("check that the node selector of its IngressClass matches a node that runs the ingress")
+        .into();
+    }
+
     if selector.is_empty() {
         let reason = manual_endpoints(cluster, service, port, v6).unwrap_or_else(|| {
             reason!(

@@ -266,6 +266,8 @@ fn an_entrance_stays_on_its_nodes_and_private_without_the_api() {
     });
     let findings = svcnet(&lab, &["status"]);
     assert!(findings.out.contains("no node matches zone=lan"), "{findings:?}");
+    let why = svcnet(&lab, &["why", "outside", "http://w.test/"]);
+    assert!(why.out.contains("no node serves the entrance private"), "{why:?}");
 
     lab.kubectl(&["label", "node", "n2", "zone=lan"]).text();
     wait_until("only n2 serves the entrance", || {

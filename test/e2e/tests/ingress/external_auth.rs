@@ -153,4 +153,25 @@ fn a_route_is_served_only_while_its_service_allows_it() {
 
     kill(nginx.pid, Signal::SIGCONT).unwrap();
     wait_until("ann is allowed again", || get(&lab, NODE, &AS_ANN) == "a");
+
+    let wrong_port =
+        r#"{"ports": [{"name": "http", "port": 9}], "endpoints": [{"addresses": ["172.30.0.11"]}]}"#;
+    lab.kubectl(&[
+        "-n",
+        "sso",
+        "patch",
+        "endpointslice/auth",
+        "--type=merge",
+        "-p",
+        wrong_port,
+    ])
+    .text();
+    let why = lab.exec(
+        "n1",
+        &[&binary().to_string_lossy(), "why", "outside", "http://w.test/"],
+    );
+    assert!(
+        !why.ok && why.out.contains("the authorization Service sso/auth:80 fails"),
+        "{why:?}"
+    );
 }

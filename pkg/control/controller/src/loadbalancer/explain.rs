@@ -7,6 +7,7 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Service};
 use svcnet_model::address_annotations::KUBE_VIP_ADDRESSES;
+use svcnet_model::ingress_names::LABEL_ENTRANCE;
 use svcnet_model::metallb::{IPAddressPool, SpecialRange};
 use svcnet_model::types::{Family, ObjectKey};
 
@@ -299,20 +300,36 @@ impl Snapshot {
         let all: Vec<&Pool> = self.pools.iter().map(|entry| &entry.pool).collect();
         let automatic: Vec<&str> = all.iter().filter(|p| p.auto_assign).map(|p| p.name()).collect();
 
-        match (all.first(), automatic.is_empty()) {
-            (None, _) => explanation(
+        if all.is_empty() {
+            return explanation(
                 "there is no IPAddressPool",
                 "create one in the namespace metallb-system, with free addresses of your network",
-            ),
-            (Some(first), true) => explanation(
-                "all pools have autoAssign: false",
-                format!(
-                    "set the annotation metallb.io/address-pool, for example to {:?}",
-                    first.name()
-                ),
-            ),
-            (Some(_), false) => explain_not_admitted(&automatic, &key.namespace),
+            );
         }
+        if !automatic.is_empty() {
+            return explain_not_admitted(&automatic, &key.namespace);
+        }
+
+        let remedy = match all.iter().find(|pool| self.may_suggest(pool)) {
+            Some(pool) => format!(
+                "set the annotation metallb.io/address-pool, for example to {:?}",
+                pool.name()
+            ),
+            None => "create a pool for it, with free addresses of your network".to_string(),
+        };
+        explanation("all pools have autoAssign: false", remedy)
+    }
+
+    /// The pool of an entrance is probably on a network that other Services should not use.
+    fn may_suggest(&self, pool: &Pool) -> bool {
+        let serves_entrance = self
+            .services
+            .values()
+            .filter(|service| service.labels.contains_key(LABEL_ENTRANCE))
+            .flat_map(|service| &service.record.addresses)
+            .any(|address| pool.is_assignable(*address));
+        let has_free = self.free_count(pool, Family::V4) > 0 || self.free_count(pool, Family::V6) > 0;
+        has_free && !serves_entrance
     }
 
     fn free_count(&self, pool: &Pool, family: Family) -> u128 {

@@ -3,10 +3,12 @@
 
 use std::collections::BTreeSet;
 
+use k8s_openapi::api::core::v1::Service;
 use kube::api::DynamicObject;
 use svcnet_ingress::gateway_view::{Object, Route, RouteKind};
 use svcnet_ingress::table::Unavailable;
 use svcnet_model::gateway::CONTROLLER;
+use svcnet_model::ingress_names::LABEL_GATEWAY;
 use svcnet_model::read::gateway::{Conditions, Gateway, Status};
 use svcnet_model::read::service;
 use svcnet_model::types::ObjectKey;
@@ -151,7 +153,30 @@ fn why_not_programmed(conditions: Conditions<'_>) -> Option<&str> {
     let condition = conditions
         .find_false("Accepted")
         .or(conditions.find_false("Programmed"))?;
-    Some(condition.message())
+
+    // `Programmed` does not say which reference is invalid.
+    let cause = conditions
+        .find_false("Accepted")
+        .or(conditions.find_false("ResolvedRefs"));
+    Some(cause.unwrap_or(condition).message())
+}
+
+/// Whether a Service belongs to a Gateway with a finding, which explains why a port has no endpoints.
+pub(super) fn is_service_of_faulty_gateway(routing: &RoutingObjects, service: &Service) -> bool {
+    let metadata = &service.metadata;
+    let Some(name) = metadata
+        .labels
+        .as_ref()
+        .and_then(|labels| labels.get(LABEL_GATEWAY))
+    else {
+        return false;
+    };
+
+    routing.gateways.iter().flatten().any(|gateway| {
+        gateway.metadata.name.as_ref() == Some(name)
+            && gateway.metadata.namespace == metadata.namespace
+            && !gateway_findings(gateway).is_empty()
+    })
 }
 
 pub(super) fn backends(routing: &RoutingObjects, index: &ServiceIndex<'_>) -> Vec<RouteBackend> {

@@ -512,7 +512,7 @@ fn failing_routes(view: &ClusterView, backends: &[RouteBackend], known: &[Findin
         let url = url(Scheme::Http, &id.host, &id.path);
         let error = failure.error.as_deref().unwrap_or("no details");
         let cause = format!(
-            "{} {} responds {} to {path} on {}: {error}",
+            "{} {} last responded {} to {path} on {}: {error}",
             object.kind,
             object.name,
             failure.status,

@@ -100,6 +100,23 @@ fn dead_gateway_routes_are_errors() {
     );
 }
 
+#[test]
+fn a_listener_without_a_grant_is_reported_once_and_with_its_cause() {
+    let conditions = json!([
+        {"type": "Programmed", "status": "False", "message": "a reference is invalid"},
+        {"type": "ResolvedRefs", "status": "False", "message": "no ReferenceGrant"},
+    ]);
+    let labels = json!({"gateway.networking.k8s.io/gateway-name": "edge"});
+
+    with_gateway_status(json!({"listeners": [{"name": "https", "conditions": conditions}]}))
+        .with("/services/0/metadata/labels", labels)
+        .with(
+            "/services/0/spec/ports/-",
+            json!({"name": "port-443", "port": 443}),
+        )
+        .assert_findings(&[GatewayNotProgrammed], "listener https: no ReferenceGrant");
+}
+
 fn with_responses(outcomes: Value) -> World {
     let row = json!({
         "kind": "Ingress",
@@ -125,7 +142,10 @@ fn with_failing_route() -> World {
 
 #[test]
 fn a_route_fails_while_the_ingress_only_generates_errors() {
-    with_failing_route().assert_findings(&[RouteFailing], "responds 504 to shop.test/ on n1: timed out");
+    with_failing_route().assert_findings(
+        &[RouteFailing],
+        "last responded 504 to shop.test/ on n1: timed out",
+    );
     with_failing_route()
         .with("/ingresses", json!([]))
         .assert_findings(&[], "");

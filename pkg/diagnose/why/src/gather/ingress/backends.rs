@@ -116,6 +116,33 @@ impl Collector<'_> {
         }
 
         report.outcome = refusal.map_or(outcome, Outcome::NotReached);
+        self.check_auth_service(&context, resolution, report).await;
+    }
+
+    /// Every request fails if the ingress does not reach the service that authorizes it.
+    async fn check_auth_service(
+        &self,
+        context: &RouteContext<'_>,
+        resolution: &Resolution,
+        report: &mut Report,
+    ) {
+        let Some(service) = &resolution.auth_service else {
+            return;
+        };
+        let Ok(addresses) = &service.endpoints else {
+            return;
+        };
+
+        let outcome = self
+            .check_backend(context, addresses, Vec::new(), &mut report.checks)
+            .await;
+        if let Outcome::NotReached(mut reason) = outcome {
+            reason.text = format!(
+                "the authorization Service {} fails: {}",
+                service.name, reason.text
+            );
+            report.set_fault(reason);
+        }
     }
 
     /// Simulates the connections from each ingress to the endpoints of one backend. `broken` holds the

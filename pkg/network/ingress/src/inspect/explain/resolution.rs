@@ -40,6 +40,8 @@ pub struct Resolution {
     pub assumes_secrets: bool,
     /// The canaries and weighted backends that get requests besides `backend`.
     pub other_backends: Vec<OtherBackend>,
+    /// The Service of an ExternalAuth filter or of `auth-url`, if every request needs its decision.
+    pub auth_service: Option<OtherBackend>,
     /// The certificate that clients get, or `None` unless the ingress terminates TLS.
     pub certificate: Option<ServedCertificate>,
     /// The entrance at which the request arrives, unless that is the default one.
@@ -121,6 +123,7 @@ impl Resolution {
             response_step,
             assumes_secrets: false,
             other_backends: route.map_or_else(Vec::new, |route| other_backends(route, backend)),
+            auth_service: route.and_then(auth_backend).map(OtherBackend::of),
             certificate: served_certificate(table, request),
             entrance: None,
         }
@@ -147,6 +150,16 @@ impl OtherBackend {
             endpoints,
         }
     }
+}
+
+fn auth_backend(route: &Route) -> Option<&Backend> {
+    if let Some(authorizer) = &route.access.authorizer {
+        return Some(&authorizer.backend);
+    }
+    if route.settings.satisfy_any {
+        return None;
+    }
+    route.auth_service.as_ref()?.backend.as_deref()
 }
 
 fn other_backends(route: &Route, selected: Option<&Backend>) -> Vec<OtherBackend> {
