@@ -188,8 +188,9 @@ impl Credentials {
     fn of_host(roots: Arc<RootCertStore>) -> anyhow::Result<Self> {
         if roots.is_empty() {
             bail!(
-                "this host or container has no CAs for DNS over TLS: install ca-certificates, or provide the \
-                 resolver's CA with tls /etc/coredns/custom/KEY or --upstream-dns-ca-file"
+                "this host or container has no CAs for DNS over TLS: install ca-certificates and restart \
+                 svcnet, or provide the resolver's CA with tls /etc/coredns/custom/KEY or \
+                 --upstream-dns-ca-file"
             );
         }
 

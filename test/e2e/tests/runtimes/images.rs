@@ -46,6 +46,15 @@ fn files(folder: &Path) -> Vec<PathBuf> {
     files
 }
 
+fn ca_bundle(image: &Path) -> String {
+    let manifest = run_checked(Command::new("tar").arg("-xOf").arg(image).arg("manifest.json"));
+    let manifest: Value = serde_json::from_str(&manifest.out).unwrap();
+    let layer = manifest[0]["Layers"][0].as_str().unwrap();
+
+    let script = r#"tar -xOf "$0" "$1" | tar -xzO etc/ssl/certs/ca-certificates.crt"#;
+    run_checked(Command::new("sh").args(["-c", script]).arg(image).arg(layer)).out
+}
+
 fn import(site: &TestNode, containerd: &Containerd<'_>) {
     for file in files(&build(site, "images")) {
         let import = containerd.ctr(&[
@@ -83,6 +92,8 @@ fn images_are_reproducible_and_run_in_containerd() {
     .unwrap();
     let version = CommandOutput::from(run);
     assert!(version.text().starts_with("svcnet "), "{version:?}");
+
+    assert!(ca_bundle(&again[1]).starts_with("-----BEGIN CERTIFICATE-----"));
 
     // Run the image's own command, as its unprivileged user.
     let app = ["-d", "--env", "HOSTNAME=web", "docker.io/library/myapp:v2", "web"];
