@@ -210,6 +210,18 @@ fn a_single_box_serves_a_private_host_only_at_its_entrance() {
     assert_eq!(addresses_of(&lab, "admin").as_deref(), Some(PRIVATE));
     commands_name_the_entrance(&lab);
 
+    let invalid = "service.beta.kubernetes.io/load-balancer-source-ranges=192.0.2.1";
+    lab.kubectl(&["annotate", "ingressclass/private", invalid]).text();
+    wait_until("invalid source ranges close the entrance", || {
+        status(&lab, PRIVATE, &["--max-time", "1", "http://w.test/"]) == NO_RESPONSE
+    });
+    let findings = svcnet(&lab, &["status"]);
+    assert!(findings.out.contains("must list CIDRs"), "{findings:?}");
+
+    let removal = "service.beta.kubernetes.io/load-balancer-source-ranges-";
+    lab.kubectl(&["annotate", "ingressclass/private", removal]).text();
+    await_entrances(&lab);
+
     let ranges = "service.beta.kubernetes.io/load-balancer-source-ranges=192.0.2.0/24";
     lab.kubectl(&["annotate", "ingressclass/private", ranges]).text();
     wait_until("clients outside the source ranges get no response", || {
