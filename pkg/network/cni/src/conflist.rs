@@ -26,6 +26,11 @@ const LEGACY_TEMP_FILE: &str = ".10-svcnet.conflist";
 
 pub const NETWORK: &str = "svcnet";
 
+/// The client of Multus's daemon, which its DaemonSet installs beside the other plugins.
+const MULTUS_SHIM: &str = "multus-shim";
+/// The file of the running program, even if an upgrade has replaced it.
+const RUNNING_PROGRAM: &str = "/proc/self/exe";
+
 /// The suffix added to another network's configuration to disable it. Runtimes ignore this extension.
 const DISABLED_SUFFIX: &str = ".svcnet-off";
 
@@ -148,12 +153,19 @@ fn write_config(dir: &Path, path: &Path, text: &str) -> io::Result<()> {
 
 /// Installs the plugin: a symbolic link to this program, which acts as the plugin when it runs under that
 /// name. Also installs `loopback`, which runtimes call for each container, unless another program has
-/// installed it.
+/// installed it. Beside Multus's daemon, which cannot follow the link, it installs a copy instead.
 pub fn install_plugin(dir: &Path) -> anyhow::Result<()> {
     let plugin = dir.join(PLUGIN);
+    if requires_copy(dir) {
+        if is_current_copy(&plugin) {
+            return Ok(());
+        }
+        return copy_plugin(dir);
+    }
+
     let loopback = dir.join(loopback::NAME);
     // If `loopback` is ours, it is updated with the program, as in an upgrade.
-    let loopback_is_ours = has_same_target(&plugin, &loopback);
+    let loopback_is_ours = is_same_file(&plugin, &loopback);
 
     link_program(dir, &plugin).with_context(|| install_context(&plugin))?;
     if loopback_is_ours || fs::symlink_metadata(&loopback).is_err() {
@@ -162,8 +174,37 @@ pub fn install_plugin(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Multus's daemon searches for plugins in its container, where this directory is mounted but the target of
+/// a link is not.
+fn requires_copy(dir: &Path) -> bool {
+    dir.join(MULTUS_SHIM).exists()
+}
+
+/// Whether the plugin is a link that [`install_plugin`] would replace with a copy.
+pub(crate) fn is_link_unusable(dir: &Path) -> bool {
+    requires_copy(dir) && dir.join(PLUGIN).is_symlink()
+}
+
+fn is_current_copy(path: &Path) -> bool {
+    match (fs::symlink_metadata(path), fs::metadata(RUNNING_PROGRAM)) {
+        (Ok(copy), Ok(program)) => {
+            copy.is_file() && copy.len() == program.len() && copy.mtime() == program.mtime()
+        }
+        _ => false,
+    }
+}
+
+/// Removes the suffix that the kernel appends to the path of a running program once an upgrade has replaced
+/// its file.
+fn installed_path(running: PathBuf) -> PathBuf {
+    match running.to_str().and_then(|path| path.strip_suffix(" (deleted)")) {
+        Some(path) => path.into(),
+        None => running,
+    }
+}
+
 fn link_program(dir: &Path, path: &Path) -> io::Result<()> {
-    let program = std::env::current_exe()?;
+    let program = installed_path(std::env::current_exe()?);
     if fs::read_link(path).is_ok_and(|target| target == program) {
         return Ok(());
     }
@@ -194,10 +235,12 @@ fn copy_program(dir: &Path, path: &Path) -> io::Result<()> {
     let temp_path = temporary_path(path);
     remove(&temp_path)?;
 
-    // Copying preserves the file mode.
-    let program = std::env::current_exe()?;
-    fs::copy(program, &temp_path)?;
-    fs::File::open(&temp_path)?.sync_all()?;
+    // Copying preserves the file mode. The modification time identifies the version.
+    fs::copy(RUNNING_PROGRAM, &temp_path)?;
+    let copy = fs::File::open(&temp_path)?;
+    copy.set_modified(fs::metadata(RUNNING_PROGRAM)?.modified()?)?;
+    copy.sync_all()?;
+
     rename(&temp_path, path)
 }
 
@@ -382,6 +425,44 @@ mod tests {
         fs::write(&expected[0], "{}").unwrap();
         fs::remove_file(&expected[1]).unwrap();
         assert!(installed(&conf, dir.path()).is_empty());
+    }
+
+    #[test]
+    fn the_plugin_is_a_copy_while_the_daemon_of_multus_is_installed() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let bin = dir.path();
+        let files = [bin.join("svcnet-cni"), bin.join("loopback")];
+        let inode = || fs::symlink_metadata(&files[0]).unwrap().ino();
+        install_plugin(bin).unwrap();
+        assert!(!is_link_unusable(bin));
+
+        fs::write(bin.join("multus-shim"), "").unwrap();
+        assert!(is_link_unusable(bin));
+        install_plugin(bin).unwrap();
+        assert!(!is_link_unusable(bin));
+        assert!(files.iter().all(|path| path.is_file() && !path.is_symlink()));
+        assert_eq!(installed(bin, bin), files);
+
+        let first = inode();
+        install_plugin(bin).unwrap();
+        assert_eq!(inode(), first, "a current copy stays");
+
+        let copy = fs::File::open(&files[0]).unwrap();
+        copy.set_modified(std::time::UNIX_EPOCH).unwrap();
+        install_plugin(bin).unwrap();
+        assert_ne!(inode(), first, "the copy of another version is replaced");
+        assert_eq!(installed(bin, bin), files);
+
+        fs::remove_file(bin.join("multus-shim")).unwrap();
+        install_plugin(bin).unwrap();
+        assert!(files.iter().all(|path| path.is_symlink()));
+    }
+
+    #[test]
+    fn the_link_points_to_the_program_that_replaced_the_running_one() {
+        for running in ["/usr/bin/svcnet", "/usr/bin/svcnet (deleted)"] {
+            assert_eq!(installed_path(running.into()), Path::new("/usr/bin/svcnet"));
+        }
     }
 
     #[test]

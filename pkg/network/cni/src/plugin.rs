@@ -2,7 +2,7 @@
 
 use std::env;
 use std::io::{self, Read, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -82,6 +82,7 @@ pub fn run(env: impl Fn(&str) -> Option<String>, stdin: &[u8]) -> Result<Value, 
     }
 
     match call(&Client::new(&paths.socket), &invocation) {
+        Ok(result) if has_thin_multus(&env) => Ok(downgrade_for_multus(result)),
         Ok(value) => Ok(value),
         Err(Error::Refused(error)) => Err(error),
         Err(unavailable) if request.command == Command::Status => {
@@ -89,6 +90,26 @@ pub fn run(env: impl Fn(&str) -> Option<String>, stdin: &[u8]) -> Result<Value, 
         }
         Err(unavailable) => Err(unavailable.into_cni()),
     }
+}
+
+/// Whether the variant of Multus without a daemon is among the runtime's plugins.
+fn has_thin_multus(env: impl Fn(&str) -> Option<String>) -> bool {
+    let dirs = env("CNI_PATH").unwrap_or_default();
+    dirs.split(':')
+        .any(|dir| !dir.is_empty() && Path::new(dir).join("multus").exists())
+}
+
+/// Labels a result of version 1.1.0 as 1.0.0, to which it only adds optional fields. Multus selects 1.1.0
+/// from `cniVersions`, and passes the result unconverted to a runtime that has requested 1.0.0 and may reject
+/// it, as containerd 1.6 does. Omitting `cniVersions` once Multus appears would be too late, because Multus
+/// copies the configuration when it starts.
+fn downgrade_for_multus(mut result: Value) -> Value {
+    if let Some(version) = result.get_mut("cniVersion")
+        && version == Version::V1_1_0.as_str()
+    {
+        *version = Version::V1_0_0.as_str().into();
+    }
+    result
 }
 
 fn call(client: &Client, invocation: &Invocation) -> Result<Value, Error> {

@@ -381,6 +381,35 @@ fn deleted_files_and_sockets_are_restored() {
     add(&node, &Container::new("after"));
 }
 
+#[test]
+fn the_plugin_becomes_a_file_when_the_daemon_of_multus_is_installed() {
+    let node = Node::start(FakeApi::default());
+    let plugin = node.dir().join("bin/svcnet-cni");
+    eventually("the plugin is a link", || plugin.is_symlink());
+
+    std::fs::write(node.dir().join("bin/multus-shim"), "").unwrap();
+
+    eventually("the plugin is a file", || {
+        plugin.is_file() && !plugin.is_symlink()
+    });
+}
+
+#[test]
+fn results_that_multus_passes_on_have_a_version_that_older_runtimes_accept() {
+    let node = Node::start(FakeApi::default());
+    let direct = Container::new("direct");
+    let result = node.plugin("ADD", &direct, &node.config("1.1.0")).unwrap();
+    assert_eq!(result["cniVersion"], "1.1.0");
+
+    std::fs::write(node.dir().join("bin/multus"), "").unwrap();
+
+    for (name, requested, expected) in [("new", "1.1.0", "1.0.0"), ("old", "0.3.1", "0.3.1")] {
+        let container = Container::new(name);
+        let result = node.plugin("ADD", &container, &node.config(requested)).unwrap();
+        assert_eq!(result["cniVersion"], expected);
+    }
+}
+
 fn is_filtered(node: &Node, bridge: &str) -> bool {
     let text = node.run(&format!("ip -d link show {bridge}")).stdout;
     text.contains("nf_call_iptables 1") && text.contains("nf_call_ip6tables 1")

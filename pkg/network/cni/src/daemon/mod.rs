@@ -514,6 +514,7 @@ impl BridgeMaintainer {
         let bin_dir = self.config.cni_bin_dir.as_deref();
         conf_dir.is_some_and(|dir| is_file_missing(dir, conflist::FILE_NAME))
             || bin_dir.is_some_and(|dir| is_file_missing(dir, conflist::PLUGIN))
+            || bin_dir.is_some_and(conflist::is_link_unusable)
             || conf_dir.is_some_and(|dir| !conflist::competing_configs(dir).is_empty())
             || other_bridges::is_host_filtering()
     }

@@ -459,6 +459,7 @@ impl Node {
             ("CNI_CONTAINERID", container.name.clone()),
             ("CNI_NETNS", container.path.clone()),
             ("CNI_IFNAME", "eth0".to_string()),
+            ("CNI_PATH", self.dir().join("bin").display().to_string()),
             (
                 "CNI_ARGS",
                 format!(
