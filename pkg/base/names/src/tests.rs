@@ -200,6 +200,23 @@ fn a_claimant_is_displayed_with_its_kind() {
 }
 
 #[test]
+fn a_service_requests_names_with_either_prefix_of_external_dns() {
+    for annotation in [
+        "external-dns.alpha.kubernetes.io/hostname",
+        "external-dns.kubernetes.io/hostname",
+    ] {
+        let mut object = service("blue", "", "10.0.0.2");
+        object["metadata"]["annotations"] = json!({annotation: "shop.local"});
+
+        assert_eq!(
+            published(&Cluster::default().apply(object)),
+            [("shop.local", claimant(Kind::Service, "blue"))],
+            "{annotation}"
+        );
+    }
+}
+
+#[test]
 fn the_first_claim_wins_and_passes_to_the_next_one() {
     let mut cluster = Cluster::default();
     cluster.apply(service("red", "not a name", "10.0.0.1"));

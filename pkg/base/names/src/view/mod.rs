@@ -19,8 +19,13 @@ use svcnet_runtime::{Change, Index, Informers, ResourceName, Scope};
 use self::gateway::{Gateway, ListenerSet, Parents, Route};
 use crate::claims::{Claimant, Kind};
 
-/// Annotations of a Service with its names, comma-separated.
-const ANNOTATIONS_HOSTNAME: [&str; 2] = ["svcnet.io/hostname", "external-dns.alpha.kubernetes.io/hostname"];
+/// Annotations of a Service with its names, comma-separated. Only the first one that it has counts.
+/// external-dns dropped `alpha` from its prefix in version 0.22.
+const ANNOTATIONS_HOSTNAME: [&str; 3] = [
+    "svcnet.io/hostname",
+    "external-dns.alpha.kubernetes.io/hostname",
+    "external-dns.kubernetes.io/hostname",
+];
 const ANNOTATION_ALIASES: &str = "nginx.ingress.kubernetes.io/server-alias";
 const ANNOTATION_WWW: &str = "nginx.ingress.kubernetes.io/from-to-www-redirect";
 /// The maximum number of addresses per name. More would not fit into one packet.

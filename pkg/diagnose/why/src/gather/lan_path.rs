@@ -25,7 +25,11 @@ use crate::trace::Plan;
 const ZONE_SERVICE: &str = "lan-dns";
 /// The annotations of a Service that list its LAN names, separated by commas. Only the first one that it has
 /// counts.
-const NAME_ANNOTATIONS: [&str; 2] = ["svcnet.io/hostname", "external-dns.alpha.kubernetes.io/hostname"];
+const NAME_ANNOTATIONS: [&str; 3] = [
+    "svcnet.io/hostname",
+    "external-dns.alpha.kubernetes.io/hostname",
+    "external-dns.kubernetes.io/hostname",
+];
 
 impl Collector<'_> {
     /// Adds the steps of a lookup to the report of the planned connection.
