@@ -64,11 +64,8 @@ impl Order {
     pub(crate) async fn run(&self) -> Result<Outcome, Error> {
         let started_at = now();
         let existing = self.objects.secret(&self.secret).await?;
-        if existing.as_ref().is_some_and(|secret| !secret.is_managed()) {
-            return Err(Error::new(
-                Cause::Foreign,
-                "it exists, and svcnet does not manage it",
-            ));
+        if let Some(reason) = existing.as_ref().and_then(Secret::foreign_reason) {
+            return Err(Error::new(Cause::Foreign, reason));
         }
 
         let previous = existing.as_ref().and_then(Certificate::of);

@@ -83,9 +83,22 @@ impl Secret {
     }
 
     pub(crate) fn is_managed(&self) -> bool {
+        self.foreign_reason().is_none()
+    }
+
+    /// Why svcnet must not overwrite it, if so.
+    pub(crate) fn foreign_reason(&self) -> Option<&'static str> {
         let annotations = &self.metadata.annotations;
-        let is_delegated = CERT_MANAGER.iter().any(|name| annotations.contains_key(*name));
-        value_or_empty(&self.metadata.labels, LABEL_MANAGED) == "true" && !is_delegated
+        if CERT_MANAGER.iter().any(|name| annotations.contains_key(*name)) {
+            return Some(
+                "svcnet does not manage it, and cert-manager recreates it as long as its Certificate exists",
+            );
+        }
+        if value_or_empty(&self.metadata.labels, LABEL_MANAGED) != "true" {
+            return Some("it exists, and svcnet does not manage it");
+        }
+
+        None
     }
 
     /// The directory URL of the issuing CA.
@@ -150,6 +163,19 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_secret_that_cert_manager_has_taken_over_is_reported_as_such() {
+        let mut secret = Secret::tls("web");
+        assert!(!secret.foreign_reason().unwrap().contains("cert-manager"));
+
+        secret.set_certificate("https://ca.test", "chain", "key");
+        assert!(secret.is_managed());
+
+        let annotations = &mut secret.metadata.annotations;
+        annotations.insert("cert-manager.io/certificate-name".into(), "web".into());
+        assert!(secret.foreign_reason().unwrap().contains("cert-manager"));
+    }
 
     #[test]
     fn a_new_certificate_keeps_all_other_fields() {
