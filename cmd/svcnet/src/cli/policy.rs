@@ -129,6 +129,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let pairs = after.denied_pairs(&before, &objects.ports);
     print_findings(&format!("{verdict} between pods"), &pairs);
 
+    let internet = after.denied_internet(&before);
+    if !internet.is_empty() {
+        print_findings(&format!("{verdict} to the internet"), &internet);
+    }
+
     let connections = tracked_connections()?;
     let lookups = domains::allowed_lookups().context("read the addresses that domain rules allow")?;
     let current = if audit.filename.is_some() { &before } else { &after };
@@ -150,7 +155,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     }
 
     Ok(exit_code(
-        pairs.is_empty() && cut_connections.is_empty() && denied_routes.is_empty(),
+        pairs.is_empty() && internet.is_empty() && cut_connections.is_empty() && denied_routes.is_empty(),
     ))
 }
 

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use crate::drops::Lookup;
 use crate::model::{Direction, ObjectKey, Protocol};
@@ -13,6 +13,10 @@ use crate::view::View;
 
 /// The maximum number of clients listed in a line.
 const LISTED_CLIENTS_MAX: usize = 6;
+/// Documentation addresses (RFC 5737, RFC 3849) and a port that stand for any host on the internet.
+const INTERNET_V4: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
+const INTERNET_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1);
+const INTERNET_PORT: u16 = 443;
 
 /// An open connection, after address translation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -262,6 +266,44 @@ impl State {
         list(findings)
     }
 
+    /// The pods that reach the internet in `before`, and that a ClusterNetworkPolicy denies it in this state.
+    pub fn denied_internet(&self, before: &Self) -> Vec<TierFinding> {
+        let target = Target {
+            protocol: Some(Protocol::Tcp),
+            port: INTERNET_PORT,
+        };
+
+        let mut findings = Findings::new();
+        for (key, facts) in &self.view.pods {
+            for &source in &facts.addresses {
+                let address = match source {
+                    IpAddr::V4(_) => INTERNET_V4.into(),
+                    IpAddr::V6(_) => INTERNET_V6.into(),
+                };
+                let to = ConnectionEnd { address, pod: None };
+                let earlier = Connection::new(before.pod_end(key, source), to, target);
+                let connection = Connection::new(self.pod_end(key, source), to, target);
+
+                if let Some(denial) = self.tiers.evaluate(&self.view, connection).denial()
+                    && matches!(denial.causes[..], [Cause::Rule { .. }])
+                    && before.tiers.evaluate(&before.view, earlier).is_allowed()
+                {
+                    let port = format!("tcp {INTERNET_PORT}");
+                    record(
+                        &mut findings,
+                        denial,
+                        key.to_string(),
+                        "any host".to_string(),
+                        port,
+                        0,
+                    );
+                }
+            }
+        }
+
+        list(findings)
+    }
+
     fn pod_end(&self, key: &ObjectKey, address: IpAddr) -> ConnectionEnd<'_> {
         ConnectionEnd {
             address,
@@ -415,6 +457,19 @@ mod tests {
             .policies
             .insert("out".to_string(), ClusterPolicy::parse(&object));
         state
+    }
+
+    #[test]
+    fn pods_that_lose_the_internet_are_listed() {
+        let after = allowing_only("a.test");
+        assert_eq!(after.denied_internet(&after), []);
+
+        let findings = after.denied_internet(&State::of_view(&view(&[])));
+        assert_eq!(
+            findings[0].to_string(),
+            "default/spy, default/till, default/web -> any host tcp 443: egress of ClusterNetworkPolicy out \
+             (Admin, rule rest), unless resolved from a.test"
+        );
     }
 
     #[test]

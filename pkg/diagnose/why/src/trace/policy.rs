@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use svcnet_model::read::node;
 use svcnet_model::types::ObjectKey;
+use svcnet_policy::model::Direction;
 use svcnet_policy::tiers::{Cause, Connection, Decision, Denial, Tiers};
 use svcnet_policy::verdict::Target;
 use svcnet_policy::view::View;
@@ -142,7 +143,15 @@ pub(crate) fn denial(
     if view.pod_at(to.ip()).is_some() {
         why.domains.clear();
     }
-    Some(describe(&why, facts.domain.as_deref()))
+
+    let mut reason = describe(&why, facts.domain.as_deref());
+    if why.direction == Direction::Ingress && view.pod_at(from).is_none() && cluster.is_of_pods(from) {
+        reason.text += &format!(
+            "; the pod sees the client as {from}, as after masquerading, which \
+             externalTrafficPolicy: Local avoids"
+        );
+    }
+    Some(reason)
 }
 
 fn evaluate(view: &View, tiers: &Tiers, from: IpAddr, to: SocketAddr, protocol: u8) -> Decision {
