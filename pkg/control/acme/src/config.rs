@@ -50,7 +50,6 @@ impl Config {
             HOSTS_MAX / 2
         );
 
-        self.policy.reserved.clone_from(&hosts);
         self.wildcard_hosts = hosts;
         Ok(())
     }

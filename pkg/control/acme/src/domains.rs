@@ -24,16 +24,12 @@ pub(crate) struct Policy {
     pub(crate) dns_domains: Vec<Domain>,
     /// Without grants, every namespace may order the hosts that it holds.
     pub(crate) grants: Option<Vec<Grant>>,
-    /// The hosts of `--acme-wildcard`, which need a grant. CAs reuse an account's valid authorizations, so
-    /// any namespace would get a certificate for them without a challenge.
-    pub(crate) reserved: Hosts,
 }
 
 /// Why the administrator's settings exclude a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Denial {
     NotGranted,
-    Reserved,
     WildcardWithoutDns,
 }
 
@@ -113,10 +109,6 @@ impl Policy {
             return Err(Denial::NotGranted);
         }
 
-        if self.grants.is_none() && self.reserved.contains(host) {
-            return Err(Denial::Reserved);
-        }
-
         if host.starts_with("*.") && !self.uses_dns(host) {
             return Err(Denial::WildcardWithoutDns);
         }
@@ -139,7 +131,6 @@ mod tests {
         let policy = Policy {
             dns_domains: vec![Domain::parse("example.com").unwrap()],
             grants: Some(grants.map(|text| Grant::parse(text).unwrap()).into()),
-            reserved: hosts(&["example.org"]),
         };
 
         for (namespace, host, expected) in [
@@ -161,17 +152,5 @@ mod tests {
         for text in ["", "a=", "=a.test", "a.test=shop", "Shop=a.test", "a=*.a.test"] {
             assert!(Grant::parse(text).is_err(), "{text}");
         }
-    }
-
-    #[test]
-    fn the_domain_of_the_wildcard_certificate_needs_a_grant() {
-        let policy = Policy {
-            reserved: hosts(&["example.com", "*.example.com"]),
-            ..Policy::default()
-        };
-
-        assert_eq!(policy.check("red", "example.com"), Err(Denial::Reserved));
-        assert_eq!(policy.check("red", "*.example.com"), Err(Denial::Reserved));
-        assert_eq!(policy.check("red", "red.example.com"), Ok(()));
     }
 }

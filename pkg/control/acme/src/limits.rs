@@ -91,6 +91,11 @@ impl Limits {
         }
     }
 
+    /// Forgets the failed validations, which expire within an hour and are the only part with host names.
+    pub(crate) fn clear_validations(&mut self) {
+        self.failed_validations.clear();
+    }
+
     /// Counts a validation as failed until [`Self::cancel_validation`].
     pub(crate) fn start_validation(&mut self, host: &str, cause: Cause, now: i64) {
         let name = validated_name(host).to_string();

@@ -64,6 +64,8 @@ pub(crate) enum Cause {
     DnsPropagation,
     /// A DNS-01 validation failed.
     DnsValidation,
+    /// The CA reused a DNS-01 validation for a host that requires HTTP-01.
+    ReusedAuthorization,
     /// The CA did not issue a usable certificate for another reason, or a later release stored the failure.
     #[serde(other)]
     Other,
@@ -137,7 +139,8 @@ impl Failure {
                 | Cause::ApiUnavailable
                 | Cause::DnsUnavailable
                 | Cause::Account
-                | Cause::ExternalAccount,
+                | Cause::ExternalAccount
+                | Cause::ReusedAuthorization,
                 retry_at,
             ) => {
                 let requested = retry_at.map_or(0, |at| at.saturating_sub(now).min(RETRY_AFTER_MAX));

@@ -13,10 +13,12 @@ use svcnet_sort::CompactSort as _;
 use crate::clock::time;
 use crate::config::Config;
 use crate::dns;
+use crate::domains::{Hosts, is_below_wildcard};
+use crate::limits::Urgency;
 use crate::plan::Cause;
 use crate::schedule::{Candidate, Slots};
 use crate::state::State;
-use crate::view::{SkippedRequest, View, secret_reference};
+use crate::view::{Request, SkippedRequest, View, secret_reference};
 
 const PROBLEMS_MAX: usize = 100;
 
@@ -226,11 +228,15 @@ impl Snapshot<'_> {
             Cause::Foreign => ProblemId::AcmeSkipped,
             _ => ProblemId::AcmeOrderFailed,
         };
-        let text = format!(
-            "no new certificate for the Secret {}: {reason}",
-            candidate.secret.name
-        );
-        let mut found = ObjectProblem::new(id, &request.object_ref, &text, remedy(cause));
+        // The object of the default certificate is its Secret.
+        let subject = if candidate.urgency() == Urgency::Default {
+            Vec::from_iter(request.hosts.iter().map(String::as_str)).join(", ")
+        } else {
+            format!("the Secret {}", candidate.secret.name)
+        };
+        let text = format!("no new certificate for {subject}: {reason}");
+        let remedy = order_remedy(cause, request, &self.config.wildcard_hosts);
+        let mut found = ObjectProblem::new(id, &request.object_ref, &text, remedy);
         found.problem.hosts = request.hosts.iter().cloned().collect();
 
         if let Some(issued) = self.view.issued.get(candidate.secret) {
@@ -259,6 +265,25 @@ impl ObjectProblem {
     }
 }
 
+/// Advises opening port 80 only if the hosts need it, because they may be private.
+fn order_remedy(cause: Cause, request: &Request, wildcard_hosts: &Hosts) -> &'static str {
+    if cause != Cause::Refused {
+        return remedy(cause);
+    }
+
+    // The limit on failed validations outlasts a change of the challenge type.
+    if request.dns_hosts == request.hosts {
+        return "wait for the next attempt, which uses DNS-01";
+    }
+
+    let mut hosts = request.hosts.iter();
+    if hosts.all(|host| wildcard_hosts.contains(host) || is_below_wildcard(host, wildcard_hosts)) {
+        return "the default certificate of --acme-wildcard covers these hosts: remove the annotation \
+                kubernetes.io/tls-acme, and an Ingress's secretName";
+    }
+    remedy(cause)
+}
+
 fn remedy(cause: Cause) -> &'static str {
     match cause {
         Cause::Foreign => "delete the Secret to let svcnet replace it",
@@ -267,7 +292,8 @@ fn remedy(cause: Cause) -> &'static str {
             "wait, and use the CA's staging server for experiments"
         }
         Cause::Refused => {
-            "check that each host resolves to the ingress, and that the CA can reach its port 80"
+            "check that each public host resolves to the ingress, and that the CA can reach its port 80; \
+             private hosts need DNS-01, with --acme-wildcard or --acme-dns-domains"
         }
         Cause::Caa => {
             "add a CAA record that allows this CA (issuewild for wildcards), or set another --acme-server"
@@ -280,7 +306,7 @@ fn remedy(cause: Cause) -> &'static str {
         }
         Cause::Storage => "check the Secret's name, and the namespace's quotas and admission policies",
         Cause::ApiUnavailable => "check the API server and its admission webhooks",
-        Cause::Interrupted => "wait for the next attempt",
+        Cause::Interrupted | Cause::ReusedAuthorization => "wait for the next attempt",
         Cause::Duplicates => "restore the Secret, or change its hosts; and find out what keeps deleting it",
         Cause::TooManyOrders => "wait, or put several hosts into one Secret",
         Cause::DnsSettings => "see the finding AcmeDnsMisconfigured",
@@ -300,5 +326,33 @@ fn remedy(cause: Cause) -> &'static str {
             "check that the CA sees the DNS provider's zone, and that its DNSSEC is valid"
         }
         Cause::Other => "correct what the reason reports, or ask the CA's operator",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::domains::hosts;
+
+    #[test]
+    fn the_remedy_for_http_01_follows_the_current_settings() {
+        let wildcard = hosts(&["a.test", "*.a.test"]);
+        for (all, by_dns, expected) in [
+            (hosts(&["nas.a.test", "b.test"]), hosts(&[]), "port 80"),
+            (
+                hosts(&["nas.a.test", "a.test"]),
+                hosts(&[]),
+                "remove the annotation",
+            ),
+            (hosts(&["b.test"]), hosts(&["b.test"]), "wait"),
+        ] {
+            let request = Request {
+                hosts: all,
+                dns_hosts: by_dns,
+                object_ref: ObjectReference::default(),
+            };
+            let remedy = order_remedy(Cause::Refused, &request, &wildcard);
+            assert!(remedy.contains(expected), "{remedy}");
+        }
     }
 }

@@ -30,8 +30,8 @@ use crate::plan::{Error, Failure};
 const KEY_FAILURES: &str = "failures";
 const KEY_LIMITS: &str = "limits";
 const KEY_RECORDS: &str = "records";
-/// With the challenges and records, these keep the ConfigMap within its limit of 1 MB. A larger value is
-/// not stored, which only causes early retries after a restart.
+/// With the challenges and records, these keep the ConfigMap within its limit of 1 MB. Failures and failed
+/// validations that exceed them are not stored, which only causes early retries after a restart.
 const FAILURES_BYTES_MAX: usize = 450_000;
 const LIMITS_BYTES_MAX: usize = 200_000;
 
@@ -96,6 +96,9 @@ impl State {
 
         let mut limits = self.other_limits.clone();
         limits.insert(server.to_string(), self.limits.clone());
+        if entry(&limits, LIMITS_BYTES_MAX) == "" {
+            limits.values_mut().for_each(Limits::clear_validations);
+        }
 
         data.insert(KEY_FAILURES.to_string(), entry(&failures, FAILURES_BYTES_MAX));
         data.insert(KEY_LIMITS.to_string(), entry(&limits, LIMITS_BYTES_MAX));
@@ -184,5 +187,20 @@ mod tests {
         assert_eq!(staging.limits, Limits::default());
         let map = json!({"data": staging.encode("staging")});
         assert_eq!(State::decode(&map, "ca").limits, state.limits);
+    }
+
+    #[test]
+    fn many_failed_validations_do_not_displace_the_other_limits() {
+        let mut state = State::default();
+        state.limits.add_duplicate(&hosts(&["a.test"]), 0);
+        let expected = state.limits.clone();
+        for number in 0..10_000 {
+            state
+                .limits
+                .start_validation(&format!("h{number}.test"), Cause::Refused, 0);
+        }
+
+        let map = json!({"data": state.encode("ca")});
+        assert_eq!(State::decode(&map, "ca").limits, expected);
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use instant_acme::{AuthorizationStatus, ChallengeType, Order, OrderStatus, RetryPolicy};
+use instant_acme::{AuthorizationStatus, ChallengeStatus, ChallengeType, Order, OrderStatus, RetryPolicy};
 use svcnet_model::types::ObjectKey;
 use tokio::time::{Instant, sleep};
 
@@ -63,7 +63,7 @@ impl Validator<'_> {
             Ok(OrderStatus::Ready) => {
                 let hosts: Vec<&str> = pending.iter().map(|challenge| challenge.host.as_str()).collect();
                 self.cancel_validations(&hosts);
-                return Ok(());
+                return self.reject_reused(order).await;
             }
             Ok(_) => Error::new(cause, "the order is invalid"),
             Err(error) => classify(&error, self.https.last_response(), cause),
@@ -110,35 +110,76 @@ impl Validator<'_> {
         Ok(pending)
     }
 
+    /// Fails if the CA has accepted a DNS-01 validation for a host that requires HTTP-01.
+    ///
+    /// CAs reuse an account's valid authorizations, so any namespace could otherwise get a certificate for a
+    /// domain of `--acme-wildcard`. They are deactivated (RFC 8555, section 7.5.2), so that the next order
+    /// gets new challenges.
+    async fn reject_reused(&self, order: &mut Order) -> Result<(), Error> {
+        let mut reused = Vec::new();
+        let mut authorizations = order.authorizations();
+        while let Some(authorization) = authorizations.next().await {
+            let mut authorization = authorization.map_err(|error| self.classify(&error))?;
+            let host = authorization.identifier().to_string();
+            if self.dns_hosts.contains(&host) {
+                continue;
+            }
+
+            let state = authorization
+                .refresh()
+                .await
+                .map_err(|error| self.classify(&error))?;
+            let is_reused = state.challenges.iter().any(|challenge| {
+                challenge.r#type == ChallengeType::Dns01 && challenge.status == ChallengeStatus::Valid
+            });
+            if is_reused {
+                authorization
+                    .deactivate()
+                    .await
+                    .map_err(|error| self.classify(&error))?;
+                reused.push(host);
+            }
+        }
+
+        if reused.is_empty() {
+            return Ok(());
+        }
+        let reason = format!(
+            "the CA reused a DNS-01 validation of {}, but this Secret requires HTTP-01",
+            reused.join(", ")
+        );
+        Err(Error::new(Cause::ReusedAuthorization, reason))
+    }
+
     /// Creates all TXT records, and then waits for them. A name and its wildcard need two at the same name.
     async fn publish_records(&self, provider: &Provider, pending: &[Challenge]) -> Result<(), Error> {
-        let mut published = Vec::new();
+        let mut challenges = Vec::new();
+        let mut domains = Vec::new();
         for challenge in pending {
-            let Some(value) = &challenge.dns_value else {
-                continue;
-            };
+            if let Some(value) = &challenge.dns_value {
+                challenges.push((challenge, value));
+                domains.push(validated_name(&challenge.host));
+            }
+        }
+        if challenges.is_empty() {
+            return Ok(());
+        }
 
-            let domain = validated_name(&challenge.host);
-            let location = Location::of_challenge(domain, &provider.name_servers).await?;
+        let locations = Location::of_challenges(&domains, &provider.name_servers).await?;
+        let mut published = Vec::new();
+        for ((challenge, value), location) in challenges.into_iter().zip(locations) {
             let record = Record {
                 name: location.name.clone(),
                 value: value.clone(),
-                domain: domain.to_string(),
+                domain: validated_name(&challenge.host).to_string(),
                 key_authorization: challenge.key_authorization.clone(),
             };
 
             self.create_record(provider, &record).await?;
-            published.push((location, value));
+            published.push((location, record.value));
         }
 
-        if published.is_empty() {
-            return Ok(());
-        }
-
-        let deadline = Instant::now() + provider.propagation_timeout;
-        for (location, value) in &published {
-            location.wait_for(value, deadline).await?;
-        }
+        Location::wait_for_all(&published, Instant::now() + provider.propagation_timeout).await?;
         sleep(provider.settling_delay()).await;
         Ok(())
     }

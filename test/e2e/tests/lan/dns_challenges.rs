@@ -57,7 +57,8 @@ fn a_wildcard_certificate_by_rfc_2136_becomes_the_default() {
     );
 
     home.set_secret(SECRET, &rfc2136("d3Jvbmc="));
-    home.await_status("tsig-secret is wrong (BADSIG)");
+    let status = home.await_status("tsig-secret is wrong (BADSIG)");
+    assert!(status.contains("for *.example.com, example.com: "), "{status}");
     home.node.until(
         r"svcnet why outside https://app.example.com | tr -s ' \n' ' '",
         "tsig-secret is wrong",
@@ -84,11 +85,6 @@ fn a_wildcard_certificate_by_rfc_2136_becomes_the_default() {
     await_removal(&mut home);
     home.node.until("svcnet status", "1 of 1 valid");
 
-    // The CA would reuse the authorization of the apex for any namespace.
-    home.request("default", "apex", "{hosts: [example.com], secretName: apex}");
-    home.await_status("the host example.com is reserved for --acme-wildcard");
-    home.node.run("kubectl delete ingress apex");
-
     let can_read = "kubectl -n kube-system auth can-i --as system:node:box --as-group system:nodes get";
     assert_eq!(
         home.node.run(&format!("{can_read} secret/svcnet-wildcard-tls")),
@@ -108,6 +104,36 @@ fn a_wildcard_certificate_by_rfc_2136_becomes_the_default() {
         "curl -skv https://app.example.com",
         "svcnet ingress default certificate",
     );
+}
+
+#[test]
+fn a_namespace_gets_the_domain_of_the_wildcard_certificate_only_by_http_01() {
+    let mut home = Home::new();
+    home.router.run("export PEBBLE_AUTHZREUSE=100");
+    home.start_ca(PRIMARY);
+    home.start_server(WILDCARD);
+    home.set_secret(SECRET, &rfc2136(TSIG_SECRET));
+    home.await_certificate("kube-system", "svcnet-wildcard-tls");
+
+    // In the public zone, the apex has no address yet.
+    let tls = "{hosts: [example.com, web.example.com], secretName: apex}";
+    home.request("default", "apex", tls);
+    home.await_status("the CA could not validate example.com");
+    home.node.until(
+        "kubectl events --for ingress/apex",
+        "reused a DNS-01 validation of example.com",
+    );
+    assert_eq!(home.node.run("kubectl get secrets -o name"), "");
+
+    home.node.run("kubectl delete ingress apex");
+    home.await_status("1 of 1 valid");
+    home.hosting.run(
+        "printf '%s\\n' 'zone-begin example.com' 'zone-set example.com @ 60 A 192.168.1.11' \
+          'zone-commit example.com' |
+        xargs -L1 knotc -s /run/dns/primary/knot.sock",
+    );
+    home.request("default", "apex", tls);
+    home.await_certificate("default", "apex");
 }
 
 #[test]
@@ -157,18 +183,22 @@ fn cloudflare_may_reject_the_token_and_limit_the_rate() {
     assert!(!status.contains("AcmeRecordNotRemoved"), "{status}");
 
     set_mode(&mut home, "limit");
-    home.hosting.run(": >/run/dns/requests");
     home.set_secret(SECRET, CLOUDFLARE);
     home.await_status("the DNS provider limits the rate");
     set_mode(&mut home, "read-only");
+    home.hosting.run(": >/run/dns/requests");
 
+    // New settings end the order's back-off, but not the provider's.
+    home.set_secret(SECRET, &format!("{CLOUDFLARE} propagation-timeout=100"));
     home.await_certificate("kube-system", "svcnet-wildcard-tls");
+    assert_eq!(home.hosting.run("grep ' early$' /run/dns/requests; :"), "");
     home.await_status("[AcmeRecordNotRemoved]");
     assert_eq!(home.txt(CHALLENGE).len(), 3);
 
     set_mode(&mut home, "");
     await_removal(&mut home);
     home.hosting.run("grep 'dns_records.*page=2' /run/dns/requests");
+    assert_eq!(home.hosting.run("grep -c 'zones?' /run/dns/requests"), "1");
     home.node.until("svcnet status", "1 of 1 valid");
 
     let foreign = home.hosting.run(&format!(
@@ -198,13 +228,22 @@ fn a_record_that_httpreq_creates_after_the_timeout_is_removed() {
     home.set_secret(SECRET, &format!("{endpoint} password=wrong"));
     home.await_status("401 Unauthorized");
 
-    set_mode(&mut home, "slow");
-    home.hosting.run(": >/run/dns/requests");
-    home.set_secret(SECRET, &format!("{endpoint} password=secret"));
+    order_from_slow_provider(&mut home, &format!("{endpoint} password=secret"));
+}
+
+#[test]
+fn a_record_that_cloudflare_creates_after_the_timeout_is_removed() {
+    order_from_slow_provider(&mut home(WILDCARD), CLOUDFLARE);
+}
+
+/// The first request times out and then takes effect. The next order succeeds.
+fn order_from_slow_provider(home: &mut Home, settings: &str) {
+    set_mode(home, "slow");
+    home.set_secret(SECRET, settings);
     home.await_status("no response within 30s");
-    set_mode(&mut home, "");
+    set_mode(home, "");
 
     home.await_certificate("kube-system", "svcnet-wildcard-tls");
     wait_until("only the late record remains", || home.txt(CHALLENGE).len() == 2);
-    await_removal(&mut home);
+    await_removal(home);
 }

@@ -2,14 +2,18 @@
 //!
 //! Records are found by name and value, not by a stored ID, because the response with the ID may be lost.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use http::{HeaderValue, Method, Response, StatusCode};
 use serde::Deserialize;
 use serde_json::json;
+use svcnet_sync::Mutex;
 
 use super::record::{Record, TTL_SECONDS};
 use super::rest::{self, Api};
+use crate::clock::{MINUTE, now};
 use crate::plan::{Cause, Error};
 use crate::secret::Secret;
 
@@ -19,9 +23,19 @@ const PAGE_SIZE: usize = 50;
 const PAGES_MAX: u32 = 40;
 /// "The record already exists" and "An identical record already exists".
 const CODES_RECORD_EXISTS: [i64; 2] = [81057, 81058];
+/// An account has 1,200 requests per five minutes, most of which the search for zones would otherwise use.
+const ZONE_CACHE_TTL: i64 = 10 * MINUTE;
 
-#[derive(PartialEq)]
-pub(super) struct Cloudflare(Api);
+pub(super) struct Cloudflare {
+    api: Api,
+    zones: Mutex<BTreeMap<String, ZoneLookup>>,
+}
+
+struct ZoneLookup {
+    /// `None` if the name is not the apex of a zone.
+    id: Option<String>,
+    at: i64,
+}
 
 /// The part that all responses have.
 #[derive(Default, Deserialize)]
@@ -59,6 +73,12 @@ struct Item {
     content: String,
 }
 
+impl PartialEq for Cloudflare {
+    fn eq(&self, other: &Self) -> bool {
+        self.api == other.api
+    }
+}
+
 impl Cloudflare {
     pub(super) const KEYS: &[&str] = &["api-token", "api-url", "ca.crt"];
 
@@ -76,7 +96,10 @@ impl Cloudflare {
         ensure!(url.starts_with("https://"), "api-url must be an https URL");
 
         let api = Api::new(secret, "api-url", &url, Some(authorization))?;
-        Ok(Self(api))
+        Ok(Self {
+            api,
+            zones: Mutex::default(),
+        })
     }
 
     pub(super) async fn create(&self, record: &Record) -> Result<(), Error> {
@@ -90,7 +113,7 @@ impl Cloudflare {
         });
 
         let path = format!("zones/{zone}/dns_records");
-        let response = self.0.send(Method::POST, &path, Some(body)).await?;
+        let response = self.api.send(Method::POST, &path, Some(body)).await?;
         let errors = Envelope::of(&response).errors;
         if errors
             .iter()
@@ -112,7 +135,7 @@ impl Cloudflare {
             }
 
             let path = format!("zones/{zone}/dns_records/{}", item.id);
-            let response = self.0.send(Method::DELETE, &path, None).await?;
+            let response = self.api.send(Method::DELETE, &path, None).await?;
             if response.status() != StatusCode::NOT_FOUND {
                 check(&response)?;
             }
@@ -124,22 +147,40 @@ impl Cloudflare {
     async fn zone_id(&self, name: &str) -> Result<String, Error> {
         let mut candidate = name;
         while let Some((label, parent)) = candidate.split_once('.') {
-            if !label.starts_with('_') {
-                let zones = self
-                    .list(&format!("zones?status=active&name={candidate}"))
-                    .await?;
-                if let Some(zone) = zones
-                    .into_iter()
-                    .find(|zone| zone.name.eq_ignore_ascii_case(candidate))
-                {
-                    return Ok(zone.id);
-                }
+            if !label.starts_with('_')
+                && let Some(id) = self.look_up_zone(candidate).await?
+            {
+                return Ok(id);
             }
             candidate = parent;
         }
 
+        // The administrator may add the zone before the next attempt.
+        self.zones.lock().retain(|_, lookup| lookup.id.is_some());
         let reason = format!("the API token has access to no active zone that contains {name}");
         Err(Error::new(Cause::DnsRefused, reason))
+    }
+
+    /// Returns the ID of the active zone with this apex, if there is one.
+    async fn look_up_zone(&self, apex: &str) -> Result<Option<String>, Error> {
+        let at = now();
+        {
+            let mut zones = self.zones.lock();
+            zones.retain(|_, lookup| (at - ZONE_CACHE_TTL..=at).contains(&lookup.at));
+            if let Some(lookup) = zones.get(apex) {
+                return Ok(lookup.id.clone());
+            }
+        }
+
+        let zones = self.list(&format!("zones?status=active&name={apex}")).await?;
+        let zone = zones
+            .into_iter()
+            .find(|zone| zone.name.eq_ignore_ascii_case(apex));
+        let id = zone.map(|zone| zone.id);
+        self.zones
+            .lock()
+            .insert(apex.to_string(), ZoneLookup { id: id.clone(), at });
+        Ok(id)
     }
 
     /// Reads all pages of a list. `query` is a path with at least one parameter.
@@ -147,7 +188,7 @@ impl Cloudflare {
         let mut items = Vec::new();
         for number in 1..=PAGES_MAX {
             let path = format!("{query}&per_page={PAGE_SIZE}&page={number}");
-            let response = self.0.send(Method::GET, &path, None).await?;
+            let response = self.api.send(Method::GET, &path, None).await?;
             check(&response)?;
 
             let page: Page = serde_json::from_slice(response.body()).map_err(|_| invalid_response())?;

@@ -101,14 +101,17 @@ impl Provider {
 }
 
 fn check_keys(secret: &Secret, known: &[&str]) -> anyhow::Result<()> {
-    for key in secret.keys() {
-        ensure!(
-            known.contains(&key) || COMMON_KEYS.contains(&key),
-            "the key {key} is unknown; this provider has {}, {}",
-            COMMON_KEYS.join(", "),
-            known.join(", ")
-        );
-    }
+    let unknown: Vec<&str> = secret
+        .keys()
+        .filter(|key| !known.contains(key) && !COMMON_KEYS.contains(key))
+        .collect();
+    ensure!(
+        unknown.is_empty(),
+        "it has unknown keys ({}); this provider has {}, and all providers have {}",
+        unknown.join(", "),
+        known.join(", "),
+        COMMON_KEYS.join(", ")
+    );
     Ok(())
 }
 
@@ -167,6 +170,15 @@ mod tests {
         ] {
             assert!(parse(entries).is_ok(), "{entries}");
         }
+    }
+
+    #[test]
+    fn all_unknown_keys_are_reported_at_once() {
+        let error = parse("provider=rfc2136 nameserver=a tsigKeyName=b")
+            .err()
+            .unwrap();
+        let expected = "it has unknown keys (nameserver, tsigKeyName); this provider has server, ";
+        assert!(error.to_string().starts_with(expected), "{error}");
     }
 
     #[test]

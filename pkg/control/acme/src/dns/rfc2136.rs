@@ -168,3 +168,63 @@ fn parse_server(text: &str) -> Option<(String, u16)> {
     }
     Some((host.to_string(), port))
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// Creates a record at a server that sends an unsigned response with this code, or none.
+    async fn failure(code: Option<ResponseCode>) -> Error {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut secret = Secret::opaque("dns");
+        secret.set_data("server", listener.local_addr().unwrap().to_string().as_bytes());
+        secret.set_data("tsig-key-name", b"acme");
+        secret.set_data("tsig-secret", b"YWJj");
+
+        let server = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let length = stream.read_u16().await.unwrap();
+            let mut request = vec![0; usize::from(length)];
+            stream.read_exact(&mut request).await.unwrap();
+
+            let Some(code) = code else {
+                tokio::time::pause();
+                return stream;
+            };
+            let id = Message::from_vec(&request).unwrap().metadata.id;
+            let mut response = Message::response(id, OpCode::Query);
+            response.metadata.response_code = code;
+
+            let bytes = response.to_vec().unwrap();
+            stream.write_u16(bytes.len().try_into().unwrap()).await.unwrap();
+            stream.write_all(&bytes).await.unwrap();
+            stream
+        };
+
+        let provider = Rfc2136::parse(&secret).unwrap();
+        let record = Record::example();
+        let (result, _stream) = futures::future::join(provider.create(&record), server).await;
+        result.unwrap_err()
+    }
+
+    #[tokio::test]
+    async fn only_an_explicit_refusal_rules_out_that_the_record_exists() {
+        for (code, cause, reason) in [
+            (Some(ResponseCode::Refused), Cause::DnsRefused, "refuses"),
+            (Some(ResponseCode::ServFail), Cause::DnsUnavailable, "refuses"),
+            (
+                Some(ResponseCode::NoError),
+                Cause::DnsUnavailable,
+                "no valid signature",
+            ),
+            (None, Cause::DnsUnavailable, "no response"),
+        ] {
+            let error = failure(code).await;
+            assert_eq!(error.cause, cause, "{code:?}");
+            assert!(error.reason.contains(reason), "{}", error.reason);
+        }
+    }
+}

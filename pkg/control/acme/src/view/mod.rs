@@ -272,12 +272,6 @@ impl View {
                         let remedy = "use another host, or add NAMESPACE=DOMAIN to the servers' --acme-allow";
                         requests.skip_secret(object_ref, name, hosts, &reason, remedy);
                     }
-                    Err(HostError::Denied(host, Denial::Reserved)) => {
-                        let reason = format!("the host {host} is reserved for --acme-wildcard");
-                        let remedy = "remove the host from that entry, so that it gets the default \
-                                      certificate, or grant it with the servers' --acme-allow";
-                        requests.skip_secret(object_ref, name, hosts, &reason, remedy);
-                    }
                     Err(HostError::Denied(host, Denial::WildcardWithoutDns)) => {
                         let reason = format!("HTTP-01 cannot validate the wildcard {host}");
                         let remedy = "list each host, or add the domain to the servers' --acme-dns-domains";

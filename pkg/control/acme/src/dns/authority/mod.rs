@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use futures::future::join_all;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::{Name, RData, RecordType};
 use svcnet_runtime::resolv_conf::ResolvConf;
@@ -27,6 +28,8 @@ const SERVERS_MAX: usize = 13;
 /// These two bound the time that a network which drops queries takes to report that.
 const SERVERS_TRIED_MAX: usize = 4;
 const ADDRESSES_MAX: usize = 4;
+/// A server that does not respond delays each name by seconds, and an order may have 100 names.
+const CONCURRENT_NAMES_MAX: usize = 16;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// A label that only a wildcard matches.
 const PROBE_LABEL: &str = "_svcnet-wildcard-probe";
@@ -70,8 +73,20 @@ struct Survey {
 }
 
 impl Location {
+    /// The location of each domain's challenge, in the same order.
+    pub(crate) async fn of_challenges(domains: &[&str], source: &NameServers) -> Result<Vec<Self>, Error> {
+        let mut searches = Vec::new();
+        for domain in domains {
+            searches.push(Self::of_challenge(domain, source));
+        }
+        stream::iter(searches)
+            .buffered(CONCURRENT_NAMES_MAX)
+            .try_collect()
+            .await
+    }
+
     /// The location of a domain's challenge, after following CNAMEs.
-    pub(crate) async fn of_challenge(domain: &str, source: &NameServers) -> Result<Self, Error> {
+    async fn of_challenge(domain: &str, source: &NameServers) -> Result<Self, Error> {
         let name = format!("_acme-challenge.{domain}");
         Self::follow(&name, source).await.map_err(|error| {
             let reason = format!("cannot find the name servers of {name}: {error:#}");
@@ -119,8 +134,20 @@ impl Location {
         bail!("it has a loop, or more than {CNAMES_MAX} CNAMEs")
     }
 
+    /// Waits until each location has its value.
+    pub(crate) async fn wait_for_all(values: &[(Self, String)], deadline: Instant) -> Result<(), Error> {
+        let mut waits = Vec::new();
+        for (location, value) in values {
+            waits.push(location.wait_for(value, deadline));
+        }
+        stream::iter(waits)
+            .buffered(CONCURRENT_NAMES_MAX)
+            .try_collect()
+            .await
+    }
+
     /// Waits until all servers that respond have the value. The CA also skips those that do not.
-    pub(crate) async fn wait_for(&self, value: &str, deadline: Instant) -> Result<(), Error> {
+    async fn wait_for(&self, value: &str, deadline: Instant) -> Result<(), Error> {
         let Some(zone) = &self.zone else {
             sleep_until(deadline).await;
             return Ok(());
@@ -250,7 +277,7 @@ impl Zone {
                 Err(failure) => error = failure,
             }
         }
-        Err(error.context("the resolver"))
+        Err(error.context("the resolver (from nameservers, or else /etc/resolv.conf)"))
     }
 
     fn is_above(&self, name: &Name) -> bool {

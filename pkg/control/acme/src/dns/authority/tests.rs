@@ -85,6 +85,39 @@ async fn every_server_that_responds_must_have_the_value() {
     assert_eq!(location.wait_for("new", Instant::now()).await, Ok(()));
 }
 
+#[tokio::test]
+async fn a_slow_response_for_one_name_does_not_delay_the_others() {
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let address = socket.local_addr().unwrap();
+
+    // The server responds only once it has been queried for both names.
+    tokio::spawn(async move {
+        let mut buffer = [0; 512];
+        let mut waiting = std::collections::BTreeMap::new();
+        while waiting.len() < 2 {
+            let (length, client) = socket.recv_from(&mut buffer).await.unwrap();
+            let request = Message::from_vec(&buffer[..length]).unwrap();
+            waiting.insert(request.queries[0].name.to_ascii(), (request, client));
+        }
+
+        for (owner, (request, client)) in waiting {
+            let mut response = request.into_response();
+            response.add_answer(record(owner.trim_end_matches('.'), text("new").data));
+            socket.send_to(&response.to_vec().unwrap(), client).await.unwrap();
+        }
+    });
+
+    let values = ["a.test", "b.test"].map(|owner| {
+        let location = Location {
+            name: owner.to_string(),
+            owner: name(owner),
+            zone: Some(Zone::of_resolvers(&[address])),
+        };
+        (location, "new".to_string())
+    });
+    assert_eq!(Location::wait_for_all(&values, Instant::now()).await, Ok(()));
+}
+
 #[test]
 fn only_a_referral_towards_the_name_is_followed() {
     let zone = Zone {
