@@ -32,6 +32,7 @@ fn a_lived_in_cluster_works_and_restarts_while_its_extensions_hang() {
     let lab = Lab::lived_in(Variant::Ingress, &["--nodes=2"]);
     await_frontends(&lab);
     await_site(&lab, "blog.lab.home.arpa", "172.30.0.12");
+    await_site(&lab, "any.sites.lived-in.test", "172.30.0.12");
     await_healthy_status(&lab);
     assert_extensions_are_in_effect(&lab);
     delete_namespace_with_custom_objects(&lab);
@@ -73,6 +74,9 @@ fn await_frontends(lab: &Lab) {
         let lan = lab.exec("client", &query);
         let own = lab.dig("n2", &["operator.lived-in.test"]);
         lan.out.trim() == GATEWAY && own == ["172.30.0.11"]
+    });
+    wait_until("a name resolves over TLS", || {
+        lab.dig("n2", &["secure.lived-in.test"]) == ["172.30.0.11"]
     });
 }
 
