@@ -177,7 +177,12 @@ impl Arbiter {
 
     /// Like [`Self::submit`], but blocks until the claims are decided.
     pub fn claim_blocking(&self, role: Role, claims: Vec<Claim>) -> Arc<Ledger> {
-        if self.enqueue(role, claims, &Grants::new()) {
+        // A decision in progress may have taken submitted claims that the published ledger lacks yet.
+        let state = self.shared.state.lock();
+        let needs_decision = self.enqueue(role, claims, &Grants::new());
+        drop(state);
+
+        if needs_decision {
             self.shared.refresh();
         }
         self.ledger()

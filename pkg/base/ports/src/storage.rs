@@ -1,8 +1,9 @@
 //! The ledger's file, which the processes of a node share.
 //!
-//! A process locks the directory, reads the file if it has changed, and replaces it atomically. While the
-//! disk is full, and after changes that a reboot makes obsolete, the ledger goes to the run directory instead,
-//! where it still survives a restart. The copy with the highest generation applies.
+//! A process locks the directory, reads the file if it has changed, and replaces it atomically. A change that
+//! a reboot makes obsolete goes to a second file, which is not synced. While the disk is full, the ledger goes
+//! to the run directory instead, where it still survives a restart. The copy with the highest generation
+//! applies.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
@@ -21,7 +22,7 @@ pub const DIRECTORY: &str = "ports";
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 const LOCK_POLL: Duration = Duration::from_millis(5);
 
-/// The copy of the ledger that need not survive a reboot.
+/// Where the ledger is while the data directory cannot be written.
 pub fn fallback_file(run_dir: &Path) -> PathBuf {
     run_dir.join("ports.json")
 }
@@ -29,6 +30,7 @@ pub fn fallback_file(run_dir: &Path) -> PathBuf {
 pub(crate) struct Storage {
     directory: PathBuf,
     durable: LedgerFile,
+    unsynced: LedgerFile,
     fallback: LedgerFile,
 }
 
@@ -52,6 +54,7 @@ impl Storage {
         let directory = data_dir.join(DIRECTORY);
         Self {
             durable: LedgerFile::new(directory.join("ledger.json")),
+            unsynced: LedgerFile::new(directory.join("unsynced.json")),
             fallback: LedgerFile::new(fallback_file(run_dir)),
             directory,
         }
@@ -87,12 +90,18 @@ impl Storage {
 
     /// Returns the newest ledger that was written since the last call, if any.
     pub(crate) fn load(&mut self) -> anyhow::Result<Option<Ledger>> {
-        match (self.durable.load(), self.fallback.load()) {
-            (Ok(Some(durable)), Ok(Some(fallback))) if durable.generation >= fallback.generation => {
-                Ok(Some(durable))
-            }
-            (_, Ok(Some(fallback))) => Ok(Some(fallback)),
-            (durable, _) => durable,
+        let durable = self.durable.load();
+        // A power failure may have damaged these.
+        let copies = [self.unsynced.load(), self.fallback.load()];
+        let newest_copy = copies
+            .into_iter()
+            .filter_map(|copy| copy.ok().flatten())
+            .max_by_key(|copy| copy.generation);
+
+        match (durable, newest_copy) {
+            (Ok(Some(durable)), Some(copy)) if durable.generation >= copy.generation => Ok(Some(durable)),
+            (_, Some(copy)) => Ok(Some(copy)),
+            (durable, None) => durable,
         }
     }
 
@@ -101,6 +110,7 @@ impl Storage {
         let content = serde_json::to_vec(ledger)?;
         let saved = self.durable.save(&content);
         if saved.is_ok() {
+            _ = svcnet_files::remove(&self.unsynced.path);
             _ = svcnet_files::remove(&self.fallback.path);
         } else {
             _ = self.fallback.save(&content);
@@ -111,7 +121,7 @@ impl Storage {
     /// Like [`Self::save`], but a reboot may restore the previous ledger. It does not wait for the disk.
     pub(crate) fn save_until_reboot(&mut self, ledger: &Ledger) -> anyhow::Result<()> {
         let content = serde_json::to_vec(ledger)?;
-        if self.fallback.save_unsynced(&content).is_err() {
+        if self.unsynced.save_unsynced(&content).is_err() {
             return self.save(ledger);
         }
         Ok(())
@@ -187,17 +197,16 @@ mod tests {
     }
 
     #[test]
-    fn a_reboot_restores_the_last_durable_ledger() {
+    fn a_power_failure_restores_the_last_durable_ledger() {
         let dir = tempfile::tempdir().unwrap();
-        fs::create_dir(dir.path().join("run")).unwrap();
         let mut storage = open(dir.path());
         storage.save(&ledger(1)).unwrap();
 
         storage.save_until_reboot(&ledger(2)).unwrap();
-        assert_eq!(open(dir.path()).load().unwrap(), Some(ledger(2)));
+        let mut with_other_run_dir = Storage::new(&dir.path().join("data"), &dir.path().join("other"));
+        assert_eq!(with_other_run_dir.load().unwrap(), Some(ledger(2)));
 
-        // The run directory may be on a disk, where a power failure can empty the file.
-        fs::write(&storage.fallback.path, "").unwrap();
+        fs::write(&storage.unsynced.path, "").unwrap();
         assert_eq!(open(dir.path()).load().unwrap(), Some(ledger(1)));
     }
 
