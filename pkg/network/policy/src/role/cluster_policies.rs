@@ -17,9 +17,17 @@ const REPORTED_MAX: usize = 20;
 
 impl PolicyRole {
     pub(super) fn observe_cluster_policies(&mut self, update: PolicyUpdate) {
-        let PolicyUpdate::Changed(change) = update else {
-            self.awaits_cluster_policies = true;
-            return;
+        let change = match update {
+            PolicyUpdate::Changed(change) => change,
+            PolicyUpdate::Unknown => {
+                self.awaits_cluster_policies = true;
+                return;
+            }
+            PolicyUpdate::Unlisted => {
+                self.has_cluster_policy_list = true;
+                self.awaits_cluster_policies = true;
+                return;
+            }
         };
 
         let had_policies = self.engine.has_cluster_policies();

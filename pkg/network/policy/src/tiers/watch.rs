@@ -42,6 +42,8 @@ const REMOVAL_DELAY: Duration = Duration::from_secs(60);
 const SERVED: &[u8] = b"served\n";
 /// The kind is served, and is known to have no objects.
 const EMPTY: &[u8] = b"empty\n";
+/// The kind is served, and the node has enforced no object of it.
+const UNLISTED: &[u8] = b"unlisted\n";
 const ABSENT: &[u8] = b"absent\n";
 
 /// What a node has learnt about the ClusterNetworkPolicies.
@@ -50,6 +52,8 @@ const ABSENT: &[u8] = b"absent\n";
 pub enum PolicyUpdate {
     /// The kind is served, but its objects are unknown until the next list.
     Unknown,
+    /// Like `Unknown`, but the kernel has no rules to preserve, so NetworkPolicies need not wait for the list.
+    Unlisted,
     Changed(Change<DynamicObject>),
 }
 
@@ -111,7 +115,7 @@ impl Watch {
         let state_file = cache.file("cluster-policy-kind");
         let state = match state_file.read().as_deref() {
             _ if journal.read().is_some() => State::Served,
-            Some(SERVED | EMPTY) => State::Served,
+            Some(SERVED | EMPTY | UNLISTED) => State::Served,
             Some(ABSENT) => State::Absent,
             None if !cache.is_exhaustive() => State::Upgraded,
             _ => State::Unknown,
@@ -257,10 +261,21 @@ impl Watch {
             return;
         }
 
-        self.send(PolicyUpdate::Unknown).await;
+        let enforces_none = match self.state {
+            State::Upgraded | State::Absent => true,
+            State::Served => matches!(self.state_file.read().as_deref(), Some(EMPTY | UNLISTED)),
+            State::Unknown | State::Listed => false,
+        };
+        if enforces_none {
+            self.send(PolicyUpdate::Unlisted).await;
+        } else {
+            self.send(PolicyUpdate::Unknown).await;
+        }
+
         if self.state != State::Served {
             self.state = State::Served;
-            self.state_file.store(SERVED.to_vec());
+            let content = if enforces_none { UNLISTED } else { SERVED };
+            self.state_file.store(content.to_vec());
         }
 
         self.list_deadline = Some(Instant::now() + REQUEST_TIMEOUT);

@@ -159,6 +159,17 @@ async fn older_permissions_suffice_until_the_kind_is_defined() {
     let (mut second, mut updates) = watch(dir.path(), Discovery::WithKind).await;
     assert_eq!(second.state, State::Absent);
     second.check_definition().await;
+    assert!(matches!(updates.try_recv(), Ok(PolicyUpdate::Unlisted)));
+
+    // NetworkPolicies must not wait for a list that the node may never get.
+    let (mut third, mut updates) = watch(dir.path(), Discovery::WithKind).await;
+    third.set_served().await;
+    assert!(matches!(updates.try_recv(), Ok(PolicyUpdate::Unlisted)));
+
+    let policy = Arc::new(DynamicObject::new("a", &RESOURCE.into()));
+    third.observe_policies(Change::Reset(vec![policy])).await;
+    let (mut fourth, mut updates) = watch(dir.path(), Discovery::WithKind).await;
+    fourth.set_served().await;
     assert!(matches!(updates.try_recv(), Ok(PolicyUpdate::Unknown)));
 }
 
