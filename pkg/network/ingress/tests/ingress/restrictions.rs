@@ -22,6 +22,8 @@ fn locations_of_server_snippets_restrict_their_paths() {
     assert_eq!(get(&cluster, "/metrics/x"), Status(403));
     assert_eq!(get(&cluster, "/metric"), served_by("a"));
     assert_eq!(get(&cluster, "/%6detrics"), Status(403));
+    assert_eq!(get(&cluster, "/;x/metrics"), Status(400));
+    assert_eq!(get(&cluster, "/shop;x"), served_by("a"));
 
     let cluster = with_annotation("server-snippet", "location ~* ^/(config|data)/ { return 404; }");
     assert_eq!(get(&cluster, "/Data/x"), Status(404));

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use http::StatusCode;
 
 use super::{Answer, Reason, RouteMatch};
-use crate::routing::path::PathMatch;
+use crate::routing::path::{PathMatch, interpretations};
 use crate::routing::request::Request;
 use crate::routing::rules::{Access, Condition, Location, LocationMatch, Reply, Rules, Test, locate};
 use crate::routing::template::Variable;
@@ -24,6 +24,15 @@ impl RouteMatch<'_> {
             && self.is_more_specific(&location.matcher)
         {
             return Some(self.location_response(location, request));
+        }
+
+        for path in interpretations(request.path()) {
+            if let Some(location) = locate(guards.server.iter(), &path)
+                && self.is_more_specific(&location.matcher)
+            {
+                let reason = format!("backends may take the path for location {}", location.matcher);
+                return Some(Answer::new(StatusCode::BAD_REQUEST, Reason::Snippet(reason)));
+            }
         }
 
         guards
