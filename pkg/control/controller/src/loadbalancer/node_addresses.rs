@@ -34,6 +34,9 @@ pub(crate) const NAME: &str = "node-addresses";
 const LISTED_MAX: usize = 3;
 /// The maximum length of one node's refusal in a message. The node supplies that text.
 const REFUSAL_CHARS_MAX: usize = 200;
+/// The reason of the condition while a Service is confined to its `loadBalancerIP`. If that request is
+/// removed, the agents close the ports until this controller has decided again.
+const REASON_CONFINED: &str = "RequestedAddress";
 const MESSAGE_PENDING: &str = "waiting for a ready node to check the ports";
 const MESSAGE_LABELS_IGNORED: &str = "stays on all nodes, because it predates the support for the label \
                                       svccontroller.k3s.cattle.io/enablelb: recreate it, or change that \
@@ -85,6 +88,8 @@ struct Status {
     message: Option<String>,
     /// `None` while no node has the label.
     labels: Option<LabelEffect>,
+    /// Whether the condition has [`REASON_CONFINED`].
+    is_confined: bool,
 }
 
 /// The nodes' decisions about the ports of a Service.
@@ -112,6 +117,7 @@ impl Assignment {
             addresses,
             message: Some(message),
             labels,
+            is_confined: false,
         }
     }
 }
@@ -302,6 +308,8 @@ impl ServiceState {
             addresses,
             message,
             labels,
+            is_confined: service::condition(object, CONDITION)
+                .is_some_and(|condition| condition.reason == REASON_CONFINED),
         };
         Some(Self { request, status })
     }
@@ -320,7 +328,10 @@ impl NodeState {
 
 /// The patch with which this controller takes over a Service. Unlabeled nodes wait for the first plan.
 pub(super) fn pending_patch() -> Value {
-    status_patch(&Assignment::Pending.into_status(Some(LabelEffect::Applied)))
+    status_patch(&Status {
+        is_confined: true,
+        ..Assignment::Pending.into_status(Some(LabelEffect::Applied))
+    })
 }
 
 fn status_patch(status: &Status) -> Value {
@@ -328,6 +339,7 @@ fn status_patch(status: &Status) -> Value {
         addresses,
         message,
         labels,
+        is_confined,
     } = status;
     let ingress: Value = if addresses.is_empty() {
         Value::Null
@@ -338,11 +350,14 @@ fn status_patch(status: &Status) -> Value {
             .collect()
     };
 
+    let (value, reason) = if addresses.is_empty() {
+        (ConditionStatus::False, "NoNode")
+    } else {
+        (ConditionStatus::True, "Assigned")
+    };
+    let reason = if *is_confined { REASON_CONFINED } else { reason };
     let own = match message {
-        Some(message) if addresses.is_empty() => {
-            condition(CONDITION, ConditionStatus::False, Some("NoNode"), Some(message))
-        }
-        Some(message) => condition(CONDITION, ConditionStatus::True, Some("Assigned"), Some(message)),
+        Some(message) => condition(CONDITION, value, Some(reason), Some(message)),
         None => delete_condition(CONDITION),
     };
 
@@ -429,15 +444,19 @@ impl Controller for NodeAddressController {
             request.placement.needs_labels = labels == Some(LabelEffect::Applied);
         }
 
+        let is_confined = request
+            .as_ref()
+            .is_some_and(|request| request.placement.address.is_some());
         let assignment = request.map(|request| self.desired(key, &request));
         let failure = match &assignment {
             Some(Assignment::Refused(refusals)) => Some(refusals.clone()),
             _ => None,
         };
 
-        let status = assignment
+        let mut status = assignment
             .map(|assignment| assignment.into_status(labels))
             .unwrap_or_default();
+        status.is_confined = is_confined;
         if status == state.status {
             return None;
         }

@@ -26,6 +26,8 @@ const NODE_PORTS_MAX: usize = 100;
 const GATEWAY_PORTS: RangeInclusive<u16> = 11_000..=11_399;
 /// Exposes a Service from before the upgrade on all addresses of the nodes.
 const ANNOTATION_ALL_ADDRESSES: &str = "svcnet.io/all-node-addresses";
+/// The reason that the controller gives the condition of a Service that is confined to its `loadBalancerIP`.
+const REASON_CONFINED: &str = "RequestedAddress";
 
 #[derive(Default)]
 pub(super) struct View {
@@ -329,8 +331,14 @@ fn find<'a>(objects: &'a Index<ObjectPorts>, name: &str) -> Option<(ObjectKey, &
 
 fn request(service: &Service) -> Option<Request> {
     // Until the controller has written its conditions, it is unknown whether labels exclude this node.
-    if !node_addresses::is_in_use(service) || service::condition(service, node_addresses::CONDITION).is_none()
-    {
+    let condition = service::condition(service, node_addresses::CONDITION)?;
+    if !node_addresses::is_in_use(service) {
+        return None;
+    }
+
+    // A Service that no longer requests its address may move to a pool, so it must not spread to all nodes.
+    let placement = Placement::of(service);
+    if condition.reason == REASON_CONFINED && placement.address.is_none() {
         return None;
     }
 
@@ -342,7 +350,7 @@ fn request(service: &Service) -> Option<Request> {
         ports: node_addresses::ports(service),
         is_local: service::is_external_local(service),
         is_unconfined: all_addresses.is_some_and(|value| value == "true"),
-        placement: Placement::of(service),
+        placement,
     })
 }
 
@@ -446,5 +454,27 @@ mod tests {
                 vec![tcp(32_400)]
             ]
         );
+    }
+
+    fn is_claimed(address: Option<&str>, reason: &str) -> bool {
+        let condition = serde_json::json!({
+            "type": node_addresses::CONDITION,
+            "status": "True",
+            "reason": reason,
+            "message": "",
+            "lastTransitionTime": "2026-01-01T00:00:00Z",
+        });
+        let service = serde_json::json!({
+            "spec": {"type": "LoadBalancer", "loadBalancerIP": address, "ports": [{"port": 80}]},
+            "status": {"conditions": [condition]},
+        });
+        request(&serde_json::from_value(service).unwrap()).is_some()
+    }
+
+    #[test]
+    fn a_service_that_drops_its_requested_address_waits_for_the_controller() {
+        assert!(is_claimed(Some("10.0.0.1"), "RequestedAddress"));
+        assert!(!is_claimed(None, "RequestedAddress"));
+        assert!(is_claimed(None, "Assigned"));
     }
 }

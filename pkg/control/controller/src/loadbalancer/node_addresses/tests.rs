@@ -157,3 +157,18 @@ fn a_requested_address_selects_its_node_and_returns_to_the_pools_without_one() {
         Status::default()
     );
 }
+
+#[test]
+fn the_condition_tells_the_agents_that_a_service_is_confined() {
+    let nodes = vec![labeled_node(1, None)];
+    let confined = planned(&mut controller_with(nodes.clone(), Some("10.0.0.1"), true));
+    let unconfined = planned(&mut controller_with(nodes, None, true));
+
+    for (patch, reason) in [
+        (pending_patch(), "RequestedAddress"),
+        (status_patch(&confined), "RequestedAddress"),
+        (status_patch(&unconfined), "Assigned"),
+    ] {
+        assert_eq!(patch["status"]["conditions"][0]["reason"], reason);
+    }
+}
