@@ -130,7 +130,12 @@ fn one_pool() -> [IPAddressPool; 1] {
 fn explain_sharing(theirs: Value, ours: Value) -> String {
     let services = [
         service("dns-tcp", json!({}), theirs, &["10.0.0.1"]),
-        service("dns-udp", json!({"loadBalancerIP": "10.0.0.1"}), ours, &[]),
+        service(
+            "dns-udp",
+            json!({"loadBalancerIP": "10.0.0.1", "ports": [{"port": 80, "protocol": "UDP"}]}),
+            ours,
+            &[],
+        ),
     ];
     explain(&one_pool(), &services).concat()
 }
@@ -152,7 +157,6 @@ fn the_holder_of_a_requested_address_is_named() {
         explain_sharing(sharing_key("a"), sharing_key("b")).contains("with the sharing key \"a\", not \"b\"")
     );
     assert!(explain_sharing(json!({}), json!({})).contains("the same value on both"));
-    assert!(explain_sharing(sharing_key("a"), sharing_key("a")).contains("with the same port tcp/80"));
 
     let outside = [service(
         "web",
@@ -178,4 +182,39 @@ fn a_pool_that_is_full_or_serves_an_entrance_is_not_suggested() {
         let text = explain(&pools, &[holder, service("web", json!({}), json!({}), &[])]).concat();
         assert!(text.contains("autoAssign: false; create a pool for it"), "{text}");
     }
+}
+
+#[test]
+fn sharing_is_not_suggested_for_the_same_port() {
+    for annotations in [json!({}), sharing_key("a")] {
+        let services = [
+            service("old", json!({}), annotations.clone(), &["10.0.0.1"]),
+            service("new", json!({"loadBalancerIP": "10.0.0.1"}), annotations, &[]),
+        ];
+        let text = explain(&one_pool(), &services).concat();
+        assert!(
+            text.contains("with the same port tcp/80; use another port"),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn remedies_name_the_annotations_of_cilium() {
+    let request = json!({"lbipam.cilium.io/ips": "10.0.0.1"});
+    let text = explain_sharing(request.clone(), request);
+    assert!(text.contains("lbipam.cilium.io/sharing-key"), "{text}");
+
+    let typo = service(
+        "web",
+        json!({}),
+        json!({"lbipam.cilium.io/ips": "10.0.0.2466"}),
+        &[],
+    );
+    let text = explain(&one_pool(), &[typo]).concat();
+    assert!(text.contains(r#"not "10.0.0.2466""#), "{text}");
+    assert!(
+        text.ends_with("; correct the annotation lbipam.cilium.io/ips"),
+        "{text}"
+    );
 }

@@ -132,7 +132,12 @@ impl Snapshot {
                     Some(annotation) => annotation.name,
                     None => "metallb.io/loadBalancerIPs",
                 };
-                let remedy = format!("correct spec.loadBalancerIP or the annotation {annotation}");
+                let other_request = service.earlier_request.as_ref();
+                let remedy = if other_request.is_some_and(|request| request.addresses.is_empty()) {
+                    format!("correct the annotation {annotation}")
+                } else {
+                    format!("correct spec.loadBalancerIP or the annotation {annotation}")
+                };
                 return Some(explanation(reason, remedy).for_service(key, None));
             }
             Request::Invalid(_) | Request::NotRequired | Request::OtherClass => return None,
@@ -394,6 +399,20 @@ fn annotate_remedy(service: &ObjectKey, sharing_key: &str) -> String {
     )
 }
 
+/// The annotation for a sharing key: Cilium's, if both Services request their address as for Cilium.
+fn sharing_annotation(service: &LbService, holder: &LbService) -> &'static str {
+    let are_for_cilium = [service, holder].iter().all(|one| {
+        one.annotation
+            .as_ref()
+            .is_some_and(|annotation| annotation.name != KUBE_VIP_ADDRESSES)
+    });
+    if are_for_cilium {
+        "lbipam.cilium.io/sharing-key"
+    } else {
+        "metallb.io/allow-shared-ip"
+    }
+}
+
 /// Why two Services do not share an address (MetalLB's rules).
 fn explain_sharing_conflict(
     address: IpAddr,
@@ -407,11 +426,25 @@ fn explain_sharing_conflict(
 
     let conflict = format!("it requests {address}, which {other} uses");
 
+    // No sharing key resolves this conflict.
+    let ports = &service.usage.ports;
+    if let Some(port) = ports.iter().find(|port| holder.usage.ports.contains(port)) {
+        let remedy = if service.labels.contains_key(LABEL_ENTRANCE) {
+            "request another address on the IngressClass, from a pool with autoAssign: false"
+        } else {
+            "use another port, or request another address"
+        };
+        return Some(explanation(
+            format!("{conflict} with the same port {port}"),
+            remedy,
+        ));
+    }
+
+    let annotation = sharing_annotation(service, holder);
     Some(match (new.sharing.as_str(), old.sharing.as_str()) {
         ("", "" | KUBE_VIP_ADDRESSES) | (KUBE_VIP_ADDRESSES, "") => explanation(
             conflict,
-            "request another address, or set the annotation metallb.io/allow-shared-ip to the same value \
-             on both",
+            format!("request another address, or set the annotation {annotation} to the same value on both"),
         ),
         ("", theirs) => explanation(
             format!("{conflict} with the sharing key {theirs:?}"),
@@ -435,16 +468,6 @@ fn explain_sharing_conflict(
             format!("{conflict}, and with externalTrafficPolicy Local both must select the same pods"),
             "set externalTrafficPolicy to Cluster on both, or request another address",
         ),
-        _ => {
-            let port = service
-                .usage
-                .ports
-                .iter()
-                .find(|port| holder.usage.ports.contains(port))?;
-            explanation(
-                format!("{conflict} with the same port {port}"),
-                "use another port, or request another address",
-            )
-        }
+        _ => return None,
     })
 }

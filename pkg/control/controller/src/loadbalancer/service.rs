@@ -17,6 +17,8 @@ pub(super) const ANNOTATION_POOL: &str = "metallb.io/ip-allocated-from-pool";
 
 /// The prefixes of MetalLB's annotations, the current one first.
 const PREFIXES: [&str; 2] = ["metallb.io", "metallb.universe.tf"];
+/// The length at which messages cut the value of an annotation.
+const VALUE_CHARS_MAX: usize = 100;
 
 /// The fields of a Service that the controller writes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -219,8 +221,9 @@ fn request(
         match address_annotation.addresses() {
             Some(listed) => addresses = combine(addresses, listed),
             None if addresses.is_empty() => {
+                let value: String = address_annotation.value.chars().take(VALUE_CHARS_MAX).collect();
                 return Request::Invalid(format!(
-                    "the annotation {} must list IP addresses: host names and DHCP are not supported",
+                    "the annotation {} must list IP addresses, not {value:?}: host names and DHCP are not supported",
                     address_annotation.name
                 ));
             }
