@@ -13,7 +13,9 @@ use svcnet_policy::tiers::Tiers;
 use svcnet_policy::{domains, planned_pods};
 use svcnet_runtime::connect;
 use svcnet_status::RouteAudit;
-use svcnet_why::gather::{block_on, policy_objects, run_requests, tiers, tracked_connections};
+use svcnet_why::gather::{
+    block_on, lacks_cluster_policy_definition, policy_objects, run_requests, tiers, tracked_connections,
+};
 
 use super::local_agent::InspectFlags;
 use super::{exit_code, input};
@@ -63,12 +65,13 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     audit.inspect.require_cluster()?;
     let kubeconfig = audit.inspect.kubeconfig(Path::new(DEFAULT_DATA_DIR));
 
-    let (mut objects, tiers, routes) = block_on(async {
+    let (mut objects, tiers, routes, lacks_definition) = block_on(async {
         let client = connect::client(&kubeconfig).await?;
         let objects = run_requests(&kubeconfig, policy_objects(&client)).await?;
         let tiers = run_requests(&kubeconfig, tiers(&client)).await;
         let routes = run_requests(&kubeconfig, RouteAudit::read(&client)).await;
-        Ok((objects, tiers, routes))
+        let lacks_definition = text.is_some() && lacks_cluster_policy_definition(&client).await;
+        Ok((objects, tiers, routes, lacks_definition))
     })?;
 
     for policy in &objects.invalid {
@@ -88,6 +91,12 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
                 manifests::read_cluster_policies(&text).with_context(|| input_name.clone())?;
             if manifests.policies.is_empty() && cluster_policies.is_empty() {
                 eprintln!("svcnet: {input_name} contains no NetworkPolicy");
+            }
+            if lacks_definition && !cluster_policies.is_empty() {
+                eprintln!(
+                    "svcnet: the CustomResourceDefinition of ClusterNetworkPolicy (v1alpha2) is not installed; \
+                     install it before you apply {input_name}"
+                );
             }
 
             let networks: Vec<_> = routes

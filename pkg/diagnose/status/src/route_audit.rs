@@ -38,7 +38,7 @@ impl RouteAudit {
         let cluster = self.cluster();
         let before = Policies::new(before.view.clone(), before.tiers.clone(), &cluster.pods);
         let after = Policies::new(after.view.clone(), after.tiers.clone(), &cluster.pods);
-        let backends = routes::backends(&self.0.routing, &ServiceIndex::of(cluster));
+        let backends = routes::backends(&self.0, &ServiceIndex::of(cluster));
 
         let mut lines = BTreeSet::new();
         for backend in backends.iter().filter(|backend| backend.is_proxied) {

@@ -3,6 +3,7 @@
 //! The text continues a sentence that begins with the Service; see [`Reason::about`].
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -367,4 +368,31 @@ fn wrong_target_port(service: &str, port: ServicePort<'_>, ready: &[&Pod]) -> Op
         Reason::new(ReasonKind::TargetPortName, text, details)
             .hint("give the container port this name, or set targetPort to one of the container's ports"),
     )
+}
+
+/// How to admit a client. The ingress overwrites the Service of an entrance.
+pub(crate) fn source_range_hint(service: &Service, source: IpAddr) -> String {
+    let labels = service.metadata.labels.as_ref();
+    let Some(entrance) = labels.and_then(|labels| labels.get(LABEL_ENTRANCE)) else {
+        return format!("add {source} to spec.loadBalancerSourceRanges");
+    };
+
+    let length = if source.is_ipv6() { 128 } else { 32 };
+    format!(
+        "add {source}/{length} to the annotation service.beta.kubernetes.io/load-balancer-source-ranges of \
+         the IngressClass {entrance}"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_source_ranges_of_an_entrance_are_changed_on_its_class() {
+        let service = json!({"metadata": {"labels": {LABEL_ENTRANCE: "private"}}});
+        let hint = source_range_hint(&serde_json::from_value(service).unwrap(), [10, 0, 0, 1].into());
+        assert!(hint.starts_with("add 10.0.0.1/32 to the annotation"), "{hint}");
+        assert!(hint.ends_with("IngressClass private"), "{hint}");
+    }
 }

@@ -55,7 +55,10 @@ pub use dns::resolve as query_dns;
 pub use fetch::{FETCH, Fetch};
 pub use host_addresses::{ADDRESSES, API_ADDRESS, own_addresses};
 pub use node_query::NodeQuery;
-pub use policies::{PolicyObjects, cluster_policies, policy_objects, tiers, tracked_connections};
+pub use policies::{
+    PolicyObjects, cluster_policies, lacks_cluster_policy_definition, policy_objects, tiers,
+    tracked_connections,
+};
 pub use query::{ClientHost, Query, report};
 pub use requests::{RequestFailed, block_on, request_reason, run_requests};
 #[cfg(feature = "ingress")]

@@ -21,7 +21,7 @@ use crate::cluster::Cluster;
 pub use crate::compat::trace::*;
 use crate::explain::{Endpoint, Step};
 use crate::reason::{Reason, ReasonKind};
-pub(crate) use policy::denial;
+pub(crate) use policy::{denial, domain_allowance};
 pub(crate) use service::announcer_down;
 
 const NAMESPACE_DEFAULT: &str = "default";

@@ -14,7 +14,7 @@ use svcnet_model::read::service;
 use svcnet_model::types::ObjectKey;
 
 use super::ServiceIndex;
-use super::routes::{RouteBackend, Scheme, label, url};
+use super::routes::{Purpose, RouteBackend, Scheme, label, url};
 use crate::catalogue::FindingId as Id;
 use crate::finding::{Finding, ObjectRef, Remedy};
 use crate::routing_objects::RoutingObjects;
@@ -77,7 +77,12 @@ pub(super) fn check(routing: &RoutingObjects, backend_findings: &[Finding]) -> V
                 };
 
                 let predicate = format!("has an invalid reference: {}", condition.message());
-                found.push(route_finding(id, &object, &predicate));
+                let remedy = if condition.reason() == "RefNotPermitted" {
+                    "add a ReferenceGrant in the namespace of the Service"
+                } else {
+                    "correct the reference"
+                };
+                found.push(route_finding(id, &object, &predicate).remedy(remedy));
             }
         }
     }
@@ -192,7 +197,12 @@ pub(super) fn backends(routing: &RoutingObjects, index: &ServiceIndex<'_>) -> Ve
 
         for rule in route.spec.rules.iter().filter(|rule| rule.redirect.is_none()) {
             let path = rule.matches.first().map_or("/", |matched| &matched.path);
-            for backend in rule.backends.iter().filter(|backend| backend.weight > 0) {
+            let weighted = rule.backends.iter().filter(|backend| backend.weight > 0);
+            let backends = weighted.map(|backend| (backend, Purpose::Content));
+            let authorizer = rule
+                .auth_service()
+                .map(|backend| (backend, Purpose::Authorization));
+            for (backend, purpose) in backends.chain(authorizer) {
                 let redirects = backend
                     .changes
                     .as_ref()
@@ -221,6 +231,7 @@ pub(super) fn backends(routing: &RoutingObjects, index: &ServiceIndex<'_>) -> Ve
                     endpoints: endpoints(index, service, backend.port),
                     is_proxied,
                     is_optional: false,
+                    purpose,
                 });
             }
         }

@@ -22,7 +22,6 @@ use crate::abbreviated_list;
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
 use crate::finding::{Finding, ObjectRef, Remedy};
-use crate::routing_objects::RoutingObjects;
 
 /// The IngressClass that a svcnet server creates.
 const OWN_CLASS: &str = "nginx";
@@ -41,11 +40,19 @@ pub(crate) struct RouteBackend {
     pub(crate) is_proxied: bool,
     /// Whether requests succeed without this backend.
     pub(crate) is_optional: bool,
+    pub(crate) purpose: Purpose,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Content,
+    /// The Service of an ExternalAuth filter or of `auth-url`.
+    Authorization,
 }
 
 pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Policies) -> Vec<Finding> {
     let routing = &view.routing;
-    let ingresses = ingress_view(routing, index);
+    let ingresses = ingress_view(view, index);
     let mut backends = ingress_backends(&ingresses, index);
     backends.extend(gateways::backends(routing, index));
 
@@ -110,9 +117,9 @@ fn certificate_finding(text: &str) -> Finding {
 }
 
 /// The backends of all Ingresses and routes.
-pub(crate) fn backends(routing: &RoutingObjects, index: &ServiceIndex<'_>) -> Vec<RouteBackend> {
-    let mut backends = ingress_backends(&ingress_view(routing, index), index);
-    backends.extend(gateways::backends(routing, index));
+pub(crate) fn backends(view: &ClusterView, index: &ServiceIndex<'_>) -> Vec<RouteBackend> {
+    let mut backends = ingress_backends(&ingress_view(view, index), index);
+    backends.extend(gateways::backends(&view.routing, index));
     backends
 }
 
@@ -183,6 +190,9 @@ fn defect(backend: &RouteBackend, policies: &Policies) -> Option<Defect> {
         Ok(_) => return None,
     };
 
+    if backend.purpose == Purpose::Authorization {
+        defect.why = format!("authorization by {service} fails: {}", defect.why);
+    }
     if backend.is_optional {
         defect.id = Id::RouteDegraded;
     }
@@ -227,7 +237,8 @@ fn denial(endpoints: &[SocketAddr], policies: &Policies) -> Option<Defect> {
 }
 
 /// The input of the ingress's own computation, with only the Services that Ingresses refer to.
-fn ingress_view(routing: &RoutingObjects, index: &ServiceIndex<'_>) -> View {
+fn ingress_view(cluster: &ClusterView, index: &ServiceIndex<'_>) -> View {
+    let routing = &cluster.routing;
     let mut objects = Objects::default();
     for ingress in &routing.ingresses {
         objects.add_ingress(ingress);
@@ -237,6 +248,7 @@ fn ingress_view(routing: &RoutingObjects, index: &ServiceIndex<'_>) -> View {
     }
 
     let mut view = objects.view;
+    view.domain.clone_from(&cluster.objects.cluster.domain);
     if routing.classes.is_none() {
         // Kubernetes' role `view` may not list them. The API server gives most Ingresses the default class by
         // name.
@@ -255,6 +267,7 @@ fn ingress_view(routing: &RoutingObjects, index: &ServiceIndex<'_>) -> View {
         if let Some(name) = &ingress.annotations.settings.default_backend {
             services.insert(ObjectKey::new(&key.namespace, name));
         }
+        services.extend(view.auth_service(ingress));
     }
 
     for key in services {
@@ -325,6 +338,16 @@ fn ingress_backends(view: &View, index: &ServiceIndex<'_>) -> Vec<RouteBackend> 
             ..served_backend(view, route, scheme, &route.ingress, &route.backend)
         });
 
+        if let Some(service) = &route.auth_service
+            && let Some(backend) = &service.backend
+        {
+            found.push(RouteBackend {
+                is_optional: route.settings.satisfy_any,
+                purpose: Purpose::Authorization,
+                ..served_backend(view, route, scheme, &route.ingress, backend)
+            });
+        }
+
         // The main backend serves the share of a canary without endpoints.
         for canary in route.canaries.iter() {
             found.push(RouteBackend {
@@ -352,6 +375,7 @@ fn ingress_backends(view: &View, index: &ServiceIndex<'_>) -> Vec<RouteBackend> 
                     endpoints: Err(Unavailable::NoService),
                     is_proxied: false,
                     is_optional: true,
+                    purpose: Purpose::Content,
                 });
             }
         }
@@ -386,6 +410,7 @@ fn served_backend(
         }),
         is_proxied: true,
         is_optional: false,
+        purpose: Purpose::Content,
     }
 }
 

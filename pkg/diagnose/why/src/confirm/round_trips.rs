@@ -8,7 +8,7 @@ use super::faults::port_closed;
 use super::{Evaluator, is_broken};
 use crate::check::{Check, Evidence, Stage};
 use crate::evidence::{RoundTrip, SourceAddress};
-use crate::explain::{BrokenEndpoint, Endpoint, Outcome};
+use crate::explain::{BrokenEndpoint, Endpoint, Mark, Outcome};
 use crate::observations::{FrontendState, Observations};
 use crate::reason::{Reason, ReasonKind, count};
 use crate::trace::{ConnectionPath, denial};
@@ -97,6 +97,11 @@ impl<'a> Evaluator<'a> {
                         Some(check) if !reason.is_any(ENDPOINT_CAUSES) => check.stage,
                         _ => Stage::Endpoint,
                     };
+                    // The inferred step may have assumed another source address.
+                    if stage == Stage::Policy && is_dropped {
+                        self.checks
+                            .retain(|check| check.stage != Stage::Policy || check.mark != Mark::Ok);
+                    }
                     checks.push(Check::failed(stage, &reason).inferred_if(drop_step.is_none()));
 
                     let endpoint = endpoint.clone();

@@ -4,8 +4,9 @@ mod backends;
 mod certificate;
 mod destination;
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use http::Uri;
@@ -119,6 +120,7 @@ impl Collector<'_> {
             return Ok(report);
         };
 
+        let pending_hint = pending_entrance_hint(cluster, &resolution).filter(|_| query.via.is_none());
         if !is_direct && is_other_entrance(&plan, &resolution) {
             (uri, resolution) = self
                 .resolve(cluster, &uri.to_string(), None, arrival(&plan))
@@ -130,7 +132,12 @@ impl Collector<'_> {
         let lacks_port = needs_port && self.ingress_lacks_port(cluster, &plan, &mut report).await;
         let is_direct = is_direct || lacks_port;
 
+        let mut ingress_nodes = BTreeSet::new();
         if !is_direct {
+            if let Outcome::Reaches { endpoints, .. } = &report.outcome {
+                ingress_nodes.extend(endpoints.iter().filter_map(|ingress| ingress.node.clone()));
+            }
+
             // Source ranges apply to the address that the ingress sees.
             let received = evidence
                 .to
@@ -149,7 +156,10 @@ impl Collector<'_> {
             });
 
             match add_routing_checks(cluster, &resolution, &mut report.checks) {
-                Some(refusal) => report.outcome = Outcome::NotReached(refusal),
+                Some(mut refusal) => {
+                    refusal.hint = refusal.hint.or(pending_hint);
+                    report.outcome = Outcome::NotReached(refusal);
+                }
                 None => {
                     // A proxy in front may terminate TLS, and an unread Secret may cover further hosts.
                     let is_certain = assumption.is_none() && !resolution.assumes_secrets;
@@ -176,11 +186,12 @@ impl Collector<'_> {
         report.url_steps = Some(if is_direct {
             report.check_texts()
         } else {
-            resolution.explanation.steps
+            resolution.explanation.steps.clone()
         });
 
         if query.probe {
-            self.fetch(&plan, &uri, &mut report).await;
+            self.fetch(&plan, &uri, &ingress_nodes, &resolution, &mut report)
+                .await;
             if has_other_backends || plan.facts.has_other_next_hops || !probe_covers(&report.checks) {
                 report.is_verified_by_probe = false;
             }
@@ -191,7 +202,14 @@ impl Collector<'_> {
 
     /// Sends a real request from the client. For an external client, sends it from the node that the client
     /// connects to.
-    async fn fetch(&self, plan: &Plan, uri: &Uri, report: &mut Report) {
+    async fn fetch(
+        &self,
+        plan: &Plan,
+        uri: &Uri,
+        ingress_nodes: &BTreeSet<String>,
+        resolution: &Resolution,
+        report: &mut Report,
+    ) {
         let (Some(attempt), Some(origin)) = (&plan.facts.attempt, &plan.trace.origin) else {
             report.checks.push(Check::probe_skipped(NO_ADDRESS));
             return;
@@ -210,6 +228,7 @@ impl Collector<'_> {
             url: uri.to_string(),
         };
 
+        let started = Instant::now();
         let response = match (self.client.clone(), node) {
             (Some(client), _) => {
                 let sent = svcnet_runtime::task::spawn_blocking(move || fetch.send_in(&client.netns)).await;
@@ -225,6 +244,15 @@ impl Collector<'_> {
         if !is_client && let Some(node) = node {
             request += &format!(", from {node} instead of the client");
         }
+
+        // Unlike 502 to 504, the status 500 usually comes from the application.
+        let response = match response {
+            Ok(Ok(500)) => match self.own_error(ingress_nodes, resolution, started).await {
+                Some(error) => Ok(Err(format!("status 500 from the ingress: {error}"))),
+                None => Ok(Ok(500)),
+            },
+            other => other,
+        };
 
         let why = match response {
             Err(error) => {
@@ -267,6 +295,25 @@ fn resolve_url(
     let resolution = objects.resolve_at(arrival, url, client, &|endpoint| policies?.denied(endpoint))?;
     let uri: Uri = url.parse()?;
     Ok((uri, resolution))
+}
+
+/// The hint for a host whose entrance has no address yet.
+fn pending_entrance_hint(cluster: &Cluster, resolution: &Resolution) -> Option<String> {
+    let entrance = resolution.entrance.as_ref()?;
+    let entry = &resolution.entry;
+    let found = cluster.service(&entry.namespace, &entry.name);
+    if found
+        .into_iter()
+        .flat_map(service::load_balancer_ips)
+        .next()
+        .is_some()
+    {
+        return None;
+    }
+
+    Some(format!(
+        "svcnet status shows why the entrance {entrance} has no address"
+    ))
 }
 
 fn host_of(uri: &Uri) -> String {

@@ -16,10 +16,11 @@ use super::dns;
 use super::lan_query::{LanQuery, MDNS_PORT};
 use super::lookup::Lookup;
 use crate::args::{Host, PortArg, SourceArg, TargetArg};
+use crate::check::{Check, Stage};
 use crate::cluster::{Cluster, name_of, namespace_of};
 use crate::reason::{Reason, ReasonKind, reason};
 use crate::report::{Report, Verdict};
-use crate::trace::Plan;
+use crate::trace::{Plan, domain_allowance};
 
 /// The Service in `kube-system` to which routers forward the LAN zone.
 const ZONE_SERVICE: &str = "lan-dns";
@@ -56,6 +57,18 @@ impl Collector<'_> {
             }
             _ => None,
         };
+
+        if let Lookup::Found { name, .. } = &lookup
+            && report.checks.iter().all(|check| check.stage != Stage::Policy)
+            && let Some(text) = domain_allowance(cluster, plan, name)
+        {
+            let checks = &mut report.checks;
+            let request = checks.iter().position(|check| check.stage == Stage::Request);
+            checks.insert(
+                request.unwrap_or(checks.len()),
+                Check::ok(Stage::Policy, text).inferred(),
+            );
+        }
 
         // Each step is inserted before the earlier ones.
         if let Some(obstacle) = obstacle {

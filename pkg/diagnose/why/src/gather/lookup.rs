@@ -32,6 +32,7 @@ type LanResponse = Result<Option<BTreeSet<IpAddr>>, QueryError>;
 
 pub(super) enum Lookup {
     Found {
+        name: String,
         /// The address that the client is assumed to use.
         address: IpAddr,
         text: String,
@@ -60,6 +61,7 @@ impl Lookup {
         }
 
         Some(Self::Found {
+            name: name.to_string(),
             address,
             text,
             lan_query: None,
@@ -148,7 +150,8 @@ impl Collector<'_> {
             return None;
         }
 
-        Lookup::found(&expected.name, &addresses, origin, &resolver_text(node))
+        let resolver = resolver_text(node, self.has_entries(node).await);
+        Lookup::found(&expected.name, &addresses, origin, &resolver)
     }
 
     async fn resolve_custom_entry(
@@ -167,7 +170,8 @@ impl Collector<'_> {
         }
 
         let response = self.query_entries(node, origin, name).await?;
-        let resolver = resolver_text(node);
+        let has_entries = self.has_entries(node).await;
+        let resolver = resolver_text(node, has_entries);
         let why = match response {
             DnsAnswer::Answered(addresses) if !addresses.is_empty() => {
                 return Lookup::found(name, &addresses, origin, &resolver);
@@ -185,9 +189,18 @@ impl Collector<'_> {
             ));
         }
 
-        let hint = "check the entries and their servers: kubectl -n kube-system get configmap \
-                    coredns-custom -o yaml";
+        let hint = if has_entries {
+            "check the entries and their servers: kubectl -n kube-system get configmap coredns-custom -o yaml"
+        } else {
+            "check the name, and the node's upstream resolvers"
+        };
         Some(Lookup::Missing(reason.hint(hint).mark_suspected()))
+    }
+
+    /// Whether the DNS server of a node has custom entries.
+    async fn has_entries(&self, node: &str) -> bool {
+        let roles = self.status(node).await;
+        roles.is_ok_and(|roles| roles.contains_key(component::DNS_ENTRIES))
     }
 
     /// The first resolver with TLS that does not work for a node.
@@ -276,8 +289,12 @@ fn combine_lan_responses(query: &LanQuery, origin: &Origin, responses: Vec<LanRe
     Some(found)
 }
 
-fn resolver_text(node: &str) -> String {
-    format!("the DNS server of {node} with its custom entries")
+fn resolver_text(node: &str, has_entries: bool) -> String {
+    if has_entries {
+        format!("the DNS server of {node} with its custom entries")
+    } else {
+        format!("the DNS server of {node}")
+    }
 }
 
 #[cfg(test)]

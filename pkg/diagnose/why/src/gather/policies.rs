@@ -64,6 +64,12 @@ pub async fn cluster_policies(client: &kube::Client) -> Result<Vec<DynamicObject
     }
 }
 
+/// Whether the API is known not to serve ClusterNetworkPolicies.
+pub async fn lacks_cluster_policy_definition(client: &kube::Client) -> bool {
+    let listed = timeout(REQUEST_TIMEOUT, kinds::CLUSTER_POLICIES.list(client)).await;
+    matches!(listed, Ok(Err(error)) if Failure::of(&error) == Failure::NotServed)
+}
+
 /// Reads the ClusterNetworkPolicies, and the nodes that their rules may select.
 pub async fn tiers(client: &kube::Client) -> Result<Tiers, kube::Error> {
     let (policies, nodes) = tokio::try_join!(cluster_policies(client), kinds::NODES.list(client))?;

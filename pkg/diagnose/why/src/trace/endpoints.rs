@@ -227,6 +227,7 @@ impl Tracer<'_> {
             let ranges: Vec<String> = sources.iter().map(ToString::to_string).collect();
             match source {
                 Some(source) if !sources.iter().any(|net| net.contains(&source)) => {
+                    let hint = diagnose::source_range_hint(service, source);
                     let service = key_of(&service.metadata);
                     let allowed = ranges.join(", ");
                     let reason = reason!(
@@ -234,7 +235,7 @@ impl Tracer<'_> {
                         {service, source, ranges},
                         "the Service {service} allows only clients in {allowed}, not {source}"
                     )
-                    .hint(format!("add {source} to spec.loadBalancerSourceRanges"));
+                    .hint(hint);
                     return Err((Stage::Balance, reason));
                 }
                 Some(_) => text += &format!("; allowed by loadBalancerSourceRanges {}", ranges.join(", ")),

@@ -10,7 +10,7 @@ use svcnet_policy::tiers::{Cause, Connection, Decision, Denial, Tiers};
 use svcnet_policy::verdict::Target;
 use svcnet_policy::view::View;
 
-use super::{ClientAddress, ConnectionPath, Origin, PlanFacts, TraceError, Tracer};
+use super::{ClientAddress, ConnectionPath, Origin, Plan, PlanFacts, TraceError, Tracer};
 use crate::check::Stage;
 use crate::cluster::Cluster;
 use crate::explain::Endpoint;
@@ -154,12 +154,39 @@ pub(crate) fn denial(
     Some(reason)
 }
 
+/// Describes the domain rule that allows the connection of a pod that has resolved `name`.
+pub(crate) fn domain_allowance(cluster: &Cluster, plan: &Plan, name: &str) -> Option<String> {
+    let tiers = &plan.facts.tiers;
+    if tiers.policies.is_empty() || plan.facts.service.is_some() {
+        return None;
+    }
+
+    let attempt = plan.facts.attempt.as_ref()?;
+    let from = plan.trace.origin.as_ref()?.address(attempt.to.is_ipv6())?;
+    let view = View::of(&cluster.namespaces, &cluster.pods, &cluster.policies);
+    let connection = connection(&view, from, attempt.to, attempt.protocol.number());
+
+    let names = [name.to_string()];
+    let resolved = tiers.evaluate(&view, connection.resolved_from(&names));
+    match &resolved {
+        Decision::Allowed(causes) if resolved != tiers.evaluate(&view, connection) => Some(format!(
+            "{} allows it, because the pod has the address from {name}",
+            causes.first()?
+        )),
+        _ => None,
+    }
+}
+
 fn evaluate(view: &View, tiers: &Tiers, from: IpAddr, to: SocketAddr, protocol: u8) -> Decision {
+    tiers.evaluate(view, connection(view, from, to, protocol))
+}
+
+fn connection(view: &View, from: IpAddr, to: SocketAddr, protocol: u8) -> Connection<'_> {
     let target = Target {
         protocol: svcnet_policy::model::Protocol::from_number(protocol),
         port: to.port(),
     };
-    tiers.evaluate(view, Connection::new(view.end(from), view.end(to.ip()), target))
+    Connection::new(view.end(from), view.end(to.ip()), target)
 }
 
 /// Describes a denial. `domain` is the name from which the client has the address.

@@ -52,6 +52,19 @@ pub enum Unusable {
     ExternalName(ObjectKey),
 }
 
+impl Unusable {
+    /// Like `Display`, but distinguishes a missing Service from a missing port.
+    pub(super) fn describe(&self, view: &View, backend: &BackendRef) -> String {
+        match self {
+            Self::BackendNotFound(service) if view.services.get(service).is_some() => {
+                format!("the Service {service} has no port {}", backend.port)
+            }
+            Self::BackendNotFound(service) => format!("the Service {service} does not exist"),
+            other => other.to_string(),
+        }
+    }
+}
+
 /// The certificate in a Secret.
 pub(crate) fn certificate(view: &View, secret: &ObjectKey) -> anyhow::Result<Arc<Certificate>> {
     match view.secrets.get(secret).map(|secret| &secret.certificate) {
@@ -416,13 +429,8 @@ fn resolve_backend(
     backend: &BackendRef,
     backends: &mut Backends<'_>,
 ) -> anyhow::Result<(Arc<Backend>, Option<BackendTls>)> {
-    let service =
-        check_backend_ref(view, attempt.kind, attempt.key, backend).map_err(|error| match error {
-            Unusable::BackendNotFound(service) if view.services.get(&service).is_some() => {
-                anyhow!("the Service {service} has no port {}", backend.port)
-            }
-            error => anyhow!("{error}"),
-        })?;
+    let service = check_backend_ref(view, attempt.kind, attempt.key, backend)
+        .map_err(|error| anyhow!(error.describe(view, backend)))?;
 
     let port = view::BackendRef {
         service: service.name.clone(),

@@ -12,7 +12,9 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
 use k8s_openapi::api::networking::v1 as networking;
-use svcnet_model::ingress_class::{self, CONTROLLER_INTERNAL, CONTROLLER_NGINX, CONTROLLER_SVCNET, Owner};
+use svcnet_model::ingress_class::{
+    self, CONTROLLER_ENTRANCE, CONTROLLER_INTERNAL, CONTROLLER_NGINX, CONTROLLER_SVCNET, Owner,
+};
 use svcnet_model::read::service::{self, TargetPort};
 use svcnet_model::read::{endpoint_slice, ingress};
 use svcnet_model::types::{Family, ObjectKey, Protocol};
@@ -194,6 +196,12 @@ impl View {
             ));
         }
 
+        if let ClassName::Spec(name) = class
+            && let Some(reason) = self.misspelled_controller(name)
+        {
+            return Some(reason);
+        }
+
         let mut second = self
             .classes
             .iter()
@@ -204,6 +212,27 @@ impl View {
             ClassName::Annotation(_) | ClassName::Default => return None,
         };
         Some(ingress_class::why_not_served(&key.name))
+    }
+
+    /// Reports a class whose controller has svcnet's prefix, but is unknown. No other program serves it.
+    fn misspelled_controller(&self, name: &str) -> Option<String> {
+        let controller = &self.classes.get(&ObjectKey::new("", name))?.controller;
+        let is_known = [CONTROLLER_SVCNET, CONTROLLER_ENTRANCE].contains(&controller.as_str());
+        if is_known || !controller.starts_with("svcnet.io/") {
+            return None;
+        }
+
+        Some(format!(
+            "its IngressClass {name} has the unknown controller {controller}: recreate the class with \
+             {CONTROLLER_SVCNET} or {CONTROLLER_ENTRANCE}"
+        ))
+    }
+
+    /// The Service that the `auth-url` of an Ingress refers to, if any.
+    pub fn auth_service(&self, ingress: &Ingress) -> Option<ObjectKey> {
+        let url = ingress.annotations.settings.external_auth.url.as_ref()?;
+        let (service, _) = backends::service_of(url.prefix(), &self.domain)?;
+        Some(service)
     }
 
     /// The Secrets that routes and certificates need.

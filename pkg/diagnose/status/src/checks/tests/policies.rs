@@ -46,3 +46,45 @@ fn a_policy_that_closes_a_route_is_an_error_and_fails_the_audit() {
         .with("/services/0/spec/type", json!("ClusterIP"))
         .assert_findings(&[ServiceDenied], "default/shut");
 }
+
+#[test]
+fn a_policy_that_denies_only_the_authorization_service_closes_the_route() {
+    let external = json!({
+        "metadata": {"namespace": "default", "name": "app"},
+        "spec": {"type": "ExternalName", "externalName": "app.test", "ports": [{"port": 80}]},
+    });
+    let denied = with_policy_allowing(json!({"podSelector": {}})).with("/services/-", external);
+    let auth = json!({"protocol": "HTTP", "backendRef": {"name": "web", "port": 80}, "http": {}});
+
+    let with_filter = denied
+        .clone()
+        .with("/ingresses", json!([]))
+        .with("/services/0/spec/type", json!("ClusterIP"))
+        .with_route(json!({"name": "app", "port": 80}), json!([]))
+        .with(
+            "/routes/0/spec/rules/0/filters",
+            json!([{"type": "ExternalAuth", "externalAuth": auth}]),
+        );
+    let with_annotation = denied
+        .with(
+            "/ingresses/0/spec/rules/0/http/paths/0/backend/service/name",
+            json!("app"),
+        )
+        .with(
+            "/ingresses/0/metadata/annotations",
+            json!({"nginx.ingress.kubernetes.io/auth-url": "http://web.default.svc.cluster.local/"}),
+        );
+
+    for world in [with_filter, with_annotation] {
+        world.assert_findings(
+            &[RouteDenied],
+            "authorization by default/web fails: NetworkPolicy default/shut denies",
+        );
+
+        let audit = RouteAudit::from(world.view());
+        let cluster = audit.cluster();
+        let before = View::of(&cluster.namespaces, &cluster.pods, &[]);
+        let after = View::of(&cluster.namespaces, &cluster.pods, &cluster.policies);
+        assert!(audit.denied(&before, &after)[0].contains("-> default/web:80"));
+    }
+}

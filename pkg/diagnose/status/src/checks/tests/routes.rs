@@ -50,6 +50,14 @@ fn dead_ingresses_are_errors() {
         .assert_findings(&[RouteDegraded], "default/wbe");
 }
 
+#[test]
+fn a_misspelled_controller_of_svcnet_is_reported() {
+    World::healthy()
+        .with("/classes/0/spec/controller", json!("svcnet.io/entrence"))
+        .with("/ingresses/0/status", json!({}))
+        .assert_findings(&[IngressClassMissing], "unknown controller svcnet.io/entrence");
+}
+
 fn web_backend() -> Value {
     json!({"name": "web", "port": 80})
 }

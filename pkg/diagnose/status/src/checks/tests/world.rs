@@ -29,6 +29,7 @@ const NOW: &str = "2026-01-01T12:00:00Z";
 pub(super) const SECONDS_AGO: &str = "2026-01-01T11:59:50Z";
 pub(super) const MINUTES_AGO: &str = "2026-01-01T11:55:00Z";
 
+#[derive(Clone)]
 pub(super) struct World {
     /// The objects of the API by plural, and under each node's name the responses of its agent.
     pub(super) json: Value,

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use svcnet_agent_api::NoParameters;
@@ -27,6 +28,8 @@ use crate::report::Report;
 const LISTED_MAX: usize = 3;
 /// The maximum number of canaries and weighted backends to check besides the main backend.
 const OTHER_BACKENDS_MAX: usize = 8;
+/// The tolerance for the age of a response, which an ingress may round.
+const AGE_TOLERANCE: Duration = Duration::from_secs(1);
 
 /// The inputs that are the same for all backends of a route.
 struct RouteContext<'a> {
@@ -292,6 +295,42 @@ impl Collector<'_> {
 
         checks
     }
+
+    /// Why the ingress itself has responded 500 to the route's request that was sent at `started`.
+    pub(super) async fn own_error(
+        &self,
+        nodes: &BTreeSet<String>,
+        resolution: &Resolution,
+        started: Instant,
+    ) -> Option<String> {
+        let requests = nodes
+            .iter()
+            .take(ENDPOINTS_MAX)
+            .map(|node| self.post::<RecentResponses>(node, RESPONSES, &NoParameters {}));
+
+        let mut sum = RouteResponses::default();
+        for recent in join_all(requests).await.into_iter().flatten() {
+            for row in recent.routes.iter().filter(|row| is_for_route(row, resolution)) {
+                sum.add(row);
+            }
+        }
+
+        own_error_within(&sum, started.elapsed() + AGE_TOLERANCE)
+    }
+}
+
+/// The error of the latest response with the status 500, if the ingress has generated it within `period`.
+fn own_error_within(responses: &RouteResponses, period: Duration) -> Option<String> {
+    let latest = responses
+        .outcomes
+        .iter()
+        .filter(|outcome| outcome.status == 500)
+        .min_by_key(|outcome| outcome.age_ms)?;
+    if !latest.is_failure() || Duration::from_millis(latest.age_ms) > period {
+        return None;
+    }
+
+    Some(latest.error.as_deref().unwrap_or("no details").to_string())
 }
 
 /// Wraps the outcome of a backend. Returns `None` for an ExternalName, whose path is not checked.
@@ -375,5 +414,26 @@ fn endpoint(cluster: &Cluster, at: SocketAddr) -> Endpoint {
         at,
         pod: pod.map(|pod| key_of(&pod.metadata)),
         node: node.map(str::to_string),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn own_error(origin: &str, age_ms: u64) -> Option<String> {
+        let outcome =
+            json!({"status": 500, "origin": origin, "count": 1, "ageMs": age_ms, "error": "refused"});
+        let responses = serde_json::from_value(json!({"outcomes": [outcome]})).unwrap();
+        own_error_within(&responses, Duration::from_secs(2))
+    }
+
+    #[test]
+    fn only_a_new_500_of_the_ingress_fails_a_probe() {
+        assert_eq!(own_error("externalAuth", 10).as_deref(), Some("refused"));
+        assert_eq!(own_error("externalAuth", 30_000), None);
+        assert_eq!(own_error("backend", 10), None);
     }
 }

@@ -273,11 +273,13 @@ fn parent_conditions(
             .map(|mirror| &mirror.backend);
         required_backends(rule).chain(mirrors)
     });
-    let unusable =
-        backends.find_map(|backend| check_backend_ref(view, attempt.kind, attempt.key, backend).err());
+    let unusable = backends.find_map(|backend| {
+        let error = check_backend_ref(view, attempt.kind, attempt.key, backend).err()?;
+        Some((error.reason(), error.describe(view, backend)))
+    });
     conditions.push(match unusable {
         None => Condition::new("ResolvedRefs", Ok("ResolvedRefs"), "all references are valid"),
-        Some(error) => Condition::new("ResolvedRefs", Err(error.reason()), error),
+        Some((reason, message)) => Condition::new("ResolvedRefs", Err(reason), message),
     });
 
     conditions
@@ -285,8 +287,7 @@ fn parent_conditions(
 
 /// The service of a rule's ExternalAuth filter, and its backends.
 fn required_backends(rule: &Rule) -> impl Iterator<Item = &BackendRef> {
-    let auth_service = rule.auth_filter().map(|filter| &filter.backend);
-    auth_service.into_iter().chain(&rule.backends)
+    rule.auth_service().into_iter().chain(&rule.backends)
 }
 
 /// Plans the statuses of BackendTLSPolicies, with one ancestor for each Gateway that routes to their

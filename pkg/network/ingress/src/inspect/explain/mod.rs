@@ -8,6 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use http::{HeaderMap, Method, StatusCode, Uri};
+use svcnet_model::types::ObjectKey;
 use svcnet_names::ClaimOrder;
 
 use crate::desired::problem::format_rule;
@@ -484,7 +485,13 @@ fn unserved_class(view: &View, class: &ClassName) -> String {
     }
     match class {
         ClassName::Spec(name) | ClassName::Annotation(name) => {
-            format!("its class {name} belongs to another controller")
+            match view.classes.get(&ObjectKey::new("", name)) {
+                Some(class) => format!(
+                    "its class {name} belongs to another controller, {}",
+                    class.controller
+                ),
+                None => format!("its class {name} belongs to another controller"),
+            }
         }
         ClassName::Default => "the default class belongs to another controller".to_string(),
     }

@@ -88,6 +88,11 @@ impl Rule {
         self.settings.external_auth.url.as_ref()?.auth_filter()
     }
 
+    /// The Service of the rule's ExternalAuth filter.
+    pub fn auth_service(&self) -> Option<&BackendRef> {
+        Some(&self.auth_filter()?.backend)
+    }
+
     /// Whether the rule has an ExternalAuth filter, even if the filter or the rule is invalid.
     pub(crate) fn requires_auth(&self) -> bool {
         self.settings.external_auth.url.is_some()
