@@ -174,4 +174,16 @@ fn a_route_is_served_only_while_its_service_allows_it() {
         !why.ok && why.out.contains("the authorization Service sso/auth:80 fails"),
         "{why:?}"
     );
+
+    wait_until("the probe gets the ingress's own error", || {
+        let svcnet = binary();
+        let probe = [
+            &svcnet.to_string_lossy(),
+            "why",
+            "outside",
+            "http://w.test/",
+            "--probe",
+        ];
+        lab.exec("n1", &probe).out.contains("status 500 from the ingress")
+    });
 }

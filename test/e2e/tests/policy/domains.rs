@@ -258,6 +258,9 @@ fn only_a_pods_own_lookup_of_an_allowed_name_opens_an_address() {
     assert!(!why.ok && why.out.contains("(Admin, rule rest)"), "{why:?}");
     let why = svcnet(&lab, "n1", &["why", "app", "www.allowed.test:7"]);
     assert!(!why.out.contains("denied"), "{why:?}");
+    let allowance = "allows it, because the pod has the address from www.allowed.test";
+    assert!(why.out.contains(allowance), "{why:?}");
+    assert!(!why.out.contains("custom entries"), "{why:?}");
 
     // An open connection outlives its address, and the audit knows that.
     lab.exec(
