@@ -176,7 +176,13 @@ fn resolve(
             .location
             .as_ref()
             .map_or_else(String::new, |location| format!(" to {location}"));
-        steps.push(format!("responds {}{location}: {}", answer.status, answer.reason));
+        let mut step = format!("responds {}{location}: {}", answer.status, answer.reason);
+        if answer.reason == Reason::UnknownHost
+            && gateway::status::unattached_reason(view, &request.host_name()).is_some()
+        {
+            step += "; the Gateway's own address may refuse the connection instead";
+        }
+        steps.push(step);
     }
 
     let host = request.host_name();

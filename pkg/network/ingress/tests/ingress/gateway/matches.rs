@@ -233,3 +233,14 @@ fn a_route_is_explained() {
     );
     assert!(explanation.arrives);
 }
+
+#[test]
+fn a_route_without_a_listener_may_get_no_response() {
+    let listener = json!([{"name": "http", "port": 80, "protocol": "HTTP", "hostname": "other.test"}]);
+    let mut cluster = gateway(listener);
+    route(&mut cluster, "r", &["w.test"], json!([{"backendRefs": to("a")}]));
+
+    let explanation = explain(&cluster.view, "http://w.test/x", None, &|_| None).unwrap();
+    let text = explanation.to_string();
+    assert!(text.contains("may refuse the connection"), "{text}");
+}
