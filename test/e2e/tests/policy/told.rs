@@ -12,6 +12,16 @@ spec:
     ports: [{port: 80}]
 ";
 
+const CLUSTER_POLICY: &str = "apiVersion: policy.networking.k8s.io/v1alpha2
+kind: ClusterNetworkPolicy
+metadata: {name: closed}
+spec:
+  tier: Admin
+  priority: 1
+  subject: {namespaces: {}}
+  egress: [{action: Deny, to: [{networks: [0.0.0.0/0]}]}]
+";
+
 #[test]
 fn policy_audit_shows_the_effect_of_a_policy() {
     let lab = Lab::up(&[]);
@@ -54,6 +64,10 @@ fn policy_audit_shows_the_effect_of_a_policy() {
         audit.err.contains("skipped") && audit.err.contains("1 Service"),
         "{audit:?}"
     );
+
+    std::fs::write(&file, CLUSTER_POLICY).unwrap();
+    let audit = lab.exec("n1", &[&svcnet, "policy", "audit", "-f", &file]);
+    assert!(audit.err.contains("is not installed"), "{audit:?}");
 
     lab.apply(POLICY);
     let table = lab.kubectl(&["get", "netpol"]);
