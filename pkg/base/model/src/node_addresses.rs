@@ -22,6 +22,9 @@ use crate::types::{ObjectKey, Protocol};
 pub const CLASS: &str = "svcnet.io/node";
 /// The condition of each Service that the controller manages. Its message explains missing addresses.
 pub const CONDITION: &str = crate::wellknown::CONDITION_NODE_ADDRESSES;
+/// The reason of [`CONDITION`] while a Service is confined to its `loadBalancerIP`. If that request is
+/// removed, the agents close the ports until the controller has decided again.
+pub const REASON_CONFINED: &str = "RequestedAddress";
 /// The condition of a Service while a node has [`LABEL_ENABLE`]. If it is true, only labeled nodes serve the
 /// Service. It is in the status, so that the Service's author cannot remove it.
 pub const CONDITION_LABELS: &str = "svcnet.io/LabeledNodesOnly";

@@ -211,16 +211,11 @@ fn a_single_box_serves_a_private_host_only_at_its_entrance() {
     commands_name_the_entrance(&lab);
 
     let invalid = "service.beta.kubernetes.io/load-balancer-source-ranges=192.0.2.1";
-    lab.kubectl(&["annotate", "ingressclass/private", invalid]).text();
-    wait_until("invalid source ranges close the entrance", || {
-        status(&lab, PRIVATE, &["--max-time", "1", "http://w.test/"]) == NO_RESPONSE
-    });
-    let findings = svcnet(&lab, &["status"]);
-    assert!(findings.out.contains("must list CIDRs"), "{findings:?}");
-
-    let removal = "service.beta.kubernetes.io/load-balancer-source-ranges-";
-    lab.kubectl(&["annotate", "ingressclass/private", removal]).text();
-    await_entrances(&lab);
+    let refused = lab.kubectl(&["annotate", "ingressclass/private", invalid]);
+    assert!(
+        !refused.ok && refused.err.contains("must be a valid CIDR"),
+        "{refused:?}"
+    );
 
     let ranges = "service.beta.kubernetes.io/load-balancer-source-ranges=192.0.2.0/24";
     lab.kubectl(&["annotate", "ingressclass/private", ranges]).text();

@@ -3,6 +3,7 @@
 
 use serde_json::{Value, json};
 
+use super::service::{ANNOTATION_SOURCE_RANGES, validate_source_ranges_annotation};
 use crate::columns::{AGE, NAME, column};
 use crate::field::{FieldError, FieldPath};
 use crate::ingress_class::{self, ANNOTATION_NODE_SELECTOR, CONTROLLER_ENTRANCE, InvalidEntrance};
@@ -91,6 +92,10 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
     if controller.text() == CONTROLLER_ENTRANCE {
         errors.extend(validate_entrance(&new["metadata"]));
+
+        // The entrance's Service gets this annotation.
+        let ranges = new["metadata"]["annotations"].text(ANNOTATION_SOURCE_RANGES);
+        errors.extend(validate_source_ranges_annotation(ranges));
     }
 
     errors
@@ -232,6 +237,17 @@ mod tests {
             let messages = KIND.messages(&class, None);
             let field = messages.first().and_then(|message| message.split(':').next());
             assert_eq!(field, expected, "{messages:?}");
+        }
+    }
+
+    #[test]
+    fn an_entrance_needs_valid_source_ranges() {
+        for (ranges, errors) in [("192.168.1.0/24, fd00::/64", 0), ("192.168.1.5", 1)] {
+            let class = json!({
+                "metadata": {"name": "private", "annotations": {ANNOTATION_SOURCE_RANGES: ranges}},
+                "spec": {"controller": CONTROLLER_ENTRANCE},
+            });
+            assert_eq!(KIND.validate(&class, None).len(), errors, "{ranges}");
         }
     }
 

@@ -14,7 +14,8 @@ use kube::Api;
 use serde_json::{Value, json};
 use svcnet_model::metallb::CONDITION_ADDRESS;
 use svcnet_model::node_addresses::{
-    self, CONDITION, CONDITION_LABELS, Grants, LABEL_ENABLE, NodeTraits, Placement, Port, SERVICES_MAX,
+    self, CONDITION, CONDITION_LABELS, Grants, LABEL_ENABLE, NodeTraits, Placement, Port, REASON_CONFINED,
+    SERVICES_MAX,
 };
 use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::read::{node, service};
@@ -34,9 +35,6 @@ pub(crate) const NAME: &str = "node-addresses";
 const LISTED_MAX: usize = 3;
 /// The maximum length of one node's refusal in a message. The node supplies that text.
 const REFUSAL_CHARS_MAX: usize = 200;
-/// The reason of the condition while a Service is confined to its `loadBalancerIP`. If that request is
-/// removed, the agents close the ports until this controller has decided again.
-const REASON_CONFINED: &str = "RequestedAddress";
 const MESSAGE_PENDING: &str = "waiting for a ready node to check the ports";
 const MESSAGE_LABELS_IGNORED: &str = "stays on all nodes, because it predates the support for the label \
                                       svccontroller.k3s.cattle.io/enablelb: recreate it, or change that \

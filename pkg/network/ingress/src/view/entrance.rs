@@ -172,3 +172,23 @@ impl View {
             .filter(|(_, class)| class.controller == CONTROLLER_ENTRANCE)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Only svcnet's own API refuses such a class.
+    #[test]
+    fn invalid_source_ranges_close_an_entrance() {
+        for (ranges, is_served) in [("192.0.2.0/24, fd00::/64", true), ("192.0.2.1", false)] {
+            let class = json!({
+                "metadata": {"name": "private", "annotations": {ANNOTATION_SOURCE_RANGES: ranges}},
+                "spec": {"controller": CONTROLLER_ENTRANCE},
+            });
+            let nodes = entrance_nodes(&serde_json::from_value(class).unwrap());
+            assert_eq!(nodes.is_ok(), is_served, "{ranges}");
+        }
+    }
+}

@@ -26,8 +26,6 @@ const NODE_PORTS_MAX: usize = 100;
 const GATEWAY_PORTS: RangeInclusive<u16> = 11_000..=11_399;
 /// Exposes a Service from before the upgrade on all addresses of the nodes.
 const ANNOTATION_ALL_ADDRESSES: &str = "svcnet.io/all-node-addresses";
-/// The reason that the controller gives the condition of a Service that is confined to its `loadBalancerIP`.
-const REASON_CONFINED: &str = "RequestedAddress";
 
 #[derive(Default)]
 pub(super) struct View {
@@ -338,7 +336,7 @@ fn request(service: &Service) -> Option<Request> {
 
     // A Service that no longer requests its address may move to a pool, so it must not spread to all nodes.
     let placement = Placement::of(service);
-    if condition.reason == REASON_CONFINED && placement.address.is_none() {
+    if condition.reason == node_addresses::REASON_CONFINED && placement.address.is_none() {
         return None;
     }
 

@@ -20,7 +20,7 @@ const TOPOLOGY_ANNOTATIONS: [&str; 2] = [
     "service.kubernetes.io/topology-mode",
     "service.kubernetes.io/topology-aware-hints",
 ];
-const ANNOTATION_SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
+pub(crate) const ANNOTATION_SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 const ONLY_LOAD_BALANCER: &str = "may only be used when `type` is 'LoadBalancer'";
 
 pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
@@ -205,6 +205,23 @@ fn validate_affinity(spec: &Field<'_>) -> Option<FieldError> {
     }
 }
 
+fn source_ranges_annotation_path() -> FieldPath {
+    FieldPath::new("metadata")
+        .child("annotations")
+        .key(ANNOTATION_SOURCE_RANGES)
+}
+
+pub(crate) fn validate_source_ranges_annotation(annotation: &str) -> Vec<FieldError> {
+    let path = source_ranges_annotation_path();
+    let mut errors = Vec::new();
+    if !annotation.trim().is_empty() {
+        for range in annotation.split(',') {
+            errors.extend(check_text(&path, range.trim(), names::cidr));
+        }
+    }
+    errors
+}
+
 fn validate_source_ranges(service: &Value, spec: &Field<'_>) -> Vec<FieldError> {
     let field = spec.value.list("loadBalancerSourceRanges");
     let mut range_errors = Vec::new();
@@ -217,15 +234,8 @@ fn validate_source_ranges(service: &Value, spec: &Field<'_>) -> Vec<FieldError> 
         }
         path
     } else if let Some(annotation) = meta::annotation(service, ANNOTATION_SOURCE_RANGES) {
-        let path = FieldPath::new("metadata")
-            .child("annotations")
-            .key(ANNOTATION_SOURCE_RANGES);
-        if !annotation.trim().is_empty() {
-            for range in annotation.split(',') {
-                range_errors.extend(check_text(&path, range.trim(), names::cidr));
-            }
-        }
-        path
+        range_errors = validate_source_ranges_annotation(annotation);
+        source_ranges_annotation_path()
     } else {
         return Vec::new();
     };
