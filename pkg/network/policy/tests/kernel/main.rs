@@ -48,11 +48,16 @@ struct RunningRole {
     health: Health,
     shutdown: CancellationToken,
     thread: Option<JoinHandle<()>>,
+    /// Deleted once the role has stopped.
+    own_run_dir: Option<tempfile::TempDir>,
 }
 
 impl RunningRole {
     fn start(ns: &NetNs) -> Self {
-        Self::start_in(ns, Path::new("/nonexistent"))
+        let run_dir = tempfile::tempdir().unwrap();
+        let mut running = Self::start_in(ns, run_dir.path());
+        running.own_run_dir = Some(run_dir);
+        running
     }
 
     fn start_in(ns: &NetNs, run_dir: &Path) -> Self {
@@ -116,6 +121,7 @@ impl RunningRole {
             health,
             shutdown,
             thread: Some(thread),
+            own_run_dir: None,
         }
     }
 
