@@ -55,6 +55,8 @@ metadata: {name: direct}
 spec: {type: LoadBalancer, loadBalancerClass: svcnet.io/node, ports: [{port: 8080}]}
 ";
 
+const CLUSTER_POLICY_DEFINITION: &str = include_str!("../../lived-in/cluster-policy-definition.yaml");
+
 const SANDBOX_POD: &str = "
 apiVersion: v1
 kind: Pod
@@ -336,6 +338,8 @@ endpoints: [{{addresses: [{pod}], nodeName: g1}}]"
         "{slices}"
     );
 
+    // The agent starts to watch ClusterNetworkPolicies.
+    guest.apply(CLUSTER_POLICY_DEFINITION);
     // The agent deletes its status.
     guest.kubectl(&["delete", "svc", "web"]);
 
