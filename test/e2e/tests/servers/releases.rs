@@ -106,6 +106,7 @@ async fn compare(client: &kube::Client, expected: &[Value]) {
             assert_eq!(actual["metadata"]["uid"], object["metadata"]["uid"], "{path}");
             let lost: Vec<_> = permissions(object)
                 .difference(&permissions(&actual))
+                .filter(|permission| !exposed_bgp_passwords(object, permission))
                 .cloned()
                 .collect();
             assert!(lost.is_empty(), "{path} no longer grants {lost:?}");
@@ -113,6 +114,18 @@ async fn compare(client: &kube::Client, expected: &[Value]) {
             assert_contains(&actual, object, &path);
         }
     }
+}
+
+/// Whether the permission let a role that may not read Secrets read the passwords in BGPPeers.
+fn exposed_bgp_passwords(role: &Value, permission: &Permission) -> bool {
+    let Permission::Resource { group, resource, .. } = permission else {
+        return false;
+    };
+
+    let name = role["metadata"]["name"].as_str().unwrap();
+    ["view", "svcnet:viewer", "svcnet:aggregate-to-view"].contains(&name)
+        && group == "metallb.io"
+        && ["bgppeers", "bgppeers/status"].contains(&resource.as_str())
 }
 
 fn assert_contains(actual: &Value, expected: &Value, path: &str) {

@@ -254,7 +254,7 @@ async fn default_roles_aggregate_and_are_restored() {
         ("get", "", "pods/log", [true; 3]),
         ("list", "gateway.networking.k8s.io", "httproutes", [true; 3]),
         ("get", "", "secrets", [false, true, true]),
-        ("get", "metallb.io", "bgppeers", [false; 3]),
+        ("get", "metallb.io", "bgppeers", [false, true, true]),
         ("create", "", "pods/exec", [false, true, true]),
         (
             "create",

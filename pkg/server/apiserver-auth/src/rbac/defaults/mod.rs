@@ -217,15 +217,6 @@ mod tests {
     }
 
     #[test]
-    fn only_the_controllers_role_lists_bgp_peers() {
-        for object in objects() {
-            if object.to_string().contains("bgppeers") {
-                assert_eq!(object["metadata"]["name"], "svcnet:controller");
-            }
-        }
-    }
-
-    #[test]
     fn an_upgrade_hides_bgp_passwords_from_readers() {
         for name in ROLES_WITHOUT_BGP_PEERS {
             let current = default("ClusterRole", name);

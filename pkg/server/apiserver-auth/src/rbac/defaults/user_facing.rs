@@ -236,7 +236,10 @@ pub(super) fn roles() -> Vec<Value> {
         .filter(|kind| kind.group == GROUP_GATEWAY && kind.namespaced && kind.stored_version.is_none())
         .map(|kind| kind.plural)
         .collect();
-    let add_on_writes = [PolicyRule::new(WRITE, GROUP_GATEWAY, &routes)];
+    let mut add_on_writes = vec![PolicyRule::new(WRITE, GROUP_GATEWAY, &routes)];
+    add_on_writes.extend(built_in::for_kinds(READ, |kind| {
+        kind.is_custom() && built_in::holds_credentials(kind.group, kind.plural)
+    }));
 
     roles.extend([
         aggregated_part("system", "view", &rules(VIEW)),
