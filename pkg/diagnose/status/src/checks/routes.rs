@@ -16,6 +16,7 @@ use svcnet_model::types::ObjectKey;
 use svcnet_policy::model::Direction;
 use svcnet_policy::tiers::Cause;
 
+pub(super) use super::gateways::is_service_of_faulty_gateway;
 use super::policies::Policies;
 use super::{ServiceIndex, entrances, gateways};
 use crate::abbreviated_list;

@@ -9,7 +9,7 @@ use svcnet_model::wellknown::NAMESPACE_SYSTEM;
 use svcnet_why::{Reason, findings};
 
 use super::policies::Policies;
-use super::{Endpoint, ServiceIndex, gateways, nodes};
+use super::{Endpoint, ServiceIndex, nodes, routes};
 use crate::abbreviated_list;
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
@@ -48,8 +48,7 @@ pub(super) fn check(view: &ClusterView, index: &ServiceIndex<'_>, policies: &Pol
                 })
                 .collect();
             for port in &ports {
-                if port.endpoints.is_empty()
-                    && !gateways::is_service_of_faulty_gateway(&view.routing, service)
+                if port.endpoints.is_empty() && !routes::is_service_of_faulty_gateway(&view.routing, service)
                 {
                     found.push(unresolved_port(&key, port.spec));
                 }
