@@ -17,7 +17,7 @@ pub(crate) struct Certificate {
     /// Seconds since the epoch.
     pub(crate) not_before: i64,
     pub(crate) not_after: i64,
-    /// Its identifier for renewal information. `None` if it lacks an authority key identifier.
+    /// The ARI certificate identifier, or `None` without an authority key identifier.
     pub(crate) id: Option<CertificateIdentifier<'static>>,
 }
 

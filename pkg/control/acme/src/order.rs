@@ -34,7 +34,7 @@ pub(crate) struct Order {
     pub(crate) config: Arc<Config>,
     pub(crate) objects: Objects,
     pub(crate) store: Arc<Store>,
-    /// Its one permit lets orders be created in turn, so that a rate limit stops all that follow.
+    /// Serializes the creation of orders, so that a rate limit stops all later ones.
     pub(crate) account: Arc<Semaphore>,
     pub(crate) secret: ObjectKey,
     pub(crate) urgency: Urgency,

@@ -50,7 +50,7 @@ pub(crate) enum Cause {
     ApiUnavailable,
     /// The process exited during the order.
     Interrupted,
-    /// The same hosts got too many certificates.
+    /// The limit of duplicate certificates for this set of hosts is reached.
     Duplicates,
     /// The namespace has used its share of the account's orders.
     TooManyOrders,

@@ -155,7 +155,7 @@ impl Suggestion {
     }
 }
 
-/// Picks a time in the window. The serial number stands in for a random one, so that every request and every
+/// Picks a time in the window. The serial number is the source of the jitter, so that every request and every
 /// leader get the same result. A tenth of the lifetime always remains for retries.
 fn choose(certificate: &Certificate, start: i64, end: i64) -> i64 {
     let serial = certificate.id.as_ref().map_or("", |id| id.serial.as_ref());

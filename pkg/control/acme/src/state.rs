@@ -62,7 +62,7 @@ pub(crate) struct Store {
     objects: Objects,
     server: String,
     has_wildcard: bool,
-    /// Its one permit orders the writes, so that a later state is never overwritten by an earlier one.
+    /// Serializes the writes, so that an earlier state never overwrites a later one.
     writing: tokio::sync::Semaphore,
 }
 

@@ -101,7 +101,7 @@ struct Requester {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Request {
     pub(crate) hosts: Hosts,
-    /// Those of the hosts that are validated by DNS-01.
+    /// The subset of `hosts` that is validated by DNS-01.
     pub(crate) dns_hosts: Hosts,
     /// The first object that requests it, which Events and problems refer to.
     pub(crate) object_ref: ObjectReference,
