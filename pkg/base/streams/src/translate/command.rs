@@ -42,6 +42,8 @@ pub struct Channels {
     pub stdout: bool,
     pub stderr: bool,
     pub tty: bool,
+    /// Whether to omit the empty message that announces the channels.
+    pub omits_greeting: bool,
 }
 
 /// A SPDY stream to open for a WebSocket channel.
@@ -133,7 +135,9 @@ pub async fn command(
 
 async fn run(streams: Streams, kubelet: Result<impl AsyncRead + AsyncWrite, Value>, channels: Channels) {
     // Browsers wait for a first message, which may be empty.
-    _ = streams.output(channels.first_output()).send(Bytes::new()).await;
+    if !channels.omits_greeting {
+        _ = streams.output(channels.first_output()).send(Bytes::new()).await;
+    }
 
     let error = streams.output(ERROR);
     let status = match kubelet {

@@ -20,6 +20,7 @@ const PIPES: Channels = Channels {
     stdout: true,
     stderr: true,
     tty: false,
+    omits_greeting: false,
 };
 
 /// A translated session, with the client's and the kubelet's end of its connections.
@@ -147,6 +148,21 @@ async fn input_is_closed_and_the_status_follows_all_output() {
 
     drop(client);
     task.await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_greeting_can_be_omitted() {
+    let Session {
+        mut client, kubelet, ..
+    } = session(Channels {
+        omits_greeting: true,
+        ..PIPES
+    });
+
+    let (streams, _kubelet) = accept(kubelet, 4).await;
+    exit(&streams, "0").await;
+
+    assert_eq!(read_messages(&mut client).await, [b"\x030"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
-use http::header::{CONNECTION, HOST, UPGRADE};
+use http::header::{CONNECTION, HOST, UPGRADE, USER_AGENT};
 use http::{HeaderMap, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use svcnet_api::{ApiError, Reason};
@@ -43,7 +43,10 @@ impl Translation {
     /// `None` for a request that is relayed unchanged.
     pub(super) fn of(subresource: &Subresource, query: &Query, request: &Request<Body>) -> Option<Self> {
         let (protocol, session) = match subresource {
-            Subresource::Attach | Subresource::Exec => (COMMAND_WEBSOCKET, Session::Command(channels(query))),
+            Subresource::Attach | Subresource::Exec => (
+                COMMAND_WEBSOCKET,
+                Session::Command(channels(query, request.headers())),
+            ),
             Subresource::PortForward => (PORT_FORWARD_WEBSOCKET, Session::PortForward),
             _ => return None,
         };
@@ -91,13 +94,24 @@ impl Translation {
     }
 }
 
-fn channels(query: &Query) -> Channels {
+fn channels(query: &Query, headers: &HeaderMap) -> Channels {
     let mut channels = Channels::default();
     channels.stdin = query.flag("stdin");
     channels.stdout = query.flag("stdout");
     channels.stderr = query.flag("stderr");
     channels.tty = query.flag("tty");
+    // client-go may read before it has created its streams, and then prints "Unknown stream id"
+    // (kubernetes/kubernetes#131189). It does not need the greeting.
+    channels.omits_greeting = is_client_go(headers);
     channels
+}
+
+/// Whether the user agent has client-go's default form, such as `kubectl/v1.33.0 (linux/amd64) kubernetes/…`.
+fn is_client_go(headers: &HeaderMap) -> bool {
+    headers
+        .get(USER_AGENT)
+        .and_then(|agent| agent.to_str().ok())
+        .is_some_and(|agent| agent.contains(") kubernetes/"))
 }
 
 /// Opens a SPDY connection to the kubelet.

@@ -176,6 +176,9 @@ impl Cluster {
             .arg(cache)
             .args(args)
             .env("HOME", self.dir.path())
+            // On several threads, kubectl can discard output that arrives while it creates its streams
+            // (kubernetes/kubernetes#131189).
+            .env("GOMAXPROCS", "1")
             .env_remove("KUBECONFIG")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
