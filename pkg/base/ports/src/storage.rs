@@ -174,11 +174,26 @@ impl LedgerFile {
             .mode(svcnet_files::PRIVATE)
             .open(&temporary)?;
         file.write_all(content)?;
-        fs::rename(temporary, &self.path)?;
+        replace_without_flush(&temporary, &self.path)?;
 
         self.stamp = self.current_stamp().ok();
         Ok(())
     }
+}
+
+/// Replaces a file atomically. ext4 writes a file to the disk when it is renamed over another
+/// (`auto_da_alloc`), but not when the two are exchanged.
+fn replace_without_flush(temporary: &Path, path: &Path) -> io::Result<()> {
+    #[cfg(target_env = "gnu")]
+    {
+        use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+
+        // This fails for the first version of the file, and on some file systems.
+        if renameat2(AT_FDCWD, temporary, AT_FDCWD, path, RenameFlags::RENAME_EXCHANGE).is_ok() {
+            return fs::remove_file(temporary);
+        }
+    }
+    fs::rename(temporary, path)
 }
 
 #[cfg(test)]
@@ -208,6 +223,20 @@ mod tests {
 
         fs::write(&storage.unsynced.path, "").unwrap();
         assert_eq!(open(dir.path()).load().unwrap(), Some(ledger(1)));
+    }
+
+    #[test]
+    fn another_process_reads_each_unsynced_ledger() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = open(dir.path());
+        let mut reader = open(dir.path());
+        writer.create_directory();
+
+        for generation in 1..=3 {
+            writer.save_until_reboot(&ledger(generation)).unwrap();
+            assert_eq!(reader.load().unwrap(), Some(ledger(generation)));
+            assert_eq!(fs::read_dir(&writer.directory).unwrap().count(), 1);
+        }
     }
 
     #[test]

@@ -493,10 +493,11 @@ impl Ipam {
 
         let path = self.path(attachment);
         if lease.serial > self.last_file_serial {
-            ignore_missing(fs::rename(&path, self.dir.join(LAST))).map_err(file_error("rename", &path))?;
+            let last = self.dir.join(LAST);
+            free_in_background(&last, || fs::rename(&path, &last)).map_err(file_error("rename", &path))?;
             self.last_file_serial = lease.serial;
         } else {
-            ignore_missing(fs::remove_file(&path)).map_err(file_error("remove", &path))?;
+            free_in_background(&path, || fs::remove_file(&path)).map_err(file_error("remove", &path))?;
         }
 
         let lease = self.leases.remove(attachment);
@@ -517,6 +518,19 @@ impl Ipam {
     fn path(&self, attachment: &Attachment) -> PathBuf {
         self.dir.join(file_name(attachment))
     }
+}
+
+/// Runs `unlink`, which removes or replaces a file, without waiting until the file's blocks are free. That
+/// happens when its last descriptor is closed, and takes milliseconds on a file system that discards them.
+fn free_in_background(path: &Path, unlink: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    let file = File::open(path);
+    ignore_missing(unlink())?;
+
+    if let Ok(file) = file {
+        // If no thread can start, this one closes the file.
+        _ = std::thread::Builder::new().spawn(move || drop(file));
+    }
+    Ok(())
 }
 
 /// Ignores a missing file, which another program may have deleted.
