@@ -126,7 +126,7 @@ pub(crate) async fn run(server: Arc<Server>, port: u16) {
 }
 
 async fn delete_overdue_loop(registry: &Registry) {
-    let mut tick = tokio::time::interval(REPAIR_INTERVAL);
+    let mut tick = svcnet_runtime::ticks::every(REPAIR_INTERVAL);
     let mut is_failing = false;
     loop {
         tick.tick().await;
@@ -144,8 +144,8 @@ async fn delete_overdue_loop(registry: &Registry) {
 }
 
 async fn repair_loop(server: &Server, port: u16) {
-    let mut repair_tick = tokio::time::interval(REPAIR_INTERVAL);
-    let mut expire_tick = tokio::time::interval(EXPIRY_INTERVAL);
+    let mut repair_tick = svcnet_runtime::ticks::every(REPAIR_INTERVAL);
+    let mut expire_tick = svcnet_runtime::ticks::every(EXPIRY_INTERVAL);
     let servers = &server.registry.servers;
     let mut advertised = servers.advertised.subscribe();
     let mut records = None;

@@ -208,8 +208,12 @@ impl Candidate {
     pub async fn hold(&mut self) {
         let work = self.work;
         let mut is_reported = false;
+        let mut renewals = crate::ticks::every(self.timing.retry);
+        // The first tick is immediate, and the Lease was just acquired.
+        renewals.tick().await;
+
         loop {
-            sleep(self.timing.retry).await;
+            renewals.tick().await;
             let attempt = timeout(self.timing.renew, self.try_to_renew()).await;
             let reason = match attempt {
                 Ok(Ok(false)) => return,
