@@ -23,7 +23,9 @@ cached_bytes() { page metrics | sed -n 's/^svcnet_fast_path_bytes_total //p'; }
 # shellcheck disable=SC2016 # a program for awk
 checksum_errors() { ip netns exec "$1" awk '/^(Tcp|Udp): [0-9]/ { sum += ($1 == "Tcp:" ? $16 : $8) } END { print sum }' /proc/net/snmp; }
 # Makes a file available to the other machine.
-share() { cat >/tmp/next && mv /tmp/next "/tmp/shared/$1"; }
+share() { cat >"/tmp/next-$1" && mv "/tmp/next-$1" "/tmp/shared/$1"; }
+# The pauses let the agents cache the connection before the bulk of the data.
+slowly() { for _ in $(seq 40); do echo ping; sleep 0.05; done; }
 mkdir /tmp/shared
 httpd -p 9000 -h /tmp/shared
 
@@ -35,6 +37,11 @@ if [ "$number" = 2 ]; then
   svcnet pod run echo --node-name m2 --label app=echo --container-port 7 -- socat TCP6-LISTEN:7,fork EXEC:cat,nofork >/tmp/echo.log 2>&1 &
   until_true "the pod exists" ip netns exec pod-default-echo true
   ip netns exec pod-default-echo socat UDP6-RECVFROM:7,fork PIPE &
+  # As a client on the LAN, it enters at the other machine, which sends the packets back through the tunnel.
+  (
+    until wget -qO /tmp/data http://172.30.0.11:9000/data 2>/dev/null; do sleep 1; done
+    { slowly; cat /tmp/data; } | socat -t 60 - TCP:172.30.0.11:30070 | md5sum | share lan
+  ) &
   while :; do echo "$(cached_bytes) $(checksum_errors pod-default-echo)" | share report; sleep 1; done
 fi
 
@@ -52,17 +59,16 @@ apiVersion: v1
 kind: Service
 metadata: {name: echo}
 spec:
+  type: NodePort
   clusterIP: 10.96.0.80
   clusterIPs: [10.96.0.80, "fd00:96::80"]
   ipFamilyPolicy: RequireDualStack
   selector: {app: echo}
-  ports: [{name: tcp, port: 70, targetPort: 7}, {name: udp, port: 70, targetPort: 7, protocol: UDP}]
+  ports: [{name: tcp, port: 70, targetPort: 7, nodePort: 30070}, {name: udp, port: 70, targetPort: 7, protocol: UDP}]
 YAML
 visitor() { ip netns exec pod-default-visitor "$@"; }
 answers() { [ "$(echo ping | visitor socat -t 5 - "$1")" = ping ]; }
 head -c 8000000 /dev/urandom >/tmp/data
-# The pauses let the agents cache the connection before the bulk of the data.
-slowly() { for _ in $(seq 40); do echo ping; sleep 0.05; done; }
 
 for address in 10.96.0.80 "[fd00:96::80]"; do
   echo "sending to $address"
@@ -77,6 +83,15 @@ read -r bytes errors </tmp/report
 say "of 32 MB, the caches forwarded $(($(cached_bytes) / 1000000)) and $((bytes / 1000000)) MB"
 for forwarded in "$(cached_bytes)" "$bytes"; do [ "$forwarded" -gt 24000000 ] || fail "a cache was bypassed"; done
 expect "checksum errors in the pods" "0 0" "$(checksum_errors pod-default-visitor) $errors"
+
+before=$(cached_bytes)
+share data </tmp/data
+until_true "the client on the LAN has finished" wget -qO /tmp/lan http://172.30.0.12:9000/lan
+expect "TCP from the LAN" "$({ yes ping | head -n 40; cat /tmp/data; } | md5sum)" "$(cat /tmp/lan)"
+sleep 5
+forwarded=$(($(cached_bytes) - before))
+say "of 16 MB from and to the LAN, the entry node's cache forwarded $((forwarded / 1000000)) MB"
+[ "$forwarded" -gt 12000000 ] || fail "the entry node's cache was bypassed"
 
 # Filters outlive a killed process, but their flows expire.
 { slowly; kill -KILL $server; slowly; slowly; cat /tmp/data; } | visitor socat -t 60 - TCP:10.96.0.80:70 >/tmp/echoed

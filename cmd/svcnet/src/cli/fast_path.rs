@@ -15,7 +15,7 @@ use crate::process::Process;
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Pod network")]
 pub(crate) struct FastPathFlags {
-    /// Forward the busy connections of pods from an eBPF cache, past netfilter and routing
+    /// Forward the busy connections to and from pods with an eBPF cache, past netfilter and routing
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value = "false",
           default_missing_value = "true", hide_default_value = true, value_parser = str::parse::<bool>,
           action = clap::ArgAction::Set)]

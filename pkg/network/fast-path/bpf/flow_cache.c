@@ -2,8 +2,9 @@
 //
 // svcnet_observe runs where packets leave the node's network stack, after netfilter has accepted them. It reports busy flows to
 // the agent, and verifies the flows that the agent has installed. svcnet_forward runs where packets enter, and forwards those of
-// verified flows. The agent starts a new epoch whenever rules or routes change. Each flow then takes the normal path until one
-// of its packets leaves exactly as the cache would have sent it.
+// verified flows. In each new epoch, a flow takes the normal path until one of its packets leaves exactly as the cache would have
+// sent it. The agent starts an epoch whenever rules or routes change, and the clock starts one twice a second, because many
+// changes send no notification.
 //
 // The programs must pass the verifier of Linux 6.1, and use neither BTF nor GPL-only helpers.
 
@@ -30,8 +31,10 @@
 #define IP_FRAGMENT_BITS bpf_htons(0x3fff)
 #define COUNTERS 4096
 #define PORT_SLOTS 4096
-// One round of NAPI polling. A packet may be queued behind that many others between the two programs.
-#define VERIFICATION_WINDOW 64
+// Between the two programs, a packet may be queued behind one round of NAPI polling: 64 packets, which are each observed twice.
+#define VERIFICATION_WINDOW 128
+// An epoch lasts at most 2^29 ns, or 0.54 s.
+#define EPOCH_SHIFT 29
 
 enum { TCP_FIN = 1, TCP_SYN = 2, TCP_RST = 4, TCP_ACK = 16 };
 enum { ECN_NONE, ECN_ECT1, ECN_ECT0, ECN_CE };
@@ -60,11 +63,15 @@ struct frame {
 
 // One direction of a connection. The agent never modifies an entry, it only inserts and deletes it.
 struct flow {
-	// The epoch of the last verification, shifted by 16 bits, and the largest packet that the normal path forwarded whole in it.
+	// The `scope_of` the last verification, shifted by 16 bits, and the largest packet that the normal path forwarded whole in it.
 	// That size replaces an MTU.
 	__u64 verified;
 	__u64 packets;
 	__u64 bytes;
+	// The `fingerprint_of` the last packet that took the normal path to verify the flow.
+	__u64 candidate;
+	// The priority that the normal path assigns, for the qdisc of the outgoing link.
+	__u32 priority;
 	// The IP identification of the next outer header.
 	__u16 next_id;
 	// Set by the first SYN, FIN or RST: conntrack must see the rest.
@@ -73,10 +80,11 @@ struct flow {
 
 	__u8 exit;
 	__u8 is_translated;
-	__u16 padding;
+	// The clock starts no epoch for the self-test: retransmissions would take the normal path, and hide a failure.
+	__u8 is_self_test;
+	__u8 padding;
 	__u32 in_link;
 	__u32 out_link;
-	__u32 observed_link;
 	// Source and destination of the outer header of arriving packets. Zero unless `in_link` is the VXLAN link.
 	__be32 in_tunnel[2];
 	__u16 in_macs[6];
@@ -97,12 +105,16 @@ struct state {
 	__be32 vni;
 	__be16 vxlan_port;
 	__u16 padding;
+	__u32 bridge;
+	__u32 vxlan;
 };
 
 struct cpu {
 	// The epoch that svcnet_forward last read. A packet passes netfilter and svcnet_observe in one step, so the rules that
 	// accepted it are at least that recent. The current epoch may be newer than those rules.
-	__u64 epoch;
+	__u32 epoch;
+	// Whether the next leaving packet is one that the cache has forwarded.
+	__u32 is_forwarding;
 	// The number of leaving packets among which one may verify a flow.
 	__u32 expected;
 	__u32 random;
@@ -177,9 +189,35 @@ static __always_inline __u32 ip_header_length(const struct packet *packet)
 	return packet->tuple.is_ipv6 ? sizeof(struct ipv6hdr) : sizeof(struct iphdr);
 }
 
+static __always_inline __u8 tos_of(const struct packet *packet)
+{
+	return packet->tuple.is_ipv6 ? packet->ip.v6.priority << 4 | packet->ip.v6.flow_lbl[0] >> 4 : packet->ip.v4.tos;
+}
+
 static __always_inline __u8 ecn_of(const struct packet *packet)
 {
-	return (packet->tuple.is_ipv6 ? packet->ip.v6.flow_lbl[0] >> 4 : packet->ip.v4.tos) & 3;
+	return tos_of(packet) & 3;
+}
+
+static __always_inline __u8 ttl_of(const struct packet *packet)
+{
+	return packet->tuple.is_ipv6 ? packet->ip.v6.hop_limit : packet->ip.v4.ttl;
+}
+
+// A verification covers the packets of one epoch that have the same DSCP and TTL, because rules may match those. `ttl` is the one
+// with which the packet leaves.
+static __always_inline __u64 scope_of(const struct packet *packet, __u32 epoch, __u8 ttl)
+{
+	return (__u64)epoch << 16 | (tos_of(packet) & ~3) << 8 | ttl;
+}
+
+// The fields of the IP header that the normal path must not alter. `ttl` is the one with which the packet leaves.
+static __always_inline __u64 fingerprint_of(const struct packet *packet, __u32 epoch, __u8 ttl)
+{
+	// The first word of an IPv6 header has the traffic class and the flow label.
+	__u32 fields = packet->tuple.is_ipv6 ? *(const __u32 *)&packet->ip.v6 : (__u32)packet->ip.v4.frag_off << 8 | packet->ip.v4.tos;
+
+	return (__u64)epoch << 40 | (__u64)ttl << 32 | fields;
 }
 
 // Reads a TCP or UDP packet. Fails for fragments, IP options, extension headers and malformed headers.
@@ -239,7 +277,7 @@ static __always_inline bool parse(struct __sk_buff *skb, __u32 offset, __be16 et
 	if (length < headers || length > available || (length < available && skb->len != ETH_ZLEN))
 		return false;
 	tuple->ports = transport.ports;
-	packet->size = skb->gso_size ? headers + skb->gso_size : available;
+	packet->size = skb->gso_size ? headers + skb->gso_size : length;
 	return packet->size <= 0xffff;
 }
 
@@ -308,9 +346,9 @@ static __always_inline bool decapsulate(struct __sk_buff *skb, struct flow *flow
 {
 	__u8 outer = frame->ip.tos & 3, inner = ecn_of(packet);
 
-	// The helper leaves a packet marked as tunnelled, which breaks the segmentation of UDP datagrams. All later packets of the flow
-	// take the same way, so that they stay in order.
-	if (skb->gso_size && packet->tuple.protocol == IPPROTO_UDP)
+	// The helper leaves a packet marked as tunnelled, which breaks its segmentation. Only TCP for a local pod needs none. All later
+	// packets of the flow take the same path, so that they stay in order.
+	if (skb->gso_size && (packet->tuple.protocol == IPPROTO_UDP || flow->exit != EXIT_POD))
 		flow->needs_kernel_decapsulation = true;
 	if (flow->needs_kernel_decapsulation)
 		return false;
@@ -390,9 +428,7 @@ static __always_inline long rewrite(struct __sk_buff *skb, __u32 offset, const s
 
 static __always_inline bool is_ordinary(const struct packet *packet)
 {
-	__u8 ttl = packet->tuple.is_ipv6 ? packet->ip.v6.hop_limit : packet->ip.v4.ttl;
-
-	return ttl > 1 && packet->has_checksum && (packet->tuple.protocol == IPPROTO_UDP || packet->tcp_flags & TCP_ACK);
+	return ttl_of(packet) > 1 && packet->has_checksum && (packet->tuple.protocol == IPPROTO_UDP || packet->tcp_flags & TCP_ACK);
 }
 
 SEC("classifier")
@@ -404,9 +440,13 @@ int svcnet_forward(struct __sk_buff *skb)
 	struct flow *flow;
 	struct cpu *cpu;
 	bool is_encapsulated;
-	__u64 epoch, verified;
+	__u64 now_ns, verified;
+	__u32 epoch;
 
-	if (!state || !may_have_flow(skb, state) || bpf_ktime_get_coarse_ns() >= state->expires_ns)
+	if (!state || !may_have_flow(skb, state))
+		return NEXT;
+	now_ns = bpf_ktime_get_coarse_ns();
+	if (now_ns >= state->expires_ns)
 		return NEXT;
 	if (!parse_frame(skb, state, skb->ifindex == state->underlay, &frame, &packet, &is_encapsulated))
 		return NEXT;
@@ -415,14 +455,15 @@ int svcnet_forward(struct __sk_buff *skb)
 	if (!flow || !cpu || !enters_as_expected(skb, flow, &frame, is_encapsulated))
 		return NEXT;
 
-	epoch = *(volatile __u64 *)&state->epoch;
+	epoch = *(volatile __u64 *)&state->epoch + (flow->is_self_test ? 0 : now_ns >> EPOCH_SHIFT);
 	verified = *(volatile __u64 *)&flow->verified;
 	cpu->epoch = epoch;
 	if (packet.tcp_flags & (TCP_SYN | TCP_FIN | TCP_RST))
 		flow->is_closing = true;
 	if (flow->is_closing || !is_ordinary(&packet))
 		return NEXT;
-	if (verified >> 16 != epoch || packet.size > (verified & 0xffff)) {
+	if (verified >> 16 != scope_of(&packet, epoch, ttl_of(&packet) - 1) || packet.size > (verified & 0xffff)) {
+		flow->candidate = fingerprint_of(&packet, epoch, ttl_of(&packet) - 1);
 		cpu->expected = VERIFICATION_WINDOW;
 		return NEXT;
 	}
@@ -440,30 +481,53 @@ int svcnet_forward(struct __sk_buff *skb)
 	__sync_fetch_and_add(&flow->packets, 1);
 	__sync_fetch_and_add(&flow->bytes, skb->len);
 
-	if (flow->exit != EXIT_POD)
+	// bpf_redirect_peer skips the pod's receive queue, and so may overtake the packet that has verified the flow. TCP restores the
+	// order, but UDP does not.
+	if (flow->exit != EXIT_POD || packet.tuple.protocol == IPPROTO_UDP) {
+		skb->priority = flow->priority;
+		cpu->is_forwarding = true;
 		return bpf_redirect(flow->out_link, 0);
+	}
 	// A pod addresses its frames to the bridge, so its link has classified them as meant for another host.
 	bpf_skb_change_type(skb, PACKET_HOST);
 	return bpf_redirect_peer(flow->out_link, 0);
 }
 
-// Verifies the packet's flow, if it has one that leaves in the same way.
-static __always_inline bool verify(const struct observation *seen, __u64 epoch, __u32 size)
+// On a pod's link, svcnet_observe only verifies flows. Their packets have been counted on the bridge.
+static __always_inline bool is_pod_link(const struct state *state, __u32 link)
+{
+	return link != state->bridge && link != state->underlay && link != state->vxlan;
+}
+
+static __always_inline bool same_tunnel(const struct frame *left, const struct frame *right)
+{
+	return left->ip.saddr == right->ip.saddr && left->ip.daddr == right->ip.daddr && left->ip.tos >> 2 == right->ip.tos >> 2 &&
+	       left->ip.ttl == right->ip.ttl && left->ip.frag_off == right->ip.frag_off && same_macs(&left->inner, &right->inner);
+}
+
+// Returns whether the packet has a flow that leaves by the same path. Verifies that flow, unless the host has altered the packet.
+static __always_inline bool verify(const struct __sk_buff *skb, const struct state *state, const struct observation *seen,
+				   const struct packet *packet, __u32 epoch)
 {
 	struct tuple *key = bpf_map_lookup_elem(&svcnet_exits, &seen->tuple);
 	struct flow *flow = key ? bpf_map_lookup_elem(&svcnet_flows, key) : NULL;
-	__u64 verified;
+	__u64 scope, verified;
 
-	if (!flow || seen->link != flow->observed_link || seen->is_encapsulated != (flow->exit == EXIT_ENCAPSULATED) ||
-	    !same_macs(&seen->header.ethernet, &flow->header.ethernet))
+	if (!flow || seen->is_encapsulated != (flow->exit == EXIT_ENCAPSULATED) || !same_macs(&seen->header.ethernet, &flow->header.ethernet))
 		return false;
-	if (seen->is_encapsulated && (seen->header.ip.saddr != flow->header.ip.saddr || seen->header.ip.daddr != flow->header.ip.daddr ||
-				      !same_macs(&seen->header.inner, &flow->header.inner)))
+	if (seen->is_encapsulated && !same_tunnel(&seen->header, &flow->header))
 		return false;
+	// The bridge's own rules may still drop a packet for a pod.
+	if (seen->link != flow->out_link)
+		return flow->exit == EXIT_POD && seen->link == state->bridge;
+	if (flow->candidate != fingerprint_of(packet, epoch, ttl_of(packet)))
+		return true;
 
+	flow->priority = skb->priority;
+	scope = scope_of(packet, epoch, ttl_of(packet));
 	verified = flow->verified;
-	if (verified >> 16 != epoch || size > (verified & 0xffff))
-		flow->verified = epoch << 16 | size;
+	if (verified >> 16 != scope || packet->size > (verified & 0xffff))
+		flow->verified = scope << 16 | packet->size;
 	return true;
 }
 
@@ -500,13 +564,19 @@ int svcnet_observe(struct __sk_buff *skb)
 	struct packet packet;
 	bool is_encapsulated, is_sampled;
 
+	if (!state || !cpu)
+		return NEXT;
+	if (cpu->is_forwarding) {
+		cpu->is_forwarding = false;
+		return NEXT;
+	}
 	// Packets with a socket were not forwarded by the node, so they prove nothing. The cache would not repeat a mark.
-	if (!state || !cpu || skb->sk || skb->mark)
+	if (skb->sk || skb->mark)
 		return NEXT;
 
 	// A linear congruential generator (Numerical Recipes). A fixed stride could always miss one direction of a connection.
 	cpu->random = cpu->random * 1664525 + 1013904223;
-	is_sampled = !(cpu->random >> 24 & state->sampling_mask);
+	is_sampled = !(cpu->random >> 24 & state->sampling_mask) && !is_pod_link(state, skb->ifindex);
 	if (cpu->expected)
 		cpu->expected--;
 	else if (!is_sampled)
@@ -521,7 +591,7 @@ int svcnet_observe(struct __sk_buff *skb)
 	seen.tuple = packet.tuple;
 	seen.link = skb->ifindex;
 	seen.is_encapsulated = is_encapsulated;
-	if (state->expires_ns && verify(&seen, cpu->epoch, packet.size))
+	if (state->expires_ns && verify(skb, state, &seen, &packet, cpu->epoch))
 		return NEXT;
 	if (is_sampled && becomes_busy(&seen, state->threshold))
 		bpf_ringbuf_output(&svcnet_events, &seen, sizeof(seen), 0);

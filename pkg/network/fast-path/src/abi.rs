@@ -7,8 +7,8 @@ use svcnet_netlink::conntrack::Tuple;
 use svcnet_netlink::link::Mac;
 
 pub(crate) type TupleBytes = [u8; 40];
-pub(crate) type FlowBytes = [u8; 176];
-pub(crate) type StateBytes = [u8; 32];
+pub(crate) type FlowBytes = [u8; 184];
+pub(crate) type StateBytes = [u8; 40];
 
 /// The headers before a packet, as in `struct frame`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,6 +66,8 @@ pub(crate) struct Flow {
     pub(crate) exit: Exit,
     /// The template for forwarded packets.
     pub(crate) observed: Observation,
+    /// Whether the flow is that of the self-test, whose verification does not expire.
+    pub(crate) is_self_test: bool,
 }
 
 /// The counters and flags that the programs record for a flow.
@@ -86,6 +88,8 @@ pub(crate) struct State {
     pub(crate) underlay: u32,
     pub(crate) vni: u32,
     pub(crate) vxlan_port: u16,
+    pub(crate) bridge: u32,
+    pub(crate) vxlan: u32,
 }
 
 /// The bytes at an offset; zeros if there are too few.
@@ -210,7 +214,7 @@ impl Observation {
 
 impl Flow {
     /// The offset of the fields that the agent sets.
-    const EXIT: usize = 28;
+    const EXIT: usize = 40;
 
     pub(crate) fn encode(&self) -> FlowBytes {
         let Self {
@@ -228,10 +232,14 @@ impl Flow {
 
         join(&[
             &[0; Self::EXIT],
-            &[exit, (self.tuple != observed.tuple).into(), 0, 0],
+            &[
+                exit,
+                (self.tuple != observed.tuple).into(),
+                self.is_self_test.into(),
+                0,
+            ],
             &ingress.link.to_ne_bytes(),
             &out_link.to_ne_bytes(),
-            &observed.link.to_ne_bytes(),
             &tunnel.source.octets(),
             &tunnel.destination.octets(),
             &ingress.macs.destination,
@@ -247,7 +255,7 @@ impl Usage {
         Self {
             packets: u64::from_ne_bytes(field(bytes, 8)),
             bytes: u64::from_ne_bytes(field(bytes, 16)),
-            is_closing: bytes[26] != 0,
+            is_closing: bytes[38] != 0,
         }
     }
 }
@@ -264,6 +272,9 @@ impl State {
             &self.underlay.to_ne_bytes(),
             &(self.vni << 8).to_be_bytes(),
             &self.vxlan_port.to_be_bytes(),
+            &[0, 0],
+            &self.bridge.to_ne_bytes(),
+            &self.vxlan.to_ne_bytes(),
         ])
     }
 }

@@ -25,6 +25,8 @@ use crate::view::{Links, Locator};
 
 /// The maximum number of TCP connections that are watched after they have left the cache.
 const EVICTED_MAX: usize = 32_768;
+/// The maximum number of flows that are renewed at once. Each takes up to two netlink requests.
+const RENEWAL_BATCH_MAX: usize = 256;
 
 pub(crate) struct Cache {
     underlay: Choice,
@@ -35,8 +37,6 @@ pub(crate) struct Cache {
     programs: Programs,
     epoch: Arc<Epoch>,
     links: Links,
-    /// The ruleset generation at the last renewal.
-    generation: u32,
     encapsulation_scope: EncapsulationScope,
     /// Requests another self-test.
     retest: Arc<Notify>,
@@ -44,6 +44,8 @@ pub(crate) struct Cache {
     flows: HashMap<Tuple, FlowEntry>,
     /// Maps the tuple of leaving packets to that of arriving packets.
     exits: HashMap<Tuple, Tuple>,
+    /// The flows that the current round of renewals has not reached yet.
+    unrenewed: Vec<Tuple>,
     /// Open TCP connections that have left the cache, by their original tuple.
     evicted: HashSet<Tuple>,
 }
@@ -93,11 +95,11 @@ impl Cache {
             programs,
             epoch,
             links: Links::default(),
-            generation: 0,
             encapsulation_scope: EncapsulationScope::Untested,
             retest,
             flows: HashMap::new(),
             exits: HashMap::new(),
+            unrenewed: Vec::new(),
             evicted: HashSet::new(),
         };
         cache.refresh_locations()?;
@@ -110,6 +112,10 @@ impl Cache {
 
     pub(crate) fn has_evicted_connections(&self) -> bool {
         !self.evicted.is_empty()
+    }
+
+    pub(crate) fn has_unrenewed_flows(&self) -> bool {
+        !self.unrenewed.is_empty()
     }
 
     pub(crate) fn links(&self) -> &Links {
@@ -194,7 +200,7 @@ impl Cache {
                 .attach(&mut self.rt, Program::Observe, underlay.index)?;
         }
 
-        let mut locator = Locator::new(&mut self.rt, &self.links, &self.pods);
+        let mut locator = Locator::new(&mut self.rt, &self.links);
         let mut moved = HashSet::new();
         for (tuple, cached) in &self.flows {
             if locate_flow(&mut locator, tuple, &cached.flow.observed)? != Some(cached.locations) {
@@ -208,7 +214,7 @@ impl Cache {
 
     /// Caches the flows of these packets where possible. Returns how many were added.
     pub(crate) fn admit(&mut self, observations: &[Observation]) -> Result<usize> {
-        let mut locator = Locator::new(&mut self.rt, &self.links, &self.pods);
+        let mut locator = Locator::new(&mut self.rt, &self.links);
         let mut planned = Vec::new();
         for observed in observations {
             if locator.locate(observed.tuple.destination.ip())?.is_none() {
@@ -220,6 +226,9 @@ impl Cache {
             };
 
             let connection = Connection::of(&entry);
+            if !connection.has_pod(&self.pods) {
+                continue;
+            }
             let Some(tuple) = connection.ingress_tuple(observed) else {
                 continue;
             };
@@ -232,7 +241,9 @@ impl Cache {
             } else {
                 Encapsulation::ByLink
             };
-            if let Some(flow) = plan::flow(observed, &connection, &locations, &self.links, encapsulation) {
+            if let Some(mut flow) = plan::flow(observed, &connection, &locations, &self.links, encapsulation)
+            {
+                flow.is_self_test = self.encapsulation_scope == EncapsulationScope::Testing(tuple.source);
                 planned.push(PlannedFlow {
                     flow,
                     entry,
@@ -284,9 +295,11 @@ impl Cache {
             self.programs
                 .attach(&mut self.rt, Program::Forward, underlay.index)?;
         }
+        if let Exit::Pod(link) = flow.exit {
+            self.programs.attach(&mut self.rt, Program::Observe, link)?;
+        }
 
         if self.flows.is_empty() {
-            self.generation = self.conntrack.generation()?;
             self.epoch.renew();
         }
         self.programs.insert(&flow)?;
@@ -317,56 +330,58 @@ impl Cache {
         Ok(false)
     }
 
-    /// Extends the lease, and refreshes each connection's conntrack entry as its packets would have.
+    /// Extends the lease, and renews the next batch of flows.
     pub(crate) fn renew(&mut self) -> Result<()> {
-        // Detects the changes of other programs. A subscription would slow down the proxy's large batches.
-        let generation = self.conntrack.generation()?;
-        if self.generation != generation {
-            self.generation = generation;
-            self.epoch.advance();
+        if self.unrenewed.is_empty() {
+            self.unrenewed = self.flows.keys().copied().collect();
         }
 
         let timeouts = Timeouts::read();
-        let now = Instant::now();
-        let mut expired = Vec::new();
-        for (tuple, cached) in &mut self.flows {
-            let entry = offload::find(&mut self.conntrack, tuple)?;
-            let mut usage = self.programs.usage(tuple).unwrap_or_default();
-            let reverse = self.programs.usage(&cached.flow.observed.tuple.inverse());
-            cached.is_reverse_closing = reverse.is_some_and(|reverse| reverse.is_closing);
-            usage.is_closing |= cached.is_reverse_closing;
-
-            let connection = entry.as_ref().map(Connection::of);
-            let idle = now - cached.last_used;
-            let renewal = plan::renewal(&cached.flow, connection.as_ref(), cached.usage, usage, idle);
-
-            match (renewal, entry) {
-                (Renewal::Refresh, Some(entry)) => {
-                    // A reset in the other direction, if that is not cached, may only have shortened the
-                    // timeout. The connection is alive if packets still pass at the next renewal.
-                    cached.is_refresh_deferred =
-                        tuple.protocol == TCP && timeouts.may_be_reset(&entry) && !cached.is_refresh_deferred;
-                    let seconds = if cached.is_refresh_deferred {
-                        None
-                    } else {
-                        Some(timeouts.of(&entry))
-                    };
-
-                    offload::update(&mut self.conntrack, &entry, seconds)?;
-                    cached.last_used = now;
-                    cached.record_usage(usage);
-                }
-                (Renewal::Keep, _) => {}
-                _ => expired.push(*tuple),
-            }
-        }
-
-        for tuple in &expired {
-            self.remove(tuple);
+        let start = self.unrenewed.len().saturating_sub(RENEWAL_BATCH_MAX);
+        for tuple in self.unrenewed.split_off(start) {
+            self.renew_flow(&tuple, &timeouts)?;
         }
 
         if !self.flows.is_empty() {
             self.epoch.renew();
+        }
+        Ok(())
+    }
+
+    /// Refreshes a flow's conntrack entry as its packets would have, or removes the flow.
+    fn renew_flow(&mut self, tuple: &Tuple, timeouts: &Timeouts) -> Result<()> {
+        let Some(cached) = self.flows.get_mut(tuple) else {
+            return Ok(());
+        };
+
+        let entry = offload::find(&mut self.conntrack, tuple)?;
+        let mut usage = self.programs.usage(tuple).unwrap_or_default();
+        let reverse = self.programs.usage(&cached.flow.observed.tuple.inverse());
+        cached.is_reverse_closing |= reverse.is_some_and(|reverse| reverse.is_closing);
+        usage.is_closing |= cached.is_reverse_closing;
+
+        let connection = entry.as_ref().map(Connection::of);
+        let idle = cached.last_used.elapsed();
+        let renewal = plan::renewal(&cached.flow, connection.as_ref(), cached.usage, usage, idle);
+
+        match (renewal, entry) {
+            (Renewal::Refresh, Some(entry)) => {
+                // A reset in the other direction, if that is not cached, may only have shortened the
+                // timeout. The connection is alive if packets still pass at the next renewal.
+                cached.is_refresh_deferred =
+                    tuple.protocol == TCP && timeouts.may_be_reset(&entry) && !cached.is_refresh_deferred;
+                let seconds = if cached.is_refresh_deferred {
+                    None
+                } else {
+                    Some(timeouts.of(&entry))
+                };
+
+                offload::update(&mut self.conntrack, &entry, seconds)?;
+                cached.last_used = Instant::now();
+                cached.record_usage(usage);
+            }
+            (Renewal::Keep, _) => {}
+            _ => self.remove(tuple),
         }
         Ok(())
     }
@@ -408,6 +423,10 @@ impl Cache {
         };
 
         cached.record_usage(self.usage(tuple));
+        if let Some(reverse) = self.flows.get_mut(&cached.flow.observed.tuple.inverse()) {
+            reverse.is_reverse_closing |= cached.usage.is_closing;
+        }
+
         self.exits.remove(&cached.flow.observed.tuple);
         self.exits.shrink_if_sparse();
         self.flows.shrink_if_sparse();
@@ -417,6 +436,7 @@ impl Cache {
             self.epoch.expire();
             self.flows = HashMap::new();
             self.exits = HashMap::new();
+            self.unrenewed = Vec::new();
         }
 
         if tuple.protocol == TCP {
@@ -438,6 +458,9 @@ impl Cache {
 impl Drop for Cache {
     fn drop(&mut self) {
         self.remove_where(|_| true);
+        if let Err(error) = self.restore_timeouts() {
+            tracing::debug!(%error, "cannot restore the timeouts of the cached connections");
+        }
     }
 }
 

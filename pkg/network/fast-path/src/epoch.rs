@@ -30,7 +30,7 @@ impl Epoch {
             ..State::default()
         };
         let epoch = Arc::new(Self(Mutex::new(Inner { state, map })));
-        // New flows have the epoch 0.
+        // Writes the initial state.
         epoch.advance();
         forwarding::subscribe(Arc::<Self>::downgrade(&epoch));
         epoch
@@ -54,6 +54,8 @@ impl Epoch {
     pub(crate) fn set_links(&self, links: &Links) {
         self.update(|state| {
             state.underlay = links.underlay.map_or(0, |underlay| underlay.index);
+            state.bridge = links.bridge.map_or(0, |bridge| bridge.index);
+            state.vxlan = links.vxlan.as_ref().map_or(0, |vxlan| vxlan.interface.index);
             state.vni = links.vxlan.as_ref().map_or(0, |vxlan| vxlan.settings.vni);
             state.vxlan_port = links.vxlan.as_ref().map_or(0, |vxlan| vxlan.settings.port);
         });

@@ -5,7 +5,7 @@
 //! connection is allowed, because policies apply to each packet. So the programs count packets where they
 //! *leave* the node, and a flow is used only after one of its packets has left exactly as the cache would
 //! send it (`bpf/flow_cache.c`). Any change to rules or routes revokes that verification for all flows, with
-//! one write.
+//! one write. It also expires twice a second, which covers the changes that the kernel does not announce.
 //!
 //! A flow is one direction of a connection. The agent completes an observed packet with conntrack and the
 //! locations of both ends (`view`), turns that into a flow (`plan`), and keeps the connection's conntrack

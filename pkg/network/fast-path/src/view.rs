@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 
-use ipnet::IpNet;
 use svcnet_model::wellknown::{BRIDGE_NAME, OWN_LINKS, VXLAN_NAME};
 use svcnet_netlink::fib::{self, Lookup};
 use svcnet_netlink::link::{Kind, Link, Mac, Vxlan};
@@ -24,6 +23,10 @@ pub(crate) struct Links {
     /// Whether another program filters or shapes the packets that arrive on the underlay. The cache would
     /// bypass that.
     pub(crate) is_underlay_filtered: bool,
+    /// Whether the bridge has a qdisc or filters of another program, which the cache would bypass too.
+    pub(crate) is_bridge_shaped: bool,
+    /// Whether the VXLAN link has such a qdisc or filters.
+    pub(crate) is_vxlan_shaped: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,7 +53,7 @@ pub(crate) enum Location {
         /// The next hop to the peer, if that is on the underlay.
         next_hop: Option<Neighbour>,
     },
-    /// A pod of another node, which is routed over the underlay.
+    /// A host or a pod of another node, which is routed over the underlay.
     Direct { neighbour: Neighbour },
 }
 
@@ -116,13 +119,25 @@ impl Links {
             None => Vec::new(),
         };
 
+        let bridge = rt.link(BRIDGE_NAME)?.as_ref().and_then(Interface::of);
+        let is_bridge_shaped = match bridge {
+            Some(bridge) => is_shaped(rt, bridge.index)?,
+            None => false,
+        };
+        let is_vxlan_shaped = match &vxlan {
+            Some(vxlan) => is_shaped(rt, vxlan.interface.index)?,
+            None => false,
+        };
+
         Ok(Self {
-            bridge: rt.link(BRIDGE_NAME)?.as_ref().and_then(Interface::of),
+            bridge,
             vxlan,
             underlay,
             is_underlay_filtered: filters
                 .iter()
                 .any(|filter| filter.is_ingress && filter.priority != FILTER_PRIORITY),
+            is_bridge_shaped,
+            is_vxlan_shaped,
         })
     }
 }
@@ -131,16 +146,14 @@ impl Links {
 pub(crate) struct Locator<'a> {
     rt: &'a mut Rtnl,
     links: &'a Links,
-    pods: &'a [IpNet],
     cache: HashMap<IpAddr, Option<Location>>,
 }
 
 impl<'a> Locator<'a> {
-    pub(crate) fn new(rt: &'a mut Rtnl, links: &'a Links, pods: &'a [IpNet]) -> Self {
+    pub(crate) fn new(rt: &'a mut Rtnl, links: &'a Links) -> Self {
         Self {
             rt,
             links,
-            pods,
             cache: HashMap::new(),
         }
     }
@@ -160,9 +173,6 @@ impl<'a> Locator<'a> {
     }
 
     fn read(&mut self, address: IpAddr) -> Result<Option<Location>, rt::Error> {
-        if !self.pods.iter().any(|pods| pods.contains(&address)) {
-            return Ok(None);
-        }
         let Some((link, neighbour)) = self.next_hop(address)? else {
             return Ok(None);
         };
@@ -229,12 +239,17 @@ impl<'a> Locator<'a> {
             return Ok(false);
         }
 
-        let qdiscs = self.rt.qdiscs(index)?;
-        let filters = self.rt.traffic_filters(index)?;
-        let is_unshaped = qdiscs
-            .iter()
-            .all(|qdisc| qdisc.is(QdiscKind::NoQueue) || qdisc.is(QdiscKind::Clsact));
-        let has_only_own_filters = filters.iter().all(|filter| filter.priority == FILTER_PRIORITY);
-        Ok(is_unshaped && has_only_own_filters)
+        Ok(!is_shaped(self.rt, index)?)
     }
+}
+
+/// Whether a virtual link has a queue, or filters of other programs.
+fn is_shaped(rt: &mut Rtnl, link: u32) -> Result<bool, rt::Error> {
+    let has_queue = rt
+        .qdiscs(link)?
+        .iter()
+        .any(|qdisc| !qdisc.is(QdiscKind::NoQueue) && !qdisc.is(QdiscKind::Clsact));
+    let filters = rt.traffic_filters(link)?;
+
+    Ok(has_queue || filters.iter().any(|filter| filter.priority != FILTER_PRIORITY))
 }

@@ -18,6 +18,8 @@ use crate::cache::Cache;
 use crate::programs::Observations;
 
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause between two batches of renewals. It bounds the CPU time of a full cache.
+const RENEWAL_PAUSE: Duration = Duration::from_millis(100);
 /// Packets that pass conntrack just before a flow takes over leave state there, which a renewal resets.
 const FIRST_RENEWAL: Duration = Duration::from_millis(100);
 /// Well below conntrack's shortened TCP timeouts, which are five minutes by default.
@@ -171,7 +173,9 @@ impl Worker {
 
         if take_if_due(&mut timers.renew, now) {
             cache.renew()?;
-            if cache.flows().len() > 0 {
+            if cache.has_unrenewed_flows() {
+                timers.renew = Some(now + RENEWAL_PAUSE);
+            } else if cache.flows().len() > 0 {
                 timers.renew = Some(now + RENEWAL_INTERVAL);
             }
         }

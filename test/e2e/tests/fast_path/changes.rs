@@ -7,7 +7,7 @@ use svcnet_e2e::{until, wait_until};
 use crate::cluster::Cluster;
 use crate::traffic::{self, Client};
 
-fn deny_policy(direction: &str, pod: &str) -> String {
+pub(crate) fn deny_policy(direction: &str, pod: &str) -> String {
     let policy = json!({
         "apiVersion": "networking.k8s.io/v1",
         "kind": "NetworkPolicy",

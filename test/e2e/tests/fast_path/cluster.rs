@@ -14,7 +14,7 @@ use crate::traffic::{self, Client, PORT};
 
 /// The Services' port, which differs from the pods'.
 pub(crate) const SERVICE_PORT: u16 = 70;
-const NODES: [&str; 2] = ["n1", "n2"];
+pub(crate) const NODES: [&str; 2] = ["n1", "n2"];
 /// The round trips of one sample.
 const TRIPS: u64 = 100;
 
@@ -48,12 +48,16 @@ impl Cluster {
 
     /// `prepare` runs before the pods start.
     pub(crate) fn up_with(args: &[&str], prepare: impl FnOnce(&Lab)) -> Self {
+        Self::start("--agent-arg=--fast-path", args, prepare)
+    }
+
+    pub(crate) fn without_fast_path() -> Self {
+        Self::start("--agent-arg=--fast-path=false", &[], |_| {})
+    }
+
+    fn start(fast_path: &str, args: &[&str], prepare: impl FnOnce(&Lab)) -> Self {
         // Emulated machines do not reach the default threshold.
-        let base_args = [
-            "--nodes=2",
-            "--agent-arg=--fast-path",
-            "--agent-arg=--fast-path-threshold=4",
-        ];
+        let base_args = ["--nodes=2", fast_path, "--agent-arg=--fast-path-threshold=4"];
         let lab = Lab::up(&[&base_args, args].concat());
         prepare(&lab);
         for (pod, node) in [("visitor", "n1"), ("near", "n1"), ("far", "n2")] {
@@ -105,7 +109,7 @@ impl Cluster {
         self.addresses(&format!("svc/{name}"), "{.spec.clusterIPs[*]}", SERVICE_PORT)
     }
 
-    fn addresses(&self, object: &str, path: &str, port: u16) -> Vec<SocketAddr> {
+    pub(crate) fn addresses(&self, object: &str, path: &str, port: u16) -> Vec<SocketAddr> {
         let text = until("the object has addresses", || self.lab.value(object, path));
         let addresses = text.split(' ').map(|ip| ip.parse::<IpAddr>().unwrap());
         addresses.map(|ip| (ip, port).into()).collect()
@@ -155,6 +159,31 @@ impl Cluster {
         let before = NODES.map(|node| self.packets(node, "svcnet0"));
         work();
         [0, 1].map(|node| self.packets(NODES[node], "svcnet0") - before[node])
+    }
+
+    /// The packets that a node has routed by the normal path.
+    pub(crate) fn routed_packets(&self, node: &str) -> u64 {
+        let snmp = self.read(node, "/proc/thread-self/net/snmp");
+        let mut lines = snmp.lines().map(str::split_whitespace);
+        let mut counters = lines.next().unwrap().zip(lines.next().unwrap());
+        let (_, ipv4) = counters.find(|(name, _)| *name == "ForwDatagrams").unwrap();
+
+        let snmp6 = self.read(node, "/proc/thread-self/net/snmp6");
+        let ipv6 = snmp6
+            .lines()
+            .find_map(|line| line.strip_prefix("Ip6OutForwDatagrams"))
+            .unwrap();
+        ipv4.parse::<u64>().unwrap() + ipv6.trim().parse::<u64>().unwrap()
+    }
+
+    /// Whether no node routes the packets of a connection. An entry node does that without its bridge.
+    #[track_caller]
+    pub(crate) fn bypasses_routing(&self, client: &Client) -> bool {
+        let before = self.routed_packets("n1") + self.routed_packets("n2");
+        for _ in 0..TRIPS {
+            client.echo(b"ping");
+        }
+        self.routed_packets("n1") + self.routed_packets("n2") - before < TRIPS / 2
     }
 
     /// The packets that a link has received and sent.

@@ -229,17 +229,10 @@ fn a_thousand_flows_stay_cached() {
     let cluster = Cluster::up(&[]);
     let to = cluster.service("far")[0];
     let clients: Vec<Client> = (0..500).map(|_| cluster.connect(Type::DGRAM, to)).collect();
-    let round = || {
-        for client in &clients {
-            for _ in 0..8 {
-                client.echo(b"ping");
-            }
-        }
-    };
 
     for _ in 0..3 {
         wait_until("all connections are cached", || {
-            cluster.count_bridge_packets(round).iter().sum::<u64>() < 50
+            clients.iter().filter(|client| !cluster.is_cached(client)).count() == 0
         });
         // Wait longer than the interval of renewals.
         std::thread::sleep(Duration::from_millis(1500));

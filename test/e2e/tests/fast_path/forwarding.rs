@@ -58,7 +58,7 @@ fn every_connection_carries_data(cluster: &Cluster) {
 }
 
 /// Sends segmented datagrams, as QUIC does.
-fn segmented_datagrams_arrive(udp: &Client) {
+pub(crate) fn segmented_datagrams_arrive(udp: &Client) {
     let data = pattern(4500);
     setsockopt(&udp.socket, sockopt::UdpGsoSegment, &1000).unwrap();
     let arrives_in_order = || {

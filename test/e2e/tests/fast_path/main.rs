@@ -8,8 +8,10 @@
 
 mod changes;
 mod cluster;
+mod equivalence;
 mod failures;
 mod forwarding;
+mod lan;
 mod setups;
 mod spoofing;
 mod traffic;

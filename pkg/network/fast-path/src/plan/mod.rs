@@ -6,6 +6,7 @@ mod tests;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use ipnet::IpNet;
 use svcnet_netlink::conntrack::{Entry, Tuple};
 
 use crate::abi::{Exit, Flow, Ingress, Macs, Observation, Tunnel, Usage};
@@ -54,6 +55,14 @@ impl Connection {
         }
     }
 
+    /// Whether the client or the server is a pod. A node that is also a router forwards other connections too.
+    pub(crate) fn has_pod(&self, pods: &[IpNet]) -> bool {
+        let client = self.original.source.ip();
+        let server = self.reply.source.ip();
+        pods.iter()
+            .any(|pods| pods.contains(&client) || pods.contains(&server))
+    }
+
     /// The tuple with which an observed packet arrived. A packet leaves with the inverse of the opposite
     /// direction's tuple.
     pub(crate) fn ingress_tuple(&self, observed: &Observation) -> Option<Tuple> {
@@ -77,7 +86,11 @@ pub(crate) fn flow(
     links: &Links,
     encapsulation: Encapsulation,
 ) -> Option<Flow> {
-    if !matches!(locations.from, Location::Pod { .. }) && !matches!(locations.to, Location::Pod { .. }) {
+    if is_shaped(locations.from, links) || is_shaped(locations.to, links) {
+        return None;
+    }
+    // If the new VXLAN header did not fit, the cache could not restore the one that it has removed.
+    if matches!(locations.from, Location::Tunnel { .. }) && matches!(locations.to, Location::Tunnel { .. }) {
         return None;
     }
 
@@ -86,7 +99,17 @@ pub(crate) fn flow(
         ingress: ingress(locations.from, links)?,
         exit: exit(observed, locations.to, links, encapsulation)?,
         observed: *observed,
+        is_self_test: false,
     })
+}
+
+/// Whether cached packets would bypass a qdisc or a filter. Those that leave by the underlay pass its qdisc.
+fn is_shaped(end: Location, links: &Links) -> bool {
+    match end {
+        Location::Pod { .. } => links.is_bridge_shaped,
+        Location::Tunnel { .. } => links.is_vxlan_shaped,
+        Location::Direct { .. } => false,
+    }
 }
 
 /// Packets must arrive on the path by which replies leave. That keeps anti-spoofing and the guard on the

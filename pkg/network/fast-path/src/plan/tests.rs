@@ -42,7 +42,7 @@ fn links() -> Links {
             settings,
         }),
         underlay: Some(UNDERLAY),
-        is_underlay_filtered: false,
+        ..Links::default()
     }
 }
 
@@ -179,8 +179,86 @@ fn filters_on_the_underlay_still_see_arriving_packets() {
 }
 
 #[test]
-fn transit_traffic_is_not_cached() {
+fn traffic_between_two_tunnels_is_not_cached() {
     assert_eq!(plan(&request(), remote(), remote(), Encapsulation::ByCache), None);
+}
+
+#[test]
+fn the_entry_node_caches_a_connection_from_the_lan_to_a_remote_pod() {
+    let masqueraded = Connection {
+        original: tuple("172.30.0.100:4000", "172.30.0.240:80"),
+        reply: tuple("10.244.2.2:8080", "10.244.1.0:5000"),
+        is_cacheable: true,
+    };
+    let observed = Observation {
+        tuple: masqueraded.reply.inverse(),
+        ..request()
+    };
+    let locations = Locations {
+        from: Location::Direct {
+            neighbour: neighbour(50),
+        },
+        to: remote(),
+    };
+
+    let flow = flow(
+        &observed,
+        &masqueraded,
+        &locations,
+        &links(),
+        Encapsulation::ByCache,
+    )
+    .unwrap();
+    assert_eq!(flow.tuple, masqueraded.original);
+    assert_eq!(flow.ingress.link, UNDERLAY.index);
+    assert_eq!(flow.ingress.macs.source, [50; 6]);
+    assert_eq!(flow.exit, Exit::Encapsulated);
+}
+
+#[test]
+fn only_connections_of_pods_are_cached() {
+    let pods = ["10.244.0.0/16".parse().unwrap()];
+    for (client, server, has_pod) in [
+        ("172.30.0.100:4000", "10.244.2.2:80", true),
+        ("10.244.1.2:4000", "172.30.0.100:80", true),
+        ("172.30.0.100:4000", "172.30.0.101:80", false),
+    ] {
+        let connection = Connection {
+            original: tuple(client, "172.30.0.240:80"),
+            reply: tuple(server, "172.30.0.11:5000"),
+            is_cacheable: true,
+        };
+        assert_eq!(connection.has_pod(&pods), has_pod, "{connection:?}");
+    }
+}
+
+#[test]
+fn flows_through_a_shaped_link_are_not_cached() {
+    let locations = Locations {
+        from: pod(),
+        to: remote(),
+    };
+    let shaped_bridge = Links {
+        is_bridge_shaped: true,
+        ..links()
+    };
+    let shaped_vxlan = Links {
+        is_vxlan_shaped: true,
+        ..links()
+    };
+
+    for links in [shaped_bridge, shaped_vxlan] {
+        assert_eq!(
+            flow(
+                &request(),
+                &connection(),
+                &locations,
+                &links,
+                Encapsulation::ByCache
+            ),
+            None
+        );
+    }
 }
 
 /// Renews the flow of [`request`], which had one packet at the last renewal.
