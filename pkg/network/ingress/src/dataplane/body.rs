@@ -14,7 +14,7 @@ use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::http1::{self, Connection};
+use super::http1::{self, Connection, Pipe, Splice, cannot_splice};
 use super::rate_limiter::RateLimiter;
 use super::telemetry::Record;
 use super::upgrade::UpgradedBackend;
@@ -148,6 +148,11 @@ impl TimeoutBody {
             return Poll::Ready(frame);
         }
 
+        self.poll_timeout(context).map(|error| Some(Err(error)))
+    }
+
+    /// Polls the timeout of a read that has blocked.
+    fn poll_timeout(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
         let timer = self
             .timer
             .get_or_insert_with(|| Box::pin(sleep(self.read_timeout)));
@@ -157,7 +162,31 @@ impl TimeoutBody {
         }
 
         ready!(timer.as_mut().poll(context));
-        Poll::Ready(Some(Err(io::ErrorKind::TimedOut.into())))
+        Poll::Ready(io::ErrorKind::TimedOut.into())
+    }
+}
+
+impl Splice for TimeoutBody {
+    fn can_splice(&self) -> bool {
+        match &self.source {
+            Source::Client(incoming) => incoming.can_splice(),
+            Source::Backend(download) => download.can_splice(),
+            _ => false,
+        }
+    }
+
+    fn poll_splice(&mut self, context: &mut Context<'_>, pipe: &mut Pipe) -> Poll<io::Result<u64>> {
+        let spliced = match &mut self.source {
+            Source::Client(incoming) => incoming.poll_splice(context, pipe),
+            Source::Backend(download) => download.poll_splice(context, pipe),
+            _ => cannot_splice(),
+        };
+        if spliced.is_pending() {
+            return self.poll_timeout(context).map(Err);
+        }
+
+        self.is_timer_armed = false;
+        spliced
     }
 }
 
@@ -239,6 +268,41 @@ impl Upload {
     pub(super) fn is_too_large(&self) -> bool {
         self.size_hint().lower() > self.remaining
     }
+
+    /// Updates the progress. Fails if the body exceeds the limit.
+    fn record_read(&mut self, bytes: u64, finished: bool) -> io::Result<()> {
+        let progress = &self.progress;
+        let elapsed = progress.started.elapsed().as_millis();
+        progress
+            .last_read_ms
+            .store(u64::try_from(elapsed).unwrap_or(u64::MAX), Ordering::Relaxed);
+        progress.bytes.fetch_add(bytes, Ordering::Relaxed);
+        progress.finished.store(finished, Ordering::Relaxed);
+
+        let Some(remaining) = self.remaining.checked_sub(bytes) else {
+            progress.too_large.store(true, Ordering::Relaxed);
+            return Err(io::ErrorKind::FileTooLarge.into());
+        };
+        self.remaining = remaining;
+        Ok(())
+    }
+}
+
+impl Splice for Upload {
+    fn can_splice(&self) -> bool {
+        self.incoming.as_ref().is_some_and(TimeoutBody::can_splice)
+    }
+
+    fn poll_splice(&mut self, context: &mut Context<'_>, pipe: &mut Pipe) -> Poll<io::Result<u64>> {
+        let Some(incoming) = &mut self.incoming else {
+            return cannot_splice();
+        };
+
+        let bytes = ready!(incoming.poll_splice(context, pipe))?;
+        let finished = incoming.source.is_end_stream();
+        self.record_read(bytes, finished)?;
+        Poll::Ready(Ok(bytes))
+    }
 }
 
 impl Progress {
@@ -299,20 +363,7 @@ impl HttpBody for Upload {
             Some(Err(_)) | None => 0,
         };
 
-        let progress = &self.progress;
-        let elapsed = progress.started.elapsed().as_millis();
-        progress
-            .last_read_ms
-            .store(u64::try_from(elapsed).unwrap_or(u64::MAX), Ordering::Relaxed);
-        progress.bytes.fetch_add(bytes, Ordering::Relaxed);
-        progress.finished.store(finished, Ordering::Relaxed);
-
-        let Some(remaining) = self.remaining.checked_sub(bytes) else {
-            self.progress.too_large.store(true, Ordering::Relaxed);
-            return Poll::Ready(Some(Err(io::ErrorKind::FileTooLarge.into())));
-        };
-        self.remaining = remaining;
-
+        self.record_read(bytes, finished)?;
         Poll::Ready(frame)
     }
 
@@ -385,6 +436,24 @@ impl Body {
         self.record = Some(record);
         self.closes_connection = closes_connection;
         self
+    }
+}
+
+impl Splice for Body {
+    fn can_splice(&self) -> bool {
+        self.limiter.is_none() && matches!(&self.content, Content::Relayed(body) if body.can_splice())
+    }
+
+    fn poll_splice(&mut self, context: &mut Context<'_>, pipe: &mut Pipe) -> Poll<io::Result<u64>> {
+        let Content::Relayed(body) = &mut self.content else {
+            return cannot_splice();
+        };
+
+        let bytes = ready!(body.poll_splice(context, pipe))?;
+        if let Some(record) = &mut self.record {
+            record.bytes_sent += bytes;
+        }
+        Poll::Ready(Ok(bytes))
     }
 }
 

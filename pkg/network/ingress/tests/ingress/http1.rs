@@ -10,7 +10,7 @@ use crate::cluster::ready;
 use crate::world::{C, World, ok, read_until, world};
 
 /// Serves `a` with one pod, which gets each connection.
-fn backend(w: &mut World, serve: impl Fn(TcpStream) + Clone + Send + 'static) {
+pub(crate) fn backend(w: &mut World, serve: impl Fn(TcpStream) + Clone + Send + 'static) {
     let listener = TcpListener::bind(C).unwrap();
     std::thread::spawn(move || {
         for stream in listener.incoming() {

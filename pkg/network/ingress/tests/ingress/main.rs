@@ -14,6 +14,7 @@ mod forwarding;
 mod gateway;
 mod headers;
 mod http1;
+mod large_bodies;
 mod logs;
 mod manifests;
 mod metrics;

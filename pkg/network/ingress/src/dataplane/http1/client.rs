@@ -13,13 +13,10 @@ use super::deadline::Deadline;
 use super::decoder::Decoder;
 use super::head::{self, ResponseHead};
 use super::outgoing::{BlockedOn, Outgoing, SendFailure, write_field, write_fields};
-use super::{Connection, Framing};
+use super::{Connection, Framing, HEAD_CAPACITY, Pipe, Splice, cannot_splice};
 use crate::dataplane::body::{Source, Upload};
 use crate::dataplane::forward::{Head, SendError, Timeouts};
 use crate::dataplane::pool::{LivenessCheck, PoolReturn};
-
-/// Initial buffer capacity, sufficient for a typical head.
-const HEAD_CAPACITY: usize = 1 << 10;
 
 /// A connection to a backend.
 pub(in crate::dataplane) struct Backend {
@@ -57,7 +54,10 @@ impl Backend {
         timeouts: &Timeouts,
         pool_return: PoolReturn,
     ) -> Result<Response<Source>, SendError> {
-        let mut request = Some(outgoing(head, upload)?);
+        let mut request = outgoing(head, upload)?;
+        request.enable_splicing(&self.connection);
+
+        let mut request = Some(request);
         let mut write_error = None;
         self.deadline.set(timeouts.send);
 
@@ -246,6 +246,23 @@ impl Download {
                 self.request = None;
                 self.persistent = false;
             }
+        }
+    }
+}
+
+impl Splice for Download {
+    fn can_splice(&self) -> bool {
+        self.request.is_none()
+            && self
+                .backend
+                .as_ref()
+                .is_some_and(|backend| backend.connection.can_splice())
+    }
+
+    fn poll_splice(&mut self, context: &mut Context<'_>, pipe: &mut Pipe) -> Poll<io::Result<u64>> {
+        match &mut self.backend {
+            Some(backend) => backend.connection.poll_splice(context, pipe),
+            None => cannot_splice(),
         }
     }
 }

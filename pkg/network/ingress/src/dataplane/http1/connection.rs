@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
 use super::decoder::{BodyFrame, Decoder};
+use super::{Framing, Pipe, Splice, cannot_splice};
 use crate::dataplane::HEAD_TIMEOUT;
 use crate::dataplane::pool::LivenessCheck;
 
@@ -131,6 +132,22 @@ impl Connection {
         }
     }
 
+    pub(super) fn is_plain(&self) -> bool {
+        matches!(self.stream, Stream::Plain(_))
+    }
+
+    /// Writes at least one byte of a pipe to a plain connection.
+    pub(super) fn poll_write_pipe(
+        &mut self,
+        context: &mut Context<'_>,
+        pipe: &mut Pipe,
+    ) -> Poll<io::Result<u64>> {
+        match &self.stream {
+            Stream::Plain(socket) => pipe.poll_drain(context, socket),
+            Stream::Tls(_) => cannot_splice(),
+        }
+    }
+
     /// Flushes the data that TLS has buffered.
     pub(super) fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_flush(context)
@@ -161,6 +178,28 @@ impl Connection {
         if self.received.is_empty() {
             self.received = BytesMut::new();
         }
+    }
+}
+
+impl Splice for Connection {
+    fn can_splice(&self) -> bool {
+        self.is_plain()
+            && matches!(self.decoder, Decoder::Length(_))
+            && self.received.is_empty()
+            && self.interim.is_empty()
+    }
+
+    fn poll_splice(&mut self, context: &mut Context<'_>, pipe: &mut Pipe) -> Poll<io::Result<u64>> {
+        let Stream::Plain(socket) = &self.stream else {
+            return cannot_splice();
+        };
+        let Decoder::Length(remaining) = self.decoder else {
+            return cannot_splice();
+        };
+
+        let read = ready!(pipe.poll_fill(context, socket, remaining))?;
+        self.decoder = Decoder::new(Framing::Length(remaining - read));
+        Poll::Ready(Ok(read))
     }
 }
 

@@ -15,13 +15,17 @@ pub(crate) mod fuzzing;
 mod head;
 mod outgoing;
 mod server;
+mod splice;
 
 pub(super) use client::{Backend, Download};
 pub(super) use connection::{Connection, Stream};
 pub(super) use server::Incoming;
+pub(super) use splice::{Pipe, Splice, cannot_splice};
 
 /// The maximum size of a head, as for HTTP/2.
 pub(super) const HEAD_MAX: usize = 64 << 10;
+/// The initial capacity for a head that is written. It is the largest size that `svcnet_heap` caches.
+const HEAD_CAPACITY: usize = 1008;
 /// The maximum number of fields in a head.
 const FIELDS_MAX: usize = 128;
 

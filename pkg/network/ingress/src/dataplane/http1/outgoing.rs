@@ -9,7 +9,8 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use http::{HeaderMap, header};
 use hyper::body::Body as HttpBody;
 
-use super::Framing;
+use super::splice::SPLICED_MIN;
+use super::{Connection, Framing, Pipe, Splice};
 
 /// Chunks up to this size are copied into one buffer; larger ones are written without copying.
 const COPIED_MAX: usize = 4 << 10;
@@ -25,6 +26,8 @@ pub(super) struct Output {
     data: Bytes,
     /// The chunk terminator that follows `data`.
     end: &'static [u8],
+    /// The spliced part of the body, which is written last.
+    pipe: Option<Pipe>,
     /// Whether TLS may still hold buffered data.
     needs_flush: bool,
     /// Bytes written so far.
@@ -38,6 +41,8 @@ pub(super) struct Outgoing<B> {
     framing: Framing,
     output: Output,
     is_complete: bool,
+    /// Whether to open a pipe once the body can be spliced.
+    wants_pipe: bool,
 }
 
 /// Why a message was not sent completely.
@@ -57,12 +62,23 @@ pub(super) enum BlockedOn {
 
 impl Output {
     fn is_empty(&self) -> bool {
-        self.buffer.is_empty() && self.data.is_empty() && self.end.is_empty()
+        !self.has_buffered_bytes() && !self.has_spliced_bytes()
+    }
+
+    fn has_buffered_bytes(&self) -> bool {
+        !self.buffer.is_empty() || !self.data.is_empty() || !self.end.is_empty()
+    }
+
+    fn has_spliced_bytes(&self) -> bool {
+        self.pipe.as_ref().is_some_and(|pipe| !pipe.is_empty())
     }
 
     /// Whether more parts can be added.
     fn has_room(&self) -> bool {
-        self.data.is_empty() && self.end.is_empty() && self.buffer.len() < BUFFERED_MAX
+        self.data.is_empty()
+            && self.end.is_empty()
+            && self.buffer.len() < BUFFERED_MAX
+            && !self.has_spliced_bytes()
     }
 
     fn push(&mut self, data: Bytes, end: &'static [u8]) {
@@ -101,9 +117,9 @@ impl Output {
     pub(super) fn poll_write(
         &mut self,
         context: &mut Context<'_>,
-        connection: &mut super::Connection,
+        connection: &mut Connection,
     ) -> Poll<io::Result<()>> {
-        while !self.is_empty() {
+        while self.has_buffered_bytes() {
             self.needs_flush = true;
             let parts = [&self.buffer[..], &self.data, self.end];
             let written = if self.data.is_empty() && self.end.is_empty() {
@@ -114,13 +130,19 @@ impl Output {
             self.advance(ready!(written)?);
         }
 
+        while let Some(pipe) = &mut self.pipe
+            && !pipe.is_empty()
+        {
+            self.written += ready!(connection.poll_write_pipe(context, pipe))?;
+        }
+
         ready!(connection.poll_flush(context))?;
         self.needs_flush = false;
         Poll::Ready(Ok(()))
     }
 }
 
-impl<B: HttpBody<Data = Bytes, Error = io::Error> + Unpin> Outgoing<B> {
+impl<B: HttpBody<Data = Bytes, Error = io::Error> + Splice + Unpin> Outgoing<B> {
     /// Creates a message from a head that lacks only the framing fields.
     pub(super) fn new(mut head: BytesMut, framing: Framing, body: B) -> Self {
         match framing {
@@ -145,7 +167,13 @@ impl<B: HttpBody<Data = Bytes, Error = io::Error> + Unpin> Outgoing<B> {
                 ..Output::default()
             },
             is_complete: false,
+            wants_pipe: false,
         }
+    }
+
+    /// Lets a large body bypass user space, if the connection that it is written to allows that.
+    pub(super) fn enable_splicing(&mut self, connection: &Connection) {
+        self.wants_pipe = connection.is_plain() && matches!(self.framing, Framing::Length(SPLICED_MIN..));
     }
 
     /// Bytes written so far.
@@ -182,6 +210,22 @@ impl<B: HttpBody<Data = Bytes, Error = io::Error> + Unpin> Outgoing<B> {
     fn buffer_body(&mut self, context: &mut Context<'_>) -> io::Result<bool> {
         while !self.is_complete && self.output.has_room() {
             let Some(body) = &mut self.body else { break };
+            if self.wants_pipe && body.can_splice() {
+                self.wants_pipe = false;
+                self.output.pipe = Pipe::open();
+            }
+
+            if let Some(pipe) = &mut self.output.pipe
+                && let Framing::Length(remaining) = &mut self.framing
+                && body.can_splice()
+            {
+                let Poll::Ready(length) = body.poll_splice(context, pipe)? else {
+                    return Ok(true);
+                };
+                *remaining = subtract_length(*remaining, length)?;
+                break;
+            }
+
             match Pin::new(body).poll_frame(context) {
                 Poll::Pending => return Ok(true),
                 Poll::Ready(Some(frame)) => {
@@ -203,9 +247,7 @@ impl<B: HttpBody<Data = Bytes, Error = io::Error> + Unpin> Outgoing<B> {
         let length = data.len() as u64;
         match &mut self.framing {
             Framing::Length(remaining) => {
-                *remaining = remaining.checked_sub(length).ok_or_else(|| {
-                    io::Error::new(io::ErrorKind::InvalidData, "the body exceeds its declared length")
-                })?;
+                *remaining = subtract_length(*remaining, length)?;
                 self.output.push(data, b"");
             }
             Framing::UntilClose => self.output.push(data, b""),
@@ -228,6 +270,12 @@ impl<B: HttpBody<Data = Bytes, Error = io::Error> + Unpin> Outgoing<B> {
         self.is_complete = true;
         Ok(())
     }
+}
+
+fn subtract_length(remaining: u64, length: u64) -> io::Result<u64> {
+    remaining
+        .checked_sub(length)
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the body exceeds its declared length"))
 }
 
 /// Writes the header fields, except the framing fields.

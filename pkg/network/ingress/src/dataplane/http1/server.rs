@@ -23,7 +23,7 @@ use super::deadline::Deadline;
 use super::decoder::{BodyFrame, Decoder};
 use super::head::{self, RequestHead, has_option};
 use super::outgoing::{BlockedOn, Outgoing, SendFailure, write_field, write_fields};
-use super::{Connection, Framing, HEAD_MAX};
+use super::{Connection, Framing, HEAD_CAPACITY, HEAD_MAX, Pipe, Splice};
 use crate::dataplane::body::{Body, Source};
 use crate::dataplane::exchange::invalid_request_response;
 use crate::dataplane::head::Connection as Origin;
@@ -35,8 +35,6 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time and size limits for draining the rest of a request body after the response.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const DRAIN_BYTES_MAX: usize = 256 << 10;
-/// Initial buffer capacity, sufficient for a typical head.
-const HEAD_CAPACITY: usize = 1 << 10;
 /// After an idle period of this length, a connection frees its buffers.
 const BUFFER_RELEASE_DELAY: Duration = Duration::from_secs(1);
 
@@ -359,6 +357,7 @@ impl Client {
         } else {
             Outgoing::new(head, framing, body)
         };
+        outgoing.enable_splicing(&self.connection.lock());
 
         // The number of bytes written when the connection last blocked. Progress resets the timeout.
         let mut blocked_at = None;
@@ -515,5 +514,15 @@ impl Incoming {
     /// The content length, unless the body is chunked.
     pub(in crate::dataplane) fn length(&self) -> Option<u64> {
         self.client.connection.lock().decoder.known_length()
+    }
+}
+
+impl Splice for Incoming {
+    fn can_splice(&self) -> bool {
+        self.client.connection.lock().can_splice()
+    }
+
+    fn poll_splice(&mut self, context: &mut Context<'_>, pipe: &mut Pipe) -> Poll<io::Result<u64>> {
+        self.client.connection.lock().poll_splice(context, pipe)
     }
 }
