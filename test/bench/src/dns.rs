@@ -98,7 +98,7 @@ impl Samples {
         cpu_seconds: impl Fn() -> Result<f64>,
     ) -> Result<()> {
         let before = cpu_seconds()?;
-        let run = dnsperf(server, queries, seconds)?;
+        let run = dnsperf(server, queries, Duration::from_secs(seconds))?;
         let used = cpu_seconds()? - before;
 
         self.rates.push(run.rate);
@@ -228,8 +228,8 @@ pub(crate) struct Run {
     pub(crate) answers: f64,
 }
 
-pub(crate) fn dnsperf(server: &str, queries: &Path, seconds: u64) -> Result<Run> {
-    let seconds = seconds.to_string();
+pub(crate) fn dnsperf(server: &str, queries: &Path, duration: Duration) -> Result<Run> {
+    let seconds = duration.as_secs_f64().to_string();
     let output = Command::new("dnsperf")
         .args([
             "-s", server, "-l", &seconds, "-c", "8", "-T", "1", "-q", "128", "-t", "1", "-d",

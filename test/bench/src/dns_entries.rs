@@ -1,8 +1,13 @@
 //! DNS answers for cluster names from a lab's server: with and without 1,000 custom entries, and with and
 //! without a domain rule for another pod.
+//!
+//! The speed of a shared machine changes within seconds. So two labs alternate in short batches, one with the
+//! feature and one without, and they swap those roles in the middle of each round.
 
 use std::fmt::Write as _;
 use std::fs;
+use std::path::Path;
+use std::time::Duration;
 
 use anyhow::Result;
 use serde_json::{Value, json};
@@ -11,12 +16,13 @@ use svcnet_netlink::netns::NetNs;
 
 use crate::dns::{Samples, dnsperf, print_pair};
 use crate::lab::wait_until;
+use crate::stats::mean;
 use crate::{cpu, lab};
 
 /// The number of entries of each of the five kinds.
 const ENTRIES: usize = 200;
-/// Each round alternates this often between both sides, and reports the best result of each.
-const BATCHES: usize = 3;
+/// The number of batches of each side in half a round.
+const BATCHES: u32 = 10;
 const POLICY_DEFINITION: &str = include_str!("../../e2e/lived-in/cluster-policy-definition.yaml");
 
 /// A feature that must not slow down the queries that do not use it.
@@ -32,27 +38,36 @@ enum Feature {
 struct Side {
     /// The results of the current round's batches.
     batches: Samples,
-    /// The best results of each round.
+    /// The mean results of each round.
     rounds: Samples,
 }
 
 pub(crate) fn measure(rounds: usize, seconds: u64) -> Result<()> {
-    let lab = Lab::up(&["--nodes=1", "--agent-arg=--upstream-dns=127.0.0.1:5399"]);
-    compare(&lab, Feature::Entries, "n1", rounds, seconds)?;
+    let args = ["--nodes=1", "--agent-arg=--upstream-dns=127.0.0.1:5399"];
+    let labs = [Lab::up(&args), Lab::up(&args)];
+    compare(&labs, Feature::Entries, "n1", rounds, seconds)?;
 
-    lab.apply(POLICY_DEFINITION);
-    wait_until("the kind is served", || {
-        lab.kubectl(&["get", "clusternetworkpolicies"]).ok
-    });
-    lab.pod("limited", "n1", "egress=limited");
-    lab.pod("free", "n1", "egress=free");
-    compare(&lab, Feature::DomainRule, "free", rounds, seconds)
+    for lab in &labs {
+        set_entries(lab, false)?;
+        lab.apply(POLICY_DEFINITION);
+        wait_until("the kind is served", || {
+            lab.kubectl(&["get", "clusternetworkpolicies"]).ok
+        });
+        lab.pod("limited", "n1", "egress=limited");
+        lab.pod("free", "n1", "egress=free");
+    }
+    compare(&labs, Feature::DomainRule, "free", rounds, seconds)
 }
 
-/// Queries from the lab's member `client`, alternately with and without a feature.
-fn compare(lab: &Lab, feature: Feature, client: &str, rounds: usize, seconds: u64) -> Result<()> {
-    let client = NetNs::open(&lab.namespace(client))?;
-    let pid = lab::pid(lab, "n1")?;
+/// Queries from the labs' member `client`, alternately with and without a feature.
+fn compare(
+    [first, second]: &[Lab; 2],
+    feature: Feature,
+    client: &str,
+    rounds: usize,
+    seconds: u64,
+) -> Result<()> {
+    let duration = Duration::from_secs(seconds) / (2 * BATCHES);
     let queries = tempfile::NamedTempFile::new()?;
     fs::write(
         &queries,
@@ -62,19 +77,13 @@ fn compare(lab: &Lab, feature: Feature, client: &str, rounds: usize, seconds: u6
     let mut with = Side::default();
     let mut without = Side::default();
     for _ in 0..rounds {
-        for _ in 0..BATCHES {
-            for (side, is_enabled) in [(&mut with, true), (&mut without, false)] {
-                match feature {
-                    Feature::Entries => set_entries(lab, is_enabled)?,
-                    Feature::DomainRule => set_domain_rule(lab, is_enabled),
-                }
+        for [enabled, disabled] in [[first, second], [second, first]] {
+            feature.set(enabled, true)?;
+            feature.set(disabled, false)?;
 
-                let before = cpu::of_process(pid)?;
-                let run = client.run(|| dnsperf("10.96.0.10", queries.path(), seconds))??;
-                let used = cpu::of_process(pid)? - before;
-
-                side.batches.rates.push(run.rate);
-                side.batches.costs.push(used / run.answers * 1e6);
+            for _ in 0..BATCHES {
+                with.run_batch(enabled, client, queries.path(), duration)?;
+                without.run_batch(disabled, client, queries.path(), duration)?;
             }
         }
 
@@ -138,8 +147,13 @@ fn set_domain_rule(lab: &Lab, is_enabled: bool) {
         });
         lab.apply(&policy.to_string());
     } else {
-        lab.kubectl(&["delete", "clusternetworkpolicy", "allowlist"])
-            .text();
+        lab.kubectl(&[
+            "delete",
+            "clusternetworkpolicy",
+            "allowlist",
+            "--ignore-not-found",
+        ])
+        .text();
     }
 
     wait_until("the rule has changed", || {
@@ -148,14 +162,34 @@ fn set_domain_rule(lab: &Lab, is_enabled: bool) {
     });
 }
 
+impl Feature {
+    fn set(self, lab: &Lab, is_enabled: bool) -> Result<()> {
+        match self {
+            Self::Entries => set_entries(lab, is_enabled)?,
+            Self::DomainRule => set_domain_rule(lab, is_enabled),
+        }
+        Ok(())
+    }
+}
+
 impl Side {
+    fn run_batch(&mut self, lab: &Lab, client: &str, queries: &Path, duration: Duration) -> Result<()> {
+        let client = NetNs::open(&lab.namespace(client))?;
+        let pid = lab::pid(lab, "n1")?;
+
+        let before = cpu::of_process(pid)?;
+        let run = client.run(|| dnsperf("10.96.0.10", queries, duration))??;
+        let used = cpu::of_process(pid)? - before;
+
+        self.batches.rates.push(run.rate);
+        self.batches.costs.push(used / run.answers * 1e6);
+        Ok(())
+    }
+
     fn finish_round(&mut self) {
         let batches = std::mem::take(&mut self.batches);
-        let best_rate = batches.rates.into_iter().fold(0.0, f64::max);
-        let best_cost = batches.costs.into_iter().fold(f64::INFINITY, f64::min);
-
-        self.rounds.rates.push(best_rate);
-        self.rounds.costs.push(best_cost);
+        self.rounds.rates.push(mean(&batches.rates));
+        self.rounds.costs.push(mean(&batches.costs));
     }
 }
 

@@ -1,4 +1,4 @@
-//! Pod to pod across two nodes, in a lab with `--fast-path` and in one without.
+//! Connections between pods and from the LAN, in a lab with `--fast-path` and in one without.
 //!
 //! One thread drives both ends of a connection, so the kernel processes each packet within a system call and
 //! nothing waits for a wake-up. Each figure is the best of many short, alternating batches.
@@ -17,6 +17,11 @@ use crate::lab::wait_until;
 use crate::stats::{Spread, ratios, row};
 
 const PORT: u16 = 7000;
+/// The address of n1, at which connections from the LAN enter.
+const ENTRY_NODE: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 11);
+/// The node ports of the pod on the entry node, and of the one on the other node.
+const NEAR_PORT: u16 = 30_001;
+const FAR_PORT: u16 = 30_002;
 const BATCHES: usize = 40;
 const TRIPS: u32 = 500;
 const CONNECTIONS: u32 = 100;
@@ -26,19 +31,23 @@ const BLOCKS: u32 = 200;
 /// Long enough for a flow to be cached.
 const WARM_UP: Duration = Duration::from_millis(200);
 
-struct Side {
+/// The client and the server of the measured connections.
+struct Route {
     client: NetNs,
     listener: TcpListener,
-    pod: SocketAddr,
-    service: SocketAddr,
-    _lab: Lab,
+    address: SocketAddr,
 }
 
-/// The address that the client connects to.
 #[derive(Clone, Copy)]
 enum Target {
     Pod,
     Service,
+    /// From the LAN to a program on the entry node.
+    Node,
+    /// From the LAN to a pod on the entry node.
+    NearPod,
+    /// From the LAN to a pod on the other node.
+    FarPod,
 }
 
 /// Both ends of a TCP connection.
@@ -48,7 +57,7 @@ struct Connection {
 }
 
 /// Measures operations per second.
-type Batch = fn(&Side, SocketAddr, &mut Connection) -> io::Result<f64>;
+type Batch = fn(&Route, &mut Connection) -> io::Result<f64>;
 
 /// A row of the output.
 struct Metric {
@@ -81,104 +90,123 @@ const METRICS: [Metric; 3] = [
 ];
 
 pub(crate) fn measure(rounds: usize) -> Result<()> {
-    let fast = Side::new(true)?;
-    let plain = Side::new(false)?;
+    let fast = start_lab(true);
+    let plain = start_lab(false);
 
     for (target, via) in [
         (Target::Pod, "pod to pod"),
         (Target::Service, "through a ClusterIP"),
+        (Target::NearPod, "from the LAN to a pod on the entry node"),
+        (Target::FarPod, "from the LAN to a pod on another node"),
     ] {
-        for metric in METRICS {
-            let mut fast_rates = Vec::new();
-            let mut plain_rates = Vec::new();
-            for _ in 0..rounds {
-                let [fast_rate, plain_rate] = fast
-                    .client
-                    .run(|| best_rates([&fast, &plain], target, metric.batch))??;
-                fast_rates.push(fast_rate);
-                plain_rates.push(plain_rate);
-            }
+        let mut routes = vec![Route::new(&fast, target)?, Route::new(&plain, target)?];
+        if matches!(target, Target::NearPod | Target::FarPod) {
+            routes.push(Route::new(&plain, Target::Node)?);
+        }
 
-            row(
-                &format!("{}, {via}: with --fast-path, without", metric.name),
-                &Spread::scaled(&fast_rates, metric.factor, metric.digits).to_string(),
-                &Spread::scaled(&plain_rates, metric.factor, metric.digits).to_string(),
-                &Spread::new(&ratios(&fast_rates, &plain_rates), 2).to_string(),
-            );
+        for metric in METRICS {
+            compare(&routes, &metric, via, rounds)?;
         }
     }
     Ok(())
 }
 
+/// Compares the first route with each of the others.
+fn compare(routes: &[Route], metric: &Metric, via: &str, rounds: usize) -> Result<()> {
+    let mut rates = vec![Vec::new(); routes.len()];
+    for _ in 0..rounds {
+        let best = routes[0].client.run(|| best_rates(routes, metric.batch))??;
+        for (rates, best) in rates.iter_mut().zip(best) {
+            rates.push(best);
+        }
+    }
+
+    for (peer_rates, peer) in rates[1..].iter().zip(["without", "the node itself"]) {
+        row(
+            &format!("{}, {via}: with --fast-path, {peer}", metric.name),
+            &Spread::scaled(&rates[0], metric.factor, metric.digits).to_string(),
+            &Spread::scaled(peer_rates, metric.factor, metric.digits).to_string(),
+            &Spread::new(&ratios(&rates[0], peer_rates), 2).to_string(),
+        );
+    }
+    Ok(())
+}
+
 /// Switches the calling thread between the clients' namespaces.
-fn best_rates(sides: [&Side; 2], target: Target, batch: Batch) -> Result<[f64; 2]> {
+fn best_rates(routes: &[Route], batch: Batch) -> Result<Vec<f64>> {
     let mut connections = Vec::new();
-    for side in sides {
-        side.client.enter_this_thread()?;
-        let mut connection = side.connect(side.address(target))?;
+    for route in routes {
+        route.client.enter_this_thread()?;
+        let mut connection = route.connect()?;
         let start_time = Instant::now();
         while start_time.elapsed() < WARM_UP {
-            round_trips(side, side.address(target), &mut connection)?;
+            round_trips(route, &mut connection)?;
         }
         connections.push(connection);
     }
 
-    let mut best = [0.0_f64; 2];
+    let mut best = vec![0.0_f64; routes.len()];
     for _ in 0..BATCHES {
-        for ((side, connection), best) in sides.iter().zip(&mut connections).zip(&mut best) {
-            side.client.enter_this_thread()?;
-            *best = best.max(batch(side, side.address(target), connection)?);
+        for ((route, connection), best) in routes.iter().zip(&mut connections).zip(&mut best) {
+            route.client.enter_this_thread()?;
+            *best = best.max(batch(route, connection)?);
         }
     }
     Ok(best)
 }
 
-impl Side {
-    fn new(fast_path: bool) -> Result<Self> {
-        let lab = Lab::up(&["--nodes=2", &format!("--agent-arg=--fast-path={fast_path}")]);
-        lab.pod("server", "n2", "app=server");
-        lab.pod("visitor", "n1", "app=visitor");
+fn start_lab(fast_path: bool) -> Lab {
+    let lab = Lab::up(&["--nodes=2", &format!("--agent-arg=--fast-path={fast_path}")]);
 
-        let ports = [80, PORT].map(|port| json!({"name": format!("p{port}"), "port": port}));
+    for (name, node, node_port) in [("near", "n1", NEAR_PORT), ("far", "n2", FAR_PORT)] {
+        lab.pod(name, node, &format!("app={name}"));
+        let ports = json!([
+            {"name": "http", "port": 80},
+            {"name": "measured", "port": PORT, "nodePort": node_port},
+        ]);
         let manifest = json!({
             "apiVersion": "v1",
             "kind": "Service",
-            "metadata": {"name": "server"},
-            "spec": {"selector": {"app": "server"}, "ports": ports},
+            "metadata": {"name": name},
+            "spec": {"type": "NodePort", "selector": {"app": name}, "ports": ports},
         });
         lab.apply(&manifest.to_string());
+        lab.reaches("near", &format!("http://{}/", lab.cluster_ip(name)), &[name]);
+    }
 
-        let pod = lab.pod_ip("server");
-        let service = lab.cluster_ip("server");
-        lab.reaches("visitor", &format!("http://{service}/"), &["server"]);
-        if fast_path {
-            for node in ["n1", "n2"] {
-                wait_until("the self-test has passed", || {
-                    let status = lab.curl(node, "http://127.0.0.1:10249/status");
-                    status.out.contains("tested with")
-                });
-            }
+    if fast_path {
+        for node in ["n1", "n2"] {
+            wait_until("the self-test has passed", || {
+                let status = lab.curl(node, "http://127.0.0.1:10249/status");
+                status.out.contains("tested with")
+            });
         }
+    }
+    lab
+}
 
-        let server = NetNs::open(&lab.namespace("server"))?;
+impl Route {
+    fn new(lab: &Lab, target: Target) -> Result<Self> {
+        match target {
+            Target::Pod => Self::between(lab, "near", "far", lab.pod_ip("far").parse()?, PORT),
+            Target::Service => Self::between(lab, "near", "far", lab.cluster_ip("far").parse()?, PORT),
+            Target::Node => Self::between(lab, "client", "n1", ENTRY_NODE, PORT),
+            Target::NearPod => Self::between(lab, "client", "near", ENTRY_NODE, NEAR_PORT),
+            Target::FarPod => Self::between(lab, "client", "far", ENTRY_NODE, FAR_PORT),
+        }
+    }
+
+    fn between(lab: &Lab, client: &str, server: &str, address: Ipv4Addr, port: u16) -> Result<Self> {
+        let server = NetNs::open(&lab.namespace(server))?;
         Ok(Self {
-            client: NetNs::open(&lab.namespace("visitor"))?,
+            client: NetNs::open(&lab.namespace(client))?,
             listener: server.run(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)))??,
-            pod: SocketAddr::new(pod.parse()?, PORT),
-            service: SocketAddr::new(service.parse()?, PORT),
-            _lab: lab,
+            address: (address, port).into(),
         })
     }
 
-    fn address(&self, target: Target) -> SocketAddr {
-        match target {
-            Target::Pod => self.pod,
-            Target::Service => self.service,
-        }
-    }
-
-    fn connect(&self, to: SocketAddr) -> io::Result<Connection> {
-        let client = TcpStream::connect(to)?;
+    fn connect(&self) -> io::Result<Connection> {
+        let client = TcpStream::connect(self.address)?;
         let (server, _) = self.listener.accept()?;
         client.set_nodelay(true)?;
         server.set_nodelay(true)?;
@@ -201,12 +229,12 @@ fn round_trip(Connection { client, server }: &mut Connection) -> io::Result<()> 
     client.read_exact(&mut [0])
 }
 
-fn round_trips(_: &Side, _: SocketAddr, connection: &mut Connection) -> io::Result<f64> {
+fn round_trips(_: &Route, connection: &mut Connection) -> io::Result<f64> {
     rate(TRIPS, || round_trip(connection))
 }
 
 /// Bits per second.
-fn stream(_: &Side, _: SocketAddr, Connection { client, server }: &mut Connection) -> io::Result<f64> {
+fn stream(_: &Route, Connection { client, server }: &mut Connection) -> io::Result<f64> {
     let mut block = vec![0; BLOCK];
     let blocks = rate(BLOCKS, || {
         client.write_all(&block)?;
@@ -217,10 +245,10 @@ fn stream(_: &Side, _: SocketAddr, Connection { client, server }: &mut Connectio
 
 /// Each connection has one round trip. A cached connection is open meanwhile, so the programs do their
 /// lookups.
-fn connect(side: &Side, to: SocketAddr, open: &mut Connection) -> io::Result<f64> {
+fn connect(route: &Route, open: &mut Connection) -> io::Result<f64> {
     round_trip(open)?;
     rate(CONNECTIONS, || {
-        let mut connection = side.connect(to)?;
+        let mut connection = route.connect()?;
         // A reset leaves no port in TIME_WAIT.
         SockRef::from(&connection.client).set_linger(Some(Duration::ZERO))?;
         round_trip(&mut connection)

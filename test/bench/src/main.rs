@@ -34,6 +34,10 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 
+/// The roles that run in this process get the allocator that they have in svcnet.
+#[global_allocator]
+static ALLOCATOR: svcnet_heap::Allocator = svcnet_heap::Allocator::new();
+
 #[derive(Parser)]
 #[command(about = "Measures svcnet against its peers; see test/bench/run")]
 struct Arguments {
@@ -103,10 +107,10 @@ enum Benchmark {
         #[arg(long, default_value_t = 5)]
         runs: usize,
         /// Duration of one measurement, in seconds.
-        #[arg(long, default_value_t = 1)]
+        #[arg(long, default_value_t = 3)]
         seconds: u64,
     },
-    /// Pod to pod across two nodes with and without --fast-path: round trips, throughput, new connections.
+    /// Connections of pods and from the LAN with and without --fast-path: round trips, throughput, new ones.
     FastPath {
         /// Rounds; each measures both, in alternating batches.
         #[arg(long, default_value_t = 5)]
@@ -241,6 +245,8 @@ enum Benchmark {
 }
 
 fn main() -> anyhow::Result<()> {
+    svcnet_netlink::memory::configure_allocator();
+
     match Arguments::parse().benchmark {
         Benchmark::Backends {
             services,

@@ -7,6 +7,10 @@ pub(crate) fn median(values: &[f64]) -> f64 {
     percentile(values, 0.5)
 }
 
+pub(crate) fn mean(values: &[f64]) -> f64 {
+    values.iter().sum::<f64>() / values.len() as f64
+}
+
 /// The value below which `share` of the values lie.
 #[allow(
     clippy::cast_possible_truncation,

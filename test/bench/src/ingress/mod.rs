@@ -1,15 +1,15 @@
 //! Requests through the ingress, against nginx and haproxy, in a network namespace of its own.
 
 mod latency;
+mod load;
 mod programs;
 mod reload;
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use serde_json::json;
 use socket2::{Domain, Socket, Type};
 use svcnet_api::connection_policy::HostNetworkPod;
@@ -22,6 +22,7 @@ use svcnet_ingress::wire::{Config, Listener, Names, Server};
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::netns::OwnedNetNs;
 
+use self::load::{Clients, Load, Run};
 use self::programs::Program;
 use crate::cpu;
 use crate::memory::{SETTLE, resident_mb};
@@ -38,28 +39,6 @@ const HOST: &str = "bench.test";
 /// client.
 const IDLE_CONNECTIONS: u16 = 4000;
 const IDLE_CLIENTS: u16 = 8;
-
-/// The kind of traffic that the clients generate.
-#[derive(Debug, Clone, Copy)]
-enum Load {
-    Http,
-    Https,
-    /// One request for each connection.
-    Handshakes,
-}
-
-/// Clients of wrk, for one measurement.
-#[derive(Clone, Copy)]
-struct Clients {
-    seconds: u32,
-    connections: u32,
-}
-
-struct Run {
-    rate: f64,
-    /// Microseconds of CPU time for a request, including the kernel.
-    cost: f64,
-}
 
 /// The runs of each proxy, one for each round.
 #[derive(Default)]
@@ -83,6 +62,7 @@ pub(crate) fn measure(rounds: usize, seconds: u32, connections: u32) -> Result<(
         let certificate = pair.cert.pem();
         let key = pair.signing_key.serialize_pem();
 
+        load::write_files(directory.path())?;
         let _backend = programs::backend(directory.path())?;
         let peers = Peers {
             nginx: programs::nginx(directory.path(), &certificate, &key)?,
@@ -90,10 +70,21 @@ pub(crate) fn measure(rounds: usize, seconds: u32, connections: u32) -> Result<(
         };
         let (server, _listeners) = svcnet(Certificate::parse(certificate.as_bytes(), key.as_bytes())?)?;
 
-        let clients = Clients { seconds, connections };
+        let clients = Clients {
+            seconds,
+            connections,
+            directory: directory.path(),
+        };
         let peak = compare(Load::Http, rounds, clients, &peers)?;
-        compare(Load::Https, rounds, clients, &peers)?;
-        compare(Load::Handshakes, rounds, clients, &peers)?;
+        for load in [
+            Load::Https,
+            Load::Http2,
+            Load::Handshakes,
+            Load::Downloads,
+            Load::Uploads,
+        ] {
+            compare(load, rounds, clients, &peers)?;
+        }
         latency::compare(rounds, seconds, peak / 2.0)?;
 
         let idle = idle_connection_kb()?;
@@ -111,30 +102,28 @@ pub(crate) fn measure(rounds: usize, seconds: u32, connections: u32) -> Result<(
 }
 
 /// Prints the results of one load, and returns nginx's rate.
-fn compare(load: Load, rounds: usize, clients: Clients, peers: &Peers) -> Result<f64> {
+fn compare(load: Load, rounds: usize, clients: Clients<'_>, peers: &Peers) -> Result<f64> {
     let nginx = peers.nginx.pid();
     let haproxy = peers.haproxy.pid();
 
     let mut runs = Runs::default();
     for _ in 0..rounds {
-        runs.svcnet
-            .push(run(SVCNET, load, clients, || cpu::of_threads("ingress"))?);
-        runs.nginx
-            .push(run(NGINX, load, clients, || cpu::of_process_tree(nginx))?);
-        runs.haproxy
-            .push(run(HAPROXY, load, clients, || cpu::of_process_tree(haproxy))?);
+        let [mut ours, mut of_nginx, mut of_haproxy] = [Run::default(); 3];
+        for _ in 0..clients.seconds {
+            ours.add_second(SVCNET, load, clients, || cpu::of_threads("ingress"))?;
+            of_nginx.add_second(NGINX, load, clients, || cpu::of_process_tree(nginx))?;
+            of_haproxy.add_second(HAPROXY, load, clients, || cpu::of_process_tree(haproxy))?;
+        }
+
+        runs.svcnet.push(ours);
+        runs.nginx.push(of_nginx);
+        runs.haproxy.push(of_haproxy);
     }
 
-    let (what, unit) = match load {
-        Load::Http => ("HTTP requests", "request"),
-        Load::Https => ("HTTPS requests", "HTTPS request"),
-        Load::Handshakes => ("new TLS connections", "new TLS connection"),
-    };
-    print(&runs, |run| run.rate, &format!("{what} per second"), 0);
-    let cost = format!("CPU time for a {unit} in us, kernel included");
-    print(&runs, |run| run.cost, &cost, 2);
+    print(&runs, Run::rate, &format!("{} per second", load.name()), 0);
+    print(&runs, Run::cost, "CPU time for each in us, kernel included", 2);
 
-    let nginx_rates: Vec<f64> = runs.nginx.iter().map(|run| run.rate).collect();
+    let nginx_rates: Vec<f64> = runs.nginx.iter().map(Run::rate).collect();
     Ok(median(&nginx_rates))
 }
 
@@ -234,45 +223,4 @@ fn ingress(host: &str, redirect: Option<&str>) -> Result<Ingress> {
         },
     });
     Ok(Ingress::of(&serde_json::from_value(ingress)?))
-}
-
-impl Run {
-    /// Reads the output of wrk. The proxy has used `cpu_seconds` meanwhile.
-    fn parse(report: &str, cpu_seconds: f64) -> Option<Self> {
-        let rate = report
-            .lines()
-            .find_map(|line| line.strip_prefix("Requests/sec:"))?;
-        let (requests, _) = report.lines().find_map(|line| line.split_once(" requests in "))?;
-        let requests: f64 = requests.trim().parse().ok()?;
-
-        Some(Self {
-            rate: rate.trim().parse().ok()?,
-            cost: cpu_seconds / requests * 1e6,
-        })
-    }
-}
-
-fn run(port: u16, load: Load, clients: Clients, cpu_seconds: impl Fn() -> Result<f64>) -> Result<Run> {
-    let (scheme, port) = match load {
-        Load::Http => ("http", port),
-        Load::Https | Load::Handshakes => ("https", port + TLS),
-    };
-
-    let mut command = Command::new("wrk");
-    command
-        .args(["-t", "1", "-c", &clients.connections.to_string()])
-        .args(["-d", &clients.seconds.to_string()])
-        .args(["-H", &format!("Host: {HOST}")]);
-    if let Load::Handshakes = load {
-        command.args(["-H", "Connection: close"]);
-    }
-    command.arg(format!("{scheme}://127.0.0.1:{port}/"));
-
-    let before = cpu_seconds()?;
-    let output = command.output().context("wrk does not start (Debian: wrk)")?;
-    let used = cpu_seconds()? - before;
-
-    let text = String::from_utf8_lossy(&output.stdout);
-    anyhow::ensure!(!text.contains("Non-2xx"), "port {port} does not serve: {text}");
-    Run::parse(&text, used).with_context(|| format!("wrk says: {text}"))
 }

@@ -19,18 +19,38 @@ const HEADERS: &str = "proxy_set_header Host $http_host; proxy_set_header X-Requ
     proxy_set_header X-Forwarded-Proto $scheme; proxy_set_header X-Forwarded-Scheme $scheme;
     proxy_set_header X-Scheme $scheme; proxy_set_header X-Original-Forwarded-For $http_x_forwarded_for;";
 
+/// The same headers for haproxy, which sets `X-Forwarded-For` with an option.
+const HAPROXY_HEADERS: &str = "http-request set-header X-Request-ID %[uuid]
+    http-request set-header X-Real-IP %[src]
+    http-request set-header X-Forwarded-Host %[req.hdr(host)]
+    http-request set-header X-Forwarded-Port %[dst_port]
+    http-request set-header X-Forwarded-Proto %[ssl_fc,iif(https,http)]
+    http-request set-header X-Forwarded-Scheme %[ssl_fc,iif(https,http)]
+    http-request set-header X-Scheme %[ssl_fc,iif(https,http)]";
+
+/// Streams bodies in parts of 64 KiB. With ingress-nginx's 4 KiB, nginx would be several times slower.
+const UNBUFFERED: &str = "proxy_buffering off; proxy_request_buffering off;
+    proxy_buffer_size 64k; proxy_buffers 4 64k; client_body_buffer_size 64k;";
+
 /// A program that serves in the foreground, and is stopped when dropped.
 pub(super) struct Program(Child);
 
 pub(super) fn backend(directory: &Path) -> Result<Program> {
     let text = BODY.trim_end();
-    start_nginx(
-        &directory.join("backend"),
-        &format!(
-            "server {{ listen 127.0.0.1:{BACKEND} backlog=4096; location / {{ return 200 '{text}\\n'; }} }}"
-        ),
-        BACKEND,
-    )
+    let root = directory.display();
+    // `return` would respond before an upload has arrived, but `proxy_pass` reads it first.
+    let server = format!(
+        "server {{
+          listen 127.0.0.1:{BACKEND} backlog=4096;
+          location / {{ return 200 '{text}\\n'; }}
+          location = /large {{ root {root}; sendfile on; }}
+          location = /upload {{
+            client_body_buffer_size 8m; proxy_pass http://127.0.0.1:{BACKEND}/;
+            proxy_pass_request_body off; proxy_set_header Content-Length '';
+          }}
+        }}"
+    );
+    start_nginx(&directory.join("backend"), &server, BACKEND)
 }
 
 pub(super) fn nginx(directory: &Path, certificate: &str, key: &str) -> Result<Program> {
@@ -45,13 +65,13 @@ pub(super) fn nginx(directory: &Path, certificate: &str, key: &str) -> Result<Pr
     let servers = format!(
         "upstream backend {{ server 127.0.0.1:{BACKEND}; keepalive 320; keepalive_requests 1000000000; }}
         server {{
-          listen 127.0.0.1:{NGINX} backlog=4096; listen 127.0.0.1:{tls_port} ssl backlog=4096;
+          listen 127.0.0.1:{NGINX} backlog=4096; listen 127.0.0.1:{tls_port} ssl http2 backlog=4096;
           ssl_certificate {path}/crt; ssl_certificate_key {path}/key; ssl_protocols TLSv1.2 TLSv1.3;
           ssl_session_cache shared:SSL:10m; ssl_session_tickets off; ssl_buffer_size 4k;
-          location / {{
-            proxy_pass http://backend; proxy_http_version 1.1;
-            {HEADERS} proxy_set_header Connection '';
-          }}
+          proxy_http_version 1.1; {HEADERS} proxy_set_header Connection '';
+          location / {{ proxy_pass http://backend; }}
+          location = /large {{ proxy_pass http://backend; {UNBUFFERED} }}
+          location = /upload {{ proxy_pass http://backend; {UNBUFFERED} }}
         }}"
     );
     start_nginx(&directory, &servers, NGINX)
@@ -76,6 +96,7 @@ pub(super) fn write_config(directory: &Path, servers: &str) -> Result<()> {
         "daemon off; worker_processes 1; pid {path}/pid; error_log {path}/log;
         events {{ worker_connections 4096; }}
         http {{
+          client_max_body_size 0;
           access_log off; keepalive_requests 1000000000; server_names_hash_max_size 65536;
           client_body_temp_path {path}/a; proxy_temp_path {path}/b; fastcgi_temp_path {path}/c;
           uwsgi_temp_path {path}/d; scgi_temp_path {path}/e;
@@ -105,7 +126,8 @@ pub(super) fn haproxy(directory: &Path, certificate: &str, key: &str) -> Result<
           option forwardfor
         frontend f
           bind 127.0.0.1:{HAPROXY}
-          bind 127.0.0.1:{tls_port} ssl crt {pem}
+          bind 127.0.0.1:{tls_port} ssl crt {pem} alpn h2,http/1.1
+          {HAPROXY_HEADERS}
           default_backend b
         backend b
           server s 127.0.0.1:{BACKEND}\n"
