@@ -56,6 +56,9 @@ pub(crate) fn assess(
         (TraceResult::Stop(reason), _) => Outcome::NotReached(evaluator.confirm_failure(reason.clone())),
         (TraceResult::Leads(to), observed) => {
             let outcome = evaluator.external_target(to);
+            if let Some(node) = origin.and_then(|origin| origin.node()) {
+                evaluator.list_cached_connections(node);
+            }
             if let Some(ProbeResult::Impossible(why)) = observed.and_then(|observed| observed.probe.as_ref())
             {
                 evaluator.checks.push(Check::probe_skipped(why));
@@ -72,7 +75,7 @@ pub(crate) fn assess(
                 Err(reason) => Outcome::NotReached(reason),
                 Ok(()) => evaluator.check_announced_connection(connection, origin, observed),
             };
-            evaluator.list_cached_connections();
+            evaluator.list_cached_connections(&observed.node);
 
             // A probe connects to an address, so it says nothing about the name.
             let is_resolved = trace.dns.is_none() || observed.dns.is_some();

@@ -82,7 +82,8 @@ struct flow {
 	__u8 is_translated;
 	// The clock starts no epoch for the self-test: retransmissions would take the normal path, and hide a failure.
 	__u8 is_self_test;
-	__u8 padding;
+	// Set by the first packet that IPsec has decrypted. Such packets must not verify the flow for cleartext ones.
+	__u8 uses_ipsec;
 	__u32 in_link;
 	__u32 out_link;
 	// Source and destination of the outer header of arriving packets. Zero unless `in_link` is the VXLAN link.
@@ -426,6 +427,13 @@ static __always_inline long rewrite(struct __sk_buff *skb, __u32 offset, const s
 	return bpf_skb_store_bytes(skb, offset, &packet->ip.v4, sizeof(struct iphdr), 0);
 }
 
+static __always_inline bool was_decrypted(struct __sk_buff *skb)
+{
+	struct bpf_xfrm_state association = {};
+
+	return !bpf_skb_get_xfrm_state(skb, 0, &association, sizeof(association), 0);
+}
+
 static __always_inline bool is_ordinary(const struct packet *packet)
 {
 	return ttl_of(packet) > 1 && packet->has_checksum && (packet->tuple.protocol == IPPROTO_UDP || packet->tcp_flags & TCP_ACK);
@@ -452,7 +460,11 @@ int svcnet_forward(struct __sk_buff *skb)
 		return NEXT;
 	flow = bpf_map_lookup_elem(&svcnet_flows, &packet.tuple);
 	cpu = only_element(&svcnet_cpu);
-	if (!flow || !cpu || !enters_as_expected(skb, flow, &frame, is_encapsulated))
+	if (!flow || !cpu)
+		return NEXT;
+	if (was_decrypted(skb))
+		flow->uses_ipsec = true;
+	if (flow->uses_ipsec || !enters_as_expected(skb, flow, &frame, is_encapsulated))
 		return NEXT;
 
 	epoch = *(volatile __u64 *)&state->epoch + (flow->is_self_test ? 0 : now_ns >> EPOCH_SHIFT);

@@ -21,7 +21,7 @@ use crate::abi::{Exit, Flow, Observation, Usage};
 use crate::epoch::Epoch;
 use crate::plan::{self, Connection, Encapsulation, Locations, Renewal};
 use crate::programs::{self, Observations, Program, Programs};
-use crate::view::{Links, Locator};
+use crate::view::{Links, Location, Locator};
 
 /// The maximum number of TCP connections that are watched after they have left the cache.
 const EVICTED_MAX: usize = 32_768;
@@ -138,11 +138,22 @@ impl Cache {
         }
     }
 
-    /// Whether the location of any flow depends on the neighbour entry of an address.
-    pub(crate) fn uses_neighbour(&self, address: IpAddr) -> bool {
-        self.flows()
+    /// Whether a flow depends on a neighbour whose Ethernet address has changed or is unknown. Most
+    /// notifications only report that an entry has become stale or reachable.
+    pub(crate) fn has_outdated_neighbour(&mut self, link: u32, address: IpAddr) -> bool {
+        let used = self
+            .flows()
             .flat_map(|cached| [&cached.locations.from, &cached.locations.to])
-            .any(|end| end.neighbours().any(|neighbour| neighbour == address))
+            .flat_map(Location::neighbours)
+            .find(|neighbour| neighbour.address == address);
+        let Some(used) = used else {
+            return false;
+        };
+
+        !self
+            .rt
+            .neighbour_mac(link, address)
+            .is_ok_and(|mac| mac == Some(used.mac))
     }
 
     pub(crate) fn set_encapsulation_scope(&mut self, encapsulation_scope: EncapsulationScope) {

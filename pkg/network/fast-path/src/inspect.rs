@@ -58,8 +58,6 @@ impl Inspector {
                     is_reply: cached.flow.tuple != cached.connection.original,
                     packets: cache.usage(&cached.flow.tuple).packets,
                 })
-                // A flow whose packets the host alters is never verified.
-                .filter(|flow| flow.packets > 0)
                 .collect()
         });
         flows.unwrap_or_default()

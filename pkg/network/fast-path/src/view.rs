@@ -64,15 +64,15 @@ pub(crate) struct Neighbour {
 }
 
 impl Location {
-    /// The addresses of the neighbour entries that this location depends on.
-    pub(crate) fn neighbours(&self) -> impl Iterator<Item = IpAddr> {
+    /// The neighbour entries that this location depends on.
+    pub(crate) fn neighbours(&self) -> impl Iterator<Item = Neighbour> {
         let (first, second) = match *self {
             Self::Pod { neighbour, .. } | Self::Direct { neighbour } => (neighbour, None),
             Self::Tunnel {
                 neighbour, next_hop, ..
             } => (neighbour, next_hop),
         };
-        std::iter::once(first).chain(second).map(|hop| hop.address)
+        std::iter::once(first).chain(second)
     }
 }
 

@@ -203,7 +203,9 @@ fn take_if_due(timer: &mut Option<Instant>, now: Instant) -> bool {
 
 fn affects_flows(cache: &mut Cache, notification: &Notification) -> bool {
     match notification {
-        Notification::Event(Event::Neighbour(_, _, address, _)) => cache.uses_neighbour(*address),
+        Notification::Event(Event::Neighbour(_, link, address, _)) => {
+            cache.has_outdated_neighbour(*link, *address)
+        }
         Notification::Event(Event::Link(ChangeKind::Deleted, link)) => {
             cache.detach_from_link(link.index);
             true

@@ -51,8 +51,8 @@ impl Cluster {
         Self::start("--agent-arg=--fast-path", args, prepare)
     }
 
-    pub(crate) fn without_fast_path() -> Self {
-        Self::start("--agent-arg=--fast-path=false", &[], |_| {})
+    pub(crate) fn without_fast_path(args: &[&str]) -> Self {
+        Self::start("--agent-arg=--fast-path=false", args, |_| {})
     }
 
     fn start(fast_path: &str, args: &[&str], prepare: impl FnOnce(&Lab)) -> Self {

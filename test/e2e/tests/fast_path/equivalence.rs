@@ -39,6 +39,7 @@ enum Change {
     },
     DenyIngress(&'static str),
     DenyEgress,
+    MoveAddresses,
     RemoveEndpoints(&'static str),
 }
 
@@ -57,7 +58,7 @@ struct Side {
 
 impl Change {
     fn all() -> Vec<Self> {
-        let mut changes = vec![Self::DenyEgress];
+        let mut changes = vec![Self::DenyEgress, Self::MoveAddresses];
         for name in ["near", "far"] {
             changes.extend([Self::DenyIngress(name), Self::RemoveEndpoints(name)]);
         }
@@ -82,11 +83,13 @@ impl Change {
 
         let mut changes = Vec::new();
         for (family, hook, action) in [
-            ("ip", "prerouting", "drop"),
-            ("ip", "forward", "drop"),
-            ("ip", "postrouting", "drop"),
+            ("inet", "prerouting", "drop"),
+            ("inet", "forward", "drop"),
+            ("inet", "postrouting", "drop"),
             ("ip", "forward", "ip dscp set cs1"),
             ("ip", "postrouting", "ip ttl set 5"),
+            ("ip6", "forward", "ip6 dscp set cs1"),
+            ("ip6", "postrouting", "ip6 hoplimit set 5"),
             ("bridge", "input", "drop"),
             ("bridge", "output", "drop"),
             ("netdev", "ingress device svcnet0", "drop"),
@@ -135,12 +138,14 @@ impl Change {
     }
 
     /// Returns once the change is in the kernel.
-    fn apply(&self, cluster: &Cluster) {
+    fn apply(&self, lan: &Lan) {
+        let cluster = &lan.cluster;
         let refusing_service = match *self {
             Self::Host { node, ref apply, .. } => {
                 cluster.shell(node, apply);
                 return;
             }
+            Self::MoveAddresses => return lan.move_addresses("n2"),
             Self::DenyIngress(pod) => {
                 cluster.lab.apply(&deny_policy("Ingress", pod));
                 pod
@@ -161,11 +166,13 @@ impl Change {
         });
     }
 
-    fn undo(&self, cluster: &Cluster) {
+    fn undo(&self, lan: &Lan) {
+        let cluster = &lan.cluster;
         match self {
             Self::Host { node, undo, .. } => {
                 cluster.shell(node, undo);
             }
+            Self::MoveAddresses => lan.move_addresses("n1"),
             Self::DenyIngress(_) | Self::DenyEgress => {
                 cluster.lab.kubectl(&["delete", "networkpolicy", "deny"]).text();
             }
@@ -185,9 +192,13 @@ fn select(cluster: &Cluster, service: &str, app: &str) {
 impl Side {
     fn new(cluster: Cluster, has_cache: bool) -> Self {
         // The receivers drop altered packets, so that a missing alteration is a difference too.
-        let chain = "type filter hook input priority 0; ip dscp cs1 drop; ip ttl < 6 drop;";
+        let chain = "type filter hook input priority 0; ip dscp cs1 drop; ip ttl 1-5 drop; \
+            ip6 dscp cs1 drop; ip6 hoplimit 2-5 drop;";
         for member in ["visitor", "near", "far", "client"] {
-            cluster.shell(member, &format!("nft 'table ip t {{ chain c {{ {chain} }}; }}'"));
+            cluster.shell(
+                member,
+                &format!("nft 'table inet t {{ chain c {{ {chain} }}; }}'"),
+            );
         }
 
         let lan = Lan::new(cluster);
@@ -243,7 +254,7 @@ impl Side {
         let mut connections = self.connect_all();
         thread::scope(|scope| {
             let applying = scope.spawn(|| {
-                change.apply(&self.lan.cluster);
+                change.apply(&self.lan);
                 thread::sleep(PROMISE);
             });
             while !applying.is_finished() {
@@ -299,8 +310,8 @@ fn random_changes_have_the_same_effect_with_and_without_the_cache() {
     changes.shuffle(&mut StdRng::seed_from_u64(seed as u64));
     changes.truncate(env_number("SVCNET_FAST_PATH_CHANGES", changes.len()));
 
-    let fast = Side::new(Cluster::up(&[]), true);
-    let plain = Side::new(Cluster::without_fast_path(), false);
+    let fast = Side::new(Cluster::up(&["--dual-stack"]), true);
+    let plain = Side::new(Cluster::without_fast_path(&["--dual-stack"]), false);
     fast.lan.cluster.wait_for_self_test();
 
     for change in &changes {
@@ -324,7 +335,7 @@ fn random_changes_have_the_same_effect_with_and_without_the_cache() {
             "SVCNET_FAST_PATH_SEED={seed}: {change:?}"
         );
 
-        change.undo(&fast.lan.cluster);
-        change.undo(&plain.lan.cluster);
+        change.undo(&fast.lan);
+        change.undo(&plain.lan);
     }
 }

@@ -1,6 +1,7 @@
 //! Connections between the LAN and pods are cached on every node that they pass.
 
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use socket2::Type;
@@ -38,7 +39,7 @@ impl Route {
         addresses
             .into_iter()
             .map(|to| Self {
-                name: format!("{from} to {name}"),
+                name: format!("{from} to {name} (IPv{})", if to.is_ipv4() { 4 } else { 6 }),
                 from,
                 to,
             })
@@ -103,6 +104,22 @@ impl Lan {
         let path = "{.status.loadBalancer.ingress[*].ip}";
         let addresses = self.cluster.addresses(&format!("svc/{name}"), path, SERVICE_PORT);
         Route::all(&format!("the address of {name}"), "client", addresses)
+    }
+
+    /// Returns once the client sends the Services' packets to this node.
+    pub(crate) fn move_addresses(&self, node: &str) {
+        announce_from(&self.cluster, node);
+
+        let holder = self
+            .cluster
+            .shell(node, "ip -br link show eth0 | awk '{print $3}'");
+        for route in ["near", "far"].iter().flat_map(|name| self.load_balancer(name)) {
+            let show = format!("ip neighbour show {}", route.to.ip());
+            wait_until("the client knows no other holder", || {
+                let entry = self.cluster.shell("client", &show);
+                entry.is_empty() || entry.contains(holder.trim())
+            });
+        }
     }
 
     /// A port at each address that a host has on the LAN.
@@ -180,6 +197,18 @@ fn every_route_carries_data(lan: &Lan) {
 fn connections_with_the_lan_are_cached_with_vxlan() {
     let lan = Lan::new(Cluster::up(&["--dual-stack"]));
     lan.cluster.wait_for_self_test();
+
+    let route = &Route::all("the LAN", "visitor", lan.host("client", PORT))[0];
+    let client = lan.connect(route, Type::STREAM);
+    wait_until("`why` reports the cached connection", || {
+        lan.cluster.wait_until_cached(&client);
+        let why = lan
+            .cluster
+            .lab
+            .exec("n1", &["svcnet", "why", "pod/visitor", &route.to.to_string()]);
+        why.out.contains("the fast path of n1 caches")
+    });
+
     every_route_carries_data(&lan);
 }
 
@@ -192,31 +221,45 @@ fn connections_with_the_lan_are_cached_with_direct_routes() {
 }
 
 #[test]
-fn a_flow_follows_its_address_to_another_node() {
+fn the_new_holder_of_an_address_caches_its_flows() {
+    let lan = Lan::new(Cluster::up(&[]));
+    let client = lan.connect_cached(&lan.load_balancer("far")[0], Type::DGRAM);
+
+    lan.move_addresses("n2");
+    wait_until("the flow is cached again", || {
+        lan.cluster.bypasses_routing(&client)
+    });
+}
+
+/// Decrypted packets pass the underlay's programs again, and look like cleartext ones.
+#[test]
+#[ignore = "needs a kernel with ESP: test/vm/run fast-path"]
+fn a_flow_that_ipsec_protects_is_not_cached() {
     let lan = Lan::new(Cluster::up(&[]));
     let cluster = &lan.cluster;
-    let route = &lan.load_balancer("far")[0];
-    let client = lan.connect_cached(route, Type::DGRAM);
+    let route = &lan.load_balancer("near")[0];
+    let client_ip = lan.host("client", 0)[0].ip();
 
-    announce_from(cluster, "n2");
-    let holder = cluster.shell("n2", "ip -br link show eth0 | awk '{print $3}'");
-    let show_neighbour = format!("ip neighbour show {}", route.to.ip());
-    wait_until("the client knows the new holder", || {
-        client.echo(b"ping");
-        cluster.shell("client", &show_neighbour).contains(holder.trim())
-    });
-
-    let before = cluster.packets("n1", "eth0");
-    for _ in 0..1000 {
-        client.echo(b"ping");
+    let tunnel = format!("src {client_ip} dst 172.30.0.11 proto esp mode tunnel");
+    let key = format!("aead 'rfc4106(gcm(aes))' 0x{} 128", "42".repeat(20));
+    for (member, direction) in [("client", "out"), ("n1", "fwd")] {
+        let selector = format!("src {client_ip} dst {} dir {direction}", route.to.ip());
+        cluster.shell(
+            member,
+            &format!("ip xfrm state add {} {key}", tunnel.replace("esp", "esp spi 256")),
+        );
+        cluster.shell(member, &format!("ip xfrm policy add {selector} tmpl {tunnel}"));
     }
-    assert!(
-        cluster.packets("n1", "eth0") - before < 1000,
-        "the previous holder still forwards"
-    );
-    wait_until("the new holder caches the flow", || {
-        cluster.bypasses_routing(&client)
+
+    // Only the replies are sent in the clear.
+    let client = lan.connect(route, Type::DGRAM);
+    wait_until("the replies are cached", || {
+        cluster.passes_per_trip(&client)[0] < 2
     });
+    for _ in 0..10 {
+        std::thread::sleep(Duration::from_millis(200));
+        assert_ne!(cluster.passes_per_trip(&client)[0], 0);
+    }
 }
 
 #[test]

@@ -92,8 +92,7 @@ impl Evaluator<'_> {
     }
 
     /// Notes the client's connections that bypass the rules.
-    pub(super) fn list_cached_connections(&mut self) {
-        let node = self.node;
+    pub(super) fn list_cached_connections(&mut self, node: &str) {
         let cached = match self.evidence.and_then(|evidence| evidence.cached.as_ref()) {
             Some(Ok(cached)) => cached,
             Some(Err(error)) => {

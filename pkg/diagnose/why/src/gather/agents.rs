@@ -158,9 +158,21 @@ impl Collector<'_> {
             }
         }
 
+        let origin = plan.trace.origin.as_ref();
         if let TraceResult::Path(connection) = &plan.trace.end {
-            let query = NodeQuery::of(&plan.trace, connection, any_node, false);
-            evidence.cached = Some(self.cached_flows(&query).await);
+            let node = connection.node.as_deref().unwrap_or(any_node);
+            evidence.cached = Some(
+                self.cached_flows(node, origin, connection.to, connection.protocol)
+                    .await,
+            );
+        } else if let TraceResult::Leads(_) = &plan.trace.end
+            && let Some(attempt) = &plan.facts.attempt
+            && let Some(node) = origin.and_then(Origin::node)
+        {
+            evidence.cached = Some(
+                self.cached_flows(node, origin, attempt.to, attempt.protocol)
+                    .await,
+            );
         }
 
         let mut report = assess(cluster, plan.clone(), Some(&observed), Some(&evidence));
@@ -173,22 +185,27 @@ impl Collector<'_> {
     }
 
     /// The client's connections that the fast path forwards.
-    async fn cached_flows(&self, query: &NodeQuery) -> Result<BTreeSet<SocketAddr>, QueryError> {
-        let status = self.status(&query.node).await;
+    async fn cached_flows(
+        &self,
+        node: &str,
+        origin: Option<&Origin>,
+        to: SocketAddr,
+        protocol: Protocol,
+    ) -> Result<BTreeSet<SocketAddr>, QueryError> {
+        let status = self.status(node).await;
         if !status.is_ok_and(|roles| roles.contains_key(svcnet_fast_path::ROLE)) {
             return Ok(BTreeSet::new());
         }
-        let origin = query.origin.as_ref();
-        let Some(client) = origin.and_then(|origin| origin.address(query.to.is_ipv6())) else {
+        let Some(client) = origin.and_then(|origin| origin.address(to.is_ipv6())) else {
             return Ok(BTreeSet::new());
         };
 
         let mut filter = Query::default();
         filter.clients = vec![client];
-        filter.to = Some(query.to);
-        filter.protocol = Some(query.protocol.number());
+        filter.to = Some(to);
+        filter.protocol = Some(protocol.number());
 
-        let flows: Vec<CachedFlow> = self.post(&query.node, FLOWS, &filter).await?;
+        let flows: Vec<CachedFlow> = self.post(node, FLOWS, &filter).await?;
         Ok(flows
             .into_iter()
             .filter(|flow| flow.packets > 0)
