@@ -2,6 +2,7 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::os::unix::fs::FileTypeExt as _;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Barrier, mpsc};
 use std::thread;
@@ -41,6 +42,14 @@ fn read_truncated_body(stream: &mut TcpStream) -> Vec<u8> {
     let mut body = Vec::new();
     stream.read_to_end(&mut body).unwrap();
     body
+}
+
+fn pipe_descriptors() -> usize {
+    std::fs::read_dir("/proc/self/fd")
+        .unwrap()
+        .filter_map(|entry| std::fs::metadata(entry.ok()?.path()).ok())
+        .filter(|file| file.file_type().is_fifo())
+        .count()
 }
 
 #[test]
@@ -105,7 +114,7 @@ fn a_client_that_closes_within_a_body_closes_the_backend() {
 
 #[test]
 fn bodies_beyond_the_limit_of_pipes_arrive_too() {
-    const CLIENTS: usize = 70;
+    const CLIENTS: usize = 100;
     world(|w| {
         let body = content(0);
         let message = response(&body);
@@ -124,6 +133,10 @@ fn bodies_beyond_the_limit_of_pipes_arrive_too() {
             stream.write_all(GET).unwrap();
             stream.peek(&mut [0]).unwrap();
         }
+
+        // The limit is 64 pipes, with two descriptors each.
+        let descriptors = pipe_descriptors();
+        assert!((100..2 * CLIENTS).contains(&descriptors), "{descriptors}");
 
         all_started.wait();
         for stream in &mut streams {

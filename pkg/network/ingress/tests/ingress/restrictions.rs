@@ -57,6 +57,27 @@ fn locations_of_server_snippets_restrict_their_paths() {
 }
 
 #[test]
+fn ambiguous_paths_evade_no_snippet() {
+    let location = [("server-snippet", "location /admin { deny all; }")];
+    let cluster = with_ingress(&location, &[prefix("w.test", "/public", "a")]);
+    assert_eq!(get(&cluster, "/public/..;/admin"), Status(400));
+    assert_eq!(get(&cluster, "/public/a;x"), served_by("a"));
+
+    for annotation in ["server-snippet", "configuration-snippet"] {
+        let cluster = with_annotation(annotation, "if ($uri ~ ^/admin) { return 403; }");
+        assert_eq!(get(&cluster, "/admin;x"), Status(403));
+        assert_eq!(get(&cluster, "/;x/admin"), Status(400));
+        assert_eq!(get(&cluster, "/;x/shop"), served_by("a"));
+    }
+
+    let mut cluster = with_ingress(&[], ROOT);
+    let closed = [("configuration-snippet", "return 403;")];
+    cluster.ingress("admin", &closed, &[prefix("w.test", "/admin", "a")]);
+    assert_eq!(get(&cluster, "/admin"), Status(403));
+    assert_eq!(get(&cluster, "/admin;x"), Status(400));
+}
+
+#[test]
 fn longer_paths_of_the_ingress_take_precedence() {
     let mut cluster = Cluster::new();
     let snippet = ("server-snippet", "location /api { deny all; }");

@@ -32,6 +32,7 @@ impl Route {
         !self.is_open()
             || self.client_auth.is_some()
             || self.closed.is_some()
+            || self.guards.as_ref().is_some_and(|guards| !guards.path.is_empty())
             || matches!(action, Some(Action::Fail(_)))
     }
 

@@ -7,7 +7,7 @@ use http::StatusCode;
 use super::{Answer, Reason, RouteMatch};
 use crate::routing::path::{PathMatch, interpretations};
 use crate::routing::request::Request;
-use crate::routing::rules::{Access, Condition, Location, LocationMatch, Reply, Rules, Test, locate};
+use crate::routing::rules::{Access, Condition, Guards, Location, LocationMatch, Reply, Rules, Test, locate};
 use crate::routing::template::Variable;
 
 impl RouteMatch<'_> {
@@ -26,19 +26,43 @@ impl RouteMatch<'_> {
             return Some(self.location_response(location, request));
         }
 
-        for path in interpretations(request.path()) {
-            if let Some(location) = locate(guards.server.iter(), &path)
-                && self.is_more_specific(&location.matcher)
-            {
-                let reason = format!("backends may take the path for location {}", location.matcher);
-                return Some(Answer::new(StatusCode::BAD_REQUEST, Reason::Snippet(reason)));
-            }
-        }
-
         guards
             .path
             .iter()
             .find_map(|rules| self.evaluate_rules(rules, request, &"configuration-snippet"))
+            .or_else(|| self.ambiguity_response(guards, request))
+    }
+
+    /// Returns 400 if a snippet restricts another interpretation of the path.
+    fn ambiguity_response(&self, guards: &Guards, request: &Request<'_>) -> Option<Answer> {
+        for path in interpretations(request.path()) {
+            let interpreted = RouteMatch {
+                host: self.host,
+                route: self.route,
+                captures: self.captures.clone(),
+                path,
+            };
+            if interpreted.is_guarded(guards, request) {
+                let reason = format!(
+                    "backends may take the path for the restricted {:?}",
+                    interpreted.path
+                );
+                return Some(Answer::new(StatusCode::BAD_REQUEST, Reason::Snippet(reason)));
+            }
+        }
+        None
+    }
+
+    /// Whether a snippet responds to this path, which may have left the route, as `/public/..;/admin` does.
+    fn is_guarded(&self, guards: &Guards, request: &Request<'_>) -> bool {
+        if let Some(location) = locate(guards.server.iter(), &self.path)
+            && (self.route.matcher.matches(&self.path).is_none() || self.is_more_specific(&location.matcher))
+        {
+            return true;
+        }
+
+        let mut all_rules = guards.server.iter().chain(&guards.path);
+        all_rules.any(|rules| self.evaluate_rules(rules, request, &"snippet").is_some())
     }
 
     /// Whether a snippet's location takes precedence over the path of the Ingress. A regex location wins over
