@@ -69,6 +69,8 @@ struct Shared {
     keepers: [Handover; 2],
     started: Instant,
     pending: Mutex<BTreeMap<Role, Submission>>,
+    /// The roles whose claims are neither pending nor published, because they are being decided.
+    deciding: Mutex<Vec<Role>>,
     submitted: Notify,
     /// The lock is held for a whole decision.
     state: Mutex<State>,
@@ -146,6 +148,7 @@ impl Arbiter {
             keepers: [Part::Ingress, Part::Relays].map(|part| keeper.handover(part)),
             started: Instant::now(),
             pending: Mutex::default(),
+            deciding: Mutex::default(),
             submitted: Notify::new(),
             state: Mutex::new(state),
             ledger: watch::Sender::default(),
@@ -177,12 +180,7 @@ impl Arbiter {
 
     /// Like [`Self::submit`], but blocks until the claims are decided.
     pub fn claim_blocking(&self, role: Role, claims: Vec<Claim>) -> Arc<Ledger> {
-        // A decision in progress may have taken submitted claims that the published ledger lacks yet.
-        let state = self.shared.state.lock();
-        let needs_decision = self.enqueue(role, claims, &Grants::new());
-        drop(state);
-
-        if needs_decision {
+        if self.enqueue(role, claims, &Grants::new()) {
             self.shared.refresh();
         }
         self.ledger()
@@ -209,7 +207,8 @@ impl Arbiter {
     /// Returns whether the claims need a decision.
     fn enqueue(&self, role: Role, claims: Vec<Claim>, previous_grants: &Grants) -> bool {
         let mut pending = self.shared.pending.lock();
-        if !pending.contains_key(&role) && self.ledger().has_claims(role, &claims) {
+        let is_published = !pending.contains_key(&role) && !self.shared.deciding.lock().contains(&role);
+        if is_published && self.ledger().has_claims(role, &claims) {
             return false;
         }
         pending.insert(
@@ -297,6 +296,13 @@ impl Shared {
         if !Arc::ptr_eq(&ledger, &published) && ledger != published {
             self.ledger.send_replace(ledger);
         }
+        self.deciding.lock().clear();
+    }
+
+    fn take_pending(&self) -> BTreeMap<Role, Submission> {
+        let mut pending = self.pending.lock();
+        self.deciding.lock().extend(pending.keys());
+        std::mem::take(&mut *pending)
     }
 
     fn apply_pending_claims(&self, ledger: &mut Ledger) {
@@ -313,8 +319,7 @@ impl Shared {
             ledger.submit(self.process, self.process, self.listeners.clone(), &Grants::new());
         }
 
-        let pending = std::mem::take(&mut *self.pending.lock());
-        for (role, submission) in pending {
+        for (role, submission) in self.take_pending() {
             ledger.submit(self.process, role, submission.claims, &submission.previous_grants);
         }
     }
@@ -369,6 +374,10 @@ impl State {
     }
 
     fn save(&mut self, ledger: &Ledger, file_lock: &anyhow::Result<Option<File>>) {
+        if self.storage.needs_repair() {
+            self.unsaved = Unsaved::Durable;
+        }
+
         let saved = match (self.unsaved, file_lock) {
             (Unsaved::Nothing, _) => return,
             (_, Err(error)) => Err(anyhow::anyhow!("{error}")),

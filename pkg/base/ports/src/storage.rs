@@ -32,6 +32,8 @@ pub(crate) struct Storage {
     durable: LedgerFile,
     unsynced: LedgerFile,
     fallback: LedgerFile,
+    /// Whether `durable` is unreadable, although a copy has been loaded.
+    has_damaged_file: bool,
 }
 
 /// A file, and which version of it has been read.
@@ -56,8 +58,14 @@ impl Storage {
             durable: LedgerFile::new(directory.join("ledger.json")),
             unsynced: LedgerFile::new(directory.join("unsynced.json")),
             fallback: LedgerFile::new(fallback_file(run_dir)),
+            has_damaged_file: false,
             directory,
         }
+    }
+
+    /// Whether a reboot would lose the ledger, unless it is saved again.
+    pub(crate) fn needs_repair(&self) -> bool {
+        self.has_damaged_file
     }
 
     pub(crate) fn create_directory(&self) {
@@ -100,7 +108,16 @@ impl Storage {
 
         match (durable, newest_copy) {
             (Ok(Some(durable)), Some(copy)) if durable.generation >= copy.generation => Ok(Some(durable)),
-            (_, Some(copy)) => Ok(Some(copy)),
+            (Err(error), Some(copy)) => {
+                let error = format!("{error:#}");
+                tracing::warn!(
+                    error,
+                    "the record of the node's ports is unreadable: using its copy"
+                );
+                self.has_damaged_file = true;
+                Ok(Some(copy))
+            }
+            (Ok(_), Some(copy)) => Ok(Some(copy)),
             (durable, None) => durable,
         }
     }
@@ -110,6 +127,7 @@ impl Storage {
         let content = serde_json::to_vec(ledger)?;
         let saved = self.durable.save(&content);
         if saved.is_ok() {
+            self.has_damaged_file = false;
             _ = svcnet_files::remove(&self.unsynced.path);
             _ = svcnet_files::remove(&self.fallback.path);
         } else {
@@ -223,6 +241,22 @@ mod tests {
 
         fs::write(&storage.unsynced.path, "").unwrap();
         assert_eq!(open(dir.path()).load().unwrap(), Some(ledger(1)));
+    }
+
+    #[test]
+    fn a_copy_does_not_hide_a_damaged_ledger() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut storage = open(dir.path());
+        storage.save(&ledger(1)).unwrap();
+        storage.save_until_reboot(&ledger(2)).unwrap();
+        fs::write(&storage.durable.path, "{").unwrap();
+
+        let mut restarted = open(dir.path());
+        assert_eq!(restarted.load().unwrap(), Some(ledger(2)));
+        assert!(restarted.needs_repair());
+
+        restarted.save(&ledger(2)).unwrap();
+        assert!(!restarted.needs_repair());
     }
 
     #[test]
