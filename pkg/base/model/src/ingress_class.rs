@@ -10,7 +10,9 @@
 use k8s_openapi::api::networking::v1::IngressClass;
 
 use crate::read::annotation;
+use crate::read::service::ANNOTATION_SOURCE_RANGES;
 use crate::selector::{LabelSelector, SelectorError};
+use crate::types::legacy;
 
 /// The class that svcnet creates, and that the legacy annotation of an Ingress selects.
 pub const BUILT_IN: &str = "nginx";
@@ -48,6 +50,9 @@ pub enum InvalidEntrance {
     ReservedName,
     #[error("{ANNOTATION_NODE_SELECTOR} must be a label selector such as zone=lan: {0}")]
     NodeSelector(SelectorError),
+    /// The API would reject the update of the Service, which would then keep admitting the previous clients.
+    #[error("{ANNOTATION_SOURCE_RANGES} must list CIDRs such as 192.168.1.0/24,10.0.0.5/32, not {0:?}")]
+    SourceRange(String),
 }
 
 pub fn owner(class: &IngressClass) -> Owner {
@@ -65,13 +70,28 @@ pub fn owner(class: &IngressClass) -> Owner {
 /// The nodes that serve an entrance.
 pub fn entrance_nodes(class: &IngressClass) -> Result<LabelSelector, InvalidEntrance> {
     let name = class.metadata.name.as_deref().unwrap_or_default();
-    parse_entrance(name, annotation(&class.metadata, ANNOTATION_NODE_SELECTOR))
+    let node_selector = annotation(&class.metadata, ANNOTATION_NODE_SELECTOR);
+    let source_ranges = annotation(&class.metadata, ANNOTATION_SOURCE_RANGES);
+    parse_entrance(name, node_selector, source_ranges)
 }
 
-/// Like [`entrance_nodes`], for the name of a class and its [`ANNOTATION_NODE_SELECTOR`].
-pub fn parse_entrance(name: &str, node_selector: Option<&str>) -> Result<LabelSelector, InvalidEntrance> {
+/// Like [`entrance_nodes`], for the name of a class and its annotations.
+pub fn parse_entrance(
+    name: &str,
+    node_selector: Option<&str>,
+    source_ranges: Option<&str>,
+) -> Result<LabelSelector, InvalidEntrance> {
     if name == BUILT_IN {
         return Err(InvalidEntrance::ReservedName);
+    }
+
+    if let Some(ranges) = source_ranges
+        && !ranges.trim().is_empty()
+        && let Some(invalid) = ranges
+            .split(',')
+            .find(|range| legacy::network(range.trim()).is_none())
+    {
+        return Err(InvalidEntrance::SourceRange(invalid.to_string()));
     }
 
     match node_selector {

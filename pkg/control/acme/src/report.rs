@@ -287,7 +287,9 @@ fn order_remedy(cause: Cause, request: &Request, wildcard_hosts: &Hosts) -> &'st
 fn remedy(cause: Cause) -> &'static str {
     match cause {
         Cause::Foreign => "delete the Secret to let svcnet replace it",
-        Cause::Unavailable => "check --acme-server, and the server's access to it",
+        Cause::Unavailable => {
+            "check --acme-server, and the server's access to it. A private CA needs --acme-ca-file"
+        }
         Cause::RateLimited | Cause::HostRateLimited => {
             "wait, and use the CA's staging server for experiments"
         }

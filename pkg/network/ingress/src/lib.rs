@@ -42,7 +42,6 @@ pub use role::{Config, IngressRole};
 pub use status::certificate_problem::CertificateProblem;
 pub use status::facts::Facts;
 pub use status::publisher::Publisher;
-pub use view::entrance::entrance_nodes;
 
 // Aliases that are part of the public API.
 pub use dataplane::{self as wire, responses};

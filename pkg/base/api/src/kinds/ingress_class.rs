@@ -3,12 +3,12 @@
 
 use serde_json::{Value, json};
 
-use super::service::{ANNOTATION_SOURCE_RANGES, validate_source_ranges_annotation};
 use crate::columns::{AGE, NAME, column};
 use crate::field::{FieldError, FieldPath};
 use crate::ingress_class::{self, ANNOTATION_NODE_SELECTOR, CONTROLLER_ENTRANCE, InvalidEntrance};
 use crate::kind::{Column, Kind};
 use crate::names;
+use crate::read::service::ANNOTATION_SOURCE_RANGES;
 use crate::rules::{Checks as _, Field, Fields, set_default};
 
 /// `maxLenIngressClassController`, in bytes.
@@ -92,10 +92,6 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
     if controller.text() == CONTROLLER_ENTRANCE {
         errors.extend(validate_entrance(&new["metadata"]));
-
-        // The entrance's Service gets this annotation.
-        let ranges = new["metadata"]["annotations"].text(ANNOTATION_SOURCE_RANGES);
-        errors.extend(validate_source_ranges_annotation(ranges));
     }
 
     errors
@@ -105,18 +101,16 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 fn validate_entrance(metadata: &Value) -> Option<FieldError> {
     let name = metadata.text("name");
     let selector = metadata["annotations"][ANNOTATION_NODE_SELECTOR].as_str();
-    let error = ingress_class::parse_entrance(name, selector).err()?;
+    let ranges = metadata["annotations"][ANNOTATION_SOURCE_RANGES].as_str();
+    let error = ingress_class::parse_entrance(name, selector, ranges).err()?;
 
-    let path = FieldPath::new("metadata");
-    Some(if error == InvalidEntrance::ReservedName {
-        FieldError::invalid(path.child("name"), name, error.to_string())
-    } else {
-        FieldError::invalid(
-            path.child("annotations"),
-            selector.unwrap_or_default(),
-            error.to_string(),
-        )
-    })
+    let (field, value) = match &error {
+        InvalidEntrance::ReservedName => ("name", name),
+        InvalidEntrance::SourceRange(range) => ("annotations", range.as_str()),
+        _ => ("annotations", selector.unwrap_or_default()),
+    };
+    let path = FieldPath::new("metadata").child(field);
+    Some(FieldError::invalid(path, value, error.to_string()))
 }
 
 /// `validateIngressClassParametersReference`

@@ -15,7 +15,7 @@ const AFFINITY_SECONDS_DEFAULT: u32 = 10_800;
 
 /// `v1.AnnotationLoadBalancerSourceRangesKey`, meant for the cloud load balancers that svcnet replaces.
 /// kube-proxy ignores it, but svcnet must not expose a Service that its author has restricted.
-const ANNOTATION_SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
+pub const ANNOTATION_SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ServicePort<'a> {

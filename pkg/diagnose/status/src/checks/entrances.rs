@@ -22,9 +22,9 @@ fn check_entrance(view: &ClusterView, index: &ServiceIndex<'_>, class: &IngressC
     let service = entrance_service(name);
     let edit = Remedy::with_command("correct the class", format!("kubectl edit ingressclass {name}"));
 
-    let selector = match svcnet_ingress::entrance_nodes(class) {
+    let selector = match ingress_class::entrance_nodes(class) {
         Ok(selector) => selector,
-        Err(error) => return Some(finding(name, &error, edit)),
+        Err(error) => return Some(finding(name, &error.to_string(), edit)),
     };
 
     let mut nodes = view.objects.cluster.nodes.iter();

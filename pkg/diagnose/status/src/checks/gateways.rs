@@ -7,9 +7,10 @@ use k8s_openapi::api::core::v1::Service;
 use kube::api::DynamicObject;
 use svcnet_ingress::gateway_view::{Object, Route, RouteKind};
 use svcnet_ingress::table::Unavailable;
+use svcnet_model::acme;
 use svcnet_model::gateway::CONTROLLER;
 use svcnet_model::ingress_names::LABEL_GATEWAY;
-use svcnet_model::read::gateway::{Conditions, Gateway, Status};
+use svcnet_model::read::gateway::{Conditions, Gateway, Listener, Status};
 use svcnet_model::read::service;
 use svcnet_model::types::ObjectKey;
 
@@ -111,6 +112,21 @@ fn has_optional_references(route: &Route) -> bool {
     })
 }
 
+fn certificate_remedy(gateway: &DynamicObject, listener_name: &str) -> Remedy {
+    let uses_wildcard = Gateway::new(&gateway.metadata, &gateway.data)
+        .listeners()
+        .filter(|listener| listener.name() == listener_name)
+        .flat_map(Listener::certificates)
+        .any(|secret| ObjectKey::new(secret.namespace, secret.name) == acme::wildcard_secret());
+    if uses_wildcard {
+        return "a server with --acme-wildcard creates this Secret: wait for its order, or see AcmeOrderFailed".into();
+    }
+
+    let namespace = ObjectKey::of(&gateway.metadata).namespace;
+    let create = format!("kubectl -n {namespace} create secret tls NAME --cert FILE --key FILE");
+    Remedy::with_command("to create a Secret", create)
+}
+
 fn gateway_findings(gateway: &DynamicObject) -> Vec<Finding> {
     let status = Gateway::new(&gateway.metadata, &gateway.data).status();
     let key = ObjectKey::of(&gateway.metadata);
@@ -123,11 +139,7 @@ fn gateway_findings(gateway: &DynamicObject) -> Vec<Finding> {
         });
 
         if let Some(invalid) = certificate {
-            let create = format!(
-                "kubectl -n {} create secret tls NAME --cert FILE --key FILE",
-                key.namespace
-            );
-            let remedy = Remedy::with_command("to create a Secret", create);
+            let remedy = certificate_remedy(gateway, name);
             let why = format!("listener {name}: {}", invalid.message());
             found.push(gateway_finding(Id::CertificateUnusable, &key, &why).remedy(remedy));
         } else if let Some(why) = why_not_programmed(listener.conditions()) {

@@ -110,7 +110,8 @@ fn certificate_finding(text: &str) -> Finding {
     };
     let remedy = problem
         .command
-        .map(|command| Remedy::with_command("to create it", command));
+        .map(|command| Remedy::with_command("to create it", command))
+        .or_else(|| problem.remedy.map(Remedy::from));
 
     let mut finding = Finding::new(Id::CertificateUnusable, object, problem.cause).maybe_remedy(remedy);
     finding.text = text.to_string();

@@ -541,7 +541,7 @@ fn www_counterpart(host: &str) -> String {
 }
 
 impl Tls {
-    fn is_for(&self, host: &str) -> bool {
+    pub(crate) fn is_for(&self, host: &str) -> bool {
         let wildcard = wildcard(host);
         self.hosts.is_empty()
             || self

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeSet, HashSet};
 
+use svcnet_model::acme;
 use svcnet_model::types::ObjectKey;
 
-use super::certificate_problem::unusable_secret;
+use super::certificate_problem::{too_deep_for_wildcard, unusable_secret};
 use super::facts::DefaultCertificate;
 use crate::desired::Desired;
 use crate::desired::problem::Problem;
+use crate::routing::table::Table;
 use crate::view::assumed_secrets::hosts;
 use crate::watch::feed::Watches;
 
@@ -77,5 +79,34 @@ pub(crate) fn certificate_problems(desired: &Desired, watches: &Watches) -> Vec<
         .flat_map(|table| crate::routing::expiry::expiry_problems(table, now))
         .collect();
     messages.extend(expired);
+    messages.extend(wildcard_problems(desired, watches));
     messages
+}
+
+/// The hosts that rely on the certificate of `--acme-wildcard`, but are too far below its domain.
+fn wildcard_problems(desired: &Desired, watches: &Watches) -> BTreeSet<String> {
+    let mut messages = BTreeSet::new();
+    if watches.view.default_certificate != Some(acme::wildcard_secret()) {
+        return messages;
+    }
+    let Some(wildcard) = default_certificate(watches) else {
+        return messages;
+    };
+
+    for (key, ingress) in watches.view.served_ingresses() {
+        for host in ingress.rules.iter().map(|rule| &rule.host) {
+            let uses_default = ingress
+                .tls
+                .iter()
+                .any(|tls| tls.secret.is_empty() && tls.is_for(host));
+            if uses_default && desired.tables().all(|table| !has_other_certificate(table, host)) {
+                messages.extend(too_deep_for_wildcard(key, host, &wildcard.names));
+            }
+        }
+    }
+    messages
+}
+
+fn has_other_certificate(table: &Table, host: &str) -> bool {
+    table.certificate(host).is_some() || table.passthrough.route(host).is_some()
 }

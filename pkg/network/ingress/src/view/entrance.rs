@@ -6,11 +6,11 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::networking::v1::IngressClass;
-use svcnet_model::ingress_class::{self, CONTROLLER_ENTRANCE, Owner};
+use svcnet_model::ingress_class::{self, CONTROLLER_ENTRANCE, InvalidEntrance, Owner, entrance_nodes};
 use svcnet_model::ingress_names::{LABEL_ENTRANCE, NAMESPACE, entrance_service};
 use svcnet_model::read::service;
 use svcnet_model::selector::LabelSelector;
-use svcnet_model::types::{ObjectKey, legacy};
+use svcnet_model::types::ObjectKey;
 use svcnet_runtime::Index;
 
 use super::{Class, ClassName, View};
@@ -27,8 +27,6 @@ const NOT_FOR_SERVICE: [&str; 7] = [
     ingress_class::ANNOTATION_NODE_SELECTOR,
 ];
 
-const ANNOTATION_SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
-
 /// The fields that decide where entrances are served. Their routes depend only on the [`View`].
 #[derive(Debug, Default)]
 pub(crate) struct Entrances {
@@ -40,7 +38,7 @@ pub(crate) struct Entrances {
 pub(crate) struct Entrance {
     pub(crate) uid: String,
     /// The nodes that serve the entrance, or why it is invalid.
-    pub(crate) nodes: Result<LabelSelector, String>,
+    pub(crate) nodes: Result<LabelSelector, InvalidEntrance>,
     /// The annotations for the Service, which select its address.
     pub(crate) annotations: BTreeMap<String, String>,
 }
@@ -78,24 +76,6 @@ impl Entrance {
             annotations,
         })
     }
-}
-
-/// The nodes that serve an entrance, or why its class is invalid. That includes invalid source ranges: the API
-/// would reject the update of the Service, which would then keep admitting the previous clients.
-pub fn entrance_nodes(class: &IngressClass) -> Result<LabelSelector, String> {
-    let annotations = class.metadata.annotations.as_ref();
-    if let Some(ranges) = annotations.and_then(|all| all.get(ANNOTATION_SOURCE_RANGES))
-        && !ranges.trim().is_empty()
-        && let Some(invalid) = ranges
-            .split(',')
-            .find(|range| legacy::network(range.trim()).is_none())
-    {
-        return Err(format!(
-            "{ANNOTATION_SOURCE_RANGES} must list CIDRs such as 192.168.1.0/24,10.0.0.5/32, not {invalid:?}"
-        ));
-    }
-
-    ingress_class::entrance_nodes(class).map_err(|error| error.to_string())
 }
 
 impl EntranceService {
@@ -176,6 +156,7 @@ impl View {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use svcnet_model::read::service::ANNOTATION_SOURCE_RANGES;
 
     use super::*;
 

@@ -259,7 +259,7 @@ impl View {
             .chain(self.defaults.headers.request_from.clone())
     }
 
-    fn served_ingresses(&self) -> impl Iterator<Item = (&ObjectKey, &Ingress)> {
+    pub(crate) fn served_ingresses(&self) -> impl Iterator<Item = (&ObjectKey, &Ingress)> {
         self.ingresses
             .iter()
             .filter(|(_, ingress)| self.serves_anywhere(&ingress.class))

@@ -9,8 +9,6 @@ mod tests;
 
 use serde_json::Value;
 
-pub(super) use self::validate::{ANNOTATION_SOURCE_RANGES, validate_source_ranges_annotation};
-
 use crate::columns;
 use crate::kind::{Kind, NameRule};
 use crate::rules::Fields;

@@ -12,6 +12,7 @@ use super::{
 use crate::field::{FieldError, FieldPath, Problem};
 use crate::meta;
 use crate::names;
+use crate::read::service::ANNOTATION_SOURCE_RANGES;
 use crate::rules::{Checks as _, Field, Fields, PROTOCOLS, check_text};
 use crate::types::ServiceType;
 
@@ -20,7 +21,6 @@ const TOPOLOGY_ANNOTATIONS: [&str; 2] = [
     "service.kubernetes.io/topology-mode",
     "service.kubernetes.io/topology-aware-hints",
 ];
-pub(crate) const ANNOTATION_SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 const ONLY_LOAD_BALANCER: &str = "may only be used when `type` is 'LoadBalancer'";
 
 pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
@@ -211,7 +211,7 @@ fn source_ranges_annotation_path() -> FieldPath {
         .key(ANNOTATION_SOURCE_RANGES)
 }
 
-pub(crate) fn validate_source_ranges_annotation(annotation: &str) -> Vec<FieldError> {
+fn validate_source_ranges_annotation(annotation: &str) -> Vec<FieldError> {
     let path = source_ranges_annotation_path();
     let mut errors = Vec::new();
     if !annotation.trim().is_empty() {

@@ -41,7 +41,8 @@ pub(crate) fn switch(text: &str) -> Result<bool> {
 }
 
 pub(crate) fn number<T: FromStr>(text: &str) -> Result<T> {
-    text.parse().or_else(|_| invalid_value(text, "a number in range"))
+    text.parse()
+        .or_else(|_| invalid_value(text, "a number in range, without a unit"))
 }
 
 /// Parses a limit; 0 means unlimited.
