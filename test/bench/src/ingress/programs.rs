@@ -117,6 +117,7 @@ pub(super) fn haproxy(directory: &Path, certificate: &str, key: &str) -> Result<
     let config = format!(
         "global
           nbthread 1
+          tune.pipesize 262144
         defaults
           mode http
           timeout connect 5s
@@ -124,6 +125,8 @@ pub(super) fn haproxy(directory: &Path, certificate: &str, key: &str) -> Result<
           timeout server 60s
           http-reuse always
           option forwardfor
+          option splice-request
+          option splice-response
         frontend f
           bind 127.0.0.1:{HAPROXY}
           bind 127.0.0.1:{tls_port} ssl crt {pem} alpn h2,http/1.1
