@@ -45,7 +45,6 @@ pub(crate) const EXEMPT: &str = "exempt";
 /// The set of exempt listeners on all addresses.
 pub(crate) const EXEMPT_PORTS: &str = "exempt-ports";
 
-const DNS_PORT: u16 = 53;
 /// ICMPv6 types.
 const NEIGHBOUR_SOLICIT: u8 = 135;
 const NEIGHBOUR_ADVERT: u8 = 136;
@@ -102,19 +101,12 @@ pub(crate) fn input_rule(family: Family) -> Rule {
 }
 
 /// The rules of a base chain in the postrouting hook while it has subjects.
-pub(crate) fn base_rules(family: Family, direction: Direction) -> [Rule; 5] {
+pub(crate) fn base_rules(family: Family, direction: Direction) -> [Rule; 4] {
     let chain = layout::map(direction);
     let [own, _] = address_fields(direction);
     let [isolated, untracked] = layout::base_rules(family, direction);
 
     [
-        // No policy denies this node's own packets. Accepting these early spares each lookup the rules below.
-        Rule::new(chain)
-            .l4proto(Protocol::Udp.number())
-            .sport(DNS_PORT)
-            .from_this_host()
-            .accept()
-            .comment("DNS responses of this node"),
         Rule::new(chain)
             .in_set(family, &[own], subjects(direction))
             .goto(tiers(direction))
