@@ -8,7 +8,8 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use serde_json::json;
+use serde::Serialize;
+use serde_json::{Value, json};
 use svcnet_runtime::servers;
 
 use crate::meta::{NAMESPACE, object_meta};
@@ -22,17 +23,23 @@ const KUBECONFIG: &str = "kubeconfig.yaml";
 /// Where a kubelet mounts the token and the CA certificate of a pod's service account.
 const ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
+/// A cluster in a kubeconfig.
+#[derive(Serialize)]
+#[serde(rename_all = "kebab-case")]
+struct Cluster {
+    #[serde(flatten)]
+    servers: Value,
+    certificate_authority: String,
+}
+
 /// The kubeconfig of all pods. They cannot use the API address in their environment, because it is a
 /// ClusterIP, which svcnet itself implements.
 pub(crate) fn config_map(settings: &Settings) -> Result<ConfigMap, serde_saphyr::ser::Error> {
     let urls: Vec<String> = settings.servers.iter().map(ToString::to_string).collect();
-    let mut cluster = servers::fields(&urls);
-    if let Some(fields) = cluster.as_object_mut() {
-        fields.insert(
-            "certificate-authority".into(),
-            json!(format!("{ACCOUNT_DIR}/ca.crt")),
-        );
-    }
+    let cluster = Cluster {
+        servers: servers::fields(&urls),
+        certificate_authority: format!("{ACCOUNT_DIR}/ca.crt"),
+    };
 
     let kubeconfig = json!({
         "apiVersion": "v1",

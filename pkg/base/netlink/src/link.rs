@@ -58,11 +58,7 @@ impl Link {
     }
 
     fn is_virtual_port(&self) -> bool {
-        match &self.kind {
-            Kind::Veth => true,
-            Kind::Other(kind) => kind == "tun",
-            _ => false,
-        }
+        self.kind == Kind::Veth || self.kind.is_tun()
     }
 }
 
@@ -77,11 +73,10 @@ pub enum Kind {
     Other(String),
 }
 
-impl fmt::Display for Port {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let isolated = if self.isolated { "on" } else { "off" };
-        let hairpin = if self.hairpin { "on" } else { "off" };
-        write!(f, "isolated {isolated} hairpin {hairpin}")
+impl Kind {
+    /// Whether the link is a TUN or TAP device.
+    pub fn is_tun(&self) -> bool {
+        matches!(self, Self::Other(kind) if kind == "tun")
     }
 }
 
@@ -92,6 +87,14 @@ pub struct Port {
     pub isolated: bool,
     /// Frames may leave by the port on which they arrived.
     pub hairpin: bool,
+}
+
+impl fmt::Display for Port {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let isolated = if self.isolated { "on" } else { "off" };
+        let hairpin = if self.hairpin { "on" } else { "off" };
+        write!(f, "isolated {isolated} hairpin {hairpin}")
+    }
 }
 
 /// Only the local address of a VXLAN link can be changed later.

@@ -4,6 +4,7 @@ use std::fs;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
 
+use nix::errno::Errno;
 use nix::sys::signal::{SigHandler, SigSet, Signal, signal};
 use nix::unistd::{ForkResult, Pid};
 
@@ -118,12 +119,8 @@ pub fn set_capabilities(kept: Capabilities) -> io::Result<()> {
 
     // SAFETY: the kernel reads one header and, with this version, two words.
     let result = unsafe { libc::syscall(libc::SYS_capset, &raw const header, words.as_ptr()) };
-
-    if result == 0 {
-        Ok(())
-    } else {
-        Err(io::Error::last_os_error())
-    }
+    Errno::result(result)?;
+    Ok(())
 }
 
 /// Restores the default signal dispositions, for a program that is about to be executed.
@@ -147,11 +144,8 @@ pub fn close_descriptors_on_exec() -> io::Result<()> {
             libc::CLOSE_RANGE_CLOEXEC,
         )
     };
-    if result == 0 {
-        Ok(())
-    } else {
-        Err(io::Error::last_os_error())
-    }
+    Errno::result(result)?;
+    Ok(())
 }
 
 /// Sets a terminal's window size, which notifies the programs that use it.
@@ -164,11 +158,8 @@ pub fn resize_terminal(terminal: impl AsFd, columns: u16, rows: u16) -> io::Resu
     };
     // SAFETY: the kernel reads one `winsize`.
     let result = unsafe { libc::ioctl(terminal.as_fd().as_raw_fd(), libc::TIOCSWINSZ, &raw const size) };
-    if result == 0 {
-        Ok(())
-    } else {
-        Err(io::Error::last_os_error())
-    }
+    Errno::result(result)?;
+    Ok(())
 }
 
 #[cfg(test)]

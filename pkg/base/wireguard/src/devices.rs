@@ -58,7 +58,7 @@ impl Devices {
             _ => self.create(rt, name, port).await?,
         };
 
-        let is_tun = link.kind == Kind::Other("tun".to_string());
+        let is_tun = link.kind.is_tun();
         let handle = Handle {
             name,
             index: link.index,
@@ -93,7 +93,7 @@ impl Devices {
     fn adopt(&self, link: &Link, port: u16) -> anyhow::Result<bool> {
         match &link.kind {
             Kind::Other(kind) if kind == KIND => Ok(true),
-            Kind::Other(kind) if kind == "tun" => {
+            kind if kind.is_tun() => {
                 let identity = control::identity(&self.socket(&link.name))
                     .with_context(|| format!("query the process of {}", link.name))?;
                 let identity = match identity {

@@ -94,56 +94,56 @@ impl ClusterStatus {
         let data_dir = local.as_ref().map_or(data_dir, |facts| &facts.data_dir);
         let local_node = local.as_ref().map(|facts| facts.node.as_str());
 
-        let mut status = Self {
-            displayed_host: if node.is_some() {
-                HostSection::Omitted
-            } else {
-                HostSection::ThisHost
-            },
-            proxy: None,
-            missing_resources: Vec::new(),
-            cluster: Err(anyhow!("not read yet")),
-            findings: Vec::new(),
-            has_joined: svcnet_join::joined(data_dir).is_some(),
-            etcd: EtcdStatus::default(),
-            includes_headline: false,
-        };
+        let has_joined = svcnet_join::joined(data_dir).is_some();
 
         let kubeconfig = kubeconfig(data_dir);
-        let view = block_on(read(host, local_node, &kubeconfig, data_dir, |etcd| {
-            on_headline(&Headline(&etcd).to_string());
-            status.etcd = etcd;
+        let mut etcd = EtcdStatus::default();
+        let mut view = block_on(read(host, local_node, &kubeconfig, data_dir, |status| {
+            on_headline(&Headline(&status).to_string());
+            etcd = status;
         }));
 
         let mut name = node.or(local_node).map(str::to_string);
         let mut response = None;
-        status.cluster = view.map(|mut view| {
+        if let Ok(view) = &mut view {
             view.add_roles(&host.roles);
             if name.is_none() {
                 name = node_of_this_host(&view.objects.cluster.nodes).map(str::to_string);
             }
             response = name.as_ref().and_then(|name| view.reports.get(name).cloned());
+        }
 
-            status.displayed_host = match (&name, &response) {
-                (Some(name), _) if node.is_some() => HostSection::of_node(name, response.as_ref()),
-                _ if host.has_answered() => HostSection::ThisHost,
-                // The node's agent uses another port, as it does in a Pod.
-                (Some(name), Some(Ok(_))) => HostSection::of_node(name, response.as_ref()),
-                (None, _) if !status.has_joined => HostSection::Omitted,
-                _ => HostSection::ThisHost,
-            };
+        let displayed_host = match (&name, &response) {
+            _ if view.is_err() && node.is_some() => HostSection::Omitted,
+            (Some(name), _) if node.is_some() => HostSection::of_node(name, response.as_ref()),
+            _ if view.is_err() || host.has_answered() => HostSection::ThisHost,
+            // The node's agent uses another port, as it does in a Pod.
+            (Some(name), Some(Ok(_))) => HostSection::of_node(name, response.as_ref()),
+            (None, _) if !has_joined => HostSection::Omitted,
+            _ => HostSection::ThisHost,
+        };
 
-            let mut cluster = ClusterFindings::of(&view);
-            if status.host(host).is_some_and(HostStatus::has_answered) {
-                cluster.described_node = name.clone();
-            }
-            cluster
-        });
-
-        status.findings = match &status.cluster {
+        let cluster = view.map(|view| ClusterFindings::of(&view));
+        let findings = match &cluster {
             Ok(cluster) => cluster.findings.clone(),
             Err(error) => vec![ApiFailure::of(error).finding(api_error_text(error))],
         };
+        let mut status = Self {
+            displayed_host,
+            proxy: None,
+            missing_resources: Vec::new(),
+            cluster,
+            findings,
+            has_joined,
+            etcd,
+            includes_headline: false,
+        };
+
+        if status.host(host).is_some_and(HostStatus::has_answered)
+            && let Ok(cluster) = &mut status.cluster
+        {
+            cluster.described_node = name.clone();
+        }
 
         // The cluster's findings say whether a failed query means that the agent is down.
         let has_query_failed =

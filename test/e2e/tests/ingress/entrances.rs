@@ -213,7 +213,7 @@ fn a_single_box_serves_a_private_host_only_at_its_entrance() {
     let invalid = "service.beta.kubernetes.io/load-balancer-source-ranges=192.0.2.1";
     let refused = lab.kubectl(&["annotate", "ingressclass/private", invalid]);
     assert!(
-        !refused.ok && refused.err.contains("must be a valid CIDR"),
+        !refused.ok && refused.err.contains("must list CIDRs"),
         "{refused:?}"
     );
 
