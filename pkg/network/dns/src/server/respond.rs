@@ -31,6 +31,10 @@ pub(crate) struct Handler {
     pub(crate) domain_rules: OnceLock<DomainRules>,
 }
 
+// Part of the public API, through `Server` and `Publisher`. A `dyn DomainPolicy` has its own locks.
+impl std::panic::UnwindSafe for Handler {}
+impl std::panic::RefUnwindSafe for Handler {}
+
 pub(crate) struct CustomResolver {
     pub(crate) entries: Arc<Entries>,
     /// One for each of the entries' lists of resolvers.

@@ -92,6 +92,10 @@ pub struct Access {
     pub(crate) authorizer: Option<Arc<Authorizer>>,
 }
 
+// Part of the public API. A request changes only atomic counters and locked caches of the authorizer.
+impl std::panic::UnwindSafe for Access {}
+impl std::panic::RefUnwindSafe for Access {}
+
 /// The snippet rules that apply to a path, from the server level down to the path level.
 #[derive(Debug, Default, PartialEq)]
 pub struct Guards {
