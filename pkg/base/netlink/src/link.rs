@@ -191,6 +191,7 @@ impl Link {
             port: None,
         };
 
+        // `rt::parse` keeps only these attributes.
         for attribute in &message.attributes {
             match attribute {
                 LinkAttribute::IfName(name) => link.name.clone_from(name),

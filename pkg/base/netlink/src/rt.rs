@@ -31,7 +31,7 @@ use nix::errno::Errno;
 use rtnetlink::Handle;
 use svcnet_sync::Mutex;
 
-use crate::attr::Reader;
+use crate::attr::{Reader, Writer};
 use crate::exchange::{Exchange, Failure, NLMSG_HEADER, NLMSGERR_ATTR_MSG, RawMessage, detail_suffix};
 use crate::forwarding;
 use crate::netns::NetNs;
@@ -39,6 +39,18 @@ use crate::netns::NetNs;
 /// The maximum number of attempts at an interrupted dump. The last result is returned even if it is
 /// inconsistent.
 const DUMP_ATTEMPTS_MAX: usize = 5;
+/// The size of `struct ifinfomsg`.
+const LINK_HEADER: usize = 16;
+/// The attributes that a [`Link`](crate::link::Link) is read from.
+const LINK_ATTRIBUTES: [u16; 7] = [
+    libc::IFLA_ADDRESS,
+    libc::IFLA_IFNAME,
+    libc::IFLA_MTU,
+    libc::IFLA_LINK,
+    libc::IFLA_MASTER,
+    libc::IFLA_LINKINFO,
+    libc::IFLA_LINK_NETNSID,
+];
 
 #[derive(Debug, thiserror::Error)]
 #[error("{operation} {object}: {source}{}", detail_suffix(hint.as_deref()))]
@@ -250,7 +262,27 @@ fn rejection(code: i32, attributes: &[u8]) -> Rejection {
 pub(crate) fn parse(message: &RawMessage<'_>) -> Option<RouteNetlinkMessage> {
     let mut header = NetlinkHeader::default();
     header.message_type = message.kind;
+
+    if matches!(message.kind, libc::RTM_NEWLINK | libc::RTM_DELLINK) {
+        let body = without_unused_attributes(message.body)?;
+        return RouteNetlinkMessage::deserialize(&header, &body).ok();
+    }
     RouteNetlinkMessage::deserialize(&header, message.body).ok()
+}
+
+/// A link has dozens of attributes, which several roles would otherwise decode for each event of each pod.
+fn without_unused_attributes(link: &[u8]) -> Option<Vec<u8>> {
+    let (header, attributes) = link.split_at_checked(LINK_HEADER)?;
+    let mut body = Vec::with_capacity(link.len());
+    body.extend_from_slice(header);
+
+    let mut writer = Writer::new(&mut body);
+    for (kind, value) in Reader::new(attributes) {
+        if LINK_ATTRIBUTES.contains(&kind) {
+            writer.raw(kind, value);
+        }
+    }
+    Some(body)
 }
 
 impl Rtnl {
