@@ -1,5 +1,7 @@
 //! CPU time in seconds, from /proc: it is more reliable than a rate where other programs share the cores.
 
+use std::collections::HashMap;
+use std::ffi::OsString;
 use std::fs;
 
 use anyhow::{Context, Result};
@@ -58,20 +60,33 @@ pub(crate) fn of_threads(name: &str) -> Result<f64> {
     Ok(seconds)
 }
 
-/// How often the current threads of a process have blocked.
-pub(crate) fn wake_ups(pid: u32) -> Result<f64> {
-    let mut count = 0.0;
-    for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
-        // The thread may have exited.
-        let status = fs::read_to_string(thread?.path().join("status")).unwrap_or_default();
-        let switches = status
-            .lines()
-            .find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
-        if let Some(switches) = switches {
-            count += switches.trim().parse::<f64>()?;
+/// How often each thread of a process has blocked.
+pub(crate) struct WakeUps(HashMap<OsString, f64>);
+
+impl WakeUps {
+    pub(crate) fn read(pid: u32) -> Result<Self> {
+        let mut counts = HashMap::new();
+        for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
+            let thread = thread?;
+            // The thread may have exited.
+            let status = fs::read_to_string(thread.path().join("status")).unwrap_or_default();
+            let switches = status
+                .lines()
+                .find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
+            if let Some(switches) = switches {
+                counts.insert(thread.file_name(), switches.trim().parse()?);
+            }
         }
+        Ok(Self(counts))
     }
-    Ok(count)
+
+    /// Compares single threads, because one that exits takes its count with it.
+    pub(crate) fn since(&self, before: &Self) -> f64 {
+        self.0
+            .iter()
+            .map(|(thread, count)| count - before.0.get(thread).unwrap_or(&0.0))
+            .sum()
+    }
 }
 
 fn parse(stat: &str) -> Option<Stat> {

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use svcnet_e2e::Lab;
 
+use crate::cpu::WakeUps;
+use crate::memory;
 use crate::stats::{Spread, ratios, row};
-use crate::{cpu, memory};
 
 /// It includes one round of the readiness probes.
 const IDLE_TIME: Duration = Duration::from_secs(10);
@@ -43,12 +44,12 @@ pub(crate) fn measure(rounds: usize) -> Result<()> {
         std::thread::sleep(memory::SETTLE);
         let server_pid = pid(&lab, "n1")?;
         let agent_pid = pid(&lab, "n3")?;
-        let server_wake_ups = cpu::wake_ups(server_pid)?;
-        let agent_wake_ups = cpu::wake_ups(agent_pid)?;
+        let server_wake_ups = WakeUps::read(server_pid)?;
+        let agent_wake_ups = WakeUps::read(agent_pid)?;
 
         std::thread::sleep(IDLE_TIME);
-        server.record(server_pid, server_wake_ups)?;
-        agent.record(agent_pid, agent_wake_ups)?;
+        server.record(server_pid, &server_wake_ups)?;
+        agent.record(agent_pid, &agent_wake_ups)?;
     }
 
     row(
@@ -64,8 +65,8 @@ pub(crate) fn measure(rounds: usize) -> Result<()> {
 
 impl IdleUsage {
     /// `wake_ups_before` is the process's count at the start of [`IDLE_TIME`].
-    fn record(&mut self, pid: u32, wake_ups_before: f64) -> Result<()> {
-        let wake_ups = cpu::wake_ups(pid)? - wake_ups_before;
+    fn record(&mut self, pid: u32, wake_ups_before: &WakeUps) -> Result<()> {
+        let wake_ups = WakeUps::read(pid)?.since(wake_ups_before);
         self.wake_ups_per_second.push(wake_ups / IDLE_TIME.as_secs_f64());
         self.megabytes.push(memory::resident_mb(pid)?);
         Ok(())
@@ -97,8 +98,16 @@ pub(crate) fn pid(lab: &Lab, node: &str) -> Result<u32> {
         .iter()
         .find(|member| member["name"] == node)
         .context("no such node")?;
-    let pid = member["pids"][0].as_u64().context("the node has no process")?;
-    Ok(u32::try_from(pid)?)
+    let pids: Vec<u32> = serde_json::from_value(member["pids"].clone())?;
+    pids.into_iter()
+        .find(|pid| is_server_or_agent(*pid))
+        .context("the node has no process")
+}
+
+/// A pod's process may come first in the list, once PIDs have wrapped.
+fn is_server_or_agent(pid: u32) -> bool {
+    let arguments = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    matches!(arguments.split('\0').nth(1), Some("server" | "agent"))
 }
 
 /// Seconds to create a bridge with three hosts, each in a namespace, with `ip`.
