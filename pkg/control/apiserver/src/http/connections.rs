@@ -268,6 +268,12 @@ async fn expired(expires_at: Option<i64>) {
     }
 }
 
+/// Closing an HTTP/1 connection loses a request that is in transit, so busy clients must reconnect earlier.
+fn expires_soon(expires_at: Option<i64>) -> bool {
+    const MARGIN_SECONDS: i64 = 2;
+    expires_at.is_some_and(|at| at - jiff::Timestamp::now().as_second() <= MARGIN_SECONDS)
+}
+
 pub(crate) async fn serve_requests<S>(frontend: Frontend, stream: S, connection: Connection)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -297,7 +303,11 @@ where
     let responding = connection.clone();
     let service = router
         .map_request(move |request: Request<Incoming>| prepare(request.map(RequestBody::new), shared.clone()))
-        .map_response(move |response| responding.closing.add_connection_close(response));
+        .map_response(move |response| {
+            responding
+                .closing
+                .add_connection_close(response, expires_soon(responding.expires_at))
+        });
 
     let http =
         builder.serve_connection_with_upgrades(TokioIo::new(stream), TowerToHyperService::new(service));

@@ -71,10 +71,15 @@ impl Closing {
         });
     }
 
-    /// Adds `Connection: close` for an HTTP/1 client while the connection drains. HTTP/2 uses GOAWAY instead.
-    pub(super) fn add_connection_close<B>(&self, mut response: Response<B>) -> Response<B> {
+    /// Adds `Connection: close` for an HTTP/1 client while the connection drains, or if its certificate is
+    /// about to expire. HTTP/2 uses GOAWAY instead.
+    pub(super) fn add_connection_close<B>(
+        &self,
+        mut response: Response<B>,
+        expires_soon: bool,
+    ) -> Response<B> {
         let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
-        if self.started.is_cancelled() && !self.is_http2() && !is_upgrade {
+        if (self.started.is_cancelled() || expires_soon) && !self.is_http2() && !is_upgrade {
             let close = HeaderValue::from_static("close");
             response.headers_mut().insert(CONNECTION, close);
         }
