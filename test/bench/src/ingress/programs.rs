@@ -19,7 +19,7 @@ const HEADERS: &str = "proxy_set_header Host $http_host; proxy_set_header X-Requ
     proxy_set_header X-Forwarded-Proto $scheme; proxy_set_header X-Forwarded-Scheme $scheme;
     proxy_set_header X-Scheme $scheme; proxy_set_header X-Original-Forwarded-For $http_x_forwarded_for;";
 
-/// The same headers for haproxy, which sets `X-Forwarded-For` with an option.
+/// The rules that set [`HEADERS`] in HAProxy, which adds `X-Forwarded-For` with an option.
 const HAPROXY_HEADERS: &str = "http-request set-header X-Request-ID %[uuid]
     http-request set-header X-Real-IP %[src]
     http-request set-header X-Forwarded-Host %[req.hdr(host)]
