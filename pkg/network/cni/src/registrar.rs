@@ -49,6 +49,8 @@ pub(crate) async fn is_known(client: &kube::Client, pod: &PodRef, uid: &str) -> 
 const LABEL_TIMEOUT: Duration = Duration::from_secs(20);
 const LABEL_DELAY: Duration = Duration::from_millis(20);
 const LABEL_DELAY_MAX: Duration = Duration::from_millis(500);
+/// How long it may take until a terminated pod's object is deleted, and the watches have reported that.
+const DELETION_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// The state to report for a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,6 +81,8 @@ struct Inner {
     /// A new report replaces the pending one of the same pod.
     pending: Mutex<BTreeMap<ObjectKey, PendingReport>>,
     changed: Notify,
+    /// When pods have recently terminated, by uid.
+    terminated: Mutex<BTreeMap<String, Instant>>,
 }
 
 struct PendingReport {
@@ -107,6 +111,21 @@ impl Registrar {
     /// Reports that a pod has terminated.
     pub(crate) fn unregister(&self, pod: &PodRef) {
         self.enqueue(pod, DesiredPod::Terminated { uid: pod.uid.clone() });
+
+        let mut terminated = self.inner.terminated.lock();
+        terminated.retain(|_, at| at.elapsed() < DELETION_DELAY_MAX);
+        if let Some(uid) = &pod.uid {
+            terminated.insert(uid.clone(), Instant::now());
+        }
+    }
+
+    /// Whether the pod's object may be about to disappear, because its previous sandbox has just terminated.
+    pub(crate) fn may_be_deleting(&self, pod: &PodRef) -> bool {
+        let Some(uid) = &pod.uid else { return false };
+        let terminated = self.inner.terminated.lock();
+        terminated
+            .get(uid)
+            .is_some_and(|at| at.elapsed() < DELETION_DELAY_MAX)
     }
 
     fn enqueue(&self, pod: &PodRef, desired: DesiredPod) {

@@ -1,5 +1,6 @@
-//! A host port alongside Services whose connections the node itself accepts.
+//! Host ports alongside Services, programs and other containers.
 
+use std::net::TcpListener;
 use std::process::{Command, Output};
 
 use serde_json::json;
@@ -46,4 +47,49 @@ fn host_ports_do_not_capture_services_in_userspace_mode() {
             "{response:?}"
         );
     }
+}
+
+/// Concurrent requests share decisions and transactions, but each gets the result for its own port.
+#[test]
+fn concurrent_containers_get_exactly_the_free_ports() {
+    const TAKEN: u16 = 20_003;
+
+    let lab = Lab::up(&["--nodes", "1"]);
+    let chain = Chain::of(&lab, "n1", "1.0.0");
+    let _program = chain
+        .node
+        .run(|| TcpListener::bind(("0.0.0.0", TAKEN)))
+        .unwrap()
+        .unwrap();
+
+    std::thread::scope(|scope| {
+        for port in 20_000..20_008 {
+            let lab = &lab;
+            let chain = &chain;
+            scope.spawn(move || {
+                let netns = OwnedNetNs::unique("e2e-host-port").unwrap();
+                let mut container = Attached::pod(&format!("pod-{port}"), netns.path());
+                // Without a UID, the listener could be Podman's own for this container.
+                container.args += &format!(";K8S_POD_UID=uid-{port}");
+                let mapping = json!({"hostPort": port, "containerPort": 80, "protocol": "tcp"});
+                container.runtime = json!({"portMappings": [mapping]});
+
+                for _ in 0..5 {
+                    let added = chain.add(&container);
+                    assert_eq!(added.is_ok(), port != TAKEN, "{port}: {added:?}");
+                    assert_eq!(is_mapped(lab, port), added.is_ok(), "{port}");
+
+                    if let Ok(result) = added {
+                        chain.del(&container, &result).unwrap();
+                        assert!(!is_mapped(lab, port), "{port}");
+                    }
+                }
+            });
+        }
+    });
+}
+
+fn is_mapped(lab: &Lab, port: u16) -> bool {
+    let table = lab.exec("n1", &["nft", "list", "table", "ip", "svcnet-hostport"]);
+    table.out.contains(&format!("tcp . {port}"))
 }

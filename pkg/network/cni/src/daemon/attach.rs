@@ -173,9 +173,8 @@ impl Server {
         pod_link: &PodLink,
     ) -> Result<CreatedLink, CniError> {
         if let Some(isolation) = &self.isolation {
-            let is_unknown = lease.pod.as_ref().is_some_and(|pod| self.is_unknown(pod));
             let mut container = IsolatedContainer::from(lease);
-            container.set_awaits_registration(is_unknown);
+            container.set_awaits_registration(self.awaits_registration(lease));
 
             isolation
                 .enforce(container)
@@ -201,6 +200,14 @@ impl Server {
             stored.uid = None;
         }
         stored
+    }
+
+    /// Whether the pod may lack its object until this ADD has completed.
+    fn awaits_registration(&self, lease: &Lease) -> bool {
+        let Some(pod) = &lease.pod else { return false };
+
+        let is_registered_here = !self.has_kubelet && !lease.runtime.by_kubelet;
+        (is_registered_here && self.registrar.may_be_deleting(pod)) || self.is_unknown(pod)
     }
 
     /// Whether a pod is missing from the API. If the API server does not respond, the pod is assumed to

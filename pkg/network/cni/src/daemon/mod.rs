@@ -125,7 +125,7 @@ impl CniDaemon {
     #[must_use]
     pub fn with_arbiter(self, arbiter: Arbiter) -> Self {
         if self.server.arbiter.set(arbiter).is_ok() {
-            self.server.claim_host_ports();
+            self.server.claim_host_ports(self.server.leases_with_ports());
             self.spawn(port_claims::watch_arbiter(Arc::clone(&self.server)));
         }
         self

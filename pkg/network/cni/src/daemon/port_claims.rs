@@ -8,42 +8,47 @@ use svcnet_ports::{Claim, Entry, Holder, Ledger, Port, Reach, Role};
 use tokio::task::spawn_blocking;
 
 use super::serve::Server;
-use crate::hostport::{self, EmptyTables};
+use crate::hostport::EmptyTables;
 use crate::ipam::Lease;
 use crate::protocol::{Attachment, CniError, HostIp, PortMapping, code};
 
 impl Server {
-    /// Claims the ports of all leases, and returns the ports to map.
-    pub(super) fn claim_host_ports(&self) -> hostport::Desired {
-        let leases = self.leases_with_ports();
+    /// Replaces the claims by those of these leases. Returns the leases with only their granted ports.
+    pub(super) fn claim_host_ports(&self, leases: Vec<Lease>) -> Vec<Lease> {
         let Some(arbiter) = self.arbiter.get() else {
-            return hostport::desired(leases.iter());
+            return leases;
         };
 
         let ledger = arbiter.claim_blocking(Role::Cni, self.claims_of(&leases));
         self.granted_ports(leases, &ledger)
     }
 
-    /// Releases the ports of an attachment, and returns the ports to map. It waits for the decision only
-    /// if another lease has a new claim.
-    pub(super) fn release_host_ports(&self, attachment: &Attachment) -> hostport::Desired {
+    /// Releases the ports of an attachment, and returns the leases whose ports stay mapped. It waits for the
+    /// decision only if the `mapped` leases are unknown.
+    pub(super) fn release_host_ports(
+        &self,
+        attachment: &Attachment,
+        mapped: Option<Vec<Lease>>,
+    ) -> Vec<Lease> {
         let mut leases = self.leases_with_ports();
         leases.retain(|lease| lease.attachment != *attachment);
-        let Some(arbiter) = self.arbiter.get() else {
-            return hostport::desired(leases.iter());
+        let Some(mut mapped) = mapped else {
+            return self.claim_host_ports(leases);
         };
 
-        let claims = self.claims_of(&leases);
-        let mut ledger = arbiter.ledger();
-        if are_decided(&claims, &ledger) {
-            arbiter.submit(Role::Cni, claims, &Grants::new());
-        } else {
-            ledger = arbiter.claim_blocking(Role::Cni, claims);
+        if let Some(arbiter) = self.arbiter.get() {
+            arbiter.submit(Role::Cni, self.claims_of(&leases), &Grants::new());
         }
-        self.granted_ports(leases, &ledger)
+
+        let remaining: BTreeSet<_> = leases
+            .iter()
+            .map(|lease| (lease.serial, &lease.attachment))
+            .collect();
+        mapped.retain(|lease| remaining.contains(&(lease.serial, &lease.attachment)));
+        mapped
     }
 
-    fn leases_with_ports(&self) -> Vec<Lease> {
+    pub(super) fn leases_with_ports(&self) -> Vec<Lease> {
         self.ipam()
             .leases()
             .filter(|lease| !lease.runtime.port_mappings.is_empty())
@@ -59,7 +64,7 @@ impl Server {
         claims.into_iter().collect()
     }
 
-    fn granted_ports(&self, mut leases: Vec<Lease>, ledger: &Ledger) -> hostport::Desired {
+    fn granted_ports(&self, mut leases: Vec<Lease>, ledger: &Ledger) -> Vec<Lease> {
         let granted: BTreeSet<&Claim> = ledger
             .entries_of(Role::Cni)
             .iter()
@@ -72,7 +77,7 @@ impl Server {
             let mappings = &mut lease.runtime.port_mappings;
             mappings.retain(|mapping| granted.contains(&claim(&holder, mapping)));
         }
-        hostport::desired(leases.iter())
+        leases
     }
 
     /// Fails if the lease lacks one of the ports that have just been claimed for it.
@@ -120,12 +125,6 @@ pub(super) async fn watch_arbiter(server: Arc<Server>) {
 
         previous = entries;
     }
-}
-
-fn are_decided(claims: &[Claim], ledger: &Ledger) -> bool {
-    let entries = ledger.entries_of(Role::Cni);
-    let decided: BTreeSet<&Claim> = entries.iter().map(|entry| &entry.claim).collect();
-    claims.iter().all(|claim| decided.contains(claim))
 }
 
 fn pending_entries(ledger: &Ledger) -> impl Iterator<Item = &Entry> {

@@ -63,6 +63,9 @@ pub(super) struct Server {
     not_ready_reason: Mutex<Option<String>>,
     /// Locked before `ipam`, so that an older state never overwrites a newer one.
     host_ports: Mutex<HostPorts>,
+    /// The leases of the last sync of `host_ports`, each with the ports that it holds. `None` until the first
+    /// sync, and after a failed one.
+    mapped: Mutex<Option<Vec<Lease>>>,
     /// Resolves conflicts between host ports and the other users of the node's ports.
     pub(super) arbiter: OnceLock<Arbiter>,
     /// Notified when a table of host ports becomes empty.
@@ -98,6 +101,7 @@ impl Server {
             network: Mutex::new(None),
             not_ready_reason: Mutex::new(None),
             host_ports: Mutex::new(HostPorts::new(&config.cluster_dns)),
+            mapped: Mutex::default(),
             arbiter: OnceLock::new(),
             table_emptied: Notify::new(),
             ports_mapped: Notify::new(),
@@ -179,24 +183,54 @@ impl Server {
         let mut host_ports = self.host_ports.lock();
         host_ports.invalidate();
 
-        let desired = self.claim_host_ports();
-        if !desired.is_empty() {
-            self.ports_mapped.notify_one();
-        }
-        sync(&mut host_ports, &desired, empty)
+        let granted = self.claim_host_ports(self.leases_with_ports());
+        self.sync_host_ports(&mut host_ports, granted, empty)
     }
 
-    /// Maps the ports of a new lease.
+    /// Maps the ports of a new lease. One decision and one transaction cover all concurrent requests that
+    /// have a lease by then.
     pub(super) fn map_host_ports(&self, lease: &Lease) -> Result<(), CniError> {
-        if lease.runtime.port_mappings.is_empty() {
+        if lease.runtime.port_mappings.is_empty() || self.is_mapped(lease) {
             return Ok(());
         }
 
         let mut host_ports = self.host_ports.lock();
-        let desired = self.claim_host_ports();
+        if self.is_mapped(lease) {
+            return Ok(());
+        }
+
+        let granted = self.claim_host_ports(self.leases_with_ports());
         self.check_ports_granted(lease)?;
-        self.ports_mapped.notify_one();
-        sync(&mut host_ports, &desired, EmptyTables::Keep).context(code::KERNEL, "failed to map host ports")
+        self.sync_host_ports(&mut host_ports, granted, EmptyTables::Keep)
+            .context(code::KERNEL, "failed to map host ports")
+    }
+
+    /// Whether all ports of the lease are in the kernel.
+    fn is_mapped(&self, lease: &Lease) -> bool {
+        self.mapped.lock().iter().flatten().any(|mapped| mapped == lease)
+    }
+
+    fn sync_host_ports(
+        &self,
+        host_ports: &mut HostPorts,
+        granted: Vec<Lease>,
+        empty: EmptyTables,
+    ) -> Result<(), hostport::Error> {
+        let desired = hostport::desired(granted.iter());
+        if !desired.is_empty() {
+            self.ports_mapped.notify_one();
+        }
+
+        let plan = host_ports
+            .sync(&desired, empty)
+            .inspect_err(|_| *self.mapped.lock() = None)?;
+        *self.mapped.lock() = Some(granted);
+
+        if !plan.is_empty() {
+            tracing::info!(plan.ops = plan.0.len(), "host ports changed");
+            tracing::debug!(%plan, "applied");
+        }
+        Ok(())
     }
 
     /// Releases the addresses of an attachment, once no host port is mapped to them.
@@ -209,8 +243,9 @@ impl Server {
         let mut host_ports;
         if lease.is_some_and(|lease| !lease.runtime.port_mappings.is_empty()) {
             host_ports = self.host_ports.lock();
-            let desired = self.release_host_ports(attachment);
-            sync(&mut host_ports, &desired, EmptyTables::Keep)
+            let mapped = self.mapped.lock().clone();
+            let granted = self.release_host_ports(attachment, mapped);
+            self.sync_host_ports(&mut host_ports, granted, EmptyTables::Keep)
                 .context(code::KERNEL, "failed to unmap host ports")?;
             if host_ports.has_empty() {
                 self.table_emptied.notify_one();
@@ -320,20 +355,6 @@ impl Server {
 
         network.range_sets(config).map(drop)
     }
-}
-
-fn sync(
-    host_ports: &mut HostPorts,
-    desired: &hostport::Desired,
-    empty: EmptyTables,
-) -> Result<(), hostport::Error> {
-    let plan = host_ports.sync(desired, empty)?;
-    if !plan.is_empty() {
-        tracing::info!(plan.ops = plan.0.len(), "host ports changed");
-        tracing::debug!(%plan, "applied");
-    }
-
-    Ok(())
 }
 
 /// The error to return until the pod network is ready for the first time.
