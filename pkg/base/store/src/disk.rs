@@ -23,7 +23,7 @@ use crate::commit_marker::CommitMarker;
 use crate::compaction::{self, Activity, Compaction};
 use crate::directory::{self, Access, Format, io};
 use crate::error::OpenError;
-use crate::io_threads::PoolGuard;
+use crate::io_threads::{PoolGuard, open_database};
 use crate::key::CollectionSpec;
 use crate::keyring::{EncryptError, Keyring};
 pub(crate) use crate::layout::associated_data;
@@ -443,11 +443,11 @@ fn wait_until_released(dir: &Path) {
 
 fn open_sled(dir: &Path) -> sled::Result<sled::Db> {
     wait_until_released(dir);
-    sled::Config::new()
+    let config = sled::Config::new()
         .path(dir)
         .cache_capacity(CACHE_BYTES)
-        .flush_every_ms(None)
-        .open()
+        .flush_every_ms(None);
+    open_database(&config)
 }
 
 fn check_space(file: &File, required: u64) -> Result<(), SpaceError> {

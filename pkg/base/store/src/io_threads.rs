@@ -1,4 +1,5 @@
-//! Stops sled's I/O threads, so that a stopping server can become single-threaded and fork for the handover.
+//! Lets sled's I/O threads sleep while they are idle, and stops them, so that a stopping server can become
+//! single-threaded and fork for the handover.
 //!
 //! sled 0.34 starts a global pool with the first database, and has no function that stops it. But a thread of
 //! the pool exits when its task unwinds, and the task of `flush_async` calls the waker of its future. So
@@ -14,10 +15,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
 
+use nix::sys::prctl::set_timerslack;
 use svcnet_sync::Mutex;
 
 const THREAD_PREFIX: &str = "sled-io-";
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
+/// How long the kernel may delay the timeouts of the pool's threads.
+const TIMER_SLACK_NS: u64 = 60_000_000_000;
 
 static POOL: Mutex<Pool> = Mutex::new(Pool::Unused);
 
@@ -35,6 +39,25 @@ pub(crate) struct PoolGuard(());
 #[derive(Default)]
 struct ExitWaker {
     was_called: AtomicBool,
+}
+
+/// Opens a database, which starts the pool if necessary.
+///
+/// Each of the pool's seven threads waits for work with a timeout of a second, although new work notifies it.
+/// The threads inherit the caller's timer slack, which delays only these timeouts (PR_SET_TIMERSLACK(2const)).
+pub(crate) fn open_database(config: &sled::Config) -> sled::Result<sled::Db> {
+    _ = set_timerslack(TIMER_SLACK_NS);
+    let db = config.open().and_then(|db| {
+        // The first task starts the pool, and a new database has no segments to read.
+        if !db.was_recovered() {
+            db.flush()?;
+        }
+        Ok(db)
+    });
+
+    // Zero restores the default.
+    _ = set_timerslack(0);
+    db
 }
 
 /// Waits until all stores of this process are closed, and stops the threads that sled has started for them.
