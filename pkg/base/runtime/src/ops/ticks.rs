@@ -10,11 +10,20 @@ const GRID: Duration = Duration::from_secs(1);
 /// Ticks immediately, and then on a grid of seconds that the whole process shares. The first interval may be
 /// up to a second shorter than `period`. Missed ticks are skipped.
 pub fn every(period: Duration) -> Interval {
+    on_grid(Duration::ZERO, period)
+}
+
+/// Like [`every`], without the immediate tick.
+pub fn after_each(period: Duration) -> Interval {
+    on_grid(period, period)
+}
+
+fn on_grid(delay: Duration, period: Duration) -> Interval {
     static ORIGIN: OnceLock<Instant> = OnceLock::new();
     let origin = *ORIGIN.get_or_init(Instant::now);
     let now = Instant::now();
 
-    let mut ticks = interval_at(now - offset(now - origin, period), period);
+    let mut ticks = interval_at(now - offset(now - origin, period) + delay, period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     ticks
 }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use svcnet_api::{ApiError, Kind, Reason};
 use svcnet_store::{Entry, Event, ListError, Watcher};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::list::{self, Lister, Output, Window};
@@ -287,8 +287,7 @@ impl Watch {
     }
 
     async fn follow(&mut self) -> Result<(), Termination> {
-        let mut bookmarks = interval_at(Instant::now() + BOOKMARK_INTERVAL, BOOKMARK_INTERVAL);
-        bookmarks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut bookmarks = svcnet_runtime::ticks::after_each(BOOKMARK_INTERVAL);
         let server = self.server.clone();
         let mut redefined = Box::pin(wait_for_redefinition(&server.registry, self.custom.clone()));
         let mut is_bookmark_due = false;
