@@ -3,7 +3,7 @@
 use std::fmt;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListeningProcess {
@@ -147,24 +147,29 @@ fn parse_word(text: &str, at: usize) -> Option<[u8; 4]> {
 }
 
 fn owner(inode: u64) -> Option<(u32, String)> {
-    for process in fs::read_dir("/proc").ok()?.flatten() {
-        let Some(pid) = process.file_name().to_str().and_then(|name| name.parse().ok()) else {
-            continue;
-        };
-        let Ok(descriptors) = fs::read_dir(process.path().join("fd")) else {
-            continue;
-        };
+    let socket = PathBuf::from(format!("socket:[{inode}]"));
+    let all = fs::read_dir("/proc")
+        .ok()?
+        .flatten()
+        .filter_map(|process| process.file_name().to_str()?.parse().ok());
 
-        let has_socket = descriptors
-            .flatten()
-            .any(|file| fs::metadata(file.path()).is_ok_and(|meta| meta.ino() == inode));
-        if has_socket {
-            let name = fs::read_to_string(process.path().join("comm")).unwrap_or_default();
-            return Some((pid, name.trim().to_string()));
-        }
-    }
+    // Periodic checks usually find this process's own listeners, and then read no other process.
+    let pid = std::iter::once(std::process::id())
+        .chain(all)
+        .find(|pid| has_open(*pid, &socket))?;
 
-    None
+    let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
+    Some((pid, name.trim().to_string()))
+}
+
+/// Does not follow the links, because another descriptor may be on a network file system that hangs.
+fn has_open(pid: u32, socket: &Path) -> bool {
+    let Ok(descriptors) = fs::read_dir(format!("/proc/{pid}/fd")) else {
+        return false;
+    };
+    descriptors
+        .flatten()
+        .any(|file| fs::read_link(file.path()).is_ok_and(|target| target == socket))
 }
 
 #[cfg(test)]
