@@ -35,6 +35,8 @@
 #define VERIFICATION_WINDOW 128
 // An epoch lasts at most 2^29 ns, or 0.54 s.
 #define EPOCH_SHIFT 29
+// The `tc_index` of a flow's VXLAN datagram between the underlay and the VXLAN link: "sv" in ASCII.
+#define SEEN_ON_UNDERLAY 0x7376
 
 enum { TCP_FIN = 1, TCP_SYN = 2, TCP_RST = 4, TCP_ACK = 16 };
 enum { ECN_NONE, ECN_ECT1, ECN_ECT0, ECN_CE };
@@ -91,7 +93,8 @@ struct flow {
 	__u16 in_macs[6];
 	struct tuple translated;
 	struct frame header;
-	__u32 tail_padding;
+	// The last epoch in which a packet reached the VXLAN link without having been seen on the underlay.
+	__u32 unseen_epoch;
 };
 
 struct state {
@@ -434,6 +437,18 @@ static __always_inline bool was_decrypted(struct __sk_buff *skb)
 	return !bpf_skb_get_xfrm_state(skb, 0, &association, sizeof(association), 0);
 }
 
+// A datagram that IPsec decrypts in transport mode is not seen on the underlay, and the VXLAN link removes every trace of the
+// decryption. Such a packet must not verify the flow for cleartext datagrams, which the kernel would reject.
+static __always_inline void track_decapsulation(struct __sk_buff *skb, struct flow *flow, bool is_encapsulated, __u32 epoch)
+{
+	if (is_encapsulated)
+		skb->tc_index = SEEN_ON_UNDERLAY;
+	else if (skb->tc_index == SEEN_ON_UNDERLAY)
+		skb->tc_index = 0;
+	else
+		flow->unseen_epoch = epoch;
+}
+
 static __always_inline bool is_ordinary(const struct packet *packet)
 {
 	return ttl_of(packet) > 1 && packet->has_checksum && (packet->tuple.protocol == IPPROTO_UDP || packet->tcp_flags & TCP_ACK);
@@ -470,6 +485,8 @@ int svcnet_forward(struct __sk_buff *skb)
 	epoch = *(volatile __u64 *)&state->epoch + (flow->is_self_test ? 0 : now_ns >> EPOCH_SHIFT);
 	verified = *(volatile __u64 *)&flow->verified;
 	cpu->epoch = epoch;
+	if (flow->in_tunnel[0])
+		track_decapsulation(skb, flow, is_encapsulated, epoch);
 	if (packet.tcp_flags & (TCP_SYN | TCP_FIN | TCP_RST))
 		flow->is_closing = true;
 	if (flow->is_closing || !is_ordinary(&packet))
@@ -479,8 +496,11 @@ int svcnet_forward(struct __sk_buff *skb)
 		cpu->expected = VERIFICATION_WINDOW;
 		return NEXT;
 	}
-	if (is_encapsulated && !decapsulate(skb, flow, &frame, &packet))
-		return NEXT;
+	if (is_encapsulated) {
+		if (flow->unseen_epoch == epoch || !decapsulate(skb, flow, &frame, &packet))
+			return NEXT;
+		skb->tc_index = 0;
+	}
 
 	if (flow->exit == EXIT_ENCAPSULATED) {
 		if (!make_room(skb))

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
 use socket2::{Domain, Socket, Type};
-use svcnet_e2e::until;
+use svcnet_e2e::{until, wait_until};
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::link::mac_text;
 
@@ -11,6 +11,8 @@ use crate::cluster::Cluster;
 use crate::traffic::Client;
 
 const FORGED: &[u8] = b"fake";
+/// Below the source ports of the VXLAN link.
+const FORGER_PORT: u16 = 4000;
 
 fn mac(cluster: &Cluster, member: &str, link: &str) -> [u8; 6] {
     let link = Rtnl::open_in(&cluster.netns(member)).unwrap().link(link);
@@ -44,6 +46,21 @@ fn datagram(from: SocketAddr, to: SocketAddr) -> Vec<u8> {
     let ports = [from.port().to_be_bytes(), to.port().to_be_bytes()].concat();
     let udp_checksum = checksum(&[&addresses[..], &[0, 17, 0, 12], &ports, &[0, 12], FORGED].concat());
     [&ip[..], &ports, &[0, 12], &udp_checksum, FORGED].concat()
+}
+
+/// A [`datagram`] as n1 would encapsulate it for n2.
+fn vxlan_datagram(cluster: &Cluster, from: SocketAddr, to: SocketAddr) -> Vec<u8> {
+    let macs = ["n2", "n1"].map(|node| mac(cluster, node, "svcnet.1")).concat();
+    [&[8, 0, 0, 0, 0, 0, 1, 0], &macs[..], &[8, 0], &datagram(from, to)].concat()
+}
+
+fn send_to_n2(cluster: &Cluster, member: &str, vxlan: &[u8]) {
+    let socket = cluster
+        .netns(member)
+        .run(|| UdpSocket::bind(("0.0.0.0", FORGER_PORT)))
+        .unwrap()
+        .unwrap();
+    socket.send_to(vxlan, "172.30.0.12:8472").unwrap();
 }
 
 #[test]
@@ -90,21 +107,48 @@ fn imitating_a_cached_flow_gains_nothing() {
     }
 
     // The same VXLAN datagram is dropped from a host that is not a node, and delivered from the node.
-    let macs = ["n2", "n1"].map(|node| mac(&cluster, node, "svcnet.1")).concat();
-    let vxlan = [&[8, 0, 0, 0, 0, 0, 1, 0], &macs[..], &[8, 0], &datagram(from, to)].concat();
-    let send_from = |member| {
-        let socket = cluster
-            .netns(member)
-            .run(|| UdpSocket::bind("0.0.0.0:0"))
-            .unwrap()
-            .unwrap();
-        socket.send_to(&vxlan, "172.30.0.12:8472").unwrap();
-    };
+    let vxlan = vxlan_datagram(&cluster, from, to);
     for _ in 0..20 {
-        send_from("client");
+        send_to_n2(&cluster, "client", &vxlan);
     }
     assert_ignored();
 
-    send_from("n1");
+    send_to_n2(&cluster, "n1", &vxlan);
+    victim.expect(FORGED);
+}
+
+#[test]
+#[ignore = "needs a kernel with ESP: test/vm/run fast-path"]
+fn cleartext_vxlan_is_dropped_where_ipsec_is_required() {
+    let cluster = Cluster::up(&[]);
+    cluster.wait_for_self_test();
+
+    let hosts = "src 172.30.0.11 dst 172.30.0.12";
+    let key = format!("aead 'rfc4106(gcm(aes))' 0x{} 128", "42".repeat(20));
+    for (node, direction) in [("n1", "out"), ("n2", "in")] {
+        let policy = format!("proto udp dport 8472 dir {direction} priority 2 tmpl proto esp");
+        cluster.shell(
+            node,
+            &format!("ip xfrm state add {hosts} proto esp spi 256 {key}"),
+        );
+        cluster.shell(node, &format!("ip xfrm policy add {hosts} {policy}"));
+    }
+    let exemption = format!("proto udp sport {FORGER_PORT} dir out priority 1");
+    cluster.shell("n1", &format!("ip xfrm policy add {hosts} {exemption}"));
+
+    let to = cluster.pod("far")[0];
+    let victim = cluster.connect(Type::DGRAM, to);
+    wait_until("n2 caches the inner packets", || {
+        cluster.passes_per_trip(&victim)[1] == 0
+    });
+
+    let vxlan = vxlan_datagram(&cluster, victim.local(), to);
+    for _ in 0..20 {
+        send_to_n2(&cluster, "n1", &vxlan);
+        victim.echo(b"real");
+    }
+
+    cluster.shell("n2", "ip xfrm policy flush");
+    send_to_n2(&cluster, "n1", &vxlan);
     victim.expect(FORGED);
 }
