@@ -55,8 +55,9 @@ pub(super) struct Progress {
 /// The body of a response to a client.
 pub(super) struct Body {
     content: Content,
-    /// The record is written to the log when the body ends or is dropped.
-    record: Option<Record>,
+    /// The record is written to the log when the body ends or is dropped. It is boxed, because a response
+    /// moves through several futures.
+    record: Option<Box<Record>>,
     /// The limiter is allocated only with `limit-rate`.
     limiter: Option<Box<RateLimiter>>,
     /// Whether to close the connection after the response (`keep-alive: 0`).
@@ -433,7 +434,7 @@ impl Body {
     }
 
     pub(super) fn with_record(mut self, record: Record, closes_connection: bool) -> Self {
-        self.record = Some(record);
+        self.record = Some(Box::new(record));
         self.closes_connection = closes_connection;
         self
     }

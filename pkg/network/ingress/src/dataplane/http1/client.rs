@@ -9,6 +9,7 @@ use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, Method, Response, StatusCode, header};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 
+use super::batching::yield_before_write;
 use super::deadline::Deadline;
 use super::decoder::Decoder;
 use super::head::{self, ResponseHead};
@@ -54,8 +55,14 @@ impl Backend {
         timeouts: &Timeouts,
         pool_return: PoolReturn,
     ) -> Result<Response<Source>, SendError> {
+        let can_resend = head.method.is_safe() && upload.is_end_stream();
         let mut request = outgoing(head, upload)?;
         request.enable_splicing(&self.connection);
+
+        // Any other request must follow the check of its pooled connection at once.
+        if can_resend {
+            yield_before_write().await;
+        }
 
         let mut request = Some(request);
         let mut write_error = None;

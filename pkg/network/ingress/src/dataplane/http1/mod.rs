@@ -6,6 +6,7 @@
 //!
 //! HTTP/2 goes through hyper, which is also the reference that the fuzz targets compare this module with.
 
+mod batching;
 mod client;
 mod connection;
 mod deadline;

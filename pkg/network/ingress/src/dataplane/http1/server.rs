@@ -19,6 +19,7 @@ use tokio::io::AsyncWrite as _;
 use tokio::time::timeout;
 use tokio_util::sync::WaitForCancellationFuture;
 
+use super::batching::yield_before_write;
 use super::deadline::Deadline;
 use super::decoder::{BodyFrame, Decoder};
 use super::head::{self, RequestHead, has_option};
@@ -358,6 +359,7 @@ impl Client {
             Outgoing::new(head, framing, body)
         };
         outgoing.enable_splicing(&self.connection.lock());
+        yield_before_write().await;
 
         // The number of bytes written when the connection last blocked. Progress resets the timeout.
         let mut blocked_at = None;
