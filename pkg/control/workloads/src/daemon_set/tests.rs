@@ -58,7 +58,7 @@ fn pod_for_node(cluster: &Simulation, node: &str) -> String {
     let pod = cluster
         .list(POD)
         .into_iter()
-        .find(|pod| target_node(pod) == Some(node))
+        .find(|pod| target_node(pod).as_deref() == Some(node))
         .unwrap();
     pod["metadata"]["name"].as_str().unwrap().to_string()
 }
