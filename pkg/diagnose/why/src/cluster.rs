@@ -243,7 +243,7 @@ impl Cluster {
             .find(|node| node::addresses(node).any(|ip| ip == address))
     }
 
-    pub fn is_of_pods(&self, address: IpAddr) -> bool {
+    pub(crate) fn is_in_pod_network(&self, address: IpAddr) -> bool {
         contains(&self.proxy.cluster_cidrs, address)
     }
 

@@ -29,6 +29,13 @@ pub mod ask {
     pub type TargetAsk = crate::args::TargetArg;
 }
 
+impl crate::Cluster {
+    #[deprecated = "renamed to `is_in_pod_network`"]
+    pub fn is_of_pods(&self, address: std::net::IpAddr) -> bool {
+        self.is_in_pod_network(address)
+    }
+}
+
 impl crate::Outcome {
     #[deprecated = "renamed to `is_healthy`"]
     pub fn is_well(&self) -> bool {

@@ -48,7 +48,7 @@ pub(crate) struct PacketPath {
 pub(crate) struct PathEnd {
     pub(crate) is_in_reply: bool,
     /// Whether the packet is dropped, or suspected to be. Otherwise it could not be simulated further.
-    pub(crate) is_lost: bool,
+    pub(crate) is_dropped: bool,
     pub(crate) reason: Reason,
     /// The packet at the time that a rule dropped it.
     pub(crate) packet: Option<Packet>,
@@ -56,12 +56,15 @@ pub(crate) struct PathEnd {
 
 impl RoundTrip {
     pub(crate) fn loss(&self) -> Option<&Reason> {
-        self.end.as_ref().filter(|end| end.is_lost).map(|end| &end.reason)
+        self.end
+            .as_ref()
+            .filter(|end| end.is_dropped)
+            .map(|end| &end.reason)
     }
 
     /// Whether the packets are known to arrive or to be dropped.
     pub(crate) fn is_conclusive(&self) -> bool {
-        self.end.as_ref().is_none_or(|end| end.is_lost)
+        self.end.as_ref().is_none_or(|end| end.is_dropped)
     }
 
     /// Why an agent on the path could not be queried, if it should be running.

@@ -43,7 +43,8 @@ pub fn start(lab: &LabName) -> anyhow::Result<PathBuf> {
     std::fs::write(&config_path, text).context("write the router's configuration")?;
 
     let netns = NetNs::open(&lab.netns(&Member::Client))?;
-    // Hash the ports too, so that the connections of this one client spread over the nodes.
+    // Hash the ports too, so that the connections of this one client spread over the nodes. A kernel without
+    // multipath routing or IPv6 lacks the parameter.
     netns.run(|| {
         for family in ["ipv4", "ipv6"] {
             _ = sysctl::set(&format!("net/{family}/fib_multipath_hash_policy"), "1");

@@ -193,12 +193,12 @@ impl Evaluator<'_> {
 
         let v6 = connection.to.is_ipv6();
         let node_source = observed.and_then(|observed| observed.own_source);
-        let pod_network_source = node_source.filter(|ip| self.cluster.is_of_pods(*ip));
+        let pod_network_source = node_source.filter(|ip| self.cluster.is_in_pod_network(*ip));
         let mut is_preserved = false;
         let mut translated: Vec<IpAddr> = Vec::new();
 
         for (index, endpoint) in connection.endpoints.iter().enumerate() {
-            match connection.seen_as(origin, endpoint, |ip| self.cluster.is_of_pods(ip)) {
+            match connection.seen_as(origin, endpoint, |ip| self.cluster.is_in_pod_network(ip)) {
                 // Connections of a node to Services have a source address from its pod network, if it has
                 // one.
                 ClientAddress::Node if pod_network_source.is_some() && !connection.arrives => {

@@ -372,7 +372,7 @@ pub(crate) fn round_trip_checks(
         if let Some(end) = &round_trip.end
             && end.is_in_reply == is_reply
         {
-            if end.is_lost {
+            if end.is_dropped {
                 checks.push(Check::failed(stage, &end.reason));
             } else {
                 checks.extend(unchecked);

@@ -103,7 +103,7 @@ impl Evaluator<'_> {
         if self.suspected_fault(endpoint).is_some() {
             return None;
         }
-        if !end.is_lost {
+        if !end.is_dropped {
             return Some(Err(reason.mark_suspected()));
         }
 

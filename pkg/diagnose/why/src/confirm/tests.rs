@@ -121,10 +121,10 @@ fn inconclusive(kind: ReasonKind) -> RoundTrip {
     interrupted(kind, false)
 }
 
-fn interrupted(kind: ReasonKind, is_lost: bool) -> RoundTrip {
+fn interrupted(kind: ReasonKind, is_dropped: bool) -> RoundTrip {
     let end = PathEnd {
         is_in_reply: true,
-        is_lost,
+        is_dropped,
         reason: Reason::new(kind, kind.as_str(), json!({})),
         packet: None,
     };

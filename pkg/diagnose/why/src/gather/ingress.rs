@@ -120,7 +120,11 @@ impl Collector<'_> {
             return Ok(report);
         };
 
-        let pending_hint = pending_entrance_hint(cluster, &resolution).filter(|_| query.via.is_none());
+        let pending_hint = if query.via.is_none() {
+            pending_entrance_hint(cluster, &resolution)
+        } else {
+            None
+        };
         if !is_direct && is_other_entrance(&plan, &resolution) {
             (uri, resolution) = self
                 .resolve(cluster, &uri.to_string(), None, arrival(&plan))

@@ -206,7 +206,7 @@ impl Collector<'_> {
                 .request
                 .unchecked
                 .push(Reason::not_checked(text).hint(PROBE_HINT));
-            if let Some(end) = round_trip.end.as_mut().filter(|end| end.is_lost) {
+            if let Some(end) = round_trip.end.as_mut().filter(|end| end.is_dropped) {
                 end.reason = end.reason.clone().mark_suspected();
             }
         }
@@ -249,7 +249,7 @@ impl Collector<'_> {
         let mut round_trip = all.swap_remove(worst);
         if !is_certain
             && let Some(end) = &mut round_trip.end
-            && end.is_lost
+            && end.is_dropped
         {
             end.reason = end.reason.clone().mark_suspected();
         }
@@ -286,7 +286,7 @@ pub(super) fn relayed_query(
     protocol: Protocol,
 ) -> PathQuery {
     let to = endpoint.at;
-    let is_remote_pod = cluster.is_of_pods(to.ip()) && endpoint.node.as_deref() != Some(from);
+    let is_remote_pod = cluster.is_in_pod_network(to.ip()) && endpoint.node.as_deref() != Some(from);
     let networks = cluster.node(from).map(node::pod_cidrs).unwrap_or_default();
     let source = networks
         .into_iter()

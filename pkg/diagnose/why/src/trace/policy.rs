@@ -111,7 +111,7 @@ impl Tracer<'_> {
 
         // If another node translates the connection, its source is that node.
         let is_translated_elsewhere = connection.node.is_some() && connection.node != endpoint.node;
-        let seen_as = connection.seen_as(origin, endpoint, |ip| self.cluster.is_of_pods(ip));
+        let seen_as = connection.seen_as(origin, endpoint, |ip| self.cluster.is_in_pod_network(ip));
         let from = if is_translated_elsewhere && seen_as == ClientAddress::Node {
             let name = connection.node.as_deref()?;
             let node = self.cluster.node(name)?;
@@ -145,7 +145,7 @@ pub(crate) fn denial(
     }
 
     let mut reason = describe(&why, facts.domain.as_deref());
-    if why.direction == Direction::Ingress && view.pod_at(from).is_none() && cluster.is_of_pods(from) {
+    if why.direction == Direction::Ingress && view.pod_at(from).is_none() && cluster.is_in_pod_network(from) {
         reason.text += &format!(
             "; the pod sees the client as {from}, as after masquerading, which \
              externalTrafficPolicy: Local avoids"

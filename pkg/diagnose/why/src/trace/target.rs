@@ -74,7 +74,7 @@ impl Tracer<'_> {
         }
 
         let in_service_cidr = cluster.is_of_services(address);
-        let in_pod_cidr = cluster.is_of_pods(address);
+        let in_pod_cidr = cluster.is_in_pod_network(address);
         if in_service_cidr || in_pod_cidr {
             return Err((
                 Stage::Name,

@@ -233,7 +233,7 @@ impl Collector<'_> {
         let Some(end) = round_trip
             .end
             .as_mut()
-            .filter(|end| end.is_lost && end.reason.is(ReasonKind::Dropped))
+            .filter(|end| end.is_dropped && end.reason.is(ReasonKind::Dropped))
         else {
             return round_trip;
         };

@@ -34,7 +34,7 @@ impl Simulator<'_> {
     /// of the connection, because a router may also accept addresses that it does not announce.
     pub(super) fn end_at_wrong_neighbour(&self, location: &Location, entry: &WrongNeighbour) -> Box<PathEnd> {
         let address = entry.address();
-        let is_known = self.cluster.is_of_pods(address) || self.owner(location, address).is_some();
+        let is_known = self.cluster.is_in_pod_network(address) || self.owner(location, address).is_some();
         let reason = entry.reason(&self.host_name(location, None));
         self.end_with_drop(reason.mark_suspected_if(!is_known))
     }
@@ -100,7 +100,7 @@ impl Simulator<'_> {
         let link = &departure.link;
 
         match self.route_override.clone() {
-            Some(route_override) if self.cluster.is_of_pods(to) => self.end_with_drop(route_override),
+            Some(route_override) if self.cluster.is_in_pod_network(to) => self.end_with_drop(route_override),
             Some(route_override) => self.end_with_drop(route_override.mark_suspected()),
             None => {
                 let text = format!(
@@ -127,7 +127,7 @@ impl Simulator<'_> {
     /// Ends the path because the packet is dropped.
     pub(super) fn end_with_drop(&self, reason: Reason) -> Box<PathEnd> {
         let mut end = self.end_inconclusive(reason);
-        end.is_lost = true;
+        end.is_dropped = true;
         end
     }
 
@@ -135,7 +135,7 @@ impl Simulator<'_> {
     pub(super) fn end_inconclusive(&self, reason: Reason) -> Box<PathEnd> {
         Box::new(PathEnd {
             is_in_reply: self.is_in_reply,
-            is_lost: false,
+            is_dropped: false,
             reason,
             packet: None,
         })
