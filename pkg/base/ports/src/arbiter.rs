@@ -235,7 +235,10 @@ impl Arbiter {
                     }
                 }
                 () = self.shared.submitted.notified() => {
-                    if let Some(remaining) = paused_until.checked_duration_since(Instant::now()) {
+                    // Other roles wait for a role's first claims before they become ready.
+                    if !self.has_first_claims()
+                        && let Some(remaining) = paused_until.checked_duration_since(Instant::now())
+                    {
                         sleep(remaining).await;
                     }
                 }
@@ -247,6 +250,11 @@ impl Arbiter {
             self.refresh().await;
             paused_until = Instant::now() + PAUSE_MAX.min(started.elapsed() * PAUSE_FACTOR);
         }
+    }
+
+    fn has_first_claims(&self) -> bool {
+        let ledger = self.ledger();
+        self.shared.pending.lock().keys().any(|role| !ledger.knows(*role))
     }
 
     async fn refresh(&self) {

@@ -30,7 +30,8 @@ use crate::site::Sites;
 use crate::state::{LabDir, LabRecord, NodeRecord, StateError};
 use crate::{down, interrupt, segment};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(3);
+/// Each poll takes CPU time from the starting nodes.
+const POLL_INTERVAL: Duration = Duration::from_millis(8);
 /// How long a lab may take to become ready. It is generous, because machines are often busy.
 const TIMEOUT: Duration = Duration::from_secs(90);
 const NODES_DEFAULT: u32 = 3;
