@@ -17,6 +17,8 @@ MODULES = (
     "kernel/net/netfilter",
     "kernel/net/sched",
     "kernel/net/sctp",
+    "kernel/net/xfrm",
+    "kernel/crypto",
     "kernel/drivers/block/virtio_blk.ko",
     "kernel/drivers/net/dummy.ko",
     "kernel/drivers/net/ifb.ko",

@@ -123,17 +123,18 @@ fn cleartext_vxlan_is_dropped_where_ipsec_is_required() {
     let cluster = Cluster::up(&[]);
     cluster.wait_for_self_test();
 
+    // UDP is given as a number, because the emulated machine has no /etc/protocols.
     let hosts = "src 172.30.0.11 dst 172.30.0.12";
     let key = format!("aead 'rfc4106(gcm(aes))' 0x{} 128", "42".repeat(20));
     for (node, direction) in [("n1", "out"), ("n2", "in")] {
-        let policy = format!("proto udp dport 8472 dir {direction} priority 2 tmpl proto esp");
+        let policy = format!("proto 17 dport 8472 dir {direction} priority 2 tmpl proto esp");
         cluster.shell(
             node,
             &format!("ip xfrm state add {hosts} proto esp spi 256 {key}"),
         );
         cluster.shell(node, &format!("ip xfrm policy add {hosts} {policy}"));
     }
-    let exemption = format!("proto udp sport {FORGER_PORT} dir out priority 1");
+    let exemption = format!("proto 17 sport {FORGER_PORT} dir out priority 1");
     cluster.shell("n1", &format!("ip xfrm policy add {hosts} {exemption}"));
 
     let to = cluster.pod("far")[0];
