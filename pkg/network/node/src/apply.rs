@@ -29,6 +29,7 @@ const PODS_MAX: u32 = 253;
 pub(crate) async fn apply(
     nodes: &Api<Node>,
     desired: &DesiredNode,
+    observed: Option<&Node>,
     op: Operation,
     now: Timestamp,
 ) -> Result<Node, kube::Error> {
@@ -49,7 +50,7 @@ pub(crate) async fn apply(
             return nodes.patch_status(name, &params, &patch).await;
         }
         Operation::Status(_) => {
-            let patch = Patch::Strategic(status_patch(desired, now));
+            let patch = Patch::Strategic(status_patch(desired, observed, now));
             return nodes.patch_status(name, &params, &patch).await;
         }
         Operation::Label(labels) => json!({"labels": labels}),
@@ -74,9 +75,17 @@ struct StatusPatch {
 }
 
 /// The patch that replaces the status of an existing Node.
-fn status_patch(desired: &DesiredNode, now: Timestamp) -> Value {
+fn status_patch(desired: &DesiredNode, observed: Option<&Node>, now: Timestamp) -> Value {
     let mut status = status(desired, now);
     let daemon_endpoints = status.daemon_endpoints.take();
+
+    let previous = observed.and_then(node::ready);
+    for condition in status.conditions.iter_mut().flatten() {
+        if previous.is_some_and(|previous| previous.status == condition.status) {
+            // The merge keeps the stored time.
+            condition.last_transition_time = None;
+        }
+    }
 
     let mut addresses = Vec::new();
     for address in status.addresses.take().unwrap_or_default() {
@@ -177,11 +186,30 @@ mod tests {
     use super::*;
     use crate::desired::{Machine, desired};
 
+    #[test]
+    fn only_a_change_of_readiness_is_a_transition() {
+        const TRANSITION: &str = "/status/conditions/0/lastTransitionTime";
+
+        let mut node = desired("n1", &["172.30.0.11".parse().unwrap()], &Machine::default());
+        let observed = object(&node, Timestamp::UNIX_EPOCH);
+        let now = Timestamp::from_second(60).unwrap();
+
+        node.machine.kernel_version = "6.12".to_string();
+        assert_eq!(
+            status_patch(&node, Some(&observed), now).pointer(TRANSITION),
+            None
+        );
+
+        node.fault = Some("no bridge".to_string());
+        let patch = status_patch(&node, Some(&observed), now);
+        assert_eq!(patch.pointer(TRANSITION).unwrap(), "1970-01-01T00:01:00Z");
+    }
+
     /// A patch replaces these lists as a whole. They belong to the attach/detach controller and the kubelet.
     #[test]
     fn the_status_patch_leaves_the_lists_of_volumes() {
         let node = desired("n1", &["172.30.0.11".parse().unwrap()], &Machine::default());
-        let patch = status_patch(&node, Timestamp::UNIX_EPOCH);
+        let patch = status_patch(&node, None, Timestamp::UNIX_EPOCH);
 
         for field in ["$patch", "volumesAttached", "volumesInUse"] {
             assert_eq!(patch["status"].get(field), None, "{field}");

@@ -300,7 +300,9 @@ impl Registration {
         let mut applied = Plan::default();
         let mut denied = Vec::new();
         for operation in plan.ops {
-            match apply(&self.api, &self.desired, operation.clone(), Timestamp::now()).await {
+            let observed = self.node.as_deref();
+            let now = Timestamp::now();
+            match apply(&self.api, &self.desired, observed, operation.clone(), now).await {
                 Ok(node) => {
                     self.node = Some(Arc::new(node));
                     applied.ops.push(operation);
