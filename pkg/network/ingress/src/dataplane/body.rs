@@ -433,8 +433,8 @@ impl Body {
         self
     }
 
-    pub(super) fn with_record(mut self, record: Record, closes_connection: bool) -> Self {
-        self.record = Some(Box::new(record));
+    pub(super) fn with_record(mut self, record: Option<Box<Record>>, closes_connection: bool) -> Self {
+        self.record = record;
         self.closes_connection = closes_connection;
         self
     }

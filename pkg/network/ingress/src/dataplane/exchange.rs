@@ -17,7 +17,8 @@ use super::external_auth::{AuthGrant, AuthHeaders};
 use super::forward::{ConnectTime, Head, Route};
 use super::head::{self, Connection};
 use super::limits::LimitExceeded;
-use super::telemetry::{Record, ResponseSummary, Trace};
+use super::pending::PendingRequest;
+use super::telemetry::Trace;
 use super::upgrade::{UPGRADE_IDLE_TIMEOUT, Upgrade, UpgradedBackend};
 use super::{compression, error_page};
 use crate::routing::defaults::{Defaults, Headers};
@@ -52,17 +53,24 @@ impl Worker {
         let request = Request { id, ..request };
 
         let matched = table.find(&request);
-        let settings = matched.as_ref().ok().map(|matched| &matched.route.settings);
-        let body_max = settings
-            .and_then(|settings| settings.body_max)
+        let route = matched.as_ref().ok().map(|matched| matched.route);
+        let body_max = route
+            .and_then(|route| route.settings.body_max)
             .unwrap_or(table.defaults.body_max);
         let upload = Upload::new(incoming, body_max, table.defaults.client_timeouts.body);
-        let progress = upload.progress().clone();
-        let mut trace = Trace::new(started, connection.client);
+        let mut pending = PendingRequest {
+            worker: self,
+            log_options: &table.defaults.access_log,
+            request: &request,
+            version: parts.version,
+            route,
+            trace: Trace::new(started, connection.client),
+            upload: Some(upload.progress().clone()),
+        };
 
         let result = match &matched {
             Ok(matched) => {
-                self.handle(&table, matched, &request, upload, upgrade, &mut trace)
+                self.handle(&table, matched, &request, upload, upgrade, &mut pending.trace)
                     .await
             }
             Err(answer) => Err(answer.clone()),
@@ -76,7 +84,8 @@ impl Worker {
             if let Some(backend) = matched.error_backend(&table, status, result.is_err()) {
                 // Boxed, because few requests need it: keeps the future small.
                 page =
-                    Box::pin(self.error_page(&table, matched, &request, trace.peer, backend, status)).await;
+                    Box::pin(self.error_page(&table, matched, &request, connection.client, backend, status))
+                        .await;
             }
         }
 
@@ -88,34 +97,11 @@ impl Worker {
             ),
         };
         let status = response.status();
-        let route = matched.as_ref().ok().map(|matched| matched.route);
         if let Ok(matched) = &matched {
             headers::to_client(response.headers_mut(), matched, &request, &table, status);
         }
 
-        let summary = ResponseSummary {
-            status,
-            reason: reason.as_ref(),
-            latency: started.elapsed(),
-        };
-        let record = Record {
-            bytes_sent: 0,
-            upload: progress,
-            started,
-            header_time: summary.latency,
-            connect_time: trace.connect_time,
-            series: self.metrics.count(route, &trace, request.method, &summary),
-            line: self.shared.log.line(
-                &table.defaults.access_log,
-                &request,
-                parts.version,
-                route,
-                &trace,
-                &summary,
-            ),
-            _permit: trace.permit.take(),
-        };
-
+        let record = pending.record(status, reason.as_ref());
         let closes_connection = table.defaults.client_timeouts.idle.is_zero();
         response.map(|body| body.with_record(record, closes_connection))
     }

@@ -25,6 +25,7 @@ mod names;
 mod outbound;
 mod passthrough;
 mod password;
+mod pending;
 mod pool;
 pub(crate) mod proxy_protocol;
 mod rate_limiter;

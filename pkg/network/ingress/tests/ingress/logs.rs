@@ -1,13 +1,15 @@
 //! The access log.
 
-use std::sync::Arc;
+use std::io::Write as _;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use svcnet_ingress::dataplane::Entry;
 
 use crate::cluster::prefix;
-use crate::world::{World, world};
+use crate::http1::backend;
+use crate::world::{World, read_until, world};
 
 const CONTROLLER: &str = "ingress-nginx/ingress-nginx-controller";
 
@@ -131,5 +133,28 @@ fn recent_lines_are_kept_without_a_subscriber() {
             .config_map(CONTROLLER, &[("log-format-upstream", "$status $host")]);
         w.apply();
         assert_eq!(next_line(w, &["http://w.test/"]), "200 w.test");
+    });
+}
+
+#[test]
+fn a_client_that_leaves_before_the_response_is_logged_with_499() {
+    world(|w| {
+        let (sender, received) = mpsc::channel();
+        backend(w, move |mut stream| {
+            read_until(&mut stream, "\r\n\r\n");
+            sender.send(stream).unwrap();
+        });
+        let mut log = w.server.access_log().subscribe();
+
+        let mut client = w.connect();
+        client
+            .write_all(b"GET /slow HTTP/1.1\r\nHost: w.test\r\n\r\n")
+            .unwrap();
+        let _backend = received.recv().unwrap();
+        drop(client);
+
+        let entry = log.blocking_recv().unwrap();
+        assert_eq!(entry.status, 499);
+        assert_eq!(entry.uri, "/slow");
     });
 }
