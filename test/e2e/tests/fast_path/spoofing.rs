@@ -36,10 +36,10 @@ fn octets(address: SocketAddr) -> [u8; 4] {
     }
 }
 
-/// An IPv4 datagram with [`FORGED`].
+/// An IPv4 datagram with [`FORGED`]. Its TTL is that of a real one after n1, or the cache would ignore it.
 fn datagram(from: SocketAddr, to: SocketAddr) -> Vec<u8> {
     let addresses = [octets(from), octets(to)].concat();
-    let mut ip = [&[0x45, 0, 0, 32, 0, 0, 0, 0, 64, 17, 0, 0], &addresses[..]].concat();
+    let mut ip = [&[0x45, 0, 0, 32, 0, 0, 0, 0, 63, 17, 0, 0], &addresses[..]].concat();
     let ip_checksum = checksum(&ip);
     ip[10..12].copy_from_slice(&ip_checksum);
 

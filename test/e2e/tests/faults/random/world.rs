@@ -21,7 +21,7 @@ pub(super) const GATEWAY_ADDRESS: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 239);
 /// The fixture's `--api-address`, which the first node holds.
 pub(super) const API_ADDRESS: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 10);
 /// The address of the Service `lan-dns`, in the fixture's pool.
-pub(super) const ZONE_ADDRESS: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 167);
+pub(super) const ZONE_ADDRESS: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 166);
 /// The Secret of the Gateway's HTTPS listener, and the name in its certificate.
 pub(super) const GATEWAY_SECRET: &str = "shops";
 pub(super) const GATEWAY_HOSTS: &str = "*.gateway.test";
