@@ -69,12 +69,7 @@ pub(crate) fn is_removable(path: &Path) -> bool {
     let Ok(mut entries) = fs::read_dir(path) else {
         return false;
     };
-    let is_mount_point = mount_points()
-        .unwrap_or_default()
-        .iter()
-        .any(|point| point == path);
-
-    entries.next().is_some() || !is_mount_point
+    entries.next().is_some() || !is_mount_point(path)
 }
 
 /// Removes a directory, but never the contents of a mount inside it.

@@ -57,7 +57,7 @@ fn headers_follow_their_config_map() {
         lab.apply(&format!(
             "apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: team}}\ndata: {{X-Team: {team}}}\n"
         ));
-        wait_until("responses have the header", || {
+        wait_until(&format!("responses have the header {team}"), || {
             let response = request(&lab);
             response.status == 200 && response.team == team
         });

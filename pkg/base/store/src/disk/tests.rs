@@ -202,3 +202,13 @@ fn an_interrupted_start_does_not_prevent_the_next_one() {
     fs::write(dir.path().join("snap.00000000000FFFFF.generating"), [0; 5]).unwrap();
     assert_eq!(stored_objects(dir.path()), objects);
 }
+
+#[test]
+fn a_store_opens_after_a_crash_before_its_first_batch() {
+    let dir = tempfile::tempdir().unwrap();
+    directory::write_format(dir.path(), Format::New).unwrap();
+    drop(open_sled(dir.path()).unwrap());
+
+    let (_disk, loaded) = Disk::open(dir.path(), &[], None).unwrap();
+    assert_eq!(loaded.limit, 0);
+}

@@ -312,31 +312,26 @@ fn resolve_certificates(
     listener: &Listener,
 ) -> Certificates {
     let mut certificates = Certificates::default();
-    for secret in &listener.certificates {
-        let resolved = match secret {
-            Err(kind) => Err(Unresolved::InvalidCertificateRef(format!(
-                "{kind} is not a Secret"
-            ))),
+    let mut invalid = Vec::new();
+    for reference in &listener.certificates {
+        match reference {
+            Err(kind) => invalid.push(format!("{kind} is not a Secret")),
             Ok(secret) if !cluster.gateway.listener_may_use(gateway, set, secret) => {
-                Err(Unresolved::RefNotPermitted(secret.clone()))
+                // The condition has the reason of the first unusable reference.
+                if invalid.is_empty() && certificates.unusable.is_none() {
+                    certificates.unusable = Some(Unresolved::RefNotPermitted(secret.clone()));
+                }
             }
-            Ok(secret) => certificate(cluster, secret)
-                .map_err(|reason| Unresolved::InvalidCertificateRef(format!("Secret {secret}: {reason}"))),
-        };
-
-        match (resolved, &mut certificates.unusable) {
-            (Ok(certificate), _) => certificates.usable.push(certificate),
-            (
-                Err(Unresolved::InvalidCertificateRef(reason)),
-                Some(Unresolved::InvalidCertificateRef(reasons)),
-            ) => {
-                *reasons = format!("{reasons}; {reason}");
-            }
-            (Err(_), Some(_)) => {}
-            (Err(error), unusable @ None) => *unusable = Some(error),
+            Ok(secret) => match certificate(cluster, secret) {
+                Ok(certificate) => certificates.usable.push(certificate),
+                Err(error) => invalid.push(format!("Secret {secret}: {error}")),
+            },
         }
     }
 
+    if certificates.unusable.is_none() && !invalid.is_empty() {
+        certificates.unusable = Some(Unresolved::InvalidCertificateRef(invalid.join("; ")));
+    }
     certificates
 }
 
