@@ -67,7 +67,7 @@ fn a_cached_connection_outlives_conntrack_timeouts_and_its_agent() {
                 client.echo(b"ping");
             }
             trips += 2;
-            std::thread::sleep(Duration::from_millis(20));
+            std::thread::sleep(Duration::from_millis(5));
         }
     });
 
