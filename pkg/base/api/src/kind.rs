@@ -57,6 +57,8 @@ pub struct Kind {
     pub default: fn(new: &mut Value, old: Option<&Value>),
     /// Validates everything but the metadata.
     pub(crate) validate: fn(new: &Value, old: Option<&Value>) -> Vec<FieldError>,
+    /// Fills in the fields that kube-apiserver defaults on read, which validation does not see.
+    pub default_after_validation: fn(new: &mut Value),
     /// Whether `default` and `validate` compile a schema and evaluate its rules. The cost of that is
     /// unrelated to the size of the object.
     pub evaluates_schema: bool,

@@ -68,6 +68,7 @@ impl Kind {
         columns: &[NAME, AGE],
         default: |_, _| {},
         validate: |_, _| Vec::new(),
+        default_after_validation: |_| {},
         evaluates_schema: false,
         usage: None,
         volatile: false,

@@ -140,6 +140,8 @@ impl Registry {
                 .map_err(|_| WriteError::Conflict)?;
         }
 
+        (request.kind.default_after_validation)(&mut new);
+
         let charge = self.charge_quotas(request, old, &new).await?;
         if old.is_none() && has_revision(request, &new) {
             return Err(revision_on_create_error().into());

@@ -49,6 +49,12 @@ pub(super) fn default(new: &mut Value, old: Option<&Value>) {
     }
 }
 
+/// An update to the type ExternalName may set a `clusterIP`, which has no effect. kube-apiserver repeats it
+/// in `clusterIPs` (defaultOnReadService), although validation forbids that field.
+pub(super) fn default_after_validation(new: &mut Value) {
+    normalize_cluster_ips(&mut new["spec"], None);
+}
+
 /// Removes zero values. Go does not distinguish them from missing fields, and omits them.
 fn drop_zero_values(spec: &mut Value) {
     let Value::Object(fields) = spec else { return };

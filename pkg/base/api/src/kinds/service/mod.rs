@@ -25,6 +25,7 @@ pub(crate) const KIND: Kind = Kind {
     columns: &columns::SERVICE,
     default: default::default,
     validate: validate::validate,
+    default_after_validation: default::default_after_validation,
     usage: Some(usage),
     name_rule: NameRule::Label1123,
     create_on_update: true,

@@ -527,3 +527,15 @@ fn a_load_balancer_can_release_its_node_ports() {
         "the allocator chooses one"
     );
 }
+
+#[test]
+fn the_cluster_ip_of_an_external_name_appears_in_both_fields() {
+    let (old, _) = write(json!({"clusterIP": "10.0.0.5", "ports": port()}), None);
+    let spec = json!({"type": "ExternalName", "externalName": "a.b.c", "clusterIP": "10.0.0.9"});
+    let (mut new, errors) = write(spec, Some(&old));
+    assert_eq!(errors, [""; 0]);
+
+    (KIND.default_after_validation)(&mut new);
+    assert_eq!(new["spec"]["clusterIPs"], json!(["10.0.0.9"]));
+    assert_eq!(update_errors(new["spec"].clone(), &new), [""; 0]);
+}
