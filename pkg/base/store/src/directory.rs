@@ -10,6 +10,7 @@ use svcnet_files::PRIVATE;
 
 use crate::error::OpenError;
 use crate::log::{LOG_FILE, if_found};
+use crate::settings::SETTINGS_FILE;
 use crate::{blobs, compaction};
 
 const FORMAT_PREFIX: &str = "svcnet-store ";
@@ -64,7 +65,7 @@ pub(crate) fn drop_cache(dir: &Path, access: Access) -> Result<(), OpenError> {
     let blobs = blobs::files(dir).map_err(|source| io(dir, source))?;
     let files = file_names(dir)?
         .into_iter()
-        .filter(|name| name == LOG_FILE || name == "conf" || name.starts_with("snap."))
+        .filter(|name| name == LOG_FILE || name == SETTINGS_FILE || name.starts_with("snap."))
         .map(|name| dir.join(name));
 
     for path in files.chain(blobs.into_iter().map(|(_, path)| path)) {

@@ -29,6 +29,7 @@ use crate::keyring::{EncryptError, Keyring};
 pub(crate) use crate::layout::associated_data;
 use crate::layout::{self, KEY_HEAD, KEY_LIMIT, Totals, object_hash, object_key};
 use crate::log::{Changes, LOG_FILE, PageId, Record, Records};
+use crate::settings::{self, SETTINGS_FILE};
 use crate::shared_record::SharedRecord;
 use crate::value::Entry;
 use crate::verified::{LoadedState, Verified};
@@ -352,6 +353,8 @@ impl Disk {
 impl OpenLog {
     /// Opens a verified log, whose blobs are on the disk. `head` is the record that sled must find.
     fn open(dir: &Path, head: Option<&Record>) -> io::Result<Self> {
+        settings::remove_incomplete(dir)?;
+
         let pool = PoolGuard::new()?;
         let mut blobs = Blobs::open(dir)?;
         let db = catch_panic(|| {
@@ -367,7 +370,7 @@ impl OpenLog {
         blobs.sync()?;
 
         // sled writes its settings without a sync.
-        File::open(dir.join("conf"))?.sync_all()?;
+        File::open(dir.join(SETTINGS_FILE))?.sync_all()?;
         let file = File::open(dir.join(LOG_FILE))?;
         Ok(Self {
             bytes: file.metadata()?.len() + blobs.bytes(),

@@ -95,6 +95,7 @@ mod memory;
 pub mod passphrase;
 mod restore;
 mod salvage;
+mod settings;
 mod shared_record;
 mod snapshot;
 mod state;

@@ -6,7 +6,6 @@
 //! of all objects ([`Head`]).
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -20,11 +19,9 @@ use crate::key::CollectionSpec;
 use crate::keyring::{self, DecryptError, Keyring};
 use crate::layout::{Head, KEY_HEAD, KEY_LIMIT, RecordKey, Totals, associated_data};
 use crate::log::page_table::PageTable;
-use crate::log::{LogFiles, PageId, ReadError, Record, Records, if_found, tree};
+use crate::log::{LogFiles, PageId, ReadError, Record, Records, tree};
+use crate::settings::Settings;
 use crate::value::Entry;
-
-/// sled's file `conf`, before its checksum.
-const SETTINGS: &[u8] = b"segment_size: 524288\nuse_compression: false\nversion: 0.34\n";
 
 /// The content of a store that has every acknowledged write.
 #[derive(Debug)]
@@ -130,9 +127,7 @@ fn index_of(specs: &[CollectionSpec], collection: &str) -> Option<usize> {
 }
 
 fn read_records(dir: &Path) -> Result<(Records, PageId), ReadError> {
-    // sled writes the file again if it is missing or has at most 8 bytes.
-    let settings = if_found(fs::read(dir.join("conf")))?.unwrap_or_default();
-    if settings.len() > 8 && settings[..settings.len() - 4] != *SETTINGS {
+    if Settings::read(dir)? == Settings::Damaged {
         return Err(ReadError::Damaged("conf is unreadable".to_string()));
     }
 

@@ -212,3 +212,16 @@ fn a_store_opens_after_a_crash_before_its_first_batch() {
     let (_disk, loaded) = Disk::open(dir.path(), &[], None).unwrap();
     assert_eq!(loaded.limit, 0);
 }
+
+#[test]
+fn a_store_opens_after_a_crash_before_the_checksum_of_its_settings() {
+    let dir = tempfile::tempdir().unwrap();
+    directory::write_format(dir.path(), Format::New).unwrap();
+    drop(open_sled(dir.path()).unwrap());
+    let path = dir.path().join(SETTINGS_FILE);
+    let complete = fs::read(&path).unwrap();
+    fs::write(&path, &complete[..complete.len() - 4]).unwrap();
+
+    Disk::open(dir.path(), &[], None).unwrap();
+    assert_eq!(fs::read(&path).unwrap(), complete);
+}
