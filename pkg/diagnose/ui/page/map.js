@@ -270,7 +270,7 @@ function endpointRow(service, endpoint, flows) {
 /** False if the ingress has answered all recent requests itself. */
 function reachesBackends(service) {
   const codes = service.entrances.flatMap((entrance) => responsesOf(service, entrance)?.codes ?? []);
-  return !codes.length || codes.some(({ origin }) => origin === "backend");
+  return !codes.length || codes.some(({ origin }) => origin === "backend" || origin === "abandoned");
 }
 
 function endpointTraffic(service, endpoint) {

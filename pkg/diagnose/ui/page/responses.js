@@ -37,6 +37,11 @@ function errorBadge(stats) {
   return h("mark", { class: stats.health }, `${isUniform ? stats.lastError.status : "5xx"} · ${share}`);
 }
 
+function originText(origin, times) {
+  if (origin === "abandoned") return `${count(times, "request")} whose client left before the response`;
+  return `${count(times, "response")} from the ${origin === "backend" ? "backend" : "ingress"}`;
+}
+
 function statusCodes(stats) {
   if (!stats) return h("span.dim", cluster.gaps.has("responses") ? "unknown" : "no requests");
   const code = ({ status, count: times, origin }) =>
@@ -44,7 +49,7 @@ function statusCodes(stats) {
       "mark",
       {
         class: status >= 500 ? "bad" : status >= 400 ? "warn" : "good",
-        title: `${count(times, "response")} from the ${origin === "backend" ? "backend" : "ingress"}`,
+        title: originText(origin, times),
       },
       `${status} · ${percent(times, stats.count)}`,
     );

@@ -6,6 +6,7 @@ use http::{StatusCode, Version};
 
 use super::Worker;
 use super::body::Progress;
+use super::responses::Origin;
 use super::telemetry::{Record, ResponseSummary, Trace};
 use crate::routing::Reason;
 use crate::routing::defaults::AccessLogOptions;
@@ -30,10 +31,20 @@ pub(super) struct PendingRequest<'a> {
 impl PendingRequest<'_> {
     /// Starts the record of the request, unless it already has one.
     pub(super) fn record(&mut self, status: StatusCode, reason: Option<&Reason>) -> Option<Box<Record>> {
+        self.record_outcome(status, Origin::of(reason), reason)
+    }
+
+    fn record_outcome(
+        &mut self,
+        status: StatusCode,
+        origin: Origin,
+        reason: Option<&Reason>,
+    ) -> Option<Box<Record>> {
         let upload = self.upload.take()?;
         let trace = &mut self.trace;
         let summary = ResponseSummary {
             status,
+            origin,
             reason,
             latency: trace.started.elapsed(),
         };
@@ -65,7 +76,7 @@ impl Drop for PendingRequest<'_> {
         if !std::thread::panicking()
             && let Ok(status) = StatusCode::from_u16(CLIENT_CLOSED_REQUEST)
         {
-            drop(self.record(status, None));
+            drop(self.record_outcome(status, Origin::Abandoned, None));
         }
     }
 }

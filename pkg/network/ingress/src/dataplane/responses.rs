@@ -97,9 +97,11 @@ pub enum Origin {
     ExternalAuth,
     /// The route works as configured: redirects, rate limits, access rules, and invalid requests.
     Configured,
-    /// Sent by a newer release.
+    /// The client left before there was a response.
+    Abandoned = 11,
+    /// Sent by a newer release. serde requires this variant to be the last; it keeps its released number.
     #[serde(other)]
-    Unknown,
+    Unknown = 10,
 }
 
 /// A histogram with the buckets of [`LATENCY_BOUNDS_MS`].
@@ -150,9 +152,12 @@ impl RouteResponses {
         count(self.outcomes.iter().filter(|outcome| outcome.is_failure()))
     }
 
-    /// The outcome of the most recent request.
+    /// The outcome of the most recent request. Abandoned requests count only if there are no others, because
+    /// they show neither a failure nor a recovery.
     pub fn latest(&self) -> Option<&Outcome> {
-        self.outcomes.iter().min_by_key(|outcome| outcome.age_ms)
+        self.outcomes
+            .iter()
+            .min_by_key(|outcome| (outcome.origin == Origin::Abandoned, outcome.age_ms))
     }
 
     /// The most recent of [`Self::failures`], with its error.

@@ -71,7 +71,8 @@ struct Counters {
 /// The head of a response.
 pub(super) struct ResponseSummary<'a> {
     pub(super) status: StatusCode,
-    /// Why the ingress generated the response. `None` if it came from the backend.
+    pub(super) origin: Origin,
+    /// Why the ingress generated the response, if it did.
     pub(super) reason: Option<&'a Reason>,
     /// The time since the request head arrived.
     pub(super) latency: Duration,
@@ -411,7 +412,7 @@ impl Metrics {
         response: &ResponseSummary<'_>,
     ) -> Arc<Series> {
         let status = status_label(response.status);
-        let origin = Origin::of(response.reason);
+        let origin = response.origin;
         // Client input must not become a label value: unbounded cardinality could exhaust memory.
         let method = match *method {
             Method::GET

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use svcnet_ingress::dataplane::Entry;
+use svcnet_ingress::dataplane::responses::Origin;
 
 use crate::cluster::prefix;
 use crate::http1::backend;
@@ -156,5 +157,8 @@ fn a_client_that_leaves_before_the_response_is_logged_with_499() {
         let entry = log.blocking_recv().unwrap();
         assert_eq!(entry.status, 499);
         assert_eq!(entry.uri, "/slow");
+
+        let routes = w.server.responses().read().routes;
+        assert_eq!(routes[0].latest().unwrap().origin, Origin::Abandoned);
     });
 }

@@ -168,6 +168,14 @@ fn a_route_fails_while_the_ingress_only_generates_errors() {
     with_responses(json!([outcome(503, "policyDenied", 100)])).assert_findings(&[], "");
 }
 
+#[test]
+fn abandoned_requests_neither_hide_nor_cause_a_failure() {
+    let abandoned = outcome(499, "abandoned", 100);
+    with_responses(json!([abandoned])).assert_findings(&[], "");
+    with_responses(json!([abandoned, outcome(504, "upstreamFailed", 900)]))
+        .assert_findings(&[RouteFailing], "last responded 504");
+}
+
 /// The Ingress belongs to an entrance that has no Service yet.
 fn with_entrance(node_selector: &str) -> World {
     let class = json!({

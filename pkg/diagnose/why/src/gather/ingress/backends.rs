@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use svcnet_agent_api::NoParameters;
 use svcnet_ingress::explain::Resolution;
-use svcnet_ingress::responses::{RESPONSES, RecentResponses, RouteResponses};
+use svcnet_ingress::responses::{Origin, RESPONSES, RecentResponses, RouteResponses};
 use svcnet_model::read::pod;
 use svcnet_proxy::Protocol;
 
@@ -277,12 +277,17 @@ impl Collector<'_> {
         let total = sum.count();
         let errors = sum.server_errors();
         let status = latest.status;
-        let text = format!(
-            "in the last minute, {errors} of {total} responses were server errors; the latest had the \
-             status {status}"
-        );
+        let is_abandoned = latest.origin == Origin::Abandoned;
+        let text = if is_abandoned {
+            format!("in the last minute, every client left before a response (status {status})")
+        } else {
+            format!(
+                "in the last minute, {errors} of {total} responses were server errors; the latest had the \
+                 status {status}"
+            )
+        };
 
-        checks.push(if status < 500 {
+        checks.push(if status < 500 && !is_abandoned {
             Check::ok(Stage::Traffic, text)
         } else {
             let error = latest.error.as_ref().map(|error| format!(" ({error})"));
