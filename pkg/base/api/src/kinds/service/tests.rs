@@ -538,4 +538,11 @@ fn the_cluster_ip_of_an_external_name_appears_in_both_fields() {
     (KIND.default_after_validation)(&mut new);
     assert_eq!(new["spec"]["clusterIPs"], json!(["10.0.0.9"]));
     assert_eq!(update_errors(new["spec"].clone(), &new), [""; 0]);
+
+    let mut changed = new["spec"].clone();
+    changed["clusterIPs"] = json!(["10.0.0.7"]);
+    assert_eq!(
+        update_errors(changed, &new),
+        ["spec.clusterIPs: Forbidden: may not be set for ExternalName services"]
+    );
 }

@@ -37,7 +37,7 @@ pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         errors.push(ports.required(""));
     }
 
-    errors.extend(validate_for_type(&spec));
+    errors.extend(validate_for_type(&spec, old.map(|old| &old["spec"])));
     errors.extend(validate_ports(&ports));
     errors.extend(spec.get("selector").check_labels());
     errors.extend(validate_affinity(&spec));
@@ -95,7 +95,7 @@ fn validate_change(spec: &Field<'_>, old: &Value) -> Vec<FieldError> {
 }
 
 /// Rules for one type of Service.
-fn validate_for_type(spec: &Field<'_>) -> Vec<FieldError> {
+fn validate_for_type(spec: &Field<'_>, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if needs_node_port(spec.value) && is_headless(spec.value) {
         let type_ = spec.value.text("type");
@@ -110,7 +110,9 @@ fn validate_for_type(spec: &Field<'_>) -> Vec<FieldError> {
     if is_external_name(spec.value) {
         for name in ["clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
             let field = spec.get(name);
-            if field.is_set() && *field.value != Value::Array(Vec::new()) {
+            // `default_after_validation` may have stored a value. As an existing error, it would excuse any other.
+            let is_stored = old.is_some_and(|old| is_external_name(old) && old[name] == *field.value);
+            if field.is_set() && *field.value != Value::Array(Vec::new()) && !is_stored {
                 errors.push(field.forbidden("may not be set for ExternalName services"));
             }
         }
