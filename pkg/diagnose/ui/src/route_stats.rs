@@ -98,15 +98,19 @@ fn is_older(a: &Outcome, b: &Outcome) -> bool {
 impl RouteStats {
     fn of(sum: &RouteResponses, rate: f64) -> Self {
         let count = sum.count();
+        let answered = count - sum.abandoned();
         let errors = sum.server_errors();
         let last_error = latest(sum, is_server_error);
-        let last_success = latest(sum, |outcome| !is_server_error(outcome));
+        let last_success = latest(sum, |outcome| {
+            !is_server_error(outcome) && outcome.origin != Origin::Abandoned
+        });
 
         let health = match (last_error, last_success) {
+            (None, None) if count > 0 => Health::Warn,
             (None, _) => Health::Good,
             (Some(_), None) => Health::Bad,
             (Some(error), Some(success)) if is_older(success, error) => Health::Bad,
-            (Some(error), Some(success)) if is_older(error, success) || errors < count / 2 => Health::Warn,
+            (Some(error), Some(success)) if is_older(error, success) || errors < answered / 2 => Health::Warn,
             (Some(_), Some(_)) => Health::Bad,
         };
 
@@ -152,6 +156,19 @@ mod tests {
         assert_eq!(stats.health, expected);
         assert_eq!(stats.count, 100);
         assert!((stats.rate - 2.0).abs() < 1e-9);
+    }
+
+    fn abandoned(count: u64) -> RecentResponses {
+        let mut recent = responses(499, count, 0);
+        recent.routes[0].outcomes[0].origin = Origin::Abandoned;
+        recent
+    }
+
+    #[test]
+    fn an_abandoned_request_is_not_a_success() {
+        assert_health(&[abandoned(100)], Health::Warn);
+        assert_health(&[abandoned(90), responses(504, 10, 6000)], Health::Bad);
+        assert_health(&[abandoned(10), responses(200, 90, 100)], Health::Good);
     }
 
     #[test]

@@ -75,7 +75,7 @@ pub struct Outcome {
     pub error: Option<String>,
 }
 
-/// The origin of a response: the backend, or the ingress for one of these reasons.
+/// The origin of a response: the backend, the ingress for one of these reasons, or neither.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
@@ -150,6 +150,15 @@ impl RouteResponses {
     /// Server errors that the ingress generated because it could not serve the route.
     pub fn failures(&self) -> u64 {
         count(self.outcomes.iter().filter(|outcome| outcome.is_failure()))
+    }
+
+    /// The requests whose client left before there was a response. [`Self::count`] includes them.
+    pub fn abandoned(&self) -> u64 {
+        count(
+            self.outcomes
+                .iter()
+                .filter(|outcome| outcome.origin == Origin::Abandoned),
+        )
     }
 
     /// The outcome of the most recent request. Abandoned requests count only if there are no others, because

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use svcnet_agent_api::NoParameters;
 use svcnet_ingress::explain::Resolution;
-use svcnet_ingress::responses::{Origin, RESPONSES, RecentResponses, RouteResponses};
+use svcnet_ingress::responses::{RESPONSES, RecentResponses, RouteResponses};
 use svcnet_model::read::pod;
 use svcnet_proxy::Protocol;
 
@@ -270,34 +270,7 @@ impl Collector<'_> {
             }
         }
 
-        let Some(latest) = sum.latest() else {
-            return checks;
-        };
-
-        let total = sum.count();
-        let errors = sum.server_errors();
-        let status = latest.status;
-        let is_abandoned = latest.origin == Origin::Abandoned;
-        let text = if is_abandoned {
-            format!("in the last minute, every client left before a response (status {status})")
-        } else {
-            format!(
-                "in the last minute, {errors} of {total} responses were server errors; the latest had the \
-                 status {status}"
-            )
-        };
-
-        checks.push(if status < 500 && !is_abandoned {
-            Check::ok(Stage::Traffic, text)
-        } else {
-            let error = latest.error.as_ref().map(|error| format!(" ({error})"));
-            let reason: Reason = reason!(RecentErrors, { status }, "{text}{}", error.unwrap_or_default());
-            Check::unchecked(
-                Stage::Traffic,
-                reason.hint("--probe sends a new request; svcnet ingress log shows client requests"),
-            )
-        });
-
+        checks.extend(check_responses(&sum));
         checks
     }
 
@@ -422,6 +395,41 @@ fn endpoint(cluster: &Cluster, at: SocketAddr) -> Endpoint {
     }
 }
 
+/// Summarizes the recent responses of a route. `None` if it had no requests.
+fn check_responses(responses: &RouteResponses) -> Option<Check> {
+    let latest = responses.latest()?;
+    let status = latest.status;
+    let errors = responses.server_errors();
+    let abandoned = responses.abandoned();
+    let answered = responses.count() - abandoned;
+
+    let mut facts = Vec::new();
+    if abandoned > 0 {
+        facts.push(format!(
+            "clients abandoned {abandoned} of {} requests before a response",
+            responses.count()
+        ));
+    }
+    if answered > 0 {
+        facts.push(format!(
+            "{errors} of {answered} responses were server errors; the latest had the status {status}"
+        ));
+    }
+    let text = format!("in the last minute, {}", facts.join("; "));
+
+    // Browsers abandon some requests. If clients abandon most, the backend may be hanging.
+    if status < 500 && abandoned <= answered {
+        return Some(Check::ok(Stage::Traffic, text));
+    }
+
+    let error = latest.error.as_ref().map(|error| format!(" ({error})"));
+    let reason: Reason = reason!(RecentErrors, { status }, "{text}{}", error.unwrap_or_default());
+    Some(Check::unchecked(
+        Stage::Traffic,
+        reason.hint("--probe sends a new request; svcnet ingress log shows client requests"),
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -433,6 +441,27 @@ mod tests {
             json!({"status": 500, "origin": origin, "count": 1, "ageMs": age_ms, "error": "refused"});
         let responses = serde_json::from_value(json!({"outcomes": [outcome]})).unwrap();
         own_error_within(&responses, Duration::from_secs(2))
+    }
+
+    fn check_with_abandoned(count: u64) -> Check {
+        let outcomes = json!([
+            {"status": 200, "origin": "backend", "count": 5, "ageMs": 900},
+            {"status": 499, "origin": "abandoned", "count": count, "ageMs": 10},
+        ]);
+        check_responses(&serde_json::from_value(json!({"outcomes": outcomes})).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn a_route_is_unchecked_if_clients_abandon_most_requests() {
+        assert!(check_with_abandoned(1).doubt.is_none());
+
+        let check = check_with_abandoned(95);
+        assert!(check.doubt.is_some());
+        assert!(
+            check
+                .text
+                .contains("abandoned 95 of 100 requests before a response; 0 of 5 responses")
+        );
     }
 
     #[test]
