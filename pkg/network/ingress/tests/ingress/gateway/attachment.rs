@@ -344,3 +344,23 @@ async fn missing_kinds_are_empty_lists() {
         }
     }
 }
+
+#[test]
+fn the_first_unusable_certificate_determines_the_reason() {
+    let missing = json!({"name": "none"});
+    let foreign = json!({"name": "s", "namespace": "other"});
+    let wrong_kind = json!({"kind": "ConfigMap", "name": "s"});
+
+    for (references, reason) in [
+        (json!([foreign, missing]), "RefNotPermitted"),
+        (json!([missing, foreign]), "InvalidCertificateRef"),
+        (json!([wrong_kind, foreign]), "InvalidCertificateRef"),
+    ] {
+        let cluster = gateway(https_listeners(json!({"certificateRefs": references})));
+        assert_eq!(
+            conditions(&cluster, "Gateway", "g", LISTENER)[2],
+            ResolvedRefs.is_false().because(reason),
+            "{references}"
+        );
+    }
+}
