@@ -9,7 +9,7 @@ use crate::budget::{Meter, scale_cost};
 use crate::error::{EvalError, Result, fail};
 use crate::functions::Function as F;
 use crate::types::{ListKind, Type};
-use crate::value::{List, Value, equal, order};
+use crate::value::{List, Value, equal, lenient_order, order};
 
 pub(super) fn call<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) -> Result<Value<'a>> {
     let (list, rest) = match arguments {
@@ -27,7 +27,8 @@ pub(super) fn call<'a>(function: F, arguments: &[Value<'a>], meter: &mut Meter) 
         (F::IndexOf | F::LastIndexOf, [item]) => index_of(list, item, function == F::LastIndexOf, meter),
         (F::Join, []) => join(list, "", meter),
         (F::Join, [Value::String(separator)]) => join(list, separator, meter),
-        (F::IsSorted | F::Sum | F::Min | F::Max, []) => reduce(function, list, meter),
+        (F::Sum, []) => sum(list, meter),
+        (F::IsSorted | F::Min | F::Max, []) => reduce(function, list, meter),
 
         (F::Slice, [Value::Int(start), Value::Int(end)]) => slice(list, *start, *end, meter),
         (F::Flatten, [Value::Int(..0)]) => fail!("level must be non-negative"),
@@ -127,6 +128,21 @@ fn join<'a>(list: &List<'a>, separator: &str, meter: &mut Meter) -> Result<Value
     Ok(joined.into())
 }
 
+/// The sum of a list that is not empty.
+fn sum<'a>(list: &List<'a>, meter: &mut Meter) -> Result<Value<'a>> {
+    let mut total = match list.get(0, meter)? {
+        // Kubernetes starts at 0, so the sum of negative zeros is positive.
+        Value::Double(first) => Value::Double(0.0 + first),
+        first @ (Value::Int(_) | Value::Uint(_) | Value::Duration(_)) => first,
+        _ => return Err(EvalError::no_overload()),
+    };
+
+    for index in 1..list.len() {
+        total = arithmetic(F::Add, &total, &list.get(index, meter)?)?;
+    }
+    Ok(total)
+}
+
 fn reduce<'a>(function: F, list: &List<'a>, meter: &mut Meter) -> Result<Value<'a>> {
     if list.is_empty() {
         return match function {
@@ -137,22 +153,9 @@ fn reduce<'a>(function: F, list: &List<'a>, meter: &mut Meter) -> Result<Value<'
     }
 
     let mut result = list.get(0, meter)?;
-    let is_summable = matches!(
-        result,
-        Value::Int(_) | Value::Uint(_) | Value::Double(_) | Value::Duration(_)
-    );
-    if function == F::Sum && !is_summable {
-        return Err(EvalError::no_overload());
-    }
-
     for index in 1..list.len() {
         let item = list.get(index, meter)?;
-        if function == F::Sum {
-            result = arithmetic(F::Add, &result, &item)?;
-            continue;
-        }
-
-        match (function, order(&result, &item, meter)?) {
+        match (function, lenient_order(&result, &item, meter)?) {
             (F::IsSorted, Ordering::Greater) => return Ok(false.into()),
             (F::IsSorted, _) | (F::Min, Ordering::Greater) | (F::Max, Ordering::Less) => result = item,
             _ => {}

@@ -35,6 +35,24 @@ pub(crate) fn order<'a>(left: &Value<'a>, right: &Value<'a>, meter: &mut Meter) 
     }
 }
 
+/// The order in `min`, `max` and `isSorted`. Kubernetes ignores a comparison that fails because of NaN or
+/// different types (library/lists.go).
+pub(crate) fn lenient_order<'a>(left: &Value<'a>, right: &Value<'a>, meter: &mut Meter) -> Result<Ordering> {
+    if !has_order(left) || !has_order(right) {
+        return Err(EvalError::no_overload());
+    }
+    Ok(partial_order(left, right, meter)?.unwrap_or(Ordering::Equal))
+}
+
+fn has_order(value: &Value<'_>) -> bool {
+    use Value::{Bool, Bytes, Double, Duration, Int, String, Timestamp, Uint};
+
+    matches!(
+        value,
+        Bool(_) | Bytes(_) | Double(_) | Duration(_) | Int(_) | String(_) | Timestamp(_) | Uint(_)
+    )
+}
+
 fn is_nan(value: &Value<'_>) -> bool {
     matches!(value, Value::Double(value) if value.is_nan())
 }

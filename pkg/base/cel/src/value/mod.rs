@@ -11,7 +11,7 @@ use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::Arc;
 
-pub(crate) use compare::{concatenate, equal, order};
+pub(crate) use compare::{concatenate, equal, lenient_order, order};
 pub use list::List;
 pub use map::{Fields, Map};
 
