@@ -14,7 +14,9 @@ EXAMPLES = 200
 
 def lines(difference: Difference) -> tuple[str, str]:
     """What `where` and `what` of a row are matched against."""
-    return f"{difference.subject}: {difference.field}", f"{difference.what}: {difference.reference} | {difference.svcnet}"
+    what = f"{difference.what}: {difference.reference} | {difference.svcnet}"
+    # `repr` escapes single quotes only in a text that also has double quotes, so one phrase could have two spellings.
+    return f"{difference.subject}: {difference.field}", what.replace("\\'", "'")
 
 
 @dataclass

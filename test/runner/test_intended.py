@@ -245,6 +245,12 @@ class Intended(unittest.TestCase):
             with self.subTest(part=part, differences=differences):
                 self.assertTrue(self.table.explains(part, [difference.given(fact) for difference in differences]))
 
+    def test_quotes_do_not_make_equal_reasons_differ(self):
+        expected = ["rule: InternalError: program instantiation failed: not a 'bool'"]
+        prefix = 'rule: FieldValueInvalid: "a": compilation failed: ERROR: <input>:1:5: '
+        self.assertTrue(self.table.explains("rules", causes("add rule", expected, [prefix + "not a 'bool'"])))
+        self.assert_reported("rules", causes("add rule", expected, [prefix + "not a 'string'"]), FACTS)
+
     def test_each_row_has_a_part_a_place_an_answer_and_a_known_fact(self):
         for row in self.table.rows:
             with self.subTest(reason=row.reason):
