@@ -257,7 +257,16 @@ impl Evaluator<'_> {
 
         let type_ = &compiled.declared.type_;
         let new = CelValue::typed(new, type_);
-        let old = old.map(|old| CelValue::typed(old, type_)).transpose();
+        // As in Kubernetes, a message can read `oldSelf` only if a rule of the same schema does.
+        let uses_old_self = compiled
+            .programs
+            .iter()
+            .flatten()
+            .any(|programs| programs.uses_old_self);
+        let old = old
+            .filter(|_| uses_old_self)
+            .map(|old| CelValue::typed(old, type_))
+            .transpose();
 
         for (rule, programs) in shape.constraints().rules.iter().zip(&compiled.programs) {
             if self.report.is_full() {

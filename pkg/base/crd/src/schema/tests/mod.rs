@@ -335,3 +335,16 @@ fn pruning_and_defaulting_are_idempotent_and_nothing_panics() {
         fuzzing::custom_schema(input.to_string().as_bytes());
     }
 }
+
+#[test]
+fn a_message_reads_the_old_value_only_beside_a_transition_rule() {
+    let rule = json!({"rule": "self < 2", "messageExpression": "'was %d'.format([oldSelf])"});
+    for (rules, expected) in [
+        (json!([rule]), "failed rule: self < 2"),
+        (json!([rule, {"rule": "self >= oldSelf"}]), "was 1"),
+    ] {
+        let schema = Schema::new(&with_spec(&json!({"type": "integer", RULES: rules}))).unwrap();
+        let errors = schema.validate(&json!({"spec": 2}), Some(&json!({"spec": 1})), Part::Object);
+        assert_eq!(errors[0].detail, expected);
+    }
+}
