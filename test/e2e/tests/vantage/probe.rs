@@ -1,7 +1,7 @@
 //! One request to an address: which pod answers, and which client address did it see?
 
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
@@ -71,11 +71,22 @@ pub(crate) fn send_request(transport: Transport, to: Destination, expects_silenc
     }
 }
 
+/// `connect` may give one port to connections with different destinations. If they reach the same endpoint,
+/// IPVS cannot tell their replies apart (docs/services.md).
+fn bind_unique_port(socket: &Socket, destination: SocketAddr) -> io::Result<()> {
+    let unspecified: IpAddr = match destination {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    socket.bind(&SocketAddr::new(unspecified, 0).into())
+}
+
 fn request_tcp(to: Destination, timeout: Duration) -> io::Result<Reply> {
     let socket = Socket::new(Domain::for_address(to.address), Type::STREAM, Some(Protocol::TCP))?;
     if to.mark != 0 {
         socket.set_mark(to.mark)?;
     }
+    bind_unique_port(&socket, to.address)?;
     socket.connect_timeout(&SockAddr::from(to.address), timeout)?;
     socket.set_read_timeout(Some(TIMEOUT))?;
 
