@@ -158,7 +158,7 @@ function entranceRow(service, entrance) {
   const counted = trafficOf(service.key).entrances?.[entrance.counter];
   // Requests that fail before the ingress has chosen an endpoint are not among the Service's traffic.
   const load = counted ?? { open: 0, rate: stats?.health === "bad" ? stats.rate : 0 };
-  const errors = stats?.errors > 0 && stats.health;
+  const errors = stats?.health !== "good" && stats?.health;
 
   const title = [label, note, origin, problem, stats?.lastError && lastErrorText(stats.lastError)];
   const attributes = {

@@ -106,7 +106,7 @@ impl RouteStats {
         });
 
         let health = match (last_error, last_success) {
-            (None, None) if count > 0 => Health::Warn,
+            (None, _) if sum.abandoned() > answered => Health::Warn,
             (None, _) => Health::Good,
             (Some(_), None) => Health::Bad,
             (Some(error), Some(success)) if is_older(success, error) => Health::Bad,
@@ -167,6 +167,7 @@ mod tests {
     #[test]
     fn an_abandoned_request_is_not_a_success() {
         assert_health(&[abandoned(100)], Health::Warn);
+        assert_health(&[abandoned(95), responses(200, 5, 100)], Health::Warn);
         assert_health(&[abandoned(90), responses(504, 10, 6000)], Health::Bad);
         assert_health(&[abandoned(10), responses(200, 90, 100)], Health::Good);
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use svcnet_agent_api::NoParameters;
 use svcnet_ingress::explain::Resolution;
-use svcnet_ingress::responses::{RESPONSES, RecentResponses, RouteResponses};
+use svcnet_ingress::responses::{Origin, RESPONSES, RecentResponses, RouteResponses};
 use svcnet_model::read::pod;
 use svcnet_proxy::Protocol;
 
@@ -417,11 +417,14 @@ fn check_responses(responses: &RouteResponses) -> Option<Check> {
     }
     let text = format!("in the last minute, {}", facts.join("; "));
 
-    // Browsers abandon some requests. If clients abandon most, the backend may be hanging.
-    if status < 500 && abandoned <= answered {
+    // Browsers abandon some requests. If clients abandon most, including the last, the backend may be hanging.
+    let last_request = responses.outcomes.iter().min_by_key(|outcome| outcome.age_ms)?;
+    let may_hang = abandoned > answered && last_request.origin == Origin::Abandoned;
+    if status < 500 && !may_hang {
         return Some(Check::ok(Stage::Traffic, text));
     }
 
+    let status = if status < 500 { last_request.status } else { status };
     let error = latest.error.as_ref().map(|error| format!(" ({error})"));
     let reason: Reason = reason!(RecentErrors, { status }, "{text}{}", error.unwrap_or_default());
     Some(Check::unchecked(
@@ -443,19 +446,21 @@ mod tests {
         own_error_within(&responses, Duration::from_secs(2))
     }
 
-    fn check_with_abandoned(count: u64) -> Check {
+    fn check_with_abandoned(count: u64, age_ms: u64) -> Check {
         let outcomes = json!([
             {"status": 200, "origin": "backend", "count": 5, "ageMs": 900},
-            {"status": 499, "origin": "abandoned", "count": count, "ageMs": 10},
+            {"status": 499, "origin": "abandoned", "count": count, "ageMs": age_ms},
         ]);
         check_responses(&serde_json::from_value(json!({"outcomes": outcomes})).unwrap()).unwrap()
     }
 
     #[test]
     fn a_route_is_unchecked_if_clients_abandon_most_requests() {
-        assert!(check_with_abandoned(1).doubt.is_none());
+        assert!(check_with_abandoned(1, 10).doubt.is_none());
+        // The backend has recovered.
+        assert!(check_with_abandoned(95, 5000).doubt.is_none());
 
-        let check = check_with_abandoned(95);
+        let check = check_with_abandoned(95, 10);
         assert!(check.doubt.is_some());
         assert!(
             check
