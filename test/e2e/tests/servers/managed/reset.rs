@@ -5,6 +5,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use serde_json::Value;
 use svcnet_e2e::managed_etcd::{MemberState, REJOIN_REMEDY, Report};
 
 use super::api::{CONFIG_MAPS, config_map};
@@ -152,11 +153,16 @@ fn separate_resets_are_reported_until_one_server_rejoins() {
         first.start(&["--cluster-init"]);
         second.join(&first);
         await_members(&[&first, &second]);
-        // A server records the members at its next review.
-        poll("s1 has recorded s2", || {
-            ensure!(first.etcd.state().contains("\"s2\""), "it has not");
-            Ok(())
-        });
+        // A server records the members at its next review. Until then, s2 may be recorded as a learner.
+        for server in [&first, &second] {
+            poll(&format!("{} has recorded two voters", server.name), || {
+                let state: Value = serde_json::from_str(&server.etcd.state())?;
+                let members = state["members"].as_array().into_iter().flatten();
+                let voters = members.filter(|member| member["isLearner"] == false);
+                ensure!(voters.count() == 2, "{state}");
+                Ok(())
+            });
+        }
 
         first.power_off();
         second.power_off();
