@@ -2,6 +2,8 @@
 //! compiler, and the schemas of custom resources.
 
 use serde_json::{Value, json};
+use svcnet_api::registry::{EVICTION, SCALE, TOKEN_REQUEST};
+use svcnet_api::unstored::BINDING;
 use svcnet_api::{ApiError, FieldError, Kind, schema};
 use svcnet_crd::definition;
 use svcnet_crd::schema::Part;
@@ -98,6 +100,23 @@ fn validate_custom(
     Ok(errors)
 }
 
+/// Checks the types in the patched object of a subresource. Its handler would treat a mistyped field as
+/// missing, and so scale a workload to zero.
+fn decode_subresource(subresource: &Subresource, object: &mut Value) -> Result<(), ApiError> {
+    let kind = match subresource {
+        Subresource::Scale => Some(&SCALE),
+        Subresource::Eviction => Some(&EVICTION),
+        Subresource::Token => Some(&TOKEN_REQUEST),
+        Subresource::Binding => Some(&BINDING),
+        _ => None,
+    };
+
+    if let Some(kind) = kind {
+        decode::check_schema(kind, None, object, &[], FieldValidation::Ignore).map_err(ApiError::internal)?;
+    }
+    Ok(())
+}
+
 impl Registry {
     pub(super) fn validate(
         &self,
@@ -160,9 +179,8 @@ impl Registry {
     /// Decodes and defaults an object that a webhook has patched.
     pub(crate) fn normalize(&self, request: &WriteRequest, object: &mut Value) -> Result<(), ApiError> {
         let kind = request.kind;
-        // The object of a subresource is decoded by its handler.
         if object["kind"] != kind.kind {
-            return Ok(());
+            return decode_subresource(&request.subresource, object);
         }
 
         let custom = self.catalog.custom(kind)?;

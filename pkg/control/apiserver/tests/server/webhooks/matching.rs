@@ -137,6 +137,26 @@ async fn a_subresource_has_its_own_kind() {
     );
     assert_eq!(request["subResource"], "scale");
 
+    mock.reply_with_patch(&json!([{"op": "replace", "path": "/spec/replicas", "value": "4"}]));
+    assert_eq!(server.put(&format!("{path}/a/scale"), &scale).await.code, 500);
+    assert_eq!(server.get(&format!("{path}/a")).await.body["spec"]["replicas"], 3);
+
+    let account = json!({"metadata": {"name": "a"}});
+    mock.reply(json!({"allowed": true}));
+    create(&server, &format!("{DEFAULT}/serviceaccounts"), account).await;
+
+    mock.reply_with_patch(&json!([{"op": "add", "path": "/metadata/labels", "value": 1}]));
+    for subresource in ["pods/a/eviction", "pods/a/binding", "serviceaccounts/a/token"] {
+        let body = json!({"metadata": {"name": "a"}});
+        let status = server.post(&format!("{DEFAULT}/{subresource}"), &body).await.body;
+        assert!(
+            message(&status).contains("a patch with an invalid result"),
+            "{status}"
+        );
+    }
+    // Discard the recorded calls.
+    mock.calls();
+
     mock.reply(json!({"allowed": false}));
     let status = server
         .post(&format!("{DEFAULT}/pods/a/attach?stdin=true"), &json!({}))
