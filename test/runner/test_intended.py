@@ -195,6 +195,7 @@ WRONG = {
 CONFLICT = "409 Apply failed with 1 conflict: A"
 TOO_MANY = "spec.a: FieldValueTooMany: Too many: {}: must have at most 2 items"
 # These are intended with the fact, and wrong without it.
+NULL_MAP = '422 Widget "one" is invalid: spec.a: Invalid value: "null": spec.a in body must be of type object: "null"'
 CONDITIONAL = (
     ("workloads", facts.SUSPENDED, differs("Job", "status.startTime", "(a time)", ...)),
     ("api", facts.SENT, differs("NetworkPolicy", "spec.ingress", ..., [])),
@@ -244,6 +245,13 @@ class Intended(unittest.TestCase):
             self.assert_reported(part, differences, FACTS - {fact})
             with self.subTest(part=part, differences=differences):
                 self.assertTrue(self.table.explains(part, [difference.given(fact) for difference in differences]))
+
+    def test_an_emptied_map_excuses_only_its_own_error(self):
+        (difference,) = only("apply", "spec.a", ACCEPTED, NULL_MAP, "accepts")
+        self.assertTrue(self.table.explains("custom", [difference.given(facts.OMITTED)]))
+        self.assert_reported("custom", [difference], set())
+        for action, expected in (("replace", NULL_MAP), ("apply", f"{NULL_MAP}, spec.b: Required value]")):
+            self.assert_reported("custom", only(action, "spec.a", ACCEPTED, expected, "accepts"), {facts.OMITTED})
 
     def test_quotes_do_not_make_equal_reasons_differ(self):
         expected = ["rule: InternalError: program instantiation failed: not a 'bool'"]

@@ -43,8 +43,14 @@ def explained(differences: list[Difference], served: Served, step: Step, before:
     for difference in differences:
         if versions(difference.field) - {version}:
             difference = difference.given(facts.OTHER_VERSION)
+        if has_items(before, difference.field) and not has_items(step.body, difference.field):
+            difference = difference.given(facts.OMITTED)
         result.append(difference.given(*found))
     return result
+
+
+def has_items(document: Json, field: str) -> bool:
+    return any(path.startswith((f"{field}.", f"{field}[")) for path, _ in leaves(document))
 
 
 def versions(text: str) -> set[str]:
