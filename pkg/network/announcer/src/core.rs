@@ -164,8 +164,14 @@ impl Core {
         self.addresses(node).contains(&source)
     }
 
+    /// Handles a message. Returns false if it is stale or from an unknown node.
     pub(crate) fn receive(&mut self, now: Instant, message: Message) -> bool {
-        self.detect_stall(now);
+        // The message has waited in the socket. It could end the settling phase before the next step has
+        // released this node's addresses.
+        if self.detect_stall(now) {
+            return false;
+        }
+
         self.membership.receive(now, message)
     }
 
@@ -195,10 +201,12 @@ impl Core {
     }
 
     /// Detects a stall, such as one caused by SIGSTOP, after which peers may hold this node's addresses.
-    fn detect_stall(&mut self, now: Instant) {
-        if self.membership.resettle_after_stall(now) {
+    fn detect_stall(&mut self, now: Instant) -> bool {
+        let has_stalled = self.membership.resettle_after_stall(now);
+        if has_stalled {
             self.segments.restart_checks(now);
         }
+        has_stalled
     }
 
     /// Sends a last heartbeat, so that peers wait the full timeout for this node to return.

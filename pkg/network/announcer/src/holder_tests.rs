@@ -163,6 +163,31 @@ fn a_process_that_was_paused_does_not_answer_with_its_old_state() {
     assert_eq!(segment.all_owners(&all), during);
 }
 
+#[test]
+fn heartbeats_that_were_queued_during_a_pause_do_not_restore_the_old_state() {
+    let all = addresses(12);
+    let mut segment = cluster(2, &all);
+    assert!(segment.all_owners(&all).contains(&1));
+
+    segment.kill(1);
+    let mut queued = Vec::new();
+    for _ in 0..3 {
+        segment.hosts[0].core.send_last_heartbeat();
+        queued.extend(segment.hosts[0].core.step(segment.now).messages);
+    }
+    segment.run(Duration::from_secs(1));
+
+    segment.hosts[1].running = true;
+    for (_, message) in queued {
+        segment.hosts[1].core.receive(segment.now, message);
+        segment.run(Duration::ZERO);
+        assert_eq!(segment.all_owners(&all), [0; 12]);
+    }
+
+    segment.run_in_steps(2000, &all);
+    assert_eq!(segment.all_owners(&all), [0; 12]);
+}
+
 /// Whether n1 drops segments of unknown connections to the address.
 fn is_dropping(segment: &Segment, address: IpAddr) -> bool {
     segment.hosts[0]
