@@ -30,6 +30,9 @@ const LISTED_MAX: usize = 3;
 const OTHER_BACKENDS_MAX: usize = 8;
 /// The tolerance for the age of a response, which an ingress may round.
 const AGE_TOLERANCE: Duration = Duration::from_secs(1);
+/// A backend has recovered once it has responded for this long without an abandoned request. One response is
+/// not enough, because only some endpoints may hang.
+const RECOVERY_MS: u64 = 5000;
 
 /// The inputs that are the same for all backends of a route.
 struct RouteContext<'a> {
@@ -417,14 +420,16 @@ fn check_responses(responses: &RouteResponses) -> Option<Check> {
     }
     let text = format!("in the last minute, {}", facts.join("; "));
 
-    // Browsers abandon some requests. If clients abandon most, including the last, the backend may be hanging.
-    let last_request = responses.outcomes.iter().min_by_key(|outcome| outcome.age_ms)?;
-    let may_hang = abandoned > answered && last_request.origin == Origin::Abandoned;
-    if status < 500 && !may_hang {
-        return Some(Check::ok(Stage::Traffic, text));
-    }
+    // Browsers abandon some requests. If clients abandon most, the backend may be hanging.
+    let still_abandoned = responses.outcomes.iter().find(|outcome| {
+        outcome.origin == Origin::Abandoned && outcome.age_ms <= latest.age_ms.saturating_add(RECOVERY_MS)
+    });
+    let status = match still_abandoned {
+        _ if status >= 500 => status,
+        Some(outcome) if abandoned > answered => outcome.status,
+        _ => return Some(Check::ok(Stage::Traffic, text)),
+    };
 
-    let status = if status < 500 { last_request.status } else { status };
     let error = latest.error.as_ref().map(|error| format!(" ({error})"));
     let reason: Reason = reason!(RecentErrors, { status }, "{text}{}", error.unwrap_or_default());
     Some(Check::unchecked(
@@ -458,7 +463,9 @@ mod tests {
     fn a_route_is_unchecked_if_clients_abandon_most_requests() {
         assert!(check_with_abandoned(1, 10).doubt.is_none());
         // The backend has recovered.
-        assert!(check_with_abandoned(95, 5000).doubt.is_none());
+        assert!(check_with_abandoned(95, 7000).doubt.is_none());
+        // One of its endpoints responds.
+        assert!(check_with_abandoned(95, 910).doubt.is_some());
 
         let check = check_with_abandoned(95, 10);
         assert!(check.doubt.is_some());
