@@ -13,7 +13,7 @@ OTHER_VERSION = "the manager wrote in another version"
 OTHER_VERSIONS = "a manager wrote in another version"
 MISMATCH = "the object or the discarded status does not match the schema of a version"
 SENT_NULL = "the client sent null"
-OMITTED = "the client omitted a stored map or list that has items"
+OMITTED = "the client omitted all items of a stored map or list"
 SENT_UNKNOWN = "the client sent an unknown field"
 
 SUSPENDED = "Kubernetes has suspended the Job"

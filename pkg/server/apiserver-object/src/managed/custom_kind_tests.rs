@@ -91,3 +91,43 @@ fn some_types_of_custom_kinds_are_left_to_validation() {
 
     assert!(built_in.unwrap_err().message.contains("expected any scalar"));
 }
+
+#[test]
+fn an_applied_empty_map_replaces_its_entries() {
+    let map = json!({"type": "object", "additionalProperties": {"type": "string"}});
+    let mut nullable = map.clone();
+    nullable["nullable"] = true.into();
+    let list = json!({
+        "type": "array",
+        "items": {"type": "object", "required": ["key"], "properties": {"key": {"type": "string"}, "map": map}},
+        "x-kubernetes-list-type": "map",
+        "x-kubernetes-list-map-keys": ["key"],
+    });
+    let properties = json!({"map": map, "omitted": map, "nullable": nullable, "list": list});
+    let schema = Schema::new(&json!({"type": "object", "properties": properties})).unwrap();
+
+    let updater = Updater {
+        schema: Shape::root(Object::service().kind, Some(&schema)),
+        api_version: "v1",
+        other_schemas: BTreeMap::new(),
+        reset: Set::default(),
+        resets_one_version: true,
+    };
+    let manager = Manager::new("a", Operation::Apply, "v1", "");
+    let apply = |live: &Value, applied: &Value, owners| {
+        updater
+            .apply(live, applied, owners, &manager, false)
+            .ok()
+            .unwrap()
+    };
+
+    let full = json!({"a": "1"});
+    let first = json!({"map": full, "omitted": full, "nullable": full, "list": [{"key": "a", "map": full}]});
+    let owners = apply(&json!({}), &first, Owners::default()).owners;
+
+    let second = json!({"map": {}, "nullable": {}, "list": [{"key": "a", "map": {}}]});
+    assert_eq!(
+        apply(&first, &second, owners).object.unwrap(),
+        json!({"map": {}, "nullable": null, "list": [{"key": "a", "map": {}}]})
+    );
+}

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::merge::{Comparison, compare, merge, remove};
+use super::merge::{Comparison, compare, merge, remove, restore_emptied};
 use super::owners::{Conflict, ManagedFieldsEntry, Manager, Owners};
 use super::set::Set;
 use super::shape::Shape;
@@ -107,7 +107,11 @@ impl Updater<'_> {
 
         let last = owners.entries.insert(manager.clone(), entry);
         let new = match last {
-            Some(last) if !last.fields.is_empty() => self.prune(merged, &owners, &last),
+            Some(last) if !last.fields.is_empty() => {
+                let mut pruned = self.prune(merged, &owners, &last);
+                restore_emptied(&mut pruned, applied, self.schema);
+                pruned
+            }
             _ => merged,
         };
 
