@@ -281,11 +281,6 @@ pub(super) fn issue(
 ) -> Result<Value, ApiError> {
     let namespace = &*info.namespace;
     let name = &*info.name;
-    if !request.is_object() || !(request["spec"].is_object() || request["spec"].is_null()) {
-        return Err(ApiError::bad_request(
-            "the object provided is unrecognized (must be of type TokenRequest)",
-        ));
-    }
     let (_, account) = token_subject(server, "ServiceAccount", namespace, name)
         .ok_or_else(|| ApiError::not_found(info.kind, name))?;
 
@@ -350,8 +345,6 @@ pub(super) fn issue(
         .ok_or_else(|| ApiError::internal("the random number generator failed"))?;
     let expires_at = Timestamp::from_second(now + ttl_seconds).unwrap_or(Timestamp::MAX);
 
-    request["apiVersion"] = "authentication.k8s.io/v1".into();
-    request["kind"] = "TokenRequest".into();
     request["metadata"] = json!({"name": name, "namespace": namespace, "creationTimestamp": object::now()});
     request["spec"]["audiences"] = json!(audiences);
     request["spec"]["expirationSeconds"] = ttl_seconds.into();

@@ -19,6 +19,7 @@ use http::request::Parts;
 use http::{HeaderMap, Method, Request, Uri};
 use hyper::upgrade::OnUpgrade;
 use serde_json::Value;
+use svcnet_api::registry::TOKEN_REQUEST;
 use svcnet_api::unstored::{BINDING, COMPONENT_STATUS};
 use svcnet_api::{ApiError, Reason};
 use svcnet_crd::schema::Schema;
@@ -485,12 +486,13 @@ impl Call {
     }
 
     async fn issue_token(&self, body: &[u8]) -> Result<Response, ApiError> {
-        let (mut request, _) = decode::value(request_body::media_type(&self.headers), body)?;
         let options = self.options()?;
+        let media = request_body::media_type(&self.headers);
+        let (mut request, warnings) = decode::object(&TOKEN_REQUEST, None, media, body, options.validation)?;
         self.intercept(&self.request(&options), Operation::Create, &mut request)
             .await?;
         let issued = accounts::issue(&self.server, &self.user, &self.info, request)?;
-        Ok(response::json(201, &issued))
+        Ok(self.with_warnings(response::json(201, &issued), warnings))
     }
 
     /// An update or apply that creates its object needs the verb `create` too.

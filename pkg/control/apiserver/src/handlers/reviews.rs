@@ -117,7 +117,12 @@ async fn handle(
     let evaluation = pin!(async {
         let media = request_body::media_type(&headers);
         body_cost::reserve_for_unstored(&job, media, &body, None).await?;
-        let (object, _) = decode::value(media, &body)?;
+        let (mut object, strict_errors) = decode::value(media, &body)?;
+        review.check_type(&object)?;
+        for warning in decode::checked(review.kind, None, &mut object, &strict_errors, options.validation)? {
+            request.recorder.warn(warning);
+        }
+
         let reviewed = review.evaluate(&server, &caller, &request, object).await?;
         Ok::<_, ApiError>(response::json(201, &reviewed))
     });
@@ -171,7 +176,6 @@ impl Review {
         request: &WriteRequest,
         mut object: Value,
     ) -> Result<Value, ApiError> {
-        self.check_type(&object)?;
         object["apiVersion"] = self.kind.api_version().into();
         object["kind"] = self.kind.kind.into();
         set_namespace(request, &mut object)?;

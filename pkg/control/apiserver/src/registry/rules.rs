@@ -100,18 +100,21 @@ fn validate_custom(
     Ok(errors)
 }
 
-/// Checks the types in the patched object of a subresource. Its handler would treat a mistyped field as
-/// missing, and so scale a workload to zero.
-fn decode_subresource(subresource: &Subresource, object: &mut Value) -> Result<(), ApiError> {
-    let kind = match subresource {
+/// The kind of a subresource's objects, if they have a schema of their own.
+pub(super) fn subresource_kind(subresource: &Subresource) -> Option<&'static Kind> {
+    match subresource {
         Subresource::Scale => Some(&SCALE),
         Subresource::Eviction => Some(&EVICTION),
         Subresource::Token => Some(&TOKEN_REQUEST),
         Subresource::Binding => Some(&BINDING),
         _ => None,
-    };
+    }
+}
 
-    if let Some(kind) = kind {
+/// Checks the types in the patched object of a subresource. Its handler would treat a mistyped field as
+/// missing, and so scale a workload to zero.
+fn decode_subresource(subresource: &Subresource, object: &mut Value) -> Result<(), ApiError> {
+    if let Some(kind) = subresource_kind(subresource) {
         decode::check_schema(kind, None, object, &[], FieldValidation::Ignore).map_err(ApiError::internal)?;
     }
     Ok(())

@@ -64,6 +64,7 @@ mod storage;
 mod test_pod;
 mod tokens;
 mod unauthorized;
+mod unstored_bodies;
 mod uploads;
 mod upstream_controllers;
 mod validation;

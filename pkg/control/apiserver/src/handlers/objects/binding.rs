@@ -4,6 +4,7 @@ use axum::response::Response;
 use serde_json::{Value, json};
 use svcnet_api::ApiError;
 use svcnet_api::registry::by_resource;
+use svcnet_api::unstored::BINDING;
 
 use super::Call;
 use crate::http::errors::not_found;
@@ -17,9 +18,10 @@ impl Call {
     pub(super) async fn bind(&self, body: &[u8]) -> Result<Response, ApiError> {
         let options = self.options()?;
         let request = self.request(&options);
-        let (mut object, _) = decode::value(request_body::media_type(&self.headers), body)?;
+        let media = request_body::media_type(&self.headers);
+        let (mut object, warnings) = decode::object(&BINDING, None, media, body, options.validation)?;
         self.intercept(&request, Operation::Create, &mut object).await?;
-        self.assign(request, &object, Vec::new()).await
+        self.assign(request, &object, warnings).await
     }
 
     /// Creates a Binding that has the name of its Pod. Authorization and admission see the resource

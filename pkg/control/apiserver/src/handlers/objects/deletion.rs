@@ -2,7 +2,8 @@
 
 use axum::response::Response;
 use serde_json::{Value, json};
-use svcnet_api::{ApiError, Kind, Reason};
+use svcnet_api::registry::EVICTION;
+use svcnet_api::{ApiError, Kind, Reason, schema};
 
 use super::{Call, request_body};
 use crate::handlers::list::{Lister, Output, Window};
@@ -32,10 +33,7 @@ impl Call {
         let mut request = self.request(&write_options);
         let raw_options = match body {
             [] => delete_parameters(&self.query)?,
-            body => {
-                let (value, _) = decode::value(request_body::media_type(&self.headers), body)?;
-                value
-            }
+            body => decode_options(request_body::media_type(&self.headers), body)?,
         };
 
         let options = DeleteOptions::of(&raw_options)?;
@@ -87,6 +85,25 @@ impl Call {
         let response = form.render(&job, deleted, &metadata).await?;
         Ok(self.with_warnings(response::hold(response, download), Vec::new()))
     }
+}
+
+/// Decodes `DeleteOptions`. A mistyped option must not count as missing: a dry run would delete the object.
+fn decode_options(media: &str, body: &[u8]) -> Result<Value, ApiError> {
+    let (options, _) = decode::value(media, body)?;
+    if !options.is_object() && !options.is_null() {
+        return Err(ApiError::bad_request(
+            "the body must be an object of type DeleteOptions",
+        ));
+    }
+
+    // The options are not a kind, but the schema of an Eviction includes them.
+    let mut eviction = json!({});
+    eviction["deleteOptions"] = options;
+    if let Some(error) = schema::check(&EVICTION, &eviction).type_error {
+        return Err(ApiError::bad_request(error.replace(".deleteOptions.", ".")));
+    }
+
+    Ok(eviction["deleteOptions"].take())
 }
 
 fn delete_parameters(query: &Query) -> Result<Value, ApiError> {

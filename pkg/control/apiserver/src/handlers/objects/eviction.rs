@@ -17,7 +17,7 @@ impl Call {
     pub(super) async fn evict(&self, body: &[u8]) -> Result<Response, ApiError> {
         let options = self.options()?;
         let media = request_body::media_type(&self.headers);
-        let (mut eviction, _) = decode::object(&EVICTION, None, media, body, options.validation)?;
+        let (mut eviction, warnings) = decode::object(&EVICTION, None, media, body, options.validation)?;
         self.intercept(&self.request(&options), Operation::Create, &mut eviction)
             .await?;
 
@@ -70,7 +70,7 @@ impl Call {
 
         let status =
             json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
-        Ok(response::json(201, &status))
+        Ok(self.with_warnings(response::json(201, &status), warnings))
     }
 
     /// Records the disruption in the pod's status, so that a Job can ignore the failure.

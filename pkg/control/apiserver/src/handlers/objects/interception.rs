@@ -24,9 +24,6 @@ impl Call {
         let Some(chain) = Chain::of(registry, request, operation) else {
             return Ok(());
         };
-        if !object.is_object() {
-            return Ok(());
-        }
 
         let version = verbs::subresource_kind(&request.subresource)
             .map_or_else(|| "v1".to_string(), |kind| kind.api_version());

@@ -3,7 +3,6 @@
 
 use serde_json::Value;
 use svcnet_admission::{Objects, Patch};
-use svcnet_api::registry::{EVICTION, SCALE, TOKEN_REQUEST};
 use svcnet_api::{ApiError, Kind, schema};
 use svcnet_crd::schema::Schema;
 
@@ -13,6 +12,7 @@ use crate::object::decode::{self, FieldValidation};
 use crate::object::patch::operations;
 use crate::object::{self, managed};
 use crate::registry::catalog::CustomKind;
+use crate::registry::rules::subresource_kind;
 
 /// Maximum size of a mutated object. Each mutation could otherwise multiply it.
 const OBJECT_BYTES_MAX: usize = 8 << 20;
@@ -27,7 +27,7 @@ pub(super) enum Failure {
 /// The object that a patch applies to.
 struct Target<'a> {
     object: &'a Value,
-    /// `None` for a Binding and for the options of a connection, which have no schema.
+    /// `None` for the options of a connection, which have no schema.
     kind: Option<&'static Kind>,
     /// The schema of a custom kind.
     schema: Option<&'a Schema>,
@@ -36,10 +36,13 @@ struct Target<'a> {
 /// Returns the patched `objects.new`.
 pub(super) fn apply(context: &Context<'_>, objects: Objects<'_>, patch: Patch) -> Result<Value, Failure> {
     let object = objects.new.unwrap_or(&Value::Null);
-    // The objects of some subresources have a kind of their own.
-    let kind = [objects.version, &SCALE, &EVICTION, &TOKEN_REQUEST]
-        .into_iter()
-        .find(|kind| object["kind"] == kind.kind);
+    let kind = [
+        Some(objects.version),
+        subresource_kind(&context.write.subresource),
+    ]
+    .into_iter()
+    .flatten()
+    .find(|kind| object["kind"] == kind.kind);
 
     let custom = match kind {
         Some(kind) => context.registry.catalog.custom(kind)?,

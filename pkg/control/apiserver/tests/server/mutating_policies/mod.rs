@@ -284,3 +284,25 @@ async fn kubectl_shows_the_columns_of_kubernetes() {
         assert_eq!(words.join(" "), expected);
     }
 }
+
+#[tokio::test]
+async fn a_mistyped_patch_of_a_binding_does_not_reach_the_pod() {
+    let server = TestServer::start().await;
+    let pods = "/api/v1/namespaces/default/pods";
+    let pod = json!({"metadata": {"name": "a"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    create(&server, pods, pod).await;
+
+    let binding = json!({"metadata": {"name": "a"}, "target": {"name": "n"}});
+    for (value, code, stored) in [("1", 500, Value::Null), ("'1'", 201, json!("1"))] {
+        let patch =
+            format!("[JSONPatch{{op: 'add', path: '/metadata/annotations', value: {{'a': {value}}}}}]");
+        install(&server, "p", &[&patch], &matching("pods/binding"), &json!({})).await;
+
+        server
+            .post(&format!("{pods}/a/binding"), &binding)
+            .await
+            .assert_code(code);
+        let pod = server.get(&format!("{pods}/a")).await.body;
+        assert_eq!(pod["metadata"]["annotations"]["a"], stored);
+    }
+}
