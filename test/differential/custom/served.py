@@ -82,16 +82,21 @@ class Served:
         return self.each(request)
 
     def redefine(self, spec: Json, marker: str) -> Answers:
-        """A new column shows when each server has loaded the definition."""
-        spec = deepcopy(spec)
-        for version in spec.get("versions", []):
-            version["additionalPrinterColumns"] = [{"name": marker, "type": "string", "jsonPath": ".spec.a"}]
+        spec = with_column(spec, marker)
         answers = self.each(partial(replace, self.url, self.definition(spec)))
         if all(answer.accepted for answer in answers):
             self.spec = spec
             for version in self.versions():
                 self.until("loads the new definition", partial(has_column, self.collection(version), marker))
         return answers
+
+    def redefine_reference(self, spec: Json, marker: str) -> None:
+        """Changes only kube-apiserver's definition. If it refuses, both sides keep the same one."""
+        client = self.both.kubernetes.client
+        if replace(self.url, self.definition(with_column(spec, marker)), client).accepted:
+            for version in self.versions():
+                is_loaded = partial(has_column, self.collection(version), marker, client)
+                self.both.programs.until("kube-apiserver", "Kubernetes loads its own definition", is_loaded, pause=0.01)
 
     def rival(self, names: Json) -> Answers:
         """The status of a second definition in the group."""
@@ -184,6 +189,14 @@ def replace(url: str, body: Json, client: Client) -> Answer:
     stored = client.ask("GET", url.partition("?")[0])
     revision = {"resourceVersion": stored.body["metadata"]["resourceVersion"]} if stored.accepted else {}
     return client.ask("PUT", url, body | {"metadata": body["metadata"] | revision})
+
+
+def with_column(spec: Json, name: str) -> Json:
+    """A new column shows when a server has loaded the definition."""
+    spec = deepcopy(spec)
+    for version in spec.get("versions", []):
+        version["additionalPrinterColumns"] = [{"name": name, "type": "string", "jsonPath": ".spec.a"}]
+    return spec
 
 
 def has_column(url: str, name: str, client: Client) -> bool:

@@ -7,7 +7,7 @@ from random import Random
 
 from ..both import Both
 from ..case import Case, Comparisons, Json, Step
-from ..cel import fields
+from ..cel import fields, optional_old_self
 from ..cel.expressions import Generator
 from ..custom import schemas
 from ..custom.answers import compare
@@ -64,8 +64,11 @@ class Rules:
                         spec = extended
                 elif step.action == "redefine":
                     answers = served.redefine(fields.definition(spec), "With rules")
+                    if (equivalent := optional_old_self.rewritten(spec)) != spec:
+                        served.redefine_reference(fields.definition(equivalent), "With equivalent rules")
                 else:
-                    answers = served.request(step)
+                    reference, svcnet = served.request(step)
+                    answers = optional_old_self.with_original_rules(reference), svcnet
 
                 noun = "writes" if step.target.startswith("v1/") else "definitions"
                 counts[f"{'accepted' if answers[0].accepted else 'refused'} {noun}"] += 1
@@ -116,7 +119,7 @@ def rule(random: Random, node: Json) -> Json:
         variables.append("oldSelf")
     elif choice < 0.45 and not any(each.get(schemas.PRESERVE) for each in schemas.nested(node)):
         # kube-apiserver 1.34 cannot compare unknown fields with those of an optional `oldSelf`.
-        variables.append("oldSelf.orValue(self)")
+        variables.append(optional_old_self.OLD_OR_NEW)
         result["optionalOldSelf"] = True
 
     generator = Generator(random, fields.scope(node, *variables), mistakes=0.005)
