@@ -103,7 +103,8 @@ fn an_applied_empty_map_replaces_its_entries() {
         "x-kubernetes-list-type": "map",
         "x-kubernetes-list-map-keys": ["key"],
     });
-    let properties = json!({"map": map, "omitted": map, "nullable": nullable, "list": list});
+    let any = json!({"x-kubernetes-preserve-unknown-fields": true});
+    let properties = json!({"map": map, "omitted": map, "nullable": nullable, "any": any, "list": list});
     let schema = Schema::new(&json!({"type": "object", "properties": properties})).unwrap();
 
     let updater = Updater {
@@ -122,12 +123,19 @@ fn an_applied_empty_map_replaces_its_entries() {
     };
 
     let full = json!({"a": "1"});
-    let first = json!({"map": full, "omitted": full, "nullable": full, "list": [{"key": "a", "map": full}]});
+    let first = json!({
+        "map": full,
+        "omitted": full,
+        "nullable": full,
+        "any": full,
+        "list": [{"key": "a", "map": full}],
+    });
     let owners = apply(&json!({}), &first, Owners::default()).owners;
 
-    let second = json!({"map": {}, "nullable": {}, "list": [{"key": "a", "map": {}}]});
+    // Where Kubernetes accepts the null, the result is the same as there.
+    let second = json!({"map": {}, "nullable": {}, "any": {}, "list": [{"key": "a", "map": {}}]});
     assert_eq!(
         apply(&first, &second, owners).object.unwrap(),
-        json!({"map": {}, "nullable": null, "list": [{"key": "a", "map": {}}]})
+        json!({"map": {}, "nullable": null, "any": null, "list": [{"key": "a", "map": {}}]})
     );
 }

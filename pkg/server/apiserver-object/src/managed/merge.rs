@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde_json::{Map, Value};
+use svcnet_api::schema::Type;
 
 use super::path::PathElement;
 use super::set::Set;
@@ -355,7 +356,7 @@ pub(crate) fn restore_emptied(pruned: &mut Value, applied: &Value, schema: Optio
     let Some(shape @ Shape::Custom { node, .. }) = schema else {
         return;
     };
-    let rejects_null = !node.is_nullable() && node.default_value().is_none();
+    let rejects_null = shape.type_() != Type::Any && !node.is_nullable() && node.default_value().is_none();
 
     match (&mut *pruned, applied) {
         (Value::Null, Value::Object(_) | Value::Array(_)) if rejects_null => *pruned = applied.clone(),
