@@ -8,6 +8,7 @@ FORMATS = {"date-time": "timestamp", "date": "timestamp", "duration": "duration"
 LISTS = {"int": "ints", "double": "doubles", "string": "strings"}
 MAPS = {"int": "int_map", "string": "string_map"}
 RESERVED = ("namespace", "if")
+OLD_OR_NEW = "oldSelf.orValue(self)"
 
 
 def scope(schema: Json, *variables: str) -> Scope:
@@ -21,7 +22,8 @@ def collect(schema: Json, source: str, found: Scope) -> None:
     if kind := kind_of(schema):
         found.setdefault(kind, []).append(source)
     if schema.get("type") in ("array", "object"):
-        found.setdefault("bool", []).append(f"({source} == {source.replace('oldSelf', 'self')})")
+        new = source.replace(OLD_OR_NEW, "self").replace("oldSelf", "self")
+        found.setdefault("bool", []).append(f"({source} == {new})")
 
     if "items" in schema:
         found.setdefault("int", []).append(f"size({source})")

@@ -11,9 +11,8 @@ from copy import deepcopy
 from ..case import Json
 from ..client import Answer
 from ..custom import schemas
-from .fields import FORMATS
+from .fields import FORMATS, OLD_OR_NEW
 
-OLD_OR_NEW = "oldSelf.orValue(self)"
 # The generator produces neither spelling, so both can be undone in messages.
 OLD = "( oldSelf )"
 UNLESS_OLD = "oldSelf.hasValue() ? true : "

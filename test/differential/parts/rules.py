@@ -119,7 +119,7 @@ def rule(random: Random, node: Json) -> Json:
         variables.append("oldSelf")
     elif choice < 0.45 and not any(each.get(schemas.PRESERVE) for each in schemas.nested(node)):
         # kube-apiserver 1.34 cannot compare unknown fields with those of an optional `oldSelf`.
-        variables.append(optional_old_self.OLD_OR_NEW)
+        variables.append(fields.OLD_OR_NEW)
         result["optionalOldSelf"] = True
 
     generator = Generator(random, fields.scope(node, *variables), mistakes=0.005)
