@@ -20,6 +20,8 @@ class Neighbour:
     """Leaves the files that the package has installed."""
     works: str = "true"
     """Succeeds while the software does its own work beside svcnet."""
+    creates_cni_directory: bool = False
+    """Whether /etc/cni/net.d exists before svcnet is installed, so that svcnet must not remove it."""
 
 
 NEIGHBOURS = {
@@ -32,6 +34,7 @@ NEIGHBOURS = {
         r"""docker exec web /busybox sh -c 'printf "GET / HTTP/1.0\r\n\r\n" | /busybox nc -w 3 10.96.0.80 80' | grep web1""",
         stop="docker rm --force web && systemctl disable --now docker.socket docker containerd && ip link delete docker0 && "
         "rm /etc/docker/key.json",
+        creates_cni_directory=True,
     ),
     "ufw": Neighbour(
         start="ufw allow 22/tcp && ufw --force enable && systemctl enable --now ufw",
@@ -57,6 +60,7 @@ NEIGHBOURS = {
         "iptables -t nat -A KUBE-SERVICES -d 10.96.0.80/32 -p tcp --dport 80 -j DNAT --to-destination 10.244.0.99:80 && "
         """mkdir -p /etc/cni/net.d && echo '{"plugins": [{"type": "flannel"}]}' >/etc/cni/net.d/10-flannel.conflist""",
         stop="rm -f /etc/cni/net.d/10-flannel.conflist*",
+        creates_cni_directory=True,
     ),
 }
 
