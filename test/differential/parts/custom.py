@@ -6,7 +6,7 @@ from random import Random
 
 from ..both import Both
 from ..case import Case, Comparisons, Json, Step
-from ..custom import circumstances, definitions, schemas
+from ..custom import circumstances, definitions, emptied, schemas
 from ..custom.answers import compare
 from ..custom.served import Answers, Served
 
@@ -60,7 +60,8 @@ class Custom:
                 for answers in about_definition(served, step, number) if is_definition else [served.request(step)]:
                     outcome = "accepted" if answers[0].accepted else "refused"
                     counts[f"{outcome} requests for {'definitions' if is_definition else 'objects'}"] += 1
-                    differences = compare(subject(step), answers, served.group)
+                    compared = emptied.with_errors_of_update(answers, served, step, before)
+                    differences = compare(subject(step), compared, served.group)
                     if not is_definition:
                         differences = circumstances.explained(differences, served, step, before)
                     yield differences
