@@ -194,8 +194,8 @@ WRONG = {
 }
 CONFLICT = "409 Apply failed with 1 conflict: A"
 TOO_MANY = "spec.a: FieldValueTooMany: Too many: {}: must have at most 2 items"
-# These are intended with the fact, and wrong without it.
 NULL_MAP = '422 Widget "one" is invalid: spec.a: Invalid value: "null": spec.a in body must be of type object: "null"'
+# These are intended with the fact, and wrong without it.
 CONDITIONAL = (
     ("workloads", facts.SUSPENDED, differs("Job", "status.startTime", "(a time)", ...)),
     ("api", facts.SENT, differs("NetworkPolicy", "spec.ingress", ..., [])),
