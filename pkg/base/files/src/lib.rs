@@ -4,11 +4,15 @@
 //! Exceptions are files that are synced otherwise or never: leases of pods (`cni::ipam`) and the journal of
 //! watched objects (`runtime::watch::journal`).
 //!
-//! [`mountinfo`] lists the mounts, and [`search_path`] finds programs.
+//! [`identity`] tells a missing directory from a new one, and [`tree`] deletes what can hold user data.
+//! [`mountinfo`] lists the mounts, [`fstab`] the expected ones, and [`search_path`] finds programs.
 
 mod compat;
+pub mod fstab;
+pub mod identity;
 pub mod mountinfo;
 pub mod search_path;
+pub mod tree;
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
@@ -78,6 +82,32 @@ pub fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
+    }
+}
+
+/// Turns "not found" into `None`. Unlike `Path::exists`, it does not mistake other errors for absence.
+pub fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Makes a path absolute and follows its symbolic links, even if it or their targets do not exist.
+pub fn resolve(path: &Path) -> io::Result<PathBuf> {
+    // A loop of links fails here with ELOOP, which bounds the recursion.
+    if let Some(resolved) = if_found(path.canonicalize())? {
+        return Ok(resolved);
+    }
+    let Some(name) = path.file_name() else {
+        return std::path::absolute(path);
+    };
+
+    let dir = resolve(parent(path))?;
+    match fs::read_link(dir.join(name)) {
+        Ok(target) => resolve(&dir.join(target)),
+        Err(_) => Ok(dir.join(name)),
     }
 }
 
@@ -173,6 +203,20 @@ mod tests {
         rewrite(&link, b"new", Some(PRIVATE)).unwrap();
         assert_eq!(mode(&file), PRIVATE);
         assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
+    }
+
+    #[test]
+    fn a_link_to_a_missing_disk_is_resolved() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().canonicalize().unwrap();
+        std::os::unix::fs::symlink("mnt/disk", root.join("data")).unwrap();
+        std::os::unix::fs::symlink("loop", root.join("loop")).unwrap();
+
+        assert_eq!(
+            resolve(&root.join("data/store")).unwrap(),
+            root.join("mnt/disk/store")
+        );
+        assert!(resolve(&root.join("loop/store")).is_err());
     }
 
     #[test]

@@ -16,6 +16,8 @@ pub struct Mount {
     pub root: PathBuf,
     pub point: PathBuf,
     pub fs_type: String,
+    /// The device or share, such as `/dev/sdb1`.
+    pub source: String,
     /// The options of the file system, separated by commas.
     pub super_options: String,
 }
@@ -46,7 +48,8 @@ fn parse_line(line: &[u8]) -> Option<Mount> {
     // The number of fields before the separator varies.
     let mut fields = fields.skip_while(|field| *field != b"-").skip(1);
     let fs_type = text(fields.next().unwrap_or_default());
-    let super_options = text(fields.nth(1).unwrap_or_default());
+    let source = unescape(fields.next().unwrap_or_default()).display().to_string();
+    let super_options = text(fields.next().unwrap_or_default());
 
     Some(Mount {
         id,
@@ -55,6 +58,7 @@ fn parse_line(line: &[u8]) -> Option<Mount> {
         root,
         point,
         fs_type,
+        source,
         super_options,
     })
 }
@@ -64,7 +68,7 @@ fn text(field: &[u8]) -> String {
 }
 
 /// The kernel writes blanks and backslashes as three octal digits after a backslash.
-fn unescape(field: &[u8]) -> PathBuf {
+pub(crate) fn unescape(field: &[u8]) -> PathBuf {
     let mut bytes = Vec::new();
     let mut rest = field;
     loop {
