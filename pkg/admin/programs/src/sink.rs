@@ -130,6 +130,10 @@ impl StagingDir {
 }
 
 impl Drop for StagingDir {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "this process created the directory for downloads"
+    )]
     fn drop(&mut self) {
         _ = fs::remove_dir_all(&self.path);
         for parent in &self.created_parents {
@@ -147,6 +151,7 @@ pub(crate) fn set_mode(path: &Path, mode: u32) -> anyhow::Result<()> {
 }
 
 /// Removes a file, a symbolic link or a directory, if it exists.
+#[expect(clippy::disallowed_methods, reason = "only downloaded programs are removed")]
 pub(crate) fn remove(path: &Path) -> anyhow::Result<()> {
     let removed = match fs::symlink_metadata(path) {
         Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),

@@ -29,6 +29,7 @@ use ipnet::IpNet;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use svcnet_files::READABLE;
+use svcnet_files::tree::{Proof, remove_tree};
 use svcnet_sort::CompactSort as _;
 
 use crate::names::{LAN, LabName, Member, NodeId, PodName, Stack, ip_list};
@@ -145,6 +146,7 @@ impl LabDir {
     }
 
     /// Reserves the name for this process; fails with [`StateError::Exists`] if it is taken.
+    #[expect(clippy::disallowed_methods, reason = "this call created the directory")]
     pub fn claim(&self) -> Result<(), StateError> {
         let temporary = self.temporary("new");
         fs::create_dir_all(&temporary).map_err(failed("create", &temporary))?;
@@ -311,7 +313,14 @@ impl LabDir {
     /// Removes all files of the lab, and parent directories that become empty.
     pub fn remove(&self) -> Result<(), StateError> {
         let temporary = self.temporary("old");
-        match fs::rename(&self.path, &temporary).and_then(|()| fs::remove_dir_all(&temporary)) {
+        // A user may have mounted a folder into a node's files.
+        let removed = fs::rename(&self.path, &temporary).and_then(|()| {
+            remove_tree(&temporary, Proof::Recorded(&[temporary.clone()].into()), &|| {
+                false
+            })?
+            .complete()
+        });
+        match removed {
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(failed("remove", &self.path)(e)),
             _ => {}
         }
@@ -396,6 +405,10 @@ impl PodDir {
         write(&self.path.join("pod.json"), record)
     }
 
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the directory has only a record and a log"
+    )]
     pub fn remove(&self) -> Result<(), StateError> {
         match fs::remove_dir_all(&self.path) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => Err(failed("remove", &self.path)(e)),

@@ -5,6 +5,7 @@
     dead_code,
     reason = "a test fails by panicking, and uses a part of what the modules have"
 )]
+#![allow(clippy::disallowed_methods, reason = "tests remove their own directories")]
 
 mod node;
 mod traffic;

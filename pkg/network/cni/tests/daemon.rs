@@ -6,6 +6,7 @@
     dead_code,
     reason = "a test fails by panicking, and uses a part of what the module has"
 )]
+#![allow(clippy::disallowed_methods, reason = "tests remove their own directories")]
 
 mod node;
 mod registration;

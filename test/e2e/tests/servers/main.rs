@@ -1,5 +1,6 @@
 //! Server processes: killed under load, sharing an etcd, and managing one.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test")]
+#![allow(clippy::disallowed_methods, reason = "tests remove their own directories")]
 
 mod agents;
 mod compacted;

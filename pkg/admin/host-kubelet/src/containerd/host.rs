@@ -66,6 +66,7 @@ fn is_in_user_namespace() -> bool {
 
 /// Selects overlayfs, unless the file system of `root` cannot be its upper layer, as with NFS, another
 /// overlayfs, or ZFS before 2.2.
+#[expect(clippy::disallowed_methods, reason = "the probe has only empty directories")]
 pub(super) fn snapshotter(root: &Path) -> anyhow::Result<Snapshotter> {
     // Existing snapshots prove that it works, even if the disk is too full for a test.
     let snapshots = fs::read_dir(root.join("io.containerd.snapshotter.v1.overlayfs/snapshots"));

@@ -261,6 +261,7 @@ fn write_if_changed(path: &Path, text: &str) -> io::Result<()> {
     svcnet_files::replace(path, text.as_bytes(), PRIVATE)
 }
 
+#[expect(clippy::disallowed_methods, reason = "the files are generated at each start")]
 fn write_hosts(registries: &Registries) -> io::Result<()> {
     let dir = Path::new(HOSTS_DIR);
     if dir.exists() {

@@ -55,6 +55,7 @@ impl Host {
         self.open(self.layout())
     }
 
+    #[expect(clippy::disallowed_methods, reason = "a temporary directory")]
     fn reboot(&self) {
         fs::remove_dir_all(self.run()).unwrap();
     }

@@ -5,6 +5,7 @@
     unreachable_pub,
     reason = "a test says what it expects"
 )]
+#![allow(clippy::disallowed_methods, reason = "tests remove their own directories")]
 
 mod access;
 mod actor;

@@ -113,6 +113,10 @@ impl PodFiles {
         Ok(())
     }
 
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "claims and host paths are mounted only in the namespaces of containers"
+    )]
     pub(crate) fn remove(&self) -> io::Result<()> {
         match fs::remove_dir_all(&self.dir) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

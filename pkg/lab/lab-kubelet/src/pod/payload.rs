@@ -22,6 +22,7 @@ const DATA: &str = "..data";
 const DATA_NEW: &str = "..data_tmp";
 
 /// Updates the directory to contain these files. `group` may read them, if it is set.
+#[expect(clippy::disallowed_methods, reason = "the files are copies of API objects")]
 pub(crate) fn write(dir: &Path, files: &Files, group: Option<u32>, now: Timestamp) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     fs::set_permissions(dir, Permissions::from_mode(0o755))?;

@@ -102,6 +102,10 @@ impl Directory {
     }
 
     /// Deletes the files that only a running container needs.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "volumes are mounted only in the container's namespace"
+    )]
     pub(super) fn remove_contents(&self) -> io::Result<()> {
         for name in ["root", "image", "writes"] {
             ignore_not_found(fs::remove_dir_all(self.path.join(name)))?;

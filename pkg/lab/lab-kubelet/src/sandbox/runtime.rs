@@ -468,6 +468,10 @@ fn kill_orphans(directory: &Directory) {
     }
 }
 
+#[expect(
+    clippy::disallowed_methods,
+    reason = "volumes are mounted only in the namespaces of containers"
+)]
 fn delete(path: &Path) -> anyhow::Result<()> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {

@@ -104,6 +104,7 @@ impl PodLogs {
         ))
     }
 
+    #[expect(clippy::disallowed_methods, reason = "the directory has only logs")]
     pub(super) fn remove(&self) {
         _ = std::fs::remove_dir_all(&self.dir);
     }

@@ -184,6 +184,7 @@ mod tests {
     }
 
     #[test]
+    #[expect(clippy::disallowed_methods, reason = "a temporary directory")]
     fn lines_that_cannot_be_written_are_counted_and_block_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let mut log = log(dir.path(), 1);

@@ -255,6 +255,7 @@ fn assert_no_fallback(log: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[expect(clippy::disallowed_methods, reason = "a temporary directory")]
 async fn every_kubectl_runs_commands_and_reads_logs() {
     let cluster = Cluster::start().await;
     let log = "2026-01-01T00:00:01Z stdout F one\n2026-01-01T00:00:02Z stdout F two\n";
