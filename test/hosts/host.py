@@ -49,7 +49,7 @@ class Host:
         host = cls(name)
         host.root.mkdir(parents=True)
         (host.directory / "disk").symlink_to(loop_disk.attach(downloads.CACHE))
-        host._install_system()
+        host.install_system()
         host.power_on()
         return host
 
@@ -140,7 +140,7 @@ class Host:
         return (self.directory / "pid").exists()
 
     def power_on(self) -> None:
-        self._disk().mount()
+        self.disk().mount()
         self.port.connect()
         cgroups.create_below(GROUP_FILE.read_text(), self.name)
 
@@ -158,7 +158,7 @@ class Host:
 
     def cut_power(self) -> None:
         """Kills all processes, and loses what they have not synced to the disk."""
-        self._disk().lose_unsynced_writes()
+        self.disk().lose_unsynced_writes()
         os.kill(self._pid(), signal.SIGKILL)
         self._release()
 
@@ -170,11 +170,22 @@ class Host:
         """Replaces the system with a fresh one. The name and address stay."""
         if self.is_on:
             self.cut_power()
-        self._install_system()
+        self.install_system()
         self.power_on()
 
-    def _install_system(self) -> None:
-        disk = self._disk()
+    def disk(self) -> loop_disk.Disk:
+        return loop_disk.Disk((self.directory / "disk").resolve(), self.root)
+
+    def replace_disk(self, device: Path) -> None:
+        """The host must be off."""
+        loop_disk.detach(self.disk().device)
+        (self.directory / "disk").unlink()
+        (self.directory / "disk").symlink_to(device)
+
+    def install_system(self) -> None:
+        """The host must be off."""
+        (self.directory / "fstab").unlink(missing_ok=True)
+        disk = self.disk()
         disk.format(downloads.debian())
         disk.mount()
         self.write("/etc/hostname", f"{self.name}\n")
@@ -200,7 +211,7 @@ class Host:
 
         until(f"the control groups of {self.name} are removed", self._remove_groups)
         self.port.disconnect()
-        self._disk().unmount()
+        self.disk().unmount()
 
     def _remove_groups(self) -> bool:
         for group in self._groups():
@@ -213,9 +224,6 @@ class Host:
         own = f"{GROUP_FILE.read_text()}/{self.name}"
         hierarchies = [cgroups.ROOT, *(path for path in cgroups.ROOT.iterdir() if not path.is_symlink())]
         return [hierarchy / own for hierarchy in hierarchies if os.path.isdir(hierarchy / own)]
-
-    def _disk(self) -> loop_disk.Disk:
-        return loop_disk.Disk((self.directory / "disk").resolve(), self.root)
 
     def _pid(self) -> int:
         return int((self.directory / "pid").read_text())

@@ -21,6 +21,11 @@ LOOP_CONFIG = struct.Struct("I56xI240x")
 # From linux/ext4.h.
 EXT4_IOC_SHUTDOWN = 0x8004587D
 EXT4_GOING_FLAGS_NOLOGFLUSH = 2
+# Blocks that have reached the loop device survive a power cut here, so they need not reach the real disk.
+MOUNT_OPTIONS = "nobarrier,noinit_itable"
+
+# The descriptor that keeps each device attached.
+_descriptors: dict[Path, int] = {}
 
 
 def attach(folder: Path) -> Path:
@@ -32,12 +37,17 @@ def attach(folder: Path) -> Path:
             descriptor = os.open(device, os.O_RDWR)
             try:
                 fcntl.ioctl(descriptor, LOOP_CONFIGURE, LOOP_CONFIG.pack(file.fileno(), LO_FLAGS_AUTOCLEAR))
+                _descriptors[device] = descriptor
                 return device
             except OSError as error:
                 os.close(descriptor)
                 # Another program was faster.
                 if error.errno != errno.EBUSY:
                     raise
+
+
+def detach(device: Path) -> None:
+    os.close(_descriptors.pop(device))
 
 
 @dataclass(frozen=True)
@@ -50,9 +60,17 @@ class Disk:
         options = ("-t", "ext4", "-m", "0", "-E", "lazy_journal_init=1")
         command("mke2fs", "-q", "-F", *options, "-d", str(tree), str(self.device))
 
+    def clone(self, folder: Path) -> Path:
+        """A new device with the content of this unmounted disk."""
+        # e2image finds the used blocks only after the journal was replayed.
+        self.mount()
+        self.unmount()
+        copy = attach(folder)
+        command("e2image", "-ra", str(self.device), str(copy))
+        return copy
+
     def mount(self) -> None:
-        # Blocks that have reached the loop device survive a power cut here, so they need not reach the real disk.
-        command("mount", "-o", "nobarrier,noinit_itable", str(self.device), str(self.mount_point))
+        command("mount", "-o", MOUNT_OPTIONS, str(self.device), str(self.mount_point))
 
     def unmount(self) -> None:
         command("umount", str(self.mount_point))

@@ -9,6 +9,7 @@ from runner.engine import Suite
 RELEASES = ("b11d89b", "f3e1f0b", "4684365", "f877dfa")
 DIFFERENTIAL_MINUTES = os.environ.get("SVCNET_DIFFERENTIAL_MINUTES", "30")
 SYSTEMD_STEPS = os.environ.get("SVCNET_SYSTEMD_STEPS", "")
+MISHAPS = ("SVCNET_HOSTS_PROGRAMS", "SVCNET_MISHAP_")
 
 # The lab tests of Services, policies and the overlay.
 FAST_PATH_TESTS = "binary_id(/^svcnet-e2e::(services|policy|vantage|cni)$/) | test(deleted_objects_come_back)"
@@ -46,6 +47,10 @@ SUITES = (
     script("kubernetes-controllers", "test/kubernetes/controllers", 20, "kubectl", "openssl"),
     *(tests(f"upgrade-{commit}", f"test/upgrade {commit}", 60) for commit in ("this", *RELEASES)),
     tests("hosts", "test/hosts/run", 120, "SVCNET_HOSTS_PROGRAMS"),
+    *(
+        tests(f"hosts-mishaps-{servers}", f"test/hosts/run mishaps_{servers}", 120, *MISHAPS, is_concurrent=True)
+        for servers in ("one", "three")
+    ),
     tests("vm", "test/vm/run --timeout 1800", 45),
     tests("vm-ipvs-beside", "test/vm/run --timeout 1200 ipvs-beside", 30),
     tests("vm-vantage", "test/vm/run --memory 1536 --timeout 3000 vantage", 60),

@@ -13,5 +13,7 @@ CHAPTERS = (
     "guides",
     "servers",
 )
+# These run only when they are named.
+LONG_CHAPTERS = ("mishaps_one", "mishaps_three")
 # The chapters that download etcd.
-WITH_ETCD = frozenset({"bundle", "guides", "servers"})
+WITH_ETCD = frozenset({"bundle", "guides", "servers", "mishaps_three"})

@@ -1,0 +1,1 @@
+"""The mishap run: ordinary accidents in random order, and the recovery procedures of docs/data-safety.md."""

@@ -1,0 +1,254 @@
+"""A host is reinstalled, renamed, rolled back or restored, or is used for a trial."""
+
+from pathlib import Path
+from typing import ClassVar
+
+import actions
+import downloads
+import loop_disk
+
+from mishaps import application
+from mishaps.api import Api, wait_until
+from mishaps.cluster import SNAPSHOT_FLAGS, Moment
+from mishaps.drive import Drive
+from mishaps.mishap import Mishap
+from mishaps.server import TRIAL, Server
+
+
+class Reinstall(Mishap):
+    """There is no backup, and the volumes' disk survives.
+
+    `system` erases the system disk, `data` the data directory's disk, and `both` both. `uninstall` runs that command.
+    """
+
+    KIND = "reinstall"
+    VARIANTS: ClassVar = {"system": 1, "data": 1, "both": 1, "uninstall": 1}
+
+    def needs(self) -> set[object]:
+        if self.variant == "system":
+            return {self.server.data}
+        if self.variant == "uninstall":
+            # It empties the trash.
+            return {*self.server.drives.values(), self.server.application}
+        return {*self.server.drives.values()}
+
+    def loses_power(self) -> list[Server]:
+        return [] if self.variant == "uninstall" else [self.server]
+
+    def begin(self) -> None:
+        if self.variant == "uninstall":
+            self.server.application.set_reclaim_policy("Retain")
+            self.server.run("svcnet uninstall --yes")
+
+    def while_off(self) -> None:
+        if self.variant in ("system", "both"):
+            self.server.erase_system()
+        if self.variant in ("data", "both"):
+            self.server.data.erase()
+
+    def recover(self) -> None:
+        if self.variant == "data":
+            self.server.stop()
+            self.server.run(f"svcnet start-empty {self.server.data.directory}")
+
+        if self.variant == "system":
+            self.server.install(self.cluster.original_command(self.server))
+        elif self.cluster.has_etcd:
+            self.join()
+        else:
+            self.cluster.store_is_erased()
+            self.server.install(self.cluster.original_command(self.server))
+            self.cluster.set_up(self.number)
+
+    def join(self) -> None:
+        if self.variant == "both" and self.server is self.cluster.servers[0]:
+            self.cluster.peer(self.server).wait()
+            self.server.host.fails(self.cluster.original_command(self.server), "another cluster exists")
+
+        self.cluster.remove_member(self.server)
+        self.server.install(self.cluster.join_command(self.server))
+
+
+class Rename(Mishap):
+    KIND = "rename"
+    VARIANTS: ClassVar = {"node": 2}
+
+    def loses_power(self) -> list[Server]:
+        return []
+
+    def begin(self) -> None:
+        self.old_name = self.server.node
+        self.server.node = name = f"{self.server.name}-{self.number}"
+        self.server.application.is_detached = True
+        self.cluster.era += 1
+
+        self.server.stop()
+        self.server.run(f"hostname {name} && hostname >/etc/hostname && sync /etc/hostname")
+        self.server.run(f"svcnet config set server --node-name {name}")
+
+    def recover(self) -> None:
+        self.server.start()
+        self.server.api.delete(f"/api/v1/nodes/{self.old_name}")
+
+
+class FromCopy(Mishap):
+    """Uses a copy that was made some rounds earlier."""
+
+    moment: Moment | None = None
+
+    def has_copy(self) -> bool:
+        return self.moment is not None and self.moment.era == self.cluster.era
+
+    def rejoin(self) -> None:
+        self.cluster.remove_member(self.server)
+        token = self.cluster.peer(self.server).run("svcnet token create --role server")
+        self.server.run("systemctl stop svcnet-server")
+        self.server.run(f"SVCNET_TOKEN={token} svcnet config set server && svcnet etcd rejoin")
+
+
+class Rollback(FromCopy):
+    """A virtual machine returns to an image of its system and data disks. `all` includes the volumes' disk."""
+
+    KIND = "rollback"
+    VARIANTS: ClassVar = {"system": 2, "all": 2}
+    images: tuple[Path, ...] = ()
+
+    def drives(self) -> list[Drive]:
+        return [self.server.data, self.server.volumes] if self.variant == "all" else [self.server.data]
+
+    def prepare(self, is_due: bool) -> None:
+        if is_due and not self.has_copy():
+            self.server.cut_power()
+            self.prepare_while_off()
+            self.server.power_on()
+            self.cluster.check()
+
+    def prepare_while_off(self) -> None:
+        if self.has_copy():
+            return
+        for image in self.images:
+            loop_disk.detach(image)
+        self.moment = self.cluster.now()
+        self.images = (self.server.host.disk().clone(downloads.CACHE), *(drive.clone() for drive in self.drives()))
+
+    def while_off(self) -> None:
+        assert self.moment
+        self.server.host.replace_disk(self.images[0])
+        for drive, image in zip(self.drives(), self.images[1:], strict=True):
+            drive.replace(image)
+
+        self.cluster.data_returns_to(self.moment)
+        if self.variant == "all":
+            self.cluster.volumes_return_to(self.moment, self.server)
+
+    def recover(self) -> None:
+        if not self.cluster.has_etcd:
+            return
+
+        # The member catches up by itself only if the leader has changed.
+        def is_decided() -> bool:
+            if "svcnet etcd rejoin" in self.server.host.attempt("svcnet etcd members").stdout:
+                self.rejoin()
+                self.server.start()
+                return True
+            return self.cluster.has_all_members()
+
+        wait_until(f"{self.server.name} is healthy, or says how to recover", is_decided, interval=1)
+
+
+class Restore(FromCopy):
+    """A backup replaces the erased disk of the `data` directory or the `volumes`, or all disks of the `host`.
+
+    `snapshot` erases nothing, and returns the cluster's objects to an earlier state.
+    """
+
+    KIND = "restore"
+    VARIANTS: ClassVar = {"host": 1, "data": 1, "volumes": 1, "snapshot": 2}
+
+    def needs(self) -> set[object]:
+        if self.variant == "snapshot":
+            return {self.server.snapshots}
+        return {*self.server.drives.values()}
+
+    def loses_power(self) -> list[Server]:
+        return [] if self.variant == "snapshot" else [self.server]
+
+    def file(self) -> Path:
+        return Path(self.server.snapshots.directory, f"step-{self.number}-{self.cluster.era}.{self.variant}")
+
+    def prepare(self, is_due: bool) -> None:
+        if self.has_copy():
+            return
+        self.moment = self.cluster.now()
+        save = "store snapshot" if self.variant == "snapshot" else "backup --volumes"
+        self.server.run(f"svcnet {save} {self.file()}")
+        self.server.snapshots.user_files.add(self.server.snapshots.path / self.file().name)
+
+    def while_off(self) -> None:
+        assert self.moment
+        if self.variant == "host":
+            self.server.erase_system()
+        if self.variant in ("host", "data"):
+            self.server.data.erase()
+            self.server.has_synced_images = False
+            self.cluster.data_returns_to(self.moment)
+        if self.variant in ("host", "volumes"):
+            self.server.volumes.erase()
+            self.cluster.volumes_return_to(self.moment, self.server)
+
+    def recover(self) -> None:
+        assert self.moment
+        if self.variant == "snapshot":
+            self.cluster.run_while_stopped(self.server, f"svcnet store restore {self.file()} --force")
+            self.cluster.store_returns_to(self.moment)
+            return
+        if self.variant == "host" and not self.cluster.has_etcd:
+            self.server.install(f"{actions.INSTALL} --restore {self.file()}")
+            return
+
+        if self.variant == "host":
+            self.server.run(f"{actions.INSTALL} --restore {self.file()} --no-start")
+        else:
+            self.server.stop()
+            self.server.run(f"svcnet restore {self.file()} {'--only-volumes' if self.variant == 'volumes' else ''}")
+        if self.cluster.has_etcd and self.variant != "volumes":
+            self.rejoin()
+        self.server.start()
+
+
+class Trial(Mishap):
+    """A second cluster runs for a moment, with the same directories for volumes and snapshots, and is removed."""
+
+    KIND = "trial"
+    VARIANTS: ClassVar = {"removed": 3}
+
+    def needs(self) -> set[object]:
+        return {self.server.volumes}
+
+    def loses_power(self) -> list[Server]:
+        return []
+
+    def begin(self) -> None:
+        server = self.server
+        server.stop()
+        kubeconfig = f"/root/trial-{self.number}.yaml"
+        server.run(
+            f"systemd-run --collect --unit trial svcnet server --config /dev/null --data-dir {TRIAL} "
+            f"--kubeconfig-out {kubeconfig} --node-name {server.node} --restart-grace-period 0s {SNAPSHOT_FLAGS} "
+            f"--default-local-storage-path {server.volumes.directory} --snapshot-dir {server.snapshots.directory}"
+        )
+
+        name = f"trial-{self.number}"
+        api = Api(server.host.address, server.host.path(kubeconfig))
+        api.create("/api/v1/namespaces/default/persistentvolumeclaims", application.claim(name, server.node))
+        spec = application.pod_spec(name) | {"nodeName": server.node}
+        api.create("/api/v1/namespaces/default/pods", {"metadata": {"name": name}, "spec": spec})
+        wait_until("the trial has a volume", lambda: any(server.volumes.path.glob(f"pvc-*_{name}")))
+
+    def recover(self) -> None:
+        self.server.run("if systemctl is-active trial; then systemctl stop trial; fi")
+        self.server.stop()
+        self.server.run(f"svcnet cleanup --data --data-dir {TRIAL}")
+        assert not self.server.host.path(f"{TRIAL}/store").exists(), "the trial's store remains"
+        self.server.application.check_disk(self.server.volumes.root)
+        self.server.start()

@@ -1,0 +1,159 @@
+"""Draws the steps, and runs them in rounds of one or two."""
+
+import os
+import random
+import sys
+import threading
+
+from world import World
+
+from mishaps.api import wait_until
+from mishaps.cluster import Cluster
+from mishaps.mishap import Layer, Mishap
+from mishaps.of_disks import Absent, Late, Moved, Power
+from mishaps.of_hosts import Reinstall, Rename, Restore, Rollback, Trial
+from mishaps.of_objects import Claim, Key, Manifest
+from mishaps.server import Server
+
+KINDS = (Late, Absent, Moved, Power, Reinstall, Rename, Rollback, Restore, Key, Manifest, Claim, Trial)
+SHARE_OF_PAIRS = 0.8
+# How many rounds before its use a backup or an image is made, at most.
+COPY_AGE_MAX = 6
+QUESTIONS = ("svcnet status", "svcnet volume list", "kubectl get pv,pvc --all-namespaces", "sh -c 'ls -lA /srv/*'")
+
+Variant = tuple[type[Mishap], str]
+
+
+def run(world: World, names: list[str]) -> None:
+    seed = int(os.environ.get("SVCNET_MISHAP_SEED") or random.randrange(1_000_000))
+    steps = int(os.environ.get("SVCNET_MISHAP_STEPS") or 100)
+    variants = select(os.environ.get("SVCNET_MISHAP_KINDS", "").replace(",", " ").split())
+    print(f"{steps} steps with SVCNET_MISHAP_SEED={seed}", file=sys.stderr)
+
+    cluster = Cluster(world, names)
+    rounds = draw(random.Random(seed), variants, steps, cluster)
+    stop = threading.Event()
+    try:
+        with world.step("install"):
+            cluster.install()
+            cluster.check()
+        for server in cluster.servers:
+            threading.Thread(target=server.application.write_until, args=(stop,), daemon=True).start()
+
+        for index, mishaps in enumerate(rounds):
+            coming = [mishap for later in rounds[index + 1 :][:COPY_AGE_MAX] for mishap in later]
+            with world.step(f"{mishaps[-1].number}/{steps} {' and '.join(map(str, mishaps))}"):
+                play(cluster, mishaps, coming)
+        with world.step("wait for delayed deletions"):
+            finish(cluster, steps + 1)
+    except Exception:
+        explain(cluster)
+        print(f"\nrepeat these steps with SVCNET_MISHAP_SEED={seed}", file=sys.stderr)
+        raise
+    finally:
+        stop.set()
+
+    for ledger in (cluster.secrets, *(server.application.ledger for server in cluster.servers)):
+        kept = len(ledger.owed())
+        print(f"{ledger.name}: {kept} found, {ledger.acknowledged - kept} erased by steps", file=sys.stderr)
+
+
+def select(words: list[str]) -> list[Variant]:
+    known = {f"{kind.KIND}:{variant}": (kind, variant) for kind in KINDS for variant in kind.VARIANTS}
+    selected: list[Variant] = []
+    for word in words or known:
+        found = [variant for name, variant in known.items() if word in (name, variant[0].KIND)]
+        if not found:
+            raise RuntimeError(f"SVCNET_MISHAP_KINDS: {word!r} is none of {', '.join(known)}")
+        selected += found
+    return selected
+
+
+def draw(chance: random.Random, variants: list[Variant], steps: int, cluster: Cluster) -> list[list[Mishap]]:
+    """Every variant occurs if there are enough steps."""
+    drawn = chance.sample(variants, min(steps, len(variants)))
+    drawn += chance.choices(variants, [kind.VARIANTS[variant] for kind, variant in variants], k=steps - len(drawn))
+    chance.shuffle(drawn)
+    waiting = [kind(variant, cluster, chance.choice(cluster.servers)) for kind, variant in drawn]
+
+    rounds = []
+    while waiting:
+        mishaps = [waiting.pop(0)]
+        partners = [other for other in waiting if can_coincide(mishaps[0], other)]
+        if partners and chance.random() < SHARE_OF_PAIRS:
+            mishaps.append(partners[0])
+            waiting.remove(partners[0])
+        rounds.append(mishaps)
+
+    for number, mishap in enumerate((mishap for mishaps in rounds for mishap in mishaps), 1):
+        mishap.number = number
+    return rounds
+
+
+def can_coincide(one: Mishap, other: Mishap) -> bool:
+    # Three servers tolerate damage to one of them.
+    if one.layer() == other.layer() == Layer.HOST:
+        return False
+    # A power failure adds nothing to a mishap that includes it.
+    for power, second in ((one, other), (other, one)):
+        if isinstance(power, Power) and set(power.loses_power()) <= set(second.loses_power()):
+            return False
+    return one.needs().isdisjoint(other.needs())
+
+
+def play(cluster: Cluster, mishaps: list[Mishap], coming: list[Mishap]) -> None:
+    mishaps = sorted(mishaps, key=lambda mishap: mishap.layer())
+    for mishap in (*mishaps, *coming):
+        mishap.prepare(is_due=mishap in mishaps)
+    cluster.write_secret()
+
+    for mishap in reversed(mishaps):
+        mishap.begin()
+    off = [server for server in cluster.servers if any(server in mishap.loses_power() for mishap in mishaps)]
+    for server in off:
+        server.cut_power()
+
+    damaged = [mishap.server for mishap in mishaps if mishap.layer() == Layer.HOST]
+    for mishap in coming:
+        if mishap.server in off and mishap.server not in damaged:
+            mishap.prepare_while_off()
+    for mishap in mishaps:
+        mishap.while_off()
+
+    for server in off:
+        server.power_on()
+    for mishap in mishaps:
+        mishap.recover()
+    cluster.check()
+
+
+def finish(cluster: Cluster, edition: int) -> None:
+    """Manifests and snapshots are pruned with a delay. Both must still work, and must not delete too much."""
+    snapshots = {server: scheduled_snapshots(server) for server in cluster.servers}
+    for later in range(3):
+        cluster.edit_manifest(edition + later, has_namespace=False)
+
+    wait_until("the removed page is deleted", lambda: f"page-{edition}" not in cluster.config_maps())
+    wait_until(
+        "each server has taken a snapshot",
+        lambda: all(scheduled_snapshots(server) - before for server, before in snapshots.items()),
+    )
+    cluster.check()
+
+
+def scheduled_snapshots(server: Server) -> set[str]:
+    return {file.name for file in server.snapshots.path.glob("scheduled-*.snapshot")}
+
+
+def explain(cluster: Cluster) -> None:
+    for server in cluster.servers:
+        if not server.host.is_on:
+            continue
+        for question in QUESTIONS:
+            answer = server.host.attempt(f"timeout 20 {question}").stdout
+            if not server.host.is_verbose:
+                print(f"\n{server.name}# {question}\n{answer}", end="", file=sys.stderr)
+        try:
+            server.check_disks()
+        except (AssertionError, OSError) as damage:
+            print(f"\nwhen the run stopped, possibly during a recovery: {damage}", file=sys.stderr)
