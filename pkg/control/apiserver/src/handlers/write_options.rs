@@ -61,7 +61,7 @@ impl Options {
             }
         }
 
-        let dry_runs: Vec<&str> = query.all("dryRun").filter(|v| !v.is_empty()).collect();
+        let dry_runs: Vec<&str> = query.all("dryRun").collect();
         if let Some(error) = dry_run_error(&dry_runs) {
             errors.push(error);
         }

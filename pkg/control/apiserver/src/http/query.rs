@@ -14,7 +14,8 @@ impl Query {
         self.first(name).filter(|value| !value.is_empty())
     }
 
-    fn first(&self, name: &str) -> Option<&str> {
+    /// The first value, even if it is empty.
+    pub(crate) fn first(&self, name: &str) -> Option<&str> {
         self.all(name).next()
     }
 

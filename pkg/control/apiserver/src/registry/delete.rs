@@ -49,7 +49,12 @@ pub(crate) struct DeleteOptions {
 
 impl DeleteOptions {
     pub(crate) fn of(options: &Value) -> Result<Self, ApiError> {
-        let dry_runs: Vec<&str> = options.list("dryRun").iter().filter_map(Value::as_str).collect();
+        // Go decodes a null in a list of strings as an empty string.
+        let dry_runs: Vec<&str> = options
+            .list("dryRun")
+            .iter()
+            .map(|value| value.as_str().unwrap_or_default())
+            .collect();
         if let Some(error) = object::dry_run_error(&dry_runs) {
             return Err(object::invalid_options("DeleteOptions", &[error]));
         }
@@ -59,10 +64,18 @@ impl DeleteOptions {
         Ok(Self {
             grace_period_seconds: seconds.map(|s| if s < 0 { 1 } else { s }),
             propagation: Propagation::of(options)?,
-            uid: text(options, "/preconditions/uid").to_string(),
-            revision: text(options, "/preconditions/resourceVersion").to_string(),
+            uid: precondition(options, "uid"),
+            revision: precondition(options, "resourceVersion"),
             dry_run: !dry_runs.is_empty(),
         })
+    }
+}
+
+/// Reads a precondition. An empty one is returned in quotes, so that it fails instead of counting as none.
+fn precondition(options: &Value, name: &str) -> String {
+    match options["preconditions"][name].as_str() {
+        Some("") => "\"\"".to_string(),
+        value => value.unwrap_or_default().to_string(),
     }
 }
 

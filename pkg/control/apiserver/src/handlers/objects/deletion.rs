@@ -96,6 +96,13 @@ fn decode_options(media: &str, body: &[u8]) -> Result<Value, ApiError> {
         ));
     }
 
+    // Clients send the options in the version of any group.
+    if !matches!(options["kind"].as_str(), None | Some("" | "DeleteOptions")) {
+        return Err(ApiError::bad_request(
+            "decoded object cannot be converted to DeleteOptions",
+        ));
+    }
+
     // The options are not a kind, but the schema of an Eviction includes them.
     let mut eviction = json!({});
     eviction["deleteOptions"] = options;
@@ -106,21 +113,28 @@ fn decode_options(media: &str, body: &[u8]) -> Result<Value, ApiError> {
     Ok(eviction["deleteOptions"].take())
 }
 
+/// An empty option does not count as missing, unless it is a precondition
+/// (`Convert_url_Values_To_v1_DeleteOptions`).
 fn delete_parameters(query: &Query) -> Result<Value, ApiError> {
     let mut options = json!({});
 
-    if let Some(seconds) = query.get("gracePeriodSeconds") {
+    if let Some(seconds) = query.first("gracePeriodSeconds") {
         let seconds: i64 = seconds.parse().map_err(|_| {
             let why = format!("strconv.ParseInt: parsing {seconds:?}: invalid syntax");
             ApiError::bad_request(why)
         })?;
         options["gracePeriodSeconds"] = seconds.into();
     }
-    if let Some(policy) = query.get("propagationPolicy") {
+    if let Some(policy) = query.first("propagationPolicy") {
         options["propagationPolicy"] = policy.into();
     }
-    if query.get("orphanDependents").is_some() {
+    if query.has("orphanDependents") {
         options["orphanDependents"] = query.flag("orphanDependents").into();
+    }
+    for name in ["uid", "resourceVersion"] {
+        if let Some(value) = query.get(name) {
+            options["preconditions"][name] = value.into();
+        }
     }
 
     Ok(options)
