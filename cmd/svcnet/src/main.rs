@@ -14,15 +14,13 @@ mod settings;
 
 use std::ffi::OsString;
 use std::io::Write as _;
-use std::path::Path;
 use std::process::ExitCode;
 
 use clap::FromArgMatches as _;
 use nix::errno::Errno;
-use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_KUBECONFIG};
 use svcnet_runtime::connect::ConnectError;
 
-use settings::{ConfigError, FileRequirement, SettingSources};
+use settings::{ConfigError, Installed, SettingSources};
 
 #[global_allocator]
 static ALLOCATOR: svcnet_heap::Allocator = svcnet_heap::Allocator::new();
@@ -86,9 +84,7 @@ fn report_error(error: &anyhow::Error) -> ExitCode {
 }
 
 fn parse(args: &[OsString]) -> anyhow::Result<(cli::Cli, SettingSources)> {
-    let command = cli::command();
-    let sources = SettingSources::read(args, &command, FileRequirement::MustExist)?;
-    let matches = sources.parse(command, args)?;
+    let (matches, sources) = settings::load(args, cli::command())?;
     Ok((cli::Cli::from_arg_matches(&matches)?, sources))
 }
 
@@ -104,7 +100,7 @@ enum FailureKind {
 impl FailureKind {
     fn classify(error: &anyhow::Error, text: &str) -> Self {
         let is_kubeconfig_missing = error.chain().any(|cause| match cause.downcast_ref() {
-            Some(ConnectError::Read { path, .. }) => path == Path::new(DEFAULT_KUBECONFIG),
+            Some(ConnectError::Read { path, .. }) => *path == Installed::load().admin_kubeconfig(),
             _ => false,
         });
 
@@ -135,7 +131,8 @@ impl FailureKind {
 }
 
 fn is_agent() -> bool {
-    !Path::new(DEFAULT_KUBECONFIG).exists() && svcnet_join::joined(Path::new(DEFAULT_DATA_DIR)).is_some()
+    let installed = Installed::load();
+    !installed.admin_kubeconfig().exists() && svcnet_join::joined(&installed.data_dir()).is_some()
 }
 
 /// Formats an error and its causes, omitting causes that the text already contains: standard library errors

@@ -4,14 +4,14 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::bail;
-use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_KUBECONFIG, DEFAULT_RUN_DIR};
+use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_KUBECONFIG};
 use svcnet_backup::{Host, Plan, RestoreOptions, Role};
 use svcnet_cleanup::running_processes::running_processes;
 use svcnet_text::terminal;
 
 use super::block_on;
 use crate::flags::host_name;
-use crate::settings::SettingSources;
+use crate::settings::{Installed, SettingSources};
 
 /// Save this host's cluster to one file: objects, keys, settings and optionally volumes
 ///
@@ -84,7 +84,7 @@ pub(super) fn backup(args: &BackupArgs, sources: &SettingSources) -> anyhow::Res
 
 pub(super) fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     let is_this_host = args.root == Path::new("/");
-    if is_this_host && let Some(process) = running_processes(&[DEFAULT_RUN_DIR.into()]).first() {
+    if is_this_host && let Some(process) = running_processes(&[Installed::load().run_dir()]).first() {
         bail!(
             "nothing was restored, because {process} is running; stop it first ({})",
             process.remedy()

@@ -1,8 +1,7 @@
 //! `svcnet check`: finds missing prerequisites and conflicting software on this host.
 
-use std::env;
 use std::io::{self, Write};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -10,11 +9,11 @@ use ipnet::IpNet;
 use serde_json::json;
 use svcnet_api::types::CidrList;
 use svcnet_api::wellknown::{
-    DEFAULT_CLUSTER_CIDR, DEFAULT_CLUSTER_DNS, DEFAULT_DATA_DIR, DEFAULT_SERVICE_CIDR, OWN_LINKS, VXLAN_PORT,
+    API_PORT, DEFAULT_CLUSTER_CIDR, DEFAULT_CLUSTER_DNS, DEFAULT_SERVICE_CIDR, OWN_LINKS, VXLAN_PORT,
     VXLAN_VNI, WIREGUARD_PORT, component,
 };
 use svcnet_check::range_overlaps::Ranges;
-use svcnet_check::{Finding, Verdict};
+use svcnet_check::{Finding, Locations, Verdict};
 use svcnet_etcd::{CLIENT_PORT, PEER_PORT, Phase};
 use svcnet_firewall::Settings;
 use svcnet_overlay::{Mode, OverlayStatus};
@@ -22,21 +21,17 @@ use svcnet_runtime::{Status, ops, reported};
 use svcnet_text::terminal;
 use svcnet_why::gather::{LocalNode, block_on};
 
-use super::agent::OPS_PORT;
-use super::kubelet::{self, HostFlags};
+use super::kubelet::HostFlags;
 use super::local_agent::Output;
 use super::{build, exit_code};
-use crate::flags::{List, parse_list};
-use crate::settings::{self, SettingSources};
-
-/// The default operations address of a local svcnet process.
-const OPS_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), OPS_PORT);
+use crate::flags::{Directories, List, parse_list, parse_socket_addr};
+use crate::settings::{Installed, SettingSources};
 
 /// Check whether svcnet can run on this host, and print commands that fix problems
 ///
 /// Tests kernel features in a temporary network namespace, and inspects the host's network without changing
 /// it. Reports firewalls, leftovers of other container networks, and port conflicts. Exits with status 1 if
-/// svcnet cannot run here.
+/// svcnet cannot run here. Flags default to the settings of this host.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Show only problems
@@ -58,12 +53,21 @@ pub(crate) struct Args {
     /// a member]
     #[arg(long, conflicts_with = "lab")]
     with_etcd: bool,
-    /// etcd's port for servers [default: the configured one, otherwise 2379]
-    #[arg(long, value_name = "PORT")]
-    etcd_port: Option<u16>,
-    /// etcd's port for its members [default: the configured one, otherwise 2380]
-    #[arg(long, value_name = "PORT")]
-    etcd_peer_port: Option<u16>,
+    /// etcd's port for servers
+    #[arg(long, value_name = "PORT", default_value_t = CLIENT_PORT)]
+    etcd_port: u16,
+    /// etcd's port for its members
+    #[arg(long, value_name = "PORT", default_value_t = PEER_PORT)]
+    etcd_peer_port: u16,
+    /// Port of the API server
+    #[arg(long, value_name = "PORT", default_value_t = API_PORT)]
+    secure_port: u16,
+    /// Address of the svcnet process on this host
+    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:10249",
+          value_parser = parse_socket_addr, hide = true)]
+    metrics_bind_address: SocketAddr,
+    #[command(flatten)]
+    dirs: Directories,
     /// Skip the address ranges, which a server or a backup has yet to supply
     #[arg(long, hide = true)]
     unknown_ranges: bool,
@@ -102,7 +106,12 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<ExitC
         build::require_full("`svcnet lab`")?;
     }
 
-    let status = ops::status(OPS_ADDRESS).unwrap_or_default();
+    let mut locations = Locations::default();
+    locations.data_dir.clone_from(&args.dirs.data_dir);
+    locations.run_dir.clone_from(&args.dirs.run_dir);
+    locations.api_port = args.secure_port;
+
+    let status = ops::status(args.metrics_bind_address).unwrap_or_default();
     let ranges = effective_ranges(args, sources, &status);
     let mut findings = if args.lab {
         svcnet_check::lab()
@@ -116,12 +125,12 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<ExitC
             links: OWN_LINKS.map(str::to_string).to_vec(),
         };
         let (mode, wireguard_port) = effective_overlay(args, &status);
-        svcnet_check::host_with_overlay(&settings, &status, mode, wireguard_port)
+        svcnet_check::host_at(&locations, &settings, &status, mode, wireguard_port)
     };
 
     if !args.lab {
         if !args.unknown_ranges {
-            findings.extend(svcnet_check::ranges(&ranges));
+            findings.extend(svcnet_check::ranges_at(&locations, &ranges));
         }
         findings.extend(etcd_findings(args));
         findings.extend(svcnet_check::pod_network(&status));
@@ -165,40 +174,28 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<ExitC
     Ok(exit_code(missing_count == 0))
 }
 
-/// Checks the ports of etcd on request, and on a member. An invalid configuration file counts as empty.
+/// Checks the ports of etcd on request, and on a member.
 fn etcd_findings(args: &Args) -> Vec<Finding> {
-    let file = env::var_os("SVCNET_CONFIG").unwrap_or_else(|| settings::DEFAULT_FILE.into());
-    let values = settings::read_values(Path::new(&file), &super::command()).unwrap_or_default();
-    let data_dir = values.get("data-dir").map_or(DEFAULT_DATA_DIR, String::as_str);
-    let directory = svcnet_etcd::Directory::new(Path::new(data_dir));
+    let directory = svcnet_etcd::Directory::new(&args.dirs.data_dir);
     if !args.with_etcd && !directory.is_member() {
         return Vec::new();
     }
 
-    let client_port = args.etcd_port.or_else(|| values.get("etcd-port")?.parse().ok());
-    let peer_port = args
-        .etcd_peer_port
-        .or_else(|| values.get("etcd-peer-port")?.parse().ok());
     // A server that founds a cluster runs a temporary etcd.
     let is_founding = matches!(directory.read_phase(), Ok(Some(Phase::Founding)));
     svcnet_check::etcd_ports(
-        client_port.unwrap_or(CLIENT_PORT),
-        peer_port.unwrap_or(PEER_PORT),
+        args.etcd_port,
+        args.etcd_peer_port,
         directory.is_running() || is_founding,
     )
 }
 
-/// Checks the host for a kubelet, with the settings of the configuration file that no flag overrides.
 fn kubelet_findings(args: &Args) -> anyhow::Result<Vec<Finding>> {
-    let host_settings = kubelet::load_host_settings();
-    let (flags, data_dir) = match &host_settings {
-        Ok((flags, data_dir)) => (flags, data_dir.as_path()),
-        Err(_) => (&args.kubelet, Path::new(DEFAULT_DATA_DIR)),
-    };
-    let mut findings = block_on(async { Ok(flags.findings(data_dir, args.before_install).await) })?;
+    let data_dir = &args.dirs.data_dir;
+    let mut findings = block_on(async { Ok(args.kubelet.findings(data_dir, args.before_install).await) })?;
     findings.extend(crate::k3s::misplaced_files(data_dir));
 
-    if let Err(error) = &host_settings {
+    if let Some(error) = Installed::load().problem() {
         findings.push(Finding {
             what: "settings".to_string(),
             verdict: Verdict::Optional,
@@ -233,7 +230,7 @@ fn effective_ranges(args: &Args, sources: &SettingSources, status: &Status) -> R
         dns: args.cluster_dns.clone(),
     };
 
-    let Some(ClusterRanges { pods, services, dns }) = ClusterRanges::read(status) else {
+    let Some(ClusterRanges { pods, services, dns }) = ClusterRanges::read(status, &args.dirs.data_dir) else {
         return ranges;
     };
 
@@ -262,7 +259,7 @@ struct ClusterRanges {
 }
 
 impl ClusterRanges {
-    fn read(status: &Status) -> Option<Self> {
+    fn read(status: &Status, data_dir: &Path) -> Option<Self> {
         if let Some((node, proxy)) = LocalNode::of_agent(status.clone()) {
             return Some(Self {
                 pods: comma_separated(&proxy.config.cluster_cidrs),
@@ -271,7 +268,7 @@ impl ClusterRanges {
             });
         }
 
-        let facts = svcnet_join::joined(Path::new(DEFAULT_DATA_DIR))?;
+        let facts = svcnet_join::joined(data_dir)?;
         Some(Self {
             dns: facts
                 .cluster_dns

@@ -10,19 +10,7 @@ use svcnet_text::config_file;
 use super::agent::ProcessKind;
 use super::{Cli, build, start_check, tls_san};
 use crate::flags::{List, NodeName};
-use crate::settings::{ConfigError, FileRequirement, Problems, SettingSources};
-
-const ROLES: [&str; 9] = [
-    "server",
-    "agent",
-    "apiserver",
-    "controller",
-    "overlay",
-    "proxy",
-    "dns",
-    "announcer",
-    "ingress",
-];
+use crate::settings::{ConfigError, FileRequirement, Problems, ROLES, SettingSources};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {

@@ -49,24 +49,17 @@ pub(crate) struct Args {
     cluster: Cluster,
 }
 
-/// The controller's settings that only the full build uses.
-const FULL_BUILD_SETTINGS: [&str; 7] = [
-    "acme-email",
-    "acme-wildcard",
-    "acme-dns-domains",
-    "acme-allow",
-    "acme-server",
-    "acme-ca-file",
-    "default-local-storage-path",
-];
+fn has_flag(name: &str) -> bool {
+    let command = <Args as clap::Args>::augment_args(clap::Command::new("controller"));
+    command.get_arguments().any(|arg| arg.get_long() == Some(name))
+}
 
 pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
     let mut problems = Problems::new(sources);
     let name = args.node.name.name(&mut problems);
     args.cluster.check(&mut problems);
     let options = args.features.options(&mut problems);
-    let build_warning =
-        super::build::check_settings(|setting| FULL_BUILD_SETTINGS.contains(&setting), &mut problems);
+    let build_warning = super::build::check_settings(has_flag, &mut problems);
     problems.check()?;
 
     let dirs = &args.process.dirs;

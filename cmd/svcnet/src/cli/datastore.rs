@@ -1,6 +1,6 @@
 //! Flags of a datastore that several servers share. They have the names that k3s uses.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use svcnet_apiserver::{Endpoint, EtcdConfig};
@@ -8,7 +8,7 @@ use svcnet_runtime::resolve;
 
 use super::managed_etcd::{Managed, ManagedFlags, Others};
 use crate::flags::{Directories, List, parse_list};
-use crate::settings::Problems;
+use crate::settings::{Problems, SettingSources};
 
 /// Prefix of all keys in etcd.
 const PREFIX: &str = "/svcnet";
@@ -115,6 +115,19 @@ fn is_hex(text: &str, length: usize) -> bool {
 }
 
 impl EtcdFlags {
+    /// The etcd that has a server's objects: the external one, else its managed one.
+    pub(super) async fn datastore(&self, data_dir: &Path) -> anyhow::Result<Option<EtcdConfig>> {
+        let sources = SettingSources::default();
+        let mut problems = Problems::new(&sources);
+        let external = self.check(&mut problems);
+        problems.check()?;
+
+        match external {
+            Some(etcd) => Ok(Some(etcd)),
+            None => svcnet_etcd::datastore(data_dir).await,
+        }
+    }
+
     pub(super) fn check(&self, problems: &mut Problems<'_>) -> Option<EtcdConfig> {
         let Some(endpoints) = self.datastore_endpoint.clone() else {
             for (flag, file) in [

@@ -175,9 +175,7 @@ fn hide_unused_flags(command: Command) -> Command {
         let is_unused = match name.as_str() {
             // These only apply when no agent reports its own settings.
             "why" => matches!(arg.get_help_heading(), Some("Cluster" | "Node")),
-            "server" | "agent" => arg
-                .get_long()
-                .is_some_and(|flag| build::UNSUPPORTED_SETTINGS.contains(&flag)),
+            "server" | "agent" => arg.get_long().is_some_and(build::is_unsupported),
             _ => false,
         };
         if is_unused { arg.hide(true) } else { arg }
@@ -213,6 +211,7 @@ fn compact(command: Command) -> Command {
 #[cfg(test)]
 mod tests {
     use clap::error::ErrorKind;
+    use svcnet_check::settings::Property;
 
     use super::*;
     use crate::cli::command;
@@ -299,7 +298,7 @@ mod tests {
         for flag in ingress_flags {
             assert!(has_flag(&root, "agent", flag), "{flag}");
         }
-        for flag in build::UNSUPPORTED_SETTINGS {
+        for flag in Property::FullBuild.settings() {
             assert!(
                 has_flag(&root, "agent", flag) || has_flag(&root, "server", flag),
                 "{flag}"

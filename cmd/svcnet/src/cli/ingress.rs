@@ -12,7 +12,7 @@ use clap::Args;
 use svcnet_agent_api::NoParameters;
 use svcnet_api::connection_policy::ConnectionPolicy;
 use svcnet_api::types::NodeIps;
-use svcnet_api::wellknown::{DEFAULT_DATA_DIR, component};
+use svcnet_api::wellknown::component;
 use svcnet_handover::Part;
 use svcnet_ingress::report::Objects;
 use svcnet_ingress::responses::RESPONSES;
@@ -190,7 +190,7 @@ fn run_report(args: &ReportArgs) -> anyhow::Result<ExitCode> {
 
     if args.filename.is_empty() {
         args.inspect.require_cluster()?;
-        let kubeconfig = args.inspect.kubeconfig(Path::new(DEFAULT_DATA_DIR));
+        let kubeconfig = args.inspect.kubeconfig(&args.inspect.data_dir());
         block_on(run_requests(&kubeconfig, async {
             let client = connect::client(&kubeconfig).await?;
             anyhow::Ok(objects.read_ingresses(&client).await?)

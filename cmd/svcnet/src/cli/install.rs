@@ -147,7 +147,7 @@ pub(crate) struct UninstallArgs {
 
 impl HostFlags {
     fn environment(&self) -> Environment {
-        let mut environment = Environment::new(|path| Ok(settings::read_values(path, &super::command())?));
+        let mut environment = Environment::new(|path| Ok(settings::read_values(path)?));
         environment.bin_dir = self.bin_dir.clone();
         environment.config = env::var_os("SVCNET_CONFIG")
             .filter(|path| !path.is_empty())

@@ -1,6 +1,5 @@
 //! `svcnet kubelet`: Kubernetes' own kubelet, configured for this host's agent.
 
-use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -8,7 +7,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
-use clap::FromArgMatches as _;
 use svcnet_api::types::nth_host;
 use svcnet_api::wellknown::component;
 use svcnet_check::{Finding, Verdict};
@@ -23,7 +21,7 @@ use svcnet_why::gather::block_on;
 
 use super::containerd::ImageFlags;
 use crate::flags::{Cluster, Directories, KubeconfigFlags, parse_socket_addr};
-use crate::settings::{FileRequirement, SettingSources};
+use crate::settings::SettingSources;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -72,15 +70,6 @@ pub(super) struct HostFlags {
     images: ImageFlags,
 }
 
-/// The flags of [`HostFlags`].
-const HOST_FLAGS: [&str; 5] = [
-    "kubelet-config",
-    "kubelet-path",
-    "cri-socket",
-    "private-registry",
-    "pause-image",
-];
-
 impl HostFlags {
     fn requirements<'a>(&'a self, user_settings: &'a serde_json::Value) -> Requirements<'a> {
         Requirements {
@@ -122,35 +111,6 @@ impl HostFlags {
         findings.extend(self.images.containerd(data_dir).check(socket.as_deref()));
         findings
     }
-}
-
-/// Returns the settings and the data directory that `svcnet kubelet` would have with the flags of this
-/// process. It is for `svcnet check`, which does not read the environment or the configuration file itself.
-pub(super) fn load_host_settings() -> anyhow::Result<(HostFlags, PathBuf)> {
-    let command = super::command();
-    let cli_matches = command.clone().try_get_matches()?;
-    let (_, check_matches) = cli_matches.subcommand().context("the command is missing")?;
-
-    let mut argv: Vec<OsString> = vec!["svcnet".into(), "kubelet".into()];
-    for flag in HOST_FLAGS {
-        let id = flag.replace('-', "_");
-        if check_matches.value_source(&id) == Some(clap::parser::ValueSource::CommandLine) {
-            argv.push(format!("--{flag}").into());
-            argv.extend(
-                check_matches
-                    .get_raw(&id)
-                    .into_iter()
-                    .flatten()
-                    .map(OsString::from),
-            );
-        }
-    }
-
-    let sources = SettingSources::read(&argv, &command, FileRequirement::MustExist)?;
-    let matches = sources.parse(command, &argv)?;
-    let (_, matches) = matches.subcommand().context("the command is missing")?;
-    let args = Args::from_arg_matches(matches)?;
-    Ok((args.host, args.dirs.data_dir))
 }
 
 pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {

@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use svcnet_agent_api::Agents;
-use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_KUBECONFIG, component};
+use svcnet_api::wellknown::component;
 use svcnet_netlink::Rtnl;
 use svcnet_proxy::inspect::Facts;
 use svcnet_runtime::{connect, ops, reported};
 use svcnet_why::gather::{self, LocalNode};
 
 use crate::flags::{Cluster, parse_socket_addr};
-use crate::settings::{Problems, SettingSources};
+use crate::settings::{Installed, Problems, SettingSources};
 
 /// Timeout for connecting to the agent.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,9 +35,16 @@ pub(super) struct InspectFlags {
     /// agent's, and ~/.kube/config]
     #[arg(long, value_name = "FILE", env = "KUBECONFIG")]
     kubeconfig: Option<PathBuf>,
+    #[arg(skip = Installed::load())]
+    installed: Installed,
 }
 
 impl InspectFlags {
+    /// The configured data directory. A running agent reports its own.
+    pub(super) fn data_dir(&self) -> PathBuf {
+        self.installed.data_dir()
+    }
+
     pub(super) fn agent(&self, fallback: &Fallback<'_>) -> anyhow::Result<LocalAgent> {
         self.require_cluster()?;
         LocalAgent::find(self.metrics_bind_address, fallback)
@@ -45,8 +52,8 @@ impl InspectFlags {
 
     /// Fails if svcnet neither runs here nor has joined a cluster, and suggests a lab if there is one.
     pub(super) fn require_cluster(&self) -> anyhow::Result<()> {
-        let dir = Path::new(DEFAULT_DATA_DIR);
-        let is_member = self.kubeconfig(dir).exists() || dir.join("cache").exists();
+        let dir = self.data_dir();
+        let is_member = self.kubeconfig(&dir).exists() || dir.join("cache").exists();
         if is_member {
             return Ok(());
         }
@@ -64,7 +71,7 @@ impl InspectFlags {
             return path.clone();
         }
 
-        let default = default_kubeconfig(data_dir);
+        let default = self.installed.kubeconfig(data_dir);
         if default.exists() {
             return default;
         }
@@ -84,24 +91,14 @@ impl InspectFlags {
         let local = self.local_proxy();
         let data_dir = local
             .as_ref()
-            .map_or(Path::new(DEFAULT_DATA_DIR), |facts| &facts.data_dir);
-        let kubeconfig = self.kubeconfig(data_dir);
+            .map_or_else(|| self.data_dir(), |facts| facts.data_dir.clone());
+        let kubeconfig = self.kubeconfig(&data_dir);
 
         let mut agents = Agents::new(connect::client(&kubeconfig).await?);
         if let Some(facts) = local {
             agents = agents.with_local(&facts.node, self.metrics_bind_address);
         }
         Ok((agents, kubeconfig))
-    }
-}
-
-/// The administrator's kubeconfig, else that of this node's agent.
-pub(super) fn default_kubeconfig(data_dir: &Path) -> PathBuf {
-    let admin = Path::new(DEFAULT_KUBECONFIG);
-    if admin.exists() {
-        admin.to_path_buf()
-    } else {
-        data_dir.join("agent/kubeconfig.yaml")
     }
 }
 

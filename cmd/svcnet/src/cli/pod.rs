@@ -1,20 +1,20 @@
 //! `svcnet pod`: run a process as a pod.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::Context as _;
 use clap::Subcommand;
 use svcnet_api::names;
 use svcnet_api::types::NodeIps;
-use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_RUN_DIR};
+use svcnet_api::wellknown::DEFAULT_RUN_DIR;
 use svcnet_lab::pod::{self, ContainerPort, PodSpec, Responder, spec};
 use svcnet_runtime::connect;
 use svcnet_runtime::telemetry::{self, LogFormat};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use super::local_agent::default_kubeconfig;
 use crate::flags::host_name;
+use crate::settings::Installed;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -117,9 +117,10 @@ pub(crate) struct RespondArgs {
 
 impl ApiArgs {
     fn kubeconfig(&self) -> PathBuf {
-        self.kubeconfig
-            .clone()
-            .unwrap_or_else(|| default_kubeconfig(Path::new(DEFAULT_DATA_DIR)))
+        self.kubeconfig.clone().unwrap_or_else(|| {
+            let installed = Installed::load();
+            installed.kubeconfig(&installed.data_dir())
+        })
     }
 }
 

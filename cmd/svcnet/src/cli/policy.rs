@@ -1,12 +1,11 @@
 //! `svcnet policy`: what NetworkPolicies would deny.
 
 use std::fmt::Display;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
 use svcnet_api::read::node;
-use svcnet_api::wellknown::DEFAULT_DATA_DIR;
 use svcnet_policy::audit::State;
 use svcnet_policy::manifests::{self, Manifests};
 use svcnet_policy::tiers::Tiers;
@@ -63,7 +62,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let Command::Audit(audit) = &args.command;
     let text = audit.filename.as_deref().map(input::read_manifest).transpose()?;
     audit.inspect.require_cluster()?;
-    let kubeconfig = audit.inspect.kubeconfig(Path::new(DEFAULT_DATA_DIR));
+    let kubeconfig = audit.inspect.kubeconfig(&audit.inspect.data_dir());
 
     let (mut objects, tiers, routes, lacks_definition) = block_on(async {
         let client = connect::client(&kubeconfig).await?;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{ArgMatches, FromArgMatches as _};
 use svcnet_api::types::NodePortRange;
+use svcnet_check::settings::Property;
 use svcnet_controller::alloc::ServiceAllocator;
 use svcnet_controller::{Config, Controllers, Selection};
 use svcnet_runtime::kubeconfig;
@@ -20,20 +21,6 @@ use super::lan::ControllerFlags;
 use crate::flags::{Cluster, Directories, NodeName};
 use crate::settings::Problems;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum PathKind {
-    Directory,
-    File,
-}
-
-/// The settings that name a path that a role creates.
-const CREATED_PATHS: [(&str, PathKind); 4] = [
-    ("data-dir", PathKind::Directory),
-    ("run-dir", PathKind::Directory),
-    ("kubeconfig-out", PathKind::File),
-    ("audit-log-path", PathKind::File),
-];
-
 /// Adds the problems of a role's settings. `matches` are those of its subcommand.
 pub(super) fn check(role: &Command, matches: &ArgMatches, problems: &mut Problems<'_>) -> anyhow::Result<()> {
     match role {
@@ -47,9 +34,12 @@ pub(super) fn check(role: &Command, matches: &ArgMatches, problems: &mut Problem
         _ => check_single_role(role, matches, problems)?,
     }
 
-    for (flag, kind) in CREATED_PATHS {
+    for flag in Property::Directory
+        .settings()
+        .chain(Property::OutputFile.settings())
+    {
         if let Some(path) = flag_value::<PathBuf>(matches, flag)
-            && let Some(reason) = creation_error(path, kind)
+            && let Some(reason) = creation_error(flag, path)
         {
             problems.add(flag, reason);
         }
@@ -152,10 +142,10 @@ fn check_metrics_port(matches: &ArgMatches, problems: &mut Problems<'_>) {
     }
 }
 
-/// Explains why a file or directory cannot be created.
-fn creation_error(path: &Path, kind: PathKind) -> Option<String> {
+/// Explains why a setting's file or directory cannot be created.
+fn creation_error(flag: &str, path: &Path) -> Option<String> {
     let existing = path.ancestors().find(|ancestor| ancestor.exists())?;
-    let must_be_directory = kind == PathKind::Directory || existing != path;
+    let must_be_directory = Property::Directory.applies_to(flag) || existing != path;
     match (must_be_directory, existing.is_dir()) {
         (true, false) => Some(format!("{} is not a directory", existing.display())),
         (false, true) => Some(format!("{} is a directory: name a file", existing.display())),

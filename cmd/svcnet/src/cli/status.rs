@@ -1,22 +1,19 @@
 //! `svcnet status`: the health of this host and its cluster.
 
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
-use svcnet_api::wellknown::DEFAULT_DATA_DIR;
 use svcnet_status::{ClusterStatus, HostStatus};
 use svcnet_text::terminal;
 
 use super::local_agent::{InspectFlags, Output};
 use super::{build, exit_code};
-use crate::settings;
 
 /// Show the health of this host's roles and of the cluster's nodes, Services and routes
 ///
-/// Queries the agent of every node, so it works from any machine with a kubeconfig. If the local agent is not
-/// at 127.0.0.1:10249, pass --metrics-bind-address. Exits with status 1 if there are errors; warnings and
-/// notes do not affect the exit status.
+/// Queries the agent of every node, so it works from any machine with a kubeconfig. Exits with status 1 if
+/// there are errors; warnings and notes do not affect the exit status.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Show this node instead of this host
@@ -37,7 +34,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
-    let data_dir = args.data_dir.clone().unwrap_or_else(configured_data_dir);
+    let data_dir = args.data_dir.clone().unwrap_or_else(|| args.inspect.data_dir());
     if args.watch {
         return build::watch_status(&args.inspect, args.output, &data_dir).map(|()| ExitCode::SUCCESS);
     }
@@ -78,13 +75,4 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     Ok(exit_code(
         selected_host.is_none_or(HostStatus::is_healthy) && cluster.is_healthy(),
     ))
-}
-
-/// A configuration file that is invalid or unreadable must not prevent the diagnosis.
-fn configured_data_dir() -> PathBuf {
-    let mut values =
-        settings::read_values(Path::new(settings::DEFAULT_FILE), &super::command()).unwrap_or_default();
-    values
-        .remove("data-dir")
-        .map_or_else(|| DEFAULT_DATA_DIR.into(), PathBuf::from)
 }

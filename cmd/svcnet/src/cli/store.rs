@@ -20,7 +20,6 @@ use svcnet_text::{table, terminal};
 
 use super::block_on;
 use super::datastore::EtcdFlags;
-use crate::settings::{Problems, SettingSources};
 
 const PATH: &str = "/svcnet/v1/store";
 
@@ -38,6 +37,7 @@ pub(crate) enum Command {
 /// A snapshot has neither the keys (DATA-DIR/encryption.key, DATA-DIR/pki), nor /etc/svcnet, nor the volumes:
 /// `svcnet backup` saves all of them. Leases are not included.
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("datastore_endpoint", |arg| arg.requires("data_dir")))]
 pub(crate) struct SnapshotArgs {
     /// Snapshot file to create; must not exist
     #[arg(value_name = "FILE")]
@@ -48,6 +48,8 @@ pub(crate) struct SnapshotArgs {
     /// Kubeconfig of an administrator
     #[arg(long, value_name = "FILE", env = "KUBECONFIG", default_value = DEFAULT_KUBECONFIG)]
     kubeconfig: PathBuf,
+    #[command(flatten)]
+    etcd: EtcdFlags,
 }
 
 /// Restore a snapshot to a stopped server
@@ -80,6 +82,8 @@ pub(crate) struct CheckArgs {
     /// Kubeconfig of an administrator, for a running server
     #[arg(long, value_name = "FILE", env = "KUBECONFIG", default_value = DEFAULT_KUBECONFIG)]
     kubeconfig: PathBuf,
+    #[command(flatten)]
+    etcd: EtcdFlags,
 }
 
 /// Save the readable objects of a stopped server's damaged store to a snapshot, and list the losses
@@ -138,7 +142,7 @@ async fn snapshot(args: &SnapshotArgs) -> anyhow::Result<()> {
     }
 
     if let Some(data_dir) = &args.data_dir {
-        let bytes = read_objects(data_dir).await?;
+        let bytes = read_objects(data_dir, &args.etcd).await?;
         save_snapshot(&args.file, &bytes)?;
         println!("{} bytes in {}", bytes.len(), args.file.display());
         return Ok(());
@@ -171,8 +175,8 @@ async fn snapshot(args: &SnapshotArgs) -> anyhow::Result<()> {
 }
 
 /// Takes a snapshot without the API.
-async fn read_objects(data_dir: &Path) -> anyhow::Result<Vec<u8>> {
-    if let Some(etcd) = svcnet_etcd::datastore(data_dir).await? {
+async fn read_objects(data_dir: &Path, etcd: &EtcdFlags) -> anyhow::Result<Vec<u8>> {
+    if let Some(etcd) = etcd.datastore(data_dir).await? {
         return export_datastore(&etcd, data_dir).await;
     }
 
@@ -222,14 +226,7 @@ fn save_snapshot(path: &Path, snapshot: &[u8]) -> anyhow::Result<()> {
 }
 
 async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
-    let sources = SettingSources::default();
-    let mut problems = Problems::new(&sources);
-    let mut etcd = args.etcd.check(&mut problems);
-    problems.check()?;
-
-    if etcd.is_none() {
-        etcd = svcnet_etcd::datastore(&args.data_dir).await?;
-    }
+    let etcd = args.etcd.datastore(&args.data_dir).await?;
 
     if let Some(etcd) = etcd {
         let restored = restore_datastore(&args.file, &etcd, &args.data_dir, args.force).await?;
@@ -376,12 +373,16 @@ fn new_ca(args: &NewCaArgs) -> anyhow::Result<()> {
 }
 
 async fn check(args: &CheckArgs) -> anyhow::Result<()> {
-    if let Some(etcd) = svcnet_etcd::datastore(&args.data_dir).await? {
+    if let Some(etcd) = args.etcd.datastore(&args.data_dir).await? {
         let contents = check_datastore(&etcd, &args.data_dir).await?;
         print_contents(&contents)?;
+        let hint = if svcnet_etcd::Directory::new(&args.data_dir).is_member() {
+            ". `svcnet etcd members` shows its health"
+        } else {
+            ""
+        };
         println!(
-            "all objects are readable; the datastore is etcd, at revision {}. `svcnet etcd members` shows \
-             its health",
+            "all objects are readable; the datastore is etcd, at revision {}{hint}",
             contents.revision
         );
         return Ok(());

@@ -1,10 +1,8 @@
 //! `svcnet why`: explains why a connection works or fails.
 
 use std::io::Write;
-use std::path::Path;
 use std::process::ExitCode;
 
-use svcnet_api::wellknown::DEFAULT_DATA_DIR;
 use svcnet_text::terminal;
 use svcnet_why::gather::{self, ObservationSources, Query, block_on, run_requests};
 use svcnet_why::{Destination, SourceArg, Verdict};
@@ -80,7 +78,7 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<ExitC
     let fallback = Fallback {
         node_name: args.node.name(&mut problems),
         cluster: &args.cluster,
-        data_dir: Path::new(DEFAULT_DATA_DIR).to_path_buf(),
+        data_dir: args.inspect.data_dir(),
         sources,
     };
     problems.check()?;

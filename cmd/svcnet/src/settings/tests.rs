@@ -1,5 +1,10 @@
+use std::path::{Path, PathBuf};
+
+use clap::Arg;
 use svcnet_api::types::CidrList;
 
+use super::file::find_config_path;
+use super::sources::with_settings;
 use super::*;
 
 fn flag(name: &'static str) -> Arg {
@@ -20,7 +25,7 @@ fn command() -> Command {
 }
 
 fn parse_file(text: &str) -> Result<File, ConfigError> {
-    File::parse(Path::new("/etc/x.yaml"), text, &all_role_flags(&command()))
+    File::parse(Path::new("/etc/x.yaml"), text)
 }
 
 fn parse(file: File, args: &[&str]) -> anyhow::Result<(ArgMatches, SettingSources)> {
@@ -150,10 +155,10 @@ fn all_boolean_flags_accept_the_same_spellings() {
 
 #[test]
 fn help_does_not_print_secrets_from_the_file() {
-    let token = Arg::new("token").long("token").hide_env_values(true);
+    let token = Arg::new("token").long("token");
     let command = command().mut_subcommand("agent", |agent| agent.arg(token));
     let text = "token: s3cret\nmtu: 1234\n";
-    let file = File::parse(Path::new("/etc/x.yaml"), text, &all_role_flags(&command)).unwrap();
+    let file = File::parse(Path::new("/etc/x.yaml"), text).unwrap();
 
     let mut command = with_settings(command, &file);
     let help = command

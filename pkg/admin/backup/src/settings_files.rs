@@ -10,6 +10,7 @@ use anyhow::{Context as _, bail};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
+use svcnet_check::settings::Property;
 
 /// The configuration file.
 #[derive(Default, Deserialize)]
@@ -19,14 +20,8 @@ pub(crate) struct Settings {
     pub(crate) node_ip: Setting,
     pub(crate) bind_address: Setting,
     pub(crate) private_registry: Setting,
-    acme_ca_file: Setting,
-    announcer_key_file: Setting,
-    datastore_cafile: Setting,
-    datastore_certfile: Setting,
-    datastore_keyfile: Setting,
-    kubeconfig: Setting,
-    kubelet_config: Setting,
-    token_file: Setting,
+    #[serde(skip)]
+    input_files: Vec<PathBuf>,
 }
 
 #[derive(Default, Deserialize)]
@@ -61,23 +56,17 @@ struct RegistryTls {
 impl Settings {
     pub(crate) fn read(path: &Path) -> anyhow::Result<Self> {
         let document = read_yaml(path)?;
-        Ok(serde_json::from_value(document).unwrap_or_default())
+        let mut settings = Self::deserialize(&document).unwrap_or_default();
+        settings.input_files = Property::InputFile
+            .settings()
+            .filter_map(|name| Setting::deserialize(document.get(name)?).ok()?.path())
+            .collect();
+        Ok(settings)
     }
 
     /// The files that svcnet reads because a setting names them.
     pub(crate) fn files(&self) -> Vec<PathBuf> {
-        let settings = [
-            &self.acme_ca_file,
-            &self.announcer_key_file,
-            &self.datastore_cafile,
-            &self.datastore_certfile,
-            &self.datastore_keyfile,
-            &self.kubeconfig,
-            &self.kubelet_config,
-            &self.private_registry,
-            &self.token_file,
-        ];
-        settings.into_iter().filter_map(Setting::path).collect()
+        self.input_files.clone()
     }
 }
 
@@ -160,6 +149,18 @@ mod tests {
         assert_eq!(settings.node_ip.texts(), ["10.0.0.1"]);
         assert!(settings.node_name.is_set());
         assert!(!settings.bind_address.is_set());
+    }
+
+    #[test]
+    fn the_files_that_svcnet_reads_are_saved_and_no_others() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("config.yaml");
+        let text = "private-registry: /r.yaml\nupstream-dns-ca-file: /dns.crt\naudit-log-path: /log\n";
+        fs::write(&path, text).unwrap();
+
+        let files = Settings::read(&path).unwrap().files();
+
+        assert_eq!(files, ["/r.yaml", "/dns.crt"].map(Path::new));
     }
 
     #[test]

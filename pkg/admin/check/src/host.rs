@@ -21,17 +21,36 @@ use crate::range_overlaps::{Host, Ranges, overlaps};
 /// [`Finding::what`] of the check for kubectl. Findings have no other identifier.
 pub const KUBECTL: &str = "kubectl";
 
-pub(crate) fn directories() -> [Finding; 2] {
-    let state = match full_disk(Path::new(DEFAULT_DATA_DIR)) {
-        Some(reason) => Finding::new("state", Verdict::Missing, reason),
-        None => directory("state", DEFAULT_DATA_DIR),
-    };
-    [state, directory("sockets", DEFAULT_RUN_DIR)]
+/// The directories and the API port that svcnet is to use.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Locations {
+    pub data_dir: PathBuf,
+    pub run_dir: PathBuf,
+    pub api_port: u16,
 }
 
-fn directory(what: &str, dir: &str) -> Finding {
+impl Default for Locations {
+    fn default() -> Self {
+        Self {
+            data_dir: DEFAULT_DATA_DIR.into(),
+            run_dir: DEFAULT_RUN_DIR.into(),
+            api_port: API_PORT,
+        }
+    }
+}
+
+pub(crate) fn directories(locations: &Locations) -> [Finding; 2] {
+    let state = match full_disk(&locations.data_dir) {
+        Some(reason) => Finding::new("state", Verdict::Missing, reason),
+        None => directory("state", &locations.data_dir),
+    };
+    [state, directory("sockets", &locations.run_dir)]
+}
+
+fn directory(what: &str, dir: &Path) -> Finding {
     let remedy = "make it writable, or choose another directory (--data-dir, --run-dir)";
-    Finding::from_result(what, check_writable(Path::new(dir)), dir, remedy)
+    Finding::from_result(what, check_writable(dir), &dir.to_string_lossy(), remedy)
 }
 
 /// Describes the problem if the disk with this directory has no space left for the store and for new pod
@@ -54,8 +73,13 @@ pub fn full_disk(dir: &Path) -> Option<String> {
 
 /// Checks ports and conflicting software. If svcnet is running and its probes pass, none of these findings is
 /// fatal.
-pub(crate) fn network(settings: &Settings, overlay_ports: Vec<Finding>, probes_pass: bool) -> Vec<Finding> {
-    let mut findings = vec![api_port()];
+pub(crate) fn network(
+    settings: &Settings,
+    secure_port: u16,
+    overlay_ports: Vec<Finding>,
+    probes_pass: bool,
+) -> Vec<Finding> {
+    let mut findings = vec![api_port(secure_port)];
     findings.extend(overlay_ports);
 
     let what = "other software";
@@ -81,6 +105,11 @@ pub(crate) fn network(settings: &Settings, overlay_ports: Vec<Finding>, probes_p
 /// Checks whether the cluster's ranges are free. A node refuses to start with a conflicting range, unless it
 /// has run with it before.
 pub fn ranges(ranges: &Ranges) -> Vec<Finding> {
+    ranges_at(&Locations::default(), ranges)
+}
+
+/// Like [`ranges`], for any data directory.
+pub fn ranges_at(locations: &Locations, ranges: &Ranges) -> Vec<Finding> {
     const WHAT: &str = "address ranges";
     let host = match Host::read(&[]) {
         Ok(host) => host,
@@ -96,7 +125,7 @@ pub fn ranges(ranges: &Ranges) -> Vec<Finding> {
     }
 
     let remedy = found.suggestion.unwrap_or_else(|| "other ranges".to_string());
-    let has_run = Path::new(DEFAULT_DATA_DIR).join("cache").exists();
+    let has_run = locations.data_dir.join("cache").exists();
     let mut findings = Vec::new();
     for conflict in &found.conflicts {
         let verdict = if has_run && !conflict.breaks_a_running_node() {
@@ -116,9 +145,9 @@ pub fn ranges(ranges: &Ranges) -> Vec<Finding> {
 }
 
 /// Checks the API port, which only servers need.
-fn api_port() -> Finding {
-    let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, API_PORT));
-    let what = format!("TCP port {API_PORT}");
+fn api_port(port: u16) -> Finding {
+    let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
+    let what = format!("TCP port {port}");
     let Err(error) = TcpListener::bind(address) else {
         return Finding::ok(what, "for a server");
     };

@@ -9,6 +9,7 @@
 //! | `cluster_ranges` | refuses conflicting ranges when a node starts, and new gateways later |
 //! | `pod_network` | faults that the probes of a running agent found |
 //! | `features` | the state of its optional features |
+//! | [`settings`] | the properties of each setting, for commands that check, copy or save settings |
 
 pub mod cluster_ranges;
 mod compat;
@@ -19,6 +20,7 @@ mod host;
 mod kernel_features;
 mod pod_network;
 pub mod range_overlaps;
+pub mod settings;
 
 use svcnet_firewall::Settings;
 use svcnet_model::wellknown::WIREGUARD_PORT;
@@ -28,12 +30,12 @@ use svcnet_runtime::Status;
 pub use etcd::etcd_ports;
 pub use features::features;
 pub use finding::{Finding, Verdict};
-pub use host::{KUBECTL, full_disk, ranges};
+pub use host::{KUBECTL, Locations, full_disk, ranges, ranges_at};
 pub use pod_network::pod_network;
 
 /// Checks what `svcnet lab` needs. Labs do not use this host's network.
 pub fn lab() -> Vec<Finding> {
-    run_checks(Mode::Vxlan, Vec::new)
+    run_checks(&Locations::default(), Mode::Vxlan, Vec::new)
 }
 
 /// Runs all checks, in the order in which svcnet needs the features. `status` is the status of the local
@@ -49,18 +51,34 @@ pub fn host_with_overlay(
     mode: Mode,
     wireguard_port: u16,
 ) -> Vec<Finding> {
+    host_at(&Locations::default(), settings, status, mode, wireguard_port)
+}
+
+/// Like [`host_with_overlay`], for any directories and API port.
+pub fn host_at(
+    locations: &Locations,
+    settings: &Settings,
+    status: &Status,
+    mode: Mode,
+    wireguard_port: u16,
+) -> Vec<Finding> {
     let (_vni, vxlan_port) = settings.vxlan;
-    run_checks(mode, || {
+    run_checks(locations, mode, || {
         let ports = match mode {
             Mode::Vxlan | Mode::Auto => vec![host::vxlan_port(vxlan_port)],
             Mode::Direct => Vec::new(),
             Mode::Wireguard => host::wireguard_ports(wireguard_port),
         };
-        host::network(settings, ports, pod_network::is_healthy(status))
+        host::network(
+            settings,
+            locations.api_port,
+            ports,
+            pod_network::is_healthy(status),
+        )
     })
 }
 
-fn run_checks(mode: Mode, network: impl FnOnce() -> Vec<Finding>) -> Vec<Finding> {
+fn run_checks(locations: &Locations, mode: Mode, network: impl FnOnce() -> Vec<Finding>) -> Vec<Finding> {
     if !nix::unistd::geteuid().is_root() {
         let detail = "svcnet creates interfaces and nftables rules: run it (and this check) as root";
         return vec![Finding::new("root", Verdict::Missing, detail)];
@@ -68,7 +86,7 @@ fn run_checks(mode: Mode, network: impl FnOnce() -> Vec<Finding>) -> Vec<Finding
 
     let mut findings = vec![Finding::ok("root", "to create interfaces and nftables rules")];
     findings.extend(kernel_features::kernel_features(mode));
-    findings.extend(host::directories());
+    findings.extend(host::directories(locations));
     findings.extend(network());
     findings.extend(host::programs());
     findings

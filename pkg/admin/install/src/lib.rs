@@ -18,7 +18,7 @@ mod remove;
 pub mod test_pod;
 mod upgrade;
 
-pub use host::{Build, Environment, Role, SettingsReader};
+pub use host::{Build, Environment, Role, SettingsReader, installed_config_file};
 pub use install::{InstallRequest, install, install_binary};
 pub use remove::{RemoveRequest, stop, uninstall};
 pub use upgrade::{UpgradeRequest, upgrade};

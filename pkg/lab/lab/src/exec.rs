@@ -166,6 +166,10 @@ pub fn exec(lab: &LabName, member: &Member, command: &[OsString]) -> anyhow::Res
     let mut command = Command::new(program);
     command.args(args).env("KUBECONFIG", dir.kubeconfig());
     command.env(LAB_VARIABLE, lab.to_string());
+    // The settings of an installation on this host do not describe the lab.
+    if std::env::var_os("SVCNET_CONFIG").is_none() {
+        command.env("SVCNET_CONFIG", "/dev/null");
+    }
 
     let path = std::env::var_os("PATH").unwrap_or_default();
     let directories = std::iter::once(dir.programs()).chain(std::env::split_paths(&path));

@@ -9,8 +9,10 @@ mod died;
 #[path = "../../../../pkg/base/store/tests/etcd/mod.rs"]
 mod etcd;
 mod faults;
+mod installed_settings;
 mod isolated;
 mod load;
+mod lone_host;
 mod managed;
 mod process;
 mod readiness;

@@ -10,6 +10,8 @@ mod full;
 #[cfg(not(feature = "full"))]
 mod network_only;
 
+use svcnet_check::settings::Property;
+
 #[cfg(feature = "full")]
 pub(crate) use self::full::*;
 #[cfg(not(feature = "full"))]
@@ -19,28 +21,10 @@ use crate::settings::{ConfigError, Problems};
 pub(crate) const IS_FULL: bool = cfg!(feature = "full");
 pub(crate) const NAME: &str = if IS_FULL { "full" } else { "core" };
 
-/// The settings of `server` and `agent` that have no effect in this build.
-pub(super) const UNSUPPORTED_SETTINGS: &[&str] = if IS_FULL {
-    &[]
-} else {
-    &[
-        "ingress",
-        "ingress-host-ports",
-        "ingress-access-log",
-        "ingress-threads",
-        "default-ssl-certificate",
-        "default-backend-service",
-        "publish-service",
-        "lab-pods",
-        "default-local-storage-path",
-        "acme-email",
-        "acme-wildcard",
-        "acme-dns-domains",
-        "acme-allow",
-        "acme-server",
-        "acme-ca-file",
-    ]
-};
+/// Whether a setting has no effect in this build.
+pub(super) fn is_unsupported(setting: &str) -> bool {
+    !IS_FULL && Property::FullBuild.applies_to(setting)
+}
 
 fn needs_full_build(feature: &str) -> String {
     format!(
@@ -62,8 +46,8 @@ pub(super) fn require_full(feature: &str) -> Result<(), ConfigError> {
 /// other build, so they only produce the returned warning.
 pub(super) fn check_settings(is_used: impl Fn(&str) -> bool, problems: &mut Problems<'_>) -> Option<String> {
     let mut ignored = Vec::new();
-    for &setting in UNSUPPORTED_SETTINGS {
-        if !is_used(setting) {
+    for setting in Property::FullBuild.settings() {
+        if IS_FULL || !is_used(setting) {
             continue;
         }
 

@@ -79,6 +79,12 @@ impl Display for Build {
 /// Parses a configuration file into the texts that its flags would accept. A missing file is empty.
 pub type SettingsReader = fn(&Path) -> anyhow::Result<BTreeMap<String, String>>;
 
+/// The configuration file of this host's services, if `svcnet install` has recorded one. Only root can read
+/// the record.
+pub fn installed_config_file() -> anyhow::Result<Option<PathBuf>> {
+    Ok(Record::load()?.map(|record| record.paths.config))
+}
+
 /// The options that all commands share.
 #[derive(Debug, Clone)]
 #[non_exhaustive]

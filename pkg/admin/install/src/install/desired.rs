@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use svcnet_check::settings::Property;
 use svcnet_programs::{Component, SetId};
 
 use super::InstallRequest;
@@ -12,9 +13,6 @@ use crate::host::disk::DesiredFile;
 use crate::host::services::{Init, Unit};
 use crate::host::settings::Settings;
 use crate::host::{Host, Role, unit_files, user_files};
-
-/// The settings that `svcnet etcd run` reads.
-const ETCD_SERVICE_SETTINGS: [&str; 2] = ["etcd-path", "data-dir"];
 
 #[derive(Debug, Clone)]
 pub(super) struct Desired {
@@ -101,7 +99,7 @@ pub(super) fn desired(
         .is_some_and(|offer| offer.fetches(Component::Etcd));
     let changes_etcd_setting = changed_keys
         .iter()
-        .any(|key| ETCD_SERVICE_SETTINGS.contains(&key.as_str()));
+        .any(|key| Property::EtcdService.applies_to(key));
 
     Desired {
         role: request.role,

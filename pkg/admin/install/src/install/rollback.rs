@@ -7,6 +7,7 @@ use std::env;
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow};
+use svcnet_check::settings::Property;
 use svcnet_etcd::{Phase, State};
 use svcnet_files::PRIVATE;
 use svcnet_programs::{Component, Directory, EtcdVersion, Offer, Set};
@@ -17,18 +18,6 @@ use crate::host::disk::{self, DesiredFile};
 use crate::host::record::{Checkpoint, Record, SavedBinary};
 use crate::host::services::{Unit, Verb};
 use crate::host::{Host, etcd, print_line, warn};
-
-/// The settings with which a server becomes a member.
-const MEMBERSHIP_SETTINGS: [&str; 8] = [
-    "data-dir",
-    "cluster-init",
-    "server",
-    "token",
-    "token-file",
-    "etcd-port",
-    "etcd-peer-port",
-    "etcd-path",
-];
 
 /// The state of a host with managed etcd, when its installation has failed.
 #[derive(Debug, Clone, Copy, Default)]
@@ -42,17 +31,17 @@ struct Facts {
 }
 
 /// What a rollback leaves in place on such a host, besides the service of etcd.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Kept {
     binary: bool,
     /// The program of etcd.
     program: bool,
-    settings: &'static [&'static str],
+    settings: Vec<&'static str>,
 }
 
 impl Kept {
     /// Describes what stays, and why. Returns `None` if everything is rolled back.
-    fn describe(self, was_member: bool) -> Option<&'static str> {
+    fn describe(&self, was_member: bool) -> Option<&'static str> {
         if self.binary {
             Some("the binary, etcd and its settings, because this server is a member now")
         } else if self.program && !was_member {
@@ -71,7 +60,7 @@ fn kept(facts: Facts) -> Kept {
         return Kept {
             binary,
             program: true,
-            settings: &MEMBERSHIP_SETTINGS,
+            settings: Property::Membership.settings().collect(),
         };
     }
 
@@ -80,7 +69,7 @@ fn kept(facts: Facts) -> Kept {
     Kept {
         binary,
         program,
-        settings: if program { &["etcd-path"] } else { &[] },
+        settings: if program { vec!["etcd-path"] } else { Vec::new() },
     }
 }
 
@@ -174,7 +163,7 @@ async fn restore(host: &Host, checkpoint: &mut Checkpoint) -> anyhow::Result<Kep
         }
     }
 
-    keep_settings(host, checkpoint, kept.settings)?;
+    keep_settings(host, checkpoint, &kept.settings)?;
 
     checkpoint::restore_files(host, checkpoint)?;
     Ok(kept)
