@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from runner.engine import Suite
 
-RELEASES = ("b11d89b", "f3e1f0b", "4684365", "f877dfa")
+RELEASES = ("b11d89b", "f3e1f0b", "4684365", "f877dfa", "6441f56")
 DIFFERENTIAL_MINUTES = os.environ.get("SVCNET_DIFFERENTIAL_MINUTES", "30")
 SYSTEMD_STEPS = os.environ.get("SVCNET_SYSTEMD_STEPS", "")
 MISHAPS = ("SVCNET_HOSTS_PROGRAMS", "SVCNET_MISHAP_")

@@ -1,6 +1,7 @@
 //! Compatibility with earlier releases, recorded in test/releases: their data opens, their snapshots can be
 //! restored, their tokens are accepted, their command lines are understood, and their resources are served.
 
+mod backups;
 mod extensions;
 mod running;
 
@@ -110,6 +111,13 @@ async fn compare(client: &kube::Client, expected: &[Value]) {
                 .cloned()
                 .collect();
             assert!(lost.is_empty(), "{path} no longer grants {lost:?}");
+        } else if path.ends_with("/kube-system/configmaps/svcnet-reserved-addresses") {
+            // The server publishes its own address, which differs from that in the recorded lab.
+            assert_eq!(actual["metadata"]["uid"], object["metadata"]["uid"], "{path}");
+            let data = object["data"]
+                .to_string()
+                .replace("server=172.30.0.11 ", "server=127.0.0.1 ");
+            assert_contains(&actual["data"], &serde_json::from_str(&data).unwrap(), &path);
         } else {
             assert_contains(&actual, object, &path);
         }

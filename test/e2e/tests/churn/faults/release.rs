@@ -35,7 +35,7 @@ impl Release {
         hands_over_dns: true,
     };
 
-    const PREVIOUS: [Self; 4] = [
+    const PREVIOUS: [Self; 5] = [
         Self {
             commit: Some("b11d89b"),
             pool_namespace: "default",
@@ -62,6 +62,10 @@ impl Release {
         },
         Self {
             commit: Some("f877dfa"),
+            ..Self::CURRENT
+        },
+        Self {
+            commit: Some("6441f56"),
             ..Self::CURRENT
         },
     ];

@@ -23,6 +23,8 @@ const COMMANDS: [(&str, &str); 7] = [
 ];
 /// Only release builds know their commit. A unit test of the command covers these keys.
 const RELEASE_BUILD_KEYS: [&str; 2] = ["version .commit", "version .commitDate"];
+/// The status lists the role of the manifests folder once that has a file.
+const MANIFEST: &str = "manifests/hours.yaml";
 const VPN_CLIENTS: &str = "svcnet.io/vpn-clients";
 
 #[test]
@@ -49,7 +51,13 @@ fn a_cluster_keeps_the_metrics_json_keys_and_vpn_clients_of_each_release() {
         lab.pod("web1", "n1", "app=web");
         lab.pod("web2", "n2", "app=web");
 
-        connect_vpn_client(&lab, &release);
+        let old = tempfile::tempdir().unwrap();
+        let old = super::unpack(&release.join("data-n1.tar.gz"), old.path());
+        if old.join(MANIFEST).exists() {
+            fs::copy(old.join(MANIFEST), dir(&lab, "n1", "dataDir").join(MANIFEST)).unwrap();
+        }
+
+        connect_vpn_client(&lab, &release, &old);
         lab.reaches("client", "http://10.96.7.7/", &["web1", "web2"]);
         assert_eq!(lab.resolve_service("client", "web"), "10.96.7.7");
 
@@ -60,9 +68,7 @@ fn a_cluster_keeps_the_metrics_json_keys_and_vpn_clients_of_each_release() {
 
 /// Gives the relay the release's key and clients, and connects the lab's client with the release's
 /// configuration.
-fn connect_vpn_client(lab: &Lab, release: &Path) {
-    let old = tempfile::tempdir().unwrap();
-    let old = super::unpack(&release.join("data-n1.tar.gz"), old.path());
+fn connect_vpn_client(lab: &Lab, release: &Path, old: &Path) {
     let key = "wireguard/vpn.key";
     fs::copy(old.join(key), dir(lab, "n1", "dataDir").join(key)).unwrap();
 
@@ -114,14 +120,15 @@ fn assert_listed(file: &Path, observe: impl Fn() -> BTreeSet<String>) {
     });
 }
 
-/// `NAME TYPE` of the metrics of both nodes.
+/// `NAME TYPE` of the metrics of both nodes and of the API server.
 fn metrics(lab: &Lab) -> BTreeSet<String> {
     // Some metrics appear with their first event.
     lab.dig("web1", &["+time=1", "+tries=1", "www.example.org"]);
     lab.kubectl(&["-n", "shop", "exec", "ledger-0", "--", "true"]);
 
     let pages = ["n1", "n2"].map(|node| lab.curl(node, "http://127.0.0.1:10249/metrics").out);
-    let lines = pages.iter().flat_map(|page| page.lines());
+    let api_page = lab.kubectl(&["get", "--raw", "/metrics"]).out;
+    let lines = pages.iter().chain([&api_page]).flat_map(|page| page.lines());
     lines
         .filter_map(|line| line.strip_prefix("# TYPE "))
         .map(str::to_string)
