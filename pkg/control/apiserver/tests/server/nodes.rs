@@ -546,6 +546,15 @@ async fn a_node_deletes_only_the_released_volumes_of_its_directories() {
 
         let is_readable = Actor::node(&server, "n1").get(&path).await == 200;
         assert_eq!(is_readable, provisioner == BUILT_IN && node == "n1", "{name}");
+        for (state, spec, is_allowed) in [
+            ("created", json!({}), is_readable),
+            ("pending", json!({}), false),
+            ("created", json!({"claimRef": {"name": "other"}}), false),
+        ] {
+            let patch = json!({"metadata": {"annotations": {"svcnet.io/directory": state}}, "spec": spec});
+            let reply = Actor::node(&server, "n1").patch(&path, &patch).await;
+            assert_eq!(reply.code, if is_allowed { 200 } else { 403 }, "{name} {patch}");
+        }
         assert_eq!(Actor::node(&server, "n1").delete(&path).await, expected, "{name}");
     }
 

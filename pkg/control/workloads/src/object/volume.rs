@@ -37,6 +37,8 @@ pub(crate) struct Volume {
     pub(crate) spec: read::Volume,
     /// `status.lastPhaseTransitionTime`
     pub(crate) phase_since: Option<Timestamp>,
+    /// Whether `spec.hostPath.type` is `DirectoryOrCreate`.
+    pub(crate) is_created_by_kubelet: bool,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -154,6 +156,10 @@ impl FromObject for Volume {
             meta,
             spec: read::Volume::of(&object.metadata, &object.fields),
             phase_since: status.last_phase_transition_time.parse().ok(),
+            is_created_by_kubelet: object
+                .fields
+                .get("spec")
+                .is_some_and(|spec| spec["hostPath"]["type"] == "DirectoryOrCreate"),
         }
     }
 }

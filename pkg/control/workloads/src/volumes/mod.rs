@@ -3,6 +3,7 @@
 //! does. The scheduler chooses the node of a claim that waits for its first consumer.
 
 mod binding;
+mod directory;
 mod ephemeral;
 mod expansion;
 mod protection;
@@ -26,8 +27,8 @@ use crate::object::volume::{Claim, Volume};
 use crate::operation::{Operation, Outcome};
 use crate::view::View;
 
-/// How long a released volume waits for its node, which deletes the directory and then the volume. The node
-/// may be down, have no such directory, or run a release that leaves the volume.
+/// How long a released volume waits for its node, which moves the directory to the trash and then deletes
+/// the volume. The node may be down, have no such directory, or run a release that leaves the volume.
 const RELEASED_RETENTION: SignedDuration = SignedDuration::from_mins(5);
 
 /// The state of the binding between a volume and its claim.
@@ -76,6 +77,11 @@ pub(crate) fn plan_volume(view: &View, volume: &Volume, now: Timestamp) -> Outco
     let phase = match binding {
         Binding::Unclaimed => Phase::Available,
         Binding::Bound => Phase::Bound,
+        Binding::ClaimDeleted if directory::is_imported(volume) => {
+            outcome.add(directory::plan_import(view, volume));
+            protection::plan_volume(volume, &mut outcome);
+            return outcome;
+        }
         // An external provisioner has failed to delete the volume.
         Binding::ClaimDeleted | Binding::Surplus if volume.spec.phase == Phase::Failed => Phase::Failed,
         Binding::ClaimDeleted | Binding::Surplus => Phase::Released,
@@ -114,6 +120,7 @@ pub(crate) fn plan_volume(view: &View, volume: &Volume, now: Timestamp) -> Outco
         }
     }
 
+    directory::plan_path_type(view, volume, &mut outcome);
     protection::plan_volume(volume, &mut outcome);
     outcome
 }

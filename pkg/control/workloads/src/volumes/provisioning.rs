@@ -11,6 +11,7 @@ use svcnet_model::types::ObjectKey;
 use svcnet_model::wellknown::{ANNOTATION_SELECTED_NODE, CLAIMS_DIR};
 use svcnet_runtime::create;
 
+use super::directory::{ANNOTATION_DIRECTORY, DIRECTORY_PENDING};
 use super::{consumer_node, users};
 use crate::kind::Kind;
 use crate::object::volume::Claim;
@@ -207,7 +208,11 @@ fn new_volume(view: &View, claim: &Claim, class: &Class, node: &str) -> Operatio
     let volume = json!({
         "metadata": {
             "name": name,
-            "annotations": {ANNOTATION_PROVISIONED_BY: BUILT_IN_PROVISIONER, ANNOTATION_SELECTED_NODE: node},
+            "annotations": {
+                ANNOTATION_PROVISIONED_BY: BUILT_IN_PROVISIONER,
+                ANNOTATION_SELECTED_NODE: node,
+                ANNOTATION_DIRECTORY: DIRECTORY_PENDING,
+            },
         },
         "spec": {
             "capacity": {"storage": storage.size},

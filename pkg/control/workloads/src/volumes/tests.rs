@@ -122,6 +122,45 @@ fn a_new_volume_follows_the_storage_path_and_waits_for_an_agent_that_creates_it(
     let path = new["path"].as_str().unwrap();
     assert_eq!(path.strip_prefix("/mnt/disk/").map(str::len), Some(255), "{path}");
     assert_eq!(new["type"], "Directory");
+
+    // The upgraded agent finds the directory.
+    let name = cluster.get(Kind::PersistentVolumeClaim, "old")["spec"]["volumeName"].clone();
+    cluster.edit(VOLUMES, name.as_str().unwrap(), |volume| {
+        volume["metadata"]["annotations"]["svcnet.io/directory"] = json!("created")
+    });
+    cluster.run();
+    assert_eq!(host_path(&cluster, "old")["type"], "Directory");
+}
+
+#[test]
+fn an_exported_volume_is_not_released_and_binds_only_to_a_claim_that_names_it() {
+    for (volume_name, phase) in [("pvc-1", "Bound"), ("", "Pending")] {
+        let mut cluster = Simulation::new();
+        let annotations = json!({
+            "pv.kubernetes.io/provisioned-by": "svcnet.io/local-path",
+            "volume.kubernetes.io/selected-node": "n1",
+        });
+        let spec = json!({
+            "accessModes": ["ReadWriteOnce"],
+            "capacity": {"storage": "1Gi"},
+            "persistentVolumeReclaimPolicy": "Delete",
+            "claimRef": {"namespace": "default", "name": "db", "uid": "of-the-lost-cluster"},
+        });
+        let metadata = json!({"name": "pvc-1", "annotations": annotations});
+        cluster.create(
+            Kind::PersistentVolume,
+            json!({"metadata": metadata, "spec": spec}),
+        );
+        cluster.run();
+        cluster.advance_clock(3600);
+        cluster.run();
+
+        let mut spec = claim_spec(None);
+        spec["volumeName"] = json!(volume_name);
+        create_claim(&mut cluster, "db", spec);
+        cluster.run();
+        assert_eq!(volume_phase(&cluster).as_str().unwrap_or("Pending"), phase);
+    }
 }
 
 fn claim_spec(class: Option<&str>) -> Value {

@@ -216,6 +216,11 @@ impl NodeAuthorizer {
             {
                 true
             }
+            ("", "persistentvolumes", Subresource::None)
+                if verb == Some(Verb::Patch) && self.has_directory(node, name) =>
+            {
+                true
+            }
             ("", "serviceaccounts", Subresource::None) if verb == Some(Verb::Get) => {
                 self.is_used(node, resource, namespace, name)
             }
@@ -347,6 +352,11 @@ impl NodeAuthorizer {
     fn is_attached_to(&self, node: &str, namespace: &str, name: &str) -> bool {
         self.object("volumeattachments.storage.k8s.io", namespace, name)
             .is_some_and(|attachment| attachment["spec"].text("nodeName") == node)
+    }
+
+    fn has_directory(&self, node: &str, volume: &str) -> bool {
+        self.object("persistentvolumes", "", volume)
+            .is_some_and(|volume| restriction::is_provisioned_on(&volume, node))
     }
 
     fn has_released(&self, node: &str, volume: &str) -> bool {

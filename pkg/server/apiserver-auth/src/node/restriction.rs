@@ -16,6 +16,9 @@ pub(super) const OWN_LEASE: &str = "can only access node lease with the same nam
 pub(super) const OWN_LEASE_NAMESPACE: &str =
     "can only access leases in the \"kube-node-lease\" system namespace";
 
+const ANNOTATION_DIRECTORY: &str = "svcnet.io/directory";
+const DIRECTORY_CREATED: &str = "created";
+
 /// The fields of a claim's status that a kubelet sets when it expands the volume.
 const EXPANSION_FIELDS: [&str; 4] = [
     "allocatedResourceStatuses",
@@ -45,6 +48,9 @@ pub(crate) fn restrict(
                 && !objects.all(|volume| is_released_on(volume, node)) =>
         {
             bail!("node \"{node}\" can only delete the released volumes of its own directories")
+        }
+        ("", "persistentvolumes") if new.is_some_and(|new| !confirms_directory(node, old, new)) => {
+            bail!("node \"{node}\" can only record that it has created the directory of a volume")
         }
         ("", "nodes") if name == node => match node_object::denial_reason(node, old, new) {
             Some(reason) => bail!(reason),
@@ -76,6 +82,19 @@ pub(super) fn is_released_on(volume: &Value, node: &str) -> bool {
     is_provisioned_on(volume, node)
         && volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
         && volume["status"]["phase"] == "Released"
+}
+
+/// Whether an update only records that the node has created the directory of its volume.
+fn confirms_directory(node: &str, old: Option<&Value>, new: &Value) -> bool {
+    let Some(mut expected) = old.filter(|old| is_provisioned_on(old, node)).cloned() else {
+        return false;
+    };
+    expected["metadata"]["annotations"][ANNOTATION_DIRECTORY] = DIRECTORY_CREATED.into();
+    object::metadata(&mut expected).remove("managedFields");
+
+    let mut new = new.clone();
+    object::metadata(&mut new).remove("managedFields");
+    new == expected
 }
 
 fn restrict_pod(

@@ -12,6 +12,7 @@ use crate::field::{FieldError, FieldPath};
 use crate::kind::{Column, Kind};
 use crate::kinds::pod::template;
 use crate::names;
+use crate::read::volume::{ANNOTATION_PROVISIONED_BY, BUILT_IN_PROVISIONER};
 use crate::rules::{Checks as _, Field, Fields, ensure_object, objects, set_default};
 
 pub(crate) const KIND: Kind = Kind {
@@ -158,9 +159,22 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors.extend(validate_affinity(&spec));
 
     if let Some(old) = old {
-        errors.extend(validate_change(&spec, &old["spec"]));
+        errors.extend(validate_change(&spec, &comparable_spec(new, old)));
     }
     errors
+}
+
+/// Returns the old spec with the one change that Kubernetes would refuse: a volume of the built-in provisioner
+/// may stop the kubelet from replacing its missing directory with an empty one.
+fn comparable_spec(new: &Value, old: &Value) -> Value {
+    let mut spec = old["spec"].clone();
+    if old["metadata"]["annotations"][ANNOTATION_PROVISIONED_BY] == BUILT_IN_PROVISIONER
+        && spec["hostPath"]["type"] == "DirectoryOrCreate"
+        && new["spec"]["hostPath"]["type"] == "Directory"
+    {
+        spec["hostPath"]["type"] = json!("Directory");
+    }
+    spec
 }
 
 /// Validates the `inlineVolumeSpec` of a VolumeAttachment, which describes a volume without a
