@@ -68,6 +68,7 @@ const GROUPS: &[Group] = &[
                 "etcd",
                 "List, remove and recover the members of the servers' etcd",
             ),
+            ("volume", "List, restore, adopt and purge local volumes"),
             ("vpn", "Connect laptops and phones to the cluster with WireGuard"),
             (
                 "manifest",

@@ -47,6 +47,7 @@ mod store;
 mod tls_san;
 mod token;
 mod version;
+mod volume;
 mod vpn;
 mod wait;
 mod why;
@@ -121,6 +122,9 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Store(store::Command),
     Etcd(etcd::Args),
+    /// List, restore, adopt and purge local volumes
+    #[command(subcommand)]
+    Volume(volume::Command),
     Policy(policy::Args),
     Ports(ports::Args),
     Cleanup(Box<cleanup::Args>),
@@ -176,6 +180,7 @@ impl Command {
             Self::Restore(args) => backup::restore(&args),
             Self::Store(command) => store::run(command),
             Self::Etcd(args) => etcd::run(&args),
+            Self::Volume(command) => return volume::run(&command),
             Self::Policy(args) => return policy::run(&args),
             Self::Ports(args) => ports::run(&args, sources),
             Self::Cleanup(args) => return cleanup::run(&args, sources),
@@ -205,6 +210,7 @@ impl Command {
             | Self::Token(_)
             | Self::Vpn(_)
             | Self::Store(_)
+            | Self::Volume(volume::Command::List { .. })
             | Self::Policy(_)
             | Self::Ports(_)
             | Self::Config(_)

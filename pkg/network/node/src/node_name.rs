@@ -29,7 +29,7 @@ impl NodeName {
             (Some(name), Some(former)) => {
                 tracing::info!(
                     "renamed this node from {former} to {name}; `kubectl delete node {former}` removes the \
-                        old Node"
+                        old Node, and `svcnet volume adopt` takes over its volumes"
                 );
                 name
             }

@@ -18,6 +18,7 @@ mod join_command;
 mod ports;
 mod same_address;
 mod start;
+mod volumes;
 
 use std::collections::BTreeSet;
 use std::fs;

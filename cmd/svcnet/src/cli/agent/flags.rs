@@ -1,6 +1,7 @@
 //! The flags that `svcnet agent` and `svcnet server` share.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::bail;
 use svcnet_api::wellknown::component;
@@ -78,6 +79,9 @@ pub(crate) struct AgentFlags {
     #[arg(long, value_name = "ROLES", default_value = "", hide_default_value = true,
           value_parser = |text: &str| parse_list_with(text, parse_role))]
     disable: List<AgentRole>,
+    /// How long the local volume of a deleted claim stays in this node's trash; 0 deletes it at once
+    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = crate::duration::parse)]
+    pub(super) volume_trash_retention: Duration,
     #[command(flatten)]
     pub(crate) network: NetworkFlags,
     #[command(flatten)]

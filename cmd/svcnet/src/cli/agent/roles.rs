@@ -197,7 +197,11 @@ impl Agent<'_> {
     }
 
     fn start_volumes(&self, process: &mut Process, ctx: &Context) {
-        let mut volumes = VolumeDirectories::new(ctx);
+        let mut volumes = VolumeDirectories::new(ctx)
+            .serving(&process.routes)
+            .with_trash(self.flags.volume_trash_retention, |data_dir| {
+                svcnet_host_kubelet::Files::below(data_dir).configuration()
+            });
         if let Some(scope) = self.local_pod_scope(ctx) {
             volumes = volumes.watching(scope);
         }

@@ -15,10 +15,13 @@ use nix::fcntl::OFlag;
 use nix::unistd::geteuid;
 use svcnet_model::wellknown::CLAIMS_DIR;
 
+use super::api::Needed;
+use super::parent::{Parent, is_metadata};
 use super::record::{Origin, Record};
 use super::storage_path::{StoragePath, volume_name};
+use super::trash::Trash;
 
-const MODE_PARENT: u32 = 0o700;
+pub(super) const MODE_PARENT: u32 = 0o700;
 const MODE_VOLUME: u32 = 0o777;
 /// The mode of a directory that a kubelet creates (`hostPath` with `DirectoryOrCreate`). The directories of
 /// `subPath` inherit it.
@@ -40,51 +43,142 @@ pub enum Access {
 #[non_exhaustive]
 pub struct Prepared {
     pub access: Access,
-    /// The directory existed before, was missing, and is empty now.
+    /// Always false: only [`start_empty`] replaces a missing directory.
     pub is_recreated: bool,
 }
 
-/// Creates and records the directory of a volume and its parent, or corrects their modes.
+/// Creates and records the directory of a volume and its parent, or corrects their modes. Fails if either is
+/// recorded, but missing.
 pub fn prepare(data_dir: &Path, path: &Path) -> anyhow::Result<Prepared> {
-    let parent = parent_of(path)?;
-    let known = Record::read(data_dir)?.volumes;
-
-    // Do not recreate a missing parent, even for a new volume: all volumes would end up on the wrong disk.
-    let had_volumes = known.iter().any(|volume| volume.parent() == Some(parent.path()));
-    if had_volumes && parent != StoragePath::default() && !parent.path().try_exists()? {
-        bail!(
-            "{parent} had volumes, but is missing. Mount its disk, or create the directory to continue with \
-             empty volumes"
-        );
+    let parent = Parent::new(data_dir, parent_of(path)?.path());
+    let record = Record::read(data_dir)?;
+    // This includes new volumes, which would end up on the wrong disk.
+    parent.require(&record)?;
+    if record.volumes.contains(path) && !parent.has(path)? {
+        bail!(lost_volume_message(&parent, path)?);
     }
 
-    let access = prepare_parent(data_dir, parent.path()).with_context(|| format!("prepare {parent}"))?;
-    let is_new = prepare_volume(path).with_context(|| format!("prepare {}", path.display()))?;
-    record(data_dir, path)?;
+    let access = create_all(&parent, &record, &[path.to_path_buf()])?;
     Ok(Prepared {
         access,
-        is_recreated: is_new && known.contains(path),
+        is_recreated: false,
     })
 }
 
-pub(super) fn record(data_dir: &Path, path: &Path) -> anyhow::Result<()> {
-    Record::update(data_dir, |record| {
-        record.volumes.insert(path.into());
-    })
-    .with_context(|| format!("record the directory in {}", data_dir.display()))
+/// Prepares and describes the directory of a pod's volume. Only a new volume gets a new directory.
+pub(super) fn provide(data_dir: &Path, needed: &Needed, is_new: bool) -> anyhow::Result<Access> {
+    parent_of(&needed.path)?;
+    // A restored snapshot may be older than the directory's creation.
+    let parent = Parent::of(data_dir, &needed.path);
+    if !is_new || Trash::of(&parent)?.find(&needed.path)?.is_some() {
+        Record::add(data_dir, &needed.path)?;
+    }
+
+    let prepared = prepare(data_dir, &needed.path)?;
+    describe(data_dir, needed)?;
+    Ok(prepared.access)
 }
 
-/// Corrects the modes of all existing parents, which may be too permissive after a restore. It continues
-/// after an error, and returns the first one.
+/// Returns false if the directory does not exist.
+pub(super) fn describe(data_dir: &Path, needed: &Needed) -> anyhow::Result<bool> {
+    let parent = Parent::new(data_dir, parent_of(&needed.path)?.path());
+    if !parent.has(&needed.path)? {
+        return Ok(false);
+    }
+
+    let _lock = parent.lock()?;
+    let record = Record::read(data_dir)?;
+    parent
+        .describe(&needed.path, |description| {
+            description.update(&record.cluster, &needed.observed);
+            description.update_claim(&needed.claim);
+        })
+        .with_context(|| format!("describe the volume in {}", parent.dir.display()))?;
+    Ok(true)
+}
+
+/// Continues without the data of a lost volume, or of all that are missing from a parent directory. Returns
+/// the volumes that it has created, or `None` if `dir` is neither.
+pub fn start_empty(data_dir: &Path, dir: &Path) -> anyhow::Result<Option<Vec<PathBuf>>> {
+    let dir: PathBuf = std::path::absolute(dir)?.components().collect();
+    let record = Record::read(data_dir)?;
+    let (parent, volumes) = if record.all_parents().contains(dir.as_path()) {
+        (Parent::new(data_dir, &dir), record.volumes_in(&dir).collect())
+    } else if let Ok(parent) = parent_of(&dir) {
+        let parent = Parent::new(data_dir, parent.path());
+        parent.require(&record)?;
+        (parent, vec![&dir])
+    } else {
+        return Ok(None);
+    };
+
+    let mut lost = Vec::new();
+    for volume in volumes {
+        if !parent.has(volume)? {
+            lost.push(volume.clone());
+        }
+    }
+    if parent.dir.is_symlink() {
+        fs::create_dir_all(svcnet_files::resolve(&parent.dir)?)?;
+    }
+    create_all(&parent, &record, &lost)?;
+    Ok(Some(lost))
+}
+
+pub(super) fn lost_volume_message(parent: &Parent, volume: &Path) -> io::Result<String> {
+    let path = volume.display();
+    Ok(match Trash::of(parent)?.find(volume)? {
+        Some(entry) => format!("{path} is in the trash. Run `svcnet volume restore {}`", entry.id),
+        None => format!(
+            "{path} is missing. Mount its disk, or run on the node `svcnet restore BACKUP --only-volumes`, or \
+             `svcnet start-empty {path}` to continue with an empty volume"
+        ),
+    })
+}
+
+fn create_all(parent: &Parent, record: &Record, volumes: &[PathBuf]) -> anyhow::Result<Access> {
+    let data_dir = &parent.data_dir;
+    let dir = parent.dir.display();
+    let access = prepare_parent(data_dir, &parent.dir).with_context(|| format!("prepare {dir}"))?;
+    let lock = parent.lock()?;
+    parent.register(record).with_context(|| format!("mark {dir}"))?;
+
+    for path in volumes {
+        let is_new =
+            prepare_volume(&parent.locate(path)).with_context(|| format!("prepare {}", path.display()))?;
+        // The directory must not vanish in a power failure that its record survives.
+        if is_new {
+            lock.sync_all()?;
+        }
+        Record::add(data_dir, path)
+            .with_context(|| format!("record the directory in {}", data_dir.display()))?;
+    }
+    Ok(access)
+}
+
+/// Corrects the modes of all existing parents, which may be too permissive after a restore, and marks those
+/// of an earlier release. It continues after an error, and returns the first one.
 pub(super) fn correct_existing(data_dir: &Path) -> anyhow::Result<()> {
     let record = Record::read(data_dir)?;
     let mut result = Ok(());
     for parent in record.all_parents() {
-        if parent.exists() {
-            result = result.and(correct_parent(data_dir, parent));
-        }
+        result = result.and(correct_if_present(&Parent::new(data_dir, parent), &record));
     }
     result
+}
+
+pub(super) fn correct_if_present(parent: &Parent, record: &Record) -> anyhow::Result<()> {
+    if !parent.dir.try_exists()? || parent.absence(record)?.is_some() {
+        return Ok(());
+    }
+
+    correct_parent(&parent.data_dir, &parent.dir)?;
+    if record.volumes_in(&parent.path).next().is_some() {
+        parent
+            .register(record)
+            .with_context(|| format!("mark {}", parent.dir.display()))?;
+    }
+    Ok(())
 }
 
 fn correct_parent(data_dir: &Path, parent: &Path) -> anyhow::Result<()> {
@@ -160,7 +254,8 @@ fn is_dedicated(parent: &Path) -> io::Result<bool> {
 
     for entry in fs::read_dir(&resolved)? {
         let path = entry?.path();
-        if volume_name(&path).is_none() && !path.ends_with("lost+found") {
+        let is_own = volume_name(&path).is_some() || path.file_name().is_some_and(is_metadata);
+        if !is_own && !path.ends_with("lost+found") {
             return Ok(false);
         }
     }
@@ -180,7 +275,7 @@ fn prepare_volume(path: &Path) -> io::Result<bool> {
 }
 
 /// Returns whether the directory is new.
-fn create(path: &Path, mode: u32) -> io::Result<bool> {
+pub(super) fn create(path: &Path, mode: u32) -> io::Result<bool> {
     match DirBuilder::new().mode(mode).create(path) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
@@ -310,26 +405,6 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_disk_is_not_replaced_and_a_lost_volume_is_reported() {
-        let dir = tempfile::tempdir().unwrap();
-        let parent = dir.path().join("disk/volumes");
-        let volume = parent.join("pvc-1_a_b");
-        assert!(!prepare(dir.path(), &volume).unwrap().is_recreated);
-        fs::remove_dir_all(&parent).unwrap();
-
-        for path in [&volume, &parent.join("pvc-2_a_c")] {
-            let error = prepare(dir.path(), path).unwrap_err();
-            assert!(error.to_string().contains("Mount its disk"), "{error}");
-        }
-        assert!(!parent.exists());
-        assert_eq!(Record::read(dir.path()).unwrap().volumes.len(), 1);
-
-        create_with_mode(&parent, 0o700);
-        assert!(prepare(dir.path(), &volume).unwrap().is_recreated);
-        assert!(!prepare(dir.path(), &volume).unwrap().is_recreated);
-    }
-
-    #[test]
     fn the_parent_of_another_user_is_not_private() {
         let dir = tempfile::tempdir().unwrap();
         let parent = dir.path().join("volumes");
@@ -346,7 +421,7 @@ mod tests {
         let file = dir.path().join(crate::volumes::RECORD_FILE);
         fs::write(&file, "{").unwrap();
 
-        assert!(record(dir.path(), &dir.path().join("volumes/pvc-1_a_b")).is_err());
+        assert!(Record::add(dir.path(), &dir.path().join("volumes/pvc-1_a_b")).is_err());
         assert_eq!(fs::read_to_string(&file).unwrap(), "{");
     }
 
@@ -355,7 +430,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let parent = dir.path().join("volumes");
         create_with_mode(&parent, 0o755);
-        record(dir.path(), &parent.join("pvc-1_a_b")).unwrap();
+        Record::add(dir.path(), &parent.join("pvc-1_a_b")).unwrap();
         assert!(
             Record::read(dir.path())
                 .unwrap()

@@ -2,20 +2,35 @@
 //!
 //! A directory is created when a pod of this node refers to its claim. The node announces this with
 //! [`ROLE_VOLUMES`](svcnet_model::wellknown::ROLE_VOLUMES), so that the provisioner makes the kubelet wait
-//! for the directory instead of creating it with the wrong mode.
+//! for the directory instead of creating it with the wrong mode. A directory that has existed is never created
+//! again, so its pod waits for its disk. `parent` and `trash` describe the files.
 
 mod api;
+pub mod command;
+mod description;
 mod directory;
+mod expiry;
+mod host;
+mod inventory;
+mod parent;
 mod queue;
 mod record;
 mod release;
-mod removal;
+mod requests;
+mod space;
 mod storage_path;
+#[cfg(test)]
+mod tests;
+mod trash;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::path::Path;
 use std::time::Duration;
 
+use jiff::Timestamp;
+use serde_json::Value;
+use svcnet_agent_api::Routes;
 use svcnet_model::read::pod;
 use svcnet_model::types::{ObjectKey, Pod};
 use svcnet_runtime::backoff::Backoff;
@@ -26,7 +41,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 use self::api::Backing;
-pub use self::directory::{Access, Prepared, prepare};
+pub use self::directory::{Access, Prepared, prepare, start_empty};
+use self::host::Host;
+pub use self::inventory::{Absent, Inventory, Stored, mark_restored, record_policy, remove, unregister};
+pub use self::parent::is_metadata;
 use self::queue::Queue;
 pub use self::record::{Origin, RECORD_FILE, Record, directories, location};
 pub use self::storage_path::{InvalidStoragePath, StoragePath};
@@ -45,7 +63,9 @@ struct PodClaim {
 
 /// Creates and deletes the directories of this node's volumes.
 pub struct VolumeDirectories {
-    context: Context,
+    host: Host,
+    started: Instant,
+    routes: Option<Routes>,
     pods: Option<mpsc::Receiver<Change<Pod>>>,
     is_in_lab: bool,
 }
@@ -54,7 +74,9 @@ impl VolumeDirectories {
     /// Without [`Self::watching`], it only corrects and deletes existing directories.
     pub fn new(context: &Context) -> Self {
         Self {
-            context: context.clone(),
+            host: Host::new(context),
+            started: Instant::now(),
+            routes: None,
             pods: None,
             is_in_lab: false,
         }
@@ -63,7 +85,7 @@ impl VolumeDirectories {
     /// Subscribes to Pods. The scope must include those of this node.
     #[must_use]
     pub fn watching(mut self, pods: Scope) -> Self {
-        self.pods = Some(self.context.informers.subscribe(pods));
+        self.pods = Some(self.host.context.informers.subscribe(pods));
         self
     }
 
@@ -74,18 +96,50 @@ impl VolumeDirectories {
         self
     }
 
+    /// Sets how long released volumes stay in the trash. `kubelet_configuration` returns the
+    /// KubeletConfiguration for a data directory, whose eviction thresholds the trash stays clear of.
+    #[must_use]
+    pub fn with_trash(
+        mut self,
+        retention: Duration,
+        kubelet_configuration: fn(&Path) -> Option<Value>,
+    ) -> Self {
+        self.host.retention = retention;
+        self.host.kubelet_configuration = kubelet_configuration;
+        self
+    }
+
+    /// Serves the requests of `svcnet volume`.
+    #[must_use]
+    pub fn serving(mut self, routes: &Routes) -> Self {
+        self.routes = Some(routes.clone());
+        self
+    }
+
     /// Runs until shutdown.
     pub async fn run(mut self) -> Result<(), Infallible> {
+        // Without its root, a lab's node would take the machine's volumes for its own.
+        if self.is_in_lab
+            && let Err(error) =
+                tokio::fs::create_dir_all(self.host.context.data_dir.join(record::LAB_ROOT)).await
+        {
+            tracing::warn!(%error, "cannot create the root directory of the node");
+        }
+        if let Some(routes) = &self.routes {
+            requests::serve(&self.host, routes);
+        }
+
         let pods = self.pods.take();
         let (sender, pod_claims) = watch::channel(BTreeSet::new());
         let (events, event_writer) = Recorder::new("svcnet-volumes");
-        let context = &self.context;
+        let context = &self.host.context;
 
         let work = async {
             tokio::join!(
                 watch_pods(pods, &context.node_name, &sender),
                 self.run_preparation(pod_claims, &events),
-                self.run_deletion(),
+                self.run_checks(),
+                expiry::run(&self.host),
                 event_writer.write(context.client.clone(), Some(context.node_name.clone())),
             )
         };
@@ -95,11 +149,11 @@ impl VolumeDirectories {
 
     async fn run_preparation(&self, mut pod_claims: watch::Receiver<BTreeSet<PodClaim>>, events: &Recorder) {
         if !self.is_in_lab {
-            let data_dir = self.context.data_dir.clone();
+            let data_dir = self.host.context.data_dir.clone();
             if let Ok(Err(error)) = spawn_blocking(move || directory::correct_existing(&data_dir)).await {
                 tracing::warn!(
                     reason = reason(&*error),
-                    "cannot correct the modes of volume directories"
+                    "cannot prepare the existing volume directories"
                 );
             }
         }
@@ -108,7 +162,7 @@ impl VolumeDirectories {
         _ = pod_claims.wait_for(|pod_claims| !pod_claims.is_empty()).await;
         let mut backoff = Backoff::default();
         loop {
-            match foreign::query_is_foreign(&self.context.client).await {
+            match foreign::query_is_foreign(&self.host.context.client).await {
                 Ok(true) => return,
                 Ok(false) => break,
                 Err(_) => tokio::time::sleep(backoff.next_jittered_delay()).await,
@@ -168,40 +222,34 @@ impl VolumeDirectories {
             None
         };
 
-        let context = &self.context;
-        let path = match api::backing(&context.client, &context.node_name, &claim, owner_uid).await? {
+        let context = &self.host.context;
+        let needed = match api::backing(&context.client, &context.node_name, &claim, owner_uid).await? {
             Backing::Pending => return Ok(false),
             Backing::Other => return Ok(true),
-            Backing::Directory(path) => path,
+            Backing::Directory(needed) => needed,
         };
 
-        let data_dir = self.context.data_dir.clone();
-        let parent = path.parent().unwrap_or(&path).display().to_string();
+        self.host.identify().await?;
+        let data_dir = context.data_dir.clone();
         if self.is_in_lab {
-            directory::parent_of(&path)?;
-            spawn_blocking(move || directory::record(&data_dir, &path)).await??;
-            return Ok(true);
+            return spawn_blocking(move || directory::describe(&data_dir, &needed)).await?;
         }
 
+        let observed = needed.observed.clone();
+        let is_new = observed.is_new(Timestamp::now(), self.started.elapsed().try_into()?);
+        let parent = needed.path.parent().unwrap_or(&needed.path).display().to_string();
         let pod = reference::<Pod>(&pod_claim.pod, pod_claim.pod_uid.as_str());
-        let prepared = match spawn_blocking(move || prepare(&data_dir, &path)).await? {
-            Ok(prepared) => prepared,
+        let access = match spawn_blocking(move || directory::provide(&data_dir, &needed, is_new)).await? {
+            Ok(access) => access,
             Err(error) => {
                 events.warning(pod, "FailedMount", format!("claim {claim}: {error:#}"));
                 return Err(error);
             }
         };
 
-        if prepared.is_recreated {
-            let message = format!(
-                "the directory of claim {claim} was missing from {parent}, so its volume is empty now. To \
-                 get the data back, stop the pod, and mount the disk or restore the directory"
-            );
-            tracing::warn!("{message}");
-            events.warning(pod.clone(), "VolumeRecreated", message);
-        }
+        api::confirm_directory(&context.client, &observed).await;
 
-        if prepared.access == Access::OtherUsers {
+        if access == Access::OtherUsers {
             let message = format!(
                 "other users of the node can access the volume of claim {claim}: {parent} has another owner \
                  or other uses, so svcnet does not make it private. Run `chown root` and `chmod 700` on it, \
@@ -214,19 +262,26 @@ impl VolumeDirectories {
         Ok(true)
     }
 
-    async fn run_deletion(&self) {
-        let context = &self.context;
-        let mut interval = ticks::every(RELEASE_INTERVAL);
+    async fn run_checks(&self) {
+        const FAILURE: &str = "cannot check the directories of volumes, retrying";
+        let mut interval = ticks::after_each(RELEASE_INTERVAL);
+        let mut failures = Backoff::default();
         loop {
+            let errors = match release::check_all(&self.host).await {
+                Ok(errors) => errors,
+                Err(error) => {
+                    tokio::time::sleep(failures.failed_quietly(FAILURE, &reason(&*error))).await;
+                    continue;
+                }
+            };
+
+            if errors.is_empty() && failures.reset() {
+                tracing::info!("the directories of all volumes are checked");
+            }
+            for error in errors {
+                failures.failed(FAILURE, &reason(&*error));
+            }
             interval.tick().await;
-            let shutdown = context.shutdown.clone();
-            release::delete_released(
-                &context.client,
-                &context.node_name,
-                &context.data_dir,
-                move || shutdown.is_cancelled(),
-            )
-            .await;
         }
     }
 }

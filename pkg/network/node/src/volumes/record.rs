@@ -12,12 +12,13 @@ use svcnet_files::PRIVATE;
 use svcnet_model::wellknown::CLAIMS_DIR;
 use svcnet_sync::Mutex;
 
+use super::description::Description;
 use super::storage_path::volume_name;
 
 /// The name of the record in the data directory.
 pub const RECORD_FILE: &str = "volumes.json";
 /// The root of a lab node's file system, below its data directory.
-const LAB_ROOT: &str = "node-files";
+pub(super) const LAB_ROOT: &str = "node-files";
 
 /// Held while the file is updated, because directories are created and deleted on different threads.
 static UPDATE: Mutex<()> = Mutex::new(());
@@ -30,6 +31,12 @@ pub struct Record {
     pub volumes: BTreeSet<PathBuf>,
     /// The parent directories that svcnet has created or made private.
     pub parents: BTreeMap<PathBuf, Origin>,
+    /// The parent directories that have a marker, and may have trash.
+    pub(super) marked: BTreeSet<PathBuf>,
+    /// The UID of the Namespace `kube-system`; empty until the agent has read it.
+    pub(super) cluster: String,
+    /// The names that the node has had. The current one is last.
+    pub(super) nodes: Vec<String>,
 }
 
 /// The state of a parent directory before svcnet used it.
@@ -60,6 +67,11 @@ impl Record {
         })
     }
 
+    /// The names that the node has had since it has volumes.
+    pub fn node_names(&self) -> &[String] {
+        &self.nodes
+    }
+
     /// Lists the volume directories on this host, in the default location and in all recorded ones.
     pub fn directories(&self, data_dir: &Path) -> Vec<PathBuf> {
         self.list(data_dir)
@@ -87,10 +99,43 @@ impl Record {
 
     /// The default location, and all recorded ones.
     pub(super) fn all_parents(&self) -> BTreeSet<&Path> {
-        let mut parents = BTreeSet::from([Path::new(CLAIMS_DIR)]);
-        parents.extend(self.volumes.iter().filter_map(|path| path.parent()));
-        parents.extend(self.parents.keys().map(PathBuf::as_path));
+        let mut parents = self.used_parents();
+        parents.insert(Path::new(CLAIMS_DIR));
         parents
+    }
+
+    pub(super) fn used_parents(&self) -> BTreeSet<&Path> {
+        let recorded = self.parents.keys().chain(&self.marked).map(PathBuf::as_path);
+        self.volumes
+            .iter()
+            .filter_map(|path| path.parent())
+            .chain(recorded)
+            .collect()
+    }
+
+    pub(super) fn volumes_in(&self, parent: &Path) -> impl Iterator<Item = &PathBuf> {
+        self.volumes
+            .iter()
+            .filter(move |path| path.parent() == Some(parent))
+    }
+
+    /// Whether this node wrote a description. Nodes and clusters can share a parent directory.
+    pub(super) fn owns(&self, description: &Description) -> bool {
+        description.cluster == self.cluster && self.nodes.contains(&description.node)
+    }
+
+    pub(super) fn add(data_dir: &Path, volume: &Path) -> io::Result<()> {
+        Self::update(data_dir, |record| {
+            record.volumes.insert(volume.into());
+        })
+    }
+
+    pub(super) fn identify(data_dir: &Path, cluster: &str, node: &str) -> io::Result<()> {
+        Self::update(data_dir, |record| {
+            record.cluster = cluster.to_string();
+            record.nodes.retain(|name| name != node);
+            record.nodes.push(node.to_string());
+        })
     }
 
     pub(super) fn update(data_dir: &Path, change: impl FnOnce(&mut Self)) -> io::Result<()> {

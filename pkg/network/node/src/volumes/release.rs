@@ -1,178 +1,178 @@
-//! Deletes the directories of released volumes, which a kubelet never does.
+//! Compares the directories of this node with their PersistentVolumes. It keeps their descriptions current,
+//! and moves released volumes to the trash.
 
+use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use kube::api::{DeleteParams, Preconditions};
-use kube::core::Request;
-use svcnet_model::read::volume::{Phase, Volume};
-use svcnet_runtime::WholeObject;
+use anyhow::Context as _;
+use svcnet_files::tree::{Proof, remove_tree};
+use svcnet_model::read::volume::Phase;
 use svcnet_runtime::task::spawn_blocking;
 
-use super::api::{VOLUMES, get};
-use super::record::{self, Record};
-use super::removal::remove_tree;
-use super::storage_path::volume_name;
+use super::api::{self, Observed};
+use super::description::Description;
+use super::host::Host;
+use super::parent::Parent;
+use super::record::Record;
+use super::trash::{Trash, is_full};
 
-/// Deletes the directories whose claims were deleted, and then their volumes. A large directory would delay a
-/// restart, so `must_stop` leaves the rest to the next process.
-pub(super) async fn delete_released(
-    client: &kube::Client,
-    node: &str,
-    data_dir: &Path,
-    must_stop: impl Fn() -> bool + Clone + Send + 'static,
-) {
-    let dir = data_dir.to_path_buf();
-    // An unreadable record is reported when a volume is prepared.
-    let listed = spawn_blocking(move || Record::read(&dir).unwrap_or_default().list(&dir)).await;
-    for path in listed.unwrap_or_default() {
-        let name = volume_name(&path).unwrap_or_default();
-        let Ok(volume) = get(client, VOLUMES, name).await else {
-            continue;
-        };
-        if !can_delete(&volume, node, &path) {
-            continue;
-        }
-
-        let display_path = path.display().to_string();
-        let dir = data_dir.to_path_buf();
-        let must_stop = must_stop.clone();
-        match spawn_blocking(move || delete_directory(&dir, &path, must_stop)).await {
-            Ok(Ok(())) => {
-                tracing::info!(path = display_path, "deleted the directory of a deleted claim");
-                // An older server refuses this, and deletes the volume itself after a delay.
-                if let Err(error) = delete_volume(client, volume).await {
-                    tracing::debug!(
-                        path = display_path,
-                        %error,
-                        "cannot delete the volume of a deleted directory"
-                    );
-                }
-            }
-            Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => {}
-            Ok(Err(error)) if error.kind() == io::ErrorKind::Interrupted => return,
-            Ok(Err(error)) => {
-                tracing::warn!(path = display_path, %error, "cannot delete the directory of a deleted claim")
-            }
-            Err(_) => return,
-        }
-    }
+/// What happens to a directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    /// It is not this node's to change, or its pod waits for it.
+    Leave,
+    Describe,
+    Trash,
+    /// It is gone, and no volume needs it.
+    Forget,
 }
 
-/// Whether a volume marks its directory on this node as no longer needed.
-///
-/// The volume must state this explicitly, so that a server that lost it, or was restored from an older
-/// backup, deletes nothing. A directory of that name on any other node contains different data, and is kept.
-fn can_delete(volume: &WholeObject, node: &str, path: &Path) -> bool {
-    let volume = Volume::of(&volume.metadata, &volume.fields);
-    volume.phase == Phase::Released
-        && volume.is_deleted_on_release
-        && volume.provisioned_on.as_deref() == Some(node)
-        && volume.path.is_some_and(|own| Path::new(&own) == path)
-}
-
-fn delete_directory(data_dir: &Path, path: &Path, must_stop: impl Fn() -> bool) -> io::Result<()> {
-    remove_tree(&record::location(data_dir, path), must_stop)?;
-    Record::update(data_dir, |record| {
-        record.volumes.remove(path);
+/// Checks all directories, and returns the errors.
+pub(super) async fn check_all(host: &Host) -> anyhow::Result<Vec<anyhow::Error>> {
+    let data_dir = host.context.data_dir.clone();
+    let (paths, has_parents) = spawn_blocking(move || {
+        let record = Record::read(&data_dir)?;
+        let paths = &record.list(&data_dir) | &record.volumes;
+        io::Result::Ok((paths, !record.marked.is_empty()))
     })
+    .await??;
+
+    // A disk with trash may have appeared.
+    if has_parents {
+        host.trash_changed.notify_one();
+    }
+    if !paths.is_empty() {
+        host.identify().await?;
+    }
+
+    let mut errors = Vec::new();
+    for path in paths {
+        let checked = check(host, path.clone()).await;
+        errors.extend(checked.with_context(|| path.display().to_string()).err());
+    }
+    Ok(errors)
 }
 
-async fn delete_volume(client: &kube::Client, volume: WholeObject) -> Result<(), kube::Error> {
-    let params = DeleteParams::default().preconditions(Preconditions {
-        uid: volume.metadata.uid,
-        resource_version: None,
-    });
-    let name = volume.metadata.name.unwrap_or_default();
-    let request = Request::new(VOLUMES)
-        .delete(&name, &params)
-        .map_err(kube::Error::BuildRequest)?;
+async fn check(host: &Host, path: PathBuf) -> anyhow::Result<()> {
+    let client = &host.context.client;
+    let observed = api::volume_of(client, &path).await?;
 
-    client.request_text(request).await?;
+    let context = host.context.clone();
+    let volume = observed.clone();
+    let action = spawn_blocking(move || {
+        apply(&context.data_dir, &path, volume.as_ref(), &|| {
+            context.shutdown.is_cancelled()
+        })
+    })
+    .await??;
+
+    match (action, observed) {
+        (Action::Describe, Some(observed)) => api::confirm_directory(client, &observed).await,
+        (Action::Trash, Some(observed)) => {
+            host.trash_changed.notify_one();
+            // An older server refuses this, and deletes the volume itself after a delay.
+            if let Err(error) = api::delete(client, api::VOLUMES, &observed.metadata).await {
+                tracing::debug!(%error, "cannot delete a released volume");
+            }
+        }
+        _ => {}
+    }
     Ok(())
 }
 
-#[cfg(test)]
-mod tests {
-    use std::convert::Infallible;
-    use std::fs;
-    use std::sync::{Arc, Mutex};
+/// Decides on a directory. `description` is `None` if the directory is missing.
+///
+/// A volume must release its directory explicitly, so that a server that lost it, or was restored from an
+/// older backup, deletes nothing. A directory of that name on any other node has different data.
+fn plan(
+    record: &Record,
+    path: &Path,
+    description: Option<&Description>,
+    observed: Option<&Observed>,
+) -> Action {
+    let observed = observed.filter(|observed| observed.volume.path.as_deref().map(Path::new) == Some(path));
+    let node = observed.and_then(|observed| observed.volume.provisioned_on.as_ref());
+    let is_released = observed.is_some_and(|observed| observed.volume.phase == Phase::Released);
 
-    use kube::client::Body;
-    use serde_json::{Value, json};
-    use svcnet_model::wellknown::CLAIMS_DIR;
+    let Some(description) = description else {
+        let is_needed = node.is_some_and(|node| record.nodes.contains(node)) && !is_released;
+        return if is_needed { Action::Leave } else { Action::Forget };
+    };
+    let Some(observed) = observed.filter(|_| node.is_some() && node == record.nodes.last()) else {
+        return Action::Leave;
+    };
 
-    use super::*;
-    use crate::volumes::directory;
-
-    fn volume(name: &str, phase: &str, policy: &str, path: &str) -> Value {
-        let annotations = json!({
-            "pv.kubernetes.io/provisioned-by": "svcnet.io/local-path",
-            "volume.kubernetes.io/selected-node": "n1",
-        });
-        json!({
-            "metadata": {"name": name, "annotations": annotations},
-            "status": {"phase": phase},
-            "spec": {"persistentVolumeReclaimPolicy": policy, "hostPath": {"path": path}},
-        })
+    if description.is_of_other_cluster(&record.cluster) && observed.volume.phase != Phase::Bound {
+        Action::Leave
+    } else if is_released && observed.volume.is_deleted_on_release && !description.overrides(observed) {
+        Action::Trash
+    } else {
+        Action::Describe
     }
+}
 
-    fn volume_object(phase: &str, policy: &str) -> WholeObject {
-        serde_json::from_value(volume("pvc-1", phase, policy, "/d/pvc-1_a_b")).unwrap()
-    }
+/// Plans and applies under the parent's lock, so that a restore cannot come in between.
+pub(super) fn apply(
+    data_dir: &Path,
+    path: &Path,
+    observed: Option<&Observed>,
+    must_stop: &dyn Fn() -> bool,
+) -> io::Result<Action> {
+    let parent = Parent::of(data_dir, path);
+    let _lock = svcnet_files::if_found(parent.lock())?;
+    let record = Record::read(data_dir)?;
+    let description = match parent.has(path)? {
+        true if parent.absence(&record)?.is_some() => return Ok(Action::Leave),
+        true => Some(parent.description(path)?),
+        false => None,
+    };
 
-    /// An API whose volumes are named after their phases, and the paths that were deleted.
-    fn api(parent: &'static str) -> (kube::Client, Arc<Mutex<Vec<String>>>) {
-        let deleted = Arc::new(Mutex::new(Vec::new()));
-        let seen = Arc::clone(&deleted);
-        let service = tower::service_fn(move |request: http::Request<Body>| {
-            let path = request.uri().path();
-            if request.method() == http::Method::DELETE {
-                seen.lock().unwrap().push(path.to_string());
-            }
-
-            let name = path.rsplit('/').next().unwrap();
-            let volume = volume(name, &name[4..], "Delete", &format!("{parent}/{name}_a_b"));
-            let response = http::Response::new(Body::from(volume.to_string().into_bytes()));
-            std::future::ready(Ok::<_, Infallible>(response))
-        });
-        (kube::Client::new(service, "default"), deleted)
-    }
-
-    #[tokio::test]
-    async fn a_released_volume_is_deleted_with_its_directory() {
-        for parent in [CLAIMS_DIR, "/mnt/disk"] {
-            let data = tempfile::tempdir().unwrap();
-            let root = data.path().join(format!("node-files{parent}"));
-            for name in ["pvc-Bound_a_b", "pvc-Released_a_b"] {
-                fs::create_dir_all(root.join(name)).unwrap();
-                if parent != CLAIMS_DIR {
-                    directory::record(data.path(), &Path::new(parent).join(name)).unwrap();
-                }
-            }
-
-            let (client, deleted) = api(parent);
-            delete_released(&client, "n1", data.path(), || true).await;
-            assert_eq!(record::directories(data.path()).len(), 2);
-            assert!(deleted.lock().unwrap().is_empty());
-
-            delete_released(&client, "n1", data.path(), || false).await;
-
-            assert_eq!(record::directories(data.path()), [root.join("pvc-Bound_a_b")]);
-            assert_eq!(*deleted.lock().unwrap(), [format!("{VOLUMES}/pvc-Released")]);
+    let action = plan(&record, path, description.as_ref(), observed);
+    match (action, description, observed) {
+        (Action::Forget, ..) => parent.forget(path)?,
+        (Action::Describe, _, Some(observed)) => {
+            parent.describe(path, |description| description.update(&record.cluster, observed))?;
+            parent.register(&record)?;
         }
+        (Action::Trash, Some(mut description), Some(observed)) => {
+            description.update(&record.cluster, observed);
+            discard(&parent, &record, path, description, must_stop)?;
+        }
+        _ => {}
     }
+    Ok(action)
+}
 
-    #[test]
-    fn a_directory_goes_with_its_released_volume_alone() {
-        let path = Path::new("/d/pvc-1_a_b");
-        let released = volume_object("Released", "Delete");
-
-        assert!(can_delete(&released, "n1", path));
-        assert!(!can_delete(&released, "n2", path), "a copy of a split claim");
-        assert!(!can_delete(&released, "n1", Path::new("/d/pvc-1_a_c")));
-        assert!(!can_delete(&volume_object("Released", "Retain"), "n1", path));
-        assert!(!can_delete(&volume_object("Bound", "Delete"), "n1", path));
-        assert!(!can_delete(&WholeObject::default(), "n1", path));
+fn discard(
+    parent: &Parent,
+    record: &Record,
+    path: &Path,
+    description: Description,
+    must_stop: &dyn Fn() -> bool,
+) -> io::Result<()> {
+    let trash = Trash::of(parent)?;
+    let claim = description.claim.clone();
+    match trash.put(path, description) {
+        Ok(volume) => {
+            tracing::info!(volume, claim, "moved the volume of a deleted claim to the trash");
+            parent.register(record)?;
+        }
+        // Deleting a claim must free a full disk. This volume would be the next to be purged.
+        Err(error) if is_full(&error) && trash.entries()?.iter().all(|entry| entry.is_purging) => {
+            let dir = parent.locate(path);
+            remove_tree(&dir, Proof::Recorded(&BTreeSet::from([dir.clone()])), must_stop)?.complete()?;
+            tracing::warn!(
+                claim,
+                "deleted the volume of a deleted claim, because its disk is full"
+            );
+        }
+        Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
+            return Err(io::Error::other(
+                "the released volume is a mount point, and was kept: unmount it",
+            ));
+        }
+        Err(error) => return Err(error),
     }
+    parent.forget(path)
 }

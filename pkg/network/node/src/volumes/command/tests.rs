@@ -1,0 +1,77 @@
+use std::path::Path;
+
+use super::*;
+use crate::volumes::requests::Item;
+use crate::volumes::tests::observed;
+
+/// The claim `shop/db` is bound to `pvc-1` on n1. n2 has these items.
+fn sources(ids: &[&str]) -> Sources {
+    let items = ids.iter().map(|id| Item {
+        id: id.to_string(),
+        path: format!("/v/{}_shop_db", &id[..5]).into(),
+        is_in_trash: id.contains('.'),
+        ..Item::default()
+    });
+    let listing = NodeListing {
+        items: items.collect(),
+        ..NodeListing::default()
+    };
+    Sources {
+        nodes: ["n1".to_string(), "n2".to_string()].into(),
+        volumes: Some(vec![
+            observed(Path::new("/v/pvc-1_shop_db"), "Bound", "Delete").volume,
+        ]),
+        listings: [("n2".to_string(), listing)].into(),
+    }
+}
+
+fn listing(ids: &[&str]) -> Listing {
+    let mut sources = sources(ids);
+    sources.volumes.as_mut().unwrap()[0].provisioned_on = Some("n2".to_string());
+    Listing {
+        volumes: sources.join(),
+        problems: Vec::new(),
+        is_administrator: true,
+    }
+}
+
+#[test]
+fn a_volume_is_not_taken_from_a_node_that_is_only_down() {
+    assert_eq!(sources(&["pvc-1"]).join()[0].state, State::Copy);
+
+    let mut renamed = sources(&["pvc-1"]);
+    renamed
+        .listings
+        .get_mut("n2")
+        .unwrap()
+        .names
+        .push("n1".to_string());
+    assert_eq!(renamed.join()[0].state, State::Moved);
+
+    let mut deleted = sources(&["pvc-1"]);
+    deleted.nodes.remove("n1");
+    assert_eq!(deleted.join()[0].state, State::Moved);
+}
+
+#[test]
+fn a_name_selects_one_volume_or_none() {
+    for (ids, name, expected) in [
+        (&["pvc-1", "pvc-2.7"][..], "shop/db", Some("pvc-2.7")),
+        (&["pvc-1", "pvc-2.7", "pvc-3.8"], "shop/db", None),
+        (&["pvc-1", "pvc-2"], "shop/db", None),
+        (&["pvc-1", "pvc-1.7"], "pvc-1", Some("pvc-1")),
+        (&["pvc-1.7"], "pvc-1", Some("pvc-1.7")),
+        (&["pvc-1"], "pvc-1.7", Some("pvc-1")),
+        (&["pvc-1.7"], "", None),
+    ] {
+        let listing = listing(ids);
+        assert_eq!(
+            listing.find(name).ok().map(|listed| listed.id.as_str()),
+            expected,
+            "{name} in {ids:?}"
+        );
+    }
+
+    let rivals = listing(&["pvc-2", "pvc-3"]);
+    assert!(rivals.require_sole(rivals.adoptable().unwrap()[0]).is_err());
+}
