@@ -244,7 +244,7 @@ catalogue! {
 
     SnapshotFailed: Error, Feature, "Scheduled snapshot failed", "free space, or correct --snapshot-dir";
     ClaimDirectoryOrphaned: Warning, Volume, "Directory belongs to no volume",
-        "copy its files to a new claim, or remove it";
+        "adopt it, or purge it";
     ClaimDirectoryMissing: Warning, Volume, "Volume has no directory",
         "mount its disk, or restore the directory";
 
@@ -298,6 +298,9 @@ catalogue! {
     AcmeRecordNotRemoved: Warning, Feature, "Challenge record was not removed",
         "restore the access to the DNS provider, or delete the record";
     ClusterPolicyInvalid: Error, Feature, "ClusterNetworkPolicy is not enforced as written", "correct the policy";
+
+    VolumeDiskMissing: Error, Volume, "Disk of volumes is missing", "mount it, or start with empty volumes";
+    VolumeNodeGone: Error, Volume, "Volume is tied to a node that is gone", "adopt it on its new node";
 }
 
 impl FindingId {
@@ -326,6 +329,7 @@ impl FindingId {
             Self::ApiAccessDenied => Self::ApiUnreachable,
             Self::NeighbourWrong => Self::HostRouteConflict,
             // Pods that lack a volume leave their Services without endpoints.
+            Self::VolumeDiskMissing | Self::VolumeNodeGone => Self::PodLinkDown,
             _ if self.section() == Section::Storage => Self::PodLinkDown,
             _ => self,
         };

@@ -88,7 +88,15 @@ impl ClusterFindings {
     pub(crate) fn of(view: &ClusterView) -> Self {
         let cluster = &view.objects.cluster;
         let directories = split_claims::reported_directories(&view.reports);
-        let split_claims = split_claims::find(cluster, &view.inventory.volumes, &directories);
+        // The directory on a renamed node is the only one, and not a copy.
+        let mut volumes = view.inventory.volumes.clone();
+        volumes.retain(|volume| {
+            volume
+                .provisioned_on
+                .as_ref()
+                .is_some_and(|node| !view.is_node_gone(node))
+        });
+        let split_claims = split_claims::find(cluster, &volumes, &directories);
         Self {
             findings: checks::all(view, &split_claims),
             nodes: cluster.nodes.iter().map(NodeState::of).collect(),

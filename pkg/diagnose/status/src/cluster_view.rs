@@ -10,6 +10,7 @@ use svcnet_runtime::feature::Feature;
 use svcnet_runtime::{Status, reported};
 use svcnet_why::gather::{self, Objects, Settings};
 
+use crate::claim_directories;
 use crate::evidence::{AgentQuery, AgentResponses, Evidence};
 use crate::finding::Finding;
 use crate::inventory::{Inventory, InventoryReader};
@@ -125,6 +126,19 @@ impl ClusterView {
         self.reports
             .iter()
             .filter_map(|(node, report)| report.as_ref().ok().map(|report| (node, report)))
+    }
+
+    /// Whether a node was deleted, or its host has another name now.
+    pub(crate) fn is_node_gone(&self, node: &str) -> bool {
+        let cluster = &self.objects.cluster;
+        if cluster.nodes.is_empty() || self.reports.get(node).is_some_and(Result::is_ok) {
+            return false;
+        }
+
+        let mut former_names = self
+            .received_reports()
+            .flat_map(|(_, report)| claim_directories::facts(&report.roles).former_node_names);
+        cluster.node(node).is_none() || former_names.any(|name| name == node)
     }
 }
 

@@ -51,3 +51,12 @@ fn volumes_are_compared_with_their_directories() {
     view.inventory.has_volumes = false;
     assert_eq!(findings(&view), []);
 }
+
+#[test]
+fn the_volume_of_a_renamed_node_is_to_be_adopted_and_is_no_copy() {
+    let mut view = with_directory("/v/pvc-1_shop_data");
+    view.inventory.volumes[0].provisioned_on = Some("former".to_string());
+
+    let ids: Vec<_> = findings(&view).iter().map(|finding| finding.id).collect();
+    assert_eq!(ids, [VolumeNodeGone]);
+}
