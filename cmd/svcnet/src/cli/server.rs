@@ -158,6 +158,7 @@ async fn start(
     args.cluster.check_on_host(sources, node_start)?;
 
     let address = args.cluster.api_address(sources, ips, dirs.has_run_server())?;
+    let has_external_etcd = datastore.etcd.is_some();
     let options = ApiServerOptions {
         api: &args.api,
         datastore,
@@ -175,6 +176,7 @@ async fn start(
         etcd,
     } = apiserver::start(process, options).await?;
 
+    let has_embedded_store = etcd.is_none() && !has_external_etcd;
     let mut disabled = args.agent.disabled();
     if args.features.disable_autoscaler {
         disabled.push("autoscaler");
@@ -200,7 +202,8 @@ async fn start(
     let ctx = process.context_with(controller_client, &name, dirs);
     start_controllers(process, args, &ctx, allocator, features)?;
     args.snapshots.start(process, &ctx, snapshots);
-    process.spawn("manifests", AutoDeploy::new(admin_config.clone(), &ctx).run());
+    let manifests = AutoDeploy::new(admin_config.clone(), &ctx).with_embedded_store(has_embedded_store);
+    process.spawn("manifests", manifests.run());
 
     if let Some(address) = args.api_address
         && let Some(server) = virtual_address

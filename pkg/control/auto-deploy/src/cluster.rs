@@ -1,18 +1,19 @@
 //! The requests to the API server, for objects of any kind.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use http::{Method, Request, StatusCode, header};
 use kube::client::Body;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use svcnet_model::meta;
 use svcnet_model::read::config_map;
 use svcnet_runtime::reason;
 
-use crate::manifest::{ANNOTATION_FILE, Checksum, Document, ObjectRef};
+use crate::manifest::{ANNOTATION_CREATED, ANNOTATION_FILE, Checksum, Document, ObjectRef};
 use crate::record::Record;
 
 const FIELD_MANAGER: &str = "svcnet-manifests";
@@ -20,6 +21,9 @@ const FIELD_MANAGER: &str = "svcnet-manifests";
 const RECORDS: &str = "/api/v1/namespaces/kube-system/configmaps";
 const FILE_KEY: &str = "file";
 const RECORD_KEY: &str = "record.json";
+const GENERATION_KEY: &str = "generation";
+/// The first few objects nearly always show whether a collection is in use, and each may have a megabyte.
+const PAGE_SIZE: usize = 10;
 /// Longer than the maximum timeout of a webhook, whose error is more useful.
 const TIMEOUT: Duration = Duration::from_secs(35);
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
@@ -48,6 +52,13 @@ pub(crate) struct StoredRecord {
     resource_version: Option<String>,
 }
 
+/// The objects of one kind.
+pub(crate) struct Collection {
+    pub(crate) api_version: String,
+    pub(crate) kind: String,
+    pub(crate) plural: String,
+}
+
 /// A client for one pass over the folder. Kinds may change between passes.
 pub(crate) struct Cluster {
     client: kube::Client,
@@ -66,6 +77,23 @@ struct Resource {
     name: String,
     kind: String,
     namespaced: bool,
+    verbs: Option<Vec<String>>,
+}
+
+#[derive(Deserialize)]
+struct GroupList {
+    groups: Vec<Group>,
+}
+
+#[derive(Deserialize)]
+struct Group {
+    versions: Vec<GroupVersion>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct GroupVersion {
+    group_version: String,
 }
 
 /// The body of an error response.
@@ -90,6 +118,7 @@ impl<'a> Payload<'a> {
 }
 
 struct Response {
+    code: StatusCode,
     body: Value,
     warnings: Vec<String>,
 }
@@ -105,36 +134,117 @@ impl Cluster {
     /// Creates or updates an object by server-side apply. The file wins conflicts with other managers.
     pub(crate) async fn apply(&mut self, document: &Document) -> Result<ApplyResult, Error> {
         let path = self.path(&document.object).await?;
-        let path = format!("{path}?fieldManager={FIELD_MANAGER}&force=true");
-        let payload = Payload {
-            media_type: "application/apply-patch+yaml",
-            value: &document.value,
-        };
+        let response = self.apply_at(&path, &document.value).await?;
+        let uid = meta::uid(&response.body).to_string();
 
-        let response = self.send(Method::PATCH, &path, Some(payload)).await?;
+        // The annotation is not part of the applied fields, so later applies keep it.
+        if response.code == StatusCode::CREATED && document.object.is_namespace() {
+            let payload = Payload {
+                media_type: "application/merge-patch+json",
+                value: &json!({"metadata": {"annotations": {ANNOTATION_CREATED: uid}}}),
+            };
+            let path = format!("{path}?fieldManager={FIELD_MANAGER}-creation");
+            self.send(Method::PATCH, &path, Some(payload)).await?;
+        }
+
         Ok(ApplyResult {
-            uid: meta::uid(&response.body).to_string(),
+            uid,
             warnings: response.warnings,
         })
     }
 
-    /// The UID of an object, if it exists and was last applied from `file`.
-    pub(crate) async fn uid_if_applied_from(
+    async fn apply_at(&self, path: &str, value: &Value) -> Result<Response, Error> {
+        let path = format!("{path}?fieldManager={FIELD_MANAGER}&force=true");
+        let payload = Payload {
+            media_type: "application/apply-patch+yaml",
+            value,
+        };
+        self.send(Method::PATCH, &path, Some(payload)).await
+    }
+
+    /// Returns an object, if it exists and was last applied from `file`.
+    pub(crate) async fn get_if_applied_from(
         &mut self,
         object: &ObjectRef,
         file: &str,
-    ) -> Result<Option<String>, Error> {
+    ) -> Result<Option<Value>, Error> {
         let path = match self.path(object).await {
             Err(Error::NoSuchKind(_)) => return Ok(None),
             path => path?,
         };
 
-        let found = self.get(&path).await?.unwrap_or_default();
-        if meta::annotation(&found, ANNOTATION_FILE) != Some(file) {
-            return Ok(None);
+        let found = self.get(&path).await?;
+        Ok(found.filter(|found| meta::annotation(found, ANNOTATION_FILE) == Some(file)))
+    }
+
+    /// The kinds that are deleted with a Namespace, each in one version. Fails if a group is unavailable.
+    pub(crate) async fn namespaced_collections(&self) -> Result<Vec<Collection>, Error> {
+        let list: GroupList = decode("/apis", &self.send(Method::GET, "/apis", None).await?.body)?;
+        let core = Group {
+            versions: vec![GroupVersion {
+                group_version: "v1".to_string(),
+            }],
+        };
+
+        let mut collections = Vec::new();
+        for group in [core].into_iter().chain(list.groups) {
+            let mut seen = BTreeSet::new();
+            for GroupVersion { group_version } in group.versions {
+                for resource in self.discover(&base_path(&group_version)).await? {
+                    let is_deleted = resource.verbs.iter().flatten().any(|verb| verb == "delete");
+                    let is_content = resource.namespaced && is_deleted && !resource.name.contains('/');
+                    if is_content && seen.insert(resource.name.clone()) {
+                        collections.push(Collection {
+                            api_version: group_version.clone(),
+                            kind: resource.kind,
+                            plural: resource.name,
+                        });
+                    }
+                }
+            }
+        }
+        Ok(collections)
+    }
+
+    /// One page of a list. `next` is the previous page's token, or empty.
+    pub(crate) async fn page(
+        &self,
+        collection: &Collection,
+        namespace: Option<&str>,
+        next: &str,
+    ) -> Result<Value, Error> {
+        let mut base = base_path(&collection.api_version);
+        if let Some(namespace) = namespace {
+            base = format!("{base}/namespaces/{}", escape(namespace));
         }
 
-        Ok(Some(meta::uid(&found).to_string()))
+        let plural = escape(&collection.plural);
+        let path = format!("{base}/{plural}?limit={PAGE_SIZE}&continue={}", escape(next));
+        Ok(self.send(Method::GET, &path, None).await?.body)
+    }
+
+    /// The generation of a server's folder. It is apart from the records, because earlier releases drop
+    /// unknown fields from those.
+    pub(crate) async fn generation(&self, server: &str) -> Result<Option<u64>, Error> {
+        let name = generation_name(server);
+        let found = self.get(&format!("{RECORDS}/{name}")).await?;
+        found
+            .map(|found| config_map::entry(&found, GENERATION_KEY).parse())
+            .transpose()
+            .map_err(|_| Error::InvalidRecord(name))
+    }
+
+    pub(crate) async fn save_generation(&self, server: &str, generation: u64) -> Result<(), Error> {
+        let name = generation_name(server);
+        let object = json!({
+            "apiVersion": "v1",
+            "kind": "ConfigMap",
+            "metadata": {"name": name},
+            "data": {"server": server, GENERATION_KEY: generation.to_string()},
+        });
+        self.apply_at(&format!("{RECORDS}/{name}"), &object)
+            .await
+            .map(drop)
     }
 
     pub(crate) async fn delete(&mut self, object: &ObjectRef, uid: &str) -> Result<(), Error> {
@@ -254,10 +364,7 @@ impl Cluster {
     }
 
     async fn path(&mut self, object: &ObjectRef) -> Result<String, Error> {
-        let base = match object.api_version.split_once('/') {
-            Some((group, version)) => format!("/apis/{}/{}", escape(group), escape(version)),
-            None => format!("/api/{}", escape(&object.api_version)),
-        };
+        let base = base_path(&object.api_version);
         if !self.discovered.contains_key(&object.api_version) {
             let resources = self.discover(&base).await;
             self.discovered.insert(object.api_version.clone(), resources);
@@ -285,9 +392,7 @@ impl Cluster {
             return Ok(Vec::new());
         };
 
-        ResourceList::deserialize(&list)
-            .map(|list| list.resources)
-            .map_err(|error| Error::Transport(format!("{base} is not a list of resources: {error}")))
+        decode(base, &list).map(|list: ResourceList| list.resources)
     }
 
     async fn get(&self, path: &str) -> Result<Option<Value>, Error> {
@@ -336,7 +441,23 @@ impl Cluster {
             .iter()
             .map(|value| warning_text(&String::from_utf8_lossy(value.as_bytes())))
             .collect();
-        Ok(Response { body, warnings })
+        Ok(Response {
+            code: head.status,
+            body,
+            warnings,
+        })
+    }
+}
+
+/// `subject` names the response in an error.
+pub(crate) fn decode<T: DeserializeOwned>(subject: &str, response: &Value) -> Result<T, Error> {
+    T::deserialize(response).map_err(|error| Error::Transport(format!("cannot decode {subject}: {error}")))
+}
+
+fn base_path(api_version: &str) -> String {
+    match api_version.split_once('/') {
+        Some((group, version)) => format!("/apis/{}/{}", escape(group), escape(version)),
+        None => format!("/api/{}", escape(api_version)),
     }
 }
 
@@ -354,6 +475,13 @@ fn not_found_as_none(response: Result<Response, Error>) -> Result<Option<Value>,
 /// Paths are not valid names of objects.
 fn record_name(file: &str) -> String {
     format!("svcnet-manifest-{:.20}", Checksum::of(file.as_bytes()).as_str())
+}
+
+fn generation_name(server: &str) -> String {
+    format!(
+        "svcnet-manifests-{:.20}",
+        Checksum::of(server.as_bytes()).as_str()
+    )
 }
 
 /// The text of a header such as `299 - "unknown field \"a\""`.

@@ -3,11 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use svcnet_model::meta;
 use svcnet_sort::CompactSort as _;
 use tokio::time::Instant;
 
 use crate::cluster::{Cluster, Error, StoredRecord};
-use crate::folder::Content;
+use crate::contents::{self, Obstacle};
+use crate::folder::{Content, Scan};
+use crate::generation::{Age, Origin};
 use crate::manifest::{Checksum, Document, Identity, Manifest, ObjectRef, Stage, Truncation};
 use crate::problem::Problem;
 use crate::record::SupersededBy;
@@ -18,18 +21,26 @@ pub(crate) const DELETION_DELAY: Duration = Duration::from_secs(10);
 /// A request that fails this slowly probably waited for a webhook. The remaining objects of its kind would
 /// too, and delay all other files.
 const SLOW_FAILURE: Duration = Duration::from_secs(5);
+/// How long the dependents of deleted objects may keep a Namespace or definition without a warning.
+const COLLECTION_GRACE: Duration = Duration::from_secs(60);
 
 /// The files of the folder.
 #[derive(Debug, Default)]
 pub(crate) struct Files {
     /// The files by their path relative to the folder.
     by_name: BTreeMap<String, File>,
+    /// Whether the last scan has found the folder, and read all of it.
+    is_complete: bool,
 }
 
 #[derive(Debug, Default)]
 struct File {
     /// `None` while the content is unknown.
     checksum: Option<Checksum>,
+    /// The last checksum that was known.
+    last_read: Option<Checksum>,
+    /// `Found` again once the cluster has recorded the version.
+    origin: Origin,
     /// The content, if it cannot be parsed.
     invalid_text: Option<String>,
     /// The objects of the last version that could be parsed.
@@ -66,19 +77,28 @@ impl Files {
     }
 
     /// Updates the files from a scan of the folder. Returns whether any file has new objects to apply.
-    pub(crate) fn update(&mut self, scanned: BTreeMap<String, Content>, now: Instant) -> bool {
-        self.by_name.retain(|name, _| scanned.contains_key(name));
+    pub(crate) fn update(&mut self, scan: Scan, now: Instant) -> bool {
+        self.by_name.retain(|name, _| scan.files.contains_key(name));
 
         let mut has_changed = false;
-        for (name, content) in scanned {
+        for (name, content) in scan.files {
             if matches!(content, Content::Unchanged) {
                 continue;
             }
 
             // The work on the previous version stops, even if the new one is unusable.
-            let file = self.by_name.entry(name).or_default();
+            let file = self.by_name.entry(name).or_insert_with(|| File {
+                origin: if self.is_complete {
+                    Origin::Added
+                } else {
+                    Origin::Found
+                },
+                ..File::default()
+            });
             *file = File {
                 objects: std::mem::take(&mut file.objects),
+                last_read: file.last_read.take(),
+                origin: file.origin,
                 ..File::default()
             };
 
@@ -91,7 +111,7 @@ impl Files {
                     reason,
                 } => {
                     file.invalid_text = Some(text);
-                    file.checksum = Some(checksum);
+                    file.set_checksum(checksum);
                     file.problems.push(Problem::Invalid(reason));
                 }
                 Content::Changed(checksum, manifest) => {
@@ -101,7 +121,14 @@ impl Files {
             }
         }
 
+        self.is_complete = !scan.is_missing && self.by_name.values().all(|file| file.checksum.is_some());
         has_changed
+    }
+
+    /// Whether the cluster has recorded the version of every valid file.
+    pub(crate) fn are_recorded(&self) -> bool {
+        let mut problems = self.by_name.values().flat_map(|file| &file.problems);
+        self.is_complete && !problems.any(|problem| matches!(problem, Problem::RecordUnavailable(_)))
     }
 
     pub(crate) fn contains_file(&self, name: &str) -> bool {
@@ -157,11 +184,11 @@ impl Files {
     }
 
     /// Applies the pending objects of all files, and then deletes the objects that were removed from them.
-    pub(crate) async fn sync(&mut self, cluster: &mut Cluster, server: &str) {
+    pub(crate) async fn sync(&mut self, cluster: &mut Cluster, server: &str, age: Age) {
         let started = Instant::now();
         let mut records = BTreeMap::new();
         for (name, file) in &mut self.by_name {
-            if let Some(record) = file.claim(cluster, name, server).await {
+            if let Some(record) = file.claim(cluster, name, server, age).await {
                 records.insert(name.clone(), record);
             }
         }
@@ -183,22 +210,31 @@ impl Files {
         }
     }
 
+    fn objects(&self) -> impl Iterator<Item = &ObjectRef> {
+        self.by_name.values().flat_map(|file| &file.objects)
+    }
+
     fn contains(&self, object: &ObjectRef) -> bool {
-        self.by_name
-            .values()
-            .flat_map(|file| &file.objects)
-            .any(|other| other.identity() == object.identity())
+        self.objects().any(|other| other.identity() == object.identity())
     }
 }
 
 impl File {
+    fn set_checksum(&mut self, checksum: Checksum) {
+        if self.last_read.as_ref().is_some_and(|last| *last != checksum) {
+            self.origin = Origin::Edited;
+        }
+        self.last_read = Some(checksum.clone());
+        self.checksum = Some(checksum);
+    }
+
     fn start(&mut self, checksum: Checksum, manifest: Manifest, now: Instant) {
         self.objects = manifest
             .documents
             .iter()
             .map(|document| document.object.clone())
             .collect();
-        self.checksum = Some(checksum.clone());
+        self.set_checksum(checksum.clone());
         self.work = Some(Work {
             checksum,
             pending: manifest.documents,
@@ -222,11 +258,16 @@ impl File {
 
     /// Makes this version the current one. Returns `None` if there is nothing to apply, or if it must not be
     /// applied.
-    async fn claim(&mut self, cluster: &Cluster, name: &str, server: &str) -> Option<StoredRecord> {
+    async fn claim(&mut self, cluster: &Cluster, name: &str, server: &str, age: Age) -> Option<StoredRecord> {
         let work = self.work.as_ref()?;
         self.problems.retain(|problem| !problem.is_retried());
 
-        match claim_record(cluster, name, server, &work.checksum, &self.objects).await {
+        let claimed = claim_record(cluster, name, server, &work.checksum, self, age).await;
+        if !matches!(claimed, Err(Problem::RecordUnavailable(_))) {
+            self.origin = Origin::Found;
+        }
+
+        match claimed {
             Ok(stored) => Some(stored),
             Err(problem) => {
                 self.problems.push(problem);
@@ -299,7 +340,8 @@ impl File {
             return;
         }
 
-        let removed_objects: Vec<ObjectRef> = stored.record.removed_objects(&self.objects).cloned().collect();
+        let mut removed_objects: Vec<ObjectRef> =
+            stored.record.removed_objects(&self.objects).cloned().collect();
         if !removed_objects.is_empty() {
             if scanned_at < work.deletions_after {
                 return;
@@ -313,6 +355,12 @@ impl File {
             }
         }
 
+        // Namespaces and definitions come last, because they must be empty.
+        removed_objects.compact_sort_by_key(|object| object.stage() == Stage::Prerequisite);
+        let declared: Vec<&ObjectRef> = others.objects().chain(&self.objects).collect();
+        let is_in_grace = scanned_at < work.deletions_after + COLLECTION_GRACE;
+        let mut awaits_collection = false;
+
         let mut record = stored.record.clone();
         for object in removed_objects {
             if others.contains(&object) {
@@ -320,10 +368,13 @@ impl File {
             } else if let Some((other, _)) = others.by_name.iter().find(|(_, file)| file.may_contain(&object))
             {
                 self.problems.push(Problem::MayHaveMoved(object, other.clone()));
-            } else if let Err(error) = delete(cluster, &object, name, &work.applied).await {
-                self.problems.push(Problem::NotDeleted(object, error));
             } else {
-                record.forget(&object);
+                match delete(cluster, &object, name, &work.applied, &declared).await {
+                    Ok(None) => record.forget(&object),
+                    Ok(Some(Obstacle::Dependent(_))) if is_in_grace => awaits_collection = true,
+                    Ok(Some(obstacle)) => self.problems.push(Problem::Kept(object, obstacle)),
+                    Err(error) => self.problems.push(Problem::NotDeleted(object, error)),
+                }
             }
         }
 
@@ -331,23 +382,28 @@ impl File {
             self.problems.push(Problem::RecordUnavailable(error));
         }
 
-        if !self.problems.iter().any(Problem::is_retried) {
+        if !awaits_collection && !self.problems.iter().any(Problem::is_retried) {
             tracing::info!(file = name, objects = self.objects.len(), "applied a manifest");
             self.work = None;
         }
     }
 }
 
-/// Stores in the file's record that `server` applies this version, which has these objects.
+/// Stores in the file's record that `server` applies this version, or that it has an old one.
 async fn claim_record(
     cluster: &Cluster,
     file: &str,
     server: &str,
     version: &Checksum,
-    objects: &[ObjectRef],
+    state: &File,
+    age: Age,
 ) -> Result<StoredRecord, Problem> {
     let mut stored = cluster.record(file).await.map_err(Problem::RecordUnavailable)?;
-    let record = stored.record.with_server(server, version);
+    let record = if age.is_suspect(state.origin, stored.record.has_current()) {
+        stored.record.with_old_version(server, version)
+    } else {
+        stored.record.with_server(server, version)
+    };
     cluster
         .save(file, &mut stored, record)
         .await
@@ -355,7 +411,7 @@ async fn claim_record(
 
     let record = stored
         .record
-        .with_version(server, version, objects)
+        .with_version(server, version, &state.objects)
         .map_err(|SupersededBy(other)| Problem::SupersededBy(other))?;
     cluster
         .save(file, &mut stored, record)
@@ -366,18 +422,26 @@ async fn claim_record(
 }
 
 /// Deletes an object unless the file still has it under another spelling, such as a cluster-scoped object
-/// with and without a namespace.
+/// with and without a namespace. Returns the obstacle if it must be kept.
 async fn delete(
     cluster: &mut Cluster,
     object: &ObjectRef,
     file: &str,
     applied: &BTreeSet<String>,
-) -> Result<(), Error> {
-    if let Some(uid) = cluster.uid_if_applied_from(object, file).await?
-        && !applied.contains(&uid)
-    {
-        cluster.delete(object, &uid).await?;
+    declared: &[&ObjectRef],
+) -> Result<Option<Obstacle>, Error> {
+    let Some(stored) = cluster.get_if_applied_from(object, file).await? else {
+        return Ok(None);
+    };
+    let uid = meta::uid(&stored);
+    if applied.contains(uid) {
+        return Ok(None);
+    }
+
+    let obstacle = contents::obstacle(cluster, object, &stored, declared).await;
+    if obstacle.is_none() {
+        cluster.delete(object, uid).await?;
         tracing::info!(file, %object, "deleted an object that was removed from its manifest");
     }
-    Ok(())
+    Ok(obstacle)
 }

@@ -5,6 +5,8 @@
 //! | `watcher`, `folder` | wait for changes, and read the files |
 //! | `manifest` | parses a file |
 //! | `record` | decides which server's version of a file applies, and which objects were removed from it |
+//! | `generation` | detects a folder that is older than the cluster |
+//! | `contents` | keeps Namespaces and CustomResourceDefinitions that are in use |
 //! | `files`, `cluster` | apply and delete objects |
 //! | `absences` | retires the records of deleted files |
 //! | `problem` | describes the problems of a file |
@@ -14,8 +16,10 @@
 
 mod absences;
 mod cluster;
+mod contents;
 mod files;
 mod folder;
+mod generation;
 mod manifest;
 mod problem;
 mod record;
@@ -35,6 +39,8 @@ use tokio::time::{Instant, sleep};
 use crate::absences::AbsenceTracker;
 use crate::cluster::{Cluster, Error};
 use crate::files::Files;
+pub use crate::generation::mark_outdated;
+use crate::generation::{Age, Generation};
 use crate::watcher::Watcher;
 
 const FOLDER: &str = "manifests";
@@ -50,6 +56,10 @@ pub struct AutoDeploy {
     folder: PathBuf,
     files: Files,
     absences: AbsenceTracker,
+    generation: Generation,
+    /// Whether a file has changed since the generation advanced.
+    has_changed: bool,
+    has_embedded_store: bool,
     /// The problems that have been logged.
     logged: Vec<feature::Problem>,
 }
@@ -63,8 +73,18 @@ impl AutoDeploy {
             folder: context.data_dir.join(FOLDER),
             files: Files::default(),
             absences: AbsenceTracker::default(),
+            generation: Generation::read(&context.data_dir),
+            has_changed: false,
+            has_embedded_store: false,
             logged: Vec::new(),
         }
+    }
+
+    /// States whether the cluster's objects are in the data directory too.
+    #[must_use]
+    pub fn with_embedded_store(mut self, has_embedded_store: bool) -> Self {
+        self.has_embedded_store = has_embedded_store;
+        self
     }
 
     pub async fn run(mut self) -> anyhow::Result<()> {
@@ -87,9 +107,11 @@ impl AutoDeploy {
             let watches = watcher.clone();
             let scan = task::spawn_blocking(move || folder::scan(&root, &known, &watches)).await?;
             let scanned_at = Instant::now();
+            let needs_polling = scan.needs_polling;
 
             self.absences.update(&scan, scanned_at);
-            if self.files.update(scan.files, scanned_at) {
+            if self.files.update(scan, scanned_at) {
+                self.has_changed = true;
                 backoff.reset();
             }
 
@@ -101,7 +123,7 @@ impl AutoDeploy {
 
             let delay = if self.files.needs_retry() || self.absences.is_waiting() {
                 Some(backoff.next_delay())
-            } else if scan.needs_polling {
+            } else if needs_polling {
                 Some(INTERVAL)
             } else {
                 None
@@ -121,10 +143,24 @@ impl AutoDeploy {
         let mut cluster = Cluster::new(client);
 
         let server = &self.context.node_name;
+        let age = self
+            .generation
+            .compare(&cluster, server, self.has_embedded_store)
+            .await?;
+        if age == Age::Current && (self.has_changed || !self.absences.overdue(scanned_at).is_empty()) {
+            self.generation.advance(&cluster, server).await?;
+            self.has_changed = false;
+        }
+
         self.absences
             .retire(&cluster, server, &self.files, scanned_at)
             .await?;
-        self.files.sync(&mut cluster, server).await;
+        self.files.sync(&mut cluster, server, age).await;
+
+        // From here on, the records keep the old versions from being applied.
+        if age != Age::Current && self.files.are_recorded() {
+            self.generation.advance(&cluster, server).await?;
+        }
         Ok(())
     }
 

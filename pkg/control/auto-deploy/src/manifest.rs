@@ -10,6 +10,8 @@ use sha2::{Digest as _, Sha256};
 /// Annotation of every applied object: the path of its file in the folder. Only objects that still have it
 /// are deleted.
 pub(crate) const ANNOTATION_FILE: &str = "svcnet.io/manifest";
+/// Annotation of a Namespace that the folder has created: its UID, so that an exported copy proves nothing.
+pub(crate) const ANNOTATION_CREATED: &str = "svcnet.io/manifest-created";
 const NO_NAME: &str = "metadata.name is missing or not a string";
 
 /// A SHA-256 hash, in hexadecimal.
@@ -111,6 +113,10 @@ impl ObjectRef {
             namespace: self.namespace_or_default(),
             name: &self.name,
         }
+    }
+
+    pub(crate) fn is_namespace(&self) -> bool {
+        self.group().is_empty() && self.kind == "Namespace"
     }
 
     pub(crate) fn stage(&self) -> Stage {

@@ -5,6 +5,7 @@ use std::path::Path;
 use svcnet_runtime::feature::{self, ProblemId};
 
 use crate::cluster::Error;
+use crate::contents::Obstacle;
 use crate::manifest::{ObjectRef, Truncation};
 
 /// Limits the size of the node's report: a rejected object can have hundreds of errors.
@@ -23,10 +24,11 @@ pub(crate) enum Problem {
         error: Error,
     },
     NotDeleted(ObjectRef, Error),
+    Kept(ObjectRef, Obstacle),
     DeletionsSuspended(Truncation, usize),
     /// A removed object may now be in this other file, which is unusable.
     MayHaveMoved(ObjectRef, String),
-    /// The other server, or `None` if it no longer has the file.
+    /// The other server, or `None` if no server has the applied version.
     SupersededBy(Option<String>),
     /// A warning of the API server about a document.
     Warning(String),
@@ -45,6 +47,7 @@ impl Problem {
     pub(crate) fn report(&self, node: &str, folder: &Path, file: &str) -> feature::Problem {
         let id = match self {
             Self::DeletionsSuspended(..)
+            | Self::Kept(..)
             | Self::MayHaveMoved(..)
             | Self::SupersededBy(_)
             | Self::Warning(_)
@@ -75,6 +78,7 @@ impl Problem {
             ),
             Self::NotApplied { document, error, .. } => format!("{document}: {error}"),
             Self::NotDeleted(object, error) => format!("cannot delete {object}: {error}"),
+            Self::Kept(object, obstacle) => format!("{object} is kept, because {obstacle}"),
             Self::DeletionsSuspended(truncation, count) => {
                 let sign = match truncation {
                     Truncation::NoObjects => "has no objects",
@@ -86,7 +90,8 @@ impl Problem {
                 format!("{object} is kept, because it may have moved to {other}, which is unusable")
             }
             Self::SupersededBy(None) => {
-                "not applied, because a server that no longer has the file has applied another version"
+                "not applied, because the cluster has another version or none, and this one may be older, \
+                 as after a restore"
                     .to_string()
             }
             Self::SupersededBy(Some(server)) => {
@@ -110,7 +115,14 @@ impl Problem {
                 "restore its content, or remove the file and delete the objects with kubectl"
             }
             Self::MayHaveMoved(..) => "correct or remove that file",
-            Self::SupersededBy(_) => {
+            Self::Kept(..) => {
+                "to keep it, add it to a file, or run `kubectl annotate KIND NAME svcnet.io/manifest-`; to \
+                 delete it with its contents, run `kubectl delete KIND NAME`"
+            }
+            Self::SupersededBy(None) => {
+                "replace the file with its latest version, or remove it; an edit applies this version"
+            }
+            Self::SupersededBy(Some(_)) => {
                 "give all servers the same file, or keep it on one; an edit applies this version"
             }
             Self::Duplicate(..) => "remove it from one of the files",

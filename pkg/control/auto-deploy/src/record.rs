@@ -21,7 +21,7 @@ pub(crate) struct Record {
 }
 
 /// Another server has applied a different version, and the file has not changed on this server since. It
-/// holds that server's name, or `None` if that server no longer has the file.
+/// holds that server's name, or `None` if no server has that version.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SupersededBy(pub(crate) Option<String>);
 
@@ -29,11 +29,24 @@ impl Record {
     /// The record to store when `server` finds the file. The first version on an additional server is not an
     /// edit and may be older than the current one, so it is recorded but does not become current.
     pub(crate) fn with_server(&self, server: &str, version: &Checksum) -> Self {
+        if self.has_current() && !self.has_server(server) {
+            return self.with_old_version(server, version);
+        }
+        self.clone()
+    }
+
+    /// The record to store when the version on `server` is not an edit.
+    pub(crate) fn with_old_version(&self, server: &str, version: &Checksum) -> Self {
         let mut record = self.clone();
-        if !self.servers.is_empty() && !self.has_server(server) && self.current != *version {
+        if self.current != *version {
             record.servers.insert(server.to_string(), version.clone());
         }
         record
+    }
+
+    /// Whether a version of the file has been applied.
+    pub(crate) fn has_current(&self) -> bool {
+        self.current != Checksum::default()
     }
 
     /// The record after the file has been deleted on `server`; `None` if no server has it.
@@ -161,6 +174,28 @@ mod tests {
         );
         let edited = record.with_server("s2", &newest).with_version("s2", &newest, &[]);
         assert_eq!(edited.unwrap().current, newest);
+    }
+
+    #[test]
+    fn an_old_version_changes_nothing_until_it_is_edited() {
+        let old = Checksum::of(b"1");
+        let new = Checksum::of(b"2");
+        let applied = Record::default().with_version("s1", &new, &[]).unwrap();
+
+        // The default record is that of a file that was deleted since.
+        for record in [applied, Record::default()] {
+            let record = record.with_old_version("s1", &old);
+            assert_eq!(record.with_version("s1", &old, &[]), Err(SupersededBy(None)));
+            assert!(
+                record
+                    .with_server("s2", &new)
+                    .with_version("s2", &new, &[])
+                    .is_ok()
+            );
+
+            let record = record.with_version("s1", &new, &[]).unwrap();
+            assert_eq!(record.with_version("s1", &old, &[]).unwrap().current, old);
+        }
     }
 
     #[test]
