@@ -14,6 +14,7 @@ use crate::health::Check;
 use crate::heartbeat::Key;
 use crate::link::{self, Frame, Link};
 use crate::report::Reporter;
+use crate::tenure::Tenure;
 
 /// The interval at which the link is checked and the address is renewed.
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
@@ -48,6 +49,7 @@ pub(crate) struct Elector {
     pub(crate) observations: watch::Receiver<Observation>,
     pub(crate) stages: Stages,
     pub(crate) reporter: Reporter,
+    pub(crate) tenure: watch::Sender<Tenure>,
 }
 
 impl Stages {
@@ -104,6 +106,7 @@ impl Elector {
             session: rand::random(),
         };
         let mut election = Election::new(identity, Instant::now());
+        election.tenure = *self.tenure.borrow();
         election.set_earlier_release(self.observations.borrow().has_earlier_release);
 
         let result = self.elect(&mut link, &mut election).await;
@@ -193,6 +196,10 @@ impl Elector {
     }
 
     fn report(&mut self, election: &Election, link: &Link) {
+        if *self.tenure.borrow() != election.tenure {
+            self.tenure.send_replace(election.tenure);
+        }
+
         let now = Instant::now();
         let state = election.state(now);
         self.reporter
@@ -204,6 +211,7 @@ fn observe(election: &mut Election, frame: Frame) {
     match frame {
         Frame::Heartbeat(heartbeat) => election.receive(heartbeat, Instant::now()),
         Frame::Claim(mac) => election.observe_claim(mac, Instant::now()),
+        Frame::Foreign => election.observe_foreign(),
         Frame::Other => {}
     }
 }

@@ -5,6 +5,7 @@ use crate::heartbeat::{Heartbeat, Key, Status};
 /// A frame from the link. A heartbeat survives encoding, and its name is printable.
 pub fn heartbeat(data: &[u8]) {
     let key = Key::new(&[0; 32]);
+    Heartbeat::foreign_address(data, &key);
     if let Some(heartbeat) = Heartbeat::parse(data, &key) {
         assert!(heartbeat.name.bytes().all(|byte| byte.is_ascii_graphic()));
         assert_eq!(Heartbeat::parse(&heartbeat.encode(&key), &key), Some(heartbeat));

@@ -108,6 +108,21 @@ impl Heartbeat {
     }
 
     pub(crate) fn parse(frame: &[u8], key: &Key) -> Option<Self> {
+        let (mut heartbeat, version, rest) = Self::parse_unsigned(frame)?;
+        heartbeat.status = verified_status(&frame[SOURCE_OFFSET..], rest, key);
+        (heartbeat.status.is_some() || version == VERSION_FOR_ALL).then_some(heartbeat)
+    }
+
+    /// The address in a heartbeat that is signed with another key, if the sender's cluster has held it.
+    pub(crate) fn foreign_address(frame: &[u8], key: &Key) -> Option<IpAddr> {
+        let (heartbeat, _, rest) = Self::parse_unsigned(frame)?;
+        let (status, _) = Status::parse(rest)?;
+        let is_foreign = verified_status(&frame[SOURCE_OFFSET..], rest, key).is_none();
+        (is_foreign && status.term > 0).then_some(heartbeat.address)
+    }
+
+    /// Parses the first part, and returns it with the version and the bytes that follow.
+    fn parse_unsigned(frame: &[u8]) -> Option<(Self, u8, &[u8])> {
         let signed = frame.get(SOURCE_OFFSET..)?;
         let (mac, rest) = signed.split_first_chunk()?;
         let rest = rest
@@ -122,12 +137,7 @@ impl Heartbeat {
             return None;
         }
 
-        let status = verified_status(signed, rest, key);
-        if status.is_none() && version != VERSION_FOR_ALL {
-            return None;
-        }
-
-        Some(Self {
+        let heartbeat = Self {
             mac: *mac,
             address: Ipv6Addr::from(*address).to_canonical(),
             term: u32::from_be_bytes(*term),
@@ -137,8 +147,9 @@ impl Heartbeat {
                 .iter()
                 .map(|&byte| if byte.is_ascii_graphic() { byte.into() } else { '?' })
                 .collect(),
-            status,
-        })
+            status: None,
+        };
+        Some((heartbeat, version, rest))
     }
 }
 

@@ -13,6 +13,7 @@ mod health;
 mod heartbeat;
 mod link;
 mod report;
+mod tenure;
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -27,6 +28,7 @@ use crate::election::INTERVAL;
 use crate::elector::{Elector, Observation, Stages};
 use crate::health::{CHECK_TIMEOUT, Check};
 use crate::report::Reporter;
+use crate::tenure::TenureFile;
 
 /// How long a stop waits for each response of the election's thread.
 const STAGE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -87,6 +89,8 @@ impl ApiAddress {
         };
         let observations = watch::Sender::new(self.observation(unchecked));
         let name = &self.context.node_name;
+        let file = TenureFile::new(&self.context.data_dir, self.address);
+        let (tenure, changes) = watch::channel(file.read());
         let elector = Elector {
             address: self.address,
             name: name.clone(),
@@ -94,6 +98,7 @@ impl ApiAddress {
             observations: observations.subscribe(),
             stages: self.stages.clone(),
             reporter: Reporter::new(self.address, name, &self.context.health),
+            tenure,
         };
 
         // The thread must not outlive this future.
@@ -102,7 +107,10 @@ impl ApiAddress {
             tracing::error!(reason = %error, "cannot start the election for the API address");
         }
         let checking = self.check_api(&observations);
-        self.stages.finished.run_until_cancelled(checking).await;
+        tokio::join!(
+            self.stages.finished.run_until_cancelled(checking),
+            file.follow(changes)
+        );
         Ok(())
     }
 

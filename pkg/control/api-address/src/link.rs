@@ -40,6 +40,8 @@ pub(crate) struct Link {
 
 pub(crate) enum Frame {
     Heartbeat(Heartbeat),
+    /// A heartbeat of another cluster, which has held the address.
+    Foreign,
     /// A host claims the address.
     Claim(Mac),
     /// The frame does not concern the address.
@@ -133,13 +135,20 @@ impl Link {
         let mut neighbour = [0; FRAME_LENGTH_MAX];
         let frame = tokio::select! {
             length = self.heartbeats.receive(&mut heartbeat) => {
-                Heartbeat::parse(&heartbeat[..length?], &self.key).map(Frame::Heartbeat)
+                self.heartbeat(&heartbeat[..length?])
             }
             length = self.neighbours.receive(&mut neighbour) => {
                 self.claimant(&neighbour[..length?]).map(Frame::Claim)
             }
         };
         Ok(frame.unwrap_or(Frame::Other))
+    }
+
+    fn heartbeat(&self, frame: &[u8]) -> Option<Frame> {
+        if Heartbeat::foreign_address(frame, &self.key) == Some(self.address) {
+            return Some(Frame::Foreign);
+        }
+        Heartbeat::parse(frame, &self.key).map(Frame::Heartbeat)
     }
 
     fn claimant(&self, frame: &[u8]) -> Option<Mac> {

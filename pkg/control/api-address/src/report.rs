@@ -44,6 +44,14 @@ impl Reporter {
                 format!("is a standby for the API address {address}, which {holder} holds")
             }
             State::Vacant => format!("waits to claim the API address {address}"),
+            State::Foreign => {
+                let fault = Fault {
+                    cause: format!("another cluster on {link} had it first"),
+                    remedy: "join that cluster, or change --api-address on all servers of this one; if the \
+                             other is gone, delete DATA-DIR/api-address and restart svcnet",
+                };
+                return self.report(None, Some(fault));
+            }
             State::LinkDown => {
                 let fault = Fault {
                     cause: format!("its interface {link} is down"),

@@ -30,6 +30,7 @@ use self::peers::{Peer, Peers};
 use crate::freshness::{Freshness, Verdict};
 use crate::health::{Check, Fitness, Health};
 use crate::heartbeat::{Heartbeat, Role, Status};
+use crate::tenure::Tenure;
 
 pub(crate) const INTERVAL: Duration = Duration::from_millis(400);
 /// The interval of heartbeats during a move, and the minimum for replies.
@@ -71,6 +72,7 @@ pub(crate) struct Identity {
 #[derive(Debug)]
 pub(crate) struct Election {
     identity: Identity,
+    pub(crate) tenure: Tenure,
     role: Role,
     role_since: Instant,
     /// The highest term of a holder so far.
@@ -138,6 +140,8 @@ pub(crate) enum State {
     /// No server holds the address yet.
     Vacant,
     LinkDown,
+    /// Another cluster had the address first.
+    Foreign,
 }
 
 /// Inputs.
@@ -146,6 +150,7 @@ impl Election {
         Self {
             freshness: Freshness::new(identity.session),
             identity,
+            tenure: Tenure::Unknown,
             role: Role::Standby,
             role_since: now,
             term: 0,
@@ -220,6 +225,9 @@ impl Election {
         }
 
         let peer = Peer::new(heartbeat, now);
+        if peer.term > 0 {
+            self.tenure = Tenure::Own;
+        }
         // A rival, or a server that was behind a partition, may have announced its own link-layer address.
         if peer.has_address() || self.peers.get(peer.mac, TIMEOUT, now).is_none() {
             self.announces_until = now + LINGER;
@@ -243,6 +251,13 @@ impl Election {
             self.conflict = None;
         }
         self.peers.record(peer);
+    }
+
+    /// Records a heartbeat of another cluster that has held the address.
+    pub(crate) fn observe_foreign(&mut self) {
+        if self.tenure == Tenure::Unknown {
+            self.tenure = Tenure::Foreign;
+        }
     }
 
     /// Records an ARP packet or neighbour advertisement in which a host claims the address.
@@ -385,7 +400,8 @@ impl Election {
 
     /// When this server becomes a candidate, unless it hears a holder.
     fn candidacy_at(&self, now: Instant) -> Option<Instant> {
-        if self.is_holder() || self.is_leaving || self.link_down_since.is_some() {
+        let is_barred = self.is_leaving || self.tenure == Tenure::Foreign;
+        if self.is_holder() || is_barred || self.link_down_since.is_some() {
             return None;
         }
 
@@ -420,6 +436,7 @@ impl Election {
             self.term = self.term.saturating_add(1);
         }
         self.is_last_holder = true;
+        self.tenure = Tenure::Own;
         self.announces_until = now + LINGER;
         self.set_role(Role::Holder, now);
     }
@@ -483,6 +500,7 @@ impl Election {
             .find(|peer| peer.has_address())
         {
             Some(holder) => State::Standby(holder.name.clone()),
+            None if self.tenure == Tenure::Foreign => State::Foreign,
             None => State::Vacant,
         }
     }

@@ -134,7 +134,9 @@ impl Host {
                     match frame {
                         Frame::Claim(mac) => election.observe_claim(mac, now),
                         Frame::Heartbeat(bytes) => {
-                            if let Some(heartbeat) = Heartbeat::parse(&bytes, key) {
+                            if Heartbeat::foreign_address(&bytes, key).is_some() {
+                                election.observe_foreign();
+                            } else if let Some(heartbeat) = Heartbeat::parse(&bytes, key) {
                                 election.receive(heartbeat, now);
                             }
                         }

@@ -205,6 +205,36 @@ fn an_address_that_another_device_has_is_not_claimed() {
     assert_eq!(network.holders(), [0]);
 }
 
+/// The last heartbeat of a cluster with another key, which holds the same address.
+fn foreign_heartbeat() -> Vec<u8> {
+    let mut frame = Network::new(99, &[Current]).recording.pop().unwrap();
+    *frame.last_mut().unwrap() ^= 1;
+    frame
+}
+
+#[test]
+fn a_second_cluster_does_not_take_the_address_when_the_first_falls_silent() {
+    let mut network = Network::new(0, &[Current]);
+    network.restart(0, Current);
+
+    network.inject(&foreign_heartbeat());
+    network.run_ms(120_000);
+    assert!(network.holders().is_empty());
+}
+
+#[test]
+fn a_second_cluster_does_not_delay_a_failover_of_the_first() {
+    let foreign = foreign_heartbeat();
+    with_servers(|network, holder| {
+        network.hosts[holder].condition = Killed;
+        for _ in 0..18 {
+            network.inject(&foreign);
+            network.run_ms(100);
+        }
+        assert_eq!(network.holders().len(), 1);
+    });
+}
+
 #[test]
 fn unsigned_heartbeats_neither_move_the_address_nor_delay_a_failover() {
     let key = Key::new(&[0; 32]);
