@@ -222,6 +222,7 @@ impl ApiServerOptions<'_> {
             svcnet_etcd::Config::new(&self.data_dir, Arc::new(data), &self.node_name, self.node_ip);
 
         config.api_port = self.api.secure_port;
+        config.api_address = self.virtual_address;
         config.token.clone_from(&self.datastore.token);
         config.certificate_lifetime = self.api.security.cluster_signing_duration;
         self.datastore.managed.apply_to(&mut config);

@@ -80,6 +80,11 @@ enum Command {
         #[arg(long, requires = "server")]
         force: bool,
     },
+    /// Let this stopped server found a cluster at its next start, although another one exists
+    ///
+    /// --cluster-init refuses if the members of another cluster dial this host, or if a server answers at
+    /// --api-address. The new cluster has none of the other's objects, and does not get its API address.
+    AllowNewCluster,
     /// Run this server's etcd, as the service svcnet-etcd does
     ///
     /// Waits until the server is a member or joins, and then executes etcd.
@@ -116,6 +121,10 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
                  are later lost\n\
                  to add one again, run `svcnet etcd rejoin` there"
             );
+        }
+        Command::AllowNewCluster => {
+            svcnet_etcd::allow_new_cluster(data_dir)?;
+            println!("this server founds a new cluster at its next start with --cluster-init");
         }
         Command::Rejoin { server, force } => {
             block_on(svcnet_etcd::detect_exclusion(data_dir, &data))?;

@@ -61,6 +61,8 @@ pub struct Config {
     pub client_port: u16,
     pub peer_port: u16,
     pub api_port: u16,
+    /// `--api-address`
+    pub api_address: Option<IpAddr>,
     /// The program; `None` to search `PATH`.
     pub etcd_path: Option<PathBuf>,
     /// The URLs of `--server`, separated by commas.
@@ -82,6 +84,7 @@ impl Config {
             client_port: CLIENT_PORT,
             peer_port: PEER_PORT,
             api_port: API_PORT,
+            api_address: None,
             etcd_path: None,
             servers: String::new(),
             token: None,

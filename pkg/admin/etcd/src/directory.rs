@@ -6,8 +6,9 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use svcnet_files::PRIVATE;
+use svcnet_files::tree::{Proof, Removal, remove_tree};
 
 use crate::record::{Phase, Record};
 
@@ -16,6 +17,8 @@ pub const RESTORED_SNAPSHOT: &str = "restored.snapshot";
 /// The content of `DATA-DIR/store/FORMAT` on a member. No release opens a store of this format, so
 /// none starts an empty cluster in its place.
 const RETIRED_FORMAT: &str = "svcnet-store etcd\n";
+const STATE_FILE: &str = "state.json";
+const SERVER_LOCK: &str = "server.lock";
 
 #[derive(Debug, Clone)]
 pub struct Directory {
@@ -65,7 +68,7 @@ impl Directory {
         // The root of a file system of its own has `lost+found`.
         let is_empty = fs::read_dir(&self.root)
             .is_ok_and(|entries| entries.flatten().all(|entry| entry.file_name() == "lost+found"));
-        is_empty || self.has_service() || self.state_file().exists() || self.root.join("server.lock").exists()
+        is_empty || self.has_service() || self.state_file().exists() || self.root.join(SERVER_LOCK).exists()
     }
 
     /// Whether this host's etcd is running.
@@ -92,7 +95,7 @@ impl Directory {
 
     /// The file that exists once this host has begun to found or join a cluster.
     pub fn state_file(&self) -> PathBuf {
-        self.root.join("state.json")
+        self.root.join(STATE_FILE)
     }
 
     /// The content of the state file for a backup.
@@ -208,6 +211,32 @@ impl Directory {
         File::open(self.root.parent().unwrap_or(&self.root))?.sync_all()
     }
 
+    pub(crate) fn require_own(&self) -> anyhow::Result<()> {
+        ensure!(
+            !self.root.exists() || self.is_own(),
+            "{} has the files of another program: choose another --data-dir",
+            self.root.display()
+        );
+        Ok(())
+    }
+
+    /// Removes a tree below this directory, if it exists. Fails if something is mounted in it.
+    pub(crate) fn remove_tree(&self, path: &Path) -> anyhow::Result<()> {
+        // A founding or a join begins before there is a state file.
+        let file = if self.state_file().exists() {
+            STATE_FILE
+        } else {
+            SERVER_LOCK
+        };
+        let proof = Proof::File {
+            root: &self.root,
+            file: Path::new(file),
+        };
+        remove_tree(path, proof, &|| false)
+            .and_then(Removal::complete)
+            .with_context(|| format!("cannot remove {}", path.display()))
+    }
+
     fn phase(&self) -> Option<Phase> {
         self.read_phase().ok()?
     }
@@ -283,7 +312,7 @@ impl Directory {
 
     /// Takes the lock that a running server holds; `None` if it is taken.
     pub(crate) fn try_lock_server(&self) -> anyhow::Result<Option<File>> {
-        self.try_lock(&self.root.join("server.lock"))
+        self.try_lock(&self.root.join(SERVER_LOCK))
     }
 
     fn try_lock(&self, path: &Path) -> anyhow::Result<Option<File>> {
@@ -306,14 +335,6 @@ impl Directory {
                 Err(error).with_context(|| format!("cannot lock {}", path.display()))
             }
         }
-    }
-}
-
-/// Removes a directory and its content, if it exists.
-pub(crate) fn remove_tree(path: &Path) -> anyhow::Result<()> {
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        removed => removed.with_context(|| format!("cannot remove {}", path.display())),
     }
 }
 
@@ -364,6 +385,20 @@ mod tests {
 
         fs::write(directory.state_file(), "{").unwrap();
         assert!(directory.record().is_err());
+    }
+
+    #[test]
+    fn the_data_of_another_etcd_is_not_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let directory = Directory::new(dir.path());
+        fs::create_dir_all(directory.data().join("member")).unwrap();
+
+        directory.remove_tree(&directory.data()).unwrap_err();
+        assert!(directory.data().join("member").exists());
+
+        directory.save(&test_record(Phase::Joining, 2)).unwrap();
+        directory.remove_tree(&directory.data()).unwrap();
+        assert!(!directory.data().exists());
     }
 
     #[test]

@@ -15,12 +15,12 @@ use svcnet_store::{EtcdAdmin, EtcdConfig, MemberStatus};
 use tokio::time::sleep;
 
 use crate::config::ServerData;
-use crate::directory::{Directory, move_to, remove_tree};
+use crate::directory::{Directory, move_to};
 use crate::plan::install::{self, ENTRIES, Files, Step};
-use crate::process;
 use crate::program::{Bootstrap, Launch, Program};
 use crate::record::{Identity, Pending, Phase, Record};
 use crate::tls::{self, Authority};
+use crate::{crash, process};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// etcd replays its log before it serves.
@@ -105,7 +105,7 @@ impl PrivateEtcd {
         let started = Instant::now();
         loop {
             if let Some(status) = self.child.try_wait()? {
-                let message = process::last_message(&self.directory).unwrap_or_else(|| status.to_string());
+                let message = crash::last_message(&self.directory).unwrap_or_else(|| status.to_string());
                 bail!("etcd has exited: {message}");
             }
 
@@ -256,17 +256,17 @@ pub(crate) fn abandon(directory: &Directory) -> anyhow::Result<()> {
 
     // The record changes first, so that no etcd starts with half of its files.
     let _lock = process::stop_and_lock(directory)?;
+    if record.member_id.take().is_some() {
+        directory.save(&record)?;
+    }
+    if record.phase == Phase::Joining {
+        directory.remove_tree(&directory.data())?;
+        directory.remove_tree(&directory.tls())?;
+    }
+
     if record.rejoin_at.is_empty() {
         let path = directory.state_file();
         svcnet_files::remove(&path).with_context(|| format!("cannot remove {}", path.display()))?;
-    } else {
-        record.member_id = None;
-        directory.save(&record)?;
-    }
-
-    if record.phase == Phase::Joining {
-        remove_tree(&directory.data())?;
-        remove_tree(&directory.tls())?;
     }
     Ok(())
 }
@@ -291,7 +291,7 @@ fn delete_staging(directory: &Directory) -> anyhow::Result<()> {
             process::stop_and_lock(&private)?;
         }
     }
-    remove_tree(staging.root())
+    directory.remove_tree(staging.root())
 }
 
 fn observe(directory: &Directory, aside: &str) -> Files {

@@ -10,7 +10,7 @@ use crate::directory::Directory;
 use crate::fsync::Samples;
 use crate::record::Phase;
 use crate::report::Report;
-use crate::tls;
+use crate::{crash, tls};
 
 /// Queries the members, which takes a few seconds if some do not respond. `None` without managed etcd. The
 /// latency of the disks covers the time since each member's start.
@@ -38,7 +38,8 @@ pub async fn inspect(data_dir: &Path) -> anyhow::Result<Option<Report>> {
     let view = cluster.observe(&record).await;
     let mut fsyncs = Samples::default();
     fsyncs.add(cluster.sample_fsyncs(&record, &view).await);
-    Ok(Some(view.report(&record, &fsyncs)))
+    let crash = crash::observe(&directory, &record, &view);
+    Ok(Some(view.report(&record, &fsyncs).with_own_crash(crash)))
 }
 
 /// The report of a restored server that cannot start until it is reset or rejoins; `None` for any other. Such

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use crate::cluster::Cluster;
 use crate::config::Config;
-use crate::directory::{Directory, remove_tree, unix_time};
+use crate::directory::{Directory, unix_time};
 use crate::peers::{Invitation, RequestError, Server, ca_hash};
 use crate::plan::exclusion::Exclusion;
 use crate::plan::join::{self as plan, Admission, Obstacle, Promotion, Settlement};
@@ -85,7 +85,7 @@ pub(crate) async fn join(
         let _lock = process::stop_and_lock(directory)?;
         founding::move_aside(directory)?;
     }
-    remove_tree(&directory.data())?;
+    directory.remove_tree(&directory.data())?;
     directory.save(&record)?;
     invitation.authority.write(directory)?;
     tls::issue(directory, &record)?;
@@ -379,7 +379,8 @@ fn tokens(config: &Config) -> anyhow::Result<Vec<String>> {
     {
         ensure!(
             own == wanted,
-            "{} has the CA of another cluster than the token: delete this server's data first",
+            "{} has the CA of another cluster than the token: delete this server's data first. If the \
+             cluster's CA was replaced, move only its folder pki away, and pass the current token",
             config.data_dir.display()
         );
     }

@@ -9,7 +9,9 @@
 //! | `data/` | etcd's data directory |
 //! | `lock` | locked by the running etcd, whose standard input it is (`process`) |
 //! | `server.lock` | locked by the server, or by a command that needs it to be stopped |
-//! | `service` | exists if a service runs etcd; otherwise the server does, and it logs to `etcd.log` |
+//! | `service` | exists if a service runs etcd; otherwise the server does |
+//! | `etcd.log` | etcd's standard error, with a line for each start (`crash`) |
+//! | `other-cluster.json` | why this host founds no cluster, or the permission to (`other_cluster`) |
 //! | `founding/` | a cluster that is not in place yet |
 //! | `before-TIME/` | what a conversion, a reset or a rejoin has replaced |
 //!
@@ -55,6 +57,7 @@
 
 mod cluster;
 mod config;
+mod crash;
 mod directory;
 mod exclusion;
 mod founding;
@@ -62,6 +65,7 @@ mod fsync;
 mod inspect;
 mod join;
 mod maintenance;
+mod other_cluster;
 mod peers;
 mod plan;
 mod process;
@@ -82,6 +86,7 @@ pub use directory::{Directory, RESTORED_SNAPSHOT};
 pub use exclusion::detect_exclusion;
 pub use founding::BootstrappedCluster;
 pub use inspect::{datastore, inspect, inspect_restored};
+pub use other_cluster::allow_new_cluster;
 pub use process::stop;
 pub use record::Phase;
 pub use removal::{check_leave, force_rejoin, leave, rejoin, remove};

@@ -51,6 +51,9 @@ pub(crate) struct PeerStatus {
     pub(crate) has_quorum: bool,
     /// The learners that this server reaches at both of their ports.
     pub(crate) reachable_learners: Vec<u64>,
+    /// Why this server's member crashes at every start.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) crash: Option<String>,
 }
 
 /// The status of the server at a URL.

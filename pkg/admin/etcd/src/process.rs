@@ -3,10 +3,10 @@
 //! An etcd has the locked file of its directory as its standard input. The lock is therefore taken exactly as
 //! long as it runs, and identifies it without a process ID that could be reused.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::net::{IpAddr, TcpListener};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Stdio};
@@ -15,9 +15,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use serde::Deserialize;
-use svcnet_files::PRIVATE;
 
+use crate::crash;
 use crate::directory::Directory;
 use crate::program::{Launch, Program};
 
@@ -27,14 +26,6 @@ const TERMINATE_TIMEOUT: Duration = Duration::from_secs(10);
 const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long to wait for a server that is just exiting.
 const SERVER_LOCK_TIMEOUT: Duration = Duration::from_secs(3);
-const LOG_TAIL_BYTES: u64 = 8192;
-
-/// A line of etcd's log.
-#[derive(Deserialize)]
-struct LogLine {
-    msg: String,
-    error: Option<String>,
-}
 
 /// Stops this host's etcd, if it runs, and waits for it. A service or a server would start it again.
 pub fn stop(data_dir: &Path) -> anyhow::Result<()> {
@@ -125,12 +116,7 @@ pub(crate) fn spawn(
     lock: File,
 ) -> anyhow::Result<Child> {
     let path = directory.log();
-    let log = OpenOptions::new()
-        .append(true)
-        .create(true)
-        .mode(PRIVATE)
-        .open(&path)
-        .with_context(|| format!("cannot open {}", path.display()))?;
+    let log = crash::open_log(directory).with_context(|| format!("cannot open {}", path.display()))?;
 
     program
         .command(directory, launch, lock)
@@ -166,25 +152,6 @@ pub(crate) fn check_address(address: IpAddr) -> anyhow::Result<()> {
         bail!("etcd cannot listen on {address}, because no interface has that address: correct --node-ip");
     }
     Ok(())
-}
-
-/// The last message in the log of an etcd that has exited.
-pub(crate) fn last_message(directory: &Directory) -> Option<String> {
-    let file = File::open(directory.log()).ok()?;
-    let length = file.metadata().ok()?.len();
-    let offset = length.saturating_sub(LOG_TAIL_BYTES);
-    let tail_length = usize::try_from(length - offset).ok()?;
-
-    let mut tail = vec![0; tail_length];
-    file.read_exact_at(&mut tail, offset).ok()?;
-
-    let text = String::from_utf8_lossy(&tail);
-    let last_line = text.lines().next_back()?;
-    let line: LogLine = serde_json::from_str(last_line).ok()?;
-    Some(match line.error {
-        Some(error) => format!("{}: {error}", line.msg),
-        None => line.msg,
-    })
 }
 
 #[cfg(test)]
@@ -245,17 +212,5 @@ mod tests {
 
         let error = check_address("203.0.113.77".parse().unwrap()).unwrap_err();
         assert!(error.to_string().ends_with("correct --node-ip"), "{error}");
-    }
-
-    #[test]
-    fn the_last_line_of_the_log_explains_an_exit() {
-        let dir = tempfile::tempdir().unwrap();
-        let directory = Directory::new(dir.path());
-        assert_eq!(last_message(&directory), None);
-
-        directory.create().unwrap();
-        let log = "{\"msg\":\"earlier\"}\n{\"level\":\"fatal\",\"msg\":\"failed\",\"error\":\"disk full\"}\n";
-        fs::write(directory.log(), log).unwrap();
-        assert_eq!(last_message(&directory).as_deref(), Some("failed: disk full"));
     }
 }

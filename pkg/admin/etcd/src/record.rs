@@ -1,5 +1,6 @@
 //! The content of the state file.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -32,6 +33,9 @@ pub(crate) struct Record {
     /// The names of the servers that ran another cluster when they were last queried.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) split_servers: Vec<String>,
+    /// Why other members crashed at every start when their servers were last queried, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) crashes: BTreeMap<String, String>,
     /// The revision from which this host's last reset or restore has continued; 0 if there was none.
     #[serde(default)]
     pub(crate) base_revision: u64,
@@ -102,6 +106,7 @@ impl Record {
             pending: None,
             former_members: Vec::new(),
             split_servers: Vec::new(),
+            crashes: BTreeMap::new(),
             base_revision: 0,
         }
     }

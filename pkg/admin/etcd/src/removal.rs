@@ -277,6 +277,9 @@ fn prepare_rejoin(data_dir: &Path, server: Option<&str>, force: bool) -> anyhow:
     record.member_id = None;
     record.exclusion.clear();
 
+    // The manifests may have been edited in a cluster whose writes are discarded.
+    svcnet_auto_deploy::mark_outdated(data_dir)?;
+
     // The data moves first, because a joiner deletes what it finds.
     let _etcd_lock = process::stop_and_lock(&directory)?;
     let had_data = directory.has_data();

@@ -9,6 +9,20 @@ use serde::{Deserialize, Serialize};
 /// The slowest acceptable sync of the write-ahead log. etcd recommends 10 ms, but works until syncs delay its
 /// heartbeats, which it sends every 100 ms.
 const FSYNC_P99_MAX: Duration = Duration::from_millis(100);
+pub(crate) const NO_MESSAGE: &str = "it exits without a message, as when it is killed for lack of memory";
+/// The causes of a crash that new data would not remove. etcd reports them only as text.
+const HOST_FAULTS: [&str; 10] = [
+    NO_MESSAGE,
+    "bind:",
+    "no space left",
+    "quota exceeded",
+    "read-only file system",
+    "permission denied",
+    "too many open files",
+    "out of memory",
+    "cannot allocate memory",
+    "downgrade",
+];
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -46,6 +60,9 @@ pub struct Member {
     /// Why the member is unreachable.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub reason: String,
+    /// The message with which its etcd crashes at every start.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub crash: Option<String>,
     /// etcd's version; empty if the member is unreachable.
     pub version: String,
     /// The size of its database file.
@@ -123,9 +140,27 @@ pub enum Problem {
     },
     /// The alarm CORRUPT is raised for no particular member.
     Inconsistent,
+    /// The member's etcd crashes at every start. The remedy depends on the rest of the cluster.
+    #[non_exhaustive]
+    Crashing {
+        name: String,
+        cause: String,
+        remedy: String,
+    },
 }
 
 impl Report {
+    pub(crate) fn with_own_crash(mut self, crash: Option<String>) -> Self {
+        if let Some(own) = self
+            .members
+            .iter_mut()
+            .find(|member| member.name == self.reporter)
+        {
+            own.crash = crash;
+        }
+        self
+    }
+
     /// The problems, the most serious first.
     pub fn problems(&self) -> Vec<Problem> {
         if let Some(reason) = &self.exclusion {
@@ -167,6 +202,15 @@ impl Report {
         }
 
         for member in self.voters() {
+            if let Some(cause) = &member.crash {
+                problems.push(Problem::Crashing {
+                    name: member.name.clone(),
+                    cause: cause.clone(),
+                    remedy: self.crash_remedy(&member.name, cause),
+                });
+                continue;
+            }
+
             let reason = match member.state {
                 State::Unreachable => member.reason.clone(),
                 State::Leaderless if has_quorum => "it has no contact with the leader".to_string(),
@@ -199,6 +243,29 @@ impl Report {
         Some(problem.remedy())
     }
 
+    fn crash_remedy(&self, name: &str, cause: &str) -> String {
+        let rejoin =
+            format!("then stop svcnet on {name}, run `svcnet etcd rejoin` there, and start it again");
+        if HOST_FAULTS.iter().any(|fault| cause.contains(fault)) {
+            format!("correct that on {name}, where DATA-DIR/etcd/etcd.log has details; etcd then restarts")
+        } else if self.has_quorum() {
+            format!(
+                "its data is damaged or was rolled back: run `svcnet etcd remove {name}` on another \
+                 server; {rejoin}"
+            )
+        } else if self.voters().any(|member| member.crash.is_none()) {
+            format!(
+                "start the other servers. If they have no quorum, stop svcnet on one of them, run \
+                 `svcnet etcd reset --force` there, and start it; {rejoin}"
+            )
+        } else {
+            format!(
+                "stop svcnet on {name}, run `svcnet etcd reset --force --snapshot FILE` with the latest \
+                 snapshot (by default in DATA-DIR/snapshots), and start it again"
+            )
+        }
+    }
+
     /// Whether there is a leader. One that loses its majority steps down within two seconds, so this holds
     /// even if the reporter itself reaches few members.
     pub(crate) fn has_quorum(&self) -> bool {
@@ -214,6 +281,9 @@ impl Problem {
     pub fn message(&self) -> String {
         match self {
             Self::MemberFailed { name, reason } => format!("the etcd member {name} has failed: {reason}"),
+            Self::Crashing { name, cause, .. } => {
+                format!("the etcd member {name} crashes at every start: {cause}")
+            }
             Self::QuorumLost { responding, voters } => format!(
                 "etcd has lost its quorum, so the API refuses writes: {responding} of {voters} members \
                  respond, and {} must reach each other",
@@ -261,6 +331,7 @@ impl Problem {
                  default); if it is lost, run `svcnet etcd remove {name}` on another server and join a new \
                  one"
             ),
+            Self::Crashing { remedy, .. } => remedy.clone(),
             Self::QuorumLost { .. } => {
                 "start the failed servers, or repair the network between them; if they \
                  are lost, stop svcnet on a remaining server and run `svcnet etcd reset` there"
@@ -312,6 +383,7 @@ impl Problem {
     pub fn member(&self) -> Option<&str> {
         match self {
             Self::MemberFailed { name, .. }
+            | Self::Crashing { name, .. }
             | Self::Alarm { name, .. }
             | Self::SlowDisk { name, .. }
             | Self::Excluded { name, .. }
@@ -418,6 +490,29 @@ mod tests {
         assert_eq!(lost.remedy(&problem), None);
         let remedy = lost.remedy(&lost.problems()[0]).unwrap();
         assert!(remedy.contains("svcnet etcd reset"), "{remedy}");
+    }
+
+    #[test]
+    fn the_remedy_for_a_crash_fits_its_cause_and_the_other_members() {
+        for (states, cause, words) in [
+            (
+                &[Unreachable, Healthy, Healthy][..],
+                "tocommit",
+                "`svcnet etcd remove s1`",
+            ),
+            (
+                &[Unreachable, Leaderless],
+                "tocommit",
+                "`svcnet etcd reset --force`",
+            ),
+            (&[Unreachable], "wal: crc mismatch", "--snapshot FILE"),
+            (&[Unreachable], "no space left on device", "correct that on s1"),
+        ] {
+            let report = report(states).with_own_crash(Some(cause.to_string()));
+            let problem = report.problems().pop().unwrap();
+            assert!(problem.message().ends_with(cause), "{problem:?}");
+            assert!(report.remedy(&problem).unwrap().contains(words), "{problem:?}");
+        }
     }
 
     #[test]

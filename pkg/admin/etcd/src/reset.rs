@@ -10,7 +10,7 @@ use svcnet_model::wellknown::API_PORT;
 
 use crate::cluster::Cluster;
 use crate::config::{DEFAULT_CERTIFICATE_LIFETIME, ServerData};
-use crate::directory::{Directory, EmbeddedStore, RESTORED_SNAPSHOT, remove_tree, unix_time};
+use crate::directory::{Directory, EmbeddedStore, RESTORED_SNAPSHOT, unix_time};
 use crate::founding::{self, BootstrappedCluster, Loopback, PrivateEtcd, Staged};
 use crate::program::{Bootstrap, Program};
 use crate::record::{Identity, Phase, Record};
@@ -156,7 +156,7 @@ async fn export_own_data(
     let snapshot = data.export(&etcd.config).await?;
 
     drop(etcd);
-    remove_tree(copy.root())?;
+    directory.remove_tree(copy.root())?;
     Ok(snapshot)
 }
 

@@ -1,7 +1,7 @@
 //! Keeps this host's member running: as a service, or from the server.
 
 use std::convert::Infallible;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Child;
@@ -11,17 +11,15 @@ use anyhow::Context as _;
 use svcnet_runtime::backoff::Backoff;
 
 use crate::directory::Directory;
-use crate::process;
 use crate::program::{Launch, Program};
 use crate::record::Record;
+use crate::{crash, process};
 
 const WAIT_INTERVAL: Duration = Duration::from_millis(250);
 const RESTART_FIRST: Duration = Duration::from_millis(200);
 const RESTART_MAX: Duration = Duration::from_secs(5);
 /// An etcd that has run this long has recovered from its earlier exits.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
-/// The size at which the log replaces its predecessor, `etcd.log.1`.
-const LOG_BYTES_MAX: u64 = 4 << 20;
 
 /// Waits until this host is a member or joins, and no other etcd runs for it. Then executes etcd.
 pub fn run(data_dir: &Path, etcd_path: Option<&Path>) -> anyhow::Result<Infallible> {
@@ -48,8 +46,19 @@ pub fn run(data_dir: &Path, etcd_path: Option<&Path>) -> anyhow::Result<Infallib
     };
 
     let program = Program::find(etcd_path)?;
-    let error = program.command(&directory, &Launch::of(&record), lock).exec();
-    Err(error).context("cannot start etcd")
+    let mut command = program.command(&directory, &Launch::of(&record), lock);
+    // Go reports a crash only on standard error, which must therefore be where `svcnet status` can read it.
+    // The service manager gets etcd's messages on standard output.
+    if let Some(message) = crash::last_message(&directory) {
+        eprintln!(
+            "the previous etcd's last message in {}: {message}",
+            directory.log().display()
+        );
+    }
+    if let Ok(log) = crash::open_log(&directory) {
+        command.arg("--log-outputs=stdout,stderr").stderr(log);
+    }
+    Err(command.exec()).context("cannot start etcd")
 }
 
 /// Whether the content of `/proc/PID/cgroup` is that of the systemd service.
@@ -123,12 +132,12 @@ impl Runner {
 
     /// Call this regularly.
     pub(crate) fn poll(&mut self) {
+        crash::rotate_log(&self.directory);
         if self.program.is_none() {
             return;
         }
 
         self.reap();
-        self.rotate_log();
         if self.child.is_none()
             && Instant::now() >= self.next_start
             && let Err(error) = self.start_if_needed()
@@ -160,7 +169,7 @@ impl Runner {
 
         if let Ok(Some(status)) = child.try_wait() {
             self.child = None;
-            let message = process::last_message(&self.directory).unwrap_or_else(|| status.to_string());
+            let message = crash::last_message(&self.directory).unwrap_or_else(|| status.to_string());
             self.fail(format!(
                 "etcd has exited ({message}): see {}",
                 self.directory.log().display()
@@ -186,15 +195,6 @@ impl Runner {
     fn fail(&mut self, reason: String) {
         self.next_start = Instant::now() + self.failures.failed("this host's etcd is not running", &reason);
         self.failure = Some(reason);
-    }
-
-    /// Copies and truncates the log, because etcd keeps it open. After a failure, the next poll tries again.
-    fn rotate_log(&self) {
-        let path = self.directory.log();
-        if fs::metadata(&path).is_ok_and(|log| log.len() > LOG_BYTES_MAX) {
-            _ = fs::copy(&path, path.with_extension("log.1"));
-            _ = OpenOptions::new().write(true).truncate(true).open(&path);
-        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Starts a server's etcd: founds, converts or joins a cluster if necessary, and waits for etcd.
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use svcnet_runtime::Component;
 
 use crate::config::Config;
@@ -11,7 +11,7 @@ use crate::program::{Launch, Program};
 use crate::record::{Phase, Record};
 use crate::runner::Runner;
 use crate::supervisor::{self, Supervisor};
-use crate::{join, process, revisions};
+use crate::{join, other_cluster, process, revisions};
 
 /// Returns once this server's managed etcd is usable; `None` if it has none. `progress` shows what it waits
 /// for.
@@ -25,12 +25,7 @@ pub async fn start(config: &Config, progress: &Component) -> anyhow::Result<Opti
         return Ok(None);
     }
 
-    ensure!(
-        !directory.root().exists() || directory.is_own(),
-        "{} has the files of another program: choose another --data-dir",
-        directory.root().display()
-    );
-
+    directory.require_own()?;
     let server_lock = process::lock_server(&directory)?;
     founding::recover(&directory)?;
     if directory.is_excluded() {
@@ -66,6 +61,7 @@ pub async fn start(config: &Config, progress: &Component) -> anyhow::Result<Opti
         }
     }
 
+    other_cluster::forget(&directory)?;
     let record = apply_settings(config, &directory)?;
     let runner = match runner {
         Some(runner) => runner,
@@ -169,6 +165,15 @@ async fn stage(config: &Config, directory: &Directory, source: Source) -> anyhow
         }
     }
 
-    let loopback = Loopback::with_ports_of(&record.identity);
-    founding::stage(directory, &program, &*config.data, record, loopback).await
+    // The check runs while the private etcd starts, and needs the peer port at the member's address.
+    let loopback = if record.identity.address.is_loopback() {
+        Loopback::with_free_ports()?
+    } else {
+        Loopback::with_ports_of(&record.identity)
+    };
+    let ((), staged) = tokio::try_join!(
+        other_cluster::check(config, directory, source),
+        founding::stage(directory, &program, &*config.data, record, loopback)
+    )?;
+    Ok(staged)
 }

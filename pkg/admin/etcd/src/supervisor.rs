@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fs::File;
 use std::net::IpAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
@@ -32,7 +32,7 @@ use crate::report::{Problem, Report};
 use crate::runner::Runner;
 use crate::tls::{self, Authority};
 use crate::view::{Observed, View};
-use crate::{exclusion, maintenance, peers, process};
+use crate::{crash, exclusion, maintenance, peers, process};
 
 const LOCAL_INTERVAL: Duration = Duration::from_secs(1);
 const REVIEW_INTERVAL: Duration = Duration::from_secs(2);
@@ -65,7 +65,7 @@ struct Shared {
     cluster: Cluster,
     data: Arc<dyn ServerData>,
     /// A new server has no CA, and so no token, until its API server has started.
-    peer_token: OnceLock<String>,
+    peer_token: Mutex<Option<String>>,
     authority: Authority,
     settings: BTreeMap<String, String>,
     record: Mutex<Record>,
@@ -73,6 +73,8 @@ struct Shared {
     address: Mutex<IpAddr>,
     view: watch::Sender<View>,
     fsyncs: Mutex<Samples>,
+    /// Why this host's member crashes at every start.
+    crash: Mutex<Option<String>>,
 }
 
 /// A member ignores `--server`, which is unexpected only if the token is for another cluster.
@@ -83,9 +85,9 @@ fn warn_of_foreign_token(config: &Config) {
         && pin_different_cas(&own, given)
     {
         tracing::warn!(
-            "the token is for another cluster, but this server stays a member of its own: remove --server \
-             and the token, or, to join the other cluster, delete this server's data first (`svcnet \
-             uninstall`)"
+            "the token is for another cluster or an earlier CA, but this server stays a member of its own: \
+             remove --server and the token, or, to join another cluster, first run `svcnet uninstall`, which \
+             deletes this server's data and volumes"
         );
     }
 }
@@ -105,12 +107,13 @@ impl Supervisor {
             authority: Authority::read(&directory)?,
             directory,
             data: config.data.clone(),
-            peer_token: OnceLock::new(),
+            peer_token: Mutex::default(),
             settings: config.settings.clone(),
             address: Mutex::new(record.identity.address),
             record: Mutex::new(record),
             view: watch::Sender::new(View::default()),
             fsyncs: Mutex::default(),
+            crash: Mutex::default(),
         };
 
         Ok(Self {
@@ -140,7 +143,9 @@ impl Supervisor {
 
             let is_own_healthy = view.get(record.member_id).is_some_and(Observed::is_healthy);
             if !view.is_current || (!is_own_healthy && started.elapsed() < OWN_MEMBER_GRACE) {
-                let reason = waiting_reason(&view, self.runner.problem());
+                let reason = shared
+                    .crash_with_remedy()
+                    .unwrap_or_else(|| waiting_reason(&view, self.runner.problem()));
                 progress.not_ready(format!("waiting for etcd: {reason}"));
                 sleep(backoff.failed_quietly("waiting for etcd", &reason)).await;
                 continue;
@@ -180,6 +185,9 @@ impl Handle {
     /// Keeps a release without managed etcd from starting an empty cluster with this one's CA. Call this once
     /// the CA exists, because the API server creates none beside a store.
     pub fn retire_embedded_store(&self) -> anyhow::Result<()> {
+        // The API server may have replaced the CA while it started.
+        *self.0.peer_token.lock() = None;
+
         let directory = &self.0.directory;
         if directory.embedded_store() != EmbeddedStore::Absent {
             return Ok(());
@@ -226,6 +234,7 @@ impl Handle {
             cluster_id: Some(record.cluster_id),
             generation: record.generation,
             has_quorum: view.is_current,
+            crash: self.0.crash.lock().clone(),
             reachable_learners: learners
                 .filter(|member| member.is_healthy())
                 .map(|member| member.peer.id)
@@ -263,24 +272,46 @@ impl Shared {
         let record = self.record();
         let view = self.view.borrow();
         view.report(&record, &self.fsyncs.lock())
+            .with_own_crash(self.crash.lock().clone())
     }
 
-    fn peer_token(&self) -> Option<&str> {
-        if self.peer_token.get().is_none() {
-            let token = self.data.peer_token()?;
-            _ = self.peer_token.set(token);
+    fn crash_with_remedy(&self) -> Option<String> {
+        let problems = self.report().problems();
+        let crash = problems
+            .iter()
+            .find(|problem| matches!(problem, Problem::Crashing { .. }))?;
+        Some(format!("{}; {}", crash.message(), crash.remedy()))
+    }
+
+    async fn observe_crash(&self, record: &Record, view: &View) -> Option<String> {
+        if view.get(record.member_id)?.is_healthy() {
+            return None;
         }
-        self.peer_token.get().map(String::as_str)
+
+        let (directory, record, view) = (self.directory.clone(), record.clone(), view.clone());
+        spawn_blocking(move || crash::observe(&directory, &record, &view))
+            .await
+            .ok()?
+    }
+
+    fn peer_token(&self) -> Option<String> {
+        let mut token = self.peer_token.lock();
+        if token.is_none() {
+            *token = self.data.peer_token();
+        }
+        token.clone()
     }
 
     /// Observes the members, and records them. Fails if this server is excluded.
     async fn review(&self) -> anyhow::Result<View> {
         let record = self.record();
         let view = self.cluster.observe(&record).await;
+        let crash = self.observe_crash(&record, &view).await;
+        *self.crash.lock() = crash;
         self.view.send_replace(view.clone());
 
         let directory = self.directory.clone();
-        if let Some(exclusion) = exclusion::detect(&record, &view, self.peer_token()).await {
+        if let Some(exclusion) = exclusion::detect(&record, &view, self.peer_token().as_deref()).await {
             let refusal = Refusal::Excluded(exclusion.to_string());
             let applied = blocking(move || exclusion::apply(&directory, &view, &exclusion)).await;
             if let Err(error) = applied {
@@ -300,7 +331,8 @@ impl Shared {
         Ok(view)
     }
 
-    /// Queries the servers that may run another cluster, and returns the names of those that do.
+    /// Queries the servers that may run another cluster, and returns the names of those that do. Their
+    /// answers also say why their members crash.
     async fn update_split_servers(&self) -> Vec<String> {
         let record = self.record();
         let view = self.view.borrow().clone();
@@ -308,15 +340,20 @@ impl Shared {
             return Vec::new();
         };
 
-        let answers = peers::query_all(&record, &split::suspects(&record, &view), token).await;
+        let answers = peers::query_all(&record, &split::suspects(&record, &view), &token).await;
         let names = split::split_servers(&record, &answers);
         let former = split::remaining(&record, &view, &names, unix_time());
-        if names == record.split_servers && former == record.former_members {
+        let crashes: BTreeMap<String, String> = answers
+            .into_iter()
+            .filter_map(|answer| Some((answer.name, answer.status.crash?)))
+            .collect();
+        if names == record.split_servers && former == record.former_members && crashes == record.crashes {
             return names;
         }
 
         self.record.lock().split_servers.clone_from(&names);
         self.record.lock().former_members.clone_from(&former);
+        self.record.lock().crashes.clone_from(&crashes);
 
         // Commands read the result from the state file while the API is down.
         let directory = self.directory.clone();
@@ -325,6 +362,7 @@ impl Shared {
             directory.update(|record| {
                 record.split_servers = split_servers;
                 record.former_members = former;
+                record.crashes = crashes;
             })?;
             Ok(())
         })

@@ -62,6 +62,11 @@ impl View {
         self.members.iter().filter(|member| !member.peer.is_learner)
     }
 
+    /// Whether a member is unhealthy for another reason than a missing quorum.
+    pub(crate) fn has_failed(&self, member: &Observed) -> bool {
+        member.is_unreachable() || (self.is_current && !member.is_healthy())
+    }
+
     pub(crate) fn learner(&self) -> Option<u64> {
         let learner = self.members.iter().find(|member| member.peer.is_learner)?;
         Some(learner.peer.id)
@@ -107,7 +112,7 @@ impl View {
         let mut members: Vec<Member> = self
             .members
             .iter()
-            .map(|member| self.describe(member, fsyncs))
+            .map(|member| self.describe(member, record, fsyncs))
             .collect();
         members.compact_sort_by(|a, b| a.name.cmp(&b.name));
         Report {
@@ -121,7 +126,7 @@ impl View {
         }
     }
 
-    fn describe(&self, observed: &Observed, fsyncs: &Samples) -> Member {
+    fn describe(&self, observed: &Observed, record: &Record, fsyncs: &Samples) -> Member {
         let peer = &observed.peer;
         let role = if peer.is_learner {
             Role::Learner
@@ -151,6 +156,11 @@ impl View {
             role,
             state,
             reason,
+            crash: record
+                .crashes
+                .get(&peer.label())
+                .filter(|_| self.has_failed(observed))
+                .cloned(),
             version: status.version,
             size_bytes: status.size_bytes,
             used_bytes: status.used_bytes,

@@ -341,7 +341,7 @@ impl fmt::Display for ClusterStatus {
         }
 
         let datastore = self.etcd.findings(self.cluster.is_ok());
-        if !datastore.is_empty() && self.etcd.outage().is_none() {
+        if !datastore.is_empty() && self.etcd.headline().is_none() {
             writeln!(f, "\nDatastore:")?;
             write_lines(f, datastore.iter())?;
         }

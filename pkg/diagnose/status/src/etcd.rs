@@ -27,6 +27,8 @@ pub struct EtcdStatus {
     findings: Vec<Finding>,
     /// Why the API server has returned no report.
     request_failure: Option<String>,
+    /// The finding about a member that crashes at every start. Its server may be ready nevertheless.
+    crash: Option<Finding>,
 }
 
 /// Reads the [`EtcdStatus`], and does not repeat a refused request at once.
@@ -133,19 +135,42 @@ impl EtcdStatus {
     fn of(response: Response, inspection: anyhow::Result<Option<Report>>) -> Self {
         let mut status = Self::default();
         match response {
-            Response::Report(report) => status.findings = report_findings(&report),
+            Response::Report(report) => status.add(&report),
             Response::Failed(why) if matches!(inspection, Ok(None)) => status.request_failure = Some(why),
             Response::Absent | Response::Denied | Response::Failed(_) => {}
         }
 
         match inspection {
-            Ok(Some(report)) => status.findings.extend(report_findings(&report)),
+            Ok(Some(report)) => status.add(&report),
             Ok(None) => {}
             Err(error) => status.findings.push(unchecked(&format!("{error:#}"))),
         }
 
         finding::sort(&mut status.findings);
         status
+    }
+
+    fn add(&mut self, report: &Report) {
+        let problems = report.problems();
+        let has_quorum = !problems
+            .iter()
+            .any(|problem| matches!(problem, Problem::QuorumLost { .. }));
+
+        for problem in &problems {
+            let finding = problem_finding(problem, has_quorum);
+            if matches!(problem, Problem::Crashing { .. }) {
+                self.crash = Some(finding.clone());
+            }
+            self.findings.push(finding);
+        }
+    }
+
+    /// The finding with the remedy that comes first. A crash explains a lost quorum.
+    pub(crate) fn headline(&self) -> Option<&Finding> {
+        match self.outage() {
+            Some(outage) if outage.id != Id::EtcdQuorumLost => Some(outage),
+            outage => self.crash.as_ref().or(outage),
+        }
     }
 
     /// The findings, errors first. A failed request is a finding only if the rest of the API works.
@@ -169,12 +194,13 @@ impl EtcdStatus {
     }
 }
 
-/// The paragraph that starts the text of `svcnet status` during an outage. It is empty otherwise.
+/// The paragraph that starts the text of `svcnet status` during an outage or a crash loop. It is
+/// empty otherwise.
 pub(crate) struct Headline<'a>(pub(crate) &'a EtcdStatus);
 
 impl fmt::Display for Headline<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some(outage) = self.0.outage() else {
+        let Some(outage) = self.0.headline() else {
             return Ok(());
         };
 
@@ -194,22 +220,11 @@ impl fmt::Display for Headline<'_> {
     }
 }
 
-fn report_findings(report: &Report) -> Vec<Finding> {
-    let problems = report.problems();
-    let has_quorum = !problems
-        .iter()
-        .any(|problem| matches!(problem, Problem::QuorumLost { .. }));
-    problems
-        .iter()
-        .map(|problem| problem_finding(problem, has_quorum))
-        .collect()
-}
-
 fn problem_finding(problem: &Problem, has_quorum: bool) -> Finding {
     let (id, command) = match problem {
         Problem::QuorumLost { .. } => (Id::EtcdQuorumLost, Some("svcnet etcd reset")),
         Problem::Excluded { .. } => (Id::EtcdServerExcluded, Some("svcnet etcd rejoin")),
-        Problem::MemberFailed { .. } => (Id::EtcdMemberFailed, None),
+        Problem::MemberFailed { .. } | Problem::Crashing { .. } => (Id::EtcdMemberFailed, None),
         Problem::Split { .. } => (Id::EtcdClusterSplit, None),
         Problem::Restored { .. } => (Id::EtcdServerRestored, None),
         Problem::Alarm { .. } | Problem::Inconsistent => (Id::EtcdAlarm, None),
@@ -228,7 +243,7 @@ fn problem_finding(problem: &Problem, has_quorum: bool) -> Finding {
     };
 
     // The member's own remedy is to remove it, which needs a quorum.
-    if id == Id::EtcdMemberFailed && !has_quorum {
+    if matches!(problem, Problem::MemberFailed { .. }) && !has_quorum {
         return finding;
     }
     finding.remedy(Remedy {

@@ -50,6 +50,7 @@ pub(crate) fn test_answer(number: u8, generation: u64, has_quorum: bool) -> Answ
             generation,
             has_quorum,
             reachable_learners: Vec::new(),
+            crash: None,
         },
     }
 }

@@ -279,6 +279,29 @@ impl Host {
         ));
     }
 
+    /// Powers off, and copies the data directory as the snapshot of a VM does.
+    pub(super) fn snapshot_disk(&mut self) {
+        self.power_off();
+        shell(&format!(
+            "cd {} && cp -a --sparse=always data snapshot",
+            self.directory.display()
+        ));
+    }
+
+    /// Powers off, and returns to the last [`Self::snapshot_disk`].
+    pub(super) fn roll_back_disk(&mut self) {
+        self.wipe();
+        fs::rename(self.path("snapshot"), self.path("data")).unwrap();
+    }
+
+    #[track_caller]
+    pub(super) fn await_log(&self, words: &str) {
+        poll(&format!("{} logs {words:?}", self.name), || {
+            ensure!(self.log().contains(words), "it has not");
+            Ok(())
+        });
+    }
+
     /// The output since the last start.
     pub(super) fn log(&self) -> String {
         let log = fs::read(self.path("log")).unwrap();

@@ -6,6 +6,8 @@ mod conversion;
 mod formation;
 mod host;
 mod joins;
+mod manifests;
+mod mishaps;
 mod objects;
 mod removal;
 mod reset;
