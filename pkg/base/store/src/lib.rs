@@ -111,7 +111,7 @@ pub use disk::FREE_MIN;
 pub use error::{CommitError, EtcdTlsError, OpenError, SyncError};
 pub use etcd::{
     AlarmKind, Endpoint, EndpointError, EtcdAdmin, EtcdAlarm, EtcdConfig, EtcdMember, LockError,
-    MANAGED_ETCD_HOST, MaintenanceLock, MemberStatus, Resolve, SharedValues, restore_etcd,
+    MANAGED_ETCD_HOST, MaintenanceLock, MemberStatus, Resolve, SharedValues, restore_etcd, salvage_etcd,
 };
 pub use history::{Compacted, Event};
 pub use io_threads::stop_io_threads;
@@ -119,7 +119,9 @@ pub use key::{Collection, CollectionSpec, Key};
 pub use keyring::{Keyring, KeyringError};
 pub use restore::{restore, unused_backup_path};
 pub use salvage::{Finding, Problem, Salvaged, salvage};
-pub use snapshot::{Contents, Restored, check, is_snapshot, snapshot_stopped};
+pub use snapshot::{
+    Contents, Restored, check, check_snapshot, find_in_snapshot, is_snapshot, read_snapshot, snapshot_stopped,
+};
 pub use state::{ListError, Range, Snapshot};
 pub use store::Store;
 pub use value::{Change, Entry, Template};

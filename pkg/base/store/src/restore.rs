@@ -30,7 +30,9 @@ pub fn restore(
     force: bool,
 ) -> anyhow::Result<Restored> {
     let (revision, objects) = snapshot::read(snapshot)?;
-    let exists = fs::read_dir(dir).is_ok_and(|mut listing| listing.next().is_some());
+    let exists = svcnet_files::if_found(fs::read_dir(dir))
+        .with_context(|| format!("cannot list {}", dir.display()))?
+        .is_some_and(|mut listing| listing.next().is_some());
     if exists && !force {
         bail!(
             "{} already contains a store: --force renames it and restores the snapshot",
@@ -47,7 +49,7 @@ pub fn restore(
     let first = (revision + RESTORE_REVISION_GAP).max(previous.unwrap_or(0));
 
     let draft = dir.with_extension("restoring");
-    _ = fs::remove_dir_all(&draft);
+    remove_draft(&draft);
     let restored = write_store(&draft, specs, first, objects).and_then(|contents| {
         Ok(Restored {
             contents,
@@ -55,8 +57,13 @@ pub fn restore(
             aside: replace(dir, &draft, exists)?,
         })
     });
-    _ = fs::remove_dir_all(&draft);
+    remove_draft(&draft);
     restored.with_context(|| format!("cannot write the store {}", dir.display()))
+}
+
+#[expect(clippy::disallowed_methods, reason = "a draft has only a copy of a snapshot")]
+fn remove_draft(draft: &Path) {
+    _ = fs::remove_dir_all(draft);
 }
 
 /// Renames `draft` to `dir`. Returns the new path of an existing store.

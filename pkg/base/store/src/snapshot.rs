@@ -7,6 +7,7 @@
 //! collections are encrypted as on the disk, so a snapshot is only useful with its key file.
 
 use std::fs;
+use std::io::{self, BufRead, Read as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
@@ -17,14 +18,16 @@ use crate::directory::{self, Access};
 use crate::disk::{self, REVISION_BLOCK};
 use crate::error::OpenError;
 use crate::key::CollectionSpec;
-use crate::keyring::Keyring;
+use crate::keyring::{DecryptError, Keyring};
 use crate::layout::RecordKey;
 use crate::log::Record;
 use crate::state::State;
 use crate::value::Entry;
-use crate::verified::Verified;
+use crate::verified::{self, Verified};
 
 const MAGIC: &str = "svcnet-snapshot 1";
+/// The first line has the magic and two numbers of up to 20 digits.
+const HEAD_BYTES_MAX: u64 = 64;
 /// The gap to the revisions of a restored store: more than any server allocates between a snapshot and its
 /// restore.
 pub(crate) const RESTORE_REVISION_GAP: u64 = 100 * REVISION_BLOCK;
@@ -182,16 +185,84 @@ impl Object {
 
 /// The revision and the objects of a snapshot.
 pub(crate) fn read(path: &Path) -> anyhow::Result<(u64, Vec<Object>)> {
+    decode(&read_snapshot(path)?).with_context(|| corrupted(path))
+}
+
+/// Reads a file, which must be a complete snapshot.
+pub fn read_snapshot(path: &Path) -> anyhow::Result<Bytes> {
     let shown = path.display();
-    let mut bytes = fs::read(path).with_context(|| format!("cannot read the snapshot {shown}"))?;
+    let bytes = fs::read(path).with_context(|| format!("cannot read the snapshot {shown}"))?;
     ensure!(
         bytes.starts_with(MAGIC.as_bytes()),
         "{shown} is not a store snapshot; `svcnet store snapshot FILE` creates one"
     );
 
-    let len = verify_checksum(&bytes).with_context(|| corrupted(path))?.len();
-    bytes.truncate(len);
-    parse(&bytes.into()).with_context(|| corrupted(path))
+    verify_checksum(&bytes).with_context(|| corrupted(path))?;
+    Ok(bytes.into())
+}
+
+/// Decrypts each object of a complete snapshot. `validate` returns the problem of an invalid object.
+pub fn check_snapshot(
+    snapshot: &Bytes,
+    keyring: Option<&Keyring>,
+    validate: fn(&str, &str, &Entry) -> Result<(), String>,
+) -> anyhow::Result<()> {
+    let (_, objects) = decode(snapshot).context("the snapshot is corrupted")?;
+    for object in objects {
+        let Object { collection, path, .. } = &object;
+        let record = Record {
+            number: object.revision,
+            payload: object.value.clone(),
+        };
+
+        let checked = match verified::decrypt(keyring, collection, path, &record) {
+            Ok(entry) => validate(collection, path, &entry),
+            Err(DecryptError::Broken) => Err("it cannot be decrypted".to_string()),
+            Err(DecryptError::Unknown(id)) => bail!(
+                "{collection} {path} is encrypted with a key (fingerprint {id}) that is not in {}: append its \
+                 line from a backup of that file",
+                keyring
+                    .map_or(Path::new("DATA-DIR/encryption.key"), Keyring::path)
+                    .display()
+            ),
+        };
+        if let Err(why) = checked {
+            bail!("{collection} {path} is damaged: {why}");
+        }
+    }
+    Ok(())
+}
+
+/// Returns the revision of a snapshot and the stored value of one object, or `None` if the file is no snapshot
+/// or lacks the object. It reads no further than that object, and so does not verify the checksum.
+pub fn find_in_snapshot(
+    file: &mut dyn BufRead,
+    collection: &str,
+    path: &str,
+) -> io::Result<Option<(u64, Vec<u8>)>> {
+    let mut line = Vec::new();
+    (&mut *file).take(HEAD_BYTES_MAX).read_until(b'\n', &mut line)?;
+    let Some((revision, count)) = parse_head(&line) else {
+        return Ok(None);
+    };
+
+    for _ in 0..count {
+        let mut head = [0_u8; 16];
+        file.read_exact(&mut head)?;
+        let mut lengths = head.as_slice();
+        let collection_len = usize::from(lengths.get_u16());
+        let mut names = vec![0; collection_len + usize::from(lengths.get_u16())];
+        file.read_exact(&mut names)?;
+
+        let mut value = (&mut *file).take(lengths.get_u32().into());
+        if names.split_at(collection_len) == (collection.as_bytes(), path.as_bytes()) {
+            let mut found = Vec::new();
+            value.read_to_end(&mut found)?;
+            return Ok(Some((revision, found)));
+        }
+        io::copy(&mut value, &mut io::sink())?;
+    }
+    Ok(None)
 }
 
 fn corrupted(path: &Path) -> String {
@@ -199,12 +270,11 @@ fn corrupted(path: &Path) -> String {
     format!("the snapshot {path} is truncated or corrupted (wrong checksum); nothing was restored")
 }
 
-fn parse(bytes: &Bytes) -> Option<(u64, Vec<Object>)> {
+/// Parses a snapshot whose checksum has been verified.
+fn decode(snapshot: &Bytes) -> Option<(u64, Vec<Object>)> {
+    let bytes = snapshot.slice(..snapshot.len().checked_sub(SHA256_OUTPUT_LEN)?);
     let end = bytes.iter().position(|b| *b == b'\n')?;
-    let head = std::str::from_utf8(&bytes[..end]).ok()?.strip_prefix(MAGIC)?;
-    let (revision, count) = head.trim().split_once(' ')?;
-    let revision: u64 = revision.parse().ok()?;
-    let count: usize = count.parse().ok()?;
+    let (revision, count) = parse_head(&bytes[..end])?;
 
     let mut rest = bytes.slice(end + 1..);
     let mut objects = Vec::new();
@@ -213,6 +283,13 @@ fn parse(bytes: &Bytes) -> Option<(u64, Vec<Object>)> {
     }
 
     (objects.len() == count).then_some((revision, objects))
+}
+
+/// Returns the revision and the number of objects.
+fn parse_head(line: &[u8]) -> Option<(u64, usize)> {
+    let head = std::str::from_utf8(line).ok()?.strip_prefix(MAGIC)?;
+    let (revision, count) = head.trim().split_once(' ')?;
+    Some((revision.parse().ok()?, count.parse().ok()?))
 }
 
 /// Removes the first object from the bytes.

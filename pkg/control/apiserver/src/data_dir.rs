@@ -7,8 +7,7 @@ use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
 use svcnet_files::PRIVATE;
 use svcnet_store::{
-    Contents, Entry, EtcdConfig, Keyring, KeyringError, OpenError, Restored, Salvaged, Store,
-    unused_backup_path,
+    Contents, Entry, EtcdConfig, Keyring, KeyringError, OpenError, Restored, Salvaged, unused_backup_path,
 };
 
 use crate::pki::{self, Authority};
@@ -48,9 +47,30 @@ pub fn salvage_store(data_dir: &Path) -> Result<Salvaged, Error> {
     )?)
 }
 
+/// Checks that a server could start with a snapshot and the CA and keys of a data directory. Changes nothing.
+pub fn check_restorable(snapshot: &Bytes, data_dir: &Path) -> anyhow::Result<()> {
+    let pki = data_dir.join("pki");
+    if !Authority::exists(&pki)? {
+        return Err(pki::ca_file_error(&pki.join("ca.crt"), "is missing"));
+    }
+    svcnet_store::check_snapshot(snapshot, existing_keyring(data_dir)?.as_ref(), check_object)
+}
+
+fn check_snapshot_file(path: &Path, keyring: Option<&Keyring>) -> anyhow::Result<()> {
+    let snapshot = svcnet_store::read_snapshot(path)?;
+    svcnet_store::check_snapshot(&snapshot, keyring, check_object)
+        .context("the snapshot was not restored, because no server could start with it")
+}
+
 /// Creates the store of a data directory from a snapshot; see [`svcnet_store::restore`]. An existing store is
-/// replaced only with `force`.
+/// replaced only with `force`, and only if the keys of the directory decrypt the snapshot.
 pub fn restore_store(snapshot: &Path, data_dir: &Path, force: bool) -> anyhow::Result<Restored> {
+    // An empty directory has nothing to lose. It gets its keys later, or its store is salvaged without them.
+    let keyring = existing_keyring(data_dir)?;
+    if keyring.is_some() || has_store(data_dir) {
+        check_snapshot_file(snapshot, keyring.as_ref())?;
+    }
+
     let marker = data_dir.join(NEW_CA_MARKER);
     let is_fresh = !data_dir.join("pki").exists() && (!has_store(data_dir) || marker.exists());
     let restored = svcnet_store::restore(snapshot, &data_dir.join("store"), &collection_specs(), force)?;
@@ -71,43 +91,42 @@ pub async fn restore_datastore(
     data_dir: &Path,
     force: bool,
 ) -> anyhow::Result<Restored> {
+    let keyring = existing_keyring(data_dir)?;
+    check_snapshot_file(snapshot, keyring.as_ref())?;
+
     let aside = if force {
         save_datastore(datastore, data_dir).await?
     } else {
         None
     };
 
-    let keyring = existing_keyring(data_dir)?;
     let specs = collection_specs();
     let restored =
-        svcnet_store::restore_etcd(snapshot, datastore, &specs, keyring, force, records::template_of).await?;
+        svcnet_store::restore_etcd(snapshot, datastore, &specs, keyring, force, records::template_of).await;
+    let restored = match &aside {
+        Some(path) => restored.with_context(|| {
+            format!(
+                "the restore failed; the previous objects are in the snapshot {}",
+                path.display()
+            )
+        })?,
+        None => restored?,
+    };
     Ok(Restored { aside, ..restored })
 }
 
-/// Saves the objects in an etcd to a snapshot. `None` if it has none, or if a server could not read them
-/// either.
+/// Saves the readable objects in an etcd to a snapshot. `None` if it has none.
 async fn save_datastore(datastore: &EtcdConfig, data_dir: &Path) -> anyhow::Result<Option<PathBuf>> {
     let keyring = existing_keyring(data_dir)?;
-    let store = match Store::open_etcd(datastore, &collection_specs(), keyring).await {
-        Ok(store) => store,
-        Err(error @ OpenError::Key { .. }) => {
-            return Err(error).context("cannot back up the objects in etcd before replacing them");
-        }
-        // The restore reports an unreachable etcd, and must be able to replace a damaged or half restored
-        // one.
-        Err(_) => return Ok(None),
+    let salvaged = svcnet_store::salvage_etcd(datastore, &collection_specs(), keyring, check_object)
+        .await
+        .context("cannot back up the objects in etcd before replacing them")?;
+    let Some(chunks) = salvaged else {
+        return Ok(None);
     };
 
-    let is_empty = store.contents().objects() == 0;
-    let chunks = store.take_snapshot();
-    store.close().await;
-    if is_empty {
-        return Ok(None);
-    }
-
     let path = unused_backup_path(&data_dir.join("store"));
-    let snapshot = chunks?.concat();
-    svcnet_files::replace(&path, &snapshot, PRIVATE)
+    svcnet_files::replace(&path, &chunks.concat(), PRIVATE)
         .with_context(|| format!("cannot back up the objects in etcd to {}", path.display()))?;
     Ok(Some(path))
 }

@@ -71,7 +71,8 @@ use tokio_util::sync::CancellationToken;
 use crate::auth::{CONTROLLER_USER, GROUP_CONTROLLERS, SigningKey, TOKEN_COLLECTION, Tokens, User};
 pub use crate::config::{AuditConfig, Config, Installer, Page, RenderMetrics};
 pub use crate::data_dir::{
-    check_store, replace_lost_ca, restore_datastore, restore_store, salvage_store, snapshot_store,
+    check_restorable, check_store, replace_lost_ca, restore_datastore, restore_store, salvage_store,
+    snapshot_store,
 };
 pub use crate::datastore::wait_for_datastore;
 pub use crate::handlers::VERSION;

@@ -135,6 +135,18 @@ async fn a_snapshot_of_a_running_server_comes_back() {
         "{refused:?}"
     );
 
+    // The key of the snapshot was replaced.
+    let key_file = server.data_dir().join("encryption.key");
+    let keys = std::fs::read(&key_file).unwrap();
+    std::fs::write(&key_file, format!("key2 {}=\n", "A".repeat(43))).unwrap();
+    let refused = store.restore(&file, &["--force"]);
+    assert!(
+        !refused.ok && refused.err.contains("is encrypted with a key"),
+        "{refused:?}"
+    );
+    std::fs::write(&key_file, keys).unwrap();
+    assert_eq!(store.check().text(), checked.text());
+
     let restored = store.restore(&file, &["--force"]);
     assert!(restored.text().contains("objects restored"), "{restored:?}");
 
@@ -339,6 +351,10 @@ async fn a_snapshot_moves_a_cluster_to_an_etcd_and_back() {
 
     let refused = store.restore(&from_sled, &datastore_args);
     assert!(!refused.ok && refused.err.contains("--force"), "{refused:?}");
+
+    // A server cannot open an etcd with a damaged value, but the other objects must still be saved.
+    let damaged = svcnet_store::SharedValues::new(&etcd.config("/svcnet/o/configmaps")).unwrap();
+    damaged.set("damaged", "x".into()).await.unwrap();
     let forced = store.restore(&from_sled, &forced_args);
     let mut lines = forced.text().lines();
     let saved = lines.find_map(|line| line.strip_prefix("the replaced objects are now in the snapshot "));

@@ -60,7 +60,7 @@ use self::codec::Codec;
 pub use self::config::{Endpoint, EndpointError, EtcdConfig, MANAGED_ETCD_HOST, Resolve};
 pub use self::lock::{LockError, MaintenanceLock};
 use self::refusal::Refusal;
-pub use self::restore::restore_etcd;
+pub use self::restore::{restore_etcd, salvage_etcd};
 use self::revisions::Revisions;
 pub use self::values::SharedValues;
 use self::wire::{

@@ -8,17 +8,17 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
 
 use super::channel::{CallError, Channel};
-use super::codec::Codec;
+use super::codec::{Codec, DecodeError};
 use super::config::EtcdConfig;
 use super::maintenance::LEASE_TTL_SECS;
 use super::revisions::{self, Revisions};
 use super::wire::{
-    DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest,
-    TxnResponse,
+    DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseHeader,
+    TxnRequest, TxnResponse,
 };
 use super::{open_error, values};
 use crate::disk;
@@ -26,7 +26,7 @@ use crate::error::OpenError;
 use crate::key::{self, Collection, CollectionSpec, Key};
 use crate::keyring::{self, Keyring};
 use crate::snapshot::{self, Contents, Object, Restored};
-use crate::value::Template;
+use crate::value::{Entry, Template};
 
 /// The name of the marker key, which is one of the values that servers share.
 const MARKER_KEY: &str = "restoring";
@@ -65,23 +65,15 @@ pub async fn restore_etcd(
     }
 
     let channel = Channel::new(config).map_err(OpenError::from)?;
-    let (existing, etcd_revision) = existing_data(&channel, &codec).await.map_err(open_error)?;
+    let (existing, header) = read_objects(&channel, &codec, true).await.map_err(open_error)?;
+    require_no_servers(&existing)?;
+    ensure!(
+        force || existing.is_empty(),
+        "etcd already contains a store ({}): --force replaces it with the snapshot",
+        codec.prefix()
+    );
 
-    match existing {
-        // The objects of running servers would vanish.
-        ExistingData::Servers => {
-            bail!(
-                "servers are running on this etcd: stop all of them first (the record of a killed server \
-                 expires after {LEASE_TTL_SECS} seconds)"
-            )
-        }
-        ExistingData::Objects if !force => bail!(
-            "etcd already contains a store ({}): --force replaces it with the snapshot",
-            codec.prefix()
-        ),
-        ExistingData::Objects | ExistingData::Nothing => {}
-    }
-
+    let etcd_revision = Revisions::default().of_header(header);
     let before = Revisions::of(&channel, &codec).await.map_err(open_error)?;
     let codec =
         codec.with_revisions(before.advanced_to(last + snapshot::RESTORE_REVISION_GAP, etcd_revision));
@@ -93,6 +85,65 @@ pub async fn restore_etcd(
         contents,
         aside: None,
     })
+}
+
+/// Fails if there is the leased record of a running server, whose objects would vanish.
+fn require_no_servers(stored: &[KeyValue]) -> anyhow::Result<()> {
+    ensure!(
+        stored.iter().all(|kv| kv.lease == 0),
+        "servers are running on this etcd: stop all of them first (the record of a killed server expires \
+         after {LEASE_TTL_SECS} seconds)"
+    );
+    Ok(())
+}
+
+/// A snapshot of an etcd that no server uses, even if a server could not open it. It omits only the values that
+/// are damaged or that `validate` rejects. Returns `None` if no object remains.
+pub async fn salvage_etcd(
+    config: &EtcdConfig,
+    specs: &[CollectionSpec],
+    keyring: Option<Keyring>,
+    validate: fn(&str, &str, &Entry) -> Result<(), String>,
+) -> anyhow::Result<Option<Vec<Bytes>>> {
+    let keyring = keyring.map(Arc::new);
+    let codec = Codec::new(&config.prefix, specs, keyring.clone());
+    let channel = Channel::new(config).map_err(OpenError::from)?;
+    let revisions = Revisions::of(&channel, &codec).await.map_err(open_error)?;
+    let (stored, header) = read_objects(&channel, &codec, false).await.map_err(open_error)?;
+    require_no_servers(&stored)?;
+
+    let mut objects = Vec::new();
+    for kv in stored {
+        let Some((collection, path)) = codec.parse_key(&kv.key) else {
+            continue;
+        };
+        let spec = &specs[usize::from(collection.0)];
+        let revision = revisions.to_client(kv.mod_revision);
+        let entry = match codec.decode(&kv.key, &kv.value, revision) {
+            Ok(value) => Entry { revision, value },
+            Err(DecodeError::Damaged(_)) => continue,
+            Err(DecodeError::Key(id)) => bail!(
+                "{} {path} is encrypted with a key (fingerprint {id}) that is not in DATA-DIR/encryption.key: \
+                 run this on the server that ran last, or append the lines of its file",
+                spec.name
+            ),
+        };
+
+        if !spec.volatile && validate(&spec.name, path, &entry).is_ok() {
+            objects.push(Object {
+                collection: spec.name.clone(),
+                path: path.to_string(),
+                revision,
+                value: disk::encode_value(keyring.as_deref(), spec, path, &entry)?,
+            });
+        }
+    }
+
+    if objects.is_empty() {
+        return Ok(None);
+    }
+    let (parts, _) = snapshot::from_objects(Path::new(codec.prefix()), revisions.of_header(header), objects)?;
+    Ok(Some(parts))
 }
 
 fn put_request(
@@ -146,40 +197,28 @@ fn restore_error(object: &Object, why: &str) -> anyhow::Error {
     )
 }
 
-/// The current content of an etcd.
-enum ExistingData {
-    Nothing,
-    Objects,
-    /// There is a leased object of a running server.
-    Servers,
-}
-
-/// Returns the current content and etcd's revision, without the offset.
-async fn existing_data(channel: &Channel, codec: &Codec) -> Result<(ExistingData, u64), CallError> {
+/// Returns all objects as they are stored, and the header of the last response.
+async fn read_objects(
+    channel: &Channel,
+    codec: &Codec,
+    keys_only: bool,
+) -> Result<(Vec<KeyValue>, Option<ResponseHeader>), CallError> {
     let (mut key, range_end) = codec.objects();
-    let mut found = ExistingData::Nothing;
+    let mut stored: Vec<KeyValue> = Vec::new();
     loop {
         let request = RangeRequest {
-            key: key.clone(),
+            key,
             range_end: range_end.clone(),
             limit: PAGE_SIZE,
-            keys_only: true,
+            keys_only,
             ..RangeRequest::default()
         };
 
         let response: RangeResponse = channel.call("/etcdserverpb.KV/Range", &request).await?;
-        let etcd_revision = Revisions::default().of_header(response.header);
-        if response.kvs.iter().any(|kv| kv.lease != 0) {
-            return Ok((ExistingData::Servers, etcd_revision));
-        }
-
-        match response.kvs.last() {
-            None => return Ok((found, etcd_revision)),
-            Some(_) if !response.more => return Ok((ExistingData::Objects, etcd_revision)),
-            Some(last) => {
-                key = [last.key.as_ref(), &[0]].concat().into();
-                found = ExistingData::Objects;
-            }
+        stored.extend(response.kvs);
+        match stored.last() {
+            Some(last) if response.more => key = [last.key.as_ref(), &[0]].concat().into(),
+            _ => return Ok((stored, response.header)),
         }
     }
 }
