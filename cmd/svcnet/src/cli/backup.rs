@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_KUBECONFIG};
-use svcnet_backup::{Host, Plan, RestoreOptions, Role};
+use svcnet_backup::{Host, Plan, RestoreOptions, Role, Scope};
 use svcnet_cleanup::running_processes::running_processes;
 use svcnet_text::terminal;
 
@@ -46,8 +46,8 @@ pub(crate) struct BackupArgs {
 /// Restore the file of `svcnet backup` to a host without a cluster
 ///
 /// Verifies the whole file, and then puts the settings, keys, objects and volumes where they were. The host
-/// may have another name or address. After an error it is unchanged; after an interruption, repeat the
-/// command.
+/// may have another name or address. Volumes that have data are kept. After an error the host is unchanged;
+/// after an interruption, repeat the command.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 To install svcnet and restore a backup in one step:
@@ -59,9 +59,18 @@ pub(crate) struct RestoreArgs {
     /// Only verify the file, and print what would be restored
     #[arg(long)]
     dry_run: bool,
-    /// Do not restore the volumes, for example because this host still has them
+    /// Do not restore the volumes
     #[arg(long)]
     skip_volumes: bool,
+    /// Restore only the volumes that this host has lost
+    #[arg(long, conflicts_with_all = ["skip_volumes", "keep_data"])]
+    only_volumes: bool,
+    /// Keep this node's data directory; the default if it has survived and the configuration file has not
+    #[arg(long)]
+    keep_data: bool,
+    /// Restore even if the disk of the data directory or of the volumes is not mounted
+    #[arg(long)]
+    allow_missing_disks: bool,
     /// Restore below this directory instead of /, to get at single files
     #[arg(long, value_name = "DIR", default_value = "/", hide_default_value = true)]
     root: PathBuf,
@@ -95,6 +104,12 @@ pub(super) fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     options.root.clone_from(&args.root);
     options.role = args.role;
     options.skips_volumes = args.skip_volumes;
+    options.allows_missing_disks = args.allow_missing_disks;
+    if args.only_volumes {
+        options.scope = Scope::Volumes;
+    } else if args.keep_data {
+        options.scope = Scope::SettingsAndVolumes;
+    }
     let plan = Plan::new(&args.file, &options)?;
 
     let mut out = terminal::stdout();

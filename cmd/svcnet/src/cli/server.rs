@@ -170,6 +170,7 @@ async fn start(
         default_certificate: args.agent.ingress_flags.default_ssl_certificate.clone(),
     };
 
+    args.snapshots.expect_directory(&dirs.data_dir);
     let Started {
         server,
         allocator,

@@ -1,7 +1,7 @@
 //! The flags of a server's scheduled snapshots.
 
 use std::num::NonZeroUsize;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
 use svcnet_backup::{Schedule, ScheduledSnapshots};
@@ -29,14 +29,25 @@ fn parse_retention(text: &str) -> anyhow::Result<NonZeroUsize> {
 }
 
 impl SnapshotFlags {
-    pub(super) fn start(&self, process: &mut Process, ctx: &Context, source: svcnet_backup::Source) {
-        let directory = self
-            .snapshot_dir
+    fn directory(&self, data_dir: &Path) -> PathBuf {
+        self.snapshot_dir
             .clone()
-            .unwrap_or_else(|| ctx.data_dir.join("snapshots"));
+            .unwrap_or_else(|| data_dir.join("snapshots"))
+    }
+
+    /// See [`Schedule::expect_directory`].
+    pub(super) fn expect_directory(&self, data_dir: &Path) {
+        if let Some(directory) = &self.snapshot_dir
+            && let Err(error) = self.snapshot_schedule.expect_directory(directory, data_dir)
+        {
+            tracing::warn!(%error, "cannot record the snapshot directory");
+        }
+    }
+
+    pub(super) fn start(&self, process: &mut Process, ctx: &Context, source: svcnet_backup::Source) {
         let role = ScheduledSnapshots::new(
             &self.snapshot_schedule,
-            directory,
+            self.directory(&ctx.data_dir),
             self.snapshot_retention,
             source,
             ctx,

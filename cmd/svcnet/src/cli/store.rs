@@ -140,6 +140,7 @@ async fn snapshot(args: &SnapshotArgs) -> anyhow::Result<()> {
     if args.file.exists() {
         bail!("{} already exists", args.file.display());
     }
+    svcnet_backup::require_destination(&args.file, args.data_dir.as_deref())?;
 
     if let Some(data_dir) = &args.data_dir {
         let bytes = read_objects(data_dir, &args.etcd).await?;

@@ -1,21 +1,27 @@
 //! Finds the files of a host that a backup contains.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use jiff::Timestamp;
-use svcnet_node::volumes;
+use svcnet_files::identity::Marker;
+use svcnet_files::if_found;
+use svcnet_node::volumes::{self, Inventory};
 use svcnet_runtime::node_of;
 
 use crate::contents::{
-    Class, Contents, ETCD_STATE, IDENTITY, Item, MANIFESTS, PKI, Role, SETTINGS_DIR, SNAPSHOT_FOR_ETCD, STORE,
+    Class, Contents, ETCD_STATE, HOST_REGISTRY, IDENTITY, Item, MANIFESTS, NODE_KUBECONFIG, PKI, Role,
+    SETTINGS_DIR, SNAPSHOT_FOR_ETCD, STORE,
 };
+use crate::disks;
 use crate::settings_files::{Settings, registry_files};
 
 const REGISTRIES_FILE: &str = "registries.yaml";
+/// Not part of [`IDENTITY`], because earlier releases refuse a backup with an unknown entry of that class.
+const REVOKED_TOKENS: &str = "token.revoked";
 
 /// The paths of svcnet on a host.
 #[derive(Debug, Clone)]
@@ -37,7 +43,7 @@ impl Host {
         })
     }
 
-    /// Lists what a backup contains, and adds a warning for each thing that should exist but does not.
+    /// Lists what a backup contains. Fails if something is missing that its restore would need.
     pub(crate) fn contents(
         &self,
         with_volumes: bool,
@@ -52,10 +58,16 @@ impl Host {
         for path in self.settings_files()? {
             items.add(&path, Class::Settings)?;
         }
-        for path in self.referenced_files()? {
-            if path.is_file() {
-                let path = absolute(&path)?;
-                items.add(&path, Class::Referenced)?;
+        items.add(&self.data_dir.join(REVOKED_TOKENS), Class::Referenced)?;
+        for path in self.referenced_files(role)? {
+            let metadata = path.metadata().with_context(|| {
+                format!(
+                    "the settings name {}, which cannot be saved; put it back, or remove the setting",
+                    path.display()
+                )
+            })?;
+            if metadata.is_file() {
+                items.add(&absolute(&path)?, Class::Referenced)?;
             } else {
                 warnings.push(format!(
                     "the settings name {}, which is not a file",
@@ -64,12 +76,14 @@ impl Host {
             }
         }
 
-        let record = self.volume_record(with_volumes, warnings)?;
-        let mut omitted_volumes = record.directories(&self.data_dir);
+        let mut omitted_volumes = if with_volumes {
+            self.complete_volumes()?
+        } else {
+            self.known_volumes(warnings)
+        };
         if with_volumes {
-            warnings.extend(self.missing_volumes(&record, &omitted_volumes));
             for path in omitted_volumes.drain(..) {
-                items.add(&path, Class::Volume)?;
+                items.push(&path, Class::Volume)?;
             }
         }
 
@@ -93,13 +107,17 @@ impl Host {
             node,
             data_dir: self.data_dir.clone(),
             config_file: self.config_file.clone(),
+            mount_points: self.mount_points(&items.0).context("list the mounts")?,
+            clusters: Marker::read(&self.data_dir)?
+                .map(|marker| marker.clusters)
+                .unwrap_or_default(),
             items: items.0,
             omitted_volumes,
         })
     }
 
     fn identity(&self) -> anyhow::Result<(Role, String)> {
-        let kubeconfig = self.data_dir.join("agent/kubeconfig.yaml");
+        let kubeconfig = self.data_dir.join(NODE_KUBECONFIG);
         match fs::File::open(&kubeconfig) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => bail!(
                 "no server or joined agent has run in {}: pass the data directory with --data-dir",
@@ -112,17 +130,18 @@ impl Host {
 
         let node = node_of(&kubeconfig)
             .with_context(|| format!("{} has no certificate of a node", kubeconfig.display()))?;
-        let role = if self.data_dir.join(PKI).exists() {
-            Role::Server
-        } else {
-            Role::Agent
-        };
-        Ok((role, node))
+        // A server that has lost its CA must not pass for an agent.
+        for name in [PKI, "store/FORMAT", ETCD_STATE] {
+            if self.data_dir.join(name).try_exists()? {
+                return Ok((Role::Server, node));
+            }
+        }
+        Ok((Role::Agent, node))
     }
 
     fn settings_files(&self) -> anyhow::Result<BTreeSet<PathBuf>> {
         let mut paths = BTreeSet::from([self.config_file.clone(), self.data_dir.join(MANIFESTS)]);
-        if Path::new(SETTINGS_DIR).exists() {
+        if Path::new(SETTINGS_DIR).try_exists()? {
             for entry in fs::read_dir(SETTINGS_DIR).with_context(|| format!("list {SETTINGS_DIR}"))? {
                 let entry = entry?;
                 // Temporary files and the leftovers of an interrupted restore are hidden.
@@ -131,49 +150,72 @@ impl Host {
                 }
             }
         }
+
+        paths.remove(Path::new(HOST_REGISTRY));
         Ok(paths)
     }
 
     /// The files that the configuration file and the registries file refer to.
-    fn referenced_files(&self) -> anyhow::Result<Vec<PathBuf>> {
+    fn referenced_files(&self, role: Role) -> anyhow::Result<Vec<PathBuf>> {
         let settings = Settings::read(&self.config_file)?;
         let default = Path::new(SETTINGS_DIR).join(REGISTRIES_FILE);
         let registries = settings.private_registry.path().unwrap_or(default);
 
         let mut paths = settings.files();
         paths.extend(registry_files(&registries)?);
+
+        // Users are expected to delete an agent's token after it has joined.
+        if role == Role::Agent
+            && let Some(token) = settings.token_file.path()
+            && !token.try_exists()?
+        {
+            paths.retain(|path| *path != token);
+        }
         Ok(paths)
     }
 
-    fn volume_record(
-        &self,
-        with_volumes: bool,
-        warnings: &mut Vec<String>,
-    ) -> anyhow::Result<volumes::Record> {
-        match volumes::Record::read(&self.data_dir) {
-            Ok(record) => Ok(record),
-            Err(error) if with_volumes => Err(error).context("list the volumes"),
-            Err(error) => {
-                warnings.push(error.to_string());
-                Ok(volumes::Record::default())
-            }
-        }
+    /// Lists the volumes, and fails if one is missing.
+    fn complete_volumes(&self) -> anyhow::Result<Vec<PathBuf>> {
+        let inventory = Inventory::read(&self.data_dir).context("list the volumes")?;
+        let missing: Vec<_> = inventory.missing.iter().map(ToString::to_string).collect();
+        ensure!(missing.is_empty(), "{}", missing.join("; "));
+        Ok(inventory.volumes.into_iter().map(|volume| volume.path).collect())
     }
 
-    /// Describes the volumes that the node has used, but that are not among `found`.
-    fn missing_volumes(&self, record: &volumes::Record, found: &[PathBuf]) -> Vec<String> {
-        record
-            .volumes
-            .iter()
-            .map(|path| volumes::location(&self.data_dir, path))
-            .filter(|path| !found.contains(path))
-            .map(|path| {
-                format!(
-                    "the volume {} is missing or unreadable; is its disk mounted?",
-                    path.display()
-                )
-            })
-            .collect()
+    /// Lists the volumes, including those that are missing now.
+    fn known_volumes(&self, warnings: &mut Vec<String>) -> Vec<PathBuf> {
+        let record = volumes::Record::read(&self.data_dir).unwrap_or_else(|error| {
+            warnings.push(error.to_string());
+            volumes::Record::default()
+        });
+
+        let mut known = BTreeSet::from_iter(record.directories(&self.data_dir));
+        known.extend(
+            record
+                .volumes
+                .iter()
+                .map(|path| volumes::location(&self.data_dir, path)),
+        );
+        known.into_iter().collect()
+    }
+
+    fn mount_points(&self, items: &[Item]) -> io::Result<BTreeMap<PathBuf, PathBuf>> {
+        let mut directories = BTreeSet::from([self.data_dir.as_path()]);
+        directories.extend(
+            items
+                .iter()
+                .filter(|item| item.class == Class::Volume)
+                .map(Item::parent),
+        );
+
+        let mut points = BTreeMap::new();
+        for directory in directories {
+            let point = disks::mount_point(directory)?;
+            if !disks::is_system_partition(&point) {
+                points.insert(directory.to_path_buf(), point);
+            }
+        }
+        Ok(points)
     }
 }
 
@@ -183,11 +225,18 @@ struct Items(Vec<Item>);
 impl Items {
     /// Adds a file or directory, unless it does not exist or is part of an earlier item.
     fn add(&mut self, path: &Path, class: Class) -> anyhow::Result<()> {
-        let exists = path
-            .try_exists()
-            .with_context(|| format!("inspect {}", path.display()))?;
+        let found = if_found(path.metadata()).with_context(|| format!("inspect {}", path.display()))?;
+        let Some(metadata) = found else {
+            ensure!(
+                !path.is_symlink(),
+                "{} is a link whose target is missing: mount its disk, or remove the link",
+                path.display()
+            );
+            return Ok(());
+        };
+
         // Skip special files: `--config /dev/null` means that there are no settings.
-        let is_file_or_directory = exists && (path.is_file() || path.is_dir());
+        let is_file_or_directory = metadata.is_file() || metadata.is_dir();
         if !is_file_or_directory || self.0.iter().any(|item| path.starts_with(&item.path)) {
             return Ok(());
         }
@@ -231,12 +280,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let host = Host::new(dir.path(), dir.path(), dir.path(), false).unwrap();
         let mut warnings = Vec::new();
-        host.volume_record(true, &mut warnings).unwrap();
+        host.complete_volumes().unwrap();
 
         fs::write(dir.path().join(volumes::RECORD_FILE), "{").unwrap();
-        assert!(host.volume_record(true, &mut warnings).is_err());
+        assert!(host.complete_volumes().is_err());
 
-        host.volume_record(false, &mut warnings).unwrap();
+        host.known_volumes(&mut warnings);
         assert_eq!(warnings.len(), 1);
     }
 }

@@ -1,6 +1,6 @@
 //! The table of contents of a backup.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Component, Path, PathBuf};
 use std::str::FromStr;
@@ -26,6 +26,9 @@ pub(crate) const PKI: &str = "pki";
 pub(crate) const STORE: &str = "store";
 pub(crate) const ETCD_STATE: &str = "etcd/state.json";
 pub(crate) const MANIFESTS: &str = "manifests";
+pub(crate) const NODE_KUBECONFIG: &str = "agent/kubeconfig.yaml";
+/// The record of a host's data directories. It is never carried to another host.
+pub(crate) const HOST_REGISTRY: &str = "/etc/svcnet/directories.json";
 /// The name of the snapshot in the data directory, if the cluster uses etcd.
 pub(crate) const SNAPSHOT_FOR_ETCD: &str = svcnet_etcd::RESTORED_SNAPSHOT;
 
@@ -49,6 +52,12 @@ pub(crate) struct Contents {
     pub(crate) items: Vec<Item>,
     /// The volumes that the host had, but the backup lacks.
     pub(crate) omitted_volumes: Vec<PathBuf>,
+    /// The mount points of the data directory and of the volumes' parents, unless they were on the system disk.
+    #[serde(default)]
+    pub(crate) mount_points: BTreeMap<PathBuf, PathBuf>,
+    /// The clusters in the marker of the data directory.
+    #[serde(default)]
+    pub(crate) clusters: BTreeSet<String>,
 }
 
 /// A file or directory that is restored as a whole.

@@ -6,11 +6,12 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
+use bytes::Bytes;
 
 use crate::archive::{Links, Packer, Tag, Writer};
 use crate::collect::Host;
 use crate::contents::{Class, Contents, Role};
-use crate::snapshot;
+use crate::{disks, new_file, snapshot};
 
 /// A backup that has been written. It displays as a summary.
 #[derive(Debug)]
@@ -29,12 +30,12 @@ pub async fn create(file: &Path, host: &Host, with_volumes: bool) -> anyhow::Res
         file.display()
     );
 
+    disks::require_destination(file, Some(&host.data_dir))?;
+
     let mut warnings = Vec::new();
-    let contents = host.contents(with_volumes, &mut warnings)?;
-    let snapshot = match contents.role {
-        Role::Server => snapshot::take(host).await?,
-        Role::Agent => Vec::new(),
-    };
+    let (contents, snapshot) = gather(host, with_volumes, &mut warnings)
+        .await
+        .with_context(|| format!("{} was not written", file.display()))?;
     let (bytes, file_warnings) = write(file, &contents, &snapshot)?;
     warnings.extend(file_warnings);
 
@@ -46,6 +47,23 @@ pub async fn create(file: &Path, host: &Host, with_volumes: bool) -> anyhow::Res
     })
 }
 
+/// Returns the table of contents, and the snapshot of a server.
+async fn gather(
+    host: &Host,
+    with_volumes: bool,
+    warnings: &mut Vec<String>,
+) -> anyhow::Result<(Contents, Bytes)> {
+    let contents = host.contents(with_volumes, warnings)?;
+    if contents.role == Role::Agent {
+        return Ok((contents, Bytes::new()));
+    }
+
+    // A running server has its keys in memory, so it works even if their files are lost.
+    let snapshot = Bytes::from(snapshot::take(host).await?);
+    svcnet_apiserver::check_restorable(&snapshot, &host.data_dir).context("it could not be restored")?;
+    Ok((contents, snapshot))
+}
+
 /// Returns the size of the file, and warnings.
 pub(crate) fn write(file: &Path, contents: &Contents, snapshot: &[u8]) -> anyhow::Result<(u64, Vec<String>)> {
     contents.check().context("this backup could not be restored")?;
@@ -54,7 +72,7 @@ pub(crate) fn write(file: &Path, contents: &Contents, snapshot: &[u8]) -> anyhow
     let output = create_temp_file(&temp_path).with_context(|| format!("create {}", file.display()))?;
 
     let written = pack(&output, &temp_path, contents, snapshot).and_then(|packed| {
-        svcnet_files::rename(&temp_path, &file)?;
+        new_file::publish(&temp_path, &file)?;
         Ok(packed)
     });
     if written.is_err() {

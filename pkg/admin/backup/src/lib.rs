@@ -9,12 +9,14 @@
 //! | `settings_files` | reads config.yaml and registries.yaml |
 //! | `create` | `svcnet backup` |
 //! | `restore` | `svcnet restore` |
-//! | `space` | keeps all of them from filling the store's disk |
+//! | `space`, `disks`, `new_file` | keep all of them from filling a disk, missing it, or replacing a file |
 
 mod archive;
 mod collect;
 mod contents;
 mod create;
+mod disks;
+mod new_file;
 mod restore;
 mod schedule;
 mod settings_files;
@@ -26,5 +28,6 @@ mod tests;
 pub use collect::Host;
 pub use contents::Role;
 pub use create::{Created, create};
-pub use restore::{Plan, RestoreOptions};
-pub use schedule::{Schedule, ScheduledSnapshots, Source};
+pub use disks::require_destination;
+pub use restore::{Plan, RestoreOptions, Scope};
+pub use schedule::{Schedule, ScheduledSnapshots, Source, scheduled_snapshots};

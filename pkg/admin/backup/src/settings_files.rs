@@ -20,6 +20,7 @@ pub(crate) struct Settings {
     pub(crate) node_ip: Setting,
     pub(crate) bind_address: Setting,
     pub(crate) private_registry: Setting,
+    pub(crate) token_file: Setting,
     #[serde(skip)]
     input_files: Vec<PathBuf>,
 }

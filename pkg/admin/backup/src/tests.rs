@@ -1,6 +1,6 @@
 //! Backs up the files of an agent in one directory, and restores them below another.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::os::unix::ffi::OsStrExt as _;
@@ -55,6 +55,8 @@ impl Fixture {
             config_file: old.join("config.yaml"),
             items,
             omitted_volumes: Vec::new(),
+            mount_points: BTreeMap::new(),
+            clusters: BTreeSet::new(),
         };
         Self { dir, contents }
     }
@@ -83,6 +85,7 @@ impl Fixture {
     }
 
     fn back_up(&self) -> Vec<String> {
+        svcnet_files::remove(&self.path("backup")).unwrap();
         let (_, warnings) = create::write(&self.path("backup"), &self.contents, b"not a snapshot").unwrap();
         warnings
     }
@@ -289,12 +292,35 @@ fn settings_are_adapted_and_no_file_of_the_host_is_lost() {
 }
 
 #[test]
-fn existing_data_is_refused() {
+fn a_backup_never_replaces_a_file_that_appears_meanwhile() {
+    let fixture = Fixture::new();
+    fs::write(fixture.path("backup"), "of another host").unwrap();
+
+    assert!(create::write(&fixture.path("backup"), &fixture.contents, b"").is_err());
+    assert_eq!(fs::read(fixture.path("backup")).unwrap(), b"of another host");
+}
+
+#[test]
+fn newer_data_of_a_volume_is_kept() {
+    for (file, note) in [
+        ("volumes/pvc-1_a_b/newer", "has data, which is kept"),
+        ("volumes/.svcnet-trash/pvc-1.1/newer", "is in the trash"),
+    ] {
+        let fixture = Fixture::new();
+        fixture.back_up();
+        fixture.write_restored(file, "orders");
+
+        assert!(fixture.plan().unwrap().notes()[0].contains(note));
+        fixture.restore();
+        assert_eq!(fixture.read_restored(file), "orders");
+        assert!(!fixture.restored("volumes/pvc-1_a_b/db").exists());
+    }
+}
+
+#[test]
+fn an_existing_cluster_is_refused() {
     let fixture = Fixture::new();
     fixture.back_up();
-
-    fixture.write_restored("volumes/pvc-1_a_b/newer", "");
-    assert!(fixture.restore_error().contains("pvc-1_a_b already has data"));
 
     fixture.write_restored("data/store/db", "");
     assert!(
@@ -312,7 +338,7 @@ fn a_restore_can_be_repeated_until_svcnet_has_started() {
     let complete = fixture.restored_paths();
 
     // Simulate a crash before the last rename.
-    fs::remove_dir_all(fixture.restored("volumes/pvc-1_a_b")).unwrap();
+    fs::rename(fixture.restored("volumes/pvc-1_a_b"), fixture.path("away")).unwrap();
     fixture.write_restored("volumes/.svcnet-restore/pvc-1_a_b/db", "half");
     fixture.restore();
     assert_eq!(fixture.restored_paths(), complete);
@@ -342,10 +368,15 @@ fn a_late_failure_is_undone() {
         "from a package"
     );
 
-    fixture.contents.items[3].path = fixture.path("old/data/store");
-    fixture.contents.items[3].class = Class::Store;
-    fixture.back_up();
-    assert!(fixture.restore_error().contains("is not a store snapshot"));
+    for (name, class) in [
+        ("store", Class::Store),
+        ("restored.snapshot", Class::SnapshotForEtcd),
+    ] {
+        fixture.contents.items[3].path = fixture.path("old/data").join(name);
+        fixture.contents.items[3].class = class;
+        fixture.back_up();
+        assert!(fixture.restore_error().contains("is not a store snapshot"));
+    }
 }
 
 #[test]
@@ -420,15 +451,28 @@ fn paths_that_leave_their_place_are_refused() {
 }
 
 #[test]
-fn the_parents_of_omitted_volumes_are_created() {
+fn volumes_that_the_backup_lacks_are_reported_and_not_created() {
     let mut fixture = Fixture::new();
-    fixture.contents.omitted_volumes = vec![fixture.path("old/disk/pvc-2_a_b"), "/etc/x/pvc-3_a_b".into()];
-    fixture.back_up();
-    fixture.restore();
+    fixture.contents.omitted_volumes = vec![fixture.path("old/disk/pvc-2_a_b")];
 
-    assert_eq!(fixture.restored("disk").metadata().unwrap().mode() & 0o777, 0o700);
-    assert!(!fixture.restored("disk/pvc-2_a_b").exists());
-    assert!(!fixture.path("new/etc").exists());
+    // An earlier release has this volume only in the node's record.
+    let record = fixture.path("old/data/volumes.json");
+    let volumes = ["old/volumes/pvc-1_a_b", "old/disk/pvc-3_a_b"].map(|path| fixture.path(path));
+    fs::write(&record, json!({"volumes": volumes}).to_string()).unwrap();
+    fixture.contents.items.push(Item {
+        path: record,
+        class: Class::Identity,
+        parent_mode: 0o700,
+    });
+    fixture.back_up();
+
+    let notes = fixture.plan().unwrap().notes();
+    assert!(
+        matches!(&notes[..], [a, b] if a.contains("pvc-2_a_b") && b.contains("pvc-3_a_b")),
+        "{notes:?}"
+    );
+    fixture.restore();
+    assert!(!fixture.restored("disk").exists());
 }
 
 #[test]

@@ -54,7 +54,7 @@ spec:
 "#;
 
 /// A host without any file of svcnet. `$OUTSIDE` outlasts it.
-fn empty_machine(host: &Host, name: &str, outside: &Path) -> Machine {
+pub(crate) fn empty_machine(host: &Host, name: &str, outside: &Path) -> Machine {
     let mut machine = Machine::in_namespace(&host.ns);
     machine.run(&format!(
         "mount -t tmpfs tmpfs /var/lib && rm -rf /etc/svcnet && hostname {name} &&
@@ -66,7 +66,7 @@ fn empty_machine(host: &Host, name: &str, outside: &Path) -> Machine {
     machine
 }
 
-fn start(machine: &mut Machine) {
+pub(crate) fn start(machine: &mut Machine) {
     machine.run("svcnet server >>$OUTSIDE/server.log 2>&1 &");
     machine.until("kubectl get namespace default", "Active");
 }
@@ -82,12 +82,12 @@ fn config_maps(names: &[&str]) -> String {
     Vec::from_iter(documents).join("---\n")
 }
 
-fn wait_for_status(machine: &mut Machine, words: &str) -> String {
+pub(crate) fn wait_for_status(machine: &mut Machine, words: &str) -> String {
     machine.until("svcnet status || true", words)
 }
 
 #[track_caller]
-fn assert_fails(machine: &mut Machine, script: &str, words: &str) {
+pub(crate) fn assert_fails(machine: &mut Machine, script: &str, words: &str) {
     let (ok, text) = machine.try_run(script);
     assert!(!ok && text.contains(words), "{script}\n{text}");
 }
@@ -134,6 +134,9 @@ fn a_lost_server_is_restored_from_one_file() {
     bad_restores_change_nothing(&mut new);
     new.run("svcnet restore $OUTSIDE/backup && svcnet restore $OUTSIDE/backup");
     start(&mut new);
+    wait_for_status(&mut new, "svcnet start-empty /run/snapshots");
+    new.run("test ! -e /run/snapshots && svcnet start-empty /run/snapshots");
+    new.until("ls /run/snapshots", "scheduled-old-");
     the_cluster_is_the_same(&mut new, &volume);
 }
 
@@ -202,7 +205,7 @@ fn snapshots_are_rotated(machine: &mut Machine) {
         "[SnapshotFailed] old: the scheduled snapshot failed: the disk of /run/snapshots is full",
     );
     assert_fails(machine, "svcnet backup /run/snapshots/backup", "is full");
-    assert_eq!(machine.run("ls -A /run/snapshots | wc -l"), "2");
+    assert_eq!(machine.run("ls -A -I .svcnet-id /run/snapshots | wc -l"), "2");
     machine.run("mount -o remount,size=1g /run/snapshots");
 }
 

@@ -11,6 +11,7 @@
 
 mod access;
 mod backup;
+mod backup_disks;
 mod core_build;
 mod guest;
 mod host;

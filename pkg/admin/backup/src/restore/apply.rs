@@ -9,11 +9,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 use svcnet_files::PRIVATE;
 
-use super::{Action, MARKER, Plan, Step, settings};
+use super::{Action, MARKER, Plan, Scope, Step, settings};
 use crate::archive::{Archive, Unpacker};
-use crate::contents::{Class, is_volume};
+use crate::contents::{Class, Role};
 
 const REPLACED_SUFFIX: &str = ".before-restore";
+/// The file that [`svcnet_auto_deploy::mark_outdated`] writes.
+const MANIFESTS_GENERATION: &str = "manifests.generation";
 const PRIVATE_DIRECTORY: u32 = 0o700;
 const PUBLIC_DIRECTORY: u32 = 0o755;
 
@@ -45,15 +47,39 @@ impl Plan {
             changes: Vec::new(),
             notes: Vec::new(),
         };
-        match restore.run(host_name) {
-            Ok(()) => Ok(restore.notes),
-            Err(error) => Err(match restore.roll_back() {
+        if let Err(error) = restore.run(host_name) {
+            return Err(match restore.roll_back() {
                 Ok(()) => error.context("nothing was restored; correct the cause, and repeat the command"),
                 Err(rollback_error) => error.context(format!(
                     "the restore is incomplete ({rollback_error:#}); repeat the command"
                 )),
-            }),
+            });
         }
+
+        // Below another root, the paths are not those that svcnet will use.
+        if self.is_this_host() {
+            self.register().context(
+                "the files are restored, but not registered; correct the cause, and repeat the command",
+            )?;
+        }
+        Ok(restore.notes)
+    }
+
+    fn register(&self) -> anyhow::Result<()> {
+        let data_dir = self.data_dir();
+        for step in self.steps.iter().filter(|step| step.item.class == Class::Volume) {
+            // An interrupted run may have restored a volume that this one keeps.
+            if matches!(step.action, Action::Create | Action::Keep) {
+                svcnet_node::volumes::mark_restored(&data_dir, &step.target)
+                    .with_context(|| format!("register {}", step.target.display()))?;
+            }
+        }
+
+        if self.scope != Scope::Volumes {
+            svcnet_files::identity::Registry::new(crate::contents::HOST_REGISTRY)
+                .register(&data_dir, None)?;
+        }
+        Ok(())
     }
 }
 
@@ -63,7 +89,7 @@ impl Restore<'_> {
         let steps_to_write: Vec<&Step> = plan.steps.iter().filter(|step| step.needs_write()).collect();
         let staging_dirs: BTreeSet<PathBuf> = plan.steps.iter().map(Step::staging_dir).collect();
         for staging_dir in &staging_dirs {
-            remove_tree(staging_dir)?;
+            remove_staging(staging_dir).with_context(|| format!("remove {}", staging_dir.display()))?;
         }
 
         plan.require_space()?;
@@ -71,12 +97,13 @@ impl Restore<'_> {
         for step in &steps_to_write {
             self.create_staging(step)?;
         }
-        self.create_volume_parents()?;
         self.unpack()?;
 
         for step in &steps_to_write {
             if step.item.class == Class::Store {
                 create_store(step)?;
+            } else if step.item.class == Class::SnapshotForEtcd {
+                check_snapshot(step)?;
             } else if step.item.path == plan.contents.config_file {
                 let changes = settings::adapt(&step.staged_path(), &plan.contents, host_name)?;
                 self.notes.extend(changes);
@@ -88,6 +115,9 @@ impl Restore<'_> {
         }
 
         self.write_marker()?;
+        if plan.scope == Scope::All && plan.contents.role == Role::Server {
+            self.mark_manifests_outdated()?;
+        }
         for step in &steps_to_write {
             self.commit(step)?;
         }
@@ -95,12 +125,15 @@ impl Restore<'_> {
         let has_config_file = steps_to_write
             .iter()
             .any(|step| step.item.path == plan.contents.config_file);
-        if !has_config_file && let Some(note) = settings::node_name_note(&plan.contents, host_name) {
+        if !has_config_file
+            && plan.scope != Scope::Volumes
+            && let Some(note) = settings::node_name_note(&plan.contents, host_name)
+        {
             self.notes.push(note);
         }
 
         for staging_dir in &staging_dirs {
-            remove_tree(staging_dir)?;
+            remove_staging(staging_dir).with_context(|| format!("remove {}", staging_dir.display()))?;
         }
         Ok(())
     }
@@ -126,18 +159,9 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// Creates the parents of volumes that are not restored. Otherwise the agent would wait for a disk to be
-    /// mounted there.
-    fn create_volume_parents(&mut self) -> anyhow::Result<()> {
-        let plan = self.plan;
-        for volume in plan.unrestored_volumes().filter(|path| is_volume(path)) {
-            let target = plan.rebase(volume);
-            self.create_directories(target.parent().unwrap_or(&target), PRIVATE_DIRECTORY)?;
-        }
-        Ok(())
-    }
-
     fn create_directories(&mut self, path: &Path, mode: u32) -> anyhow::Result<()> {
+        // The path may be a link to a directory that a new disk lacks.
+        let path = &svcnet_files::resolve(path).with_context(|| format!("inspect {}", path.display()))?;
         if path.exists() {
             return Ok(());
         }
@@ -147,7 +171,7 @@ impl Restore<'_> {
         }
 
         create_directory(path, mode)?;
-        self.changes.push(Change::CreatedDirectory(path.to_path_buf()));
+        self.changes.push(Change::CreatedDirectory(path.clone()));
         Ok(())
     }
 
@@ -185,7 +209,7 @@ impl Restore<'_> {
     }
 
     fn write_marker(&mut self) -> anyhow::Result<()> {
-        if self.plan.has_marker() {
+        if self.plan.scope != Scope::All || self.plan.has_marker() {
             return Ok(());
         }
 
@@ -193,6 +217,15 @@ impl Restore<'_> {
         self.changes.push(Change::WroteMarker(marker.clone()));
         svcnet_files::replace(&marker, self.plan.checksum.as_bytes(), PRIVATE)
             .with_context(|| format!("write {}", marker.display()))
+    }
+
+    fn mark_manifests_outdated(&mut self) -> anyhow::Result<()> {
+        let data_dir = self.plan.data_dir();
+        let file = data_dir.join(MANIFESTS_GENERATION);
+        if !file.try_exists()? {
+            self.changes.push(Change::WroteMarker(file));
+        }
+        Ok(svcnet_auto_deploy::mark_outdated(&data_dir)?)
     }
 
     fn commit(&mut self, step: &Step) -> anyhow::Result<()> {
@@ -238,7 +271,7 @@ impl Restore<'_> {
         while let Some(change) = self.changes.pop() {
             let (path, result) = match &change {
                 Change::CreatedDirectory(path) => (path, fs::remove_dir(path)),
-                Change::CreatedStagingDir(path) => (path, fs::remove_dir_all(path)),
+                Change::CreatedStagingDir(path) => (path, remove_staging(path)),
                 Change::WroteMarker(path) => {
                     _ = fs::remove_file(svcnet_files::temporary_path(path));
                     (path, svcnet_files::remove(path))
@@ -256,12 +289,20 @@ impl Restore<'_> {
     }
 }
 
-/// Replaces the unpacked snapshot with a store, and checks that the unpacked key decrypts it.
+/// Replaces the unpacked snapshot with a store.
 fn create_store(step: &Step) -> anyhow::Result<()> {
+    check_snapshot(step)?;
+
     let staging_dir = step.staging_dir();
     let snapshot = staging_dir.join("snapshot");
     fs::rename(step.staged_path(), &snapshot)?;
+    svcnet_apiserver::restore_store(&snapshot, &staging_dir, false)?;
+    Ok(())
+}
 
+/// Checks the unpacked snapshot against the unpacked CA and keys.
+fn check_snapshot(step: &Step) -> anyhow::Result<()> {
+    let staging_dir = step.staging_dir();
     // An interrupted run may have put the keys in place already.
     for name in ["pki", "encryption.key"] {
         let restored = step.target.with_file_name(name);
@@ -270,9 +311,8 @@ fn create_store(step: &Step) -> anyhow::Result<()> {
         }
     }
 
-    svcnet_apiserver::restore_store(&snapshot, &staging_dir, false)?;
-    svcnet_apiserver::check_store(&staging_dir).context("check the objects of the backup")?;
-    Ok(())
+    let snapshot = svcnet_store::read_snapshot(&step.staged_path())?;
+    svcnet_apiserver::check_restorable(&snapshot, &staging_dir).context("check the objects of the backup")
 }
 
 fn create_directory(path: &Path, mode: u32) -> anyhow::Result<()> {
@@ -287,11 +327,12 @@ fn sync_file_system(directory: &Path) -> io::Result<()> {
     Ok(rustix::fs::syncfs(file)?)
 }
 
-fn remove_tree(path: &Path) -> anyhow::Result<()> {
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.with_context(|| format!("remove {}", path.display())),
-    }
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the directory is private, and has only copies from a backup"
+)]
+fn remove_staging(path: &Path) -> io::Result<()> {
+    svcnet_files::if_found(fs::remove_dir_all(path)).map(drop)
 }
 
 /// Compares two files or directories.

@@ -5,24 +5,30 @@
 //! 2. Each item is unpacked next to its target, in `.svcnet-restore`. The store is created and checked there.
 //! 3. The marker `DATA-DIR/restored` gets the checksum of the backup.
 //! 4. The items are renamed into place, the keys first and the store last. No server starts in between.
+//! 5. The directories are marked and registered, which lets waiting services continue.
 //!
 //! After an error, all steps are undone. After a crash, the marker shows that the items that exist are from
 //! this backup, so the next run adds the others.
 
 mod apply;
+mod host;
 mod settings;
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::fmt;
 use std::fs;
 use std::io;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
+use svcnet_node::volumes;
 
+use self::host::is_in_trash;
 use crate::archive::{Archive, Event};
-use crate::contents::{Class, Contents, ETCD_STATE, IDENTITY, Item, Role, STORE};
+use crate::contents::{Class, Contents, HOST_REGISTRY, Item, NODE_KUBECONFIG, Role};
 use crate::space;
 
 const STAGING: &str = ".svcnet-restore";
@@ -42,6 +48,19 @@ pub struct RestoreOptions {
     /// The role that the backup must have.
     pub role: Option<Role>,
     pub skips_volumes: bool,
+    pub scope: Scope,
+    /// Restores to the system disk what the backed-up host had on other disks.
+    pub allows_missing_disks: bool,
+}
+
+/// The part of a backup that is restored. A volume that has data is never replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Scope {
+    All,
+    /// The host still has its data directory.
+    SettingsAndVolumes,
+    Volumes,
 }
 
 /// The steps that restore a verified backup to this host. It displays as a list of them.
@@ -51,6 +70,7 @@ pub struct Plan {
     checksum: String,
     contents: Contents,
     root: PathBuf,
+    scope: Scope,
     /// One step for each item.
     steps: Vec<Step>,
 }
@@ -60,6 +80,8 @@ struct VerifiedBackup {
     contents: Contents,
     /// The disk space for each item, in bytes.
     sizes: Vec<u64>,
+    /// The node's kubeconfig, whose CA identifies the cluster.
+    kubeconfig: Vec<u8>,
     checksum: String,
 }
 
@@ -78,6 +100,8 @@ enum Action {
     Replace,
     Keep,
     Skip,
+    /// Skips a volume that was deleted after the backup, and whose newer data is in the trash.
+    LeaveInTrash,
 }
 
 impl Default for RestoreOptions {
@@ -86,6 +110,8 @@ impl Default for RestoreOptions {
             root: "/".into(),
             role: None,
             skips_volumes: false,
+            scope: Scope::All,
+            allows_missing_disks: false,
         }
     }
 }
@@ -95,6 +121,7 @@ impl Plan {
         let VerifiedBackup {
             contents,
             sizes,
+            kubeconfig,
             checksum,
         } = verify(file).with_context(|| {
             format!(
@@ -117,11 +144,14 @@ impl Plan {
             checksum,
             contents,
             root: std::path::absolute(&options.root)?,
+            scope: options.scope,
             steps: Vec::new(),
         };
-        let is_retry = plan.is_retry();
-        if !is_retry {
-            plan.require_no_cluster()?;
+        match options.scope {
+            Scope::All if plan.is_retry() => {}
+            Scope::All => plan.scope = plan.choose_scope(&kubeconfig)?,
+            Scope::SettingsAndVolumes => plan.require_own_data(&kubeconfig)?,
+            Scope::Volumes => plan.contents.data_dir = plan.find_data_dir()?,
         }
 
         for (item, bytes) in plan.contents.items.iter().zip(sizes) {
@@ -129,7 +159,7 @@ impl Plan {
             let action = if item.class == Class::Volume && options.skips_volumes {
                 Action::Skip
             } else {
-                choose_action(item.class, &target, is_retry)?
+                plan.choose_action(item, &target)?
             };
             plan.steps.push(Step {
                 item: item.clone(),
@@ -137,6 +167,10 @@ impl Plan {
                 action,
                 bytes,
             });
+        }
+
+        if plan.is_this_host() && !options.allows_missing_disks {
+            plan.require_disks()?;
         }
 
         // The leftovers of an interrupted run take space until they are removed.
@@ -147,16 +181,39 @@ impl Plan {
         Ok(plan)
     }
 
+    fn choose_action(&self, item: &Item, target: &Path) -> anyhow::Result<Action> {
+        let is_in_scope = match self.scope {
+            _ if item.class == Class::Volume => true,
+            Scope::All => true,
+            Scope::SettingsAndVolumes => !item.path.starts_with(&self.contents.data_dir),
+            Scope::Volumes => false,
+        };
+        // An earlier release takes the registry for a setting.
+        if !is_in_scope || item.path == Path::new(HOST_REGISTRY) {
+            return Ok(Action::Skip);
+        }
+
+        Ok(match (item.class, is_missing_or_empty(target)?) {
+            (Class::Volume, true) if is_in_trash(target)? => Action::LeaveInTrash,
+            (_, true) => Action::Create,
+            (Class::Settings | Class::SnapshotForEtcd, false) => Action::Replace,
+            // Keys and a store exist only if an interrupted run has restored them.
+            (_, false) => Action::Keep,
+        })
+    }
+
     /// Instructions for the user, besides starting svcnet.
     pub fn notes(&self) -> Vec<String> {
-        let mut notes = Vec::new();
-        for path in self.unrestored_volumes() {
-            if !self.rebase(path).exists() {
-                notes.push(format!(
-                    "the volume {path:?} is not restored: copy it there before svcnet starts, or its pods \
-                     get an empty one"
-                ));
-            }
+        let mut notes = self.volume_notes();
+        if self.scope == Scope::SettingsAndVolumes {
+            notes.push(format!(
+                "{} still has this node's data, which is kept. To return to the objects of the backup, move its \
+                 content away and restore again",
+                self.data_dir().display()
+            ));
+        }
+        if self.scope != Scope::All {
+            return notes;
         }
 
         if self.steps.iter().any(|step| step.item.class == Class::EtcdState) {
@@ -181,13 +238,38 @@ impl Plan {
         notes
     }
 
-    fn unrestored_volumes(&self) -> impl Iterator<Item = &PathBuf> {
-        let skipped = self
-            .steps
-            .iter()
-            .filter(|step| step.action == Action::Skip)
-            .map(|step| &step.item.path);
-        self.contents.omitted_volumes.iter().chain(skipped)
+    fn volume_notes(&self) -> Vec<String> {
+        let mut notes = Vec::new();
+        let mut unrestored: Vec<&PathBuf> = self.contents.omitted_volumes.iter().collect();
+        for step in self.steps.iter().filter(|step| step.item.class == Class::Volume) {
+            let path = &step.item.path;
+            match step.action {
+                Action::Skip => unrestored.push(path),
+                Action::Keep => notes.push(format!(
+                    "the volume {path:?} has data, which is kept. To return to that of the backup, move it away \
+                     and restore with --only-volumes"
+                )),
+                Action::LeaveInTrash => notes.push(format!(
+                    "the volume {path:?} is not restored, because its newer data is in the trash: `svcnet volume \
+                     list` shows it, and `svcnet volume restore` brings it back"
+                )),
+                Action::Create | Action::Replace => {}
+            }
+        }
+
+        for path in unrestored {
+            if !self.rebase(path).is_dir() {
+                notes.push(format!(
+                    "the volume {path:?} is not restored, and its pods will wait: mount its disk, copy it there, \
+                     or continue without its data with `svcnet start-empty`"
+                ));
+            }
+        }
+        notes
+    }
+
+    fn is_this_host(&self) -> bool {
+        self.root == Path::new("/")
     }
 
     fn rebase(&self, path: &Path) -> PathBuf {
@@ -206,25 +288,6 @@ impl Plan {
     fn is_retry(&self) -> bool {
         let data_dir = self.data_dir();
         self.has_marker() && !CREATED_AT_STARTUP.iter().any(|name| data_dir.join(name).exists())
-    }
-
-    fn require_no_cluster(&self) -> anyhow::Result<()> {
-        let data_dir = self.data_dir();
-        let remedy = if self.has_marker() {
-            "This backup was restored there, and svcnet has run since. To continue with that data, start or \
-             install svcnet without restoring; to discard it, move the directory away"
-        } else {
-            "To replace that cluster, stop svcnet and move the directory away"
-        };
-        for name in IDENTITY.into_iter().chain([STORE, ETCD_STATE]) {
-            ensure!(
-                is_missing_or_empty(&data_dir.join(name))?,
-                "nothing was restored, because {} has the data of a cluster ({name}). {remedy}",
-                data_dir.display()
-            );
-        }
-
-        Ok(())
     }
 
     fn require_space(&self) -> anyhow::Result<()> {
@@ -271,14 +334,32 @@ impl Step {
 }
 
 fn verify(file: &Path) -> anyhow::Result<VerifiedBackup> {
-    let (mut archive, contents) = Archive::open(file)?;
+    let (mut archive, mut contents) = Archive::open(file)?;
     let mut sizes = vec![0; contents.items.len()];
+    let mut kubeconfig = Vec::new();
+    let mut record = Vec::new();
     for (size, item) in sizes.iter_mut().zip(&contents.items) {
         let mut entries = 0;
+        let mut wanted = None;
         while let Some(event) = archive.next()? {
             match event {
-                Event::Open(_) => entries += 1,
-                Event::Data { bytes, .. } => *size += bytes.len() as u64,
+                Event::Open(entry) => {
+                    entries += 1;
+                    let name = OsStr::from_bytes(&entry.name);
+                    wanted = match item.class {
+                        Class::Identity if item.path.join(name).ends_with(NODE_KUBECONFIG) => {
+                            Some(&mut kubeconfig)
+                        }
+                        Class::Identity if item.path.ends_with(volumes::RECORD_FILE) => Some(&mut record),
+                        _ => None,
+                    };
+                }
+                Event::Data { bytes, .. } => {
+                    *size += bytes.len() as u64;
+                    if let Some(content) = &mut wanted {
+                        content.extend_from_slice(bytes);
+                    }
+                }
                 Event::Attribute { .. } | Event::Close => {}
             }
         }
@@ -290,28 +371,25 @@ fn verify(file: &Path) -> anyhow::Result<VerifiedBackup> {
         *size += entries * ENTRY_BYTES;
     }
 
+    // Earlier releases did not list the volumes whose disk was missing.
+    let record: volumes::Record = serde_json::from_slice(&record).unwrap_or_default();
+    for volume in record.volumes {
+        let mut listed = contents
+            .items
+            .iter()
+            .map(|item| &item.path)
+            .chain(&contents.omitted_volumes);
+        if !listed.any(|path| path.file_name() == volume.file_name()) {
+            contents.omitted_volumes.push(volume);
+        }
+    }
+
     Ok(VerifiedBackup {
         contents,
         sizes,
+        kubeconfig,
         checksum: archive.finish()?,
     })
-}
-
-fn choose_action(class: Class, target: &Path, is_retry: bool) -> anyhow::Result<Action> {
-    if is_missing_or_empty(target)? {
-        return Ok(Action::Create);
-    }
-
-    match class {
-        Class::Settings | Class::SnapshotForEtcd => Ok(Action::Replace),
-        Class::Referenced => Ok(Action::Keep),
-        Class::Identity | Class::Store | Class::EtcdState | Class::Volume if is_retry => Ok(Action::Keep),
-        Class::Identity | Class::Store | Class::EtcdState | Class::Volume => bail!(
-            "nothing was restored, because {} already has data. Move it away, or keep this host's volumes \
-             with `svcnet restore --skip-volumes`",
-            target.display()
-        ),
-    }
 }
 
 /// Whether there is nothing at a path, or only an empty directory.
@@ -340,7 +418,7 @@ impl fmt::Display for Plan {
                 Action::Create => "create",
                 Action::Replace => "replace",
                 Action::Keep => "keep",
-                Action::Skip => "skip",
+                Action::Skip | Action::LeaveInTrash => "skip",
             };
             writeln!(f, "  {verb:<7} {}", step.target.display())?;
         }

@@ -1,0 +1,195 @@
+//! Compares a backup with what has survived on the host.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail, ensure};
+use kube::config::Kubeconfig;
+use svcnet_files::identity::{Marker, Registry};
+use svcnet_files::if_found;
+use svcnet_runtime::node_of;
+
+use super::{Plan, Scope, is_missing_or_empty};
+use crate::contents::{Class, ETCD_STATE, HOST_REGISTRY, IDENTITY, NODE_KUBECONFIG, STORE};
+use crate::disks;
+
+impl Plan {
+    /// Refuses a data directory with a cluster, unless it is this node's and has outlived the system disk.
+    /// `kubeconfig` is that of the backup.
+    pub(super) fn choose_scope(&self, kubeconfig: &[u8]) -> anyhow::Result<Scope> {
+        let Some(found) = self.first_present(IDENTITY.into_iter().chain([STORE, ETCD_STATE]))? else {
+            return Ok(Scope::All);
+        };
+
+        let is_own = self.has_own_data(kubeconfig)?;
+        if is_own && self.has_lost_settings()? {
+            return Ok(Scope::SettingsAndVolumes);
+        }
+
+        let remedy = if self.has_marker() {
+            "This backup was restored there, and svcnet has run since. To continue with that data, start or \
+             install svcnet without restoring; to discard it, move the directory's content away"
+        } else {
+            "To replace that cluster, stop svcnet and move the directory's content away"
+        };
+        let alternative = if is_own {
+            ". `svcnet restore FILE --keep-data` restores only the settings and lost volumes, and \
+             --only-volumes only the latter"
+        } else {
+            ""
+        };
+        bail!(
+            "nothing was restored, because {} has the data of a cluster ({found}). {remedy}{alternative}",
+            self.data_dir().display()
+        )
+    }
+
+    pub(super) fn require_own_data(&self, kubeconfig: &[u8]) -> anyhow::Result<()> {
+        ensure!(
+            self.has_own_data(kubeconfig)?,
+            "nothing was restored, because {} does not have the data of this backup's node and cluster: mount \
+             its disk, or omit --keep-data",
+            self.data_dir().display()
+        );
+        Ok(())
+    }
+
+    /// The data directory that gets the volumes. It may have been moved since the backup.
+    pub(super) fn find_data_dir(&self) -> anyhow::Result<PathBuf> {
+        ensure!(
+            self.has_item(Class::Volume),
+            "{} has no volumes: use a file of `svcnet backup --volumes`",
+            self.file.display()
+        );
+        if !self.is_this_host() || self.data_dir().join(NODE_KUBECONFIG).try_exists()? {
+            return Ok(self.contents.data_dir.clone());
+        }
+
+        let mut recorded = Registry::new(HOST_REGISTRY).entries()?.into_keys();
+        recorded.find(|dir| self.is_of_node(dir)).with_context(|| {
+            format!(
+                "nothing was restored, because {} has no node: mount its disk, or omit --only-volumes",
+                self.data_dir().display()
+            )
+        })
+    }
+
+    /// Fails if an item would be written below the mount point of a missing disk. That disk may have newer data,
+    /// and would later hide the item.
+    pub(super) fn require_disks(&self) -> anyhow::Result<()> {
+        let data_dir = self.data_dir();
+        let mut paths = BTreeSet::new();
+        for step in self.steps.iter().filter(|step| step.needs_write()) {
+            // A marked directory is in use at this place, whatever disk it was on before.
+            let is_marked = step.target.starts_with(&data_dir)
+                && step.item.class != Class::Volume
+                && Marker::read(&data_dir)?.is_some();
+            if !is_marked && Marker::read(step.item.parent())?.is_none() {
+                paths.extend([step.item.parent(), step.target.as_path()]);
+            }
+        }
+
+        for path in paths {
+            if let Some(point) = self.missing_mount_point(path)? {
+                bail!(
+                    "nothing was restored, because {} belongs on the disk at {}, but is not on it. Mount that \
+                     disk or its replacement, and create any link to it again. To do without it, run `svcnet \
+                     restore {} --allow-missing-disks`",
+                    path.display(),
+                    point.display(),
+                    self.file.display()
+                );
+            }
+        }
+        Ok(())
+    }
+
+    fn missing_mount_point(&self, path: &Path) -> anyhow::Result<Option<PathBuf>> {
+        if let Some(disk) = disks::unmounted(path, Some(&self.data_dir()))? {
+            return Ok(Some(disk.mount_point));
+        }
+
+        // A reinstalled host has neither records nor its old /etc/fstab.
+        let Some(former) = self.contents.mount_points.get(path) else {
+            return Ok(None);
+        };
+        let current = disks::mount_point(path)?;
+        let is_missing =
+            current != *former && (former.starts_with(&current) || disks::is_system_partition(&current));
+        Ok(is_missing.then(|| former.clone()))
+    }
+
+    fn has_own_data(&self, kubeconfig: &[u8]) -> anyhow::Result<bool> {
+        let data_dir = self.data_dir();
+        let had_objects = self.has_item(Class::Store) || self.has_item(Class::EtcdState);
+        if !self.is_of_node(&data_dir) || (had_objects && self.first_present([STORE, ETCD_STATE])?.is_none())
+        {
+            return Ok(false);
+        }
+
+        // The CA may have been replaced, but it is all that identifies the cluster of an earlier release.
+        if Marker::read(&data_dir)?
+            .is_some_and(|marker| !marker.clusters.is_disjoint(&self.contents.clusters))
+        {
+            return Ok(true);
+        }
+        let found = authority(&fs::read(data_dir.join(NODE_KUBECONFIG))?);
+        Ok(found.is_some() && found == authority(kubeconfig))
+    }
+
+    fn has_lost_settings(&self) -> anyhow::Result<bool> {
+        let file = &self.contents.config_file;
+        let is_saved = self.contents.items.iter().any(|item| item.path == *file);
+        Ok(
+            is_saved
+                && !file.starts_with(&self.contents.data_dir)
+                && is_missing_or_empty(&self.rebase(file))?,
+        )
+    }
+
+    fn is_of_node(&self, data_dir: &Path) -> bool {
+        node_of(&data_dir.join(NODE_KUBECONFIG)).as_ref() == Some(&self.contents.node)
+    }
+
+    fn has_item(&self, class: Class) -> bool {
+        self.contents.items.iter().any(|item| item.class == class)
+    }
+
+    /// The first of these entries that the data directory has.
+    fn first_present(
+        &self,
+        names: impl IntoIterator<Item = &'static str>,
+    ) -> anyhow::Result<Option<&'static str>> {
+        for name in names {
+            if !is_missing_or_empty(&self.data_dir().join(name))? {
+                return Ok(Some(name));
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn authority(kubeconfig: &[u8]) -> Option<String> {
+    let config = Kubeconfig::from_yaml(str::from_utf8(kubeconfig).ok()?).ok()?;
+    config
+        .clusters
+        .into_iter()
+        .find_map(|named| named.cluster?.certificate_authority_data)
+}
+
+/// Whether the volume `PARENT/ID_NAMESPACE_CLAIM` is in the trash, as `PARENT/.svcnet-trash/ID.NUMBER`.
+pub(super) fn is_in_trash(volume: &Path) -> anyhow::Result<bool> {
+    let name = volume.file_name().unwrap_or_default().to_string_lossy();
+    let id = name.split('_').next().unwrap_or_default();
+
+    let trash = volume.with_file_name(".svcnet-trash");
+    let entries = if_found(fs::read_dir(&trash)).with_context(|| format!("list {}", trash.display()))?;
+    for entry in entries.into_iter().flatten() {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() && entry.path().file_stem().is_some_and(|stem| stem == id) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
