@@ -115,6 +115,10 @@ fn is_hex(text: &str, length: usize) -> bool {
 }
 
 impl EtcdFlags {
+    pub(super) fn is_external(&self) -> bool {
+        self.datastore_endpoint.is_some()
+    }
+
     /// The etcd that has a server's objects: the external one, else its managed one.
     pub(super) async fn datastore(&self, data_dir: &Path) -> anyhow::Result<Option<EtcdConfig>> {
         let sources = SettingSources::default();

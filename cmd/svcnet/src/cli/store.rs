@@ -13,7 +13,7 @@ use serde::Deserialize;
 use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_KUBECONFIG};
 use svcnet_apiserver::{
     Contents, Error, Finding, OpenError, Problem, check_datastore, check_store, export_datastore,
-    replace_lost_ca, restore_datastore, restore_store, salvage_store, snapshot_store,
+    replace_keys, replace_lost_ca, restore_datastore, restore_store, salvage_store, snapshot_store,
 };
 use svcnet_runtime::connect;
 use svcnet_text::{table, terminal};
@@ -99,15 +99,21 @@ pub(crate) struct SalvageArgs {
     data_dir: PathBuf,
 }
 
-/// Create a new CA for a stopped server whose DATA-DIR/pki is lost
+/// Create a new CA for a stopped cluster whose CA is lost or has leaked
 ///
 /// All nodes must then join again with new tokens, and all kubeconfigs and ServiceAccount tokens become
-/// invalid. An intact CA is never replaced.
+/// invalid. With etcd, stop all servers but not etcd, and run this on one: the others take the new CA when
+/// they start.
 #[derive(Debug, clap::Args)]
 pub(crate) struct NewCaArgs {
     /// Data directory of the server
     #[arg(long, value_name = "DIR", env = "SVCNET_DATA_DIR", default_value = DEFAULT_DATA_DIR)]
     data_dir: PathBuf,
+    /// Replace even an intact CA, or one in etcd, and also the server token and the encryption key
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    etcd: EtcdFlags,
 }
 
 /// A server's report about its store.
@@ -132,7 +138,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<()> {
         Command::Restore(args) => block_on(restore(&args)),
         Command::Check(args) => block_on(check(&args)),
         Command::Salvage(args) => salvage(&args),
-        Command::NewCa(args) => new_ca(&args),
+        Command::NewCa(args) => block_on(new_ca(&args)),
     }
 }
 
@@ -354,19 +360,25 @@ fn finding_row(finding: &Finding) -> [String; 4] {
     [state.to_string(), finding.collection.clone(), object, detail]
 }
 
-fn new_ca(args: &NewCaArgs) -> anyhow::Result<()> {
-    ensure!(
-        !svcnet_etcd::Directory::new(&args.data_dir).is_member(),
-        "this server's etcd has the CA: move DATA-DIR/pki away and start the server, which fetches it with \
-         the servers' token"
-    );
+async fn new_ca(args: &NewCaArgs) -> anyhow::Result<()> {
+    let aside = if args.force {
+        let etcd = args.etcd.datastore(&args.data_dir).await?;
+        replace_keys(etcd.as_ref(), &args.data_dir).await?
+    } else {
+        ensure!(
+            !args.etcd.is_external() && !svcnet_etcd::Directory::new(&args.data_dir).is_member(),
+            "this server's etcd has the CA: move DATA-DIR/pki away and start the server, which fetches it \
+             with the servers' token. --force replaces the CA of the whole cluster"
+        );
+        replace_lost_ca(&args.data_dir)?
+    };
 
-    if let Some(moved_to) = replace_lost_ca(&args.data_dir)? {
+    if let Some(moved_to) = aside {
         println!("the remains of the previous CA are now in {}", moved_to.display());
     }
 
     println!(
-        "created a new CA in {}. Start the server, then give each node a new token (svcnet token create \
+        "created a new CA in {}. Start each server, then give each node a new token (svcnet token create \
          --role join --node NAME)",
         args.data_dir.join("pki").display()
     );

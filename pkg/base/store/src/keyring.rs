@@ -1,9 +1,6 @@
 //! Keys for encryption on the disk.
 //!
-//! # The file
-//! One key per line, as `NAME BASE64` (32 bytes), and comments after `#`. The first key encrypts, and all of
-//! them decrypt. To rotate keys, insert a line before the others and restart the server: it encrypts all
-//! values with the new key. Then the older lines can be removed.
+//! `key_file` describes their file.
 //!
 //! # The values
 //! `\0` `s` `1`, the key's fingerprint (4 bytes), a random nonce (12 bytes), and the ciphertext and tag of
@@ -14,55 +11,16 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use ring::digest::{SHA256, digest};
-use ring::rand::{SecureRandom as _, SystemRandom};
 use svcnet_files::PRIVATE;
+use svcnet_sync::RwLock;
 
 use crate::aead::{self, Cipher, KEY_LEN};
+use crate::key_file::{KeyFile, KeyringError};
 
 const MAGIC: &[u8] = b"\0s1";
 const ID_LEN: usize = 4;
 const HEAD_LEN: usize = MAGIC.len() + ID_LEN;
-const FILE_HEADER: &str = "\
-# Encryption keys of the Secrets in this store, one per line: NAME BASE64. Keep a copy with each backup of \
-the data.
-# The first key encrypts, all keys decrypt. To rotate keys, insert a new first line, with a key from
-#   echo \"NAME $(head -c 32 /dev/urandom | base64)\"
-# and restart the server: it encrypts everything again with the first key. Then delete the old lines.
-";
-
-#[derive(Debug, thiserror::Error)]
-pub enum KeyringError {
-    #[error("cannot use the key file {path}")]
-    Io {
-        path: PathBuf,
-        #[source]
-        source: std::io::Error,
-    },
-    #[error("the key file {path} is readable by other users (mode {mode:04o}); run: chmod 600 {path}")]
-    Open { path: PathBuf, mode: u32 },
-    #[error("line {line} of the key file {path} is not `NAME BASE64` with 32 bytes in base64")]
-    Line {
-        path: PathBuf,
-        /// The line number, starting at 1.
-        line: usize,
-    },
-    #[error("the key file {path} contains no key; restore it from a backup")]
-    Empty { path: PathBuf },
-    #[error("cannot generate a key: the random number generator failed")]
-    Random,
-}
-
-impl KeyringError {
-    fn io(path: &Path, source: std::io::Error) -> Self {
-        Self::Io {
-            path: path.to_path_buf(),
-            source,
-        }
-    }
-}
 
 #[derive(Debug, thiserror::Error)]
 #[error("cannot encrypt a value: {0}")]
@@ -84,7 +42,7 @@ struct Key {
 /// A non-empty list of encryption keys. The first key encrypts.
 pub struct Keyring {
     path: PathBuf,
-    keys: Vec<Key>,
+    keys: RwLock<Vec<Key>>,
     /// Whether the file was just created.
     is_new: bool,
 }
@@ -119,31 +77,38 @@ impl Keyring {
         Ok(Self { is_new, ..keyring })
     }
 
+    /// Reads a key file, if it exists.
+    pub fn read_file(path: &Path) -> Result<Option<KeyFile>, KeyringError> {
+        let text =
+            svcnet_files::if_found(svcnet_text::read(path)).map_err(|error| KeyringError::io(path, error))?;
+        text.map(|text| KeyFile::parse(path, &text)).transpose()
+    }
+
     fn parse(path: &Path, text: &str) -> Result<Self, KeyringError> {
-        let mut keys = Vec::new();
-        for (index, line) in text.lines().enumerate() {
-            let line = line.split('#').next().unwrap_or_default().trim();
-            if line.is_empty() {
-                continue;
-            }
-
-            let key = parse_key(line).ok_or_else(|| KeyringError::Line {
-                path: path.to_path_buf(),
-                line: index + 1,
-            })?;
-            keys.push(key);
-        }
-
-        if keys.is_empty() {
-            let path = path.to_path_buf();
-            return Err(KeyringError::Empty { path });
-        }
-
+        let file = KeyFile::parse(path, text)?;
         Ok(Self {
             path: path.to_path_buf(),
-            keys,
+            keys: RwLock::new(file.keys().map(Key::new).collect()),
             is_new: false,
         })
+    }
+
+    /// Appends a copy of each key but the first to the file, as a retired key. Older snapshots then stay
+    /// readable when the user deletes the key's line.
+    pub fn keep_old_keys(&self) -> Result<(), KeyringError> {
+        let path = &self.path;
+        let text = svcnet_text::read(path).map_err(|error| KeyringError::io(path, error))?;
+        let missing = KeyFile::parse(path, &text)?.missing_retired_text();
+        if missing.is_empty() {
+            return Ok(());
+        }
+
+        let text = format!("{}\n{missing}", text.trim_end());
+        svcnet_files::rewrite(path, text.as_bytes(), None).map_err(|error| KeyringError::io(path, error))
+    }
+
+    pub(crate) fn replace(&self, file: &KeyFile) {
+        *self.keys.write() = file.keys().map(Key::new).collect();
     }
 
     pub(crate) fn is_new(&self) -> bool {
@@ -156,14 +121,16 @@ impl Keyring {
 
     /// Encrypts a value with the first key.
     pub(crate) fn seal(&self, associated_data: &[u8], plain: &[u8]) -> Result<Vec<u8>, EncryptError> {
-        let Key { id, cipher } = &self.keys[0];
+        let keys = self.keys.read();
+        let Key { id, cipher } = &keys[0];
         let sealed = cipher.seal(associated_data, plain).map_err(EncryptError)?;
         Ok([MAGIC, id, &sealed].concat())
     }
 
     pub(crate) fn unseal(&self, associated_data: &[u8], sealed: &[u8]) -> Result<Vec<u8>, DecryptError> {
         let id = fingerprint(sealed).ok_or(DecryptError::Broken)?;
-        let Some(key) = self.keys.iter().find(|key| key.id == id) else {
+        let keys = self.keys.read();
+        let Some(key) = keys.iter().find(|key| key.id == id) else {
             return Err(DecryptError::Unknown(hex(id)));
         };
         key.cipher
@@ -172,7 +139,21 @@ impl Keyring {
     }
 
     pub(crate) fn is_current(&self, value: &[u8]) -> bool {
-        fingerprint(value) == Some(&self.keys[0].id)
+        fingerprint(value) == Some(&self.keys.read()[0].id)
+    }
+
+    pub(crate) fn has_key_of(&self, value: &[u8]) -> bool {
+        fingerprint(value).is_some_and(|id| self.keys.read().iter().any(|key| key.id == id))
+    }
+}
+
+impl Key {
+    fn new(bytes: &[u8; KEY_LEN]) -> Self {
+        let hash = digest(&SHA256, bytes);
+        Self {
+            id: std::array::from_fn(|index| hash.as_ref()[index]),
+            cipher: Cipher::new(bytes),
+        }
     }
 }
 
@@ -193,29 +174,17 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 
-fn parse_key(line: &str) -> Option<Key> {
-    let (_, text) = line.split_once(char::is_whitespace)?;
-    let bytes: [u8; KEY_LEN] = STANDARD.decode(text.trim()).ok()?.try_into().ok()?;
-    let id = digest(&SHA256, &bytes).as_ref().first_chunk().copied()?;
-    Some(Key {
-        id,
-        cipher: Cipher::new(&bytes),
-    })
-}
-
 fn create_key_file(path: &Path) -> Result<String, KeyringError> {
-    let mut bytes = [0; KEY_LEN];
-    SystemRandom::new()
-        .fill(&mut bytes)
-        .map_err(|_| KeyringError::Random)?;
-
-    let text = format!("{FILE_HEADER}key1 {}\n", STANDARD.encode(bytes));
+    let text = KeyFile::generate()?.text();
     svcnet_files::replace(path, text.as_bytes(), PRIVATE).map_err(|error| KeyringError::io(path, error))?;
     Ok(text)
 }
 
 #[cfg(test)]
 mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::STANDARD;
+
     use super::*;
 
     fn keyring(text: &str) -> Result<Keyring, KeyringError> {

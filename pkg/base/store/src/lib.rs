@@ -88,6 +88,7 @@ mod etcd;
 mod history;
 mod io_threads;
 mod key;
+mod key_file;
 mod keyring;
 mod layout;
 mod log;
@@ -110,13 +111,14 @@ pub use compat::*;
 pub use disk::FREE_MIN;
 pub use error::{CommitError, EtcdTlsError, OpenError, SyncError};
 pub use etcd::{
-    AlarmKind, Endpoint, EndpointError, EtcdAdmin, EtcdAlarm, EtcdConfig, EtcdMember, LockError,
+    AlarmKind, Endpoint, EndpointError, EtcdAdmin, EtcdAlarm, EtcdConfig, EtcdMember, KeySource, LockError,
     MANAGED_ETCD_HOST, MaintenanceLock, MemberStatus, Resolve, SharedValues, restore_etcd, salvage_etcd,
 };
 pub use history::{Compacted, Event};
 pub use io_threads::stop_io_threads;
 pub use key::{Collection, CollectionSpec, Key};
-pub use keyring::{Keyring, KeyringError};
+pub use key_file::{KeyFile, KeyringError};
+pub use keyring::Keyring;
 pub use restore::{restore, unused_backup_path};
 pub use salvage::{Finding, Problem, Salvaged, salvage};
 pub use snapshot::{

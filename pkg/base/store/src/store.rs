@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use crate::directory::io;
 use crate::disk::{Batch, Disk, REVISION_BLOCK};
 use crate::error::{CommitError, OpenError, SyncError};
-use crate::etcd::{Etcd, EtcdConfig};
+use crate::etcd::{Etcd, EtcdConfig, KeyFollower, KeySource};
 use crate::history::History;
 use crate::key::{Collection, CollectionSpec, Key};
 use crate::keyring::Keyring;
@@ -181,9 +181,29 @@ impl Store {
         specs: &[CollectionSpec],
         keyring: Option<Keyring>,
     ) -> Result<Self, OpenError> {
-        let keyring = keyring.map(Arc::new);
+        Self::open_etcd_with(config, specs, keyring.map(Arc::new), None).await
+    }
+
+    /// Like [`open_etcd`](Self::open_etcd), for keys that other servers may rotate.
+    pub async fn open_etcd_with_shared_keys(
+        config: &EtcdConfig,
+        specs: &[CollectionSpec],
+        keyring: Keyring,
+        source: Box<dyn KeySource>,
+    ) -> Result<Self, OpenError> {
+        let keyring = Arc::new(keyring);
+        let follower = KeyFollower::new(keyring.clone(), source);
+        Self::open_etcd_with(config, specs, Some(keyring), Some(follower)).await
+    }
+
+    async fn open_etcd_with(
+        config: &EtcdConfig,
+        specs: &[CollectionSpec],
+        keyring: Option<Arc<Keyring>>,
+        key_follower: Option<KeyFollower>,
+    ) -> Result<Self, OpenError> {
         let mut memory = None;
-        let etcd = Etcd::open(config, specs, keyring.clone(), |listed| {
+        let etcd = Etcd::open(config, specs, keyring.clone(), key_follower, |listed| {
             let tables = tables(listed.revision, listed.entries);
             let shared = Arc::new(Shared::new(listed.revision, tables, specs, keyring));
             memory.insert(shared).clone()
@@ -194,6 +214,32 @@ impl Store {
         #[expect(clippy::expect_used, reason = "`open_etcd` has created the memory")]
         let shared = memory.expect("invariant: memory of an open etcd");
         Ok(Self { shared, backend })
+    }
+
+    /// Returns when the shared keys may have changed, or an object needs [`reencrypt`](Self::reencrypt). Only
+    /// one task may wait for this.
+    pub async fn keys_changed(&self) {
+        match &self.backend {
+            Backend::Sled(_) => std::future::pending().await,
+            Backend::Etcd(etcd) => etcd.keys_changed().await,
+        }
+    }
+
+    /// Fetches the shared keys, and uses them from now on.
+    pub async fn reload_keys(&self) -> anyhow::Result<()> {
+        match &self.backend {
+            Backend::Sled(_) => Ok(()),
+            Backend::Etcd(etcd) => etcd.reload_keys().await,
+        }
+    }
+
+    /// Encrypts up to `objects_max` objects with the current shared key, which gives them a new revision.
+    /// Returns whether no other key is needed anymore. The embedded store does this when it is opened.
+    pub async fn reencrypt(&self, objects_max: usize) -> anyhow::Result<bool> {
+        match &self.backend {
+            Backend::Sled(_) => Ok(true),
+            Backend::Etcd(etcd) => etcd.reencrypt(objects_max).await,
+        }
     }
 
     /// Whether other servers write to the same store.

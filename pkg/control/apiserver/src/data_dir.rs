@@ -143,7 +143,7 @@ pub fn replace_lost_ca(data_dir: &Path) -> anyhow::Result<Option<PathBuf>> {
 
     if Authority::exists(&dir).is_ok_and(|exists| exists) {
         bail!(
-            "the CA in {0} is intact, and was not replaced; to replace it anyway, move {0} away first",
+            "the CA in {} is intact, and was not replaced; --force replaces it anyway",
             dir.display()
         );
     }

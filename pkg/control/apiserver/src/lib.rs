@@ -28,6 +28,7 @@ mod event_retention;
 pub mod fuzzing;
 mod handlers;
 mod http;
+mod keys;
 mod kubeconfigs;
 mod managed_etcd;
 mod namespace_objects;
@@ -77,6 +78,7 @@ pub use crate::data_dir::{
 pub use crate::datastore::wait_for_datastore;
 pub use crate::handlers::VERSION;
 use crate::http::{connections, in_process};
+pub use crate::keys::replace_keys;
 use crate::kubeconfigs::Kubeconfigs;
 pub use crate::managed_etcd::{
     EtcdRoute, check_datastore, export_datastore, export_store, import_datastore, peer_token, recover_token,
@@ -150,10 +152,11 @@ impl ApiServer {
         let serving = Serving::open(authority.clone(), config.sans(config.advertise_address))?;
 
         let token_path = data_dir.join("token");
-        let token = match &config.token {
-            Some(given) if cluster.is_none() => Token::set(&token_path, Token::secret_of(given), &authority)?,
-            // Servers with a shared datastore have already written the token that decrypts its keys.
-            _ => Token::open(&token_path, &authority)?,
+        // Servers with a shared datastore have already written the token that decrypts its keys.
+        let configured = config.token.as_deref().filter(|_| cluster.is_none());
+        let token = match Token::unless_revoked(&token_path, configured)? {
+            Some(given) => Token::set(&token_path, Token::secret_of(given), &authority)?,
+            None => Token::open(&token_path, &authority)?,
         };
 
         let records = Records::new(&store, TOKEN_COLLECTION);
@@ -175,6 +178,7 @@ impl ApiServer {
         server.registry.restore_admissions()?;
         server.registry.migrate_stored().await;
         server.tokens.share().await.context(DATASTORE_WRITE_FAILED)?;
+        keys::start(&server).await;
 
         let tls = connections::tls_config(&server.authority, server.serving.clone())
             .context("cannot serve with the certificate")?;
@@ -259,6 +263,7 @@ impl ApiServer {
                 server.aggregator.clone(),
                 stop.clone(),
             )),
+            spawn(keys::run(server.clone())),
             spawn(namespace_objects::run(server.clone())),
             spawn(account_secrets::run(server.clone())),
             spawn(built_in_definitions::run(server.clone())),
@@ -398,12 +403,20 @@ async fn open_store(config: &Config) -> Result<(Store, Option<ClusterKeys>), Err
         let store = data_dir.join("store");
         data_dir::check_complete(data_dir)?;
         let keyring = Keyring::open_or_create(&keys)?;
+        if let Err(error) = keyring.keep_old_keys() {
+            let reason = format!("{:#}", anyhow::Error::from(error));
+            tracing::warn!(
+                reason,
+                "cannot retire the old encryption keys: keep their lines for older snapshots"
+            );
+        }
         return Ok((Store::open_encrypted(&store, &specs, keyring)?, None));
     };
 
     let cluster = ClusterKeys::join(datastore, data_dir, config.token.as_deref()).await?;
     let keyring = Keyring::open_or_create(&keys)?;
-    let store = Store::open_etcd(datastore, &specs, Some(keyring)).await?;
+    let store =
+        Store::open_etcd_with_shared_keys(datastore, &specs, keyring, Box::new(cluster.clone())).await?;
     Ok((store, Some(cluster)))
 }
 

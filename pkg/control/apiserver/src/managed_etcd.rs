@@ -105,7 +105,7 @@ pub async fn check_datastore(datastore: &EtcdConfig, data_dir: &Path) -> anyhow:
     Ok(store.contents())
 }
 
-/// Updates the servers' token in the data directory from an etcd: another server may have rotated it.
+/// Updates the token and the keys in the data directory from an etcd: another server may have rotated them.
 pub async fn recover_token(datastore: &EtcdConfig, data_dir: &Path) -> anyhow::Result<()> {
     ClusterKeys::join(datastore, data_dir, None).await.map(drop)
 }

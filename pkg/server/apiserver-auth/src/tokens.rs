@@ -11,7 +11,6 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
 use svcnet_api::{ApiError, Reason, names};
 use svcnet_apiserver_object::records::Records;
 use svcnet_sort::CompactSort as _;
@@ -23,12 +22,11 @@ use super::identity::{
     CertificateSubject, GROUP_ADMINS, GROUP_NODES, GROUP_VIEWERS, NODE_PREFIX, SERVER_TOKEN_HOLDER,
     TokenInfo, User,
 };
+use crate::pki::token::{SERVER_ID, hash};
 use crate::pki::{self, Authority, ClusterKeys, hex};
 
 /// Collection of tokens, revocations and heartbeat generations.
-pub const COLLECTION: &str = "tokens.svcnet.io";
-/// Id of the server's own join token.
-pub(crate) const SERVER_ID: &str = "server";
+pub const COLLECTION: &str = pki::token::COLLECTION;
 /// How long an expired token is still listed.
 const EXPIRED_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
 /// Limit on the number of tokens, which keeps the list manageable.
@@ -87,7 +85,7 @@ pub enum TokenCheck {
 #[derive(Debug)]
 pub struct Tokens {
     pub(super) records: Records,
-    /// The server's own join token, as in the file.
+    /// The server's own join token, as in the file. With `cluster`, the datastore has the current one.
     server: RwLock<pki::Token>,
     /// The keys that the server token decrypts, if several servers share them.
     cluster: Option<ClusterKeys>,
@@ -102,16 +100,38 @@ impl Tokens {
         }
     }
 
-    /// Publishes the hash of the server's token to the other servers of the cluster, unless one is published.
-    pub async fn share(&self) -> Result<(), CommitError> {
-        if self.cluster.is_none() || self.records.get::<Value>(SERVER_ID).is_some() {
-            return Ok(());
-        }
+    /// The keys that this server shares with others.
+    pub fn cluster_keys(&self) -> Option<&ClusterKeys> {
+        self.cluster.as_ref()
+    }
 
-        match self.store_server_token(&self.server_token(), None).await {
-            // Another server published it first.
-            Err(CommitError::Conflict { .. }) => Ok(()),
-            result => result,
+    /// Publishes the hash of the token that decrypts the cluster's keys. A restored snapshot or an
+    /// interrupted rotation leaves that of a revoked one.
+    pub async fn share(&self) -> Result<(), CommitError> {
+        let Some(cluster) = &self.cluster else {
+            // A hash from an etcd would be outdated when the store is converted again. It is not used here.
+            _ = Self::unshare(&self.records).await;
+            return Ok(());
+        };
+
+        loop {
+            // The record is read first, so that the write fails if a newer token has been published.
+            self.records.store.sync().await.map_err(unavailable)?;
+            let record = self.records.get::<Value>(SERVER_ID);
+            let hash = cluster.token().await.map_err(unavailable)?.hash();
+            if record.as_ref().is_some_and(|(record, _)| record["hash"] == hash) {
+                return Ok(());
+            }
+
+            let revision = record.map(|(_, revision)| revision);
+            match self
+                .records
+                .put(SERVER_ID, &json!({"hash": hash}), revision)
+                .await
+            {
+                Err(CommitError::Conflict { .. }) => {}
+                result => return result,
+            }
         }
     }
 
@@ -124,11 +144,6 @@ impl Tokens {
         }
     }
 
-    async fn store_server_token(&self, token: &pki::Token, expect: Option<u64>) -> Result<(), CommitError> {
-        let record = json!({"hash": hash(token.text())});
-        self.records.put(SERVER_ID, &record, expect).await
-    }
-
     fn server_token(&self) -> pki::Token {
         self.server.read().clone()
     }
@@ -136,7 +151,7 @@ impl Tokens {
     /// Whether this is the server's token. Servers that share a datastore compare with the record there.
     fn is_server_token(&self, text: &str) -> bool {
         let expected = match &self.cluster {
-            None => Some(hash(self.server_token().text())),
+            None => Some(self.server_token().hash()),
             Some(_) => {
                 let record = self.records.get::<Value>(SERVER_ID);
                 record.and_then(|(record, _)| record["hash"].as_str().map(str::to_string))
@@ -232,23 +247,20 @@ impl Tokens {
     }
 
     async fn rotate_server_token(&self, authority: &Authority) -> Result<(), ApiError> {
-        let old_token = self.server_token();
-        let new_token = old_token.regenerate(authority);
-        new_token.prepare().map_err(ApiError::internal)?;
-
+        let new_token = self.server_token().regenerate(authority);
         if let Some(cluster) = &self.cluster {
             cluster
-                .rekey(old_token.secret(), new_token.secret())
+                .rekey(new_token.secret())
                 .await
                 .map_err(ApiError::internal)?;
-            let revision = self.records.get::<Value>(SERVER_ID).map(|(_, revision)| revision);
-            self.store_server_token(&new_token, revision)
-                .await
-                .map_err(ApiError::internal)?;
+            self.share().await.map_err(ApiError::internal)?;
+            cluster.update_files().await.map_err(ApiError::internal)?;
+        } else {
+            let mut current = self.server.write();
+            new_token.supersede_stored().map_err(ApiError::internal)?;
+            *current = new_token;
         }
 
-        *self.server.write() = new_token.clone();
-        new_token.write().map_err(ApiError::internal)?;
         self.clear_join_records().await;
         Ok(())
     }
@@ -424,6 +436,10 @@ impl NewToken {
     }
 }
 
+fn unavailable(error: impl std::fmt::Display) -> CommitError {
+    CommitError::Unavailable(format!("{error:#}").into())
+}
+
 fn time_until(expiry: Timestamp) -> Duration {
     let remaining = expiry.duration_since(Timestamp::now());
     Duration::try_from(remaining).unwrap_or_default()
@@ -432,10 +448,6 @@ fn time_until(expiry: Timestamp) -> Duration {
 fn random_hex<const BYTES: usize>() -> String {
     let bytes: [u8; BYTES] = std::array::from_fn(|_| rand::random());
     hex(&bytes)
-}
-
-fn hash(secret: &str) -> String {
-    hex(&Sha256::digest(secret))
 }
 
 /// Compares two hashes in constant time.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use anyhow::anyhow;
 use bytes::Bytes;
 
+use super::key_follower::KeyFollower;
 use super::revisions::Revisions;
 use crate::key::{Collection, CollectionSpec, Key, object_path};
 use crate::keyring::{self, DecryptError, Keyring};
@@ -24,6 +25,7 @@ pub(crate) struct Codec {
     prefix: String,
     specs: Vec<CollectionSpec>,
     keyring: Option<Arc<Keyring>>,
+    pub(crate) key_follower: Option<KeyFollower>,
     /// Converts revisions.
     pub(crate) revisions: Revisions,
 }
@@ -41,6 +43,7 @@ impl Codec {
             prefix: prefix.trim_end_matches('/').to_string(),
             specs: specs.to_vec(),
             keyring,
+            key_follower: None,
             revisions: Revisions::default(),
         }
     }
@@ -52,6 +55,11 @@ impl Codec {
 
     pub(crate) fn collections(&self) -> usize {
         self.specs.len()
+    }
+
+    pub(crate) fn encrypted_collections(&self) -> Vec<Collection> {
+        let encrypted = (0..).zip(&self.specs).filter(|(_, spec)| spec.encrypted);
+        encrypted.map(|(index, _)| Collection(index)).collect()
     }
 
     pub(crate) fn prefix(&self) -> &str {

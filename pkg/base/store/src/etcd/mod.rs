@@ -33,10 +33,12 @@ mod admin;
 mod channel;
 mod codec;
 mod config;
+mod key_follower;
 mod large;
 mod lock;
 mod maintenance;
 mod managed;
+mod reencrypt;
 mod refusal;
 mod restore;
 mod revisions;
@@ -58,6 +60,8 @@ pub use self::admin::{AlarmKind, EtcdAdmin, EtcdAlarm, EtcdMember, MemberStatus}
 use self::channel::{CallError, Channel};
 use self::codec::Codec;
 pub use self::config::{Endpoint, EndpointError, EtcdConfig, MANAGED_ETCD_HOST, Resolve};
+pub(crate) use self::key_follower::KeyFollower;
+pub use self::key_follower::KeySource;
 pub use self::lock::{LockError, MaintenanceLock};
 use self::refusal::Refusal;
 pub use self::restore::{restore_etcd, salvage_etcd};
@@ -112,10 +116,12 @@ impl Etcd {
         config: &EtcdConfig,
         specs: &[CollectionSpec],
         keyring: Option<Arc<Keyring>>,
+        key_follower: Option<KeyFollower>,
         shared: impl FnOnce(watcher::InitialList) -> Arc<Shared>,
     ) -> Result<Self, OpenError> {
         let channel = Arc::new(Channel::new(config)?);
-        let codec = Codec::new(&config.prefix, specs, keyring);
+        let mut codec = Codec::new(&config.prefix, specs, keyring);
+        codec.key_follower = key_follower;
         if restore::is_in_progress(&channel, &codec)
             .await
             .map_err(open_error)?

@@ -1,5 +1,5 @@
 //! Values that all servers of an etcd share and that are not objects, such as the cluster's keys. They are
-//! read and written one at a time, before the store is open.
+//! read and written before the store is open.
 
 use anyhow::anyhow;
 use bytes::Bytes;
@@ -63,6 +63,16 @@ impl SharedValues {
 
     /// Sets a value if the current one is `before`. Returns whether it was.
     pub async fn put(&self, name: &str, value: Bytes, before: Option<&Bytes>) -> anyhow::Result<bool> {
+        self.put_all(name, before, vec![(name.to_string(), value)]).await
+    }
+
+    /// Sets several values atomically if the current one of `name` is `before`. Returns whether it was.
+    pub async fn put_all(
+        &self,
+        name: &str,
+        before: Option<&Bytes>,
+        values: Vec<(String, Bytes)>,
+    ) -> anyhow::Result<bool> {
         let response = read_value(&self.channel, &self.codec, name)
             .await
             .map_err(datastore_error)?;
@@ -72,9 +82,33 @@ impl SharedValues {
         }
 
         let mod_revision = stored.map_or(0, |kv| kv.mod_revision);
-        compare_and_swap(&self.channel, &self.codec, name, value, mod_revision)
+        let mut request = TxnRequest::default();
+        request
+            .compare
+            .push(unchanged(self.codec.value_key(name), mod_revision));
+        for (name, value) in values {
+            let key = self.codec.value_key(&name);
+            request
+                .success
+                .push(RequestOp::put(PutRequest { key, value, lease: 0 }));
+        }
+
+        let response: TxnResponse = self
+            .channel
+            .call("/etcdserverpb.KV/Txn", &request)
             .await
-            .map_err(datastore_error)
+            .map_err(datastore_error)?;
+        Ok(response.succeeded)
+    }
+}
+
+/// Requires that a key has this revision (0 for none).
+pub(super) fn unchanged(key: Bytes, mod_revision: i64) -> Compare {
+    Compare {
+        target: TARGET_MOD,
+        key,
+        mod_revision: Some(mod_revision),
+        ..Compare::default()
     }
 }
 
@@ -103,14 +137,8 @@ pub(super) async fn compare_and_swap(
     mod_revision: i64,
 ) -> Result<bool, CallError> {
     let key = codec.value_key(name);
-    let compare = Compare {
-        target: TARGET_MOD,
-        key: key.clone(),
-        mod_revision: Some(mod_revision),
-        ..Compare::default()
-    };
     let request = TxnRequest {
-        compare: vec![compare],
+        compare: vec![unchanged(key.clone(), mod_revision)],
         success: vec![RequestOp::put(PutRequest { key, value, lease: 0 })],
         failure: Vec::new(),
     };

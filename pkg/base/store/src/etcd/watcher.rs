@@ -86,6 +86,7 @@ pub(crate) async fn list(channel: &Channel, codec: &Codec) -> Result<InitialList
         }
 
         for kv in &response.kvs {
+            follow_keys(codec, kv).await.map_err(OpenError::Etcd)?;
             add_to_list(codec, kv, &mut listed)?;
         }
 
@@ -94,6 +95,20 @@ pub(crate) async fn list(channel: &Channel, codec: &Codec) -> Result<InitialList
             _ => return Ok(listed),
         }
     }
+}
+
+/// Reports a change of the keys, and fetches the key of an object if another server has just introduced it.
+async fn follow_keys(codec: &Codec, kv: &KeyValue) -> Result<(), String> {
+    let Some(follower) = &codec.key_follower else {
+        return Ok(());
+    };
+
+    let name = follower.source.value_name();
+    if kv.key.ends_with(name.as_bytes()) && kv.key == codec.value_key(name) {
+        follower.changed.notify_one();
+    }
+    let prepared = follower.prepare_for(&kv.value).await;
+    prepared.map_err(|error| format!("cannot fetch a new encryption key: {error:#}"))
 }
 
 fn add_to_list(codec: &Codec, kv: &KeyValue, listed: &mut InitialList) -> Result<(), OpenError> {
@@ -209,6 +224,9 @@ impl EtcdWatcher {
                             "the watch revision was compacted: listed everything again"
                         );
                         self.shared.replace(listed.revision, listed.entries);
+                        if let Some(follower) = &self.codec.key_follower {
+                            follower.changed.notify_one();
+                        }
                         continue;
                     }
                     Err(error) => error.to_string(),
@@ -315,6 +333,14 @@ impl EtcdWatcher {
                     if response.created && self.codec.revisions.of_header(response.header) < position {
                         tracing::error!("etcd's revision went backwards: was it restored from a backup?");
                         return WatchEnd::Compacted;
+                    }
+
+                    for event in &response.events {
+                        if let Some(kv) = &event.kv
+                            && let Err(why) = follow_keys(&self.codec, kv).await
+                        {
+                            return WatchEnd::Broken(why);
+                        }
                     }
 
                     if *is_reported {

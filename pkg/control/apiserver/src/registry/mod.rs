@@ -28,7 +28,7 @@ pub(crate) mod replaced;
 mod resize;
 mod rules;
 mod runtime_class;
-mod servers;
+pub(crate) mod servers;
 pub(crate) mod service_account;
 mod shared_allocations;
 mod storage;

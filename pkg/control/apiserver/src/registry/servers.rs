@@ -17,6 +17,8 @@ use crate::records::{self, Records};
 pub(crate) const COLLECTION: &str = "masterleases.svcnet.io";
 /// The field of a record that is set if the server signs the heartbeats of `--api-address`.
 const SIGNS_HEARTBEATS: &str = "signsHeartbeats";
+/// The field of a record that is set if the server fetches new encryption keys while it runs.
+const FOLLOWS_KEYS: &str = "followsKeys";
 
 /// Changes a server's advertised address.
 #[derive(Debug, Clone)]
@@ -76,6 +78,7 @@ impl Servers {
             "port": port,
             "names": self.names.get(),
             SIGNS_HEARTBEATS: true,
+            FOLLOWS_KEYS: true,
         }));
         let key = self.records.key(&format!("{address}_{port}"));
         let present = self.records.store.present(&key, &record);
@@ -163,6 +166,18 @@ impl Servers {
             let record = serde_json::from_slice::<Value>(&entry.value);
             record.is_ok_and(|record| record[SIGNS_HEARTBEATS] != true)
         })
+    }
+
+    /// The addresses of the running servers whose release reads the encryption keys only at its start.
+    pub(crate) fn with_fixed_keys(&self) -> Vec<String> {
+        let mut addresses = Vec::new();
+        for (name, entry) in self.records.all() {
+            let record: Value = serde_json::from_slice(&entry.value).unwrap_or_default();
+            if record[FOLLOWS_KEYS] != true {
+                addresses.push(record["address"].as_str().unwrap_or(&name).to_string());
+            }
+        }
+        addresses
     }
 
     /// The servers that have a record. Without a shared datastore there are none.

@@ -34,6 +34,7 @@ mod health;
 mod hooks;
 mod in_process;
 mod install;
+mod keys;
 mod kinds;
 mod kubectl;
 mod kubectl_apply;

@@ -136,6 +136,13 @@ impl Authority {
     }
 
     fn create(dir: &Path, now: i64) -> anyhow::Result<()> {
+        let (certificate, key) = Self::generate(now)?;
+        files::write_private(&dir.join("ca.key"), &key)?;
+        files::write_private(&dir.join("ca.crt"), &certificate)
+    }
+
+    /// The certificate and the key of a new CA, as PEM.
+    pub(super) fn generate(now: i64) -> anyhow::Result<(String, String)> {
         let key = KeyPair::generate().context(CREATE_FAILED)?;
         let mut params = CertificateParams::default();
         params
@@ -151,9 +158,7 @@ impl Authority {
         let end = now.max(PLAUSIBLE_TIME_MIN) + CA_LIFETIME;
         ValidityPeriod { now, start: 0, end }.apply(&mut params);
         let pem = params.self_signed(&key).context(CREATE_FAILED)?.pem();
-
-        files::write_private(&dir.join("ca.key"), &key.serialize_pem())?;
-        files::write_private(&dir.join("ca.crt"), &pem)
+        Ok((pem, key.serialize_pem()))
     }
 
     /// Waits until the system clock is stepped, which may require a renewal of certificates.
@@ -227,10 +232,7 @@ impl Authority {
 
     /// A secret that only the cluster's servers can derive.
     pub fn derived_secret(&self, purpose: &str) -> [u8; 32] {
-        let key = hmac::Key::new(hmac::HMAC_SHA256, self.issuer.key().serialized_der());
-        let mut secret = [0; 32];
-        secret.copy_from_slice(hmac::sign(&key, purpose.as_bytes()).as_ref());
-        secret
+        derive_secret(self.issuer.key(), purpose)
     }
 
     pub(super) fn dir(&self) -> &Path {
@@ -360,6 +362,13 @@ fn load(dir: &Path) -> anyhow::Result<CaFiles> {
 
     let issuer = Issuer::from_ca_cert_pem(&pem, key).map_err(|_| invalid_ca(&cert_path))?;
     Ok(CaFiles { pem, der, issuer })
+}
+
+pub(super) fn derive_secret(ca_key: &KeyPair, purpose: &str) -> [u8; 32] {
+    let key = hmac::Key::new(hmac::HMAC_SHA256, ca_key.serialized_der());
+    let mut secret = [0; 32];
+    secret.copy_from_slice(hmac::sign(&key, purpose.as_bytes()).as_ref());
+    secret
 }
 
 fn read_ca_file(path: &Path) -> anyhow::Result<String> {

@@ -1,5 +1,6 @@
 //! Files that only their owner may read.
 
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use anyhow::Context as _;
@@ -8,6 +9,17 @@ use svcnet_files::PRIVATE;
 /// Replaces a private file. Creates missing directories.
 pub(crate) fn write_private(path: &Path, text: &str) -> anyhow::Result<()> {
     svcnet_files::replace(path, text.as_bytes(), PRIVATE).with_context(|| error_context(path))
+}
+
+/// Like [`write_private`], unless the file is private and has this text already.
+pub(crate) fn update_private(path: &Path, text: &str) -> anyhow::Result<()> {
+    let is_private = path
+        .metadata()
+        .is_ok_and(|file| file.permissions().mode() & 0o777 == PRIVATE);
+    if is_private && std::fs::read(path).is_ok_and(|stored| stored == text.as_bytes()) {
+        return Ok(());
+    }
+    write_private(path, text)
 }
 
 /// The text of a file, or `None` if it does not exist.

@@ -11,7 +11,7 @@ mod front_proxy;
 mod granted_addresses;
 mod kubeconfig;
 mod serving;
-mod token;
+pub(crate) mod token;
 
 use std::path::Path;
 use std::time::Duration;
