@@ -66,7 +66,7 @@ class Reinstall(Mishap):
             self.server.host.fails(self.cluster.original_command(self.server), "another cluster exists")
 
         self.cluster.remove_member(self.server)
-        self.server.install(self.cluster.join_command(self.server))
+        self.server.install(f"{self.cluster.join_command(self.server)} --cluster-init=false")
 
 
 class Rename(Mishap):

@@ -38,6 +38,10 @@ class Key(OfObjects):
             self.cluster.run_while_stopped(self.server, "svcnet store new-ca --force")
 
     def recover(self) -> None:
+        if self.variant == "ca" and self.cluster.has_etcd:
+            for server in self.cluster.servers:
+                server.wait()
+            self.server.run("svcnet token revoke server")
         if self.variant != "encryption":
             return
 
