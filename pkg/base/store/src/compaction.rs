@@ -24,6 +24,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use svcnet_files::tree::{Proof, remove_tree};
+
 use crate::blobs;
 use crate::layout::Totals;
 use crate::log::builder::Builder;
@@ -102,7 +104,11 @@ pub(crate) fn is_overdue(used: u64, live: u64) -> bool {
 
 /// Deletes the files left by an unfinished compaction.
 pub(crate) fn remove_unfinished(store: &Path) -> io::Result<()> {
-    if_found(fs::remove_dir_all(store.join(DIR))).map(drop)
+    let proof = Proof::File {
+        root: store,
+        file: Path::new("FORMAT"),
+    };
+    remove_tree(&store.join(DIR), proof, &|| false)?.complete()
 }
 
 impl Compaction {

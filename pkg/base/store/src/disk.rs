@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -29,6 +29,7 @@ use crate::keyring::{EncryptError, Keyring};
 pub(crate) use crate::layout::associated_data;
 use crate::layout::{self, KEY_HEAD, KEY_LIMIT, Totals, object_hash, object_key};
 use crate::log::{Changes, LOG_FILE, PageId, Record, Records};
+use crate::pinned_dir::{PinnedDir, unpin};
 use crate::settings::{self, SETTINGS_FILE};
 use crate::shared_record::SharedRecord;
 use crate::value::Entry;
@@ -74,7 +75,6 @@ pub(crate) enum SpaceError {
 /// The open files. Dropping it releases the lock.
 #[derive(Debug)]
 pub(crate) struct Disk {
-    dir: PathBuf,
     log: OpenLog,
     totals: Totals,
     marker: CommitMarker,
@@ -89,6 +89,8 @@ pub(crate) struct Disk {
     /// When the last compaction failed, unless one has succeeded since.
     compaction_failed: Option<Instant>,
     _lock: File,
+    /// Every file is reached through this, so it is dropped last.
+    dir: PinnedDir,
 }
 
 #[derive(Debug)]
@@ -171,6 +173,17 @@ impl Disk {
         keyring: Option<Arc<Keyring>>,
     ) -> Result<(Self, LoadedState), OpenError> {
         directory::create(dir)?;
+        let pinned = PinnedDir::open(dir).map_err(|source| io(dir, source))?;
+        let path = pinned.path().to_path_buf();
+        Self::open_pinned(pinned, specs, keyring).map_err(|error| unpin(error, &path, dir))
+    }
+
+    fn open_pinned(
+        pinned: PinnedDir,
+        specs: &[CollectionSpec],
+        keyring: Option<Arc<Keyring>>,
+    ) -> Result<(Self, LoadedState), OpenError> {
+        let dir = pinned.path();
         let lock = directory::lock(dir, Access::Write)?;
         let handle = File::open(dir).map_err(|source| io(dir, source))?;
         check_space(&handle, FREE_TO_OPEN)
@@ -196,7 +209,6 @@ impl Disk {
             .map(|(key, record)| key.len() + record.payload.len())
             .sum();
         let disk = Self {
-            dir: dir.to_path_buf(),
             log,
             totals: verified.totals,
             marker: CommitMarker::create(dir, verified.batch)?,
@@ -207,13 +219,15 @@ impl Disk {
             compaction: None,
             compaction_failed: None,
             _lock: lock,
+            dir: pinned,
         };
         Ok((disk, loaded))
     }
 
-    /// Marks a new store as complete, after its first batch.
+    /// Marks a new store as complete, after its first batch. `dir` is its name in errors.
     pub(crate) fn mark_complete(&self, dir: &Path) -> Result<(), OpenError> {
-        directory::write_format(dir, Format::Complete)
+        let pinned = self.dir.path();
+        directory::write_format(pinned, Format::Complete).map_err(|error| unpin(error, pinned, dir))
     }
 
     /// The bytes of an object as stored, encrypted if its collection is.
@@ -293,7 +307,7 @@ impl Disk {
         let other_records = self.other_records.clone();
         let keyring = self.keyring.clone();
 
-        Compaction::start(&self.dir, move || {
+        Compaction::start(self.dir.path(), move || {
             let mut records: Changes = other_records
                 .into_iter()
                 .map(|(key, record)| (key, Some(record)))
@@ -322,7 +336,7 @@ impl Disk {
         }
 
         compaction.commit()?;
-        let log = OpenLog::open(&self.dir, self.other_records.get(KEY_HEAD))?;
+        let log = OpenLog::open(self.dir.path(), self.other_records.get(KEY_HEAD))?;
         let old = std::mem::replace(&mut self.log, log);
         tracing::debug!(
             bytes.before = old.bytes,
@@ -479,6 +493,8 @@ pub(crate) fn encode_value(
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "temporary copies")]
 mod damage_tests;
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "temporary copies")]
 mod tests;

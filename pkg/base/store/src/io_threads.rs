@@ -62,6 +62,7 @@ pub(crate) fn open_database(config: &sled::Config) -> sled::Result<sled::Db> {
 
 /// Waits until all stores of this process are closed, and stops the threads that sled has started for them.
 /// Opening a store fails from then on. A temporary directory is created in `scratch_dir`.
+#[expect(clippy::disallowed_methods, reason = "it removes its own empty database")]
 pub fn stop_io_threads(scratch_dir: &Path, deadline: Instant) -> io::Result<()> {
     loop {
         let mut pool = POOL.lock();

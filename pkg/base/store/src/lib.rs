@@ -94,6 +94,7 @@ mod layout;
 mod log;
 mod memory;
 pub mod passphrase;
+mod pinned_dir;
 mod restore;
 mod salvage;
 mod settings;

@@ -2,6 +2,7 @@
 //! the number of histories.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::{fmt, fs};
 
 use super::tests::copy;

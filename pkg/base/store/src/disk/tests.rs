@@ -225,3 +225,33 @@ fn a_store_opens_after_a_crash_before_the_checksum_of_its_settings() {
     Disk::open(dir.path(), &[], None).unwrap();
     assert_eq!(fs::read(&path).unwrap(), complete);
 }
+
+#[test]
+fn an_open_store_never_writes_to_another_one_that_takes_its_path() {
+    let root = tempfile::tempdir().unwrap();
+    let [path, other, moved] = ["store", "other", "moved"].map(|name| root.path().join(name));
+    let (mut disk, mut precious) = open(&other).unwrap();
+    put(&mut disk, &mut precious, "default/precious", 1, 300_000);
+    drop(disk);
+
+    let (mut disk, mut objects) = open(&path).unwrap();
+    put(&mut disk, &mut objects, "default/a", 1, 0);
+    fs::rename(&path, &moved).unwrap();
+    fs::rename(&other, &path).unwrap();
+
+    disk.mark_complete(&path).unwrap();
+    let entry = Entry {
+        revision: 1,
+        value: Bytes::new(),
+    };
+    let live = vec![(specs().remove(0), vec![("default/a".into(), entry)])];
+    let compaction = disk.start_compaction(live).unwrap();
+    disk.finish_compaction(compaction).unwrap();
+    assert!(disk.compaction_failed.is_none());
+    put(&mut disk, &mut objects, "default/blob", 2, 300_000);
+    drop(disk);
+
+    assert_eq!(directory::format(&path).unwrap(), Format::New);
+    assert_eq!(stored_objects(&path), precious);
+    assert_eq!(stored_objects(&moved), objects);
+}
