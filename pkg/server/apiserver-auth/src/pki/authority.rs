@@ -437,6 +437,8 @@ fn last_issued(dir: &Path) -> Option<i64> {
     std::fs::read_dir(dir)
         .ok()?
         .flatten()
+        // The certificate in a temporary file was never in use.
+        .filter(|file| file.path().extension() != Some("tmp".as_ref()))
         .filter_map(|file| {
             let pem = std::fs::read(file.path()).ok()?;
             let der = CertificateDer::from_pem_slice(&pem).ok()?;
@@ -449,6 +451,17 @@ fn last_issued(dir: &Path) -> Option<i64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_ca_is_created_after_a_kill_while_its_certificate_was_written() {
+        let dir = tempfile::tempdir().unwrap();
+        let certificate = dir.path().join("ca.crt");
+        Authority::create(dir.path(), PLAUSIBLE_TIME_MIN).unwrap();
+        std::fs::rename(&certificate, svcnet_files::temporary_path(&certificate)).unwrap();
+
+        assert!(!Authority::exists(dir.path()).unwrap());
+        Authority::open(dir.path(), crate::pki::DEFAULT_CERTIFICATE_LIFETIME).unwrap();
+    }
 
     #[test]
     fn a_damaged_client_key_is_replaced_with_its_certificate() {
