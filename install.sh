@@ -371,6 +371,8 @@ ExecStopPost=-/bin/sh -c 'if systemctl is-system-running | grep -qx stopping; th
 Description=svcnet $1
 Wants=network-online.target
 After=$after
+# Not RequiresMountsFor: svcnet waits for its data directory, even after the mount has timed out.
+After=var-lib-svcnet.mount var-lib.mount var.mount
 # No restart limit: the network may come up late.
 StartLimitIntervalSec=0
 

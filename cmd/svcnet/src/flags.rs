@@ -158,6 +158,11 @@ impl Directories {
         self.data_dir.join("cache")
     }
 
+    /// Whether the process must wait for its data directory.
+    pub(crate) fn is_missing(&self) -> bool {
+        svcnet_check::data_dir::require_present(&self.data_dir).is_err()
+    }
+
     /// Whether a server has run here before.
     pub(crate) fn has_run_server(&self) -> bool {
         self.data_dir.join("pki").exists()

@@ -12,6 +12,7 @@ use anyhow::{Context as _, anyhow};
 use metrics_exporter_prometheus::PrometheusHandle;
 use svcnet_agent_api::Routes;
 use svcnet_api::wellknown::component;
+use svcnet_check::data_dir::{self, Claim};
 use svcnet_cleanup::{HostRecord, running_processes};
 use svcnet_handover::{Handover, Part};
 use svcnet_node::host_address;
@@ -26,7 +27,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::flags::{Directories, LogFlags};
+use crate::flags::{Directories, LogFlags, ProcessFlags};
 use crate::restart::{Restart, RestartConfig};
 
 /// Worker threads for all roles. Agents are idle most of the time, and each thread costs memory.
@@ -119,6 +120,39 @@ pub(crate) fn run(
         return Err(reexec());
     }
     finished
+}
+
+/// Runs in place of a command whose data directory is missing. Starts the command again once it has appeared,
+/// because even the validation of its settings reads it.
+pub(crate) fn wait_for_data_dir(flags: &ProcessFlags, ops: Option<SocketAddr>) -> anyhow::Result<()> {
+    run(&flags.logging, RestartConfig::none(), async |process| {
+        if let Some(address) = ops {
+            process.serve_ops(address).await?;
+        }
+
+        data_dir::wait(&flags.dirs.data_dir, &process.start).await;
+        process.restart_after(async {});
+        std::future::pending().await
+    })
+}
+
+/// Marks and records the data directory. Call this once, before the first write to it. The process starts
+/// again if the directory is unmounted, covered by a mount, renamed or deleted.
+pub(crate) fn claim_data_dir(path: &Path) -> anyhow::Result<Claim> {
+    let claim = Claim::new(path)?;
+    let watched = claim.clone();
+
+    svcnet_runtime::task::spawn(async move {
+        watched.displaced().await;
+        // etcd and the roles write by path, also when they stop in order. A kill loses nothing.
+        svcnet_etcd::abort(&watched.pinned_path());
+        tracing::error!("the data directory is no longer at its path; starting again");
+        svcnet_runtime::output::flush();
+
+        eprintln!("svcnet: {:#}", reexec());
+        std::process::exit(1);
+    });
+    Ok(claim)
 }
 
 /// Re-executes this program with the same arguments. Returns only on failure.

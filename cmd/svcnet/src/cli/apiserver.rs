@@ -134,6 +134,10 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
+    if args.process.dirs.is_missing() {
+        return process::wait_for_data_dir(&args.process, None);
+    }
+
     let mut problems = Problems::new(sources);
 
     let name = args.node.name.name(&mut problems);
@@ -279,6 +283,7 @@ pub(super) async fn start(
         .collect();
     let allocator = ServiceAllocator::new(services, api.service_node_port_range, &reserved)?;
 
+    let claim = process::claim_data_dir(&options.data_dir)?;
     let record = HostRecord {
         data_dirs: [options.data_dir.clone()].into(),
         kubeconfigs: [api.kubeconfig_out.clone()].into(),
@@ -342,6 +347,7 @@ pub(super) async fn start(
         etcd.retire_embedded_store()?;
         server = managed_etcd::attach(server, etcd.clone());
     }
+    svcnet_runtime::task::spawn(claim.mark_cluster(server.controller_client()));
 
     Ok(Started {
         server: super::build::extend_api(server),

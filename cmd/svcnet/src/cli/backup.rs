@@ -80,6 +80,8 @@ pub(crate) struct RestoreArgs {
 }
 
 pub(super) fn backup(args: &BackupArgs, sources: &SettingSources) -> anyhow::Result<()> {
+    svcnet_check::data_dir::require_present(&args.data_dir)?;
+
     let uses_etcd = args.datastore_endpoint.is_some();
     let host = Host::new(&args.data_dir, sources.path(), &args.kubeconfig_out, uses_etcd)?;
     let created = block_on(svcnet_backup::create(&args.file, &host, args.volumes))?;

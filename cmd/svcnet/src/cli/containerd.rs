@@ -51,6 +51,8 @@ impl ImageFlags {
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
+    svcnet_check::data_dir::wait_blocking(&args.dirs.data_dir);
+
     let containerd = args.images.containerd(&args.dirs.data_dir);
     let mut prepared = block_on(containerd.prepare(&args.cni_conf_dir, &args.cni_bin_dir))?;
 

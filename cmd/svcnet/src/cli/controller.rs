@@ -55,6 +55,10 @@ fn has_flag(name: &str) -> bool {
 }
 
 pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
+    if args.process.dirs.is_missing() {
+        return process::wait_for_data_dir(&args.process, Some(args.ops.address(OPS_PORT)));
+    }
+
     let mut problems = Problems::new(sources);
     let name = args.node.name.name(&mut problems);
     args.cluster.check(&mut problems);
@@ -66,6 +70,7 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
     process::run(&args.process.logging, RestartConfig::none(), async |process| {
         super::build::warn(build_warning);
         process.serve_ops(args.ops.address(OPS_PORT)).await?;
+        process::claim_data_dir(&dirs.data_dir)?;
 
         let cache = Layout::of_role(&dirs.cache(), &dirs.run_dir, "controller");
         let ctx = process

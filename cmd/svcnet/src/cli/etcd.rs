@@ -93,6 +93,11 @@ enum Command {
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let data_dir = &args.data_dir;
+    match args.command {
+        Command::Run => svcnet_check::data_dir::wait_blocking(data_dir),
+        _ => svcnet_check::data_dir::require_present(data_dir)?,
+    }
+
     let program = etcd_path(args.etcd_path.as_deref());
     let data = DataDirectory {
         path: data_dir.clone(),

@@ -69,6 +69,10 @@ const GROUPS: &[Group] = &[
                 "List, remove and recover the members of the servers' etcd",
             ),
             ("volume", "List, restore, adopt and purge local volumes"),
+            (
+                "start-empty",
+                "Continue without a lost data, volume or snapshot directory",
+            ),
             ("vpn", "Connect laptops and phones to the cluster with WireGuard"),
             (
                 "manifest",

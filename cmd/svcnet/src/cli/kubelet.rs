@@ -133,6 +133,7 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
 /// Writes the kubelet's files, and returns the command that starts it.
 async fn prepare(args: &Args, sources: &SettingSources) -> anyhow::Result<Command> {
     let data_dir = &args.dirs.data_dir;
+    svcnet_check::data_dir::require_present(data_dir)?;
     let agent = KubeconfigFlags::default_path(&args.dirs);
     let addresses = node_addresses(args.metrics_bind_address)?;
 

@@ -41,6 +41,7 @@ mod shared_settings;
 mod single_role;
 mod snapshots;
 mod start_check;
+mod start_empty;
 mod status;
 mod stop_keeper;
 mod store;
@@ -121,6 +122,7 @@ pub(crate) enum Command {
     /// Snapshot, restore and check a server's store
     #[command(subcommand)]
     Store(store::Command),
+    StartEmpty(start_empty::Args),
     Etcd(etcd::Args),
     /// List, restore, adopt and purge local volumes
     #[command(subcommand)]
@@ -181,6 +183,7 @@ impl Command {
             Self::Store(command) => store::run(command),
             Self::Etcd(args) => etcd::run(&args),
             Self::Volume(command) => return volume::run(&command),
+            Self::StartEmpty(args) => start_empty::run(&args),
             Self::Policy(args) => return policy::run(&args),
             Self::Ports(args) => ports::run(&args, sources),
             Self::Cleanup(args) => return cleanup::run(&args, sources),

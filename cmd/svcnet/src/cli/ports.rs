@@ -58,6 +58,7 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
     let data_dir = args.data_dir(sources);
 
     if let Some(Command::Release { ports }) = &args.command {
+        svcnet_check::data_dir::require_present(&data_dir)?;
         for port in ports {
             if admin::release(&data_dir, &args.run_dir, *port)? {
                 println!("released port {port}");

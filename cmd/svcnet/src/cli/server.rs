@@ -119,6 +119,10 @@ fn has_pods() -> bool {
 }
 
 pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
+    if args.process.dirs.is_missing() {
+        return process::wait_for_data_dir(&args.process, Some(args.ops.address(agent::OPS_PORT)));
+    }
+
     let mut problems = Problems::new(sources);
     let ValidatedSettings {
         name,

@@ -36,6 +36,10 @@ impl SingleRole {
         mut problems: Problems<'_>,
         start_role: impl FnOnce(&mut Process, &Context) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
+        if self.process.dirs.is_missing() {
+            return process::wait_for_data_dir(&self.process, Some(self.ops.address(default_ops_port)));
+        }
+
         let name = self.node.name.name(&mut problems);
         problems.check()?;
 
@@ -45,6 +49,7 @@ impl SingleRole {
             self.restart.config(dirs),
             async |process| {
                 process.serve_ops(self.ops.address(default_ops_port)).await?;
+                process::claim_data_dir(&dirs.data_dir)?;
 
                 let kubeconfig = self.kubeconfig();
                 let cache = self.restart.cache_of_role(dirs, role);

@@ -38,7 +38,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     if args.watch {
         return build::watch_status(&args.inspect, args.output, &data_dir).map(|()| ExitCode::SUCCESS);
     }
-    if args.data_dir.is_none() {
+    if args.data_dir.is_none() && svcnet_check::data_dir::require_present(&data_dir).is_ok() {
         args.inspect.require_cluster()?;
     }
 

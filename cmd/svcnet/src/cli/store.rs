@@ -15,6 +15,7 @@ use svcnet_apiserver::{
     Contents, Error, Finding, OpenError, Problem, check_datastore, check_store, export_datastore,
     replace_keys, replace_lost_ca, restore_datastore, restore_store, salvage_store, snapshot_store,
 };
+use svcnet_check::data_dir::{register, require_mounted, require_present};
 use svcnet_runtime::connect;
 use svcnet_text::{table, terminal};
 
@@ -133,9 +134,17 @@ struct Collection {
 }
 
 pub(crate) fn run(command: Command) -> anyhow::Result<()> {
+    match &command {
+        Command::Restore(RestoreArgs { data_dir, .. })
+        | Command::Check(CheckArgs { data_dir, .. })
+        | Command::Salvage(SalvageArgs { data_dir, .. }) => require_mounted(data_dir)?,
+        Command::NewCa(args) => require_present(&args.data_dir)?,
+        Command::Snapshot(_) => {}
+    }
+
     match command {
         Command::Snapshot(args) => block_on(snapshot(&args)),
-        Command::Restore(args) => block_on(restore(&args)),
+        Command::Restore(args) => block_on(restore(&args)).and_then(|()| accept_restored(&args.data_dir)),
         Command::Check(args) => block_on(check(&args)),
         Command::Salvage(args) => salvage(&args),
         Command::NewCa(args) => block_on(new_ca(&args)),
@@ -183,6 +192,7 @@ async fn snapshot(args: &SnapshotArgs) -> anyhow::Result<()> {
 
 /// Takes a snapshot without the API.
 async fn read_objects(data_dir: &Path, etcd: &EtcdFlags) -> anyhow::Result<Vec<u8>> {
+    require_mounted(data_dir)?;
     if let Some(etcd) = etcd.datastore(data_dir).await? {
         return export_datastore(&etcd, data_dir).await;
     }
@@ -271,6 +281,22 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
             args.data_dir.display()
         );
     }
+    Ok(())
+}
+
+/// Lets the server use a lost data directory again. Without a CA it must keep waiting, or it would create one.
+fn accept_restored(data_dir: &Path) -> anyhow::Result<()> {
+    if require_present(data_dir).is_ok() {
+        return Ok(());
+    }
+    if data_dir.join("pki").try_exists()? {
+        return register(data_dir);
+    }
+
+    println!(
+        "the server waits until you run `svcnet start-empty {}`, which keeps these files",
+        data_dir.display()
+    );
     Ok(())
 }
 

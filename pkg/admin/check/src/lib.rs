@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `kernel_features` | links, nf_tables and connection tracking, in a temporary namespace |
 //! | `host` | disk space, ports, other software, programs |
+//! | `data_dir` | tells a missing data directory from a new one, and waits for it |
 //! | `etcd` | the ports of managed etcd: their listeners and firewalls |
 //! | `range_overlaps` | the cluster's address ranges against this host's network: pure |
 //! | `cluster_ranges` | refuses conflicting ranges when a node starts, and new gateways later |
@@ -13,6 +14,7 @@
 
 pub mod cluster_ranges;
 mod compat;
+pub mod data_dir;
 mod etcd;
 mod features;
 mod finding;

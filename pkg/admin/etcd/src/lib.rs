@@ -87,7 +87,7 @@ pub use exclusion::detect_exclusion;
 pub use founding::BootstrappedCluster;
 pub use inspect::{datastore, inspect, inspect_restored};
 pub use other_cluster::allow_new_cluster;
-pub use process::stop;
+pub use process::{abort, stop};
 pub use record::Phase;
 pub use removal::{check_leave, force_rejoin, leave, rejoin, remove};
 pub use report::{Alarm, Member, Problem, Report, Role, State};

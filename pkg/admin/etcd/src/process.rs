@@ -38,6 +38,13 @@ pub fn stop(data_dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Kills this host's etcd, if it runs, so that it writes nothing more.
+pub fn abort(data_dir: &Path) {
+    for pid in holders(&Directory::new(data_dir).lock_file()) {
+        _ = kill(pid, Signal::SIGKILL);
+    }
+}
+
 /// Stops the etcd of a directory, which blocks. None starts there until the returned lock is dropped.
 pub(crate) fn stop_and_lock(directory: &Directory) -> anyhow::Result<File> {
     let started = Instant::now();

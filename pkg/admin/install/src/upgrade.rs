@@ -35,6 +35,11 @@ pub async fn upgrade(environment: &Environment, request: &UpgradeRequest) -> any
         );
     };
 
+    // The installer of an earlier release would not notice. The new binary reports invalid settings.
+    if let Ok(settings) = host.settings() {
+        svcnet_check::data_dir::require_present(settings.data_dir()).context("nothing was changed")?;
+    }
+
     let binary = match (&request.binary, role) {
         (Some(binary), _) => binary.clone(),
         (None, Role::Agent) => download(&host).await.context("nothing was changed")?,

@@ -301,6 +301,8 @@ catalogue! {
 
     VolumeDiskMissing: Error, Volume, "Disk of volumes is missing", "mount it, or start with empty volumes";
     VolumeNodeGone: Error, Volume, "Volume is tied to a node that is gone", "adopt it on its new node";
+    DataDirectoryMissing: Error, Host, "Data directory is missing",
+        "mount its disk, restore a backup, or continue without it: svcnet start-empty DIR";
 }
 
 impl FindingId {
@@ -326,6 +328,7 @@ impl FindingId {
         let position = match self {
             // Everything else depends on the datastore.
             _ if self.section() == Section::Datastore => return 0,
+            Self::DataDirectoryMissing => return 0,
             Self::ApiAccessDenied => Self::ApiUnreachable,
             Self::NeighbourWrong => Self::HostRouteConflict,
             // Pods that lack a volume leave their Services without endpoints.

@@ -32,7 +32,7 @@ pub struct ClusterStatus {
     displayed_host: HostSection,
     /// `None` if the displayed node runs no proxy.
     pub(crate) proxy: Option<ProxyStatus>,
-    /// A full disk, and pods without their network.
+    /// A full or missing disk, and pods without their network.
     pub(crate) missing_resources: Vec<String>,
     pub(crate) cluster: anyhow::Result<ClusterFindings>,
     /// The findings of the cluster and of the displayed host.
@@ -161,6 +161,20 @@ impl ClusterStatus {
             response = status.query_directly(local_node, *address);
         }
 
+        // The service may not run yet, because it is ordered after the mount.
+        if node.is_none()
+            && local_node.is_none()
+            && let Err(error) = svcnet_check::data_dir::require_present(data_dir)
+        {
+            let name = name.as_deref().unwrap_or("this host");
+            status.findings.push(Finding::of_node(
+                FindingId::DataDirectoryMissing,
+                name,
+                error.to_string(),
+            ));
+            status.missing_resources.push(format!("Data directory: {error}"));
+        }
+
         status
             .findings
             .extend(status.etcd.findings(status.cluster.is_ok()));
@@ -174,7 +188,7 @@ impl ClusterStatus {
         }
 
         if let Some(Ok(report)) = response {
-            status.missing_resources = report.missing_resources;
+            status.missing_resources.extend(report.missing_resources);
         }
         status
     }

@@ -5,6 +5,7 @@
 mod agents;
 mod compacted;
 mod crash;
+mod data_disk;
 mod died;
 #[path = "../../../../pkg/base/store/tests/etcd/mod.rs"]
 mod etcd;

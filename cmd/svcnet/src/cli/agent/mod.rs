@@ -73,6 +73,10 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
+    if args.process.dirs.is_missing() {
+        return process::wait_for_data_dir(&args.process, Some(args.ops.address(OPS_PORT)));
+    }
+
     let mut problems = Problems::new(sources);
     let dirs = &args.process.dirs;
     let kubeconfig = args.api.path(dirs);
@@ -105,6 +109,7 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
 
         let mut underlay = args.underlay(&membership);
         let mut ips = host_address::node_ips(&process.start, args.node.node_ip, &underlay).await;
+        let claim = process::claim_data_dir(&dirs.data_dir)?;
         let member = svcnet_join::establish(&membership, ips.primary(), &process.start).await?;
         if let Some((id, reach)) = member.as_ref().and_then(|member| member.unneeded_token.as_ref())
             && let Some(leftover) = remove_join_token(sources, id, reach.as_ref())
@@ -133,6 +138,7 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
             let kubeconfig = membership.kubeconfig.clone();
             let renewal = renew::keep(ctx.client.clone(), kubeconfig, name.clone(), ctx.shutdown.clone());
             process.spawn("certificate", renewal);
+            svcnet_runtime::task::spawn(claim.mark_cluster(ctx.client.clone()));
         }
 
         if underlay.is_open() && member.is_some_and(|member| member.is_new) {

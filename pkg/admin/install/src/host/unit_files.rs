@@ -1,5 +1,7 @@
 //! The texts of systemd units and OpenRC scripts.
 
+use std::collections::BTreeSet;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use svcnet_files::READABLE;
@@ -8,13 +10,14 @@ use super::disk::{DesiredFile, EXECUTABLE};
 use super::services::{Init, Unit};
 use super::{DEFAULT_CONFIG, Paths};
 
-/// The file that defines a service; `None` without a service manager.
-pub(crate) fn unit_file(init: Init, unit: Unit, paths: &Paths) -> Option<DesiredFile> {
+/// The file that defines a service; `None` without a service manager. `data_paths` lead to the data
+/// directory.
+pub(crate) fn unit_file(init: Init, unit: Unit, paths: &Paths, data_paths: &[&Path]) -> Option<DesiredFile> {
     let path = init.unit_file(unit)?;
     if init == Init::OpenRc {
         return Some(DesiredFile::new(path, openrc(unit, paths), EXECUTABLE));
     }
-    Some(DesiredFile::new(path, systemd(unit, paths), READABLE))
+    Some(DesiredFile::new(path, systemd(unit, paths, data_paths), READABLE))
 }
 
 /// Limits the size of the log of an OpenRC service.
@@ -38,7 +41,34 @@ fn restart_seconds(unit: Unit) -> u32 {
     if unit == Unit::Etcd { 1 } else { 5 }
 }
 
-fn systemd(unit: Unit, paths: &Paths) -> String {
+/// The names of all mount units that could contain one of the paths. systemd ignores those that do not exist.
+fn mount_units(paths: &[&Path]) -> String {
+    const NAME_BYTES_MAX: usize = 255;
+
+    let mut units = BTreeSet::new();
+    for path in paths {
+        let mut name = String::new();
+        for component in path.iter().filter(|component| *component != "/") {
+            // See "String Escaping for Inclusion in Unit Names" in systemd.unit(5).
+            for &byte in component.as_bytes() {
+                if byte.is_ascii_alphanumeric() || b":_".contains(&byte) || (byte == b'.' && !name.is_empty())
+                {
+                    name.push(byte.into());
+                } else {
+                    name += &format!("\\x{byte:02x}");
+                }
+            }
+            units.insert(format!("{name}.mount"));
+            name.push('-');
+        }
+    }
+
+    units.retain(|unit| unit.len() <= NAME_BYTES_MAX);
+    Vec::from_iter(units).join(" ")
+}
+
+fn systemd(unit: Unit, paths: &Paths, data_paths: &[&Path]) -> String {
+    let mounts = mount_units(data_paths);
     let binary = paths.binary();
     let binary = binary.display();
     let command = unit.command();
@@ -83,7 +113,9 @@ fn systemd(unit: Unit, paths: &Paths) -> String {
 Description=svcnet {name}
 Wants=network-online.target
 After=network-online.target{after}
-{before}# No restart limit: the network may come up late.
+{before}# Not RequiresMountsFor: svcnet waits for its data directory, even after the mount has timed out.
+After={mounts}
+# No restart limit: the network may come up late.
 StartLimitIntervalSec=0
 
 [Service]
@@ -129,6 +161,7 @@ respawn_max=0
 depend() {{
   want net{wanted}
   after firewall{after}
+  after localmount netmount
 }}
 "#
     );
@@ -166,15 +199,25 @@ mod tests {
                 .unwrap();
             assert_eq!(
                 String::from_utf8(output.stdout).unwrap(),
-                systemd(unit, &paths(DEFAULT_CONFIG))
+                systemd(unit, &paths(DEFAULT_CONFIG), &[Path::new("/var/lib/svcnet")])
             );
+        }
+    }
+
+    #[test]
+    fn services_start_after_the_disk_of_the_data_directory() {
+        let data_paths = ["/.data/", "/mnt/usb-1/a.b c"].map(Path::new);
+        let expected = r"After=\x2edata.mount mnt-usb\x2d1-a.b\x20c.mount mnt-usb\x2d1.mount mnt.mount";
+        for unit in Unit::ALL {
+            let text = systemd(unit, &paths(DEFAULT_CONFIG), &data_paths);
+            assert!(text.lines().any(|line| line == expected), "{text}");
         }
     }
 
     #[test]
     fn etcd_starts_with_the_server_and_stops_after_it() {
         let paths = paths(DEFAULT_CONFIG);
-        let unit = systemd(Unit::Etcd, &paths);
+        let unit = systemd(Unit::Etcd, &paths, &[]);
         for line in [
             "ExecStart=/usr/bin/svcnet etcd run",
             "Before=svcnet-server.service",
@@ -194,7 +237,7 @@ mod tests {
     fn services_read_the_configuration_file_that_was_installed() {
         let paths = paths("/srv/svcnet.yaml");
         assert!(
-            systemd(Unit::Agent, &paths)
+            systemd(Unit::Agent, &paths, &[])
                 .contains("\nExecStart=/usr/bin/svcnet agent --config /srv/svcnet.yaml\n")
         );
 

@@ -101,11 +101,14 @@ pub(super) fn desired(
         .iter()
         .any(|key| Property::EtcdService.applies_to(key));
 
+    let data_dir = draft.settings.data_dir();
+    let data_paths = [data_dir, &draft.resolved_data_dir];
+
     Desired {
         role: request.role,
         unit_files: units
             .iter()
-            .filter_map(|unit| unit_files::unit_file(host.init, *unit, &host.paths))
+            .filter_map(|unit| unit_files::unit_file(host.init, *unit, &host.paths, &data_paths))
             .collect(),
         units,
         binary: host.paths.binary(),

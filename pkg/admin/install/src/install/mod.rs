@@ -171,6 +171,12 @@ async fn run(host: &mut Host, environment: &Environment, request: &InstallReques
         apply::apply(host, request, &prepared).await?;
     }
 
+    // A service does this at its start, but the disk may be absent by then.
+    let data_dir = prepared.desired.settings.data_dir();
+    if !prepared.desired.start && data_dir.join("agent").try_exists()? {
+        svcnet_check::data_dir::register(data_dir)?;
+    }
+
     report(host, request, &prepared);
     Ok(())
 }
@@ -186,6 +192,7 @@ async fn prepare(
 
     let with_kubelet = request.with_kubelet || host.init.is_installed(Unit::Kubelet);
     let draft = SettingsDraft::new(host, request, binary, with_kubelet).await?;
+    preflight::check_data_dir(request, &draft).context("nothing was changed")?;
     if request.role == Role::Server && request.backup.is_none() {
         preflight::check_existing_cluster(&draft)?;
     }

@@ -1,8 +1,10 @@
 //! Checks that reject an installation before anything is changed.
 
 use std::env;
+use std::path::Path;
 
 use anyhow::{Context as _, bail};
+use svcnet_check::data_dir;
 use svcnet_model::types::CidrList;
 use svcnet_model::wellknown::{DEFAULT_CLUSTER_CIDR, DEFAULT_SERVICE_CIDR};
 use svcnet_runtime::join::{ClusterFacts, JoinError, JoinToken, join};
@@ -164,15 +166,39 @@ impl RangeSource {
     }
 }
 
+/// Checks that the data directory is present or new. A backup may replace one that is lost.
+pub(super) fn check_data_dir(request: &InstallRequest, draft: &SettingsDraft) -> anyhow::Result<()> {
+    let dir = draft.settings.data_dir();
+    if request.backup.is_some() {
+        return data_dir::require_mounted(dir);
+    }
+    data_dir::require_present(dir)?;
+
+    // The former directory is also missing after a move.
+    if request.role == Role::Server && !has_cluster(dir)? {
+        data_dir::require_present(draft.current.data_dir())?;
+    }
+    Ok(())
+}
+
+fn has_cluster(data_dir: &Path) -> anyhow::Result<bool> {
+    exists(&data_dir.join("pki"))
+}
+
+fn exists(path: &Path) -> anyhow::Result<bool> {
+    path.try_exists()
+        .with_context(|| format!("cannot read {}", path.display()))
+}
+
 /// Checks the settings that an existing cluster depends on. The test pod would pass in spite of the damage.
 pub(super) fn check_existing_cluster(draft: &SettingsDraft) -> anyhow::Result<()> {
     let old_dir = draft.current.data_dir();
     let new_dir = draft.settings.data_dir();
-    if !old_dir.join("pki").exists() {
+    if !has_cluster(old_dir)? {
         return Ok(());
     }
 
-    if !new_dir.join("pki").exists() {
+    if !has_cluster(new_dir)? {
         bail!(
             "--data-dir: the cluster is in {old}, so a server with {new} would start an empty one; nothing \
              was changed. To move it, run `svcnet stop` and `mv -T {old} {new}`, then this command. To start \
@@ -225,8 +251,8 @@ pub(super) fn check_restored(
     }
 
     let has_identity = match request.role {
-        Role::Server => draft.settings.data_dir().join("pki").exists(),
-        Role::Agent => draft.settings.node_kubeconfig().exists(),
+        Role::Server => has_cluster(draft.settings.data_dir())?,
+        Role::Agent => exists(&draft.settings.node_kubeconfig())?,
     };
     if !has_identity {
         bail!(
@@ -248,7 +274,7 @@ pub(super) async fn check_membership(
     settings: &Settings,
     dry_run: bool,
 ) -> anyhow::Result<RangeSource> {
-    if settings.node_kubeconfig().exists() {
+    if exists(&settings.node_kubeconfig())? {
         return Ok(RangeSource::Configured);
     }
     // A machine image gets its name and its token at its first boot.
@@ -306,6 +332,15 @@ fn node_name(settings: &Settings) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unreadable_directory_does_not_pass_for_an_empty_one() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(!has_cluster(dir.path()).unwrap());
+
+        std::os::unix::fs::symlink("pki", dir.path().join("pki")).unwrap();
+        assert!(has_cluster(dir.path()).is_err());
+    }
 
     #[test]
     fn a_range_may_grow_and_gain_a_family() {

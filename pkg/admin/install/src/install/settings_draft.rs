@@ -4,7 +4,7 @@
 
 use std::env;
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use svcnet_files::PRIVATE;
@@ -24,6 +24,8 @@ const SNAPSHOT_SCHEDULE: &str = "0 */12 * * *";
 pub(super) struct SettingsDraft {
     pub(super) file: DesiredFile,
     pub(super) settings: Settings,
+    /// The data directory of `settings`, without symbolic links.
+    pub(super) resolved_data_dir: PathBuf,
     /// The settings that are in effect.
     pub(super) current: Settings,
 }
@@ -55,7 +57,10 @@ impl SettingsDraft {
         }
 
         let content = disk::read(&copy)?.unwrap_or_default();
+        let data_dir = requested.data_dir();
         Ok(Self {
+            resolved_data_dir: svcnet_files::resolve(data_dir)
+                .with_context(|| format!("cannot read {} (--data-dir)", data_dir.display()))?,
             file: DesiredFile::new(&host.paths.config, content, PRIVATE),
             settings: host.settings_in(&copy)?,
             current: host.settings()?,
