@@ -47,7 +47,7 @@ pub(crate) struct ApiFlags {
     #[arg(long, value_name = "NAMES", default_value = "", hide_default_value = true,
           value_parser = parse_list::<String>)]
     tls_san: List<String>,
-    /// Write the administrator's kubeconfig to this file
+    /// Write the administrator's kubeconfig to this file; other clusters in it stay
     #[arg(long, value_name = "FILE", default_value = DEFAULT_KUBECONFIG)]
     kubeconfig_out: PathBuf,
     /// Port range of NodePort Services

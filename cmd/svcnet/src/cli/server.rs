@@ -192,6 +192,7 @@ async fn start(
     let controller_config = server.controller_kubeconfig().to_path_buf();
     let controller_client = server.controller_client();
     let agent_config = server.agent_kubeconfig().to_path_buf();
+    let deploy_config = server.private_admin_kubeconfig().to_path_buf();
     let admin_config = server.admin_kubeconfig().to_path_buf();
     let snapshots = Box::new(server.snapshots());
 
@@ -207,7 +208,7 @@ async fn start(
     let ctx = process.context_with(controller_client, &name, dirs);
     start_controllers(process, args, &ctx, allocator, features)?;
     args.snapshots.start(process, &ctx, snapshots);
-    let manifests = AutoDeploy::new(admin_config.clone(), &ctx).with_embedded_store(has_embedded_store);
+    let manifests = AutoDeploy::new(deploy_config, &ctx).with_embedded_store(has_embedded_store);
     process.spawn("manifests", manifests.run());
 
     if let Some(address) = args.api_address

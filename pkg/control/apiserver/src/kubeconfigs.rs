@@ -4,8 +4,12 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use anyhow::Context as _;
+
+use crate::admin_kubeconfig::{self, Document, Merge};
 use crate::auth::{CONTROLLER_USER, CertificateSubject, GROUP_CONTROLLERS, NODE_PREFIX};
 use crate::pki::{ClientName, LOCAL_AGENT, write_kubeconfig};
 use crate::server::Server;
@@ -34,6 +38,9 @@ fn write_one(
 #[derive(Debug, Clone)]
 pub(crate) struct Kubeconfigs {
     pub(crate) admin: PathBuf,
+    pub(crate) private_admin: PathBuf,
+    /// Whether it has been logged that `admin` is not a kubeconfig.
+    pub(crate) has_warned: Arc<AtomicBool>,
     pub(crate) controller: PathBuf,
     pub(crate) agent: PathBuf,
     /// The server's addresses, with the ports that were bound.
@@ -71,7 +78,8 @@ impl Kubeconfigs {
 
         let admin = ClientName::new("svcnet-admin", "system:masters");
         let subject = CertificateSubject::User("svcnet-admin");
-        write_one(server, "admin", admin, subject, &self.admin, &advertised)?;
+        let previous = Document::read(&self.private_admin);
+        write_one(server, "admin", admin, subject, &self.private_admin, &advertised)?;
 
         let controller = ClientName::new(CONTROLLER_USER, GROUP_CONTROLLERS);
         let subject = CertificateSubject::User(CONTROLLER_USER);
@@ -86,7 +94,27 @@ impl Kubeconfigs {
 
         let agent = ClientName::new(&node, "system:nodes");
         let subject = CertificateSubject::Node(&config.node_name);
-        write_one(server, LOCAL_AGENT, agent, subject, &self.agent, &local_address)
+        write_one(server, LOCAL_AGENT, agent, subject, &self.agent, &local_address)?;
+
+        // The user's file is last: a failure there must not keep the roles' certificates from being renewed.
+        self.merge_admin(previous.as_ref())
+    }
+
+    fn merge_admin(&self, previous: Option<&Document>) -> anyhow::Result<()> {
+        let merge = admin_kubeconfig::merge(&self.private_admin, previous, &self.admin)
+            .with_context(|| format!("cannot use {}", self.admin.display()))?;
+
+        let is_skipped = merge == Merge::NotAKubeconfig;
+        let has_warned = self.has_warned.swap(is_skipped, Ordering::Relaxed);
+        if is_skipped && !has_warned {
+            tracing::warn!(
+                "{} (--kubeconfig-out) is not a valid kubeconfig, and is left unchanged: repair or remove it \
+                 and restart the server, or use {}",
+                self.admin.display(),
+                self.private_admin.display()
+            );
+        }
+        Ok(())
     }
 
     /// Renews the certificates of the server and its clients until shutdown.

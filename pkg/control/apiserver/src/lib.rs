@@ -15,6 +15,7 @@
 //! `svcnet_api::registry`: no code here knows a kind by name.
 
 mod account_secrets;
+pub mod admin_kubeconfig;
 mod aggregation;
 mod bootstrap;
 mod built_in_definitions;
@@ -184,6 +185,8 @@ impl ApiServer {
             .context("cannot serve with the certificate")?;
         let kubeconfigs = Kubeconfigs {
             admin: server.config.admin_kubeconfig.clone(),
+            private_admin: data_dir.join(admin_kubeconfig::PRIVATE_FILE),
+            has_warned: Arc::default(),
             controller: data_dir.join("controller/kubeconfig.yaml"),
             agent: data_dir.join("agent/kubeconfig.yaml"),
             addresses,
@@ -365,6 +368,11 @@ impl ApiServer {
 
     pub fn admin_kubeconfig(&self) -> &Path {
         &self.kubeconfigs.admin
+    }
+
+    /// The administrator's credentials for roles. [`Self::admin_kubeconfig`] may select another cluster.
+    pub fn private_admin_kubeconfig(&self) -> &Path {
+        &self.kubeconfigs.private_admin
     }
 
     /// A client for the controllers in this process, which needs no connection. Must be called in the
