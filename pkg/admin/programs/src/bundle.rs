@@ -20,6 +20,12 @@ pub(crate) fn file_name(architecture: Architecture) -> String {
     format!("svcnet-runtime-{architecture}.tar.gz")
 }
 
+/// Image archives have a `manifest.json` too, so its content is checked.
+pub(crate) fn is_bundle(path: &Path) -> bool {
+    let content = archive::read(path, manifest::FILE_NAME).ok().flatten();
+    content.is_some_and(|content| serde_json::from_slice::<Manifest>(&content).is_ok())
+}
+
 pub(crate) fn read_manifest(path: &Path, architecture: Architecture) -> anyhow::Result<Manifest> {
     let content = archive::read(path, manifest::FILE_NAME)?
         .context("it has no manifest.json, so it is not a bundle; `svcnet bundle` creates one")?;

@@ -228,6 +228,13 @@ pub async fn write_bundle(
         path.display()
     );
 
+    let has_content = svcnet_files::if_found(path.metadata())?.is_some_and(|existing| existing.len() > 0);
+    ensure!(
+        !has_content || bundle::is_bundle(path),
+        "{} already exists, and is not a bundle: choose another name, or remove it",
+        path.display()
+    );
+
     let staging = StagingDir::next_to(path)?;
     let parts = upstream_parts(layout, &Component::KNOWN)
         .await

@@ -96,14 +96,19 @@ async fn a_bad_bundle_is_refused() {
 async fn a_failure_keeps_the_previous_bundle() {
     let host = Host::new();
     let path = host.path("bundle.tar.gz");
-    fs::write(&path, "previous").unwrap();
+    let previous = bundle("1.0.0").await;
+    fs::write(&path, &previous).unwrap();
     let mirror = Mock::mirror("1.0.0").await;
     mirror.set(&mirror.locate(Component::Runc).url, ok(b"other"));
 
     let written = write_bundle(&path, Architecture::host().unwrap(), Some(&mirror.url)).await;
     assert!(written.unwrap_err().to_string().contains("published checksum"));
-    assert_eq!(fs::read(&path).unwrap(), b"previous");
+    assert_eq!(fs::read(&path).unwrap(), previous);
     assert_eq!(list_tree(host.root.path()), [path.clone()].into());
+
+    fs::write(&path, "a backup").unwrap();
+    let written = write_bundle(&path, Architecture::host().unwrap(), Some(&mirror.url)).await;
+    assert!(written.unwrap_err().to_string().contains("is not a bundle"));
 
     let link = host.path("link");
     std::os::unix::fs::symlink(path, &link).unwrap();
