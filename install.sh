@@ -12,7 +12,7 @@
 #                                  --restore FILE restores a backup first; --dry-run only prints the plan
 #   ./install.sh stop              stop the service and the kubelet's pods, and remove what they set up in the kernel; data and
 #                                  settings stay (--force although other containers run)
-#   ./install.sh uninstall         remove svcnet from this host: service, kernel state, data, settings and binary
+#   ./install.sh uninstall         remove svcnet from this host: service, kernel state, data, volumes, settings and binary
 #                                  (--keep-data keeps data, volumes and settings; --dry-run only lists; --force although other
 #                                  containers run; --keep-member leaves a server's etcd member in its cluster)
 #   ./install.sh lab               bring up a cluster of three network namespaces and show that it works
@@ -406,7 +406,7 @@ install_role() {
 
   # The binary checks this too, but may take long to build.
   [ -z "$(service_file "$other")" ] ||
-    fail "this host runs svcnet-$other already, and a server contains an agent: \`$0 uninstall\` removes it first"
+    fail "this host runs svcnet-$other already, and a server contains an agent: \`$0 uninstall\` removes it first, and deletes its data and volumes"
   find_binary
   find_installer
 
@@ -424,9 +424,9 @@ remove() {
   shift
   for flag in "$@"; do
     case "$verb $flag" in
-    *" --force" | *" --dry-run" | "uninstall --keep-data" | "uninstall --keep-member") ;;
+    *" --force" | *" --dry-run" | "uninstall --keep-data" | "uninstall --keep-member" | "uninstall --yes" | "uninstall -y") ;;
     stop*) fail "stop: unknown flag $flag: use --force or --dry-run" ;;
-    *) fail "uninstall: unknown flag $flag: use --keep-data, --keep-member, --force or --dry-run" ;;
+    *) fail "uninstall: unknown flag $flag: use --yes, --keep-data, --keep-member, --force or --dry-run" ;;
     esac
   done
 

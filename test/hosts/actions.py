@@ -63,3 +63,15 @@ def configure_containerd(host: Host, *settings: str) -> None:
     lines = [section, "restrict_oom_score_adj = true", 'stream_server_port = "10010"', *settings]
     path.write_text(path.read_text().replace(section, "\n".join(lines)))
     host.run("systemctl restart containerd")
+
+
+def remove_user_files(host: Host, *files: str) -> None:
+    """Fails unless the files have survived an uninstallation. Removes them, and svcnet's folders that held them."""
+    for file in files:
+        path = host.path(file)
+        path.unlink()
+        for folder in path.parents:
+            if "svcnet" in folder.relative_to(host.root).parts and not any(folder.iterdir()):
+                folder.rmdir()
+            else:
+                break

@@ -8,6 +8,7 @@ from wait import until
 
 import images
 
+REGISTRY_FILES = ("/etc/svcnet/registry-ca.crt", "/etc/svcnet/registries.yaml")
 IMAGE = f"{private_registry.NAME}/team/notes:1"
 NAME = "notes.example.com"
 USER_ID = 1000

@@ -51,4 +51,5 @@ def tell(world: World) -> None:
 
     with world.step("uninstall"):
         two.run("svcnet uninstall")
+        actions.remove_user_files(two, "/var/lib/svcnet/images/nginx.tar")
         recording.assert_unchanged(two, before)

@@ -30,4 +30,5 @@ def tell(world: World) -> None:
 
     with world.step("uninstall"):
         box.run("svcnet uninstall")
+        actions.remove_user_files(box, *notes.REGISTRY_FILES)
         recording.assert_unchanged(box, before)

@@ -159,10 +159,12 @@ class Story:
         actions.run_web(self.box, "many", PODS_AT_REMOVAL, private_registry.WEB_IMAGE)
         self.application.check()
 
-        for host in (self.two, self.box):
+        manifests = [f"/var/lib/svcnet/manifests/{name}" for name in greeter.MANIFESTS]
+        for host, files in ((self.two, ["/var/lib/svcnet/images/greeter.tar"]), (self.box, manifests)):
             host.run("svcnet uninstall --dry-run")
             self.application.check(through=host)
             host.run("svcnet uninstall")
+            actions.remove_user_files(host, *notes.REGISTRY_FILES, *files)
             recording.assert_unchanged(host, self.before[host])
 
             self.world.download(host)

@@ -63,6 +63,7 @@ def tell(world: World) -> None:
         assert two.run("ctr --namespace k8s.io containers list --quiet") == ""
         recording.assert_unchanged(two, before, OF_THE_HOST)
         box.run("svcnet uninstall")
+        actions.remove_user_files(box, *notes.REGISTRY_FILES)
         recording.assert_unchanged(box, bare)
 
 

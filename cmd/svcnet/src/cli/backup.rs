@@ -83,7 +83,8 @@ pub(super) fn backup(args: &BackupArgs, sources: &SettingSources) -> anyhow::Res
     svcnet_check::data_dir::require_present(&args.data_dir)?;
 
     let uses_etcd = args.datastore_endpoint.is_some();
-    let host = Host::new(&args.data_dir, sources.path(), &args.kubeconfig_out, uses_etcd)?;
+    let kubeconfig = svcnet_apiserver::admin_kubeconfig::select(&args.data_dir, &args.kubeconfig_out);
+    let host = Host::new(&args.data_dir, sources.path(), &kubeconfig, uses_etcd)?;
     let created = block_on(svcnet_backup::create(&args.file, &host, args.volumes))?;
 
     for warning in created.warnings() {

@@ -11,7 +11,7 @@ use svcnet_api::types::CidrList;
 use svcnet_api::wellknown::{DEFAULT_CLUSTER_DNS, DEFAULT_KUBECONFIG, DEFAULT_SERVICE_CIDR};
 use svcnet_cleanup::replaced_programs::{self, Program};
 use svcnet_cleanup::running_processes::running_processes;
-use svcnet_cleanup::{CleanupScope, HostRecord, STATUS_REFUSED, etcd};
+use svcnet_cleanup::{CleanupScope, Data, DataPlan, HostRecord, Plan, STATUS_REFUSED, etcd};
 use svcnet_text::terminal;
 
 use super::block_on;
@@ -53,10 +53,16 @@ pub(crate) struct Args {
     /// The administrator's kubeconfig, which the server wrote
     #[arg(long, value_name = "FILE", default_value = DEFAULT_KUBECONFIG)]
     kubeconfig_out: PathBuf,
-    /// Also remove persistent state: the store, certificates, volumes, snapshots, address leases and the
-    /// administrator's kubeconfig
+    /// The server's directory of snapshots; --data keeps them and their keys
+    #[arg(long, value_name = "DIR")]
+    snapshot_dir: Option<PathBuf>,
+    /// Also delete the data of --data-dir: the store, keys, volumes with the policy Delete, and its entries in
+    /// the administrator's kubeconfig. Retain volumes, other data directories and your own files stay
     #[arg(long)]
     data: bool,
+    /// With --data, do not ask for confirmation in a terminal
+    #[arg(long, short = 'y')]
+    yes: bool,
     /// Remove the rules and interfaces of these programs instead, comma-separated: kube-proxy, flannel
     #[arg(long, value_name = "PROGRAMS", conflicts_with = "data", value_delimiter = ',')]
     foreign: Vec<Program>,
@@ -89,56 +95,99 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<ExitC
 
     let scope = CleanupScope {
         record: host_record(args, sources),
-        data: args.data,
+        data: false,
     };
+    let observed = args.data.then(|| {
+        Data::observe(
+            &args.dirs.data_dir,
+            Some(&args.kubeconfig_out),
+            args.snapshot_dir.as_deref(),
+        )
+    });
+    let mut data = match observed.transpose() {
+        Ok(data) => data,
+        Err(error) => return Ok(refuse(format_args!("nothing was changed: {error:#}"))),
+    };
+
     let plan = svcnet_cleanup::plan(&scope)?;
-    let run_dirs = Vec::from_iter(scope.record.run_dirs.clone());
+    let data_plan = data.as_ref().map(Data::plan).transpose()?.unwrap_or_default();
     let running_etcd = etcd::running(&scope);
 
-    if plan.is_empty() && running_etcd.is_empty() {
-        if !args.dry_run && !args.only_check {
-            stop_keepers(&run_dirs);
-        }
+    if plan.is_empty() && data_plan.is_empty() && running_etcd.is_empty() {
         print_line("no traces of svcnet remain in this host's network");
-        svcnet_cleanup::kept_data(&scope).iter().for_each(print_line);
+        if !args.dry_run && !args.only_check {
+            stop_keepers(&Vec::from_iter(scope.record.run_dirs));
+            remove_data(data_plan)?;
+        }
         return Ok(ExitCode::SUCCESS);
     }
 
     if args.dry_run {
         let stops: Vec<String> = running_etcd.iter().map(|etcd| format!("{etcd}\n")).collect();
-        print_line(format!("{}{plan}", stops.concat()).trim_end());
+        print_line(format!("{}{plan}{data_plan}", stops.concat()).trim_end());
         return Ok(ExitCode::SUCCESS);
     }
 
-    if !args.force
-        && let Some(reason) = svcnet_cleanup::in_use(&scope)
-    {
-        return Ok(refuse(&reason));
+    if let Some(status) = refuse_if_in_use(args, &scope) {
+        return Ok(status);
     }
     if args.only_check {
         return Ok(ExitCode::SUCCESS);
     }
 
-    let warnings = block_on(async { Ok(etcd::abandoned_members(&scope).await) })?;
-    for warning in warnings {
-        _ = writeln!(terminal::stderr(), "svcnet: warning: {warning}");
+    if let Some(data) = &mut data {
+        warn_of_abandoned_members(&scope)?;
+        if !args.yes
+            && let Err(error) = data.confirm(&[])
+        {
+            return Ok(refuse(format_args!("{error:#}")));
+        }
+        // svcnet may have started while the question was open.
+        if let Some(status) = refuse_if_in_use(args, &scope) {
+            return Ok(status);
+        }
     }
 
+    remove_network(&scope, &plan)?;
+    if let Some(data) = data {
+        remove_data(data.plan()?)?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn warn_of_abandoned_members(scope: &CleanupScope) -> anyhow::Result<()> {
+    let scope = CleanupScope {
+        record: scope.record.clone(),
+        data: true,
+    };
+    for warning in block_on(async { Ok(etcd::abandoned_members(&scope).await) })? {
+        _ = writeln!(terminal::stderr(), "svcnet: warning: {warning}");
+    }
+    Ok(())
+}
+
+fn remove_data(plan: DataPlan) -> anyhow::Result<()> {
+    let kept = plan.apply(&mut |operation| print_line(operation))?;
+    kept.iter().for_each(print_line);
+    Ok(())
+}
+
+fn remove_network(scope: &CleanupScope, plan: &Plan) -> anyhow::Result<()> {
+    let run_dirs = Vec::from_iter(scope.record.run_dirs.clone());
     svcnet_cleanup::apply(&plan.pods(), &mut print_result)?;
     stop_keepers(&run_dirs);
-    for etcd in &running_etcd {
+    for etcd in etcd::running(scope) {
         etcd.stop()?;
         print_line(etcd);
     }
 
-    let plan = svcnet_cleanup::plan(&scope)?;
+    let plan = svcnet_cleanup::plan(scope)?;
     plan.filter_removal().iter().for_each(print_line);
     svcnet_cleanup::apply(&plan, &mut print_result)?;
 
-    let remaining = svcnet_cleanup::plan(&scope)?;
+    let remaining = svcnet_cleanup::plan(scope)?;
     if remaining.is_empty() {
-        svcnet_cleanup::kept_data(&scope).iter().for_each(print_line);
-        return Ok(ExitCode::SUCCESS);
+        return Ok(());
     }
 
     let reason = running_processes(&run_dirs)
@@ -150,8 +199,16 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<ExitC
     )
 }
 
-fn refuse(reason: &str) -> ExitCode {
-    _ = writeln!(terminal::stderr(), "svcnet: {reason}, or use --force");
+fn refuse_if_in_use(args: &Args, scope: &CleanupScope) -> Option<ExitCode> {
+    if args.force {
+        return None;
+    }
+    let reason = svcnet_cleanup::in_use(scope)?;
+    Some(refuse(format_args!("{reason}, or use --force")))
+}
+
+fn refuse(reason: impl Display) -> ExitCode {
+    _ = writeln!(terminal::stderr(), "svcnet: {reason}");
     ExitCode::from(STATUS_REFUSED)
 }
 
@@ -187,7 +244,7 @@ fn remove_foreign(programs: &[Program], args: &Args) -> anyhow::Result<ExitCode>
     if let Some(reason) = replaced_programs::in_use(programs)?
         && !args.force
     {
-        return Ok(refuse(&reason));
+        return Ok(refuse(format_args!("{reason}, or use --force")));
     }
 
     for operation in &plan {
@@ -228,5 +285,11 @@ fn host_record(args: &Args, sources: &SettingSources) -> HostRecord {
     };
 
     record.merge(HostRecord::load(&args.dirs.data_dir));
+    // Without a choice, the pods of all data directories are stopped. Data is only ever deleted in one.
+    if !args.data && !sources.is_set("data-dir") {
+        record
+            .data_dirs
+            .extend(svcnet_cleanup::other_data_dirs(&args.dirs.data_dir));
+    }
     record
 }

@@ -10,8 +10,8 @@ const SERVICE_TIP: &str = "install.sh and the packages install a service: system
 const KUBECTL_TIP: &str = "use kubectl itself: export KUBECONFIG=/etc/svcnet/kubeconfig.yaml";
 const CTR_TIP: &str = "for svcnet's containerd: /opt/svcnet/runtime/current/ctr \
                        -a /run/svcnet-containerd/containerd.sock -n k8s.io";
-const REMOVE_TIP: &str =
-    "`svcnet uninstall` removes svcnet from this host; `svcnet cleanup` only what it set up in the network";
+const REMOVE_TIP: &str = "`svcnet uninstall` removes svcnet from this host, with its data and volumes; `svcnet cleanup` \
+     only what it set up in the network";
 
 /// The words after `svcnet`, without flags, and their tips.
 const ALIASES: [(&str, &str); 21] = [

@@ -72,10 +72,13 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
         process.serve_ops(args.ops.address(OPS_PORT)).await?;
         process::claim_data_dir(&dirs.data_dir)?;
 
+        let kubeconfig = if sources.is_set("kubeconfig") {
+            args.kubeconfig.clone()
+        } else {
+            svcnet_apiserver::admin_kubeconfig::select(&dirs.data_dir, &args.kubeconfig)
+        };
         let cache = Layout::of_role(&dirs.cache(), &dirs.run_dir, "controller");
-        let ctx = process
-            .context(&args.kubeconfig, &name, dirs, Some(cache))
-            .await?;
+        let ctx = process.context(&kubeconfig, &name, dirs, Some(cache)).await?;
 
         let is_foreign = foreign::wait_for_server_kind(&ctx.client, &process.start).await;
         let mut problems = Problems::new(sources);

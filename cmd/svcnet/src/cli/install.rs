@@ -128,6 +128,8 @@ pub(crate) struct StopArgs {
 
 /// Remove svcnet from this host: pods, kernel state, services, data, volumes, settings and programs
 ///
+/// Keeps Retain volumes, other data directories and your own files. In a terminal, it lists the data and asks.
+///
 /// A server first leaves its managed etcd, unless that would lose the quorum. The command can be interrupted
 /// and repeated.
 #[derive(Debug, clap::Args)]
@@ -135,6 +137,9 @@ pub(crate) struct UninstallArgs {
     /// Keep data, volumes and settings
     #[arg(long)]
     keep_data: bool,
+    /// Do not ask for confirmation in a terminal
+    #[arg(long, short = 'y')]
+    yes: bool,
     /// Do not remove this server's member from etcd, for example because the quorum is lost
     #[arg(long)]
     keep_member: bool,
@@ -300,6 +305,7 @@ pub(crate) fn uninstall(args: &UninstallArgs) -> anyhow::Result<()> {
     let mut request = RemoveRequest::default();
     request.force = args.force;
     request.keep_data = args.keep_data;
+    request.confirm = !args.yes;
     request.keep_member = args.keep_member;
     svcnet_install::uninstall(&args.host.environment(), request)
 }

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Arg, ArgMatches, Command};
 use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_KUBECONFIG, DEFAULT_RUN_DIR};
+use svcnet_apiserver::admin_kubeconfig;
 use svcnet_check::settings::{self, Property};
 
 use super::file::{ConfigError, File, FileRequirement, installed_path};
@@ -57,7 +58,7 @@ impl Installed {
     }
 
     pub(crate) fn admin_kubeconfig(&self) -> PathBuf {
-        self.path("kubeconfig-out", DEFAULT_KUBECONFIG)
+        admin_kubeconfig::select(&self.data_dir(), &self.path("kubeconfig-out", DEFAULT_KUBECONFIG))
     }
 
     /// The administrator's kubeconfig, else that of the agent with this data directory.

@@ -8,7 +8,7 @@ use svcnet_netlink::{Rtnl, bridge_filter};
 use svcnet_proxy::{ipvs, uplinks};
 
 use crate::plan::{Operation, Plan};
-use crate::{data_directory, kubelet};
+use crate::{Data, kubelet};
 
 /// Executes the plan, and reports the result of each operation.
 ///
@@ -22,7 +22,7 @@ pub fn apply(plan: &Plan, report: &mut dyn FnMut(&Operation, anyhow::Result<()>)
 
     let mut has_failed = false;
     for operation in &plan.operations {
-        if has_failed && removes_state(operation) {
+        if has_failed && matches!(operation, Operation::Directory(_)) {
             continue;
         }
 
@@ -43,15 +43,6 @@ pub fn apply(plan: &Plan, report: &mut dyn FnMut(&Operation, anyhow::Result<()>)
     }
 
     Ok(())
-}
-
-/// Whether the operation deletes data that may still be in use, or the records of what there is to remove.
-fn removes_state(operation: &Operation) -> bool {
-    use kubelet::Operation::{Directory, Files, VolumeParent};
-    matches!(
-        operation,
-        Operation::Directory(_) | Operation::Kubelet(Directory(_) | Files(_) | VolumeParent(_))
-    )
 }
 
 pub(crate) fn execute(operation: &Operation, rtnl: &mut Rtnl) -> anyhow::Result<()> {
@@ -100,7 +91,9 @@ pub(crate) fn execute(operation: &Operation, rtnl: &mut Rtnl) -> anyhow::Result<
         Operation::Rename(path, original) if original.exists() => ignore_missing(std::fs::remove_file(path))?,
         Operation::Rename(path, original) => ignore_missing(std::fs::rename(path, original))?,
         Operation::EmptyDirectory(path) => ignore_missing(std::fs::remove_dir(path))?,
-        Operation::Directory(path) => data_directory::remove(path)?,
+        Operation::Directory(path) => {
+            Data::observe(path, None, None)?.plan()?.apply(&mut |_| {})?;
+        }
     }
 
     Ok(())

@@ -11,11 +11,15 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use svcnet_files::READABLE;
+use svcnet_check::data_dir::{REGISTRY_FILE, require_mounted};
+use svcnet_files::identity::Registry;
+use svcnet_files::{READABLE, resolve};
 use svcnet_model::wellknown::DEFAULT_DATA_DIR;
 
-use crate::data_directory::{self, RECORD_FILE as FILE, was_unshared};
+use crate::names;
 use crate::running_processes::file_id;
+
+pub(crate) const RECORD_FILE: &str = "footprint.json";
 
 /// Directories, files and addresses used since the last `svcnet cleanup --data`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,12 +34,39 @@ pub struct HostRecord {
 }
 
 /// The content of the record file.
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 struct StoredRecord {
     #[serde(flatten)]
     record: HostRecord,
-    was_unshared: bool,
+    /// The result of [`names::shared_folders`].
+    shared_folders: BTreeSet<String>,
+}
+
+impl StoredRecord {
+    /// A corrupt file counts as empty.
+    fn read(dir: &Path) -> Self {
+        let text = fs::read(dir.join(RECORD_FILE)).unwrap_or_default();
+        serde_json::from_slice(&text).unwrap_or_default()
+    }
+
+    fn update(dir: &Path, change: impl FnOnce(&mut HostRecord)) -> io::Result<()> {
+        // Roles in separate processes may start at the same time.
+        let lock = File::open(dir)?;
+        lock.lock()?;
+
+        let mut stored = Self::read(dir);
+        let before = stored.record.clone();
+        change(&mut stored.record);
+        if stored.record == before {
+            return Ok(());
+        }
+
+        if !dir.join(RECORD_FILE).try_exists()? {
+            stored.shared_folders = names::shared_folders(dir);
+        }
+        svcnet_files::replace(&dir.join(RECORD_FILE), &serde_json::to_vec(&stored)?, READABLE)
+    }
 }
 
 impl HostRecord {
@@ -46,24 +77,22 @@ impl HostRecord {
             if let Err(error) = Self::add_to(&dir, self.clone()) {
                 tracing::warn!(
                     %error,
-                    file = %dir.join(FILE).display(),
+                    file = %dir.join(RECORD_FILE).display(),
                     "cannot record directories for `svcnet cleanup`"
                 );
             }
         }
     }
 
-    /// Loads all records, including the directories that contain them.
+    /// Loads the locations of the host's network. Of the data directories, the result has only `data_dir`:
+    /// the others may belong to other clusters.
     pub fn load(data_dir: &Path) -> Self {
         let mut merged = Self::default();
-        for dir in record_dirs(data_dir)
-            .into_iter()
-            .filter(|dir| dir.join(FILE).exists())
-        {
+        for dir in record_dirs(data_dir) {
             merged.merge(Self::read(&dir));
-            merged.data_dirs.insert(dir);
         }
 
+        merged.data_dirs = [data_dir.into()].into();
         merged
     }
 
@@ -76,47 +105,67 @@ impl HostRecord {
         self.cluster_dns.extend(other.cluster_dns);
     }
 
-    /// Reads one record. A corrupt file counts as empty.
-    fn read(dir: &Path) -> Self {
-        let text = fs::read(dir.join(FILE)).unwrap_or_default();
-        serde_json::from_slice(&text).unwrap_or_default()
+    pub(crate) fn read(dir: &Path) -> Self {
+        StoredRecord::read(dir).record
     }
 
     pub(crate) fn add_to(dir: &Path, additions: Self) -> io::Result<()> {
         fs::create_dir_all(dir)?;
-        // Roles in separate processes may start at the same time.
-        let lock = File::open(dir)?;
-        lock.lock()?;
+        StoredRecord::update(dir, |record| record.merge(additions))
+    }
 
-        let before = Self::read(dir);
-        let mut merged = before.clone();
-        merged.merge(additions);
-        if merged == before {
+    /// Removes a data directory from the record in `dir`.
+    pub(crate) fn remove_from(dir: &Path, data_dir: &Path) -> io::Result<()> {
+        if !dir.join(RECORD_FILE).try_exists()? {
             return Ok(());
         }
-
-        let is_unshared = if dir.join(FILE).exists() {
-            was_unshared(dir)
-        } else {
-            data_directory::is_unshared(dir)
-        };
-
-        let stored = StoredRecord {
-            record: merged,
-            was_unshared: is_unshared,
-        };
-        let content = serde_json::to_vec(&stored)?;
-        svcnet_files::replace(&dir.join(FILE), &content, READABLE)
+        StoredRecord::update(dir, |record| {
+            record.data_dirs.retain(|listed| !is_same_path(listed, data_dir))
+        })
     }
 }
 
-fn record_dirs(data_dir: &Path) -> BTreeSet<PathBuf> {
-    let mut dirs = BTreeSet::new();
-    if is_host_process() {
-        dirs.insert(PathBuf::from(DEFAULT_DATA_DIR));
+/// Returns the host's other data directories, including those whose disks are not mounted.
+pub fn other_data_dirs(data_dir: &Path) -> BTreeSet<PathBuf> {
+    let mut dirs = HostRecord::read(data_dir).data_dirs;
+    if let Some(index) = index_dir() {
+        dirs.extend(HostRecord::read(&index).data_dirs);
+        dirs.extend(
+            Registry::new(REGISTRY_FILE)
+                .entries()
+                .unwrap_or_default()
+                .into_keys(),
+        );
+        dirs.insert(index);
     }
-    dirs.insert(data_dir.to_path_buf());
+
+    dirs.retain(|dir| !is_same_path(dir, data_dir) && is_data_dir(dir));
     dirs
+}
+
+fn is_data_dir(dir: &Path) -> bool {
+    names::state_file(dir).is_some()
+        || HostRecord::read(dir).data_dirs.contains(dir)
+        || require_mounted(dir).is_err()
+}
+
+pub(crate) fn shared_folders(dir: &Path) -> BTreeSet<String> {
+    StoredRecord::read(dir).shared_folders
+}
+
+/// Compares two paths, which may be links or bind mounts, or be missing.
+pub(crate) fn is_same_path(a: &Path, b: &Path) -> bool {
+    matches!((file_id(a), file_id(b)), (Some(a), Some(b)) if a == b)
+        || matches!((resolve(a), resolve(b)), (Ok(a), Ok(b)) if a == b)
+}
+
+/// The directory whose record covers all data directories of the host.
+pub(crate) fn index_dir() -> Option<PathBuf> {
+    is_host_process().then(|| DEFAULT_DATA_DIR.into())
+}
+
+fn record_dirs(data_dir: &Path) -> BTreeSet<PathBuf> {
+    index_dir().into_iter().chain([data_dir.into()]).collect()
 }
 
 /// Whether this process runs in the host's own network namespace. Lab nodes and tests share the host's files
@@ -154,7 +203,7 @@ mod tests {
         assert_eq!(recorded.run_dirs, ["/run/a", "/run/b"].map(PathBuf::from).into());
         assert_eq!(recorded.cluster_dns.len(), 1);
 
-        fs::write(dir.path().join(FILE), "{").unwrap();
+        fs::write(dir.path().join(RECORD_FILE), "{").unwrap();
         assert_eq!(HostRecord::read(dir.path()), HostRecord::default());
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use crate::host_record::other_data_dirs;
 use crate::kubelet::Kubelet;
 use crate::plan::CleanupScope;
 use crate::readable_entries;
@@ -29,7 +30,19 @@ pub fn in_use(scope: &CleanupScope) -> Option<String> {
         ));
     }
 
-    match running_pods(scope, &kubelets) {
+    // The network is the host's, so the pods of other data directories would lose it too.
+    let data_dirs = &scope.record.data_dirs;
+    for other in data_dirs.iter().flat_map(|dir| other_data_dirs(dir)) {
+        if !data_dirs.contains(&other) && running_pods(&[other.clone()].into(), &kubelets) > 0 {
+            let dir = other.display();
+            return Some(format!(
+                "pods of {dir} run here and would lose their network. Stop them first (`svcnet stop` or \
+                 `svcnet cleanup --data-dir {dir}`)"
+            ));
+        }
+    }
+
+    match running_pods(data_dirs, &kubelets) {
         0 => None,
         pods => Some(format!(
             "pods run here ({pods}) and would lose their network. Drain this node first (kubectl drain \
@@ -41,7 +54,7 @@ pub fn in_use(scope: &CleanupScope) -> Option<String> {
 /// Counts running containers with an address from svcnet, that is, with a process in their namespace. A
 /// kubelet's containers do not count: they are stopped gracefully, and the kubelet restarts them when it
 /// returns.
-fn running_pods(scope: &CleanupScope, kubelets: &[Kubelet]) -> usize {
+fn running_pods(data_dirs: &BTreeSet<PathBuf>, kubelets: &[Kubelet]) -> usize {
     let sandboxes: BTreeSet<String> = kubelets
         .iter()
         .filter_map(|kubelet| kubelet.pods().ok()?)
@@ -49,9 +62,7 @@ fn running_pods(scope: &CleanupScope, kubelets: &[Kubelet]) -> usize {
         .map(|pod| pod.id)
         .collect();
 
-    let namespaces: BTreeSet<_> = scope
-        .record
-        .data_dirs
+    let namespaces: BTreeSet<_> = data_dirs
         .iter()
         .flat_map(|dir| svcnet_cni::ipam::leases_of(dir))
         .filter(|lease| !sandboxes.iter().any(|id| lease.belongs_to(id)))

@@ -1,5 +1,5 @@
-//! Removes what the kubelet that svcnet configured has set up on this host: pods, mounts, control groups,
-//! rules and files. The kubelet itself leaves all of that when it stops, because its pods keep running.
+//! Removes what the kubelet that svcnet configured has set up on this host: pods, mounts, control groups
+//! and rules. The kubelet itself leaves all of that when it stops, because its pods keep running.
 
 use std::collections::BTreeSet;
 use std::os::unix::net::UnixStream;
@@ -14,25 +14,18 @@ use serde::de::IgnoredAny;
 use svcnet_cni::cri::{Error, Runtime};
 use svcnet_host_kubelet::container_runtime::{self, Pod};
 use svcnet_host_kubelet::{Files, ROOT_DIR};
-use svcnet_model::wellknown::CLAIMS_DIR;
 use svcnet_netlink::nft::{Batch, Socket, Table};
 
 use crate::host_record::HostRecord;
 use crate::kubelet_record::KubeletRecord;
 use crate::pods::{self, Plugin};
 use crate::replaced_programs::{self, Program};
-use crate::volumes::{self, Parent};
 use crate::{mounts, readable_entries};
 
 const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
 const POD_SLICE: &str = "kubepods.slice";
 /// The parent cgroup of all pods, with and without systemd.
 const POD_CGROUPS: [&str; 2] = [POD_SLICE, "kubepods"];
-const LOG_DIRS: [&str; 2] = ["/var/log/pods", "/var/log/containers"];
-/// A kubelet with `shutdownGracePeriod` writes this file.
-const LOGIND_SETTINGS: &str = "/etc/systemd/logind.conf.d/99-kubelet.conf";
-/// containerd creates this directory for the network namespaces of pods.
-const NETNS_DIR: &str = "/run/netns";
 /// How long a cgroup may stay busy after its processes were killed.
 const CGROUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The exit status of `systemctl stop` for a unit that does not exist.
@@ -53,13 +46,6 @@ pub enum Operation {
     UnusedTable(Table),
     /// A built-in chain that iptables created for the kubelet, in a table that other programs use.
     UnusedChain(Table, &'static str),
-    /// A directory with pod data.
-    Directory(PathBuf),
-    VolumeParent(Parent),
-    File(PathBuf),
-    EmptyDirectory(PathBuf),
-    /// The kubelet's configuration, which is needed to find everything else.
-    Files(Files),
 }
 
 impl fmt::Display for Operation {
@@ -80,16 +66,8 @@ impl fmt::Display for Operation {
             Self::Mount(path) => write!(f, "unmount {}", path.display()),
             Self::ControlGroup(path) => write!(f, "delete control group {}", path.display()),
             Self::Chains(operation) => operation.fmt(f),
-            Self::Directory(path) => write!(f, "delete {} and its contents", path.display()),
             Self::UnusedTable(table) => write!(f, "delete nftables table {table} if it is unused"),
             Self::UnusedChain(table, chain) => write!(f, "delete chain {chain} of {table} if it is unused"),
-            Self::VolumeParent(Parent::Delete(path)) | Self::File(path) | Self::EmptyDirectory(path) => {
-                write!(f, "delete {}", path.display())
-            }
-            Self::VolumeParent(Parent::RestoreMode(path, mode)) => {
-                write!(f, "restore mode {mode:o} of {}", path.display())
-            }
-            Self::Files(_) => f.write_str("delete the kubelet's configuration"),
         }
     }
 }
@@ -110,13 +88,6 @@ struct Configuration {
     cgroup_root: String,
     shutdown_grace_period: Option<IgnoredAny>,
     shutdown_grace_period_by_pod_priority: Option<IgnoredAny>,
-}
-
-impl Configuration {
-    /// Whether graceful node shutdown is enabled.
-    fn delays_shutdown(&self) -> bool {
-        self.shutdown_grace_period.is_some() || self.shutdown_grace_period_by_pod_priority.is_some()
-    }
 }
 
 impl Kubelet {
@@ -142,6 +113,12 @@ impl Kubelet {
         }
 
         found
+    }
+
+    /// Whether graceful node shutdown is enabled.
+    pub(crate) fn delays_shutdown(&self) -> bool {
+        let settings = &self.configuration;
+        settings.shutdown_grace_period.is_some() || settings.shutdown_grace_period_by_pod_priority.is_some()
     }
 
     /// Returns the kubelet's pods and their runtime, or `None` if the runtime is not running.
@@ -181,7 +158,7 @@ impl Kubelet {
 }
 
 /// Whether the kubelet of another distribution now uses the root directory that has svcnet's record.
-fn is_replaced(files: &Files) -> bool {
+pub(crate) fn is_replaced(files: &Files) -> bool {
     let socket = Path::new(ROOT_DIR).join("pod-resources/kubelet.sock");
     UnixStream::connect(socket).is_ok() && files.running_kubelet().is_none()
 }
@@ -238,58 +215,6 @@ fn has_kubelet_chains(operations: &[replaced_programs::Operation], table: &Table
     ))
 }
 
-/// The files that `svcnet cleanup --data` removes too: volumes of pods and of claims, and logs. The kubelet's
-/// own directory and its configuration are last, because they show that the kubelet is svcnet's.
-pub(crate) fn plan_data(data_dirs: &BTreeSet<PathBuf>) -> Vec<Operation> {
-    let mut operations = Vec::new();
-    for data_dir in data_dirs {
-        let (directories, parents) = volumes::plan(data_dir);
-        let directories = directories.into_iter().filter(|path| mounts::is_removable(path));
-        operations.extend(directories.map(Operation::Directory));
-        operations.extend(parents.into_iter().map(Operation::VolumeParent));
-    }
-
-    let kubelets = Kubelet::all(data_dirs);
-    if kubelets.is_empty() {
-        return operations;
-    }
-
-    let delays_shutdown = kubelets
-        .iter()
-        .any(|kubelet| kubelet.configuration.delays_shutdown());
-    if delays_shutdown && Path::new(LOGIND_SETTINGS).exists() {
-        operations.push(Operation::File(LOGIND_SETTINGS.into()));
-    }
-
-    let is_empty = fs::read_dir(NETNS_DIR).is_ok_and(|mut entries| entries.next().is_none());
-    if is_empty && mounts::is_removable(Path::new(NETNS_DIR)) {
-        operations.push(Operation::EmptyDirectory(NETNS_DIR.into()));
-    }
-
-    for path in LOG_DIRS
-        .into_iter()
-        .chain([CLAIMS_DIR, ROOT_DIR])
-        .map(PathBuf::from)
-    {
-        if mounts::is_removable(&path) {
-            operations.push(Operation::Directory(path));
-        }
-    }
-
-    let kept: Vec<Files> = data_dirs
-        .iter()
-        .filter(|dir| mounts::has_mounts(&dir.join("kubelet")))
-        .map(|dir| Files::below(dir))
-        .collect();
-    for kubelet in kubelets {
-        if kubelet.files.configuration().is_some() && !kept.contains(&kubelet.files) {
-            operations.push(Operation::Files(kubelet.files));
-        }
-    }
-
-    operations
-}
-
 pub(crate) fn execute(operation: &Operation) -> anyhow::Result<()> {
     match operation {
         Operation::Pods(runtime, pods, plugin) => block_on(pods::remove(runtime, pods, plugin))?,
@@ -298,15 +223,10 @@ pub(crate) fn execute(operation: &Operation) -> anyhow::Result<()> {
         Operation::Chains(operation) => replaced_programs::execute(operation),
         Operation::UnusedTable(table) => remove_table_if_unused(table),
         Operation::UnusedChain(table, chain) => remove_chain_if_unused(table, chain),
-        Operation::Directory(path) => mounts::remove_directory(path),
-        Operation::VolumeParent(parent) => Ok(volumes::execute(parent)?),
-        Operation::File(path) => Ok(svcnet_files::remove(path)?),
-        Operation::EmptyDirectory(path) => Ok(fs::remove_dir(path)?),
-        Operation::Files(files) => Ok(files.remove()?),
     }
 }
 
-fn block_on<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
+pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -409,6 +329,5 @@ mod tests {
 
         assert_eq!(plan(&record).unwrap(), []);
         assert_eq!(plan_rules(&record.data_dirs).unwrap(), []);
-        assert_eq!(plan_data(&record.data_dirs), []);
     }
 }

@@ -18,7 +18,7 @@ use svcnet_netlink::sysctls::Sysctls;
 
 use crate::FAMILIES;
 
-const FILE: &str = "svcnet.json";
+pub(crate) const FILE: &str = "svcnet.json";
 /// The kernel parameters that a kubelet sets (`setupKernelTunables` in pkg/kubelet/cm), with their values.
 const KERNEL_PARAMETERS: [(&str, &str); 6] = [
     ("kernel/keys/root_maxbytes", "25000000"),

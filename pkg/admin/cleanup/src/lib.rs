@@ -3,24 +3,24 @@
 //! [`plan`](plan()) finds what exists, and [`apply`] removes it. They cover the locations of the current
 //! settings, and those that a [`HostRecord`] lists for earlier settings. [`running_processes`] finds the
 //! processes that would restore what is removed. [`etcd`] stops a managed etcd. [`replaced_programs`] cleans
-//! up after kube-proxy and flannel.
+//! up after kube-proxy and flannel. [`Data`] removes the data of one data directory.
 
 mod apply;
 mod blocked_gateways;
-mod data_directory;
+mod data;
 pub mod etcd;
 mod host_record;
 mod in_use;
 mod kubelet;
 mod kubelet_record;
 mod mounts;
+mod names;
 mod plan;
 mod pods;
 pub mod replaced_programs;
 pub mod running_processes;
 #[cfg(test)]
 mod tests;
-mod volumes;
 
 use std::fs::{self, DirEntry};
 use std::path::Path;
@@ -29,7 +29,8 @@ use svcnet_netlink::nft::Family;
 
 pub use apply::apply;
 pub use blocked_gateways::free_gateways;
-pub use host_record::HostRecord;
+pub use data::{Data, DataPlan};
+pub use host_record::{HostRecord, other_data_dirs};
 pub use in_use::in_use;
 pub use kubelet_record::record_kubelet;
 pub use plan::{CleanupScope, Operation, Plan, kept_data, plan};

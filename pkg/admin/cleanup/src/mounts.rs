@@ -1,9 +1,8 @@
-//! Finds and removes the mounts of a kubelet, and deletes directories without entering mounts.
+//! Finds and removes the mounts of a kubelet.
 
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
-use anyhow::bail;
 use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
 use svcnet_files::mountinfo::{self, Mount};
@@ -35,7 +34,7 @@ fn filter_kubelet_mounts(mounts: &[Mount], dir: &Path) -> Vec<PathBuf> {
     found
 }
 
-pub(crate) fn mount_points() -> io::Result<Vec<PathBuf>> {
+fn mount_points() -> io::Result<Vec<PathBuf>> {
     Ok(mountinfo::read()?.into_iter().map(|mount| mount.point).collect())
 }
 
@@ -61,32 +60,6 @@ pub(crate) fn unmount(path: &Path) -> io::Result<()> {
     match umount2(path, MntFlags::UMOUNT_NOFOLLOW) {
         Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => Ok(()),
         Err(errno) => Err(errno.into()),
-    }
-}
-
-/// Whether [`remove_directory`] has anything to do. An empty mount point stays.
-pub(crate) fn is_removable(path: &Path) -> bool {
-    let Ok(mut entries) = fs::read_dir(path) else {
-        return false;
-    };
-    entries.next().is_some() || !is_mount_point(path)
-}
-
-/// Removes a directory, but never the contents of a mount inside it.
-pub(crate) fn remove_directory(path: &Path) -> anyhow::Result<()> {
-    let resolved = path.canonicalize().unwrap_or_else(|_| path.into());
-    let inner = mount_points()?
-        .into_iter()
-        .find(|point| point.starts_with(&resolved) && *point != resolved);
-    if let Some(point) = inner {
-        bail!("{} is mounted inside it", point.display());
-    }
-
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        // The directory itself may be a mount.
-        Err(_) if fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none()) => Ok(()),
-        other => Ok(other?),
     }
 }
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use svcnet_model::ingress_names::FILE_PREFIX;
-use svcnet_model::wellknown::{BRIDGE_NAME, DEFAULT_DATA_DIR, VXLAN_NAME, WIREGUARD_LINKS};
+use svcnet_model::wellknown::{BRIDGE_NAME, VXLAN_NAME, WIREGUARD_LINKS};
 use svcnet_netlink::addr::Address;
 use svcnet_netlink::local::LocalFor;
 use svcnet_netlink::network_rule::NetworkRule;
@@ -21,7 +21,7 @@ use svcnet_runtime::cache::{self, SecretKind};
 use svcnet_sort::CompactSort as _;
 
 use crate::host_record::HostRecord;
-use crate::{FAMILIES, data_directory, kubelet, mounts, readable_entries};
+use crate::{Data, FAMILIES, kubelet, mounts, readable_entries};
 
 pub(crate) const PROXY_TABLE: &str = "svcnet";
 /// The nftables tables of the roles, in both address families.
@@ -80,6 +80,7 @@ pub enum Operation {
     /// Another network's configuration, with its original name.
     Rename(PathBuf, PathBuf),
     EmptyDirectory(PathBuf),
+    /// The data of a data directory; see [`Data`].
     Directory(PathBuf),
 }
 
@@ -117,7 +118,7 @@ impl fmt::Display for Operation {
             Self::Record(record) => write!(f, "delete {}", record.path().display()),
             Self::File(path) | Self::EmptyDirectory(path) => write!(f, "delete {}", path.display()),
             Self::Rename(_, original) => write!(f, "restore {}", original.display()),
-            Self::Directory(path) => write!(f, "delete {} and its contents", path.display()),
+            Self::Directory(path) => write!(f, "delete the data of {}", path.display()),
         }
     }
 }
@@ -199,7 +200,8 @@ pub fn kept_data(scope: &CleanupScope) -> Vec<String> {
         .record
         .data_dirs
         .iter()
-        .filter_map(|dir| data_directory::describe_kept(dir))
+        .filter_map(|dir| Data::observe(dir, None, None).ok()?.plan().ok())
+        .flat_map(|plan| plan.kept())
         .collect()
 }
 
@@ -243,7 +245,11 @@ pub fn plan(scope: &CleanupScope) -> anyhow::Result<Plan> {
 
     operations.extend(file_removals(scope, &records));
     if scope.data {
-        operations.extend(data_removals(record));
+        for dir in &record.data_dirs {
+            if !Data::observe(dir, None, None)?.plan()?.is_empty() {
+                operations.push(Operation::Directory(dir.clone()));
+            }
+        }
     }
 
     Ok(Plan {
@@ -428,23 +434,6 @@ fn remove_tree(directory: &Path, operations: &mut Vec<Operation>) {
     }
 
     operations.push(Operation::EmptyDirectory(directory.to_path_buf()));
-}
-
-/// Plans the removal of persistent state. The default data directory is last: its record lists the others.
-fn data_removals(record: &HostRecord) -> Vec<Operation> {
-    let data = kubelet::plan_data(&record.data_dirs);
-    let mut operations: Vec<Operation> = data.into_iter().map(Operation::Kubelet).collect();
-    let kubeconfigs = record.kubeconfigs.iter().filter(|file| file.exists());
-    operations.extend(kubeconfigs.cloned().map(Operation::File));
-
-    let mut dirs: Vec<&PathBuf> = record
-        .data_dirs
-        .iter()
-        .filter(|dir| data_directory::has_state(dir))
-        .collect();
-    dirs.compact_sort_by_key(|dir| *dir == Path::new(DEFAULT_DATA_DIR));
-    operations.extend(dirs.into_iter().cloned().map(Operation::Directory));
-    operations
 }
 
 /// Whether the directory exists and holds only these files.

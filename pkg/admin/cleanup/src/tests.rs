@@ -9,7 +9,6 @@ use svcnet_netlink::{Rtnl, bridge_filter, sysctl};
 
 use crate::apply::{apply, execute};
 use crate::blocked_gateways::plan_gateway_repair;
-use crate::data_directory::{self, remove as remove_state};
 use crate::host_record::HostRecord;
 use crate::plan::{CleanupScope, Operation, Plan, parameter_restorations, plan};
 use crate::replaced_programs::{self, Program};
@@ -228,88 +227,6 @@ fn only_a_route_that_leads_to_a_gateway_is_an_obstacle() {
     assert!(found.contains("table ip svcnet"), "{found}");
 }
 
-#[test]
-fn state_is_removed_but_not_other_files() {
-    let dir = tempfile::tempdir().unwrap();
-    let data = dir.path().join("data");
-    std::fs::create_dir_all(data.join("store")).unwrap();
-    std::fs::create_dir_all(data.join("store.before-1")).unwrap();
-    std::fs::write(data.join("encryption.key"), "").unwrap();
-    std::fs::write(data.join("mine"), "").unwrap();
-
-    remove_state(&data).unwrap();
-    assert!(!data_directory::has_state(&data));
-    assert!(data.join("mine").exists());
-    assert!(!data.join("store").exists());
-
-    std::fs::remove_file(data.join("mine")).unwrap();
-    remove_state(&data).unwrap();
-    assert!(!data.exists());
-}
-
-#[test]
-fn common_names_are_removed_only_from_svcnets_own_directory_and_containerd_stays() {
-    let dir = tempfile::tempdir().unwrap();
-    let data = dir.path();
-    for name in [
-        "containerd",
-        "images",
-        "kubelet",
-        "manifests",
-        "releases",
-        "snapshots",
-    ] {
-        std::fs::create_dir(data.join(name)).unwrap();
-    }
-
-    remove_state(data).unwrap();
-    assert!(data.join("kubelet").exists());
-
-    for name in ["footprint.json", "before-upgrade-1.snapshot"] {
-        std::fs::write(data.join(name), "").unwrap();
-    }
-    std::fs::write(svcnet_files::temporary_path(&data.join("token")), "").unwrap();
-    remove_state(data).unwrap();
-    assert!(data.join("containerd").exists());
-    assert!(!data_directory::has_state(data));
-}
-
-#[test]
-fn only_recorded_volumes_are_removed() {
-    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
-
-    let dir = tempfile::tempdir().unwrap();
-    let root = dir.path();
-    for name in [
-        "data",
-        "disk",
-        "shared",
-        "shared/pvc-9_other_cluster",
-        "shared/photos",
-    ] {
-        std::fs::create_dir(root.join(name)).unwrap();
-        std::fs::set_permissions(root.join(name), std::fs::Permissions::from_mode(0o755)).unwrap();
-    }
-
-    for name in ["new/pvc-1_a_b", "disk/pvc-2_a_b", "shared/pvc-3_a_b"] {
-        svcnet_node::volumes::prepare(&root.join("data"), &root.join(name)).unwrap();
-    }
-    std::os::unix::fs::symlink(root.join("shared/photos"), root.join("new/pvc-1_a_b/link")).unwrap();
-
-    let data_dirs = [root.join("data")].into();
-    for operation in crate::kubelet::plan_data(&data_dirs) {
-        crate::kubelet::execute(&operation).unwrap();
-    }
-
-    assert_eq!(crate::kubelet::plan_data(&data_dirs), []);
-    assert!(!root.join("new").exists());
-    assert!(!root.join("disk/pvc-2_a_b").exists());
-    assert!(!root.join("shared/pvc-3_a_b").exists());
-    assert!(root.join("shared/photos").exists());
-    assert!(root.join("shared/pvc-9_other_cluster").exists());
-    assert_eq!(root.join("disk").metadata().unwrap().mode() & 0o777, 0o755);
-}
-
 /// Applies a plan in which the CNI configuration and the data directory are removed after `first`.
 fn apply_before_removals(first: Operation, root: &Path) -> anyhow::Result<()> {
     let plan = Plan::from_operations(vec![
@@ -328,6 +245,7 @@ fn a_failure_keeps_what_a_repetition_needs() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path();
     std::fs::create_dir_all(root.join("data/store")).unwrap();
+    std::fs::write(root.join("data/store/FORMAT"), "").unwrap();
     let record = HostRecord {
         cni_conf_dirs: [root.join("net.d")].into(),
         cni_bin_dirs: [root.join("bin")].into(),

@@ -357,7 +357,8 @@ impl Problem {
                 format!("move the data directory of {name} to an SSD, or other I/O away from its disk")
             }
             Self::Excluded { name, .. } => format!(
-                "stop svcnet on {name}, run `svcnet etcd rejoin` there and start it again; or uninstall it"
+                "stop svcnet on {name}, run `svcnet etcd rejoin` there and start it again; or uninstall it, \
+                 which deletes its volumes"
             ),
             Self::Split { .. } => {
                 "compare the clusters with `svcnet etcd members` on each server, and choose one; the other's \

@@ -72,8 +72,28 @@ impl Files {
         self.0.join("images.json")
     }
 
+    /// The files that svcnet writes here. The configuration is last, because it shows whose the kubelet is.
+    pub fn paths(&self) -> Vec<PathBuf> {
+        let serving = self.0.join("serving.pem");
+        [
+            self.authority(),
+            self.kubeconfig(),
+            self.image_record(),
+            serving,
+            self.configuration_path(),
+        ]
+        .into_iter()
+        .flat_map(|path| [svcnet_files::temporary_path(&path), path])
+        .collect()
+    }
+
+    /// Removes svcnet's files, and the directory unless it has others.
     pub fn remove(&self) -> io::Result<()> {
-        fs::remove_dir_all(&self.0)
+        for path in self.paths() {
+            svcnet_files::remove(&path)?;
+        }
+        _ = fs::remove_dir(&self.0);
+        Ok(())
     }
 
     /// The id of the process that uses these files.

@@ -52,7 +52,7 @@ pub async fn upgrade(environment: &Environment, request: &UpgradeRequest) -> any
 
     let outcome = install(&host, environment, request, role, &binary);
     if binary == host.paths.downloaded_binary() {
-        disk::remove_all(&binary)?;
+        disk::remove_file(&binary)?;
     }
     outcome
 }
@@ -83,7 +83,7 @@ async fn download(host: &Host) -> anyhow::Result<PathBuf> {
         offer.version()
     ));
     let path = host.paths.downloaded_binary();
-    disk::remove_all(&path)?;
+    disk::remove_file(&path)?;
     server.download_binary(&offer, &path).await?;
     Ok(path)
 }

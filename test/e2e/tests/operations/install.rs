@@ -15,7 +15,7 @@ chmod +x /run/bin/*
 "#;
 
 /// A shell on a host without any svcnet process. `svcnet` is a copy of the binary without debug information.
-fn host(lab: &Lab) -> Machine {
+pub(crate) fn host(lab: &Lab) -> Machine {
     let mut host = Machine::of(lab, "client");
     let script = std::path::absolute("../../install.sh").unwrap();
     let systemctl = std::path::absolute("systemctl").unwrap();
@@ -205,6 +205,12 @@ fn a_package_starts_nothing_unasked_and_is_removed() {
     host.run("dpkg --remove svcnet && ls /var/lib/svcnet /etc/svcnet/config.yaml");
     host.run("ip -o link | diff links - && nft list ruleset | diff rules -");
 
-    host.run("dpkg --purge svcnet && find /etc /opt /usr/bin /usr/lib/systemd | diff files -");
-    host.run("[ ! -e /var/lib/svcnet ]");
+    let dirs = "/etc/svcnet /var/lib/svcnet /var/lib/svcnet-volumes";
+    host.run(&format!(
+        "for dir in {dirs}; do install -D /dev/null $dir/mine; done; dpkg --purge svcnet"
+    ));
+    for dir in dirs.split(' ') {
+        host.run(&format!("rm {dir}/mine && rmdir {dir}"));
+    }
+    host.run("find /etc /opt /usr/bin /usr/lib/systemd | diff files - && ! ls -d /var/lib/svcnet*");
 }

@@ -14,6 +14,7 @@ mod install;
 mod neighbours;
 mod readiness;
 mod recovery;
+mod removal;
 mod restarts;
 mod security;
 mod traffic;

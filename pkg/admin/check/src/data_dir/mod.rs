@@ -21,7 +21,7 @@ pub use self::claim::Claim;
 use self::decide::Absence;
 
 /// The record of this host's data directories.
-const REGISTRY_FILE: &str = "/etc/svcnet/directories.json";
+pub const REGISTRY_FILE: &str = "/etc/svcnet/directories.json";
 /// The file in a data directory that records the directories of volumes and snapshots.
 const INNER_REGISTRY_FILE: &str = "directories.json";
 

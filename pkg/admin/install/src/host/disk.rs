@@ -159,16 +159,10 @@ pub(crate) fn write_error(error: io::Error, path: &Path) -> anyhow::Error {
     anyhow::anyhow!("cannot write {}: {error}{remedy}", path.display())
 }
 
-/// Removes a file or a directory with its content. A directory that is a mount point is only emptied.
-pub(crate) fn remove_all(path: &Path) -> anyhow::Result<()> {
-    let removed = match fs::symlink_metadata(path) {
-        Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
-        Ok(_) => fs::remove_file(path),
-        Err(error) => Err(error),
-    };
-    match removed {
+/// Removes a file or a symbolic link, if it exists.
+pub(crate) fn remove_file(path: &Path) -> anyhow::Result<()> {
+    match fs::remove_file(path) {
         Err(error) if is_missing(&error) => Ok(()),
-        Err(error) if error.kind() == io::ErrorKind::ResourceBusy && is_empty_directory(path) => Ok(()),
         other => other.with_context(|| format!("remove {}", path.display())),
     }
 }
@@ -176,10 +170,6 @@ pub(crate) fn remove_all(path: &Path) -> anyhow::Result<()> {
 /// Lists a directory, ignoring errors: a missing directory is empty.
 pub(crate) fn readable_entries(dir: &Path) -> impl Iterator<Item = DirEntry> + use<> {
     fs::read_dir(dir).into_iter().flatten().flatten()
-}
-
-pub(crate) fn is_empty_directory(path: &Path) -> bool {
-    fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none())
 }
 
 /// Removes the directories in a tree that contain no files, including its root. Symbolic links are files.

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
+use svcnet_apiserver::admin_kubeconfig;
 use svcnet_host_kubelet::host_programs;
 use svcnet_programs::{Directory, Offer, SetId};
 
@@ -17,7 +18,7 @@ use super::{InstallRequest, PreparedInstall, api_address, checkpoint, runtime};
 use crate::host::record::{self, Checkpoint, Record, SavedBinary};
 use crate::host::services::{Unit, Verb};
 use crate::host::{Host, disk, etcd, print_line, warn};
-use crate::remove::{OWN_DIRECTORIES, is_runtime_tree, shared_directories};
+use crate::remove::{OWN_DIRECTORIES, is_runtime_tree, remove_own, shared_directories};
 use crate::test_pod::{self, Route, TestError};
 
 /// Why the services of a plan are not working.
@@ -220,15 +221,18 @@ fn snapshot(host: &Host) -> anyhow::Result<()> {
     let settings = host.settings()?;
     let installed = host.binary_at(&host.paths.binary());
     let version = installed.version()?.name.replace([' ', '/'], "-");
-    let file = settings
-        .data_dir()
-        .join(format!("before-upgrade-{version}.snapshot"));
+    let file = unused_snapshot_path(settings.data_dir(), &version)?;
     let draft = settings.data_dir().join("before-upgrade-draft.snapshot");
 
-    disk::remove_all(&draft)?;
+    disk::remove_file(&draft)?;
 
     let mut command = installed.command(&["store", "snapshot", "--kubeconfig"]);
-    command.arg(settings.admin_kubeconfig()).arg(&draft);
+    command
+        .arg(admin_kubeconfig::select(
+            settings.data_dir(),
+            settings.admin_kubeconfig(),
+        ))
+        .arg(&draft);
     installed
         .output(&mut command)
         .context("cannot write a snapshot of the server's data before the upgrade")?;
@@ -239,6 +243,20 @@ fn snapshot(host: &Host) -> anyhow::Result<()> {
         file.display()
     ));
     Ok(())
+}
+
+/// An earlier attempt may have damaged the data, so its snapshot is never replaced.
+fn unused_snapshot_path(data_dir: &Path, version: &str) -> anyhow::Result<PathBuf> {
+    let mut path = data_dir.join(format!("before-upgrade-{version}.snapshot"));
+    let mut number = 1;
+    while path
+        .try_exists()
+        .with_context(|| format!("read {}", data_dir.display()))?
+    {
+        number += 1;
+        path.set_file_name(format!("before-upgrade-{version}-{number}.snapshot"));
+    }
+    Ok(path)
 }
 
 fn apply_to_files(
@@ -270,9 +288,9 @@ fn remove_etcd_service(host: &Host, data_dir: &Path) -> anyhow::Result<()> {
     host.init.control(Verb::Stop, Unit::Etcd)?;
     host.init.disable(Unit::Etcd)?;
 
-    disk::remove_all(&Unit::Etcd.logrotate_file())?;
+    disk::remove_file(&Unit::Etcd.logrotate_file())?;
     match host.init.unit_file(Unit::Etcd) {
-        Some(file) => disk::remove_all(&file),
+        Some(file) => disk::remove_file(&file),
         None => Ok(()),
     }
 }
@@ -419,11 +437,11 @@ async fn roll_back_files(
 fn restore_record(host: &Host, checkpoint: &Checkpoint) -> anyhow::Result<()> {
     match &host.record {
         Some(record) => record.save()?,
-        None => disk::remove_all(Path::new(record::DIRECTORY))?,
+        None => _ = remove_own(Path::new(record::DIRECTORY))?,
     }
 
     if checkpoint.binary == SavedBinary::Linked {
-        disk::remove_all(&host.paths.old_binary())?;
+        disk::remove_file(&host.paths.old_binary())?;
     }
     Ok(())
 }
@@ -450,6 +468,25 @@ fn remove_own_directories(host: &Host) {
     if host.installed_role().is_none() {
         for dir in OWN_DIRECTORIES {
             disk::remove_empty_directories(Path::new(dir));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_upgrade_keeps_the_earlier_snapshots() {
+        let dir = tempfile::tempdir().unwrap();
+        for suffix in ["", "-2", "-3"] {
+            let path = unused_snapshot_path(dir.path(), "svcnet-0.2.0").unwrap();
+            assert_eq!(
+                path,
+                dir.path()
+                    .join(format!("before-upgrade-svcnet-0.2.0{suffix}.snapshot"))
+            );
+            std::fs::write(path, "").unwrap();
         }
     }
 }

@@ -109,7 +109,7 @@ pub(super) fn restore_files(host: &Host, checkpoint: &Checkpoint) -> anyhow::Res
     // The binary comes first, because that frees space.
     match checkpoint.binary {
         SavedBinary::Unchanged => {}
-        SavedBinary::Absent => disk::remove_all(&host.paths.binary())?,
+        SavedBinary::Absent => disk::remove_file(&host.paths.binary())?,
         SavedBinary::Linked => disk::replace_with_link(&host.paths.old_binary(), &host.paths.binary())?,
     }
 
@@ -117,7 +117,7 @@ pub(super) fn restore_files(host: &Host, checkpoint: &Checkpoint) -> anyhow::Res
 
     for saved in &checkpoint.files {
         match &saved.content {
-            None => disk::remove_all(&saved.path)?,
+            None => disk::remove_file(&saved.path)?,
             Some(content) if disk::read(&saved.path)?.as_ref() == Some(content) => {}
             Some(content) => DesiredFile::new(&saved.path, content.clone(), saved.mode).write()?,
         }
@@ -145,7 +145,7 @@ fn restore_runtime(host: &Host, checkpoint: &Checkpoint) -> anyhow::Result<()> {
     let link = host.paths.kubectl();
     let is_own = fs::read_link(&link).is_ok_and(|target| target.starts_with(directory.path()));
     if is_own && !link.exists() {
-        disk::remove_all(&link)?;
+        disk::remove_file(&link)?;
     }
 
     Ok(())

@@ -112,7 +112,7 @@ pub async fn install(environment: &Environment, request: &InstallRequest) -> any
     request.binary = host.paths.downloaded_binary();
     disk::replace_with_link(&old_binary, &request.binary)?;
     let outcome = run(&mut host, environment, &request).await;
-    disk::remove_all(&request.binary)?;
+    disk::remove_file(&request.binary)?;
     outcome
 }
 

@@ -76,7 +76,7 @@ pub(super) fn check_installation(
     if host.init.is_installed(other) {
         bail!(
             "this host runs {other} already, and a server contains an agent: `svcnet uninstall` removes it \
-             first"
+             first, and deletes its data and volumes (`svcnet backup FILE --volumes` saves them)"
         );
     }
 

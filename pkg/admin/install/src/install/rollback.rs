@@ -93,7 +93,7 @@ pub(super) async fn roll_back(
     if let Err(error) = record.save() {
         warn(format_args!("{error:#}"));
     } else if checkpoint.binary == SavedBinary::Linked {
-        _ = disk::remove_all(&host.paths.old_binary());
+        _ = disk::remove_file(&host.paths.old_binary());
     }
 
     let outcome = match (kept.describe(checkpoint.was_member), restarted) {
@@ -244,7 +244,7 @@ pub(super) async fn withdraw(host: &Host, data_dir: &Path) -> anyhow::Result<Opt
     host.init.control(Verb::Stop, Unit::Etcd)?;
     Ok(Some(
         "It is stopped, and has left no member behind. Fix the cause and repeat this command, or run `svcnet \
-         uninstall`"
+         uninstall`, which deletes this host's data and volumes"
             .to_string(),
     ))
 }

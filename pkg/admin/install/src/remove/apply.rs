@@ -7,10 +7,11 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
+use svcnet_cleanup::{Data, DataPlan};
 use svcnet_host_kubelet::containerd;
 
 use super::plan::Operation;
-use super::{is_runtime_tree, leftovers};
+use super::{is_runtime_tree, leftovers, remove_own};
 use crate::host::services::{Unit, Verb};
 use crate::host::{Host, disk, etcd, print_line, warn};
 
@@ -21,7 +22,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) const CANNOT_LEAVE: &str =
     "nothing was removed, because this server cannot leave etcd (with --keep-member, it does not try)";
 
-pub(super) fn print(host: &Host, data_dir: &Path, plan: &[Operation]) -> anyhow::Result<()> {
+pub(super) fn print(
+    host: &Host,
+    data_dir: &Path,
+    data: Option<&Data>,
+    plan: &[Operation],
+) -> anyhow::Result<()> {
     for operation in plan {
         match operation {
             // The result would differ once the stopped member runs.
@@ -29,12 +35,11 @@ pub(super) fn print(host: &Host, data_dir: &Path, plan: &[Operation]) -> anyhow:
                 print_line(operation);
                 block_on(svcnet_etcd::check_leave(data_dir)).context(CANNOT_LEAVE)?;
             }
-            Operation::CleanUp { data } => {
-                let output = host
-                    .own_binary()
-                    .output(cleanup_command(host, *data).arg("--dry-run"))?;
+            Operation::CleanUp => {
+                let output = host.own_binary().output(cleanup_command(host).arg("--dry-run"))?;
                 print_line(output.trim_end());
             }
+            Operation::RemoveData => print_line(data_plan(data)?.to_string().trim_end()),
             Operation::RemoveIfEmpty(dir) if !dir.exists() => {}
             _ => print_line(operation),
         }
@@ -43,7 +48,15 @@ pub(super) fn print(host: &Host, data_dir: &Path, plan: &[Operation]) -> anyhow:
     Ok(())
 }
 
-pub(super) fn apply(host: &Host, data_dir: &Path, plan: &[Operation], force: bool) -> anyhow::Result<()> {
+/// Returns a line for each path that was kept.
+pub(super) fn apply(
+    host: &Host,
+    data_dir: &Path,
+    data: Option<&Data>,
+    plan: &[Operation],
+    force: bool,
+) -> anyhow::Result<Vec<String>> {
+    let mut kept = Vec::new();
     let mut stopped = Vec::new();
     for operation in plan {
         if !matches!(operation, Operation::RemoveIfEmpty(_)) {
@@ -77,24 +90,27 @@ pub(super) fn apply(host: &Host, data_dir: &Path, plan: &[Operation], force: boo
                 }
             }
             Operation::CheckCleanUp => {
-                let mut command = cleanup_command(host, false);
+                let mut command = cleanup_command(host);
                 command.arg("--only-check");
                 run_cleanup(host, command, force, plan, &stopped)?;
             }
-            Operation::CleanUp { data } => {
-                run_cleanup(host, cleanup_command(host, *data), force, plan, &stopped)?
-            }
+            Operation::CleanUp => run_cleanup(host, cleanup_command(host), force, plan, &stopped)?,
             Operation::ReleaseRuntime(directories) => leftovers::kill_and_unmount(directories)?,
+            Operation::RemoveData => kept.extend(data_plan(data)?.apply(&mut |step| print_line(step))?),
             Operation::RemoveService(unit, file) => {
                 if *unit == Unit::Etcd {
                     etcd::set_service(data_dir, false)?;
                 }
 
                 host.init.disable(*unit)?;
-                disk::remove_all(file)?;
+                disk::remove_file(file)?;
                 host.init.reload()?;
             }
-            Operation::Remove(path) => disk::remove_all(path)?,
+            Operation::Remove(path) => {
+                for mount in remove_own(path)? {
+                    kept.push(format!("kept {}: a mount point", mount.display()));
+                }
+            }
             Operation::RemoveIfEmpty(dir) if is_runtime_tree(dir) => disk::remove_empty_directories(dir),
             Operation::RemoveIfEmpty(dir) => {
                 // This fails, as intended, if the directory is not empty.
@@ -103,15 +119,16 @@ pub(super) fn apply(host: &Host, data_dir: &Path, plan: &[Operation], force: boo
         }
     }
 
-    Ok(())
+    Ok(kept)
 }
 
-fn cleanup_command(host: &Host, data: bool) -> Command {
-    let mut command = host.own_binary().command(&["cleanup"]);
-    if data {
-        command.arg("--data");
-    }
-    command
+/// The plan is made late, because running services still create files.
+fn data_plan(data: Option<&Data>) -> anyhow::Result<DataPlan> {
+    Ok(data.map(Data::plan).transpose()?.unwrap_or_default())
+}
+
+fn cleanup_command(host: &Host) -> Command {
+    host.own_binary().command(&["cleanup"])
 }
 
 fn run_cleanup(

@@ -12,9 +12,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
+use svcnet_cleanup::Data;
 use svcnet_etcd::Phase;
+use svcnet_files::tree::{Proof, remove_tree};
 use svcnet_host_kubelet::containerd::STATE_DIR as CONTAINERD_STATE;
+use svcnet_model::wellknown::DEFAULT_KUBECONFIG;
 use svcnet_programs::Directory;
+use svcnet_text::terminal;
 
 use self::plan::{Observed, Scope};
 use crate::host::record::{self, Lock};
@@ -41,6 +45,8 @@ pub struct RemoveRequest {
     pub keep_data: bool,
     /// Keep this server's member in its etcd cluster. `stop` always keeps it.
     pub keep_member: bool,
+    /// In a terminal, list the data and ask before deleting it.
+    pub confirm: bool,
 }
 
 /// Stops the services and the kubelet's pods, and removes their kernel state.
@@ -90,22 +96,71 @@ fn run(environment: &Environment, request: RemoveRequest, scope: Scope) -> anyho
     }
 
     let plan = plan::plan(scope, &observed);
+    let mut data = None;
+    if scope == Scope::Everything {
+        data = Some(observe_data(&settings).context("nothing was removed")?);
+    }
     if environment.dry_run {
-        apply::print(&host, data_dir, &plan)?;
+        apply::print(&host, data_dir, data.as_ref(), &plan)?;
         return Ok(false);
     }
+    if request.confirm
+        && let Some(data) = &mut data
+    {
+        data.confirm(&settings_files(&host))?;
+    }
 
-    apply::apply(&host, data_dir, &plan, request.force)?;
-
-    if scope == Scope::Everything && data_dir.exists() && !disk::is_empty_directory(data_dir) {
-        print_line(format_args!(
-            "svcnet is removed. {} is kept, because it has mounts or files that may not be svcnet's",
-            data_dir.display()
+    let mut kept = apply::apply(&host, data_dir, data.as_ref(), &plan, request.force)?;
+    if scope == Scope::Everything && disk::readable_entries(Path::new(CONFIG_DIR)).next().is_some() {
+        let names: BTreeSet<String> = disk::readable_entries(Path::new(CONFIG_DIR))
+            .map(|entry| terminal::printable(&entry.file_name().to_string_lossy()).to_string())
+            .collect();
+        kept.push(format!(
+            "kept {CONFIG_DIR}: has {}",
+            Vec::from_iter(names).join(", ")
         ));
-        return Ok(false);
     }
 
+    kept.iter().for_each(print_line);
+    if scope == Scope::Everything && !kept.is_empty() {
+        print_line("svcnet is removed, except for what is listed as kept");
+        return Ok(false);
+    }
     Ok(true)
+}
+
+fn observe_data(settings: &Settings) -> anyhow::Result<Data> {
+    let dir = settings.data_dir();
+    // The user would expect that directory to be deleted, and lose the installed one.
+    if let Some(other) =
+        std::env::var_os("SVCNET_DATA_DIR").filter(|other| !other.is_empty() && Path::new(other) != dir)
+    {
+        bail!(
+            "the installed data directory is {}, but SVCNET_DATA_DIR is {}: unset it, or delete only that \
+             directory's data with `svcnet cleanup --data`",
+            dir.display(),
+            other.display()
+        );
+    }
+
+    let data = Data::observe(
+        dir,
+        Some(settings.admin_kubeconfig()),
+        settings.path("snapshot-dir"),
+    )?;
+    Ok(data.with_images())
+}
+
+/// The settings that svcnet has written. Other files beside them are the user's.
+fn settings_files(host: &Host) -> Vec<PathBuf> {
+    let config = &host.paths.config;
+    let mut files = vec![
+        svcnet_files::temporary_path(Path::new(DEFAULT_KUBECONFIG)),
+        svcnet_files::temporary_path(config),
+        config.clone(),
+    ];
+    files.retain(|path| disk::exists(path));
+    files
 }
 
 /// Directories that svcnet creates if they are missing, and that other programs may use too. Each precedes
@@ -133,6 +188,24 @@ pub(crate) fn shared_directories(paths: &Paths, settings: &Settings) -> Vec<Path
     directories.push(user_files::KUBE_DIR.into());
     directories.push(paths.bin_dir.clone());
     directories
+}
+
+/// Removes a file, or one of the trees that an installation creates. Returns the mount points that stay.
+pub(crate) fn remove_own(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let trees = BTreeSet::from([
+        CONTAINERD_STATE.into(),
+        record::DIRECTORY.into(),
+        Directory::standard().path().to_path_buf(),
+        Path::new(user_files::KUBE_DIR).join("cache"),
+    ]);
+    if !trees.contains(path) {
+        disk::remove_file(path)?;
+        return Ok(Vec::new());
+    }
+
+    let removal = remove_tree(path, Proof::Recorded(&trees), &|| false)
+        .with_context(|| format!("remove {}", path.display()))?;
+    Ok(removal.kept_mounts)
 }
 
 /// Whether the runtime leaves empty subdirectories in this directory.
@@ -163,21 +236,17 @@ fn observe(host: &Host, settings: &Settings, scope: Scope) -> anyhow::Result<Obs
     let is_own_root =
         containerd_root.exists() && !containerd_root.join("io.containerd.metadata.v1.bolt").exists();
     if is_own_root {
-        observed.runtime_directories.push(containerd_root.clone());
+        observed.runtime_directories.push(containerd_root);
     }
 
     let mut files = vec![PathBuf::from(CONTAINERD_STATE)];
-    if scope == Scope::Everything && is_own_root {
-        files.push(containerd_root);
-    }
-
     if scope != Scope::Stop {
         files.extend(program_files(host, settings)?);
         observed.empty_directories = removable_directories(host, settings);
     }
     if scope == Scope::Everything {
-        files.push(CONFIG_DIR.into());
-        files.push(host.paths.config.clone());
+        files.extend(settings_files(host));
+        observed.empty_directories.push(CONFIG_DIR.into());
         observed
             .empty_directories
             .insert(0, settings.data_dir().to_path_buf());

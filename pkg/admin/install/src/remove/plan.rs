@@ -45,11 +45,10 @@ pub(super) enum Operation {
     /// Removes this host's member. After a failure, the stopped services start again.
     Leave,
     /// Runs `svcnet cleanup`. If it refuses, the stopped services start again.
-    CleanUp {
-        data: bool,
-    },
+    CleanUp,
     /// Kills the remaining processes of svcnet's runtime, and unmounts everything below the directories.
     ReleaseRuntime(Vec<PathBuf>),
+    RemoveData,
     RemoveService(Unit, PathBuf),
     Remove(PathBuf),
     RemoveIfEmpty(PathBuf),
@@ -93,9 +92,7 @@ pub(super) fn plan(scope: Scope, observed: &Observed) -> Vec<Operation> {
         operations.push(Operation::Stop(Unit::Etcd));
     }
 
-    operations.push(Operation::CleanUp {
-        data: scope == Scope::Everything,
-    });
+    operations.push(Operation::CleanUp);
     if is_running || must_start {
         operations.push(Operation::Stop(Unit::Containerd));
     }
@@ -103,6 +100,9 @@ pub(super) fn plan(scope: Scope, observed: &Observed) -> Vec<Operation> {
         operations.push(Operation::ReleaseRuntime(observed.runtime_directories.clone()));
     }
 
+    if scope == Scope::Everything {
+        operations.push(Operation::RemoveData);
+    }
     if scope != Scope::Stop {
         for (unit, file) in observed.installed.iter().rev() {
             operations.push(Operation::RemoveService(*unit, file.clone()));
@@ -124,9 +124,9 @@ impl Display for Operation {
             Self::CheckLeave => write!(f, "check that etcd keeps its quorum without this server"),
             Self::CheckCleanUp => write!(f, "check that no other containers need the network"),
             Self::Leave => write!(f, "remove this server's member from etcd"),
-            Self::CleanUp { data: false } => write!(f, "remove the pods and the kernel state"),
-            Self::CleanUp { data: true } => {
-                write!(f, "remove the pods, the kernel state, the data and the volumes")
+            Self::CleanUp => write!(f, "remove the pods and the kernel state"),
+            Self::RemoveData => {
+                write!(f, "remove the data")
             }
             Self::ReleaseRuntime(_) => write!(f, "release the processes and mounts of containerd"),
             Self::RemoveService(_, path) | Self::Remove(path) => write!(f, "remove {}", path.display()),
@@ -164,9 +164,10 @@ mod tests {
         let expected = "\
 stop svcnet-kubelet
 stop svcnet-server
-remove the pods, the kernel state, the data and the volumes
+remove the pods and the kernel state
 stop svcnet-containerd
 release the processes and mounts of containerd
+remove the data
 remove svcnet-kubelet
 remove svcnet-server
 remove svcnet-containerd
@@ -194,7 +195,8 @@ stop svcnet-server
 check that no other containers need the network
 remove this server's member from etcd
 stop svcnet-etcd
-remove the pods, the kernel state, the data and the volumes
+remove the pods and the kernel state
+remove the data
 remove svcnet-server
 remove svcnet-etcd
 ";

@@ -31,7 +31,8 @@ pub(super) struct Facts {
 pub(super) enum Refusal {
     #[error(
         "this server has a cluster of its own, so it cannot join another (--server): remove that setting, or \
-         delete the cluster with `svcnet uninstall` first"
+         delete the cluster and its volumes with `svcnet uninstall` first (`svcnet backup FILE --volumes` \
+         saves them)"
     )]
     OwnCluster,
     #[error(

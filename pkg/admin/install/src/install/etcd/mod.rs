@@ -267,7 +267,7 @@ fn check_same_cluster(settings: &Settings) -> anyhow::Result<()> {
     if given.is_some() && own.is_some() && given != own {
         bail!(
             "this server belongs to another cluster than the token: `svcnet uninstall` removes it from its \
-             own first"
+             own first, and deletes its data and volumes (`svcnet backup FILE --volumes` saves them)"
         );
     }
     Ok(())

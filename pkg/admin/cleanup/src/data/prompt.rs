@@ -1,0 +1,31 @@
+//! The question before data is deleted.
+
+use std::fs::OpenOptions;
+use std::io::{self, IsTerminal as _, Write as _};
+
+use svcnet_text::terminal;
+
+use super::DataPlan;
+
+pub(super) fn is_interactive() -> bool {
+    io::stdin().is_terminal()
+}
+
+/// The end of the input counts as a refusal.
+pub(super) fn confirm(plan: &DataPlan) -> bool {
+    let mut text = String::from("This will:\n");
+    for line in plan.to_string().lines() {
+        text += &format!("  {}\n", terminal::printable(line));
+    }
+    text += "It cannot be undone. `svcnet backup FILE --volumes` saves the data, with the keys that snapshots need.\n";
+    text += "Delete this data? [y/N] ";
+
+    // The question must be visible even if the output is redirected.
+    let tty = OpenOptions::new().write(true).open("/dev/tty");
+    if tty.and_then(|mut tty| tty.write_all(text.as_bytes())).is_err() {
+        _ = io::stderr().write_all(text.as_bytes());
+    }
+
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer).is_ok() && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
+}
