@@ -124,9 +124,7 @@ pub(crate) enum Command {
     Store(store::Command),
     StartEmpty(start_empty::Args),
     Etcd(etcd::Args),
-    /// List, restore, adopt and purge local volumes
-    #[command(subcommand)]
-    Volume(volume::Command),
+    Volume(volume::Args),
     Policy(policy::Args),
     Ports(ports::Args),
     Cleanup(Box<cleanup::Args>),
@@ -182,7 +180,7 @@ impl Command {
             Self::Restore(args) => backup::restore(&args),
             Self::Store(command) => store::run(command),
             Self::Etcd(args) => etcd::run(&args),
-            Self::Volume(command) => return volume::run(&command),
+            Self::Volume(args) => return volume::run(&args),
             Self::StartEmpty(args) => start_empty::run(&args),
             Self::Policy(args) => return policy::run(&args),
             Self::Ports(args) => ports::run(&args, sources),
@@ -213,12 +211,12 @@ impl Command {
             | Self::Token(_)
             | Self::Vpn(_)
             | Self::Store(_)
-            | Self::Volume(volume::Command::List { .. })
             | Self::Policy(_)
             | Self::Ports(_)
             | Self::Config(_)
             | Self::Completion(_)
             | Self::Version(_) => true,
+            Self::Volume(args) => args.is_list(),
             Self::Status(args) => !args.watch,
             Self::Full(command) => command.exits_on_broken_pipe(),
             _ => false,

@@ -11,8 +11,15 @@ use svcnet_text::table;
 use super::local_agent::{InspectFlags, Output};
 use super::{block_on, exit_code};
 
+/// List, restore, adopt and purge local volumes
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum Command {
+enum Command {
     /// List the local volumes of all nodes, including those in the trash
     List {
         /// Output format
@@ -71,19 +78,22 @@ Examples:
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Scope {
+struct Scope {
     /// Only the volumes on this node
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
-    /// Also search this directory of the nodes, such as the --default-local-storage-path of a lost cluster
+    /// Also search this directory of the nodes [default: this server's --default-local-storage-path]
     #[arg(long, value_name = "DIR")]
     dir: Option<StoragePath>,
+    /// The installed setting, which the nodes of a new cluster do not know yet
+    #[arg(long, value_name = "DIR", hide = true)]
+    default_local_storage_path: Option<StoragePath>,
     #[command(flatten)]
     inspect: InspectFlags,
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct BindingFlags {
+struct BindingFlags {
     /// If the claim has another volume, delete its pods and create it again; the other volume is kept
     #[arg(long)]
     replace: bool,
@@ -92,7 +102,14 @@ pub(crate) struct BindingFlags {
     dry_run: bool,
 }
 
-pub(crate) fn run(command: &Command) -> anyhow::Result<ExitCode> {
+impl Args {
+    pub(super) fn is_list(&self) -> bool {
+        matches!(self.command, Command::List { .. })
+    }
+}
+
+pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
+    let command = &args.command;
     let (Command::List { scope, .. }
     | Command::Restore { scope, .. }
     | Command::Adopt { scope, .. }
@@ -105,8 +122,10 @@ pub(crate) fn run(command: &Command) -> anyhow::Result<ExitCode> {
         let listing = command::list(
             &agents,
             scope.node.as_deref(),
-            local_node.as_deref(),
-            scope.dir.as_ref(),
+            local_node
+                .as_deref()
+                .zip(Some(scope.inspect.metrics_bind_address)),
+            scope.dir.as_ref().or(scope.default_local_storage_path.as_ref()),
         )
         .await?;
         for problem in &listing.problems {
@@ -165,7 +184,7 @@ async fn execute(command: &Command, agents: &Agents, listing: &Listing) -> anyho
                 );
             }
             for listed in selected {
-                is_success &= report(listed, purge(agents, listed, *force).await);
+                is_success &= report(listed, purge(agents, listing, listed, *force).await);
             }
         }
     }
@@ -192,8 +211,13 @@ async fn bind(
     Ok(format!("bound to the claim {claim}"))
 }
 
-async fn purge(agents: &Agents, listed: &Listed, is_forced: bool) -> anyhow::Result<String> {
-    let is_complete = command::purge(agents, listed, is_forced).await?;
+async fn purge(
+    agents: &Agents,
+    listing: &Listing,
+    listed: &Listed,
+    is_forced: bool,
+) -> anyhow::Result<String> {
+    let is_complete = command::purge(agents, listing, listed, is_forced).await?;
     Ok(if is_complete {
         "purged"
     } else {

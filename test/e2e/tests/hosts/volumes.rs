@@ -104,6 +104,9 @@ fn a_deleted_claim_is_brought_back_and_a_mount_in_its_volume_survives() {
     start(machine, "");
     machine.until("svcnet volume list | grep -c ' trash '", "3");
 
+    let as_node = "svcnet volume list --kubeconfig /var/lib/svcnet/agent/kubeconfig.yaml";
+    machine.until(as_node, "default/cache");
+
     let recreated = claim(machine, "db", "newer");
     let id = machine.run("svcnet volume list | grep other/copy | cut -d' ' -f1");
     let restore = format!("svcnet volume restore {id} --to default/db");
@@ -164,4 +167,7 @@ fn a_volume_outlives_a_late_disk_a_new_node_name_and_its_cluster() {
     machine.run("svcnet volume adopt");
     assert!(machine.run("kubectl get pvc -l app=shop").contains("1Gi"));
     assert_eq!(content(machine, "db"), "orders");
+
+    machine.run(&format!("umount {PARENT} && svcnet start-empty {PARENT}"));
+    machine.until("svcnet volume list", "bound");
 }

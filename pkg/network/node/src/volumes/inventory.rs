@@ -142,14 +142,7 @@ pub fn remove(data_dir: &Path, path: &Path) -> io::Result<Removal> {
         if let Some(volume) = volume
             && Stored::read(&parent, &record, volume)?.is_disposable
         {
-            let recorded = record
-                .volumes_in(&parent.path)
-                .map(|volume| parent.locate(volume));
-            let removal = remove_tree(path, Proof::Recorded(&recorded.collect()), &|| false)?;
-            if removal.kept_mounts.is_empty() {
-                parent.forget(volume)?;
-            }
-            return Ok(removal);
+            return parent.delete(volume, &|| false);
         }
     }
 

@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use svcnet_files::identity::{MARKER_FILE, Marker, Presence, Registry};
+use svcnet_files::tree::{Proof, Removal, remove_tree};
 use svcnet_files::{PRIVATE, if_found};
 
 use super::description::Description;
@@ -180,6 +181,29 @@ impl Parent {
             svcnet_files::remove(&file)?;
         }
         written
+    }
+
+    /// Deletes a recorded or described volume without the trash. That needs no free space.
+    pub(super) fn delete(&self, volume: &Path, must_stop: &dyn Fn() -> bool) -> io::Result<Removal> {
+        let record = Record::read(&self.data_dir)?;
+        let recorded = record
+            .volumes_in(&self.path)
+            .map(|path| self.locate(path))
+            .collect();
+        let description = self.description_file(volume)?;
+        let proof = match description.strip_prefix(&self.dir) {
+            Ok(file) if !record.volumes.contains(volume) => Proof::File {
+                root: &self.dir,
+                file,
+            },
+            _ => Proof::Recorded(&recorded),
+        };
+
+        let removal = remove_tree(&self.locate(volume), proof, must_stop)?;
+        if removal.kept_mounts.is_empty() {
+            self.forget(volume)?;
+        }
+        Ok(removal)
     }
 
     /// Removes the records of a volume whose directory is gone.

@@ -1,12 +1,10 @@
 //! Compares the directories of this node with their PersistentVolumes. It keeps their descriptions current,
 //! and moves released volumes to the trash.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use svcnet_files::tree::{Proof, remove_tree};
 use svcnet_model::read::volume::Phase;
 use svcnet_runtime::task::spawn_blocking;
 
@@ -160,8 +158,7 @@ fn discard(
         }
         // Deleting a claim must free a full disk. This volume would be the next to be purged.
         Err(error) if is_full(&error) && trash.entries()?.iter().all(|entry| entry.is_purging) => {
-            let dir = parent.locate(path);
-            remove_tree(&dir, Proof::Recorded(&BTreeSet::from([dir.clone()])), must_stop)?.complete()?;
+            parent.delete(path, must_stop)?.complete()?;
             tracing::warn!(
                 claim,
                 "deleted the volume of a deleted claim, because its disk is full"

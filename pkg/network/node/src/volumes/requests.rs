@@ -14,7 +14,7 @@ use super::host::Host;
 use super::parent::Parent;
 use super::record::Record;
 use super::storage_path::{StoragePath, volume_name};
-use super::trash::Trash;
+use super::trash::{Trash, is_full};
 
 pub(super) const LIST: &str = "/inspect/volumes";
 pub(super) const RECOVER: &str = "/inspect/volumes/recover";
@@ -228,7 +228,16 @@ fn purge(data_dir: &Path, request: &PurgeRequest, must_stop: &dyn Fn() -> bool) 
         Some(id) => id.clone(),
         None => {
             let _lock = parent.lock()?;
-            let id = trash.put(path, parent.description(path)?)?;
+            let id = match trash.put(path, parent.description(path)?) {
+                Err(error) if is_full(&error) => {
+                    let removal = parent.delete(path, must_stop);
+                    removal
+                        .context("the removal is incomplete: run the command again")?
+                        .complete()?;
+                    return Ok(true);
+                }
+                id => id?,
+            };
             parent.forget(path)?;
             id
         }

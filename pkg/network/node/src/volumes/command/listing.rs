@@ -1,6 +1,7 @@
 //! Joins the directories that agents report with the PersistentVolumes, and finds the one that a user means.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::bail;
@@ -19,9 +20,9 @@ pub struct Listing {
     pub volumes: Vec<Listed>,
     /// Why the list may be incomplete.
     pub problems: Vec<String>,
-    /// Whether the PersistentVolumes could be listed.
+    /// The agent of this host, if the PersistentVolumes could not be listed. It is then queried directly.
     #[serde(skip)]
-    pub(super) is_administrator: bool,
+    pub(super) local_only: Option<SocketAddr>,
 }
 
 #[derive(Debug, Serialize)]
@@ -37,6 +38,9 @@ pub struct Listed {
     pub expires_in_seconds: Option<u64>,
     #[serde(skip)]
     pub(super) item: Item,
+    /// Whether it is in the trash, or about to move there.
+    #[serde(skip)]
+    is_deleted: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -195,15 +199,10 @@ impl Listed {
             state,
             path: item.location.clone(),
             expires_in_seconds: item.expires_in_seconds,
+            is_deleted: item.is_in_trash
+                || volume
+                    .is_some_and(|volume| volume.phase == Phase::Released && volume.is_deleted_on_release),
             item,
-        }
-    }
-
-    fn is_deleted(&self) -> bool {
-        match self.state {
-            State::Trash | State::Purging => true,
-            State::Released => self.item.description.is_deleted_on_release,
-            _ => false,
         }
     }
 }
@@ -226,7 +225,7 @@ impl Listing {
                 .filter(|listed| listed.state != State::Missing && rule(listed))
                 .collect();
             // A claim that was created again has a volume too, which is not the one to bring back.
-            if found.iter().any(|listed| listed.is_deleted()) {
+            if found.iter().any(|listed| listed.is_deleted) {
                 found.retain(|listed| !matches!(listed.state, State::Bound | State::Unknown));
             }
 
@@ -249,7 +248,7 @@ impl Listing {
 
     /// Returns the volumes that the cluster has lost track of.
     pub fn adoptable(&self) -> anyhow::Result<Vec<&Listed>> {
-        if !self.is_administrator {
+        if self.local_only.is_some() {
             bail!(NEEDS_ADMINISTRATOR);
         }
         Ok(self

@@ -7,9 +7,13 @@ mod restore;
 #[cfg(test)]
 mod tests;
 
+use std::net::SocketAddr;
+
 use anyhow::{Context as _, bail, ensure};
 use futures::StreamExt as _;
-use svcnet_agent_api::Agents;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use svcnet_agent_api::{Agents, QueryError, query_local};
 use svcnet_model::read::volume::{Phase, Volume};
 use svcnet_runtime::reason;
 
@@ -23,31 +27,31 @@ use super::storage_path::StoragePath;
 const CONCURRENT_QUERIES_MAX: usize = 16;
 
 /// Lists the volumes of `node` or of all nodes, which also search `dir`. Without access to the
-/// PersistentVolumes, it lists those of `local_node`.
+/// PersistentVolumes, it lists those of `local_node`, which is a name and an operations port.
 pub async fn list(
     agents: &Agents,
     node: Option<&str>,
-    local_node: Option<&str>,
+    local_node: Option<(&str, SocketAddr)>,
     dir: Option<&StoragePath>,
 ) -> anyhow::Result<Listing> {
     let client = agents.client();
     let mut sources = Sources::default();
     let mut problems = Vec::new();
-    let is_administrator = match (api::list(client, VOLUMES).await, local_node) {
+    let local_only = match (api::list(client, VOLUMES).await, local_node) {
         (Ok(_), _) => {
             let nodes = api::list(client, NODES).await.context("list the nodes")?;
             sources
                 .nodes
                 .extend(nodes.into_iter().filter_map(|node| node.metadata.name));
-            true
+            None
         }
-        (Err(error), Some(local)) if node.is_none_or(|node| node == local) => {
+        (Err(error), Some((local, address))) if node.is_none_or(|node| node == local) => {
             problems.push(format!(
                 "only the volumes of {local} are listed: {}",
                 reason(&error)
             ));
             sources.nodes.insert(local.to_string());
-            false
+            Some(address)
         }
         (Err(error), _) => return Err(error).context("list the PersistentVolumes"),
     };
@@ -63,7 +67,12 @@ pub async fn list(
         parents: Vec::from_iter(dir.map(|dir| dir.path().to_path_buf())),
     };
     let mut responses = futures::stream::iter(sources.nodes.clone())
-        .map(|name| async move { (agents.post::<NodeListing>(&name, LIST, request).await, name) })
+        .map(|name| async move {
+            (
+                query::<NodeListing>(agents, local_only, &name, LIST, request).await,
+                name,
+            )
+        })
         .buffered(CONCURRENT_QUERIES_MAX);
     while let Some((response, name)) = responses.next().await {
         match response {
@@ -87,7 +96,7 @@ pub async fn list(
     }
 
     // The volumes are read after the directories, so that a new one does not appear to be orphaned.
-    if is_administrator {
+    if local_only.is_none() {
         let volumes = api::list(client, VOLUMES)
             .await
             .context("list the PersistentVolumes")?;
@@ -104,12 +113,17 @@ pub async fn list(
     Ok(Listing {
         volumes,
         problems,
-        is_administrator,
+        local_only,
     })
 }
 
 /// Deletes a volume for good. Returns false if its agent is still deleting it.
-pub async fn purge(agents: &Agents, listed: &Listed, is_forced: bool) -> anyhow::Result<bool> {
+pub async fn purge(
+    agents: &Agents,
+    listing: &Listing,
+    listed: &Listed,
+    is_forced: bool,
+) -> anyhow::Result<bool> {
     let item = &listed.item;
     let state = listed.state.as_str();
     match listed.state {
@@ -134,5 +148,18 @@ pub async fn purge(agents: &Agents, listed: &Listed, is_forced: bool) -> anyhow:
         path: item.path.clone(),
         entry: item.is_in_trash.then(|| item.id.clone()),
     };
-    Ok(agents.post(&listed.node, PURGE, &request).await?)
+    Ok(query(agents, listing.local_only, &listed.node, PURGE, &request).await?)
+}
+
+async fn query<T: DeserializeOwned>(
+    agents: &Agents,
+    local: Option<SocketAddr>,
+    node: &str,
+    path: &str,
+    request: &impl Serialize,
+) -> Result<T, QueryError> {
+    match local {
+        Some(address) => query_local(node, address, path, request).await,
+        None => agents.post(node, path, request).await,
+    }
 }

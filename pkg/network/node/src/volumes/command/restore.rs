@@ -59,7 +59,7 @@ impl<'a> Restore<'a> {
             "its PersistentVolume refers to another directory. If that is on a node that is gone, run \
              `kubectl delete node NAME`; otherwise move that directory away"
         );
-        ensure!(listing.is_administrator, NEEDS_ADMINISTRATOR);
+        ensure!(listing.local_only.is_none(), NEEDS_ADMINISTRATOR);
 
         // The volume may exist a second time, from a backup or `start-empty`. The entry then becomes another.
         let mut path = item.path.clone();

@@ -31,7 +31,7 @@ fn listing(ids: &[&str]) -> Listing {
     Listing {
         volumes: sources.join(),
         problems: Vec::new(),
-        is_administrator: true,
+        local_only: None,
     }
 }
 
@@ -74,4 +74,25 @@ fn a_name_selects_one_volume_or_none() {
 
     let rivals = listing(&["pvc-2", "pvc-3"]);
     assert!(rivals.require_sole(rivals.adoptable().unwrap()[0]).is_err());
+}
+
+#[test]
+fn a_repeated_restore_does_not_select_the_volume_that_it_has_replaced() {
+    for (policy, expected) in [("Delete", Some("pvc-2")), ("Retain", None)] {
+        let mut sources = sources(&["pvc-1", "pvc-2"]);
+        let mut listing = sources.listings.remove("n2").unwrap();
+        listing.items[1].description.is_deleted_on_release = true;
+        sources.listings.insert("n1".to_string(), listing);
+        let released = observed(Path::new("/v/pvc-2_shop_db"), "Released", policy);
+        sources.volumes.as_mut().unwrap().push(released.volume);
+
+        let listing = Listing {
+            volumes: sources.join(),
+            ..Listing::default()
+        };
+        assert_eq!(
+            listing.find("shop/db").ok().map(|listed| listed.id.as_str()),
+            expected
+        );
+    }
 }
