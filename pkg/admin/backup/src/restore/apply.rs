@@ -76,8 +76,7 @@ impl Plan {
         }
 
         if self.scope != Scope::Volumes {
-            svcnet_files::identity::Registry::new(crate::contents::HOST_REGISTRY)
-                .register(&data_dir, None)?;
+            svcnet_check::data_dir::register(&data_dir)?;
         }
         Ok(())
     }
