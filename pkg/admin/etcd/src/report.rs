@@ -235,12 +235,13 @@ impl Report {
     }
 
     /// The remedy for one of the problems. Without a quorum, a failed member has none of its own, because it
-    /// cannot be removed.
+    /// cannot be removed. If all members crash, only their remedies restore the quorum.
     pub fn remedy(&self, problem: &Problem) -> Option<String> {
-        if matches!(problem, Problem::MemberFailed { .. }) && !self.has_quorum() {
-            return None;
+        match problem {
+            Problem::MemberFailed { .. } if !self.has_quorum() => None,
+            Problem::QuorumLost { .. } if self.voters().all(|member| member.crash.is_some()) => None,
+            _ => Some(problem.remedy()),
         }
-        Some(problem.remedy())
     }
 
     fn crash_remedy(&self, name: &str, cause: &str) -> String {
