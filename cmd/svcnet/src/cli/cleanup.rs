@@ -56,8 +56,8 @@ pub(crate) struct Args {
     /// The server's directory of snapshots; --data keeps them and their keys
     #[arg(long, value_name = "DIR")]
     snapshot_dir: Option<PathBuf>,
-    /// Also delete the data of --data-dir: the store, keys, volumes with the policy Delete, and its entries in
-    /// the administrator's kubeconfig. Retain volumes, other data directories and your own files stay
+    /// Also delete the data of --data-dir: the store, keys, volumes with the policy Delete, and its entries
+    /// in the administrator's kubeconfig. Retain volumes, other data directories and your own files stay
     #[arg(long)]
     data: bool,
     /// With --data, do not ask for confirmation in a terminal

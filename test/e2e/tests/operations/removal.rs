@@ -103,11 +103,17 @@ fn remove_a_trial(host: &mut Machine) {
         kubectl --context svcnet create configmap a --dry-run=client -o yaml >/opt/trial/manifests/a.yaml",
     );
     host.until("kubectl --context svcnet get configmap a", "");
-    host.run("svcnet backup /run/trial.backup --config /dev/null --data-dir /opt/trial --kubeconfig-out $KUBECONFIG");
+    host.run(
+        "svcnet backup /run/trial.backup --config /dev/null --data-dir /opt/trial \
+           --kubeconfig-out $KUBECONFIG",
+    );
     host.run("kubectl config use-context svcnet");
 
     retain(host, "result");
-    host.run("kill -9 $trial; wait $trial; script -qec 'svcnet cleanup --data --yes --data-dir /opt/trial' /dev/null");
+    host.run(
+        "kill -9 $trial; wait $trial
+        script -qec 'svcnet cleanup --data --yes --data-dir /opt/trial' /dev/null",
+    );
 
     assert_eq!(host.run(checksums), before);
     assert_eq!(host.run("ls -A /opt/trial"), "manifests");

@@ -1,7 +1,7 @@
 //! Plans the removal of svcnet's files from the data directory itself. Their names are common, so they count
 //! only where svcnet has run: a mistyped `--data-dir /var` must not delete /var/cache.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use svcnet_check::data_dir::REGISTRY_FILE;
 use svcnet_files::identity::{MARKER_FILE, Marker, Presence, Registry};
@@ -17,6 +17,7 @@ use crate::names::{is_managed, state_file};
 const USER_FOLDERS: [&str; 3] = ["images", "manifests", "releases"];
 const CONTAINERD: &str = "containerd";
 const CONTAINERD_DATABASE: &str = "io.containerd.metadata.v1.bolt";
+const CONTAINERD_FILES: [&str; 2] = ["config.toml", "registries.yaml"];
 const ETCD: &str = "etcd";
 
 pub(super) fn plan(data: &Data, plan: &mut DataPlan) -> anyhow::Result<()> {
@@ -42,7 +43,7 @@ pub(super) fn plan(data: &Data, plan: &mut DataPlan) -> anyhow::Result<()> {
     if is_index && !data.others.is_empty() && dir.join(RECORD_FILE).try_exists()? {
         plan.keep(&dir.join(RECORD_FILE), "lists the other data directories");
     } else {
-        plan_record(dir, plan)?;
+        plan_file(dir.join(RECORD_FILE), plan)?;
     }
 
     if evidence.is_some() {
@@ -51,15 +52,14 @@ pub(super) fn plan(data: &Data, plan: &mut DataPlan) -> anyhow::Result<()> {
         plan.keep(dir, "its files are not known to be svcnet's");
     }
     if let Some(index) = index_dir.filter(|_| !is_index && data.others.is_empty()) {
-        plan_record(index, plan)?;
+        plan_file(index.join(RECORD_FILE), plan)?;
         plan.push(Operation::EmptyDirectory(index.clone()));
     }
     Ok(())
 }
 
-fn plan_record(dir: &Path, plan: &mut DataPlan) -> anyhow::Result<()> {
-    let record = dir.join(RECORD_FILE);
-    for path in [svcnet_files::temporary_path(&record), record] {
+fn plan_file(file: PathBuf, plan: &mut DataPlan) -> anyhow::Result<()> {
+    for path in [svcnet_files::temporary_path(&file), file] {
         if path.try_exists()? {
             plan.push(Operation::File(path));
         }
@@ -148,6 +148,9 @@ fn plan_containerd(data: &Data, is_data_dir: bool, plan: &mut DataPlan) -> anyho
         return Ok(());
     }
 
+    for file in CONTAINERD_FILES {
+        plan_file(dir.join(file), plan)?;
+    }
     if root.try_exists()? {
         plan.delete(root.clone(), &Evidence::Paths([root].into()));
     }

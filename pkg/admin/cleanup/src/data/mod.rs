@@ -1,5 +1,5 @@
-//! Removes the data of one data directory: its own files, its volumes, its kubelet's state, and its entries in
-//! kubeconfigs. Whatever is not known to be its own is kept, and reported.
+//! Removes the data of one data directory: its own files, its volumes, its kubelet's state, and its entries
+//! in kubeconfigs. Whatever is not known to be its own is kept, and reported.
 //!
 //! The operations stop at the first failure, and what shows ownership is deleted last. So a removal can be
 //! interrupted and repeated.
@@ -137,8 +137,8 @@ impl Data {
 
     /// Without its disk, data would look deleted, and the records that wait for it would be forgotten.
     fn require_disks(&self) -> anyhow::Result<()> {
-        require_disk(&Registry::new(REGISTRY_FILE), &self.dir)?;
         require_mounted(&self.dir)?;
+        require_disk(&Registry::new(REGISTRY_FILE), &self.dir)?;
         for parent in volumes::parents_in_use(&self.dir) {
             require_disk(&self.registry(), &parent)?;
         }
@@ -173,7 +173,9 @@ impl Data {
 /// A directory that was merely deleted passes.
 fn require_disk(registry: &Registry, dir: &Path) -> anyhow::Result<()> {
     let shown = dir.display();
-    let problem = match registry.check(dir).with_context(|| format!("check {shown}"))? {
+    let problem = match registry.check(dir).with_context(|| {
+        format!("cannot identify {shown}; check its disk, or delete the file if it is damaged")
+    })? {
         Presence::Missing(missing) if missing.unmounted.is_some() || missing.other.is_some() => {
             missing.to_string()
         }

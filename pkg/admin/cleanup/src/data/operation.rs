@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -109,7 +110,26 @@ impl Operation {
                 svcnet_check::data_dir::forget(data_dir)?;
             }
         }
+
+        self.sync()?;
         Ok(mounts)
+    }
+
+    /// Data and its records are on different disks. A power failure must not bring back only one of them.
+    fn sync(&self) -> io::Result<()> {
+        let changed = match self {
+            Self::VolumeParent { path, .. } | Self::RestoreMode(path, _) => Some(path.as_path()),
+            _ => self.path().and_then(Path::parent),
+        };
+        let Some(dir) = changed else {
+            return Ok(());
+        };
+
+        match File::open(dir).and_then(|dir| dir.sync_all()) {
+            // Some file systems cannot sync a directory.
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidInput) => Ok(()),
+            synced => synced,
+        }
     }
 }
 

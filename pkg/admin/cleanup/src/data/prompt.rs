@@ -17,7 +17,8 @@ pub(super) fn confirm(plan: &DataPlan) -> bool {
     for line in plan.to_string().lines() {
         text += &format!("  {}\n", terminal::printable(line));
     }
-    text += "It cannot be undone. `svcnet backup FILE --volumes` saves the data, with the keys that snapshots need.\n";
+    text += "It cannot be undone. `svcnet backup FILE --volumes` saves the data, with the keys that \
+             snapshots need.\n";
     text += "Delete this data? [y/N] ";
 
     // The question must be visible even if the output is redirected.

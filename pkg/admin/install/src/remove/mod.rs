@@ -121,6 +121,11 @@ fn run(environment: &Environment, request: RemoveRequest, scope: Scope) -> anyho
         ));
     }
 
+    if scope != Scope::Stop {
+        // Services that return after a power failure would start an empty cluster.
+        nix::unistd::sync();
+    }
+
     kept.iter().for_each(print_line);
     if scope == Scope::Everything && !kept.is_empty() {
         print_line("svcnet is removed, except for what is listed as kept");
