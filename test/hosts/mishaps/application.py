@@ -72,6 +72,7 @@ class Application:
         self.binding = 0
         # Only then may `svcnet volume` be used. Otherwise, it would conceal a deletion that no step has caused.
         self.is_detached = False
+        self.awaits_trash = False
 
     def create_claim(self, node: str) -> None:
         self.api.create(f"{OBJECTS}/persistentvolumeclaims", claim(self.name, node))

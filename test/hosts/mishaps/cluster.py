@@ -54,7 +54,9 @@ class Cluster:
             server.application.deploy()
 
     def set_up(self, edition: int) -> None:
-        self.uid = self.api.get("/api/v1/namespaces/kube-system")["metadata"]["uid"]
+        uid = self.api.get("/api/v1/namespaces/kube-system")["metadata"]["uid"]
+        assert uid != self.uid, "the erased cluster is back"
+        self.uid = uid
         self.edit_manifest(edition, has_namespace=True)
 
     def original_command(self, server: Server) -> str:

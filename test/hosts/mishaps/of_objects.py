@@ -70,14 +70,18 @@ class Manifest(OfObjects):
 
 
 class Claim(OfObjects):
-    """The check after the round brings the volume back."""
+    """The check after the round brings the volume back: once it is in the `trash`, or as soon as it is `released`."""
 
     KIND = "claim"
-    VARIANTS: ClassVar = {"deleted": 10}
+    VARIANTS: ClassVar = {"trash": 5, "released": 8}
 
     def needs(self) -> set[object]:
         return {self.server.application}
 
     def begin(self) -> None:
-        self.server.application.set_reclaim_policy("Delete")
-        self.server.application.delete_claim()
+        application = self.server.application
+        application.set_reclaim_policy("Delete")
+        application.delete_claim()
+        if self.variant == "trash":
+            application.awaits_trash = True
+            wait_until("the claim is deleted", lambda: not self.server.api.get(application.claim))

@@ -103,7 +103,7 @@ class Server:
         def is_attached() -> bool:
             report = json.loads(self.run("svcnet volume list -o json"))
             states = {volume["state"] for volume in report["volumes"] if volume["claim"] == claim}
-            if "trash" in states:
+            if "trash" in states or ("released" in states and not self.application.awaits_trash):
                 self.run(f"svcnet volume restore {claim} --replace")
             elif states & {"orphaned", "moved"}:
                 self.run(f"svcnet volume adopt {claim} --replace")
@@ -113,7 +113,7 @@ class Server:
 
         wait_until(f"{claim} has its volume again", is_attached, interval=1)
         self.application.binding += 1
-        self.application.is_detached = False
+        self.application.is_detached = self.application.awaits_trash = False
         self.application.deploy()
 
     def sync_images(self) -> None:
