@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail};
 use svcnet_files::identity::{Disk, Marker, Registry};
 use svcnet_files::{fstab, mountinfo, resolve};
+use svcnet_model::wellknown::DIRECTORIES_FILE;
 
 use crate::contents::HOST_REGISTRY;
 
@@ -14,7 +15,7 @@ const SYSTEM_PARTITIONS: [&str; 7] = ["/", "/etc", "/tmp", "/usr", "/usr/local",
 
 /// The record of the volume and snapshot directories.
 pub(crate) fn registry(data_dir: &Path) -> Registry {
-    Registry::new(data_dir.join("directories.json"))
+    Registry::new(data_dir.join(DIRECTORIES_FILE))
 }
 
 /// Fails if a new file would not be on the disk that belongs at its path.

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use svcnet_apiserver::admin_kubeconfig;
-use svcnet_model::wellknown::DEFAULT_DATA_DIR;
+use svcnet_model::wellknown::{DEFAULT_DATA_DIR, DIRECTORIES_FILE, MANIFESTS_GENERATION_FILE};
 
 use crate::readable_entries;
 
 pub(crate) const SNAPSHOTS: &str = "snapshots";
-pub(crate) const REGISTRY: &str = "directories.json";
+pub(crate) const REGISTRY: &str = DIRECTORIES_FILE;
 pub(crate) const CA: &str = "pki/ca.crt";
 /// Folders of svcnet, whose names other programs use too.
 const COMMON_NAMES: [&str; 8] = [
@@ -28,7 +28,7 @@ const OTHER_NAMES: &[&str] = &[
     "api-address",
     "encryption.key",
     "founding",
-    "manifests.generation",
+    MANIFESTS_GENERATION_FILE,
     REGISTRY,
     "restored",
     svcnet_etcd::RESTORED_SNAPSHOT,

@@ -141,6 +141,10 @@ pub const WIREGUARD_PORT: u16 = 51820;
 pub const VXLAN_VNI: u32 = 1;
 /// `--data-dir`.
 pub const DEFAULT_DATA_DIR: &str = "/var/lib/svcnet";
+/// The file in a data directory that records the directories of volumes and snapshots.
+pub const DIRECTORIES_FILE: &str = "directories.json";
+/// The file in a data directory that counts the changes of the manifests folder.
+pub const MANIFESTS_GENERATION_FILE: &str = "manifests.generation";
 pub const DEFAULT_RUN_DIR: &str = "/run/svcnet";
 pub const DEFAULT_KUBECONFIG: &str = "/etc/svcnet/kubeconfig.yaml";
 /// The bridge of the pods.

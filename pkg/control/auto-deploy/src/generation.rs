@@ -8,11 +8,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use svcnet_files::{PRIVATE, if_found};
+use svcnet_model::wellknown::MANIFESTS_GENERATION_FILE;
 use svcnet_runtime::task::spawn_blocking;
 
 use crate::cluster::{Cluster, Error};
 
-const FILE: &str = "manifests.generation";
 /// Lower than every generation in the cluster.
 const OUTDATED: u64 = 0;
 
@@ -74,7 +74,7 @@ impl Age {
 
 impl Generation {
     pub(crate) fn read(data_dir: &Path) -> Self {
-        let local = match if_found(std::fs::read_to_string(data_dir.join(FILE))) {
+        let local = match if_found(std::fs::read_to_string(data_dir.join(MANIFESTS_GENERATION_FILE))) {
             Ok(text) => text.map(|text| text.trim().parse().unwrap_or(OUTDATED)),
             Err(_) => Some(OUTDATED),
         };
@@ -122,7 +122,7 @@ impl Generation {
 }
 
 fn write(data_dir: &Path, generation: u64) -> io::Result<()> {
-    let path = data_dir.join(FILE);
+    let path = data_dir.join(MANIFESTS_GENERATION_FILE);
     svcnet_files::replace(&path, format!("{generation}\n").as_bytes(), PRIVATE)
         .map_err(|error| io::Error::new(error.kind(), format!("cannot write {}: {error}", path.display())))
 }
@@ -172,7 +172,7 @@ mod tests {
         write(dir.path(), 7).unwrap();
         assert_eq!(Generation::read(dir.path()).local, Some(7));
 
-        std::fs::write(dir.path().join(FILE), b"\xff").unwrap();
+        std::fs::write(dir.path().join(MANIFESTS_GENERATION_FILE), b"\xff").unwrap();
         assert_eq!(Generation::read(dir.path()).local, Some(OUTDATED));
     }
 }

@@ -8,14 +8,13 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use svcnet_files::PRIVATE;
+use svcnet_model::wellknown::MANIFESTS_GENERATION_FILE;
 
 use super::{Action, MARKER, Plan, Scope, Step, settings};
 use crate::archive::{Archive, Unpacker};
 use crate::contents::{Class, Role};
 
 const REPLACED_SUFFIX: &str = ".before-restore";
-/// The file that [`svcnet_auto_deploy::mark_outdated`] writes.
-const MANIFESTS_GENERATION: &str = "manifests.generation";
 const PRIVATE_DIRECTORY: u32 = 0o700;
 const PUBLIC_DIRECTORY: u32 = 0o755;
 
@@ -220,7 +219,7 @@ impl Restore<'_> {
 
     fn mark_manifests_outdated(&mut self) -> anyhow::Result<()> {
         let data_dir = self.plan.data_dir();
-        let file = data_dir.join(MANIFESTS_GENERATION);
+        let file = data_dir.join(MANIFESTS_GENERATION_FILE);
         if !file.try_exists()? {
             self.changes.push(Change::WroteMarker(file));
         }

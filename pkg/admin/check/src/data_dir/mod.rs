@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use svcnet_files::identity::{Marker, Presence, Registry};
+use svcnet_model::wellknown::DIRECTORIES_FILE;
 use svcnet_runtime::Component;
 use svcnet_runtime::backoff::{Backoff, retry};
 
@@ -22,8 +23,6 @@ use self::decide::Absence;
 
 /// The record of this host's data directories.
 pub const REGISTRY_FILE: &str = "/etc/svcnet/directories.json";
-/// The file in a data directory that records the directories of volumes and snapshots.
-const INNER_REGISTRY_FILE: &str = "directories.json";
 
 const WAITING: &str = "waiting for the data directory";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -197,5 +196,5 @@ fn registry() -> Registry {
 }
 
 fn inner_registry(data_dir: &Path) -> Registry {
-    Registry::new(data_dir.join(INNER_REGISTRY_FILE))
+    Registry::new(data_dir.join(DIRECTORIES_FILE))
 }

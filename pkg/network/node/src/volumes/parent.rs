@@ -20,6 +20,7 @@ use serde::de::DeserializeOwned;
 use svcnet_files::identity::{MARKER_FILE, Marker, Presence, Registry};
 use svcnet_files::tree::{Proof, Removal, remove_tree};
 use svcnet_files::{PRIVATE, if_found};
+use svcnet_model::wellknown::DIRECTORIES_FILE;
 
 use super::description::Description;
 use super::directory::{MODE_PARENT, create};
@@ -28,7 +29,6 @@ use super::storage_path::volume_name;
 
 pub(super) const DESCRIPTIONS: &str = ".svcnet-volumes";
 pub(super) const TRASH: &str = ".svcnet-trash";
-const REGISTRY_FILE: &str = "directories.json";
 
 #[derive(Debug, Clone)]
 pub(super) struct Parent {
@@ -53,7 +53,7 @@ impl Parent {
     }
 
     pub(super) fn registry(&self) -> Registry {
-        Registry::new(self.data_dir.join(REGISTRY_FILE))
+        Registry::new(self.data_dir.join(DIRECTORIES_FILE))
     }
 
     pub(super) fn locate(&self, volume: &Path) -> PathBuf {
