@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use crate::identity::Disk;
+use crate::disk::Disk;
 use crate::mountinfo::{self, Mount, unescape};
 use crate::{if_found, resolve};
 

@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::mountinfo::{self, Mount};
-use crate::{READABLE, fstab, if_found, parent, resolve};
+pub use crate::disk::Disk;
+use crate::{READABLE, fstab, if_found, mountinfo, parent};
 
 /// The name of the marker in its directory. Its temporary files have this prefix too.
 pub const MARKER_FILE: &str = ".svcnet-id";
@@ -43,15 +43,6 @@ pub struct Registration {
     /// [`Marker::id`].
     pub id: String,
     pub disk: Option<Disk>,
-}
-
-/// The file system of a directory.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-#[non_exhaustive]
-pub struct Disk {
-    pub source: String,
-    pub mount_point: PathBuf,
 }
 
 /// The result of [`Registry::check`].
@@ -208,31 +199,6 @@ impl Registry {
             return lock.sync_all();
         }
         crate::replace(&self.file, &serde_json::to_vec_pretty(&entries)?, READABLE)
-    }
-}
-
-impl Disk {
-    fn of(dir: &Path) -> io::Result<Option<Self>> {
-        let dir = resolve(dir)?;
-        // Of several mounts at one point, `max_by_key` returns the last, which is the visible one.
-        let mount = mountinfo::read()?
-            .into_iter()
-            .filter(|mount| dir.starts_with(&mount.point))
-            .max_by_key(|mount| mount.point.components().count());
-        Ok(mount.map(|mount| Self {
-            source: mount.source,
-            mount_point: mount.point,
-        }))
-    }
-
-    pub(crate) fn is_root(&self) -> bool {
-        self.mount_point == Path::new("/")
-    }
-
-    pub(crate) fn is_among(&self, mounts: &[Mount]) -> bool {
-        mounts
-            .iter()
-            .any(|mount| mount.point == self.mount_point && mount.fs_type != "autofs")
     }
 }
 

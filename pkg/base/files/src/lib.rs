@@ -8,6 +8,7 @@
 //! [`mountinfo`] lists the mounts, [`fstab`] the expected ones, and [`search_path`] finds programs.
 
 mod compat;
+mod disk;
 pub mod fstab;
 pub mod identity;
 pub mod mountinfo;
