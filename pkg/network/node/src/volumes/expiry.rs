@@ -140,19 +140,20 @@ impl Pass<'_> {
 
     fn read(&self, parent: &Parent, record: &Record, outcome: &mut Outcome) -> io::Result<Vec<Entry>> {
         let trash = Trash::of(parent)?;
-        let entries = trash.entries()?;
-        if entries.is_empty() || parent.absence(record)?.is_some() {
+        if trash.entries()?.is_empty() || parent.absence(record)?.is_some() {
             return Ok(Vec::new());
         }
 
         outcome.occupied.push(parent.clone());
-        if self.elapsed.is_zero() {
-            return Ok(entries);
-        }
         // A full disk must still be purged.
-        if let Err(error) = trash.advance(self.elapsed.as_secs(), |entry| record.owns(&entry.description)) {
+        if !self.elapsed.is_zero()
+            && let Err(error) = trash.advance(self.elapsed.as_secs(), |entry| record.owns(&entry.description))
+        {
             outcome.fail(parent, error);
         }
+
+        // A volume that is just arriving has no data here yet, like one whose removal has begun.
+        let _lock = parent.lock()?;
         trash.entries()
     }
 

@@ -309,6 +309,25 @@ fn an_interrupted_purge_is_completed_and_never_restored() {
     fs::remove_dir(&node.parent).unwrap();
 }
 
+#[test]
+fn a_volume_that_is_just_arriving_in_the_trash_is_not_purged() {
+    let node = Node::new();
+    let volume = node.volume(1);
+    node.release(&volume);
+    let data = node.trash().data(&node.entries()[0].id);
+
+    std::thread::scope(|scope| {
+        // This is the state between the two steps of `Trash::put`.
+        let _lock = node.trash().parent.lock().unwrap();
+        fs::rename(&data, &volume).unwrap();
+        scope.spawn(|| node.expire(DAY, Duration::ZERO, 9));
+        std::thread::sleep(Duration::from_millis(200));
+        fs::rename(&volume, &data).unwrap();
+    });
+
+    assert!(data.join("data").exists());
+}
+
 /// Gives an entry the number that it would have got at another time.
 fn renumber(node: &Node, entry: &Entry, id: &str) {
     for suffix in ["", ".json"] {

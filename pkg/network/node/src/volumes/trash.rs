@@ -43,7 +43,7 @@ pub(super) struct Entry {
     pub(super) origin: PathBuf,
     pub(super) description: Description,
     pub(super) age_seconds: u64,
-    /// The data is incomplete or gone.
+    /// The data is incomplete or gone. This is certain only if the entry was read under the parent's lock.
     pub(super) is_purging: bool,
 }
 
