@@ -120,9 +120,16 @@ pub(super) fn apply(
     let parent = Parent::of(data_dir, path);
     let _lock = svcnet_files::if_found(parent.lock())?;
     let record = Record::read(data_dir)?;
+    let is_retained = observed.is_some_and(|Observed { volume, .. }| {
+        !volume.is_deleted_on_release
+            && volume.path.as_deref() == path.to_str()
+            && volume.provisioned_on.as_ref() == record.nodes.last()
+    });
     let description = match parent.has(path)? {
         true if parent.absence(&record)?.is_some() => return Ok(Action::Leave),
         true => Some(parent.description(path)?),
+        // Backups and `svcnet status` must still notice that its disk is missing.
+        false if is_retained && parent.absence(&record)?.is_some() => return Ok(Action::Leave),
         false => None,
     };
 

@@ -160,6 +160,19 @@ fn pods_wait_for_a_late_disk_even_on_a_reinstalled_host() {
 }
 
 #[test]
+fn a_retained_volume_without_a_claim_is_missing_while_its_disk_is() {
+    let node = Node::new();
+    let volume = node.volume(1);
+    node.unmount();
+
+    node.see(&volume, &observed(&volume, "Released", "Retain"));
+    assert_eq!(Inventory::read(&node.data_dir).unwrap().missing.len(), 1);
+
+    release::apply(&node.data_dir, &volume, None, &|| false).unwrap();
+    assert_eq!(Inventory::read(&node.data_dir).unwrap().missing, []);
+}
+
+#[test]
 fn an_upgrade_marks_the_parent_only_once_its_disk_is_there() {
     let node = Node::new();
     let volume = node.parent.join("pvc-1_shop_db");
