@@ -36,6 +36,11 @@ pub(super) enum Operation {
         data_dir: PathBuf,
         path: PathBuf,
     },
+    /// Corrects the policy on a kept volume's disk, from which `svcnet volume adopt` takes it.
+    Retain {
+        data_dir: PathBuf,
+        path: PathBuf,
+    },
     /// The hidden files of a directory of volumes, unless remaining volumes need them.
     VolumeParent {
         data_dir: PathBuf,
@@ -62,7 +67,7 @@ impl Operation {
     pub(super) fn is_silent(&self) -> bool {
         matches!(
             self,
-            Self::VolumeParent { .. } | Self::EmptyDirectory(_) | Self::Forget { .. }
+            Self::Retain { .. } | Self::VolumeParent { .. } | Self::EmptyDirectory(_) | Self::Forget { .. }
         )
     }
 
@@ -86,6 +91,7 @@ impl Operation {
             Self::Volume { data_dir, path } => {
                 mounts = volumes::remove(data_dir, path)?.kept_mounts;
             }
+            Self::Retain { data_dir, path } => volumes::record_policy(data_dir, path, false)?,
             Self::VolumeParent { data_dir, path } => volumes::unregister(data_dir, path)?,
             Self::RestoreMode(path, mode) => {
                 if_found(fs::set_permissions(path, Permissions::from_mode(*mode)))?;
@@ -163,6 +169,7 @@ impl fmt::Display for Operation {
         match self {
             Self::SaveKeys { to, .. } => write!(f, "copy the keys to {}", to.display()),
             Self::Volume { path, .. } => write!(f, "delete the volume {}", path.display()),
+            Self::Retain { path, .. } => write!(f, "record the policy Retain of {}", path.display()),
             Self::VolumeParent { path, .. } | Self::Forget { data_dir: path, .. } => {
                 write!(f, "delete the records of {}", path.display())
             }

@@ -151,6 +151,20 @@ fn only_own_volumes_with_a_confirmed_policy_of_delete_are_deleted() {
 }
 
 #[test]
+fn a_policy_of_retain_that_the_node_has_not_seen_stays_with_the_volume() {
+    let mut host = Host::started();
+    let retained = host.add_volume("disk/pvc-1_a_b");
+    host.data.cluster.policies.insert(retained, Policy::Retain);
+
+    host.remove();
+    let description = fs::read_to_string(host.path("disk/.svcnet-volumes/pvc-1.json")).unwrap();
+    assert!(
+        description.contains(r#""isDeletedOnRelease":false"#),
+        "{description}"
+    );
+}
+
+#[test]
 fn an_emptied_disk_gets_its_mode_back() {
     let mut host = Host::started();
     fs::create_dir(host.path("disk")).unwrap();

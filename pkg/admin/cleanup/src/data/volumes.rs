@@ -55,7 +55,15 @@ pub(super) fn plan(data: &Data, plan: &mut DataPlan) {
                 plan.keep(path, "a volume of another installation")
             }
             Some(Policy::Delete) => plan.push(removal(data, volume)),
-            Some(Policy::Retain) => plan.keep(path, "a volume with the policy Retain"),
+            Some(Policy::Retain) => {
+                plan.keep(path, "a volume with the policy Retain");
+                if volume.is_disposable {
+                    plan.push(Operation::Retain {
+                        data_dir: data.dir.clone(),
+                        path: path.clone(),
+                    });
+                }
+            }
             None => plan.keep(path, "a volume whose reclaim policy could not be confirmed"),
         }
     }
