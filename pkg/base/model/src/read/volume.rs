@@ -21,6 +21,10 @@ pub const BUILT_IN_PROVISIONER: &str = "svcnet.io/local-path";
 /// The provisioner of classes that have only static volumes.
 pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 pub const ANNOTATION_PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+/// Whether a `local-path` volume has ever had a directory. Its node creates one only while it is pending.
+pub const ANNOTATION_DIRECTORY: &str = "svcnet.io/directory";
+pub const DIRECTORY_PENDING: &str = "pending";
+pub const DIRECTORY_CREATED: &str = "created";
 /// Marks a binding that a controller made, and may therefore undo.
 pub const ANNOTATION_BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 pub const LABEL_HOSTNAME: &str = "kubernetes.io/hostname";

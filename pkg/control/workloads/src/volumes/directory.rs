@@ -1,18 +1,13 @@
 //! Protects the data of the `local-path` volumes that another cluster or an earlier release has provisioned.
 
 use serde_json::json;
-use svcnet_model::read::volume::Phase;
+use svcnet_model::read::volume::{ANNOTATION_DIRECTORY, DIRECTORY_CREATED, DIRECTORY_PENDING, Phase};
 use svcnet_model::types::ObjectKey;
 
 use crate::kind::Kind;
 use crate::object::volume::Volume;
 use crate::operation::{Operation, Outcome};
 use crate::view::View;
-
-/// Whether a volume has ever had a directory. Its node creates one only while it is pending.
-pub(super) const ANNOTATION_DIRECTORY: &str = "svcnet.io/directory";
-pub(super) const DIRECTORY_PENDING: &str = "pending";
-const DIRECTORY_CREATED: &str = "created";
 
 /// Whether a volume was neither provisioned nor bound in this cluster. Then nobody has deleted its claim here.
 pub(super) fn is_imported(volume: &Volume) -> bool {

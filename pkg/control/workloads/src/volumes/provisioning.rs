@@ -5,13 +5,13 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
 use svcnet_model::read::taint::TaintEffect;
 use svcnet_model::read::volume::{
-    ANNOTATION_PROVISIONED_BY, BUILT_IN_CLASS, BUILT_IN_PROVISIONER, Class, LABEL_HOSTNAME,
+    ANNOTATION_DIRECTORY, ANNOTATION_PROVISIONED_BY, BUILT_IN_CLASS, BUILT_IN_PROVISIONER, Class,
+    DIRECTORY_PENDING, LABEL_HOSTNAME,
 };
 use svcnet_model::types::ObjectKey;
 use svcnet_model::wellknown::{ANNOTATION_SELECTED_NODE, CLAIMS_DIR};
 use svcnet_runtime::create;
 
-use super::directory::{ANNOTATION_DIRECTORY, DIRECTORY_PENDING};
 use super::{consumer_node, users};
 use crate::kind::Kind;
 use crate::object::volume::Claim;

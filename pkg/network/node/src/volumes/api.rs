@@ -7,7 +7,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{DeleteParams, GetParams, ListParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::{ObjectList, Request};
 use serde_json::{Value, json};
-use svcnet_model::read::volume::{Claim, Phase, Volume};
+use svcnet_model::read::volume::{
+    ANNOTATION_DIRECTORY, Claim, DIRECTORY_CREATED, DIRECTORY_PENDING, Phase, Volume,
+};
 use svcnet_model::types::ObjectKey;
 use svcnet_runtime::WholeObject;
 
@@ -17,10 +19,6 @@ pub(super) const NAMESPACES: &str = "/api/v1/namespaces";
 pub(super) const NODES: &str = "/api/v1/nodes";
 pub(super) const VOLUMES: &str = "/api/v1/persistentvolumes";
 
-/// Whether a volume has ever had a directory. It outlives the node's own records.
-pub(super) const ANNOTATION_DIRECTORY: &str = "svcnet.io/directory";
-pub(super) const DIRECTORY_CREATED: &str = "created";
-const DIRECTORY_PENDING: &str = "pending";
 /// Allows for the restart of an agent, and for a difference between its clock and the server's.
 const AGE_TOLERANCE: SignedDuration = SignedDuration::from_secs(30);
 

@@ -3,7 +3,9 @@
 
 use anyhow::bail;
 use serde_json::Value;
-use svcnet_api::read::volume::{ANNOTATION_PROVISIONED_BY, BUILT_IN_PROVISIONER};
+use svcnet_api::read::volume::{
+    ANNOTATION_DIRECTORY, ANNOTATION_PROVISIONED_BY, BUILT_IN_PROVISIONER, DIRECTORY_CREATED,
+};
 use svcnet_api::wellknown::{ANNOTATION_SELECTED_NODE, LABEL_L2_STATUS_NODE, NAMESPACE_NODE_LEASE};
 use svcnet_api::{Fields as _, metallb};
 use svcnet_apiserver_object::{self as object, Subresource, Verb, meta_text, text};
@@ -15,9 +17,6 @@ pub(super) const OWN_CSI_NODE: &str = "can only access CSINode with the same nam
 pub(super) const OWN_LEASE: &str = "can only access node lease with the same name as the requesting node";
 pub(super) const OWN_LEASE_NAMESPACE: &str =
     "can only access leases in the \"kube-node-lease\" system namespace";
-
-const ANNOTATION_DIRECTORY: &str = "svcnet.io/directory";
-const DIRECTORY_CREATED: &str = "created";
 
 /// The fields of a claim's status that a kubelet sets when it expands the volume.
 const EXPANSION_FIELDS: [&str; 4] = [

@@ -8,13 +8,13 @@ use std::path::PathBuf;
 use anyhow::{bail, ensure};
 use serde_json::{Value, json};
 use svcnet_model::read::volume::{
-    ANNOTATION_PROVISIONED_BY, BUILT_IN_CLASS, BUILT_IN_PROVISIONER, Claim, LABEL_HOSTNAME, Phase, Volume,
+    ANNOTATION_DIRECTORY, ANNOTATION_PROVISIONED_BY, BUILT_IN_CLASS, BUILT_IN_PROVISIONER, Claim,
+    DIRECTORY_CREATED, LABEL_HOSTNAME, Phase, Volume,
 };
 use svcnet_model::types::ObjectKey;
 use svcnet_model::wellknown::ANNOTATION_SELECTED_NODE;
 use svcnet_runtime::WholeObject;
 
-use crate::volumes::api::{ANNOTATION_DIRECTORY, DIRECTORY_CREATED};
 use crate::volumes::description::Description;
 
 /// The size of a volume without a description. Sizes are not enforced, and can only grow.
