@@ -44,6 +44,9 @@ fn volumes_are_writable_private_and_removed_with_the_data() {
         "700 777 777",
     );
 
+    // The cleanup keeps a volume until its node has recorded the policy.
+    node.until(&format!("ls {NEW}/.svcnet-volumes | wc -l"), "1");
+
     let refused = node.run("svcnet cleanup --data 2>&1; echo status $?");
     assert!(
         refused.contains("is running") && refused.contains("status 3"),
