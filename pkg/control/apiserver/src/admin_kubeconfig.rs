@@ -5,6 +5,7 @@
 //! use a private copy in the data directory.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
@@ -26,6 +27,8 @@ const LISTS: [(&str, &str); 3] = [
 ];
 const CURRENT: &str = "current-context";
 const CA: &str = "certificate-authority-data";
+/// The mode bits of a directory such as /tmp: sticky, and writable by all.
+const SHARED_DIRECTORY: u32 = 0o1002;
 
 /// A kubeconfig. It is untyped, so that unknown fields are preserved.
 #[derive(Clone, PartialEq)]
@@ -81,6 +84,10 @@ pub(crate) fn merge(private: &Path, previous: Option<&Document>, path: &Path) ->
         return Ok(Merge::NotAKubeconfig);
     }
 
+    if replace_untrusted(path, &content, private.metadata()?.uid())? {
+        return Ok(Merge::Done);
+    }
+
     let existing = if_found(fs::read(path))?.unwrap_or_default();
     if !existing.trim_ascii().is_empty() {
         let Some(before) = Document::parse(&existing) else {
@@ -100,6 +107,33 @@ pub(crate) fn merge(private: &Path, previous: Option<&Document>, path: &Path) ->
 
     svcnet_files::rewrite(path, &content, Some(PRIVATE))?;
     Ok(Merge::Done)
+}
+
+/// Writes a new file if `path` is in a shared directory and does not belong to `own_uid`. Returns whether that
+/// is the case. Anyone can create a file or link there, and a merge would give its owner the credentials.
+fn replace_untrusted(path: &Path, content: &[u8], own_uid: u32) -> std::io::Result<bool> {
+    let dir = if_found(path.with_file_name(".").metadata())?;
+    let is_shared = dir.is_some_and(|dir| dir.mode() & SHARED_DIRECTORY == SHARED_DIRECTORY);
+    let owner = if_found(path.symlink_metadata())?.map(|file| file.uid());
+    if !is_shared || owner == Some(own_uid) {
+        return Ok(false);
+    }
+    // The administrator has given the file to that user.
+    if fs::read(path).is_ok_and(|existing| existing == content) {
+        return Ok(true);
+    }
+
+    if owner.is_some() {
+        let aside = svcnet_store::unused_backup_path(path);
+        svcnet_files::rename(path, &aside)?;
+        tracing::warn!(
+            "{} (--kubeconfig-out) was another user's file in a shared directory, and is now {}",
+            path.display(),
+            aside.display()
+        );
+    }
+    svcnet_files::replace(path, content, PRIVATE)?;
+    Ok(true)
 }
 
 impl Document {
@@ -221,6 +255,8 @@ fn is_svcnet_name(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::{PermissionsExt as _, symlink};
+
     use tempfile::TempDir;
 
     use super::*;
@@ -305,6 +341,26 @@ mod tests {
 
         remove_cluster(&path, b"second").unwrap();
         assert!(!path.exists());
+    }
+
+    #[test]
+    fn another_user_of_a_shared_directory_gets_no_credentials() {
+        let (dir, path) = host(OFFICE);
+        let link = dir.path().join("link");
+        symlink(&path, &link).unwrap();
+        let user = path.metadata().unwrap().uid();
+        let server = user + 1;
+        assert!(!replace_untrusted(&path, b"key", server).unwrap());
+
+        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o1777)).unwrap();
+        assert!(!replace_untrusted(&path, b"key", user).unwrap());
+        for target in [&link, &link, &path] {
+            assert_eq!(fs::read_to_string(&path).unwrap(), OFFICE);
+            assert!(replace_untrusted(target, b"key", server).unwrap());
+            assert_eq!(fs::read_to_string(target).unwrap(), "key");
+        }
+        // Each was moved aside once.
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 4);
     }
 
     #[test]
