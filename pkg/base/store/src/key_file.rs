@@ -74,6 +74,8 @@ pub struct KeyFile {
     next: Option<Line>,
     previous: Vec<Line>,
     retired: Vec<Line>,
+    /// Keys that the user has commented out. They are never used, but may be the only copies.
+    disabled: Vec<Line>,
 }
 
 impl fmt::Debug for KeyFile {
@@ -92,6 +94,7 @@ impl KeyFile {
             next: None,
             previous: Vec::new(),
             retired: Vec::new(),
+            disabled: Vec::new(),
         })
     }
 
@@ -101,12 +104,16 @@ impl KeyFile {
         let mut next = None;
         let mut previous = Vec::new();
         let mut retired = Vec::new();
+        let mut disabled = Vec::new();
         for (index, line) in text.lines().enumerate() {
             let mut parts = line.split('#').map(str::trim);
             let content = parts.next().unwrap_or_default();
             let comment = parts.next().unwrap_or_default();
             if content.is_empty() {
-                retired.extend(comment.strip_prefix(RETIRED).and_then(Line::parse));
+                match comment.strip_prefix(RETIRED).and_then(Line::parse) {
+                    Some(line) => retired.push(line),
+                    None => disabled.extend(Line::parse(comment)),
+                }
                 continue;
             }
 
@@ -128,6 +135,7 @@ impl KeyFile {
             next,
             previous,
             retired,
+            disabled,
         })
     }
 
@@ -135,6 +143,7 @@ impl KeyFile {
         let mut text = format!("{HEADER}{}\n", self.current.text());
         text.extend(self.next.iter().map(|line| format!("{} # {NEXT}\n", line.text())));
         text.extend(self.previous.iter().map(|line| format!("{}\n", line.text())));
+        text.extend(self.disabled.iter().map(|line| format!("# {}\n", line.text())));
         text + &retired_text(&self.retired)
     }
 
@@ -307,12 +316,14 @@ mod tests {
     }
 
     #[test]
-    fn other_comments_are_no_keys() {
+    fn a_key_in_another_comment_is_kept_but_not_used() {
         let text = format!(
             "{}# retired: last year\n# {}\n",
             file("1").text(),
             file("2").current.text()
         );
-        assert_eq!(KeyFile::parse(Path::new("keys"), &text).unwrap(), file("1"));
+        let keys = KeyFile::parse(Path::new("keys"), &text).unwrap();
+        assert!(keys.keys().eq([&[1_u8; KEY_LEN]]));
+        assert_eq!(keys.text(), text.replace("# retired: last year\n", ""));
     }
 }
