@@ -387,12 +387,13 @@ fn finding_row(finding: &Finding) -> [String; 4] {
 }
 
 async fn new_ca(args: &NewCaArgs) -> anyhow::Result<()> {
+    let has_etcd = args.etcd.is_external() || svcnet_etcd::Directory::new(&args.data_dir).is_member();
     let aside = if args.force {
         let etcd = args.etcd.datastore(&args.data_dir).await?;
         replace_keys(etcd.as_ref(), &args.data_dir).await?
     } else {
         ensure!(
-            !args.etcd.is_external() && !svcnet_etcd::Directory::new(&args.data_dir).is_member(),
+            !has_etcd,
             "this server's etcd has the CA: move DATA-DIR/pki away and start the server, which fetches it \
              with the servers' token. --force replaces the CA of the whole cluster"
         );
@@ -408,6 +409,12 @@ async fn new_ca(args: &NewCaArgs) -> anyhow::Result<()> {
          --role join --node NAME)",
         args.data_dir.join("pki").display()
     );
+    if has_etcd {
+        println!(
+            "once all servers have started, run `svcnet token revoke server`: until then, the previous CA \
+             still decrypts the keys in etcd"
+        );
+    }
     Ok(())
 }
 
