@@ -309,12 +309,31 @@ fn newer_data_of_a_volume_is_kept() {
         let fixture = Fixture::new();
         fixture.back_up();
         fixture.write_restored(file, "orders");
+        fixture.write_restored("volumes/.svcnet-trash/pvc-1.1.json", "{}");
 
         assert!(fixture.plan().unwrap().notes()[0].contains(note));
         fixture.restore();
         assert_eq!(fixture.read_restored(file), "orders");
         assert!(!fixture.restored("volumes/pvc-1_a_b/db").exists());
     }
+}
+
+#[test]
+fn a_volume_that_the_trash_cannot_bring_back_is_restored() {
+    let fixture = Fixture::new();
+    fixture.back_up();
+    for file in [
+        "pvc-1.1/undescribed",
+        "pvc-1.2.json",
+        "pvc-1.2.purging/half",
+        "pvc-2.3.json",
+        "pvc-2.3/other",
+    ] {
+        fixture.write_restored(&format!("volumes/.svcnet-trash/{file}"), "{}");
+    }
+
+    fixture.restore();
+    assert_eq!(fixture.read_restored("volumes/pvc-1_a_b/db"), CONFIG);
 }
 
 #[test]

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 use kube::config::Kubeconfig;
 use svcnet_files::identity::{Marker, Registry};
-use svcnet_files::if_found;
 use svcnet_runtime::node_of;
 
 use super::{Plan, Scope, is_missing_or_empty};
@@ -176,20 +175,4 @@ fn authority(kubeconfig: &[u8]) -> Option<String> {
         .clusters
         .into_iter()
         .find_map(|named| named.cluster?.certificate_authority_data)
-}
-
-/// Whether the volume `PARENT/ID_NAMESPACE_CLAIM` is in the trash, as `PARENT/.svcnet-trash/ID.NUMBER`.
-pub(super) fn is_in_trash(volume: &Path) -> anyhow::Result<bool> {
-    let name = volume.file_name().unwrap_or_default().to_string_lossy();
-    let id = name.split('_').next().unwrap_or_default();
-
-    let trash = volume.with_file_name(".svcnet-trash");
-    let entries = if_found(fs::read_dir(&trash)).with_context(|| format!("list {}", trash.display()))?;
-    for entry in entries.into_iter().flatten() {
-        let entry = entry?;
-        if entry.file_type()?.is_dir() && entry.path().file_stem().is_some_and(|stem| stem == id) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }

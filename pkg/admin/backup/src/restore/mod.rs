@@ -26,7 +26,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 use svcnet_node::volumes;
 
-use self::host::is_in_trash;
 use crate::archive::{Archive, Event};
 use crate::contents::{Class, Contents, HOST_REGISTRY, Item, NODE_KUBECONFIG, Role};
 use crate::space;
@@ -390,6 +389,10 @@ fn verify(file: &Path) -> anyhow::Result<VerifiedBackup> {
         kubeconfig,
         checksum: archive.finish()?,
     })
+}
+
+fn is_in_trash(volume: &Path) -> anyhow::Result<bool> {
+    volumes::is_in_trash(volume).with_context(|| format!("look for {} in the trash", volume.display()))
 }
 
 /// Whether there is nothing at a path, or only an empty directory.

@@ -10,6 +10,7 @@ use svcnet_files::{READABLE, if_found};
 use super::directory::lost_volume_message;
 use super::parent::{DESCRIPTIONS, Parent, TRASH};
 use super::record::Record;
+use super::storage_path::volume_name;
 use super::trash::Trash;
 
 /// What the default parent directory and all recorded ones contain. Paths are those of this host.
@@ -117,6 +118,21 @@ impl fmt::Display for Absent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)
     }
+}
+
+/// Whether the volume with this path on the host can be restored from the trash. Needs no data directory.
+pub fn is_in_trash(volume: &Path) -> io::Result<bool> {
+    let dir = volume.parent().unwrap_or(volume);
+    let parent = Parent {
+        data_dir: PathBuf::new(),
+        path: dir.into(),
+        dir: dir.into(),
+    };
+
+    let entries = Trash::of(&parent)?.entries()?;
+    Ok(entries
+        .iter()
+        .any(|entry| !entry.is_purging && volume_name(&entry.origin) == volume_name(volume)))
 }
 
 /// Deletes a disposable volume or entry of the trash, if it exists. Refuses any other path.

@@ -43,7 +43,9 @@ use tokio::time::{Instant, sleep_until};
 use self::api::Backing;
 pub use self::directory::{Access, Prepared, prepare, start_empty};
 use self::host::Host;
-pub use self::inventory::{Absent, Inventory, Stored, mark_restored, record_policy, remove, unregister};
+pub use self::inventory::{
+    Absent, Inventory, Stored, is_in_trash, mark_restored, record_policy, remove, unregister,
+};
 pub use self::parent::is_metadata;
 use self::queue::Queue;
 pub use self::record::{Origin, RECORD_FILE, Record, directories, location};
