@@ -337,6 +337,22 @@ fn a_volume_that_the_trash_cannot_bring_back_is_restored() {
 }
 
 #[test]
+fn a_volume_below_the_mount_point_of_a_missing_disk_is_not_accepted() {
+    let mut fixture = Fixture::new();
+    let disk = fixture.path("old/volumes");
+    let mount_point = disk.canonicalize().unwrap();
+    fixture.contents.mount_points.insert(disk, mount_point);
+    fixture.back_up();
+    fs::rename(fixture.path("old/data"), fixture.path("lost")).unwrap();
+
+    let error = Plan::new(&fixture.path("backup"), &RestoreOptions::default()).unwrap_err();
+    assert!(
+        error.to_string().contains("volumes belongs on the disk"),
+        "{error:#}"
+    );
+}
+
+#[test]
 fn an_existing_cluster_is_refused() {
     let fixture = Fixture::new();
     fixture.back_up();

@@ -66,12 +66,9 @@ impl Plan {
 
     fn register(&self) -> anyhow::Result<()> {
         let data_dir = self.data_dir();
-        for step in self.steps.iter().filter(|step| step.item.class == Class::Volume) {
-            // An interrupted run may have restored a volume that this one keeps.
-            if matches!(step.action, Action::Create | Action::Keep) {
-                svcnet_node::volumes::mark_restored(&data_dir, &step.target)
-                    .with_context(|| format!("register {}", step.target.display()))?;
-            }
+        for step in self.steps.iter().filter(|step| step.needs_registration()) {
+            svcnet_node::volumes::mark_restored(&data_dir, &step.target)
+                .with_context(|| format!("register {}", step.target.display()))?;
         }
 
         if self.scope != Scope::Volumes {

@@ -74,12 +74,16 @@ impl Plan {
         })
     }
 
-    /// Fails if an item would be written below the mount point of a missing disk. That disk may have newer data,
-    /// and would later hide the item.
+    /// Fails if an item would be written or registered below the mount point of a missing disk. That disk may
+    /// have newer data, and would later hide the item.
     pub(super) fn require_disks(&self) -> anyhow::Result<()> {
         let data_dir = self.data_dir();
         let mut paths = BTreeSet::new();
-        for step in self.steps.iter().filter(|step| step.needs_write()) {
+        for step in self
+            .steps
+            .iter()
+            .filter(|step| step.needs_write() || step.needs_registration())
+        {
             // A marked directory is in use at this place, whatever disk it was on before.
             let is_marked = step.target.starts_with(&data_dir)
                 && step.item.class != Class::Volume

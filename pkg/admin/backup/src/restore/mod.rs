@@ -321,6 +321,11 @@ impl Step {
         matches!(self.action, Action::Create | Action::Replace)
     }
 
+    /// An interrupted run may have restored a volume that this one keeps.
+    fn needs_registration(&self) -> bool {
+        self.item.class == Class::Volume && matches!(self.action, Action::Create | Action::Keep)
+    }
+
     /// The directory in which the item is unpacked. It is on the file system of the target.
     fn staging_dir(&self) -> PathBuf {
         self.target.with_file_name(STAGING)
