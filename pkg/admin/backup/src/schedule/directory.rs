@@ -39,6 +39,7 @@ pub(super) fn prepare(files: &Files<'_>, data_dir: &Path) -> anyhow::Result<()> 
     {
         return Ok(());
     }
+    let is_unrecorded = presence == Presence::Unrecorded;
     if let Some(absent) = absence(presence, files, data_dir).with_context(|| format!("inspect {shown}"))? {
         return Err(absent.into());
     }
@@ -48,10 +49,21 @@ pub(super) fn prepare(files: &Files<'_>, data_dir: &Path) -> anyhow::Result<()> 
         .mode(0o700)
         .create(directory)
         .with_context(|| format!("create {shown}"))?;
+    // The data directory's own record covers such a folder. Another would be stale after a move.
+    if is_unrecorded && is_part_of(directory, data_dir).with_context(|| format!("inspect {shown}"))? {
+        Marker::ensure(directory, Some(files.cluster)).with_context(|| format!("mark {shown}"))?;
+        return Ok(());
+    }
+
     registry
         .register(directory, Some(files.cluster))
         .with_context(|| format!("register {shown}"))?;
     Ok(())
+}
+
+fn is_part_of(directory: &Path, data_dir: &Path) -> io::Result<bool> {
+    Ok(resolve(directory)?.starts_with(resolve(data_dir)?)
+        && disks::mount_point(directory)? == disks::mount_point(data_dir)?)
 }
 
 fn is_on_recorded_disk(registry: &Registry, directory: &Path) -> io::Result<bool> {

@@ -186,6 +186,24 @@ fn a_deleted_folder_of_the_data_directory_is_created_again() {
     assert_eq!(start(&job, "2026-03-01T01:00:00Z"), "2026-03-01T01:00:00Z");
 }
 
+#[test]
+fn a_folder_of_the_data_directory_is_recorded_only_if_it_leads_elsewhere() {
+    for is_link in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut job = job(dir.path(), "a", 1);
+        job.directory = job.data_dir.join("snapshots");
+        if is_link {
+            fs::create_dir(&job.data_dir).unwrap();
+            std::os::unix::fs::symlink(dir.path(), &job.directory).unwrap();
+        }
+        start(&job, "2026-03-01T00:00:00Z");
+
+        let recorded = crate::disks::registry(&job.data_dir).entries().unwrap();
+        assert_eq!(recorded.contains_key(&job.directory), is_link);
+        assert!(job.directory.join(MARKER_FILE).exists());
+    }
+}
+
 fn parse_error(text: &str) -> String {
     text.parse::<Schedule>().unwrap_err()
 }
