@@ -174,7 +174,10 @@ async fn execute(command: &Command, agents: &Agents, listing: &Listing) -> anyho
         Command::Purge {
             volumes, all, force, ..
         } => {
-            let mut selected = find_all(listing, volumes)?;
+            let mut selected = volumes
+                .iter()
+                .map(|name| listing.find_to_purge(name))
+                .collect::<anyhow::Result<Vec<_>>>()?;
             if *all {
                 selected.extend(
                     listing

@@ -71,8 +71,9 @@ pub(super) fn is_short(dir: &Path, data_dir: &Path, kubelet: Option<&Value>) -> 
 
 /// The subvolumes of btrfs share their space, but differ in their device.
 fn is_same_disk(one: &Path, other: &Path) -> io::Result<bool> {
+    let is_btrfs = nix::sys::statfs::statfs(one)?.filesystem_type() == nix::sys::statfs::BTRFS_SUPER_MAGIC;
     Ok(one.metadata()?.dev() == other.metadata()?.dev()
-        || rustix::fs::statvfs(one)?.f_blocks == rustix::fs::statvfs(other)?.f_blocks)
+        || (is_btrfs && rustix::fs::statvfs(one)?.f_blocks == rustix::fs::statvfs(other)?.f_blocks))
 }
 
 impl Supply {

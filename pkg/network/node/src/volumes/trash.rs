@@ -130,7 +130,8 @@ impl Trash {
     /// Deletes an entry, unless it has been restored. It stays while something is mounted inside it.
     pub(super) fn purge(&self, id: &str, must_stop: &dyn Fn() -> bool) -> io::Result<Removal> {
         let lock = self.parent.lock()?;
-        let mut data = self.dir.join(format!("{id}.purging"));
+        let purging = self.dir.join(format!("{id}.purging"));
+        let mut data = purging.clone();
         match if_found(svcnet_files::rename(&self.data(id), &data)) {
             // Even a rename can need space. The lock then keeps out a restore.
             Err(error) if is_full(&error) && !is_present(&data)? => data = self.data(id),
@@ -142,7 +143,13 @@ impl Trash {
             root: &self.parent.dir,
             file: &Path::new(TRASH).join(format!("{id}.json")),
         };
-        let removal = remove_tree(&data, proof, must_stop)?;
+        let removal = remove_tree(&data, proof, must_stop);
+        // There is space now, and what remains must not pass for a whole volume.
+        if data != purging {
+            if_found(svcnet_files::rename(&data, &purging))?;
+        }
+
+        let removal = removal?;
         if removal.kept_mounts.is_empty() {
             self.remove_file(id)?;
         }

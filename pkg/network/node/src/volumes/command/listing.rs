@@ -246,6 +246,21 @@ impl Listing {
         bail!("no node has a volume with the ID or NAMESPACE/CLAIM {name:?}: see `svcnet volume list`")
     }
 
+    /// Like [`Self::find`], but a volume outside the trash must be named by its own ID. Otherwise, repeating a
+    /// purge would select the claim's next volume.
+    pub fn find_to_purge(&self, name: &str) -> anyhow::Result<&Listed> {
+        let listed = self.find(name)?;
+        if matches!(listed.state, State::Released | State::Orphaned) && !listed.id.starts_with(name) {
+            bail!(
+                "{name} is not in the trash. To delete the {} volume of {}, run `svcnet volume purge --force {}`",
+                listed.state.as_str(),
+                listed.claim,
+                listed.id
+            );
+        }
+        Ok(listed)
+    }
+
     /// Returns the volumes that the cluster has lost track of.
     pub fn adoptable(&self) -> anyhow::Result<Vec<&Listed>> {
         if self.local_only.is_some() {

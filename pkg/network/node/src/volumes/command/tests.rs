@@ -77,6 +77,16 @@ fn a_name_selects_one_volume_or_none() {
 }
 
 #[test]
+fn a_repeated_purge_selects_no_other_volume() {
+    assert!(listing(&["pvc-2.7"]).find_to_purge("shop/db").is_ok());
+
+    let listing = listing(&["pvc-2"]);
+    assert!(listing.find_to_purge("pvc-2.7").is_err());
+    assert!(listing.find_to_purge("shop/db").is_err());
+    assert_eq!(listing.find_to_purge("pvc-2").unwrap().state, State::Orphaned);
+}
+
+#[test]
 fn a_repeated_restore_does_not_select_the_volume_that_it_has_replaced() {
     for (policy, expected) in [("Delete", Some("pvc-2")), ("Retain", None)] {
         let mut sources = sources(&["pvc-1", "pvc-2"]);
