@@ -22,7 +22,7 @@ class Mishap:
 
     KIND: ClassVar[str]
     # The relative frequency of each variant. Those that take long are rare.
-    VARIANTS: ClassVar[dict[str, int]]
+    VARIANTS: ClassVar[dict[str, float]]
 
     def __init__(self, variant: str, cluster: Cluster, server: Server) -> None:
         # Its position in the run, which makes names unique.

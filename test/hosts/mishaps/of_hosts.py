@@ -22,7 +22,7 @@ class Reinstall(Mishap):
     """
 
     KIND = "reinstall"
-    VARIANTS: ClassVar = {"system": 1, "data": 1, "both": 1, "uninstall": 1}
+    VARIANTS: ClassVar = {"system": 0.2, "data": 1, "both": 0.2, "uninstall": 0.2}
 
     def needs(self) -> set[object]:
         if self.variant == "system":
@@ -71,7 +71,7 @@ class Reinstall(Mishap):
 
 class Rename(Mishap):
     KIND = "rename"
-    VARIANTS: ClassVar = {"node": 2}
+    VARIANTS: ClassVar = {"node": 1}
 
     def loses_power(self) -> list[Server]:
         return []
@@ -163,7 +163,7 @@ class Restore(FromCopy):
     """
 
     KIND = "restore"
-    VARIANTS: ClassVar = {"host": 1, "data": 1, "volumes": 1, "snapshot": 2}
+    VARIANTS: ClassVar = {"host": 0.2, "data": 1, "volumes": 1, "snapshot": 2}
 
     def needs(self) -> set[object]:
         if self.variant == "snapshot":

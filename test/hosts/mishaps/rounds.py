@@ -105,6 +105,9 @@ def play(cluster: Cluster, mishaps: list[Mishap], coming: list[Mishap]) -> None:
     mishaps = sorted(mishaps, key=lambda mishap: mishap.layer())
     for mishap in (*mishaps, *coming):
         mishap.prepare(is_due=mishap in mishaps)
+    # These are in no copy, and only on the disk if they were synced.
+    for server in cluster.servers:
+        server.application.check()
     cluster.write_secret()
 
     for mishap in reversed(mishaps):
