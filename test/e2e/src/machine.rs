@@ -37,7 +37,10 @@ pub struct Checked {
 
 impl Machine {
     pub fn of(lab: &Lab, node: &str) -> Self {
-        Self::start(lab.exec_command(node, &PRIVATE_SHELL))
+        let mut machine = Self::start(lab.exec_command(node, &PRIVATE_SHELL));
+        // `lab exec` hides the settings, but a machine has its own /etc.
+        machine.run("unset SVCNET_CONFIG");
+        machine
     }
 
     /// A machine outside labs.
