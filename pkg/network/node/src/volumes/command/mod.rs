@@ -47,7 +47,7 @@ pub async fn list(
         }
         (Err(error), Some((local, address))) if node.is_none_or(|node| node == local) => {
             problems.push(format!(
-                "only the volumes of {local} are listed: {}",
+                "only the volumes of {local} are listed; run this on a server to see all, with their states: {}",
                 reason(&error)
             ));
             sources.nodes.insert(local.to_string());
