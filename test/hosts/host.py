@@ -229,6 +229,14 @@ class Host:
         return int((self.directory / "pid").read_text())
 
 
+def set_cpu_weight(processes: int) -> None:
+    """Lets the sandbox compete like this many processes. By default, all its hosts together count as one."""
+    group = GROUP_FILE.read_text()
+    for file, default in ((f"cpu/{group}/cpu.shares", 1024), (f"{group}/cpu.weight", 100)):
+        if (cgroups.ROOT / file).exists():
+            (cgroups.ROOT / file).write_text(str(default * processes))
+
+
 def joining(groups: list[Path], words: list[str]) -> list[str]:
     """The command that runs another one in these control groups."""
     script = "".join(f"echo $$ >{group}/cgroup.procs\n" for group in groups)

@@ -5,6 +5,7 @@ import random
 import sys
 import threading
 
+from host import set_cpu_weight
 from world import World
 
 from mishaps.api import wait_until
@@ -30,6 +31,8 @@ def run(world: World, names: list[str]) -> None:
     variants = select(os.environ.get("SVCNET_MISHAP_KINDS", "").replace(",", " ").split())
     print(f"{steps} steps with SVCNET_MISHAP_SEED={seed}", file=sys.stderr)
 
+    # On a busy machine, etcd would otherwise miss its heartbeats.
+    set_cpu_weight(2 * len(names))
     cluster = Cluster(world, names)
     rounds = draw(random.Random(seed), variants, steps, cluster)
     stop = threading.Event()
