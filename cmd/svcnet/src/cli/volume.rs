@@ -72,6 +72,9 @@ Examples:
         /// Delete a released or orphaned volume, which is not in the trash
         #[arg(long)]
         force: bool,
+        /// Do not ask for confirmation in a terminal
+        #[arg(long, short)]
+        yes: bool,
         #[command(flatten)]
         scope: Scope,
     },
@@ -164,7 +167,8 @@ async fn execute(command: &Command, agents: &Agents, listing: &Listing) -> anyho
             }
         }
         Command::Adopt { volumes, binding, .. } => {
-            for listed in find_all(listing, volumes)? {
+            let selected = volumes.iter().map(|name| listing.find_to_adopt(name));
+            for listed in selected.collect::<anyhow::Result<Vec<_>>>()? {
                 is_success &= report(
                     listed,
                     bind(agents, listing, listed, &listed.claim, binding).await,
@@ -172,7 +176,11 @@ async fn execute(command: &Command, agents: &Agents, listing: &Listing) -> anyho
             }
         }
         Command::Purge {
-            volumes, all, force, ..
+            volumes,
+            all,
+            force,
+            yes,
+            ..
         } => {
             let mut selected = volumes
                 .iter()
@@ -186,6 +194,7 @@ async fn execute(command: &Command, agents: &Agents, listing: &Listing) -> anyho
                         .filter(|listed| matches!(listed.state, State::Trash | State::Purging)),
                 );
             }
+            anyhow::ensure!(*yes || confirm_purge(&selected), "nothing was purged");
             for listed in selected {
                 is_success &= report(listed, purge(agents, listing, listed, *force).await);
             }
@@ -194,8 +203,12 @@ async fn execute(command: &Command, agents: &Agents, listing: &Listing) -> anyho
     Ok(is_success)
 }
 
-fn find_all<'a>(listing: &'a Listing, names: &[String]) -> anyhow::Result<Vec<&'a Listed>> {
-    names.iter().map(|name| listing.find(name)).collect()
+fn confirm_purge(selected: &[&Listed]) -> bool {
+    let lines: Vec<String> = selected
+        .iter()
+        .map(|listed| format!("delete {} of {} on {}", listed.id, listed.claim, listed.node))
+        .collect();
+    lines.is_empty() || svcnet_cleanup::confirm_deletion(&lines.join("\n"), "Backups omit the trash.")
 }
 
 async fn bind(

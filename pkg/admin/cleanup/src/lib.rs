@@ -29,6 +29,7 @@ use svcnet_netlink::nft::Family;
 
 pub use apply::apply;
 pub use blocked_gateways::free_gateways;
+pub use data::prompt::confirm_deletion;
 pub use data::{Data, DataPlan};
 pub use host_record::{HostRecord, other_data_dirs};
 pub use in_use::in_use;

@@ -119,6 +119,11 @@ fn a_deleted_claim_is_brought_back_and_a_mount_in_its_volume_survives() {
     );
     assert_eq!(machine.run(&format!("cat {recreated}/data")), "newer");
 
+    let declined = machine.run("echo n | script -qec 'svcnet volume purge --all' /dev/null; :");
+    assert!(
+        declined.contains("default/gallery") && declined.contains("nothing was purged"),
+        "{declined}"
+    );
     assert_fails(machine, &format!("svcnet volume purge --force {id}"), "is bound");
     assert_fails(machine, "svcnet volume purge default/gallery", "is a mount point");
     machine.run(&format!("head -c 7m /dev/zero >{recreated}/large; :"));

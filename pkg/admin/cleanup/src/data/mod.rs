@@ -8,7 +8,7 @@ mod cluster;
 mod directory;
 mod kubelet;
 mod operation;
-mod prompt;
+pub(crate) mod prompt;
 mod snapshots;
 #[cfg(test)]
 mod tests;

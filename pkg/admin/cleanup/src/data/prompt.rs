@@ -11,15 +11,25 @@ pub(super) fn is_interactive() -> bool {
     io::stdin().is_terminal()
 }
 
-/// The end of the input counts as a refusal.
 pub(super) fn confirm(plan: &DataPlan) -> bool {
+    confirm_deletion(
+        &plan.to_string(),
+        "`svcnet backup FILE --volumes` saves the data, with the keys that snapshots need.",
+    )
+}
+
+/// Shows the lines of `operations` and asks. It returns true without a terminal, and false at the end of the
+/// input.
+pub fn confirm_deletion(operations: &str, advice: &str) -> bool {
+    if !is_interactive() {
+        return true;
+    }
+
     let mut text = String::from("This will:\n");
-    for line in plan.to_string().lines() {
+    for line in operations.lines() {
         text += &format!("  {}\n", terminal::printable(line));
     }
-    text += "It cannot be undone. `svcnet backup FILE --volumes` saves the data, with the keys that \
-             snapshots need.\n";
-    text += "Delete this data? [y/N] ";
+    text += &format!("It cannot be undone. {advice}\nDelete this data? [y/N] ");
 
     // The question must be visible even if the output is redirected.
     let tty = OpenOptions::new().write(true).open("/dev/tty");

@@ -210,6 +210,18 @@ impl Listed {
 impl Listing {
     /// Finds a volume by its ID, the start of its ID, or `NAMESPACE/CLAIM`.
     pub fn find(&self, name: &str) -> anyhow::Result<&Listed> {
+        self.find_among(name, |listed| listed.state != State::Missing)
+    }
+
+    /// Like [`Self::find`], but prefers an adoptable volume to the other ones of its claim.
+    pub fn find_to_adopt(&self, name: &str) -> anyhow::Result<&Listed> {
+        let adoptable = self.find_among(name, |listed| {
+            matches!(listed.state, State::Moved | State::Orphaned)
+        });
+        adoptable.or_else(|_| self.find(name))
+    }
+
+    fn find_among(&self, name: &str, is_candidate: fn(&Listed) -> bool) -> anyhow::Result<&Listed> {
         // A restored entry has the ID of its volume again.
         let restored = name.rsplit_once('.').map(|(volume, _)| volume);
         let rules: [&dyn Fn(&Listed) -> bool; 3] = [
@@ -222,7 +234,7 @@ impl Listing {
             let mut found: Vec<&Listed> = self
                 .volumes
                 .iter()
-                .filter(|listed| listed.state != State::Missing && rule(listed))
+                .filter(|listed| is_candidate(listed) && rule(listed))
                 .collect();
             // A claim that was created again has a volume too, which is not the one to bring back.
             if found.iter().any(|listed| listed.is_deleted) {

@@ -77,6 +77,17 @@ fn a_name_selects_one_volume_or_none() {
 }
 
 #[test]
+fn a_recreated_claim_adopts_its_only_orphan() {
+    let one = listing(&["pvc-1", "pvc-2", "pvc-3.7"]);
+    assert_eq!(one.find_to_adopt("shop/db").unwrap().id, "pvc-2");
+    assert!(
+        listing(&["pvc-1", "pvc-2", "pvc-3"])
+            .find_to_adopt("shop/db")
+            .is_err()
+    );
+}
+
+#[test]
 fn a_repeated_purge_selects_no_other_volume() {
     assert!(listing(&["pvc-2.7"]).find_to_purge("shop/db").is_ok());
 
