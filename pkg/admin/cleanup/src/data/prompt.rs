@@ -6,6 +6,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use svcnet_text::terminal;
 
 use super::DataPlan;
+use super::operation::Operation;
 
 pub(super) fn is_interactive() -> bool {
     io::stdin().is_terminal()
@@ -13,9 +14,25 @@ pub(super) fn is_interactive() -> bool {
 
 pub(super) fn confirm(plan: &DataPlan) -> bool {
     confirm_deletion(
-        &plan.to_string(),
+        &describe(plan),
         "`svcnet backup FILE --volumes` saves the data, with the keys that snapshots need.",
     )
+}
+
+/// Puts the volumes last, because the start of a long list scrolls off the screen.
+fn describe(plan: &DataPlan) -> String {
+    let shown = plan.operations.iter().filter(|operation| !operation.is_silent());
+    let (volumes, others): (Vec<_>, Vec<_>) =
+        shown.partition(|operation| matches!(operation, Operation::Volume { .. }));
+
+    let mut text = String::new();
+    for (path, reason) in &plan.kept {
+        text += &format!("keep {}: {reason}\n", path.display());
+    }
+    for operation in others.into_iter().chain(volumes) {
+        text += &format!("{operation}\n");
+    }
+    text
 }
 
 /// Shows the lines of `operations` and asks. It returns true without a terminal, and false at the end of the
@@ -39,4 +56,25 @@ pub fn confirm_deletion(operations: &str, advice: &str) -> bool {
 
     let mut answer = String::new();
     io::stdin().read_line(&mut answer).is_ok() && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn volumes_are_listed_right_above_the_question() {
+        let mut plan = DataPlan::default();
+        plan.push(Operation::Volume {
+            data_dir: "/data".into(),
+            path: "/volumes/db".into(),
+        });
+        plan.push(Operation::File("/data/token".into()));
+        plan.keep("/photos".as_ref(), "a mount point");
+
+        assert_eq!(
+            describe(&plan),
+            "keep /photos: a mount point\ndelete /data/token\ndelete the volume /volumes/db\n"
+        );
+    }
 }

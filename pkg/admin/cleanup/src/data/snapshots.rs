@@ -140,10 +140,18 @@ fn plan_keys(data: &Data, plan: &mut DataPlan) -> anyhow::Result<()> {
         .filter_map(|path| Some(path.strip_prefix(&data.dir).ok()?.into()))
         .collect();
 
-    let copy = format!("cp -a {}/. {}", to.display(), data.dir.display());
+    // A copy would replace the keys of the new cluster.
+    let append = format!(
+        "cat {} >>{}",
+        to.join(KEY_FILE).display(),
+        data.dir.join(KEY_FILE).display()
+    );
     plan.keep(
         &to,
-        format!("the keys and the CA of the kept snapshots; run `{copy}` before `svcnet store restore`"),
+        format!(
+            "the keys and the CA of the kept snapshots; on a new server, run `{append}` before \
+             `svcnet store restore`"
+        ),
     );
     plan.push(Operation::SaveKeys {
         data_dir: data.dir.clone(),

@@ -113,7 +113,8 @@ fn orphaned_directories(
         let name = name.to_string_lossy();
         let id = name.split('_').next().unwrap_or_default();
         let remedy = format!(
-            "svcnet never deletes it: run `svcnet volume adopt {id}`, or `svcnet volume purge --force {id}`"
+            "svcnet never deletes it: run `svcnet volume adopt {id}` (with --replace if the claim has a new \
+             volume), or `svcnet volume purge --force {id}`"
         );
         found.push(finding(Id::ClaimDirectoryOrphaned, &claim, node, cause).remedy(remedy.as_str()));
     }
