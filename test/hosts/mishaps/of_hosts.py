@@ -51,7 +51,9 @@ class Reinstall(Mishap):
             self.server.stop()
             self.server.run(f"svcnet start-empty {self.server.data.directory}")
 
-        if self.variant == "system":
+        if self.variant == "system" and self.cluster.has_etcd:
+            self.server.install(self.cluster.join_command(self.server))
+        elif self.variant == "system":
             self.server.install(self.cluster.original_command(self.server))
         elif self.cluster.has_etcd:
             self.join()

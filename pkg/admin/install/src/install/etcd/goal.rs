@@ -48,6 +48,11 @@ impl Goal {
     pub(in crate::install) fn joins(self) -> bool {
         matches!(self, Self::Join | Self::Rejoin)
     }
+
+    /// A member whose system was reinstalled does not join, but only a server may have its version of etcd.
+    pub(super) fn needs_server(self, facts: Facts, has_programs: bool) -> bool {
+        self.joins() || (facts.is_join_requested && !has_programs)
+    }
 }
 
 /// `None` for a server without managed etcd.
@@ -88,6 +93,17 @@ mod tests {
             has_served: phase.is_some(),
             starts: true,
         }
+    }
+
+    #[test]
+    fn a_reinstalled_member_gets_its_programs_from_the_named_server() {
+        let mut member = facts(Some(Phase::Member), DatastoreMode::Join);
+        assert!(!Goal::Run.needs_server(member, false));
+
+        member.is_join_requested = true;
+        assert_eq!(decide(member), Ok(Some(Goal::Run)));
+        assert!(Goal::Run.needs_server(member, false));
+        assert!(!Goal::Run.needs_server(member, true));
     }
 
     #[test]

@@ -30,7 +30,7 @@ pub(super) struct Etcd {
     pub(super) members: Vec<EtcdVersion>,
     /// Why the program must not be replaced now.
     pub(super) hold: Option<String>,
-    /// The server to join.
+    /// The server to join, or to get the programs from.
     pub(super) server: Option<Server>,
 }
 
@@ -83,9 +83,9 @@ impl Etcd {
             hold: None,
             server: None,
         };
-        if goal.joins() {
+        if goal.needs_server(facts, current.is_some()) {
             // The quorum may depend on an interrupted join, and a machine image joins at its first boot.
-            let is_optional = phase == Some(Phase::Joining) || !request.start;
+            let is_optional = !goal.joins() || phase == Some(Phase::Joining) || !request.start;
             match etcd.query_server(settings).await {
                 Err(error) if is_optional => warn(format_args!("{error:#}")),
                 outcome => outcome?,
