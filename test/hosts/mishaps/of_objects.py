@@ -38,10 +38,13 @@ class Key(OfObjects):
             self.cluster.run_while_stopped(self.server, "svcnet store new-ca --force")
 
     def recover(self) -> None:
-        if self.variant == "ca" and self.cluster.has_etcd:
+        if self.variant == "ca":
             for server in self.cluster.servers:
                 server.wait()
-            self.server.run("svcnet token revoke server")
+            if self.cluster.has_etcd:
+                self.server.run("svcnet token revoke server")
+            for server in self.cluster.servers:
+                server.restart_kubelet()
         if self.variant != "encryption":
             return
 

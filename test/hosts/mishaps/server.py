@@ -90,6 +90,12 @@ class Server:
     def start(self) -> None:
         self.run("systemctl start svcnet-containerd svcnet-server svcnet-kubelet")
 
+    def restart_kubelet(self) -> None:
+        """Pods outlive a kubelet that is locked out, so this checks that it and the API trust each other."""
+        self.run("systemctl try-restart svcnet-kubelet")
+        request = f"kubectl get --raw /api/v1/nodes/{self.node}/proxy/healthz"
+        wait_until(f"the kubelet of {self.name} answers", lambda: self.run(request), interval=1)
+
     def wait(self) -> None:
         wait_until(f"the API of {self.name} is ready", self.api.is_ready)
 

@@ -409,6 +409,9 @@ async fn new_ca(args: &NewCaArgs) -> anyhow::Result<()> {
          --role join --node NAME)",
         args.data_dir.join("pki").display()
     );
+    println!(
+        "a kubelet reads the CA only at its start: then run `systemctl try-restart svcnet-kubelet` on each host"
+    );
     if has_etcd {
         println!(
             "once all servers have started, run `svcnet token revoke server`: until then, the previous CA \
