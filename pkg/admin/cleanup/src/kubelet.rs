@@ -31,6 +31,8 @@ const CGROUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The exit status of `systemctl stop` for a unit that does not exist.
 const UNIT_NOT_LOADED: i32 = 5;
 const CGROUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const RUNTIME_START_TIMEOUT: Duration = Duration::from_secs(30);
+const RUNTIME_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of pods that an operation's description lists.
 const PODS_SHOWN_MAX: usize = 10;
 
@@ -126,7 +128,7 @@ impl Kubelet {
         let endpoint = &self.configuration.container_runtime_endpoint;
         let runtime = Runtime::new(endpoint.trim_start_matches("unix://"));
 
-        match block_on(container_runtime::pods(&runtime))? {
+        match block_on(once_initialized(async || container_runtime::pods(&runtime).await))? {
             Ok(pods) if pods.is_empty() => Ok(None),
             Ok(pods) => Ok(Some((runtime, pods))),
             Err(Error::Connect { .. }) => Ok(None),
@@ -234,6 +236,22 @@ pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
     Ok(runtime.block_on(work))
 }
 
+/// Retries a call while containerd starts: it listens before it has recovered its containers. Only the message
+/// identifies that state.
+async fn once_initialized<T>(mut call: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Error> {
+    let deadline = Instant::now() + RUNTIME_START_TIMEOUT;
+    loop {
+        match call().await {
+            Err(Error::Refused { message, .. })
+                if message.contains("not initialized") && Instant::now() < deadline =>
+            {
+                tokio::time::sleep(RUNTIME_POLL_INTERVAL).await;
+            }
+            result => return result,
+        }
+    }
+}
+
 /// Whether a table exists and has no effect: it has only iptables' built-in chains, which accept everything.
 fn is_table_unused(table: &Table) -> anyhow::Result<bool> {
     let mut socket = Socket::open()?;
@@ -317,6 +335,21 @@ fn remove_cgroup_tree(cgroup: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn only_a_runtime_that_is_starting_is_called_again() {
+        for (message, is_retried) in [("server is not initialized yet", true), ("disk is full", false)] {
+            let mut refusal = Some(Error::Refused {
+                method: "ListPodSandbox".to_string(),
+                status: 2,
+                message: message.to_string(),
+            });
+
+            let result = once_initialized(async || refusal.take().map_or(Ok(()), Err)).await;
+
+            assert_eq!(result.is_ok(), is_retried, "{message}");
+        }
+    }
 
     #[test]
     fn a_host_without_a_kubelet_of_svcnet_keeps_its_pods() {
