@@ -117,7 +117,7 @@ pub async fn list(
     })
 }
 
-/// Deletes a volume for good. Returns false if its agent is still deleting it.
+/// Deletes a volume permanently. Returns false if its agent is still deleting it.
 pub async fn purge(
     agents: &Agents,
     listing: &Listing,

@@ -164,7 +164,7 @@ impl<'a> Restore<'a> {
         let claims = api::claims(namespace);
         match (step, objects.volume, objects.claim) {
             (Step::CreateVolume(volume), ..) => {
-                // The namespace comes first: whoever creates it can claim the reserved volume.
+                // The namespace comes first: a user who creates it can claim the reserved volume.
                 ensure_namespace(client, namespace).await?;
                 api::create(client, VOLUMES, &volume).await
             }
