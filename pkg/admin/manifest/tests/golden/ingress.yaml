@@ -327,7 +327,7 @@ spec:
           value: "true"
         - name: SVCNET_PUBLISH_SERVICE
           value: svcnet-system/svcnet-ingress
-        image: docker.io/library/svcnet:0.2.0
+        image: docker.io/library/svcnet:0.3.0
         imagePullPolicy: IfNotPresent
         livenessProbe:
           httpGet:
