@@ -12,7 +12,7 @@ SYSTEMD_STEPS = os.environ.get("SVCNET_SYSTEMD_STEPS", "")
 MISHAPS = ("SVCNET_HOSTS_PROGRAMS", "SVCNET_MISHAP_")
 
 # The lab tests of Services, policies and the overlay.
-FAST_PATH_TESTS = "binary_id(/^svcnet-e2e::(services|policy|vantage|cni)$/) | test(deleted_objects_come_back)"
+FAST_PATH_TESTS = "package(svcnet-e2e) & test(/^(services|policy|vantage|cni)::|deleted_objects_come_back/)"
 
 
 def script(name: str, command: str, minutes: float, *programs: str, settings: tuple[str, ...] = ()) -> Suite:

@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use svcnet_e2e::{Lab, until, wait_until};
 use svcnet_netlink::netns::NetNs;
 
-use crate::api::{Api, SERVICES, SLICES};
-use crate::env_count;
-use crate::load::{Client, Endpoint};
+use crate::churn::api::{Api, SERVICES, SLICES};
+use crate::churn::env_count;
+use crate::churn::load::{Client, Endpoint};
 
 /// Nodes that load-balance the test clients' connections.
 const NODES: [&str; 3] = ["n1", "n2", "n3"];

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use svcnet_e2e::{Lab, until};
 use svcnet_netlink::netns::NetNs;
 
-use crate::api::Api;
-use crate::env_count;
+use crate::churn::api::Api;
+use crate::churn::env_count;
 
 const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
 /// The node whose ingress the clients use. It has no server, whose memory depends on the number of objects.

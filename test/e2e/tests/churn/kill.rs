@@ -16,8 +16,8 @@ use svcnet_netlink::netns::NetNs;
 use svcnet_proxy::{Engine, Nftables, Settings, Update};
 use svcnet_runtime::Change;
 
-use crate::api::{Api, SERVICES, SLICES};
-use crate::env_count;
+use crate::churn::api::{Api, SERVICES, SLICES};
+use crate::churn::env_count;
 
 const TARGET_NODE: &str = "n2";
 /// Number of Services that change all the time.

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use svcnet_e2e::{HIDE_INIT, Lab, Machine, binary, wait_until};
 use svcnet_netlink::netns::NetNs;
 
-use crate::load::{Client, Endpoint};
+use crate::churn::load::{Client, Endpoint};
 
 /// Connections that the client must make in each state.
 const CONNECTIONS: usize = 100;

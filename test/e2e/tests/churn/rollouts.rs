@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use svcnet_e2e::{Lab, until, wait_until};
 use svcnet_netlink::netns::NetNs;
 
-use crate::env_count;
+use crate::churn::env_count;
 
 /// The pause between two requests of a client.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(10);

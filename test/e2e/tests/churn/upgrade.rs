@@ -9,18 +9,17 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 use tokio::net::TcpStream;
 
-use crate::faults::cluster::{run_svcnet, wireguard_processes};
-use crate::faults::fault::{Fault, Kind};
-use crate::faults::release::Release;
-use crate::faults::topology::{Host, Topology};
-use crate::faults::trial::{Tolerance, Trial};
-use crate::faults::workload::pod_ip;
-use crate::faults::{backend, sandbox};
+use crate::churn::faults::cluster::{run_svcnet, wireguard_processes};
+use crate::churn::faults::fault::{Fault, Kind};
+use crate::churn::faults::release::Release;
+use crate::churn::faults::topology::{Host, Topology};
+use crate::churn::faults::trial::{Tolerance, Trial};
+use crate::churn::faults::workload::pod_ip;
+use crate::churn::faults::{backend, sandbox};
 
 #[test]
 fn an_upgrade_to_this_version_on_wireguard_loses_nothing() {
-    let test = "upgrade::an_upgrade_to_this_version_on_wireguard_loses_nothing";
-    sandbox::run(test, &["wireguard"], |topology, logs| {
+    sandbox::run(&["wireguard"], |topology, logs| {
         // The server and relay, and a node behind a router with both direct and relayed paths.
         let hosts = ["n1", "n3"].map(|name| topology.host(name));
         upgrade(topology, logs, &Release::CURRENT, &svcnet_e2e::binary(), &hosts);
@@ -38,10 +37,9 @@ fn an_upgrade_node_by_node_loses_only_what_is_documented() {
         Err(_) => (Release::CURRENT, svcnet_e2e::binary()),
     };
 
-    let test = "upgrade::an_upgrade_node_by_node_loses_only_what_is_documented";
     let topologies = ["vxlan", "wireguard"];
     let count = if release.has_wireguard { 2 } else { 1 };
-    sandbox::run(test, &topologies[..count], |topology, logs| {
+    sandbox::run(&topologies[..count], |topology, logs| {
         let hosts = topology.nodes();
         upgrade(topology, logs, &release, &old, &hosts);
     });

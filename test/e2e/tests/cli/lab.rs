@@ -120,7 +120,7 @@ fn a_killed_test_leaves_no_lab() {
     }
 
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "lab::a_killed_test_leaves_no_lab", "--nocapture"])
+        .args(["--exact", "cli::lab::a_killed_test_leaves_no_lab", "--nocapture"])
         .env(IS_CHILD, "1")
         .process_group(0)
         .stdin(Stdio::piped())

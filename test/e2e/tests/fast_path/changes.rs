@@ -4,8 +4,8 @@ use serde_json::json;
 use socket2::Type;
 use svcnet_e2e::{until, wait_until};
 
-use crate::cluster::Cluster;
-use crate::traffic::{self, Client};
+use crate::fast_path::cluster::Cluster;
+use crate::fast_path::traffic::{self, Client};
 
 pub(crate) fn deny_policy(direction: &str, pod: &str) -> String {
     let policy = json!({

@@ -10,7 +10,7 @@ use socket2::Type;
 use svcnet_e2e::{Lab, until, wait_until};
 use svcnet_netlink::netns::NetNs;
 
-use crate::traffic::{self, Client, PORT};
+use crate::fast_path::traffic::{self, Client, PORT};
 
 /// The Services' port, which differs from the pods'.
 pub(crate) const SERVICE_PORT: u16 = 70;

@@ -14,10 +14,10 @@ use serde_json::json;
 use socket2::Type;
 use svcnet_e2e::wait_until;
 
-use crate::changes::deny_policy;
-use crate::cluster::{Cluster, NODES, SERVICE_PORT, for_pod_links};
-use crate::lan::{HOST_PORT, Lan, NODE_PORTS, Route};
-use crate::traffic::{Client, PORT};
+use crate::fast_path::changes::deny_policy;
+use crate::fast_path::cluster::{Cluster, NODES, SERVICE_PORT, for_pod_links};
+use crate::fast_path::lan::{HOST_PORT, Lan, NODE_PORTS, Route};
+use crate::fast_path::traffic::{Client, PORT};
 
 /// The time after which the cache must reflect a change.
 const PROMISE: Duration = Duration::from_secs(1);

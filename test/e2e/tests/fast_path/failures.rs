@@ -11,8 +11,8 @@ use svcnet_netlink::ip_protocol::TCP;
 use svcnet_netlink::nft::Socket;
 use svcnet_netlink::sysctl;
 
-use crate::cluster::{Cluster, has_tcx, restart};
-use crate::traffic::{self, Client};
+use crate::fast_path::cluster::{Cluster, has_tcx, restart};
+use crate::fast_path::traffic::{self, Client};
 
 /// The conntrack entry of a connection on n1.
 fn entry(cluster: &Cluster, port: u16) -> String {

@@ -8,8 +8,8 @@ use socket2::Type;
 use svcnet_e2e::{until, wait_until};
 use svcnet_netlink::ethtool::Ethtool;
 
-use crate::cluster::{Cluster, for_pod_links};
-use crate::traffic::{Client, PORT, pattern};
+use crate::fast_path::cluster::{Cluster, for_pod_links};
+use crate::fast_path::traffic::{Client, PORT, pattern};
 
 /// Sends data of all sizes over each kind of connection. Receivers drop packets with wrong checksums.
 fn every_connection_carries_data(cluster: &Cluster) {

@@ -10,9 +10,9 @@ use svcnet_e2e::{until, wait_until};
 use svcnet_netlink::ethtool::Ethtool;
 use svcnet_netlink::netns::OwnedNetNs;
 
-use crate::cluster::{Cluster, SERVICE_PORT};
-use crate::forwarding::segmented_datagrams_arrive;
-use crate::traffic::{self, Client, PORT, pattern};
+use crate::fast_path::cluster::{Cluster, SERVICE_PORT};
+use crate::fast_path::forwarding::segmented_datagrams_arrive;
+use crate::fast_path::traffic::{self, Client, PORT, pattern};
 
 pub(crate) const HOST_PORT: u16 = 7070;
 /// The node ports of `near` and `far`.

@@ -6,8 +6,8 @@ use serde_json::json;
 use socket2::Type;
 use svcnet_e2e::{until, wait_until};
 
-use crate::cluster::{Cluster, restart};
-use crate::traffic;
+use crate::fast_path::cluster::{Cluster, restart};
+use crate::fast_path::traffic;
 
 /// Waits until TCP and UDP pass the bridges of both nodes this often per round trip, and then sends data.
 #[track_caller]

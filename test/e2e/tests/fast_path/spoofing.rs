@@ -7,8 +7,8 @@ use svcnet_e2e::{until, wait_until};
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::link::mac_text;
 
-use crate::cluster::Cluster;
-use crate::traffic::Client;
+use crate::fast_path::cluster::Cluster;
+use crate::fast_path::traffic::Client;
 
 const FORGED: &[u8] = b"fake";
 /// Below the source ports of the VXLAN link.

@@ -2,7 +2,7 @@
 
 use svcnet_e2e::{CommandOutput, Lab, binary};
 
-use crate::Observers;
+use crate::faults::Observers;
 
 const ROOT: u32 = 0;
 const NOBODY: u32 = 65534;

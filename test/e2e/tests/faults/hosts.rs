@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use svcnet_e2e::{Lab, binary, wait_until};
 
-use crate::{Observers, access, data_dir, load_balancer, pool, service, shell};
+use crate::faults::{Observers, access, data_dir, load_balancer, pool, service, shell};
 
 /// The client is on n3, the server on n2, and n4 is there to fail.
 #[test]

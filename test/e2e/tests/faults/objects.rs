@@ -4,7 +4,7 @@ use std::fs;
 
 use svcnet_e2e::{Lab, until};
 
-use crate::{Observers, load_balancer, pool, service, shell};
+use crate::faults::{Observers, load_balancer, pool, service, shell};
 
 const WORKLOADS: &str = r"
 apiVersion: v1

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use svcnet_e2e::{Machine, binary};
 
-use crate::host::Host;
-use crate::{AGENT, SERVER, connect};
+use crate::hosts::host::Host;
+use crate::hosts::{AGENT, SERVER, connect};
 
 const MANIFESTS: &str = "/var/lib/svcnet/manifests";
 

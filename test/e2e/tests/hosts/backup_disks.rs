@@ -2,9 +2,9 @@
 
 use svcnet_e2e::Machine;
 
-use crate::backup::{assert_fails, empty_machine, start, wait_for_status};
-use crate::host::Host;
-use crate::{SERVER, connect};
+use crate::hosts::backup::{assert_fails, empty_machine, start, wait_for_status};
+use crate::hosts::host::Host;
+use crate::hosts::{SERVER, connect};
 
 const DATA: &str = "/mnt/data/svcnet";
 const VOLUME: &str = "/mnt/ssd/volumes/pvc-0_default_db";

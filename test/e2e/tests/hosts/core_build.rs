@@ -7,8 +7,8 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 use svcnet_e2e::{CommandOutput, Lab, Machine, binary, svcnet, until, wait_until};
 
-use crate::host::Host;
-use crate::{AGENT, SERVER, connect, create_cluster};
+use crate::hosts::host::Host;
+use crate::hosts::{AGENT, SERVER, connect, create_cluster};
 
 const NO_CONTROLLER: &str = "core build of svcnet, which has no controller";
 const MISSING: &str = "is not part of the core build of svcnet; install the full build";

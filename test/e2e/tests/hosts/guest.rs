@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 use svcnet_e2e::{binary, until, wait_until};
 use svcnet_netlink::netns::{OwnedNetNs, path_of};
 
-use crate::access::{Permission, Server, permissions};
-use crate::host::Host;
-use crate::{AGENT, SERVER, connect};
+use crate::hosts::access::{Permission, Server, permissions};
+use crate::hosts::host::Host;
+use crate::hosts::{AGENT, SERVER, connect};
 
 const ADDRESS: &str = SERVER[0];
 

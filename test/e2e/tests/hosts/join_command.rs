@@ -10,8 +10,8 @@ use sha2::{Digest as _, Sha256};
 use svcnet_e2e::{CommandOutput, binary, until};
 use svcnet_programs::Server;
 
-use crate::host::Host;
-use crate::{SERVER, connect};
+use crate::hosts::host::Host;
+use crate::hosts::{SERVER, connect};
 
 /// The names of an architecture in the kernel and in release files.
 struct Arch {

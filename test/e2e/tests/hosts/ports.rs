@@ -5,8 +5,8 @@ use std::fs;
 use nix::sys::signal::Signal;
 use svcnet_e2e::{CommandOutput, wait_until};
 
-use crate::host::Host;
-use crate::{SERVER, connect};
+use crate::hosts::host::Host;
+use crate::hosts::{SERVER, connect};
 
 const SERVICE: &str = "
 apiVersion: v1

@@ -5,8 +5,8 @@ use std::fs;
 use nix::sys::signal::Signal;
 use svcnet_e2e::{until, wait_until};
 
-use crate::connect;
-use crate::host::Host;
+use crate::hosts::connect;
+use crate::hosts::host::Host;
 
 const NAT: &str = "10.0.2.15";
 

@@ -2,7 +2,7 @@
 
 use svcnet_e2e::{binary, wait_until};
 
-use crate::host::Host;
+use crate::hosts::host::Host;
 
 fn readyz(host: &Host) -> String {
     host.run("curl", &["-s", "http://127.0.0.1:10249/readyz"]).out

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use svcnet_e2e::{Machine, until};
 
-use crate::network::{Network, ROUTER};
+use crate::lan::network::{Network, ROUTER};
 
 const ADDRESS: &str = "192.168.1.10";
 const START: &str = "svcnet server --disable-agent --api-address 192.168.1.10 --token a-shared-secret \

@@ -7,8 +7,8 @@ use std::time::Duration;
 use svcnet_e2e::{Lab, Machine, wait_until};
 use svcnet_netlink::netns::NetNs;
 
-use crate::load::{Client, Endpoint};
-use crate::{await_healthy_status, await_output, kubectl, restart};
+use crate::churn::load::{Client, Endpoint};
+use crate::lan::{await_healthy_status, await_output, kubectl, restart};
 
 const ADDRESS: &str = "10.45.0.1";
 const NODES: [&str; 3] = ["172.30.0.11", "172.30.0.12", "172.30.0.13"];

@@ -3,7 +3,7 @@
 use serde_json::json;
 use svcnet_e2e::wait_until;
 
-use crate::home::Home;
+use crate::lan::home::Home;
 
 const EMAIL: &str = "--acme-email=admin@example.com";
 const REQUESTS: &str = "/run/requests";

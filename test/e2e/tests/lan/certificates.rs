@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 use svcnet_e2e::{Lab, Machine, until};
 
-use crate::{await_healthy_status, await_output, kubectl};
+use crate::lan::{await_healthy_status, await_output, kubectl};
 
 const CA: &str = "172.30.0.100";
 const OBJECTS: &str = "

@@ -2,7 +2,7 @@
 
 use svcnet_e2e::{Lab, Machine, until, wait_until};
 
-use crate::{await_output, kubectl, restart};
+use crate::lan::{await_output, kubectl, restart};
 
 const NODE: &str = "172.30.0.11";
 const API: &str = "172.30.0.10";

@@ -7,7 +7,7 @@ use std::process::Child;
 use serde_json::{Value, json};
 use svcnet_e2e::{Lab, Machine, binary, until, wait_until};
 
-use crate::{await_output, kubectl, svcnet};
+use crate::lan::{await_output, kubectl, svcnet};
 
 const ROUTED: &str = "
 apiVersion: metallb.io/v1beta1

@@ -2,7 +2,7 @@
 
 use svcnet_e2e::wait_until;
 
-use crate::home::{Home, PRIMARY, SECONDARY};
+use crate::lan::home::{Home, PRIMARY, SECONDARY};
 
 const SECRET: &str = "svcnet-acme-dns";
 const WILDCARD: &str = "--acme-wildcard=example.com";

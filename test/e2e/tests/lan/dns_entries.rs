@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use svcnet_e2e::{Lab, Upstream, wait_until};
 
-use crate::{await_healthy_status, await_output, kubectl};
+use crate::lan::{await_healthy_status, await_output, kubectl};
 
 fn apply(lab: &Lab, overrides: &str) {
     let map = serde_json::json!({

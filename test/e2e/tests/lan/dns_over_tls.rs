@@ -6,7 +6,7 @@ use serde_json::json;
 use svcnet_e2e::{Lab, Machine, wait_until};
 use tempfile::TempDir;
 
-use crate::{await_healthy_status, await_output, kubectl, restart};
+use crate::lan::{await_healthy_status, await_output, kubectl, restart};
 
 const SECURE: &str = "192.0.2.7";
 /// The answer of the node's plain resolver.

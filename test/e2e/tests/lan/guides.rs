@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 
 use svcnet_e2e::Machine;
 
-use crate::certificates::Pebble;
-use crate::home::{SECONDARY, start_dns_hosting, start_resolver};
-use crate::names::start_avahi;
-use crate::network::{Network, ROUTER};
+use crate::lan::certificates::Pebble;
+use crate::lan::home::{SECONDARY, start_dns_hosting, start_resolver};
+use crate::lan::names::start_avahi;
+use crate::lan::network::{Network, ROUTER};
 
 /// How the line that joins a host begins. A guide shortens it.
 const JOIN_LINE: &str = "(echo ";

@@ -3,8 +3,8 @@
 
 use svcnet_e2e::Machine;
 
-use crate::certificates::Pebble;
-use crate::network::{Network, ROUTER};
+use crate::lan::certificates::Pebble;
+use crate::lan::network::{Network, ROUTER};
 
 /// The secondary name server. The CA queries it, so it sees a record only after the zone transfer.
 pub(crate) const SECONDARY: &str = "192.168.1.62";

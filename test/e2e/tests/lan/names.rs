@@ -3,7 +3,7 @@
 use serde_json::json;
 use svcnet_e2e::{Lab, Machine, until};
 
-use crate::{await_healthy_status, await_output, kubectl};
+use crate::lan::{await_healthy_status, await_output, kubectl};
 
 const OBJECTS: &str = "
 apiVersion: metallb.io/v1beta1

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use svcnet_e2e::{Lab, wait_until};
 use svcnet_netlink::netns::NetNs;
 
-use crate::{await_healthy_status, await_output, kubectl, restart, svcnet};
+use crate::lan::{await_healthy_status, await_output, kubectl, restart, svcnet};
 
 pub(crate) const POOL: &str = "
 apiVersion: metallb.io/v1beta1

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use svcnet_e2e::{Lab, wait_until};
 
-use crate::node_addresses::{POOL, await_addresses};
-use crate::{await_healthy_status, await_output, kubectl, restart};
+use crate::lan::node_addresses::{POOL, await_addresses};
+use crate::lan::{await_healthy_status, await_output, kubectl, restart};
 
 const CILIUM: &str = "lbipam.cilium.io/ips";
 

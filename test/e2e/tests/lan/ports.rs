@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use svcnet_e2e::{Lab, until, wait_until};
 use svcnet_netlink::netns::NetNs;
 
-use crate::{await_output, kubectl, restart, svcnet};
+use crate::lan::{await_output, kubectl, restart, svcnet};
 
 fn service(name: &str, port: u16) -> String {
     format!(

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use svcnet_e2e::Machine;
 
-use crate::network::{Network, ROUTER};
+use crate::lan::network::{Network, ROUTER};
 
 /// Each object waits for a port of the program. The second listener shows when the ingress has started.
 const OBJECTS: &str = "

@@ -1,6 +1,6 @@
 //! The directories of `local-path` volumes on a host, from their creation to `svcnet cleanup`.
 
-use crate::network::Network;
+use crate::lan::network::Network;
 
 /// A pod with the host's network causes no CNI call.
 const OBJECTS: &str = "

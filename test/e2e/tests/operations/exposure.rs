@@ -8,7 +8,7 @@ use std::path::Path;
 
 use svcnet_e2e::{Lab, until, wait_until};
 
-use crate::traffic::data_dir;
+use crate::operations::traffic::data_dir;
 
 const SERVICE_AND_INGRESS: &str = "
 apiVersion: v1

@@ -4,7 +4,7 @@ use k8s_openapi::ByteString;
 use serde_json::{Value, json};
 use svcnet_e2e::{Lab, binary, until, wait_until};
 
-use crate::lease_renewal;
+use crate::operations::lease_renewal;
 
 const OPERATOR: &str = "
 apiVersion: apiextensions.k8s.io/v1

@@ -2,7 +2,7 @@
 
 use svcnet_e2e::{Lab, Machine};
 
-use crate::install::host;
+use crate::operations::install::host;
 
 const VOLUMES: &str = "/var/lib/svcnet-volumes";
 const USER_FILES: &str =

@@ -14,7 +14,7 @@ use svcnet_e2e::{Lab, binary, until, wait_until};
 use svcnet_netlink::descriptors;
 use svcnet_netlink::netns::NetNs;
 
-use crate::lease_renewal;
+use crate::operations::lease_renewal;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const INGRESS: &str = "172.30.0.12:10080";

@@ -15,8 +15,8 @@ use sha2::{Digest as _, Sha256};
 use svcnet_e2e::{Lab, binary, until, wait_until};
 use svcnet_netlink::netns::NetNs;
 
-use crate::lease_renewal;
-use crate::traffic::data_dir;
+use crate::operations::lease_renewal;
+use crate::operations::traffic::data_dir;
 
 const NGINX: &str = "
 apiVersion: v1

@@ -5,7 +5,9 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 use svcnet_e2e::{Lab, binary, until, wait_until};
 use svcnet_netlink::netns::NetNs;
 
-use crate::traffic::{FRONTENDS, SERVICE, TUNNEL, WG_QUICK, connect, data_dir, responds, shell, start_web2};
+use crate::operations::traffic::{
+    FRONTENDS, SERVICE, TUNNEL, WG_QUICK, connect, data_dir, responds, shell, start_web2,
+};
 
 const INGRESS: &str = "
 apiVersion: networking.k8s.io/v1

@@ -12,8 +12,8 @@ use serde_json::json;
 use svcnet_e2e::{Lab, wait_until};
 use svcnet_netlink::netns::NetNs;
 
-use crate::probe::{connect, echoes, start_echo_server};
-use crate::tiers::{install_definition, policy, svcnet};
+use crate::policy::probe::{connect, echoes, start_echo_server};
+use crate::policy::tiers::{install_definition, policy, svcnet};
 
 const CONNECTIONS: usize = 10_000;
 /// Bounds the load if the restarts are slow.

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use serde_json::json;
 use svcnet_e2e::{Lab, wait_until};
 
-use crate::probe::{connect, echoes, start_echo_server};
+use crate::policy::probe::{connect, echoes, start_echo_server};
 
 /// A policy that isolates the pods `app=web`, and allows nothing.
 pub(crate) fn deny(policy_type: &str) -> String {

@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 use svcnet_e2e::{Lab, until, wait_until};
 use svcnet_policy::model::{ObjectKey, Protocol};
 
-use crate::follow::deny;
-use crate::probe::{connect, echoes, start_echo_server};
-use crate::truth::{Destination, Fixture, list, probes};
+use crate::policy::follow::deny;
+use crate::policy::probe::{connect, echoes, start_echo_server};
+use crate::policy::truth::{Destination, Fixture, list, probes};
 
 const PORTS: [(Protocol, u16); 3] = [(Protocol::Tcp, 80), (Protocol::Tcp, 81), (Protocol::Udp, 80)];
 /// The first number of each group of three policies. Together they cover all peers and ports of the table.

@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 use svcnet_e2e::{CommandOutput, Lab, binary, wait_until};
 use svcnet_policy::tiers::ClusterPolicy;
 
-use crate::probe::start_echo_server;
-use crate::relayed::relayed_fixture;
-use crate::truth::{Fixture, list};
+use crate::policy::probe::start_echo_server;
+use crate::policy::relayed::relayed_fixture;
+use crate::policy::truth::{Fixture, list};
 
 const DEFINITION: &str = include_str!("../../lived-in/cluster-policy-definition.yaml");
 

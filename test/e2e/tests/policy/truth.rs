@@ -11,7 +11,7 @@ use svcnet_policy::tiers::{Connection, Tiers};
 use svcnet_policy::verdict::Target;
 use svcnet_policy::view::{PodFacts, View};
 
-use crate::probe::{Probe, Prober, run_probes};
+use crate::policy::probe::{Probe, Prober, run_probes};
 
 const NAMESPACES: [&str; 3] = ["x", "y", "z"];
 const PODS: [&str; 3] = ["a", "b", "c"];

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use svcnet_e2e::chain::{Attached, Chain};
 use svcnet_netlink::netns::OwnedNetNs;
 
-use crate::site::TestNode;
+use crate::runtimes::site::TestNode;
 
 /// svcnet first, followed by plugins that modify its result.
 fn chain(site: &TestNode, version: &str) -> Chain {

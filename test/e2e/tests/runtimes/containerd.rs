@@ -9,9 +9,9 @@ use prost::Message;
 use svcnet_cni::cri::{self, Runtime};
 use svcnet_e2e::{CommandOutput, until, wait_until};
 
-use crate::image;
-use crate::messages::SandboxList;
-use crate::site::TestNode;
+use crate::runtimes::image;
+use crate::runtimes::messages::SandboxList;
+use crate::runtimes::site::TestNode;
 
 pub(crate) struct Containerd<'a> {
     site: &'a TestNode,

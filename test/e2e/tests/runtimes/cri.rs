@@ -5,13 +5,13 @@ use std::process::Command;
 
 use svcnet_e2e::{until, wait_until};
 
-use crate::containerd::Containerd;
-use crate::image;
-use crate::messages::{
+use crate::runtimes::containerd::Containerd;
+use crate::runtimes::image;
+use crate::runtimes::messages::{
     ContainerConfig, CreateContainer, ExecSync, ExecSyncResponse, Id, Metadata, PortMapping, RunPodSandbox,
     SandboxConfig, SandboxStatusResponse,
 };
-use crate::site::TestNode;
+use crate::runtimes::site::TestNode;
 
 /// The node's address, as other hosts in the lab see it.
 const NODE: &str = "172.30.0.11";

@@ -4,9 +4,9 @@ use std::process::Command;
 
 use svcnet_e2e::wait_until;
 
-use crate::containerd::Containerd;
-use crate::image;
-use crate::site::TestNode;
+use crate::runtimes::containerd::Containerd;
+use crate::runtimes::image;
+use crate::runtimes::site::TestNode;
 
 /// ctr only looks in fixed directories: a private mount namespace provides them.
 pub(crate) fn ctr_run(site: &TestNode, containerd: &Containerd<'_>, args: &[&str]) -> Command {

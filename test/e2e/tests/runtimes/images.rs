@@ -7,9 +7,9 @@ use std::process::Command;
 use serde_json::Value;
 use svcnet_e2e::{CommandOutput, binary, until, wait_until};
 
-use crate::containerd::Containerd;
-use crate::ctr::ctr_run;
-use crate::site::TestNode;
+use crate::runtimes::containerd::Containerd;
+use crate::runtimes::ctr::ctr_run;
+use crate::runtimes::site::TestNode;
 
 const SVCNET: &str = concat!("docker.io/library/svcnet:", env!("CARGO_PKG_VERSION"));
 

@@ -9,9 +9,9 @@ use nix::unistd::Pid;
 use serde_json::json;
 use svcnet_e2e::{until, wait_until};
 
-use crate::containerd::Containerd;
-use crate::image;
-use crate::site::TestNode;
+use crate::runtimes::containerd::Containerd;
+use crate::runtimes::image;
+use crate::runtimes::site::TestNode;
 
 /// Kernel parameters that a kubelet would change for the whole machine. It sees files with its values in
 /// their place.

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use svcnet_e2e::{CommandOutput, Lab, wait_until};
 use svcnet_netlink::netns::NetNs;
 
-use crate::image;
+use crate::runtimes::image;
 
 /// An engine with a storage of its own, in a network without external connectivity.
 struct Engine {

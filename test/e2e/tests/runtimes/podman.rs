@@ -5,8 +5,8 @@ use std::process::Command;
 
 use svcnet_e2e::{CommandOutput, wait_until};
 
-use crate::image;
-use crate::site::TestNode;
+use crate::runtimes::image;
+use crate::runtimes::site::TestNode;
 
 struct Podman<'a> {
     site: &'a TestNode,

@@ -7,8 +7,8 @@ use svcnet_agent_api::{Agents, NoParameters, QueryError, Routes, serve_standby};
 use svcnet_runtime::{Context, Health, Informers, connect};
 
 use crate::etcd::Etcd;
-use crate::process::Server;
-use crate::shared::until;
+use crate::servers::process::Server;
+use crate::servers::shared::until;
 
 /// What the agent of `n1` runs on, with a token of that server.
 async fn agent_context(server: &Server) -> Context {

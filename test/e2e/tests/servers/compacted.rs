@@ -18,8 +18,8 @@ use serde_json::{Value, json};
 use svcnet_e2e::CommandOutput;
 
 use crate::etcd::{Etcd, SOON};
-use crate::process::Server;
-use crate::shared::until;
+use crate::servers::process::Server;
+use crate::servers::shared::until;
 
 /// An informer's state, built from its events.
 #[derive(Debug, Default)]

@@ -10,9 +10,9 @@ use kube::Api;
 use kube::api::ListParams;
 
 use crate::etcd::{Etcd, SOON};
-use crate::load::{Load, WriteLog};
-use crate::process::Server;
-use crate::shared::until;
+use crate::servers::load::{Load, WriteLog};
+use crate::servers::process::Server;
+use crate::servers::shared::until;
 
 /// Kills the server in each round; with an etcd, the two in turn.
 async fn run_kill_rounds(mut server: Server, mut etcd: Option<Etcd>, kills: usize) {

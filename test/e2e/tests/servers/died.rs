@@ -20,8 +20,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::etcd::Etcd;
-use crate::process::Server;
-use crate::shared::until;
+use crate::servers::process::Server;
+use crate::servers::shared::until;
 
 const NETWORK: [u8; 3] = [172, 31, 77];
 

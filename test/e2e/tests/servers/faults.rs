@@ -13,13 +13,13 @@ use nix::sys::signal::Signal;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use crate::died::{
+use crate::etcd::{Etcd, port};
+use crate::servers::died::{
     Agent, address, arguments, await_endpoints, create_service, ip, kubernetes_endpoints, renew_time,
     run_in_namespace, server,
 };
-use crate::etcd::{Etcd, port};
-use crate::process::Server;
-use crate::shared::{controller_leader, until};
+use crate::servers::process::Server;
+use crate::servers::shared::{controller_leader, until};
 
 /// The mount point of a small disk, for the child process of a test.
 const SMALL_DISK: &str = "SVCNET_E2E_SMALL_DISK";
@@ -256,7 +256,7 @@ fn a_server_with_a_full_disk_is_live_but_not_ready() {
     let output = Command::new("unshare")
         .args(["--map-root-user", "--mount", "sh", "-c", &script, "sh"])
         .arg(std::env::current_exe().unwrap())
-        .args(["--exact", "faults::child_fills_the_disk"])
+        .args(["--exact", "servers::faults::child_fills_the_disk"])
         .env(SMALL_DISK, disk.path())
         .output()
         .unwrap();

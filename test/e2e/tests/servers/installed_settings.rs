@@ -1,6 +1,6 @@
 //! Commands find a server that has none of the default locations.
 
-use crate::lone_host::{boot, start_server};
+use crate::servers::lone_host::{boot, start_server};
 
 const CONFIG: &str = "--config /etc/other.yaml";
 /// What `svcnet install --config` records.

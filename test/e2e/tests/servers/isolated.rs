@@ -16,9 +16,9 @@ use kube::Api;
 use kube::api::{PostParams, WatchEvent, WatchParams};
 use serde_json::json;
 
-use crate::load::{Load, WriteLog};
-use crate::process::Server;
-use crate::shared::until;
+use crate::servers::load::{Load, WriteLog};
+use crate::servers::process::Server;
+use crate::servers::shared::until;
 
 const DIR: &str = "SVCNET_ISOLATED_DIR";
 const MEMBERS: u8 = 3;
@@ -210,8 +210,8 @@ async fn child_cuts_members_off() {
 #[test]
 fn the_api_goes_on_while_a_member_of_its_etcd_is_cut_off() {
     let dir = tempfile::tempdir().unwrap();
-    let script =
-        "mount -t tmpfs tmpfs /run && exec \"$0\" --exact isolated::child_cuts_members_off --nocapture";
+    let script = "mount -t tmpfs tmpfs /run && \
+                  exec \"$0\" --exact servers::isolated::child_cuts_members_off --nocapture";
     let output = Command::new("unshare")
         .args([
             "--net",

@@ -10,7 +10,7 @@ use kube::api::{DeleteParams, ListParams, PostParams};
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use crate::shared::until;
+use crate::servers::shared::until;
 
 const WRITERS: usize = 8;
 

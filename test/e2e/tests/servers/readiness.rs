@@ -9,8 +9,8 @@ use kube::client::Body;
 use serde::Serialize;
 
 use crate::etcd::Etcd;
-use crate::process::Server;
-use crate::shared::until;
+use crate::servers::process::Server;
+use crate::servers::shared::until;
 
 /// Stops one thread with ptrace(2) until standard input is closed. The kernel resumes it if this program is
 /// killed.

@@ -17,7 +17,7 @@ use svcnet_api::Fields as _;
 use svcnet_e2e::{CommandOutput, svcnet, wait_until};
 use svcnet_runtime::{Scope, last_known};
 
-use crate::process::Server;
+use crate::servers::process::Server;
 
 /// The directories of all releases.
 fn releases() -> Vec<PathBuf> {

@@ -13,8 +13,8 @@ use kube::core::Status;
 use serde_json::json;
 
 use crate::etcd::{Etcd, SOON};
-use crate::load::{Load, WriteLog};
-use crate::process::Server;
+use crate::servers::load::{Load, WriteLog};
+use crate::servers::process::Server;
 
 pub(crate) async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let deadline = Instant::now() + SOON;

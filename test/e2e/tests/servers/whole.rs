@@ -12,7 +12,7 @@ use serde_json::json;
 use svcnet_e2e::CommandOutput;
 
 use crate::etcd::Etcd;
-use crate::process::Server;
+use crate::servers::process::Server;
 
 /// The commands of `svcnet store`, for the files of one server.
 struct Store {

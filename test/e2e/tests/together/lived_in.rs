@@ -5,7 +5,7 @@ use serde_json::Value;
 use svcnet_e2e::lived_in::{NAMESPACE, Variant};
 use svcnet_e2e::{Lab, until, wait_until};
 
-use crate::{kubectl, svcnet};
+use crate::together::{kubectl, svcnet};
 
 const GATEWAY: &str = "172.30.0.168";
 /// The Service `page` by layer 2, `routed` by BGP, `door` on each node, and the Gateway's TCP listener.

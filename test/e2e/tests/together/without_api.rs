@@ -13,7 +13,7 @@ use svcnet_e2e::lived_in::Variant;
 use svcnet_e2e::{Lab, until, wait_until};
 use svcnet_netlink::netns::NetNs;
 
-use crate::svcnet;
+use crate::together::svcnet;
 
 /// Only n2, the node under test, announces addresses and has a BGP session.
 const OBJECTS: &str = r#"

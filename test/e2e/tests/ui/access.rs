@@ -8,8 +8,8 @@ use serde_json::Value;
 use svcnet_e2e::{CommandOutput, Lab, until, wait_until};
 use svcnet_netlink::netns::OwnedNetNs;
 
-use crate::Background;
-use crate::browser::Browser;
+use crate::ui::Background;
+use crate::ui::browser::Browser;
 
 const OBJECTS: &str = "---
 apiVersion: v1

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use svcnet_e2e::Lab;
 use svcnet_netlink::netns::NetNs;
 
-use crate::Background;
-use crate::browser::Browser;
+use crate::ui::Background;
+use crate::ui::browser::Browser;
 
 const SERVICES: usize = 5000;
 const NODES: usize = 200;

@@ -3,8 +3,8 @@
 use serde_json::json;
 use svcnet_e2e::{Lab, wait_until};
 
-use crate::Background;
-use crate::browser::{Browser, Key};
+use crate::ui::Background;
+use crate::ui::browser::{Browser, Key};
 
 /// It would run if the page took it for markup.
 const MARKUP: &str = "<img/src=x/onerror=window.injected=1>";

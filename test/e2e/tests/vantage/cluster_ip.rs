@@ -1,6 +1,6 @@
 //! ClusterIPs: balanced over all endpoints, policy `Local`, no endpoints, other ports.
 
-use crate::stage::{Fixture, Mode};
+use crate::vantage::stage::{Fixture, Mode};
 
 const SERVICES: &str = "
 apiVersion: v1

@@ -7,8 +7,8 @@ use std::net::{IpAddr, TcpListener};
 
 use svcnet_e2e::{binary, wait_until};
 
-use crate::probe::{self, Destination, Outcome, Transport};
-use crate::stage::{Family, Fixture, Mode};
+use crate::vantage::probe::{self, Destination, Outcome, Transport};
+use crate::vantage::stage::{Family, Fixture, Mode};
 
 const READY: &str = "{ready: true}";
 const DRAINING: &str = "{ready: false, serving: true, terminating: true}";

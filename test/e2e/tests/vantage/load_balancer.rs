@@ -1,6 +1,6 @@
 //! Addresses reached from outside: LoadBalancer, source ranges, external IPs.
 
-use crate::stage::{EXTERNAL_IPS, Fixture};
+use crate::vantage::stage::{EXTERNAL_IPS, Fixture};
 
 const SERVICES: &str = "
 apiVersion: v1

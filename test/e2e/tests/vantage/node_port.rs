@@ -1,6 +1,6 @@
 //! Node ports: on every node and on its loopback, policy `Local`, no endpoints.
 
-use crate::stage::{Fixture, Mode};
+use crate::vantage::stage::{Fixture, Mode};
 
 const SERVICES: &str = "
 apiVersion: v1

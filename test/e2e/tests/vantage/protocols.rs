@@ -1,7 +1,7 @@
 //! UDP alongside TCP on the same port number.
 
-use crate::probe::Transport;
-use crate::stage::Fixture;
+use crate::vantage::probe::Transport;
+use crate::vantage::stage::Fixture;
 
 const SERVICES: &str = "
 apiVersion: v1

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use svcnet_e2e::{until, wait_until};
 
-use crate::probe::Destination;
-use crate::stage::{Family, Fixture, Mode};
-use crate::table::Expected;
+use crate::vantage::probe::Destination;
+use crate::vantage::stage::{Family, Fixture, Mode};
+use crate::vantage::table::Expected;
 
 const SERVICES: &str = "
 apiVersion: v1

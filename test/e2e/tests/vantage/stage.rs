@@ -16,7 +16,7 @@ use svcnet_api::types::PodCidr;
 use svcnet_e2e::{Lab, until};
 use svcnet_netlink::netns::NetNs;
 
-use crate::probe::Destination;
+use crate::vantage::probe::Destination;
 
 /// The nodes; the client's packets with the mark `i + 1` go through the i-th node.
 pub(crate) const NODES: [&str; 3] = ["n1", "n2", "n3"];

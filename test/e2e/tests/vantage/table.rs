@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 use anyhow::{bail, ensure};
 use svcnet_netlink::netns::NetNs;
 
-use crate::probe::{self, Destination, Outcome, Transport};
-use crate::stage::{Family, Fixture, Mode, Service};
+use crate::vantage::probe::{self, Destination, Outcome, Transport};
+use crate::vantage::stage::{Family, Fixture, Mode, Service};
 
 /// How long a change may take to be programmed on every node.
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -2,7 +2,7 @@
 
 use svcnet_e2e::wait_until;
 
-use crate::stage::Fixture;
+use crate::vantage::stage::Fixture;
 
 const SERVICES: &str = "
 apiVersion: v1

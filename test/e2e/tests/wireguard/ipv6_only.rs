@@ -2,8 +2,8 @@
 
 use svcnet_e2e::{Lab, wait_until};
 
-use crate::stream::assert_transfer;
-use crate::{PathKind, await_path, await_status_text, get, reaches, restart, shell};
+use crate::wireguard::stream::assert_transfer;
+use crate::wireguard::{PathKind, await_path, await_status_text, get, reaches, restart, shell};
 
 struct Node {
     name: &'static str,

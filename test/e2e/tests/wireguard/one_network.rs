@@ -10,8 +10,8 @@ use svcnet_e2e::chain::dir;
 use svcnet_e2e::{CommandOutput, Lab, binary, wait_until};
 use svcnet_netlink::netns::NetNs;
 
-use crate::stream::{Connection, Stream, assert_transfer};
-use crate::{
+use crate::wireguard::stream::{Connection, Stream, assert_transfer};
+use crate::wireguard::{
     PathKind, WIREGUARD, assert_matrix, await_path, await_status_text, peer_status, pod_ips, reaches,
     replace_key, restart, shell, start_pods, status, svcnet_on,
 };

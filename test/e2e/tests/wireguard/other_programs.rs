@@ -11,8 +11,8 @@ use svcnet_api::types::PodCidr;
 use svcnet_e2e::{CommandOutput, Lab, until, wait_until};
 use svcnet_netlink::netns::NetNs;
 
-use crate::stream::assert_transfer;
-use crate::{
+use crate::wireguard::stream::assert_transfer;
+use crate::wireguard::{
     PathKind, SERVICE_ADDRESS, SERVICE_IP, WIREGUARD, await_path, await_status_text, pod_ips, reaches, shell,
     start_pods, status, svcnet_on, values,
 };
@@ -184,7 +184,7 @@ fn a_laptop_reaches_services_and_names_as_far_as_policies_allow() {
     assert_nodes_cannot_admit_others(&lab);
 
     // The key of the VPN outlasts that of its node.
-    crate::replace_key(&lab, "n1");
+    crate::wireguard::replace_key(&lab, "n1");
     reaches(&lab, "client", SERVICE_ADDRESS, &["web1", "web2"]);
 
     vpn(&lab, &["rm", "anna"]).text();

@@ -3,7 +3,7 @@
 
 use svcnet_e2e::{Lab, until, wait_until};
 
-use crate::{WIREGUARD, svcnet_on};
+use crate::wireguard::{WIREGUARD, svcnet_on};
 
 const CHAIN: &str = "ip broken incoming";
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use svcnet_e2e::{Lab, wait_until};
 use svcnet_netlink::netns::NetNs;
 
-use crate::stream::{Stream, assert_transfer};
-use crate::{
+use crate::wireguard::stream::{Stream, assert_transfer};
+use crate::wireguard::{
     PathKind, assert_matrix, await_path, await_status_text, pod_ips, reaches, replace_key, restart, shell,
     start_pods, status,
 };

@@ -2,8 +2,8 @@
 
 use svcnet_e2e::{Lab, wait_until};
 
-use crate::stream::{Connection, Stream, assert_transfer};
-use crate::{PathKind, await_path, await_status_text, restart, shell, start_pods};
+use crate::wireguard::stream::{Connection, Stream, assert_transfer};
+use crate::wireguard::{PathKind, await_path, await_status_text, restart, shell, start_pods};
 
 const NODES: [&str; 3] = ["n2", "n1", "n3"];
 

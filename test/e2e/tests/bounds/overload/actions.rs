@@ -7,7 +7,7 @@ use http::Method;
 use serde_json::json;
 
 use super::shapes::Target;
-use crate::client::Request;
+use crate::bounds::client::Request;
 
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 const METADATA: &str = "application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s.io";

@@ -16,8 +16,8 @@ use tokio::time::{sleep, timeout};
 
 use super::fixtures;
 use super::server::Server;
-use crate::client::{Api, Client, Protocol, Reply, Request};
-use crate::until;
+use crate::bounds::client::{Api, Client, Protocol, Reply, Request};
+use crate::bounds::until;
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 /// The timing of an agent (pkg/network/node/src/heartbeat.rs).
@@ -164,7 +164,7 @@ impl Bystanders<'_> {
         let mut last: Option<Value> = None;
         loop {
             let mut watch = admin.watch(CONTROLLER_LEASE).await?;
-            while let Some(event) = timeout(crate::TIMEOUT, watch.next())
+            while let Some(event) = timeout(crate::bounds::TIMEOUT, watch.next())
                 .await
                 .context("the controllers' Lease is not renewed")??
             {

@@ -6,7 +6,7 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::shapes::{self, Field, Shape, Target, field};
-use crate::client::{JSON, MERGE_PATCH, Reply, Request};
+use crate::bounds::client::{JSON, MERGE_PATCH, Reply, Request};
 
 /// The name of the objects that updates and patches apply to.
 pub(super) const SMALL: &str = "small";

@@ -18,7 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
 use super::shapes::{self, Shape, Target};
-use crate::client::{Api, JSON, encode_base64};
+use crate::bounds::client::{Api, JSON, encode_base64};
 
 const GROUP_PATH: &str = "/apis/remote.test/v1";
 
@@ -205,7 +205,7 @@ async fn register(admin: &Api, port: u16, ca_bundle: &Value) -> Result<()> {
     let collection = "/apis/apiregistration.k8s.io/v1/apiservices";
     admin.create(collection, &api_service).await?;
 
-    crate::until("the APIService is available", async || {
+    crate::bounds::until("the APIService is available", async || {
         let api_service = admin.get(&format!("{collection}/v1.remote.test")).await?;
         anyhow::ensure!(
             api_service["status"]["conditions"][0]["status"] == "True",

@@ -8,8 +8,8 @@ use svcnet_api::Fields as _;
 
 use super::cases::SMALL;
 use super::shapes::Target;
-use crate::client::{Api, Client, Protocol};
-use crate::until;
+use crate::bounds::client::{Api, Client, Protocol};
+use crate::bounds::until;
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 const TENANTS: usize = 6;

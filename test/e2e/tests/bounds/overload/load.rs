@@ -25,7 +25,7 @@ use super::extensions::Extensions;
 use super::fixtures::{self, Worker};
 use super::shapes::{self, Target};
 use super::tally::Statistics;
-use crate::client::{Api, Client, Connection, Reply, Request};
+use crate::bounds::client::{Api, Client, Connection, Reply, Request};
 
 /// The server keeps its objects in memory by design. These and [`CHURNED_MAX`] more make about 30 MB.
 const STORED_BYTES_MAX: usize = 22_000_000;
@@ -202,7 +202,7 @@ impl<'a> Load<'a> {
 
             // The server may have refused the whole burst while it was still busy with the previous one.
             let name = action.to_string();
-            let deadline = Instant::now() + crate::TIMEOUT;
+            let deadline = Instant::now() + crate::bounds::TIMEOUT;
             while !self.statistics.is_accepted(&name)
                 && self.is_applicable(action)
                 && Instant::now() < deadline
@@ -407,7 +407,7 @@ impl<'a> Load<'a> {
         let deletion = Request::new(Method::DELETE, format!("/api/v1/namespaces/{name}"));
         self.admin.call(&deletion).await?;
 
-        crate::until("the server lists the objects of the APIService", async || {
+        crate::bounds::until("the server lists the objects of the APIService", async || {
             ensure!(self.extensions.has_listed(&name), "not in {name}");
             Ok(())
         })

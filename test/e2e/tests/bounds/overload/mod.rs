@@ -25,7 +25,7 @@ use self::bystanders::{Bystanders, Observations};
 use self::load::Load;
 use self::server::Server;
 use self::tally::Statistics;
-use crate::{block_on, env_number, until};
+use crate::bounds::{block_on, env_number, until};
 
 const MB: usize = 1_000_000;
 

@@ -9,8 +9,8 @@ use std::sync::Mutex;
 
 use tempfile::TempDir;
 
-use crate::client::Client;
-use crate::port;
+use crate::bounds::client::Client;
+use crate::etcd::port;
 
 const CGROUPS: &str = "/sys/fs/cgroup";
 /// Waits for the end of its input, which only the test holds open, and then removes the cgroup `$0` with its

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 
-use crate::client::Reply;
+use crate::bounds::client::Reply;
 
 #[derive(Debug, Default)]
 pub(super) struct Statistics {

@@ -24,8 +24,8 @@ use svcnet_netlink::netns::NetNs;
 use self::process::Process;
 use self::scene::{BATCH_LABEL, Instance, NAME_PREFIX, Scene, Script, Template};
 use self::traffic::Traffic;
-use crate::client::{Api, Client, JSON, MERGE_PATCH, Request};
-use crate::{block_on, env_number, until};
+use crate::bounds::client::{Api, Client, JSON, MERGE_PATCH, Request};
+use crate::bounds::{block_on, env_number, until};
 
 /// The batches that exist at once have fewer nodes than the lab has pod networks.
 const BATCH_SIZE: usize = 50;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use svcnet_api::{Fields as _, registry};
 
 use super::traffic::Traffic;
-use crate::client::encode_base64;
+use crate::bounds::client::encode_base64;
 
 /// The start of the name of each object that the soak deletes.
 pub(super) const NAME_PREFIX: &str = "gone";

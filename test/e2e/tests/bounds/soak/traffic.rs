@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-use crate::client::{Api, Request};
+use crate::bounds::client::{Api, Request};
 
 pub(super) const SERVER: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 11);
 const AGENT: Ipv4Addr = Ipv4Addr::new(172, 30, 0, 12);

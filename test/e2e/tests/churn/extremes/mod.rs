@@ -23,8 +23,8 @@ use svcnet_e2e::{Lab, until, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 use self::cases::{Case, Schemas};
-use crate::api::{Api, Response};
-use crate::env_count;
+use crate::churn::api::{Api, Response};
+use crate::churn::env_count;
 
 /// The limit of the server's heap and stacks (`RLIMIT_DATA`). It aborts when an allocation fails.
 const MEMORY_BYTES_MAX: u64 = 1 << 30;

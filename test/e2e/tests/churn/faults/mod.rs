@@ -33,7 +33,7 @@ use self::membership::Change;
 use self::release::Release;
 use self::topology::{FIRST_SERVER, Host, Role, SPARE, Topology};
 use self::trial::{Tolerance, Trial};
-use crate::env_count;
+use crate::churn::env_count;
 
 /// The faults of `test/run`, each once.
 const SHORT_RUN: [Kind; 4] = [
@@ -142,8 +142,7 @@ fn random_faults_affect_only_their_own_paths() {
         None => Topology::NAMES.to_vec(),
     };
 
-    let test = "faults::random_faults_affect_only_their_own_paths";
-    sandbox::run(test, &topologies, |topology, logs| {
+    sandbox::run(&topologies, |topology, logs| {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().subsec_nanos();
         let seed = env_count("SVCNET_FAULT_SEED", now as usize);
         println!(

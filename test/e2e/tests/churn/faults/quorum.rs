@@ -23,8 +23,7 @@ const OUTAGE: Duration = Duration::from_secs(45);
 
 #[test]
 fn pods_reach_each_other_while_servers_restart_without_a_quorum() {
-    let test = "faults::quorum::pods_reach_each_other_while_servers_restart_without_a_quorum";
-    sandbox::run(test, &["vxlan-managed"], |topology, logs| {
+    sandbox::run(&["vxlan-managed"], |topology, logs| {
         let binary = svcnet_e2e::binary();
         let mut trial = Trial::start(topology.clone(), logs, &Release::CURRENT, [&binary, &binary]);
         for fault in growth(&topology, &mut Xoshiro256PlusPlus::seed_from_u64(1)) {

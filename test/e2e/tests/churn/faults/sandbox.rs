@@ -20,9 +20,9 @@ exit"#;
 /// The number of clusters that fit on two cores, with debug binaries.
 const CONCURRENT_MAX: usize = 4;
 
-/// Calls `body` with each topology and a directory for logs, with several at the same time. `test` is the
-/// full name of the calling test.
-pub(crate) fn run(test: &str, topologies: &[&str], body: impl FnOnce(Topology, &Path)) {
+/// Calls `body` with each topology and a directory for logs, with several at the same time. Call this from
+/// the thread of the test, which has its name.
+pub(crate) fn run(topologies: &[&str], body: impl FnOnce(Topology, &Path)) {
     if let (Ok(topology), Some(logs)) = (std::env::var(TOPOLOGY), std::env::var_os(LOGS)) {
         let logs = PathBuf::from(logs);
         body(Topology::named(&topology), &logs);
@@ -30,6 +30,8 @@ pub(crate) fn run(test: &str, topologies: &[&str], body: impl FnOnce(Topology, &
         return;
     }
 
+    let thread = std::thread::current();
+    let test = thread.name().unwrap();
     let mut failed = Vec::new();
     for batch in topologies.chunks(CONCURRENT_MAX) {
         failed.extend(run_together(test, batch));

@@ -279,7 +279,7 @@ impl Connection {
     pub(super) fn attempt(&self, fixture: &Fixture, timeout: Duration) -> anyhow::Result<()> {
         // The verdict of `why` does not depend on the client's ARP cache.
         if self.source == Source::Client {
-            crate::shell(&fixture.lab, "client", "ip neighbour flush dev eth0");
+            crate::faults::shell(&fixture.lab, "client", "ip neighbour flush dev eth0");
         }
         let netns = NetNs::open(&fixture.lab.namespace(&self.member())).unwrap();
         netns.run(|| self.attempt_in_netns(fixture, timeout)).unwrap()

@@ -164,7 +164,7 @@ pub(super) fn perform(fixture: &Fixture, actions: &[Action]) {
     let lab = &fixture.lab;
     for action in actions {
         match action {
-            Action::Shell { member, script } => crate::shell(lab, member, script),
+            Action::Shell { member, script } => crate::faults::shell(lab, member, script),
             Action::Apply(manifest) => lab.apply(&format!("---\n{manifest}")),
             Action::Delete(object) => {
                 let words: Vec<&str> = ["delete", "--wait=false"]
@@ -226,7 +226,7 @@ fn await_port_state(lab: &Lab, node: Node, port: u16, state: &str) {
 fn ports(lab: &Lab, node: Node, arguments: &[&str]) -> CommandOutput {
     let binary = binary().to_string_lossy().into_owned();
     let node = node.name();
-    let directory = format!("--data-dir={}", crate::data_dir(lab, &node));
+    let directory = format!("--data-dir={}", crate::faults::data_dir(lab, &node));
     lab.exec(
         &node,
         &[&[binary.as_str(), "ports", &directory], arguments].concat(),

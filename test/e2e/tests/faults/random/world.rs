@@ -326,7 +326,7 @@ impl Fixture {
                 &[&pod_label, "--container-port=80"],
             );
             objects.push(host_port_pod(node).to_string());
-            crate::shell(
+            crate::faults::shell(
                 &lab,
                 &node.name(),
                 &format!("ip address add {}/32 dev eth0", node.second_address()),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 use svcnet_api::Fields as _;
 
-use crate::traffic::shell;
+use crate::operations::traffic::shell;
 
 /// Links that the lab or the test has created on a node.
 const FOREIGN_LINKS: [&str; 4] = ["lo", "eth0", "tun0", "void"];

@@ -15,7 +15,7 @@ use svcnet_netlink::changes::{ChangeListener, Notification, Topic};
 use svcnet_netlink::monitor::{ChangeKind, Event, Group};
 use svcnet_netlink::netns::NetNs;
 
-use crate::traffic::{
+use crate::operations::traffic::{
     FRONTENDS, SERVICE, TUNNEL, WG_QUICK, connect, request, responds, shell, start_web2, try_shell,
 };
 

@@ -10,7 +10,7 @@ use svcnet_e2e::{CommandOutput, Machine, svcnet};
 use super::{
     api, assert_contains, assert_tokens_work, compare, extensions, objects, path_of, releases, unpack,
 };
-use crate::lone_host::{boot, start_server};
+use crate::servers::lone_host::{boot, start_server};
 
 fn releases_with(name: &str) -> Vec<PathBuf> {
     let mut found = releases();

@@ -10,7 +10,7 @@ use svcnet_netlink::netns::NetNs;
 use super::manifests::{POOLS, ZONE};
 use super::model::{Claim, ClaimKind, Resource, Restart, Step, TENANTS, Tenant};
 use super::program::Program;
-use crate::{kubectl, svcnet};
+use crate::together::{kubectl, svcnet};
 
 pub(super) struct Cluster {
     /// By port.

@@ -6,9 +6,9 @@ use rand::RngExt as _;
 use serde_json::json;
 
 use super::{FaultGenerator, names};
-use crate::random::connection::{Source, Target};
-use crate::random::fault::{Action, Class, Fault, Impact, Subject};
-use crate::random::world::{
+use crate::faults::random::connection::{Source, Target};
+use crate::faults::random::fault::{Action, Class, Fault, Impact, Subject};
+use crate::faults::random::world::{
     API_ADDRESS, FIXTURE_POOL, GATEWAY_HOSTS, GATEWAY_SECRET, Lan, NODES, Node, Site, dns_entries,
 };
 

@@ -5,9 +5,9 @@ use std::net::Ipv4Addr;
 use rand::RngExt as _;
 
 use super::{FaultGenerator, names};
-use crate::random::connection::{Source, Target};
-use crate::random::fault::{Action, Class, Fault, Impact, Subject};
-use crate::random::world::NODES;
+use crate::faults::random::connection::{Source, Target};
+use crate::faults::random::fault::{Action, Class, Fault, Impact, Subject};
+use crate::faults::random::world::NODES;
 
 const ABSENT_MAC: &str = "02:00:00:00:00:99";
 

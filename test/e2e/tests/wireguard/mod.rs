@@ -1,6 +1,5 @@
 //! `--overlay wireguard` in labs. Where the kernel has no WireGuard, these tests run it in user space;
 //! `test/vm/run wireguard` runs the kernel's.
-#![allow(clippy::unwrap_used, reason = "a test says what it expects")]
 
 mod ipv6_only;
 mod one_network;

@@ -1,11 +1,5 @@
 //! Real container runtimes on a lab node: containerd through its CRI and with `ctr`, podman, and chains with
 //! the reference plugins. Only `test/runtimes/run` runs these tests; it installs what they need.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
 
 mod chains;
 mod containerd;

@@ -1,6 +1,4 @@
 //! Features in combination: the lived-in cluster, and competing claims of tenants and host programs.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking")]
-#![allow(clippy::disallowed_methods, reason = "tests remove their own directories")]
 
 mod claims;
 mod lived_in;

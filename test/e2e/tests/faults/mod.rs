@@ -1,6 +1,5 @@
 //! Staged faults: `svcnet why` names the cause of each, in the same words on every node and on a machine
 //! outside the cluster.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking")]
 
 mod access;
 mod hosts;

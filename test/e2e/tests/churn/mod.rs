@@ -1,12 +1,5 @@
 //! A lab whose objects never settle: endpoints come and go under constant load, and an agent is killed again
 //! and again. Counts are small here; `test/soak` runs the same tests with large ones.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
-#![allow(clippy::disallowed_methods, reason = "tests remove their own directories")]
 
 mod api;
 mod endpoints;
@@ -15,7 +8,7 @@ mod faults;
 mod ingress;
 mod kill;
 mod kube_proxy;
-mod load;
+pub(crate) mod load;
 mod rollouts;
 mod upgrade;
 

@@ -1,10 +1,4 @@
 //! The optional features for bare-metal networks, each with its real peer.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
 
 mod api_address;
 mod bgp;
@@ -17,9 +11,6 @@ mod dns_entries;
 mod dns_over_tls;
 mod guides;
 mod home;
-#[expect(dead_code, reason = "shared with the churn tests")]
-#[path = "../churn/load.rs"]
-mod load;
 mod names;
 mod network;
 mod node_addresses;

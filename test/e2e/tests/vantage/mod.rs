@@ -1,12 +1,6 @@
 //! Every Service rule from every vantage: a pod on the endpoint's node, a pod on another node, the endpoint
 //! itself, a node with and one without an endpoint, a node through its loopback, and a host outside, all in
 //! both families. Each table row names the pods that answer and the source address they see.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
 
 mod cluster_ip;
 mod endpoints;

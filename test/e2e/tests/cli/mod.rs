@@ -1,11 +1,4 @@
 //! The commands of svcnet and kubectl, as users type them.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
-#![allow(clippy::disallowed_methods, reason = "tests remove their own directories")]
 
 mod commands;
 mod connectivity;

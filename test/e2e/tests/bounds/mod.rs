@@ -1,16 +1,8 @@
 //! Memory stays bounded: under expensive requests, and after many objects have come and gone. Sizes are small
 //! here; `test/soak` runs the same tests with large ones.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
 
 mod client;
 mod overload;
-#[path = "../../../../pkg/base/store/tests/etcd/port.rs"]
-mod port;
 mod soak;
 
 use std::time::{Duration, Instant};

@@ -1,5 +1,4 @@
 //! The dashboard in a real browser, `svcnet status --watch`, and how the host reaches a lab.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod access;
 mod browser;

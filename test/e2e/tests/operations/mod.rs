@@ -1,11 +1,4 @@
 //! Running a cluster: installation, other programs on the host, readiness, crashes and security.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
-#![allow(clippy::disallowed_methods, reason = "tests remove their own directories")]
 
 mod convergence;
 mod exposure;

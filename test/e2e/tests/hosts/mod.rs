@@ -1,13 +1,6 @@
 //! Hosts in this test's own namespaces. Two hosts that were cluster nodes, with pods, Services, policies,
 //! host ports and an announced address, are restored by `svcnet cleanup`: links, addresses, routes, rules,
 //! neighbours, tables, sysctls, files. Another test changes a node's address at run time.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
-#![allow(clippy::disallowed_methods, reason = "tests remove their own directories")]
 
 mod access;
 mod backup;

@@ -1,23 +1,13 @@
 //! Ingress, from kubectl to the HTTP response.
-#![allow(clippy::unwrap_used, reason = "a test says what it expects")]
 
-#[path = "ingress/built_in.rs"]
 mod built_in;
-#[path = "ingress/entrances.rs"]
 mod entrances;
-#[path = "ingress/external_auth.rs"]
 mod external_auth;
-#[path = "ingress/gateway.rs"]
 mod gateway;
-#[path = "ingress/gateway_addresses.rs"]
 mod gateway_addresses;
-#[path = "ingress/headers.rs"]
 mod headers;
-#[path = "ingress/options.rs"]
 mod options;
-#[path = "ingress/secrets.rs"]
 mod secrets;
-#[path = "ingress/upstream.rs"]
 mod upstream;
 
 use std::collections::BTreeSet;
