@@ -9,7 +9,7 @@ mod custom;
 mod dns;
 mod dns_entries;
 #[allow(clippy::unwrap_used, clippy::expect_used, reason = "shared with tests")]
-#[path = "../../../pkg/base/store/tests/etcd/mod.rs"]
+#[path = "../../../pkg/base/store/tests/store/etcd/mod.rs"]
 mod etcd;
 mod fast_path;
 mod ingress;

@@ -2,7 +2,7 @@
 //! and a model of acknowledged writes for informers.
 
 pub mod model;
-#[path = "../../../pkg/base/store/tests/etcd/port.rs"]
+#[path = "../../../pkg/base/store/tests/store/etcd/port.rs"]
 mod port;
 mod server;
 mod transcript;

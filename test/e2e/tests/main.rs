@@ -11,7 +11,7 @@ mod bounds;
 mod churn;
 mod cli;
 mod cni;
-#[path = "../../../pkg/base/store/tests/etcd/mod.rs"]
+#[path = "../../../pkg/base/store/tests/store/etcd/mod.rs"]
 mod etcd;
 mod fast_path;
 mod faults;

@@ -7,7 +7,7 @@ use crate::faults::Observers;
 const ROOT: u32 = 0;
 const NOBODY: u32 = 65534;
 
-pub(crate) fn commands_agree(observers: &Observers<'_>) {
+pub(super) fn commands_agree(observers: &Observers<'_>) {
     for (arguments, expected) in [
         ("proxy services web --node n2", "web on n2 (here)"),
         ("proxy diff --node n3", "the kernel is up to date"),

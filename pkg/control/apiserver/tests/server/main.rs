@@ -23,7 +23,7 @@ mod data_dir;
 mod deletion;
 mod encoding;
 mod encryption;
-#[path = "../../../../base/store/tests/etcd/mod.rs"]
+#[path = "../../../../base/store/tests/store/etcd/mod.rs"]
 mod etcd;
 mod events;
 mod expectations;

@@ -1,4 +1,4 @@
-//! The controllers and the node role against the real API server, over loopback.
+//! The controllers and the node role, mostly against the real API server, over loopback.
 
 #![allow(
     clippy::unwrap_used,
@@ -12,8 +12,10 @@ mod endpoints;
 mod failing_objects;
 mod harness;
 mod loadbalancer;
+mod missing_addresses;
 mod names;
 mod namespaces;
 mod node_lifecycle;
 mod nodes;
+mod service_table;
 mod volumes;

@@ -1,0 +1,12 @@
+//! The netlink clients against the kernel, in network namespaces.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    reason = "a test fails by panicking"
+)]
+
+mod chains;
+mod conntrack;
+mod nft;
+mod packet;
+mod rtnetlink;

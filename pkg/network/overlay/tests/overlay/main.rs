@@ -1,0 +1,12 @@
+//! The overlay in network namespaces.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    reason = "a test fails by panicking"
+)]
+
+mod flannel;
+mod kernel;
+mod paths;
+mod scale;
+mod world;
