@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_syncs_leave_the_window() {
+    fn old_slow_syncs_leave_the_window() {
         let mut samples = Samples::default();
         samples.add(vec![(1, histogram(100, 100))]);
         assert_eq!(samples.p99_millis(1), Some(128));

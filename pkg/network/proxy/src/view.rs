@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn deleted_slices_leave_neither_names_nor_capacity() {
+    fn slow_deleted_slices_leave_neither_names_nor_capacity() {
         let mut view = View::new("n1");
         let mut dirty = BTreeSet::new();
         for number in 0..500 {

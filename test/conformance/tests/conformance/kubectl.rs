@@ -12,19 +12,23 @@ fn table_files() -> Vec<String> {
     names
 }
 
+fn table_of(test: &str) -> &str {
+    test.strip_prefix("slow_").unwrap_or(test)
+}
+
 /// Defines a test for each table, and one that checks that the list is complete.
 macro_rules! tables {
     ($($name:ident),* $(,)?) => {
         $(
             #[test]
             fn $name() {
-                svcnet_conformance::run_table(stringify!($name));
+                svcnet_conformance::run_table(table_of(stringify!($name)));
             }
         )*
 
         #[test]
         fn every_table_is_run() {
-            let mut listed = [$(concat!(stringify!($name), ".txt")),*];
+            let mut listed = [$(format!("{}.txt", table_of(stringify!($name)))),*];
             listed.sort_unstable();
 
             assert_eq!(table_files(), listed);
@@ -34,15 +38,15 @@ macro_rules! tables {
 
 tables! {
     access,
-    clients,
+    slow_clients,
     gateway,
-    look,
-    networking,
-    objects,
-    patches,
-    services,
+    slow_look,
+    slow_networking,
+    slow_objects,
+    slow_patches,
+    slow_services,
     services_dual,
     storage,
-    watch,
+    slow_watch,
     workloads,
 }

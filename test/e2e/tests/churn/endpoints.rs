@@ -188,7 +188,7 @@ fn has_endpoint(node: &NetNs, address: SocketAddr) -> Option<bool> {
 }
 
 #[test]
-fn no_connection_fails_while_endpoints_come_drain_and_go() {
+fn slow_no_connection_fails_while_endpoints_come_drain_and_go() {
     const WORKERS: u16 = 4;
     let cycles = u16::try_from(env_count("SVCNET_CHURN_ENDPOINTS", 50)).unwrap();
     let fixture = Fixture::up();

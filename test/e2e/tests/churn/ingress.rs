@@ -114,7 +114,7 @@ fn median(samples: &[u64]) -> u64 {
 }
 
 #[test]
-fn no_request_fails_while_ingresses_and_their_pods_change() {
+fn slow_no_request_fails_while_ingresses_and_their_pods_change() {
     // `test/soak` makes 100 changes a minute.
     let minutes = env_count("SVCNET_INGRESS_MINUTES", 0);
     let (changes, interval) = match minutes {

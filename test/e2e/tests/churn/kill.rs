@@ -297,7 +297,7 @@ fn start_agent(lab: &Lab) {
 }
 
 #[test]
-fn a_killed_agent_leaves_nothing_wrong() {
+fn slow_a_killed_agent_leaves_nothing_wrong() {
     let kills = env_count("SVCNET_CHURN_KILLS", 10);
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
     let seed = (u64::from(now.subsec_nanos()) << 32) | now.as_secs() | 1;

@@ -110,7 +110,7 @@ fn pod_names(lab: &Lab) -> BTreeSet<String> {
 }
 
 #[test]
-fn no_request_fails_while_deployments_roll_out() {
+fn slow_no_request_fails_while_deployments_roll_out() {
     let deployments = env_count("SVCNET_DEPLOYMENTS", 2);
     let replicas = env_count("SVCNET_REPLICAS", 2);
     let nodes = (deployments * replicas).div_ceil(PODS_PER_NODE).max(2);

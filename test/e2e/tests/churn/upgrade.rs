@@ -18,7 +18,7 @@ use crate::churn::faults::workload::pod_ip;
 use crate::churn::faults::{backend, sandbox};
 
 #[test]
-fn an_upgrade_to_this_version_on_wireguard_loses_nothing() {
+fn slow_an_upgrade_to_this_version_on_wireguard_loses_nothing() {
     sandbox::run(&["wireguard"], |topology, logs| {
         // The server and relay, and a node behind a router with both direct and relayed paths.
         let hosts = ["n1", "n3"].map(|name| topology.host(name));

@@ -84,7 +84,7 @@ fn kubectl_versions() -> Vec<PathBuf> {
 }
 
 #[test]
-fn a_first_day_with_kubernetes() {
+fn slow_a_first_day_with_kubernetes() {
     let lab = Lab::up(&["--nodes", "2"]);
     for kubectl in kubectl_versions() {
         let shell = Shell::new(&lab, &kubectl);

@@ -45,7 +45,7 @@ fn assert_cleaned_up(lab: &Lab) {
 }
 
 #[test]
-fn every_connection_is_tried_and_a_firewall_is_named() {
+fn slow_every_connection_is_tried_and_a_firewall_is_named() {
     let lab = Lab::up(&["--dual-stack"]);
     lab.apply(POOL);
 

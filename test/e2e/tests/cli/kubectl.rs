@@ -51,7 +51,7 @@ fn until_output(lab: &Lab, command: &str, text: &str) {
 }
 
 #[test]
-fn kubectl_shows_roles_logs_events_and_ready_stand_ins() {
+fn slow_kubectl_shows_roles_logs_events_and_ready_stand_ins() {
     let lab = Lab::up(&["--nodes", "2"]);
     lab.apply(CHART_PODS);
     only_servers_have_a_role(&lab);

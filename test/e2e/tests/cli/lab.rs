@@ -191,7 +191,7 @@ fn pod_ipv6(lab: &Lab, pod: &str) -> String {
 
 /// Dual-stack: IPv6 between pods on one node and on two, for names, and towards the outside.
 #[test]
-fn a_dual_stack_lab_has_both_families_everywhere() {
+fn slow_a_dual_stack_lab_has_both_families_everywhere() {
     let single = Lab::up(&["--nodes", "1"]);
     let refused = svcnet(&["lab", "up", "--name", single.name(), "--dual-stack"]);
     assert!(!refused.ok && refused.err.contains("without IPv6"), "{refused:?}");

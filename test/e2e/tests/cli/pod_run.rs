@@ -29,7 +29,7 @@ fn wait_until_removed(lab: &Lab, pod: &str) {
 }
 
 #[test]
-fn process_pods_start_restart_and_terminate() {
+fn slow_process_pods_start_restart_and_terminate() {
     // The agent runs no kubelet, as on a host outside a lab.
     let lab = Lab::up(&["--nodes", "1", "--agent-arg=--lab-pods="]);
     a_pod_without_processes_is_not_ready(&lab);

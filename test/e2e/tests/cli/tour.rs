@@ -151,7 +151,7 @@ fn the_tour_of_the_readme_works() {
 }
 
 #[test]
-fn the_tour_of_the_lab_works() {
+fn slow_the_tour_of_the_lab_works() {
     let page = page("docs/lab.md");
     let (_, tour) = page.split_once("## A first tour\n").unwrap();
     let (tour, _) = tour.split_once("\n## ").unwrap();
@@ -161,7 +161,7 @@ fn the_tour_of_the_lab_works() {
 }
 
 #[test]
-fn the_tour_of_the_ingress_works() {
+fn slow_the_tour_of_the_ingress_works() {
     let page = page("docs/ingress.md");
     let (tour, _) = page.split_once("\n## ").unwrap();
     let steps = steps(tour);

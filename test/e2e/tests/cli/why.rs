@@ -101,7 +101,7 @@ fn expect_unreachable(lab: &Lab, node: &str, source: &str, target: &str, expecte
 /// Checks each kind of source and target, from several nodes; the source address that the pod sees is
 /// compared with the predicted one.
 #[test]
-fn a_working_connection_is_explained() {
+fn slow_a_working_connection_is_explained() {
     let lab = cluster();
     let both = "reaches web1 on n2 or web2 on n3 (one of 2)";
 
@@ -191,7 +191,7 @@ fn a_working_connection_is_explained() {
 }
 
 #[test]
-fn errors_of_the_api_are_named() {
+fn slow_errors_of_the_api_are_named() {
     let lab = cluster();
     expect_unreachable(&lab, "n3", "visitor", "wbe:80", "hint: did you mean web?");
     expect_unreachable(
@@ -388,7 +388,7 @@ fn manual_slice(address: &str) -> String {
 }
 
 #[test]
-fn the_proxy_of_a_node_is_shown() {
+fn slow_the_proxy_of_a_node_is_shown() {
     let lab = cluster();
     let address = lab.cluster_ip("web");
     lab.apply(&manual_slice(&lab.pod_ip("web1")));

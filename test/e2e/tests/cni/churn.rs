@@ -65,7 +65,7 @@ impl Ledger {
 }
 
 #[test]
-fn killed_agents_lose_and_leak_nothing() {
+fn slow_killed_agents_lose_and_leak_nothing() {
     let pods = std::env::var("SVCNET_CNI_PODS").ok();
     let pods: usize = pods.map_or(40, |text| text.parse().expect("SVCNET_CNI_PODS must be a number"));
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();

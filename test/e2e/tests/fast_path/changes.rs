@@ -70,7 +70,7 @@ fn reaches(cluster: &Cluster, client: &Client, pod: &str) -> bool {
 }
 
 #[test]
-fn a_removed_endpoint_keeps_its_tcp_connections_and_loses_its_udp_flows() {
+fn slow_a_removed_endpoint_keeps_its_tcp_connections_and_loses_its_udp_flows() {
     let cluster = Cluster::up(&[]);
     let to = cluster.service("far")[0];
     let tcp = cluster.connect_cached(Type::STREAM, to);

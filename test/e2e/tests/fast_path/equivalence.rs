@@ -304,7 +304,7 @@ fn env_number(name: &str, default: usize) -> usize {
 }
 
 #[test]
-fn random_changes_have_the_same_effect_with_and_without_the_cache() {
+fn slow_random_changes_have_the_same_effect_with_and_without_the_cache() {
     let seed = env_number("SVCNET_FAST_PATH_SEED", 1);
     let mut changes = Change::all();
     changes.shuffle(&mut StdRng::seed_from_u64(seed as u64));

@@ -42,7 +42,7 @@ fn set_timeouts(cluster: &Cluster, seconds: &str) {
 }
 
 #[test]
-fn a_cached_connection_outlives_conntrack_timeouts_and_its_agent() {
+fn slow_a_cached_connection_outlives_conntrack_timeouts_and_its_agent() {
     let cluster = Cluster::up(&[]);
     cluster.wait_for_self_test();
     let to = cluster.service("far")[0];
@@ -118,7 +118,7 @@ fn a_cached_connection_outlives_conntrack_timeouts_and_its_agent() {
 }
 
 #[test]
-fn conntrack_sees_the_end_of_a_cached_connection() {
+fn slow_conntrack_sees_the_end_of_a_cached_connection() {
     let cluster = Cluster::up(&[]);
     let to = cluster.service("far")[0];
     // The timeouts are those of TIME_WAIT and of a connection that was reset.
@@ -161,7 +161,7 @@ fn conntrack_sees_the_end_of_a_cached_connection() {
 
 /// Conntrack compares a reset with the last acknowledgement that it saw, and sequence numbers wrap.
 #[test]
-fn a_reset_arrives_after_gibibytes_that_conntrack_has_not_seen() {
+fn slow_a_reset_arrives_after_gibibytes_that_conntrack_has_not_seen() {
     let cluster = Cluster::up(&[]);
     let client = cluster.connect_cached(Type::STREAM, cluster.service("far")[0]);
     let peer = format!("ss -Htn state established dport = {}", client.local().port());
@@ -176,7 +176,7 @@ fn a_reset_arrives_after_gibibytes_that_conntrack_has_not_seen() {
 }
 
 #[test]
-fn a_connection_that_left_the_cache_gets_its_timeout_back() {
+fn slow_a_connection_that_left_the_cache_gets_its_timeout_back() {
     let cluster = Cluster::up(&[]);
     let client = cluster.connect_cached(Type::STREAM, cluster.service("far")[0]);
     wait_until("the idle connection has left the cache", || {
@@ -208,7 +208,7 @@ fn a_connection_that_left_the_cache_gets_its_timeout_back() {
 
 /// The agent must not take the last packets before a reset for a sign of life.
 #[test]
-fn a_reset_ends_the_entry_of_a_busy_connection() {
+fn slow_a_reset_ends_the_entry_of_a_busy_connection() {
     let cluster = Cluster::up(&[]);
     let to = cluster.service("far")[0];
     // The resets fall into different phases of the first renewals.
@@ -232,7 +232,7 @@ fn a_reset_ends_the_entry_of_a_busy_connection() {
 }
 
 #[test]
-fn a_thousand_flows_stay_cached() {
+fn slow_a_thousand_flows_stay_cached() {
     let cluster = Cluster::up(&[]);
     let to = cluster.service("far")[0];
     let clients: Vec<Client> = (0..500).map(|_| cluster.connect(Type::DGRAM, to)).collect();
@@ -258,7 +258,7 @@ fn a_thousand_flows_stay_cached() {
 }
 
 #[test]
-fn a_restart_keeps_the_qdiscs_and_an_agent_without_the_flag_removes_them() {
+fn slow_a_restart_keeps_the_qdiscs_and_an_agent_without_the_flag_removes_them() {
     let cluster = Cluster::up(&[]);
     let client = cluster.connect_cached(Type::STREAM, cluster.service("far")[0]);
     let has_qdisc = || cluster.shell("n1", "tc qdisc show dev eth0").contains("clsact");
@@ -276,7 +276,7 @@ fn a_restart_keeps_the_qdiscs_and_an_agent_without_the_flag_removes_them() {
 }
 
 #[test]
-fn a_full_cache_leaves_connections_on_the_normal_path() {
+fn slow_a_full_cache_leaves_connections_on_the_normal_path() {
     let cluster = Cluster::up(&["--agent-arg=--fast-path-flows=3", "--agent-arg=--overlay=direct"]);
     let to = cluster.service("far")[0];
     let first = cluster.connect_cached(Type::STREAM, to);
@@ -313,7 +313,7 @@ fn drop_vxlan_without_checksums(lab: &Lab) {
 }
 
 #[test]
-fn the_self_test_runs_again_when_the_underlay_changes() {
+fn slow_the_self_test_runs_again_when_the_underlay_changes() {
     let cluster = Cluster::up(&[]);
     cluster.wait_for_self_test();
 
@@ -328,7 +328,7 @@ fn the_self_test_runs_again_when_the_underlay_changes() {
 }
 
 #[test]
-fn a_failed_self_test_disables_the_fast_path_and_says_why() {
+fn slow_a_failed_self_test_disables_the_fast_path_and_says_why() {
     let cluster = Cluster::up_with(&[], |lab| {
         drop_vxlan_without_checksums(lab);
         for node in ["n2", "n1"] {

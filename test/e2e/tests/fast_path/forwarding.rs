@@ -114,12 +114,12 @@ fn every_kind_of_connection_is_cached_with_vxlan() {
 }
 
 #[test]
-fn every_kind_of_connection_is_cached_with_direct_routes() {
+fn slow_every_kind_of_connection_is_cached_with_direct_routes() {
     every_connection_carries_data(&Cluster::up(&["--dual-stack", "--agent-arg=--overlay=direct"]));
 }
 
 #[test]
-fn headers_arrive_as_by_the_normal_path() {
+fn slow_headers_arrive_as_by_the_normal_path() {
     let cluster = Cluster::up(&[]);
     cluster.wait_for_self_test();
     let client = cluster.connect_cached(Type::DGRAM, cluster.service("far")[0]);
@@ -165,7 +165,7 @@ fn headers_arrive_as_by_the_normal_path() {
 }
 
 #[test]
-fn datagrams_without_replies_are_cached_but_limited_pods_are_not() {
+fn slow_datagrams_without_replies_are_cached_but_limited_pods_are_not() {
     let cluster = Cluster::up(&[]);
     let bind = |member| {
         let any = SocketAddr::from((Ipv6Addr::UNSPECIFIED, PORT + 1));

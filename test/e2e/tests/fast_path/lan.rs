@@ -213,7 +213,7 @@ fn connections_with_the_lan_are_cached_with_vxlan() {
 }
 
 #[test]
-fn connections_with_the_lan_are_cached_with_direct_routes() {
+fn slow_connections_with_the_lan_are_cached_with_direct_routes() {
     every_route_carries_data(&Lan::new(Cluster::up(&[
         "--dual-stack",
         "--agent-arg=--overlay=direct",
@@ -221,7 +221,7 @@ fn connections_with_the_lan_are_cached_with_direct_routes() {
 }
 
 #[test]
-fn the_new_holder_of_an_address_caches_its_flows() {
+fn slow_the_new_holder_of_an_address_caches_its_flows() {
     let lan = Lan::new(Cluster::up(&[]));
     let client = lan.connect_cached(&lan.load_balancer("far")[0], Type::DGRAM);
 
@@ -263,7 +263,7 @@ fn a_flow_that_ipsec_protects_is_not_cached() {
 }
 
 #[test]
-fn cached_packets_keep_the_priority_that_a_rule_assigns() {
+fn slow_cached_packets_keep_the_priority_that_a_rule_assigns() {
     let lan = Lan::new(Cluster::up(&[]));
     let rules = format!(
         "table ip t {{ chain c {{ type filter hook forward priority 0; meta priority set \"1:7\"; }}; }}; \

@@ -25,7 +25,7 @@ fn assert_carries_data(cluster: &Cluster, to: SocketAddr, passes: [u64; 2]) {
 }
 
 #[test]
-fn a_peer_needs_no_fast_path() {
+fn slow_a_peer_needs_no_fast_path() {
     let cluster = Cluster::up_with(&[], |lab| restart(lab, "n2", &["--agent-arg=--fast-path=false"]));
     wait_until("the self-test has passed", || {
         cluster.ops("n1", "/status").contains("tested with")
@@ -85,7 +85,7 @@ fn join_as_flannel(cluster: &Cluster) -> SocketAddr {
 }
 
 #[test]
-fn a_peer_may_run_flannel() {
+fn slow_a_peer_may_run_flannel() {
     let cluster = Cluster::up(&[]);
     let pod = join_as_flannel(&cluster);
     cluster.wait_for_self_test();
@@ -109,7 +109,7 @@ fn wireguard_keeps_the_traffic_between_nodes() {
 }
 
 #[test]
-fn connections_are_cached_over_an_ipv6_underlay() {
+fn slow_connections_are_cached_over_an_ipv6_underlay() {
     let args = [
         "--dual-stack",
         "--server-arg=--node-ip=fd00:172:30::11",
@@ -131,7 +131,7 @@ fn connections_are_cached_over_an_ipv6_underlay() {
 }
 
 #[test]
-fn a_proxy_in_user_space_keeps_its_connections() {
+fn slow_a_proxy_in_user_space_keeps_its_connections() {
     let cluster = Cluster::up(&["--agent-arg=--proxy-mode=userspace"]);
     assert_carries_data(&cluster, cluster.pod("far")[0], [0, 0]);
     assert_carries_data(&cluster, cluster.service("far")[0], [2, 0]);

@@ -9,7 +9,7 @@ use crate::faults::{Observers, access, data_dir, load_balancer, pool, service, s
 
 /// The client is on n3, the server on n2, and n4 is there to fail.
 #[test]
-fn faults_on_hosts_are_named_everywhere() {
+fn slow_faults_on_hosts_are_named_everywhere() {
     let lab = Lab::up(&["--nodes", "4"]);
     for (pod, node) in [("web", "n2"), ("visitor", "n3"), ("last", "n4")] {
         lab.pod(pod, node, &format!("app={pod}"));

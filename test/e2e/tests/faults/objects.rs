@@ -199,7 +199,7 @@ fn create_faulty_objects(lab: &Lab) {
 }
 
 #[test]
-fn faults_in_objects_are_named_everywhere() {
+fn slow_faults_in_objects_are_named_everywhere() {
     let lab = Lab::up(&[]);
     create_faulty_objects(&lab);
     let observers = Observers::new(&lab);

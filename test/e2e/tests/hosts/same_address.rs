@@ -19,7 +19,7 @@ fn add_nat(host: &Host) {
 }
 
 #[test]
-fn the_second_node_with_an_address_is_not_ready_and_both_are_named() {
+fn slow_the_second_node_with_an_address_is_not_ready_and_both_are_named() {
     let root = tempfile::tempdir().unwrap();
     let mut first = Host::new("v1", root.path());
     let mut second = Host::new("v2", root.path());

@@ -170,7 +170,7 @@ fn await_pool_address(lab: &Lab, gateway: &str) -> String {
 }
 
 #[test]
-fn all_protocols_are_served_at_the_nodes_and_then_at_addresses_of_a_pool() {
+fn slow_all_protocols_are_served_at_the_nodes_and_then_at_addresses_of_a_pool() {
     let lab = Lab::up(&[]);
     for (name, node) in [("a", "n2"), ("b", "n3")] {
         lab.pod(name, node, &format!("app={name}"));

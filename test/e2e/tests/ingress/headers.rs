@@ -30,7 +30,7 @@ fn request(lab: &Lab) -> Response {
 }
 
 #[test]
-fn headers_follow_their_config_map() {
+fn slow_headers_follow_their_config_map() {
     let lab = Lab::up(&[]);
     lab.pod("a", "n2", "app=a");
     assert!(lab.kubectl(&["expose", "pod", "a", "--port=80"]).ok);

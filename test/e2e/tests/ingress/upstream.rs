@@ -27,7 +27,7 @@ fn kubectl(lab: &Lab, command: &str) -> String {
 }
 
 #[test]
-fn the_built_in_components_serve_the_tutorials_next_steps() {
+fn slow_the_built_in_components_serve_the_tutorials_next_steps() {
     let lab = Lab::up(&["--nodes", "1"]);
     let applied = lab.kubectl(&["apply", "-f", MANIFEST]);
     assert!(applied.ok, "{}", applied.err);

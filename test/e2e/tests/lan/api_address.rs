@@ -170,7 +170,7 @@ fn assert_no_request_failed(machine: &mut Machine) {
 }
 
 #[test]
-fn the_api_address_stays_with_a_healthy_holder_which_hands_it_over_without_a_failed_request() {
+fn slow_the_api_address_stays_with_a_healthy_holder_which_hands_it_over_without_a_failed_request() {
     let mut network = Network::new();
     let (mut client, mut servers) = start::<2>(&mut network);
     let first = holder(&mut servers);

@@ -119,7 +119,7 @@ fn bird_gets_the_routes_and_gets_them_again_after_its_restart() {
 }
 
 #[test]
-fn restarts_lose_no_connection_over_bgp_and_a_failed_node_is_withdrawn() {
+fn slow_restarts_lose_no_connection_over_bgp_and_a_failed_node_is_withdrawn() {
     let lab = Lab::up(&["--bgp"]);
     lab.pod("web", "n2", "app=web");
     let netns = |member| NetNs::open(&lab.namespace(member)).unwrap();
@@ -184,7 +184,7 @@ fn count_crossings(router: &mut Machine, address: &str) -> usize {
 }
 
 #[test]
-fn packets_for_closed_ports_do_not_loop_and_gaps_in_the_configuration_are_reported() {
+fn slow_packets_for_closed_ports_do_not_loop_and_gaps_in_the_configuration_are_reported() {
     let lab = Lab::up(&["--nodes=1", "--bgp"]);
     lab.pod("web", "n1", "app=web");
     lab.exec(
@@ -316,7 +316,7 @@ stringData: {{password: {password}}}"
 }
 
 #[test]
-fn frr_gets_both_families_with_four_byte_numbers_a_password_and_attributes() {
+fn slow_frr_gets_both_families_with_four_byte_numbers_a_password_and_attributes() {
     let lab = Lab::up(&["--nodes=1", "--dual-stack"]);
     let mut router = Machine::of(&lab, "client");
     let start = "/usr/lib/frr/bgpd -d -f /run/frr/bgpd.conf";
@@ -379,7 +379,7 @@ fn establish(mut stream: &TcpStream) -> std::io::Result<()> {
 }
 
 #[test]
-fn routers_that_hang_flood_or_send_garbage_affect_only_their_bgp_sessions() {
+fn slow_routers_that_hang_flood_or_send_garbage_affect_only_their_bgp_sessions() {
     type Behaviour = fn(&TcpStream) -> std::io::Result<()>;
     let behaviours: [(&str, Behaviour); 3] = [
         ("garbage", |mut stream| stream.write_all(&[0x55; 5000])),

@@ -52,7 +52,7 @@ fn issue(home: &mut Home, name: &str) -> String {
 }
 
 #[test]
-fn failed_validations_are_limited_per_host_and_block_no_other_order() {
+fn slow_failed_validations_are_limited_per_host_and_block_no_other_order() {
     let mut home = start(Home::new());
     home.node.run("kubectl create namespace red");
     home.request("red", "shop", &entries(7, "shop.wrong.test"));
@@ -81,7 +81,7 @@ fn failed_validations_are_limited_per_host_and_block_no_other_order() {
 }
 
 #[test]
-fn a_secret_that_keeps_being_deleted_gets_five_certificates() {
+fn slow_a_secret_that_keeps_being_deleted_gets_five_certificates() {
     let mut home = start(Home::new());
     issue(&mut home, "shop");
     for _ in 0..4 {
@@ -95,7 +95,7 @@ fn a_secret_that_keeps_being_deleted_gets_five_certificates() {
 }
 
 #[test]
-fn a_rate_limit_stops_all_orders_and_outlasts_a_restart() {
+fn slow_a_rate_limit_stops_all_orders_and_outlasts_a_restart() {
     let mut home = start(Home::new());
     home.router.run("touch /run/ca/limit");
     home.request("default", "many", &entries(30, "h#.good.test"));
@@ -124,7 +124,7 @@ fn a_rate_limit_stops_all_orders_and_outlasts_a_restart() {
 }
 
 #[test]
-fn the_account_is_bound_updated_and_replaced() {
+fn slow_the_account_is_bound_updated_and_replaced() {
     let key = "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W";
     let mut home = Home::new();
     home.pebble.set("externalAccountBindingRequired", json!(true));
@@ -174,7 +174,7 @@ fn the_account_is_bound_updated_and_replaced() {
 }
 
 #[test]
-fn a_certificate_is_replaced_when_the_ca_suggests_it() {
+fn slow_a_certificate_is_replaced_when_the_ca_suggests_it() {
     let mut home = start(Home::new());
     home.router.run("touch /run/ca/revoked");
     issue(&mut home, "shop");

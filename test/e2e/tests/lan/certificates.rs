@@ -135,7 +135,7 @@ fn curl(root: &str, host: &str, port: u16) -> String {
 }
 
 #[test]
-fn certificates_are_issued_after_an_outage_and_failures_are_explained() {
+fn slow_certificates_are_issued_after_an_outage_and_failures_are_explained() {
     let pebble = Pebble::new(CA);
     let (lab, mut ca) = lab_with(&pebble);
     lab.apply(OBJECTS);
@@ -184,7 +184,7 @@ fn certificates_are_issued_after_an_outage_and_failures_are_explained() {
 }
 
 #[test]
-fn certificates_are_renewed_even_if_the_ca_loses_the_account() {
+fn slow_certificates_are_renewed_even_if_the_ca_loses_the_account() {
     let pebble = Pebble::new(CA);
     let (lab, mut ca) = lab_with(&pebble);
     let root = pebble.start(&mut ca, "127.0.0.1:53", 24);

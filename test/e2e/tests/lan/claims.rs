@@ -73,7 +73,7 @@ fn get(host: &str) -> String {
 }
 
 #[test]
-fn holders_and_readiness_outlast_a_restart_with_a_dead_webhook() {
+fn slow_holders_and_readiness_outlast_a_restart_with_a_dead_webhook() {
     let api_flag = format!("--server-arg=--api-address={API}");
     let lab = Lab::up(&[
         "--nodes=1",

@@ -98,7 +98,7 @@ fn why(lab: &Lab, source: &str, target: &str, parts: &[&str]) {
 }
 
 #[test]
-fn why_knows_next_hops_addresses_names_and_certificates() {
+fn slow_why_knows_next_hops_addresses_names_and_certificates() {
     let lab = Lab::up(&[
         "--nodes=2",
         "--bgp",
@@ -269,7 +269,7 @@ fn checks_canaries_and_certificates(lab: &Lab) {
 }
 
 #[test]
-fn status_knows_extensions_and_the_watch_agrees() {
+fn slow_status_knows_extensions_and_the_watch_agrees() {
     let lab = Lab::up(&["--nodes=2", "--server-arg=--node-load-balancer"]);
     let tested = svcnet(&lab, &["test", "-o", "json"]);
     let report: Value = serde_json::from_str(&tested.out).unwrap();

@@ -43,7 +43,7 @@ fn await_removal(home: &mut Home) {
 }
 
 #[test]
-fn a_wildcard_certificate_by_rfc_2136_becomes_the_default() {
+fn slow_a_wildcard_certificate_by_rfc_2136_becomes_the_default() {
     let mut home = home(WILDCARD);
     home.node.run(
         "svcnet pod run web --label app=web --container-port 80 >/dev/null 2>&1 &
@@ -175,7 +175,7 @@ fn namespaces_order_only_their_domains_and_cnames_are_followed() {
 }
 
 #[test]
-fn cloudflare_may_reject_the_token_and_limit_the_rate() {
+fn slow_cloudflare_may_reject_the_token_and_limit_the_rate() {
     let mut home = home(WILDCARD);
     home.set_secret(SECRET, "provider=cloudflare api-token=expired");
     let status = home.await_status("Invalid access token (code 9109)");
@@ -210,7 +210,7 @@ fn cloudflare_may_reject_the_token_and_limit_the_rate() {
 }
 
 #[test]
-fn the_records_of_a_killed_server_are_removed_even_if_dns_01_is_disabled() {
+fn slow_the_records_of_a_killed_server_are_removed_even_if_dns_01_is_disabled() {
     let mut home = home(WILDCARD);
     control_secondary(&mut home, "zone-freeze");
     home.set_secret(SECRET, CLOUDFLARE);
@@ -222,7 +222,7 @@ fn the_records_of_a_killed_server_are_removed_even_if_dns_01_is_disabled() {
 }
 
 #[test]
-fn a_record_that_httpreq_creates_after_the_timeout_is_removed() {
+fn slow_a_record_that_httpreq_creates_after_the_timeout_is_removed() {
     let mut home = home(WILDCARD);
     let endpoint = format!("provider=httpreq endpoint=http://{PRIMARY}/dns username=lego");
     home.set_secret(SECRET, &format!("{endpoint} password=wrong"));
@@ -232,7 +232,7 @@ fn a_record_that_httpreq_creates_after_the_timeout_is_removed() {
 }
 
 #[test]
-fn a_record_that_cloudflare_creates_after_the_timeout_is_removed() {
+fn slow_a_record_that_cloudflare_creates_after_the_timeout_is_removed() {
     order_from_slow_provider(&mut home(WILDCARD), CLOUDFLARE);
 }
 

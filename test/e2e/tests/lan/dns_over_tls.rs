@@ -165,7 +165,7 @@ fn unbound_gets_queries_over_tls_and_its_failures_never_lead_to_plain_text() {
 }
 
 #[test]
-fn the_flag_for_upstreams_accepts_tls_also_in_the_keeper() {
+fn slow_the_flag_for_upstreams_accepts_tls_also_in_the_keeper() {
     let directory = certificates();
     let ca = directory.path().join("dns.crt");
     let lab = Lab::up(&[

@@ -102,7 +102,7 @@ fn the_guide_for_one_box_works() {
 }
 
 #[test]
-fn the_guide_for_three_servers_works() {
+fn slow_the_guide_for_three_servers_works() {
     let servers = [("s1", 11), ("s2", 12), ("s3", 13)];
     let mut network = Network::new();
     let mut machines = machines(&mut network, &servers);

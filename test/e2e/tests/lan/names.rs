@@ -111,7 +111,7 @@ for _ in range(20000): sender.sendto(bytes(5) + random.randbytes(200), ("224.0.0
 }
 
 #[test]
-fn avahi_keeps_a_name_that_has_only_an_ipv6_address_among_hundreds() {
+fn slow_avahi_keeps_a_name_that_has_only_an_ipv6_address_among_hundreds() {
     let lab = lab();
     let mut client = Machine::of(&lab, "client");
     start_avahi(&mut client, "nas");
@@ -135,7 +135,7 @@ fn avahi_keeps_a_name_that_has_only_an_ipv6_address_among_hundreds() {
 }
 
 #[test]
-fn dnsmasq_and_unbound_forward_the_lan_zone() {
+fn slow_dnsmasq_and_unbound_forward_the_lan_zone() {
     let lab = lab();
     lab.apply(OBJECTS);
     kubectl(

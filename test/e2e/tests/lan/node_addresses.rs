@@ -83,7 +83,7 @@ fn one_node_shares_its_address_but_no_port_that_is_in_use() {
 }
 
 #[test]
-fn a_class_requests_the_addresses_of_the_nodes_that_can_serve() {
+fn slow_a_class_requests_the_addresses_of_the_nodes_that_can_serve() {
     let lab = Lab::up(&["--nodes=2"]);
     lab.pod("web", "n2", "app=web");
     let class = "loadBalancerClass: svcnet.io/node";
@@ -104,7 +104,7 @@ fn a_class_requests_the_addresses_of_the_nodes_that_can_serve() {
 }
 
 #[test]
-fn adding_the_flag_moves_no_service_off_its_pool_address() {
+fn slow_adding_the_flag_moves_no_service_off_its_pool_address() {
     let lab = Lab::up(&["--nodes=1"]);
     lab.pod("old", "n1", "app=old");
     lab.apply(POOL);

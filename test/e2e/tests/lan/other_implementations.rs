@@ -29,7 +29,7 @@ fn await_closed(lab: &Lab, url: &str) {
 }
 
 #[test]
-fn annotations_of_cilium_and_kube_vip_fix_and_share_addresses() {
+fn slow_annotations_of_cilium_and_kube_vip_fix_and_share_addresses() {
     let lab = Lab::up(&["--nodes=1"]);
     lab.pod("web", "n1", "app=web");
     lab.apply(POOL);
@@ -76,7 +76,7 @@ fn annotations_of_cilium_and_kube_vip_fix_and_share_addresses() {
 }
 
 #[test]
-fn an_address_or_the_label_of_k3s_selects_the_nodes() {
+fn slow_an_address_or_the_label_of_k3s_selects_the_nodes() {
     let lab = Lab::up(&["--nodes=2"]);
     lab.pod("web", "n1", "app=web");
     lab.exec("n2", &["ip", "address", "add", "172.30.0.22/24", "dev", "eth0"])

@@ -157,7 +157,7 @@ fn host_ports_and_node_ports_wait(lab: &Lab) {
 }
 
 #[test]
-fn holders_and_programs_keep_their_ports_also_across_a_restart() {
+fn slow_holders_and_programs_keep_their_ports_also_across_a_restart() {
     let lab = lab_with_two_pods();
     an_ingress_waits_for_a_service(&lab);
     a_gateway_waits_for_a_program_that_has_stopped(&lab);
@@ -190,7 +190,7 @@ fn holders_and_programs_keep_their_ports_also_across_a_restart() {
 }
 
 #[test]
-fn a_load_balancer_answers_on_every_address_and_yields_to_a_program_without_the_api() {
+fn slow_a_load_balancer_answers_on_every_address_and_yields_to_a_program_without_the_api() {
     let lab = Lab::up(&[
         "--nodes=2",
         "--dual-stack",
@@ -239,7 +239,7 @@ fn a_load_balancer_answers_on_every_address_and_yields_to_a_program_without_the_
 }
 
 #[test]
-fn why_and_status_name_the_holders_of_ports() {
+fn slow_why_and_status_name_the_holders_of_ports() {
     let lab = Lab::up(&["--nodes=2", "--server-arg=--api-address=172.30.0.50"]);
     let _programs = [
         listen(&lab, "n2", "0.0.0.0:80"),

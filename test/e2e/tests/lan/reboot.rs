@@ -62,7 +62,7 @@ fn await_objects(node: &mut Machine, client: &mut Machine, reason: &str) {
 }
 
 #[test]
-fn a_reservation_survives_a_reboot_in_which_svcnet_starts_first() {
+fn slow_a_reservation_survives_a_reboot_in_which_svcnet_starts_first() {
     let disk = tempfile::tempdir().unwrap();
     let mut network = Network::new();
     let mut client = network.machine("client", ROUTER);

@@ -72,7 +72,7 @@ fn assert_all_paths_work(lab: &Lab) {
 }
 
 #[test]
-fn pods_work_on_hosts_with_ufw_and_with_docker() {
+fn slow_pods_work_on_hosts_with_ufw_and_with_docker() {
     let lab = Lab::up(&[]);
     for node in ["n2", "n3"] {
         assert!(lab.lab(&["node", "stop"], &[node]).ok);
@@ -123,7 +123,7 @@ fn remove_obstacles(machine: &mut Machine, expected: &[&str]) {
 }
 
 #[test]
-fn obstacles_are_named_with_the_command_that_removes_them() {
+fn slow_obstacles_are_named_with_the_command_that_removes_them() {
     let lab = Lab::up(&[]);
     for node in ["n2", "n3"] {
         assert!(lab.lab(&["node", "stop"], &[node]).ok);

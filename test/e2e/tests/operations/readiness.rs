@@ -55,7 +55,7 @@ const FAULTS: [Fault; 3] = [
 ];
 
 #[test]
-fn obstacles_to_packets_are_named_until_removed() {
+fn slow_obstacles_to_packets_are_named_until_removed() {
     let lab = Lab::up(&["--nodes", "4"]);
     lab.pod("web", "n4", "app=nginx");
 

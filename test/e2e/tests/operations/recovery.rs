@@ -169,7 +169,7 @@ fn a_killed_server_loses_nothing() {
 
 /// A node's cable is cut: its pods leave the Service, and return with the node.
 #[test]
-fn a_cut_node_is_left_out_until_it_heals() {
+fn slow_a_cut_node_is_left_out_until_it_heals() {
     let lab = Lab::up(&[]);
     lab.web();
     lab.apply(NGINX);

@@ -235,7 +235,7 @@ fn a_stopped_agent_serves_until_the_next_one_takes_over() {
 }
 
 #[test]
-fn a_keeper_does_not_stay_forever() {
+fn slow_a_keeper_does_not_stay_forever() {
     let lab = lab_with("nftables", &["--restart-grace-period=10m", "--drain-timeout=1s"]);
     let mut tunnel = Tunnel::open(&lab, INGRESS).unwrap();
 

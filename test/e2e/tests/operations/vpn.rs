@@ -61,7 +61,7 @@ const UNTOUCHED: UplinkState = UplinkState {
 };
 
 #[test]
-fn replies_leave_through_the_link_of_the_request() {
+fn slow_replies_leave_through_the_link_of_the_request() {
     let lab = Lab::up_with_proxy_mode(
         "nftables",
         &[

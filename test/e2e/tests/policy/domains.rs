@@ -151,7 +151,7 @@ fn syn_retransmissions(lab: &Lab, pod: &str) -> String {
 }
 
 #[test]
-fn connections_that_follow_their_lookups_succeed_while_the_agent_restarts() {
+fn slow_connections_that_follow_their_lookups_succeed_while_the_agent_restarts() {
     let lab = lab_with_allowlist();
     let client = NetNs::open(&lab.namespace("client")).unwrap();
     let sink = client

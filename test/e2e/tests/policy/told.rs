@@ -23,7 +23,7 @@ spec:
 ";
 
 #[test]
-fn policy_audit_shows_the_effect_of_a_policy() {
+fn slow_policy_audit_shows_the_effect_of_a_policy() {
     let lab = Lab::up(&[]);
     lab.pod_with(
         "web",

@@ -315,7 +315,7 @@ pub(crate) fn probes(pods: &[Destination], ports: &[(Protocol, u16)]) -> Vec<Pro
 }
 
 #[test]
-fn every_pair_of_nine_pods_under_sixty_policies() {
+fn slow_every_pair_of_nine_pods_under_sixty_policies() {
     let mut fixture = Fixture::new(Lab::up(&["--dual-stack"]));
     fixture.check("without a policy");
     assert!(fixture.expected().iter().all(|allowed| *allowed));

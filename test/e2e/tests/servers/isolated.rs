@@ -208,7 +208,7 @@ async fn child_cuts_members_off() {
 
 /// `test/soak` sets `SVCNET_ETCD_CUTS` to 30.
 #[test]
-fn the_api_goes_on_while_a_member_of_its_etcd_is_cut_off() {
+fn slow_the_api_goes_on_while_a_member_of_its_etcd_is_cut_off() {
     let dir = tempfile::tempdir().unwrap();
     let script = "mount -t tmpfs tmpfs /run && \
                   exec \"$0\" --exact servers::isolated::child_cuts_members_off --nocapture";

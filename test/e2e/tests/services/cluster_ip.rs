@@ -165,7 +165,7 @@ fn session_affinity_keeps_a_client_on_one_pod() {
 
 /// Scenario 10.
 #[test]
-fn a_named_target_port_is_that_of_each_pod() {
+fn slow_a_named_target_port_is_that_of_each_pod() {
     let lab = Lab::up(&[]);
     lab.pod_with("web1", "n2", "app=nginx", &["--container-port", "8080=http"]);
     lab.pod_with("web2", "n3", "app=nginx", &["--container-port", "8181=http"]);
@@ -229,7 +229,7 @@ fn a_service_without_selector_leads_to_hand_made_endpoints() {
 /// A ServiceCIDR extends the range at run time: its addresses are allocated and reachable, also from nodes,
 /// which route them through the bridge.
 #[test]
-fn a_range_that_is_added_works_at_once() {
+fn slow_a_range_that_is_added_works_at_once() {
     let lab = Lab::up(&[]);
     lab.web();
     lab.apply(

@@ -180,7 +180,7 @@ fn another_node_takes_over_when_the_owner_dies() {
 
 /// Scenario 18.
 #[test]
-fn the_older_config_map_is_understood() {
+fn slow_the_older_config_map_is_understood() {
     let lab = Lab::up(&["--nodes", "2"]);
     lab.pod("web1", "n2", "app=nginx");
     lab.apply(SERVICE);
@@ -230,7 +230,7 @@ fn pool(name: &str, namespace: &str, range: &str) -> String {
 
 /// A Service is announced only if an advertisement selects it, and from the preferred node.
 #[test]
-fn services_are_announced_by_choice() {
+fn slow_services_are_announced_by_choice() {
     let lab = Lab::up(&["--nodes", "2"]);
     lab.pod("web1", "n2", "app=nginx");
     lab.apply(SERVICE);

@@ -115,7 +115,7 @@ fn fqdn(alias: &str) -> String {
 
 /// Additional pod names, which container runtimes pass through the CNI capability `aliases`.
 #[test]
-fn a_pod_has_its_aliases_where_no_service_has_them() {
+fn slow_a_pod_has_its_aliases_where_no_service_has_them() {
     let lab = Lab::up(&[]);
     lab.web();
     for (pod, aliases) in [
@@ -165,7 +165,7 @@ fn run(netns: &NetNs, command: &str) -> String {
 /// Scenarios 19 and 20. The upstream is a small name server on the host outside the cluster. That host's own
 /// queries to the cluster DNS get no answer.
 #[test]
-fn external_names_are_followed() {
+fn slow_external_names_are_followed() {
     let lab = Lab::up(&[
         "--agent-arg=--upstream-dns=172.30.0.100",
         "--agent-arg=--dns-allow=172.30.0.101,192.0.2.0/24",

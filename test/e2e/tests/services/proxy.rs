@@ -3,7 +3,7 @@
 use svcnet_e2e::{Lab, until, wait_until};
 
 #[test]
-fn the_rules_are_readable_and_health_is_reported() {
+fn slow_the_rules_are_readable_and_health_is_reported() {
     let lab = Lab::up(&[]);
     lab.web();
     lab.apply(

@@ -64,7 +64,7 @@ fn request_until_stopped(lab: &Lab, from: &str, url: &str, stop: &AtomicBool) ->
 /// A client connects without pause while the ConfigMap goes through all modes: no connection fails, and a
 /// long-lived one survives. Nothing of the previous mode remains.
 #[test]
-fn the_config_map_switches_every_node_without_an_interruption() {
+fn slow_the_config_map_switches_every_node_without_an_interruption() {
     let lab = Lab::up(&[]);
     lab.web();
     lab.pod("visitor", "n2", "app=visitor");

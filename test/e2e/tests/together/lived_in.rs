@@ -52,7 +52,7 @@ fn a_lived_in_cluster_works_and_restarts_while_its_extensions_hang() {
 }
 
 #[test]
-fn a_lived_in_cluster_needs_no_ingress() {
+fn slow_a_lived_in_cluster_needs_no_ingress() {
     let lab = Lab::lived_in(Variant::Gateways, &["--nodes=2"]);
     assert_eq!(kubectl(&lab, "get ingresses -A -o name").text(), "");
     await_frontends(&lab);

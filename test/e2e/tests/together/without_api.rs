@@ -147,7 +147,7 @@ fn every_feature_comes_back_without_the_api() {
 }
 
 #[test]
-fn wireguard_and_the_userspace_proxy_come_back_without_the_api() {
+fn slow_wireguard_and_the_userspace_proxy_come_back_without_the_api() {
     let lab = start(&["--agent-arg=--overlay=wireguard", "--agent-arg=--wireguard-relay"]);
     lab.set_proxy_mode("userspace");
     connect_laptop(&lab);

@@ -67,7 +67,7 @@ spec:
 ";
 
 #[test]
-fn the_page_follows_a_changing_cluster() {
+fn slow_the_page_follows_a_changing_cluster() {
     let lab = Lab::up(&[]);
     lab.web();
     lab.pod("cart1", "n1", "app=crat");

@@ -24,12 +24,12 @@ spec: {ipFamilyPolicy: RequireDualStack, selector: {app: nobody}, ports: [{port:
 ";
 
 #[test]
-fn cluster_addresses() {
+fn slow_cluster_addresses() {
     check_tables(&Fixture::up(&[]));
 }
 
 #[test]
-fn cluster_addresses_by_relays() {
+fn slow_cluster_addresses_by_relays() {
     check_tables(&Fixture::up_with_proxy_mode(Mode::Userspace, &[]));
 }
 

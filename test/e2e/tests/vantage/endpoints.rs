@@ -55,7 +55,7 @@ fn slice(name: &str, service: &str, family: Family, port: u16, endpoints: &str) 
 
 /// Checks the behaviour of KEP-1669 for each policy.
 #[test]
-fn terminating_endpoints() {
+fn slow_terminating_endpoints() {
     let fixture = Fixture::up(&[]);
     let manifests = [
         service_with_slices(&fixture, "draining", NODE_PORT, DRAINING, READY),
@@ -138,7 +138,7 @@ fn selector_service(name: &str, app: &str, extra_fields: &str) -> String {
 
 /// An unready endpoint gets connections only if its Service says so.
 #[test]
-fn not_ready_and_shared_endpoints() {
+fn slow_not_ready_and_shared_endpoints() {
     let mut fixture = Fixture::up(&[]);
     let program = binary().to_string_lossy().into_owned();
 
@@ -226,7 +226,7 @@ fn slice_addresses(fixture: &Fixture, family: Family, slice: u16) -> Vec<IpAddr>
 
 /// 300 endpoints in three slices all get connections; then one slice is deleted.
 #[test]
-fn hundreds_of_endpoints() {
+fn slow_hundreds_of_endpoints() {
     // A few pods answer at hundreds of addresses that are not theirs, which the policy role would block as
     // spoofing.
     let fixture = Fixture::up(&["--agent-arg=--disable=policy"]);
@@ -373,7 +373,7 @@ spec:
 
 /// `sessionAffinity: ClientIP`: a client keeps its endpoint, from any port, until the timeout.
 #[test]
-fn clients_with_affinity() {
+fn slow_clients_with_affinity() {
     let fixture = Fixture::up(&[]);
     fixture
         .lab

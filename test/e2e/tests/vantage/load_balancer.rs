@@ -65,7 +65,7 @@ spec:
 ";
 
 #[test]
-fn load_balancer_addresses() {
+fn slow_load_balancer_addresses() {
     let fixture = Fixture::up(&[]);
     fixture.lab.apply(SERVICES);
 

@@ -35,12 +35,12 @@ spec:
 ";
 
 #[test]
-fn node_ports() {
+fn slow_node_ports() {
     check_tables(&Fixture::up(&[]));
 }
 
 #[test]
-fn node_ports_by_relays() {
+fn slow_node_ports_by_relays() {
     check_tables(&Fixture::up_with_proxy_mode(Mode::Userspace, &[]));
 }
 

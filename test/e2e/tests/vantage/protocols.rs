@@ -35,7 +35,7 @@ spec:
 ";
 
 #[test]
-fn two_protocols_on_one_port() {
+fn slow_two_protocols_on_one_port() {
     let fixture = Fixture::up(&[]);
     fixture.lab.apply(SERVICES);
 

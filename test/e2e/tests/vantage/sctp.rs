@@ -53,7 +53,7 @@ const DROP_TIMEOUT: Duration = Duration::from_millis(1200);
 const DROPS: usize = 3;
 
 #[test]
-fn sctp_from_each_vantage() {
+fn slow_sctp_from_each_vantage() {
     let fixture = Fixture::up(&[]);
     fixture.lab.apply(SERVICES);
 

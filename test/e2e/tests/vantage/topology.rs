@@ -28,7 +28,7 @@ spec:
 
 /// web2 is in the zone `left` with n1 and n2, web3 in the zone `right` with n3.
 #[test]
-fn traffic_prefers_nearby_endpoints() {
+fn slow_traffic_prefers_nearby_endpoints() {
     let fixture = Fixture::up(&[]);
     for (node, zone) in [("n1", "left"), ("n2", "left"), ("n3", "right")] {
         let label = format!("topology.kubernetes.io/zone={zone}");

@@ -75,7 +75,7 @@ fn lab_without_ipv4() -> Lab {
 }
 
 #[test]
-fn pods_services_names_the_ingress_and_policies_work_directly_and_through_the_relay() {
+fn slow_pods_services_names_the_ingress_and_policies_work_directly_and_through_the_relay() {
     let lab = lab_without_ipv4();
     let pods = ["web1", "web2", "web3"];
     for (pod, node) in pods.into_iter().zip(NODES) {

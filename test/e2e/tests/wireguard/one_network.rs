@@ -217,7 +217,7 @@ fn assert_clock_skew_is_reported(lab: &Lab) {
 }
 
 #[test]
-fn blocked_ports_clocks_and_cloned_keys_are_named() {
+fn slow_blocked_ports_clocks_and_cloned_keys_are_named() {
     let lab = Lab::up(&WIREGUARD);
     let pods = start_pods(&lab, 3);
 

@@ -317,7 +317,7 @@ const FLANNEL_TUNNELS: [FlannelTunnel; 2] = [
 /// Sets up the lab's client as flannel does in its default mode `separate`: a device for each family, from
 /// the annotations alone.
 #[test]
-fn a_node_with_flannels_wireguard_exchanges_packets_of_both_families() {
+fn slow_a_node_with_flannels_wireguard_exchanges_packets_of_both_families() {
     let lab = Lab::up(&[&WIREGUARD[..], &["--nodes", "1", "--dual-stack"]].concat());
     lab.pod("web1", "n1", "app=web");
 

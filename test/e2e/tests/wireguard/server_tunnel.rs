@@ -24,7 +24,7 @@ fn await_log(lab: &Lab, start: usize, text: &str) -> String {
 }
 
 #[test]
-fn a_node_stays_ready_when_pings_recover_before_the_service() {
+fn slow_a_node_stays_ready_when_pings_recover_before_the_service() {
     let lab = Lab::up(&WIREGUARD);
     wait_until("n2 is healthy", || svcnet_on(&lab, "n2", &["status"]).ok);
 

@@ -112,7 +112,7 @@ fn await_endpoint(lab: &Lab, from: &str, to: &str, address: &str) {
 }
 
 #[test]
-fn nodes_behind_two_routers_meet_directly_and_follow_a_new_address() {
+fn slow_nodes_behind_two_routers_meet_directly_and_follow_a_new_address() {
     let lab = Lab::up(&["--site", "home=2", "--site", "shop=1"]);
     let pods = start_pods(&lab, 4);
 

@@ -49,7 +49,7 @@ fn wait_until_gone(lab: &Lab, text: &str) {
 }
 
 #[test]
-fn no_packet_is_lost_on_the_way_to_wireguard_and_back() {
+fn slow_no_packet_is_lost_on_the_way_to_wireguard_and_back() {
     let lab = Lab::up(&["--dual-stack"]);
     start_pods(&lab, 3);
 

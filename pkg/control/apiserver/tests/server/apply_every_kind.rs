@@ -42,7 +42,7 @@ fn manifest(label: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_kind_is_applied_and_changed() {
+async fn slow_every_kind_is_applied_and_changed() {
     for program in kubectls() {
         let mut server = TestServer::start().await;
         server.program = program;

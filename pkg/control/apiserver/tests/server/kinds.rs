@@ -234,7 +234,7 @@ fn group_of(resource: &str) -> Option<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_kind_is_explained() {
+async fn slow_every_kind_is_explained() {
     let server = TestServer::start().await;
     let all = kubectl_versions();
 

@@ -181,7 +181,7 @@ fn no_connection_is_lost_while_endpoints_come_and_go() {
 
 /// A change adds map entries before anything refers to them: a packet in flight still sees the old rules.
 #[test]
-fn no_connection_is_lost_in_a_new_chain() {
+fn slow_no_connection_is_lost_in_a_new_chain() {
     churn(|world, _| {
         // As in production, cleanup runs long after all packets that saw the old rules.
         std::thread::sleep(Duration::from_millis(2));

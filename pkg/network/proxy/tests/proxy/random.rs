@@ -448,7 +448,7 @@ proptest! {
     })]
 
     #[test]
-    fn the_kernel_state_matches_a_fresh_start(steps in proptest::collection::vec(step(), 1..25)) {
+    fn slow_the_kernel_state_matches_a_fresh_start(steps in proptest::collection::vec(step(), 1..25)) {
         let ns = OwnedNetNs::unique("svcnet-rnd").unwrap();
         let fresh = OwnedNetNs::unique("svcnet-rnd").unwrap();
         let mut cluster = Cluster::default();

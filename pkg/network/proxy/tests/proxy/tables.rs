@@ -272,7 +272,7 @@ fn many_services() -> (Vec<Value>, Vec<Value>) {
 }
 
 #[test]
-fn changes_among_ten_thousand_services_are_small() {
+fn slow_changes_among_ten_thousand_services_are_small() {
     let mut world = World::new();
     let (services, slices) = many_services();
     world.apply_all(services, slices);

@@ -157,7 +157,7 @@ impl Trial {
 }
 
 #[test]
-fn expensive_requests_do_not_exhaust_a_small_server() {
+fn slow_expensive_requests_do_not_exhaust_a_small_server() {
     let settings = Settings::from_environment();
     eprintln!("{settings:?}");
     let trial = Trial {

@@ -268,7 +268,7 @@ fn hash_case(seed: usize, case: &Case<'_>, base_index: usize) -> u64 {
 }
 
 #[test]
-fn no_extreme_object_hurts_the_cluster() {
+fn slow_no_extreme_object_hurts_the_cluster() {
     let objects: Value = serde_saphyr::from_str(include_str!("bases.yaml")).unwrap();
     let bases = objects.list("bases");
     for kind in registry::stored_kinds().filter(|kind| kind.always_empty.is_none()) {

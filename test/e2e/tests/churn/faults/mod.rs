@@ -133,7 +133,7 @@ fn random_round(kinds: &[Kind], topology: &Topology, random: &mut Xoshiro256Plus
 }
 
 #[test]
-fn random_faults_affect_only_their_own_paths() {
+fn slow_random_faults_affect_only_their_own_paths() {
     let minutes = env_count("SVCNET_FAULT_MINUTES", 0) as u64;
     let chosen = env_list("SVCNET_FAULT_TOPOLOGIES");
     let topologies = match &chosen {

@@ -22,7 +22,7 @@ use super::{growth, sandbox, workload};
 const OUTAGE: Duration = Duration::from_secs(45);
 
 #[test]
-fn pods_reach_each_other_while_servers_restart_without_a_quorum() {
+fn slow_pods_reach_each_other_while_servers_restart_without_a_quorum() {
     sandbox::run(&["vxlan-managed"], |topology, logs| {
         let binary = svcnet_e2e::binary();
         let mut trial = Trial::start(topology.clone(), logs, &Release::CURRENT, [&binary, &binary]);

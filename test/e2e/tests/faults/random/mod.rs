@@ -31,7 +31,7 @@ fn env_number(variable: &str, default: u64) -> u64 {
 }
 
 #[test]
-fn diagnoses_agree_with_real_connections() {
+fn slow_diagnoses_agree_with_real_connections() {
     let first = env_number("SVCNET_DIAGNOSIS_SEED", 1);
     let cases = env_number("SVCNET_DIAGNOSIS_CASES", 12);
     println!("SVCNET_DIAGNOSIS_SEED={first} SVCNET_DIAGNOSIS_CASES={cases}");

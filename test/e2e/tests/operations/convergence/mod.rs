@@ -42,7 +42,7 @@ fn deleted_objects_come_back_with_vxlan() {
 }
 
 #[test]
-fn deleted_objects_come_back_with_wireguard() {
+fn slow_deleted_objects_come_back_with_wireguard() {
     let node = Node::start(&[
         "--server-arg=--overlay=wireguard",
         "--agent-arg=--overlay=wireguard",

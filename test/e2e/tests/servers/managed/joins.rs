@@ -52,7 +52,7 @@ fn a_refused_join_leaves_no_member() {
 
 /// As a voter, such a joiner would take the quorum from the only server.
 #[test]
-fn a_join_with_a_blocked_peer_port_leaves_no_member() {
+fn slow_a_join_with_a_blocked_peer_port_leaves_no_member() {
     sandbox::run(|| {
         let mut first = Host::server(1);
         let mut joiner = Host::server(2);
@@ -76,7 +76,7 @@ fn a_join_with_a_blocked_peer_port_leaves_no_member() {
 }
 
 #[test]
-fn the_learner_of_a_killed_joiner_is_removed() {
+fn slow_the_learner_of_a_killed_joiner_is_removed() {
     sandbox::run(|| {
         let mut first = Host::server(1);
         let mut joiner = Host::server(2);
@@ -106,7 +106,7 @@ fn the_learner_of_a_killed_joiner_is_removed() {
 }
 
 #[test]
-fn a_joiner_that_is_killed_as_a_voter_restores_the_quorum() {
+fn slow_a_joiner_that_is_killed_as_a_voter_restores_the_quorum() {
     sandbox::run(|| {
         let mut first = Host::server(1);
         let mut joiner = Host::server(2);
@@ -133,7 +133,7 @@ fn a_joiner_that_is_killed_as_a_voter_restores_the_quorum() {
 }
 
 #[test]
-fn a_join_can_be_killed_at_any_moment() {
+fn slow_a_join_can_be_killed_at_any_moment() {
     sandbox::run(|| {
         let mut random = seeded_random();
         let mut first = Host::server(1);

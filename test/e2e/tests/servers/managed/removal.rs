@@ -13,7 +13,7 @@ use super::servers::{
 const REMOVED: &str = "its member was removed";
 
 #[test]
-fn the_exclusion_is_the_only_failure_of_a_removed_node() {
+fn slow_the_exclusion_is_the_only_failure_of_a_removed_node() {
     sandbox::run(|| {
         let mut first = Host::server(1);
         let mut second = Host::new(2, Role::ServerNode);
@@ -27,7 +27,7 @@ fn the_exclusion_is_the_only_failure_of_a_removed_node() {
 }
 
 #[test]
-fn a_removed_leader_exits_and_can_rejoin() {
+fn slow_a_removed_leader_exits_and_can_rejoin() {
     sandbox::run(|| {
         let mut servers = three_servers();
         let mut writers = start_writers(&servers);
@@ -88,7 +88,7 @@ fn a_removal_is_refused_for_the_quorum_and_for_the_last_member() {
 }
 
 #[test]
-fn a_lost_founder_is_replaced_after_its_removal() {
+fn slow_a_lost_founder_is_replaced_after_its_removal() {
     sandbox::run(|| {
         let mut servers = three_servers();
         let writers = start_writers(&servers);

@@ -15,7 +15,7 @@ use super::servers::{assert_stored, assert_working, await_members, join_together
 const CERTIFICATES: [&str; 3] = ["server.crt", "peer.crt", "client.crt"];
 
 #[test]
-fn etcd_outlives_its_certificates_without_a_restart() {
+fn slow_etcd_outlives_its_certificates_without_a_restart() {
     sandbox::run(|| {
         let mut servers = [1, 2, 3].map(Host::server);
         for server in &mut servers {
@@ -44,7 +44,7 @@ fn etcd_outlives_its_certificates_without_a_restart() {
 }
 
 #[test]
-fn a_member_follows_the_address_of_its_host() {
+fn slow_a_member_follows_the_address_of_its_host() {
     sandbox::run(|| {
         // The only member moves while its server is stopped. Joiners need its new address.
         let mut servers = [1, 2, 3].map(Host::server);

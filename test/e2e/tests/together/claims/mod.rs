@@ -29,7 +29,7 @@ fn random_claims_to_ports_displace_no_holder() {
 }
 
 #[test]
-fn random_claims_to_addresses_and_names_displace_no_holder() {
+fn slow_random_claims_to_addresses_and_names_displace_no_holder() {
     run(&[Resource::Address, Resource::Name]);
 }
 
