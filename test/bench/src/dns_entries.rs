@@ -11,11 +11,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use serde_json::{Value, json};
-use svcnet_e2e::Lab;
+use svcnet_e2e::{Lab, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::dns::{Samples, dnsperf, print_pair};
-use crate::lab::wait_until;
 use crate::stats::mean;
 use crate::{cpu, lab};
 

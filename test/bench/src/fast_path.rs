@@ -10,10 +10,9 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use serde_json::json;
 use socket2::SockRef;
-use svcnet_e2e::Lab;
+use svcnet_e2e::{Lab, wait_until};
 use svcnet_netlink::netns::NetNs;
 
-use crate::lab::wait_until;
 use crate::stats::{Spread, ratios, row};
 
 const PORT: u16 = 7000;

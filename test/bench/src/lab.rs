@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use svcnet_e2e::Lab;
+use svcnet_e2e::{Lab, wait_until};
 
 use crate::cpu::WakeUps;
 use crate::memory;
@@ -82,12 +82,6 @@ impl IdleUsage {
             "",
         );
     }
-}
-
-/// Polls until the condition holds, and panics on timeout.
-#[track_caller]
-pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    svcnet_e2e::until(what, || if condition() { Some(()) } else { None });
 }
 
 /// The process of a node's server or agent.

@@ -3,9 +3,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use svcnet_e2e::Lab;
+use svcnet_e2e::{Lab, wait_until};
 
-use crate::lab::wait_until;
 use crate::stats::{Spread, row};
 use crate::{cpu, memory};
 

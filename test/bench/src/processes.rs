@@ -14,10 +14,10 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::IPAddress;
 use kube::Api;
 use kube::api::{ListParams, PostParams};
+use svcnet_e2e::wait_until;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::netns::OwnedNetNs;
 
-use crate::lab::wait_until;
 use crate::memory::{SETTLE, peak_mb, resident_mb};
 use crate::stats::{Spread, row};
 use crate::synthetic;

@@ -99,10 +99,10 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
     use std::path::Path;
     use std::process::{Child, Command};
-    use std::time::{Duration, Instant};
 
     use nix::sys::signal::{Signal, kill};
     use nix::unistd::Pid;
+    use svcnet_poll::{until, wait_until};
 
     use super::*;
 
@@ -126,24 +126,9 @@ mod tests {
         }
     }
 
-    fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-        let deadline = Instant::now() + Duration::from_secs(60);
-        loop {
-            if let Some(result) = poll() {
-                return result;
-            }
-            assert!(Instant::now() < deadline, "timed out until {what}");
-            std::thread::sleep(Duration::from_millis(10));
-        }
-    }
-
-    fn wait_until(what: &str, condition: impl Fn() -> bool) {
-        wait_for(what, || if condition() { Some(()) } else { None });
-    }
-
     fn stop(mut process: KillOnDrop, signal: Signal) {
         kill(Pid::from_raw(process.child.id().cast_signed()), signal).unwrap();
-        assert!(wait_for("it exits", || process.child.try_wait().unwrap()).success());
+        assert!(until("it exits", || process.child.try_wait().unwrap()).success());
     }
 
     #[test]
@@ -185,7 +170,7 @@ mod tests {
         let port = TcpListener::bind("[::]:0").unwrap().local_addr().unwrap().port();
         let process = KillOnDrop::spawn(Command::new(PATH).args(["serve", &port.to_string()]));
 
-        let first = wait_for("it listens", || TcpStream::connect(("127.0.0.1", port)).ok());
+        let first = until("it listens", || TcpStream::connect(("127.0.0.1", port)).ok());
         let mut idle_clients = vec![first];
         for _ in 0..70 {
             idle_clients.push(TcpStream::connect(("127.0.0.1", port)).unwrap());

@@ -7,7 +7,7 @@
 
 use std::net::{SocketAddr, UdpSocket};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use svcnet_lab::exec::Sandbox;
 use svcnet_lab::names::{LabName, Member, Stack};
@@ -16,6 +16,7 @@ use svcnet_lab::site::Site;
 use svcnet_lab::state::{LabDir, LabRecord, StateError};
 use svcnet_lab::{down, process, router, segment, state};
 use svcnet_netlink::netns::{self, NetNs};
+use svcnet_poll::wait_until;
 
 /// A segment without processes, removed when dropped.
 struct Segment {
@@ -80,13 +81,6 @@ impl Drop for Segment {
         if !std::thread::panicking() {
             result.unwrap();
         }
-    }
-}
-
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
     }
 }
 

@@ -1,14 +1,14 @@
 //! Several stores on one etcd, and an etcd that goes down.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
 
+use svcnet_poll::future::wait_until;
 use svcnet_store::{
     Change, CollectionSpec, CommitError, EtcdConfig, Key, Keyring, ListError, OpenError, Range, SharedValues,
     Store, Template, Write, restore_etcd,
 };
 
-use crate::etcd::{Etcd, SOON};
+use crate::etcd::Etcd;
 
 fn spec(name: &str, encrypted: bool) -> CollectionSpec {
     CollectionSpec {
@@ -40,14 +40,6 @@ fn put(key: Key, text: &str, expect: Option<u64>) -> Write {
         change: Change::Put(template(text)),
         expect,
         guards: Vec::new(),
-    }
-}
-
-async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + SOON;
-    while !condition().await {
-        assert!(Instant::now() < deadline, "{what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 

@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 use svcnet_crd::schema::Schema;
+use svcnet_poll::future::wait_until;
 
 use crate::actor::create;
-use crate::collect::wait_until;
 use crate::harness::TestServer;
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";

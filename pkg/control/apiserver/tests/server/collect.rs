@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
 
 use http::Method;
 use serde_json::{Value, json};
 use svcnet_api::{Admission, ApiError, Kind, Operation, Request, Reservation};
+use svcnet_poll::future::wait_until;
 
-use crate::harness::{RawReply, Reply, TIMEOUT, TestServer};
+use crate::harness::{RawReply, Reply, TestServer};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -29,14 +29,6 @@ async fn create_config_map(server: &TestServer, name: &str, owners: &[Value], fi
 async fn get(server: &TestServer, name: &str) -> Option<Value> {
     let reply = server.get(&format!("{MAPS}/{name}")).await;
     if reply.code == 200 { Some(reply.body) } else { None }
-}
-
-pub async fn wait_until(description: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let start = Instant::now();
-    while !condition().await {
-        assert!(start.elapsed() < TIMEOUT, "never: {description}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
 }
 
 async fn delete(server: &TestServer, name: &str, policy: &str) -> Reply {

@@ -2,8 +2,8 @@
 
 use http::Method;
 use serde_json::{Value, json};
+use svcnet_poll::future::wait_until;
 
-use crate::collect::wait_until;
 use crate::harness::TestServer;
 
 #[tokio::test(flavor = "multi_thread")]

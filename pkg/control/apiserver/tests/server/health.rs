@@ -2,6 +2,7 @@
 
 use http::Method;
 use serde_json::{Value, json};
+use svcnet_poll::future::wait_until;
 
 use crate::actor::{Actor, create};
 use crate::harness::{TestServer, text};
@@ -62,7 +63,7 @@ async fn a_missing_default_object_fails_its_check_but_not_the_server() {
     let server = TestServer::start().await;
 
     // The ServiceCIDR is recreated within seconds, so the checks must see it missing in one of the rounds.
-    crate::collect::wait_until("the check fails", async || {
+    wait_until("the check fails", async || {
         server
             .delete("/apis/networking.k8s.io/v1/servicecidrs/kubernetes")
             .await;

@@ -9,6 +9,7 @@ use http::Method;
 use rcgen::{CertificateParams, KeyPair};
 use serde_json::{Value, json};
 use svcnet_node::kubelet_serving::{Renewal, configure};
+use svcnet_poll::future::wait_until;
 use svcnet_runtime::{Context, Health, Informers, connect};
 use tokio_util::sync::CancellationToken;
 use x509_parser::extensions::GeneralName;
@@ -16,7 +17,6 @@ use x509_parser::pem::parse_x509_pem;
 
 use crate::actor::create;
 use crate::client::{Client, Identity};
-use crate::collect::wait_until;
 use crate::fake_kubelet::FakeKubelet;
 use crate::harness::{Reply, TestServer};
 

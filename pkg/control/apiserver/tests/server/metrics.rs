@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use http::Method;
 use serde_json::json;
+use svcnet_poll::future::wait_until;
 
 use crate::actor::create;
 use crate::client::Client;
-use crate::collect::wait_until;
 use crate::harness::{TestServer, text};
 use crate::webhooks::{CONFIG_MAPS, config_map};
 

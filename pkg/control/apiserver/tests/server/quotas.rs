@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use http::Method;
 use serde_json::{Value, json};
+use svcnet_poll::future::wait_until;
 
-use crate::collect::wait_until;
 use crate::etcd::Etcd;
 use crate::harness::TestServer;
 

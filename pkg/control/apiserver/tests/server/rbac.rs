@@ -1,25 +1,16 @@
 //! RBAC as in Kubernetes: rule matching, aggregation and privilege escalation prevention.
 
-use std::time::{Duration, Instant};
-
 use http::Method;
 use serde_json::{Value, json};
+use svcnet_poll::future::wait_until;
 
 use crate::actor::{Actor, DEFAULT, RBAC, binding, create, grant, rule};
 use crate::client::Client;
-use crate::harness::{TIMEOUT, TestServer};
+use crate::harness::TestServer;
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 const JSON: &str = "application/json";
 const APPLY: &str = "application/apply-patch+yaml";
-
-async fn wait_until(description: &str, condition: impl AsyncFn() -> bool) {
-    let start = Instant::now();
-    while !condition().await {
-        assert!(start.elapsed() < TIMEOUT, "timed out until {description}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rules_grant_reviews_and_resources_that_are_not_served() {

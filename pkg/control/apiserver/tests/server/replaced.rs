@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use svcnet_apiserver::ApiServer;
+use svcnet_poll::future::wait_until;
 use tokio_util::sync::CancellationToken;
 
-use crate::collect::wait_until;
 use crate::harness::{TestServer, config};
 
 const DEPLOYMENT: &str = "/apis/apps/v1/namespaces/metallb-system/deployments/controller";

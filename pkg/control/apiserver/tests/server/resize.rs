@@ -2,9 +2,9 @@
 
 use http::Method;
 use serde_json::{Value, json};
+use svcnet_poll::future::wait_until;
 
 use crate::actor::{Actor, DEFAULT, create, grant, rule};
-use crate::collect::wait_until;
 use crate::harness::{Reply, TestServer};
 
 const POD: &str = "/api/v1/namespaces/default/pods/p";

@@ -2,11 +2,11 @@
 
 use http::Method;
 use serde_json::{Value, json};
+use svcnet_poll::future::wait_until;
 use tokio::net::TcpListener;
 
 use crate::actor::{Actor, binding, create};
 use crate::aggregation::{API_SERVICES, Backend};
-use crate::collect::wait_until;
 use crate::fake_kubelet::FakeKubelet;
 use crate::harness::TestServer;
 

@@ -5,10 +5,10 @@ use base64::engine::general_purpose::STANDARD;
 use http::Method;
 use rcgen::{CertificateParams, DnType, DnValue, KeyPair};
 use serde_json::{Value, json};
+use svcnet_poll::future::wait_until;
 use x509_parser::pem::parse_x509_pem;
 
 use crate::actor::{Actor, create, grant, rule};
-use crate::collect::wait_until;
 use crate::harness::{TestServer, write_private};
 
 const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";

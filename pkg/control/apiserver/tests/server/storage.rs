@@ -5,9 +5,9 @@ use std::sync::Arc;
 use http::Method;
 use serde_json::{Value, json};
 use svcnet_apiserver::ApiServer;
+use svcnet_poll::future::wait_until;
 
 use crate::actor::{Actor, DEFAULT, create};
-use crate::collect::wait_until;
 use crate::harness::{Reply, TestServer, config};
 
 const ATTACHMENTS: &str = "/apis/storage.k8s.io/v1/volumeattachments";

@@ -3,9 +3,9 @@
 
 use http::Method;
 use serde_json::{Value, json};
+use svcnet_poll::future::wait_until;
 
 use crate::actor::{Actor, RBAC, create};
-use crate::collect::wait_until;
 use crate::harness::{Reply, TestServer};
 
 const CLASSES: &str = "/apis/scheduling.k8s.io/v1/priorityclasses";

@@ -4,8 +4,9 @@ use kube::Api;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
 use svcnet_model::types::ObjectKey;
+use svcnet_poll::future::until;
 
-use crate::harness::{Cluster, eventually, wait_for_value};
+use crate::harness::{Cluster, wait_for_value};
 
 const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
 
@@ -189,7 +190,7 @@ async fn ranges_are_extended_live_and_deleted_when_empty() {
     }
 
     cidrs.delete("more", &DeleteParams::default()).await.unwrap();
-    let condition = eventually("the range reports that it is in use", async || {
+    let condition = until("the range reports that it is in use", async || {
         let conditions = cidrs.get("more").await.unwrap().status?.conditions?;
         conditions
             .into_iter()
@@ -225,7 +226,7 @@ async fn ranges_are_extended_live_and_deleted_when_empty() {
         .delete("kubernetes", &DeleteParams::default())
         .await
         .unwrap();
-    eventually("the default range reports that it is in use", async || {
+    until("the default range reports that it is in use", async || {
         let conditions = cidrs.get("kubernetes").await.unwrap().status?.conditions?;
         conditions.into_iter().find(|c| c.status == "False")
     })

@@ -3,8 +3,9 @@
 use serde_json::{Value, json};
 use svcnet_model::read::volume::LABEL_HOSTNAME;
 use svcnet_model::wellknown::ANNOTATION_SELECTED_NODE;
+use svcnet_poll::future::until;
 
-use crate::harness::{Cluster, eventually, wait_for_value};
+use crate::harness::{Cluster, wait_for_value};
 use crate::volumes::{claim, class, consumer, node_of, start, wait_for_event};
 
 const DRIVER: &str = "disk.example.com";
@@ -68,7 +69,7 @@ async fn a_provisioner_that_rejects_a_node_gets_another_one() {
     let cluster = start_with_driver(false).await;
     let data = csi_claim(&cluster, "data").await;
     let pod = consumer(&cluster, "a", "data", None).await;
-    let first = eventually("a node is selected", async || {
+    let first = until("a node is selected", async || {
         let claim = cluster.reload(&data).await;
         let node = claim["metadata"]["annotations"][ANNOTATION_SELECTED_NODE].as_str();
         node.map(str::to_string)

@@ -2,8 +2,9 @@ use k8s_openapi::api::core::v1::{Endpoints, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
+use svcnet_poll::future::until;
 
-use crate::harness::{Cluster, eventually, wait_for_value};
+use crate::harness::{Cluster, wait_for_value};
 
 fn service(name: &str, spec: Value) -> Value {
     json!({
@@ -308,7 +309,7 @@ async fn changes_by_other_clients_are_repaired() {
     cluster.create(service("nginx", spec)).await;
     cluster.pod("a", "nginx", "n1", "10.244.1.5").await;
 
-    let name = eventually("a slice with the pod", async || {
+    let name = until("a slice with the pod", async || {
         let selector = ListParams::default().labels("kubernetes.io/service-name=nginx");
         let list = cluster.api::<EndpointSlice>().list(&selector).await.unwrap();
         let full = list
@@ -349,7 +350,7 @@ async fn updates_keep_the_owners_and_finalizers_of_others() {
     cluster.create(service("web", spec)).await;
     cluster.pod("a", "web", "n1", "10.244.0.2").await;
     wait_for_value(1, async || slices(&cluster, "web").await.len()).await;
-    eventually("the Endpoints exist", async || endpoints(&cluster, "web").await).await;
+    until("the Endpoints exist", async || endpoints(&cluster, "web").await).await;
 
     let selector = ListParams::default().labels("kubernetes.io/service-name=web");
     let slice = cluster

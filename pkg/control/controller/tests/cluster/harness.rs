@@ -15,6 +15,7 @@ use svcnet_apiserver::ApiServer;
 use svcnet_controller::alloc::ServiceAllocator;
 use svcnet_controller::{Config, Controllers, Selection};
 use svcnet_model::types::CidrList;
+use svcnet_poll::future::until;
 use svcnet_runtime::{Context, Health, Informers, connect};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
@@ -93,7 +94,7 @@ impl Cluster {
         let task = tokio::spawn(async move { controllers.run().await.unwrap() });
         self.controllers = Some((stop.drop_guard(), task));
 
-        eventually("the controllers are ready", async || {
+        until("the controllers are ready", async || {
             let (is_ready, _) = context.health.report();
             if is_ready { Some(()) } else { None }
         })
@@ -277,17 +278,6 @@ fn server_config(dir: &Path) -> svcnet_apiserver::Config {
         ingress_secrets: svcnet_apiserver::IngressSecrets::default(),
         admissions: vec![Arc::new(allocator)],
         metrics: None,
-    }
-}
-
-pub(crate) async fn eventually<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
-    let start = Instant::now();
-    loop {
-        if let Some(found) = poll().await {
-            return found;
-        }
-        assert!(start.elapsed() < TIMEOUT, "timed out: {what}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 

@@ -2,8 +2,9 @@ use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod};
 use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams};
 use serde_json::{Value, json};
+use svcnet_poll::future::until;
 
-use crate::harness::{Cluster, eventually, wait_for_value};
+use crate::harness::{Cluster, wait_for_value};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_namespace_goes_with_all_that_is_in_it() {
@@ -41,7 +42,7 @@ async fn a_namespace_goes_with_all_that_is_in_it() {
 
     namespaces.delete("gone", &DeleteParams::default()).await.unwrap();
     let configs: Api<ConfigMap> = Api::namespaced(cluster.client.clone(), "gone");
-    eventually("the object with a finalizer is marked for deletion", async || {
+    until("the object with a finalizer is marked for deletion", async || {
         configs.get("held").await.unwrap().metadata.deletion_timestamp
     })
     .await;
@@ -53,7 +54,7 @@ async fn a_namespace_goes_with_all_that_is_in_it() {
         "an object with a finalizer keeps the namespace"
     );
 
-    let reasons = eventually("the namespace reports what blocks its deletion", async || {
+    let reasons = until("the namespace reports what blocks its deletion", async || {
         let status = namespaces.get("gone").await.unwrap().status.unwrap();
         let reasons: Vec<String> = status
             .conditions
@@ -128,7 +129,7 @@ async fn the_other_objects_of_a_namespace_outlive_its_pods() {
 
     let namespaces: Api<Namespace> = Api::all(cluster.client.clone());
     namespaces.delete("shop", &DeleteParams::default()).await.unwrap();
-    eventually("the namespace reports its pod", async || {
+    until("the namespace reports its pod", async || {
         let conditions = cluster.reload(&namespace).await["status"]["conditions"].to_string();
         conditions.find("pods. has 1 resource instances")
     })
@@ -164,7 +165,7 @@ async fn define_notes(cluster: &Cluster) -> Value {
     });
 
     cluster.create(definition.clone()).await;
-    eventually("notes are served", async || {
+    until("notes are served", async || {
         cluster
             .client
             .list_api_group_resources("example.com/v2")
@@ -191,7 +192,7 @@ async fn delete_namespace(cluster: &Cluster, name: &str) {
 
 /// Waits for a true condition with this reason, and returns its message.
 async fn wait_for_condition(cluster: &Cluster, namespace: &Value, reason: &str) -> String {
-    eventually(reason, async || {
+    until(reason, async || {
         let namespace = cluster.reload(namespace).await;
         let mut conditions = namespace["status"]["conditions"].as_array()?.iter();
         let found = conditions.find(|c| c["status"] == "True" && c["reason"] == reason)?;

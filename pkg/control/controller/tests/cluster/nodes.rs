@@ -2,8 +2,9 @@ use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use kube::api::DeleteParams;
 use serde_json::json;
+use svcnet_poll::future::until;
 
-use crate::harness::{Cluster, eventually, wait_for_value};
+use crate::harness::{Cluster, wait_for_value};
 
 /// The pod networks of a node.
 async fn networks(cluster: &Cluster, name: &str) -> Vec<String> {
@@ -17,7 +18,7 @@ async fn networks(cluster: &Cluster, name: &str) -> Vec<String> {
 
 /// Waits until a node has networks, and returns them.
 async fn assigned_networks(cluster: &Cluster, name: &str) -> Vec<String> {
-    eventually("the node has networks", async || {
+    until("the node has networks", async || {
         let networks = networks(cluster, name).await;
         if networks.is_empty() { None } else { Some(networks) }
     })

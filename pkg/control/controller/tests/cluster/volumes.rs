@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::NodeSystemInfo;
 use serde_json::{Value, json};
+use svcnet_poll::future::until;
 
-use crate::harness::{Cluster, eventually, wait_for_value};
+use crate::harness::{Cluster, wait_for_value};
 
 /// Has the nodes n1 and n2. Their Leases last for a day, so they stay ready.
 pub(crate) async fn start() -> Cluster {
@@ -100,7 +101,7 @@ pub(crate) async fn consumer(cluster: &Cluster, name: &str, claim: &str, node: O
 }
 
 pub(crate) async fn node_of(cluster: &Cluster, pod: &Value) -> String {
-    eventually("the pod has a node", async || {
+    until("the pod has a node", async || {
         let pod = cluster.reload(pod).await;
         pod["spec"]["nodeName"].as_str().map(str::to_string)
     })
@@ -129,7 +130,7 @@ fn affinity(node: &str) -> Value {
 }
 
 pub(crate) async fn wait_for_event(cluster: &Cluster, reason: &str, text: &str) {
-    eventually(text, async || {
+    until(text, async || {
         let messages = cluster.events("default", reason).await;
         messages.into_iter().find(|message| message.contains(text))
     })

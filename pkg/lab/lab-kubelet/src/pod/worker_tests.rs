@@ -6,7 +6,6 @@ use std::convert::Infallible;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use anyhow::bail;
 use async_trait::async_trait;
@@ -15,6 +14,7 @@ use http_body_util::BodyExt as _;
 use kube::client::Body;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
+use svcnet_poll::future::wait_until;
 use svcnet_runtime::{Change, Context, Health, Informers, WholeObject};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -191,16 +191,6 @@ impl Container for FakeContainer {
     }
 }
 
-async fn wait_until(what: &str, condition: impl Fn() -> bool) {
-    for _ in 0..1000 {
-        if condition() {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    panic!("not in time: {what}");
-}
-
 fn pod() -> WholeObject {
     let env = json!([{
         "name": "WORD",
@@ -279,7 +269,7 @@ async fn a_pod_lives_from_its_object_to_its_deletion() {
     let worker = node_driver::worker(Arc::new(shared), entry, receiver, AdoptedContainers::new());
     let work = tokio::spawn(worker.run());
 
-    wait_until("ready", || server.is_ready_after(0)).await;
+    wait_until("ready", async || server.is_ready_after(0)).await;
     assert_eq!(*runtime.volume_content.lock().unwrap(), "hello");
 
     let (spec, container) = runtime.containers.lock().unwrap()[0].clone();
@@ -293,13 +283,13 @@ async fn a_pod_lives_from_its_object_to_its_deletion() {
 
     *server.greeting.lock().unwrap() = "bye".to_string();
     let file = files.volume("v").join("greeting");
-    wait_until("the new file", || {
+    wait_until("the new file", async || {
         std::fs::read_to_string(&file).is_ok_and(|text| text == "bye")
     })
     .await;
 
     container.exit(1);
-    wait_until("restarted", || server.is_ready_after(1)).await;
+    wait_until("restarted", async || server.is_ready_after(1)).await;
 
     views.send_replace(Arc::new(PodView {
         deletion: Some(30),
@@ -310,7 +300,7 @@ async fn a_pod_lives_from_its_object_to_its_deletion() {
     assert!(!files.state().exists());
     assert_eq!(server.status.lock().unwrap()["phase"], "Failed");
 
-    wait_until("events", || {
+    wait_until("events", async || {
         server.events.lock().unwrap().contains(&"Killing".to_string())
     })
     .await;
@@ -350,13 +340,19 @@ async fn a_worker_sleeps_while_its_removal_fails() {
         work.as_mut().poll(context)
     }));
 
-    wait_until("a failed status write", || server.count_failed(Method::PATCH) > 0).await;
+    wait_until("a failed status write", async || {
+        server.count_failed(Method::PATCH) > 0
+    })
+    .await;
 
     views.send_replace(Arc::new(PodView {
         deletion: Some(1),
         ..(*view).clone()
     }));
-    wait_until("repeated removals", || server.count_failed(Method::DELETE) >= 4).await;
+    wait_until("repeated removals", async || {
+        server.count_failed(Method::DELETE) >= 4
+    })
+    .await;
 
     let requests = server.failed_requests.lock().unwrap().len();
     assert!(

@@ -5,8 +5,9 @@ use std::net::{IpAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use svcnet_poll::wait_until_with;
 
-use crate::segment::{Segment, address, wait_until};
+use crate::segment::{Segment, address};
 
 fn dual_stack() -> [IpAddr; 2] {
     [address(200), "fd00:30::1".parse().unwrap()]
@@ -125,7 +126,7 @@ fn a_connection_survives_a_short_outage_of_the_holder_and_is_reset_after_a_long_
             .status
             .success()
     );
-    wait_until(
+    wait_until_with(
         || list_set(&segment, "n2", "announced").contains("172.30.0.200"),
         || "the table to return".to_string(),
     );

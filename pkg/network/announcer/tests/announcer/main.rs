@@ -19,8 +19,9 @@ use svcnet_netlink::Rtnl;
 use svcnet_netlink::addr::Address;
 use svcnet_netlink::packet::arp::{Arp, Operation};
 use svcnet_netlink::packet::{BROADCAST, Protocol};
+use svcnet_poll::{until_with, wait_until_with};
 
-use segment::{Segment, address, mac, slice, wait, wait_until};
+use segment::{Segment, address, mac, slice};
 
 /// The process of a node, which other tests start. Does nothing by itself.
 #[test]
@@ -40,7 +41,7 @@ struct Announcement {
 }
 
 fn wait_for_events(segment: &Segment, node: u8) -> Vec<Value> {
-    wait(
+    until_with(
         || {
             let events = segment.events(node);
             if events.is_empty() { None } else { Some(events) }
@@ -153,7 +154,7 @@ fn cached_mac(segment: &Segment) -> Option<String> {
 
 fn wait_for_cache_entry(segment: &Segment, node: u8) {
     let expected = format!("02:00:00:00:00:{:02x}", 10 + node);
-    wait_until(
+    wait_until_with(
         || cached_mac(segment).as_deref() == Some(&expected),
         || {
             format!(
@@ -187,7 +188,7 @@ fn a_client_cache_follows_the_owner() {
 
 fn wait_for_ping(segment: &Segment) {
     let ping = ["ping", "-c", "1", "-W", "1", "172.30.0.200"];
-    wait_until(
+    wait_until_with(
         || segment.run("client", &ping).status.success(),
         || "an answer to a ping".to_string(),
     );
@@ -224,7 +225,7 @@ fn the_owner_answers_pings_by_a_rule_of_its_own() {
     segment.objects["services"] = json!([]);
     segment.publish();
     let _again = segment.start(owner);
-    wait_until(
+    wait_until_with(
         || [1, 2].iter().all(|n| ruleset(&segment, *n).is_empty()),
         || "the rules to be gone".to_string(),
     );
@@ -296,7 +297,7 @@ fn an_address_that_a_stranger_has_is_left_alone_until_it_is_free() {
 }
 
 fn wait_for_release(segment: &Segment, address: IpAddr) {
-    wait_until(
+    wait_until_with(
         || segment.who_has(address).is_empty(),
         || "nobody to answer".to_string(),
     );

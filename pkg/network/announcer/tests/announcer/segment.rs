@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use svcnet_netlink::Rtnl;
@@ -14,6 +14,7 @@ use svcnet_netlink::netns::{NetNs, OwnedNetNs};
 use svcnet_netlink::packet::arp::{Arp, Operation};
 use svcnet_netlink::packet::ndp::{Message, Ndp};
 use svcnet_netlink::packet::{LinkSocket, Mac, Protocol};
+use svcnet_poll::{until_with, wait_until_with};
 use tempfile::TempDir;
 
 use crate::api;
@@ -21,7 +22,6 @@ use crate::node::{self, Node};
 
 /// How long to wait for further replies to a request: they would arrive as fast as the first.
 const REPLY_WINDOW: Duration = Duration::from_millis(150);
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const CLIENT: u8 = 100;
 /// The address of the client.
 pub(crate) const CLIENT_MAC: Mac = mac(CLIENT);
@@ -183,7 +183,7 @@ impl Segment {
     pub(crate) fn await_heartbeats(&self, node: u8) {
         const HEARTBEATS: u64 = 15;
         let before = self.datagrams_received(node);
-        wait_until(
+        wait_until_with(
             || self.datagrams_received(node) >= before + HEARTBEATS,
             || format!("n{node} to receive heartbeats"),
         );
@@ -286,7 +286,7 @@ impl Segment {
 
     /// Waits until exactly one node answers for each address, and returns the nodes.
     pub(crate) fn wait_for_owners(&self, addresses: &[IpAddr], nodes: &[u8]) -> Vec<u8> {
-        wait(
+        until_with(
             || {
                 let replies: Vec<Vec<Mac>> = addresses.iter().map(|address| self.who_has(*address)).collect();
                 replies.iter().map(|macs| sole_responder(macs, nodes)).collect()
@@ -304,27 +304,6 @@ impl Segment {
 fn sole_responder(replies: &[Mac], nodes: &[u8]) -> Option<u8> {
     let [reply] = replies else { return None };
     nodes.iter().copied().find(|node| *reply == mac(10 + node))
-}
-
-pub(crate) fn wait_until(mut condition: impl FnMut() -> bool, what: impl Fn() -> String) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting for {}", what());
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
-
-/// Retries until there is a result, with a generous timeout.
-pub(crate) fn wait<T>(mut attempt: impl FnMut() -> Option<T>, what: impl Fn() -> String) -> T {
-    let mut result = None;
-    wait_until(
-        || {
-            result = attempt();
-            result.is_some()
-        },
-        what,
-    );
-    result.unwrap()
 }
 
 fn node_object(n: u8) -> Value {

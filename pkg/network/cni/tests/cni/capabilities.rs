@@ -13,8 +13,9 @@ use svcnet_cni::isolation::{IsolatedContainer, Isolation};
 use svcnet_cni::protocol::PodRef;
 use svcnet_model::types::MacAddr;
 use svcnet_netlink::netns::NetNs;
+use svcnet_poll::wait_until;
 
-use crate::node::{Container, FakeApi, Node, eventually};
+use crate::node::{Container, FakeApi, Node};
 
 fn config(node: &Node, version: &str, runtime: Value) -> Value {
     let mut config = node.config(version);
@@ -200,7 +201,7 @@ fn what_containers_left_behind_is_found() {
     // The only address belongs to a container that its runtime has lost: ADD releases such addresses before
     // it fails.
     drop(first);
-    eventually("its link is gone", || !list_links(&node).contains("veth"));
+    wait_until("its link is gone", || !list_links(&node).contains("veth"));
 
     let second = Container::new("second");
     let result = add(&node, &second, json!({})).unwrap();
@@ -249,17 +250,17 @@ fn status_reports_whether_pods_may_be_cut_off() {
     node.plugin("ADD", &container, &config).unwrap();
 
     assert!(node.run("ip address flush dev eth0").success);
-    eventually("attached pods may be cut off", || {
+    wait_until("attached pods may be cut off", || {
         status_code(&node, &config) == Some(json!(51))
     });
 
     node.plugin("DEL", &container, &config).unwrap();
-    eventually("no pod is cut off", || {
+    wait_until("no pod is cut off", || {
         status_code(&node, &config) == Some(json!(50))
     });
 
     assert!(node.run("ip address add 172.30.0.11/24 dev eth0").success);
-    eventually("the network is in place", || {
+    wait_until("the network is in place", || {
         status_code(&node, &config).is_none()
     });
 }
@@ -490,7 +491,7 @@ fn isolation_precedes_the_link_and_is_restored_at_start() {
 
     policies.restored.lock().unwrap().clear();
     node.restart();
-    eventually("the attached containers are reported", || {
+    wait_until("the attached containers are reported", || {
         *policies.restored.lock().unwrap() == expected
     });
 
@@ -542,7 +543,7 @@ fn created_pod_objects_have_labels_and_aliases_from_the_runtime() {
     });
 
     add(&node, &container, runtime).unwrap();
-    eventually("the object exists", || {
+    wait_until("the object exists", || {
         api.pod("shop", "web-1")
             .is_some_and(|p| !p["status"]["podIP"].is_null())
     });

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use std::thread;
 
 use serde_json::{Value, json};
+use svcnet_poll::wait_until;
 
-use crate::node::{Container, FakeApi, Node, eventually};
+use crate::node::{Container, FakeApi, Node};
 
 #[test]
 fn programs_ask_without_the_plugin() {
@@ -343,7 +344,7 @@ fn gc_keeps_containers_of_other_runtimes() {
     // GC gets the list of one runtime, and then no list at all.
     for valid in [json!([{ "containerID": "mine", "ifname": "eth0" }]), Value::Null] {
         config["cni.dev/valid-attachments"] = valid;
-        eventually("the lease of the vanished container is released", || {
+        wait_until("the lease of the vanished container is released", || {
             assert_eq!(node.plugin("GC", &no_container, &config), Ok(Value::Null));
             node.lease_count() == 2
         });
@@ -366,7 +367,7 @@ fn deleted_files_and_sockets_are_restored() {
     }
     std::fs::remove_dir_all(node.dir().join("run")).unwrap();
 
-    eventually("all files exist again", || {
+    wait_until("all files exist again", || {
         files.iter().all(|file| std::fs::symlink_metadata(file).is_ok())
     });
     add(&node, &Container::new("after"));
@@ -376,11 +377,11 @@ fn deleted_files_and_sockets_are_restored() {
 fn the_plugin_becomes_a_file_when_the_daemon_of_multus_is_installed() {
     let node = Node::start(FakeApi::default());
     let plugin = node.dir().join("bin/svcnet-cni");
-    eventually("the plugin is a link", || plugin.is_symlink());
+    wait_until("the plugin is a link", || plugin.is_symlink());
 
     std::fs::write(node.dir().join("bin/multus-shim"), "").unwrap();
 
-    eventually("the plugin is a file", || {
+    wait_until("the plugin is a file", || {
         plugin.is_file() && !plugin.is_symlink()
     });
 }
@@ -418,7 +419,7 @@ fn other_bridges_keep_their_filters_while_pods_need_the_hosts_off() {
             .run(|| svcnet_netlink::sysctl::set(host_sysctl, "1"))
             .unwrap()
             .unwrap();
-        eventually("the bridge is filtered, and pods are not", || {
+        wait_until("the bridge is filtered, and pods are not", || {
             let host = node.ns().run(|| svcnet_netlink::sysctl::read(host_sysctl));
             is_filtered(&node, bridge) && host.unwrap().unwrap() == "0"
         });
@@ -544,7 +545,7 @@ fn the_bridge_is_repaired_with_its_ports() {
         "ip link set svcnet0 down",
     ] {
         assert!(node.run(fault).success, "{fault}");
-        eventually(fault, || container.run("ping -c 1 -W 1 10.244.1.1").success);
+        wait_until(fault, || container.run("ping -c 1 -W 1 10.244.1.1").success);
     }
 }
 
@@ -665,7 +666,7 @@ fn the_agent_releases_its_address_on_the_pod_network_for_a_container() {
     let mut node = Node::start(FakeApi::default());
     let pod = Container::new("pod");
     node.plugin("ADD", &pod, &node.config("1.0.0")).unwrap();
-    eventually("the agent answers", || can_ping(&pod, "10.244.1.254"));
+    wait_until("the agent answers", || can_ping(&pod, "10.244.1.254"));
     assert_eq!(node.lease_count(), 1, "it has no lease");
 
     // A container may request the same address.
@@ -679,10 +680,10 @@ fn the_agent_releases_its_address_on_the_pod_network_for_a_container() {
             .stdout
             .contains("10.244.1.254/32")
     );
-    eventually("the container answers", || can_ping(&pod, "10.244.1.254"));
+    wait_until("the container answers", || can_ping(&pod, "10.244.1.254"));
 
     node.restart();
-    eventually("the agent has another address", || has_probe_link(&node));
+    wait_until("the agent has another address", || has_probe_link(&node));
     assert!(can_ping(&pod, "10.244.1.254"), "the container keeps its own");
 
     node.stop();

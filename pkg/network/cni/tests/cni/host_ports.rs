@@ -3,8 +3,9 @@
 
 use serde_json::{Value, json};
 use svcnet_netlink::netns::NetNs;
+use svcnet_poll::wait_until;
 
-use crate::node::{Container, FakeApi, Node, eventually};
+use crate::node::{Container, FakeApi, Node};
 use crate::traffic::{Responder, Transport, exchange, request, sctp_received_port, times_out, udp_flow};
 
 const DUAL_STACK: &[&str] = &["10.244.1.0/24", "fd00:10:244:1::/64"];
@@ -114,7 +115,7 @@ fn a_port_answers_from_everywhere_over_every_transport() {
     assert_eq!(node.plugin("CHECK", &web, &check_config), Ok(Value::Null));
 
     // The daemon may read the table at any moment, and then repairs it.
-    eventually("CHECK sees what is missing", || {
+    wait_until("CHECK sees what is missing", || {
         node.run("nft delete element ip svcnet-hostport ports { tcp . 8080 }");
         let error = node.plugin("CHECK", &web, &check_config).err();
         error.is_some_and(|e| e["details"] == "host port *:8080/tcp is not mapped to 10.244.1.2:80")
@@ -122,7 +123,7 @@ fn a_port_answers_from_everywhere_over_every_transport() {
     check_config["runtimeConfig"] = Value::Null;
 
     del(&node, &web);
-    eventually("nothing is left", || tables(&node).is_empty());
+    wait_until("nothing is left", || tables(&node).is_empty());
 
     assert!(
         !node
@@ -180,7 +181,7 @@ fn a_taken_host_port_is_refused_without_side_effects() {
 
     // The runtime has lost the container: its port is free.
     drop(first);
-    eventually("the namespace is gone, and its link", || {
+    wait_until("the namespace is gone, and its link", || {
         !node.run("ip -br link").stdout.contains("veth")
     });
 
@@ -202,14 +203,14 @@ fn datagrams_of_a_flow_follow_the_port() {
     add(&node, &first, &[mapping(5353, 53, Transport::Udp)]);
     let _first = Responder::start(first.ns(), Transport::Udp, 53, "first");
     let socket = udp_flow(&outside, "172.30.0.11:5353");
-    eventually("the first answers", || {
+    wait_until("the first answers", || {
         exchange(&socket).is_ok_and(|reply| reply.server == "first")
     });
 
     del(&node, &first);
     add(&node, &second, &[mapping(5353, 53, Transport::Udp)]);
     let _second = Responder::start(second.ns(), Transport::Udp, 53, "second");
-    eventually("the second answers the same flow", || {
+    wait_until("the second answers the same flow", || {
         exchange(&socket).is_ok_and(|reply| reply.server == "second")
     });
 }
@@ -286,7 +287,7 @@ fn a_port_does_not_capture_what_is_sent_to_a_service() {
     assert_reply(&outside, Transport::Tcp, "172.30.0.13:443", "ingress", None);
 
     assert!(node.run("ip address add 172.30.0.14/24 dev eth0").success);
-    eventually("it answers on the host's next address", || {
+    wait_until("it answers on the host's next address", || {
         request(&outside, Transport::Tcp, "172.30.0.14:443").is_ok()
     });
 }
@@ -309,7 +310,7 @@ fn changes_by_other_programs_are_repaired_and_del_needs_no_agent() {
         assert!(node.run(fault).success, "{fault}");
         // The table is checked after each change of the network, and every minute.
         assert!(node.run("ip address flush dev svcnet0").success);
-        eventually(fault, || {
+        wait_until(fault, || {
             let listed = node.host_ports();
             let is_repaired = listed.contains("tcp . 8081") && !listed.contains("8083");
             is_repaired

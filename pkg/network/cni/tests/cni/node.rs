@@ -6,7 +6,6 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
 
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::BodyExt;
@@ -20,20 +19,11 @@ use svcnet_netlink::Rtnl;
 use svcnet_netlink::addr::Address;
 use svcnet_netlink::link::VethEnd;
 use svcnet_netlink::netns::{NetNs, OwnedNetNs};
+use svcnet_poll::wait_until;
 use svcnet_runtime::{Change, Context, Health, Informers, Status};
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-
-const TIMEOUT: Duration = Duration::from_secs(30);
-
-pub(crate) fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < deadline, "not within {TIMEOUT:?}: {description}");
-        thread::sleep(Duration::from_millis(20));
-    }
-}
 
 /// The outcome of a command.
 pub(crate) struct Output {
@@ -423,7 +413,7 @@ impl Node {
             thread: Some(thread),
         });
 
-        eventually("the daemon is ready", || {
+        wait_until("the daemon is ready", || {
             let status: Status = serde_json::from_str(&health.status()).unwrap();
             status
                 .get("cni")

@@ -1,9 +1,10 @@
 //! The Pod objects that the daemon updates, creates and deletes.
 
 use serde_json::json;
+use svcnet_poll::wait_until;
 
 use crate::daemon::add;
-use crate::node::{Container, FakeApi, Node, eventually};
+use crate::node::{Container, FakeApi, Node};
 
 #[test]
 fn no_pod_object_is_created_on_a_node_with_a_kubelet() {
@@ -14,7 +15,7 @@ fn no_pod_object_is_created_on_a_node_with_a_kubelet() {
     add(&node, &Container::new("unknown"));
     add(&node, &Container::new("known"));
 
-    eventually("the API has both addresses", || {
+    wait_until("the API has both addresses", || {
         api.pod("shop", "known")
             .is_some_and(|pod| pod["status"]["podIP"] == "10.244.1.3")
     });
@@ -27,14 +28,14 @@ fn the_pod_of_a_container_that_a_power_cut_terminated_is_deleted() {
     let mut node = Node::start(api.clone());
     let container = Container::new("lost");
     add(&node, &container);
-    eventually("the Pod exists", || api.pod("shop", "lost").is_some());
+    wait_until("the Pod exists", || api.pod("shop", "lost").is_some());
 
     node.stop();
     assert!(container.run("ip link delete eth0").success);
     drop(container);
     node.restart();
 
-    eventually("the Pod is deleted", || api.pod("shop", "lost").is_none());
+    wait_until("the Pod is deleted", || api.pod("shop", "lost").is_none());
 }
 
 #[test]
@@ -54,11 +55,11 @@ fn pods_are_registered_once_the_api_is_back_and_created_objects_are_deleted() {
     add(&node, &unknown);
 
     api.set_unavailable(false);
-    eventually("both are registered", || {
+    wait_until("both are registered", || {
         api.pod("shop", "web-2")
             .is_some_and(|p| !p["status"]["podIP"].is_null())
     });
-    eventually("both are registered", || {
+    wait_until("both are registered", || {
         !api.pod("shop", "web-1").unwrap()["status"]["podIP"].is_null()
     });
     let status = &api.pod("shop", "web-1").unwrap()["status"];
@@ -80,7 +81,7 @@ fn pods_are_registered_once_the_api_is_back_and_created_objects_are_deleted() {
     for container in [&known, &unknown] {
         node.plugin("DEL", container, &node.config("1.0.0")).unwrap();
     }
-    eventually("the created object is deleted", || {
+    wait_until("the created object is deleted", || {
         api.pod("shop", "web-2").is_none()
     });
     assert!(api.pod("shop", "web-1").is_some());

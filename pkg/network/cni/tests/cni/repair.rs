@@ -7,8 +7,9 @@ use std::path::Path;
 use serde_json::{Value, json};
 use svcnet_cni::ipam::{Lease, leases_of};
 use svcnet_cni::protocol::{PodRef, RuntimeConfig};
+use svcnet_poll::wait_until;
 
-use crate::node::{Container, FakeApi, Node, eventually};
+use crate::node::{Container, FakeApi, Node};
 
 const DUAL_STACK: &[&str] = &["10.244.1.0/24", "fd00:10:244:1::/64"];
 
@@ -66,12 +67,12 @@ fn the_link_of_a_container_is_repaired() {
 
     for fault in &on_node {
         assert!(node.run(fault).success, "{fault}");
-        eventually(fault, || is_intact(&node, &container, &config));
+        wait_until(fault, || is_intact(&node, &container, &config));
     }
 
     for fault in inside {
         assert!(container.run(fault).success, "{fault}");
-        eventually(fault, || is_intact(&node, &container, &config));
+        wait_until(fault, || is_intact(&node, &container, &config));
     }
 }
 
@@ -89,7 +90,7 @@ fn a_container_that_manages_its_network_is_left_alone() {
 
     for _ in 0..2 {
         assert!(plain.run("ip route delete default").success);
-        eventually("the route is back", || {
+        wait_until("the route is back", || {
             plain.run("ip route").stdout.contains("default")
         });
     }
@@ -105,7 +106,7 @@ fn a_new_namespace_with_the_name_of_an_old_one_gets_no_link() {
     for container in [&old, &witness] {
         node.plugin("ADD", container, &node.config("1.0.0")).unwrap();
     }
-    eventually("the Pod exists", || api.pod("shop", "old").is_some());
+    wait_until("the Pod exists", || api.pod("shop", "old").is_some());
 
     node.stop();
     assert!(old.run("ip link delete eth0").success);
@@ -116,13 +117,13 @@ fn a_new_namespace_with_the_name_of_an_old_one_gets_no_link() {
     node.restart();
     for _ in 0..2 {
         assert!(witness.run("ip link delete eth0").success);
-        eventually("the link is back", || {
+        wait_until("the link is back", || {
             witness.run("ip route").stdout.contains("default")
         });
     }
 
     assert!(!old.run("ip link show eth0").success);
-    eventually("its Pod is deleted", || api.pod("shop", "old").is_none());
+    wait_until("its Pod is deleted", || api.pod("shop", "old").is_none());
 }
 
 fn is_registered(api: &FakeApi, name: &str) -> bool {
@@ -169,7 +170,7 @@ fn lost_leases_are_rebuilt_from_the_kernel() {
         .map(|(port, c)| add_with_settings(&node, c, port))
         .collect();
 
-    eventually("the pods are registered", || {
+    wait_until("the pods are registered", || {
         corruptions.iter().all(|(name, _)| is_registered(&api, name))
     });
     let before = recoverable_fields(&node);
@@ -180,7 +181,7 @@ fn lost_leases_are_rebuilt_from_the_kernel() {
     }
     node.restart();
 
-    eventually("the leases are back", || recoverable_fields(&node) == before);
+    wait_until("the leases are back", || recoverable_fields(&node) == before);
 
     for (name, _) in corruptions {
         let owned = leases(&node)
@@ -201,10 +202,10 @@ fn lost_leases_are_rebuilt_from_the_kernel() {
     );
 
     for ((container, config), (name, _)) in containers.iter().zip(&configs).zip(corruptions) {
-        eventually(name, || node.plugin("CHECK", container, config).is_ok());
+        wait_until(name, || node.plugin("CHECK", container, config).is_ok());
         assert!(is_registered(&api, name));
         node.plugin("DEL", container, config).unwrap();
-        eventually("the Pod is deleted", || api.pod("shop", name).is_none());
+        wait_until("the Pod is deleted", || api.pod("shop", name).is_none());
     }
 
     assert_eq!(node.lease_count(), 1);

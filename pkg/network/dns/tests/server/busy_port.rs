@@ -9,8 +9,9 @@ use hickory_proto::op::Message;
 use hickory_proto::rr::RecordType;
 use svcnet_dns::{Config, NFT_TABLE};
 use svcnet_netlink::nft::{Chain, ChainKind, Family, Hook, Rule, Ruleset, Socket, Table};
+use svcnet_poll::wait_until;
 
-use crate::fixture::{TestServer, config, encode_query, eventually, in_netns};
+use crate::fixture::{TestServer, config, encode_query, in_netns};
 
 const WEB: &str = "web.default.svc.cluster.local.";
 
@@ -80,14 +81,14 @@ fn connect(server: SocketAddr) -> UdpSocket {
     let any = if server.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" };
     let client = UdpSocket::bind(any).unwrap();
     client.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
-    eventually("the server has its address", || client.connect(server).is_ok());
+    wait_until("the server has its address", || client.connect(server).is_ok());
     client
 }
 
 /// Repeats a query on the same socket until it is answered.
 fn wait_for_answer(client: &UdpSocket) {
     let mut buffer = [0; 512];
-    eventually(&format!("{client:?} gets an answer"), || {
+    wait_until(&format!("{client:?} gets an answer"), || {
         // Fails after an ICMP error for the previous query.
         _ = client.send(&encode_query(7, WEB, RecordType::A));
         let Ok(length) = client.recv(&mut buffer) else {
@@ -127,7 +128,7 @@ fn clients_that_keep_their_socket_are_answered_again() {
             connection
                 .set_read_timeout(Some(Duration::from_millis(200)))
                 .unwrap();
-            eventually("the connection to the other program ends", || {
+            wait_until("the connection to the other program ends", || {
                 let sent = connection.write_all(&[0]);
                 let received = connection.read(&mut [0]);
                 sent.is_err() || received.is_err_and(|error| error.kind() != ErrorKind::WouldBlock)

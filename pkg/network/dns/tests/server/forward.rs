@@ -8,9 +8,10 @@ use std::time::Duration;
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::RecordType;
 use svcnet_dns::Config;
+use svcnet_poll::wait_until;
 
 use crate::fixture::{
-    SERVER, TestServer, config, dig, dig_until, encode_query, eventually, in_netns, query_udp, resolve,
+    SERVER, TestServer, config, dig, dig_until, encode_query, in_netns, query_udp, resolve,
 };
 use crate::upstream::{Behaviour, Upstream};
 
@@ -21,7 +22,7 @@ const WEB: &str = "web.default.svc.cluster.local.";
 
 /// Waits until the server listens and knows its upstreams.
 fn wait_until_ready() {
-    eventually("the server answers", || {
+    wait_until("the server answers", || {
         query_udp("ready.example.com.", RecordType::A)
             .is_some_and(|message| message.metadata.response_code == ResponseCode::NoError)
     });
@@ -97,7 +98,7 @@ fn a_silent_upstream_is_skipped_until_it_answers() {
         silent.set_behaviour(Behaviour::Answer);
         healthy.set_behaviour(Behaviour::Silent);
         let mut number = 100;
-        eventually("the first upstream is queried again", || {
+        wait_until("the first upstream is queried again", || {
             number += 1;
             let name = format!("b{number}.example.com.");
             query_udp(&name, RecordType::A).is_some() && silent.query_count(&name) == 1
@@ -209,7 +210,7 @@ fn a_forwarding_loop_is_detected_and_avoided() {
         wait_until_ready();
 
         let mut number = 0;
-        eventually("the loop is avoided", || {
+        wait_until("the loop is avoided", || {
             number += 1;
             let name = format!("a{number}.example.com.");
             assert_eq!(resolve_a(&name), UPSTREAM_ANSWER);
@@ -374,7 +375,7 @@ fn changes_of_resolv_conf_apply() {
 
         std::fs::write(&resolv_conf, "nameserver 127.0.1.2\n").unwrap();
         let mut number = 0;
-        eventually("the new upstream is queried", || {
+        wait_until("the new upstream is queried", || {
             number += 1;
             let name = format!("a{number}.example.com.");
             assert_eq!(resolve_a(&name), UPSTREAM_ANSWER);

@@ -9,10 +9,10 @@ use hickory_proto::rr::RecordType;
 use svcnet_dns::Config;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::addr::Address;
+use svcnet_poll::wait_until;
 
 use crate::fixture::{
-    SERVER, TestServer, config, dig, dig_at, dig_until, encode_query, eventually, in_netns, query_udp,
-    resolve,
+    SERVER, TestServer, config, dig, dig_at, dig_until, encode_query, in_netns, query_udp, resolve,
 };
 
 const WEB: &str = "web.default.svc.cluster.local.";
@@ -114,7 +114,7 @@ fn invalid_messages_do_not_stop_the_server() {
         let valid_query = encode_query(99, WEB, RecordType::A);
         let mut buffer = [0; 4096];
         socket.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
-        eventually("a valid question is answered", || {
+        wait_until("a valid question is answered", || {
             socket.send(&valid_query).unwrap();
             let Ok(length) = socket.recv(&mut buffer) else {
                 return false;
@@ -174,7 +174,7 @@ fn the_cluster_addresses_are_added_and_restored() {
         let mut server = TestServer::start(server);
 
         for address in &addresses {
-            eventually(&format!("{address} answers"), || {
+            wait_until(&format!("{address} answers"), || {
                 dig_at(*address, &["+short", WEB]).trim() == "10.96.0.20"
             });
         }
@@ -187,7 +187,7 @@ fn the_cluster_addresses_are_added_and_restored() {
                 net: (*address).into(),
             };
             rtnl.delete_address(removed).unwrap();
-            eventually("the address is restored", || {
+            wait_until("the address is restored", || {
                 rtnl.addresses(Some(lo)).unwrap().contains(&removed)
             });
             assert_eq!(dig_at(*address, &["+short", WEB]).trim(), "10.96.0.20");
@@ -232,7 +232,7 @@ fn the_server_waits_for_a_busy_port() {
 
 /// Repeats the query, which is lost before the server listens.
 fn wait_until_web_resolves() {
-    eventually("web resolves to its address", || {
+    wait_until("web resolves to its address", || {
         dig(&["+short", "+time=1", WEB]).trim() == "10.96.0.20"
     });
 }

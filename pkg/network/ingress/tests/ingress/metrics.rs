@@ -1,8 +1,7 @@
 //! The series of requests exist as long as their route, and their labels are bounded.
 
-use std::time::{Duration, Instant};
-
 use svcnet_model::types::ObjectKey;
+use svcnet_poll::wait_until_with;
 use svcnet_runtime::ops::series::render;
 
 use crate::cluster::{prefix, ready};
@@ -12,17 +11,6 @@ fn get(w: &World, host: &str, path: &str) {
     w.raw(&format!(
         "GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"
     ));
-}
-
-/// A request is recorded after its response has been sent.
-#[track_caller]
-fn wait_until(condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while !condition() {
-        assert!(Instant::now() < deadline, "{}", render());
-
-        std::thread::sleep(Duration::from_millis(10));
-    }
 }
 
 fn series(ingress: &str) -> Vec<String> {
@@ -88,12 +76,18 @@ fn series_go_with_their_route_and_stay_while_it_is_idle() {
         get(w, "preview.test", "/");
         get(w, "idle.test", "/kept");
         get(w, "idle.test", "/removed");
-        wait_until(|| requests("idle") == [counter("/kept", 200, 1), counter("/removed", 200, 1)]);
-        wait_until(|| {
-            series("preview")
-                .iter()
-                .any(|line| line.contains("mirror_failures"))
-        });
+        wait_until_with(
+            || requests("idle") == [counter("/kept", 200, 1), counter("/removed", 200, 1)],
+            render,
+        );
+        wait_until_with(
+            || {
+                series("preview")
+                    .iter()
+                    .any(|line| line.contains("mirror_failures"))
+            },
+            render,
+        );
 
         w.cluster
             .view
@@ -102,8 +96,8 @@ fn series_go_with_their_route_and_stay_while_it_is_idle() {
         w.cluster
             .ingress("idle", &[], &[prefix("idle.test", "/kept", "a")]);
         w.apply();
-        wait_until(|| series("preview").is_empty());
-        wait_until(|| requests("idle") == [counter("/kept", 200, 1)]);
+        wait_until_with(|| series("preview").is_empty(), render);
+        wait_until_with(|| requests("idle") == [counter("/kept", 200, 1)], render);
     });
 }
 
@@ -124,8 +118,9 @@ fn arbitrary_status_codes_share_a_series() {
             get(w, "codes.test", "/");
         }
 
-        wait_until(|| {
-            requests("codes") == [counter("/", 460, 1), counter("/", 561, 1), counter("/", 700, 2)]
-        });
+        wait_until_with(
+            || requests("codes") == [counter("/", 460, 1), counter("/", 561, 1), counter("/", 700, 2)],
+            render,
+        );
     });
 }

@@ -9,10 +9,11 @@ use std::thread::{self, JoinHandle};
 
 use k8s_openapi::api::core::v1::Node;
 use serde_json::{Value, json};
+use svcnet_poll::wait_until;
 
 use svcnet_runtime::Change;
 
-use crate::world::{Machine, OverlayThread, connect, eventually, pings};
+use crate::world::{Machine, OverlayThread, connect, pings};
 
 /// flannel's names and addresses for one address family.
 struct Family {
@@ -206,18 +207,18 @@ fn assert_connectivity(family: &Family) {
     overlay.send(Change::Apply(family.node(1, &flannel_annotations)));
 
     let [address_a, address_b] = family.pods.map(|pods| format!("{pods}2"));
-    eventually("svcnet's pod reaches flannel's", || pings(&pod_a, &address_b));
-    eventually("flannel's pod reaches svcnet's", || pings(&pod_b, &address_a));
-    eventually("flannel's node reaches svcnet's pod", || pings(&b, &address_a));
-    eventually("svcnet's node reaches flannel's pod", || pings(&a, &address_b));
-    eventually("the path is probed", || overlay.status()["encapsulated"] == 1);
+    wait_until("svcnet's pod reaches flannel's", || pings(&pod_a, &address_b));
+    wait_until("flannel's pod reaches svcnet's", || pings(&pod_b, &address_a));
+    wait_until("flannel's node reaches svcnet's pod", || pings(&b, &address_a));
+    wait_until("svcnet's node reaches flannel's pod", || pings(&a, &address_b));
+    wait_until("the path is probed", || overlay.status()["encapsulated"] == 1);
     assert_eq!(overlay.status()["limited"], json!({}));
 
     // The second node migrates to svcnet, so it no longer has flannel's annotations.
     overlay.send(Change::Apply(family.node(1, &BTreeMap::new())));
     let mac = svcnet_overlay::desired::vxlan_mac("n2").to_string();
     let [neighbours, fdb] = ["ip neigh", "bridge fdb"].map(|table| format!("{table} show dev svcnet.1"));
-    eventually("its entries follow", || {
+    wait_until("its entries follow", || {
         a.run(&neighbours).stdout.contains(&mac) && a.run(&fdb).stdout.contains(&mac)
     });
 }

@@ -13,16 +13,17 @@ use svcnet_netlink::link::{Change as LinkChange, Port};
 use svcnet_netlink::netns::NetNs;
 use svcnet_netlink::route::{PROTOCOL_SVCNET, Route, RouteFilter};
 use svcnet_netlink::{Rtnl, sysctl};
+use svcnet_poll::wait_until;
 use svcnet_runtime::Change;
 
-use crate::world::{Machine, OverlayThread, Pair, connect, eventually, node, pair, pings};
+use crate::world::{Machine, OverlayThread, Pair, connect, node, pair, pings};
 
 #[test]
 fn pods_of_two_nodes_reach_each_other_and_full_packets_pass() {
     let pair = pair();
-    eventually("pod to pod", || pings(&pair.pod_a, "10.244.2.2"));
-    eventually("node to pod", || pings(&pair.a, "10.244.2.2"));
-    eventually("in the other direction", || pings(&pair.b, "10.244.1.2"));
+    wait_until("pod to pod", || pings(&pair.pod_a, "10.244.2.2"));
+    wait_until("node to pod", || pings(&pair.a, "10.244.2.2"));
+    wait_until("in the other direction", || pings(&pair.b, "10.244.1.2"));
     assert!(
         pair.pod_b.run("ping -c 1 -W 5 -M do -s 1422 10.244.1.2").success,
         "1450 bytes pass unfragmented"
@@ -30,7 +31,7 @@ fn pods_of_two_nodes_reach_each_other_and_full_packets_pass() {
 
     let link = pair.a.json("ip -j -d link show svcnet.1");
     assert_eq!(link[0]["mtu"], 1450);
-    eventually("the status names the peer", || {
+    wait_until("the status names the peer", || {
         pair.overlay_a.status()["encapsulated"] == 1
     });
     assert_eq!(link[0]["linkinfo"]["info_data"]["learning"], false);
@@ -74,7 +75,7 @@ fn is_intact(pair: &Pair) -> bool {
 #[test]
 fn damage_by_other_programs_is_repaired() {
     let pair = pair();
-    eventually("pod to pod", || pings(&pair.pod_a, "10.244.2.2"));
+    wait_until("pod to pod", || pings(&pair.pod_a, "10.244.2.2"));
 
     for command in [
         "ip route del 10.244.2.0/24",
@@ -94,8 +95,8 @@ fn damage_by_other_programs_is_repaired() {
     ] {
         let before = pair.a.run("ip -d link show svcnet.1").stdout;
         assert!(pair.a.run(command).success, "{command}: {before}");
-        eventually(command, || is_intact(&pair));
-        eventually(command, || pings(&pair.pod_a, "10.244.2.2"));
+        wait_until(command, || is_intact(&pair));
+        wait_until(command, || pings(&pair.pod_a, "10.244.2.2"));
     }
 }
 
@@ -103,7 +104,7 @@ fn damage_by_other_programs_is_repaired() {
 fn changes_of_single_peers_are_applied() {
     let pair = pair();
     pair.overlay_a.send(Change::Apply(node(3, "172.30.0.13", true)));
-    eventually("a new peer's route", || {
+    wait_until("a new peer's route", || {
         pair.a
             .run("ip route show 10.244.3.0/24")
             .stdout
@@ -111,7 +112,7 @@ fn changes_of_single_peers_are_applied() {
     });
 
     pair.overlay_a.send(Change::Apply(node(3, "172.30.0.33", true)));
-    eventually("its new address", || {
+    wait_until("its new address", || {
         pair.a
             .run("bridge fdb show dev svcnet.1")
             .stdout
@@ -126,7 +127,7 @@ fn changes_of_single_peers_are_applied() {
     );
 
     pair.overlay_a.send(Change::Delete(node(3, "172.30.0.33", true)));
-    eventually("the deleted peer", || {
+    wait_until("the deleted peer", || {
         pair.a.run("ip route show 10.244.3.0/24").stdout.is_empty()
     });
     assert!(
@@ -136,7 +137,7 @@ fn changes_of_single_peers_are_applied() {
             .stdout
             .contains("172.30.0.33")
     );
-    eventually("the other peer stays", || pings(&pair.pod_a, "10.244.2.2"));
+    wait_until("the other peer stays", || pings(&pair.pod_a, "10.244.2.2"));
 }
 
 #[test]
@@ -148,13 +149,13 @@ fn the_overlay_waits_for_a_pod_cidr_and_stays_after_shutdown() {
     a.add_address("eth0", "172.30.0.11/24");
     let overlay = OverlayThread::start(&a.ns, 1);
     overlay.send(Change::Reset(vec![node(1, "172.30.0.11", false)]));
-    eventually("the reason is reported", || {
+    wait_until("the reason is reported", || {
         let (_, readyz) = overlay.health.report();
         readyz.contains("waiting for a pod CIDR")
     });
 
     overlay.send(Change::Apply(node(1, "172.30.0.11", true)));
-    eventually("it is ready", || overlay.is_ready());
+    wait_until("it is ready", || overlay.is_ready());
 
     drop(overlay);
     assert!(a.run("ip addr show svcnet.1").stdout.contains("10.244.1.0/32"));
@@ -218,11 +219,11 @@ fn a_thousand_peers_are_set_up_and_one_more_is_three_entries() {
     let mut nodes: Vec<Arc<Node>> = (0..1000).map(peer).collect();
     nodes.push(node(1, "172.16.0.1", true));
     overlay.send(Change::Reset(nodes));
-    eventually("it is ready", || overlay.is_ready());
+    wait_until("it is ready", || overlay.is_ready());
     assert_eq!(entry_counts(&mut a), EntryCounts::for_peers(1000));
 
     overlay.send(Change::Apply(peer(1000)));
-    eventually("one more", || {
+    wait_until("one more", || {
         entry_counts(&mut a) == EntryCounts::for_peers(1001)
     });
 }
@@ -289,14 +290,14 @@ fn a_default_route_learnt_from_a_router_stays() {
         .ns
         .run(|| sysctl::set("net/ipv6/conf/all/forwarding", "1").unwrap())
         .unwrap();
-    eventually("the kernel learns the route", || {
+    wait_until("the kernel learns the route", || {
         advertise(&router);
         has_advertised_route(&a)
     });
 
     let overlay = OverlayThread::start(&a.ns, 1);
     overlay.send(Change::Reset(vec![dual_stack_node(1, "172.30.0.11")]));
-    eventually("the node forwards", || ipv6_forwarding(&a) == "1");
+    wait_until("the node forwards", || ipv6_forwarding(&a) == "1");
     assert!(has_advertised_route(&a));
 
     // Recreate the state that an older agent leaves behind. The new agent solicits the router.
@@ -316,7 +317,7 @@ fn a_default_route_learnt_from_a_router_stays() {
     let overlay = OverlayThread::start(&a.ns, 1);
     overlay.send(Change::Reset(vec![dual_stack_node(1, "172.30.0.11")]));
 
-    eventually("the route comes back", || {
+    wait_until("the route comes back", || {
         let mut message = [0; 64];
         while solicitations.read(&mut message).is_ok() {
             if message[0] == ROUTER_SOLICITATION {
@@ -338,14 +339,14 @@ fn a_default_route_learnt_on_another_uplink_stays() {
     connect(&mut a, "wan", &mut router, "eth0", None, None);
     a.add_address("eth0", "172.30.0.11/24");
     assert!(a.run("ip -4 route add default via 172.30.0.12").success);
-    eventually("the kernel learns the route", || {
+    wait_until("the kernel learns the route", || {
         advertise(&router);
         default_route(&a).contains("dev wan proto ra")
     });
 
     let overlay = OverlayThread::start(&a.ns, 1);
     overlay.send(Change::Reset(vec![dual_stack_node(1, "172.30.0.11")]));
-    eventually("it is ready", || overlay.is_ready());
+    wait_until("it is ready", || overlay.is_ready());
     assert_eq!(ipv6_forwarding(&a), "1");
 
     let route = default_route(&a);
@@ -357,14 +358,14 @@ fn a_route_of_another_program_that_takes_packets_for_pods_is_reported() {
     let pair = pair();
 
     assert!(pair.a.run("ip route add 10.244.2.128/25 dev eth0").success);
-    eventually("it is named, with the command that removes it", || {
+    wait_until("it is named, with the command that removes it", || {
         let status = pair.overlay_a.status();
         let reason = status["unreachable"]["n2"].as_str().unwrap_or_default();
         reason.contains("remedy: ip route delete 10.244.2.128/25 dev eth0")
     });
 
     assert!(pair.a.run("ip route delete 10.244.2.128/25 dev eth0").success);
-    eventually("all is well", || {
+    wait_until("all is well", || {
         pair.overlay_a.status()["unreachable"]["n2"].is_null()
     });
 }
@@ -399,8 +400,8 @@ fn pods_of_both_families_cross_the_overlay() {
     for overlay in &running {
         overlay.send(Change::Reset(nodes.clone()));
     }
-    eventually("IPv4", || pings(&pods[0], "10.244.2.2"));
-    eventually("IPv6", || pings(&pods[0], "fd00:10:244:2::2"));
+    wait_until("IPv4", || pings(&pods[0], "10.244.2.2"));
+    wait_until("IPv6", || pings(&pods[0], "fd00:10:244:2::2"));
 
     // Pods of one node talk through it. Their ports are isolated, so a pod that followed a redirect would
     // lose its neighbour.
@@ -425,7 +426,7 @@ fn pods_of_both_families_cross_the_overlay() {
         .rt
         .replace_route(Route::via("::/0".parse().unwrap(), gateway, link))
         .unwrap();
-    eventually("its neighbour", || pings(&pods[0], "fd00:10:244:1::3"));
+    wait_until("its neighbour", || pings(&pods[0], "fd00:10:244:1::3"));
 
     for _ in 0..5 {
         assert!(pings(&pods[0], "fd00:10:244:1::3"), "and still");
@@ -474,10 +475,10 @@ fn pods_pass_the_filter_that_docker_and_ufw_close() {
     let pair = pair();
     drop_by_default(&pair.a);
 
-    eventually("iptables prints the rules", || has_filter_rules(&pair.a));
-    eventually("pod to pod", || pings(&pair.pod_a, "10.244.2.2"));
-    eventually("in the other direction", || pings(&pair.pod_b, "10.244.1.2"));
-    eventually("pod to its node", || pings(&pair.pod_a, "10.244.1.1"));
+    wait_until("iptables prints the rules", || has_filter_rules(&pair.a));
+    wait_until("pod to pod", || pings(&pair.pod_a, "10.244.2.2"));
+    wait_until("in the other direction", || pings(&pair.pod_b, "10.244.1.2"));
+    wait_until("pod to its node", || pings(&pair.pod_a, "10.244.1.1"));
 
     for (command, resets_policies) in [
         ("iptables -F", false),
@@ -495,8 +496,8 @@ fn pods_pass_the_filter_that_docker_and_ufw_close() {
         if resets_policies {
             drop_by_default(&pair.a);
         }
-        eventually(command, || has_filter_rules(&pair.a));
-        eventually(command, || pings(&pair.pod_a, "10.244.2.2"));
+        wait_until(command, || has_filter_rules(&pair.a));
+        wait_until(command, || pings(&pair.pod_a, "10.244.2.2"));
     }
 }
 
@@ -561,16 +562,16 @@ fn only_nodes_reach_the_ports_that_nodes_use_among_themselves() {
 
     // The guard follows the nodes.
     pair.overlay_a.send(Change::Apply(node(2, "172.30.0.99", true)));
-    eventually("a node's new address", || {
+    wait_until("a node's new address", || {
         vxlan_from(&pair, "172.30.0.99").is_none()
     });
     assert_eq!(vxlan_from(&pair, "172.30.0.12"), input);
 
     pair.overlay_a.send(Change::Apply(node(3, "172.30.0.12", true)));
-    eventually("a new node", || vxlan_from(&pair, "172.30.0.12").is_none());
+    wait_until("a new node", || vxlan_from(&pair, "172.30.0.12").is_none());
 
     pair.overlay_a.send(Change::Delete(node(2, "172.30.0.99", true)));
-    eventually("a deleted node", || vxlan_from(&pair, "172.30.0.99") == input);
+    wait_until("a deleted node", || vxlan_from(&pair, "172.30.0.99") == input);
 }
 
 /// A Tailscale link has such an MTU.
@@ -594,11 +595,11 @@ fn pods_keep_ipv4_on_a_link_that_is_too_small_for_ipv6() {
         overlay.send(Change::Reset(nodes.clone()));
     }
 
-    eventually("both overlays are ready", || {
+    wait_until("both overlays are ready", || {
         running.iter().all(OverlayThread::is_ready)
     });
-    eventually("IPv4", || pings(&pods[0], "10.244.2.2"));
-    eventually("the status names the cause and the remedy", || {
+    wait_until("IPv4", || pings(&pods[0], "10.244.2.2"));
+    wait_until("the status names the cause and the remedy", || {
         let status = running[0].status();
         let reason = status["lacksIpv6"].as_str().unwrap_or_default();
         reason.contains("eth0 with its MTU of 1280 has room for 1230: set that MTU to 1330 or more")
@@ -610,7 +611,7 @@ fn pods_keep_ipv4_on_a_link_that_is_too_small_for_ipv6() {
         ..LinkChange::default()
     };
     a.rt.change_link(index, &larger).unwrap();
-    eventually("IPv6 is back", || {
+    wait_until("IPv6 is back", || {
         let addresses = a.run("ip -6 address show dev svcnet.1").stdout;
         addresses.contains("fd00:10:244:1::") && running[0].status()["lacksIpv6"].is_null()
     });

@@ -8,9 +8,10 @@ use svcnet_netlink::ethtool::Ethtool;
 use svcnet_netlink::link::Change as LinkChange;
 use svcnet_netlink::{Rtnl, sysctl};
 use svcnet_overlay::Mode;
+use svcnet_poll::wait_until;
 use svcnet_runtime::Change;
 
-use crate::world::{Machine, OverlayThread, Pair, connect, eventually, node, pair, pair_of, pings};
+use crate::world::{Machine, OverlayThread, Pair, connect, node, pair, pair_of, pings};
 
 struct BackgroundProcess(Child);
 
@@ -69,7 +70,7 @@ impl Pair {
             overlay_a,
             overlay_b,
         };
-        eventually("both overlays are ready", || {
+        wait_until("both overlays are ready", || {
             pair.overlay_a.is_ready() && pair.overlay_b.is_ready()
         });
         pair
@@ -79,7 +80,7 @@ impl Pair {
 #[test]
 fn the_mode_changes_without_losing_packets() {
     let pair = pair();
-    eventually("pod to pod", || pings(&pair.pod_a, "10.244.2.2"));
+    wait_until("pod to pod", || pings(&pair.pod_a, "10.244.2.2"));
 
     let arguments = ["-q", "-c", "400", "-i", "0.02", "-W", "20", "10.244.2.2"];
     let pinging = BackgroundProcess::start(&pair.pod_a, "ping", &arguments);
@@ -97,7 +98,7 @@ fn the_mode_changes_without_losing_packets() {
         !pair.a.run("ip link show svcnet.1").success,
         "nothing is encapsulated"
     );
-    eventually("the status is updated", || pair.overlay_a.status()["direct"] == 1);
+    wait_until("the status is updated", || pair.overlay_a.status()["direct"] == 1);
     assert_eq!(pair.overlay_a.status()["mode"], "direct");
 
     let pair = pair.restart_in(Mode::Auto).restart_in(Mode::Vxlan);
@@ -159,7 +160,7 @@ fn site(mode: Mode) -> Site {
         .into();
     for overlay in &overlays {
         overlay.send(Change::Reset(all.clone()));
-        eventually("an overlay is ready", || overlay.is_ready());
+        wait_until("an overlay is ready", || overlay.is_ready());
     }
 
     Site {
@@ -181,7 +182,7 @@ fn assert_mss_clamped(site: &Site) {
         &["-l", "-c", "2", "-nni", "eth0", filter],
     );
 
-    eventually("both directions are seen", || {
+    wait_until("both directions are seen", || {
         site.pods[0].run("nc -zw 1 10.244.3.2 8080");
         tcpdump.0.try_wait().unwrap().is_some()
     });
@@ -228,11 +229,11 @@ fn auto_mode_routes_or_encapsulates_and_finds_smaller_paths() {
         initial.contains("10.244.3.0/24 via 10.244.3.0 dev svcnet.1"),
         "{initial}"
     );
-    eventually("to the pod on the link", || pings(&site.pods[0], "10.244.2.2"));
-    eventually("to the pod behind the router", || {
+    wait_until("to the pod on the link", || pings(&site.pods[0], "10.244.2.2"));
+    wait_until("to the pod behind the router", || {
         pings(&site.pods[0], "10.244.3.2")
     });
-    eventually("the status is updated", || {
+    wait_until("the status is updated", || {
         let status = site.overlays[0].status();
         status["encapsulated"] == 1
             && status["direct"] == 1
@@ -242,13 +243,13 @@ fn auto_mode_routes_or_encapsulates_and_finds_smaller_paths() {
     set_router_mtu(&mut site, 1400);
     // A veth accepts packets that exceed its MTU by a VLAN tag (`is_skb_forwardable`).
     for (node, peer, mtu) in [(0, "10.244.3.0", "mtu 1350"), (2, "10.244.1.0", "mtu 1354")] {
-        eventually("the route has the MTU", || {
+        wait_until("the route has the MTU", || {
             let route = site.nodes[node].run(&format!("ip route show {peer}/24")).stdout;
             route.contains(mtu)
         });
     }
 
-    eventually("the status is updated", || {
+    wait_until("the status is updated", || {
         site.overlays[0].status()["limited"]["n3"] == 1400
     });
     assert!(
@@ -260,7 +261,7 @@ fn auto_mode_routes_or_encapsulates_and_finds_smaller_paths() {
     );
 
     // The largest packet passes. A larger one is refused with an ICMP error.
-    eventually("the largest packet passes", || {
+    wait_until("the largest packet passes", || {
         site.pods[0]
             .run("ping -c 1 -W 1 -M do -s 1322 10.244.3.2")
             .success
@@ -271,10 +272,10 @@ fn auto_mode_routes_or_encapsulates_and_finds_smaller_paths() {
     assert_mss_clamped(&site);
 
     set_router_mtu(&mut site, 1500);
-    eventually("the path has its full size again", || {
+    wait_until("the path has its full size again", || {
         !routes(&site).contains("mtu")
     });
-    eventually("nothing is clamped", || {
+    wait_until("nothing is clamped", || {
         !site.nodes[0]
             .run("nft list table ip svcnet-overlay")
             .stdout
@@ -285,8 +286,8 @@ fn auto_mode_routes_or_encapsulates_and_finds_smaller_paths() {
 #[test]
 fn direct_mode_reports_unreachable_nodes() {
     let site = site(Mode::Direct);
-    eventually("to the pod on the link", || pings(&site.pods[0], "10.244.2.2"));
-    eventually("the status is updated", || {
+    wait_until("to the pod on the link", || pings(&site.pods[0], "10.244.2.2"));
+    wait_until("the status is updated", || {
         let status = site.overlays[0].status();
         let reason = status["unreachable"]["n3"].as_str().unwrap_or_default();
         reason.contains("--overlay direct") && reason.contains("10.244.3.0/24")
@@ -312,14 +313,14 @@ fn vxlan_over_ipv6_leaves_room_for_the_larger_header() {
     }
 
     let pair = pair_of(a, b, ["fd00:30::11/64", "fd00:30::12/64"]);
-    eventually("pod to pod", || pings(&pair.pod_a, "10.244.2.2"));
+    wait_until("pod to pod", || pings(&pair.pod_a, "10.244.2.2"));
 
     let link = pair.a.json("ip -j -d link show svcnet.1");
     assert_eq!(link[0]["mtu"], 1430);
-    eventually("the largest packet passes", || {
+    wait_until("the largest packet passes", || {
         pair.pod_a.run("ping -c 1 -W 1 -M do -s 1402 10.244.2.2").success
     });
-    eventually("the path is probed", || {
+    wait_until("the path is probed", || {
         pair.overlay_a.status()["checksums"] == "right"
     });
 
@@ -331,7 +332,7 @@ fn vxlan_over_ipv6_leaves_room_for_the_larger_header() {
         ..LinkChange::default()
     };
     rt.change_link(index, &change).unwrap();
-    eventually("the route has the MTU", || {
+    wait_until("the route has the MTU", || {
         // 1380, and the 4 bytes by which a veth exceeds its MTU.
         pair.a
             .run("ip route show 10.244.2.0/24")
@@ -343,7 +344,7 @@ fn vxlan_over_ipv6_leaves_room_for_the_larger_header() {
 /// Waits until the datagrams of a pod reach the second node from `source`.
 fn assert_source(pod: &UdpSocket, node: &UdpSocket, source: &str) {
     let source: IpAddr = source.parse().unwrap();
-    eventually("a pod's flow to another node has its own node's address", || {
+    wait_until("a pod's flow to another node has its own node's address", || {
         _ = pod.send_to(b"x", "172.30.0.12:7000");
         node.recv_from(&mut [0])
             .is_ok_and(|(_, from)| from.ip() == source)
@@ -353,7 +354,7 @@ fn assert_source(pod: &UdpSocket, node: &UdpSocket, source: &str) {
 #[test]
 fn a_new_address_of_a_node_is_used_by_all_nodes() {
     let pair = pair();
-    eventually("pod to pod", || pings(&pair.pod_a, "10.244.2.2"));
+    wait_until("pod to pod", || pings(&pair.pod_a, "10.244.2.2"));
 
     let [pod, other] =
         [&pair.pod_a, &pair.b].map(|on| on.ns.run(|| UdpSocket::bind("0.0.0.0:7000")).unwrap().unwrap());
@@ -367,25 +368,25 @@ fn a_new_address_of_a_node_is_used_by_all_nodes() {
     for overlay in [&pair.overlay_a, &pair.overlay_b] {
         overlay.send(Change::Apply(node(1, "172.30.0.21", true)));
     }
-    eventually("packets come from the new address", || {
+    wait_until("packets come from the new address", || {
         pair.a
             .run("ip -d link show svcnet.1")
             .stdout
             .contains("local 172.30.0.21")
     });
-    eventually("and go to it", || {
+    wait_until("and go to it", || {
         let fdb = pair.b.run("bridge fdb show dev svcnet.1").stdout;
         fdb.contains("dst 172.30.0.21") && !fdb.contains("dst 172.30.0.11")
     });
-    eventually("pod to pod", || pings(&pair.pod_a, "10.244.2.2"));
-    eventually("in the other direction", || pings(&pair.pod_b, "10.244.1.2"));
+    wait_until("pod to pod", || pings(&pair.pod_a, "10.244.2.2"));
+    wait_until("in the other direction", || pings(&pair.pod_b, "10.244.1.2"));
     assert_source(&pod, &other, "172.30.0.21");
 }
 
 #[test]
 fn intact_checksums_are_offloaded() {
     let pair = pair();
-    eventually("checksums are tested", || {
+    wait_until("checksums are tested", || {
         pair.overlay_a.status()["checksums"] == "right"
     });
     let ethtool = pair.a.ns.run(Ethtool::open).unwrap().unwrap();
@@ -430,13 +431,13 @@ fn corrupted_checksums_are_not_offloaded() {
 
     let _forwarder = BackgroundProcess::start(&middle, "python3", &["-c", BROKEN_NIC]);
     let pair = pair_of(a, b, ["172.30.0.11/24", "172.30.0.12/24"]);
-    eventually("echo requests pass", || pings(&pair.pod_a, "10.244.2.2"));
-    eventually("checksums are tested", || {
+    wait_until("echo requests pass", || pings(&pair.pod_a, "10.244.2.2"));
+    wait_until("checksums are tested", || {
         pair.overlay_a.status()["checksums"] == "corrupted"
     });
 
     let ethtool = pair.a.ns.run(Ethtool::open).unwrap().unwrap();
-    eventually("offloading is switched off", || {
+    wait_until("offloading is switched off", || {
         !ethtool.tx_checksum("svcnet.1").unwrap()
     });
 
@@ -454,14 +455,14 @@ fn corrupted_checksums_are_not_offloaded() {
         .ns
         .run(|| UdpSocket::bind("10.244.1.0:0").unwrap())
         .unwrap();
-    eventually("a datagram arrives", || {
+    wait_until("a datagram arrives", || {
         sender.send_to(b"whole", "10.244.2.0:9000").unwrap();
         receiver.recv(&mut [0; 8]).is_ok()
     });
 
     // This also applies to a new link.
     assert!(pair.a.run("ip link del svcnet.1").success);
-    eventually("offloading of the new link is off", || {
+    wait_until("offloading of the new link is off", || {
         ethtool
             .tx_checksum("svcnet.1")
             .is_ok_and(|is_enabled| !is_enabled)

@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
 use serde_json::{Value, json};
@@ -14,11 +14,10 @@ use svcnet_netlink::netns::{NetNs, OwnedNetNs};
 use svcnet_netlink::route::Route;
 use svcnet_netlink::underlay::Choice;
 use svcnet_overlay::{Config, Mode, Overlay};
+use svcnet_poll::wait_until;
 use svcnet_runtime::{Change, Context, Health, Informers, Status};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn node(number: u8, address: &str, with_cidr: bool) -> Arc<Node> {
     let mut node = json!({
@@ -226,14 +225,6 @@ pub(crate) fn connect(
     b.rt.change_link(index, &LinkChange::up()).unwrap();
 }
 
-pub(crate) fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < deadline, "not within {TIMEOUT:?}: {what}");
-        thread::sleep(Duration::from_millis(20));
-    }
-}
-
 pub(crate) fn pings(from: &Machine, to: &str) -> bool {
     from.run(&format!("ping -c 1 -W 1 {to}")).success
 }
@@ -278,7 +269,7 @@ pub(crate) fn pair_of(mut a: Machine, mut b: Machine, underlay: [&str; 2]) -> Pa
         overlay_a,
         overlay_b,
     };
-    eventually("both overlays are ready", || {
+    wait_until("both overlays are ready", || {
         pair.overlay_a.is_ready() && pair.overlay_b.is_ready()
     });
     pair

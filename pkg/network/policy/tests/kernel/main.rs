@@ -14,7 +14,6 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
@@ -30,11 +29,10 @@ use svcnet_policy::model::ObjectKey;
 use svcnet_policy::tiers::PolicyUpdate;
 use svcnet_policy::userspace::Evaluator;
 use svcnet_policy::{Config, PolicyRole};
+use svcnet_poll::wait_until;
 use svcnet_runtime::{Change, Context, Health, Informers};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-
-const DEADLINE: Duration = Duration::from_secs(60);
 
 /// A role that runs in a namespace with the given objects.
 struct RunningRole {
@@ -172,14 +170,6 @@ fn object<K: serde::de::DeserializeOwned>(value: &Value) -> Arc<K> {
 
 fn objects<K: serde::de::DeserializeOwned>(values: &[Value]) -> Vec<Arc<K>> {
     values.iter().map(object).collect()
-}
-
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let begin = Instant::now();
-    while !condition() {
-        assert!(begin.elapsed() < DEADLINE, "timed out waiting until {what}");
-        thread::sleep(Duration::from_millis(20));
-    }
 }
 
 struct Output {

@@ -10,11 +10,12 @@ use svcnet_netlink::netns::NetNs;
 use svcnet_netlink::nft::{Family, Socket};
 use svcnet_policy::attach::{AttachError, Attachment, PodId};
 use svcnet_policy::model::ObjectKey;
+use svcnet_poll::wait_until;
 use svcnet_runtime::Change;
 
 use crate::{
     Cluster, RunningRole, attachment, cluster, is_in_set, namespace, nft_list, object, pod, run_successfully,
-    table_handle, wait_until,
+    table_handle,
 };
 
 #[test]

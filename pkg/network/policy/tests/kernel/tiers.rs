@@ -11,11 +11,12 @@ use svcnet_netlink::netns::NetNs;
 use svcnet_policy::attach::AttachError;
 use svcnet_policy::domains::allowed_lookups;
 use svcnet_policy::tiers::PolicyUpdate;
+use svcnet_poll::wait_until;
 use svcnet_runtime::Change;
 
 use crate::{
     Cluster, RunningRole, attachment, base_chain_count, cluster, is_in_set, namespace, nft_list, object, pod,
-    run_successfully, table_handle, wait_until,
+    run_successfully, table_handle,
 };
 
 const WEB: &str = "10.0.0.1";

@@ -165,9 +165,9 @@ fn respond(port: u16, checks: &Checks, proxy_health: &ProxyHealth) -> Response {
 mod tests {
     use std::io::{Read, Write};
     use std::net::TcpStream;
-    use std::time::{Duration, Instant};
 
     use svcnet_netlink::netns::OwnedNetNs;
+    use svcnet_poll::wait_until;
 
     use super::*;
 
@@ -177,14 +177,6 @@ mod tests {
         let mut text = String::new();
         stream.read_to_string(&mut text).ok()?;
         Some(text)
-    }
-
-    fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-        let deadline = Instant::now() + Duration::from_secs(30);
-        while !condition() {
-            assert!(Instant::now() < deadline, "timed out: {what}");
-            std::thread::sleep(Duration::from_millis(10));
-        }
     }
 
     fn wait_for_response(port: u16) -> String {

@@ -1,12 +1,13 @@
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::json;
 use svcnet_netlink::local::LocalFor;
 use svcnet_netlink::netns::OwnedNetNs;
 use svcnet_netlink::{Rtnl, sysctl};
+use svcnet_poll::wait_until;
 use svcnet_runtime::Change;
 
 use super::*;
@@ -15,14 +16,6 @@ use crate::engine::Update;
 
 const VIP: &str = "10.96.1.1:80";
 const TIMEOUT: Duration = Duration::from_secs(30);
-
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < deadline, "not in time: {what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
 
 fn run(program: &str, arguments: &str) -> String {
     let output = Command::new(program).args(arguments.split(' ')).output().unwrap();

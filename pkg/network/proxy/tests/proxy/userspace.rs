@@ -3,12 +3,13 @@
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use svcnet_model::connection_policy::{Client, ConnectionPolicy, PolicyDecision};
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::local::LocalFor;
+use svcnet_poll::wait_until;
 use svcnet_proxy::Protocol;
 use tokio::sync::watch;
 
@@ -27,14 +28,6 @@ fn local_addresses(world: &World) -> Vec<String> {
         .run(|| Rtnl::open().unwrap().local_addresses(LocalFor::Relays).unwrap())
         .unwrap();
     found.into_iter().map(|ip| ip.to_string()).collect()
-}
-
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out: {what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
 }
 
 /// Whether the error means a closed port.

@@ -8,12 +8,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::Method;
 use serde_json::{Value, json};
+use svcnet_poll::future::wait_until;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 pub use self::backend::Backend;
 use crate::actor::{Actor, create, grant, rule};
-use crate::collect::wait_until;
 use crate::harness::{EventType, NamedEvent, TestServer, read_until};
 
 pub const API_SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";

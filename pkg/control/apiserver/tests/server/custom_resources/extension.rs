@@ -18,6 +18,7 @@ use rustls::server::ServerConfig;
 use rustls_pki_types::PrivateKeyDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
+use svcnet_poll::future::wait_until;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
@@ -25,7 +26,6 @@ use tokio_rustls::TlsAcceptor;
 use super::WIDGETS;
 use crate::actor::create;
 use crate::aggregation::API_SERVICES;
-use crate::collect::wait_until;
 use crate::harness::{EventType, TestServer};
 
 #[derive(Default)]

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use kube::api::PropagationPolicy;
 use serde_json::{Value, json};
+use svcnet_poll::future::wait_until;
 
 use super::{WIDGETS, extension, merge, server_with_widgets};
 use crate::actor::create;
 use crate::aggregation::API_SERVICES;
-use crate::collect::wait_until;
 use crate::harness::TestServer;
 use crate::webhooks::mock::Mock;
 use crate::webhooks::{CONFIG_MAPS, REGISTRATION};

@@ -1,12 +1,12 @@
 //! Custom resources as ordinary data: restarts, garbage collection, quotas, and the deletion of definitions.
 
 use serde_json::{Value, json};
+use svcnet_poll::future::wait_until;
 
 use super::{
     DEFINITION, DEFINITIONS, WIDGETS, define, definition, merge, names, server_with_widgets, widget,
 };
 use crate::actor::create;
-use crate::collect::wait_until;
 use crate::harness::TestServer;
 use crate::webhooks::{CONFIG_MAPS, config_map, merged};
 

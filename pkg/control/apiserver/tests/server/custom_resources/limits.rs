@@ -2,10 +2,10 @@
 
 use http::Method;
 use serde_json::{Value, json};
+use svcnet_poll::future::wait_until;
 
 use super::{DEFINITION, DEFINITIONS, WIDGETS, define, definition, merge, widget};
 use crate::actor::create;
-use crate::collect::wait_until;
 use crate::harness::TestServer;
 
 fn widgets(spec: &Value) -> Value {

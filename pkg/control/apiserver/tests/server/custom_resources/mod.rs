@@ -8,9 +8,9 @@ mod versions;
 
 use http::Method;
 use serde_json::{Value, json};
+use svcnet_poll::future::wait_until;
 
 use crate::actor::{Actor, create, grant, rule};
-use crate::collect::wait_until;
 use crate::harness::{Reply, TestServer};
 use crate::webhooks::mock::Mock;
 use crate::webhooks::{REGISTRATION, merged, message, rules};

@@ -2,12 +2,12 @@
 
 use http::Method;
 use serde_json::{Value, json};
+use svcnet_poll::future::wait_until;
 
 use super::mock::Mock;
 use super::{CONFIG_MAPS, MUTATING, VALIDATING, configure, deny_by_policy, merged, rules};
 use crate::actor::create;
 use crate::aggregation::API_SERVICES;
-use crate::collect::wait_until;
 use crate::harness::{TestServer, text};
 
 fn api_service(group: &str) -> Value {

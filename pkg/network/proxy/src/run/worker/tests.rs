@@ -1,21 +1,10 @@
-use std::time::Instant;
-
+use svcnet_poll::wait_until;
 use svcnet_runtime::{Change, Health};
 
 use super::*;
 use crate::Settings;
 use crate::fake::{Call, Fake, service};
 use crate::run::QUEUE_LENGTH;
-
-const TIMEOUT: Duration = Duration::from_secs(30);
-
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < deadline, "not in time: {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
 
 /// A worker on its own thread, with a fake backend.
 struct Fixture {
