@@ -7,7 +7,7 @@ use svcnet_e2e::{Machine, binary};
 use crate::hosts::host::Host;
 use crate::hosts::{AGENT, SERVER, connect};
 
-const MANIFESTS: &str = "/var/lib/svcnet/manifests";
+pub(super) const MANIFESTS: &str = "/var/lib/svcnet/manifests";
 
 /// The file sorts before that of its Namespace and its definition. It includes the volume, because none is
 /// provisioned on a node without a kubelet.
@@ -71,15 +71,25 @@ pub(crate) fn start(machine: &mut Machine) {
     machine.until("kubectl get namespace default", "Active");
 }
 
-fn write_manifest(machine: &mut Machine, file: &str, text: &str) {
-    machine.run(&format!("cat >{MANIFESTS}/{file} <<'END'\n{}\nEND", text.trim()));
+/// Starts the server `old`, with two manifests and a snapshot every second.
+pub(super) fn start_server(host: &Host, outside: &Path) -> Machine {
+    let mut old = empty_machine(host, "old", outside);
+    old.run(&format!(
+        "mkdir -p {MANIFESTS}/sub /run/snapshots /var/lib/keys && mount -t tmpfs tmpfs /run/snapshots &&
+        echo our-own-secret >/var/lib/keys/token &&
+        svcnet config set server --node-ip {} --token-file /var/lib/keys/token --disable ingress \
+          --snapshot-schedule '@every 1s' --snapshot-retention 2 --snapshot-dir /run/snapshots",
+        SERVER[0]
+    ));
+    write_manifest(&mut old, "app.yaml", APPLICATION);
+    write_manifest(&mut old, "sub/base.yml", PREREQUISITES);
+    start(&mut old);
+    old.until("kubectl -n shop get widget first -o name", "first");
+    old
 }
 
-fn config_maps(names: &[&str]) -> String {
-    let documents = names
-        .iter()
-        .map(|name| format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: {name}}}\n"));
-    Vec::from_iter(documents).join("---\n")
+pub(super) fn write_manifest(machine: &mut Machine, file: &str, text: &str) {
+    machine.run(&format!("cat >{MANIFESTS}/{file} <<'END'\n{}\nEND", text.trim()));
 }
 
 pub(crate) fn wait_for_status(machine: &mut Machine, words: &str) -> String {
@@ -99,18 +109,7 @@ fn a_lost_server_is_restored_from_one_file() {
     let mut second = Host::new("b2", root.path());
     connect(&first, &second);
 
-    let mut old = empty_machine(&first, "old", root.path());
-    old.run(&format!(
-        "mkdir -p {MANIFESTS}/sub /run/snapshots /var/lib/keys && mount -t tmpfs tmpfs /run/snapshots &&
-        echo our-own-secret >/var/lib/keys/token &&
-        svcnet config set server --node-ip {} --token-file /var/lib/keys/token --disable ingress \
-          --snapshot-schedule '@every 1s' --snapshot-retention 2 --snapshot-dir /run/snapshots",
-        SERVER[0]
-    ));
-    write_manifest(&mut old, "app.yaml", APPLICATION);
-    write_manifest(&mut old, "sub/base.yml", PREREQUISITES);
-    start(&mut old);
-
+    let mut old = start_server(&first, root.path());
     old.run("svcnet token create --role join --node b2 2>/dev/null >$OUTSIDE/join");
     let server = format!("https://{}:6443", SERVER[0]);
     let token = root.path().join("join");
@@ -124,9 +123,8 @@ fn a_lost_server_is_restored_from_one_file() {
     ];
     second.start_node("agent", &AGENT[..1], &flags);
 
-    manifests_are_applied(&mut old);
-    snapshots_are_rotated(&mut old);
-    objects_are_deleted_only_when_that_is_safe(&mut old);
+    wait_for_status(&mut old, "Manifests on old: 2 of 2");
+    old.until("ls /run/snapshots", "scheduled-old-");
     let volume = back_up(&mut old);
     drop(old);
 
@@ -138,75 +136,6 @@ fn a_lost_server_is_restored_from_one_file() {
     new.run("test ! -e /run/snapshots && svcnet start-empty /run/snapshots");
     new.until("ls /run/snapshots", "scheduled-old-");
     the_cluster_is_the_same(&mut new, &volume);
-}
-
-fn manifests_are_applied(machine: &mut Machine) {
-    machine.until("kubectl -n shop get widget first -o name", "first");
-    write_manifest(
-        machine,
-        "pruned.yaml",
-        &config_maps(&["kept", "removed", "moved"]),
-    );
-    write_manifest(machine, "emptied.yaml", &config_maps(&["of-emptied"]));
-    write_manifest(machine, "deleted.yaml", &config_maps(&["of-deleted"]));
-    write_manifest(machine, "bad.yaml", &config_maps(&["valid", "Not_Valid"]));
-    write_manifest(
-        machine,
-        "chart.yaml",
-        "{apiVersion: helm.cattle.io/v1, kind: HelmChart, metadata: {name: a}}",
-    );
-
-    machine.until(
-        "kubectl get configmap kept removed moved of-emptied of-deleted valid",
-        "valid",
-    );
-
-    wait_for_status(machine, "bad.yaml: document 2 (ConfigMap Not_Valid): ");
-    wait_for_status(machine, "svcnet has no Helm controller");
-    machine.until("svcnet wait && echo ready", "ready");
-
-    write_manifest(machine, "pruned.yaml", &config_maps(&["kept"]));
-    write_manifest(
-        machine,
-        "bad.yaml",
-        &format!("{}data: [", config_maps(&["moved"])),
-    );
-    machine.run(&format!(
-        "cd {MANIFESTS} && : >emptied.yaml && rm deleted.yaml chart.yaml && cd /"
-    ));
-}
-
-fn objects_are_deleted_only_when_that_is_safe(machine: &mut Machine) {
-    machine.until("kubectl get configmap removed || true", "NotFound");
-    wait_for_status(machine, "emptied.yaml: the file has no objects");
-    wait_for_status(machine, "ConfigMap moved is kept");
-
-    write_manifest(machine, "bad.yaml", &config_maps(&["valid", "moved"]));
-    machine.run(&format!("rm {MANIFESTS}/emptied.yaml"));
-    wait_for_status(machine, "Manifests on old: 4 of 4");
-    machine.run("kubectl get configmap kept moved of-emptied of-deleted valid");
-}
-
-fn snapshots_are_rotated(machine: &mut Machine) {
-    let first = machine.until("ls /run/snapshots | head -n 1", "scheduled-old-");
-    machine.until(
-        &format!("test ! -e /run/snapshots/{first} && echo $(ls /run/snapshots | wc -l) files"),
-        "2 files",
-    );
-
-    let metrics = "curl -s --noproxy '*' 127.0.0.1:10249/metrics";
-    machine.run(&format!(
-        "{metrics} | grep '^svcnet_snapshot_last_success_timestamp_seconds [1-9]'"
-    ));
-
-    machine.run("mount -o remount,size=16m /run/snapshots");
-    wait_for_status(
-        machine,
-        "[SnapshotFailed] old: the scheduled snapshot failed: the disk of /run/snapshots is full",
-    );
-    assert_fails(machine, "svcnet backup /run/snapshots/backup", "is full");
-    assert_eq!(machine.run("ls -A -I .svcnet-id /run/snapshots | wc -l"), "2");
-    machine.run("mount -o remount,size=1g /run/snapshots");
 }
 
 /// Returns the directory of the volume.
@@ -285,7 +214,7 @@ fn the_cluster_is_the_same(machine: &mut Machine, volume: &str) {
     assert_eq!(machine.run("kubectl get nodes -o name"), "node/b2\nnode/old");
 
     machine.run("mkdir /var/lib/svcnet-volumes/pvc-1_shop_newer");
-    wait_for_status(machine, "Manifests on old: 4 of 4");
+    wait_for_status(machine, "Manifests on old: 2 of 2");
     let status = wait_for_status(machine, "pvc-1_shop_newer has the data of the claim shop/newer");
     assert!(
         !status.contains("ClaimDirectoryMissing") && !status.contains("VersionSkew"),

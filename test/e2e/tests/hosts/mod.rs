@@ -9,8 +9,10 @@ mod core_build;
 mod guest;
 mod host;
 mod join_command;
+mod manifests;
 mod ports;
 mod same_address;
+mod snapshots;
 mod start;
 mod volumes;
 
