@@ -6,11 +6,16 @@ fn words(line: &str) -> Vec<&str> {
     line.split_whitespace().collect()
 }
 
-/// Scenario 1.
 #[test]
-fn a_fresh_cluster_looks_like_kubernetes() {
+fn kubectl_shows_a_cluster_as_with_kubernetes() {
     let lab = Lab::up(&[]);
+    a_fresh_cluster_looks_like_kubernetes(&lab);
+    pods_and_services_are_shown_as_by_kubernetes(&lab);
+    a_watch_shows_changes(&lab);
+}
 
+/// Scenario 1.
+fn a_fresh_cluster_looks_like_kubernetes(lab: &Lab) {
     let services = lab.kubectl(&["get", "svc", "-o", "wide"]);
     let lines: Vec<Vec<&str>> = services.text().lines().map(words).collect();
     assert_eq!(
@@ -59,9 +64,7 @@ fn a_fresh_cluster_looks_like_kubernetes() {
 }
 
 /// Scenarios 2 and 3.
-#[test]
-fn pods_and_services_are_shown_as_by_kubernetes() {
-    let lab = Lab::up(&[]);
+fn pods_and_services_are_shown_as_by_kubernetes(lab: &Lab) {
     lab.web();
 
     let pods = lab.kubectl(&["get", "pod", "-o", "wide", "--show-labels"]);
@@ -116,9 +119,7 @@ fn pods_and_services_are_shown_as_by_kubernetes() {
 }
 
 /// Checks `create service` and `expose pod`, for which kubectl sends protobuf bodies from 1.32 on.
-#[test]
-fn kubectl_makes_services() {
-    let lab = Lab::up(&["--nodes", "1"]);
+fn create_services(lab: &Lab) {
     lab.pod_with("web1", "n1", "app=nginx", &["--container-port", "80=http"]);
 
     let created = lab.kubectl(&["create", "service", "nodeport", "made", "--tcp=80:8080"]);
@@ -168,15 +169,9 @@ fn check_patch_types(lab: &Lab) {
 
 /// Checks label, edit, the three kinds of patch, and delete.
 #[test]
-fn kubectl_changes_objects() {
+fn kubectl_creates_and_changes_services() {
     let lab = Lab::up(&["--nodes", "1"]);
-
-    for name in ["made", "exposed"] {
-        assert!(
-            lab.kubectl(&["create", "service", "clusterip", name, "--tcp=80:8080"])
-                .ok
-        );
-    }
+    create_services(&lab);
 
     assert_eq!(
         lab.kubectl(&["label", "svc", "made", "tier=front"]).text(),
@@ -227,9 +222,7 @@ fn kubectl_changes_objects() {
 }
 
 /// `kubectl get -w` shows changes as they happen.
-#[test]
-fn a_watch_shows_changes() {
-    let lab = Lab::up(&["--nodes", "1"]);
+fn a_watch_shows_changes(lab: &Lab) {
     let mut watch = lab.exec_command(
         "n1",
         &["timeout", "20", "kubectl", "get", "configmap", "-w", "-o", "name"],

@@ -65,7 +65,7 @@ spec:
 ";
 
 #[test]
-fn slow_load_balancer_addresses() {
+fn load_balancer_addresses() {
     let fixture = Fixture::up(&[]);
     fixture.lab.apply(SERVICES);
 
@@ -174,7 +174,7 @@ spec:
 
 /// External IPs are accepted within a configured range only; node ports answer on some of a node's addresses.
 #[test]
-fn addresses_that_are_configured() {
+fn slow_addresses_that_are_configured() {
     let [v4, v6] = EXTERNAL_IPS;
     let fixture = Fixture::up(&[
         &format!("--agent-arg=--external-ip-range={v4}/32,{v6}/128"),
