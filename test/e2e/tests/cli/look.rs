@@ -210,9 +210,10 @@ fn kubectl_creates_and_changes_services() {
 
     check_patch_types(&lab);
 
-    assert_eq!(
-        lab.kubectl(&["delete", "svc", "made"]).text(),
-        "service \"made\" deleted"
+    let deleted = lab.kubectl(&["delete", "svc", "made"]);
+    assert!(
+        deleted.text().starts_with("service \"made\" deleted"),
+        "{deleted:?}"
     );
     let not_found = lab.kubectl(&["get", "svc", "made"]);
     assert_eq!(

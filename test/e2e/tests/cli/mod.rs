@@ -2,6 +2,7 @@
 
 mod commands;
 mod connectivity;
+mod helm;
 mod images;
 mod input_files;
 mod kubectl;

@@ -187,10 +187,10 @@ fn connections_without_endpoints_are_refused_not_dropped() {
 
     let url = format!("http://{}/", lab.cluster_ip("nginx"));
     for member in ["n1", "n2", "visitor"] {
-        // curl says "Couldn't connect" for a refusal and "timed out" for dropped packets.
+        // curl reports error 7 for a refusal, and 28 for dropped packets.
         wait_until("the connection is refused", || {
             let response = lab.curl(member, &url);
-            response.err.contains("Couldn't connect to server")
+            response.err.contains("curl: (7)")
         });
     }
 
