@@ -326,10 +326,8 @@ async fn waiting_and_watching() {
 
     let wait_for_deletion =
         server.kubectl_spawn(&["wait", "--for=delete", "pod/web", "--timeout=60s"], "gone.out");
-    assert_eq!(
-        server.kubectl(&["delete", "pod", "web"]).await.trim(),
-        "pod \"web\" deleted"
-    );
+    let deleted = server.kubectl(&["delete", "pod", "web"]).await;
+    assert!(deleted.starts_with("pod \"web\" deleted"), "{deleted}");
     assert!(wait_for_deletion.wait_for_exit().await);
 
     server.stop().await;
