@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use svcnet_e2e::{CommandOutput, LabGuard, binary, wait_until};
 
@@ -79,9 +80,14 @@ struct Shell {
 
 impl Shell {
     fn new() -> Self {
+        static COUNT: AtomicU32 = AtomicU32::new(0);
         let dir = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink(binary(), dir.path().join("svcnet")).unwrap();
-        let lab = format!("tour{}", std::process::id());
+        let lab = format!(
+            "tour{}x{}",
+            std::process::id(),
+            COUNT.fetch_add(1, Ordering::Relaxed)
+        );
         Self {
             _guard: LabGuard::new(&lab),
             lab,

@@ -186,7 +186,7 @@ fn connect_laptop(lab: &Lab) {
         .find_map(|line| line.strip_prefix("Address = "));
 
     // The control socket of wireguard-go is in a directory of the host.
-    let device = format!("back{}", std::process::id());
+    let device = format!("w{}", lab.name());
     let script = format!(
         "wireguard-go {device} >/dev/null 2>&1
         wg setconf {device} /dev/stdin <<EOF\n{}\nEOF
