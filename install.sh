@@ -151,8 +151,6 @@ build() {
   need cc gcc "to build"
   say "building svcnet (the README says how long this takes)"
   [ "$profile" != lab ] || say "this quick build is for labs: \`./install.sh server\` builds a smaller and faster one"
-  # The wrapper only lints debug builds, and is not executable if an archive has lost the modes of its files.
-  export RUSTC_WORKSPACE_WRAPPER=
   if [ "$wanted_build" = core ]; then
     # A separate directory keeps it from overwriting the full binary.
     cargo build --profile "$profile" --locked -p svcnet --no-default-features --target-dir "$target/core"

@@ -64,7 +64,8 @@ def svcnet_binary() -> Path:
     """The program under test: the file that SVCNET_BIN names, else a debug build."""
     if given := os.environ.get("SVCNET_BIN"):
         return Path(given).resolve()
-    command = ["cargo", "build", "--locked", "--bin", "svcnet", "--message-format=short"]
+    # With this feature, the build is that of the tests.
+    command = ["test/cargo", "build", "--workspace", "--locked", "--bin=svcnet", "--features=tokio/test-util"]
     if subprocess.run(command, cwd=REPOSITORY, check=False).returncode:
         raise Missing("the build failed")
     host = subprocess.run(["rustc", "-vV"], check=True, capture_output=True, text=True).stdout

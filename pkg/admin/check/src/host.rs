@@ -286,7 +286,7 @@ pub(crate) fn programs() -> [Finding; 3] {
     [
         program(
             KUBECTL,
-            "needed to use the API: apt-get install kubernetes-client, or see kubernetes.io",
+            "needed to use the API: see https://kubernetes.io/docs/tasks/tools/",
         ),
         program("nft", "shows the proxy's rules: apt-get install nftables"),
         program("dig", "queries the DNS server: apt-get install dnsutils"),

@@ -1,3 +1,0 @@
-//! A package needs a target. Neither `cargo build` nor `test/unit` builds an example.
-
-fn main() {}
