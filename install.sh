@@ -15,7 +15,8 @@
 #   ./install.sh uninstall         remove svcnet from this host: service, kernel state, data, volumes, settings and binary
 #                                  (--keep-data keeps data, volumes and settings; --dry-run only lists; --force although other
 #                                  containers run; --keep-member leaves a server's etcd member in its cluster)
-#   ./install.sh lab               bring up a cluster of three network namespaces and show that it works
+#   ./install.sh lab               bring up a cluster of three network namespaces and show that it works. Installs curl and
+#                                  kubectl if they are missing; kubectl comes from dl.k8s.io, or from SVCNET_RUNTIME_MIRROR
 #
 # Run it again to change flags or to upgrade: settings stay unless they are given again, and an upgrade that does not
 # become ready is rolled back. --no-start installs the service without starting it, --no-enable without starting it at boot.
@@ -96,6 +97,12 @@ need() {
     fail "cannot install the package $2: install $1 by hand ($3)"
 }
 
+need_certificates() {
+  if have apt-get && ! [ -e /etc/ssl/certs/ca-certificates.crt ]; then
+    need update-ca-certificates ca-certificates "to verify downloads"
+  fi
+}
+
 # The profile to build with: `lab`, for a first look, builds faster, but is larger and slower.
 profile=release
 
@@ -129,8 +136,24 @@ stale() {
   [ -n "$(find Cargo.toml Cargo.lock cmd pkg -newer "$1" \( -name '*.rs' -o -name 'Cargo.*' \) -print -quit 2>/dev/null)" ]
 }
 
+# reuse PROFILE: sets `binary` to an existing build, unless it is outdated and can be built again.
+reuse() {
+  binary=$(built "$1") && { ! have cargo || ! stale "$binary"; }
+}
+
+# The same as rust-version in Cargo.toml.
+rust_min=1.93
+
+# An older cargo fails on this workspace's configuration before it compares versions.
+check_rust() {
+  found=$(rustc --version) || fail "rustc does not run: install Rust $rust_min or later, see https://rustup.rs"
+  minor=${found#rustc 1.}
+  [ "${minor%%.*}" -ge "${rust_min#1.}" ] || fail "svcnet needs Rust $rust_min or later, and this is $found: see https://rustup.rs"
+}
+
 # check_before_build: reports what can be known without a binary, before the user waits for one.
 check_before_build() {
+  check_rust
   if [ -n "$with_kubelet" ] && ! grep -qsw memory /sys/fs/cgroup/cgroup.controllers && [ ! -d /sys/fs/cgroup/memory ]; then
     fail "a kubelet needs the memory cgroup: add cgroup_enable=memory to the kernel's command line, and reboot"
   fi
@@ -143,12 +166,15 @@ check_before_build() {
   while read -r name amount _; do
     case "$name" in MemTotal: | SwapTotal:) memory_kb=$((memory_kb + amount)) ;; esac
   done </proc/meminfo
-  [ "$memory_kb" -gt 4800000 ] || warn "the build needs 5 GB of memory: build on another machine, and name the binary in SVCNET_BIN"
+  [ "$memory_kb" -gt 2400000 ] || warn "the build needs 2.5 GB of memory: build on another machine, and name the binary in SVCNET_BIN"
 }
 
 build() {
   check_before_build
   need cc gcc "to build"
+  if have apt-get && ! [ -f "$(cc -print-file-name=libc.a)" ]; then need libc.a libc6-dev "to link a static binary"; fi
+  need_certificates
+  if [ "$command" = lab ]; then need_lab_programs; fi
   say "building svcnet (the README says how long this takes)"
   [ "$profile" != lab ] || say "this quick build is for labs: \`./install.sh server\` builds a smaller and faster one"
   if [ "$wanted_build" = core ]; then
@@ -199,16 +225,14 @@ find_binary() {
     download
   elif [ -n "$script" ] && [ -f ./svcnet ]; then
     binary=./svcnet
-  elif binary=$(built release) && { ! have cargo || ! stale "$binary"; }; then
-    :
-  elif [ "$profile" = lab ] && binary=$(built lab) && { ! have cargo || ! stale "$binary"; }; then
+  elif reuse dist || reuse release || reuse "$profile"; then
     :
   elif have cargo && [ -n "$script" ] && [ -f cmd/svcnet/Cargo.toml ]; then
     build
   elif [ -x "$bin" ]; then
     binary=$bin
   else
-    fail "there is no svcnet to install: name a binary in SVCNET_BIN, or install Rust 1.90 or later and run this in a checkout"
+    fail "there is no svcnet to install: name a binary in SVCNET_BIN, or put Rust $rust_min or later on root's PATH and run this in a checkout"
   fi
   case "$binary" in /*) ;; *) binary=$PWD/$binary ;; esac
   "$binary" version >/dev/null 2>&1 || fail "$binary does not run on this machine ($(uname -m))"
@@ -268,10 +292,57 @@ ask() {
   done
 }
 
+# The oldest minor version of kubectl that is tested. Debian 12 has 1.20.
+kubectl_min=28
+
+is_recent_kubectl() {
+  minor=$("$1" version --client --output json 2>/dev/null | sed -n 's/.*"gitVersion": *"v1\.\([0-9]*\).*/\1/p')
+  [ "${minor:-0}" -ge "$kubectl_min" ]
+}
+
+# download_kubectl: the version that --with-kubelet installs. As there, a mirror also supplies the checksum.
+download_kubectl() (
+  remedy="install kubectl 1.$kubectl_min or later, or set SVCNET_RUNTIME_MIRROR"
+  case "$(uname -m)" in
+  x86_64) checksum=ebbd080e7c2e275093b55915722043257eb24004363e20acb3c4d71919f88336 ;;
+  aarch64) checksum=3d86f24401c41ae5a46ac50eef8865fe891d3647d324a0836f6c63757a126e62 ;;
+  *) fail "install kubectl 1.$kubectl_min or later first" ;;
+  esac
+  path=dl.k8s.io/release/v1.36.3/bin/linux/$(machine)/kubectl
+  url=https://$path
+  if [ -n "${SVCNET_RUNTIME_MIRROR:-}" ]; then
+    url=${SVCNET_RUNTIME_MIRROR%/}/$path
+    checksum=$(curl -fsSL --connect-timeout 30 "$url.sha256") || fail "cannot download $url.sha256: $remedy"
+  fi
+
+  say "installing $bin_dir/kubectl from $url"
+  mkdir -p "$bin_dir"
+  partial=$bin_dir/.kubectl.partial
+  trap 'rm -f "$partial"' EXIT
+  curl -fsSL --connect-timeout 30 --speed-time 60 -o "$partial" "$url" || fail "cannot download $url: $remedy"
+  [ "$(sha256sum <"$partial")" = "${checksum%% *}  -" ] || fail "$url does not match its checksum: $remedy"
+  chmod 0755 "$partial"
+  mv "$partial" "$bin_dir/kubectl"
+)
+
+need_lab_programs() {
+  need curl curl "to try the Services"
+  if is_recent_kubectl kubectl; then return 0; fi
+
+  if ! [ -e "$bin_dir/kubectl" ]; then
+    need_certificates
+    download_kubectl
+  fi
+  is_recent_kubectl "$bin_dir/kubectl" || fail "$bin_dir/kubectl is not kubectl 1.$kubectl_min or later: upgrade or remove it"
+  if ! is_recent_kubectl kubectl; then
+    warn "put $bin_dir first on your PATH to use its kubectl"
+    PATH=$bin_dir:$PATH
+  fi
+}
+
 lab() {
   [ $# -eq 0 ] || fail "lab takes no flags: \`svcnet lab up --help\` lists those of labs"
-  need kubectl kubernetes-client "to talk to the cluster's API"
-  need curl curl "to try the Services"
+  if [ -n "${SVCNET_URL_BASE:-}" ]; then need_lab_programs; fi
   # A service on this host runs the same binary.
   if [ -z "$(service_file server)$(service_file agent)" ]; then
     profile=lab
@@ -281,6 +352,7 @@ lab() {
   wanted_build=full
   find_binary
   [ "$(build_of "$binary")" = full ] || fail "$binary is the core build, but labs need the full build: nothing was changed"
+  need_lab_programs
   find_installer
   "$installer" install binary --binary "$binary" --bin-dir "$bin_dir"
   "$bin" version

@@ -20,6 +20,9 @@ record() { printf '%s\t%s\t%s\t%s\n' "$@" >>"$steps/results"; }
 # not_run NAME REASON
 not_run() { record "$1" "NOT RUN" 0 "$2"; }
 
+# elsewhere SUBJECT COMMAND: mentions below the table what belongs to another suite.
+elsewhere() { printf '%-28s %s\n' "$@" >>"$steps/elsewhere"; }
+
 has_passed() { grep -q "^$1"$'\tpassed\t' "$steps/results"; }
 
 # step NAME COMMAND…: a failure is recorded, and does not stop the script. `set -e` has no effect inside COMMAND.
@@ -44,6 +47,14 @@ prepare() {
   if "$@" >"$steps/$name.prepare" 2>&1; then touch "$steps/$name.ready"; fi
 }
 
+is_attempted() { [ -e "$steps/$1.prepare" ]; }
+
+# needs PROGRAM COMMAND…: runs the command if the program is installed.
+needs() {
+  command -v "$1" >/dev/null || { echo "there is no $1"; return "$CANNOT_RUN"; }
+  "${@:2}"
+}
+
 # with PREREQUISITE COMMAND…: runs the command if `prepare` has succeeded.
 with() {
   local name=$1
@@ -66,5 +77,15 @@ summarize_steps() {
   done <"$steps/results"
   # shellcheck disable=SC2059 # a constant
   printf "$row" total "" $((SECONDS / 60)) $((SECONDS % 60)) ""
+  if [ -e "$steps/elsewhere" ]; then
+    say "in other suites"
+    cat "$steps/elsewhere"
+  fi
   ! grep -q $'\tFAILED\t' "$steps/results"
+}
+
+require_all_steps() {
+  grep -q $'\tNOT RUN\t' "$steps/results" || return 0
+  echo "failed, because some steps could not run" >&2
+  return 1
 }

@@ -1,10 +1,13 @@
 """Control groups of the machines' pods. They alone outlive the sandbox of a cluster: `sweep` removes them."""
 
+import contextlib
+import time
 from pathlib import Path
 
 ROOT = Path("/sys/fs/cgroup")
 # Those that kubelets ask for.
 CONTROLLERS = ("cpu", "cpuset", "hugetlb", "memory", "pids")
+VACATE_SECONDS_MAX = 30
 
 
 def controllers() -> str:
@@ -16,6 +19,7 @@ def controllers() -> str:
 def create(name: str) -> None:
     """Creates a group in every hierarchy."""
     if (ROOT / "cgroup.controllers").exists():
+        vacate_root()
         delegate(ROOT)
         (ROOT / name).mkdir()
         delegate(ROOT / name)
@@ -26,6 +30,25 @@ def create(name: str) -> None:
         if (hierarchy / "cgroup.procs").exists() and not group.exists():
             group.mkdir()
             copy_cpus(hierarchy, group)
+
+
+def vacate_root() -> None:
+    """Moves the processes of a container to a child group, as Docker-in-Docker does (version 2).
+
+    Only the host's root group may have both processes and children with controllers. It alone has no `cgroup.type`.
+    """
+    if not (ROOT / "cgroup.type").exists():
+        return
+    deadline = time.monotonic() + VACATE_SECONDS_MAX
+    # Processes may fork meanwhile. Those of other PID namespaces are listed as 0, and cannot be moved.
+    while pids := (ROOT / "cgroup.procs").read_text().split():
+        if time.monotonic() > deadline:
+            raise RuntimeError(f"cannot enable controllers in {ROOT}: the processes {', '.join(pids)} stay in it")
+        (ROOT / "init").mkdir(exist_ok=True)
+        for pid in pids:
+            with contextlib.suppress(ProcessLookupError):
+                (ROOT / "init/cgroup.procs").write_text(pid)
+        time.sleep(0.01)
 
 
 def create_below(name: str, machine: str) -> str:

@@ -4,10 +4,10 @@ import hashlib
 import io
 import json
 import os
+import subprocess
 import tarfile
 from pathlib import Path
 
-import programs
 from programs import REPOSITORY, Missing
 
 INSTALLED = REPOSITORY / "target/kubernetes/node"
@@ -20,7 +20,7 @@ COMPONENTS = {
 
 
 def find(debian: Path) -> dict[str, Path]:
-    """conda-forge's kubelet and kubectl, and containerd and runc from a tree of Debian's packages.
+    """The kubelet and kubectl of test/fetch, and containerd and runc from a tree of Debian's packages.
 
     Files in the folder SVCNET_HOSTS_PROGRAMS take precedence.
     """
@@ -41,9 +41,8 @@ def kubernetes_folder() -> Path:
     if given := os.environ.get("SVCNET_KUBERNETES_BIN"):
         return Path(given).resolve()
 
-    if not all((INSTALLED / "bin" / name).exists() for name in ("kubelet", "kubectl")):
-        wanted = [name for name in programs.PACKAGES if name.startswith(("kubernetes-node", "kubernetes-client"))]
-        programs.install(INSTALLED, *wanted)
+    if subprocess.run([REPOSITORY / "test/fetch", INSTALLED, "kubelet", "kubectl"], check=False).returncode:
+        raise Missing("test/fetch cannot install kubelet and kubectl: set SVCNET_KUBERNETES_BIN to a folder with both")
     return INSTALLED / "bin"
 
 

@@ -17,6 +17,8 @@ SANDBOX = [
 
 def run(cgroup: str, script: Path, argument: str) -> int:
     """Runs a Python script as process 1, and returns its exit status. Afterwards, `cgroup` is removed."""
+    # Inside the sandbox, the processes to move would be invisible.
+    cgroups.vacate_root()
     sweep = [str(HERE / "sweep"), cgroup, cgroups.controllers()]
     sweeper = subprocess.Popen(sweep, stdin=subprocess.PIPE, start_new_session=True)
     # There is no way out of the sandbox: a proxy would only be in the way.
