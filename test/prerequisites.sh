@@ -102,7 +102,7 @@ install_bpf_compiler() {
 # Puts the downloaded programs on the PATH, including those that are installed later.
 use_tools() {
   local tool
-  for tool in kubectl cargo-nextest cargo-deny; do PATH=$PWD/target/tools/$tool/bin:$PATH; done
+  for tool in kubectl helm cargo-nextest cargo-deny; do PATH=$PWD/target/tools/$tool/bin:$PATH; done
   PATH=$PATH:/usr/sbin:/sbin
 }
 
