@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use anyhow::{Context as _, ensure};
-use svcnet_files::PRIVATE;
 use svcnet_files::tree::{Proof, Removal, remove_tree};
+use svcnet_files::{PRIVATE, if_found};
 
 use crate::record::{Phase, Record};
 
@@ -18,6 +18,7 @@ pub const RESTORED_SNAPSHOT: &str = "restored.snapshot";
 /// none starts an empty cluster in its place.
 const RETIRED_FORMAT: &str = "svcnet-store etcd\n";
 const STATE_FILE: &str = "state.json";
+const SERVICE_MARKER: &str = "service";
 const SERVER_LOCK: &str = "server.lock";
 
 #[derive(Debug, Clone)]
@@ -63,12 +64,22 @@ impl Directory {
         self.embedded_store() == EmbeddedStore::Present
     }
 
-    /// Whether the directory is empty or has svcnet's files. Another etcd may use the same path.
+    /// Whether the directory is known to be empty or to have svcnet's files. Another etcd may use the path.
     pub fn is_own(&self) -> bool {
-        // The root of a file system of its own has `lost+found`.
-        let is_empty = fs::read_dir(&self.root)
-            .is_ok_and(|entries| entries.flatten().all(|entry| entry.file_name() == "lost+found"));
-        is_empty || self.has_service() || self.state_file().exists() || self.root.join(SERVER_LOCK).exists()
+        self.read_ownership().unwrap_or(false)
+    }
+
+    fn read_ownership(&self) -> io::Result<bool> {
+        let mut is_empty = true;
+        for entry in fs::read_dir(&self.root)? {
+            match entry?.file_name().to_str() {
+                Some(SERVICE_MARKER | STATE_FILE | SERVER_LOCK) => return Ok(true),
+                // The root of a file system of its own has it.
+                Some("lost+found") => {}
+                _ => is_empty = false,
+            }
+        }
+        Ok(is_empty)
     }
 
     /// Whether this host's etcd is running.
@@ -84,7 +95,7 @@ impl Directory {
 
     /// Records whether a service runs `svcnet etcd run`. Otherwise the server starts etcd.
     pub fn set_service(&self, has_service: bool) -> io::Result<()> {
-        let marker = self.root.join("service");
+        let marker = self.root.join(SERVICE_MARKER);
         if !has_service {
             return svcnet_files::remove(&marker);
         }
@@ -152,25 +163,27 @@ impl Directory {
     }
 
     pub fn has_service(&self) -> bool {
-        self.root.join("service").exists()
+        self.root.join(SERVICE_MARKER).exists()
     }
 
     /// Whether etcd has a write-ahead log, by which it decides whether it has run before.
+    /// An unreadable log counts, because a join deletes a directory without one.
     pub(crate) fn has_data(&self) -> bool {
-        let Ok(entries) = fs::read_dir(self.data().join("member/wal")) else {
-            return false;
-        };
-        entries.flatten().any(|entry| {
-            entry
-                .path()
-                .extension()
-                .is_some_and(|extension| extension == "wal")
-        })
+        match fs::read_dir(self.data().join("member/wal")) {
+            Ok(mut entries) => entries.any(|entry| match entry {
+                Ok(entry) => entry
+                    .path()
+                    .extension()
+                    .is_some_and(|extension| extension == "wal"),
+                Err(_) => true,
+            }),
+            Err(error) => !is_absence(&error),
+        }
     }
 
     /// Whether an API server has run in the data directory.
     pub(crate) fn has_served(&self) -> bool {
-        self.data_dir.join("pki/serving.crt").exists()
+        may_exist(&self.data_dir.join("pki/serving.crt"))
     }
 
     pub(crate) fn embedded_store(&self) -> EmbeddedStore {
@@ -178,7 +191,7 @@ impl Directory {
         let format = store.join("FORMAT");
         if fs::read(&format).is_ok_and(|text| text == RETIRED_FORMAT.as_bytes()) {
             EmbeddedStore::Retired
-        } else if format.exists() || store.join("db").exists() {
+        } else if may_exist(&format) || may_exist(&store.join("db")) {
             EmbeddedStore::Present
         } else {
             EmbeddedStore::Absent
@@ -212,8 +225,10 @@ impl Directory {
     }
 
     pub(crate) fn require_own(&self) -> anyhow::Result<()> {
+        let is_own = if_found(self.read_ownership())
+            .with_context(|| format!("cannot read {}", self.root.display()))?;
         ensure!(
-            !self.root.exists() || self.is_own(),
+            is_own != Some(false),
             "{} has the files of another program: choose another --data-dir",
             self.root.display()
         );
@@ -245,9 +260,7 @@ impl Directory {
     pub(crate) fn record(&self) -> anyhow::Result<Option<Record>> {
         let path = self.state_file();
         let bytes = match fs::read(&path) {
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-                return Ok(None);
-            }
+            Err(error) if is_absence(&error) => return Ok(None),
             bytes => bytes.with_context(|| format!("cannot read {}", path.display()))?,
         };
 
@@ -338,6 +351,15 @@ impl Directory {
     }
 }
 
+/// Unlike [`Path::exists`], this does not take an I/O error for absence.
+fn may_exist(path: &Path) -> bool {
+    !path.metadata().is_err_and(|error| is_absence(&error))
+}
+
+fn is_absence(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
+}
+
 /// Moves a file or directory durably, and creates the parent of its new path.
 pub(crate) fn move_to(from: &Path, to: &Path) -> anyhow::Result<()> {
     rename_and_sync(from, to).with_context(|| format!("cannot move {} to {}", from.display(), to.display()))
@@ -420,5 +442,25 @@ mod tests {
         assert_eq!(directory.embedded_store(), EmbeddedStore::Retired);
         let opened = svcnet_store::Store::open(&dir.path().join("store"), &[]);
         assert!(matches!(opened, Err(svcnet_store::OpenError::Format { .. })));
+    }
+
+    #[test]
+    fn unreadable_files_are_not_absent() {
+        let dir = tempfile::tempdir().unwrap();
+        let directory = Directory::new(dir.path());
+        directory.require_own().unwrap();
+        assert!(!directory.has_data());
+
+        // Not even root can read a link to itself.
+        for name in ["etcd", "pki", "store"] {
+            std::os::unix::fs::symlink(name, dir.path().join(name)).unwrap();
+        }
+
+        let error = directory.require_own().unwrap_err().to_string();
+        assert!(error.starts_with("cannot read"), "{error}");
+        assert!(!directory.is_own());
+        assert!(directory.has_data());
+        assert!(directory.has_served());
+        assert_eq!(directory.embedded_store(), EmbeddedStore::Present);
     }
 }

@@ -226,7 +226,7 @@ pub(crate) fn recover(directory: &Directory) -> anyhow::Result<()> {
         return delete_staging(directory);
     };
 
-    while let Some(step) = install::next_step(&observe(directory, &aside)) {
+    while let Some(step) = install::next_step(&observe(directory, &aside)?) {
         match apply(directory, &aside, step) {
             // The store may be a mount point. A member does not use it, so only older releases are affected.
             Err(error) if step == Step::MoveStore => {
@@ -294,15 +294,27 @@ fn delete_staging(directory: &Directory) -> anyhow::Result<()> {
     directory.remove_tree(staging.root())
 }
 
-fn observe(directory: &Directory, aside: &str) -> Files {
+fn observe(directory: &Directory, aside: &str) -> anyhow::Result<Files> {
     let staging = directory.staging();
-    Files {
-        staged: ENTRIES.map(|entry| staging.root().join(entry).exists()),
-        installed: ENTRIES.map(|entry| directory.root().join(entry).exists()),
-        has_staged_snapshot: staging.snapshot().exists(),
-        store: directory.embedded_store(),
-        has_moved_store: moved_store(directory, aside).exists(),
+    let mut staged = [false; ENTRIES.len()];
+    let mut installed = [false; ENTRIES.len()];
+    for (index, entry) in ENTRIES.into_iter().enumerate() {
+        staged[index] = exists(&staging.root().join(entry))?;
+        installed[index] = exists(&directory.root().join(entry))?;
     }
+
+    Ok(Files {
+        staged,
+        installed,
+        has_staged_snapshot: exists(&staging.snapshot())?,
+        store: directory.embedded_store(),
+        has_moved_store: exists(&moved_store(directory, aside))?,
+    })
+}
+
+fn exists(path: &Path) -> anyhow::Result<bool> {
+    path.try_exists()
+        .with_context(|| format!("cannot inspect {}", path.display()))
 }
 
 fn apply(directory: &Directory, aside: &str, step: Step) -> anyhow::Result<()> {

@@ -90,7 +90,7 @@ fn an_interruption_after_any_step_of_the_installation_is_completed() {
             directory.save(&record).unwrap();
 
             for _ in 0..steps {
-                if let Some(step) = install::next_step(&observe(&directory, ASIDE)) {
+                if let Some(step) = install::next_step(&observe(&directory, ASIDE).unwrap()) {
                     apply(&directory, ASIDE, step).unwrap();
                 }
             }
@@ -155,4 +155,14 @@ fn an_abandoned_join_leaves_only_the_request_to_rejoin() {
     abandon(&directory).unwrap();
     record.member_id = None;
     assert_eq!(directory.record().unwrap(), Some(record));
+}
+
+#[test]
+fn unreadable_staged_files_do_not_pass_for_installed_ones() {
+    let dir = tempfile::tempdir().unwrap();
+    let directory = Directory::new(dir.path());
+    directory.create().unwrap();
+    std::os::unix::fs::symlink("founding", directory.staging().root()).unwrap();
+
+    assert!(observe(&directory, ASIDE).is_err());
 }
