@@ -12,6 +12,7 @@
 //! | `service` | exists if a service runs etcd; otherwise the server does |
 //! | `etcd.log` | etcd's standard error, with a line for each start (`crash`) |
 //! | `other-cluster.json` | why this host founds no cluster, or the permission to (`other_cluster`) |
+//! | `refusal.txt` | the error of the last such start, for the installer |
 //! | `founding/` | a cluster that is not in place yet |
 //! | `before-TIME/` | what a conversion, a reset or a rejoin has replaced |
 //!
@@ -86,7 +87,7 @@ pub use directory::{Directory, RESTORED_SNAPSHOT};
 pub use exclusion::detect_exclusion;
 pub use founding::BootstrappedCluster;
 pub use inspect::{datastore, inspect, inspect_restored};
-pub use other_cluster::allow_new_cluster;
+pub use other_cluster::{allow_new_cluster, take_refusal};
 pub use process::{abort, stop};
 pub use record::Phase;
 pub use removal::{check_leave, force_rejoin, leave, rejoin, remove};

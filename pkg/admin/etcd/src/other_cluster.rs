@@ -29,6 +29,7 @@ const DETECTION_TIME: Duration = Duration::from_millis(1500);
 const CONNECTIONS_MAX: usize = 64;
 /// The first byte of a TLS connection. Port scans and health checks send none, or another.
 const TLS_HANDSHAKE: u8 = 22;
+const REFUSAL_FILE: &str = "refusal.txt";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -84,17 +85,32 @@ pub(crate) async fn check(config: &Config, directory: &Directory, source: Source
         ),
         Some(Verdict::ApiAnswers { at }) => (format!("a server has answered at the API address {at}"), at),
     };
-    bail!(
+    let refusal = format!(
         "another cluster exists: {sign}. To join it, run `svcnet etcd remove {}` on one of its servers if \
          that lists this one, and {}. To found a separate cluster, run `svcnet etcd allow-new-cluster` \
          and start again",
         config.name,
         join_remedy(source, server)
-    )
+    );
+    // Without the file, the installer only waits longer.
+    _ = svcnet_files::replace(&directory.root().join(REFUSAL_FILE), refusal.as_bytes(), PRIVATE);
+    bail!(refusal)
+}
+
+/// Returns the server's error if it has refused to found a second cluster since the last call.
+pub fn take_refusal(data_dir: &Path) -> anyhow::Result<Option<String>> {
+    let path = Directory::new(data_dir).root().join(REFUSAL_FILE);
+    let refusal =
+        if_found(fs::read_to_string(&path)).with_context(|| format!("cannot read {}", path.display()))?;
+    if refusal.is_some() {
+        svcnet_files::remove(&path).with_context(|| format!("cannot remove {}", path.display()))?;
+    }
+    Ok(refusal)
 }
 
 /// Deletes the verdict once this host is a member.
 pub(crate) fn forget(directory: &Directory) -> anyhow::Result<()> {
+    take_refusal(directory.data_dir())?;
     let path = file(directory);
     svcnet_files::remove(&path).with_context(|| format!("cannot remove {}", path.display()))
 }

@@ -36,16 +36,23 @@ pub(crate) fn reporter_state(report: &Report) -> State {
     own.map_or(State::Unreachable, |member| member.state)
 }
 
-/// Waits until the server has founded or joined a cluster.
-pub(crate) async fn wait_for_membership(data_dir: &Path, timeout: Duration) -> bool {
+/// Waits until the server has founded or joined a cluster. Returns false after the timeout, and fails as soon
+/// as the server refuses to found a second cluster.
+pub(crate) async fn wait_for_membership(data_dir: &Path, timeout: Duration) -> anyhow::Result<bool> {
+    // An earlier refusal may be due to other settings. The service repeats one that still applies.
+    svcnet_etcd::take_refusal(data_dir)?;
+
     let started = Instant::now();
     while !Directory::new(data_dir).is_member() {
+        if let Some(refusal) = svcnet_etcd::take_refusal(data_dir)? {
+            bail!(refusal);
+        }
         if started.elapsed() >= timeout {
-            return false;
+            return Ok(false);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    true
+    Ok(true)
 }
 
 pub(crate) async fn wait_until_healthy(data_dir: &Path, timeout: Duration) -> anyhow::Result<()> {
@@ -59,5 +66,26 @@ pub(crate) async fn wait_until_healthy(data_dir: &Path, timeout: Duration) -> an
             bail!("this host's etcd member is {state}; `svcnet etcd members` shows the others");
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_new_refusal_stops_the_wait_for_membership() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("etcd/refusal.txt");
+        set_service(dir.path(), true).unwrap();
+        fs::write(&file, "outdated").unwrap();
+
+        // On this single thread, the task runs once the wait sleeps.
+        tokio::spawn(async move { fs::write(file, "another cluster exists").unwrap() });
+        let outcome = wait_for_membership(dir.path(), Duration::from_secs(60)).await;
+
+        assert_eq!(outcome.unwrap_err().to_string(), "another cluster exists");
     }
 }

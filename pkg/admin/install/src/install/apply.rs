@@ -357,7 +357,7 @@ async fn await_ready(host: &Host, unit: Unit, data_dir: &Path, timeout: Duration
 }
 
 async fn await_membership(host: &Host, data_dir: &Path, timeout: Duration) -> anyhow::Result<()> {
-    if etcd::wait_for_membership(data_dir, timeout).await {
+    if etcd::wait_for_membership(data_dir, timeout).await? {
         print_line("this server is a member of etcd");
         return Ok(());
     }

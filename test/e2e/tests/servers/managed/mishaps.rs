@@ -125,6 +125,8 @@ fn a_reinstalled_first_server_founds_no_second_cluster() {
         second.etcd_command(&["remove", "s1"]).text();
         first.spawn(&["--cluster-init"]);
         first.await_failure("another cluster exists");
+        let refusal = fs::read_to_string(first.etcd.file("refusal.txt")).unwrap();
+        assert!(refusal.starts_with("another cluster exists"), "{refusal}");
 
         first.spawn_joiner(&second, &second.servers_token(), &["--cluster-init=false"]);
         first.await_ready();
