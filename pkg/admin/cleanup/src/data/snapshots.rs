@@ -134,11 +134,13 @@ fn plan_keys(data: &Data, plan: &mut DataPlan) -> anyhow::Result<()> {
 
     let mut paths = entries(&data.dir.join("pki"))?;
     paths.insert(data.dir.join(KEY_FILE));
-    let files = paths
-        .iter()
-        .filter(|path| path.is_file())
-        .filter_map(|path| Some(path.strip_prefix(&data.dir).ok()?.into()))
-        .collect();
+    let mut files = Vec::new();
+    for path in paths {
+        let metadata = if_found(path.metadata()).with_context(|| format!("inspect {}", path.display()))?;
+        if metadata.is_some_and(|metadata| metadata.is_file()) {
+            files.push(path.strip_prefix(&data.dir)?.to_path_buf());
+        }
+    }
 
     // A copy would replace the keys of the new cluster.
     let append = format!(

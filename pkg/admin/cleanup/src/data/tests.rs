@@ -258,3 +258,36 @@ fn a_policy_that_changes_during_the_question_only_keeps_more() {
     listed.restrict_to(&cluster([Policy::Retain, Policy::Delete]));
     assert!(listed.policies.values().all(|policy| *policy == Policy::Retain));
 }
+
+#[test]
+fn volumes_stay_if_another_data_directory_cannot_be_read() {
+    let mut host = Host::started();
+    host.add_volume("volumes/pvc-1_a_b");
+    fs::create_dir_all(host.path("real/volumes.json")).unwrap();
+    host.data.others.insert(host.path("real"));
+
+    host.remove();
+    host.assert_kept("volumes/pvc-1_a_b/db");
+}
+
+#[test]
+fn an_unreadable_key_of_kept_snapshots_stops_the_removal() {
+    let host = Host::started();
+    host.write("data/mine.snapshot");
+    symlink("other.key", host.path("data/pki/other.key")).unwrap();
+
+    let error = host.data.plan().unwrap_err().to_string();
+    assert!(error.contains("other.key"), "{error}");
+}
+
+#[test]
+fn a_volume_disk_without_its_marker_is_reported_and_left_alone() {
+    let mut host = Host::started();
+    host.add_volume("volumes/pvc-1_a_b");
+    fs::rename(host.path("volumes"), host.path("away")).unwrap();
+    fs::create_dir(host.path("volumes")).unwrap();
+
+    let kept = host.remove();
+    assert!(kept.contains("volumes: not found"), "{kept}");
+    assert_eq!(host.names_in(""), ["away", "volumes"]);
+}

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use svcnet_files::identity::Marker;
 use svcnet_model::wellknown::CLAIMS_DIR;
 use svcnet_node::volumes::{Inventory, Origin, RECORD_FILE, Record, Stored, is_metadata, location};
 
@@ -44,15 +45,23 @@ pub(super) fn plan(data: &Data, plan: &mut DataPlan) {
 
     // A copy of a data directory lists the volumes of the original.
     let shared: BTreeSet<PathBuf> = data.others.iter().flat_map(|other| recorded(other)).collect();
-    let has_twin = data
+    let is_other_unreadable = data
         .others
         .iter()
-        .any(|other| directory::is_copy(other, &data.dir));
+        .any(|other| Record::read(other).is_err() || Marker::read(other).is_err());
+    let has_twin = is_other_unreadable
+        || data
+            .others
+            .iter()
+            .any(|other| directory::is_copy(other, &data.dir));
     for volume in &inventory.volumes {
         let path = &volume.path;
         match data.cluster.policies.get(path) {
             _ if !volume.is_own || shared.contains(path) => {
                 plan.keep(path, "a volume of another installation")
+            }
+            Some(Policy::Delete) if is_other_unreadable => {
+                plan.keep(path, "may belong to another data directory, which cannot be read")
             }
             Some(Policy::Delete) => plan.push(removal(data, volume)),
             Some(Policy::Retain) => {
