@@ -1,4 +1,4 @@
-//! The administrator's kubeconfig (`--kubeconfig-out`), which may also have the credentials of other clusters.
+//! The administrator's kubeconfig (`--kubeconfig-out`), which may also have other clusters' credentials.
 //!
 //! svcnet owns one cluster, context and user in it, which share a name. Every svcnet cluster uses the same
 //! names, so only the CA shows whose they are. The user may switch the current context at any time, so roles
@@ -76,7 +76,8 @@ pub fn remove_cluster(path: &Path, ca_pem: &[u8]) -> anyhow::Result<()> {
     )?)
 }
 
-/// Adds or updates the entries of the private copy in `path`. `previous` is its content before the last change.
+/// Adds or updates the entries of the private copy in `path`. `previous` is its content before the last
+/// change.
 pub(crate) fn merge(private: &Path, previous: Option<&Document>, path: &Path) -> anyhow::Result<Merge> {
     let mut content = fs::read(private)?;
     let own = Document::parse(&content).context("the server's own kubeconfig is invalid")?;
@@ -109,8 +110,8 @@ pub(crate) fn merge(private: &Path, previous: Option<&Document>, path: &Path) ->
     Ok(Merge::Done)
 }
 
-/// Writes a new file if `path` is in a shared directory and does not belong to `own_uid`. Returns whether that
-/// is the case. Anyone can create a file or link there, and a merge would give its owner the credentials.
+/// Writes a new file if `path` is in a shared directory and does not belong to `own_uid`. Returns whether
+/// that is so. Anyone can create a file or link there, and a merge would give its owner the credentials.
 fn replace_untrusted(path: &Path, content: &[u8], own_uid: u32) -> std::io::Result<bool> {
     let dir = if_found(path.with_file_name(".").metadata())?;
     let is_shared = dir.is_some_and(|dir| dir.mode() & SHARED_DIRECTORY == SHARED_DIRECTORY);

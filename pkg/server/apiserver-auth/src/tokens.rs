@@ -254,7 +254,7 @@ impl Tokens {
                 .await
                 .map_err(ApiError::internal)?;
             self.share().await.map_err(ApiError::internal)?;
-            cluster.update_files().await.map_err(ApiError::internal)?;
+            cluster.update_token_file().await.map_err(ApiError::internal)?;
         } else {
             let mut current = self.server.write();
             new_token.supersede_stored().map_err(ApiError::internal)?;

@@ -386,3 +386,45 @@ async fn the_embedded_store_keeps_retired_keys_and_ignores_a_revoked_setting() {
     assert!(!host.read(TOKEN).ends_with(current.split_once("::").unwrap().1));
     server.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_server_token_is_revoked_despite_a_malformed_key_file() {
+    let etcd = Etcd::start().await;
+    let host = Host::new(Some(&etcd.config("/svcnet")));
+    let server = host.start().await;
+    let leaked = host.read(TOKEN);
+    host.write(KEYS, "not a key\n");
+
+    revoke_token(&server).await;
+
+    assert_token(&server, &host.read(TOKEN), &leaked).await;
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forced_restore_replaces_nothing_without_a_safety_copy() {
+    let etcd = Etcd::start().await;
+    let datastore = etcd.config("/svcnet");
+    let host = Host::new(Some(&datastore));
+    let server = host.start().await;
+    let snapshot = host.snapshot("before").await;
+    create_secret(&server, "s").await;
+    server.stop().await;
+
+    let keyless = host.backup();
+    keyless.write(KEYS, &format!("other {}\n", STANDARD.encode([7; 32])));
+    let refused = restore_datastore(&snapshot, &datastore, &keyless.data(), true)
+        .await
+        .unwrap_err();
+    assert!(refused.to_string().contains("cannot back up"), "{refused}");
+
+    let restored = restore_datastore(&snapshot, &datastore, &host.data(), true)
+        .await
+        .unwrap();
+    restore_datastore(&restored.aside.unwrap(), &datastore, &host.data(), true)
+        .await
+        .unwrap();
+    let server = host.start().await;
+    assert_secrets(&server, 1).await;
+    server.stop().await;
+}

@@ -110,15 +110,8 @@ impl ClusterKeys {
         let _saving = self.saving.lock().await;
         for _ in 0..ATTEMPTS_MAX {
             let version = self.current().await?;
-            let certificate = self.with_files(LocalKeys::ca_certificate).await?;
-            ensure!(
-                certificate.is_none_or(|local| local == version.keys.ca.certificate),
-                "the cluster has another CA than this server: restart the server"
-            );
-
             // A mistake in the key file must not keep a revoked token on the disk.
-            let token = self.local.token(&version)?;
-            spawn_blocking(move || token.supersede_stored()).await??;
+            self.save_token(&version).await?;
 
             let mut merged = version.keys.key_file()?;
             if let Some(local) = self.with_files(LocalKeys::key_file).await? {
@@ -129,6 +122,25 @@ impl ClusterKeys {
             }
         }
         bail!(TOO_MANY_CONFLICTS)
+    }
+
+    /// Like [`Self::update_files`], but does not depend on the file of the encryption keys.
+    pub(crate) async fn update_token_file(&self) -> anyhow::Result<()> {
+        let _saving = self.saving.lock().await;
+        let version = self.current().await?;
+        self.save_token(&version).await
+    }
+
+    async fn save_token(&self, version: &Version) -> anyhow::Result<()> {
+        let certificate = self.with_files(LocalKeys::ca_certificate).await?;
+        ensure!(
+            certificate.is_none_or(|local| local == version.keys.ca.certificate),
+            "the cluster has another CA than this server: restart the server"
+        );
+
+        let token = self.local.token(version)?;
+        spawn_blocking(move || token.supersede_stored()).await??;
+        Ok(())
     }
 
     /// The token that decrypts the keys at present.
