@@ -215,6 +215,12 @@ impl Listing {
 
     /// Like [`Self::find`], but prefers an adoptable volume to the other ones of its claim.
     pub fn find_to_adopt(&self, name: &str) -> anyhow::Result<&Listed> {
+        if let Ok(listed) = self.find(name)
+            && listed.id == name
+        {
+            return Ok(listed);
+        }
+
         let adoptable = self.find_among(name, |listed| {
             matches!(listed.state, State::Moved | State::Orphaned)
         });

@@ -88,6 +88,12 @@ fn a_recreated_claim_adopts_its_only_orphan() {
 }
 
 #[test]
+fn the_id_of_a_trash_entry_adopts_no_other_copy_of_its_volume() {
+    let listing = listing(&["pvc-2", "pvc-2.7"]);
+    assert_eq!(listing.find_to_adopt("pvc-2.7").unwrap().id, "pvc-2.7");
+}
+
+#[test]
 fn a_repeated_purge_selects_no_other_volume() {
     assert!(listing(&["pvc-2.7"]).find_to_purge("shop/db").is_ok());
 
