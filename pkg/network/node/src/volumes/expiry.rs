@@ -15,7 +15,7 @@ use svcnet_runtime::{reason, ticks};
 use svcnet_sort::CompactSort as _;
 
 use super::host::Host;
-use super::parent::Parent;
+use super::parent::{Parent, is_present};
 use super::record::Record;
 use super::space;
 use super::trash::{Entry, Trash};
@@ -158,7 +158,12 @@ impl Pass<'_> {
     }
 
     fn purge_if_due(&self, parent: &Parent, entry: &Entry, record: &Record) -> io::Result<()> {
+        let trash = Trash::of(parent)?;
         let reason = if entry.is_purging {
+            // Over NFS, the lock of a directory does not exclude other hosts, so their data may be arriving.
+            if !record.owns(&entry.description) && !is_present(&trash.purging_data(&entry.id))? {
+                return Ok(());
+            }
             "its removal had begun"
         } else if record.owns(&entry.description) && entry.age_seconds >= self.retention.as_secs() {
             "--volume-trash-retention has passed"
@@ -168,7 +173,7 @@ impl Pass<'_> {
             return Ok(());
         };
 
-        Trash::of(parent)?.purge(&entry.id, self.must_stop)?.complete()?;
+        trash.purge(&entry.id, self.must_stop)?.complete()?;
         tracing::info!(
             volume = entry.id,
             claim = entry.description.claim,

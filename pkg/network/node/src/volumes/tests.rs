@@ -341,6 +341,23 @@ fn a_volume_that_is_just_arriving_in_the_trash_is_not_purged() {
     assert!(data.join("data").exists());
 }
 
+#[test]
+fn a_volume_that_another_host_is_moving_to_a_shared_trash_is_not_purged() {
+    let node = Node::new();
+    let volume = node.volume(1);
+    node.release(&volume);
+    let id = node.entries()[0].id.clone();
+    Record::update(&node.data_dir, |record| record.nodes.clear()).unwrap();
+
+    fs::rename(node.trash().data(&id), &volume).unwrap();
+    node.expire(DAY, Duration::ZERO, 0);
+    assert_eq!(node.entries().len(), 1);
+
+    fs::rename(&volume, node.trash().purging_data(&id)).unwrap();
+    node.expire(DAY, Duration::ZERO, 9);
+    assert!(node.entries().is_empty());
+}
+
 /// Gives an entry the number that it would have got at another time.
 fn renumber(node: &Node, entry: &Entry, id: &str) {
     for suffix in ["", ".json"] {

@@ -43,7 +43,7 @@ pub(super) struct Entry {
     pub(super) origin: PathBuf,
     pub(super) description: Description,
     pub(super) age_seconds: u64,
-    /// The data is incomplete or gone. This is certain only if the entry was read under the parent's lock.
+    /// The data is incomplete or gone. This is certain only for this host's entries, under the parent's lock.
     pub(super) is_purging: bool,
 }
 
@@ -95,6 +95,10 @@ impl Trash {
         self.dir.join(id)
     }
 
+    pub(super) fn purging_data(&self, id: &str) -> PathBuf {
+        self.dir.join(format!("{id}.purging"))
+    }
+
     /// Moves a volume here, with whatever is mounted inside it, and returns its ID. The caller holds the lock.
     pub(super) fn put(&self, volume: &Path, description: Description) -> io::Result<String> {
         // The clock only keeps numbers from repeating, and orders the entries of different parents.
@@ -130,7 +134,7 @@ impl Trash {
     /// Deletes an entry, unless it has been restored. It stays while something is mounted inside it.
     pub(super) fn purge(&self, id: &str, must_stop: &dyn Fn() -> bool) -> io::Result<Removal> {
         let lock = self.parent.lock()?;
-        let purging = self.dir.join(format!("{id}.purging"));
+        let purging = self.purging_data(id);
         let mut data = purging.clone();
         match if_found(svcnet_files::rename(&self.data(id), &data)) {
             // Even a rename can need space. The lock then keeps out a restore.
