@@ -49,17 +49,19 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     // The host's status is printed without waiting for the other nodes' agents. Only the headline about a
     // lost quorum precedes it.
     let prints_host_first = args.output == Output::Text && args.node.is_none() && host.has_answered();
+    let mut has_headline = false;
     let cluster = ClusterStatus::read_with_headline(
         &host,
         args.node.as_deref(),
         &data_dir,
         |data_dir| args.inspect.kubeconfig(data_dir),
         |headline| {
+            has_headline = !headline.is_empty();
             if args.output == Output::Text {
                 _ = write!(out, "{headline}");
             }
             if prints_host_first {
-                _ = write!(out, "{host}");
+                _ = write!(out, "{}", host_text(&host, has_headline));
             }
         },
     );
@@ -67,7 +69,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let selected_host = cluster.host(&host);
     _ = match (args.output, selected_host) {
         (Output::Json, _) => writeln!(out, "{}", svcnet_status::json(&host, &cluster)?),
-        (Output::Text, Some(selected_host)) if !prints_host_first => write!(out, "{selected_host}{cluster}"),
+        (Output::Text, Some(selected_host)) if !prints_host_first => {
+            write!(out, "{}{cluster}", host_text(selected_host, has_headline))
+        }
         (Output::Text, Some(_)) => write!(out, "{cluster}"),
         (Output::Text, None) => write!(out, "{}", cluster.to_string().trim_start()),
     };
@@ -75,4 +79,12 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     Ok(exit_code(
         selected_host.is_none_or(HostStatus::is_healthy) && cluster.is_healthy(),
     ))
+}
+
+fn host_text(host: &HostStatus, has_headline: bool) -> String {
+    if has_headline {
+        format!("{host:#}")
+    } else {
+        host.to_string()
+    }
 }

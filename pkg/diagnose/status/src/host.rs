@@ -145,9 +145,14 @@ fn not_ready_reason(roles: &Status) -> Option<String> {
     Some(format!("not ready: {}", reasons.join("; ")))
 }
 
+/// The alternate form, `{:#}`, is for the text below a headline about etcd.
 impl fmt::Display for HostStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let state = self.problem.as_deref().unwrap_or("all roles are ready");
+        let state = match &self.problem {
+            Some(problem) => problem.as_str(),
+            None if f.alternate() => "svcnet is running, but the cluster's etcd needs repair (see above)",
+            None => "all roles are ready",
+        };
         match &self.source {
             StatusSource::Local(_) => writeln!(f, "This host: {state}")?,
             StatusSource::Node(node) => writeln!(f, "Node {node}: {state}")?,
@@ -285,5 +290,13 @@ mod tests {
             host.to_string()
                 .contains("API: cannot decode services a/b: invalid type")
         );
+    }
+
+    #[test]
+    fn ready_roles_do_not_contradict_a_headline_about_etcd() {
+        let host = HostStatus::of_node("n1", Ok(Status::default()));
+
+        assert_eq!(host.to_string(), "Node n1: all roles are ready\n");
+        assert!(format!("{host:#}").contains("etcd needs repair"));
     }
 }
