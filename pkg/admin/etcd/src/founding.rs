@@ -276,7 +276,7 @@ pub(crate) fn abandon(directory: &Directory) -> anyhow::Result<()> {
 pub(crate) fn move_aside(directory: &Directory) -> anyhow::Result<PathBuf> {
     let aside = directory.unused_aside_name();
     for entry in ENTRIES {
-        if directory.root().join(entry).exists() {
+        if exists(&directory.root().join(entry))? {
             apply(directory, &aside, Step::MoveAside(entry))?;
         }
     }
