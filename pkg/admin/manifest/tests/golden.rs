@@ -13,6 +13,8 @@ fn assert_matches_golden(name: &str, request: Request) {
         .split_inclusive("---\n")
         .filter(|document| !document.contains("gateway.networking.k8s.io/bundle-version"))
         .collect();
+    // The image tag contains the version.
+    let text = text.replace(concat!("svcnet:", env!("CARGO_PKG_VERSION")), "svcnet:VERSION");
 
     let path = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/golden")
@@ -21,11 +23,7 @@ fn assert_matches_golden(name: &str, request: Request) {
         std::fs::write(&path, &text).unwrap();
     }
 
-    // The image tag contains the version.
-    let version = concat!("svcnet:", env!("CARGO_PKG_VERSION"));
-    let golden = std::fs::read_to_string(&path)
-        .unwrap()
-        .replace("svcnet:0.1.0", version);
+    let golden = std::fs::read_to_string(&path).unwrap();
     assert!(
         text == golden,
         "{name} differs; UPDATE_GOLDEN=1 rewrites it:\n{text}"

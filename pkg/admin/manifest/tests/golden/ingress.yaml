@@ -327,7 +327,7 @@ spec:
           value: "true"
         - name: SVCNET_PUBLISH_SERVICE
           value: svcnet-system/svcnet-ingress
-        image: docker.io/library/svcnet:0.3.0
+        image: docker.io/library/svcnet:VERSION
         imagePullPolicy: IfNotPresent
         livenessProbe:
           httpGet:

@@ -1403,7 +1403,7 @@ spec:
           value: "true"
         - name: SVCNET_CNI_CONF_DIR
           value: /var/lib/rancher/k3s/agent/etc/cni/net.d
-        image: docker.io/library/svcnet:0.3.0
+        image: docker.io/library/svcnet:VERSION
         imagePullPolicy: IfNotPresent
         livenessProbe:
           httpGet:
@@ -1447,7 +1447,7 @@ spec:
         - cni
         - install
         - /var/lib/rancher/k3s/data/cni
-        image: docker.io/library/svcnet:0.3.0
+        image: docker.io/library/svcnet:VERSION
         imagePullPolicy: IfNotPresent
         name: install-cni
         volumeMounts:
@@ -1656,7 +1656,7 @@ spec:
           value: 127.0.0.1:10262
         - name: SVCNET_ONLY
           value: loadbalancer
-        image: docker.io/library/svcnet:0.3.0
+        image: docker.io/library/svcnet:VERSION
         imagePullPolicy: IfNotPresent
         livenessProbe:
           httpGet:
