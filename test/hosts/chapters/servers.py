@@ -131,7 +131,11 @@ class Servers:
         self.two.fails(f"svcnet upgrade --bundle {too_new}", "one minor version", "nothing was changed")
         assert self.two.run(ETCD_PID) == pid, "etcd has restarted"
 
-        broken = versions.etcd_bundle(self.two, versions.broken_etcd(self.two, "3.5.0"))
+        # The next minor version, unless svcnet would refuse it: 3.6 needs 3.5.26.
+        installed = self.two.run(f"{actions.RUNTIME}/etcd --version").split()[2]
+        _, minor, patch = (int(number) for number in installed.split("."))
+        version = installed if minor == 5 and patch < 26 else f"3.{minor + 1}.0"
+        broken = versions.etcd_bundle(self.two, versions.broken_etcd(self.two, version))
         self.two.fails(f"{IMPATIENT} && svcnet upgrade --bundle {broken}", "Rolled back")
         self.check_cluster(*self.hosts)
 
