@@ -4,9 +4,10 @@ import os
 import shlex
 from dataclasses import replace
 
+from releases import RELEASES
 from runner.engine import Suite
 
-RELEASES = ("b11d89b", "f3e1f0b", "4684365", "f877dfa", "6441f56")
+UPGRADES = ("this", *(release.name for release in RELEASES))
 DIFFERENTIAL_MINUTES = os.environ.get("SVCNET_DIFFERENTIAL_MINUTES", "30")
 SYSTEMD_STEPS = os.environ.get("SVCNET_SYSTEMD_STEPS", "")
 MISHAPS = ("SVCNET_HOSTS_PROGRAMS", "SVCNET_MISHAP_")
@@ -45,8 +46,10 @@ SUITES = (
         "kubernetes-own-api", "test/kubernetes/run --api svcnet", 60, "containerd", "runc", settings=("SVCNET_ROLLOUT",)
     ),
     script("kubernetes-controllers", "test/kubernetes/controllers", 20, "kubectl", "openssl"),
-    *(tests(f"upgrade-{commit}", f"test/upgrade {commit}", 60) for commit in ("this", *RELEASES)),
+    *(tests(f"upgrade-{commit}", f"test/upgrade {commit}", 60) for commit in UPGRADES),
     tests("hosts", "test/hosts/run", 120, "SVCNET_HOSTS_PROGRAMS"),
+    # The last release that a shell script installed, instead of `svcnet install`.
+    tests("hosts-from-script", "test/hosts/run --from f877dfa upgrade removal", 60, "SVCNET_HOSTS_PROGRAMS"),
     *(
         tests(f"hosts-mishaps-{servers}", f"test/hosts/run mishaps_{servers}", 120, *MISHAPS, is_concurrent=True)
         for servers in ("one", "three")

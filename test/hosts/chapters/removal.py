@@ -30,7 +30,7 @@ spec:
 
 
 def tell(world: World) -> None:
-    with world.step("finish an uninstallation that the earlier release could not"):
+    with world.step("finish an incomplete uninstallation of the earlier release"):
         after_the_earlier_release(world)
 
     box = world.fresh_host("box", is_online=True)
@@ -56,13 +56,16 @@ def after_the_earlier_release(world: World) -> None:
     box = world.fresh_host("box", is_online=True)
     upgrade.set_up_runtime(box)
     world.download_released(box)
-    box.run(f"cd {RELEASED} && ./install.sh server --with-kubelet")
-    box.run("mkdir .kube && ln -s /etc/svcnet/kubeconfig.yaml .kube/config")
+    upgrade.install_released_server(box)
     actions.run_web(box, replicas=PODS)
 
-    # Its CNI plugin fails while another process has locked the leases, as concurrent calls do.
     box.run("systemctl stop svcnet-kubelet svcnet-server && svcnet stop-keeper")
-    box.fails(f"cd {RELEASED} && flock /var/lib/svcnet/cni/lock ./install.sh uninstall", "svcnet was not removed")
+    if upgrade.release_has_installer(box):
+        # Without this file, containerd cannot stop the sandboxes.
+        box.run("rm /etc/cni/net.d/10-svcnet.conflist")
+    else:
+        # Its CNI plugin fails while another process has locked the leases, as concurrent calls do.
+        box.fails(f"cd {RELEASED} && flock /var/lib/svcnet/cni/lock ./install.sh uninstall", "svcnet was not removed")
     assert box.run(SANDBOXES) != ""
     box.run("test ! -e /etc/cni/net.d/10-svcnet.conflist")
 

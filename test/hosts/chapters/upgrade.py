@@ -68,7 +68,7 @@ def tell(world: World) -> None:
 
 
 def set_up_runtime(host: Host) -> None:
-    """What the earlier release asks its users to do."""
+    """Gives the host a containerd, a kubelet and a kubectl of its own."""
     host.install_package("containerd")
     for name in ("kubelet", "kubectl"):
         host.copy(downloads.node_programs()[name], f"/usr/local/bin/{name}")
@@ -80,9 +80,19 @@ def set_up_runtime(host: Host) -> None:
     actions.configure_containerd(host, 'sandbox_image = "docker.io/library/busybox:latest"')
 
 
+def release_has_installer(host: Host) -> bool:
+    """Whether the earlier release has `svcnet install` and `svcnet upgrade`. Otherwise its install.sh does the work."""
+    return "\n  upgrade " in host.run(f"{RELEASED}/svcnet --help")
+
+
+def install_released_server(box: Host, flags: str = "") -> None:
+    box.run(f"cd {RELEASED} && ./install.sh server --with-kubelet {flags}")
+    if not release_has_installer(box):
+        box.run("mkdir .kube && ln -s /etc/svcnet/kubeconfig.yaml .kube/config")
+
+
 def install_released(box: Host, two: Host) -> None:
-    box.run(f"cd {RELEASED} && ./install.sh server --with-kubelet --node-load-balancer")
-    box.run("mkdir .kube && ln -s /etc/svcnet/kubeconfig.yaml .kube/config")
+    install_released_server(box, "--node-load-balancer")
 
     token = box.run("svcnet token create --role join --node two")
     variables = f"SVCNET_SERVER=https://{box.address}:6443 SVCNET_TOKEN={token}"
@@ -99,7 +109,11 @@ def upgrade(world: World, box: Host, two: Host, application: notes.Notes) -> Non
     with traffic.uninterrupted("the application", application.read):
         actions.install(box, f"cd {DOWNLOADS} && ./install.sh server")
         application.check(through=two)
-        # That release has no `svcnet upgrade`.
+        if release_has_installer(two):
+            two.run("svcnet upgrade")
+            actions.assert_running(two, "svcnet-agent", actions.INSTALLED)
+            assert sha256(two.path(actions.INSTALLED)) == sha256(world.svcnet)
+        # This line upgrades an agent that has no `svcnet upgrade`, and must not harm one that is up to date.
         actions.install(two, actions.line_to_paste(box))
         two.run("svcnet upgrade")
 

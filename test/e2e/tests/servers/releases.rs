@@ -22,9 +22,9 @@ use crate::servers::process::Server;
 /// The directories of all releases.
 fn releases() -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../releases");
-    let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let mut directories: Vec<_> = entries.filter(|path| path.is_dir()).collect();
-    directories.sort();
+    let list = fs::read_to_string(folder.join("list.txt")).unwrap();
+    let commits = list.lines().filter_map(|line| line.split(' ').next());
+    let directories: Vec<_> = commits.map(|commit| folder.join(commit)).collect();
     assert!(!directories.is_empty());
     directories
 }

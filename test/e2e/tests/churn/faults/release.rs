@@ -35,7 +35,8 @@ impl Release {
         hands_over_dns: true,
     };
 
-    const PREVIOUS: [Self; 5] = [
+    /// The releases that lack something. All later ones equal [`Self::CURRENT`].
+    const LIMITED: [Self; 3] = [
         Self {
             commit: Some("b11d89b"),
             pool_namespace: "default",
@@ -60,21 +61,20 @@ impl Release {
             hands_over_everything: false,
             ..Self::CURRENT
         },
-        Self {
-            commit: Some("f877dfa"),
-            ..Self::CURRENT
-        },
-        Self {
-            commit: Some("6441f56"),
-            ..Self::CURRENT
-        },
     ];
 
     pub(crate) fn from_commit(commit: &str) -> Self {
-        let found = Self::PREVIOUS
-            .into_iter()
-            .find(|release| release.commit.is_some_and(|known| commit.starts_with(known)));
-        found.unwrap_or_else(|| panic!("{commit} is not a release: add it to {}", file!()))
+        let name = include_str!("../../../../releases/list.txt")
+            .lines()
+            .filter_map(|line| line.get(..7))
+            .find(|name| commit.starts_with(*name));
+        assert!(name.is_some(), "{commit} is not in test/releases/list.txt");
+
+        let limited = Self::LIMITED.into_iter().find(|release| release.commit == name);
+        limited.unwrap_or(Self {
+            commit: name,
+            ..Self::CURRENT
+        })
     }
 
     /// What a process of this release cannot hand over when it stops.
