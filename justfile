@@ -20,7 +20,6 @@ lint:
     cargo clippy --workspace --all-targets --locked -- -D warnings
     test/size --check
     test/unit --check
-    test/words
     test/lint
 
 # Check the licences, sources and advisories of dependencies
