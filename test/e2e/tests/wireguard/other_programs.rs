@@ -23,9 +23,9 @@ const HOST_PORT: u16 = 2222;
 const FLANNEL: &str = "flannel.alpha.coreos.com";
 
 /// Starts wireguard-go on the lab's client. It ends with the lab.
-fn start_device(lab: &Lab) -> String {
+fn start_device(lab: &Lab, purpose: &str) -> String {
     // Its control socket is in a directory of the host.
-    let name = format!("w{}", lab.name());
+    let name = format!("{purpose}{}", std::process::id());
     shell(lab, "client", &format!("wireguard-go {name} >/dev/null 2>&1"));
     name
 }
@@ -149,7 +149,7 @@ fn a_laptop_reaches_services_and_names_as_far_as_policies_allow() {
         "{config}"
     );
 
-    connect(&lab, &start_device(&lab), &config);
+    connect(&lab, &start_device(&lab, "vpn"), &config);
     reaches(&lab, "client", SERVICE_ADDRESS, &["web1", "web2"]);
     assert_eq!(lab.resolve_service("client", "web"), "10.96.0.80");
     assert_transfer(&lab, "client", "web2", &lab.pod_ip("web2"));
@@ -204,7 +204,7 @@ fn a_laptop_reaches_no_port_of_a_node() {
     let lab = Lab::up(&[&WIREGUARD[..], &["--nodes", "2", "--dual-stack"]].concat());
     start_pods(&lab, 2);
     let config = vpn(&lab, &["add", "anna", "-o", "config"]);
-    connect(&lab, &start_device(&lab), config.text());
+    connect(&lab, &start_device(&lab, "ports"), config.text());
 
     // Create the Service after the client, so that the relay must follow the change.
     lab.apply(
