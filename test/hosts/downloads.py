@@ -129,6 +129,9 @@ def node_programs() -> dict[str, Path]:
 
 
 def etcd_program() -> Path:
+    given = os.environ.get("SVCNET_HOSTS_PROGRAMS")
+    if given and Path(given, "etcd").is_file():
+        return Path(given, "etcd").resolve()
     return unpacked("etcd-server") / "usr/bin/etcd"
 
 

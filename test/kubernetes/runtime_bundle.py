@@ -31,8 +31,8 @@ def find(debian: Path) -> dict[str, Path]:
 
     if given := os.environ.get("SVCNET_HOSTS_PROGRAMS"):
         others = {name: Path(given, name).resolve() for name in found if Path(given, name).is_file()}
-        if not others:
-            raise Missing(f"SVCNET_HOSTS_PROGRAMS: {given} has none of {', '.join(found)}")
+        if not others and not Path(given, "etcd").is_file():
+            raise Missing(f"SVCNET_HOSTS_PROGRAMS: {given} has none of {', '.join(found)}, etcd")
         found |= others
     return found
 
