@@ -7,15 +7,21 @@ on:
     tags: ["v*"]
   pull_request:
   schedule:
-    # New advisories appear without a commit.
     - cron: "17 4 * * 1"
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
-  cancel-in-progress: true
+  # A scheduled run has the same ref as a push to main, which must not cancel it.
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+defaults:
+  run:
+    # Enables pipefail.
+    shell: bash
 
 env:
   CARGO_INCREMENTAL: "0"
@@ -24,36 +30,34 @@ env:
   RUSTUP_TOOLCHAIN: "1.95.0"
 
 jobs:
-  test:
-    name: ${{ matrix.name }}
+  gate:
     runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/prepare
+      - run: .github/in-debian .ci/run
+
+  core:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/prepare
+      - run: .github/in-debian bash -c 'test/run --build && . test/prerequisites.sh && use_tools && test/core'
+
+  # Directly on the runner, with its systemd and the real download sites.
+  install:
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     strategy:
       fail-fast: false
       matrix:
-        include:
-          - { name: gate, script: .ci/run }
-          - { name: core, script: test/core }
-    # The tests and the virtual machine use Debian's packages, and labs create namespaces and control groups.
-    container:
-      image: rust:1.95.0-bookworm
-      options: --privileged --init
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
     steps:
       - uses: actions/checkout@v4
-      - name: Install tools
-        run: |
-          git config --global --add safe.directory "$GITHUB_WORKSPACE"
-          rustup component add clippy rustfmt
-      - uses: taiki-e/install-action@v2
-        with:
-          tool: cargo-nextest,cargo-deny
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
-      - name: Install the packages that lab tests need
-        if: matrix.name == 'core'
-        run: test/run --build
-      - run: ${{ matrix.script }}
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: sudo --set-home env "PATH=$(rustc --print sysroot)/bin:$PATH" test/install --on-this-host
 
   msrv:
     runs-on: ubuntu-24.04
@@ -77,7 +81,8 @@ jobs:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - uses: taiki-e/install-action@v2
         with:
-          tool: cargo-semver-checks
+          # It must support the rustdoc JSON of the toolchain.
+          tool: cargo-semver-checks@0.51.0
       - run: test/semver
 
   deny:
@@ -91,12 +96,41 @@ jobs:
           tool: cargo-deny
       - run: cargo deny --locked check
 
+  # The remaining jobs depend on this one, so they run only for a tag, on the schedule, or on request.
+  plan:
+    if: github.ref_type == 'tag' || github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    outputs:
+      suites: ${{ steps.list.outputs.suites }}
+    steps:
+      - uses: actions/checkout@v4
+      - name: Check that the tag is the version, and that the changelog has its date
+        if: github.ref_type == 'tag'
+        run: |
+          grep -xF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+          grep -xE "## ${GITHUB_REF_NAME#v} \([0-9-]+\)" CHANGELOG.md
+      - name: List the suites that have no job of their own
+        id: list
+        run: |
+          suites=$(test/release --list --skip all --skip semver | jq -cnR '[inputs | split(" ")[0]]')
+          echo "suites=$suites" >>"$GITHUB_OUTPUT"
+
+  all:
+    needs: plan
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/prepare
+      - run: .github/in-debian test/run --all --strict
+
   release-files:
-    if: github.ref_type == 'tag'
-    needs: [test, msrv, semver, deny]
+    needs: plan
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 120
+    timeout-minutes: 180
     strategy:
+      fail-fast: false
       matrix:
         include:
           - { arch: amd64, runner: ubuntu-24.04 }
@@ -106,8 +140,6 @@ jobs:
       image: rust:1.95.0-bookworm
     steps:
       - uses: actions/checkout@v4
-      - name: Check that the tag is the version
-        run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - name: Install tools
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
@@ -124,9 +156,52 @@ jobs:
           name: release-files-${{ matrix.arch }}
           path: target/release-files
           if-no-files-found: error
+          retention-days: 7
+
+  # The long suites, which include the ignored tests and the arm64 machines, against the binaries that are published.
+  suite:
+    needs: [plan, release-files]
+    runs-on: ubuntu-24.04
+    # GitHub's limit. Each suite has a timeout of its own.
+    timeout-minutes: 360
+    strategy:
+      fail-fast: false
+      # Leaves runners for pull requests.
+      max-parallel: 12
+      matrix:
+        suite: ${{ fromJSON(needs.plan.outputs.suites) }}
+    env:
+      SVCNET_BIN: target/release-files/svcnet-amd64
+      SVCNET_CORE_BIN: target/release-files/svcnet-core-amd64
+      # All cases of soak-extremes can exceed that limit, so each run takes another sample.
+      SVCNET_EXTREMES: "2000"
+      SVCNET_EXTREMES_SEED: ${{ github.run_number }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # Earlier releases are built from their commits.
+          fetch-depth: 0
+      - uses: ./.github/actions/prepare
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - uses: actions/download-artifact@v4
+        with:
+          name: release-files-amd64
+          path: target/release-files
+      - run: chmod +x "$SVCNET_BIN" "$SVCNET_CORE_BIN"
+      - run: .github/in-debian .github/suite ${{ matrix.suite }}
+      - uses: actions/upload-artifact@v4
+        if: always()
+        with:
+          name: logs-${{ matrix.suite }}-${{ github.run_attempt }}
+          path: |
+            target/release-tests/*/*.log
+            fuzz/artifacts
 
   publish:
-    needs: release-files
+    if: github.event_name == 'push' && github.ref_type == 'tag'
+    needs: [gate, core, install, msrv, semver, deny, all, release-files, suite]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
@@ -144,6 +219,6 @@ jobs:
           GH_TOKEN: ${{ github.token }}
         run: |
           cp "$GITHUB_WORKSPACE/install.sh" .
-          sha256sum -- install.sh svcnet* >SHA256SUMS
+          sha256sum -- install.sh svcnet* THIRD-PARTY-NOTICES-* >SHA256SUMS
           gh release create "$GITHUB_REF_NAME" --verify-tag --title "svcnet ${GITHUB_REF_NAME#v}" \
             --notes "See CHANGELOG.md for the changes and the steps to upgrade." ./*

@@ -94,6 +94,10 @@ class Runner:
         result = self.result(suite)
         return result.outcome == Outcome.PASSED and result.settings == self.settings(suite)
 
+    def has_passed_completely(self, suite: Suite) -> bool:
+        """The note of a pass lists the parts that the suite has omitted."""
+        return self.has_passed(suite) and not self.result(suite).note
+
     def record(self, suite: Suite, outcome: Outcome, note: str, seconds: float = 0) -> None:
         scratch = self.folder / f"{suite.name}.new"
         scratch.write_text(json.dumps(asdict(Result(outcome, seconds, note, self.settings(suite)))))

@@ -5,6 +5,7 @@ import shlex
 from dataclasses import replace
 
 from releases import RELEASES
+
 from runner.engine import Suite
 
 UPGRADES = ("this", *(release.name for release in RELEASES))
@@ -59,6 +60,8 @@ SUITES = (
     tests("vm-vantage", "test/vm/run --memory 1536 --timeout 3000 vantage", 60),
     tests("vm-wireguard", "test/vm/run --memory 1536 --timeout 1600 wireguard", 40),
     tests("vm-fast-path", "test/vm/run --memory 1536 --timeout 3000 fast-path", 60),
+    # It cross-builds its own binary.
+    script("vm-arm64", "env -u SVCNET_BIN test/vm/run --arch arm64", 90, "aarch64-linux-gnu-gcc"),
     script("vm-pair", "test/vm/pair", 40),
     tests("fast-path", f"env SVCNET_E2E_FAST_PATH=1 test/run -E {shlex.quote(FAST_PATH_TESTS)}", 45),
     script("vm-systemd", f"test/vm/systemd {SYSTEMD_STEPS}", 120, settings=("SVCNET_SYSTEMD_STEPS",)),

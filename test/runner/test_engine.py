@@ -97,7 +97,7 @@ class Engine(unittest.TestCase):
         ]
         runner = self.runner()
         runner.run(suites, 3)
-        self.assertTrue(all(map(runner.has_passed, suites)), runner.table(suites))
+        self.assertTrue(all(map(runner.has_passed_completely, suites)), runner.table(suites))
 
     def test_the_gate_reports_each_step_and_the_table_names_omitted_ones(self):
         steps = f"set -euo pipefail; . {ROOT}/test/steps.sh; begin_steps; step good true;"
@@ -107,6 +107,7 @@ class Engine(unittest.TestCase):
         runner.run([suite], 1)
         self.assertEqual((runner.result(suite).outcome, runner.result(suite).note), (Outcome.PASSED, "without: in a VM"))
         self.assertRegex(runner.log(suite).read_text(), "in a VM +NOT RUN .* no mirror")
+        self.assertFalse(runner.has_passed_completely(suite))
 
         failing = steps + "step bad false; step later true; summarize_steps"
         gate = subprocess.run(["bash", "-c", failing], capture_output=True, text=True, check=False)

@@ -2,6 +2,7 @@
 
 CHAPTERS = (
     "short",
+    "readme",
     "story",
     "upgrade",
     "removal",
