@@ -11,10 +11,14 @@ OTHER_NAME = "the object does not have the node's name"
 
 OTHER_VERSION = "the manager wrote in another version"
 OTHER_VERSIONS = "a manager wrote in another version"
+SPEC_IN_OTHER_VERSIONS = "all conflicts in the spec are with managers of other versions"
 MISMATCH = "the object or the discarded status does not match the schema of a version"
 SENT_NULL = "the client sent null"
 OMITTED = "the client omitted all items of a stored map or list"
 SENT_UNKNOWN = "the client sent an unknown field"
+
+OPTIONAL_ITEM = "the expression formats a literal with a `?` item"
+NESTED_OPTIONAL = "Kubernetes gives the expression a nested optional type"
 
 SUSPENDED = "Kubernetes has suspended the Job"
 

@@ -16,6 +16,9 @@ DENIES = "the review denies it"
 ALLOWS = "the review allows it"
 OWNER = {"f:spec": {"f:replicas": {}, "f:paused": {}}}
 V1 = "A Update group.example.com/v1"
+FORMAT = "'%s'.format([$ints])"
+OPT_MAP = "$optional_string.optMap(s, $int:s=string)"
+UNFORMATTABLE = "rule: ERROR: <input>:1:21: error during formatting: string clause can only be used on maps, was given "
 
 
 def differs(subject, field, expected, svcnet):
@@ -34,6 +37,20 @@ def record(subject, field, expected, svcnet):
 
 def causes(subject, expected, svcnet):
     return differs(f"{subject}, refused by both", "causes", expected, svcnet)
+
+
+def status_conflict(owners, subject="apply status"):
+    return only(subject, ".spec.a", ACCEPTED, f"409 Apply failed with 2 conflicts: conflicts with {owners}", "accepts")
+
+
+def conflicts(*paths):
+    return [f'{path}: FieldManagerConflict: conflict with "A"' for path in paths]
+
+
+def result(template, expected, svcnet):
+    """As the part `cel` prints it. A value that cannot be formatted is empty."""
+    prefix = 'Invalid value: "object": '
+    return only(template, "result", "differs", prefix + expected, f"{prefix}{svcnet} (for the usual object)")
 
 
 def stored_objects():
@@ -91,9 +108,26 @@ def custom_resources():
         too_many = "spec.a: FieldValueTooMany: Too many: {}: must have at most 2 items"
         yield causes(action, [too_many.format(3)], [too_many.format(4)])
         yield causes(action, [too_many.format(4)], [too_many.format(0)])
+    yield status_conflict('"A": .spec.a', subject="apply")
+    yield status_conflict('"A":\n- .spec.a\n- .status.a')
+    yield status_conflict('"A" using v1:\n- .spec.a\nconflicts with "B":\n- .status.a')
+    yield only("apply status", "", "conflicts in Kubernetes only", f"{CONFLICT}: .spec.a", "500 internal error")
+    yield causes("apply status", conflicts(".spec.a", ".status.a", ".status.b"), conflicts(".status.b"))
+    yield causes("apply status", conflicts(".spec.a", ".spec.b"), conflicts(".spec.b"))
 
 
 def expressions():
+    refusal = UNFORMATTABLE + "optional_type"
+    yield only(FORMAT, "compilation", "differs", UNFORMATTABLE + "net.IP", "nothing")
+    yield only(FORMAT, "compilation", "differs", f"{refusal}\nERROR: <input>:1:30: a reason", "nothing")
+    yield only(FORMAT, "compilation", "differs", refusal, "rule: ERROR: <input>:1:5: a reason")
+    yield only(FORMAT, "compilation", "differs", "nothing", refusal)
+    yield result(FORMAT, " = [1]", "")
+    for svcnet in (" = [2]", " = []", "no such overload evaluating rule: "):
+        yield result(OPT_MAP, " = [1]", svcnet)
+    for expected in (" = []", "no such key: a evaluating rule: "):
+        yield result(OPT_MAP, expected, "")
+    yield result("$optional_int.optFlatMap(x, $optional_int:x=int)", " = [1]", "")
     yield differs("($int + $int)", "result", "= [2]", "= [3]")
     yield differs("($int + $int)", "result", "integer overflow", "= [0]")
     yield differs("($url == $url)", "estimate", "factor of 2.1x", "factor of 1.9x")
@@ -215,7 +249,11 @@ CONDITIONAL = (
     ("custom", facts.MISMATCH, differs("replace", "managedFields", ..., {V1: OWNER})),
     ("custom", facts.OTHER_VERSION, differs("replace", f"managedFields.{V1}.f:status", ..., {})),
     ("custom", facts.OTHER_VERSION, differs("replace status", f"managedFields.{V1}.f:spec", ..., {})),
-    ("custom", facts.OTHER_VERSIONS, only("apply status", ".spec.a", ACCEPTED, '409 "A" using v1: .spec.a', "accepts")),
+    ("custom", facts.SPEC_IN_OTHER_VERSIONS, status_conflict('"A" using v1: .spec.a')),
+    ("custom", facts.SPEC_IN_OTHER_VERSIONS, status_conflict('"A":\n- .spec.a\n- .spec.b')),
+    ("custom", facts.SPEC_IN_OTHER_VERSIONS, causes("apply status", conflicts(".spec.a", ".status.a"), conflicts(".status.a"))),
+    ("cel", facts.OPTIONAL_ITEM, only(FORMAT, "compilation", "differs", UNFORMATTABLE + "optional_type", "nothing")),
+    ("cel", facts.NESTED_OPTIONAL, result(OPT_MAP, " = [1]", "")),
     ("custom", facts.MISMATCH, only("apply", "", ACCEPTED, "500 .spec.b: expected list, got &{1}", "accepts")),
     ("custom", facts.SENT_UNKNOWN, causes("apply", [TOO_MANY.format(4)], [TOO_MANY.format(3)])),
     ("custom", facts.SENT_NULL, only("apply", "a", ACCEPTED, 'Invalid value: "null": a in body must be of type', "")),

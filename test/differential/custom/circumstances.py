@@ -6,6 +6,7 @@ from .. import facts
 from ..case import Json, Step
 from ..client import APPLY
 from ..difference import Difference, leaves
+from .conflicts import is_spec_owned_in_other_versions
 from .definitions import KIND
 from .schemas import PRESERVE
 from .served import Served
@@ -22,7 +23,7 @@ def stored(served: Served, step: Step) -> Json:
     return answer.body if answer.accepted else {}
 
 
-def explained(differences: list[Difference], served: Served, step: Step, before: Json) -> list[Difference]:
+def explained(differences: list[Difference], served: Served, step: Step, before: Json, answer: Json) -> list[Difference]:
     if not differences or step.body is None:
         return differences
 
@@ -35,6 +36,8 @@ def explained(differences: list[Difference], served: Served, step: Step, before:
         found.append(facts.SENT_UNKNOWN)
     if versions(str(before.get("metadata", {}).get("managedFields"))) - {version}:
         found.append(facts.OTHER_VERSIONS)
+    if is_spec_owned_in_other_versions(answer, before, version):
+        found.append(facts.SPEC_IN_OTHER_VERSIONS)
     is_suspect = any(each.field == "managedFields" or each.reference.startswith("500 ") for each in differences)
     if is_suspect and is_mismatched(served, step, before):
         found.append(facts.MISMATCH)

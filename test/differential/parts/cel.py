@@ -9,9 +9,10 @@ from collections import Counter
 from collections.abc import Iterator
 from random import Random
 
+from .. import facts
 from ..both import Both
 from ..case import Case, Comparisons, Json, Step
-from ..cel import fields
+from ..cel import fields, optionals
 from ..cel.expressions import Generator, printed
 from ..cel.grammar import OPERATIONS
 from ..client import Answer
@@ -90,7 +91,8 @@ class Cel:
     def play(self, case: Case, counts: Counter[str]) -> Comparisons:
         served = Served(self.both, f"g{next(self.numbers)}.example.com")
         try:
-            yield innermost(list(compare_all(served, dict(enumerate(case)), counts)))
+            differences = innermost(list(compare_all(served, dict(enumerate(case)), counts)))
+            yield [explained(difference, served) for difference in differences]
         finally:
             served.close()
 
@@ -116,6 +118,17 @@ def compare_all(served: Served, steps: dict[int, Step], counts: Counter[str]) ->
         counts["values"] += sum(" = " in value for value in values[0].values())
         counts["run-time errors"] += sum(" = " not in value for value in values[0].values())
         yield from compare("result", valid, *values, note=f" (for the {name} object)")
+
+
+def explained(difference: Difference, served: Served) -> Difference:
+    if optionals.formats_optional_item(difference.target):
+        difference = difference.given(facts.OPTIONAL_ITEM)
+    if difference.field == "result":
+        probe = {"rule": optionals.type_probe(difference.target)}
+        reference, _ = served.attempt(fields.definition(SCHEMA | {RULES: [probe]}))
+        if optionals.is_nested(str(reference)):
+            difference = difference.given(facts.NESTED_OPTIONAL)
+    return difference
 
 
 def with_rules(steps: dict[int, Step], messages: bool = True) -> Json:

@@ -63,7 +63,7 @@ class Custom:
                     compared = emptied.with_errors_of_update(answers, served, step, before)
                     differences = compare(subject(step), compared, served.group)
                     if not is_definition:
-                        differences = circumstances.explained(differences, served, step, before)
+                        differences = circumstances.explained(differences, served, step, before, answers[0].body)
                     yield differences
                     # Once the servers have stored different objects or owners, later differences are consequences.
                     if any("managedFields" in each.field for each in differences) and "dryRun" not in step.target:

@@ -1,17 +1,19 @@
 """Random validation rules at any depth of a random schema: transition rules, messages, paths and ratcheting."""
 
 import itertools
+import json
 from collections import Counter
 from copy import deepcopy
+from dataclasses import replace
 from random import Random
 
 from ..both import Both
 from ..case import Case, Comparisons, Json, Step
-from ..cel import fields, optional_old_self
+from ..cel import fields, optional_old_self, unknown_fields
 from ..cel.expressions import Generator
-from ..custom import schemas
+from ..custom import circumstances, schemas
 from ..custom.answers import compare
-from ..custom.served import Served
+from ..custom.served import Answers, Served
 
 REASONS = ("FieldValueInvalid", "FieldValueForbidden", "FieldValueRequired", "FieldValueDuplicate")
 # Without them, most rules would exceed the cost limit, and few values would reach the rules.
@@ -67,19 +69,39 @@ class Rules:
                     if (equivalent := optional_old_self.rewritten(spec)) != spec:
                         served.redefine_reference(fields.definition(equivalent), "With equivalent rules")
                 else:
-                    reference, svcnet = served.request(step)
-                    answers = optional_old_self.with_original_rules(reference), svcnet
+                    answers = write(served, step, counts)
 
                 noun = "writes" if step.target.startswith("v1/") else "definitions"
                 counts[f"{'accepted' if answers[0].accepted else 'refused'} {noun}"] += 1
-                for answer in answers:
-                    # The part `custom` compares the owners.
-                    answer.body.get("metadata", {}).pop("managedFields", None)
                 yield compare(step.action, answers, served.group)
                 if served.spec is None or answers[0].accepted != answers[1].accepted:
                     return
         finally:
             served.close()
+
+
+def write(served: Served, step: Step, counts: Counter[str]) -> Answers:
+    """If a dry run differs, kube-apiserver compares objects with unknown fields in both directions for this write."""
+    usual = optional_old_self.rewritten(circumstances.schema(served, "v1")["properties"]["spec"])
+    symmetric = unknown_fields.rewritten(usual)
+    if step.action == "create" or symmetric == usual:
+        return request(served, step)
+    if not compare(step.action, request(served, replace(step, target=f"{step.target}?dryRun=All"))):
+        return request(served, step)
+
+    counts["writes with comparisons in both directions"] += 1
+    served.redefine_reference(fields.definition(symmetric), "In both directions")
+    reference, svcnet = request(served, step)
+    served.redefine_reference(fields.definition(usual), "In one direction")
+    return replace(reference, body=json.loads(unknown_fields.original(json.dumps(reference.body)))), svcnet
+
+
+def request(served: Served, step: Step) -> Answers:
+    reference, svcnet = served.request(step)
+    for answer in (reference, svcnet):
+        # The part `custom` compares the owners.
+        answer.body.get("metadata", {}).pop("managedFields", None)
+    return optional_old_self.with_original_rules(reference), svcnet
 
 
 def schema(random: Random) -> Json:
