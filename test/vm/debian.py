@@ -3,7 +3,6 @@
 import hashlib
 import os
 import shutil
-import subprocess
 from pathlib import Path
 
 import initramfs
@@ -17,7 +16,6 @@ PACKAGES = {
     *("kmod", "mawk", "mount", "procps", "sed", "systemd", "systemd-sysv", "udev", "usr-is-merged", "util-linux"),
     *neighbours.PACKAGES,
 }
-MERGED = ("bin", "lib", "lib64", "sbin")
 # Needed to find the root file system; udev loads the rest, as on any host.
 ROOT_MODULES = ("kernel/drivers/virtio/virtio_pci.ko", "kernel/drivers/block/virtio_blk.ko", "kernel/fs/ext4/ext4.ko")
 # Not needed here; each takes seconds in an emulated boot.
@@ -50,21 +48,10 @@ def system(cache: Path, root: packages.Root) -> Path:
         for old in cache.glob("debian-*"):
             shutil.rmtree(old)
         scratch = cache / "debian-new"
-        shutil.rmtree(scratch, ignore_errors=True)
-        for name in MERGED:
-            (scratch / "usr" / name).mkdir(parents=True)
-            (scratch / name).symlink_to(f"usr/{name}")
-        for package in packages.download(cache, PACKAGES):
-            unpack(package, scratch)
+        packages.unpack(packages.download(cache, PACKAGES), scratch)
         configure(scratch, root)
         scratch.rename(tree)
     return tree
-
-
-def unpack(package: Path, tree: Path) -> None:
-    """`dpkg-deb -x` would replace the links of a merged /usr by directories."""
-    with subprocess.Popen(["dpkg-deb", "--fsys-tarfile", str(package)], stdout=subprocess.PIPE) as archive:
-        subprocess.run(["tar", "-x", "--keep-directory-symlink", "-C", str(tree)], stdin=archive.stdout, check=True)
 
 
 def configure(tree: Path, root: packages.Root) -> None:

@@ -6,6 +6,7 @@ import stat
 import subprocess
 from pathlib import Path
 
+from architectures import AMD64
 from packages import Missing, kubectl
 
 # Modules that the kernel may load for svcnet; their dependencies are added automatically.
@@ -19,6 +20,7 @@ MODULES = (
     "kernel/net/sctp",
     "kernel/net/xfrm",
     "kernel/crypto",
+    "kernel/fs/overlayfs",
     "kernel/drivers/block/virtio_blk.ko",
     "kernel/drivers/net/dummy.ko",
     "kernel/drivers/net/ifb.ko",
@@ -88,7 +90,10 @@ def build(out, root, svcnet, guest, checks, order, cache):
             add_built(archive, svcnet.with_name(name), cache)
         else:
             add_program(archive, root, name)
-    archive.file("bin/svcnet", stripped(svcnet, cache).read_bytes(), 0o755)
+    # The host's `strip` reads no other architecture.
+    if root.architecture is AMD64:
+        svcnet = stripped(svcnet, cache)
+    archive.file("bin/svcnet", svcnet.read_bytes(), 0o755)
     archive.link("opt/cni/bin/svcnet", "/bin/svcnet")
     for path in sorted(guest.iterdir()):
         archive.copy("init" if path.name == "init" else f"vm/{path.name}", path)
@@ -97,13 +102,17 @@ def build(out, root, svcnet, guest, checks, order, cache):
     for package, target in sorted({check.tests for check in checks if check.tests}):
         archive.file(f"vm/tests/{target}", stripped(tests(package, target), cache).read_bytes(), 0o755)
     archive.file("vm/order", order.encode())
+    archive.file("vm/page-kib", str(root.flavor.page_kib).encode())
+    archive.link("vm/report", f"/dev/{root.architecture.report_line}")
     with out.open("wb") as file:
         archive.write(file)
 
 
 def base(archive, root):
-    busybox = root.path / "bin/busybox"
-    archive.copy("bin/busybox", busybox)
+    archive.copy("bin/busybox", root.path / "bin/busybox")
+    archive.copy(root.architecture.loader, root.loader)
+    archive.link("usr/lib", "../lib")
+    busybox = root.native.path / "bin/busybox"
     applets = subprocess.run([busybox, "--list"], capture_output=True, text=True, check=True).stdout.split()
     for applet in sorted(set(applets) - {"busybox"}):
         archive.link(f"bin/{applet}", "busybox")
@@ -120,16 +129,21 @@ def base(archive, root):
 
 
 def add_program(archive, root, name):
-    own = kubectl() if name == "kubectl" else None
+    own = kubectl() if name == "kubectl" and root.architecture is AMD64 else None
     if own:
         archive.file("bin/kubectl", own.read_bytes(), 0o755)
         return
     path = root.program(name)
     archive.file(f"bin/{name}", path.read_bytes(), 0o755)
+    add_libraries(archive, root, path)
+
+
+def add_libraries(archive, root, path):
     for library in root.libraries(path):
         place = str(library.relative_to(root.path))
         if place not in archive.entries:
             archive.copy(place, library)
+            add_libraries(archive, root, library)
 
 
 def add_built(archive, binary, cache):

@@ -5,24 +5,31 @@ import select
 import subprocess
 import time
 
+from architectures import AMD64, Architecture
+
 # On a busy host, the kernel could mistake a late interrupt for a broken timer and panic.
 BUSY_HOST = "no_timer_check"
-# ramfs, because a tmpfs is limited to half of the memory.
-KERNEL_ARGUMENTS = f"console=ttyS0 panic=-1 loglevel=4 random.trust_cpu=on {BUSY_HOST} rootfstype=ramfs"
+
+
+def kernel_arguments(architecture: Architecture = AMD64) -> str:
+    # ramfs, because a tmpfs is limited to half of the memory. Self-tests and mitigations are slow in an emulator.
+    common = f"panic=-1 loglevel=4 random.trust_cpu=on {BUSY_HOST} rootfstype=ramfs cryptomgr.notests=1 mitigations=off"
+    return f"console={architecture.console} {common}"
 
 
 def command(root, initramfs, memory_mb, accelerator):
     return [
         *root.qemu(),
-        *("-machine", "pc", "-accel", accelerator, "-cpu", "host" if accelerator == "kvm" else "max,la57=off"),
+        *root.architecture.board,
+        *("-accel", accelerator, "-cpu", "host" if accelerator == "kvm" else root.flavor.cpu),
         *("-m", str(memory_mb), "-nodefaults", "-display", "none", "-no-reboot"),
         *("-kernel", str(root.kernel), "-initrd", str(initramfs)),
     ]
 
 
-def shell(machine):
+def shell(machine, architecture):
     """Runs an interactive machine in this terminal until it is turned off."""
-    return subprocess.call([*machine, "-serial", "mon:stdio", "-append", f"{KERNEL_ARGUMENTS} vm.shell"])
+    return subprocess.call([*machine, "-serial", "mon:stdio", "-append", f"{kernel_arguments(architecture)} vm.shell"])
 
 
 RUNNING: set[subprocess.Popen[bytes]] = set()
@@ -38,12 +45,13 @@ class Silent(Exception):
     """The machine stopped before it had finished."""
 
 
-def lines(machine, console, seconds):
+def lines(machine, console, seconds, architecture=AMD64):
     """The lines from the machine's second serial line, until `done`."""
     deadline = time.monotonic() + seconds
-    serial = ["-serial", f"file:{console}", "-serial", "stdio"]
+    serial = ["-serial", f"file:{console}", "-chardev", "stdio,id=report"]
+    serial += ["-device", f"{architecture.report_device},chardev=report"]
     process = subprocess.Popen(
-        [*machine, *serial, "-append", KERNEL_ARGUMENTS],
+        [*machine, *serial, "-append", kernel_arguments(architecture)],
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,

@@ -1,10 +1,15 @@
 """The machine's programs and kernel, from Debian packages that are unpacked in the cache and never installed."""
 
 import hashlib
+import lzma
 import os
+import re
 import shutil
 import subprocess
+from collections.abc import Callable, Sequence
 from pathlib import Path
+
+from architectures import AMD64, Architecture, Kernel
 
 # Programs that a check can name in its header, with their package and file.
 PROGRAMS = {
@@ -22,11 +27,13 @@ PROGRAMS = {
 }
 # In every machine: a shell that respects the PATH (busybox's prefers its applets), and module loading.
 ALWAYS = {"dash": ("dash", "bin/dash"), "kmod": ("kmod", "bin/kmod"), "ip": PROGRAMS["ip"]}
-KERNEL = "linux-image-cloud-amd64"
-QEMU = "qemu-system-x86"
+QEMU = {"qemu-system-x86", "qemu-system-arm"}
 BUSYBOX = "busybox-static"
-LOADER = "lib64/ld-linux-x86-64.so.2"
-LIBRARIES = ("lib/x86_64-linux-gnu", "usr/lib/x86_64-linux-gnu")
+MERGED = ("bin", "lib", "lib64", "sbin")
+MIRROR = "http://deb.debian.org/debian"
+KEYRING = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
+# The kernel for 16 KiB pages has drivers for all hardware.
+UNUSED_MODULES = ("sound", "drivers/gpu", "drivers/iio", "drivers/media", "drivers/net/ethernet", "drivers/net/wireless")
 
 
 class Missing(Exception):
@@ -34,13 +41,17 @@ class Missing(Exception):
 
 
 class Root:
-    """A directory tree of unpacked packages whose programs can run on this host."""
+    """A directory tree of unpacked packages, with one of its kernels. Only programs for amd64 are run on the host."""
 
-    def __init__(self, path):
-        self.path = path
-        (self.kernel,) = path.glob("boot/vmlinuz-*")
+    def __init__(self, path: Path, architecture: Architecture, flavor: Kernel, native: "Root | None") -> None:
+        self.path, self.architecture, self.flavor = path, architecture, flavor
+        self.native: Root = native or self
+        (self.kernel,) = path.glob(f"boot/vmlinuz-*-{flavor.package.removeprefix('linux-image-')}")
         self.kernel_version = self.kernel.name.removeprefix("vmlinuz-")
         self.modules = path / "lib/modules" / self.kernel_version
+        self.library_directory = path / f"lib/{architecture.machine}-linux-gnu"
+        # The loader's usual path can be an absolute link, which would point to the host's loader.
+        self.loader = self.library_directory / Path(architecture.loader).name
 
     def program(self, name):
         _, file = PROGRAMS.get(name) or ALWAYS[name]
@@ -48,84 +59,137 @@ class Root:
 
     def loaded(self, program):
         """The command that runs a program of the tree with its libraries."""
-        libraries = ":".join(str(self.path / directory) for directory in LIBRARIES)
-        return [str(self.path / LOADER), "--library-path", libraries, str(program)]
+        return [str(self.loader), "--library-path", str(self.library_directory), str(program)]
 
-    def libraries(self, program):
-        """The shared libraries of a program, including the loader; none if it is static."""
-        loader, option, path, program = self.loaded(program)
-        listed = subprocess.run([loader, option, path, "--list", program], check=False, capture_output=True, text=True)
-        if listed.returncode != 0:
-            return []
-        words = [line.split("=>")[-1].split() for line in listed.stdout.splitlines()]
-        found = [Path(line[0]) for line in words if line and line[0].startswith(str(self.path))]
-        return [self.path / LOADER, *found]
+    def libraries(self, program: Path) -> list[Path]:
+        """The shared libraries that a program or library needs directly."""
+        names = re.findall(r"\(NEEDED\).*\[(.+)\]", run(["readelf", "--dynamic", str(program)]))
+        return [self.library_directory / name for name in names]
 
     def qemu(self):
         """The command that starts qemu; prefers the one installed on this host."""
-        if own := shutil.which("qemu-system-x86_64"):
+        name = f"qemu-system-{self.architecture.machine}"
+        if own := shutil.which(name):
             return [own]
-        data = [option for part in ("qemu", "seabios") for option in ("-L", str(self.path / "usr/share" / part))]
-        modules = self.path / "usr/lib/x86_64-linux-gnu/qemu"
-        return ["env", f"QEMU_MODULE_DIR={modules}", *self.loaded(self.path / "usr/bin/qemu-system-x86_64"), *data]
+        native = self.native
+        data = [option for part in ("qemu", "seabios") for option in ("-L", str(native.path / "usr/share" / part))]
+        modules = native.library_directory / "qemu"
+        return ["env", f"QEMU_MODULE_DIR={modules}", *native.loaded(native.path / "usr/bin" / name), *data]
 
 
 def fetch(cache, say):
-    """Returns the tree; downloads the packages at the first call and when the list changes."""
-    wanted = {QEMU, BUSYBOX, KERNEL} | {package for package, _ in (*PROGRAMS.values(), *ALWAYS.values())}
-    if kubectl():
-        wanted.discard("kubernetes-client")
-    key = hashlib.sha256(" ".join(sorted(wanted)).encode()).hexdigest()[:12]
-    tree = cache / f"packages-{key}"
+    """Returns the tree for amd64."""
+    (root,) = fetch_roots(cache, say, AMD64)
+    return root
+
+
+def fetch_roots(cache: Path, say: Callable[[str], None], architecture: Architecture) -> list[Root]:
+    """Returns the tree once for each kernel; downloads the packages at the first call and when the list changes."""
+    check_host()
+    native = None if architecture is AMD64 else fetch(cache, say)
+    wanted = {BUSYBOX} | {package for name, (package, _) in (PROGRAMS | ALWAYS).items() if name != "kubectl"}
+    wanted.add(architecture.kubectl_package)
+    if architecture is AMD64:
+        wanted |= QEMU
+    kernels = [kernel.package for kernel in architecture.kernels]
+
+    key = hashlib.sha256(" ".join([architecture.suite, *kernels, *sorted(wanted)]).encode()).hexdigest()[:12]
+    prefix = f"packages-{architecture.name}"
+    tree = cache / f"{prefix}-{key}"
     if not tree.exists():
-        for program in ("apt-get", "dpkg-deb"):
-            if not shutil.which(program):
-                raise Missing(f"no {program} on the PATH: the machine is made of Debian's packages")
-        say("fetching Debian's kernel, qemu and programs (once; about 75 MB)")
-        for old in cache.glob("packages-*"):
+        say(f"fetching Debian's kernel and programs for {architecture.name} (once)")
+        for old in cache.glob(f"{prefix}-*"):
             shutil.rmtree(old)
-        scratch = cache / "packages-new"
-        unpack(download(cache, wanted), scratch)
-        index_modules(Root(scratch))
+        scratch = cache / f"{prefix}-new"
+        unpack(download(cache, wanted, architecture=architecture, kernels=kernels), scratch)
+        for kernel in architecture.kernels:
+            index_modules(Root(scratch, architecture, kernel, native))
         scratch.rename(tree)
-    return Root(tree)
+    return [Root(tree, architecture, kernel, native) for kernel in architecture.kernels]
 
 
-def download(cache: Path, wanted: set[str], installed: str = "") -> list[Path]:
-    """The package files of `wanted` with their dependencies; the kernel without, because it depends on an init system.
+def check_host() -> None:
+    if os.uname().machine != AMD64.machine:
+        raise Missing(f"the machines need an amd64 host, and this one is {os.uname().machine}")
+    programs = {"apt-get": "apt", "dpkg-deb": "dpkg", "readelf": "binutils"}
+    missing = [package for program, package in programs.items() if not shutil.which(program)]
+    if not KEYRING.exists():
+        missing.append("debian-archive-keyring")
+    if missing:
+        raise Missing(f"the machine is made of Debian's packages: install {' '.join(missing)}")
+
+
+def mirror() -> str:
+    """The Debian mirror that this host uses, or else Debian's own."""
+    known = run(["apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian"]).split()
+    return known[0] if known else MIRROR
+
+
+def download(
+    cache: Path, wanted: set[str], installed: str = "", architecture: Architecture = AMD64, kernels: Sequence[str] = ()
+) -> list[Path]:
+    """The package files of `wanted` with their dependencies; of `kernels` without, because they depend on an init system.
 
     `installed` is dpkg's status file of the system that they are for.
     """
-    files = cache / "debs"
+    files = cache.resolve() / "debs"
     shutil.rmtree(files, ignore_errors=True)
-    (files / "partial").mkdir(parents=True)
-    # Ignore this machine's packages, to fetch every dependency, and use the cache directory, to work without root.
-    status = cache / "installed"
-    status.write_text(installed)
-    apt = ["apt-get", "-q", "-y", "-o", f"Dir::State::status={status}", "-o", f"Dir::Cache::archives={files}"]
-    apt += ["-o", "Debug::NoLocking=1", "-o", "APT::Sandbox::User="]
-    if os.geteuid() == 0:
-        run(["apt-get", "-q", "update"])
-    run([*apt, "--no-install-recommends", "--download-only", "install", *sorted(wanted - {KERNEL})])
-    if KERNEL in wanted:
-        depends = run(["apt-cache", "depends", "--important", KERNEL]).splitlines()
-        kernels = [line.split()[-1] for line in depends if "Depends:" in line]
-        run([*apt, "download", *kernels], cwd=files)
+    for directory in ("partial", "lists/partial", "empty"):
+        (files / directory).mkdir(parents=True)
+    (files / "status").write_text(installed)
+    (files / "sources.list").write_text(f"deb [signed-by={KEYRING}] {mirror()} {architecture.suite} main\n")
+    # With a state of its own, apt needs no root, and ignores the host's release and installed packages.
+    settings = {
+        "Dir::State": files,
+        "Dir::State::status": files / "status",
+        "Dir::Cache": files,
+        "Dir::Cache::archives": files,
+        "Dir::Cache::pkgcache": "pkgcache.bin",
+        "Dir::Etc::sourcelist": files / "sources.list",
+        "Dir::Etc::sourceparts": files / "empty",
+        "APT::Architecture": architecture.name,
+        "APT::Architectures": architecture.name,
+        "APT::Default-Release": architecture.suite,
+        "APT::Sandbox::User": "",
+        "Acquire::Languages": "none",
+        "Debug::NoLocking": "1",
+    }
+    options = [word for name, value in settings.items() for word in ("-o", f"{name}={value}")]
+    apt = ["apt-get", "-q", "-y", *options]
+
+    run([*apt, "--error-on=any", "update"])
+    run([*apt, "--no-install-recommends", "--download-only", "install", *sorted(wanted)])
+    if kernels:
+        depends = run(["apt-cache", *options, "depends", "--important", *kernels])
+        run([*apt, "download", *re.findall(r": (linux-\S+)", depends)], cwd=files)
+    shutil.rmtree(files / "lists")
+    for index in files.glob("*.bin"):
+        index.unlink()
     return sorted(files.glob("*.deb"))
 
 
 def unpack(files: list[Path], tree: Path) -> None:
+    """Creates a tree with a merged /usr, and deletes the downloads."""
     shutil.rmtree(tree, ignore_errors=True)
-    tree.mkdir()
+    for name in MERGED:
+        (tree / "usr" / name).mkdir(parents=True)
+        (tree / name).symlink_to(f"usr/{name}")
+    excluded = [f"--exclude=*/kernel/{directory}" for directory in UNUSED_MODULES]
     for file in files:
-        run(["dpkg-deb", "-x", str(file), str(tree)])
+        # `dpkg-deb -x` would replace the links by directories.
+        with subprocess.Popen(["dpkg-deb", "--fsys-tarfile", str(file)], stdout=subprocess.PIPE) as archive:
+            run(["tar", "-x", "--keep-directory-symlink", *excluded, "-C", str(tree)], stdin=archive.stdout)
     shutil.rmtree(files[0].parent)
 
 
 def index_modules(root):
     """Creates modules.dep and related files, which are normally created at installation."""
+    # An emulated machine would be slow to decompress them.
+    for module in list(root.modules.rglob("*.ko.xz")):
+        module.with_suffix("").write_bytes(lzma.decompress(module.read_bytes()))
+        module.unlink()
     # kmod acts according to the name it is called by.
-    depmod = root.loaded(root.program("kmod"))
+    depmod = root.native.loaded(root.native.program("kmod"))
     run([*depmod[:1], "--argv0", "depmod", *depmod[1:], "-b", str(root.path), root.kernel_version])
 
 
