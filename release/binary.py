@@ -8,6 +8,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parent.parent
+# The cargo profile of published files.
+PUBLISHED = "dist"
+PROFILES = (PUBLISHED, "release", "lab")
 
 
 @dataclass(frozen=True)
@@ -63,37 +66,57 @@ def created() -> int:
     return int(os.environ.get("SOURCE_DATE_EPOCH") or output("git", "log", "-1", "--format=%ct"))
 
 
-def find(architecture: Architecture, is_core: bool = False) -> bytes:
-    """The content of the program."""
-    return check(locate(architecture, is_core), architecture)
+def find(architecture: Architecture, is_core: bool = False, profile: str = PUBLISHED) -> bytes:
+    """The content of the given program, or else of a new build."""
+    return check(given(is_core) or build(architecture, is_core, profile), architecture)
 
 
-def locate(architecture: Architecture, is_core: bool = False) -> Path:
-    """The file that SVCNET_BIN or SVCNET_CORE_BIN names, else a release build."""
-    given = os.environ.get("SVCNET_CORE_BIN" if is_core else "SVCNET_BIN")
-    return Path(given) if given else build(architecture, is_core)
+def given(is_core: bool = False) -> Path | None:
+    path = os.environ.get("SVCNET_CORE_BIN" if is_core else "SVCNET_BIN")
+    return Path(path) if path else None
 
 
-def build(architecture: Architecture, is_core: bool = False) -> Path:
+def require(programs: dict[str, str], built_for: Architecture | None) -> None:
+    """Reports everything that is missing at once. `programs` maps names to Debian's packages."""
+    missing = [f"{name}: apt install {package}" for name, package in programs.items() if not shutil.which(name)]
+    if not shutil.which("cargo"):
+        missing.append("cargo: install Rust")
+    elif built_for:
+        missing += missing_compilers(built_for)
+    if missing:
+        raise Failure("\n  ".join(["install these first:", *missing]))
+
+
+def missing_compilers(architecture: Architecture) -> list[str]:
+    missing = [] if shutil.which("cc") else ["cc: apt install gcc libc6-dev"]
+    if architecture.name == this_machine():
+        return missing
+
+    # gcc prints the bare name of a file that it cannot find.
+    if not shutil.which(architecture.linker) or output(architecture.linker, "-print-file-name=libc.a") == "libc.a":
+        missing.append(f"{architecture.linker} with its C library: apt install {architecture.packages}")
+    if not Path(output("rustc", "--print", "target-libdir", "--target", architecture.target)).is_dir():
+        missing.append(f"Rust's library for {architecture.name}: rustup target add {architecture.target}")
+    return missing
+
+
+def build(architecture: Architecture, is_core: bool = False, profile: str = PUBLISHED) -> Path:
+    require({}, architecture)
     # Cargo hashes the wrapper's absolute path into symbols, so the bytes would depend on the checkout's location.
     environment = {**os.environ, "RUSTC_WORKSPACE_WRAPPER": ""}
     name = architecture.target.replace("-", "_")
-    if f"host: {architecture.target}" not in output("rustc", "-vV"):
-        if not shutil.which(architecture.linker):
-            raise Failure(f"there is no {architecture.linker}: apt install {architecture.packages}")
+    if architecture.name != this_machine():
         environment[f"CARGO_TARGET_{name.upper()}_LINKER"] = architecture.linker
         environment[f"CC_{name}"] = architecture.linker
-        if not Path(output("rustc", "--print", "sysroot"), "lib/rustlib", architecture.target).is_dir():
-            raise Failure(f"Rust has no library for {architecture.target}: rustup target add {architecture.target}")
-    command = ["cargo", "build", "--release", "--locked", "--package", "svcnet", "--target", architecture.target]
-    target = Path(os.environ.get("CARGO_TARGET_DIR", REPOSITORY / "target"))
+    command = ["cargo", "build", "--profile", profile, "--locked", "--package", "svcnet", "--target", architecture.target]
+    target = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target")
     if is_core:
         # A folder of its own: otherwise install.sh and the tests would find it in the place of the full build.
         target /= "core"
         command += ["--no-default-features", "--target-dir", str(target)]
     if subprocess.run(command, cwd=REPOSITORY, env=environment, check=False).returncode:
         raise Failure("the build failed")
-    return target / architecture.target / "release/svcnet"
+    return target / architecture.target / profile / "svcnet"
 
 
 def check(binary: Path, architecture: Architecture) -> bytes:
