@@ -174,7 +174,8 @@ def add_modules(archive, root):
 def tests(package, target):
     """The program of a test target, built if necessary; it is static, like all builds of this workspace."""
     # Build the whole workspace, to share dependencies with the same features.
-    command = ["cargo", "test", "-q", "--workspace", "--test", target, "--no-run", "--message-format", "json"]
+    cargo = str(Path(__file__).resolve().parents[1] / "cargo")
+    command = [cargo, "test", "-q", "--workspace", "--test", target, "--no-run", "--message-format", "json"]
     built = subprocess.run(command, check=False, stdout=subprocess.PIPE, text=True, cwd=Path(__file__).parent)
     for line in built.stdout.splitlines():
         message = json.loads(line)
