@@ -43,7 +43,7 @@ step() {
 prepare() {
   local name=$1
   shift
-  [ "$(type -t "$1")" = function ] || set -- timeout --verbose 600 "$@"
+  [ "$(type -t "$1")" = function ] || set -- timeout --verbose 1800 "$@"
   if "$@" >"$steps/$name.prepare" 2>&1; then touch "$steps/$name.ready"; fi
 }
 

@@ -22,7 +22,13 @@ class Authority:
         return STATE / f"{self.name}-ca.key"
 
     def create(self) -> None:
-        command(*REQUEST, "-subj", f"/CN={self.name} CA", "-keyout", str(self.key), "-out", str(self.certificate))
+        command(
+            *REQUEST,
+            *("-subj", f"/CN={self.name} CA"),
+            # Python 3.13 rejects an authority without this extension.
+            *("-addext", "keyUsage=critical,keyCertSign"),
+            *("-keyout", str(self.key), "-out", str(self.certificate)),
+        )
 
     def issue(self, *names: str) -> tuple[Path, Path]:
         """The certificate and key of a server."""
