@@ -7,7 +7,7 @@ from pathlib import Path
 import downloads
 import lan
 from host import Host
-from vm.packages import LOADER
+from vm.packages import AMD64
 
 import images
 
@@ -118,7 +118,7 @@ def kubectl_files() -> dict[str, Path]:
     kubectl = downloads.node_programs()["kubectl"]
     listed = subprocess.run(["ldd", kubectl], capture_output=True, text=True, check=False).stdout
     # conda-forge's build needs the loader, although it links no library.
-    files = {"bin/kubectl": kubectl, LOADER: Path("/", LOADER)}
+    files = {"bin/kubectl": kubectl, AMD64.loader: Path("/", AMD64.loader)}
     for library in map(Path, re.findall(r"=> (/\S+)", listed)):
         files[f"lib/x86_64-linux-gnu/{library.name}"] = library
     return files

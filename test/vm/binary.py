@@ -4,8 +4,7 @@ import os
 import subprocess
 from pathlib import Path
 
-from architectures import AMD64, Architecture
-from packages import Missing
+from packages import AMD64, Architecture, Missing
 
 REPOSITORY = Path(__file__).resolve().parent.parent.parent
 

@@ -6,8 +6,7 @@ import stat
 import subprocess
 from pathlib import Path
 
-from architectures import AMD64
-from packages import Missing, kubectl
+from packages import AMD64, Missing, kubectl
 
 # Modules that the kernel may load for svcnet; their dependencies are added automatically.
 MODULES = (

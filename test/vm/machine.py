@@ -5,7 +5,7 @@ import select
 import subprocess
 import time
 
-from architectures import AMD64, Architecture
+from packages import AMD64, Architecture
 
 # On a busy host, the kernel could mistake a late interrupt for a broken timer and panic.
 BUSY_HOST = "no_timer_check"
