@@ -17,7 +17,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use sha2::{Digest as _, Sha256};
 use svcnet_runtime::clock::SERVER_NAME;
 use svcnet_sync::{Mutex, RwLock};
-use x509_parser::extensions::GeneralName;
+use x509_parser::extensions::{GeneralName, ParsedExtension};
 
 use super::authority::{Authority, CREATE_FAILED, ValidityPeriod, VerifiedBy, ip_address, key_matches};
 use super::{files, invalid_file};
@@ -137,7 +137,9 @@ fn load(authority: &Authority, sans: &BTreeSet<String>) -> anyhow::Result<Certif
     let (cert, key) = match (stored_cert, stored_key) {
         (Some(cert), Some(key))
             if authority.is_reusable(&cert, period, |certificate| {
-                names(certificate) == *sans && key_matches(certificate, &key)
+                names(certificate) == *sans
+                    && key_matches(certificate, &key)
+                    && has_authority_key_id(certificate)
             }) =>
         {
             (cert, key)
@@ -198,8 +200,19 @@ fn issue(
 
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    params.use_authority_key_identifier_extension = true;
     period.apply(&mut params);
     authority.sign(&params, key)
+}
+
+/// RFC 5280 requires this extension, and Python 3.13 enforces that. Certificates of earlier releases lack it.
+fn has_authority_key_id(certificate: &x509_parser::certificate::X509Certificate<'_>) -> bool {
+    certificate.extensions().iter().any(|extension| {
+        matches!(
+            extension.parsed_extension(),
+            ParsedExtension::AuthorityKeyIdentifier(_)
+        )
+    })
 }
 
 fn names(certificate: &x509_parser::certificate::X509Certificate<'_>) -> BTreeSet<String> {
@@ -233,6 +246,24 @@ mod tests {
         let key = serving.current.read().clone();
         let (_, certificate) = X509Certificate::from_der(&key.cert[0]).unwrap();
         names(&certificate)
+    }
+
+    #[test]
+    fn a_certificate_without_an_authority_key_id_is_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let authority = Authority::open(dir.path(), DEFAULT_CERTIFICATE_LIFETIME).unwrap();
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::new(["n1".to_string()]).unwrap();
+        authority.period(VerifiedBy::Peers, None).apply(&mut params);
+        let old = authority.sign(&params, &key).unwrap();
+        files::write_private(&authority.dir().join("serving.crt"), &old).unwrap();
+        files::write_private(&authority.dir().join("serving.key"), &key.serialize_pem()).unwrap();
+
+        let loaded = load(&authority, &["n1".to_string()].into()).unwrap();
+
+        let (_, leaf) = x509_parser::parse_x509_certificate(loaded.end_entity_cert().unwrap()).unwrap();
+        assert!(has_authority_key_id(&leaf));
+        assert!(key_matches(&leaf, &key.serialize_pem()));
     }
 
     #[test]
