@@ -215,6 +215,11 @@ pub(super) fn run(mut sockets: Sockets, protocol: &mut dyn Protocol) -> io::Resu
 }
 
 fn reap() {
+    // Under `cargo test`, the children of this process belong to other tests, which wait for them.
+    if cfg!(test) {
+        return;
+    }
+
     while let Ok(status) = waitpid(None, Some(WaitPidFlag::WNOHANG))
         && status != WaitStatus::StillAlive
     {}
