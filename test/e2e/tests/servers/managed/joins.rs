@@ -106,7 +106,7 @@ fn slow_the_learner_of_a_killed_joiner_is_removed() {
 }
 
 #[test]
-fn slow_a_joiner_that_is_killed_as_a_voter_restores_the_quorum() {
+fn a_joiner_that_is_killed_as_a_voter_restores_the_quorum() {
     sandbox::run(|| {
         let mut first = Host::server(1);
         let mut joiner = Host::server(2);

@@ -27,7 +27,7 @@ fn slow_the_exclusion_is_the_only_failure_of_a_removed_node() {
 }
 
 #[test]
-fn slow_a_removed_leader_exits_and_can_rejoin() {
+fn a_removed_leader_exits_and_can_rejoin() {
     sandbox::run(|| {
         let mut servers = three_servers();
         let mut writers = start_writers(&servers);

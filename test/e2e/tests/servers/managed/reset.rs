@@ -146,7 +146,7 @@ fn two_resets_from_one_snapshot_repeat_no_revision() {
 }
 
 #[test]
-fn slow_separate_resets_are_reported_until_one_server_rejoins() {
+fn separate_resets_are_reported_until_one_server_rejoins() {
     sandbox::run(|| {
         let mut first = Host::server(1);
         let mut second = Host::server(2);
