@@ -177,7 +177,7 @@ class Cluster:
             server.check_disks()
             server.sync_images()
         if self.has_etcd:
-            wait_until("all members are healthy", self.has_all_members)
+            wait_until("all members are healthy", lambda: self.has_all_members(self.servers[0]))
 
     def _check_objects(self, server: Server) -> None:
         secrets = server.api.items(f"{OBJECTS}/secrets").values()
@@ -193,8 +193,8 @@ class Cluster:
         for name, uid in self.pages.items():
             assert name in found and found[name]["metadata"]["uid"] == uid, f"LOST: the ConfigMap {name} was deleted"
 
-    def has_all_members(self) -> bool:
-        found = members(self.servers[0])
+    def has_all_members(self, witness: Server) -> bool:
+        found = members(witness)
         voters = [member for member in found if member["state"] == "healthy" and member["role"] != "learner"]
         if not len(found) == len(voters) == len(self.servers):
             raise RuntimeError(f"the members are {found}")

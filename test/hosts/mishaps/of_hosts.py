@@ -149,11 +149,11 @@ class Rollback(FromCopy):
 
         # The member catches up by itself only if the leader has changed.
         def is_decided() -> bool:
-            if "svcnet etcd rejoin" in self.server.host.attempt("svcnet etcd members").stdout:
+            if "svcnet etcd rejoin" in self.server.host.attempt("svcnet etcd members; svcnet status").stdout:
                 self.rejoin()
                 self.server.start()
                 return True
-            return self.cluster.has_all_members()
+            return self.cluster.has_all_members(self.cluster.peer(self.server))
 
         wait_until(f"{self.server.name} is healthy, or says how to recover", is_decided, interval=1)
 
