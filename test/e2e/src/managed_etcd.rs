@@ -167,7 +167,11 @@ impl ManagedEtcd {
 
         // It may have exited meanwhile.
         _ = kill(pid, Signal::SIGKILL);
-        wait_until("a killed etcd exits", || self.pid() != Some(pid));
+        // The command line vanishes with the main thread, but the sockets stay open until the last one exits.
+        wait_until("a killed etcd exits", || {
+            let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+            status.is_empty() || (status.contains("State:\tZ") && status.contains("Threads:\t1\n"))
+        });
     }
 
     /// Drops the packets of a TCP port without a response, until [`Self::unblock`].
