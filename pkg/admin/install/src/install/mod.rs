@@ -95,6 +95,9 @@ struct PreparedInstall {
     etcd: Option<Etcd>,
 }
 
+/// The errors of the later steps may say that nothing was changed, which holds only for those steps.
+const FAILED_AFTER_RESTORE: &str = "the backup is restored, but the rest of the installation failed";
+
 /// Returns once the services are ready, and with a kubelet, once a test pod has responded.
 pub async fn install(environment: &Environment, request: &InstallRequest) -> anyhow::Result<()> {
     require_root()?;
@@ -153,7 +156,9 @@ async fn run(host: &mut Host, environment: &Environment, request: &InstallReques
 
         // Plan again, because the backup contains settings.
         host.record = Some(record);
-        prepared = prepare(host, request, &binary, false).await?;
+        prepared = prepare(host, request, &binary, false)
+            .await
+            .context(FAILED_AFTER_RESTORE)?;
     }
 
     if let Err(error) = apply::apply(host, request, &prepared).await {
@@ -162,7 +167,10 @@ async fn run(host: &mut Host, environment: &Environment, request: &InstallReques
         let can_rejoin =
             prepared.desired.etcd == Some(Goal::Run) && request.names_server() && directory.is_excluded();
         if !can_rejoin {
-            return Err(error);
+            return Err(match backup {
+                Some(_) => error.context(FAILED_AFTER_RESTORE),
+                None => error,
+            });
         }
 
         print_line("this server is excluded from etcd, and rejoins");
