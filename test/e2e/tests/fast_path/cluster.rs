@@ -229,7 +229,8 @@ impl Cluster {
         let state = self.lab.state();
         let members = state["members"].as_array().unwrap().iter();
         for node in members.filter(|member| NODES.iter().any(|node| member["name"] == *node)) {
-            let pid = node["pids"][0].as_i64().unwrap();
+            // `pids` includes the supervisors of pods, which come first once PIDs have wrapped around.
+            let pid = node["pid"].as_i64().unwrap();
             kill(Pid::from_raw(pid.try_into().unwrap()), signal).unwrap();
         }
     }

@@ -102,11 +102,18 @@ fn slow_a_cached_connection_outlives_conntrack_timeouts_and_its_agent() {
         tcp.stream(16 << 10);
         cluster.signal_agents(signal);
 
-        wait_until("the connection takes the normal path", || {
-            udp.echo(b"ping");
-            tcp.stream(256);
-            cluster.passes_per_trip(tcp) == [2, 2]
-        });
+        wait_until(
+            &format!("the connection takes the normal path after {signal}"),
+            || {
+                udp.echo(b"ping");
+                tcp.stream(256);
+                let passes = cluster.passes_per_trip(tcp);
+                // Fewer passes mean that a node still uses its cache. More are ACKs without data, which TCP sends
+                // if an echo takes longer than 40 ms.
+                eprintln!("passes per round trip after {signal}: {passes:?}");
+                passes == [2, 2]
+            },
+        );
         tcp.stream(4 << 10);
         if signal == Signal::SIGSTOP {
             cluster.signal_agents(Signal::SIGCONT);
