@@ -1,8 +1,9 @@
 """Rewrites comparisons of objects with unknown fields to equivalent ones that kube-apiserver evaluates correctly.
 
 It compares the sizes and then the fields of the left object, but skips an unknown field that the right one lacks
-(`unstructuredMap.Equal` in apiserver/pkg/cel/common). A comparison in the other direction finds the field that the
-right object has instead.
+(`unstructuredMap.Equal` in apiserver/pkg/cel/common). A comparison in the other direction finds the declared field
+that the right object has instead. If that field is unknown too, kube-apiserver is wrong in both directions, and the
+difference is reported. That is rare, because the generator gives nearly all unknown fields the same name.
 """
 
 import re
