@@ -108,8 +108,8 @@ fn slow_a_cached_connection_outlives_conntrack_timeouts_and_its_agent() {
                 udp.echo(b"ping");
                 tcp.stream(256);
                 let passes = cluster.passes_per_trip(tcp);
-                // Fewer passes mean that a node still uses its cache. More are ACKs without data, which TCP sends
-                // if an echo takes longer than 40 ms.
+                // Fewer passes mean that a node still uses its cache. More are ACKs without data, which TCP
+                // sends if an echo takes longer than 40 ms.
                 eprintln!("passes per round trip after {signal}: {passes:?}");
                 passes == [2, 2]
             },
