@@ -9,8 +9,10 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::process::CommandExt as _;
 use std::panic;
 use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
 use std::thread;
 
 use nix::errno::Errno;
@@ -187,6 +189,7 @@ impl AsRawFd for NetNs {
 pub struct OwnedNetNs {
     netns: NetNs,
     name: String,
+    _watcher: Option<Watcher>,
 }
 
 impl OwnedNetNs {
@@ -194,16 +197,30 @@ impl OwnedNetNs {
         Ok(Self {
             netns: NetNs::create(name)?,
             name: name.to_string(),
+            _watcher: None,
         })
     }
 
-    /// Creates a namespace with a unique name: the prefix, the process ID and a counter.
+    /// Creates a namespace for a test, with a unique name: the prefix, the process ID and a counter.
+    ///
+    /// If this process exits without dropping it, for example on SIGKILL, a child process kills the processes
+    /// in the namespace and deletes it. That needs `sh` and `ip`.
     pub fn unique(prefix: &str) -> Result<Self, Error> {
         use std::sync::atomic::{AtomicU32, Ordering};
         static COUNT: AtomicU32 = AtomicU32::new(0);
 
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
-        Self::create(&format!("{prefix}-{}-{count}", std::process::id()))
+        let name = format!("{prefix}-{}-{count}", std::process::id());
+
+        // The watcher starts first, so that the namespace never exists without it.
+        let watcher = Watcher::start(&name)
+            .inspect_err(|error| tracing::warn!(netns = %name, %error, "cannot watch a network namespace"))
+            .ok();
+        Ok(Self {
+            netns: NetNs::create(&name)?,
+            name,
+            _watcher: watcher,
+        })
     }
 
     pub fn name(&self) -> &str {
@@ -224,6 +241,38 @@ impl Drop for OwnedNetNs {
         if let Err(error) = delete(&self.name) {
             tracing::warn!(netns = %self.name, %error, "cannot delete a network namespace");
         }
+    }
+}
+
+/// A shell that removes a namespace at the end of its input. Only this process holds the other end of that
+/// pipe. Dropping the watcher cancels the removal.
+#[derive(Debug)]
+struct Watcher(Child);
+
+impl Watcher {
+    const SCRIPT: &str = r#"read -r _; kill -9 $(ip netns pids "$0"); exec ip netns delete "$0""#;
+
+    fn start(name: &str) -> Result<Self, Error> {
+        let mut command = Command::new("sh");
+        command
+            .args(["-c", Self::SCRIPT, name])
+            // Test runners and terminals send their signals to the test's whole process group.
+            .process_group(0)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+
+        // The calling thread may be in another watched namespace, whose watcher would kill this one.
+        let spawned = NetNs::open_path("/proc/self/ns/net")?.run(|| command.spawn())?;
+        spawned.map(Self).map_err(io_error("start the watcher of", name))
+    }
+}
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        // Both only fail if the shell has already been reaped.
+        _ = self.0.kill();
+        _ = self.0.wait();
     }
 }
 

@@ -6,7 +6,8 @@
 )]
 
 use std::net::{SocketAddr, UdpSocket};
-use std::process::{Command, Stdio};
+use std::os::unix::process::CommandExt as _;
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use svcnet_lab::exec::Sandbox;
@@ -18,9 +19,19 @@ use svcnet_lab::{down, process, router, segment, state};
 use svcnet_netlink::netns::{self, NetNs};
 use svcnet_poll::wait_until;
 
-/// A segment without processes, removed when dropped.
+/// Waits for the end of its input, which only the test holds open, and then removes the namespaces and files
+/// of the lab `$0`, whose state is in the directory `$1`.
+const CLEANUP: &str = r#"
+read -r _
+for path in /run/netns/"$0"-*; do
+  ip netns delete "${path##*/}"
+done
+rm -rf /etc/netns/"$0"-* "${1:?}/${0:?}""#;
+
+/// A segment without processes, removed when dropped or when the test is killed.
 struct Segment {
     name: LabName,
+    cleanup: Child,
 }
 
 impl Segment {
@@ -43,7 +54,16 @@ impl Segment {
 
         let dir = LabDir::of(&name);
         dir.claim().unwrap();
-        let segment = Self { name };
+        let cleanup = Command::new("sh")
+            .args(["-c", CLEANUP, name.as_str(), state::LABS_DIR])
+            // Test runners and terminals send their signals to the test's whole process group.
+            .process_group(0)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap();
+        let segment = Self { name, cleanup };
         dir.write_record(&record).unwrap();
         segment::build(&LabPlan::of(&record).unwrap()).unwrap();
         segment
@@ -78,6 +98,10 @@ impl Segment {
 impl Drop for Segment {
     fn drop(&mut self) {
         let result = down::down(&self.name);
+        // The script must not hide what `down` has left.
+        _ = self.cleanup.kill();
+        _ = self.cleanup.wait();
+
         if !std::thread::panicking() {
             result.unwrap();
         }

@@ -10,6 +10,7 @@ use std::process::{Command, Stdio};
 use nix::pty::openpty;
 use nix::sys::signal::Signal;
 use svcnet_e2e::{Lab, LabGuard, binary, svcnet, until, wait_until};
+use svcnet_netlink::netns::OwnedNetNs;
 
 /// Names under /run/netns and /etc/netns, and processes, that belong to a lab.
 fn leftovers(lab: &str) -> Vec<String> {
@@ -108,9 +109,11 @@ fn a_lab_whose_processes_were_all_killed_goes_down() {
     assert_eq!(leftovers(&name), [""; 0]);
 }
 
+/// Set for the test that [`assert_nothing_outlives`] kills.
+const IS_CHILD: &str = "SVCNET_E2E_VICTIM";
+
 #[test]
 fn a_killed_test_leaves_no_lab() {
-    const IS_CHILD: &str = "SVCNET_E2E_VICTIM";
     if std::env::var_os(IS_CHILD).is_some() {
         let lab = Lab::up(&["--nodes", "1"]);
         eprintln!("{}", lab.name());
@@ -119,8 +122,35 @@ fn a_killed_test_leaves_no_lab() {
         return;
     }
 
+    assert_nothing_outlives("cli::lab::a_killed_test_leaves_no_lab");
+}
+
+#[test]
+fn a_killed_test_leaves_no_namespace() {
+    if std::env::var_os(IS_CHILD).is_some() {
+        let netns = OwnedNetNs::unique("e2e-killed").unwrap();
+        // The signal does not reach this process. `leftovers` finds it by its name.
+        let mut command = Command::new("sleep");
+        command
+            .arg0(format!("{}-daemon", netns.name()))
+            .arg("300")
+            .process_group(0);
+        let mut daemon = netns.run(|| command.spawn()).unwrap().unwrap();
+
+        eprintln!("{}", netns.name());
+        std::io::stdin().read_line(&mut String::new()).unwrap();
+        daemon.kill().unwrap();
+        daemon.wait().unwrap();
+        return;
+    }
+
+    assert_nothing_outlives("cli::lab::a_killed_test_leaves_no_namespace");
+}
+
+/// Runs a test until it prints the name of its lab or namespace, and then kills its process group.
+fn assert_nothing_outlives(test: &str) {
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "cli::lab::a_killed_test_leaves_no_lab", "--nocapture"])
+        .args(["--exact", test, "--nocapture"])
         .env(IS_CHILD, "1")
         .process_group(0)
         .stdin(Stdio::piped())
@@ -130,12 +160,12 @@ fn a_killed_test_leaves_no_lab() {
         .unwrap();
     let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
     let name = lines.next().unwrap().unwrap();
-    assert!(!leftovers(&name).is_empty(), "{name:?} is not a lab");
+    assert!(!leftovers(&name).is_empty(), "{name:?} does not exist");
 
     let group = nix::unistd::Pid::from_raw(i32::try_from(child.id()).unwrap());
     nix::sys::signal::killpg(group, Signal::SIGKILL).unwrap();
     child.wait().unwrap();
-    wait_until("the lab is gone", || leftovers(&name).is_empty());
+    wait_until(&format!("{name} is gone"), || leftovers(&name).is_empty());
 }
 
 /// Scenario 28: pods on different nodes reach each other by address without translation, and large packets
@@ -248,7 +278,7 @@ fn a_cni_call_makes_a_pod() {
     let config =
         serde_json::json!({"cniVersion": "1.1.0", "name": "svcnet", "type": "svcnet", "socket": socket});
 
-    let sandbox = svcnet_netlink::netns::OwnedNetNs::unique("cni").unwrap();
+    let sandbox = OwnedNetNs::unique("cni").unwrap();
     let path = svcnet_netlink::netns::path_of(sandbox.name()).unwrap();
     let call_with = |command: &str, config: &serde_json::Value| {
         let script = format!(

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use serde_json::Value;
 use svcnet_e2e::{CommandOutput, binary, until, wait_until};
+use svcnet_netlink::netns::OwnedNetNs;
 
 use crate::runtimes::containerd::Containerd;
 use crate::runtimes::ctr::ctr_run;
@@ -115,9 +116,9 @@ fn images_are_reproducible_and_run_in_containerd() {
 
 /// A host on the lab's segment whose programs run in a container.
 struct Host<'a> {
-    site: &'a TestNode,
     containerd: &'a Containerd<'a>,
     name: &'static str,
+    _netns: OwnedNetNs,
 }
 
 impl<'a> Host<'a> {
@@ -128,12 +129,12 @@ impl<'a> Host<'a> {
         name: &'static str,
         role: &[&str],
     ) -> Self {
-        let netns = site.lab.namespace(name);
+        let owned = OwnedNetNs::unique("e2e-image").unwrap();
+        let netns = owned.name();
         let lan = site.lab.namespace("lan");
 
         let script = format!(
-            "ip netns add {netns} &&
-            ip link add {name} netns {lan} type veth peer name eth0 netns {netns} &&
+            "ip link add {name} netns {lan} type veth peer name eth0 netns {netns} &&
             ip -n {lan} link set {name} master lan up &&
             ip -n {netns} link set lo up &&
             ip -n {netns} link set eth0 up &&
@@ -158,9 +159,9 @@ impl<'a> Host<'a> {
         containerd.ctr(&args).text();
 
         Self {
-            site,
             containerd,
             name,
+            _netns: owned,
         }
     }
 
@@ -174,8 +175,6 @@ impl Drop for Host<'_> {
     fn drop(&mut self) {
         self.containerd.ctr(&["task", "delete", "--force", self.name]);
         self.containerd.ctr(&["containers", "delete", self.name]);
-        let netns = self.site.lab.namespace(self.name);
-        let _ = Command::new("ip").args(["netns", "delete", &netns]).status();
     }
 }
 
