@@ -19,7 +19,7 @@ use svcnet_netlink::netns::NetNs;
 
 use crate::lived_in::{LivedIn, Variant};
 
-pub use guard::LabGuard;
+pub use guard::{LabGuard, MountGuard};
 pub use machine::Machine;
 pub use upstream::Upstream;
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use svcnet_e2e::{CommandOutput, Lab, wait_until};
+use svcnet_e2e::{CommandOutput, Lab, MountGuard, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::runtimes::image;
@@ -14,6 +14,8 @@ struct Engine {
     variables: Vec<(&'static str, String)>,
     network: NetNs,
     daemon: Option<Child>,
+    /// podman's storage driver mounts its own directory.
+    _mounts: MountGuard,
     scratch: tempfile::TempDir,
 }
 
@@ -24,6 +26,7 @@ impl Engine {
             variables: variables(scratch.path()),
             network: NetNs::unnamed().unwrap(),
             daemon: None,
+            _mounts: MountGuard::new(scratch.path()),
             scratch,
         }
     }
@@ -44,8 +47,6 @@ impl Drop for Engine {
             _ = daemon.kill();
             _ = daemon.wait();
         }
-        // podman's storage driver mounts its own directory.
-        _ = nix::mount::umount(&self.scratch.path().join("root/overlay"));
     }
 }
 

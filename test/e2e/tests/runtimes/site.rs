@@ -6,12 +6,13 @@ use std::process::Command;
 
 use serde_json::Value;
 use svcnet_e2e::chain::dir;
-use svcnet_e2e::{CommandOutput, Lab, wait_until};
+use svcnet_e2e::{CommandOutput, Lab, MountGuard, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 pub(crate) struct TestNode {
     pub(crate) lab: Lab,
     pub(crate) node: NetNs,
+    _mounts: MountGuard,
     scratch: tempfile::TempDir,
     run_dir: PathBuf,
 }
@@ -37,6 +38,7 @@ impl TestNode {
         Self {
             lab,
             node,
+            _mounts: MountGuard::new(scratch.path()),
             scratch,
             run_dir,
         }
