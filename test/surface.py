@@ -79,15 +79,22 @@ class Reader:
 
         match entry["inner"]:
             case {"module": module}:
-                for child in self.entries(module["items"]):
-                    self.visit(child, child["name"])
+                self.visit_children(module)
             case {"use": use}:
                 for target in self.entries(use["id"]):
-                    self.visit(target, use["name"])
+                    # A glob also exports the public items of a private module.
+                    if use["is_glob"] and kind_of(target) == "module":
+                        self.visit_children(target["inner"]["module"])
+                    else:
+                        self.visit(target, use["name"])
             case {"extern_crate": _}:
                 pass
             case _:
                 self.visit_definition(entry, name)
+
+    def visit_children(self, module: Json) -> None:
+        for child in self.entries(module["items"]):
+            self.visit(child, child["name"])
 
     def visit_definition(self, entry: Json, name: str) -> None:
         key = self.key(entry["id"])

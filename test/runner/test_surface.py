@@ -52,11 +52,12 @@ class SurfaceTest(unittest.TestCase):
         source = """pub const fn f() {} pub const C: u8 = 0; pub static S: u8 = 0; pub trait T {} pub type U = u8;
             #[derive(Clone)] pub struct V(u8); impl V { pub async fn m(&self) {} fn private() {} }
             mod x { pub fn hidden() {} pub fn shown() {} pub mod y { pub fn globbed() {} } }
+            mod z { pub fn flattened() {} pub(crate) fn kept() {} } pub use z::*;
             pub use x::{shown as renamed, y::*}; pub use std::fmt::Debug; pub(crate) fn inner() {}
             macro_rules! define { () => { pub fn expanded() {} } } define!();
             #[cfg(test)] pub fn helper() {}
             #[deprecated] pub fn former() {} #[deprecated] pub mod old { pub struct Old; }"""
-        self.check({A: source}, unused="f C S T U V V::m shown globbed expanded")
+        self.check({A: source}, unused="f C S T U V V::m shown globbed flattened expanded")
 
     def test_only_the_code_of_other_crates_is_a_user(self):
         names = ("tested", "fuzzed", "in_macro", "unit", "comment", "namesake")
@@ -92,7 +93,8 @@ class SurfaceTest(unittest.TestCase):
             return "".join(f"pub struct {name}; impl {name} {{ pub fn m() {{}} }}" for name in names.split())
 
         source = f"""{types("Kept Target")} impl Kept {{ pub fn fresh() {{}} }}
-            mod x {{ {types("Moved")} }} pub use x::Moved; #[deprecated] pub type Aliased = Target;
+            mod x {{ {types("Moved")} }} pub use x::Moved;
+            mod compat {{ #[deprecated] pub type Aliased = crate::Target; }} pub use compat::*;
             pub use svcnet_b::{{Other as Renamed, y::*}};"""
         other = f"{types('Other')} pub mod y {{ {types('Globbed')} }} pub struct Kept;"
         release = {A: types("Kept Moved Aliased Renamed Globbed")}
