@@ -31,6 +31,7 @@ BUSYBOX = "busybox-static"
 MERGED = ("bin", "lib", "lib64", "sbin")
 MIRROR = "http://deb.debian.org/debian"
 KEYRING = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
+DOWNLOADED_KUBECTL = Path(__file__).resolve().parents[2] / "target/tools/kubectl/bin/kubectl"
 # The kernel for 16 KiB pages has drivers for all hardware.
 UNUSED_MODULES = ("sound", "drivers/gpu", "drivers/iio", "drivers/media", "drivers/net/ethernet", "drivers/net/wireless")
 
@@ -253,8 +254,8 @@ def index_modules(root):
 
 
 def kubectl():
-    """A static kubectl of this host: the one on the PATH, or the newest version if that is a wrapper."""
-    found = shutil.which("kubectl")
+    """A static kubectl of this host: that of test/run or on the PATH, or the newest version if that is a wrapper."""
+    found = shutil.which(DOWNLOADED_KUBECTL) or shutil.which("kubectl")
     if not found:
         return None
     found = Path(found).resolve()
