@@ -158,7 +158,7 @@ jobs:
           if-no-files-found: error
           retention-days: 7
 
-  # The long suites, which include the ignored tests and the arm64 machines, against the binaries that are published.
+  # The long suites, which include the ignored tests, against the published amd64 binaries. vm-arm64 cross-builds its own.
   suite:
     needs: [plan, release-files]
     runs-on: ubuntu-24.04
