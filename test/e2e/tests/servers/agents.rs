@@ -4,11 +4,11 @@ use std::fs;
 
 use futures::future::join_all;
 use svcnet_agent_api::{Agents, NoParameters, QueryError, Routes, serve_standby};
+use svcnet_poll::future::wait_until;
 use svcnet_runtime::{Context, Health, Informers, connect};
 
 use crate::etcd::Etcd;
 use crate::servers::process::Server;
-use crate::servers::shared::until;
 
 /// What the agent of `n1` runs on, with a token of that server.
 async fn agent_context(server: &Server) -> Context {
@@ -64,7 +64,7 @@ async fn every_server_leads_to_an_agent() {
     routes.add("/inspect/name", move |NoParameters {}| Ok(served_body.clone()));
     let agent = tokio::spawn(serve_standby(context, routes));
 
-    until("the other server finds the agent", async || {
+    wait_until("the other server finds the agent", async || {
         query(&servers[1]).await.is_ok()
     })
     .await;
@@ -74,7 +74,7 @@ async fn every_server_leads_to_an_agent() {
 
     agent.abort();
     for agents in &servers {
-        until("the agent is reported as gone", async || {
+        wait_until("the agent is reported as gone", async || {
             matches!(query(agents).await, Err(QueryError::NoAgent { .. }))
         })
         .await;

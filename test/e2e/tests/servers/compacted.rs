@@ -16,10 +16,10 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 use svcnet_e2e::CommandOutput;
+use svcnet_poll::future::wait_until;
 
 use crate::etcd::{Etcd, SOON};
 use crate::servers::process::Server;
-use crate::servers::shared::until;
 
 /// An informer's state, built from its events.
 #[derive(Debug, Default)]
@@ -140,13 +140,13 @@ async fn watches_and_pages_recover_after_etcd_compacts() {
         }
     });
 
-    until("the informer has seen all objects", async || {
+    wait_until("the informer has seen all objects", async || {
         state.lock().unwrap().objects.len() == 10
     })
     .await;
 
     first.create(&post, &map("told")).await.unwrap();
-    until("the informer gets a change", async || {
+    wait_until("the informer gets a change", async || {
         state.lock().unwrap().changes.len() == 1
     })
     .await;
@@ -156,7 +156,7 @@ async fn watches_and_pages_recover_after_etcd_compacts() {
     let pid = Pid::from_raw(i32::try_from(one.pid()).unwrap());
     kill(pid, Signal::SIGSTOP).unwrap();
     etcd.restart().await;
-    until("the other server is back", async || {
+    wait_until("the other server is back", async || {
         second.list(&ListParams::default()).await.is_ok()
     })
     .await;
@@ -212,14 +212,14 @@ async fn watches_and_pages_recover_after_etcd_compacts() {
     assert_eq!(names, ["m4", "m5", "m6", "m7"]);
 
     let expected: BTreeMap<String, String> = all.items.iter().map(name_and_revision).collect();
-    until("the informer has caught up", async || {
+    wait_until("the informer has caught up", async || {
         state.lock().unwrap().objects == expected
     })
     .await;
 
     // New changes still arrive, once each.
     first.create(&post, &map("last")).await.unwrap();
-    until("the informer keeps receiving changes", async || {
+    wait_until("the informer keeps receiving changes", async || {
         state.lock().unwrap().objects.contains_key("last")
     })
     .await;

@@ -8,11 +8,11 @@ use std::time::Instant;
 use k8s_openapi::api::core::v1::Service;
 use kube::Api;
 use kube::api::ListParams;
+use svcnet_poll::future::wait_until;
 
 use crate::etcd::{Etcd, SOON};
 use crate::servers::load::{Load, WriteLog};
 use crate::servers::process::Server;
-use crate::servers::shared::until;
 
 /// Kills the server in each round; with an etcd, the two in turn.
 async fn run_kill_rounds(mut server: Server, mut etcd: Option<Etcd>, kills: usize) {
@@ -38,7 +38,7 @@ async fn run_kill_rounds(mut server: Server, mut etcd: Option<Etcd>, kills: usiz
                 load.stop().await;
                 etcd.restart().await;
                 let services: Api<Service> = Api::namespaced(client.clone(), "default");
-                until("the server is back at etcd", async || {
+                wait_until("the server is back at etcd", async || {
                     services.list(&ListParams::default().limit(1)).await.is_ok()
                 })
                 .await;

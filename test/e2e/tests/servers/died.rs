@@ -16,12 +16,12 @@ use serde_json::json;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::addr::Address;
 use svcnet_netlink::netns::OwnedNetNs;
+use svcnet_poll::future::wait_until;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::etcd::Etcd;
 use crate::servers::process::Server;
-use crate::servers::shared::until;
 
 const NETWORK: [u8; 3] = [172, 31, 77];
 
@@ -141,7 +141,7 @@ pub(crate) fn arguments(etcd: &Etcd, extra_args: &[&str]) -> Vec<String> {
 /// Waits until the Service routes to exactly these addresses.
 pub(crate) async fn await_endpoints(what: &str, client: &kube::Client, expected: &[&String]) {
     let expected: BTreeSet<String> = expected.iter().map(ToString::to_string).collect();
-    until(what, async || {
+    wait_until(what, async || {
         kubernetes_endpoints(client).await.as_ref() == Some(&expected)
     })
     .await;
@@ -161,14 +161,14 @@ async fn server_failure_scenario() {
     let dir = etcd.file("agents");
     let both = format!("https://{first}:6443,https://{second}:6443");
     let agent = Agent::start(&dir, "n9", &both, &one.token());
-    until("the agent's node has registered", async || {
+    wait_until("the agent's node has registered", async || {
         renew_time(&client, "n9").await.is_some()
     })
     .await;
 
     create_service(&client, "before").await;
     let mut service_count = 0;
-    until("the agent has programmed the Services", async || {
+    wait_until("the agent has programmed the Services", async || {
         service_count = Agent::services().await.unwrap_or_default();
         // `kubernetes`, `kube-dns` and this one.
         service_count == 3
@@ -178,11 +178,11 @@ async fn server_failure_scenario() {
     one.kill();
     let last_renewal = renew_time(&client, "n9").await;
     create_service(&client, "after").await;
-    until("the agent gets new Services from the other server", async || {
+    wait_until("the agent gets new Services from the other server", async || {
         Agent::services().await == Some(service_count + 1)
     })
     .await;
-    until("its Lease is renewed at the other server", async || {
+    wait_until("its Lease is renewed at the other server", async || {
         renew_time(&client, "n9").await > last_renewal
     })
     .await;
@@ -191,7 +191,7 @@ async fn server_failure_scenario() {
     drop(agent);
     let _agent = Agent::start(&dir, "n10", &both, &two.token());
     let nodes: Api<Node> = Api::all(client.clone());
-    until("a node joins at the other server", async || {
+    wait_until("a node joins at the other server", async || {
         nodes.get("n10").await.is_ok()
     })
     .await;

@@ -10,6 +10,7 @@ use kube::Api;
 use kube::api::ListParams;
 use kube::client::Body;
 use nix::sys::signal::Signal;
+use svcnet_poll::future::wait_until;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
@@ -19,7 +20,7 @@ use crate::servers::died::{
     run_in_namespace, server,
 };
 use crate::servers::process::Server;
-use crate::servers::shared::{controller_leader, until};
+use crate::servers::shared::controller_leader;
 
 /// The mount point of a small disk, for the child process of a test.
 const SMALL_DISK: &str = "SVCNET_E2E_SMALL_DISK";
@@ -37,14 +38,14 @@ async fn status(client: &kube::Client, path: &str) -> Option<StatusCode> {
 }
 
 async fn until_server_is_ready(client: &kube::Client) {
-    until("the server is ready", async || {
+    wait_until("the server is ready", async || {
         status(client, "/readyz").await == Some(StatusCode::OK)
     })
     .await;
 }
 
 async fn until_server_is_live_but_not_ready(client: &kube::Client) {
-    until("the server is not ready", async || {
+    wait_until("the server is not ready", async || {
         status(client, "/readyz").await == Some(StatusCode::INTERNAL_SERVER_ERROR)
     })
     .await;
@@ -53,7 +54,7 @@ async fn until_server_is_live_but_not_ready(client: &kube::Client) {
 
 async fn until_ready(client: &kube::Client, node: &str) {
     let nodes: Api<Node> = Api::all(client.clone());
-    until("the node is ready", async || {
+    wait_until("the node is ready", async || {
         let node = nodes.get(node).await;
         node.is_ok_and(|node| svcnet_api::read::node::is_ready(&node))
     })
@@ -65,7 +66,7 @@ async fn until_ready(client: &kube::Client, node: &str) {
 async fn assert_stayed_ready(client: &kube::Client, node: &str) {
     for _ in 0..4 {
         let before = renew_time(client, node).await;
-        until("the node renews its Lease", async || {
+        wait_until("the node renews its Lease", async || {
             renew_time(client, node).await > before
         })
         .await;
@@ -81,7 +82,7 @@ async fn assert_stayed_ready(client: &kube::Client, node: &str) {
 
 async fn await_leadership(client: &kube::Client, server: &str) {
     let prefix = format!("{server}_");
-    until("the server runs the controllers", async || {
+    wait_until("the server runs the controllers", async || {
         controller_leader(client).await.starts_with(&prefix)
     })
     .await;
@@ -103,15 +104,15 @@ async fn hung_server_scenario() {
     let _agent = Agent::start(&dir, "n9", &format!("https://{first}:6443"), &one.token());
     until_ready(&client, "n9").await;
     let discovered = dir.join("n9/data/agent/kubeconfig.servers");
-    until("the agent knows both servers", async || discovered.exists()).await;
-    until("the agent has the built-in Services", async || {
+    wait_until("the agent knows both servers", async || discovered.exists()).await;
+    wait_until("the agent has the built-in Services", async || {
         Agent::services().await == Some(2)
     })
     .await;
 
     one.signal(Signal::SIGSTOP);
     create_service(&client, "late").await;
-    until("the agent's watches have moved", async || {
+    wait_until("the agent's watches have moved", async || {
         Agent::services().await == Some(3)
     })
     .await;
@@ -169,7 +170,7 @@ async fn etcd_outage_scenario() {
 
     let mut one = Server::new(&etcd.file("one"), "one", &args);
     one.spawn();
-    until("the server waits for etcd", async || {
+    wait_until("the server waits for etcd", async || {
         one.log().contains("waiting for etcd")
     })
     .await;
@@ -182,7 +183,7 @@ async fn etcd_outage_scenario() {
     ));
     until_ready(&client, "one").await;
     let discovered = one.data_dir().join("agent/kubeconfig.servers");
-    until("its agent knows both servers", async || discovered.exists()).await;
+    wait_until("its agent knows both servers", async || discovered.exists()).await;
     let own = svcnet_runtime::connect::client(&one.kubeconfig()).await.unwrap();
     until_server_is_ready(&own).await;
 

@@ -15,10 +15,10 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
 use kube::api::{PostParams, WatchEvent, WatchParams};
 use serde_json::json;
+use svcnet_poll::future::wait_until;
 
 use crate::servers::load::{Load, WriteLog};
 use crate::servers::process::Server;
-use crate::servers::shared::until;
 
 const DIR: &str = "SVCNET_ISOLATED_DIR";
 const MEMBERS: u8 = 3;
@@ -137,7 +137,7 @@ async fn child_cuts_members_off() {
 
     let _members = Members::start(&dir);
     for member in 1..=MEMBERS {
-        until("the members find each other", async || {
+        wait_until("the members find each other", async || {
             Members::is_healthy(member)
         })
         .await;
@@ -171,7 +171,7 @@ async fn child_cuts_members_off() {
         writes.await_writes("writes are answered", 50).await;
 
         Members::cut(member);
-        until("the member notices that it is cut off", async || {
+        wait_until("the member notices that it is cut off", async || {
             !Members::is_healthy(member)
         })
         .await;
@@ -181,7 +181,7 @@ async fn child_cuts_members_off() {
 
         let name = format!("seen-{round}");
         let map: ConfigMap = serde_json::from_value(json!({"metadata": {"name": name}})).unwrap();
-        until("a write is accepted", async || {
+        wait_until("a write is accepted", async || {
             let created = maps.create(&PostParams::default(), &map).await;
             created.is_ok() || maps.get(&name).await.is_ok()
         })
@@ -200,7 +200,7 @@ async fn child_cuts_members_off() {
         writes.verify(&client).await;
 
         Members::heal(member);
-        until("the member is back", async || Members::is_healthy(member)).await;
+        wait_until("the member is back", async || Members::is_healthy(member)).await;
         writes.clear(&client).await;
     }
     server.stop();

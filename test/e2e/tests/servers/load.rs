@@ -8,9 +8,8 @@ use k8s_openapi::api::core::v1::Service;
 use kube::Api;
 use kube::api::{DeleteParams, ListParams, PostParams};
 use serde_json::json;
+use svcnet_poll::future::wait_until;
 use tokio::task::JoinSet;
-
-use crate::servers::shared::until;
 
 const WRITERS: usize = 8;
 
@@ -146,7 +145,7 @@ impl WriteLog {
     /// Waits until more than `count` further writes are acknowledged.
     pub(crate) async fn await_writes(&self, what: &str, count: usize) {
         let initial_count = self.acknowledged.load(Ordering::Relaxed);
-        until(what, async || {
+        wait_until(what, async || {
             self.acknowledged.load(Ordering::Relaxed) > initial_count + count
         })
         .await;

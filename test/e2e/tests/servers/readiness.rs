@@ -7,10 +7,10 @@ use http::StatusCode;
 use http_body_util::BodyExt as _;
 use kube::client::Body;
 use serde::Serialize;
+use svcnet_poll::future::wait_until;
 
 use crate::etcd::Etcd;
 use crate::servers::process::Server;
-use crate::servers::shared::until;
 
 /// Stops one thread with ptrace(2) until standard input is closed. The kernel resumes it if this program is
 /// killed.
@@ -38,7 +38,7 @@ async fn get(client: &kube::Client, path: &str) -> Response {
 }
 
 async fn until_ready(client: &kube::Client) {
-    until("the server is ready", async || {
+    wait_until("the server is ready", async || {
         let response = get(client, "/readyz").await;
         response.status == StatusCode::OK && response.body == "ok"
     })
@@ -46,7 +46,7 @@ async fn until_ready(client: &kube::Client) {
 }
 
 async fn until_live_but_not_ready(client: &kube::Client, reason: &str) {
-    until(&format!("/readyz reports: {reason}"), async || {
+    wait_until(&format!("/readyz reports: {reason}"), async || {
         let response = get(client, "/readyz").await;
         response.status == StatusCode::INTERNAL_SERVER_ERROR && response.body.contains(reason)
     })

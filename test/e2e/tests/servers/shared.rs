@@ -1,7 +1,6 @@
 //! Two servers on one etcd.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use k8s_openapi::api::authentication::v1::TokenReview;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -11,18 +10,11 @@ use kube::Api;
 use kube::api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams};
 use kube::core::Status;
 use serde_json::json;
+use svcnet_poll::future::wait_until;
 
-use crate::etcd::{Etcd, SOON};
+use crate::etcd::Etcd;
 use crate::servers::load::{Load, WriteLog};
 use crate::servers::process::Server;
-
-pub(crate) async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + SOON;
-    while !condition().await {
-        assert!(Instant::now() < deadline, "{what}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
 
 pub(crate) async fn controller_leader(client: &kube::Client) -> String {
     let leases: Api<Lease> = Api::namespaced(client.clone(), "kube-system");
@@ -40,7 +32,7 @@ async fn clients_continue_at_the_other_server_when_one_dies() {
     let mut two = Server::new(&etcd.file("two"), "two", &args);
 
     let first = one.start().await;
-    until("a server runs the controllers", async || {
+    wait_until("a server runs the controllers", async || {
         controller_leader(&first).await.starts_with("one_")
     })
     .await;
@@ -71,7 +63,7 @@ async fn clients_continue_at_the_other_server_when_one_dies() {
     last.stop().await;
     let revision = writes.verify(&both).await;
 
-    until("the other server runs the controllers", async || {
+    wait_until("the other server runs the controllers", async || {
         controller_leader(&second).await.starts_with("two_")
     })
     .await;
@@ -419,7 +411,7 @@ async fn allocations_at_one_server_hold_at_the_other() {
     for name in ["drawn", "gateway"] {
         services.delete(name, &DeleteParams::default()).await.unwrap();
     }
-    until("the range is deleted", async || {
+    wait_until("the range is deleted", async || {
         ranges.get_opt("more").await.unwrap().is_none()
     })
     .await;

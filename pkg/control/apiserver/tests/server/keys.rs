@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -13,11 +12,12 @@ use svcnet_apiserver::{
     restore_datastore, restore_store, snapshot_store,
 };
 use svcnet_apiserver_object::records::Records;
+use svcnet_poll::future::wait_until;
 use svcnet_store::{CollectionSpec, Store};
 
 use crate::client::Client;
 use crate::etcd::Etcd;
-use crate::harness::{TIMEOUT, TestServer, config, write_private};
+use crate::harness::{TestServer, config, write_private};
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const KEYS: &str = "encryption.key";
@@ -100,14 +100,6 @@ impl Host {
     }
 }
 
-async fn until(what: &str, condition: impl AsyncFn() -> bool) {
-    let start = Instant::now();
-    while !condition().await {
-        assert!(start.elapsed() < TIMEOUT, "timed out until {what}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-}
-
 async fn create_secret(server: &TestServer, name: &str) {
     let secret = json!({"metadata": {"name": name}, "data": {"a": "Yg=="}});
     server.post(SECRETS, &secret).await.assert_code(201);
@@ -160,7 +152,7 @@ async fn a_new_encryption_key_reaches_all_servers_and_the_old_one_never_returns(
     svcnet_apiserver::recover_token(&datastore, &edited.data())
         .await
         .unwrap();
-    until("the old key is retired", async || {
+    wait_until("the old key is retired", async || {
         running.key_lines() == [new.as_str()]
     })
     .await;
@@ -183,7 +175,7 @@ async fn a_new_encryption_key_reaches_all_servers_and_the_old_one_never_returns(
         let mut restored = running.backup();
         restored.datastore = Some(datastore.clone());
         let server = restored.start().await;
-        until("the new key is used", async || {
+        wait_until("the new key is used", async || {
             decrypts_all(&datastore, &new).await
         })
         .await;
@@ -208,7 +200,7 @@ async fn a_server_that_has_missed_a_rotation_fetches_the_key_of_a_secret() {
     server.stop().await;
 
     let server = TestServer::run(lagging.dir.clone(), opened);
-    until("the server has caught up", async || {
+    wait_until("the server has caught up", async || {
         server.get(SECRETS).await.code == 200
     })
     .await;
@@ -245,7 +237,7 @@ async fn a_rotation_waits_for_servers_of_earlier_releases() {
 
     let (_, revision) = servers.get::<serde_json::Value>("earlier").unwrap();
     servers.delete("earlier", revision).await.unwrap();
-    until("the old key is retired", async || {
+    wait_until("the old key is retired", async || {
         host.key_lines() == [new.as_str()]
     })
     .await;
@@ -272,7 +264,7 @@ async fn no_restore_revives_a_revoked_server_token() {
 
     revoke_token(&servers[0]).await;
     let current = first.read(TOKEN);
-    until("the other server has the token", async || {
+    wait_until("the other server has the token", async || {
         second.read(TOKEN) == current
     })
     .await;
