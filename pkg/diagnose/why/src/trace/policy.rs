@@ -147,8 +147,8 @@ pub(crate) fn denial(
     let mut reason = describe(&why, facts.domain.as_deref());
     if why.direction == Direction::Ingress && view.pod_at(from).is_none() && cluster.is_in_pod_network(from) {
         reason.text += &format!(
-            "; the pod sees the client as {from}, as after masquerading, which \
-             externalTrafficPolicy: Local avoids"
+            "; the pod sees the client as {from}, as it does nodes and masqueraded clients; \
+             externalTrafficPolicy: Local preserves the addresses of external clients"
         );
     }
     Some(reason)
