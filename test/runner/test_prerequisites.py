@@ -63,6 +63,12 @@ class Prerequisites(unittest.TestCase):
         for script in ("./install.sh lab", "test/run"):
             (line,) = self.shell(script, 1).splitlines()
             self.assertIn(f"needs Rust {RUST} or later, and this is rustc 1.90.0", line)
+        self.assertIn(f"Rust {RUST} or later, instead of rustc 1.90.0", self.shell("release/build binary", 1))
+
+    def test_a_misspelled_option_is_refused_before_anything_is_installed(self):
+        output = self.shell("test/run --stirct", 2)
+        self.assertIn("cannot use the arguments --stirct", output)
+        self.assertNotIn("prerequisites", output)
 
     def test_the_readmes_rust_and_later_ones_are_accepted(self):
         self.assertIn(f"Rust {RUST} ", (ROOT / "README.md").read_text())
