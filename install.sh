@@ -157,6 +157,10 @@ check_before_build() {
   if [ -n "$with_kubelet" ] && ! grep -qsw memory /sys/fs/cgroup/cgroup.controllers && [ ! -d /sys/fs/cgroup/memory ]; then
     fail "a kubelet needs the memory cgroup: add cgroup_enable=memory to the kernel's command line, and reboot"
   fi
+  if [ "$command" = server ] || [ "$command" = agent ]; then
+    [ -d /run/systemd/system ] || have rc-service ||
+      warn "this host has neither systemd nor OpenRC, so you will have to start svcnet by hand; \`$0 lab\` needs neither"
+  fi
   case "$(uname -r)" in
   [1-5].* | 6.0.* | 6.0-*) warn "svcnet needs Linux 6.1 or later, and this is $(uname -r)" ;;
   esac
@@ -231,6 +235,8 @@ find_binary() {
     build
   elif [ -x "$bin" ]; then
     binary=$bin
+  elif [ -n "$script" ] && [ -f cmd/svcnet/Cargo.toml ]; then
+    fail "there is no svcnet to install, and no cargo on root's PATH to build it: install Rust $rust_min or later, see https://rustup.rs, or name a binary in SVCNET_BIN"
   else
     fail "there is no svcnet to install: name a binary in SVCNET_BIN, or put Rust $rust_min or later on root's PATH and run this in a checkout"
   fi
@@ -311,6 +317,7 @@ download_kubectl() (
   path=dl.k8s.io/release/v1.36.3/bin/linux/$(machine)/kubectl
   url=https://$path
   if [ -n "${SVCNET_RUNTIME_MIRROR:-}" ]; then
+    remedy="install kubectl 1.$kubectl_min or later, or check the mirror in SVCNET_RUNTIME_MIRROR"
     url=${SVCNET_RUNTIME_MIRROR%/}/$path
     checksum=$(curl -fsSL --connect-timeout 30 "$url.sha256") || fail "cannot download $url.sha256: $remedy"
   fi
@@ -341,6 +348,7 @@ need_lab_programs() {
 }
 
 lab() {
+  case "${1:-}" in -h | --help) usage 0 ;; esac
   [ $# -eq 0 ] || fail "lab takes no flags: \`svcnet lab up --help\` lists those of labs"
   if [ -n "${SVCNET_URL_BASE:-}" ]; then need_lab_programs; fi
   # A service on this host runs the same binary.

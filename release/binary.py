@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import subprocess
 from dataclasses import dataclass
@@ -72,7 +73,10 @@ def find(architecture: Architecture, is_core: bool = False, profile: str = PUBLI
 
 
 def given(is_core: bool = False) -> Path | None:
-    path = os.environ.get("SVCNET_CORE_BIN" if is_core else "SVCNET_BIN")
+    variable = "SVCNET_CORE_BIN" if is_core else "SVCNET_BIN"
+    path = os.environ.get(variable)
+    if path and not Path(path).is_file():
+        raise Failure(f"{variable}: there is no file {path}")
     return Path(path) if path else None
 
 
@@ -80,11 +84,22 @@ def require(programs: dict[str, str], built_for: Architecture | None) -> None:
     """Reports everything that is missing at once. `programs` maps names to Debian's packages."""
     missing = [f"{name}: apt install {package}" for name, package in programs.items() if not shutil.which(name)]
     if not shutil.which("cargo"):
-        missing.append("cargo: install Rust")
+        missing.append(f"cargo: install Rust {oldest_rust()} or later, see https://rustup.rs")
+    elif version_key(found := output("rustc", "--version")) < version_key(oldest_rust()):
+        missing.append(f"Rust {oldest_rust()} or later, instead of {found}: see https://rustup.rs")
     elif built_for:
         missing += missing_compilers(built_for)
     if missing:
         raise Failure("\n  ".join(["install these first:", *missing]))
+
+
+def oldest_rust() -> str:
+    return re.findall(r'^rust-version = "(.*)"', (REPOSITORY / "Cargo.toml").read_text(), re.MULTILINE)[0]
+
+
+def version_key(text: str) -> list[int]:
+    """The major and minor version in a text such as "rustc 1.93.1"."""
+    return [int(number) for number in re.findall(r"\d+", text)[:2]]
 
 
 def missing_compilers(architecture: Architecture) -> list[str]:
