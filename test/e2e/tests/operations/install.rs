@@ -16,12 +16,16 @@ chmod +x /run/bin/*
 
 /// A shell on a host without any svcnet process. `svcnet` is a copy of the binary without debug information.
 pub(crate) fn host(lab: &Lab) -> Machine {
+    host_with(lab, ":")
+}
+
+/// Like [`host`], but runs `setup` before it hides the real host's directories, such as an /opt with Rust.
+fn host_with(lab: &Lab, setup: &str) -> Machine {
     let mut host = Machine::of(lab, "client");
     let script = std::path::absolute("../../install.sh").unwrap();
     let systemctl = std::path::absolute("systemctl").unwrap();
     host.run(&format!(
         "systemctl={}
-        for dir in /var/lib /var/log /opt /usr/local/share; do mount -t tmpfs tmpfs $dir || exit 1; done
         {SYSTEMD}
         strip -o /run/built/svcnet {} && ln -s {} /run/built/install.sh
         export PATH=/run/bin:$PATH SVCNET_BIN_DIR=/run/bin SVCNET_BIN=/run/built/svcnet SVCNET_NODE_NAME=box
@@ -30,6 +34,10 @@ pub(crate) fn host(lab: &Lab) -> Machine {
         binary().display(),
         script.display()
     ));
+    host.run(setup);
+    host.run(
+        "for dir in /var/lib /var/log /opt /usr/local/share; do mount -t tmpfs tmpfs $dir || exit 1; done",
+    );
     host
 }
 
@@ -167,13 +175,13 @@ fn assert_interrupted_upgrade_rolls_back(host: &mut Machine) {
 #[test]
 fn a_package_starts_nothing_unasked_and_is_removed() {
     let lab = Lab::up(&[]);
-    let mut host = host(&lab);
     let build = std::path::absolute("../../release/build").unwrap();
     // Compressing it would take most of the time.
-    host.run(&format!(
+    let package = format!(
         "DPKG_DEB_COMPRESSOR_TYPE=none {} deb --output /run/built",
         build.display()
-    ));
+    );
+    let mut host = host_with(&lab, &package);
 
     host.run(
         "mkdir -p /run/usr /run/work /var/lib/dpkg/info /var/lib/dpkg/updates && touch /var/lib/dpkg/status
