@@ -8,13 +8,15 @@
 //! chain pod          iifname . ether saddr != @macs drop
 //!                    iifname . arp saddr ether . arp saddr ip @addresses accept
 //!                    icmpv6 type { nd-router-advert, nd-redirect } drop
-//!                    icmpv6 type nd-neighbor-advert iifname . @th,64,128 != @targets6 drop
+//!                    icmpv6 type nd-neighbor-advert jump advertisement
 //!                    ip6 saddr :: icmpv6 type { nd-neighbor-solicit, nd-router-solicit,
 //!                                               mld2-listener-report } accept
 //!                    iifname . ether saddr . ip6 saddr @addresses6 accept
 //!                    icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert, mld2-listener-report }
 //!                        iifname . ether saddr . ip6 saddr @discovery6 accept
 //!                    drop
+//! chain advertisement
+//!                    iifname . @th,64,128 != @targets6 drop
 //! ```
 //!
 //! ClusterNetworkPolicies know a pod by its assigned addresses, so its link-local address would bypass their
@@ -36,6 +38,9 @@ use crate::layout::TABLE;
 const PRIORITY: i32 = -300;
 const BASE: &str = "prerouting";
 const POD: &str = "pod";
+/// If one rule also matched the ICMPv6 type, nft 1.1.3 would list the target as `icmpv6 taddr`, which does
+/// not have the type of `targets6`. A saved ruleset would not load again.
+const ADVERTISEMENT: &str = "advertisement";
 const SETS: [Set; 6] = [
     Set::of("links", &[DataType::IfName]).comment("host-side links of pods"),
     Set::of("macs", &[DataType::IfName, DataType::Ether]).comment("link . MAC address of its pod"),
@@ -92,6 +97,9 @@ pub fn ruleset() -> Ruleset {
         drop_router_message(REDIRECT),
         ipv6_rule()
             .icmpv6(NEIGHBOUR_ADVERT)
+            .jump(ADVERTISEMENT)
+            .comment("check the advertised address"),
+        Rule::new(ADVERTISEMENT)
             .not_in_set(Family::Ip6, &[Field::InLink, Field::NdTarget], "targets6")
             .counter()
             .drop()
@@ -113,7 +121,8 @@ pub fn ruleset() -> Ruleset {
         .into_iter()
         .fold(Ruleset::new(table(), "svcnet anti-spoofing"), Ruleset::set)
         .chain(Chain::base(BASE, ChainKind::Filter, Hook::Prerouting, PRIORITY))
-        .chain(Chain::regular(POD));
+        .chain(Chain::regular(POD))
+        .chain(Chain::regular(ADVERTISEMENT));
     rules.into_iter().fold(ruleset, Ruleset::rule)
 }
 
