@@ -73,6 +73,12 @@ fn normalize_object(object: &Value) -> Option<String> {
         elements.sort_by_cached_key(Value::to_string);
     }
 
+    // nft 1.0.6 writes a map's concatenated data type as one string, and 1.1.3 as a list.
+    if let Some(Value::Array(types)) = inner.get("map") {
+        let types: Vec<&str> = types.iter().map(|name| name.as_str().unwrap()).collect();
+        inner["map"] = types.join(" . ").into();
+    }
+
     // nft 1.0.6 leaves `dynamic` out.
     if let Some(Value::Array(flags)) = inner.get_mut("flags") {
         flags.retain(|flag| flag != "dynamic");
