@@ -8,10 +8,7 @@ use svcnet_netlink::netns::NetNs;
 
 /// The packets dropped by one of the node's rules, identified by its comment.
 fn dropped_packets(lab: &Lab, comment: &str) -> u64 {
-    let rules = lab.exec(
-        "n1",
-        &["nft", "-j", "list", "chain", "bridge", "svcnet-policy", "pod"],
-    );
+    let rules = lab.exec("n1", &["nft", "-j", "list", "table", "bridge", "svcnet-policy"]);
     let rules: serde_json::Value = serde_json::from_str(rules.text()).unwrap();
 
     let rules = rules["nftables"].as_array().unwrap();
