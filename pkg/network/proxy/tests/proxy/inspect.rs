@@ -79,6 +79,13 @@ fn normalize_object(object: &Value) -> Option<String> {
         inner["map"] = types.join(" . ").into();
     }
 
+    // For a key of plain integers, nft 1.1.3 writes the expressions instead of their types.
+    if let Some(Value::Array(parts)) = inner.get("type").and_then(|key| key.pointer("/typeof/concat"))
+        && parts.iter().all(|part| part.get("numgen").is_some())
+    {
+        inner["type"] = vec!["integer"; parts.len()].into();
+    }
+
     // nft 1.0.6 leaves `dynamic` out.
     if let Some(Value::Array(flags)) = inner.get_mut("flags") {
         flags.retain(|flag| flag != "dynamic");
