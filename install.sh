@@ -348,7 +348,6 @@ need_lab_programs() {
 }
 
 lab() {
-  case "${1:-}" in -h | --help) usage 0 ;; esac
   [ $# -eq 0 ] || fail "lab takes no flags: \`svcnet lab up --help\` lists those of labs"
   if [ -n "${SVCNET_URL_BASE:-}" ]; then need_lab_programs; fi
   # A service on this host runs the same binary.
@@ -540,6 +539,7 @@ command=${1:-}
 case "$command" in
 lab | server | agent | stop | uninstall)
   shift
+  case "${1:-}" in -h | --help) usage 0 ;; esac
   [ "$(uname -s)" = Linux ] || fail "svcnet runs on Linux"
   [ "$(id -u)" = 0 ] || fail "run it as root: it installs $bin and creates network namespaces"
   find_installed
