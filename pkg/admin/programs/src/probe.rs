@@ -2,13 +2,15 @@
 
 use std::io::ErrorKind;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use tokio::process::Command;
+use tokio::time::sleep;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+const BUSY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Returns the version that the program reports, if its output contains one.
 /// `name` is its usual file name.
@@ -25,7 +27,7 @@ pub(crate) async fn version(path: &Path, name: &str) -> anyhow::Result<Option<St
         .stdin(Stdio::null())
         .kill_on_drop(true);
 
-    let output = tokio::time::timeout(TIMEOUT, command.output())
+    let output = tokio::time::timeout(TIMEOUT, run(&mut command))
         .await
         .context("it does not exit")?
         .map_err(|error| match error.kind() {
@@ -38,6 +40,17 @@ pub(crate) async fn version(path: &Path, name: &str) -> anyhow::Result<Option<St
     let message = stderr.lines().next().unwrap_or_default();
     ensure!(output.status.success(), "{message} ({})", output.status);
     Ok(find_version(&String::from_utf8_lossy(&output.stdout)))
+}
+
+/// Waits while the file is open for writing (`ETXTBSY`). If another thread started a process while the file
+/// was being written, that process holds the descriptor until its `execve`.
+async fn run(command: &mut Command) -> std::io::Result<Output> {
+    loop {
+        match command.output().await {
+            Err(error) if error.kind() == ErrorKind::ExecutableFileBusy => sleep(BUSY_INTERVAL).await,
+            result => return result,
+        }
+    }
 }
 
 /// Returns the first word that starts like `1.2` or `v1.2`, without the `v`.
@@ -81,5 +94,18 @@ mod tests {
             assert_eq!(find_version(output).as_deref(), Some(version));
         }
         assert_eq!(find_version("runc version unknown"), None);
+    }
+
+    #[tokio::test]
+    async fn a_program_that_is_still_open_for_writing_is_awaited() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("runc");
+        std::fs::write(&path, "#!/bin/sh\necho runc version 1.2.3\n").unwrap();
+        std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+        let writer = std::fs::File::options().append(true).open(&path).unwrap();
+
+        // `join!` polls in order, so the first attempt finds the file open.
+        let (reported, ()) = tokio::join!(version(&path, "runc"), async { drop(writer) });
+        assert!(reported.unwrap().unwrap().ends_with("1.2.3"));
     }
 }
