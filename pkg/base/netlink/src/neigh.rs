@@ -1,5 +1,6 @@
 //! Neighbours (ARP and NDP entries) and the forwarding databases of VXLAN links.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 
@@ -13,7 +14,7 @@ use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use crate::addr::family;
 use crate::attr;
 use crate::link::{Mac, mac_text};
-use crate::rt::{Answer, Blocking, Error, Rtnl, Socket};
+use crate::rt::{Answer, DUMP_ATTEMPTS_MAX, Error, Rtnl, Socket};
 
 /// A permanent neighbour, which the kernel neither updates nor removes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -174,46 +175,69 @@ impl<S: Socket> Rtnl<S> {
         })
     }
 
+    /// Looks up a single entry, which needs Linux 5.0.
+    fn find_neighbour<'a, T: Send + 'a>(
+        &'a mut self,
+        object: impl fmt::Display,
+        mut key: NeighbourMessage,
+        read: fn(&NeighbourMessage) -> Option<T>,
+    ) -> Answer<'a, S, Option<T>> {
+        key.header.state = NeighbourState::None;
+        let request = RouteNetlinkMessage::GetNeighbour(key);
+        let found = self.get(
+            "find neighbour",
+            object,
+            request,
+            move |response| match response {
+                RouteNetlinkMessage::NewNeighbour(found) => read(&found),
+                _ => None,
+            },
+        );
+
+        S::output(found.map(|found| found.or_else(Error::ignore_not_found)).boxed())
+    }
+
     /// The permanent neighbours of a link.
+    ///
+    /// All links and namespaces share one hash table, in which `neigh_dump_table` resumes a dump by position.
+    /// Any change there can skip or repeat entries, without `NLM_F_DUMP_INTR`. Dumps are therefore merged
+    /// until one adds nothing.
     pub fn neighbours(&mut self, link: u32) -> Answer<'_, S, Vec<Neighbour>> {
         let mut message = NeighbourMessage::default();
         message.attributes.push(NeighbourAttribute::IfIndex(link));
-        let object = format_args!("dev #{link}");
-        self.list_neighbours("list neighbours of", object, message, move |m| {
-            Neighbour::from_message(m).filter(|n| n.link == link)
+        let object = format!("dev #{link}");
+
+        self.run(move |mut rt| async move {
+            let mut merged = BTreeMap::new();
+            for _ in 0..DUMP_ATTEMPTS_MAX {
+                let found = rt
+                    .list_neighbours("list neighbours of", &object, message.clone(), move |m| {
+                        Neighbour::from_message(m).filter(|n| n.link == link)
+                    })
+                    .await?;
+
+                let known = merged.len();
+                merged.extend(found.into_iter().map(|neighbour| (neighbour.address, neighbour)));
+                if merged.len() == known {
+                    break;
+                }
+            }
+            Ok(merged.into_values().collect())
         })
     }
 
     /// The resolution state of an address on a link. `None` if the kernel has not tried to resolve it
     /// recently.
     pub fn resolution(&mut self, link: u32, address: IpAddr) -> Answer<'_, S, Option<Resolution>> {
-        let mut message = NeighbourMessage::default();
-        message.header.family = family(address);
-        message.attributes.push(NeighbourAttribute::IfIndex(link));
-        let object = format!("{address} dev #{link}");
-
-        self.run(move |mut rt| async move {
-            let found = rt
-                .list_neighbours("find neighbour", object, message, move |m| {
-                    if m.header.ifindex != link || destination(m) != Some(address) {
-                        return None;
-                    }
-                    Resolution::of(m)
-                })
-                .await?;
-            Ok(found.into_iter().next())
-        })
+        let object = format_args!("{address} dev #{link}");
+        self.find_neighbour(object, neighbour_key(link, address), Resolution::of)
     }
 
     /// Makes the kernel resolve or confirm a neighbour, as a packet to it would. A permanent entry would
     /// become a dynamic one.
     pub fn solicit_neighbour(&mut self, link: u32, address: IpAddr) -> Answer<'_, S, ()> {
-        let mut message = permanent(family(address), link, address, [0; 6]);
-        message.header.state = NeighbourState::None;
+        let mut message = neighbour_key(link, address);
         message.header.flags = NeighbourFlags::Use;
-        message
-            .attributes
-            .retain(|attribute| matches!(attribute, NeighbourAttribute::Destination(_)));
 
         let object = format_args!("{address} dev #{link}");
         self.request(
@@ -264,17 +288,11 @@ impl<S: Socket> Rtnl<S> {
     }
 }
 
-/// Lookups of single entries, which need Linux 5.0.
 impl Rtnl {
     /// The Ethernet address of a neighbour, if it is resolved.
     pub fn neighbour_mac(&mut self, link: u32, address: IpAddr) -> Result<Option<Mac>, Error> {
-        let mut message = permanent(family(address), link, address, [0; 6]);
-        message
-            .attributes
-            .retain(|attribute| matches!(attribute, NeighbourAttribute::Destination(_)));
-
-        self.find_neighbour(message, |found| match Resolution::of(found)? {
-            Resolution::Permanent(mac) | Resolution::Found(mac) => Some(mac),
+        Ok(match self.resolution(link, address)? {
+            Some(Resolution::Permanent(mac) | Resolution::Found(mac)) => Some(mac),
             _ => None,
         })
     }
@@ -283,7 +301,7 @@ impl Rtnl {
     pub fn bridge_port(&mut self, bridge: u32, mac: Mac) -> Result<Option<u32>, Error> {
         let mut message = fdb_key(mac);
         message.attributes.push(NeighbourAttribute::Controller(bridge));
-        self.find_neighbour(message, |found| Some(found.header.ifindex))
+        self.find_neighbour(mac_text(mac), message, |found| Some(found.header.ifindex))
     }
 
     /// The tunnel endpoint of an Ethernet address on a VXLAN link.
@@ -291,28 +309,17 @@ impl Rtnl {
         let mut message = fdb_key(mac);
         message.header.ifindex = link;
         message.header.flags = NeighbourFlags::Own;
-        self.find_neighbour(message, destination)
+        self.find_neighbour(mac_text(mac), message, destination)
     }
+}
 
-    fn find_neighbour<T: Send>(
-        &mut self,
-        mut key: NeighbourMessage,
-        read: fn(&NeighbourMessage) -> Option<T>,
-    ) -> Result<Option<T>, Error> {
-        key.header.state = NeighbourState::None;
-        let request = RouteNetlinkMessage::GetNeighbour(key);
-        let found = self.get(
-            "look up",
-            "a neighbour",
-            request,
-            move |response| match response {
-                RouteNetlinkMessage::NewNeighbour(found) => read(&found),
-                _ => None,
-            },
-        );
-
-        Blocking::output(found.map(|found| found.or_else(Error::ignore_not_found)).boxed())
-    }
+fn neighbour_key(link: u32, address: IpAddr) -> NeighbourMessage {
+    let mut message = permanent(family(address), link, address, [0; 6]);
+    message.header.state = NeighbourState::None;
+    message
+        .attributes
+        .retain(|attribute| matches!(attribute, NeighbourAttribute::Destination(_)));
+    message
 }
 
 fn fdb_key(mac: Mac) -> NeighbourMessage {

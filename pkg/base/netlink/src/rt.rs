@@ -38,7 +38,7 @@ use crate::netns::NetNs;
 
 /// The maximum number of attempts at an interrupted dump. The last result is returned even if it is
 /// inconsistent.
-const DUMP_ATTEMPTS_MAX: usize = 5;
+pub(crate) const DUMP_ATTEMPTS_MAX: usize = 5;
 /// The size of `struct ifinfomsg`.
 const LINK_HEADER: usize = 16;
 /// The attributes that a [`Link`](crate::link::Link) is read from.

@@ -7,6 +7,7 @@
 
 mod chains;
 mod conntrack;
+mod neighbours;
 mod nft;
 mod packet;
 mod rtnetlink;
