@@ -16,9 +16,11 @@ pub struct Quantity {
     is_negative: bool,
     /// The magnitude in billionths, least significant digit first, without leading zeros.
     digits: Vec<u8>,
-    /// Set if Kubernetes holds the value as a 64-bit integer times this power of ten. `isInteger` depends on
-    /// that.
-    scale: Option<i32>,
+    /// Kubernetes holds the value as an integer times this power of ten, which decides the rounding of
+    /// `asApproximateFloat`.
+    scale: i32,
+    /// Whether Kubernetes holds that integer in 64 bits. `isInteger` depends on that.
+    is_compact: bool,
 }
 
 impl Quantity {
@@ -49,7 +51,7 @@ impl Quantity {
             _ => fraction.is_empty() && length + 3 * kibi_exponent <= 14,
         };
 
-        let compact_scale = if is_compact { Some(scale as i32) } else { None };
+        let compact_scale = is_compact.then_some(scale as i32);
 
         let mut quantity = Self::new(parts.negative, &format!("{whole}{fraction}"), compact_scale);
         for _ in 0..kibi_exponent * 10 {
@@ -60,12 +62,13 @@ impl Quantity {
         let binary_max = Self::from_integer(i64::MAX).digits;
         if kibi_exponent > 0 && compare(&quantity.digits, &binary_max).is_gt() {
             quantity.digits = binary_max;
+            quantity.scale = 0;
         }
 
         Ok(quantity)
     }
 
-    fn new(is_negative: bool, decimal: &str, scale: Option<i32>) -> Self {
+    fn new(is_negative: bool, decimal: &str, compact_scale: Option<i32>) -> Self {
         let digits = decimal
             .trim_start_matches('0')
             .bytes()
@@ -75,7 +78,8 @@ impl Quantity {
         Self {
             is_negative,
             digits,
-            scale,
+            scale: compact_scale.unwrap_or(-(DECIMAL_PLACES as i32)),
+            is_compact: compact_scale.is_some(),
         }
     }
 
@@ -126,35 +130,28 @@ impl Quantity {
             _ => (self.is_negative, add(&self.digits, &other.digits, direction)),
         };
 
+        let are_compact = self.is_compact && other.is_compact;
+        let scale = match (self.sign(), other.sign()) {
+            (_, 0) if are_compact => self.scale,
+            (0, _) if are_compact => other.scale,
+            _ => self.scale.min(other.scale),
+        };
+
         let mut sum = Self {
             is_negative,
             digits,
-            scale: None,
+            scale,
+            is_compact: false,
         };
-        if let Some(scale) = self.common_scale(other)
-            && sum.mantissa(scale).parse::<i64>().is_ok()
-        {
-            sum.scale = Some(scale);
-        }
-
+        sum.is_compact = are_compact
+            && [self, other, &sum]
+                .iter()
+                .all(|quantity| quantity.mantissa(scale).parse::<i64>().is_ok());
         sum
     }
 
-    /// The scale in which Kubernetes adds two quantities, if it holds both as integers.
-    fn common_scale(&self, other: &Self) -> Option<i32> {
-        let left = self.scale?;
-        let right = other.scale?;
-
-        Some(match (self.sign(), other.sign()) {
-            (_, 0) => left,
-            (0, _) => right,
-            _ => left.min(right),
-        })
-    }
-
     pub(crate) fn as_integer(&self) -> Option<i64> {
-        let scale = self.scale?;
-        if scale < 0 {
+        if !self.is_compact || self.scale < 0 {
             return None;
         }
         self.mantissa(0).parse().ok()
@@ -162,7 +159,7 @@ impl Quantity {
 
     pub(crate) fn as_float(&self) -> f64 {
         // Kubernetes multiplies in floating point, so that 0.3 becomes 0.30000000000000004.
-        let scale = self.scale.unwrap_or(-(DECIMAL_PLACES as i32));
+        let scale = self.scale;
         let mantissa: f64 = self.mantissa(scale).parse().unwrap_or(f64::NAN);
         let power: f64 = format!("1e{scale}").parse().unwrap_or(f64::NAN);
         mantissa * power
