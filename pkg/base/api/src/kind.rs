@@ -55,6 +55,9 @@ pub struct Kind {
     pub columns: &'static [Column],
     /// Fills in missing fields before validation. `old` is the stored object on update.
     pub default: fn(new: &mut Value, old: Option<&Value>),
+    /// The part of `default` that precedes the update of `metadata.managedFields`, unless all of it does.
+    /// What kube-apiserver's strategy keeps or drops in an update changes no owner.
+    pub default_on_decode: Option<fn(new: &mut Value)>,
     /// Validates everything but the metadata.
     pub(crate) validate: fn(new: &Value, old: Option<&Value>) -> Vec<FieldError>,
     /// Fills in the fields that kube-apiserver defaults on read, which validation does not see.

@@ -67,6 +67,7 @@ impl Kind {
         selectable_fields: &[],
         columns: &[NAME, AGE],
         default: |_, _| {},
+        default_on_decode: None,
         validate: |_, _| Vec::new(),
         default_after_validation: |_| {},
         evaluates_schema: false,

@@ -2,7 +2,7 @@
 //! mutating admission.
 
 use serde_json::Value;
-use svcnet_api::{ApiError, Kind};
+use svcnet_api::{ApiError, Kind, schema};
 
 use super::attempt::{Attempt, Stored};
 use super::catalog::CustomKind;
@@ -76,9 +76,7 @@ impl Registry {
         // A custom resource is read with its defaults, so one that only the written version has is a change.
         let mut is_edited = (custom.is_some() && request.subresource.is_none())
             || old.is_some_and(|old| changes_generation(request, old, &new));
-        rules::default(request, custom, &mut new, old)?;
-        self.check_growth(request.kind, old, &new)?;
-        track_fields(request, custom, baseline, &mut new)?;
+        self.default_and_track(request, custom, baseline, &mut new)?;
         object::check_depth(&new)?;
         self.set_built_in(request, old, &mut new)?;
 
@@ -111,6 +109,33 @@ impl Registry {
             bump_generation(&mut new);
         }
         Ok(new)
+    }
+
+    fn default_and_track(
+        &self,
+        request: &WriteRequest,
+        custom: Option<&CustomKind>,
+        baseline: Baseline<'_>,
+        new: &mut Value,
+    ) -> Result<(), ApiError> {
+        let old = match baseline {
+            Baseline::Stored(old) => Some(old),
+            Baseline::Given(_) => None,
+        };
+
+        if old.is_some()
+            && let Some(default_on_decode) = request.kind.default_on_decode
+        {
+            default_on_decode(new);
+            schema::complete(request.kind, new);
+            self.check_growth(request.kind, old, new)?;
+            track_fields(request, custom, baseline, new)?;
+            return rules::default(request, custom, new, old);
+        }
+
+        rules::default(request, custom, new, old)?;
+        self.check_growth(request.kind, old, new)?;
+        track_fields(request, custom, baseline, new)
     }
 
     /// Defaults and patches can make an object much heavier than the request. This rejects an oversized

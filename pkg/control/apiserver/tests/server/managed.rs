@@ -93,6 +93,24 @@ fn owned_by(object: &Value, manager: &str) -> Value {
 }
 
 #[tokio::test]
+async fn fields_that_a_new_service_type_drops_keep_their_owner() {
+    let server = TestServer::start().await;
+    let spec = json!({"type": "NodePort", "externalTrafficPolicy": "Local", "ports": [{"port": 80}]});
+    assert_eq!(apply(&server, "a", "", json!({"spec": spec})).await.code, 201);
+
+    let path = format!("{SERVICES}/web?fieldManager=b");
+    let patch = json!({"spec": {"type": "ClusterIP"}}).to_string();
+    let patched = server.http(Method::PATCH, &path, MERGE, patch).await.body;
+
+    assert_eq!(patched["spec"].get("externalTrafficPolicy"), None);
+    assert_eq!(
+        owned_by(&patched, "a")["f:spec"]["f:externalTrafficPolicy"],
+        json!({})
+    );
+    assert_eq!(owned_by(&patched, "b"), json!({"f:spec": {"f:type": {}}}));
+}
+
+#[tokio::test]
 async fn every_write_has_an_owner() {
     let server = TestServer::start().await;
     let manifest =

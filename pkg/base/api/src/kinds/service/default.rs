@@ -17,11 +17,9 @@ use crate::types::ServiceType;
 const AFFINITY_TIMEOUT_S: u32 = 10_800;
 
 pub(super) fn default(new: &mut Value, old: Option<&Value>) {
-    ensure_object(new, "spec");
-    let spec = &mut new["spec"];
-    drop_zero_values(spec);
-    set_defaults(spec);
+    default_on_decode(new);
 
+    let spec = &mut new["spec"];
     let old_spec = old.map(|old| &old["spec"]);
     if let Some(old) = old_spec {
         patch_allocated_values(spec, old);
@@ -31,14 +29,20 @@ pub(super) fn default(new: &mut Value, old: Option<&Value>) {
         drop_type_dependent_fields(spec, old);
     }
 
-    ensure_object(new, "status");
-    let load_balancer = is_load_balancer(&new["spec"]);
     let was_load_balancer = old.is_some_and(|old| is_load_balancer(&old["spec"]));
-    if was_load_balancer && !load_balancer {
+    if was_load_balancer && !is_load_balancer(&new["spec"]) {
         // The controller releases the address a moment later (`dropTypeDependentFields`).
         new["status"]["loadBalancer"] = json!({});
     }
+}
 
+pub(super) fn default_on_decode(new: &mut Value) {
+    ensure_object(new, "spec");
+    drop_zero_values(&mut new["spec"]);
+    set_defaults(&mut new["spec"]);
+
+    ensure_object(new, "status");
+    let load_balancer = is_load_balancer(&new["spec"]);
     let status = ensure_object(&mut new["status"], "loadBalancer");
     if load_balancer {
         for ingress in objects(status.get_mut("ingress")) {

@@ -24,6 +24,7 @@ pub(crate) const KIND: Kind = Kind {
     selectable_fields: &["spec.clusterIP", "spec.type"],
     columns: &columns::SERVICE,
     default: default::default,
+    default_on_decode: Some(default::default_on_decode),
     validate: validate::validate,
     default_after_validation: default::default_after_validation,
     usage: Some(usage),
