@@ -9,8 +9,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import yaml
-
 from .namespaces import inside
 
 JSON = "application/json"
@@ -37,6 +35,9 @@ class Client:
     """Keeps one connection, which it opens in the server's network namespace."""
 
     def __init__(self, namespace: str, kubeconfig: Path) -> None:
+        # The tests of scripts import this module with the standard library alone.
+        import yaml
+
         config = yaml.safe_load(kubeconfig.read_text())
         host, port = config["clusters"][0]["cluster"]["server"].removeprefix("https://").rsplit(":", 1)
         user = config["users"][0]["user"]

@@ -2,7 +2,9 @@
 
 import unittest
 
-from differential.cel import optionals, unknown_fields
+from differential.cel import optional_old_self, optionals, unknown_fields
+from differential.client import Answer
+from differential.custom import emptied
 from differential.custom.conflicts import is_spec_owned_in_other_versions
 from differential.custom.schemas import PRESERVE, RULES
 
@@ -57,3 +59,16 @@ class UnknownFields(unittest.TestCase):
         self.assertEqual(rewritten("self == oldSelf", {"type": "object"}), "self == oldSelf")
         for rule in ("oldSelf.ab == self.ab", "oldSelf.a.kind == self.a.kind", "self == self", "self == oldSelf.a"):
             self.assertEqual(rewritten(rule, SCHEMA), rule)
+
+
+class Rewrites(unittest.TestCase):
+    def test_an_optional_old_self_is_split_only_for_an_escaped_name(self) -> None:
+        for name, count in (("x__dash__y", 2), ("ab", 1)):
+            rule = {"rule": f"has(oldSelf.orValue(self).{name})", "optionalOldSelf": True}
+            self.assertEqual(len(optional_old_self.rewritten(SCHEMA | {RULES: [rule]})[RULES]), count)
+
+    def test_a_refusal_is_split_only_if_all_its_errors_are_nulls(self) -> None:
+        nulls = [{"field": name, "message": f'Invalid value: "null": {name} in body must be of type array'} for name in "ab"]
+        for causes, count in ((nulls, 2), ([*nulls, {"field": "c", "message": "Required value"}], 1)):
+            refusal = Answer(422, {"message": "invalid: …", "details": {"causes": causes}})
+            self.assertEqual(len(emptied.per_null((refusal, Answer(200, {})))), count)

@@ -1,10 +1,11 @@
-"""Gets kube-apiserver's validation errors for an apply that empties a map or list.
+"""Gets kube-apiserver's validation errors for an apply that empties a map or list, or omits all its items.
 
 kube-apiserver replaces such a value by null, and reports the null instead of some of the real errors
 (structured-merge-diff, issue 305). An update with the same content is not affected.
 """
 
 import re
+from dataclasses import replace
 
 from ..case import Json, Step
 from ..difference import leaves
@@ -21,13 +22,38 @@ def with_errors_of_update(answers: Answers, served: Served, step: Step, before: 
         return answers
 
     emptied = {path for path, value in leaves(step.body) if value in ({}, []) and has_items(before, path)}
-    if emptied.isdisjoint(NULL.findall(reference.body["message"])):
+    nulls = set(NULL.findall(reference.body["message"]))
+    omitted = {path for path in nulls - emptied if has_items(before, path) and not has_items(step.body, path)}
+    if not omitted and emptied.isdisjoint(nulls):
         return answers
 
     version, _, below = step.target.partition("?")[0].partition("/")
     url = f"{served.collection(version)}/{below}?dryRun=All"
-    update = served.both.kubernetes.client.ask("PUT", url, overlaid(before, step.body, schema(served, version)))
+    content = overlaid(without(before, omitted), step.body, schema(served, version))
+    update = served.both.kubernetes.client.ask("PUT", url, content)
     return (update, svcnet) if update.status == 422 else answers
+
+
+def per_null(answers: Answers) -> list[Answers]:
+    """Splits a refusal whose only errors are several nulls, so that each field needs an explanation of its own."""
+    reference, svcnet = answers
+    if reference.status != 422 or not svcnet.accepted:
+        return [answers]
+
+    # The cause without a field only says that the rules were skipped.
+    causes = [cause for cause in reference.body.get("details", {}).get("causes", []) if cause.get("field") != "<nil>"]
+    if len(causes) < 2 or not all(NULL.match(cause["message"]) for cause in causes):
+        return [answers]
+
+    title = reference.body["message"].partition(": ")[0]
+    bodies = [{"message": f"{title}: {cause['field']}: {cause['message']}", "details": {"causes": [cause]}} for cause in causes]
+    return [(replace(reference, body=body), svcnet) for body in bodies]
+
+
+def without(value: Json, paths: set[str], prefix: str = "") -> Json:
+    if not isinstance(value, dict):
+        return value
+    return {name: without(item, paths, f"{prefix}{name}.") for name, item in value.items() if prefix + name not in paths}
 
 
 def overlaid(stored: Json, applied: Json, of: Json) -> Json:

@@ -60,8 +60,8 @@ class Custom:
                 for answers in about_definition(served, step, number) if is_definition else [served.request(step)]:
                     outcome = "accepted" if answers[0].accepted else "refused"
                     counts[f"{outcome} requests for {'definitions' if is_definition else 'objects'}"] += 1
-                    compared = emptied.with_errors_of_update(answers, served, step, before)
-                    differences = compare(subject(step), compared, served.group)
+                    pairs = emptied.per_null(emptied.with_errors_of_update(answers, served, step, before))
+                    differences = [each for pair in pairs for each in compare(subject(step), pair, served.group)]
                     if not is_definition:
                         differences = circumstances.explained(differences, served, step, before, answers[0].body)
                     yield differences
