@@ -134,12 +134,15 @@ class Served:
         return self.both.ask("GET", self.url)
 
     def release(self) -> None:
+        """Removes the finalizers. The content goes too: under a tightened schema, it can make every update invalid."""
+        patch = {"metadata": {"finalizers": None}, "spec": None, "status": None}
         for version in self.versions()[:1]:
             for side in self.both.sides:
                 for item in side.client.ask("GET", self.collection(version)).body.get("items", []):
                     if item["metadata"].get("finalizers"):
                         url = f"{self.collection(version)}/{item['metadata']['name']}"
-                        side.client.ask("PATCH", url, {"metadata": {"finalizers": None}}, MERGE)
+                        for target in (f"{url}/status", url):
+                            side.client.ask("PATCH", target, patch, MERGE)
 
     def close(self) -> None:
         if self.spec is not None:
