@@ -59,6 +59,11 @@ impl Quantity {
         }
         quantity.shift(scale + DECIMAL_PLACES as i64);
 
+        // Kubernetes rounds every value to billionths, except zero.
+        if quantity.digits.is_empty() {
+            quantity.scale = scale.max(-(DECIMAL_PLACES as i64)) as i32;
+        }
+
         let binary_max = Self::from_integer(i64::MAX).digits;
         if kibi_exponent > 0 && compare(&quantity.digits, &binary_max).is_gt() {
             quantity.digits = binary_max;
@@ -161,7 +166,11 @@ impl Quantity {
         // Kubernetes multiplies in floating point, so that 0.3 becomes 0.30000000000000004.
         let scale = self.scale;
         let mantissa: f64 = self.mantissa(scale).parse().unwrap_or(f64::NAN);
-        let power: f64 = format!("1e{scale}").parse().unwrap_or(f64::NAN);
+        // Go's `math.Pow10` multiplies the entries of two tables.
+        let power: f64 = [scale - scale % 32, scale % 32]
+            .iter()
+            .map(|exponent| format!("1e{exponent}").parse().unwrap_or(f64::NAN))
+            .product();
         mantissa * power
     }
 
