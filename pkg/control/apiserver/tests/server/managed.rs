@@ -95,7 +95,8 @@ fn owned_by(object: &Value, manager: &str) -> Value {
 #[tokio::test]
 async fn fields_that_a_new_service_type_drops_keep_their_owner() {
     let server = TestServer::start().await;
-    let spec = json!({"type": "NodePort", "externalTrafficPolicy": "Local", "ports": [{"port": 80}]});
+    let spec = json!({"type": "NodePort", "ports": [{"port": 80}],
+        "externalTrafficPolicy": "Local", "internalTrafficPolicy": "Local"});
     assert_eq!(apply(&server, "a", "", json!({"spec": spec})).await.code, 201);
 
     let path = format!("{SERVICES}/web?fieldManager=b");
@@ -108,6 +109,11 @@ async fn fields_that_a_new_service_type_drops_keep_their_owner() {
         json!({})
     );
     assert_eq!(owned_by(&patched, "b"), json!({"f:spec": {"f:type": {}}}));
+
+    let patch = json!({"spec": {"type": "ExternalName", "externalName": "a.example"}}).to_string();
+    let external = server.http(Method::PATCH, &path, MERGE, patch).await.body;
+    assert_eq!(external["spec"].get("internalTrafficPolicy"), None);
+    assert_eq!(owned_by(&external, "a"), owned_by(&patched, "a"));
 }
 
 #[tokio::test]

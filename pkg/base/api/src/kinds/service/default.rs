@@ -20,6 +20,13 @@ pub(super) fn default(new: &mut Value, old: Option<&Value>) {
     default_on_decode(new);
 
     let spec = &mut new["spec"];
+    // For this type, kube-apiserver validates `internalTrafficPolicy`, and removes it on read.
+    if ServiceType::of(spec) == Some(ServiceType::ExternalName)
+        && matches!(spec.text("internalTrafficPolicy"), "Cluster" | "Local")
+    {
+        remove(spec, "internalTrafficPolicy");
+    }
+
     let old_spec = old.map(|old| &old["spec"]);
     if let Some(old) = old_spec {
         patch_allocated_values(spec, old);
@@ -101,12 +108,6 @@ fn set_defaults(spec: &mut Value) {
     }
     if type_.is_some_and(ServiceType::has_cluster_ip) {
         set_default(fields, "internalTrafficPolicy", "Cluster");
-    } else if type_ == Some(ServiceType::ExternalName) {
-        // For this type, kube-apiserver validates `internalTrafficPolicy`, and removes it on read.
-        let policy = fields.get("internalTrafficPolicy").and_then(Value::as_str);
-        if matches!(policy, Some("Cluster" | "Local")) {
-            fields.remove("internalTrafficPolicy");
-        }
     }
 
     if type_ == Some(ServiceType::LoadBalancer) {
