@@ -23,7 +23,8 @@ def with_errors_of_update(answers: Answers, served: Served, step: Step, before: 
 
     emptied = {path for path, value in leaves(step.body) if value in ({}, []) and has_items(before, path)}
     nulls = set(NULL.findall(reference.body["message"]))
-    omitted = {path for path in nulls - emptied if has_items(before, path) and not has_items(step.body, path)}
+    sent = {path for path, _ in leaves(step.body)}
+    omitted = {path for path in nulls - sent if has_items(before, path) and not has_items(step.body, path)}
     if not omitted and emptied.isdisjoint(nulls):
         return answers
 
