@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use http::Method;
 use serde_json::{Value, json};
 use svcnet_apiserver::ApiServer;
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::client::Client;
 use crate::harness::{EventType, NamedEvent, TIMEOUT, TestServer, config};
@@ -230,16 +230,19 @@ async fn stalled_uploads_use_up_only_their_own_clients_allowance() {
     let large = config_map_of_size(700_000);
     let head = format!(
         "POST {CONFIG_MAPS} HTTP/1.1\r\nauthorization: Bearer {alice}\r\nhost: x\r\n\
-         content-length: 700000\r\n\r\n"
+         expect: 100-continue\r\ncontent-length: 700000\r\n\r\n"
     );
 
-    // Eight fill the allowance. One that arrives during the probe may itself be refused.
+    // Eight fill the allowance.
     let mut stalled = Vec::new();
     while client.send(Method::POST, &path, &alice, &large).await.code != 429 {
         assert!(stalled.len() < 100, "never refused");
 
         let mut stream = client.stream("127.0.0.1").await.unwrap();
         stream.write_all(head.as_bytes()).await.unwrap();
+        // The server asks for the body once it has reserved room. Otherwise the next probe could take that.
+        let reply = tokio::time::timeout(TIMEOUT, stream.read_u8()).await;
+        reply.unwrap().unwrap();
         stalled.push(stream);
     }
 
