@@ -191,8 +191,7 @@ impl Registry {
         decode::check_schema(kind, schema, object, &[], FieldValidation::Ignore)
             .map_err(ApiError::internal)?;
 
-        // Defaults that depend on the stored object, or on the name and uid of a new one, follow after the
-        // last webhook.
+        // The caller adds the defaults that depend on the stored object.
         let is_identified = !meta_text(object, "uid").is_empty();
         match custom {
             Some(custom) => custom.complete(object)?,

@@ -73,18 +73,23 @@ pub(super) fn apply(context: &Context<'_>, objects: Objects<'_>, patch: Patch) -
         (Some(custom), _) => custom.complete(&mut patched)?,
         // The defaults of another version follow its conversion.
         (None, Some(kind)) if std::ptr::eq(kind, context.write.kind) => {
-            // A new Job has no uid yet, from which the defaults of a creation would derive its selector.
-            let old = match (kind.group, kind.kind) {
-                ("batch", "Job") => objects.old.or(Some(object)),
-                _ => objects.old,
-            };
-            (kind.default)(&mut patched, old);
-            schema::complete(kind, &mut patched);
+            default_built_in(kind, objects.old, object, &mut patched);
         }
         _ => {}
     }
 
     Ok(patched)
+}
+
+/// Restores the defaults after a patch, because the next policy or webhook may rely on them.
+pub(super) fn default_built_in(kind: &Kind, old: Option<&Value>, unpatched: &Value, patched: &mut Value) {
+    // A new Job has no uid yet, from which the defaults of a creation would derive its selector.
+    let old = match (kind.group, kind.kind) {
+        ("batch", "Job") => old.or(Some(unpatched)),
+        _ => old,
+    };
+    (kind.default)(patched, old);
+    schema::complete(kind, patched);
 }
 
 impl Target<'_> {

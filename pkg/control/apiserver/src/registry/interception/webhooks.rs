@@ -13,6 +13,7 @@ use svcnet_api::{ApiError, Kind};
 
 use super::configuration::Hook;
 use super::context::{Context, VersionedObjects};
+use super::patches::default_built_in;
 use crate::budget::too_many_requests;
 use crate::object::patch::{self, PatchKind};
 use crate::outbound::{CallError, reserve_for_response};
@@ -90,9 +91,14 @@ impl<'a> Mutator<'a> {
             });
             context.write.recorder.annotate(key, record.to_string());
 
-            if let Some(patched) = patched?
+            if let Some(mut patched) = patched?
                 && let Some(new) = new.as_deref_mut()
             {
+                // As in Kubernetes, the removal of a default still counts as a change.
+                let kind = context.write.kind;
+                if is_changed && !kind.is_custom() && patched["kind"] == kind.kind {
+                    default_built_in(kind, old, new, &mut patched);
+                }
                 *new = patched;
             }
 
@@ -251,8 +257,8 @@ async fn exchange(
         .map_err(|error| CallError::Failed(error.to_string()))
 }
 
-/// Patches the object that the webhook has seen, and returns it decoded and defaulted, in the request's
-/// version. The failure policy does not cover these errors.
+/// Patches the object that the webhook has seen, and returns it normalized, in the request's version.
+/// The failure policy does not cover these errors.
 async fn apply(
     context: &Context<'_>,
     hook: &Hook,

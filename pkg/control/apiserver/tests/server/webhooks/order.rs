@@ -121,3 +121,39 @@ async fn a_namespace_gets_its_finalizer_after_the_mutating_webhooks() {
     mock.reply_with_patch(&json!([{"op": "add", "path": "/spec", "value": spec}]));
     assert_eq!(create(&server, path, namespace).await["spec"]["finalizers"], both);
 }
+
+#[tokio::test]
+async fn a_webhook_sees_the_defaults_for_the_patch_of_the_previous_one() {
+    let server = TestServer::start().await;
+    let mock = Mock::start().await;
+    let for_services = json!({"rules": rules("", "v1", "services"),
+        "objectSelector": {"matchLabels": {"app": "a"}}});
+    let webhooks = [mock.webhook("a", "/reply"), mock.webhook("b", "/allow")];
+    configure(
+        &server,
+        MUTATING,
+        &webhooks.map(|webhook| merged(webhook, &for_services)),
+    )
+    .await;
+    mock.reply_with_patch(&json!([{"op": "replace", "path": "/spec/ports", "value": [{"port": 81}]}]));
+    let defaulted = json!([{"port": 81, "protocol": "TCP", "targetPort": 81}]);
+
+    let service =
+        json!({"metadata": {"name": "a", "labels": {"app": "a"}}, "spec": {"ports": [{"port": 80}]}});
+    create(&server, &format!("{DEFAULT}/services"), service).await;
+    assert_eq!(
+        mock.calls()[1].review["request"]["object"]["spec"]["ports"],
+        defaulted
+    );
+
+    let admin = Actor::user(&server, "admin").in_group("system:masters");
+    let change = json!({"metadata": {"labels": {"b": "c"}}});
+    admin
+        .patch(&format!("{DEFAULT}/services/a"), &change)
+        .await
+        .assert_code(200);
+    assert_eq!(
+        mock.calls()[1].review["request"]["object"]["spec"]["ports"],
+        defaulted
+    );
+}
