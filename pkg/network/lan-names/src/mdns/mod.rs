@@ -78,6 +78,8 @@ pub(crate) async fn run(
             .values()
             .filter_map(|link| link.responder.deadline())
             .min();
+        // An update closes the sockets that were only kept for goodbyes.
+        let update_at = retry_at.or_else(|| mdns.goodbye_deadline());
         tokio::select! {
             Some(ReceivedMessage { message, link_index, from }) = received.recv() => {
                 let now = Instant::now();
@@ -106,7 +108,7 @@ pub(crate) async fn run(
             Ok(()) = names.changed() => mdns.names = names.borrow_and_update().clone().unwrap_or_default(),
             Ok(()) = announced.changed() => {}
             () = await_or_pending(monitor.as_mut().map(wait_for_link_change)) => {}
-            () = sleep_until_deadline(retry_at) => {}
+            () = sleep_until_deadline(update_at) => {}
         }
 
         let local_addresses = announced.borrow_and_update().clone();
@@ -220,13 +222,12 @@ impl Mdns<'_> {
         let entries = &self.names.entries;
         self.links.retain(|link, ServedLink { responder, sockets }| {
             let names = desired.remove(link);
-            let is_needed = names.is_some();
             let goodbyes =
                 responder.set_names(names.unwrap_or_default(), |name| entries.contains_key(name), now);
             for goodbye in goodbyes {
                 sockets.send(&goodbye, None);
             }
-            is_needed
+            responder.has_names() || responder.goodbye_deadline().is_some()
         });
 
         for (link, names) in desired {
@@ -238,6 +239,13 @@ impl Mdns<'_> {
         }
 
         Ok(())
+    }
+
+    fn goodbye_deadline(&self) -> Option<Instant> {
+        self.links
+            .values()
+            .filter_map(|link| link.responder.goodbye_deadline())
+            .min()
     }
 
     fn send_due(&mut self) {
@@ -254,6 +262,10 @@ impl Mdns<'_> {
         let node = &self.context.node_name;
         let mut feature = Feature::new(Vec::new(), refusals(&self.names, NameService::Mdns));
         for (link, ServedLink { responder, .. }) in &self.links {
+            if !responder.has_names() {
+                continue;
+            }
+
             feature.states.push(format!(
                 "{node}: names published by mDNS on {}: {}",
                 link.name,

@@ -39,8 +39,17 @@ pub(crate) type Addresses = BTreeSet<IpAddr>;
 #[derive(Debug, Default)]
 pub(crate) struct Responder {
     names: BTreeMap<String, NameState>,
+    withdrawn: BTreeMap<String, Withdrawn>,
     /// The end of the pause after the last burst.
     paused_until: Option<Instant>,
+}
+
+/// A name that this node no longer answers, but that clients may have cached. No other node may have taken
+/// it over: a deleted Service can lose its endpoints, and so its address, before its name.
+#[derive(Debug)]
+struct Withdrawn {
+    goodbye: Message,
+    cached_until: Instant,
 }
 
 #[derive(Debug)]
@@ -76,8 +85,8 @@ enum Phase {
 }
 
 impl Responder {
-    /// Replaces the names. Returns goodbye messages for the removed names, except for those that still exist
-    /// and have only moved to another node.
+    /// Replaces the names. Returns goodbye messages for the removed names once they no longer exist. Until
+    /// then, they may have moved to another node.
     pub(crate) fn set_names(
         &mut self,
         names: BTreeMap<String, Addresses>,
@@ -105,13 +114,34 @@ impl Responder {
             self.names.insert(name, state);
         }
 
-        let mut goodbyes = Packets::default();
-        for (name, state) in &before {
-            if state.is_usable() && !exists(name) {
-                goodbyes.push(state.response(name, 0));
+        for (name, state) in before {
+            if state.is_usable() {
+                let withdrawn = Withdrawn {
+                    goodbye: state.response(&name, 0),
+                    cached_until: now + Duration::from_secs(TTL.into()),
+                };
+                self.withdrawn.insert(name, withdrawn);
             }
         }
+        self.withdrawn.retain(|_, withdrawn| now < withdrawn.cached_until);
+
+        let mut goodbyes = Packets::default();
+        for (_, withdrawn) in self.withdrawn.extract_if(.., |name, _| !exists(name)) {
+            goodbyes.push(withdrawn.goodbye);
+        }
         goodbyes.into_messages()
+    }
+
+    pub(crate) fn has_names(&self) -> bool {
+        !self.names.is_empty()
+    }
+
+    /// Until when a removed name may still need a goodbye.
+    pub(crate) fn goodbye_deadline(&self) -> Option<Instant> {
+        self.withdrawn
+            .values()
+            .map(|withdrawn| withdrawn.cached_until)
+            .max()
     }
 
     pub(crate) fn deadline(&self) -> Option<Instant> {

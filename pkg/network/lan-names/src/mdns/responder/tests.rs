@@ -53,6 +53,22 @@ fn a_name_is_probed_three_times_and_announced_twice() {
 }
 
 #[test]
+fn a_name_that_lost_its_address_first_gets_a_goodbye_while_it_may_be_cached() {
+    for (seconds, expected) in [(0, vec![0]), (TTL - 1, vec![0]), (TTL, vec![])] {
+        let mut now = Instant::now();
+        let mut link = [responder(1, now)];
+        run(&mut link, &mut now, 5, None);
+        assert!(link[0].set_names(BTreeMap::new(), |_| true, now).is_empty());
+
+        now += Duration::from_secs(seconds.into());
+        let goodbyes = link[0].set_names(BTreeMap::new(), |_| false, now);
+        let ttls: Vec<u32> = goodbyes.iter().map(|goodbye| goodbye.answers[0].ttl).collect();
+        assert_eq!(ttls, expected);
+        assert_eq!(link[0].goodbye_deadline(), None);
+    }
+}
+
+#[test]
 fn the_first_host_keeps_a_name_and_the_next_gets_it_later() {
     let mut now = Instant::now();
     let mut link = vec![responder(1, now)];
