@@ -88,8 +88,33 @@ pub(super) fn default_built_in(kind: &Kind, old: Option<&Value>, unpatched: &Val
         ("batch", "Job") => old.or(Some(unpatched)),
         _ => old,
     };
+    let mirrored: Vec<_> = mirrored_fields(kind)
+        .iter()
+        .map(|name| (*name, patched["spec"].get(name).cloned()))
+        .collect();
+
     (kind.default)(patched, old);
     schema::complete(kind, patched);
+
+    if let Some(Value::Object(spec)) = patched.get_mut("spec") {
+        for (name, value) in mirrored {
+            match value {
+                Some(value) => spec.insert(name.to_string(), value),
+                None => spec.remove(name),
+            };
+        }
+    }
+}
+
+/// The fields of the spec that are copied into each other. That must follow the last patch, which may change
+/// only one of them.
+fn mirrored_fields(kind: &Kind) -> &'static [&'static str] {
+    match (kind.group, kind.kind) {
+        ("", "Node") => &["podCIDR", "podCIDRs"],
+        ("", "PersistentVolumeClaim") => &["dataSource", "dataSourceRef"],
+        ("", "Service") => &["clusterIP", "clusterIPs"],
+        _ => &[],
+    }
 }
 
 impl Target<'_> {

@@ -157,3 +157,26 @@ async fn a_webhook_sees_the_defaults_for_the_patch_of_the_previous_one() {
         defaulted
     );
 }
+
+#[tokio::test]
+async fn a_field_is_mirrored_only_after_the_last_webhook() {
+    let server = TestServer::start().await;
+    let mocks = [Mock::start().await, Mock::start().await];
+    let for_services = json!({"rules": rules("", "v1", "services"),
+        "objectSelector": {"matchLabels": {"app": "a"}}});
+    let webhooks = [mocks[0].webhook("a", "/reply"), mocks[1].webhook("b", "/reply")];
+    configure(
+        &server,
+        MUTATING,
+        &webhooks.map(|webhook| merged(webhook, &for_services)),
+    )
+    .await;
+    for (mock, address) in mocks.iter().zip(["10.96.1.1", "10.96.1.2"]) {
+        mock.reply_with_patch(&json!([{"op": "add", "path": "/spec/clusterIP", "value": address}]));
+    }
+
+    let service =
+        json!({"metadata": {"name": "a", "labels": {"app": "a"}}, "spec": {"ports": [{"port": 80}]}});
+    let created = create(&server, &format!("{DEFAULT}/services"), service).await;
+    assert_eq!(created["spec"]["clusterIPs"], json!(["10.96.1.2"]));
+}
