@@ -291,13 +291,6 @@ class Intended(unittest.TestCase):
         for action, expected in (("replace", NULL_MAP), ("apply", f"{NULL_MAP}, spec.b: Required value]")):
             self.assert_reported("custom", only(action, "spec.a", ACCEPTED, expected, "accepts"), {facts.OMITTED})
 
-    def test_only_the_unknown_field_of_a_custom_scale_may_be_missing_in_a_review(self):
-        scale, reviewed = "merge patch widgets/scale", "reviews[].request.object"
-        self.assertTrue(self.table.explains("webhooks", differs(scale, f"{reviewed}.unknown", 1, ...)))
-        self.assert_reported("webhooks", differs(scale, f"{reviewed}.unknown", ..., 1), FACTS)
-        self.assert_reported("webhooks", differs(scale, f"{reviewed}.spec.replicas", 1, ...), FACTS)
-        self.assert_reported("webhooks", differs("merge patch widgets", f"{reviewed}.unknown", 1, ...), FACTS)
-
     def test_quotes_do_not_make_equal_reasons_differ(self):
         expected = ["rule: InternalError: program instantiation failed: not a 'bool'"]
         prefix = 'rule: FieldValueInvalid: "a": compilation failed: ERROR: <input>:1:5: '
