@@ -44,8 +44,8 @@ pub(crate) struct Responder {
     paused_until: Option<Instant>,
 }
 
-/// A name that this node no longer answers, but that clients may have cached. No other node may have taken
-/// it over: a deleted Service can lose its endpoints, and so its address, before its name.
+/// A name that this node no longer answers, but that clients may have cached. It need not have moved to
+/// another node: a deleted Service can lose its endpoints, and so its address, before its name.
 #[derive(Debug)]
 struct Withdrawn {
     goodbye: Message,
