@@ -22,6 +22,13 @@ const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
 /// the budget, so that a slow webhook does not hold the overflow slot.
 const BATCH_WEIGHT: usize = 1 << 20;
 
+/// What a conversion does with the fields that the target version's schema lacks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum UnknownFields {
+    Prune,
+    Keep,
+}
+
 impl Registry {
     /// Converts an object of any version of a kind.
     pub(crate) async fn convert(&self, object: Value, to: &'static Kind) -> Result<Value, ApiError> {
@@ -33,9 +40,25 @@ impl Registry {
         Ok(to.to_served(from.to_stored(object)))
     }
 
+    /// Like [`Registry::convert`], but does not prune a custom resource. A mutation in another version would
+    /// otherwise remove the fields that this version lacks.
+    pub(super) async fn convert_for_admission(
+        &self,
+        mut object: Value,
+        to: &'static Kind,
+    ) -> Result<Value, ApiError> {
+        let Some(custom) = self.catalog.custom(to)? else {
+            return self.convert(object, to).await;
+        };
+
+        self.convert_all(std::slice::from_mut(&mut object), &custom, UnknownFields::Keep)
+            .await?;
+        Ok(object)
+    }
+
     pub(super) async fn convert_custom(&self, object: Value, to: &CustomKind) -> Result<Value, ApiError> {
         let mut objects = [object];
-        self.convert_all(&mut objects, to).await?;
+        self.convert_all(&mut objects, to, UnknownFields::Prune).await?;
         let [object] = objects;
         Ok(object)
     }
@@ -82,7 +105,7 @@ impl Registry {
                 objects.push(object);
             }
 
-            self.convert_all(&mut objects, to).await?;
+            self.convert_all(&mut objects, to, UnknownFields::Prune).await?;
             for (entry, object) in batch.iter_mut().zip(objects) {
                 entry.value = object.to_string().into();
             }
@@ -93,7 +116,12 @@ impl Registry {
         Ok(())
     }
 
-    async fn convert_all(&self, objects: &mut [Value], to: &CustomKind) -> Result<(), ApiError> {
+    async fn convert_all(
+        &self,
+        objects: &mut [Value],
+        to: &CustomKind,
+        unknown_fields: UnknownFields,
+    ) -> Result<(), ApiError> {
         let desired = to.kind().api_version();
         let mut others: Vec<&mut Value> = objects
             .iter_mut()
@@ -124,7 +152,9 @@ impl Registry {
         let schema = to.schema()?;
         for object in others {
             object["apiVersion"] = desired.as_str().into();
-            schema.prune(object);
+            if unknown_fields == UnknownFields::Prune {
+                schema.prune(object);
+            }
         }
         Ok(())
     }

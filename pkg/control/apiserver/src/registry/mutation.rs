@@ -93,7 +93,10 @@ impl Registry {
                     let before = object::parse_bytes(unpatched.as_bytes())?;
                     is_edited = changes_generation(request, &before, &new);
                 }
-                rules::default(request, custom, &mut new, old)?;
+                // A custom resource has its defaults, and is pruned when it is stored.
+                if custom.is_none() {
+                    rules::default(request, None, &mut new, old)?;
+                }
                 self.check_growth(request.kind, old, &new)?;
                 object::check_depth(&new)?;
                 // As in Kubernetes, built-in admission also applies to what webhooks have added.

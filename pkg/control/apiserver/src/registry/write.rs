@@ -125,7 +125,9 @@ impl Registry {
 
         if let Some(custom) = &attempt.custom {
             // Reads rely on stored defaults, and a write to the scale is validated without them.
-            if request.subresource == Subresource::Scale && custom.version().storage {
+            // Mutations may have added unknown fields.
+            let is_incomplete = request.subresource == Subresource::Scale || attempt.chain.is_some();
+            if is_incomplete && custom.version().storage {
                 custom.complete(&mut new)?;
             }
             new = self.encode(new, custom).await?;

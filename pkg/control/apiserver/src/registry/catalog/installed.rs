@@ -170,8 +170,12 @@ impl CustomKind {
 
     /// Prunes and defaults an object of this version, for a write.
     pub(crate) fn complete(&self, object: &mut Value) -> Result<(), ApiError> {
-        self.prune_and_default(object)?
-            .map_err(|error| ApiError::new(Reason::RequestEntityTooLarge, error.to_string()))
+        self.prune_and_default(object)?.map_err(defaults_error)
+    }
+
+    /// Defaults an object of this version without pruning it.
+    pub(crate) fn default(&self, object: &mut Value) -> Result<(), ApiError> {
+        self.schema()?.try_default(object).map_err(defaults_error)
     }
 
     fn prune_and_default(&self, object: &mut Value) -> Result<Result<(), DefaultsTooLarge>, ApiError> {
@@ -193,6 +197,10 @@ impl CustomKind {
             .try_fold(&entry.value[..], |rest, part| rest.strip_prefix(part.as_bytes()));
         rest.is_some() && entry.revision > self.installed.serving.since
     }
+}
+
+fn defaults_error(error: DefaultsTooLarge) -> ApiError {
+    ApiError::new(Reason::RequestEntityTooLarge, error.to_string())
 }
 
 impl Versions for CustomKind {

@@ -119,7 +119,10 @@ impl<'a> Context<'a> {
         let mut objects = [old, new].map(|object| object.map(Cow::Borrowed));
         for object in objects.iter_mut().flatten() {
             if self.needs_conversion(object, version) {
-                let converted = self.registry.convert(Value::clone(object), version).await?;
+                let converted = self
+                    .registry
+                    .convert_for_admission(Value::clone(object), version)
+                    .await?;
                 *object = Cow::Owned(converted);
             }
         }

@@ -193,8 +193,16 @@ impl<'a> Mutator<'a> {
         }
 
         if context.needs_conversion(&mutated, context.write.kind) {
-            mutated = context.registry.convert(mutated, context.write.kind).await?;
-            context.registry.normalize(context.write, &mut mutated)?;
+            mutated = context
+                .registry
+                .convert_for_admission(mutated, context.write.kind)
+                .await?;
+            patches::decode_unpruned(context.write.kind, &mut mutated, |object| {
+                context.registry.normalize(context.write, object)
+            })?;
+            if context.write.kind.defined.is_none() {
+                patches::default_built_in(context.write.kind, old, new, &mut mutated);
+            }
         }
         Ok(Some(mutated))
     }

@@ -31,6 +31,8 @@ struct Target<'a> {
     kind: Option<&'static Kind>,
     /// The schema of a custom kind.
     schema: Option<&'a Schema>,
+    /// The kind of the request, which differs from `kind` for a Scale.
+    requested_kind: &'static Kind,
 }
 
 /// Returns the patched `objects.new`.
@@ -52,6 +54,7 @@ pub(super) fn apply(context: &Context<'_>, objects: Objects<'_>, patch: Patch) -
         object,
         kind,
         schema: custom.as_ref().map(CustomKind::schema).transpose()?,
+        requested_kind: context.write.kind,
     };
 
     let mut patched = match patch {
@@ -70,7 +73,7 @@ pub(super) fn apply(context: &Context<'_>, objects: Objects<'_>, patch: Patch) -
     }
 
     match (custom, kind) {
-        (Some(custom), _) => custom.complete(&mut patched)?,
+        (Some(custom), _) => custom.default(&mut patched)?,
         // The defaults of another version follow its conversion.
         (None, Some(kind)) if std::ptr::eq(kind, context.write.kind) => {
             default_built_in(kind, objects.old, object, &mut patched);
@@ -79,6 +82,45 @@ pub(super) fn apply(context: &Context<'_>, objects: Objects<'_>, patch: Patch) -
     }
 
     Ok(patched)
+}
+
+/// Decodes a patched object. As in Kubernetes, a custom resource keeps unknown fields until it is stored:
+/// another version may have them.
+pub(super) fn decode_unpruned<E>(
+    requested_kind: &Kind,
+    object: &mut Value,
+    decode: impl FnOnce(&mut Value) -> Result<(), E>,
+) -> Result<(), E> {
+    if requested_kind.defined.is_none() {
+        return decode(object);
+    }
+
+    let mut unpruned = object.clone();
+    unpruned["metadata"] = Value::Null;
+    decode(object)?;
+    restore_pruned(object, unpruned);
+    Ok(())
+}
+
+/// Adds the fields that only `unpruned` has, unless they are null.
+fn restore_pruned(value: &mut Value, unpruned: Value) {
+    match (value, unpruned) {
+        (Value::Object(fields), Value::Object(unpruned)) => {
+            for (name, unpruned) in unpruned {
+                if let Some(field) = fields.get_mut(&name) {
+                    restore_pruned(field, unpruned);
+                } else if !unpruned.is_null() {
+                    fields.insert(name, unpruned);
+                }
+            }
+        }
+        (Value::Array(items), Value::Array(unpruned)) => {
+            for (item, unpruned) in items.iter_mut().zip(unpruned) {
+                restore_pruned(item, unpruned);
+            }
+        }
+        _ => {}
+    }
 }
 
 /// Restores the defaults after a patch, because the next policy or webhook may rely on them.
@@ -118,13 +160,24 @@ fn mirrored_fields(kind: &Kind) -> &'static [&'static str] {
 }
 
 impl Target<'_> {
+    fn decode(
+        &self,
+        kind: &'static Kind,
+        object: &mut Value,
+        validation: FieldValidation,
+    ) -> anyhow::Result<()> {
+        decode_unpruned(self.requested_kind, object, |object| {
+            decode::check_schema(kind, self.schema, object, &[], validation).map(drop)
+        })
+    }
+
     fn merge(&self, applied: Value) -> Result<Value, Failure> {
         object::check_depth(&applied).map_err(|error| Failure::Policy(error.message))?;
 
         let mut merged = managed::mutate(self.kind, self.schema, self.object, applied)
             .map_err(|why| Failure::Policy(format!("error applying patch: {why}")))?;
         if let Some(kind) = self.kind {
-            decode::check_schema(kind, self.schema, &mut merged, &[], FieldValidation::Ignore)
+            self.decode(kind, &mut merged, FieldValidation::Ignore)
                 .map_err(|why| Failure::Policy(why.to_string()))?;
         }
 
@@ -163,13 +216,13 @@ impl Target<'_> {
         }
 
         if let Some(kind) = self.kind {
-            // Kubernetes decodes a built-in kind strictly, and prunes a custom resource.
-            let validation = if kind.is_custom() {
+            // Kubernetes decodes only built-in kinds strictly.
+            let validation = if self.requested_kind.is_custom() {
                 FieldValidation::Ignore
             } else {
                 FieldValidation::Strict
             };
-            decode::check_schema(kind, self.schema, &mut patched, &[], validation)
+            self.decode(kind, &mut patched, validation)
                 .map_err(|why| internal(&why.to_string()))?;
         }
 

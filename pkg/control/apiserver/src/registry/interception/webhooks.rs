@@ -13,7 +13,7 @@ use svcnet_api::{ApiError, Kind};
 
 use super::configuration::Hook;
 use super::context::{Context, VersionedObjects};
-use super::patches::default_built_in;
+use super::patches::{decode_unpruned, default_built_in};
 use crate::budget::too_many_requests;
 use crate::object::patch::{self, PatchKind};
 use crate::outbound::{CallError, reserve_for_response};
@@ -96,7 +96,7 @@ impl<'a> Mutator<'a> {
             {
                 // As in Kubernetes, the removal of a default still counts as a change.
                 let kind = context.write.kind;
-                if is_changed && !kind.is_custom() && patched["kind"] == kind.kind {
+                if is_changed && kind.defined.is_none() && patched["kind"] == kind.kind {
                     default_built_in(kind, old, new, &mut patched);
                 }
                 *new = patched;
@@ -257,7 +257,7 @@ async fn exchange(
         .map_err(|error| CallError::Failed(error.to_string()))
 }
 
-/// Patches the object that the webhook has seen, and returns it normalized, in the request's version.
+/// Patches the object that the webhook has seen, and returns it decoded, in the request's version.
 /// The failure policy does not cover these errors.
 async fn apply(
     context: &Context<'_>,
@@ -288,13 +288,19 @@ async fn apply(
 
     let requested_kind: &'static Kind = context.write.kind;
     if context.needs_conversion(&patched, requested_kind) {
-        patched = context.registry.convert(patched, requested_kind).await?;
+        if let Some(custom) = context.registry.catalog.custom(versioned.version)? {
+            custom.default(&mut patched)?;
+        }
+        patched = context
+            .registry
+            .convert_for_admission(patched, requested_kind)
+            .await?;
     }
 
-    context
-        .registry
-        .normalize(context.write, &mut patched)
-        .map_err(|error| patch_error(hook, &format!("returned a patch with an invalid result: {error}")))?;
+    decode_unpruned(requested_kind, &mut patched, |object| {
+        context.registry.normalize(context.write, object)
+    })
+    .map_err(|error| patch_error(hook, &format!("returned a patch with an invalid result: {error}")))?;
     Ok(patched)
 }
 

@@ -4,6 +4,7 @@ mod extension;
 mod garbage;
 mod lifecycle;
 mod limits;
+mod mutation;
 mod versions;
 
 use http::Method;

@@ -306,3 +306,19 @@ async fn a_mistyped_patch_of_a_binding_does_not_reach_the_pod() {
         assert_eq!(pod["metadata"]["annotations"]["a"], stored);
     }
 }
+
+#[tokio::test]
+async fn a_policy_sees_the_defaults_for_a_patch_in_another_version() {
+    let server = TestServer::start().await;
+    let add = "[JSONPatch{op: 'add', path: '/spec/parentRefs', value: [{'name': 'g'}]}]";
+    let older = json!({"matchConstraints": {"resourceRules": rules("*", "v1beta1", "httproutes")}});
+    install(&server, "p", &[add], &older, &json!({})).await;
+    let copy = "Object{metadata: Object.metadata{labels: {'parent': object.spec.parentRefs[0].kind}}}";
+    install(&server, "q", &[copy], &matching("httproutes"), &json!({})).await;
+
+    let routes = "/apis/gateway.networking.k8s.io/v1/namespaces/default/httproutes";
+    let route = json!({"apiVersion": "gateway.networking.k8s.io/v1", "kind": "HTTPRoute",
+        "metadata": {"name": "a"}, "spec": {}});
+    let created = create(&server, routes, route).await;
+    assert_eq!(created["metadata"]["labels"]["parent"], "Gateway");
+}
