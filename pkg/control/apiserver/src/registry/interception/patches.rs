@@ -166,9 +166,13 @@ impl Target<'_> {
         object: &mut Value,
         validation: FieldValidation,
     ) -> anyhow::Result<()> {
-        decode_unpruned(self.requested_kind, object, |object| {
-            decode::check_schema(kind, self.schema, object, &[], validation).map(drop)
-        })
+        let check =
+            |object: &mut Value| decode::check_schema(kind, self.schema, object, &[], validation).map(drop);
+        // Another version is decoded after its conversion: its schema would remove valid nulls.
+        if self.schema.is_some() && kind.version != self.requested_kind.version {
+            return check(&mut object.clone());
+        }
+        decode_unpruned(self.requested_kind, object, check)
     }
 
     fn merge(&self, applied: Value) -> Result<Value, Failure> {

@@ -48,7 +48,7 @@ async fn a_mutation_in_another_version_keeps_the_fields_that_it_lacks() {
     let mut newer = version("v2", true);
     newer["selectableFields"] = json!([]);
     newer["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["size"] =
-        json!({"type": "integer"});
+        json!({"type": "integer", "nullable": true});
     let mut widgets = definition("Widget");
     widgets["spec"]["versions"] = json!([version("v1", false), newer]);
     define(&server, widgets).await;
@@ -80,6 +80,15 @@ async fn a_mutation_in_another_version_keeps_the_fields_that_it_lacks() {
     add_policy(&server, "widgets").await;
     let created = create(&server, &path, sized("b")).await;
     assert_eq!(created["spec"], json!({"color": "red", "replicas": 5, "size": 3}));
+
+    mock.reply_with_patch(&json!([]));
+    let mut with_null = sized("c");
+    with_null["spec"]["size"] = json!(null);
+    let created = create(&server, &path, with_null).await;
+    assert_eq!(
+        created["spec"],
+        json!({"color": "red", "replicas": 5, "size": null})
+    );
 }
 
 #[tokio::test]
