@@ -1,21 +1,23 @@
 """The disk of a Debian system with systemd: packages unpacked below the cache, written as an ext4 image for each run."""
 
+import dataclasses
 import hashlib
 import os
 import shutil
 from pathlib import Path
 
 import initramfs
+import machine
 import neighbours
 import packages
 
 # A bootable system, and the programs that install.sh and the test call. `usr-is-merged` and `mawk` replace alternatives that
 # depend on perl.
-PACKAGES = {
+BASE = {
     *("base-files", "base-passwd", "coreutils", "curl", "dash", "diffutils", "findutils", "grep", "hostname", "iproute2"),
-    *("kmod", "mawk", "mount", "procps", "sed", "systemd", "systemd-sysv", "udev", "usr-is-merged", "util-linux"),
-    *neighbours.PACKAGES,
+    *("kmod", "mawk", "mount", "procps", "sed", "systemd", "systemd-sysv", "udev", "util-linux"),
 }
+PACKAGES = {*BASE, "usr-is-merged", *neighbours.PACKAGES}
 # Needed to find the root file system; udev loads the rest, as on any host.
 ROOT_MODULES = ("kernel/drivers/virtio/virtio_pci.ko", "kernel/drivers/block/virtio_blk.ko", "kernel/fs/ext4/ext4.ko")
 # Not needed here; each takes seconds in an emulated boot.
@@ -23,7 +25,7 @@ MASKED = (
     *("getty.target", "systemd-logind.service", "systemd-update-utmp.service", "systemd-update-utmp-runlevel.service"),
     *("systemd-binfmt.service", "systemd-pstore.service", "systemd-hwdb-update.service", "e2scrub_reap.service"),
 )
-DISK_BYTES = 2 << 30
+DISK_BYTES = 4 << 30
 
 # Like Debian's `allow-hotplug eth0`: no unit waits for the address, so network-online.target is reached without one.
 NETWORK = """\
@@ -49,12 +51,36 @@ def system(cache: Path, root: packages.Root) -> Path:
             shutil.rmtree(old)
         scratch = cache / "debian-new"
         packages.unpack(packages.download(cache, PACKAGES), scratch)
-        configure(scratch, root)
+        configure(scratch)
+        neighbours.configure(scratch)
+        shutil.copytree(root.modules, scratch / "lib/modules" / root.kernel_version, copy_function=os.link)
         scratch.rename(tree)
     return tree
 
 
-def configure(tree: Path, root: packages.Root) -> None:
+def trixie(cache: Path, native: packages.Root) -> packages.Root:
+    """Debian 13 with its own kernel and AppArmor, and in `runtime/` beside it, its containerd and runc."""
+    architecture = dataclasses.replace(packages.AMD64, suite="trixie")
+    kernel = architecture.kernels[0]
+    folder = cache / f"trixie-{hashlib.sha256(Path(__file__).read_bytes()).hexdigest()[:12]}"
+    if not folder.exists():
+        print("fetching the packages of Debian 13 (once)", flush=True)
+        for old in cache.glob("trixie-*"):
+            shutil.rmtree(old)
+        scratch = cache / "trixie-new"
+        tree = scratch / "system"
+        wanted = {*BASE, "apparmor", "bash", "libc-bin", packages.BUSYBOX}
+        packages.unpack(packages.download(scratch, wanted, architecture=architecture, kernels=[kernel.package]), tree)
+        packages.unpack(packages.download(scratch, {"containerd"}, architecture=architecture), scratch / "runtime")
+        packages.index_modules(packages.Root(tree, architecture, kernel, native))
+        configure(tree)
+        (tree / "usr/bin/awk").symlink_to("mawk")
+        enable(tree, "/lib/systemd/system/apparmor.service")
+        scratch.rename(folder)
+    return packages.Root(folder / "system", architecture, kernel, native)
+
+
+def configure(tree: Path) -> None:
     """Does the work of the packages' scripts and of an administrator."""
     for name in ("passwd", "group"):
         shutil.copy(tree / f"usr/share/base-passwd/{name}.master", tree / "etc" / name)
@@ -70,9 +96,6 @@ def configure(tree: Path, root: packages.Root) -> None:
         (units / unit).unlink(missing_ok=True)
         (units / unit).symlink_to("/dev/null")
     enable(tree, "/lib/systemd/system/systemd-networkd.service")
-    neighbours.configure(tree)
-    modules = tree / "lib/modules" / root.kernel_version
-    shutil.copytree(root.modules, modules, copy_function=os.link)
 
 
 def enable(tree: Path, unit: str) -> None:
@@ -104,6 +127,21 @@ def disk(image: Path, tree: Path, files: dict[str, Path], units: list[Path]) -> 
     # Without root, the files belong to root in a user namespace, and so in the image.
     packages.run(make if os.geteuid() == 0 else ["unshare", "-r", *make])
     shutil.rmtree(staged)
+
+
+def qemu(image: Path, root: packages.Root, accel: str, memory: int, kernel_options: str) -> list[str]:
+    """The command that boots a disk image, without a network. `memory` is in MB."""
+    initrd = image.with_suffix(".initramfs")
+    first_stage(initrd, root)
+    common = "console=ttyS0 panic=-1 loglevel=4 random.trust_cpu=on net.ifnames=0 systemd.show_status=false"
+    return [
+        *root.qemu(),
+        *("-machine", "pc", "-accel", accel, "-cpu", "host" if accel == "kvm" else "max,la57=off"),
+        *("-m", str(memory), "-nodefaults", "-display", "none"),
+        *("-kernel", str(root.kernel), "-initrd", str(initrd)),
+        *("-append", f"{common} {machine.BUSY_HOST} {kernel_options}"),
+        *("-drive", f"file={image},format=raw,if=virtio"),
+    ]
 
 
 def first_stage(out: Path, root: packages.Root) -> None:
