@@ -21,13 +21,28 @@ const LABEL_EXCLUDE_DISRUPTION: &str = "node.kubernetes.io/exclude-disruption";
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
+const DISK_PRESSURE: &str = "node.kubernetes.io/disk-pressure";
+const MEMORY_PRESSURE: &str = "node.kubernetes.io/memory-pressure";
+const PID_PRESSURE: &str = "node.kubernetes.io/pid-pressure";
+const NETWORK_UNAVAILABLE: &str = "node.kubernetes.io/network-unavailable";
+/// The conditions that keep new pods off a node while they are true, with the keys of their taints.
+const CONDITIONS: [(&str, &str); 4] = [
+    ("DiskPressure", DISK_PRESSURE),
+    ("MemoryPressure", MEMORY_PRESSURE),
+    ("PIDPressure", PID_PRESSURE),
+    ("NetworkUnavailable", NETWORK_UNAVAILABLE),
+];
 /// Taints that depend on the state of a node. All others belong to users.
-const MANAGED: [(&str, TaintEffect); 5] = [
+const MANAGED: [(&str, TaintEffect); 9] = [
     (NOT_READY, TaintEffect::NoSchedule),
     (NOT_READY, TaintEffect::NoExecute),
     (UNREACHABLE, TaintEffect::NoSchedule),
     (UNREACHABLE, TaintEffect::NoExecute),
     (UNSCHEDULABLE, TaintEffect::NoSchedule),
+    (DISK_PRESSURE, TaintEffect::NoSchedule),
+    (MEMORY_PRESSURE, TaintEffect::NoSchedule),
+    (PID_PRESSURE, TaintEffect::NoSchedule),
+    (NETWORK_UNAVAILABLE, TaintEffect::NoSchedule),
 ];
 /// The default of the admission plugin DefaultTolerationSeconds, for pods without a matching toleration.
 const DEFAULT_TOLERATION: Duration = Duration::from_secs(300);
@@ -38,9 +53,8 @@ pub(super) struct NodeState {
     pub(super) health: NodeHealth,
     pub(super) has_kubelet: bool,
     taints: Vec<Taint>,
-    /// The taint key that corresponds to the node's `Ready` condition.
-    failure: Option<&'static str>,
-    is_cordoned: bool,
+    /// The keys of the managed taints that the node's state calls for.
+    desired_keys: Vec<&'static str>,
 }
 
 pub(super) fn is_managed(taint: &Taint) -> bool {
@@ -58,6 +72,15 @@ impl NodeState {
             Some(ConditionStatus::Unknown) => Some(UNREACHABLE),
             _ => None,
         };
+
+        let is_true =
+            |type_| node::condition(node, type_).is_some_and(|c| ConditionStatus::True.matches(&c.status));
+        let desired_keys = CONDITIONS
+            .into_iter()
+            .filter_map(|(type_, key)| is_true(type_).then_some(key))
+            .chain(failure)
+            .chain(node::is_cordoned(node).then_some(UNSCHEDULABLE))
+            .collect();
 
         let labels = node.labels();
         let taints = node::taints(node);
@@ -79,8 +102,7 @@ impl NodeState {
             health,
             has_kubelet: node::has_kubelet(node),
             taints: taints.to_vec(),
-            failure,
-            is_cordoned: node::is_cordoned(node),
+            desired_keys,
         }
     }
 
@@ -92,9 +114,7 @@ impl NodeState {
         let mut desired: Vec<Taint> = observed.iter().filter(|t| !is_managed(t)).cloned().collect();
         for (key, effect) in &MANAGED {
             let is_allowed = may_evict || *effect != TaintEffect::NoExecute;
-            let marks_failure = Some(*key) == self.failure && is_allowed;
-            let marks_cordon = self.is_cordoned && *key == UNSCHEDULABLE;
-            if !marks_failure && !marks_cordon {
+            if !is_allowed || !self.desired_keys.contains(key) {
                 continue;
             }
 
@@ -166,10 +186,14 @@ mod tests {
     use super::*;
 
     fn desired_taints(spec: Value, ready: &str) -> Option<Vec<String>> {
+        taints_for_condition(spec, "Ready", ready)
+    }
+
+    fn taints_for_condition(spec: Value, type_: &str, status: &str) -> Option<Vec<String>> {
         let object = json!({
             "metadata": {},
             "spec": spec,
-            "status": {"conditions": [{"type": "Ready", "status": ready}]},
+            "status": {"conditions": [{"type": type_, "status": status}]},
         });
         let node = NodeState::of(&serde_json::from_value(object).unwrap());
         let taints = node.desired_taints(true, Timestamp::UNIX_EPOCH)?;
@@ -217,6 +241,35 @@ mod tests {
             None,
             "in any order"
         );
+    }
+
+    #[test]
+    fn pressure_and_a_missing_network_taint_a_node_while_they_last() {
+        for (type_, name) in [
+            ("DiskPressure", "disk-pressure"),
+            ("MemoryPressure", "memory-pressure"),
+            ("PIDPressure", "pid-pressure"),
+            ("NetworkUnavailable", "network-unavailable"),
+        ] {
+            let key = format!("node.kubernetes.io/{name}");
+            assert_eq!(
+                taints_for_condition(json!({}), type_, "True").unwrap(),
+                [format!("{key}:NoSchedule")]
+            );
+
+            // With another effect, the taint belongs to a user.
+            let tainted = json!({"taints": [
+                {"key": key, "effect": "NoSchedule"},
+                {"key": key, "effect": "NoExecute"},
+            ]});
+            assert_eq!(taints_for_condition(tainted.clone(), type_, "True"), None);
+            for status in ["False", "Unknown"] {
+                assert_eq!(
+                    taints_for_condition(tainted.clone(), type_, status).unwrap(),
+                    [format!("{key}:NoExecute")]
+                );
+            }
+        }
     }
 
     /// How long a pod with these tolerations stays on a node with NoExecute taints of these keys.

@@ -1,5 +1,5 @@
-//! Taints nodes that are not ready, unreachable or cordoned, and evicts pods that do not tolerate a NoExecute
-//! taint, as Kubernetes' node lifecycle and taint eviction controllers do.
+//! Taints nodes that have failed, are under pressure or are cordoned, and evicts pods that do not tolerate a
+//! NoExecute taint, as Kubernetes' node lifecycle and taint eviction controllers do.
 //!
 //! An eviction is a graceful deletion. The pod stays until its node confirms, so an unreachable node never
 //! causes a second copy of a StatefulSet's pod.
