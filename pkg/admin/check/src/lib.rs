@@ -10,6 +10,7 @@
 //! | `cluster_ranges` | refuses conflicting ranges when a node starts, and new gateways later |
 //! | `pod_network` | faults that the probes of a running agent found |
 //! | `features` | the state of its optional features |
+//! | [`services`] | the state of svcnet's services, and their control through systemd or OpenRC |
 //! | [`settings`] | the properties of each setting, for commands that check, copy or save settings |
 
 pub mod cluster_ranges;
@@ -22,6 +23,7 @@ mod host;
 mod kernel_features;
 mod pod_network;
 pub mod range_overlaps;
+pub mod services;
 pub mod settings;
 
 use svcnet_firewall::Settings;

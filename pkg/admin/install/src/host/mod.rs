@@ -4,7 +4,6 @@ pub(crate) mod binary;
 pub(crate) mod disk;
 pub(crate) mod etcd;
 pub(crate) mod record;
-pub(crate) mod services;
 pub(crate) mod settings;
 pub(crate) mod unit_files;
 pub(crate) mod user_files;
@@ -17,6 +16,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail};
 use nix::unistd::{AccessFlags, access, geteuid};
 use serde::{Deserialize, Serialize};
+pub(crate) use svcnet_check::services;
 
 use self::binary::Binary;
 use self::record::Record;
@@ -28,6 +28,7 @@ pub(crate) const DEFAULT_CONFIG: &str = "/etc/svcnet/config.yaml";
 const DEFAULT_BIN_DIR: &str = "/usr/local/bin";
 /// For systems with a read-only /usr.
 const FALLBACK_BIN_DIR: &str = "/opt/bin";
+const LOG_LINES: usize = 20;
 const PACKAGE_UNIT: &str = "/usr/lib/systemd/system/svcnet-server.service";
 
 /// The main service of a host.
@@ -203,6 +204,13 @@ impl Host {
             Some(self.binary_at(&path))
         } else {
             None
+        }
+    }
+
+    /// Prints the last lines of a service's log.
+    pub(crate) fn show_log(&self, unit: Unit) {
+        if let Some(log) = self.init.log(unit, LOG_LINES) {
+            print_line(format_args!("\nThe log of {unit}:\n{log}"));
         }
     }
 

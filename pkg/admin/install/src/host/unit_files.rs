@@ -105,7 +105,7 @@ fn systemd(unit: Unit, paths: &Paths, data_paths: &[&Path]) -> String {
         // As in containerd's own unit. OOMScoreAdjust is ignored where it is not permitted.
         Unit::Containerd => "Delegate=yes\nTasksMax=infinity\nOOMScoreAdjust=-999\n".to_string(),
         Unit::Etcd => "OOMScoreAdjust=-999\n".to_string(),
-        Unit::Kubelet => String::new(),
+        _ => String::new(),
     };
 
     format!(
@@ -143,7 +143,7 @@ fn openrc(unit: Unit, paths: &Paths) -> String {
         Unit::Kubelet => " cgroups containerd crio svcnet-containerd svcnet-server svcnet-agent",
         Unit::Containerd => " cgroups",
         Unit::Server => " svcnet-etcd",
-        Unit::Etcd | Unit::Agent => "",
+        _ => "",
     };
     // OpenRC ignores a wanted service that does not exist, and does not restart it with the server.
     let wanted = if unit == Unit::Server { " svcnet-etcd" } else { "" };

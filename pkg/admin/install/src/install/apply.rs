@@ -402,12 +402,12 @@ async fn run_test_pod(request: &InstallRequest, desired: &Desired) -> Result<(),
 
 fn show_logs(host: &Host, desired: &Desired, failed: Unit) {
     if failed == Unit::Kubelet && desired.units.contains(&Unit::Containerd) {
-        host.init.show_log(Unit::Containerd);
+        host.show_log(Unit::Containerd);
     }
     if failed == Unit::Server && desired.units.contains(&Unit::Etcd) {
-        host.init.show_log(Unit::Etcd);
+        host.show_log(Unit::Etcd);
     }
-    host.init.show_log(failed);
+    host.show_log(failed);
 }
 
 /// Handles a failure before any service has been started or restarted, and returns the error for the user.

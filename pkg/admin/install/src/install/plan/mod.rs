@@ -175,7 +175,7 @@ fn services(desired: &Desired, observed: &Observed, is_changed: bool) -> Vec<Ser
         let must_restart = match unit {
             Unit::Etcd => desired.replaces_etcd || observed.etcd.needs_restart,
             Unit::Containerd => is_changed || observed.has_new_registries,
-            Unit::Server | Unit::Agent | Unit::Kubelet => is_changed,
+            _ => is_changed,
         };
 
         if !observed.running.contains(&unit) || operations.contains(&ServiceOperation::Stop(unit)) {

@@ -1,21 +1,27 @@
-//! Controls svcnet's services through systemd or OpenRC.
+//! Queries and controls svcnet's services through systemd or OpenRC. All calls block, and have a timeout.
+
+mod log;
+mod program;
+mod state;
 
 use std::fmt::{self, Display};
-use std::io::{Read as _, Seek as _};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use serde::{Deserialize, Serialize};
+use svcnet_files::search_path;
 
-use super::{disk, print_line, user_files};
+use self::program::{query, run};
+pub use self::state::{Service, State};
 
-const LOG_LINES: &str = "20";
+/// Where OpenRC keeps the state of services.
+const OPENRC_DIR: &str = "/run/openrc";
 
 /// A service. The variants are in start order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Unit {
+#[non_exhaustive]
+pub enum Unit {
     Containerd,
     Etcd,
     Server,
@@ -24,7 +30,7 @@ pub(crate) enum Unit {
 }
 
 impl Unit {
-    pub(crate) const ALL: [Self; 5] = [
+    pub const ALL: [Self; 5] = [
         Self::Containerd,
         Self::Etcd,
         Self::Server,
@@ -32,7 +38,7 @@ impl Unit {
         Self::Kubelet,
     ];
 
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Containerd => "containerd",
             Self::Etcd => "etcd",
@@ -43,7 +49,7 @@ impl Unit {
     }
 
     /// The subcommand that the service runs.
-    pub(crate) fn command(self) -> &'static str {
+    pub fn command(self) -> &'static str {
         if self == Self::Etcd {
             "etcd run"
         } else {
@@ -51,17 +57,17 @@ impl Unit {
         }
     }
 
-    pub(crate) fn is_main(self) -> bool {
+    pub fn is_main(self) -> bool {
         matches!(self, Self::Server | Self::Agent)
     }
 
     /// The service's log file under OpenRC.
-    pub(crate) fn log_file(self) -> String {
-        format!("/var/log/{self}.log")
+    pub fn log_file(self) -> String {
+        log::file(self)
     }
 
     /// The logrotate configuration for [`Self::log_file`].
-    pub(crate) fn logrotate_file(self) -> PathBuf {
+    pub fn logrotate_file(self) -> PathBuf {
         PathBuf::from(format!("/etc/logrotate.d/{self}"))
     }
 }
@@ -73,15 +79,27 @@ impl Display for Unit {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verb {
+#[non_exhaustive]
+pub enum Verb {
     Start,
     Restart,
     Stop,
 }
 
+impl Verb {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Start => "start",
+            Self::Restart => "restart",
+            Self::Stop => "stop",
+        }
+    }
+}
+
 /// The host's service manager.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Init {
+#[non_exhaustive]
+pub enum Init {
     Systemd,
     OpenRc,
     /// The user starts svcnet by hand.
@@ -89,17 +107,22 @@ pub(crate) enum Init {
 }
 
 impl Init {
-    pub(crate) fn detect() -> Self {
+    pub fn detect() -> Self {
         if Path::new("/run/systemd/system").is_dir() {
             return Self::Systemd;
         }
-        if user_files::has_program("rc-service") && Path::new("/etc/init.d").is_dir() {
+        // The PATH of other users than root may lack the program.
+        let has_openrc = Path::new(OPENRC_DIR).join("softlevel").exists()
+            || search_path::candidates("rc-service")
+                .iter()
+                .any(|file| file.is_file());
+        if has_openrc && Path::new("/etc/init.d").is_dir() {
             return Self::OpenRc;
         }
         Self::None
     }
 
-    pub(crate) fn unit_file(self, unit: Unit) -> Option<PathBuf> {
+    pub fn unit_file(self, unit: Unit) -> Option<PathBuf> {
         match self {
             Self::Systemd => Some(format!("/etc/systemd/system/{unit}.service").into()),
             Self::OpenRc => Some(format!("/etc/init.d/{unit}").into()),
@@ -107,12 +130,16 @@ impl Init {
         }
     }
 
-    pub(crate) fn is_installed(self, unit: Unit) -> bool {
+    pub fn is_installed(self, unit: Unit) -> bool {
         self.unit_file(unit).is_some_and(|file| file.exists())
     }
 
+    fn is_packaged(self, unit: Unit) -> bool {
+        self == Self::Systemd && Path::new(&format!("/usr/lib/systemd/system/{unit}.service")).exists()
+    }
+
     /// An enabled etcd starts whenever the server does, not at boot.
-    pub(crate) fn is_enabled(self, unit: Unit) -> bool {
+    pub fn is_enabled(self, unit: Unit) -> bool {
         let link = match self {
             Self::Systemd if unit == Unit::Etcd => {
                 format!(
@@ -126,29 +153,63 @@ impl Init {
             Self::OpenRc => format!("/etc/runlevels/default/{unit}"),
             Self::None => return false,
         };
-        disk::exists(Path::new(&link))
+        Path::new(&link).is_symlink()
     }
 
-    /// A service that waits for its next restart counts as running.
-    pub(crate) fn is_running(self, unit: Unit) -> bool {
+    /// A service that waits for its next restart counts as running, and so does one whose state is unknown.
+    pub fn is_running(self, unit: Unit) -> bool {
+        self.state(unit) != State::Stopped
+    }
+
+    /// Restarts a service unless it is stopped or the host is shutting down, and returns whether it did. The
+    /// restart may complete later. Pods keep running.
+    pub fn try_restart(self, unit: Unit) -> anyhow::Result<bool> {
+        match self.state(unit) {
+            State::Stopped => return Ok(false),
+            State::Unknown(reason) => bail!(reason),
+            State::Running | State::Crashing => {}
+        }
+        if self.is_shutting_down()? {
+            return Ok(false);
+        }
+
         let name = unit.to_string();
         match self {
-            Self::Systemd => Command::new("systemctl")
-                .args(["is-active", &name])
-                .output()
-                .is_ok_and(|output| output.status.success() || output.stdout.trim_ascii() == b"activating"),
-            Self::OpenRc => run("rc-service", &["--quiet", &name, "status"]).is_ok(),
+            // The job must not replace one that stops the service. It may be ordered after a restart of the
+            // caller, which therefore cannot wait for it.
+            Self::Systemd => {
+                _ = query(
+                    "systemctl",
+                    &["try-restart", "--job-mode=fail", "--no-block", &name],
+                )?
+            }
+            Self::OpenRc => run("rc-service", &["--ifstarted", &name, "restart"])?,
+            Self::None => {}
+        }
+        Ok(true)
+    }
+
+    fn is_shutting_down(self) -> anyhow::Result<bool> {
+        Ok(match self {
+            Self::Systemd => {
+                query("systemctl", &["show", "--value", "--property=SystemState"])?.trim() == "stopping"
+            }
+            Self::OpenRc => Path::new(OPENRC_DIR).join("rc.stopping").exists(),
             Self::None => false,
+        })
+    }
+
+    /// The command with which the user controls a [`Unit`] or any other service.
+    pub fn command_line(self, verb: Verb, service: impl Display) -> String {
+        let verb = verb.name();
+        match self {
+            Self::OpenRc => format!("rc-service {service} {verb}"),
+            Self::Systemd | Self::None => format!("systemctl {verb} {service}"),
         }
     }
 
-    pub(crate) fn control(self, verb: Verb, unit: Unit) -> anyhow::Result<()> {
-        let verb = match verb {
-            Verb::Start => "start",
-            Verb::Restart => "restart",
-            Verb::Stop => "stop",
-        };
-
+    pub fn control(self, verb: Verb, unit: Unit) -> anyhow::Result<()> {
+        let verb = verb.name();
         let name = unit.to_string();
         match self {
             Self::Systemd => run("systemctl", &[verb, &name]),
@@ -157,7 +218,7 @@ impl Init {
         }
     }
 
-    pub(crate) fn enable(self, unit: Unit) -> anyhow::Result<()> {
+    pub fn enable(self, unit: Unit) -> anyhow::Result<()> {
         let name = unit.to_string();
         match self {
             Self::Systemd => run("systemctl", &["enable", "--quiet", &name]),
@@ -167,7 +228,7 @@ impl Init {
     }
 
     /// Disables a stopped service, and clears its failed state, which would keep it in systemd's list.
-    pub(crate) fn disable(self, unit: Unit) -> anyhow::Result<()> {
+    pub fn disable(self, unit: Unit) -> anyhow::Result<()> {
         let name = unit.to_string();
         match self {
             Self::Systemd => {
@@ -183,55 +244,10 @@ impl Init {
     }
 
     /// Makes the service manager read changed unit files.
-    pub(crate) fn reload(self) -> anyhow::Result<()> {
+    pub fn reload(self) -> anyhow::Result<()> {
         match self {
             Self::Systemd => run("systemctl", &["daemon-reload"]),
             Self::OpenRc | Self::None => Ok(()),
         }
     }
-
-    /// Prints the last lines of a service's log.
-    pub(crate) fn show_log(self, unit: Unit) {
-        let output = match self {
-            Self::Systemd => Command::new("journalctl")
-                .args(["--no-pager", "--output=cat", "--lines", LOG_LINES])
-                .arg(format!("--unit={unit}"))
-                .output(),
-            Self::OpenRc => Command::new("tail")
-                .args(["-n", LOG_LINES, &unit.log_file()])
-                .output(),
-            Self::None => return,
-        };
-
-        if let Ok(output) = output {
-            print_line(format_args!(
-                "\nThe log of {unit}:\n{}",
-                String::from_utf8_lossy(&output.stdout)
-            ));
-        }
-    }
-}
-
-fn run(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
-    // A service that OpenRC starts may inherit the output, so a pipe might never be closed.
-    let mut errors = tempfile::tempfile().ok();
-    let stderr = errors.as_ref().and_then(|file| file.try_clone().ok());
-    let status = Command::new(program)
-        .args(arguments)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(stderr.map_or_else(Stdio::inherit, Stdio::from))
-        .status()
-        .with_context(|| format!("run {program}"))?;
-    if status.success() {
-        return Ok(());
-    }
-
-    let mut text = String::new();
-    if let Some(file) = &mut errors {
-        _ = file.rewind();
-        _ = file.read_to_string(&mut text);
-    }
-
-    bail!("`{program} {}` failed: {}", arguments.join(" "), text.trim())
 }
