@@ -24,7 +24,7 @@ pub use client::create::create;
 pub use client::denial::is_policy_denial;
 pub use client::node_kubeconfig::node_of;
 pub use client::reason::{reason, short};
-pub use client::tls_reason::{refused_certificate, rejoin_instructions};
+pub use client::tls_reason::{is_refused_as_expired, refused_certificate, rejoin_instructions};
 pub use client::{
     any_certificate, clock, connect, foreign, kubeconfig, lenient, resolv_conf, resolve, servers,
 };

@@ -21,6 +21,14 @@ pub fn refused_certificate(error: &(dyn error::Error + 'static)) -> Option<Strin
     tls_error(error).and_then(tls_reason)
 }
 
+/// Whether the server has rejected this client's certificate because it has expired by the server's clock.
+pub fn is_refused_as_expired(error: &(dyn error::Error + 'static)) -> bool {
+    matches!(
+        tls_error(error),
+        Some(Error::AlertReceived(AlertDescription::CertificateExpired))
+    )
+}
+
 /// Explains a TLS error, identically for repeated attempts. Returns `None` if the error's own message is
 /// sufficient.
 pub(crate) fn tls_reason(error: &Error) -> Option<String> {
@@ -62,16 +70,19 @@ fn server_rejection(reason: &CertificateError) -> Option<String> {
 
 /// Why the server rejects this client's certificate.
 fn client_rejection(alert: AlertDescription) -> Option<String> {
+    let rejoin = rejoin_instructions("NAME");
     let reason = match alert {
-        AlertDescription::CertificateExpired => "has expired",
+        // After a clock step, a server refuses its own roles until it has replaced their certificates.
+        AlertDescription::CertificateExpired => format!(
+            "has expired: check the server's clock. If it is correct and an agent stays refused, {rejoin}"
+        ),
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            "is signed by the CA of another cluster"
+            format!("is signed by the CA of another cluster: {rejoin}")
         }
         _ => return None,
     };
     Some(format!(
-        "the server refuses the certificate of this client, which {reason}: {}",
-        rejoin_instructions("NAME")
+        "the server refuses the certificate of this client, which {reason}"
     ))
 }
 
@@ -104,9 +115,9 @@ mod tests {
 
         assert_eq!(
             explain(Error::AlertReceived(AlertDescription::CertificateExpired)),
-            "the server refuses the certificate of this client, which has expired: create a token on the \
-             server (svcnet token create --role join --node NAME) and start the agent with it \
-             (--token-file)"
+            "the server refuses the certificate of this client, which has expired: check the server's \
+             clock. If it is correct and an agent stays refused, create a token on the server (svcnet token \
+             create --role join --node NAME) and start the agent with it (--token-file)"
         );
         assert_eq!(tls_reason(&Error::NoCertificatesPresented), None);
     }

@@ -78,7 +78,7 @@ fn now() -> u64 {
 }
 
 /// Returns the server's time in seconds since the Unix epoch, from the `Date` header.
-async fn server_time(client: &kube::Client) -> Option<u64> {
+pub async fn server_time(client: &kube::Client) -> Option<u64> {
     let request = http::Request::get("/version")
         .body(kube::client::Body::empty())
         .ok()?;
@@ -92,12 +92,12 @@ async fn server_time(client: &kube::Client) -> Option<u64> {
     u64::try_from(time.ok()?.as_second()).ok()
 }
 
-/// Whether the certificate has expired, so that the node has to join again.
+/// Whether the certificate has expired by this host's clock. The server may still accept it.
 pub fn has_expired(kubeconfig: &Path) -> bool {
     expired_at(kubeconfig).is_some()
 }
 
-/// When the certificate of a kubeconfig expired; none if it has not.
+/// When the certificate of a kubeconfig expired by this host's clock; none if it has not.
 pub fn expired_at(kubeconfig: &Path) -> Option<Timestamp> {
     let not_after = Validity::of(kubeconfig)?.not_after;
     if not_after > now() {
