@@ -103,7 +103,17 @@ impl Runtime {
 
     /// Makes a call, as in `RuntimeService/Version`.
     pub async fn call<T: Message + Default>(&self, method: &str, request: &impl Message) -> Result<T, Error> {
-        timeout(CALL_TIMEOUT, self.exchange(method, request))
+        self.call_within(CALL_TIMEOUT, method, request).await
+    }
+
+    /// Like [`Self::call`], with another timeout.
+    pub async fn call_within<T: Message + Default>(
+        &self,
+        limit: Duration,
+        method: &str,
+        request: &impl Message,
+    ) -> Result<T, Error> {
+        timeout(limit, self.exchange(method, request))
             .await
             .map_err(|_| Error::TimedOut(method.to_string()))?
     }
