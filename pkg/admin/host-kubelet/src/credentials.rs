@@ -10,7 +10,7 @@ use jiff::{SignedDuration, Timestamp};
 use kube::config::Kubeconfig;
 use secrecy::ExposeSecret as _;
 use serde_json::{Value, json};
-use svcnet_runtime::kubeconfig;
+use svcnet_runtime::{kubeconfig, renew};
 
 /// How long the kubelet caches a certificate. The agent renews certificates months before they expire.
 const CACHE_TTL: SignedDuration = SignedDuration::from_hours(1);
@@ -27,7 +27,11 @@ pub fn of_agent(path: &Path) -> anyhow::Result<Value> {
     let identity = client_identity(&config)
         .with_context(|| format!("{} contains no client certificate", path.display()))?;
 
-    let expiry = Timestamp::now().checked_add(CACHE_TTL)?;
+    // If a clock that is far ahead is corrected, the cache must not outlast the certificate.
+    let expiry = match renew::expired_at(path) {
+        Some(expiry) => expiry,
+        None => Timestamp::now().checked_add(CACHE_TTL)?,
+    };
     Ok(json!({
         "apiVersion": "client.authentication.k8s.io/v1",
         "kind": "ExecCredential",

@@ -18,7 +18,9 @@ use svcnet_files::PRIVATE;
 use svcnet_model::read::node;
 use svcnet_model::wellknown::ANNOTATION_KUBELET_CERTIFICATE;
 use svcnet_runtime::backoff::Backoff;
-use svcnet_runtime::{Change, Context, Scope, await_or_pending, connect, kubeconfig, one_node, reason};
+use svcnet_runtime::{
+    Change, Context, Scope, await_or_pending, connect, kubeconfig, one_node, reason, renew,
+};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
@@ -176,8 +178,10 @@ impl Renewer {
 
     async fn renew_if_due(&mut self, desired: &DesiredCertificate) -> anyhow::Result<Duration> {
         let authority = self.authority().await?;
-        let current = Certificate::read(&self.path)
-            .filter(|current| current.is_issued_by(&authority, &self.node) && !due_in(current).is_zero());
+        let current =
+            Certificate::read(&self.path).filter(|current| current.is_issued_by(&authority, &self.node));
+        let now = self.now(current.as_ref()).await?;
+        let current = current.filter(|current| !current.due_in(now).is_zero());
         let names = desired.names(&self.node);
 
         if let Some(current) = &current {
@@ -193,7 +197,7 @@ impl Renewer {
             }
             if current.names == names {
                 self.backoff.reset();
-                return Ok(due_in(current).min(CHECK_INTERVAL));
+                return Ok(current.due_in(now).min(CHECK_INTERVAL));
             }
         }
 
@@ -226,11 +230,23 @@ impl Renewer {
             }
         };
 
-        Ok(match due_in(&kept) {
+        Ok(match kept.due_in(now) {
             // The new certificate is due too, so a clock is wrong, and another renewal would not help.
             Duration::ZERO => RETRY_MAX,
             due => due.min(RETRY_MAX),
         })
+    }
+
+    /// Unix time in seconds. The server's clock confirms that a certificate is due, because a host with a
+    /// wrong clock would replace it again and again.
+    async fn now(&self, current: Option<&Certificate>) -> anyhow::Result<i64> {
+        let local = Timestamp::now().as_second();
+        if !current.is_some_and(|current| current.due_in(local).is_zero()) {
+            return Ok(local);
+        }
+
+        let client = connect::client(&self.kubeconfig).await?;
+        Ok(renew::server_time(&client).await.map_or(local, u64::cast_signed))
     }
 
     /// The certificate of the cluster's CA, in DER.
@@ -278,10 +294,6 @@ impl RestartHint {
         self.is_logged = true;
         true
     }
-}
-
-fn due_in(certificate: &Certificate) -> Duration {
-    certificate.due_in(Timestamp::now().as_second())
 }
 
 /// Whether the current certificate has all names of the new one, and no outdated ones.
