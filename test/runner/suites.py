@@ -63,6 +63,7 @@ SUITES = (
     # It cross-builds its own binary.
     script("vm-arm64", "env -u SVCNET_BIN test/vm/run --arch arm64", 90, "aarch64-linux-gnu-gcc"),
     script("vm-pair", "test/vm/pair", 40),
+    script("vm-clocks", "test/vm/pair --timeout 1800 clocks", 40),
     tests("fast-path", f"env SVCNET_E2E_FAST_PATH=1 test/run -E {shlex.quote(FAST_PATH_TESTS)}", 45),
     script("vm-debian13", "test/vm/debian13", 60, settings=("SVCNET_HOSTS_PROGRAMS",)),
     script("vm-systemd", f"test/vm/systemd {SYSTEMD_STEPS}", 120, settings=("SVCNET_SYSTEMD_STEPS",)),
