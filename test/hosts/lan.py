@@ -1,7 +1,7 @@
 """The LAN. The sandbox is its switch, router and name server, and has no route to any real network."""
 
 import subprocess
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from machine import command
@@ -10,10 +10,14 @@ from machine import command
 STATE = Path("/run/hosts")
 SWITCH = "switch"
 ROUTER = "192.168.1.1"
+# The first three bytes of a subnet that `add_other_subnet` creates.
+OTHER_SUBNET = "192.168.2"
 # Addresses of the router's loopback interface.
 REGISTRY = "192.168.1.5"
 INTERNET = "203.0.113.10"
 REGISTRY_NAME = "registry.example.com"
+# Every name in it has the address INTERNET, so a query can avoid caches.
+WILDCARD_DOMAIN = "any.example.net"
 # The name for which the guide for one box orders a certificate.
 PUBLIC_NAME = "web.example.com"
 # The machine that runs test/e2e/dns-hosting has this address and the next two.
@@ -30,9 +34,12 @@ INTERNET_NAMES = ("dl.k8s.io", "github.com", "registry-1.docker.io", "mirror.exa
 FIREWALL = f"""
 table ip router {{
     set online {{ type ipv4_addr; }}
+    set unresolved {{ type ipv4_addr; }}
     chain input {{
         type filter hook input priority 0
         iifname {SWITCH} ip daddr {INTERNET} ip saddr != @online reject with icmp type net-unreachable
+        ip saddr @unresolved meta l4proto {{ tcp, udp }} th dport 53 drop
+        ip saddr {OTHER_SUBNET}.0/24 ip daddr {ROUTER} meta l4proto {{ tcp, udp }} th dport 53 drop
     }}
 }}
 """
@@ -52,7 +59,15 @@ def start() -> None:
     records = {REGISTRY_NAME: REGISTRY, PUBLIC_NAME: "192.168.1.11"} | dict.fromkeys(INTERNET_NAMES, INTERNET)
     options = [f"--host-record={name},{address}" for name, address in (records | GUIDE_RECORDS).items()]
     options.append(f"--dns-rr={COM_NS_RECORD}")
+    options.append(f"--address=/{WILDCARD_DOMAIN}/{INTERNET}")
     command("dnsmasq", "--conf-file=/dev/null", "--pid-file", "--no-hosts", "--no-resolv", "--local=/#/", *options)
+
+
+def add_other_subnet() -> None:
+    """The router forwards between both subnets, but the first one's resolver does not serve this one."""
+    command("ip", "address", "replace", f"{OTHER_SUBNET}.1/24", "dev", SWITCH)
+    for parameter, value in (("all/send_redirects", 0), (f"{SWITCH}/send_redirects", 0), (f"{SWITCH}/forwarding", 1)):
+        Path("/proc/sys/net/ipv4/conf", parameter).write_text(str(value))
 
 
 @dataclass(frozen=True)
@@ -61,10 +76,16 @@ class Port:
 
     name: str
     number: int
+    # An address that has replaced that one.
+    lease: str = ""
 
     @property
     def address(self) -> str:
-        return f"192.168.1.{self.number}"
+        return self.lease or f"192.168.1.{self.number}"
+
+    @property
+    def router(self) -> str:
+        return f"{self.address.rpartition('.')[0]}.1"
 
     @property
     def enter(self) -> list[str]:
@@ -82,7 +103,7 @@ class Port:
             link set lo up
             link set eth0 up
             address add {self.address}/24 dev eth0
-            route add default via {ROUTER}
+            route add default via {self.router}
         """
         command(*self.enter, "ip", "-batch", "-", input=setup)
 
@@ -90,10 +111,29 @@ class Port:
         command("ip", "link", "delete", self.name)
         command("ip", "netns", "delete", self.name)
 
+    def renumber(self, address: str, is_connected: bool) -> "Port":
+        """Does what a DHCP client does with a new lease."""
+        new = replace(self, lease=address)
+        change = f"""
+            address delete {self.address}/24 dev eth0
+            address add {new.address}/24 dev eth0
+            route replace default via {new.router}
+        """
+        if is_connected:
+            command(*self.enter, "ip", "-batch", "-", input=change)
+        return new
+
     def set_online(self, is_online: bool) -> None:
         """Whether the router lets this address reach the internet."""
-        element = f"element ip router online {{ {self.address} }}"
-        command("nft", "--file", "-", input=f"add {element}\n" + ("" if is_online else f"delete {element}\n"))
+        self._set_member("online", is_online)
+
+    def set_resolving(self, is_resolving: bool) -> None:
+        """Whether the router answers DNS queries from this address."""
+        self._set_member("unresolved", not is_resolving)
+
+    def _set_member(self, name: str, is_member: bool) -> None:
+        element = f"element ip router {name} {{ {self.address} }}"
+        command("nft", "--file", "-", input=f"add {element}\n" + ("" if is_member else f"delete {element}\n"))
 
     def get(self, url: str, *options: str) -> str:
         """The body of a successful HTTP response."""

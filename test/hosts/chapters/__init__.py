@@ -15,6 +15,6 @@ CHAPTERS = (
     "servers",
 )
 # These run only when they are named.
-LONG_CHAPTERS = ("mishaps_one", "mishaps_three")
+LONG_CHAPTERS = ("mishaps_one", "mishaps_agent", "mishaps_three")
 # The chapters that download etcd.
 WITH_ETCD = frozenset({"bundle", "guides", "servers", "mishaps_three"})

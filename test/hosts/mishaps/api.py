@@ -14,11 +14,12 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import lan
-from host import WAIT_SECONDS
+from host import WAIT_SECONDS, Host
 from wait import until
 
 Object = dict[str, Any]
 T = TypeVar("T")
+METADATA_LIST = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io"
 
 
 def eventually(what: str, attempt: Callable[[], T | None]) -> T:
@@ -39,12 +40,13 @@ def wait_until(what: str, holds: Callable[[], object], interval: float = 0.4) ->
 
 
 def exchange(
-    connection: http.client.HTTPConnection, method: str, path: str, body: Object | None = None
+    connection: http.client.HTTPConnection, method: str, path: str, body: Object | None = None, accept: str = "*/*"
 ) -> tuple[int, str]:
     """The status and body of the response."""
     media_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
+    headers = {"Content-Type": media_type, "Accept": accept}
     try:
-        connection.request(method, path, json.dumps(body) if body else None, {"Content-Type": media_type})
+        connection.request(method, path, json.dumps(body) if body else None, headers)
         response = connection.getresponse()
         return response.status, response.read().decode(errors="replace")
     except http.client.HTTPException as error:
@@ -57,7 +59,7 @@ def exchange(
 class Api:
     """One server's API. Requests are repeated until they are answered."""
 
-    address: str
+    host: Host
     kubeconfig: Path
 
     def is_ready(self) -> bool:
@@ -74,6 +76,19 @@ class Api:
     def items(self, path: str) -> dict[str, Object]:
         return {item["metadata"]["name"]: item for item in self._repeat("GET", path)["items"]}
 
+    def metadata(self, path: str) -> list[Object]:
+        """The objects of a collection, with only their metadata."""
+        text = eventually(f"{self.host.name} lists {path}", lambda: self._send("GET", path, accept=METADATA_LIST))
+        return list(json.loads(text)["items"] or [])
+
+    def try_create(self, path: str, body: Object) -> bool:
+        """Whether a single attempt was acknowledged."""
+        try:
+            self._send("POST", path, body)
+        except (OSError, RuntimeError):
+            return False
+        return True
+
     def create(self, path: str, body: Object) -> None:
         self._repeat("POST", path, body, HTTPStatus.CONFLICT)
 
@@ -84,13 +99,14 @@ class Api:
         self._repeat("DELETE", path, None, HTTPStatus.NOT_FOUND)
 
     def _repeat(self, method: str, path: str, body: Object | None = None, tolerated: int = 0) -> Object:
-        text = eventually(f"{self.address} answers {method} {path}", lambda: self._send(method, path, body, tolerated))
+        what = f"{self.host.name} answers {method} {path}"
+        text = eventually(what, lambda: self._send(method, path, body, tolerated))
         return dict(json.loads(text))
 
-    def _send(self, method: str, path: str, body: Object | None = None, tolerated: int = 0) -> str:
+    def _send(self, method: str, path: str, body: Object | None = None, tolerated: int = 0, accept: str = "*/*") -> str:
         context = tls_context(self.kubeconfig.read_text())
-        connection = http.client.HTTPSConnection(self.address, 6443, timeout=15, context=context)
-        status, text = exchange(connection, method, path, body)
+        connection = http.client.HTTPSConnection(self.host.address, 6443, timeout=15, context=context)
+        status, text = exchange(connection, method, path, body, accept)
         if status == tolerated:
             return "{}"
         if status >= HTTPStatus.MULTIPLE_CHOICES:

@@ -65,7 +65,7 @@ class Application:
     def __init__(self, host: Host, api: Api) -> None:
         self.name = f"records-{host.name}"
         self.claim = f"{OBJECTS}/persistentvolumeclaims/{self.name}"
-        self.address = host.address
+        self.host = host
         self.api = api
         self.ledger = Ledger(f"records of {host.name}")
         # Changes whenever the claim and the volume are separated, so that older copies of either do not match.
@@ -128,7 +128,7 @@ class Application:
         self.ledger.check(owed, found, "on the volumes' disk")
 
     def _get(self, path: str) -> str:
-        status, text = exchange(http.client.HTTPConnection(self.address, PORT, timeout=10), "GET", path)
+        status, text = exchange(http.client.HTTPConnection(self.host.address, PORT, timeout=10), "GET", path)
         if status != HTTPStatus.OK:
             raise RuntimeError(f"{self.name} answers {path} with {status}")
         return text

@@ -1,9 +1,11 @@
-"""The servers, and the model of the objects that their store must have."""
+"""The hosts, and the model of the objects that their store must have."""
 
 import base64
 import json
 import os
+from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 
 import actions
 from world import World
@@ -11,7 +13,9 @@ from world import World
 from mishaps.api import Object, eventually, wait_until
 from mishaps.application import NAMESPACE, OBJECTS
 from mishaps.ledger import Ledger
+from mishaps.node import Node
 from mishaps.server import Server
+from mishaps.website import Website
 
 API_ADDRESS = "192.168.1.10"
 SNAPSHOT_FLAGS = "--snapshot-schedule '@every 10s' --snapshot-retention 2"
@@ -31,10 +35,13 @@ class Moment:
 
 
 class Cluster:
-    def __init__(self, world: World, names: list[str]) -> None:
+    def __init__(self, world: World, names: list[str], agents: Sequence[str]) -> None:
         self.servers = [Server(world, name) for name in names]
+        self.agents = [Node(world, name) for name in agents]
+        self.nodes: list[Node] = [*self.servers, *self.agents]
         self.has_etcd = len(names) > 1
         self.api = self.servers[0].api
+        self.website = Website(self.api, self.nodes)
         # Grows when a name, a path or the cluster itself changes. The administrator then replaces older copies.
         self.era = 0
         self.uid = ""
@@ -48,6 +55,8 @@ class Cluster:
     def install(self) -> None:
         for server in self.servers:
             server.install(self.original_command(server))
+        for agent in self.agents:
+            agent.install(actions.line_to_paste(self.servers[0].host))
         self.set_up(edition=0)
         for server in self.servers:
             server.application.create_claim(server.node)
@@ -58,6 +67,7 @@ class Cluster:
         assert uid != self.uid, "the erased cluster is back"
         self.uid = uid
         self.edit_manifest(edition, has_namespace=True)
+        self.website.deploy()
 
     def original_command(self, server: Server) -> str:
         if server is not self.servers[0]:
@@ -124,9 +134,14 @@ class Cluster:
 
     def write_secret(self) -> None:
         number = self.secrets.next_number()
-        body = {"metadata": {"name": f"record-{number}"}, "stringData": {"number": str(number)}}
-        self.servers[number % len(self.servers)].api.create(f"{OBJECTS}/secrets", body)
+        self.servers[number % len(self.servers)].api.create(f"{OBJECTS}/secrets", secret(number))
         self.secrets.acknowledge(number)
+
+    def offer_secret(self) -> None:
+        """The store may refuse it, but must keep it otherwise."""
+        number = self.secrets.next_number()
+        if self.servers[number % len(self.servers)].api.try_create(f"{OBJECTS}/secrets", secret(number)):
+            self.secrets.acknowledge(number)
 
     # The model. Nothing but these methods excuses a loss.
 
@@ -179,9 +194,29 @@ class Cluster:
         if self.has_etcd:
             wait_until("all members are healthy", lambda: self.has_all_members(self.servers[0]))
 
+    def check_service(self) -> None:
+        """Waits until the cluster knows the hosts' addresses, starts pods on each, and serves clients."""
+        for node in self.nodes:
+            wait_until(f"the Node {node.node} has {node.host.address}", partial(self._has_address, node))
+            # A kubelet asks the API whether to answer, so this tests both directions.
+            assert self.api.get(f"/api/v1/nodes/{node.node}/proxy/configz")
+        wait_until("the Service `kubernetes` has the servers' addresses", self._has_endpoints)
+        for server in self.servers:
+            server.host.until("kubectl get --request-timeout 5s --raw /readyz")
+        self.website.check()
+
+    def _has_address(self, node: Node) -> bool:
+        addresses = self.api.get(f"/api/v1/nodes/{node.node}").get("status", {}).get("addresses", [])
+        return [found["address"] for found in addresses if found["type"] == "InternalIP"] == [node.host.address]
+
+    def _has_endpoints(self) -> bool:
+        found = self.api.get("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes")
+        addresses = {endpoint["addresses"][0] for endpoint in found.get("endpoints") or []}
+        return addresses == {server.host.address for server in self.servers}
+
     def _check_objects(self, server: Server) -> None:
         secrets = server.api.items(f"{OBJECTS}/secrets").values()
-        numbers = {int(base64.b64decode(secret["data"]["number"])) for secret in secrets}
+        numbers = {int(base64.b64decode(found["data"]["number"])) for found in secrets}
         self.secrets.check(self.secrets.owed(), numbers, f"in the API of {server.name}")
 
         namespaces = server.api.items("/api/v1/namespaces")
@@ -199,6 +234,10 @@ class Cluster:
         if not len(found) == len(voters) == len(self.servers):
             raise RuntimeError(f"the members are {found}")
         return True
+
+
+def secret(number: int) -> Object:
+    return {"metadata": {"name": f"record-{number}"}, "stringData": {"number": str(number)}}
 
 
 def members(server: Server) -> list[Object]:

@@ -3,6 +3,7 @@
 from typing import ClassVar
 
 from mishaps.api import wait_until
+from mishaps.diagnosis import Cause
 from mishaps.drive import Drive
 from mishaps.mishap import Layer, Mishap
 from mishaps.server import Server
@@ -21,6 +22,9 @@ class Power(Mishap):
     def loses_power(self) -> list[Server]:
         return self.cluster.servers if self.variant == "site" else [self.server]
 
+    def cause_while_off(self) -> Cause | None:
+        return self.failure_seen_by_peer()
+
 
 class OfDisk(Mishap):
     @property
@@ -32,6 +36,9 @@ class OfDisk(Mishap):
 
     def needs(self) -> set[object]:
         return {self.drive}
+
+    def cause(self) -> Cause | None:
+        return self.loss_of(self.variant)
 
 
 class Late(OfDisk):
@@ -89,6 +96,9 @@ class Moved(OfDisk):
         if self.drive is not self.server.volumes:
             self.drive.mount_point = f"/srv/{self.drive.name}-{self.number}"
             self.cluster.era += 1
+
+    def cause(self) -> Cause | None:
+        return None if self.drive is self.server.volumes else super().cause()
 
     def recover(self) -> None:
         if self.drive is self.server.data:

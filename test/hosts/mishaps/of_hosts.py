@@ -8,8 +8,9 @@ import downloads
 import loop_disk
 
 from mishaps import application
-from mishaps.api import Api, wait_until
+from mishaps.api import Api, eventually, wait_until
 from mishaps.cluster import SNAPSHOT_FLAGS, Moment
+from mishaps.diagnosis import Cause
 from mishaps.drive import Drive
 from mishaps.mishap import Mishap
 from mishaps.server import TRIAL, Server
@@ -45,6 +46,11 @@ class Reinstall(Mishap):
             self.server.erase_system()
         if self.variant in ("data", "both"):
             self.server.data.erase()
+
+    def cause(self) -> Cause | None:
+        if self.variant == "uninstall":
+            return None
+        return self.loss_of("data") if self.variant == "data" else self.failure_seen_by_peer()
 
     def recover(self) -> None:
         if self.variant == "data":
@@ -91,6 +97,9 @@ class Rename(Mishap):
     def recover(self) -> None:
         self.server.start()
         self.server.api.delete(f"/api/v1/nodes/{self.old_name}")
+
+    def remaining_cause(self) -> Cause | None:
+        return Cause(self.node, ("VolumeNodeGone",)) if self.server.application.volume() else None
 
 
 class FromCopy(Mishap):
@@ -143,19 +152,26 @@ class Rollback(FromCopy):
         if self.variant == "all":
             self.cluster.volumes_return_to(self.moment, self.server)
 
-    def recover(self) -> None:
-        if not self.cluster.has_etcd:
-            return
+    def must_rejoin(self) -> bool:
+        """The member catches up by itself only if the leader has changed."""
 
-        # The member catches up by itself only if the leader has changed.
-        def is_decided() -> bool:
+        def decision() -> bool:
             if "svcnet etcd rejoin" in self.server.host.attempt("svcnet etcd members; svcnet status").stdout:
-                self.rejoin()
-                self.server.start()
                 return True
-            return self.cluster.has_all_members(self.cluster.peer(self.server))
+            return not self.cluster.has_all_members(self.cluster.peer(self.server))
 
-        wait_until(f"{self.server.name} is healthy, or says how to recover", is_decided, interval=1)
+        return self.cluster.has_etcd and eventually(f"{self.server.name} is healthy, or says how to recover", decision)
+
+    def facts(self) -> list[Cause]:
+        return [Cause(self.node, ("EtcdDown", "EtcdMemberFailed", "EtcdServerExcluded"))]
+
+    def cause(self) -> Cause | None:
+        return self.facts()[0] if self.must_rejoin() else None
+
+    def recover(self) -> None:
+        if self.must_rejoin():
+            self.rejoin()
+            self.server.start()
 
 
 class Restore(FromCopy):
@@ -197,6 +213,11 @@ class Restore(FromCopy):
         if self.variant in ("host", "volumes"):
             self.server.volumes.erase()
             self.cluster.volumes_return_to(self.moment, self.server)
+
+    def cause(self) -> Cause | None:
+        if self.variant == "snapshot":
+            return None
+        return self.failure_seen_by_peer() if self.variant == "host" else self.loss_of(self.variant)
 
     def recover(self) -> None:
         assert self.moment
@@ -241,7 +262,7 @@ class Trial(Mishap):
         )
 
         name = f"trial-{self.number}"
-        api = Api(server.host.address, server.host.path(kubeconfig))
+        api = Api(server.host, server.host.path(kubeconfig))
         api.create("/api/v1/namespaces/default/persistentvolumeclaims", application.claim(name, server.node))
         spec = application.pod_spec(name) | {"nodeName": server.node}
         api.create("/api/v1/namespaces/default/pods", {"metadata": {"name": name}, "spec": spec})

@@ -1,16 +1,15 @@
 """A host with a server, an application, and a disk each for the data directory, volumes and snapshots."""
 
 import json
+from pathlib import Path
 
-import actions
 import loop_disk
-from host import Host
-from machine import command
 from world import World
 
 from mishaps.api import Api, wait_until
 from mishaps.application import NAMESPACE, Application
 from mishaps.drive import Drive, UserFiles
+from mishaps.node import Node
 
 # Some of the user's files have names like svcnet's own.
 IN_DATA = ["notes.txt", "store-plans/2024.txt", "manifests/README.txt", "images/README.md", "snapshots/beach.jpg"]
@@ -20,13 +19,10 @@ TRIAL = "/opt/trial"
 ON_SYSTEM = ["etc/svcnet/notes.txt", "opt/trial/notes.txt", "opt/trial/manifests/README.txt"]
 
 
-class Server:
+class Server(Node):
     def __init__(self, world: World, name: str) -> None:
-        self.world = world
-        self.name = name
-        self.node = name
-        self.host: Host = world.fresh_host(name, is_online=True)
-        self.api = Api(self.host.address, self.host.path("/etc/svcnet/kubeconfig.yaml"))
+        super().__init__(world, name)
+        self.api = Api(self.host, self.host.path("/etc/svcnet/kubeconfig.yaml"))
         self.application = Application(self.host, self.api)
 
         self.data = Drive(self.host, "data", "svcnet", IN_DATA)
@@ -34,12 +30,19 @@ class Server:
         self.snapshots = Drive(self.host, "snapshots", "svcnet", IN_SNAPSHOTS)
         self.drives = {drive.name: drive for drive in (self.data, self.volumes, self.snapshots)}
         self.user_files = UserFiles(self.host.root, ON_SYSTEM)
-        self.has_synced_images = False
 
         for drive in self.drives.values():
             self.host.path(drive.mount_point).mkdir()
             drive.connect()
         self._furnish()
+
+    @property
+    def data_directory(self) -> str:
+        return self.data.directory
+
+    @property
+    def data_disk(self) -> Path:
+        return self.data.root
 
     # The machine
 
@@ -74,15 +77,8 @@ class Server:
 
     # The administrator's commands
 
-    def run(self, script: str) -> str:
-        return self.host.run(script)
-
     def own_flags(self) -> str:
         return f"--node-name {self.node} --data-dir {self.data.directory} --snapshot-dir {self.snapshots.directory}"
-
-    def install(self, script: str) -> None:
-        actions.install(self.host, f"export SVCNET_READY_TIMEOUT=5m && {script}")
-        self.has_synced_images = False
 
     def stop(self) -> None:
         self.run("svcnet stop")
@@ -121,12 +117,6 @@ class Server:
         self.application.binding += 1
         self.application.is_detached = self.application.awaits_trash = False
         self.application.deploy()
-
-    def sync_images(self) -> None:
-        """As `actions.sync_pulled_images`, and only once, so that it does not make up for a sync that svcnet omits."""
-        if not self.has_synced_images:
-            command("sync", "--file-system", str(self.data.root))
-            self.has_synced_images = True
 
     def check_disks(self) -> None:
         self.application.check_disk(self.volumes.root)
