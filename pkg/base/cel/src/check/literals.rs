@@ -176,10 +176,8 @@ impl Validator {
                 return self.report(expr, format!("index {used} out of range"));
             };
 
-            if let Some(name) = argument.ty.runtime_name()
-                && let Err(error) = scalar::check_clause(verb, name)
-            {
-                return self.report(argument, error.to_string());
+            if let Some((culprit, message)) = find_unformattable(verb, argument) {
+                return self.report(culprit, message);
             }
 
             used += 1;
@@ -206,6 +204,24 @@ impl Validator {
             offset: expr.offset,
             message,
         });
+    }
+}
+
+/// The first part of an argument to which a verb does not apply. Like cel-go, it looks into the literals of
+/// lists and maps.
+fn find_unformattable(verb: char, argument: &Expr) -> Option<(&Expr, String)> {
+    if let Some(name) = argument.ty.runtime_name()
+        && let Err(error) = scalar::check_clause(verb, name)
+    {
+        return Some((argument, error.to_string()));
+    }
+
+    match argument.kind {
+        Kind::List(_) | Kind::Map(_) => argument
+            .operands
+            .iter()
+            .find_map(|item| find_unformattable(verb, item)),
+        _ => None,
     }
 }
 
