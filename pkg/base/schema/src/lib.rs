@@ -80,7 +80,7 @@ impl Schema {
         defaulting::apply(&self.root, object)
     }
 
-    /// Validates a pruned and defaulted object, except for the generic rules of its metadata. On update,
+    /// Validates a defaulted object, except for the generic rules of its metadata. On update,
     /// values that have not changed may remain invalid (validation ratcheting). Returns the errors, and the
     /// warnings about unchanged values that violate a rule.
     pub fn validate(&self, new: &Value, old: Option<&Value>, part: Part) -> (Vec<FieldError>, Vec<String>) {

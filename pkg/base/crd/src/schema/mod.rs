@@ -40,7 +40,7 @@ impl Schema {
         self.0.default(object)
     }
 
-    /// Validates a pruned and defaulted object, except for the generic rules of its metadata. On update,
+    /// Validates a defaulted object, except for the generic rules of its metadata. On update,
     /// values that have not changed may remain invalid (validation ratcheting).
     pub fn validate(&self, new: &Value, old: Option<&Value>, part: Part) -> Vec<FieldError> {
         let (errors, _) = self.validate_with_warnings(new, old, part);
