@@ -151,12 +151,14 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
         let address = args
             .cluster
             .api_address(sources, ips, args.process.dirs.has_run_server())?;
+        let address_choice = args.node.node_ip.is_none().then(Choice::default);
         let options = ApiServerOptions {
             api: &args.api,
             datastore,
             cluster: &args.cluster,
             node_name: name,
             node_ip: address,
+            address_choice: address_choice.as_ref(),
             virtual_address: None,
             data_dir: args.process.dirs.data_dir.clone(),
             default_certificate: args.default_ssl_certificate.clone(),
@@ -166,10 +168,6 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<()> {
         let server = super::publisher::attach(server, &args.process.dirs.data_dir, None);
 
         let kubeconfig = server.admin_kubeconfig().display().to_string();
-        let address_choice = match args.node.node_ip {
-            Some(_) => None,
-            None => Some(Choice::default()),
-        };
         serve(process, server, etcd, address_choice)?;
 
         let url = args.api.url(address);
@@ -202,6 +200,8 @@ pub(super) struct ApiServerOptions<'a> {
     pub(super) cluster: &'a Cluster,
     pub(super) node_name: String,
     pub(super) node_ip: IpAddr,
+    /// How `node_ip` was detected, unless it was configured.
+    pub(super) address_choice: Option<&'a Choice>,
     /// The value of `--api-address`.
     pub(super) virtual_address: Option<IpAddr>,
     pub(super) data_dir: PathBuf,
@@ -359,7 +359,17 @@ pub(super) async fn start(
 /// Founds, joins or resumes the managed etcd, if this server has one, and starts its supervisor.
 async fn start_etcd(process: &mut Process, options: &ApiServerOptions<'_>) -> anyhow::Result<Option<Handle>> {
     let config = options.etcd_config();
-    let Some(supervisor) = Box::pin(svcnet_etcd::start(&config, &process.start)).await? else {
+    let started = tokio::select! {
+        biased;
+        started = Box::pin(svcnet_etcd::start(&config, &process.start)) => started?,
+        // The quorum may need this member, whose etcd cannot listen on an address that the host has lost.
+        Some(address) = next_address(options) => {
+            tracing::info!(%address, "the node's address has changed while it waited for etcd");
+            process.restart_after(async {});
+            std::future::pending().await
+        }
+    };
+    let Some(supervisor) = started else {
         return Ok(None);
     };
 
@@ -367,6 +377,17 @@ async fn start_etcd(process: &mut Process, options: &ApiServerOptions<'_>) -> an
     let shutdown = process.shutdown.clone();
     process.spawn("etcd", supervisor.run(shutdown));
     Ok(Some(handle))
+}
+
+/// Waits until the node has another address of the same family. `None` if its address is not followed.
+async fn next_address(options: &ApiServerOptions<'_>) -> Option<IpAddr> {
+    let mut addresses = Follow::new(options.address_choice?.clone(), &OWN_LINKS).ok()?;
+    loop {
+        let address = addresses.next().await;
+        if address != options.node_ip && address.is_ipv4() == options.node_ip.is_ipv4() {
+            return Some(address);
+        }
+    }
 }
 
 /// Starts serving. With `address_choice`, the server advertises the address that it selects, and follows its
@@ -394,6 +415,7 @@ pub(super) fn serve(
         });
     }
 
+    process.restart_after(server.needs_restart());
     process.spawn("apiserver", server.run(shutdown));
     Ok(())
 }

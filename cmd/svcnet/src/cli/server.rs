@@ -163,12 +163,14 @@ async fn start(
 
     let address = args.cluster.api_address(sources, ips, dirs.has_run_server())?;
     let has_external_etcd = datastore.etcd.is_some();
+    let address_choice = args.node.node_ip.is_none().then(|| underlay.clone());
     let options = ApiServerOptions {
         api: &args.api,
         datastore,
         cluster: &args.cluster,
         node_name: name.clone(),
         node_ip: address,
+        address_choice: address_choice.as_ref(),
         virtual_address: args.api_address,
         data_dir: dirs.data_dir.clone(),
         default_certificate: args.agent.ingress_flags.default_ssl_certificate.clone(),
@@ -196,10 +198,6 @@ async fn start(
     let admin_config = server.admin_kubeconfig().to_path_buf();
     let snapshots = Box::new(server.snapshots());
 
-    let address_choice = match args.node.node_ip {
-        Some(_) => None,
-        None => Some(underlay.clone()),
-    };
     let virtual_address = server.virtual_address()?;
     apiserver::serve(process, server, etcd, address_choice)?;
 

@@ -4,8 +4,8 @@ use anyhow::Context as _;
 use svcnet_store::{LockError, MaintenanceLock};
 
 use crate::cluster::Cluster;
-use crate::plan::maintenance::{Task, next_task};
-use crate::record::{Record, url};
+use crate::plan::maintenance::{Task, desired_peer_url, next_task};
+use crate::record::Record;
 use crate::view::View;
 
 /// Runs the task. Does nothing if it needs the lock and another server holds it.
@@ -43,7 +43,7 @@ async fn apply(cluster: &Cluster, record: &Record, view: &View, task: Task) -> a
 
     match task {
         Task::UpdatePeerUrl => {
-            let peer_url = url(record.identity.peer());
+            let peer_url = desired_peer_url(record, view);
             any_member
                 .set_peer_url(own.id, &peer_url)
                 .await

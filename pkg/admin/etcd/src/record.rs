@@ -129,6 +129,13 @@ impl Record {
         self.members.iter().filter(|peer| !self.is_own(peer))
     }
 
+    /// The address by which the other members know this host, if it has another one now.
+    pub(crate) fn former_address(&self) -> Option<IpAddr> {
+        let own = self.members.iter().find(|peer| self.is_own(peer))?;
+        let address = own.peer_address()?.ip();
+        (address != self.identity.address).then_some(address)
+    }
+
     /// The address at which this host reaches a member.
     pub(crate) fn endpoint(&self, peer: &Peer) -> Option<SocketAddr> {
         if self.is_own(peer) {

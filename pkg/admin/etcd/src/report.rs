@@ -45,6 +45,9 @@ pub struct Report {
     /// Whether the members' data differs, and etcd cannot tell whose is wrong.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_inconsistent: bool,
+    /// The address by which the members know the reporter, if it has another one now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub former_address: Option<IpAddr>,
     pub members: Vec<Member>,
 }
 
@@ -240,8 +243,21 @@ impl Report {
         match problem {
             Problem::MemberFailed { .. } if !self.has_quorum() => None,
             Problem::QuorumLost { .. } if self.voters().all(|member| member.crash.is_some()) => None,
+            Problem::QuorumLost { .. } => Some(self.move_remedy().unwrap_or_else(|| problem.remedy())),
             _ => Some(problem.remedy()),
         }
+    }
+
+    /// Members that have moved reconnect through one that has not.
+    pub(crate) fn move_remedy(&self) -> Option<String> {
+        let former = self.former_address.filter(|_| self.voters().count() > 1)?;
+        let name = &self.reporter;
+        Some(format!(
+            "{name} no longer has the address {former}, and the members find each other only through a server \
+             that has kept its address: start such a server, or give one its old address back. Otherwise, \
+             stop svcnet on all servers, run `svcnet etcd reset` on one and start it, then run `svcnet etcd \
+             rejoin --force --server URL` with its URL on the others and start them"
+        ))
     }
 
     fn crash_remedy(&self, name: &str, cause: &str) -> String {

@@ -145,7 +145,7 @@ impl Supervisor {
             if !view.is_current || (!is_own_healthy && started.elapsed() < OWN_MEMBER_GRACE) {
                 let reason = shared
                     .crash_with_remedy()
-                    .unwrap_or_else(|| waiting_reason(&view, self.runner.problem()));
+                    .unwrap_or_else(|| waiting_reason(&view, &shared.report(), self.runner.problem()));
                 progress.not_ready(format!("waiting for etcd: {reason}"));
                 sleep(backoff.failed_quietly("waiting for etcd", &reason)).await;
                 continue;
@@ -495,10 +495,13 @@ pub(crate) fn reconfigure(directory: &Directory, desired: &Record) -> anyhow::Re
     Ok(())
 }
 
-fn waiting_reason(view: &View, local_problem: Option<String>) -> String {
+fn waiting_reason(view: &View, report: &Report, local_problem: Option<String>) -> String {
     let failures = local_problem.unwrap_or_else(|| view.failures());
     if view.is_current || view.voters().count() < 2 {
         return failures;
+    }
+    if let Some(remedy) = report.move_remedy() {
+        return format!("{failures}. {remedy}");
     }
     format!("{failures}. If the other servers are lost, stop svcnet and run `svcnet etcd reset`")
 }

@@ -122,6 +122,7 @@ impl View {
             is_restored: false,
             split_servers: record.split_servers.clone(),
             is_inconsistent: self.alarms().contains(&unattributed_corruption()),
+            former_address: record.former_address(),
             members,
         }
     }
@@ -274,6 +275,19 @@ mod tests {
         let problems = report(&test_view(&[Starting, Down, Down])).problems();
         let members: Vec<_> = problems.iter().map(Problem::member).collect();
         assert_eq!(members, [None, Some("s2"), Some("s3")]);
+    }
+
+    #[test]
+    fn a_server_that_has_moved_and_has_no_quorum_says_so() {
+        let mut record = test_record(Phase::Member, 3);
+        let remedy = |record: &Record| {
+            let report = test_view(&[Starting, Down, Down]).report(record, &Samples::default());
+            report.remedy(&report.problems()[0]).unwrap()
+        };
+        assert!(remedy(&record).starts_with("start the failed servers"));
+
+        record.identity.address = "10.0.1.1".parse().unwrap();
+        assert!(remedy(&record).starts_with("s1 no longer has the address 10.0.0.1"));
     }
 
     #[test]

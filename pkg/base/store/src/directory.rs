@@ -16,6 +16,8 @@ use crate::{blobs, compaction};
 const FORMAT_PREFIX: &str = "svcnet-store ";
 const FORMAT: &str = "svcnet-store 1";
 const FORMAT_NEW: &str = "svcnet-store 1 new";
+/// Exists for a moment while a failed disk is tested.
+pub(crate) const PROBE_FILE: &str = "probe";
 
 /// The state of the file `FORMAT`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,7 +92,7 @@ pub(crate) fn drop_cache(dir: &Path, access: Access) -> Result<(), OpenError> {
 /// is complete.
 pub(crate) fn remove_temporary_files(dir: &Path) -> Result<(), OpenError> {
     for name in file_names(dir)? {
-        if name.starts_with("snap.") && name.ends_with(".generating") {
+        if name == PROBE_FILE || (name.starts_with("snap.") && name.ends_with(".generating")) {
             let path = dir.join(name);
             fs::remove_file(&path).map_err(|source| io(&path, source))?;
         }

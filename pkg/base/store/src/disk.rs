@@ -8,8 +8,8 @@
 //! nothing half done, and writes work again when there is space.
 
 use std::collections::BTreeMap;
-use std::fs::{File, TryLockError};
-use std::io::{self, ErrorKind};
+use std::fs::{self, File, TryLockError};
+use std::io::{self, ErrorKind, Read as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
@@ -244,6 +244,18 @@ impl Disk {
     pub(crate) fn check_space(&self, bytes: usize) -> Result<(), SpaceError> {
         // Replaced data stays on the disk for a while.
         check_space(&self.log.file, FREE_MIN + 2 * bytes as u64)
+    }
+
+    /// Tests whether the disk takes a new file, and as much data as opening the store needs. The free space
+    /// alone shows neither quotas nor I/O errors.
+    pub(crate) fn probe(&self) -> io::Result<()> {
+        self.check_space(0).map_err(io::Error::other)?;
+
+        let path = self.dir.path().join(directory::PROBE_FILE);
+        let mut file = File::create(&path)?;
+        fs::remove_file(&path)?;
+        io::copy(&mut io::repeat(1).take(FREE_TO_OPEN), &mut file)?;
+        file.sync_data()
     }
 
     /// Writes a batch completely. It is on the disk when this returns.

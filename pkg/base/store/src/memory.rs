@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock, RwLockReadGuard, RwLockWriteGuard};
 
 use svcnet_sync::RwLock;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use crate::history::{self, Event, History};
 use crate::key::{Collection, CollectionSpec};
@@ -21,6 +22,8 @@ pub(crate) struct Shared {
     pub(crate) specs: Vec<CollectionSpec>,
     pub(crate) keyring: Option<Arc<Keyring>>,
     pub(crate) failed: OnceLock<Arc<str>>,
+    /// Cancelled once the disk accepts writes again after the store has failed.
+    pub(crate) disk_recovered: CancellationToken,
     /// Set while the disk is full.
     disk_full: RwLock<Option<Arc<str>>>,
 }
@@ -47,6 +50,7 @@ impl Shared {
             specs: specs.to_vec(),
             keyring,
             failed: OnceLock::new(),
+            disk_recovered: CancellationToken::new(),
             disk_full: RwLock::default(),
         }
     }

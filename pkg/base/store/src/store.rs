@@ -154,6 +154,7 @@ impl Store {
             durable_keys,
             live_bytes,
             failed: None,
+            next_probe: None,
         };
 
         std::thread::Builder::new()
@@ -386,6 +387,12 @@ impl Store {
             .get()
             .cloned()
             .or_else(|| self.shared.disk_full())
+    }
+
+    /// Completes once the store has failed and its disk accepts writes again. Only a store that is opened
+    /// again can use it, because the failed write may be partly in its files.
+    pub fn needs_reopening(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.shared.disk_recovered.clone().cancelled_owned()
     }
 
     /// Completes pending writes and closes the files. Reads still work afterwards.

@@ -27,6 +27,9 @@ const LINGER_MAX: Duration = Duration::from_millis(2);
 /// A flush does not wait if this many writes are queued.
 const LINGER_QUEUE_LIMIT: usize = 8;
 
+/// The interval between tests of a disk that has failed. It also limits the rate of restarts.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+
 pub(crate) type Responder = oneshot::Sender<Result<Vec<Committed>, CommitError>>;
 
 #[derive(Debug)]
@@ -50,6 +53,8 @@ pub(crate) struct Writer {
     pub(crate) live_bytes: u64,
     /// Why the disk has failed.
     pub(crate) failed: Option<Arc<str>>,
+    /// When to test the failed disk next.
+    pub(crate) next_probe: Option<Instant>,
 }
 
 /// A write that has passed its checks.
@@ -128,6 +133,7 @@ impl Writer {
         let mut closing = None;
         while closing.is_none() {
             self.compact();
+            self.probe_failed_disk();
             let Some(first) = requests.blocking_recv() else {
                 break;
             };
@@ -401,11 +407,26 @@ impl Writer {
         }
     }
 
+    /// Like the compaction, this relies on heartbeats instead of a timer.
+    fn probe_failed_disk(&mut self) {
+        if self.next_probe.take_if(|due| *due <= Instant::now()).is_none() {
+            return;
+        }
+
+        if self.disk.probe().is_ok() {
+            tracing::info!("the disk accepts writes again: the store must be reopened");
+            self.shared.disk_recovered.cancel();
+        } else {
+            self.next_probe = Some(Instant::now() + PROBE_INTERVAL);
+        }
+    }
+
     fn fail(&mut self, error: &io::Error) -> Arc<str> {
-        tracing::error!(reason = %error, "a write to the disk failed: the store refuses all further \
-            writes; reads still work");
+        tracing::error!(reason = %error, "a write to the disk failed: the store refuses writes until \
+            the disk works again; reads still work");
         let why: Arc<str> = error.to_string().into();
         self.failed = Some(why.clone());
+        self.next_probe = Some(Instant::now() + PROBE_INTERVAL);
         self.shared.set_failed(&why);
         why
     }

@@ -348,6 +348,11 @@ impl ApiServer {
         move || server.registry.store.take_snapshot()
     }
 
+    /// Completes when a restart would end a failure of the embedded store.
+    pub fn needs_restart(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.server.registry.store.needs_reopening()
+    }
+
     /// `None` unless the server was [started](Self::start_at) with a virtual address.
     pub fn virtual_address(&self) -> std::io::Result<Option<VirtualAddress>> {
         VirtualAddress::new(&self.server, &self.listeners)

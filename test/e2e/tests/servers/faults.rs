@@ -5,9 +5,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use http::StatusCode;
-use k8s_openapi::api::core::v1::{Event, Node};
+use k8s_openapi::api::core::v1::{ConfigMap, Event, Node};
 use kube::Api;
-use kube::api::ListParams;
+use kube::api::{ListParams, PostParams};
 use kube::client::Body;
 use nix::sys::signal::Signal;
 use svcnet_poll::future::wait_until;
@@ -248,12 +248,33 @@ async fn child_fills_the_disk() {
 
     std::fs::remove_file(ballast).unwrap();
     until_server_is_ready(&client).await;
+
+    // Without inodes, a write fails after the store has checked the space. A large value needs its own file.
+    let files: Vec<_> = (0..)
+        .map(|number| Path::new(&disk).join(number.to_string()))
+        .take_while(|path| std::fs::write(path, "").is_ok())
+        .collect();
+    let maps = Api::<ConfigMap>::namespaced(client.clone(), "default");
+    let mut large = ConfigMap::default();
+    large.metadata.generate_name = Some("large-".to_string());
+    large.data = Some([("text".to_string(), "x".repeat(900_000))].into());
+    let error = maps.create(&PostParams::default(), &large).await.unwrap_err();
+    assert!(error.to_string().contains("No space left"), "{error}");
+    until_server_is_live_but_not_ready(&client).await;
+
+    for file in files {
+        std::fs::remove_file(file).unwrap();
+    }
+    wait_until("the server accepts writes again", async || {
+        maps.create(&PostParams::default(), &large).await.is_ok()
+    })
+    .await;
 }
 
 #[test]
 fn a_server_with_a_full_disk_is_live_but_not_ready() {
     let disk = tempfile::tempdir().unwrap();
-    let script = format!(r#"mount -t tmpfs -o size=64m tmpfs "${SMALL_DISK}" && exec "$@""#);
+    let script = format!(r#"mount -t tmpfs -o size=64m,nr_inodes=500 tmpfs "${SMALL_DISK}" && exec "$@""#);
     let output = Command::new("unshare")
         .args(["--map-root-user", "--mount", "sh", "-c", &script, "sh"])
         .arg(std::env::current_exe().unwrap())

@@ -41,7 +41,7 @@ pub(crate) fn next_task(record: &Record, view: &View) -> Option<Task> {
         return None;
     }
 
-    if own.peer.peer_url != url(record.identity.peer()) {
+    if own.peer.peer_url != desired_peer_url(record, view) {
         return Some(Task::UpdatePeerUrl);
     }
     if !view.alarms().is_empty() {
@@ -68,6 +68,23 @@ pub(crate) fn next_task(record: &Record, view: &View) -> Option<Task> {
         None
     };
     Some(Task::Defragment { successor })
+}
+
+/// The URL under which the cluster should know this member.
+///
+/// etcd refuses a URL that another member has, so two hosts that DHCP has given each other's addresses would
+/// wait for each other forever. It compares the URLs as text, so a leading zero in the port ends the tie.
+pub(crate) fn desired_peer_url(record: &Record, view: &View) -> String {
+    let plain = url(record.identity.peer());
+    let is_taken = view
+        .members
+        .iter()
+        .any(|member| !record.is_own(&member.peer) && member.peer.peer_url == plain);
+
+    match plain.rsplit_once(':') {
+        Some((host, port)) if is_taken => format!("{host}:0{port}"),
+        _ => plain,
+    }
 }
 
 fn clear_alarms(view: &View, own: &Observed) -> Option<Task> {
@@ -146,6 +163,22 @@ mod tests {
 
         record.identity.address = "10.0.1.1".parse().unwrap();
         assert_eq!(next_task(&record, &view), Some(Task::UpdatePeerUrl));
+    }
+
+    #[test]
+    fn an_address_that_another_member_has_had_is_spelled_differently_until_that_one_moves() {
+        let mut view = test_view(&[Follower, Follower, Leader]);
+        let mut record = test_record(Phase::Member, 3);
+        record.identity.address = "10.0.0.2".parse().unwrap();
+
+        view.members[0].peer.peer_url = desired_peer_url(&record, &view);
+        assert_ne!(view.members[0].peer.peer_url, view.members[1].peer.peer_url);
+        assert_eq!(view.members[0].peer.peer_address(), Some(record.identity.peer()));
+        assert_eq!(next_task(&record, &view), None);
+
+        view.members[1].peer.peer_url = "https://10.0.0.1:2380".to_string();
+        assert_eq!(next_task(&record, &view), Some(Task::UpdatePeerUrl));
+        assert_eq!(desired_peer_url(&record, &view), "https://10.0.0.2:2380");
     }
 
     #[test]

@@ -10,7 +10,9 @@ use svcnet_e2e::managed_etcd::PEER_PORT;
 
 use super::host::Host;
 use super::sandbox::{self, poll};
-use super::servers::{assert_stored, assert_working, await_members, join_together, start_writers};
+use super::servers::{
+    assert_stored, assert_working, await_members, join_together, start_writers, three_servers,
+};
 
 const CERTIFICATES: [&str; 3] = ["server.crt", "peer.crt", "client.crt"];
 
@@ -84,6 +86,74 @@ fn slow_a_member_follows_the_address_of_its_host() {
     });
 }
 
+#[test]
+fn slow_renumbered_members_may_swap_their_addresses() {
+    sandbox::run(|| {
+        let mut servers = three_servers();
+        let [first, second, third] = &mut servers;
+        let last_bytes = [third.address.octets()[3], second.address.octets()[3]];
+        second.power_off();
+        third.power_off();
+        second.set_address(last_bytes[0]);
+        third.set_address(last_bytes[1]);
+        second.spawn(&[]);
+        third.spawn(&[]);
+
+        await_address(first, second);
+        await_address(first, third);
+        let writers = start_writers(&servers);
+        assert_working(&servers, &writers);
+
+        servers[0].power_off();
+        writers[1].await_write();
+        writers[2].await_write();
+    });
+}
+
+#[test]
+fn slow_renumbered_while_it_waits_for_a_quorum_a_server_follows() {
+    sandbox::run(|| {
+        let mut servers = three_servers();
+        servers.iter_mut().for_each(Host::power_off);
+        let [first, second, _] = &mut servers;
+        first.spawn(&[]);
+        first.await_finding("EtcdQuorumLost");
+
+        first.set_address(21);
+        first.await_log("restarting etcd with a new address");
+        second.start(&[]);
+        await_address(second, first);
+    });
+}
+
+#[test]
+fn slow_renumbered_all_at_once_servers_say_how_to_recover() {
+    sandbox::run(|| {
+        let mut servers = three_servers();
+        servers.iter_mut().for_each(Host::power_off);
+        let former = servers[0].address;
+        for (server, last_byte) in servers.iter_mut().zip(21..) {
+            server.set_address(last_byte);
+            server.spawn(&[]);
+        }
+        poll("status reports the lost address", || {
+            let status = servers[0].status();
+            ensure!(
+                status
+                    .out
+                    .contains(&format!("no longer has the address {former}")),
+                "{status:?}"
+            );
+            Ok(())
+        });
+
+        servers[0].set_address(former.octets()[3]);
+        await_address(&servers[0], &servers[1]);
+        await_address(&servers[0], &servers[2]);
+        await_members(&servers.each_ref());
+    });
+}
+
 /// Waits until the certificates that the servers have now are expired.
 fn await_expiry(servers: &[Host]) {
     let mut copies = Vec::new();
@@ -122,8 +192,12 @@ fn await_address(observer: &Host, moved: &Host) {
             let address = report.member(&moved.name).and_then(|member| member.address);
             ensure!(address == Some(moved.address.into()), "{report:?}");
 
-            let state = observer.etcd.state();
-            ensure!(state.contains(&peer_url), "{state}");
+            let state: serde_json::Value = serde_json::from_str(&observer.etcd.state())?;
+            let mut members = state["members"].as_array().into_iter().flatten();
+            ensure!(
+                members.any(|member| member["name"] == *moved.name && member["peerUrl"] == *peer_url),
+                "{state}"
+            );
             Ok(())
         },
     );
