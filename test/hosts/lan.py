@@ -1,7 +1,7 @@
 """The LAN. The sandbox is its switch, router and name server, and has no route to any real network."""
 
 import subprocess
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 
 from machine import command
@@ -99,29 +99,20 @@ class Port:
 
         # A new namespace inherits forwarding from this machine.
         command(*self.enter, "sh", "-c", "echo 0 >/proc/sys/net/ipv4/ip_forward")
-        setup = f"""
-            link set lo up
-            link set eth0 up
-            address add {self.address}/24 dev eth0
-            route add default via {self.router}
-        """
-        command(*self.enter, "ip", "-batch", "-", input=setup)
+        command(*self.enter, "ip", "-batch", "-", input="link set lo up\nlink set eth0 up\n")
+        self.add_address()
 
     def disconnect(self) -> None:
         command("ip", "link", "delete", self.name)
         command("ip", "netns", "delete", self.name)
 
-    def renumber(self, address: str, is_connected: bool) -> "Port":
-        """Does what a DHCP client does with a new lease."""
-        new = replace(self, lease=address)
-        change = f"""
-            address delete {self.address}/24 dev eth0
-            address add {new.address}/24 dev eth0
-            route replace default via {new.router}
-        """
-        if is_connected:
-            command(*self.enter, "ip", "-batch", "-", input=change)
-        return new
+    def add_address(self) -> None:
+        setup = f"address add {self.address}/24 dev eth0\nroute replace default via {self.router}\n"
+        command(*self.enter, "ip", "-batch", "-", input=setup)
+
+    def remove_address(self) -> None:
+        setup = f"route delete default\naddress delete {self.address}/24 dev eth0\n"
+        command(*self.enter, "ip", "-batch", "-", input=setup)
 
     def set_online(self, is_online: bool) -> None:
         """Whether the router lets this address reach the internet."""

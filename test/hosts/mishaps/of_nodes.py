@@ -105,10 +105,11 @@ def grow(path: Path, size_bytes: int) -> None:
 
 
 class Address(OfNode):
-    """DHCP assigns another address for good: to the `live` host, or at its next `boot`."""
+    """DHCP assigns another address for good: to the `live` host, after a `gap` without one, or at its next `boot`."""
 
     KIND = "address"
-    VARIANTS: ClassVar[dict[str, float]] = {"live": 3, "boot": 2}
+    VARIANTS: ClassVar[dict[str, float]] = {"live": 2, "gap": 1, "boot": 2}
+    GAP_SECONDS = 15
 
     def begin(self) -> None:
         port = self.node.host.port
@@ -119,9 +120,16 @@ class Address(OfNode):
         host = self.node.host
         if self.variant == "boot":
             host.shut_down()
-        host.port = host.port.renumber(address, is_connected=host.is_on)
+        else:
+            host.port.remove_address()
+        if self.variant == "gap":
+            time.sleep(self.GAP_SECONDS)
+
+        host.port = lan.Port(host.name, host.port.number, address)
         host.port.set_online(True)
-        if not host.is_on:
+        if host.is_on:
+            host.port.add_address()
+        else:
             self.node.power_on()
         host.run(f"echo nameserver {host.port.router} >/etc/resolv.conf && sync /etc/resolv.conf")
 
