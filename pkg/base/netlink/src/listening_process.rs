@@ -2,8 +2,10 @@
 
 use std::fmt;
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+
+use crate::socket_table::{self, Protocol};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListeningProcess {
@@ -13,30 +15,6 @@ pub struct ListeningProcess {
     pub address: SocketAddr,
     /// `tcp` or `udp`.
     pub protocol: &'static str,
-}
-
-#[derive(Debug, Clone, Copy)]
-enum Transport {
-    Tcp,
-    Udp,
-}
-
-impl Transport {
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::Tcp => "tcp",
-            Self::Udp => "udp",
-        }
-    }
-
-    /// The state of a listening socket in /proc/net: `TCP_LISTEN`, or `TCP_CLOSE` for an unconnected UDP
-    /// socket.
-    fn listening_state(self) -> &'static str {
-        match self {
-            Self::Tcp => "0A",
-            Self::Udp => "07",
-        }
-    }
 }
 
 impl fmt::Display for ListeningProcess {
@@ -56,11 +34,11 @@ impl fmt::Display for ListeningProcess {
 
 impl ListeningProcess {
     pub fn is_tcp(&self) -> bool {
-        self.protocol == Transport::Tcp.as_str()
+        self.protocol == Protocol::Tcp.as_str()
     }
 
     pub fn is_udp(&self) -> bool {
-        self.protocol == Transport::Udp.as_str()
+        self.protocol == Protocol::Udp.as_str()
     }
 
     /// Whether the process runs this binary: another agent, or a predecessor that is shutting down.
@@ -72,27 +50,17 @@ impl ListeningProcess {
 /// The processes whose listeners conflict with this address: on the same port, the addresses are equal or one
 /// is the wildcard address.
 pub fn listening_processes(target: SocketAddr) -> Vec<ListeningProcess> {
-    let files = [
-        ("tcp", Transport::Tcp),
-        ("tcp6", Transport::Tcp),
-        ("udp", Transport::Udp),
-        ("udp6", Transport::Udp),
-    ];
-
     let mut found = Vec::new();
-    for (file, protocol) in files {
-        let Ok(text) = fs::read_to_string(format!("/proc/thread-self/net/{file}")) else {
-            continue;
-        };
-
-        for (address, inode) in text.lines().filter_map(|line| listener(line, protocol)) {
+    for protocol in [Protocol::Tcp, Protocol::Udp] {
+        for socket in socket_table::read_proc(protocol, protocol.listening_states()).unwrap_or_default() {
+            let address = socket.local;
             let overlaps =
                 address.ip() == target.ip() || address.ip().is_unspecified() || target.ip().is_unspecified();
             if address.port() != target.port() || !overlaps {
                 continue;
             }
 
-            let (pid, name) = owner(inode).unzip();
+            let (pid, name) = owner(socket.inode).unzip();
             let process = ListeningProcess {
                 pid,
                 name: name.unwrap_or_default(),
@@ -108,45 +76,7 @@ pub fn listening_processes(target: SocketAddr) -> Vec<ListeningProcess> {
     found
 }
 
-/// The local address and the inode in a line of /proc/net/{tcp,udp}{,6}, if the socket listens.
-fn listener(line: &str, protocol: Transport) -> Option<(SocketAddr, u64)> {
-    let words: Vec<&str> = line.split_ascii_whitespace().collect();
-    if *words.get(3)? != protocol.listening_state() {
-        return None;
-    }
-
-    let address = parse_address(words.get(1)?)?;
-    let inode = words.get(9)?.parse().ok()?;
-    Some((address, inode))
-}
-
-/// Reads `0100007F:0035`, whose words are in host byte order.
-fn parse_address(text: &str) -> Option<SocketAddr> {
-    let (ip, port) = text.split_once(':')?;
-    let port = u16::from_str_radix(port, 16).ok()?;
-
-    let ip: IpAddr = match ip.len() {
-        8 => Ipv4Addr::from(parse_word(ip, 0)?).into(),
-        32 => {
-            let mut bytes = [0; 16];
-            for (at, chunk) in bytes.chunks_exact_mut(4).enumerate() {
-                chunk.copy_from_slice(&parse_word(ip, at * 8)?);
-            }
-            Ipv6Addr::from(bytes).to_canonical()
-        }
-        _ => return None,
-    };
-
-    Some((ip, port).into())
-}
-
-/// Parses eight hexadecimal digits at an offset.
-fn parse_word(text: &str, at: usize) -> Option<[u8; 4]> {
-    let word = u32::from_str_radix(text.get(at..at + 8)?, 16).ok()?;
-    Some(word.to_ne_bytes())
-}
-
-fn owner(inode: u64) -> Option<(u32, String)> {
+fn owner(inode: u32) -> Option<(u32, String)> {
     let socket = PathBuf::from(format!("socket:[{inode}]"));
     let all = fs::read_dir("/proc")
         .ok()?
@@ -174,6 +104,8 @@ fn has_open(pid: u32, socket: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
     use super::*;
 
     #[test]

@@ -1,17 +1,26 @@
 //! Bind mounts of files and directories.
 
 use std::ffi::CString;
-use std::io;
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+use std::{fs, io};
+
+use nix::mount::MsFlags;
+use nix::sys::statvfs::{FsFlags, statvfs};
+use svcnet_files::mountinfo;
 
 /// A recursive bind mount of a file or directory that is not attached yet. It can be created in one mount
 /// namespace and attached in another.
 ///
 /// It ignores set-user-ID bits (`nosuid`) and device nodes (`nodev`).
 #[derive(Debug)]
-pub struct DetachedMount(OwnedFd);
+pub struct DetachedMount {
+    tree: OwnedFd,
+    read_only: bool,
+    /// Before Linux 5.12, only an attached mount can be restricted.
+    is_restricted: bool,
+}
 
 impl DetachedMount {
     /// Symbolic links in the path are followed.
@@ -27,13 +36,25 @@ impl DetachedMount {
         };
 
         // SAFETY: the kernel has just opened this descriptor for us.
-        let mount = Self(unsafe { OwnedFd::from_raw_fd(raw) });
-        mount.restrict(read_only)?;
+        let tree = unsafe { OwnedFd::from_raw_fd(raw) };
+        let mut mount = Self {
+            tree,
+            read_only,
+            is_restricted: true,
+        };
+        match mount.restrict() {
+            Err(error) if error.raw_os_error() == Some(libc::ENOSYS) => mount.is_restricted = false,
+            other => other?,
+        }
         Ok(mount)
     }
 
-    fn restrict(&self, read_only: bool) -> io::Result<()> {
-        let read_only = if read_only { libc::MOUNT_ATTR_RDONLY } else { 0 };
+    fn restrict(&self) -> io::Result<()> {
+        let read_only = if self.read_only {
+            libc::MOUNT_ATTR_RDONLY
+        } else {
+            0
+        };
         let attributes = libc::mount_attr {
             attr_set: libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV | read_only,
             // /run, which holds temporary files, is mounted `noexec` on many hosts.
@@ -47,7 +68,7 @@ impl DetachedMount {
         let result = unsafe {
             libc::syscall(
                 libc::SYS_mount_setattr,
-                self.0.as_raw_fd(),
+                self.tree.as_raw_fd(),
                 c"".as_ptr(),
                 libc::AT_EMPTY_PATH | libc::AT_RECURSIVE,
                 &raw const attributes,
@@ -68,7 +89,7 @@ impl DetachedMount {
         let result = unsafe {
             libc::syscall(
                 libc::SYS_move_mount,
-                self.0.as_raw_fd(),
+                self.tree.as_raw_fd(),
                 c"".as_ptr(),
                 to.as_fd().as_raw_fd(),
                 c"".as_ptr(),
@@ -76,12 +97,47 @@ impl DetachedMount {
             )
         };
 
-        if result == 0 {
+        if result != 0 {
+            return Err(io::Error::last_os_error());
+        }
+        if self.is_restricted {
             Ok(())
         } else {
-            Err(io::Error::last_os_error())
+            self.restrict_attached()
         }
     }
+
+    /// Has the effect of [`Self::restrict`], by remounting each mount of the tree.
+    fn restrict_attached(&self) -> io::Result<()> {
+        let descriptor = self.tree.as_raw_fd();
+        let root = format!("/proc/thread-self/fd/{descriptor}");
+        set_flags(Path::new(&root), MsFlags::MS_PRIVATE | MsFlags::MS_REC)?;
+
+        let info = fs::read_to_string(format!("/proc/thread-self/fdinfo/{descriptor}"))?;
+        let root_id = info
+            .lines()
+            .find_map(|line| line.strip_prefix("mnt_id:"))
+            .ok_or_else(|| io::Error::other("the kernel reports no mount ID"))?;
+        let table = mountinfo::parse(&fs::read("/proc/thread-self/mountinfo")?);
+
+        let mut pending = vec![(root_id.trim(), Path::new(&root))];
+        while let Some((id, point)) = pending.pop() {
+            let mut flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+            if self.read_only || statvfs(point)?.flags().contains(FsFlags::ST_RDONLY) {
+                flags |= MsFlags::MS_RDONLY;
+            }
+            set_flags(point, flags)?;
+
+            let children = table.iter().filter(|mount| mount.parent_id == id);
+            pending.extend(children.map(|mount| (mount.id.as_str(), mount.point.as_path())));
+        }
+
+        Ok(())
+    }
+}
+
+fn set_flags(point: &Path, flags: MsFlags) -> nix::Result<()> {
+    nix::mount::mount(None::<&str>, point, None::<&str>, flags, None::<&str>)
 }
 
 #[cfg(test)]
@@ -123,5 +179,40 @@ mod tests {
         });
 
         assert_eq!(fs::read_dir(&to).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn remounting_restricts_the_whole_copy_and_not_its_source() {
+        let dir = tempfile::tempdir().unwrap();
+        let [from, to] = ["from", "to"].map(|name| dir.path().join(name));
+        let inner = from.join("inner");
+        fs::create_dir_all(&inner).unwrap();
+        fs::create_dir(&to).unwrap();
+        let is_read_only = |path: &Path| statvfs(path).unwrap().flags().contains(FsFlags::ST_RDONLY);
+
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                unshare(CloneFlags::CLONE_NEWNS).unwrap();
+                set_flags(Path::new("/"), MsFlags::MS_PRIVATE | MsFlags::MS_REC).unwrap();
+                nix::mount::mount(
+                    Some("tmpfs"),
+                    &inner,
+                    Some("tmpfs"),
+                    MsFlags::empty(),
+                    None::<&str>,
+                )
+                .unwrap();
+
+                let copy = DetachedMount {
+                    read_only: true,
+                    is_restricted: false,
+                    ..DetachedMount::of(&from, false).unwrap()
+                };
+                copy.attach(File::open(&to).unwrap()).unwrap();
+
+                assert!(is_read_only(&to) && is_read_only(&to.join("inner")));
+                assert!(!is_read_only(&from) && !is_read_only(&inner));
+            });
+        });
     }
 }

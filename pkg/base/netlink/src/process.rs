@@ -144,7 +144,17 @@ pub fn close_descriptors_on_exec() -> io::Result<()> {
             libc::CLOSE_RANGE_CLOEXEC,
         )
     };
-    Errno::result(result)?;
+    if result == 0 {
+        return Ok(());
+    }
+
+    // The flag needs Linux 5.11.
+    for entry in std::fs::read_dir("/proc/self/fd")? {
+        if let Ok(descriptor @ 3..) = entry?.file_name().to_string_lossy().parse::<libc::c_int>() {
+            // SAFETY: changes a flag of a descriptor, which stays open.
+            Errno::result(unsafe { libc::fcntl(descriptor, libc::F_SETFD, libc::FD_CLOEXEC) })?;
+        }
+    }
     Ok(())
 }
 

@@ -34,6 +34,7 @@ use svcnet_sync::Mutex;
 use crate::attr::{Reader, Writer};
 use crate::exchange::{Exchange, Failure, NLMSG_HEADER, NLMSGERR_ATTR_MSG, RawMessage, detail_suffix};
 use crate::forwarding;
+use crate::kernel_option::SEE_CHECK;
 use crate::netns::NetNs;
 
 /// The maximum number of attempts at an interrupted dump. The last result is returned even if it is
@@ -53,7 +54,7 @@ const LINK_ATTRIBUTES: [u16; 7] = [
 ];
 
 #[derive(Debug, thiserror::Error)]
-#[error("{operation} {object}: {source}{}", detail_suffix(hint.as_deref()))]
+#[error("{operation} {object}: {source}{}", hint_suffix(hint.as_deref()))]
 pub struct Error {
     /// As in `add route`.
     pub operation: &'static str,
@@ -62,6 +63,17 @@ pub struct Error {
     pub source: io::Error,
     /// The kernel's extended ACK message, if any.
     pub hint: Option<String>,
+}
+
+fn hint_suffix(hint: Option<&str>) -> String {
+    match hint {
+        Some(
+            hint @ ("Unknown device type" | "Specified qdisc kind is unknown" | "Specified qdisc not found"),
+        ) => {
+            format!(" ({hint}; {SEE_CHECK})")
+        }
+        other => detail_suffix(other),
+    }
 }
 
 impl Error {

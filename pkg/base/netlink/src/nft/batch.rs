@@ -96,6 +96,7 @@ impl<'a> Element<'a> {
     }
 }
 
+#[derive(Clone)]
 pub struct Batch {
     bytes: Vec<u8>,
     messages: u32,
@@ -105,6 +106,7 @@ pub struct Batch {
 }
 
 /// An element list that further elements are appended to.
+#[derive(Clone)]
 struct OpenList {
     message: Message,
     table: Table,
@@ -152,7 +154,7 @@ impl Batch {
     }
 
     /// Creates a table that only this socket can change. The kernel removes it when the socket closes, even
-    /// if the process is killed.
+    /// if the process is killed. Needs Linux 5.12.
     pub fn add_owned_table(&mut self, table: &Table, comment: Option<&str>) {
         const NFT_TABLE_F_OWNER: u32 = 0x2;
         self.new_table(table, NFT_TABLE_F_OWNER, comment);

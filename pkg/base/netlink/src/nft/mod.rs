@@ -1,7 +1,7 @@
 //! nf_tables over raw netlink, without the program `nft` and without its library.
 //!
 //! Numbers and layouts are those of `include/uapi/linux/netfilter/nf_tables.h` and `nfnetlink.h` (Linux 5.10
-//! and later; tested on 6.1 and 6.18). User data follows libnftnl 1.2 and nft 1.0.6, so that `nft list
+//! and later). User data follows libnftnl 1.2 and nft 1.0.6, so that `nft list
 //! ruleset` and `nft -j list ruleset` print everything in full.
 //!
 //! - [`Table`], [`Chain`], [`Set`] and [`Rule`] are values. Matches and statements are methods of [`Rule`].
@@ -34,6 +34,7 @@ mod rule;
 mod rule_tests;
 mod ruleset;
 mod socket;
+mod support;
 mod table_monitor;
 mod trace;
 mod uapi;

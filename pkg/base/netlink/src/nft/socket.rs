@@ -10,10 +10,12 @@ use netlink_packet_core::{NLM_F_DUMP, NLMSG_ERROR};
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use nix::errno::Errno;
 
-use super::batch::{self, Batch, Message, SUBSYSTEM, request};
+use super::batch::{self, Batch, MESSAGE_HEADER, Message, SUBSYSTEM, request};
+use super::support::suggests_missing_option;
 use super::uapi::*;
 use crate::attr::Reader;
 use crate::exchange::{Exchange, Failure, RawMessage, detail_suffix, messages};
+use crate::kernel_option::SEE_CHECK;
 
 /// The maximum number of attempts at an interrupted dump or a busy commit.
 const ATTEMPTS_MAX: u32 = 20;
@@ -21,7 +23,7 @@ const ATTEMPTS_MAX: u32 = 20;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The kernel has no nfnetlink, or the process lacks the privilege.
-    #[error("open a netlink socket to nf_tables: {0}")]
+    #[error("open a netlink socket to nf_tables: {0}{hint}", hint = open_hint(.0))]
     Open(#[source] io::Error),
     #[error("send {bytes} bytes to nf_tables: {source}")]
     Send { bytes: usize, source: io::Error },
@@ -33,9 +35,17 @@ pub enum Error {
         /// The rejected message, as in `add elements to ip svcnet services`.
         what: String,
         errno: Errno,
-        /// The kernel's extended ACK message, if any.
+        /// The missing kernel option or the kernel's extended ACK message, if any.
         detail: Option<String>,
     },
+}
+
+fn open_hint(error: &io::Error) -> String {
+    if error.raw_os_error() == Some(libc::EPROTONOSUPPORT) {
+        format!("; {SEE_CHECK}")
+    } else {
+        String::new()
+    }
 }
 
 impl Error {
@@ -128,6 +138,36 @@ impl Socket {
     }
 
     fn commit_once(&mut self, bytes: &mut [u8], last: usize) -> Result<(), Error> {
+        let Err(mut failure) = self.send_batch(bytes, last) else {
+            return Ok(());
+        };
+
+        if let Failure::Rejected { index, errno, detail } = &mut failure
+            && suggests_missing_option(*errno)
+            // A kernel without nf_tables rejects the begin of the batch, which has no family.
+            && let Some(message) = messages(bytes).nth((*index).max(1))
+            && let Some(option) = self.options_missing_for(message).first()
+        {
+            *detail = Some(format!("the kernel lacks {option}; {SEE_CHECK}"));
+        }
+
+        Err(Error::from_failure(failure, |index| {
+            match messages(bytes).nth(index) {
+                Some(message) => batch::describe(message),
+                None => "commit".to_string(),
+            }
+        }))
+    }
+
+    /// Sends a batch without its end, so that the kernel checks it and then aborts the transaction.
+    pub(super) fn dry_run(&mut self, batch: Batch) -> Result<(), Failure> {
+        let last = batch.message_count();
+        let mut bytes = batch.finish();
+        bytes.truncate(bytes.len() - MESSAGE_HEADER);
+        self.send_batch(&mut bytes, last)
+    }
+
+    fn send_batch(&mut self, bytes: &mut [u8], last: usize) -> Result<(), Failure> {
         // After an error the kernel does not acknowledge the last message.
         let outcome = self
             .exchange
@@ -138,12 +178,7 @@ impl Socket {
             });
         self.exchange.drain();
 
-        outcome.flatten().map_err(|failure| {
-            Error::from_failure(failure, |index| match messages(bytes).nth(index) {
-                Some(message) => batch::describe(message),
-                None => "commit".to_string(),
-            })
-        })
+        outcome.flatten()
     }
 
     /// The ruleset generation: the number of transactions by all programs in this network namespace.
@@ -249,6 +284,16 @@ impl Socket {
                     what: format!("list {what}"),
                     errno: Errno::EINTR,
                     detail: None,
+                }),
+                // The response of nfnetlink for a subsystem that it does not have.
+                Err(Failure::Rejected {
+                    errno: Errno::EINVAL,
+                    detail: None,
+                    ..
+                }) => Err(Error::Refused {
+                    what: format!("list {what}"),
+                    errno: Errno::EINVAL,
+                    detail: Some(format!("if the kernel lacks a module, {SEE_CHECK}")),
                 }),
                 Err(failure) => Err(Error::from_failure(failure, |_| format!("list {what}"))),
             };
