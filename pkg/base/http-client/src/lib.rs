@@ -8,6 +8,7 @@
 mod connect;
 pub mod http1;
 pub mod http2;
+pub mod internet;
 
 pub use axum::body::Body;
 

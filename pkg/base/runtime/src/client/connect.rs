@@ -59,7 +59,7 @@ pub async fn client(path: &Path) -> Result<kube::Client, ConnectError> {
         discovered: Some(servers::discovered_path(path)),
     };
 
-    let mut config = kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default())
+    let mut config = direct_config(kubeconfig)
         .await
         .map_err(|error| ConnectError::read(path, Box::new(error).into()))?;
     let token = token_file(&mut config).map_err(|error| ConnectError::read(path, error))?;
@@ -68,6 +68,24 @@ pub async fn client(path: &Path) -> Result<kube::Client, ConnectError> {
         path: path.to_path_buf(),
         source: Box::new(source),
     })
+}
+
+/// Loads the current context, without a proxy.
+pub async fn direct_config(
+    mut kubeconfig: kube::config::Kubeconfig,
+) -> Result<kube::Config, kube::config::KubeconfigError> {
+    // Without this placeholder, kube would parse HTTPS_PROXY, and fail on a password that is not escaped.
+    for cluster in kubeconfig
+        .clusters
+        .iter_mut()
+        .filter_map(|named| named.cluster.as_mut())
+    {
+        cluster.proxy_url = Some("http://unused.invalid".to_string());
+    }
+
+    let mut config = kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
+    config.proxy_url = None;
+    Ok(config)
 }
 
 /// The user's token file has precedence over a token in the kubeconfig, unless it is missing (client-go,

@@ -133,6 +133,11 @@ pub fn forget_discovered(kubeconfig: &Path) -> io::Result<()> {
     svcnet_files::remove(&discovered_path(kubeconfig))
 }
 
+/// The servers that were discovered for a kubeconfig.
+pub fn discovered(kubeconfig: &Path) -> Vec<Uri> {
+    read_discovered(&discovered_path(kubeconfig))
+}
+
 pub(crate) fn read_discovered(path: &Path) -> Vec<Uri> {
     let text = fs::read_to_string(path).unwrap_or_default();
     text.lines()
