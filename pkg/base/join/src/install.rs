@@ -26,6 +26,10 @@ pub struct Request {
     /// The SHA-256 hash of the public key in this server's certificate, in base64.
     pub key_sha256: String,
     pub privilege: Privilege,
+    /// The header `Range`, with which the caller resumes a download.
+    pub range: Option<String>,
+    /// The header `If-Range`.
+    pub if_range: Option<String>,
 }
 
 /// The kind of a caller's credentials.
@@ -50,6 +54,8 @@ impl Request {
             servers: vec![address],
             key_sha256,
             privilege: Privilege::Agent,
+            range: None,
+            if_range: None,
         }
     }
 }

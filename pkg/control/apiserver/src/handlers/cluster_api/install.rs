@@ -44,6 +44,10 @@ pub(super) async fn respond(
     request.authority = authority(&uri, &headers);
     request.token = join_token(&server, &caller, &headers);
     request.privilege = privilege(&server, &caller);
+
+    let header = |name| Some(headers.get(name)?.to_str().ok()?.to_string());
+    request.range = header(http::header::RANGE);
+    request.if_range = header(http::header::IF_RANGE);
     Ok(installer.respond(request).await?)
 }
 
