@@ -52,6 +52,7 @@ mod view;
 mod watches;
 
 pub use bgp::NFT_TABLE as BGP_NFT_TABLE;
+pub use bgp::departure_file;
 #[cfg(any(test, fuzzing))]
 pub use bgp::fuzzing;
 pub use compat::*;

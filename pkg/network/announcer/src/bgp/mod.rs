@@ -4,6 +4,7 @@
 //! them. They exchange changes through `tables`. `rules` keeps packets from returning to the routers.
 
 mod connection;
+mod departure;
 mod desired;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
@@ -33,6 +34,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+pub use self::departure::departure_file;
 use self::desired::{Address, Desired};
 use self::message::COMMUNITIES_MAX;
 use self::passwords::CachedPasswords;
@@ -99,6 +101,8 @@ impl Speaker {
     /// Runs until shutdown, and returns when all connections are closed, because the process that keeps
     /// sockets open during a restart must not inherit them.
     pub(crate) async fn run(mut self) {
+        _ = std::fs::remove_file(departure_file(&self.context.run_dir));
+
         let shutdown = self.context.shutdown.clone();
         let desired = self.desired.clone();
         let rules_changed = self.rules_changed.clone();

@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::connection::{Connection, Failure};
+use super::departure::departure_file;
 use super::message::{self, Afi, Message, Open, Restart, Sender};
 use super::notification::{Notification, SessionState};
 use super::passwords;
@@ -38,7 +39,7 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A session that fails sooner, such as at the router's prefix limit, does not reset the back-off.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
-/// How long the router keeps a restarting node's routes, in seconds. If the host was shut down instead, its
+/// How long the router keeps a restarting node's routes, in seconds. If the agent does not return, its
 /// share of the traffic is lost for that long.
 const RESTART_SECONDS: u16 = 30;
 const SECRET_TIMEOUT: Duration = Duration::from_secs(3);
@@ -112,7 +113,7 @@ impl Session {
                 Some(Ok(never)) => match *never {},
                 None if !self.context.shutdown.is_cancelled() => Some(Notification::DECONFIGURED),
                 // Without a NOTIFICATION, the router keeps the routes while this process restarts.
-                None if self.peer.graceful_restart => None,
+                None if self.peer.graceful_restart && !departure_file(&self.context.run_dir).exists() => None,
                 None => Some(Notification::SHUTDOWN),
             };
             if let Some(connection) = connection
