@@ -60,6 +60,8 @@ SUITES = (
     tests("vm-vantage", "test/vm/run --memory 1536 --timeout 3000 vantage", 60),
     tests("vm-wireguard", "test/vm/run --memory 1536 --timeout 1600 wireguard", 40),
     tests("vm-fast-path", "test/vm/run --memory 1536 --timeout 3000 fast-path", 60),
+    script("vm-oldest-kernel", "test/vm/run --kernel oldest main-paths missing-modules", 40),
+    script("vm-raspberry-pi", "test/vm/run --kernel raspberry-pi main-paths missing-modules", 40),
     # It cross-builds its own binary.
     script("vm-arm64", "env -u SVCNET_BIN test/vm/run --arch arm64", 90, "aarch64-linux-gnu-gcc"),
     script("vm-pair", "test/vm/pair", 40),

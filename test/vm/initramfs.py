@@ -164,7 +164,8 @@ def add_modules(archive, root):
         if module.startswith(MODULES):
             for path in (module, *needed):
                 place = f"lib/modules/{root.kernel_version}/{path}"
-                if place not in archive.entries:
+                is_absent = any(Path(path).match(f"{pattern}.ko") for pattern in root.flavor.absent_modules)
+                if place not in archive.entries and not is_absent:
                     archive.copy(place, root.modules / path)
     for index in INDEXES:
         archive.copy(f"lib/modules/{root.kernel_version}/modules.{index}", root.modules / f"modules.{index}")

@@ -27,9 +27,10 @@ def command(root, initramfs, memory_mb, accelerator):
     ]
 
 
-def shell(machine, architecture):
+def shell(machine, architecture, arguments):
     """Runs an interactive machine in this terminal until it is turned off."""
-    return subprocess.call([*machine, "-serial", "mon:stdio", "-append", f"{kernel_arguments(architecture)} vm.shell"])
+    command_line = f"{kernel_arguments(architecture)} {arguments} vm.shell"
+    return subprocess.call([*machine, "-serial", "mon:stdio", "-append", command_line])
 
 
 RUNNING: set[subprocess.Popen[bytes]] = set()
@@ -45,13 +46,13 @@ class Silent(Exception):
     """The machine stopped before it had finished."""
 
 
-def lines(machine, console, seconds, architecture=AMD64):
+def lines(machine, console, seconds, architecture=AMD64, arguments=""):
     """The lines from the machine's second serial line, until `done`."""
     deadline = time.monotonic() + seconds
     serial = ["-serial", f"file:{console}", "-chardev", "stdio,id=report"]
     serial += ["-device", f"{architecture.report_device},chardev=report"]
     process = subprocess.Popen(
-        [*machine, *serial, "-append", kernel_arguments(architecture)],
+        [*machine, *serial, "-append", f"{kernel_arguments(architecture)} {arguments}"],
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,

@@ -27,6 +27,8 @@ PROGRAMS = {
 # In every machine: a shell that respects the PATH (busybox's prefers its applets), and module loading.
 ALWAYS = {"dash": ("dash", "bin/dash"), "kmod": ("kmod", "bin/kmod"), "ip": PROGRAMS["ip"]}
 QEMU = {"qemu-system-x86", "qemu-system-arm"}
+# The clock counts instructions, so that an unoptimized build meets no timeouts on a busy host.
+COUNT_INSTRUCTIONS = ("-icount", "shift=0,sleep=off")
 BUSYBOX = "busybox-static"
 MERGED = ("bin", "lib", "lib64", "sbin")
 MIRROR = "http://deb.debian.org/debian"
@@ -42,6 +44,9 @@ class Kernel:
     page_kib: int
     cpu: str
     """The processor that qemu emulates for it."""
+    absent_modules: tuple[str, ...] = ()
+    """Patterns for the modules that the machine does not get."""
+    arguments: str = ""
 
 
 @dataclass(frozen=True)
@@ -68,7 +73,6 @@ AMD64 = Architecture(
     name="amd64",
     machine="x86_64",
     elf=62,
-    # It has Linux 6.1, the oldest that svcnet supports.
     suite="bookworm",
     kernels=(Kernel("linux-image-cloud-amd64", 4, "max,la57=off"),),
     loader="lib64/ld-linux-x86-64.so.2",
@@ -87,8 +91,7 @@ ARM64 = Architecture(
     kernels=(Kernel("linux-image-cloud-arm64", 4, "cortex-a72"), Kernel("linux-image-arm64-16k", 16, "cortex-a76")),
     loader="lib/ld-linux-aarch64.so.1",
     kubectl_package="kubectl",
-    # The clock counts instructions, so that an unoptimized build meets no timeouts on a busy host.
-    board=("-machine", "virt", "-icount", "shift=0,sleep=off"),
+    board=("-machine", "virt", *COUNT_INSTRUCTIONS),
     console="ttyAMA0",
     report_line="ttyS0",
     report_device="pci-serial",
