@@ -4,7 +4,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use svcnet_host_kubelet::containerd::Containerd;
+use svcnet_host_kubelet::containerd::{Containerd, DEFAULT_REGISTRIES_FILE};
 use svcnet_host_kubelet::images::ImageName;
 use svcnet_why::gather::block_on;
 
@@ -37,7 +37,7 @@ pub(crate) struct Args {
 #[command(next_help_heading = "Images")]
 pub(super) struct ImageFlags {
     /// File with the mirrors, credentials and CAs of registries, for svcnet's containerd
-    #[arg(long, value_name = "FILE", default_value = "/etc/svcnet/registries.yaml")]
+    #[arg(long, value_name = "FILE", default_value = DEFAULT_REGISTRIES_FILE)]
     private_registry: PathBuf,
     /// Sandbox image of svcnet's containerd [default: a built-in one]
     #[arg(long, value_name = "IMAGE")]

@@ -11,12 +11,12 @@ use svcnet_api::types::nth_host;
 use svcnet_api::wellknown::component;
 use svcnet_check::{Finding, Verdict};
 use svcnet_cni::conflist::PLUGIN;
+use svcnet_host_kubelet::launch::{ApiAccess, DEFAULT_SETTINGS_FILE, Launch};
 use svcnet_host_kubelet::requirements::{KubeletInstallation, Requirements};
 use svcnet_host_kubelet::{
-    Files, Settings, cni_cache, containerd, credentials, files, host_programs, images, settings,
+    Files, Settings, cni_cache, confinement, containerd, credentials, files, host_programs, images, settings,
 };
-use svcnet_runtime::resolv_conf::ResolvConf;
-use svcnet_runtime::{kubeconfig, node_of, ops, reported};
+use svcnet_runtime::{Status, kubeconfig, node_of, ops, reported};
 use svcnet_why::gather::block_on;
 
 use super::containerd::ImageFlags;
@@ -29,7 +29,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 ///
 /// Requires the kubelet and containerd or CRI-O; `svcnet check --with-kubelet` reports what is missing. Waits
 /// for the local agent, writes the kubelet's configuration to DATA-DIR/kubelet, and executes the kubelet.
-/// Pods keep running across restarts.
+/// The agent restarts the service when its settings change. Pods keep running across restarts.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 KubeletConfiguration fields in /etc/svcnet/kubelet.yaml override svcnet's:
@@ -57,7 +57,7 @@ pub(crate) struct Args {
 #[command(next_help_heading = "Kubelet")]
 pub(super) struct HostFlags {
     /// File with KubeletConfiguration fields that override svcnet's, such as `maxPods: 200`
-    #[arg(long, value_name = "FILE", default_value = "/etc/svcnet/kubelet.yaml")]
+    #[arg(long, value_name = "FILE", default_value = DEFAULT_SETTINGS_FILE)]
     kubelet_config: PathBuf,
     /// Path of the kubelet binary [default: svcnet's if it is installed, else found on the PATH]
     #[arg(long, value_name = "FILE")]
@@ -77,12 +77,6 @@ impl HostFlags {
             runtime: self.cri_socket.as_deref(),
             own: (&self.kubelet_config, user_settings),
         }
-    }
-
-    /// Checks the prerequisites. Returns the installation, unless something is missing, and the findings.
-    async fn check(&self) -> anyhow::Result<(Option<KubeletInstallation>, Vec<Finding>)> {
-        let user_settings = files::own_settings(&self.kubelet_config)?;
-        Ok(self.requirements(&user_settings).check().await)
     }
 
     /// Returns all findings for `svcnet check`, including those that do not stop the kubelet.
@@ -107,7 +101,7 @@ impl HostFlags {
         };
 
         findings.extend(required);
-        findings.extend(requirements.unknown_fields());
+        findings.extend(requirements.further_findings().await);
         findings.extend(self.images.containerd(data_dir).check(socket.as_deref()));
         findings
     }
@@ -135,9 +129,31 @@ async fn prepare(args: &Args, sources: &SettingSources) -> anyhow::Result<Comman
     let data_dir = &args.dirs.data_dir;
     svcnet_check::data_dir::require_present(data_dir)?;
     let agent = KubeconfigFlags::default_path(&args.dirs);
-    let addresses = node_addresses(args.metrics_bind_address)?;
+    let run_dir = &args.dirs.run_dir;
+    let address = args.metrics_bind_address;
+    let status = ops::status(address).with_context(|| format!("no svcnet agent responds at {address}"))?;
+    let addresses = node_addresses(&status)?;
 
-    let (installation, findings) = args.host.check().await?;
+    let mut cluster = args.cluster.clone();
+    if let Some(facts) = svcnet_join::joined(data_dir) {
+        cluster.apply_server_defaults(sources, &facts)?;
+    }
+    let service = cluster
+        .service_cluster_ip_range
+        .iter()
+        .next()
+        .and_then(|range| nth_host(range, 1));
+    let api = ApiAccess::new(&agent, service, status.contains_key(component::PROXY))?;
+    let launch = Launch::begin(
+        data_dir,
+        run_dir,
+        &args.host.kubelet_config,
+        api.clone(),
+        &addresses,
+    )?;
+    let user_settings = launch.fields();
+
+    let (installation, findings) = args.host.requirements(&user_settings).check().await;
     let Some(installation) = installation else {
         let lines: Vec<String> = findings
             .iter()
@@ -159,13 +175,6 @@ async fn prepare(args: &Args, sources: &SettingSources) -> anyhow::Result<Comman
         );
     }
 
-    let mut cluster = args.cluster.clone();
-    if let Some(facts) = svcnet_join::joined(data_dir) {
-        cluster.apply_server_defaults(sources, &facts)?;
-    }
-
-    let resolv_conf = ResolvConf::read(Path::new("/etc/resolv.conf")).unwrap_or_default();
-    let servers: Vec<_> = resolv_conf.servers.iter().map(|server| server.address).collect();
     let settings = Settings {
         node: node_of(&agent).with_context(|| format!("{} has no node's certificate", agent.display()))?,
         addresses,
@@ -173,30 +182,16 @@ async fn prepare(args: &Args, sources: &SettingSources) -> anyhow::Result<Comman
         cluster_domain: cluster.cluster_domain.clone(),
         runtime: installation.runtime.clone(),
         cgroup_driver: installation.about.cgroup_driver,
-        resolv_conf: settings::resolv_conf(&servers).to_path_buf(),
+        resolv_conf: settings::host_resolv_conf().to_path_buf(),
     };
 
     let files = Files::below(data_dir);
-    let user_settings = files::own_settings(&args.host.kubelet_config)?;
     let Settings { node, addresses, .. } = &settings;
     let user_settings =
         svcnet_node::kubelet_serving::configure(user_settings, data_dir, &agent, node, addresses).await?;
 
-    let credentials = [
-        std::env::current_exe()?,
-        "kubelet-credentials".into(),
-        agent.clone(),
-    ];
-
-    let service = cluster
-        .service_cluster_ip_range
-        .iter()
-        .next()
-        .and_then(|range| nth_host(range, 1));
-
     let agent_config = kubeconfig::read(&agent).with_context(|| agent.display().to_string())?;
-    let kubeconfig = settings::kubeconfig(&agent_config, service, &credentials)
-        .context("the agent's kubeconfig contains no server")?;
+    let kubeconfig = api.kubeconfig(&files)?;
     let authority = settings::authority(&agent_config).context("the agent's kubeconfig contains no CA")?;
 
     files.write(
@@ -205,12 +200,18 @@ async fn prepare(args: &Args, sources: &SettingSources) -> anyhow::Result<Comman
         &authority,
     )?;
 
-    svcnet_cleanup::record_kubelet(data_dir, &args.dirs.run_dir);
+    if let Err(error) = confinement::provide_substitutes(run_dir) {
+        eprintln!("svcnet: warning: {error:#}");
+    }
+    svcnet_cleanup::record_kubelet(data_dir, run_dir);
     prepare_runtime(args, &installation, &user_settings).await;
 
     let mut kubelet = Command::new(&installation.program);
     kubelet.args(containerd::cadvisor_flag(&installation.program, &installation.runtime).await);
     kubelet.args(settings.flags(&files));
+    for warning in launch.record() {
+        eprintln!("svcnet: warning: {warning}");
+    }
     Ok(kubelet)
 }
 
@@ -233,14 +234,13 @@ async fn prepare_runtime(args: &Args, installation: &KubeletInstallation, user_s
 }
 
 /// Returns the node's addresses once the agent is ready for pods.
-fn node_addresses(agent: SocketAddr) -> anyhow::Result<Vec<std::net::IpAddr>> {
-    let status = ops::status(agent).with_context(|| format!("no svcnet agent responds at {agent}"))?;
+fn node_addresses(status: &Status) -> anyhow::Result<Vec<std::net::IpAddr>> {
     if status.get(component::CNI).is_some_and(|cni| !cni.ready) {
         bail!("the agent is not ready for pods yet");
     }
 
     let facts: svcnet_node::Facts =
-        reported(&status, component::NODE).context("the agent has not registered this node yet")?;
+        reported(status, component::NODE).context("the agent has not registered this node yet")?;
     Ok(facts.addresses)
 }
 

@@ -14,6 +14,7 @@ use clap::{Arg, ArgMatches, Command};
 use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_KUBECONFIG, DEFAULT_RUN_DIR};
 use svcnet_apiserver::admin_kubeconfig;
 use svcnet_check::settings::{self, Property};
+use svcnet_host_kubelet::launch::DEFAULT_SETTINGS_FILE;
 
 use super::file::{ConfigError, File, FileRequirement, installed_path};
 use super::other_cluster::{data_dir_of, is_data_dir_of, remove_cluster_state};
@@ -55,6 +56,10 @@ impl Installed {
 
     pub(crate) fn run_dir(&self) -> PathBuf {
         self.path("run-dir", DEFAULT_RUN_DIR)
+    }
+
+    pub(crate) fn kubelet_config(&self) -> PathBuf {
+        self.path("kubelet-config", DEFAULT_SETTINGS_FILE)
     }
 
     pub(crate) fn admin_kubeconfig(&self) -> PathBuf {

@@ -11,6 +11,7 @@ use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use svcnet_files::PRIVATE;
+use svcnet_host_kubelet::confinement::KERNEL_PARAMETERS;
 use svcnet_host_kubelet::{Files, ROOT_DIR};
 use svcnet_netlink::nft::{Socket, Table};
 use svcnet_netlink::sysctl;
@@ -19,15 +20,6 @@ use svcnet_netlink::sysctls::Sysctls;
 use crate::FAMILIES;
 
 pub(crate) const FILE: &str = "svcnet.json";
-/// The kernel parameters that a kubelet sets (`setupKernelTunables` in pkg/kubelet/cm), with their values.
-const KERNEL_PARAMETERS: [(&str, &str); 6] = [
-    ("kernel/keys/root_maxbytes", "25000000"),
-    ("kernel/keys/root_maxkeys", "1000000"),
-    ("kernel/panic", "10"),
-    ("kernel/panic_on_oops", "1"),
-    ("vm/overcommit_memory", "1"),
-    ("vm/panic_on_oom", "0"),
-];
 /// The iptables tables in which a kubelet creates chains (pkg/kubelet/kubelet_network_linux.go).
 const TABLES: [&str; 3] = ["filter", "mangle", "nat"];
 /// The built-in chains of the table `filter` in which it adds rules. iptables creates them on first use.

@@ -1,7 +1,7 @@
 //! The files of this host's kubelet: svcnet's in `DATA-DIR/kubelet`, and one with the user's own settings.
 
 use std::fs;
-use std::io;
+use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
@@ -11,6 +11,7 @@ use svcnet_files::{PRIVATE, READABLE};
 
 const DIRECTORY: &str = "kubelet";
 const CONFIGURATION: &str = "config.json";
+pub(crate) const WORKING_SETTINGS: &str = "working-settings.json";
 
 /// The kubelet's directory, which exists once svcnet has configured a kubelet here.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,7 +37,7 @@ impl Files {
         self.0.join("kubeconfig.json")
     }
 
-    fn configuration_path(&self) -> PathBuf {
+    pub(crate) fn configuration_path(&self) -> PathBuf {
         self.0.join(CONFIGURATION)
     }
 
@@ -47,9 +48,9 @@ impl Files {
 
     /// Writes the kubelet's files. `authority` is the cluster's CA certificate in PEM.
     pub fn write(&self, configuration: &Value, kubeconfig: &Value, authority: &[u8]) -> io::Result<()> {
-        svcnet_files::replace(&self.authority(), authority, READABLE)?;
-        svcnet_files::replace(&self.kubeconfig(), &pretty_json(kubeconfig), PRIVATE)?;
-        svcnet_files::replace(&self.configuration_path(), &pretty_json(configuration), READABLE)
+        write_generated(&self.authority(), authority, READABLE)?;
+        write_generated(&self.kubeconfig(), &pretty_json(kubeconfig), PRIVATE)?;
+        write_generated(&self.configuration_path(), &pretty_json(configuration), READABLE)
     }
 
     /// The configuration that the kubelet was last started with; `None` if svcnet has never configured one
@@ -80,6 +81,7 @@ impl Files {
             self.kubeconfig(),
             self.image_record(),
             serving,
+            self.0.join(WORKING_SETTINGS),
             self.configuration_path(),
         ]
         .into_iter()
@@ -107,6 +109,35 @@ impl Files {
     }
 }
 
+/// Writes a file that is generated at each start. This must work on a full disk, because only a running kubelet
+/// and runtime remove images.
+pub(crate) fn write_generated(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+    if fs::read(path).is_ok_and(|old| old == content) {
+        return Ok(());
+    }
+
+    match svcnet_files::replace(path, content, mode) {
+        Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+            _ = svcnet_files::remove(&svcnet_files::temporary_path(path));
+            overwrite(path, content).map_err(|_| error)
+        }
+        result => result,
+    }
+}
+
+/// Fails if [`write_generated`] could not change the file, as on a read-only disk.
+pub(crate) fn require_writable(path: &Path) -> io::Result<()> {
+    svcnet_files::if_found(fs::read(path))?.map_or(Ok(()), |content| overwrite(path, &content))
+}
+
+/// Reuses the file's blocks, unless the file system copies on write.
+fn overwrite(path: &Path, content: &[u8]) -> io::Result<()> {
+    let mut file = fs::OpenOptions::new().write(true).open(path)?;
+    file.write_all(content)?;
+    file.set_len(content.len() as u64)?;
+    file.sync_all()
+}
+
 fn pretty_json(value: &Value) -> Vec<u8> {
     format!("{value:#}\n").into_bytes()
 }
@@ -127,22 +158,26 @@ fn has_argument(pid: u32, matches: impl Fn(&str) -> bool) -> bool {
 
 /// Reads the user's KubeletConfiguration fields. A missing file counts as empty.
 pub fn own_settings(path: &Path) -> anyhow::Result<Value> {
-    let text = match svcnet_text::read(path) {
-        Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(json!({})),
-        Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
-    };
-    let parsed: Option<Value> = serde_saphyr::from_str(&text)
-        .map_err(|error| anyhow::Error::msg(error.render_with_formatter(&serde_saphyr::UserMessageFormatter)))
-        .with_context(|| path.display().to_string())?;
+    read_fields(path).with_context(|| path.display().to_string())
+}
 
-    match parsed {
-        None | Some(Value::Null) => Ok(json!({})),
-        Some(Value::Object(fields)) => Ok(Value::Object(fields)),
-        Some(_) => bail!(
-            "{}: must contain fields of a KubeletConfiguration, as in `maxPods: 200`",
-            path.display()
-        ),
+/// An error is one line, without the path or an excerpt.
+pub(crate) fn read_fields(path: &Path) -> anyhow::Result<Value> {
+    let Some(text) = svcnet_files::if_found(svcnet_text::read(path))? else {
+        return Ok(json!({}));
+    };
+
+    let problem = match serde_saphyr::from_str::<Option<Value>>(&text) {
+        Ok(None | Some(Value::Null)) => return Ok(json!({})),
+        Ok(Some(fields @ Value::Object(_))) => return Ok(fields),
+        Ok(Some(_)) => "must contain fields of a KubeletConfiguration, as in `maxPods: 200`".to_string(),
+        Err(error) => error
+            .without_snippet()
+            .render_with_formatter(&serde_saphyr::UserMessageFormatter),
+    };
+    match svcnet_text::unusual_space_hint(&text) {
+        Some(hint) => bail!("{problem}; {hint}"),
+        None => bail!(problem),
     }
 }
 

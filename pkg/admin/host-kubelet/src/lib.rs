@@ -8,23 +8,40 @@
 //! | [`credentials`] | gives the kubelet the agent's certificate |
 //! | [`files`] | the directory with these files, and the user's own settings |
 //! | [`requirements`] | checks the host's prerequisites for a kubelet |
+//! | `kubelet_fields`, `kubelet_values`, `kubelet_check` | check kubelet.yaml: types, values, and the host |
+//! | [`confinement`] | substitutes what an LXC container denies the kubelet |
+//! | [`launch`], `fallback`, `inputs`, `program` | select and record what a program starts with |
+//! | [`supervisor`] | restarts a program that is outdated or hangs, and judges new settings |
+//! | [`inspect`] | health, ignored settings and eviction thresholds, for `svcnet status` |
 //! | [`host_programs`] | finds the programs and the runtime's socket |
 //! | [`containerd`] | configures svcnet's own containerd, and reads the settings of another one |
 //! | [`cni_cache`] | repairs the runtime's CNI results after a power failure |
 //! | `registries` | registries.yaml |
 //! | [`images`] | imports the [`sandbox_image`] and the images folder |
 
+mod cgroups;
 pub mod cni_cache;
+pub mod confinement;
 pub mod container_runtime;
 pub mod containerd;
 pub mod credentials;
 mod cri_config;
+mod eviction;
+mod fallback;
 pub mod files;
 mod findings;
 pub mod host_programs;
 mod image_name;
 pub mod images;
+mod inputs;
+pub mod inspect;
+mod kubelet_check;
 mod kubelet_fields;
+mod kubelet_values;
+pub mod launch;
+mod probe;
+mod process;
+mod program;
 mod registries;
 pub mod requirements;
 pub mod sandbox_image;
@@ -32,6 +49,7 @@ mod schema;
 mod search;
 pub mod settings;
 mod subprocess;
+pub mod supervisor;
 mod toml;
 
 pub use files::Files;

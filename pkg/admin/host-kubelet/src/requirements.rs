@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 use serde_json::Value;
+use svcnet_check::services::{Init, Unit, Verb};
 use svcnet_check::{Finding, Verdict};
 use svcnet_cni::cri::{Error, Runtime};
 use svcnet_files::search_path::is_program;
@@ -15,10 +16,9 @@ use svcnet_programs::Component;
 use crate::container_runtime::{self, RuntimeInfo, lacks_cri};
 use crate::containerd::{SOCKET, foreign};
 use crate::findings::{finding, missing, ok};
-use crate::kubelet_fields::KUBELET_CONFIGURATION;
-use crate::schema::Kind;
+use crate::kubelet_check::{self, has_swap};
 use crate::search::{find, host_program};
-use crate::{PORT, files, host_programs};
+use crate::{PORT, cgroups, confinement, files, host_programs};
 
 /// Written by kubeadm when a host joins a cluster.
 const KUBEADM_KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
@@ -108,21 +108,45 @@ impl Requirements<'_> {
     /// Reports the user's settings that are not fields of a KubeletConfiguration. They are errors, but the
     /// kubelet starts with them, so [`Self::check`] omits them.
     pub fn unknown_fields(&self) -> Vec<Finding> {
-        self.violations(|kind| matches!(kind, Kind::Unknown { .. }))
+        self.settings_findings(kubelet_check::unknown_fields(self.own.1))
+    }
+
+    /// Reports what [`Self::check`] omits because a start of the kubelet tests it, or does not depend on it.
+    pub async fn further_findings(&self) -> Vec<Finding> {
+        let (_, own) = self.own;
+        let mut problems = Vec::new();
+        if let Ok(kubelet) = self.kubelet() {
+            problems.extend(kubelet_check::rejected_gates(&kubelet, own).await);
+        }
+        for name in ["port", "readOnlyPort"] {
+            let address = kubelet_check::listener(own, ["address", name], (Ipv4Addr::UNSPECIFIED, 0).into());
+            problems.extend(address.and_then(|address| kubelet_check::port_conflict(name, address)));
+        }
+
+        let mut findings = self.unknown_fields();
+        findings.extend(self.settings_findings(problems));
+        if let Some(address) = kubelet_check::health_address(own)
+            && let Some(conflict) = kubelet_check::port_conflict("healthzPort", address)
+        {
+            findings.push(finding("kubelet health", Verdict::Optional, conflict));
+        }
+        if !own["registerWithTaints"][0].is_null() {
+            let detail = "registerWithTaints applies to a new Node; for an existing one, use kubectl taint";
+            findings.push(finding(SETTINGS, Verdict::Optional, detail.to_string()));
+        }
+        findings
     }
 
     /// Reports the user's settings that make the kubelet exit.
-    fn wrong_types(&self) -> Vec<Finding> {
-        self.violations(|kind| matches!(kind, Kind::WrongType { .. }))
+    fn invalid_settings(&self) -> Vec<Finding> {
+        self.settings_findings(kubelet_check::problems(self.own.1))
     }
 
-    fn violations(&self, predicate: fn(&Kind) -> bool) -> Vec<Finding> {
-        let (path, own) = self.own;
-        KUBELET_CONFIGURATION
-            .check(own)
-            .iter()
-            .filter(|violation| predicate(&violation.kind))
-            .map(|violation| missing(SETTINGS, format!("{}: {violation}", path.display())))
+    fn settings_findings(&self, problems: Vec<String>) -> Vec<Finding> {
+        let path = self.own.0.display();
+        problems
+            .into_iter()
+            .map(|problem| missing(SETTINGS, format!("{path}: {problem}")))
             .collect()
     }
 
@@ -168,8 +192,10 @@ impl Requirements<'_> {
     /// Checks the requirements that do not depend on the kubelet's and the runtime's programs.
     fn host(&self) -> Vec<Finding> {
         let swaps = fs::read_to_string("/proc/swaps").unwrap_or_default();
-        let mut findings = vec![self.swap(&swaps), memory_cgroup(), Self::other_kubelet()];
-        findings.extend(self.wrong_types());
+        let mut findings = vec![self.swap(&swaps)];
+        findings.extend(cgroups::check(Path::new(cgroups::ROOT)));
+        findings.push(Self::other_kubelet());
+        findings.extend(self.invalid_settings());
 
         // These are the only programs that the kubelet cannot do without. systemd depends on them too.
         if host_program("mount").is_none() || host_program("umount").is_none() {
@@ -177,11 +203,7 @@ impl Requirements<'_> {
                           remedy: install the package mount, or util-linux";
             findings.push(missing("mount", detail.to_string()));
         }
-        if !Path::new("/dev/kmsg").exists() {
-            let detail = "it is missing, as in LXC containers, and the kubelet needs it by default; \
-                          remedy: ln -s /dev/console /dev/kmsg";
-            findings.push(finding("/dev/kmsg", Verdict::Optional, detail.to_string()));
-        }
+        findings.extend(confinement::check());
         if !CA_BUNDLES.iter().any(|path| Path::new(path).exists()) {
             let detail = "there are none, so public registries cannot be verified; \
                           remedy: install the package ca-certificates";
@@ -245,29 +267,10 @@ fn conflict(other: &ListeningProcess) -> String {
     format!("{other} uses port {PORT}; remedy: {remedy}")
 }
 
-/// Whether /proc/swaps lists more than its header.
-fn has_swap(text: &str) -> bool {
-    text.lines().count() > 1
-}
-
-/// Checks for the memory cgroup controller, which the Raspberry Pi kernel disables by default.
-fn memory_cgroup() -> Finding {
-    const WHAT: &str = "memory control groups";
-    let controllers = fs::read_to_string("/sys/fs/cgroup/cgroup.controllers").unwrap_or_default();
-    if controllers.split_whitespace().any(|name| name == "memory")
-        || Path::new("/sys/fs/cgroup/memory").exists()
-    {
-        return ok(WHAT, "on");
-    }
-
-    let detail = "they are off; remedy: append cgroup_enable=memory to the kernel's command line \
-                  (on a Raspberry Pi in /boot/firmware/cmdline.txt), and reboot";
-    missing(WHAT, detail.to_string())
-}
-
 fn describe_runtime_error(socket: &Path, error: &Error) -> String {
     if socket == Path::new(SOCKET) {
-        return format!("{error}; remedy: systemctl restart svcnet-containerd, and read its log");
+        let restart = Init::detect().command_line(Verb::Restart, Unit::Containerd);
+        return format!("{error}; remedy: {restart}, and read its log");
     }
     if !lacks_cri(error) {
         let service = if socket.ends_with("crio.sock") {
@@ -275,7 +278,10 @@ fn describe_runtime_error(socket: &Path, error: &Error) -> String {
         } else {
             "containerd"
         };
-        return format!("{error}; remedy: systemctl restart {service}");
+        return format!(
+            "{error}; remedy: {}",
+            Init::detect().command_line(Verb::Restart, service)
+        );
     }
 
     let line = foreign::line_that_disables_cri().map_or_else(String::new, |line| format!(", line {line}"));
@@ -343,7 +349,7 @@ mod tests {
         assert!(findings.contains(&wrong_type), "{findings:?}");
         assert!(!findings.contains(&unknown), "{findings:?}");
 
-        assert_eq!(requirements.wrong_types(), [wrong_type]);
+        assert_eq!(requirements.invalid_settings(), [wrong_type]);
         assert_eq!(requirements.unknown_fields(), [unknown]);
     }
 

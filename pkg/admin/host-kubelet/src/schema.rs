@@ -97,7 +97,7 @@ impl Type {
             Self::Number => value.is_number(),
             Self::Text => value.is_string(),
             Self::Scalar => !value.is_array() && !value.is_object(),
-            Self::Duration => value.as_str().is_some_and(is_duration),
+            Self::Duration => value.as_str().and_then(duration_seconds).is_some(),
             Self::List(_) | Self::Map(_) | Self::Fields(_) => false,
         }
     }
@@ -144,22 +144,30 @@ fn hint(key: &str, fields: &[(&str, Type)]) -> String {
     }
 }
 
-fn is_duration(text: &str) -> bool {
-    const UNITS: [&str; 8] = ["ns", "us", "µs", "μs", "ms", "s", "m", "h"];
-
+/// Parses a duration of Go.
+pub(crate) fn duration_seconds(text: &str) -> Option<f64> {
     let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
     if rest == "0" {
-        return true;
+        return Some(0.0);
     }
 
+    let mut nanoseconds = 0.0;
     loop {
         let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c)).unwrap_or(rest.len()));
         let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
-        if number.parse::<f64>().is_err() || !UNITS.contains(&unit) {
-            return false;
-        }
+        let factor = match unit {
+            "ns" => 1.0,
+            "us" | "µs" | "μs" => 1e3,
+            "ms" => 1e6,
+            "s" => 1e9,
+            "m" => 60e9,
+            "h" => 3600e9,
+            _ => return None,
+        };
+        nanoseconds += number.parse::<f64>().ok()? * factor;
         if tail.is_empty() {
-            return true;
+            let sign = if text.starts_with('-') { -1.0 } else { 1.0 };
+            return Some(sign * nanoseconds / 1e9);
         }
         rest = tail;
     }
@@ -176,10 +184,10 @@ mod tests {
     #[test]
     fn durations_are_those_of_go() {
         for valid in ["0", "0s", "1m30s", "-1.5h", ".5s", "10µs"] {
-            assert!(is_duration(valid), "{valid}");
+            assert!(duration_seconds(valid).is_some(), "{valid}");
         }
         for invalid in ["", "30", "1d", "s", "1m 30s", "1..5s", "1m30"] {
-            assert!(!is_duration(invalid), "{invalid}");
+            assert!(duration_seconds(invalid).is_none(), "{invalid}");
         }
     }
 }

@@ -7,8 +7,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kube::config::Kubeconfig;
 use serde_json::{Map, Value, json};
+use svcnet_runtime::resolv_conf::ResolvConf;
 
 use crate::container_runtime::CgroupDriver;
+use crate::eviction;
 use crate::files::Files;
 
 /// systemd-resolved serves this host on a loopback address, which pods cannot reach, and lists its own name
@@ -53,6 +55,7 @@ impl Settings {
             "clusterDNS": self.cluster_dns,
             "clusterDomain": self.cluster_domain,
             "containerRuntimeEndpoint": format!("unix://{}", self.runtime.display()),
+            "evictionPressureTransitionPeriod": eviction::TRANSITION_PERIOD,
             // Since 1.35, kubelets reject hosts with cgroup v1 by default.
             "failCgroupV1": false,
             // By default, pods still use no swap (`memorySwap`).
@@ -60,6 +63,7 @@ impl Settings {
             "resolvConf": self.resolv_conf,
         });
         json_patch::merge(&mut configuration, own);
+        configuration["evictionHard"] = json!(eviction::hard(own, &eviction::DEFAULTS));
         configuration
     }
 
@@ -72,6 +76,13 @@ impl Settings {
             format!("--node-ip={}", addresses.join(",")),
         ]
     }
+}
+
+/// Selects the resolv.conf for pods on this host.
+pub fn host_resolv_conf() -> &'static Path {
+    let host = ResolvConf::read(Path::new(RESOLV_CONF)).unwrap_or_default();
+    let servers: Vec<IpAddr> = host.servers.iter().map(|server| server.address).collect();
+    resolv_conf(&servers)
 }
 
 /// Selects the resolv.conf for pods, given the host's name servers.
@@ -95,8 +106,7 @@ pub fn kubeconfig(agent: &Kubeconfig, api_service: Option<IpAddr>, command: &[Pa
         .is_some_and(|extensions| !extensions.is_empty());
 
     let server = match api_service {
-        Some(IpAddr::V4(ip)) if has_several_servers => format!("https://{ip}"),
-        Some(IpAddr::V6(ip)) if has_several_servers => format!("https://[{ip}]"),
+        Some(address) if has_several_servers => service_url(address),
         _ => agent_cluster.server.clone()?,
     };
 
@@ -128,6 +138,13 @@ pub fn kubeconfig(agent: &Kubeconfig, api_service: Option<IpAddr>, command: &[Pa
         }],
         "users": [{"name": "node", "user": {"exec": exec}}],
     }))
+}
+
+pub(crate) fn service_url(address: IpAddr) -> String {
+    match address {
+        IpAddr::V4(ip) => format!("https://{ip}"),
+        IpAddr::V6(ip) => format!("https://[{ip}]"),
+    }
 }
 
 /// The cluster's CA in a kubeconfig, as PEM.
@@ -171,6 +188,7 @@ mod tests {
         );
         assert_eq!(configuration["cgroupDriver"], "systemd");
         assert_eq!(configuration["failSwapOn"], false);
+        assert_eq!(configuration["evictionHard"]["imagefs.available"], "5%");
 
         assert_eq!(
             settings.flags(&files),

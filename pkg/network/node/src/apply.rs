@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeStatus, NodeSystemInfo,
+    DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeSpec, NodeStatus,
+    NodeSystemInfo,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
@@ -118,7 +119,10 @@ pub(crate) fn object(desired: &DesiredNode, now: Timestamp) -> Node {
             annotations,
             ..ObjectMeta::default()
         },
-        spec: None,
+        spec: (!desired.taints.is_empty()).then(|| NodeSpec {
+            taints: Some(desired.taints.clone()),
+            ..NodeSpec::default()
+        }),
         status: Some(status(desired, now)),
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Taint};
 use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::read::node;
 use svcnet_model::wellknown::{self, CONDITION_POD_NETWORK, VERSION_SUFFIX};
@@ -34,7 +34,7 @@ pub struct Machine {
 }
 
 /// The fields of a Node that this role owns; others belong to users and controllers.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub(crate) struct DesiredNode {
     pub(crate) name: String,
     pub(crate) labels: BTreeMap<String, String>,
@@ -44,6 +44,8 @@ pub(crate) struct DesiredNode {
     pub(crate) kubelet_certificate: Option<String>,
     /// The pod CIDRs to request when the Node is registered.
     pub(crate) pod_networks: Vec<IpNet>,
+    /// The taints with which the Node is registered. A node may not change them later.
+    pub(crate) taints: Vec<Taint>,
     /// Type and address, in order.
     pub(crate) addresses: Vec<(AddressType, String)>,
     pub(crate) machine: Machine,
@@ -95,6 +97,7 @@ pub(crate) fn desired(name: &str, addresses: &[IpAddr], machine: &Machine) -> De
         host_ports: None,
         kubelet_certificate: None,
         pod_networks: Vec::new(),
+        taints: Vec::new(),
         addresses: internal
             .chain([(AddressType::Hostname, name.to_string())])
             .collect(),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Taint};
 use kube::Api;
 use serde::{Deserialize, Serialize};
 use svcnet_handover::Handover;
@@ -100,6 +100,7 @@ impl NodeRole {
                 conflict: None,
                 desired: desired(name, &config.node_ips, &config.machine),
                 pod_networks: config.pod_networks,
+                taints: Box::new(Vec::new),
                 certificate: KubeletCertificate::default(),
                 follow: follow.transpose()?,
                 arbiter: None,
@@ -128,6 +129,13 @@ impl NodeRole {
     #[must_use]
     pub fn with_arbiter(mut self, arbiter: Arbiter) -> Self {
         self.registration.arbiter = Some(arbiter);
+        self
+    }
+
+    /// Sets the source of the taints that the Node gets whenever it is registered.
+    #[must_use]
+    pub fn with_taints(mut self, taints: impl Fn() -> Vec<Taint> + Send + Sync + 'static) -> Self {
+        self.registration.taints = Box::new(taints);
         self
     }
 
@@ -197,6 +205,7 @@ struct Registration {
     conflict: Option<String>,
     desired: DesiredNode,
     pod_networks: fn() -> Vec<IpNet>,
+    taints: Box<dyn Fn() -> Vec<Taint> + Send + Sync>,
     certificate: KubeletCertificate,
     follow: Option<Follow>,
     arbiter: Option<Arbiter>,
@@ -246,6 +255,7 @@ impl Reconciler for Registration {
 
         if self.node.is_none() {
             self.desired.pod_networks = (self.pod_networks)();
+            self.desired.taints = (self.taints)();
         }
 
         let address = self.desired.internal_ips().first().copied();

@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use svcnet_agent_api::NoParameters;
 use svcnet_api::types::NodeIps;
-use svcnet_api::wellknown::{OWN_LINKS, ROLE_LAN_ZONE, ROLE_MDNS, ROLE_SERVER, ROLE_VOLUMES};
+use svcnet_api::wellknown::{OWN_LINKS, ROLE_LAN_ZONE, ROLE_MDNS, ROLE_SERVER, ROLE_VOLUMES, component};
 use svcnet_check::cluster_ranges::{RangeSource, watch_gateway_conflicts};
 use svcnet_cleanup::HostRecord;
 use svcnet_cni::CniDaemon;
 use svcnet_cni::isolation::Isolation;
 use svcnet_handover::Part;
-use svcnet_host_kubelet::host_programs;
 use svcnet_host_kubelet::images::Importer;
+use svcnet_host_kubelet::{host_programs, launch, supervisor};
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::nft::Family;
 use svcnet_netlink::probe_source::ProbeSource;
@@ -30,7 +30,7 @@ use svcnet_policy::userspace::Evaluator;
 use svcnet_ports::Arbiter;
 use svcnet_proxy::inspect::Inspector;
 use svcnet_readiness::Prober;
-use svcnet_runtime::{Context, HostId, Scope, discover_servers, follow_servers};
+use svcnet_runtime::{Context, Health, HostId, Scope, discover_servers, follow_servers, reported};
 use tokio::sync::watch;
 
 use super::flags::{AgentFlags, AgentRole};
@@ -38,6 +38,7 @@ use crate::cli::isolation::PolicyIsolation;
 use crate::cli::{agent_routes, announcer, build, dns, overlay, proxy};
 use crate::flags::Cluster;
 use crate::process::Process;
+use crate::settings::Installed;
 
 /// An agent that is about to start.
 pub(crate) struct Agent<'a> {
@@ -300,7 +301,15 @@ impl Agent<'_> {
         };
 
         let handover = process.handover(Part::Lease);
-        let role = NodeRole::new(config, ctx)?.with_handover(handover, self.kubeconfig.into());
+        let mut role = NodeRole::new(config, ctx)?.with_handover(handover, self.kubeconfig.into());
+        if self.flags.lab().is_none() {
+            let file = Installed::load().kubelet_config();
+            let data_dir = ctx.data_dir.clone();
+            let run_dir = ctx.run_dir.clone();
+            role = role.with_taints(move || {
+                serde_json::from_value(launch::initial_taints(&data_dir, &run_dir, &file)).unwrap_or_default()
+            });
+        }
         process.spawn("node", role.with_arbiter(arbiter.clone()).run());
 
         let renewal = svcnet_node::kubelet_serving::Renewal::new(ctx, self.kubeconfig);
@@ -312,6 +321,7 @@ impl Agent<'_> {
                 "images",
                 Importer::new(&ctx.node_name, &ctx.data_dir, socket).run(ctx),
             );
+            process.spawn("node-runtime", supervisor::run(ctx, node_addresses));
         }
 
         Ok(())
@@ -446,4 +456,10 @@ impl Agent<'_> {
 
         process.spawn("probe", prober.run());
     }
+}
+
+/// The addresses that `svcnet kubelet` gets from this agent.
+fn node_addresses(health: &Health) -> Vec<IpAddr> {
+    let facts: Option<svcnet_node::Facts> = reported(&health.components(), component::NODE);
+    facts.unwrap_or_default().addresses
 }

@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use anyhow::Context as _;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use super::config::Snapshotter;
+use crate::confinement::is_in_user_namespace;
 use crate::container_runtime::CgroupDriver;
 use crate::search;
 
@@ -47,7 +47,12 @@ pub(super) fn may_lower_oom_score() -> bool {
 
 /// Checks for the parser too, because Debian's kernel enables AppArmor even on hosts that lack its tools.
 pub(super) fn can_load_apparmor_profiles() -> bool {
-    search::host_program("apparmor_parser").is_some() && !is_in_user_namespace()
+    // A privileged LXC container may see AppArmor without the right to load profiles.
+    let interface = fs::OpenOptions::new()
+        .write(true)
+        .open("/sys/kernel/security/apparmor/.replace");
+    let is_denied = interface.is_err_and(|error| error.kind() != std::io::ErrorKind::NotFound);
+    search::host_program("apparmor_parser").is_some() && !is_denied && !is_in_user_namespace()
 }
 
 fn has_capability(status: &str, capability: u64) -> bool {
@@ -58,30 +63,32 @@ fn has_capability(status: &str, capability: u64) -> bool {
         .is_some_and(|bits| bits & capability != 0)
 }
 
-/// Detects a user namespace by its ID map: the initial one maps all IDs to themselves (user_namespaces(7)).
-fn is_in_user_namespace() -> bool {
-    fs::read_to_string("/proc/self/uid_map")
-        .is_ok_and(|map| !map.split_whitespace().eq(["0", "0", "4294967295"]))
-}
-
 /// Selects overlayfs, unless the file system of `root` cannot be its upper layer, as with NFS, another
 /// overlayfs, or ZFS before 2.2.
 #[expect(clippy::disallowed_methods, reason = "the probe has only empty directories")]
 pub(super) fn snapshotter(root: &Path) -> anyhow::Result<Snapshotter> {
     // Existing snapshots prove that it works, even if the disk is too full for a test.
-    let snapshots = fs::read_dir(root.join("io.containerd.snapshotter.v1.overlayfs/snapshots"));
-    if snapshots.is_ok_and(|mut snapshots| snapshots.next().is_some()) {
+    if has_snapshots(root, Snapshotter::Overlay) {
         return Ok(Snapshotter::Overlay);
     }
 
     let probe = root.join("overlay-probe");
     let is_supported = supports_overlay(&probe);
     _ = fs::remove_dir_all(&probe);
-    if is_supported.with_context(|| format!("test overlayfs in {}", probe.display()))? {
-        Ok(Snapshotter::Overlay)
-    } else {
-        Ok(Snapshotter::Native)
+    match is_supported {
+        Ok(true) => Ok(Snapshotter::Overlay),
+        Ok(false) => Ok(Snapshotter::Native),
+        Err(_) if has_snapshots(root, Snapshotter::Native) => Ok(Snapshotter::Native),
+        Err(error) => Err(error.context(format!("test overlayfs in {}", probe.display()))),
     }
+}
+
+fn has_snapshots(root: &Path, snapshotter: Snapshotter) -> bool {
+    let dir = root.join(format!(
+        "io.containerd.snapshotter.v1.{}/snapshots",
+        snapshotter.name()
+    ));
+    fs::read_dir(dir).is_ok_and(|mut snapshots| snapshots.next().is_some())
 }
 
 fn supports_overlay(probe: &Path) -> anyhow::Result<bool> {

@@ -3,7 +3,8 @@
 //! | path | content |
 //! |---|---|
 //! | `DATA-DIR/containerd/config.toml` | the generated configuration, with the registries' credentials |
-//! | `DATA-DIR/containerd/registries.yaml` | a copy of the last valid registries file |
+//! | `DATA-DIR/containerd/registries.yaml` | a copy of the registries file of the last start |
+//! | `DATA-DIR/containerd/working-settings.json` | the last working one, with its certificates and keys |
 //! | `DATA-DIR/containerd/root` | images and containers |
 //! | [`STATE_DIR`] | sockets, mounts, and a hosts.toml for each registry |
 
@@ -20,15 +21,19 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use svcnet_check::services::Unit;
 use svcnet_check::{Finding, Verdict};
 use svcnet_files::PRIVATE;
 
 use self::config::{Config, Snapshotter};
 use self::version::Version;
+use crate::files::write_generated;
 use crate::findings::{finding, missing, ok};
 use crate::image_name::ImageName;
+use crate::inputs::Sources;
+use crate::program::{Program, Snapshot};
 use crate::registries::{self, Registries};
-use crate::{sandbox_image, search, subprocess};
+use crate::{fallback, sandbox_image, search, subprocess};
 
 /// The state of svcnet's containerd that does not survive a reboot.
 pub const STATE_DIR: &str = "/run/svcnet-containerd";
@@ -36,12 +41,13 @@ pub const STATE_DIR: &str = "/run/svcnet-containerd";
 pub const SOCKET: &str = "/run/svcnet-containerd/containerd.sock";
 const HOSTS_DIR: &str = "/run/svcnet-containerd/certs.d";
 const HELP_TIMEOUT: Duration = Duration::from_secs(30);
-const RESTART: &str = "systemctl restart svcnet-containerd";
+pub const DEFAULT_REGISTRIES_FILE: &str = "/etc/svcnet/registries.yaml";
 
 /// The user's settings for svcnet's containerd.
 #[derive(Debug, Clone)]
 pub struct Containerd {
     dir: PathBuf,
+    program: Program,
     registries_file: PathBuf,
     pause_image: Option<ImageName>,
 }
@@ -59,12 +65,14 @@ impl Containerd {
     pub fn new(data_dir: &Path, registries_file: &Path, pause_image: Option<ImageName>) -> Self {
         Self {
             dir: data_dir.join("containerd"),
+            program: Program::new(Unit::Containerd, data_dir, Path::new(STATE_DIR)),
             registries_file: registries_file.to_path_buf(),
             pause_image,
         }
     }
 
-    /// Writes the configuration, and returns the command that starts containerd.
+    /// Writes the configuration, and returns the command that starts containerd. The agent supervises
+    /// the calling process, which should execute it.
     pub async fn prepare(&self, cni_conf_dir: &Path, cni_bin_dir: &Path) -> anyhow::Result<Prepared> {
         let program = search::managed_program("containerd").context(
             "svcnet's containerd is not installed; remedy: svcnet install server --with-kubelet (or agent)",
@@ -72,7 +80,7 @@ impl Containerd {
         let version = Version::of(&program).await?;
         ensure!(
             UnixStream::connect(SOCKET).is_err(),
-            "svcnet's containerd is already running ({SOCKET}); to apply new settings: {RESTART}"
+            "svcnet's containerd is already running ({SOCKET})"
         );
 
         let dir = std::path::absolute(&self.dir)?;
@@ -88,8 +96,9 @@ impl Containerd {
             ));
         }
 
-        let registries = self.registries(&mut warnings);
-        write_hosts(&registries).with_context(|| format!("write {HOSTS_DIR}"))?;
+        let settings = self.settings(&mut warnings);
+        let inputs = Sources::Containerd.read(&self.program.data_dir, &settings.text, &[])?;
+        let registries = write_hosts(&settings).with_context(|| format!("write {HOSTS_DIR}"))?;
 
         let config = Config {
             version,
@@ -108,7 +117,8 @@ impl Containerd {
         };
 
         let file = dir.join("config.toml");
-        write_if_changed(&file, &config.render()).with_context(|| format!("write {}", file.display()))?;
+        write_generated(&file, config.render().as_bytes(), PRIVATE)
+            .with_context(|| format!("write {}", file.display()))?;
 
         // containerd finds its shim on the PATH, and the shim finds runc. Both outlive an upgrade, so the
         // PATH has the link to the current set of programs instead of its target.
@@ -117,6 +127,13 @@ impl Containerd {
             directories.insert(0, program_dir.to_path_buf());
         }
         let path = std::env::join_paths(directories)?;
+
+        if let Err(error) =
+            self.program
+                .record_start(&self.registries_file, settings, Sources::Containerd, inputs)
+        {
+            warnings.push(format!("the agent cannot supervise containerd: {error:#}"));
+        }
 
         let mut command = Command::new(program);
         command.arg("--config").arg(file).env("PATH", path);
@@ -138,33 +155,33 @@ impl Containerd {
         Registries::parse(&text).ok()
     }
 
-    /// Reads the registries file, falling back to the last valid one: a typo must not keep pods from
-    /// starting.
-    fn registries(&self, warnings: &mut Vec<String>) -> Registries {
+    /// Reads the registries file, or else the last working one: a typo must not keep pods from starting.
+    fn settings(&self, warnings: &mut Vec<String>) -> Snapshot {
         let path_text = self.registries_file.display();
-        match registries::read(&self.registries_file) {
-            Ok(file) => {
-                warnings.extend(
-                    file.warnings
-                        .iter()
-                        .map(|warning| format!("{path_text}: {warning}")),
-                );
-                let copy = self.last_valid_file();
-                if let Err(error) = write_if_changed(&copy, &file.text) {
-                    warnings.push(format!("write {}: {error}", copy.display()));
-                }
-                file.registries
-            }
-            Err(invalid) => {
-                for problem in &invalid.problems {
-                    warnings.push(format!("{path_text}: {problem}"));
-                }
-                warnings.push(format!(
-                    "{path_text} is ignored; the last valid registry settings stay in effect"
-                ));
-                self.last_valid().unwrap_or_default()
-            }
+        let selection = fallback::select(&self.program, &self.registries_file);
+        if let Some(error) = selection.error {
+            warnings.push(format!("{path_text}: {error}"));
+            warnings.push(format!(
+                "{path_text} is ignored; the last valid registry settings stay in effect"
+            ));
+        } else if let Ok(file) = registries::read(&self.registries_file) {
+            warnings.extend(
+                file.warnings
+                    .iter()
+                    .map(|warning| format!("{path_text}: {warning}")),
+            );
         }
+
+        // Earlier releases keep only this copy.
+        let copy = self.last_valid_file();
+        let settings = selection.settings.unwrap_or_else(|| Snapshot {
+            text: fs::read_to_string(&copy).unwrap_or_default(),
+            ..Snapshot::default()
+        });
+        if let Err(error) = write_generated(&copy, settings.text.as_bytes(), PRIVATE) {
+            warnings.push(format!("write {}: {error}", copy.display()));
+        }
+        settings
     }
 
     /// Checks the settings. `socket` is that of the runtime that the kubelet uses.
@@ -213,9 +230,11 @@ impl Containerd {
         let has_changed = self
             .last_valid()
             .is_some_and(|applied| applied != file.registries);
-        if has_changed {
+        if let Some(error) = fallback::select(&self.program, &self.registries_file).error {
+            findings.push(missing(WHAT, format!("{path_text}: {error}")));
+        } else if has_changed {
             let detail = format!(
-                "{path_text} has changed since containerd started; remedy: {RESTART} (pods keep running)"
+                "{path_text} has changed since containerd started; a running agent applies it shortly"
             );
             findings.push(finding(WHAT, Verdict::Optional, detail));
         } else if !file.text.is_empty() {
@@ -252,27 +271,30 @@ fn absolute_utf8(path: &Path) -> anyhow::Result<String> {
     Ok(text.to_string())
 }
 
-/// Skips an unchanged file, so that containerd also starts on a full disk, where the kubelet needs it to
-/// remove images.
-fn write_if_changed(path: &Path, text: &str) -> io::Result<()> {
-    if fs::read(path).is_ok_and(|old| old == text.as_bytes()) {
-        return Ok(());
-    }
-    svcnet_files::replace(path, text.as_bytes(), PRIVATE)
-}
-
 #[expect(clippy::disallowed_methods, reason = "the files are generated at each start")]
-fn write_hosts(registries: &Registries) -> io::Result<()> {
+fn write_hosts(settings: &Snapshot) -> io::Result<Registries> {
     let dir = Path::new(HOSTS_DIR);
     if dir.exists() {
         fs::remove_dir_all(dir)?;
     }
 
     svcnet_files::private_directory(dir)?;
+
+    // containerd reads certificates and keys at each pull. It gets copies of those that are now invalid.
+    let mut registries = Registries::parse(&settings.text).unwrap_or_default();
+    let usable = registries.usable_files();
+    for (index, (path, content)) in settings.files.iter().enumerate() {
+        if !usable.contains_key(path) {
+            let copy = format!("{HOSTS_DIR}/_{index}.pem");
+            svcnet_files::replace(Path::new(&copy), content.as_bytes(), PRIVATE)?;
+            registries.replace_file(path, &copy);
+        }
+    }
+
     for (name, text) in registries.hosts_files() {
         svcnet_files::replace(&dir.join(name).join("hosts.toml"), text.as_bytes(), PRIVATE)?;
     }
-    Ok(())
+    Ok(registries)
 }
 
 #[cfg(test)]
@@ -293,27 +315,27 @@ mod tests {
         let containerd = Containerd::new(dir.path(), &file, None);
         let mut warnings = Vec::new();
 
-        assert_eq!(containerd.registries(&mut warnings), Registries::default());
+        assert_eq!(containerd.settings(&mut warnings).text, "");
         assert_eq!(containerd.check(None), []);
 
         fs::write(&file, "mirrors: {docker.io: {endpoint: [m.example]}}").unwrap();
-        assert!(reports(&containerd.check(None), Verdict::Optional, RESTART));
+        assert!(reports(&containerd.check(None), Verdict::Optional, "has changed"));
 
-        let valid = containerd.registries(&mut warnings);
-        assert_ne!(valid, Registries::default());
+        let valid = containerd.settings(&mut warnings).text;
+        assert_ne!(valid, "");
         assert!(warnings.is_empty(), "{warnings:?}");
         assert_eq!(containerd.check(None), [ok("registries", file.display())]);
 
         fs::write(&file, "mirrors: {docker.io: {endpoints: [m.example]}}").unwrap();
         let findings = containerd.check(None);
         assert!(reports(&findings, Verdict::Missing, "did you mean endpoint?"));
-        assert_eq!(containerd.registries(&mut warnings), valid);
+        assert_eq!(containerd.settings(&mut warnings).text, valid);
         assert_eq!(warnings.len(), 2);
 
         let foreign = containerd.check(Some(Path::new("/run/crio/crio.sock")));
         assert!(reports(&foreign, Verdict::Optional, "has no effect"));
 
         fs::remove_file(&file).unwrap();
-        assert_eq!(containerd.registries(&mut warnings), Registries::default());
+        assert_eq!(containerd.settings(&mut warnings).text, "");
     }
 }

@@ -22,7 +22,11 @@ use crate::schema::Type::{self, Boolean, Fields, List, Map, Scalar, Text};
 const WILDCARD: &str = "*";
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-const SCHEMA: Type = Fields(&[("mirrors", Map(&MIRROR)), ("configs", Map(&CONFIG))]);
+const SCHEMA: Type = Fields(&[
+    ("mirrors", Map(&MIRROR)),
+    ("configs", Map(&CONFIG)),
+    ("auths", Map(&AUTH)),
+]);
 const MIRROR: Type = Fields(&[("endpoint", List(&Text)), ("rewrite", Map(&Scalar))]);
 const CONFIG: Type = Fields(&[("auth", AUTH), ("tls", TLS)]);
 const AUTH: Type = Fields(&[
@@ -101,6 +105,8 @@ struct Mirror {
 struct RawRegistries {
     mirrors: Option<BTreeMap<String, Option<Mirror>>>,
     configs: Option<BTreeMap<String, Option<Config>>>,
+    /// The deprecated place of credentials, which tools that use k3s's types write even if it is empty.
+    auths: Option<BTreeMap<String, Option<Auth>>>,
 }
 
 impl fmt::Debug for Auth {
@@ -180,6 +186,10 @@ impl Registries {
             }
         }
 
+        if file.auths.is_some_and(|auths| !auths.is_empty()) {
+            problems.push("auths is deprecated; remedy: move each entry to configs.HOST.auth".to_string());
+        }
+
         if problems.is_empty() {
             Ok(registries)
         } else {
@@ -193,21 +203,47 @@ impl Registries {
         let mut problems = Vec::new();
         for (host, config) in &self.configs {
             let Some(tls) = &config.tls else { continue };
-            let files = [
-                ("ca_file", &tls.ca_file, "CERTIFICATE"),
-                ("cert_file", &tls.cert_file, "CERTIFICATE"),
-                ("key_file", &tls.key_file, "PRIVATE KEY"),
-            ];
-            for (field, path, label) in files {
-                if let Some(path) = path
-                    && let Err(reason) = check_pem(Path::new(path), label)
-                {
+            for (field, path, label) in tls.files() {
+                if let Err(reason) = read_pem(Path::new(path), label) {
                     problems.push(format!("configs.{host}.tls.{field}: {path:?} {reason}"));
                 }
             }
         }
 
         problems
+    }
+
+    /// The contents of the valid certificate and key files, by path.
+    pub(crate) fn usable_files(&self) -> BTreeMap<String, String> {
+        self.configs
+            .values()
+            .flat_map(|config| config.tls.iter().flat_map(Tls::files))
+            .filter_map(|(_, path, label)| Some((path.to_string(), read_pem(Path::new(path), label).ok()?)))
+            .collect()
+    }
+
+    /// Makes the settings refer to another certificate or key file.
+    pub(crate) fn replace_file(&mut self, old: &str, new: &str) {
+        for tls in self.configs.values_mut().filter_map(|config| config.tls.as_mut()) {
+            for path in [&mut tls.ca_file, &mut tls.cert_file, &mut tls.key_file] {
+                if path.as_deref() == Some(old) {
+                    *path = Some(new.to_string());
+                }
+            }
+        }
+    }
+}
+
+impl Tls {
+    /// The field, the path and the PEM label of each file.
+    fn files(&self) -> impl Iterator<Item = (&'static str, &str, &'static str)> {
+        [
+            ("ca_file", &self.ca_file, "CERTIFICATE"),
+            ("cert_file", &self.cert_file, "CERTIFICATE"),
+            ("key_file", &self.key_file, "PRIVATE KEY"),
+        ]
+        .into_iter()
+        .filter_map(|(field, path, label)| Some((field, path.as_deref()?, label)))
     }
 }
 
@@ -313,7 +349,7 @@ fn host_of<T>(
     None
 }
 
-fn check_pem(path: &Path, label: &str) -> anyhow::Result<()> {
+fn read_pem(path: &Path, label: &str) -> anyhow::Result<String> {
     if !path.is_absolute() {
         bail!("must be an absolute path");
     }
@@ -322,11 +358,12 @@ fn check_pem(path: &Path, label: &str) -> anyhow::Result<()> {
     }
 
     let content = fs::read(path).map_err(|error| anyhow!("cannot be read: {error}"))?;
-    if !String::from_utf8_lossy(&content).contains(&format!("{label}-----")) {
+    let content = String::from_utf8_lossy(&content);
+    if !content.contains(&format!("{label}-----")) {
         bail!("must contain a {} in PEM format", label.to_lowercase());
     }
 
-    Ok(())
+    Ok(content.into_owned())
 }
 
 /// Parses YAML. An error reports the position without an excerpt, which could show a password.

@@ -230,3 +230,11 @@ configs:
 
     assert!(read(dir.path()).is_err());
 }
+
+#[test]
+fn the_deprecated_auths_may_be_empty() {
+    for text in ["auths: {}", "auths: null"] {
+        assert_eq!(Registries::parse(text).unwrap(), Registries::default());
+    }
+    assert!(problems("auths: {a.example: {username: a, password: b}}").contains("configs.HOST.auth"));
+}
