@@ -9,6 +9,7 @@ use svcnet_runtime::controller::{Controller, Deadlines, Events, Mark, Writer, ch
 use svcnet_runtime::{Informers, Scope};
 use tokio::time::Instant;
 
+use crate::clock::{Reading, Step};
 use crate::kind::{Key, Kind};
 use crate::object::Entry;
 use crate::operation::{Operation, Outcome, Plan};
@@ -30,6 +31,7 @@ pub(crate) struct WorkloadController {
     scale_reads: UnboundedSender<Target>,
     /// Whether the initial lists have been observed.
     has_started: bool,
+    last_reading: Reading,
 }
 
 impl WorkloadController {
@@ -40,6 +42,27 @@ impl WorkloadController {
             reported: BTreeMap::new(),
             scale_reads,
             has_started: false,
+            last_reading: Reading::now(),
+        }
+    }
+
+    /// Reads the wall clock, and follows a step since the last reading.
+    fn now(&mut self) -> Timestamp {
+        let reading = Reading::now();
+        if let Some(step) = reading.step_since(self.last_reading) {
+            self.follow_step(step, reading.wall);
+        }
+        self.last_reading = reading;
+        reading.wall
+    }
+
+    pub(crate) fn follow_step(&mut self, step: Step, now: Timestamp) {
+        self.view.shift_timers(step);
+
+        // Only a new plan can tell whether a deadline comes from a timer or from a date.
+        let mut waiting = std::mem::take(&mut self.due);
+        while let Some(key) = waiting.pop_due(Timestamp::MAX) {
+            self.due.set(&key, Some(now));
         }
     }
 
@@ -205,7 +228,8 @@ impl Controller for WorkloadController {
     }
 
     fn observe(&mut self, event: Event, mark: Mark<'_, Key>) {
-        self.observe_at(event, Timestamp::now(), mark);
+        let now = self.now();
+        self.observe_at(event, now, mark);
     }
 
     fn is_synced(&self) -> bool {
@@ -213,7 +237,8 @@ impl Controller for WorkloadController {
     }
 
     fn plan(&mut self, key: &Key) -> Option<Plan> {
-        self.plan_at(key, Timestamp::now())
+        let now = self.now();
+        self.plan_at(key, now)
     }
 
     async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
@@ -221,11 +246,11 @@ impl Controller for WorkloadController {
     }
 
     fn tick(&mut self, _: Instant, mark: Mark<'_, Key>) {
-        self.tick_at(Timestamp::now(), mark);
+        let now = self.now();
+        self.tick_at(now, mark);
     }
 
     fn next_tick(&self) -> Option<Instant> {
-        let delay = self.next_due()?.duration_since(Timestamp::now());
-        Some(Instant::now() + Duration::try_from(delay).unwrap_or_default())
+        Some(self.last_reading.instant_of(self.next_due()?))
     }
 }

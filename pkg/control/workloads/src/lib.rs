@@ -11,6 +11,7 @@ mod attach;
 mod autoscaler;
 mod budget;
 mod claims;
+mod clock;
 mod controller;
 mod cron_job;
 mod daemon_set;

@@ -17,6 +17,8 @@ use svcnet_model::meta;
 use svcnet_model::read::{self, discovery};
 use svcnet_runtime::reason;
 
+use crate::clock::Step;
+
 /// How often a scale is read if nothing else changes: the resync period of Kubernetes' disruption controller.
 const REFRESH_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
 /// The minimum time between two reads of one scale.
@@ -116,6 +118,10 @@ impl Scales {
         entry.result = Some(result);
         entry.is_in_flight = false;
         !is_same
+    }
+
+    pub(crate) fn shift_timers(&mut self, step: Step) {
+        step.shift(self.entries.values_mut().map(|entry| &mut entry.requested));
     }
 
     pub(crate) fn expire(&mut self, now: Timestamp) {

@@ -258,9 +258,14 @@ impl PodView {
 
     /// When the pod becomes available (`minReadySeconds`). `None` if it is not ready.
     pub(crate) fn available_at(&self, min_ready_seconds: i32) -> Option<Timestamp> {
-        let seconds = jiff::SignedDuration::from_secs(i64::from(min_ready_seconds.max(0)));
-        self.ready_since
-            .map(|since| since.saturating_add(seconds).unwrap_or(Timestamp::MAX))
+        let since = self.ready_since?;
+        // The node's clock may be ahead, so its timestamp counts only if necessary (`IsPodAvailable`).
+        if min_ready_seconds <= 0 {
+            return Some(Timestamp::MIN);
+        }
+
+        let seconds = jiff::SignedDuration::from_secs(i64::from(min_ready_seconds));
+        Some(since.saturating_add(seconds).unwrap_or(Timestamp::MAX))
     }
 
     pub(crate) fn is_available(&self, min_ready_seconds: i32, now: Timestamp) -> bool {

@@ -1,3 +1,4 @@
+use jiff::SignedDuration;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
@@ -223,5 +224,44 @@ proptest! {
 
         cluster.run();
         prop_assert_eq!(cluster.pod_names().len(), usize::try_from(replicas).unwrap());
+    }
+}
+
+#[test]
+fn a_pod_that_became_ready_in_the_future_is_available() {
+    let mut cluster = Simulation::new();
+    cluster.create(SETS, set("web", 1));
+    cluster.run();
+
+    let tomorrow = cluster.now + SignedDuration::from_hours(24);
+    let name = cluster.pod_names().remove(0);
+    cluster.edit(POD, &name, |pod| {
+        pod["status"]["conditions"][0]["lastTransitionTime"] = json!(tomorrow.to_string());
+    });
+    cluster.run();
+
+    assert_eq!(cluster.get(SETS, "web")["status"]["availableReplicas"], 1);
+}
+
+#[test]
+fn a_clock_step_does_not_change_a_back_off() {
+    for hours in [24, -24] {
+        let mut cluster = Simulation::new();
+        cluster.create(SETS, set("web", 1));
+        cluster.settle();
+        for _ in 0..2 {
+            for name in cluster.pod_names() {
+                cluster.exit_pod(&name, 1);
+            }
+            cluster.settle();
+        }
+
+        cluster.step_clock(SignedDuration::from_hours(hours));
+        cluster.settle();
+        assert_eq!(cluster.pod_creations(), 2);
+
+        cluster.advance_clock(1);
+        cluster.settle();
+        assert_eq!(cluster.pod_creations(), 3);
     }
 }

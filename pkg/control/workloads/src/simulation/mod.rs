@@ -29,6 +29,7 @@ use tokio::runtime::Runtime;
 pub(crate) use self::api::merge;
 pub(crate) use self::kubelet::target_node;
 use crate::apply::apply;
+use crate::clock::Step;
 use crate::controller::WorkloadController;
 use crate::kind::{Key, Kind, POD};
 use crate::operation::{Operation, Plan};
@@ -276,6 +277,12 @@ impl Simulation {
 
     pub(crate) fn advance_clock(&mut self, seconds: i64) {
         self.now += SignedDuration::from_secs(seconds);
+    }
+
+    /// Sets the clock, without time passing.
+    pub(crate) fn step_clock(&mut self, by: SignedDuration) {
+        self.now += by;
+        self.controller.follow_step(Step(by), self.now);
     }
 
     pub(crate) fn pod_names(&self) -> Vec<String> {

@@ -19,6 +19,7 @@ use self::objects::Objects;
 use self::pod_failures::PodFailures;
 use self::records::Records;
 use self::storage::StorageIndex;
+use crate::clock::Step;
 use crate::kind::{Key, Kind, volume_key};
 use crate::object::attachment::{Attachment, Driver};
 use crate::object::autoscaler::Autoscaler;
@@ -318,6 +319,16 @@ impl View {
             self.pod_failures.forget(controller, slot);
         } else {
             self.pod_failures.record_failure(controller, slot, now);
+        }
+    }
+
+    pub(crate) fn shift_timers(&mut self, step: Step) {
+        self.pod_failures.shift_timers(step);
+        self.records.shift_timers(step);
+        self.scales.shift_timers(step);
+        self.pods.shift_timers(step);
+        for kind in Kind::ALL {
+            with_objects!([&mut] self, kind, |objects| objects.shift_timers(step));
         }
     }
 

@@ -10,6 +10,7 @@ use jiff::{SignedDuration, Timestamp};
 use svcnet_model::types::ObjectKey;
 use svcnet_runtime::{RecentDeletions, SharedKey};
 
+use crate::clock::Step;
 use crate::object::Entry;
 use crate::object::meta::Meta;
 
@@ -120,6 +121,11 @@ impl<V: Entry> Objects<V> {
 
         self.unconfirmed.extend(new);
         missing
+    }
+
+    pub(crate) fn shift_timers(&mut self, step: Step) {
+        let timers = self.created.iter_mut().chain(&mut self.unconfirmed);
+        step.shift(timers.map(|(since, _)| since));
     }
 
     /// The created objects that the watch did not report in time.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 
+use crate::clock::Step;
 use crate::object::meta::Meta;
 
 /// Delay before the second failed pod is replaced. It doubles with each further one.
@@ -70,6 +71,10 @@ impl PodFailures {
         if !self.0.is_empty() {
             self.0.remove(&SeriesKey::new(controller, slot));
         }
+    }
+
+    pub(crate) fn shift_timers(&mut self, step: Step) {
+        step.shift(self.0.values_mut().map(|series| &mut series.last));
     }
 
     pub(crate) fn expire(&mut self, now: Timestamp) {

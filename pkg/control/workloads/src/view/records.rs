@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use jiff::{SignedDuration, Timestamp};
 use svcnet_model::types::ObjectKey;
 
+use crate::clock::Step;
+
 /// How long a write may take effect after it has failed, or after its sender has lost the leadership. A
 /// server gives up a transaction with etcd after 8 s.
 const LATE_WRITE_TIMEOUT: SignedDuration = SignedDuration::from_secs(15);
@@ -55,6 +57,14 @@ impl Records {
 
     pub(crate) fn pause_all(&mut self, now: Timestamp) {
         self.paused_until = now.checked_add(LATE_WRITE_TIMEOUT).ok();
+    }
+
+    pub(crate) fn shift_timers(&mut self, step: Step) {
+        step.shift(&mut self.paused_until);
+        for record in self.by_volume.values_mut() {
+            step.shift(&mut record.paused_until);
+            step.shift(record.nodes.values_mut().flat_map(|node| &mut node.unused_since));
+        }
     }
 
     pub(crate) fn node_mut(&mut self, volume: &ObjectKey, node: &str) -> Option<&mut NodeRecord> {

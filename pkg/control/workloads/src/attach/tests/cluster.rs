@@ -14,6 +14,7 @@ use tokio::runtime::Runtime;
 use super::api::{RESOURCES, Request};
 use super::world::World;
 use crate::apply::apply;
+use crate::clock::Step;
 use crate::controller::WorkloadController;
 use crate::kind::{Key, Kind};
 use crate::view::Event;
@@ -138,6 +139,14 @@ impl Cluster {
         self.controller.tick_at(now, &mut |key| {
             queue.insert(key);
         });
+    }
+
+    /// Sets the clock, without time passing.
+    pub(super) fn step_clock(&mut self, hours: i64) {
+        let by = jiff::SignedDuration::from_hours(hours);
+        self.world().api.now += by;
+        let now = self.world().api.now;
+        self.controller.follow_step(Step(by), now);
     }
 
     /// Plans and applies one of the queued keys. False if there is none.

@@ -168,6 +168,37 @@ fn a_volume_leaves_a_failed_or_deleted_node_after_six_minutes() {
 }
 
 #[test]
+fn a_clock_step_neither_hastens_nor_delays_a_forced_detach() {
+    for hours in [24, -24] {
+        let mut cluster = mounted();
+        cluster.world().power_off("n1");
+        move_pod(&cluster);
+        cluster.run();
+
+        cluster.step_clock(hours);
+        cluster.run_after(359);
+        assert_eq!(attached_to(&cluster), ["n1"]);
+
+        cluster.run_after(1);
+        assert_eq!(cluster.world().mounted_on("a"), ["n2"]);
+    }
+}
+
+#[test]
+fn a_clock_that_is_set_back_does_not_prolong_the_pause_of_a_new_leader() {
+    let mut cluster = Cluster::new(0);
+    cluster.restart();
+    cluster.settle();
+    cluster.world().create_pod("new", "n2", "a");
+    cluster.settle();
+    assert!(attached_to(&cluster).is_empty());
+
+    cluster.step_clock(-24);
+    cluster.run_after(15);
+    assert_eq!(attached_to(&cluster), ["n2"]);
+}
+
+#[test]
 fn a_volume_leaves_a_node_that_is_out_of_service_at_once() {
     let mut cluster = mounted();
     cluster.world().power_off("n1");
