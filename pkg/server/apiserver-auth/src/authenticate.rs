@@ -46,6 +46,10 @@ pub fn authenticate(
             TokenCheck::Expired(id, expiry) => {
                 return Err(unauthorized(format!("token {id} expired at {expiry}")));
             }
+            TokenCheck::NotYetValid(id, start) => {
+                let reason = format!("token {id} is not valid before {start}: check the servers' clocks");
+                return Err(unauthorized(reason));
+            }
             TokenCheck::Unknown => return Err(unauthorized("unknown or revoked token".to_string())),
         },
         _ if tokens.is_revoked(&peer) => {

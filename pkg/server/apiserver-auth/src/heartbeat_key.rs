@@ -60,6 +60,12 @@ impl Generations {
         accepted
     }
 
+    /// Removes the generations that are no longer accepted. `None` if there are none.
+    fn retire(&self, now: i64) -> Option<Self> {
+        let starts = self.accepted(now);
+        (starts != self.starts).then_some(Self { starts })
+    }
+
     /// Adds a generation that begins now.
     fn rotate(&self, now: i64) -> Self {
         let mut starts = self.accepted(now);
@@ -105,6 +111,20 @@ impl Tokens {
             Reason::ServiceUnavailable,
             "other servers keep replacing the heartbeat key; try again",
         ))
+    }
+
+    /// Makes the end of a rotation permanent. A server whose clock is behind would otherwise hand out the
+    /// previous key, which a revoked node knows and the nodes of other servers refuse.
+    pub(super) async fn retire_heartbeat_keys(&self) {
+        let (generations, revision) = self.generations();
+        let Some(Generations { starts }) = generations.retire(Timestamp::now().as_second()) else {
+            return;
+        };
+
+        let record = json!({"generations": starts});
+        if let Err(error) = self.records.put(RECORD, &record, revision).await {
+            tracing::debug!(reason = %error, "cannot retire a heartbeat key until the next sweep");
+        }
     }
 
     fn generations(&self) -> (Generations, Option<u64>) {
@@ -161,6 +181,17 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_retired_key_does_not_return_when_the_clock_is_behind() {
+        let generations = Generations::default().rotate(1000);
+        assert!(generations.retire(999 + GRACE_PERIOD_SECONDS).is_none());
+
+        let retired = generations.retire(1000 + GRACE_PERIOD_SECONDS).unwrap();
+        assert_eq!(retired.signing(400), 1000);
+        assert_eq!(retired.accepted(400), [1000]);
+        assert!(retired.retire(9999).is_none());
     }
 
     #[test]

@@ -78,6 +78,8 @@ pub enum TokenCheck {
     Valid(Box<User>),
     /// The token has expired. Holds its id and expiry time.
     Expired(String, Timestamp),
+    /// The token was issued by a clock that is ahead of this one. Holds its id and start time.
+    NotYetValid(String, Timestamp),
     /// Never valid, or revoked.
     Unknown,
 }
@@ -291,8 +293,14 @@ impl Tokens {
         }
     }
 
-    /// Deletes tokens that expired long ago.
+    /// Deletes replaced heartbeat keys, and tokens that expired long ago.
     pub async fn sweep(&self, authority: &Authority) {
+        self.retire_heartbeat_keys().await;
+
+        // Tokens that a wrong clock has expired are valid again once it is corrected.
+        if !authority.clock.is_settled() {
+            return;
+        }
         for token in self.all() {
             let is_stale = token
                 .expires

@@ -153,13 +153,14 @@ fn check(server: &Server, claims: &Arc<Value>, now: Timestamp) -> TokenCheck {
     } else {
         None
     };
+    if let Some(start) = future_start(claims, now) {
+        return TokenCheck::NotYetValid(id, start);
+    }
 
     let objects = &claims[KUBERNETES_CLAIM];
     let namespace = objects.text("namespace");
     let account = &objects["serviceaccount"];
-    let is_not_yet_valid = claims.number("nbf") > now.as_second() + LEEWAY;
-    if is_not_yet_valid
-        || claimed_object(server, "ServiceAccount", namespace, account, now).is_none()
+    if claimed_object(server, "ServiceAccount", namespace, account, now).is_none()
         || BoundKind::ALL
             .into_iter()
             .any(|bound| is_binding_broken(server, claims, bound, now))
@@ -175,6 +176,20 @@ fn check(server: &Server, claims: &Arc<Value>, now: Timestamp) -> TokenCheck {
     let mut user = User::account(namespace, account.text("name"), identity);
     user.token = Some(TokenInfo::of_account(id, expires_at, claims.clone()));
     TokenCheck::Valid(Box::new(user))
+}
+
+/// When a token becomes valid, if it is not valid yet.
+///
+/// Tokens are never postdated, so a start in the future means that a clock is or was wrong. That must not
+/// prolong a short-lived token. But a Secret's token, which has no dates in Kubernetes, and a pod's extended
+/// token are limited by the existence of their object, and nothing would replace them.
+fn future_start(claims: &Value, now: Timestamp) -> Option<Timestamp> {
+    let is_long_lived = !claims.has("exp") || claims[KUBERNETES_CLAIM].has("warnafter");
+    let start = claims.number("nbf");
+    if is_long_lived || start <= now.as_second() + LEEWAY {
+        return None;
+    }
+    Some(Timestamp::from_second(start).unwrap_or(Timestamp::MAX))
 }
 
 /// Whether the token is bound to an object of this kind that no longer keeps it valid.
@@ -377,7 +392,6 @@ pub(crate) fn long_lived_token(server: &Server, account: &Value, secret: &Value)
         "sub": auth::account_user(namespace, name),
         "aud": [issuer(server)],
         "iat": now,
-        "nbf": now,
         "jti": uuid::Uuid::new_v4().to_string(),
         KUBERNETES_CLAIM: objects,
     }))
@@ -445,4 +459,22 @@ fn bind(
     }
 
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_short_lived_tokens_wait_for_their_start() {
+        let now = Timestamp::UNIX_EPOCH;
+        let start = |claims: Value| future_start(&claims, now).map(Timestamp::as_second);
+
+        assert_eq!(start(json!({"nbf": 60, "exp": 9000})), None);
+        assert_eq!(start(json!({"nbf": 61, "exp": 9000})), Some(61));
+        assert_eq!(start(json!({"nbf": 61})), None);
+
+        let extended = json!({"nbf": 61, "exp": 9000, KUBERNETES_CLAIM: {"warnafter": 3668}});
+        assert_eq!(start(extended), None);
+    }
 }

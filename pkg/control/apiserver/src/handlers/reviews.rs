@@ -276,6 +276,9 @@ fn token(server: &Server, _: &Caller, object: &Value) -> Result<Value, InvalidRe
         TokenCheck::Valid(user) => {
             json!({"authenticated": true, "user": user.info(), "audiences": audiences})
         }
+        TokenCheck::NotYetValid(..) => {
+            json!({"user": {}, "error": "[invalid bearer token, service account token is not valid yet]"})
+        }
         TokenCheck::Expired(..) => json!({"user": {}, "error": "[invalid bearer token, token has expired]"}),
         _ => json!({"user": {}, "error": "invalid bearer token"}),
     })

@@ -76,6 +76,8 @@ struct State {
     history: History,
     saved: Option<History>,
     previous: HostTime,
+    /// The start of the process, or the latest step.
+    steady_since: Instant,
     behind_since: Option<Instant>,
     /// Whether the warning that the clock is behind has been logged.
     is_reported: bool,
@@ -112,6 +114,7 @@ impl Clock {
             history,
             saved,
             previous: time,
+            steady_since: time.monotonic,
             behind_since: None,
             is_reported: false,
         };
@@ -134,6 +137,7 @@ impl Clock {
         let elapsed = monotonic - previous.monotonic;
         let expected = previous.now.saturating_add_unsigned(elapsed.as_secs());
         if now.abs_diff(expected) > STEP_MIN {
+            state.steady_since = monotonic;
             self.changed.notify_one();
         }
 
@@ -168,6 +172,13 @@ impl Clock {
             now,
             latest: state.history.latest,
         }
+    }
+
+    /// Whether the clock has run without a step for so long that NTP would have corrected it.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.read();
+        let state = self.state.lock();
+        state.previous.monotonic - state.steady_since >= TRUST_AFTER
     }
 
     /// When a node's certificate expires, given the jumps since it was issued.

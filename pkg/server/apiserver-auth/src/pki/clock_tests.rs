@@ -253,3 +253,15 @@ fn certificates_issued_in_1970_last_from_the_latest_known_time() {
     host.admin_certificate();
     assert_eq!(validity(&host.upgrade(100).issue(NODE)), 0..NEW_YEAR + 2 * YEAR);
 }
+
+#[test]
+fn a_clock_is_not_settled_after_a_boot_or_a_step() {
+    let host = Host::boot(NEW_YEAR);
+    assert!(!host.authority.clock.is_settled());
+
+    host.run_for(1);
+    assert!(host.authority.clock.is_settled());
+
+    host.set_clock(NEW_YEAR + YEAR);
+    assert!(!host.authority.clock.is_settled());
+}

@@ -87,8 +87,8 @@ async fn authorize(
 pub(super) fn invalid_token_error() -> ApiError {
     ApiError::new(
         Reason::Unauthorized,
-        "Unauthorized: the token is wrong or has expired; on the server, `svcnet token create --role join \
-            --node NAME` creates another",
+        "Unauthorized: the token is wrong or has expired by the server's clock; on the server, `svcnet \
+            token create --role join --node NAME` creates another",
     )
 }
 
