@@ -209,22 +209,23 @@ impl Membership {
     /// Continues with the node's existing certificate.
     fn reuse_certificate(&self, server: &str, joined: JoinRecord) -> anyhow::Result<JoinRecord> {
         let node = &self.node;
-        let remedy = format!(
-            "To join again, create a token on the server (svcnet token create --role join --node {node}) and \
-             pass it with --token-file"
-        );
-
         if joined.node != *node {
             bail!(
                 "this host joined as node {:?}, not {node:?}. `--node-name {}` keeps the old name and its \
-                    pods' network. {remedy}",
+                    pods' network. To join again, create a token on the server (svcnet token create --role \
+                    join --node {node}) and pass it with --token-file",
                 joined.node,
                 joined.node
             );
         }
 
-        if renew::has_expired(&self.kubeconfig) {
-            tracing::warn!("the certificate of this node has expired, unless a clock is wrong. {remedy}");
+        // If the server refuses the certificate, that error has the remedy.
+        if let Some(expiry) = renew::expired_at(&self.kubeconfig) {
+            let today = jiff::Timestamp::now().strftime("%Y-%m-%d");
+            tracing::warn!(
+                "this host's clock says {today}, after the expiry of the node's certificate ({expiry}): \
+                 using it anyway, because the server decides whether it is valid"
+            );
         }
 
         self.update_servers(server, joined)

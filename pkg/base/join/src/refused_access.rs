@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use svcnet_runtime::{refused_certificate, rejoin_instructions, renew};
+use svcnet_runtime::{is_refused_as_expired, refused_certificate, rejoin_instructions, renew};
 
 /// An error whose message is a complete diagnosis: no further checks are needed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -13,15 +13,19 @@ impl AccessRefused {
     /// Returns `None` if the server did not refuse anything, or was not reached.
     pub fn of(error: &anyhow::Error, kubeconfig: &Path) -> Option<Self> {
         let user = renew::user(kubeconfig);
-        if let Some(at) = renew::expired_at(kubeconfig) {
-            let problem = format!("expired at {at}");
-            return Some(Self(describe_credential(user.as_deref(), kubeconfig, &problem)));
-        }
-
         let is_unauthorized = error
             .chain()
             .filter_map(|cause| cause.downcast_ref::<kube::Error>())
             .any(|cause| matches!(cause, kube::Error::Api(status) if status.code == 401));
+
+        // The date alone proves nothing: this host's clock may be wrong, and the server may be down.
+        if (is_unauthorized || is_refused_as_expired(error.as_ref()))
+            && let Some(at) = renew::expired_at(kubeconfig)
+        {
+            let today = jiff::Timestamp::now().strftime("%Y-%m-%d");
+            let problem = format!("expired at {at} (this host's clock says {today})");
+            return Some(Self(describe_credential(user.as_deref(), kubeconfig, &problem)));
+        }
 
         if is_unauthorized {
             return Some(Self(describe_credential(
