@@ -3,6 +3,8 @@
 //! | module | what |
 //! |---|---|
 //! | `kernel_features` | links, nf_tables and connection tracking, in a temporary namespace |
+//! | [`rules`] | the nftables rules of the roles, in a temporary namespace |
+//! | `kernel` | the kernel's version, and the remedy for a missing option |
 //! | `host` | disk space, ports, other software, programs |
 //! | `data_dir` | tells a missing data directory from a new one, and waits for it |
 //! | `etcd` | the ports of managed etcd: their listeners and firewalls |
@@ -20,9 +22,11 @@ mod etcd;
 mod features;
 mod finding;
 mod host;
+mod kernel;
 mod kernel_features;
 mod pod_network;
 pub mod range_overlaps;
+pub mod rules;
 pub mod services;
 pub mod settings;
 

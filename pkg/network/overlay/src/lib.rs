@@ -32,6 +32,7 @@ pub mod observe;
 mod path_mtu;
 pub mod plan;
 mod role;
+mod sample;
 mod shared_filter;
 mod status;
 mod tunnels;
@@ -51,6 +52,7 @@ use svcnet_netlink::{Rtnl, nft};
 
 pub use compat::*;
 pub use role::Overlay;
+pub use sample::sample_rules;
 pub use shared_filter::{SHARED_CHAINS, SharedFilter};
 pub use status::{Checksums, OverlayStatus};
 pub use wireguard_status::Path as WireguardPath;

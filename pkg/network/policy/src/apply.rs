@@ -40,7 +40,7 @@ fn is_deletion(op: &Operation) -> bool {
     )
 }
 
-fn append_op(family: Family, op: &Operation, batch: &mut Batch) {
+pub(crate) fn append_op(family: Family, op: &Operation, batch: &mut Batch) {
     let table = table(family);
 
     match op {

@@ -33,6 +33,7 @@ pub mod ranges;
 mod ref_counts;
 mod relays;
 mod role;
+mod sample;
 mod shared;
 mod stale_flows;
 mod tables;
@@ -45,7 +46,9 @@ use svcnet_netlink::nft::Family;
 
 pub use compat::*;
 pub use role::PolicyRole;
+pub use sample::sample_rules;
 pub use shared::IndexedView;
+pub use tiers::apply::sample_label_rules;
 
 #[derive(Debug, Clone)]
 pub struct Config {

@@ -15,7 +15,7 @@ pub(crate) use apply::mappings_to;
 pub use apply::{Error, HostPorts, forget, missing};
 pub use plan::{EmptyTables, Observed, Operation, Plan, plan};
 pub(crate) use table::LOOPBACK_SOURCE;
-pub use table::{TABLE, TABLES};
+pub use table::{TABLE, TABLES, sample_ruleset};
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -306,3 +306,8 @@ pub(super) fn element_text(family: Family, element: &ElementKey) -> String {
         None => format!("{set} "),
     }
 }
+
+/// A table with every kind of rule, for `svcnet check`.
+pub fn sample_ruleset(reserved: IpAddr) -> Ruleset {
+    ruleset(Family::of(reserved), &[reserved])
+}

@@ -46,7 +46,7 @@ use crate::zone::{Settings, Zone};
 
 use domain_rules::DomainRules;
 use listen::Binder;
-pub use redirect::TABLE as NFT_TABLE;
+pub use redirect::{TABLE as NFT_TABLE, ruleset as redirect_ruleset};
 use respond::CustomResolver;
 pub(crate) use respond::Handler;
 use stopped::ReleasedSockets;

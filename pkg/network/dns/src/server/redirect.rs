@@ -129,7 +129,8 @@ pub(super) fn delete_conntrack_entries(from: SocketAddr, to: u16) -> Result<usiz
     Ok(deleted)
 }
 
-fn ruleset(address: IpAddr) -> Ruleset {
+/// The table that redirects port 53, for the family of an address.
+pub fn ruleset(address: IpAddr) -> Ruleset {
     use DataType::{Ipv4, Ipv6, Port, Proto};
 
     let family = Family::of(address);

@@ -35,7 +35,7 @@ mod peer_state;
 mod plan;
 mod prober;
 mod report;
-mod rules;
+pub(crate) mod rules;
 #[cfg(test)]
 mod tests;
 mod view;

@@ -28,7 +28,7 @@ const TUNNEL: &str = "tunnel";
 
 /// The table for the family of each pod CIDR. VPN clients may reach the `services`. `is_exclusive` means that
 /// all nodes are reached through WireGuard.
-pub(super) fn rulesets(
+pub(crate) fn rulesets(
     pods: &[PodCidr],
     cluster: &CidrList,
     clients: &[IpNet],

@@ -68,8 +68,15 @@ pub(crate) fn append(family: Family, op: &TierOperation, batch: &mut Batch) {
     }
 }
 
-/// Whether the kernel has conntrack labels. The transaction creates a rule with one, and deletes it again.
+/// Whether the kernel has conntrack labels.
 pub(crate) fn has_labels(socket: &mut Socket, family: Family) -> bool {
+    !socket
+        .commit(sample_label_rules(family))
+        .is_err_and(|error| error.is_unsupported())
+}
+
+/// A transaction that creates a rule with a conntrack label, as for a domain name, and deletes it again.
+pub fn sample_label_rules(family: Family) -> Batch {
     const CHAIN: &str = "labels";
 
     let table = Table::new(family, "svcnet-policy-probe");
@@ -78,8 +85,7 @@ pub(crate) fn has_labels(socket: &mut Socket, family: Family) -> bool {
     batch.add_chain(&table, &Chain::regular(CHAIN));
     batch.add_rule(&table, &Rule::new(CHAIN).set_ct_label(0));
     batch.delete_table(&table);
-
-    !socket.commit(batch).is_err_and(|error| error.is_unsupported())
+    batch
 }
 
 fn add_skeleton(family: Family, batch: &mut Batch) {

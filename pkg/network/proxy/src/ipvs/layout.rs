@@ -230,3 +230,8 @@ fn originally_listed(rule: Rule, family: Family, protocol: Protocol, list: List)
     rule.l4proto(protocol.number())
         .in_set(family, FrontendKind::Address.original_key(), &set(list).name())
 }
+
+/// A table with every kind of rule, for `svcnet check`.
+pub fn sample_ruleset(family: Family, pods: &[ipnet::IpNet]) -> Ruleset {
+    ruleset(family, &Networks::sample(pods))
+}

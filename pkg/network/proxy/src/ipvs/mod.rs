@@ -49,6 +49,7 @@ pub use desired::{DesiredService, ElementKey, Host};
 pub use drain::{DrainResult, Drained, drain};
 pub(crate) use inspect::describe;
 pub use inspect::{ServiceListing, listed, listings};
+pub use layout::sample_ruleset;
 pub use plan::{Balancer, Elements, ObservedService, Plan, State, Tables};
 pub use support::{cleanup, exists, probe};
 pub(crate) use tuning::restore as restore_timeouts;

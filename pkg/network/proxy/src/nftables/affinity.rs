@@ -26,8 +26,8 @@ use std::net::{IpAddr, SocketAddr};
 use nix::errno::Errno;
 use svcnet_netlink::nft::DataType::{ClassId, Integer, Port, Proto};
 use svcnet_netlink::nft::{
-    Batch, CLIENT_HASH_MODULUS, Chain, Concat, DataType, Element, Error, Family, Field, Fields, MapOf, Rule,
-    Ruleset, Set, Socket, Table, TypeOf, Verdict, client_hash,
+    Batch, CLIENT_HASH_MODULUS, Chain, ChosenBy, Concat, DataType, Element, Error, Family, Field, Fields,
+    MapOf, Rule, Ruleset, Set, Socket, Table, TypeOf, Verdict, client_hash,
 };
 
 use super::choice;
@@ -266,16 +266,18 @@ impl AffinityTimeout {
     }
 }
 
-/// Whether the kernel has the expressions that identify a client. Adds and deletes a table in one
-/// transaction.
-pub(super) fn is_supported(socket: &mut Socket, family: Family) -> bool {
-    let probe = Table::new(family, "svcnet-probe");
+/// Whether the kernel can hash addresses. Adds and deletes a table in one transaction.
+pub(super) fn has_hash(socket: &mut Socket) -> bool {
+    let hash = Field::Choice {
+        by: ChosenBy::Source,
+        modulus: 2,
+        offset: 0,
+    };
+    let probe = Table::new(Family::Ip, "svcnet-probe");
     let mut batch = Batch::new();
     batch.add_table(&probe, None);
     batch.add_chain(&probe, &Chain::regular("probe"));
-    for field in client(family) {
-        batch.add_rule(&probe, &Rule::new("probe").load(family, &[*field]));
-    }
+    batch.add_rule(&probe, &Rule::new("probe").load(Family::Ip, &[hash]));
     batch.remove_table(&probe);
 
     match socket.commit(batch) {

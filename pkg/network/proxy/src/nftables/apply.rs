@@ -73,7 +73,7 @@ fn preparation_batch<'a>(
 }
 
 /// The tables of both families, built once for all elements.
-struct Tables {
+pub(super) struct Tables {
     ipv4: Table,
     ipv6: Table,
 }
@@ -96,7 +96,12 @@ impl Tables {
     }
 }
 
-fn add_shared_chain(batch: &mut Batch, tables: &Tables, chain_at: SharedChainAt, networks: &Networks) {
+pub(super) fn add_shared_chain(
+    batch: &mut Batch,
+    tables: &Tables,
+    chain_at: SharedChainAt,
+    networks: &Networks,
+) {
     let (family, kind, shared_chain) = chain_at;
     let table = tables.of(family);
     if let Some(chain) = shared_chain.chain(kind) {
@@ -131,7 +136,7 @@ fn remove_shared_chain(batch: &mut Batch, tables: &Tables, chain_at: SharedChain
     }
 }
 
-fn add_affinity_timeouts(
+pub(super) fn add_affinity_timeouts(
     batch: &mut Batch,
     table: &Table,
     family: Family,
@@ -150,7 +155,7 @@ fn add_affinity_timeouts(
     }
 }
 
-fn record_affinity_timeouts(
+pub(super) fn record_affinity_timeouts(
     batch: &mut Batch,
     table: &Table,
     family: Family,

@@ -56,6 +56,16 @@ pub(crate) struct Networks {
 }
 
 impl Networks {
+    /// Networks for which a table has every kind of rule.
+    pub(crate) fn sample(pods: &[IpNet]) -> Self {
+        Self {
+            pods: pods.to_vec(),
+            services: pods.to_vec(),
+            node_ports: None,
+            own_pods: pods.to_vec(),
+        }
+    }
+
     /// Updates the networks from the host settings, and returns whether they changed.
     pub(crate) fn configure(&mut self, host: &HostSettings) -> bool {
         let changed = self.node_ports != host.node_ports || self.own_pods != host.pod_cidrs;

@@ -21,6 +21,7 @@ pub(crate) mod loopback;
 mod maglev;
 mod observe;
 mod plan;
+mod sample;
 mod shared_chain;
 mod stale;
 
@@ -39,6 +40,7 @@ pub use affinity::KnownClient;
 pub use choice::Choice;
 pub use elements::{ElementKey, FrontendKind, Key, List, Value};
 pub use plan::{AffinityTimeouts, Observed, Plan, SharedChainAt, State};
+pub use sample::{sample_hashing_rules, sample_rules};
 pub use shared_chain::{Pool, SharedChain, Spread};
 pub(crate) use stale::{is_node_address, node_addresses};
 
@@ -58,8 +60,8 @@ pub struct Nftables {
     socket: Socket,
     links: Rtnl,
     families: Vec<Family>,
-    /// Families with support for session affinity.
-    affinity_families: Vec<Family>,
+    /// Whether the kernel has jhash.
+    has_hash: bool,
     watch: Watch,
     routes: loopback::RouteWatch,
     networks: Networks,
@@ -84,14 +86,16 @@ impl Nftables {
             tracing::warn!("this kernel lacks nf_tables support for IPv6: Services have IPv4 frontends only");
         }
 
-        let mut affinity_families = families.clone();
-        affinity_families.retain(|family| affinity::is_supported(&mut socket, *family));
-        if affinity_families != families {
-            tracing::warn!("this kernel lacks jhash (CONFIG_NFT_HASH): session affinity works for IPv4 only");
+        let has_hash = affinity::has_hash(&mut socket);
+        if !has_hash {
+            tracing::warn!(
+                "this kernel lacks jhash (CONFIG_NFT_HASH): session affinity works for IPv4 only, and \
+                 hashing schedulers choose at random"
+            );
         }
 
         Ok(Self {
-            affinity_families,
+            has_hash,
             socket,
             links: Rtnl::open().map_err(|error| Error::Open(error.source))?,
             families,
@@ -131,8 +135,11 @@ impl Nftables {
             return None;
         }
 
-        if !self.affinity_families.contains(&family) {
+        if !self.has_hash && family == Family::Ip6 {
             frontend.affinity_seconds = None;
+        }
+        if !self.has_hash && Choice::of(frontend.scheduler, frontend.key) == Choice::Source {
+            frontend.scheduler = crate::scheduler::Scheduler::Random;
         }
         Some(frontend)
     }

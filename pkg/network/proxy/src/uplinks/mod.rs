@@ -41,6 +41,7 @@ use tokio::task::JoinSet;
 pub use desired::source;
 use kernel::UplinkState;
 pub use kernel::{cleanup, exists};
+pub use table::sample_ruleset;
 
 pub use crate::compat::uplinks::*;
 use crate::model::{FrontendKey, Protocol};

@@ -150,3 +150,13 @@ pub(super) fn contents(family: Family, served: &BTreeSet<FrontendKey>) -> Conten
     }
     contents
 }
+
+/// A table with every kind of rule, for `svcnet check`.
+pub fn sample_ruleset(family: Family) -> Ruleset {
+    let uplink = Uplink {
+        link: 2,
+        name: "eth0".to_string(),
+        routes: Vec::new(),
+    };
+    ruleset(family, &[uplink].into())
+}
