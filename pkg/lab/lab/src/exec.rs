@@ -16,6 +16,7 @@ use svcnet_netlink::netns::{self, NetNs};
 use crate::cluster_pods::{self, ClusterPod};
 pub use crate::compat::exec::*;
 use crate::names::{LAB_VARIABLE, LabName, Member};
+use crate::process::disable_proxy;
 use crate::state::{LabDir, StateError};
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
@@ -166,6 +167,7 @@ pub fn exec(lab: &LabName, member: &Member, command: &[OsString]) -> anyhow::Res
     let mut command = Command::new(program);
     command.args(args).env("KUBECONFIG", dir.kubeconfig());
     command.env(LAB_VARIABLE, lab.to_string());
+    disable_proxy(&mut command);
     // The settings of an installation on this host do not describe the lab.
     if std::env::var_os("SVCNET_CONFIG").is_none() {
         command.env("SVCNET_CONFIG", "/dev/null");

@@ -153,6 +153,11 @@ pub struct Launch<'a> {
     pub netns: &'a NetNs,
 }
 
+/// A lab cannot reach the host's HTTP proxy. Empty variables also override svcnet's saved ones.
+pub(crate) fn disable_proxy(command: &mut Command) {
+    command.envs(["HTTPS_PROXY", "HTTP_PROXY", "https_proxy", "http_proxy"].map(|name| (name, "")));
+}
+
 impl Launch<'_> {
     /// Starts the program in its own process group, so that Ctrl-C in the terminal does not reach it.
     pub fn start(self) -> anyhow::Result<Child> {
@@ -171,6 +176,7 @@ impl Launch<'_> {
                 command.env_remove(name);
             }
         }
+        disable_proxy(&mut command);
 
         // A child inherits the namespace of the thread that starts it.
         let spawned = self.netns.run(|| command.spawn());

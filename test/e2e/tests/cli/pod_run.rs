@@ -48,6 +48,33 @@ fn slow_process_pods_start_restart_and_terminate() {
     wait_until_removed(&lab, "killed");
 }
 
+#[test]
+fn a_lab_container_reports_why_it_did_not_start() {
+    let lab = Lab::up(&["--nodes", "1"]);
+    for (name, fields, expected) in [
+        (
+            "directory",
+            "workingDir: /etc/hosts",
+            "working directory /etc/hosts",
+        ),
+        (
+            "program",
+            "command: [/nonexistent]",
+            "does not exist on this machine",
+        ),
+    ] {
+        lab.apply(&format!(
+            "apiVersion: v1\nkind: Pod\nmetadata: {{name: {name}}}\n\
+             spec: {{restartPolicy: Never, containers: [{{name: c, image: nginx, {fields}}}]}}"
+        ));
+        wait_for(&lab, name, "{.status.phase}", "Failed");
+
+        let path = "{.status.containerStatuses[0].state.terminated.message}";
+        let message = lab.value(&format!("pod/{name}"), path).unwrap();
+        assert!(message.contains(expected), "{message}");
+    }
+}
+
 /// Kills the supervisor of a pod, and returns the pid of its program.
 fn kill_supervisor(lab: &Lab, pod: &str) -> Pid {
     run(lab, pod, &["--", "sleep", "600"]).text();

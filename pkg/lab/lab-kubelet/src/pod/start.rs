@@ -21,7 +21,8 @@ use crate::confined_path::ConfinedPath;
 use crate::container::{Container, ContainerSpec, Limits, Mount, User};
 use crate::images::engine::{Engine, PullError, RealImage};
 use crate::images::reference::Reference;
-use crate::images::{ContainerContext, ImageProgram, ImageRequest, Images};
+use crate::images::{ContainerContext, ImageProgram, ImageRequest, Images, SVCNET};
+use crate::sandbox::is_program_not_found;
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const HOSTS: &str = "/etc/hosts";
@@ -100,10 +101,13 @@ impl Executor {
                 is_skipped,
             }),
             Err(error) => {
-                let missing = self.missing_program(container);
-                Err(StartError::Failed(
-                    missing.unwrap_or_else(|| format!("{error:#}")),
-                ))
+                let mut message = format!("{error:#}");
+                if is_program_not_found(&message)
+                    && let Some(advice) = self.missing_program(container)
+                {
+                    message = advice;
+                }
+                Err(StartError::Failed(message))
             }
         }
     }
@@ -271,7 +275,7 @@ impl Executor {
         } else {
             path.split(':').any(|dir| Path::new(dir).join(name).exists())
         };
-        let is_in_image = program.files.iter().any(|file| file.path.ends_with(name));
+        let is_in_image = name == SVCNET || program.files.iter().any(|file| file.path.ends_with(name));
         if is_on_host || is_in_image {
             return None;
         }

@@ -41,5 +41,6 @@ mod supervisor;
 /// The subdirectory of the agent's run directory that holds the containers.
 pub const DIRECTORY: &str = "containers";
 
+pub(crate) use program::is_program_not_found;
 pub use runtime::SandboxRuntime;
 pub use supervisor::supervise;

@@ -302,6 +302,13 @@ fn exec_error(name: &str, reason: Option<Errno>) -> anyhow::Error {
     }
 }
 
+/// Whether a start error, which the supervisor passes on as text, is that of a missing program.
+pub(crate) fn is_program_not_found(message: &str) -> bool {
+    message.split_once("exec: ").is_some_and(|(_, reason)| {
+        reason.contains("no such file or directory") || reason.contains("executable file not found")
+    })
+}
+
 /// Runs the body in a child, which must not return from it, and writes its error to `errors`.
 pub(super) fn exec_or_report(errors: OwnedFd, body: impl FnOnce() -> anyhow::Result<Infallible>) -> ! {
     let Err(error) = body();
