@@ -10,6 +10,7 @@ use foldhash::fast::RandomState;
 use http::{Method, StatusCode, Version, header};
 use jiff::Timestamp;
 use metrics::Gauge;
+use nix::unistd::{SysconfVar, sysconf};
 use svcnet_runtime::histogram::Histogram;
 use svcnet_runtime::ops::series::{Counter, Labels};
 use svcnet_runtime::ops::shrink::Shrink as _;
@@ -339,8 +340,8 @@ impl ProcessUsage {
     /// Reads `/proc/self/stat` (proc_pid_stat(5)).
     fn read() -> Option<Self> {
         const TICKS_PER_SECOND: f64 = 100.0;
-        const PAGE: f64 = 4096.0;
 
+        let page_bytes = u32::try_from(sysconf(SysconfVar::PAGE_SIZE).ok()??).ok()?;
         let text = std::fs::read_to_string("/proc/self/stat").ok()?;
         // The process name may contain spaces.
         let (_, fields) = text.rsplit_once(')')?;
@@ -356,7 +357,7 @@ impl ProcessUsage {
         Some(Self {
             cpu_seconds: (user_ticks + system_ticks) / TICKS_PER_SECOND,
             virtual_bytes,
-            resident_bytes: resident_pages * PAGE,
+            resident_bytes: resident_pages * f64::from(page_bytes),
         })
     }
 }
