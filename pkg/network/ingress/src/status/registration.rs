@@ -316,8 +316,13 @@ async fn watch_object(client: kube::Client, name: String, updates: mpsc::Sender<
 }
 
 fn parse_pod(object: DynamicObject) -> Option<Pod> {
-    let pod: types::Pod = object.try_parse().ok()?;
-    Pod::of(&pod)
+    let object: types::Pod = object.try_parse().ok()?;
+    let mut pod = Pod::of(&object)?;
+    // The node controller overrides the readiness while the node's Lease is expired, as it is when only the
+    // kubelet is down, and restores it afterwards. It would undo each correction.
+    pod.ready |= svcnet_model::read::pod::ready(&object)
+        .is_some_and(|ready| ready.reason.as_deref() == Some("NodeNotReady"));
+    Some(pod)
 }
 
 /// Deletes the Pod that an earlier release wrote to another API server, where a kubelet tries to start it.

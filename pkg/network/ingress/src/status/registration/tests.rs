@@ -163,3 +163,26 @@ async fn the_own_api_server_gets_a_pod_that_no_kubelet_starts() {
         ]
     );
 }
+
+#[tokio::test]
+async fn readiness_that_the_node_controller_has_revoked_is_left_to_it() {
+    for (reason, is_ready, expected) in [
+        (Some("NodeNotReady"), true, 0),
+        // Otherwise the controller would later restore a readiness that no longer holds.
+        (Some("NodeNotReady"), false, 1),
+        (None, true, 1),
+    ] {
+        let (client, writes) = server("v1.36.0+svcnet", former_pod());
+        let mut registration = registration(&client);
+        let mut object = registration.pod.object();
+        object["status"] = registration.pod.status(Timestamp::UNIX_EPOCH)["status"].take();
+        object["status"]["conditions"] = json!([{"type": "Ready", "status": "False", "reason": reason}]);
+        registration.observed = ObservedPod::Pod(parse_pod(serde_json::from_value(object).unwrap()));
+
+        registration
+            .update(Vec::new(), Vec::new(), is_ready)
+            .await
+            .unwrap();
+        assert_eq!(writes.lock().unwrap().len(), expected, "{reason:?} {is_ready}");
+    }
+}
