@@ -11,7 +11,7 @@
 #                                  ingress and dashboard; --full switches back. Upgrades keep the installed build
 #                                  --restore FILE restores a backup first; --dry-run only prints the plan
 #   ./install.sh stop              stop the service and the kubelet's pods, and remove what they set up in the kernel; data and
-#                                  settings stay (--force although other containers run)
+#                                  settings stay (--force although other containers run); `svcnet start` undoes it
 #   ./install.sh uninstall         remove svcnet from this host: service, kernel state, data, volumes, settings and binary
 #                                  (--keep-data keeps data, volumes and settings; --dry-run only lists; --force although other
 #                                  containers run; --keep-member leaves a server's etcd member in its cluster)
@@ -24,6 +24,8 @@
 # The binary is SVCNET_BIN, else the one beside this script, else one built here, else the installed one. With
 # SVCNET_URL_BASE it is downloaded from there and compared with SHA256SUMS.
 set -eu
+# Other users must be able to run what is installed.
+umask 022
 
 caller_dir=$PWD
 script=""
@@ -162,7 +164,7 @@ check_before_build() {
       warn "this host has neither systemd nor OpenRC, so you will have to start svcnet by hand; \`$0 lab\` needs neither"
   fi
   case "$(uname -r)" in
-  [1-5].* | 6.0.* | 6.0-*) warn "svcnet needs Linux 6.1 or later, and this is $(uname -r)" ;;
+  [1-4].* | 5.[0-9].* | 5.[0-9]-*) warn "svcnet needs Linux 5.10 or later, and this is $(uname -r)" ;;
   esac
 
   if [ "$profile" != release ]; then return 0; fi
@@ -207,7 +209,7 @@ download() {
   say "downloading $SVCNET_URL_BASE/$name"
   for file in "$name" SHA256SUMS; do
     if have curl; then
-      curl -fsSL -o "$scratch/$file" "$SVCNET_URL_BASE/$file" || fail "cannot download $SVCNET_URL_BASE/$file"
+      curl -fsSL --retry 6 -o "$scratch/$file" "$SVCNET_URL_BASE/$file" || fail "cannot download $SVCNET_URL_BASE/$file"
     elif have wget; then
       wget -q -O "$scratch/$file" "$SVCNET_URL_BASE/$file" || fail "cannot download $SVCNET_URL_BASE/$file"
     else
@@ -319,14 +321,14 @@ download_kubectl() (
   if [ -n "${SVCNET_RUNTIME_MIRROR:-}" ]; then
     remedy="install kubectl 1.$kubectl_min or later, or check the mirror in SVCNET_RUNTIME_MIRROR"
     url=${SVCNET_RUNTIME_MIRROR%/}/$path
-    checksum=$(curl -fsSL --connect-timeout 30 "$url.sha256") || fail "cannot download $url.sha256: $remedy"
+    checksum=$(curl -fsSL --retry 6 --connect-timeout 30 "$url.sha256") || fail "cannot download $url.sha256: $remedy"
   fi
 
   say "installing $bin_dir/kubectl from $url"
   mkdir -p "$bin_dir"
   partial=$bin_dir/.kubectl.partial
   trap 'rm -f "$partial"' EXIT
-  curl -fsSL --connect-timeout 30 --speed-time 60 -o "$partial" "$url" || fail "cannot download $url: $remedy"
+  curl -fsSL --retry 6 --connect-timeout 30 --speed-time 60 -o "$partial" "$url" || fail "cannot download $url: $remedy"
   [ "$(sha256sum <"$partial")" = "${checksum%% *}  -" ] || fail "$url does not match its checksum: $remedy"
   chmod 0755 "$partial"
   mv "$partial" "$bin_dir/kubectl"
@@ -410,6 +412,8 @@ TEXT
 # systemd_unit ROLE: for packages. A test compares it with the unit that `svcnet install` writes.
 systemd_unit() {
   after=network-online.target
+  runtimes="containerd.service crio.service svcnet-containerd.service dbus.service"
+  at_shutdown="-/bin/sh -c 'if systemctl is-system-running | grep -qx stopping; then $bin"
   command=$1
   restart_seconds=5
   wanted_by=multi-user.target
@@ -428,8 +432,11 @@ Before=svcnet-server.service"
 OOMScoreAdjust=-999"
     ;;
   kubelet)
-    after="$after containerd.service crio.service svcnet-containerd.service svcnet-server.service svcnet-agent.service"
-    extra=""
+    after="$after $runtimes remote-fs.target svcnet-server.service svcnet-agent.service"
+    extra="
+# When the host shuts down, pods are terminated.
+ExecStopPost=$at_shutdown prepare-shutdown; fi'
+TimeoutStopSec=120"
     ;;
   containerd)
     extra="
@@ -438,9 +445,13 @@ TasksMax=infinity
 OOMScoreAdjust=-999"
     ;;
   *)
+    after="$after $runtimes"
     extra="
-# When the host shuts down, the keeper must send clients to other nodes while the network is still up.
-ExecStopPost=-/bin/sh -c 'if systemctl is-system-running | grep -qx stopping; then $bin stop-keeper; fi'"
+# When the host shuts down, pods are terminated first, even if the kubelet's service is down.
+ExecStop=$at_shutdown prepare-shutdown; fi'
+TimeoutStopSec=120
+# Then the keeper must send clients to other nodes while the network is still up.
+ExecStopPost=$at_shutdown stop-keeper; fi'"
     ;;
   esac
   cat <<UNIT

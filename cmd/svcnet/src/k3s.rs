@@ -108,10 +108,6 @@ const SETTINGS: &[(&[&str], Equivalent)] = &[
         &["snapshotter"],
         Equivalent::None("remove it: svcnet selects overlayfs, or native where that does not work"),
     ),
-    (
-        &["write-kubeconfig-mode", "write-kubeconfig-group"],
-        Equivalent::None("only root can read the kubeconfig: `svcnet token create` gives others their own"),
-    ),
     (&["node-label"], Equivalent::None("use `kubectl label node`")),
     (&["node-taint"], Equivalent::None("use `kubectl taint node`")),
     (

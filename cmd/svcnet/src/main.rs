@@ -93,13 +93,14 @@ fn parse(args: &[OsString]) -> anyhow::Result<(cli::Cli, SettingSources)> {
 enum FailureKind {
     /// The kernel refused an operation.
     NotPermitted,
+    PrivateAdminKubeconfig,
     NoAdminKubeconfig,
     Other,
 }
 
 impl FailureKind {
     fn classify(error: &anyhow::Error, text: &str) -> Self {
-        let is_kubeconfig_missing = error.chain().any(|cause| match cause.downcast_ref() {
+        let is_about_kubeconfig = error.chain().any(|cause| match cause.downcast_ref() {
             Some(ConnectError::Read { path, .. }) => *path == Installed::load().admin_kubeconfig(),
             _ => false,
         });
@@ -110,9 +111,11 @@ impl FailureKind {
             .iter()
             .any(|errno| text.contains(errno.desc()));
 
-        if is_permission_error {
+        if is_permission_error && is_about_kubeconfig {
+            Self::PrivateAdminKubeconfig
+        } else if is_permission_error {
             Self::NotPermitted
-        } else if is_kubeconfig_missing {
+        } else if is_about_kubeconfig {
             Self::NoAdminKubeconfig
         } else {
             Self::Other
@@ -123,6 +126,9 @@ impl FailureKind {
         match self {
             Self::NotPermitted if !nix::unistd::geteuid().is_root() => {
                 " (this needs root: try again with sudo)"
+            }
+            Self::PrivateAdminKubeconfig if !nix::unistd::geteuid().is_root() => {
+                " (this needs root: try again with sudo, or give the server --write-kubeconfig-group)"
             }
             Self::NoAdminKubeconfig if is_agent() => " (this host is an agent: run the command on a server)",
             _ => "",

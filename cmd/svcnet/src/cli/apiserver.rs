@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use svcnet_api::types::{NodePortRange, ObjectKey, nth_host};
 use svcnet_api::wellknown::{API_PORT, DEFAULT_KUBECONFIG, DEFAULT_NODE_PORT_RANGE, OWN_LINKS};
-use svcnet_apiserver::{ApiServer, AuditConfig, Config, IngressSecrets, Limits};
+use svcnet_apiserver::{ApiServer, AuditConfig, Config, IngressSecrets, KubeconfigAccess, Limits};
 use svcnet_cleanup::HostRecord;
 use svcnet_controller::PodNetworkAdmission;
 use svcnet_controller::alloc::ServiceAllocator;
@@ -50,6 +50,12 @@ pub(crate) struct ApiFlags {
     /// Write the administrator's kubeconfig to this file; other clusters in it stay
     #[arg(long, value_name = "FILE", default_value = DEFAULT_KUBECONFIG)]
     kubeconfig_out: PathBuf,
+    /// Mode of that file; whoever can read it controls the cluster [default: 600, or 640 with a group]
+    #[arg(long, value_name = "MODE", value_parser = parse_mode)]
+    write_kubeconfig_mode: Option<u32>,
+    /// Group of that file, as a name or a number
+    #[arg(long, value_name = "GROUP")]
+    write_kubeconfig_group: Option<String>,
     /// Port range of NodePort Services
     #[arg(long, value_name = "RANGE", help_heading = "Cluster", default_value = DEFAULT_NODE_PORT_RANGE)]
     service_node_port_range: NodePortRange,
@@ -97,6 +103,14 @@ fn parse_positive(text: &str) -> anyhow::Result<usize> {
         .ok()
         .filter(|number| *number > 0)
         .context("must be a whole number above 0")
+}
+
+fn parse_mode(text: &str) -> anyhow::Result<u32> {
+    // YAML turns 0o640 into 416, which would let everyone write.
+    u32::from_str_radix(text, 8)
+        .ok()
+        .filter(|mode| matches!(mode, 0o400 | 0o440 | 0o444 | 0o600..=0o777))
+        .context("must be an octal mode such as 640 or 644; in a file, put it in quotes")
 }
 
 fn parse_request_timeout(text: &str) -> anyhow::Result<Duration> {
@@ -342,6 +356,10 @@ pub(super) async fn start(
     };
 
     let server = ApiServer::start_at(config, options.virtual_address).await?;
+    let server = server.with_kubeconfig_access(KubeconfigAccess::new(
+        api.write_kubeconfig_mode,
+        api.write_kubeconfig_group.clone(),
+    ));
     let mut server = server.with_object_memory_max(security.max_object_memory.saturating_mul(1 << 20));
     if let Some(etcd) = &etcd {
         etcd.retire_embedded_store()?;

@@ -76,6 +76,9 @@ pub(crate) struct Args {
     /// Change nothing, and exit with status 3 if the cleanup would be refused; for `svcnet uninstall`
     #[arg(long, hide = true, conflicts_with = "foreign")]
     only_check: bool,
+    /// Only terminate the kubelet's pods, unless others need the network; for `svcnet stop`
+    #[arg(long, hide = true, conflicts_with_all = ["foreign", "dry_run", "only_check", "data"])]
+    only_depart: bool,
 }
 
 /// Stops the keepers, the processes that hold sockets during a restart. Their sockets would prevent other
@@ -97,6 +100,10 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<ExitC
         record: host_record(args, sources),
         data: false,
     };
+    if args.only_depart {
+        return Ok(depart(args, &scope));
+    }
+
     let observed = args.data.then(|| {
         Data::observe(
             &args.dirs.data_dir,
@@ -153,6 +160,21 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<ExitC
         remove_data(data.plan()?)?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn depart(args: &Args, scope: &CleanupScope) -> ExitCode {
+    if !args.force
+        && let Some(reason) = svcnet_cleanup::in_use_by_pods(scope)
+    {
+        return refuse(format_args!("{reason}, or use --force"));
+    }
+
+    svcnet_cleanup::announce_departure(&args.dirs.run_dir);
+    // The cleanup that follows tries again.
+    if let Err(error) = svcnet_cleanup::terminate_pods() {
+        eprintln!("svcnet: warning: {error:#}");
+    }
+    ExitCode::SUCCESS
 }
 
 fn warn_of_abandoned_members(scope: &CleanupScope) -> anyhow::Result<()> {

@@ -5,8 +5,8 @@ use std::ffi::OsString;
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-const SERVICE_TIP: &str = "install.sh and the packages install a service: systemctl start, stop or restart \
-                           svcnet-server (or svcnet-agent)";
+const SERVICE_TIP: &str = "systemctl restart svcnet-server (or svcnet-agent) keeps pods running; `svcnet stop` \
+                           and `svcnet start` restart them too";
 const KUBECTL_TIP: &str = "use kubectl itself: export KUBECONFIG=/etc/svcnet/kubeconfig.yaml";
 const CTR_TIP: &str = "for svcnet's containerd: /opt/svcnet/runtime/current/ctr \
                        -a /run/svcnet-containerd/containerd.sock -n k8s.io";
@@ -14,7 +14,7 @@ const REMOVE_TIP: &str = "`svcnet uninstall` removes svcnet from this host, with
      only what it set up in the network";
 
 /// The words after `svcnet`, without flags, and their tips.
-const ALIASES: [(&str, &str); 21] = [
+const ALIASES: [(&str, &str); 20] = [
     (
         "logs",
         "journalctl -u svcnet-server (or svcnet-agent); in a lab: svcnet lab logs n1",
@@ -26,7 +26,6 @@ const ALIASES: [(&str, &str); 21] = [
         "kubeconfig",
         "it is /etc/svcnet/kubeconfig.yaml; for a lab: svcnet lab kubeconfig",
     ),
-    ("start", SERVICE_TIP),
     ("restart", SERVICE_TIP),
     ("reset", REMOVE_TIP),
     (

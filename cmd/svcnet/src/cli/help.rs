@@ -35,6 +35,7 @@ const GROUPS: &[Group] = &[
             ("install", "Install svcnet as a service, or change its settings"),
             ("upgrade", "Install the server's version, or another binary"),
             ("stop", "Stop svcnet and its pods, and keep the data"),
+            ("start", "Start svcnet and its pods again"),
             ("uninstall", "Remove svcnet from this host"),
             ("bundle", "Download the node runtime for hosts without internet"),
         ],

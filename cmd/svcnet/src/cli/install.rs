@@ -1,4 +1,4 @@
-//! `svcnet install`, `upgrade`, `stop` and `uninstall`.
+//! `svcnet install`, `upgrade`, `stop`, `start` and `uninstall`.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -89,7 +89,7 @@ struct SourceFlags {
     ready_timeout: Duration,
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 struct HostFlags {
     /// Directory of the installed binary [default: that of the installation, or /usr/local/bin]
     #[arg(long, value_name = "DIR", env = "SVCNET_BIN_DIR")]
@@ -116,12 +116,26 @@ pub(crate) struct UpgradeArgs {
 
 /// Stop svcnet and the kubelet's pods, and remove what they set up in the kernel
 ///
-/// Data, settings and services stay. `svcnet install ROLE` or a reboot starts svcnet again.
+/// Pods get their preStop hooks and grace periods, for at most 90 seconds. Data, settings and services stay.
+/// `svcnet start` or a reboot starts svcnet again.
 #[derive(Debug, clap::Args)]
 pub(crate) struct StopArgs {
     /// Continue although other containers would lose their network
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    host: HostFlags,
+}
+
+/// Start this host's services, and wait until they are ready
+///
+/// Undoes `svcnet stop`. Services that are running are not restarted.
+#[derive(Debug, clap::Args)]
+pub(crate) struct StartArgs {
+    /// Time for each service to become ready
+    #[arg(long, value_name = "DURATION", env = "SVCNET_READY_TIMEOUT", default_value = "60s",
+          value_parser = duration::parse)]
+    ready_timeout: Duration,
     #[command(flatten)]
     host: HostFlags,
 }
@@ -299,6 +313,14 @@ pub(crate) fn stop(args: &StopArgs) -> anyhow::Result<()> {
     let mut request = RemoveRequest::default();
     request.force = args.force;
     svcnet_install::stop(&args.host.environment(), request)
+}
+
+pub(crate) fn start(args: &StartArgs) -> anyhow::Result<()> {
+    svcnet_install::start(&args.host.environment(), args.ready_timeout)
+}
+
+pub(crate) fn prepare_shutdown() -> anyhow::Result<()> {
+    svcnet_install::prepare_shutdown(&HostFlags::default().environment())
 }
 
 pub(crate) fn uninstall(args: &UninstallArgs) -> anyhow::Result<()> {

@@ -78,6 +78,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{CommandFactory as _, Parser, Subcommand};
+use nix::sys::stat::{Mode, umask};
 use svcnet_why::gather::block_on;
 
 use crate::settings::SettingSources;
@@ -134,6 +135,10 @@ pub(crate) enum Command {
     Install(Box<install::InstallArgs>),
     Upgrade(install::UpgradeArgs),
     Stop(install::StopArgs),
+    Start(install::StartArgs),
+    /// Terminate the kubelet's pods; called by the services when the host shuts down
+    #[command(hide = true)]
+    PrepareShutdown,
     Uninstall(install::UninstallArgs),
     Bundle(bundle::Args),
     Wait(wait::Args),
@@ -157,6 +162,9 @@ impl Command {
     pub(crate) fn run(self, sources: &SettingSources) -> anyhow::Result<ExitCode> {
         if self.exits_on_broken_pipe() {
             svcnet_netlink::signal::exit_on_broken_pipe();
+        }
+        if self.sets_up_host() {
+            umask(Mode::from_bits_truncate(0o022));
         }
 
         match self {
@@ -190,6 +198,8 @@ impl Command {
             Self::Install(_) => install::install(),
             Self::Upgrade(args) => return install::upgrade(&args),
             Self::Stop(args) => install::stop(&args),
+            Self::Start(args) => install::start(&args),
+            Self::PrepareShutdown => install::prepare_shutdown(),
             Self::Uninstall(args) => install::uninstall(&args),
             Self::Wait(args) => return Ok(wait::run(&args)),
             Self::StopKeeper(args) => return Ok(stop_keeper::run(&args)),
@@ -200,6 +210,22 @@ impl Command {
             Self::Full(command) => return command.run(sources),
         }
         .map(|()| ExitCode::SUCCESS)
+    }
+
+    /// Whether the command creates files for services, containers and other users, whose modes must not depend
+    /// on the caller's umask. Private files always have an explicit mode.
+    fn sets_up_host(&self) -> bool {
+        matches!(
+            self,
+            Self::Install(_)
+                | Self::Upgrade(_)
+                | Self::Start(_)
+                | Self::Config(_)
+                | Self::Restore(_)
+                | Self::StartEmpty(_)
+                | Self::Kubelet(_)
+                | Self::Containerd(_)
+        )
     }
 
     /// Whether SIGPIPE terminates the command, as it does other filters. Commands with long-lived connections

@@ -1,15 +1,12 @@
 //! Stops the managed etcd of a host, which outlives its server.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::path::PathBuf;
 
-use anyhow::{Context as _, ensure};
+use svcnet_check::services::{Init, Unit, Verb};
 use svcnet_etcd::Directory;
 
 use crate::plan::CleanupScope;
-
-const SERVICE: &str = "svcnet-etcd";
 
 /// A running etcd. It is displayed as the operation that stops it.
 #[derive(Debug, Clone)]
@@ -52,7 +49,7 @@ impl RunningEtcd {
     pub fn stop(&self) -> anyhow::Result<()> {
         // The service would start it again.
         if Directory::new(&self.data_dir).has_service() {
-            stop_service()?;
+            Init::detect().control(Verb::Stop, Unit::Etcd)?;
         }
         svcnet_etcd::stop(&self.data_dir)
     }
@@ -62,23 +59,6 @@ impl fmt::Display for RunningEtcd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "stop the etcd of {}", self.data_dir.display())
     }
-}
-
-fn stop_service() -> anyhow::Result<()> {
-    let (program, arguments) = if Path::new("/run/systemd/system").exists() {
-        ("systemctl", ["stop", SERVICE])
-    } else {
-        ("rc-service", [SERVICE, "stop"])
-    };
-
-    let status = Command::new(program)
-        .args(arguments)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .status()
-        .with_context(|| format!("run {program} to stop {SERVICE}"))?;
-    ensure!(status.success(), "`{program} {}` failed", arguments.join(" "));
-    Ok(())
 }
 
 #[cfg(test)]

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use svcnet_check::services::{Init, Unit, Verb};
+
 use crate::host_record::other_data_dirs;
 use crate::kubelet::Kubelet;
 use crate::plan::CleanupScope;
@@ -25,10 +27,17 @@ pub fn in_use(scope: &CleanupScope) -> Option<String> {
         .find_map(|kubelet| kubelet.files.running_kubelet())
     {
         return Some(format!(
-            "the kubelet (pid {pid}) is running and would restart its pods. Stop it first (systemctl stop \
-             svcnet-kubelet, or kill {pid})"
+            "the kubelet (pid {pid}) is running and would restart its pods. Stop it first ({}, or kill {pid})",
+            Init::detect().command_line(Verb::Stop, Unit::Kubelet)
         ));
     }
+
+    in_use_by_pods(scope)
+}
+
+/// Like [`in_use`], for a caller that is about to stop svcnet and its kubelet.
+pub fn in_use_by_pods(scope: &CleanupScope) -> Option<String> {
+    let kubelets = Kubelet::all(&scope.record.data_dirs);
 
     // The network is the host's, so the pods of other data directories would lose it too.
     let data_dirs = &scope.record.data_dirs;

@@ -77,7 +77,7 @@ impl fmt::Display for Operation {
 /// A kubelet that svcnet has configured on this host.
 pub(crate) struct Kubelet {
     pub(crate) files: Files,
-    data_dir: PathBuf,
+    pub(crate) data_dir: PathBuf,
     configuration: Configuration,
     record: Option<KubeletRecord>,
 }
@@ -123,10 +123,14 @@ impl Kubelet {
         settings.shutdown_grace_period.is_some() || settings.shutdown_grace_period_by_pod_priority.is_some()
     }
 
+    pub(crate) fn runtime(&self) -> Runtime {
+        let endpoint = &self.configuration.container_runtime_endpoint;
+        Runtime::new(endpoint.trim_start_matches("unix://"))
+    }
+
     /// Returns the kubelet's pods and their runtime, or `None` if the runtime is not running.
     pub(crate) fn pods(&self) -> anyhow::Result<Option<(Runtime, Vec<Pod>)>> {
-        let endpoint = &self.configuration.container_runtime_endpoint;
-        let runtime = Runtime::new(endpoint.trim_start_matches("unix://"));
+        let runtime = self.runtime();
 
         match block_on(once_initialized(async || container_runtime::pods(&runtime).await))? {
             Ok(pods) if pods.is_empty() => Ok(None),

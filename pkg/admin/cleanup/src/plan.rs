@@ -416,6 +416,7 @@ fn run_files(run_dirs: &BTreeSet<PathBuf>) -> Vec<PathBuf> {
     files.extend(run_dirs.iter().map(|dir| svcnet_cni::socket_path(dir)));
     files.extend(run_dirs.iter().flat_map(|dir| wireguard::control_sockets(dir)));
     files.extend(run_dirs.iter().map(|dir| svcnet_announcer::holdings_file(dir)));
+    files.extend(run_dirs.iter().map(|dir| svcnet_announcer::departure_file(dir)));
     files.extend(run_dirs.iter().map(|dir| svcnet_ports::fallback_file(dir)));
     files.retain(|file| file.exists());
 

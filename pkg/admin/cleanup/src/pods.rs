@@ -14,6 +14,7 @@ use svcnet_host_kubelet::cni_cache;
 use svcnet_host_kubelet::container_runtime::{self, Pod};
 
 use crate::host_record::HostRecord;
+use crate::termination;
 
 /// How many attempts in a row may remove no pod. A runtime needs a moment to load a new CNI configuration.
 const STALLED_ATTEMPTS_MAX: u32 = 4;
@@ -75,6 +76,8 @@ fn existing_or_all(dirs: &BTreeSet<PathBuf>) -> Vec<PathBuf> {
 pub(crate) async fn remove(runtime: &Runtime, pods: &[Pod], plugin: &Plugin) -> anyhow::Result<()> {
     // Continue if this fails, for example on a full disk: the plugin that is already installed may work.
     let installed = plugin.install();
+    // The removal retries, and reports a runtime that keeps failing.
+    _ = termination::terminate_remaining(runtime).await;
 
     let mut remaining = pods.to_vec();
     let mut stalled_attempts = 0;

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
+use svcnet_check::services::{Init, Verb};
 use svcnet_sort::CompactSort as _;
 
 /// The prefix of the sockets' abstract names. The kernel lists such names with `@` in front.
@@ -54,11 +55,12 @@ impl fmt::Display for RunningProcess {
 }
 
 impl RunningProcess {
-    /// The command that stops it: install.sh runs servers and agents as systemd services.
+    /// The command that stops it: install.sh runs servers and agents as services.
     pub fn remedy(&self) -> String {
         match self.command.as_deref() {
             Some(role @ ("server" | "agent")) => {
-                format!("systemctl stop svcnet-{role}, or kill {}", self.pid)
+                let command = Init::detect().command_line(Verb::Stop, format_args!("svcnet-{role}"));
+                format!("{command}, or kill {}", self.pid)
             }
             _ => format!("kill {}", self.pid),
         }

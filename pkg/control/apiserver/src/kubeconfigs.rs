@@ -11,6 +11,7 @@ use anyhow::Context as _;
 
 use crate::admin_kubeconfig::{self, Document, Merge};
 use crate::auth::{CONTROLLER_USER, CertificateSubject, GROUP_CONTROLLERS, NODE_PREFIX};
+use crate::kubeconfig_access::KubeconfigAccess;
 use crate::pki::{ClientName, LOCAL_AGENT, write_kubeconfig};
 use crate::server::Server;
 
@@ -38,6 +39,7 @@ fn write_one(
 #[derive(Debug, Clone)]
 pub(crate) struct Kubeconfigs {
     pub(crate) admin: PathBuf,
+    pub(crate) access: KubeconfigAccess,
     pub(crate) private_admin: PathBuf,
     /// Whether it has been logged that `admin` is not a kubeconfig.
     pub(crate) has_warned: Arc<AtomicBool>,
@@ -114,7 +116,17 @@ impl Kubeconfigs {
                 self.private_admin.display()
             );
         }
+
+        self.share_admin();
         Ok(())
+    }
+
+    /// A failure, such as a deleted group, must not stop the server.
+    pub(crate) fn share_admin(&self) {
+        let is_kubeconfig = !self.has_warned.load(Ordering::Relaxed);
+        if is_kubeconfig && let Err(error) = self.access.apply(&self.admin) {
+            tracing::warn!("cannot give access to {}: {error:#}", self.admin.display());
+        }
     }
 
     /// Renews the certificates of the server and its clients until shutdown.

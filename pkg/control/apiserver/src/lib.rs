@@ -30,6 +30,7 @@ pub mod fuzzing;
 mod handlers;
 mod http;
 mod keys;
+mod kubeconfig_access;
 mod kubeconfigs;
 mod managed_etcd;
 mod namespace_objects;
@@ -80,6 +81,7 @@ pub use crate::datastore::wait_for_datastore;
 pub use crate::handlers::VERSION;
 use crate::http::{connections, in_process};
 pub use crate::keys::replace_keys;
+pub use crate::kubeconfig_access::KubeconfigAccess;
 use crate::kubeconfigs::Kubeconfigs;
 pub use crate::managed_etcd::{
     EtcdRoute, check_datastore, export_datastore, export_store, import_datastore, peer_token, recover_token,
@@ -186,6 +188,7 @@ impl ApiServer {
         let kubeconfigs = Kubeconfigs {
             admin: server.config.admin_kubeconfig.clone(),
             private_admin: data_dir.join(admin_kubeconfig::PRIVATE_FILE),
+            access: KubeconfigAccess::default(),
             has_warned: Arc::default(),
             controller: data_dir.join("controller/kubeconfig.yaml"),
             agent: data_dir.join("agent/kubeconfig.yaml"),
@@ -339,6 +342,14 @@ impl ApiServer {
     #[must_use]
     pub fn with_object_memory_max(self, bytes: usize) -> Self {
         self.server.registry.budget.set_weight_max(bytes);
+        self
+    }
+
+    /// Lets other users read the administrator's kubeconfig, now and after each renewal.
+    #[must_use]
+    pub fn with_kubeconfig_access(mut self, access: KubeconfigAccess) -> Self {
+        self.kubeconfigs.access = access;
+        self.kubeconfigs.share_admin();
         self
     }
 

@@ -113,4 +113,6 @@ pub(super) const SETTINGS: &[(&str, &[Property])] = &[
     ("wireguard-endpoint", &[]),
     ("wireguard-port", &[Shared]),
     ("wireguard-relay", &[]),
+    ("write-kubeconfig-group", &[]),
+    ("write-kubeconfig-mode", &[]),
 ];

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use svcnet_model::wellknown::{API_PORT, DEFAULT_DATA_DIR, DEFAULT_KUBECONFIG};
+use svcnet_model::wellknown::{API_PORT, DEFAULT_DATA_DIR, DEFAULT_KUBECONFIG, DEFAULT_RUN_DIR};
 
 pub(crate) const CNI_CONF_DIR: &str = "/etc/cni/net.d";
 pub(crate) const CNI_BIN_DIR: &str = "/opt/cni/bin";
@@ -39,6 +39,10 @@ impl Settings {
 
     pub(crate) fn data_dir(&self) -> &Path {
         self.path("data-dir").unwrap_or(Path::new(DEFAULT_DATA_DIR))
+    }
+
+    pub(crate) fn run_dir(&self) -> &Path {
+        self.path("run-dir").unwrap_or(Path::new(DEFAULT_RUN_DIR))
     }
 
     pub(crate) fn admin_kubeconfig(&self) -> &Path {

@@ -10,6 +10,9 @@ use super::disk::{DesiredFile, EXECUTABLE};
 use super::services::{Init, Unit};
 use super::{DEFAULT_CONFIG, Paths};
 
+/// Pods get up to 90 seconds at shutdown.
+const STOP_SECONDS: u32 = 120;
+
 /// The file that defines a service; `None` without a service manager. `data_paths` lead to the data
 /// directory.
 pub(crate) fn unit_file(init: Init, unit: Unit, paths: &Paths, data_paths: &[&Path]) -> Option<DesiredFile> {
@@ -75,12 +78,12 @@ fn systemd(unit: Unit, paths: &Paths, data_paths: &[&Path]) -> String {
     let name = unit.name();
     let config = config_flag(paths);
 
+    // At shutdown, pods need their runtime and their volumes, and runc may need D-Bus.
+    let runtimes = " containerd.service crio.service svcnet-containerd.service dbus.service";
     let after = match unit {
-        Unit::Kubelet => {
-            " containerd.service crio.service svcnet-containerd.service svcnet-server.service \
-             svcnet-agent.service"
-        }
-        _ => "",
+        Unit::Kubelet => format!("{runtimes} remote-fs.target svcnet-server.service svcnet-agent.service"),
+        Unit::Server | Unit::Agent => runtimes.to_string(),
+        _ => String::new(),
     };
     // systemd stops units in the reverse order, so etcd serves the server until that has stopped.
     let (before, wanted_by) = match unit {
@@ -95,12 +98,25 @@ fn systemd(unit: Unit, paths: &Paths, data_paths: &[&Path]) -> String {
              KillMode=process\n"
         }
     };
+    let at_shutdown = |command: &str| {
+        format!(
+            "-/bin/sh -c 'if systemctl is-system-running | grep -qx stopping; then {binary} {command}; fi'"
+        )
+    };
+    let prepare = at_shutdown("prepare-shutdown");
     let extra = match unit {
         Unit::Server | Unit::Agent => format!(
-            "# When the host shuts down, the keeper must send clients to other nodes while the network is \
-             still up.\n\
-             ExecStopPost=-/bin/sh -c 'if systemctl is-system-running | grep -qx stopping; then \
-             {binary} stop-keeper{config}; fi'\n"
+            "# When the host shuts down, pods are terminated first, even if the kubelet's service is down.\n\
+             ExecStop={prepare}\n\
+             TimeoutStopSec={STOP_SECONDS}\n\
+             # Then the keeper must send clients to other nodes while the network is still up.\n\
+             ExecStopPost={}\n",
+            at_shutdown(&format!("stop-keeper{config}"))
+        ),
+        Unit::Kubelet => format!(
+            "# When the host shuts down, pods are terminated.\n\
+             ExecStopPost={prepare}\n\
+             TimeoutStopSec={STOP_SECONDS}\n"
         ),
         // As in containerd's own unit. OOMScoreAdjust is ignored where it is not permitted.
         Unit::Containerd => "Delegate=yes\nTasksMax=infinity\nOOMScoreAdjust=-999\n".to_string(),
@@ -142,11 +158,16 @@ fn openrc(unit: Unit, paths: &Paths) -> String {
     let after = match unit {
         Unit::Kubelet => " cgroups containerd crio svcnet-containerd svcnet-server svcnet-agent",
         Unit::Containerd => " cgroups",
-        Unit::Server => " svcnet-etcd",
+        Unit::Server => " svcnet-etcd containerd crio svcnet-containerd",
+        Unit::Agent => " containerd crio svcnet-containerd",
         _ => "",
     };
     // OpenRC ignores a wanted service that does not exist, and does not restart it with the server.
-    let wanted = if unit == Unit::Server { " svcnet-etcd" } else { "" };
+    let wanted = match unit {
+        Unit::Server => " svcnet-etcd",
+        Unit::Kubelet | Unit::Containerd => " cgroups",
+        _ => "",
+    };
     let mut text = format!(
         r#"#!/sbin/openrc-run
 description="svcnet {name}"
@@ -158,6 +179,16 @@ error_log={log}
 # No restart limit: the network may come up late.
 respawn_delay={restart_seconds}
 respawn_max=0
+# By default, a process that has not exited after 5 seconds is left running.
+retry=TERM/60/KILL/5
+# Pods survive a restart, and so does the keeper, which serves clients meanwhile.
+rc_cgroup_cleanup=no
+start_pre() {{
+  checkpath --quiet --file --mode 0640 {log} || :
+  # The supervisor would not start a process whose log it cannot open.
+  [ -w {log} ] || unset output_log error_log
+  [ -n "$rc_ulimit" ] || ulimit -n 1048576 2>/dev/null || ulimit -n "$(ulimit -H -n)" || :
+}}
 depend() {{
   want net{wanted}
   after firewall{after}
@@ -166,10 +197,22 @@ depend() {{
 "#
     );
 
+    // With sysvinit, Debian stops services by entering the runlevel "off", without RC_GOINGDOWN.
+    let at_shutdown = |function: &str, command: &str| {
+        format!(
+            r#"{function}() {{
+  if yesno "$RC_GOINGDOWN" || runlevel 2>/dev/null | grep -q '[06]$'; then
+    {binary} {command} || :
+  fi
+}}
+"#
+        )
+    };
     if unit.is_main() {
-        text += &format!(
-            "stop_post() {{\n  if yesno \"$RC_GOINGDOWN\"; then {binary} stop-keeper{config} || :; fi\n}}\n"
-        );
+        text += &at_shutdown("stop_pre", "prepare-shutdown");
+        text += &at_shutdown("stop_post", &format!("stop-keeper{config}"));
+    } else if unit == Unit::Kubelet {
+        text += &at_shutdown("stop_post", "prepare-shutdown");
     }
 
     text
@@ -228,7 +271,7 @@ mod tests {
 
         let script = openrc(Unit::Server, &paths);
         assert!(
-            script.contains("  want net svcnet-etcd\n  after firewall svcnet-etcd\n"),
+            script.contains("  want net svcnet-etcd\n  after firewall svcnet-etcd "),
             "{script}"
         );
     }

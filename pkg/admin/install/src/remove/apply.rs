@@ -89,6 +89,11 @@ pub(super) fn apply(
                     return Err(error.context(CANNOT_LEAVE));
                 }
             }
+            Operation::Depart => {
+                let mut command = cleanup_command(host);
+                command.arg("--only-depart");
+                run_cleanup(host, command, force, plan, &stopped)?;
+            }
             Operation::CheckCleanUp => {
                 let mut command = cleanup_command(host);
                 command.arg("--only-check");

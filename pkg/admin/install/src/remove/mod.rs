@@ -54,6 +54,7 @@ pub fn stop(environment: &Environment, request: RemoveRequest) -> anyhow::Result
     let is_complete = run(environment, request, Scope::Stop)?;
     if is_complete {
         print_line("svcnet is stopped, and no traces of it remain in the kernel; data and settings stay");
+        print_line("`svcnet start` starts it again");
     }
     Ok(())
 }

@@ -38,6 +38,9 @@ pub(super) struct Observed {
 pub(super) enum Operation {
     Stop(Unit),
     Start(Unit),
+    /// Does what precedes a shutdown, while the agent still serves the pods. If other containers need the
+    /// network, the stopped services start again instead.
+    Depart,
     /// Fails if the removal of this host's member would cost the quorum.
     CheckLeave,
     /// Fails if `svcnet cleanup` would refuse. The stopped services then start again.
@@ -66,10 +69,8 @@ pub(super) fn plan(scope: Scope, observed: &Observed) -> Vec<Operation> {
         operations.push(Operation::CheckLeave);
     }
 
-    for &unit in observed.running.iter().rev() {
-        if unit != Unit::Containerd && unit != Unit::Etcd {
-            operations.push(Operation::Stop(unit));
-        }
+    if observed.running.contains(&Unit::Kubelet) {
+        operations.push(Operation::Stop(Unit::Kubelet));
     }
 
     // Only containerd can terminate its pods.
@@ -79,6 +80,10 @@ pub(super) fn plan(scope: Scope, observed: &Observed) -> Vec<Operation> {
         is_installed && observed.has_containerd && !is_running && !observed.runtime_directories.is_empty();
     if must_start {
         operations.push(Operation::Start(Unit::Containerd));
+    }
+
+    for &unit in observed.running.iter().filter(|unit| unit.is_main()) {
+        operations.extend([Operation::Depart, Operation::Stop(unit)]);
     }
 
     // A refusal must come while the member can still be used.
@@ -121,6 +126,7 @@ impl Display for Operation {
         match self {
             Self::Stop(unit) => write!(f, "stop {unit}"),
             Self::Start(unit) => write!(f, "start {unit}"),
+            Self::Depart => write!(f, "terminate the pods"),
             Self::CheckLeave => write!(f, "check that etcd keeps its quorum without this server"),
             Self::CheckCleanUp => write!(f, "check that no other containers need the network"),
             Self::Leave => write!(f, "remove this server's member from etcd"),
@@ -163,6 +169,7 @@ mod tests {
     fn containerd_runs_until_the_pods_are_gone() {
         let expected = "\
 stop svcnet-kubelet
+terminate the pods
 stop svcnet-server
 remove the pods and the kernel state
 stop svcnet-containerd
@@ -191,6 +198,7 @@ remove /bin/svcnet
     fn a_member_leaves_after_all_checks_and_while_its_etcd_runs() {
         let expected = "\
 check that etcd keeps its quorum without this server
+terminate the pods
 stop svcnet-server
 check that no other containers need the network
 remove this server's member from etcd
@@ -224,6 +232,7 @@ remove svcnet-etcd
         observed.must_leave = false;
 
         let expected = "\
+terminate the pods
 stop svcnet-server
 check that no other containers need the network
 stop svcnet-etcd
