@@ -1,7 +1,10 @@
 //! Classifies a failure to read the cluster.
 
+use std::io::ErrorKind;
+
 use svcnet_join::AccessRefused;
-use svcnet_runtime::{reason, refused_certificate};
+use svcnet_runtime::connect::ConnectError;
+use svcnet_runtime::{kubeconfig, reason, refused_certificate};
 use svcnet_why::gather::RequestFailed;
 
 use crate::catalogue::FindingId;
@@ -19,7 +22,7 @@ pub(crate) enum ApiFailure {
 impl ApiFailure {
     /// Classifies an error of [`svcnet_why::gather::run_requests`].
     pub(crate) fn of(error: &anyhow::Error) -> Self {
-        if error.is::<AccessRefused>() {
+        if error.is::<AccessRefused>() || is_kubeconfig_private(error) {
             return Self::AccessDenied;
         }
 
@@ -51,6 +54,13 @@ impl ApiFailure {
         };
         Finding::new(id, ObjectRef::cluster(), cause)
     }
+}
+
+fn is_kubeconfig_private(error: &anyhow::Error) -> bool {
+    let Some(ConnectError::Read { source, .. }) = error.downcast_ref() else {
+        return false;
+    };
+    matches!(&**source, kubeconfig::Error::File(error) if error.kind() == ErrorKind::PermissionDenied)
 }
 
 /// What failed and why, on one line.

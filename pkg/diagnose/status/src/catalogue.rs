@@ -29,6 +29,8 @@ impl Severity {
 /// Where the text and the older JSON fields of `svcnet status` list a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Section {
+    /// The paragraph of `causes`.
+    Cause,
     Node,
     /// Like `Node`, but the description of a host already contains it.
     Host,
@@ -86,7 +88,8 @@ struct Entry {
 // Append new findings: the discriminants of the released ones are public.
 catalogue! {
     ApiUnreachable: Error, Host, "API server is unreachable",
-        "check that a server is running, and that its port and the kubeconfig are correct";
+        "check that a server is running, and that its port and the kubeconfig are correct; if its address \
+         has changed, run `svcnet config set agent --server URL` on agents, and restart them";
     LinkDown: Error, Node, "Network interface is down", "bring the interface up, or check its cable";
     ForwardingDisabled: Error, Node, "IP forwarding is disabled", "enable forwarding";
     RoutingRuleConflict: Error, Node, "Routing rule breaks cluster traffic",
@@ -303,6 +306,37 @@ catalogue! {
     VolumeNodeGone: Error, Volume, "Volume is tied to a node that is gone", "adopt it on its new node";
     DataDirectoryMissing: Error, Host, "Data directory is missing",
         "mount its disk, restore a backup, or continue without it: svcnet start-empty DIR";
+
+    ConfigInvalid: Error, Cause, "Configuration is invalid", "correct the file";
+    KubeletSettingsInvalid: Error, Cause, "Kubelet settings are invalid", "correct the file";
+    RegistriesInvalid: Error, Cause, "Registry settings are invalid", "correct the file";
+    DiskUnavailable: Error, Cause, "Disk is unavailable", "check the disk and its mount";
+    DiskReadOnly: Error, Cause, "Disk is read-only",
+        "check the kernel's log for disk errors, then repair and remount the file system";
+    DiskPressure: Error, Cause, "Disk is too full for pods", "delete files, or enlarge the disk";
+    DiskNearlyFull: Warning, Cause, "Disk is nearly full", "delete files, or enlarge the disk";
+    MemoryPressure: Error, Cause, "Node is out of memory",
+        "stop processes, limit the memory of pods, or add memory";
+    MemoryLow: Warning, Cause, "Memory is low", "stop processes, limit the memory of pods, or add memory";
+    PidPressure: Error, Cause, "Node is out of process IDs",
+        "stop the program that creates them, or set podPidsLimit in kubelet.yaml";
+    NodeAddressLost: Error, Cause, "Configured address is gone",
+        "restore the address, or change or remove the setting and restart svcnet";
+    ClockWrong: Error, Cause, "Clock is wrong", "set the clock, and enable NTP";
+    ClockSkew: Warning, Cause, "Clocks disagree", "synchronize the clocks of all nodes with NTP";
+    CaExpired: Error, Cause, "Cluster's CA has expired",
+        "if the clock is right, replace the CA (docs/clocks.md)";
+    CaExpiring: Warning, Cause, "Cluster's CA expires soon",
+        "if the clock is right, replace the CA (docs/clocks.md)";
+    EtcdDown: Error, Cause, "etcd does not run", "start it, and check its log";
+    ContainerdDown: Error, Cause, "Container runtime is down", "start it, and check its log";
+    KubeletDown: Error, Cause, "Kubelet is down", "start it, and check its log";
+    UpstreamDnsDown: Error, Cause, "Upstream resolvers are down",
+        "repair the resolver or the path to it, or configure another";
+    ImagePullFailed: Error, Cause, "Images cannot be pulled",
+        "check that the registry works, and that the node or its proxy reaches it";
+    PodsDisrupted: Warning, Cause, "Pods do not run", "repair the cause";
+    HostUnchecked: Warning, Cause, "Host was not fully checked", "run the command as root, on that host";
 }
 
 impl FindingId {
@@ -329,6 +363,8 @@ impl FindingId {
             // Everything else depends on the datastore.
             _ if self.section() == Section::Datastore => return 0,
             Self::DataDirectoryMissing => return 0,
+            Self::ImagePullFailed | Self::PodsDisrupted | Self::HostUnchecked => Self::PodLinkDown,
+            _ if self.section() == Section::Cause => return 0,
             Self::ApiAccessDenied => Self::ApiUnreachable,
             Self::NeighbourWrong => Self::HostRouteConflict,
             // Pods that lack a volume leave their Services without endpoints.

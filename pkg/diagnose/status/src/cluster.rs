@@ -1,31 +1,36 @@
 //! The status of the cluster together with one node: this host, or the node that the user specifies.
 
-use std::fmt;
+mod text;
+
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
-use jiff::Timestamp;
 use svcnet_agent_api::{Agents, QueryError, query_local};
-use svcnet_model::wellknown::{API_PORT, DEFAULT_DATA_DIR, component};
+use svcnet_model::wellknown::{DEFAULT_DATA_DIR, component};
 use svcnet_proxy::inspect::Facts;
 use svcnet_runtime::{connect, reported};
 use svcnet_why::Cluster;
 use svcnet_why::gather::{block_on, node_of_this_host, run_requests};
 
 use crate::api_failure::{ApiFailure, api_error_text};
-use crate::catalogue::{FindingId, Section};
-use crate::checks::paths;
-use crate::cluster_findings::{ClusterFindings, write_lines};
+use crate::catalogue::FindingId;
+use crate::causes;
+use crate::checks::{hosts, paths};
+use crate::cluster_findings::ClusterFindings;
 use crate::cluster_view::ClusterView;
-use crate::count;
 use crate::etcd::{EtcdReader, EtcdStatus, Headline};
 use crate::evidence::{AGENT_TIMEOUT, query_all};
-use crate::finding::{self, Finding};
+use crate::finding::Finding;
 use crate::host::findings::report_findings;
 use crate::host::{HostStatus, StatusSource};
+use crate::host_health::LocalHost;
 use crate::host_inspection::{HOST, HostInspection, HostQuery};
 use crate::node_report::{NodeReport, REPORT, ReportQuery};
+
+const DATA_DIR_PREFIX: &str = "Data directory: ";
+/// The name of a host whose node is unknown.
+const THIS_HOST: &str = "this host";
 
 #[derive(Debug)]
 pub struct ClusterStatus {
@@ -90,6 +95,32 @@ impl ClusterStatus {
         kubeconfig: impl FnOnce(&Path) -> PathBuf,
         on_headline: impl FnOnce(&str),
     ) -> Self {
+        Self::read_with_host(
+            host,
+            &LocalHost::default(),
+            node,
+            data_dir,
+            kubeconfig,
+            on_headline,
+        )
+    }
+
+    /// Like [`Self::read_with_headline`], with what the caller has found on this host.
+    pub fn read_with_host(
+        host: &HostStatus,
+        inspected: &LocalHost,
+        node: Option<&str>,
+        data_dir: &Path,
+        kubeconfig: impl FnOnce(&Path) -> PathBuf,
+        on_headline: impl FnOnce(&str),
+    ) -> Self {
+        if inspected.is_data_dir_hung() {
+            let error = anyhow!("not queried, because the data directory does not respond");
+            let mut status = Self::new(HostSection::ThisHost, Err(error));
+            status.group_findings(inspected, THIS_HOST, None);
+            return status;
+        }
+
         let local = reported::<Facts>(&host.roles, component::PROXY);
         let data_dir = local.as_ref().map_or(data_dir, |facts| &facts.data_dir);
         let local_node = local.as_ref().map(|facts| facts.node.as_str());
@@ -103,7 +134,10 @@ impl ClusterStatus {
             etcd = status;
         }));
 
-        let mut name = node.or(local_node).map(str::to_string);
+        let mut name = node
+            .or(local_node)
+            .or(inspected.node.as_deref())
+            .map(str::to_string);
         let mut response = None;
         if let Ok(view) = &mut view {
             view.add_roles(&host.roles);
@@ -111,6 +145,9 @@ impl ClusterStatus {
                 name = node_of_this_host(&view.objects.cluster.nodes).map(str::to_string);
             }
             response = name.as_ref().and_then(|name| view.reports.get(name).cloned());
+            if let Some(health) = &inspected.health {
+                view.add_health(name.as_deref().unwrap_or(THIS_HOST), health);
+            }
         }
 
         let displayed_host = match (&name, &response) {
@@ -123,20 +160,14 @@ impl ClusterStatus {
             _ => HostSection::ThisHost,
         };
 
-        let cluster = view.map(|view| ClusterFindings::of(&view));
-        let findings = match &cluster {
-            Ok(cluster) => cluster.findings.clone(),
-            Err(error) => vec![ApiFailure::of(error).finding(api_error_text(error))],
+        let (cluster, objects) = match view {
+            Ok(view) => (Ok(ClusterFindings::of(&view)), Some(view.objects.cluster)),
+            Err(error) => (Err(error), None),
         };
         let mut status = Self {
-            displayed_host,
-            proxy: None,
-            missing_resources: Vec::new(),
-            cluster,
-            findings,
             has_joined,
             etcd,
-            includes_headline: false,
+            ..Self::new(displayed_host, cluster)
         };
 
         if status.host(host).is_some_and(HostStatus::has_answered)
@@ -145,12 +176,13 @@ impl ClusterStatus {
             cluster.described_node = name.clone();
         }
 
+        let name = name.as_deref().unwrap_or(THIS_HOST);
         // The cluster's findings say whether a failed query means that the agent is down.
         let has_query_failed =
             matches!(status.displayed_host, HostSection::Node(_)) && matches!(response, Some(Err(_)));
         if !has_query_failed {
             let has_report = matches!(response, Some(Ok(_)));
-            status.add_host(host, name.as_deref().unwrap_or("this host"), has_report);
+            status.add_host(host, name, has_report);
         }
 
         if response.is_none()
@@ -166,19 +198,18 @@ impl ClusterStatus {
             && local_node.is_none()
             && let Err(error) = svcnet_check::data_dir::require_present(data_dir)
         {
-            let name = name.as_deref().unwrap_or("this host");
             status.findings.push(Finding::of_node(
                 FindingId::DataDirectoryMissing,
                 name,
                 error.to_string(),
             ));
-            status.missing_resources.push(format!("Data directory: {error}"));
+            status.missing_resources.push(format!("{DATA_DIR_PREFIX}{error}"));
         }
 
         status
             .findings
             .extend(status.etcd.findings(status.cluster.is_ok()));
-        finding::sort(&mut status.findings);
+        status.group_findings(inspected, name, objects.as_ref());
 
         if let Some(displayed_host) = status.host(host)
             && let Some(facts) = reported(&displayed_host.roles, component::PROXY)
@@ -191,6 +222,37 @@ impl ClusterStatus {
             status.missing_resources.extend(report.missing_resources);
         }
         status
+    }
+
+    fn new(displayed_host: HostSection, cluster: anyhow::Result<ClusterFindings>) -> Self {
+        let findings = match &cluster {
+            Ok(cluster) => cluster.findings.clone(),
+            Err(error) => vec![ApiFailure::of(error).finding(api_error_text(error))],
+        };
+        Self {
+            displayed_host,
+            proxy: None,
+            missing_resources: Vec::new(),
+            cluster,
+            findings,
+            has_joined: false,
+            etcd: EtcdStatus::default(),
+            includes_headline: false,
+        }
+    }
+
+    /// `objects` is `None` without the API. Otherwise, the cluster's findings already include this host's.
+    fn group_findings(&mut self, inspected: &LocalHost, name: &str, objects: Option<&Cluster>) {
+        if objects.is_none() {
+            inspected.add_findings(&mut self.findings, name);
+        }
+
+        let is_server = inspected.installation().is_some_and(|host| host.is_server);
+        causes::group(
+            &mut self.findings,
+            objects.unwrap_or(&Cluster::default()),
+            is_server.then_some(name),
+        );
     }
 
     /// Adds the findings of the host that is shown, unless its report has already contributed them. A process
@@ -266,6 +328,23 @@ impl ClusterStatus {
     }
 }
 
+impl LocalHost {
+    /// Whether the host has a fault, which must precede all other output.
+    pub fn has_faults(&self) -> bool {
+        let mut findings = Vec::new();
+        self.add_findings(&mut findings, THIS_HOST);
+        findings
+            .iter()
+            .any(|finding| finding.id != FindingId::HostUnchecked)
+    }
+
+    fn add_findings(&self, findings: &mut Vec<Finding>, name: &str) {
+        if let Some(health) = &self.health {
+            hosts::add(findings, &[(name, health)].into(), &Cluster::default());
+        }
+    }
+}
+
 /// Reads the state of etcd and of the cluster concurrently. The former is known even if the latter fails.
 async fn read(
     host: &HostStatus,
@@ -333,103 +412,6 @@ impl ProxyStatus {
                 missing_operations: Err(error.clone().into()),
                 refused_clients: None,
             },
-        }
-    }
-}
-
-impl fmt::Display for ClusterStatus {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.includes_headline {
-            write!(f, "{}", Headline(&self.etcd))?;
-        }
-        if let Some(proxy) = &self.proxy {
-            write!(f, "{proxy}")?;
-        }
-        for line in &self.missing_resources {
-            writeln!(f, "{line}")?;
-        }
-
-        match &self.cluster {
-            Ok(cluster) => write!(f, "{cluster}")?,
-            Err(error) => self.write_without_api(f, error)?,
-        }
-
-        let datastore = self.etcd.findings(self.cluster.is_ok());
-        if !datastore.is_empty() && self.etcd.headline().is_none() {
-            writeln!(f, "\nDatastore:")?;
-            write_lines(f, datastore.iter())?;
-        }
-
-        let errors = self.findings.iter().filter(|finding| finding.is_error());
-        let mut ids: Vec<&str> = errors.clone().map(|finding| finding.id.as_str()).collect();
-        ids.dedup();
-        if !ids.is_empty() {
-            writeln!(
-                f,
-                "\n{}: {} (see docs/findings.md)",
-                count(errors.count(), "error"),
-                ids.join(", ")
-            )?;
-        }
-        Ok(())
-    }
-}
-
-impl ClusterStatus {
-    fn write_without_api(&self, f: &mut fmt::Formatter<'_>, error: &anyhow::Error) -> fmt::Result {
-        let not_yet_shown = self.findings.iter().filter(|finding| {
-            finding.id.section() == Section::Node
-                && ![FindingId::AgentDown, FindingId::NodePathBroken].contains(&finding.id)
-        });
-        write_lines(f, not_yet_shown)?;
-
-        writeln!(f, "\nAPI: {}", api_error_text(error))?;
-        let is_unexplained = ApiFailure::of(error) == ApiFailure::NoResponse && self.etcd.outage().is_none();
-        if is_unexplained && self.has_joined {
-            writeln!(
-                f,
-                "  Check that a server is running there and that its firewall allows TCP port {API_PORT}. If \
-                 its address has changed, start the agent with the new one: --server"
-            )?;
-        }
-        Ok(())
-    }
-}
-
-impl fmt::Display for ProxyStatus {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Facts {
-            node,
-            mode,
-            frontends,
-            last_sync,
-            ..
-        } = &self.facts;
-        let synced = match last_sync {
-            Some(at) => {
-                let age = Timestamp::now().duration_since(*at).as_secs().max(0);
-                format!("last change {age} s ago")
-            }
-            None => "nothing programmed yet".to_string(),
-        };
-
-        let kernel = match &self.missing_operations {
-            Ok(0) => "the kernel is up to date".to_string(),
-            Ok(operations) => {
-                format!("THE KERNEL DIFFERS by {operations} operations: svcnet proxy diff --node {node}")
-            }
-            Err(error) => format!("cannot compare with the kernel: {error}"),
-        };
-
-        writeln!(
-            f,
-            "Proxy: mode {mode}, {}, {synced}, {kernel}",
-            count(*frontends, "frontend")
-        )?;
-
-        match &self.refused_clients {
-            Some(note) => writeln!(f, "  {note}"),
-            None => Ok(()),
         }
     }
 }

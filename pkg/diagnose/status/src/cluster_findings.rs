@@ -10,8 +10,9 @@ use svcnet_sort::CompactSort as _;
 use svcnet_text::table;
 
 use crate::catalogue::{FindingId, Section, Severity};
+use crate::causes::Causes;
 use crate::cluster_view::ClusterView;
-use crate::finding::Finding;
+use crate::finding::{Finding, write_line};
 use crate::problems::Problem;
 use crate::split_claims::{self, SplitClaim};
 use crate::{checks, count, replaced_programs};
@@ -125,9 +126,12 @@ impl ClusterFindings {
     }
 
     fn node_findings(&self) -> impl Iterator<Item = &Finding> {
-        self.findings
-            .iter()
-            .filter(|finding| matches!(finding.id.section(), Section::Node | Section::Host))
+        self.findings.iter().filter(|finding| {
+            matches!(
+                finding.id.section(),
+                Section::Node | Section::Host | Section::Cause
+            )
+        })
     }
 
     /// Whether the description of the host already contains a finding.
@@ -179,7 +183,17 @@ impl ClusterFindings {
 
 impl fmt::Display for ClusterFindings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_lines(f, self.section(Section::Datastore))?;
+        let causes = Causes::of(&self.findings);
+        write!(f, "{causes}")?;
+        self.write(f, &causes)
+    }
+}
+
+impl ClusterFindings {
+    /// Writes the sections, without the findings that the caller has written as `causes`.
+    pub(crate) fn write(&self, f: &mut fmt::Formatter<'_>, causes: &Causes) -> fmt::Result {
+        let remaining = |section| self.section(section).filter(|finding| !causes.contains(finding));
+        write_lines(f, remaining(Section::Datastore))?;
 
         let mut rows = vec![["NODE", "STATE", "ADDRESS", "PODS"].map(str::to_string)];
         for node in &self.nodes {
@@ -189,6 +203,7 @@ impl fmt::Display for ClusterFindings {
 
         let node_findings = self
             .node_findings()
+            .filter(|finding| finding.id.section() != Section::Cause && !causes.contains(finding))
             .filter(|finding| !self.is_in_host_section(finding))
             .chain(self.section(Section::FormerNode))
             .chain(self.section(Section::ServerToken));
@@ -198,14 +213,14 @@ impl fmt::Display for ClusterFindings {
         let services = count(self.services, "Service");
         let problems = self.service_problems().len();
         writeln!(f, "\n{services}, {problems} with a problem")?;
-        write_lines(f, self.section(Section::Service))?;
+        write_lines(f, remaining(Section::Service))?;
 
-        if !self.features.is_empty() || self.section(Section::Feature).next().is_some() {
+        if !self.features.is_empty() || remaining(Section::Feature).next().is_some() {
             writeln!(f, "\nOptional features:")?;
             for state in &self.features {
                 writeln!(f, "  {}", state.replace(char::is_control, " "))?;
             }
-            write_lines(f, self.section(Section::Feature))?;
+            write_lines(f, remaining(Section::Feature))?;
         }
 
         for (section, title) in [
@@ -225,9 +240,9 @@ impl fmt::Display for ClusterFindings {
             (Section::UndeclaredPort, "Ports that no container declares:"),
             (Section::WithoutEffect, "Settings with no effect:"),
         ] {
-            if self.section(section).next().is_some() {
+            if remaining(section).next().is_some() {
                 writeln!(f, "\n{title}")?;
-                write_lines(f, self.section(section))?;
+                write_lines(f, remaining(section))?;
             }
         }
         Ok(())
@@ -236,19 +251,9 @@ impl fmt::Display for ClusterFindings {
 
 pub(crate) fn write_lines<'a>(
     f: &mut fmt::Formatter<'_>,
-    findings: impl Iterator<Item = &'a Finding>,
+    mut findings: impl Iterator<Item = &'a Finding>,
 ) -> fmt::Result {
-    for finding in findings {
-        let prefix = match finding.severity {
-            Severity::Error => "",
-            Severity::Warning => "Warning: ",
-            Severity::Note => "Note: ",
-        };
-        // Messages of conditions and backends must not control the terminal.
-        let text = finding.text.replace(char::is_control, " ");
-        writeln!(f, "  [{}] {prefix}{text}", finding.id)?;
-    }
-    Ok(())
+    findings.try_for_each(|finding| write_line(f, "  ", finding, &finding.text))
 }
 
 impl NodeState {

@@ -13,6 +13,7 @@ use svcnet_why::gather::{self, Objects, Settings};
 use crate::claim_directories;
 use crate::evidence::{AgentQuery, AgentResponses, Evidence};
 use crate::finding::Finding;
+use crate::host_health::{HostHealth, Hosts};
 use crate::inventory::{Inventory, InventoryReader};
 use crate::node_report::{NodeReport, Reports};
 use crate::routing_objects::RoutingObjects;
@@ -126,6 +127,24 @@ impl ClusterView {
         self.reports
             .iter()
             .filter_map(|(node, report)| report.as_ref().ok().map(|report| (node, report)))
+    }
+
+    pub(crate) fn health(&self, node: &str) -> Option<&HostHealth> {
+        self.evidence.get(node)?.health.as_ref()?.as_ref().ok()
+    }
+
+    pub(crate) fn hosts(&self) -> Hosts<'_> {
+        let nodes = self.evidence.keys();
+        nodes
+            .filter_map(|node| Some((node.as_str(), self.health(node)?)))
+            .collect()
+    }
+
+    /// Adds a command's own inspection, unless the agent, which has more privileges, has sent one.
+    pub(crate) fn add_health(&mut self, node: &str, health: &HostHealth) {
+        if self.health(node).is_none_or(|known| known.installation.is_none()) {
+            self.evidence.entry(node.to_string()).or_default().health = Some(Ok(health.clone()));
+        }
     }
 
     /// Whether a node was deleted, or its host has another name now.

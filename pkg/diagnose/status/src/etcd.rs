@@ -152,12 +152,8 @@ impl EtcdStatus {
 
     fn add(&mut self, report: &Report) {
         let problems = report.problems();
-        let has_quorum = !problems
-            .iter()
-            .any(|problem| matches!(problem, Problem::QuorumLost { .. }));
-
         for problem in &problems {
-            let finding = problem_finding(problem, has_quorum);
+            let finding = problem_finding(problem, report);
             if matches!(problem, Problem::Crashing { .. }) {
                 self.crash = Some(finding.clone());
             }
@@ -220,7 +216,7 @@ impl fmt::Display for Headline<'_> {
     }
 }
 
-fn problem_finding(problem: &Problem, has_quorum: bool) -> Finding {
+fn problem_finding(problem: &Problem, report: &Report) -> Finding {
     let (id, command) = match problem {
         Problem::QuorumLost { .. } => (Id::EtcdQuorumLost, Some("svcnet etcd reset")),
         Problem::Excluded { .. } => (Id::EtcdServerExcluded, Some("svcnet etcd rejoin")),
@@ -242,12 +238,13 @@ fn problem_finding(problem: &Problem, has_quorum: bool) -> Finding {
         ..Finding::new(id, object, problem.message())
     };
 
+    let remedy = report.remedy(problem);
     // The member's own remedy is to remove it, which needs a quorum.
-    if matches!(problem, Problem::MemberFailed { .. }) && !has_quorum {
+    if matches!(problem, Problem::MemberFailed { .. }) && remedy.is_none() {
         return finding;
     }
     finding.remedy(Remedy {
-        text: problem.remedy(),
+        text: remedy.unwrap_or_else(|| problem.remedy()),
         command: command.map(str::to_string),
     })
 }

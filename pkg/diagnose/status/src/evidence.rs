@@ -3,16 +3,17 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use futures::{StreamExt as _, stream};
-use svcnet_agent_api::{Agents, QueryError};
+use futures::{FutureExt as _, StreamExt as _, stream};
+use svcnet_agent_api::{Agents, NoParameters, QueryError};
 use svcnet_announcer::inspect::{self as announcer, STATE};
 use svcnet_model::read::{endpoint_slice, node, service};
 use svcnet_model::types::PodCidr;
 use svcnet_model::wellknown::component;
 use svcnet_why::Cluster;
 use svcnet_why::node_ports::{PORTS, PortConflicts, PortsQuery};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::host_health::{HEALTH, HostHealth};
 use crate::host_inspection::{HOST, HostInspection, HostQuery, PODS_MAX};
 use crate::node_report::{NodeReport, REPORT, ReportQuery, Reports};
 use crate::routing_objects::{RecentResponses, recent_responses};
@@ -21,6 +22,8 @@ use crate::routing_objects::{RecentResponses, recent_responses};
 pub(crate) const AGENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for the API server to show that it is not the cause of a timeout.
 const FORWARDING_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How long the inspection of a host waits for the report, which hangs if a disk does.
+const HEALTH_DELAY_MAX: Duration = Duration::from_millis(500);
 /// The maximum number of concurrent agent queries.
 const CONCURRENCY: usize = 16;
 /// The number of endpoints per EndpointSlice whose sockets are read. The pods of a Service are usually alike.
@@ -43,6 +46,7 @@ pub struct Evidence {
     pub(crate) announcer: Option<announcer::State>,
     pub(crate) responses: Option<RecentResponses>,
     pub(crate) ports: Option<PortConflicts>,
+    pub(crate) health: Option<Result<HostHealth, String>>,
 }
 
 impl AgentQuery {
@@ -93,17 +97,42 @@ impl AgentQuery {
         node: &str,
         duration: Duration,
     ) -> (Result<NodeReport, QueryError>, Evidence) {
-        let deadline = tokio::time::Instant::now() + duration;
-        let report = match timeout(duration, agents.post(node, REPORT, &self.report)).await {
-            Ok(report) => report,
-            Err(_) => Err(cause_of_timeout(agents, node).await),
-        };
+        let deadline = Instant::now() + duration;
+        let report = async {
+            match timeout(duration, agents.post(node, REPORT, &self.report)).await {
+                Ok(report) => report,
+                Err(_) => Err(cause_of_timeout(agents, node).await),
+            }
+        }
+        .boxed()
+        .shared();
 
         // Each denied request would add a line to the audit log.
-        let Ok(NodeReport { roles, .. }) = &report else {
-            return (report, Evidence::default());
+        let network = async {
+            match report.clone().await {
+                Ok(report) => self.network_evidence(agents, node, &report, deadline).await,
+                Err(_) => Evidence::default(),
+            }
+        };
+        let health = async {
+            match timeout(HEALTH_DELAY_MAX, report.clone()).await {
+                Ok(Err(_)) => None,
+                _ => query_health(agents, node, deadline).await,
+            }
         };
 
+        let (network, health) = tokio::join!(network, health);
+        (report.await, Evidence { health, ..network })
+    }
+
+    async fn network_evidence(
+        &self,
+        agents: &Agents,
+        node: &str,
+        report: &NodeReport,
+        deadline: Instant,
+    ) -> Evidence {
+        let roles = &report.roles;
         let all_addresses = announcer::Query::default();
         let state = if self.has_addresses && roles.contains_key(component::ANNOUNCER) {
             Some(agents.post(node, STATE, &all_addresses))
@@ -124,13 +153,26 @@ impl AgentQuery {
             send_with_deadline(deadline, Some(agents.post(node, PORTS, &all_ports))),
         );
 
-        let evidence = Evidence {
+        Evidence {
             host,
             announcer,
             responses,
             ports,
-        };
-        (report, evidence)
+            health: None,
+        }
+    }
+}
+
+pub(crate) async fn query_health(
+    agents: &Agents,
+    node: &str,
+    deadline: Instant,
+) -> Option<Result<HostHealth, String>> {
+    match timeout_at(deadline, agents.post(node, HEALTH, &NoParameters {})).await {
+        // `VersionSkew` reports such a node.
+        Ok(Err(QueryError::TooOld { .. })) => None,
+        Ok(response) => Some(response.map_err(|error| error.to_string())),
+        Err(_) => Some(Err("the query timed out".to_string())),
     }
 }
 
@@ -148,11 +190,11 @@ async fn cause_of_timeout(agents: &Agents, node: &str) -> QueryError {
 }
 
 async fn send_with_deadline<T>(
-    deadline: tokio::time::Instant,
+    deadline: Instant,
     request: Option<impl Future<Output = Result<T, QueryError>>>,
 ) -> Option<T> {
     let request = request?;
-    let response = tokio::time::timeout_at(deadline, request).await.ok()?;
+    let response = timeout_at(deadline, request).await.ok()?;
     response.ok()
 }
 

@@ -1,12 +1,15 @@
 //! One result of the diagnosis, as every output shows it.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::Serialize;
+use svcnet_model::types::ObjectKey;
 use svcnet_sort::CompactSort as _;
 use svcnet_why::findings::Diagnosis;
 
 use crate::catalogue::{FindingId, Severity};
+use crate::host_health::{DiskUse, Failure};
 
 /// The object that a finding is about.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
@@ -47,6 +50,52 @@ pub struct Finding {
     /// The length of the Service's name and the space after it, if `text` starts with them.
     #[serde(skip)]
     pub(crate) subject_len: usize,
+    /// The root cause, if this finding is a consequence. In a list, consequences directly follow their cause.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub caused_by: Option<CauseRef>,
+    #[serde(skip)]
+    pub(crate) detail: Detail,
+}
+
+/// Refers to another finding.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct CauseRef {
+    pub id: FindingId,
+    pub object: ObjectRef,
+}
+
+/// What decides whether a finding explains another one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Detail {
+    None,
+    Service(Failure),
+    Settings {
+        file: String,
+        has_fallback: bool,
+    },
+    Disk(BTreeSet<DiskUse>),
+    /// The resolvers that image pulls use.
+    HostResolvers,
+    /// Why these pods get no image.
+    Pulls(PullFault, BTreeSet<ObjectKey>),
+    /// Nothing is known of the node's host, which may be off.
+    SilentHost,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum PullFault {
+    Disk,
+    Runtime,
+    Lookup,
+    UnknownHost,
+    CertificateDate,
+    Certificate,
+    RateLimit,
+    Access,
+    UnknownImage,
+    Connection,
+    Other,
 }
 
 /// A remedy that is specific to one finding.
@@ -133,6 +182,8 @@ impl Finding {
             target: None,
             text: cause.clone(),
             subject_len: 0,
+            caused_by: None,
+            detail: Detail::None,
             cause,
             object,
         }
@@ -158,6 +209,20 @@ impl Finding {
     /// The text without the Service that it starts with.
     pub(crate) fn predicate(&self) -> &str {
         &self.text[self.subject_len..]
+    }
+
+    pub(crate) fn text_without_remedy(&self) -> &str {
+        let rest = self.text.strip_suffix(&self.remedy);
+        rest.and_then(|rest| rest.strip_suffix("; "))
+            .unwrap_or(&self.text)
+    }
+
+    pub(crate) fn detail(self, detail: Detail) -> Self {
+        Self { detail, ..self }
+    }
+
+    pub(crate) fn is_disk_of(&self, use_: DiskUse) -> bool {
+        matches!(&self.detail, Detail::Disk(uses) if uses.contains(&use_))
     }
 
     /// Replaces the catalogue's general remedy.
@@ -190,6 +255,22 @@ impl Finding {
     pub fn is_error(&self) -> bool {
         self.severity == Severity::Error
     }
+}
+
+pub(crate) fn write_line(
+    f: &mut fmt::Formatter<'_>,
+    indent: &str,
+    finding: &Finding,
+    text: &str,
+) -> fmt::Result {
+    let prefix = match finding.severity {
+        Severity::Error => "",
+        Severity::Warning => "Warning: ",
+        Severity::Note => "Note: ",
+    };
+    // Messages of conditions and backends must not control the terminal.
+    let text = text.replace(char::is_control, " ");
+    writeln!(f, "{indent}[{}] {prefix}{text}", finding.id)
 }
 
 /// Errors first, and causes before their effects.

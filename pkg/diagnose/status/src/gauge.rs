@@ -20,18 +20,19 @@ use svcnet_agent_api::Agents;
 use svcnet_model::wellknown::component;
 use svcnet_runtime::{Context, Health};
 use svcnet_sync::Mutex;
+use svcnet_why::Cluster;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::api_failure::ApiFailure;
 use crate::catalogue::FindingId;
-use crate::checks;
 use crate::cluster_findings::ClusterFindings;
 use crate::cluster_view::ClusterView;
 use crate::etcd::EtcdReader;
-use crate::evidence::query_all;
+use crate::evidence::{query_all, query_health};
 use crate::finding::Finding;
 use crate::host::HostStatus;
+use crate::{causes, checks};
 
 const PATH: &str = "/metrics/findings";
 /// How long a result is cached. This bounds the load that a local user can cause.
@@ -164,14 +165,26 @@ impl FindingsGauge {
 async fn collect(agents: Agents, node: String, health: Health, data_dir: PathBuf) -> Vec<Finding> {
     // Nodes may not read the API server's report, so only the agent of a server knows etcd's state.
     let reader = EtcdReader::new(None, Some(data_dir));
-    let (etcd, cluster) = tokio::join!(reader.read(), cluster_findings(agents, node, health));
+    let (etcd, view) = tokio::join!(reader.read(), read_cluster(agents, node, health));
 
-    let mut findings = etcd.findings(true);
-    findings.extend(cluster);
-    findings
+    match view {
+        Ok(mut view) => {
+            view.datastore = etcd.findings(true);
+            // The checks must not block the two worker threads that the roles share.
+            svcnet_runtime::task::spawn_blocking(move || ClusterFindings::of(&view).findings)
+                .await
+                .unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+        }
+        Err(mut findings) => {
+            findings.extend(etcd.findings(true));
+            causes::group(&mut findings, &Cluster::default(), None);
+            findings
+        }
+    }
 }
 
-async fn cluster_findings(agents: Agents, node: String, health: Health) -> Vec<Finding> {
+/// Without the API, returns the findings of this host.
+async fn read_cluster(agents: Agents, node: String, health: Health) -> Result<ClusterView, Vec<Finding>> {
     let has_ingress = health.components().contains_key(component::INGRESS);
     let read = ClusterView::read_as_node(agents.client(), has_ingress);
     let view = match timeout(API_TIMEOUT, read).await {
@@ -182,8 +195,15 @@ async fn cluster_findings(agents: Agents, node: String, health: Health) -> Vec<F
         Ok(view) => view,
         Err(failure) => {
             let mut findings = HostStatus::of_node(&node, Ok(health.components())).findings(&node);
+            if let Some(Ok(host)) = query_health(&agents, &node, Instant::now() + AGENT_TIMEOUT).await {
+                checks::hosts::add(
+                    &mut findings,
+                    &[(node.as_str(), &host)].into(),
+                    &Cluster::default(),
+                );
+            }
             findings.push(failure.finding(String::new()));
-            return findings;
+            return Err(findings);
         }
     };
 
@@ -194,14 +214,10 @@ async fn cluster_findings(agents: Agents, node: String, health: Health) -> Vec<F
     }
 
     view.add(query_all(&agents, queries, AGENT_TIMEOUT).await);
-
-    // The checks must not block the two worker threads that the roles share.
-    svcnet_runtime::task::spawn_blocking(move || ClusterFindings::of(&view).findings)
-        .await
-        .unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+    Ok(view)
 }
 
-fn render(findings: &[Finding], now: Timestamp) -> String {
+fn render_gauge<'a>(name: &str, help: &str, findings: impl Iterator<Item = &'a Finding>) -> String {
     let mut counts: BTreeMap<FindingId, BTreeMap<String, usize>> = BTreeMap::new();
     for finding in findings {
         let objects = counts.entry(finding.id).or_default();
@@ -212,9 +228,7 @@ fn render(findings: &[Finding], now: Timestamp) -> String {
         *objects.entry(object).or_default() += 1;
     }
 
-    let mut text =
-        "# HELP svcnet_findings Current findings of svcnet status.\n# TYPE svcnet_findings gauge\n"
-            .to_string();
+    let mut text = format!("# HELP {name} {help}\n# TYPE {name} gauge\n");
     for (id, objects) in counts {
         for (object, count) in objects {
             let object = object
@@ -224,10 +238,25 @@ fn render(findings: &[Finding], now: Timestamp) -> String {
             let severity = id.severity().as_str();
             _ = writeln!(
                 text,
-                "svcnet_findings{{id=\"{id}\",severity=\"{severity}\",object=\"{object}\"}} {count}"
+                "{name}{{id=\"{id}\",severity=\"{severity}\",object=\"{object}\"}} {count}"
             );
         }
     }
+    text
+}
+
+fn render(findings: &[Finding], now: Timestamp) -> String {
+    let causes = findings.iter().filter(|finding| finding.caused_by.is_none());
+    let mut text = render_gauge(
+        "svcnet_findings",
+        "Current findings of svcnet status.",
+        findings.iter(),
+    );
+    text += &render_gauge(
+        "svcnet_finding_causes",
+        "Findings that no other one explains.",
+        causes,
+    );
 
     let name = "svcnet_findings_timestamp_seconds";
     _ = writeln!(
@@ -274,7 +303,10 @@ mod tests {
         let server: Router = Router::new().fallback((StatusCode::UNAUTHORIZED, body));
         let agents = Agents::new(kube::Client::new(server, "default"));
 
-        let findings = cluster_findings(agents, "n1".to_string(), Health::default()).await;
+        let findings = read_cluster(agents, "n1".to_string(), Health::default())
+            .await
+            .err()
+            .unwrap();
         assert_eq!(findings.last().unwrap().id, FindingId::ApiAccessDenied);
     }
 

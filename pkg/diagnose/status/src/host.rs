@@ -19,6 +19,7 @@ use self::findings::{fault_text, role_findings, unresponsive_peers};
 use crate::catalogue::FindingId;
 use crate::count;
 use crate::finding::Finding;
+use crate::host_health::Liveness;
 
 #[derive(Debug)]
 pub struct HostStatus {
@@ -26,6 +27,8 @@ pub struct HostStatus {
     /// Why the process is not ready.
     pub(crate) problem: Option<String>,
     pub(crate) roles: Status,
+    /// Why the process on this host has not responded.
+    error: Option<io::ErrorKind>,
     pub(crate) overlay: Option<OverlayStatus>,
     /// Kinds that the agent may not watch, and why.
     pub(crate) refused_watches: Option<Refused>,
@@ -50,11 +53,14 @@ impl HostStatus {
     pub fn read(address: SocketAddr) -> Self {
         let response = ops::status(address);
         let problem = problem(address, &response);
-        Self::new(
-            StatusSource::Local(address),
-            problem,
-            response.unwrap_or_default(),
-        )
+        Self {
+            error: response.as_ref().err().map(io::Error::kind),
+            ..Self::new(
+                StatusSource::Local(address),
+                problem,
+                response.unwrap_or_default(),
+            )
+        }
     }
 
     /// Builds the status from the response of a node's agent, or from its error.
@@ -75,11 +81,21 @@ impl HostStatus {
         !self.roles.is_empty()
     }
 
+    pub(crate) fn liveness(&self) -> Liveness {
+        match self.error {
+            None if self.problem.is_none() => Liveness::Healthy,
+            None => Liveness::NotReady,
+            Some(io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock) => Liveness::TimedOut,
+            Some(_) => Liveness::Refused,
+        }
+    }
+
     fn new(source: StatusSource, problem: Option<String>, roles: Status) -> Self {
         let token = reported::<LeftoverToken>(&roles, component::START);
         Self {
             source,
             problem,
+            error: None,
             overlay: reported(&roles, component::OVERLAY),
             refused_watches: reported(&roles, refusals::COMPONENT),
             undecodable: reported(&roles, undecodable::COMPONENT).unwrap_or_default(),
@@ -117,6 +133,9 @@ fn problem(address: SocketAddr, status: &io::Result<Status>) -> Option<String> {
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
             Some(format!("svcnet is not running: nothing listens on {address}"))
         }
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            Some(format!("svcnet is not responding on {address}: timed out"))
+        }
         Err(error) => Some(format!("svcnet is not responding on {address}: {error}")),
         Ok(roles) => not_ready_reason(roles),
     }
@@ -148,11 +167,21 @@ fn not_ready_reason(roles: &Status) -> Option<String> {
 /// The alternate form, `{:#}`, is for the text below a headline about etcd.
 impl fmt::Display for HostStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let state = match &self.problem {
-            Some(problem) => problem.as_str(),
-            None if f.alternate() => "svcnet is running, but the cluster's etcd needs repair (see above)",
-            None => "all roles are ready",
-        };
+        if f.alternate() {
+            self.write(
+                f,
+                "svcnet is running, but the cluster's etcd needs repair (see above)",
+            )
+        } else {
+            self.write(f, "all roles are ready")
+        }
+    }
+}
+
+impl HostStatus {
+    /// `ready_text` is the state of a process whose roles are ready.
+    pub(crate) fn write(&self, f: &mut fmt::Formatter<'_>, ready_text: &str) -> fmt::Result {
+        let state = self.problem.as_deref().unwrap_or(ready_text);
         match &self.source {
             StatusSource::Local(_) => writeln!(f, "This host: {state}")?,
             StatusSource::Node(node) => writeln!(f, "Node {node}: {state}")?,

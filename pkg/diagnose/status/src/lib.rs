@@ -8,9 +8,11 @@
 //! | `inventory`, `extensions`, `waiting_claims` | the input that is listed instead of watched |
 //! | `evidence`, `agent_messages` | queries the agents, and parses the plain text in their responses |
 //! | `node_report`, `build`, `host_inspection` | what an agent reads on request: rules, routes and sockets |
+//! | `host_health` | a host's services, settings, disks and clock, for the agent and the command |
 //! | `etcd` | the findings about managed etcd, which need no quorum |
 //! | `api_failure` | why the API cannot be read |
 //! | `checks` | derives the findings: pure |
+//! | `causes` | groups the findings under their root causes: pure |
 //! | `host` | what the svcnet process of one host reports about its roles |
 //! | `survey` | the findings of a cluster; `cluster_findings` prints them |
 //! | `cluster`, `json` | the findings together with one node's status, as the command prints them |
@@ -28,6 +30,7 @@ mod agent_messages;
 mod api_failure;
 mod build;
 mod catalogue;
+mod causes;
 mod checks;
 mod claim_directories;
 mod cluster;
@@ -40,6 +43,7 @@ mod extensions;
 mod finding;
 mod gauge;
 mod host;
+mod host_health;
 mod host_inspection;
 mod inventory;
 mod json;
@@ -62,9 +66,10 @@ pub use cluster::ClusterStatus;
 pub use compat::*;
 pub use etcd::{EtcdReader, EtcdStatus};
 pub use evidence::{AgentQuery, Evidence};
-pub use finding::{Finding, ObjectRef};
+pub use finding::{CauseRef, Finding, ObjectRef};
 pub use gauge::FindingsGauge;
 pub use host::HostStatus;
+pub use host_health::{HostInspector, HostSettings, LocalHost};
 pub use host_inspection::serve_host_inspection;
 pub use inventory::{Inventory, InventoryReader};
 pub use json::json;

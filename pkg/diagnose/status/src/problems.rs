@@ -29,7 +29,8 @@ pub enum ProblemKind {
 impl Problem {
     pub fn of(finding: &Finding) -> Self {
         let (kind, object) = match finding.id.section() {
-            Section::Node
+            Section::Cause
+            | Section::Node
             | Section::Host
             | Section::FormerNode
             | Section::ServerToken

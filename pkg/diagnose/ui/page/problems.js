@@ -46,7 +46,7 @@ function problemList() {
 }
 
 function findingItem(finding, isExpanded) {
-  const { id, severity, title, object, cause, remedy, command, node } = finding;
+  const { id, severity, title, object, cause, remedy, command, node, causedBy } = finding;
   const toggle = { href: linkWith({ finding: isExpanded ? "none" : findingKey(finding) }) };
   const heading = h(
     "a.heading",
@@ -63,12 +63,14 @@ function findingItem(finding, isExpanded) {
     "dl",
     h("dt", "Cause"),
     h("dd.cause", cause),
+    causedBy && h("dt", "Due to"),
+    causedBy && h("dd", `${causedBy.id} (${causedBy.object.name || causedBy.object.kind})`),
     h("dt", "Remedy"),
     h("dd", advice && h("p", advice), command && commandLine(command, place)),
   );
   return h(
     "li",
-    { class: [finding.fault && "fault", isExpanded && "expanded"], "data-key": finding.text },
+    { class: [finding.fault && "fault", causedBy && "effect", isExpanded && "expanded"], "data-key": finding.text },
     dot({ error: "bad", warning: "warn" }[severity] ?? "idle", severity),
     heading,
     h("code.wide", { title: "Identifier in docs/findings.md" }, id),

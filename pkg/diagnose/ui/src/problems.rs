@@ -18,14 +18,20 @@ pub(crate) struct ProblemRow {
 /// effects.
 pub(crate) fn problems(findings: &[Finding]) -> BTreeMap<String, ProblemRow> {
     let mut rows = BTreeMap::new();
+    let mut cause_key = String::new();
     for finding in findings {
-        let key = format!(
+        let mut key = format!(
             "{}{:03}{:03} {}",
             finding.severity as u8,
             finding.id.rank(),
             finding.id as u16,
             finding.text
         );
+        match finding.caused_by {
+            // A tab sorts before any further character of another cause's text.
+            Some(_) => key = format!("{cause_key}\t{key}"),
+            None => cause_key.clone_from(&key),
+        }
 
         let Problem { kind, fault, .. } = Problem::of(finding);
         let finding = finding.clone();

@@ -134,6 +134,11 @@ fn problems(view_model: &ViewModel, width: usize) -> Vec<Line> {
             Severity::Warning => (Style::Warning, "! "),
             Severity::Note => (Style::Dim, "· "),
         };
+        let prefix = if finding.caused_by.is_some() {
+            "↳ "
+        } else {
+            prefix
+        };
         let text = format!("{} [{}]", finding.text, finding.id);
         lines.extend(wrap(style, prefix, &text, width));
     }

@@ -24,6 +24,8 @@ use crate::workload::{Controller, Workload, bare_kind, group_of, qualified_kind}
 
 /// The grace period added to a Lease's duration, to allow for clock skew.
 const LEASE_GRACE_SECONDS: i64 = 10;
+/// A silent node is no longer ready after this time, so an older Lease of a ready one shows a wrong clock.
+const LEASE_AGE_SECONDS_MAX: i64 = 300;
 /// The default duration of a Lease.
 const LEASE_SECONDS: i32 = 40;
 /// The maximum length of a chain of owners, which may be a cycle.
@@ -319,11 +321,15 @@ impl Cluster {
             .iter()
             .find(|lease| name_of(&lease.metadata) == name)?;
         let spec = lease.spec.as_ref()?;
-        let renewed = spec.renew_time.as_ref()?.0;
+        // The node's clock may be behind. The managed fields have the API server's.
+        let writes = lease.metadata.managed_fields.iter().flatten();
+        let renewed = writes
+            .filter_map(|entry| Some(entry.time.as_ref()?.0))
+            .fold(spec.renew_time.as_ref()?.0, Ord::max);
 
         let age = self.now.duration_since(renewed).as_secs();
         let duration = i64::from(spec.lease_duration_seconds.unwrap_or(LEASE_SECONDS));
-        if age <= duration + LEASE_GRACE_SECONDS {
+        if age <= duration + LEASE_GRACE_SECONDS || age > LEASE_AGE_SECONDS_MAX {
             return None;
         }
 

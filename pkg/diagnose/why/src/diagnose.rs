@@ -281,7 +281,8 @@ fn selector(service: &Service) -> BTreeMap<String, String> {
     service::selector(service).cloned().unwrap_or_default()
 }
 
-fn selected_pods<'a>(cluster: &'a Cluster, service: &Service) -> Vec<&'a Pod> {
+/// The pods that match a Service's selector, in any state.
+pub fn selected_pods<'a>(cluster: &'a Cluster, service: &Service) -> Vec<&'a Pod> {
     let labels = selector(service);
     if labels.is_empty() {
         return Vec::new();

@@ -6,6 +6,8 @@ mod node_addresses;
 mod nodes;
 mod settings;
 
+pub use crate::diagnose::selected_pods;
+pub use crate::kubernetes_messages::pull_error;
 pub use crate::reason::Diagnosis;
 pub use endpoints::{diagnose_no_endpoints, no_endpoints, undeclared_ports};
 pub use node_addresses::node_address_remedy;

@@ -197,7 +197,7 @@ pub(crate) fn is_pull_failure(message: &str) -> bool {
 }
 
 /// The last part of a container runtime's pull error. Each of the earlier parts repeats the image.
-pub(crate) fn pull_error(full_message: &str) -> &str {
+pub fn pull_error(full_message: &str) -> &str {
     let cause = full_message.rsplit_once("\": ").map_or("", |(_, cause)| cause);
     if cause.ends_with(": not found") {
         return "not found";

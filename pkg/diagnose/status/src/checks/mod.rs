@@ -6,6 +6,7 @@ mod attachments;
 #[cfg(feature = "ingress")]
 mod certificates;
 mod claims;
+mod clocks;
 mod csi_drivers;
 mod deletions;
 #[cfg(feature = "ingress")]
@@ -14,10 +15,13 @@ mod extensions;
 mod features;
 #[cfg(feature = "ingress")]
 mod gateways;
+pub(crate) mod hosts;
+mod image_pulls;
 mod nodes;
 pub(crate) mod paths;
 pub(crate) mod policies;
 mod ports;
+mod resources;
 #[cfg_attr(not(feature = "ingress"), path = "../without_ingress/routes.rs")]
 pub(crate) mod routes;
 mod services;
@@ -38,8 +42,9 @@ use svcnet_model::types::ObjectKey;
 use svcnet_why::Cluster;
 
 pub(crate) use self::nodes::{has_external_api_server, has_role, node_state};
+use crate::causes;
 use crate::cluster_view::ClusterView;
-use crate::finding::{self, Finding};
+use crate::finding::Finding;
 use crate::split_claims::SplitClaim;
 
 pub(crate) fn all(view: &ClusterView, split_claims: &[SplitClaim]) -> Vec<Finding> {
@@ -68,7 +73,8 @@ pub(crate) fn all(view: &ClusterView, split_claims: &[SplitClaim]) -> Vec<Findin
     #[cfg(feature = "ingress")]
     certificates::explain(view, &mut found);
 
-    finding::sort(&mut found);
+    hosts::add(&mut found, &view.hosts(), cluster);
+    causes::group(&mut found, cluster, None);
     found
 }
 

@@ -12,7 +12,7 @@ use svcnet_why::{Cluster, findings};
 use super::paths;
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
-use crate::finding::{Finding, ObjectRef, Remedy};
+use crate::finding::{Detail, Finding, ObjectRef, Remedy};
 use crate::host::{self, HostStatus};
 use crate::{abbreviated_list, count};
 
@@ -27,6 +27,11 @@ pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
                 let host = HostStatus::of_node(name, Ok(report.roles.clone()));
                 found.extend(host::findings::role_findings(name, &host));
                 found.extend(host::findings::report_findings(name, report));
+
+                if let Some(Err(why)) = view.evidence.get(name).and_then(|found| found.health.as_ref()) {
+                    let cause = format!("its services and disks were not checked: {why}");
+                    found.push(Finding::of_node(Id::HostUnchecked, name, cause));
+                }
             }
             // The finding `NodeNotReady` already reports such a node.
             Err(_) if cluster.node(name).is_none_or(|node| !node::is_ready(node)) => {}
@@ -35,7 +40,8 @@ pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
             Err(error) if is_down(cluster, name, error) => {
                 let remedy =
                     format!("start or restart svcnet on {name}, and check that it reaches the API server");
-                found.push(Finding::of_node(Id::AgentDown, name, error.to_string()).remedy(remedy));
+                let finding = Finding::of_node(Id::AgentDown, name, error.to_string());
+                found.push(finding.remedy(remedy).detail(Detail::SilentHost));
             }
             Err(error) => unchecked
                 .entry(query_failure_text(view, error))
@@ -109,6 +115,9 @@ fn condition_findings(view: &ClusterView, node: &Node) -> Vec<Finding> {
         let mut finding = Finding::of_node(Id::NodeNotReady, name, node_state(node));
         if !has_report {
             finding = finding.remedy(Id::NodeNotReady.remedy());
+        }
+        if !has_report && view.health(name).is_none() {
+            finding = finding.detail(Detail::SilentHost);
         }
         found.push(finding);
     }

@@ -145,10 +145,12 @@ fn a_lost_quorum_comes_first() {
     // A server may still list objects from its memory.
     for code in [StatusCode::SERVICE_UNAVAILABLE, StatusCode::OK] {
         let output = status_with_etcd(&[Leaderless, Unreachable, Unreachable], code);
-        assert_eq!(
-            output.ids[..3],
-            [EtcdQuorumLost, EtcdMemberFailed, EtcdMemberFailed]
-        );
+        let mut expected = vec![EtcdQuorumLost, EtcdMemberFailed, EtcdMemberFailed];
+        if code != StatusCode::OK {
+            expected.insert(1, ApiUnreachable);
+            assert_eq!(output.json["findings"][1]["causedBy"]["id"], "EtcdQuorumLost");
+        }
+        assert_eq!(output.ids[..expected.len()], expected);
         assert_eq!(output.json["findings"][0]["command"], "svcnet etcd reset");
 
         let lines: Vec<&str> = output.text.lines().collect();

@@ -7,8 +7,9 @@ use crate::abbreviated_list;
 use crate::agent_messages::MissingResource;
 use crate::catalogue::FindingId as Id;
 use crate::count;
-use crate::finding::{Finding, Remedy};
+use crate::finding::{Detail, Finding, Remedy};
 use crate::host::HostStatus;
+use crate::host_health::DiskUse;
 use crate::node_report::NodeReport;
 
 /// The findings from the roles' status. Peers that do not respond for an unknown reason are omitted:
@@ -75,11 +76,11 @@ pub(crate) fn report_findings(node: &str, report: &NodeReport) -> Vec<Finding> {
     }
 
     for line in &report.missing_resources {
-        let id = match MissingResource::parse(line) {
-            MissingResource::Disk => Id::DiskFull,
-            MissingResource::PodNetwork => Id::PodNetworkLost,
+        let (id, detail) = match MissingResource::parse(line) {
+            MissingResource::Disk => (Id::DiskFull, Detail::Disk([DiskUse::Data].into())),
+            MissingResource::PodNetwork => (Id::PodNetworkLost, Detail::None),
         };
-        found.push(Finding::of_node(id, node, line));
+        found.push(Finding::of_node(id, node, line).detail(detail));
     }
 
     if let Some(note) = &report.refused_clients {

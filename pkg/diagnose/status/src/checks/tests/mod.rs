@@ -5,6 +5,7 @@ mod api_address;
 mod attachments;
 mod certificates;
 mod claims;
+mod hosts;
 mod nodes;
 mod output;
 mod policies;

@@ -25,7 +25,7 @@ use crate::{Evidence, Finding, Reports, RoutingObjects};
 pub(super) const NODES: [&str; 3] = ["n1", "n2", "n3"];
 pub(super) const ADDRESS: &str = "172.30.0.240";
 /// When the inventory is read, and two earlier times.
-const NOW: &str = "2026-01-01T12:00:00Z";
+pub(super) const NOW: &str = "2026-01-01T12:00:00Z";
 pub(super) const SECONDS_AGO: &str = "2026-01-01T11:59:50Z";
 pub(super) const MINUTES_AGO: &str = "2026-01-01T11:55:00Z";
 
@@ -274,6 +274,7 @@ impl World {
                     announcer: parse(&agent["announcer"]),
                     responses: parse(&agent["responses"]),
                     ports: parse(&agent["ports"]),
+                    health: parse::<Option<_>>(&agent["health"]).map(Ok),
                 },
             );
             reports.insert(node, report);

@@ -1,0 +1,115 @@
+//! Groups findings under their root causes. Pure.
+//!
+//! A finding is a consequence only if there is evidence for that: its own message, or the state of its pods.
+//! Any other finding stays on its own, so that repairing a cause hides no second problem.
+
+mod pods;
+mod rules;
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use svcnet_sort::CompactSort as _;
+use svcnet_why::Cluster;
+
+use self::pods::PodCauses;
+use crate::catalogue::{FindingId as Id, Section};
+use crate::finding::{self, CauseRef, Detail, Finding, write_line};
+
+/// Sets [`Finding::caused_by`], and sorts the findings so that consequences follow their cause. `local_server`
+/// is this host's node, if it is a server. The findings may have been grouped before.
+pub(crate) fn group(findings: &mut Vec<Finding>, cluster: &Cluster, local_server: Option<&str>) {
+    findings.retain(|finding| finding.id != Id::PodsDisrupted);
+    for finding in findings.iter_mut() {
+        finding.caused_by = None;
+    }
+    finding::sort(findings);
+
+    let mut causes = rules::direct_causes(findings, local_server);
+    let pods = PodCauses::of(findings, cluster);
+    pods.explain_services(&mut causes);
+
+    let mut disrupted: BTreeMap<usize, Vec<_>> = BTreeMap::new();
+    for (pod, cause) in pods.disrupted() {
+        disrupted.entry(root(&causes, cause)).or_default().push(pod);
+    }
+    for (cause, pods) in disrupted {
+        if is_of_host(&findings[cause]) {
+            findings.push(pods::finding(&findings[cause], &pods));
+            causes.push(Some(cause));
+        }
+    }
+
+    let roots: Vec<usize> = (0..findings.len()).map(|index| root(&causes, index)).collect();
+    for (index, root) in roots.iter().copied().enumerate() {
+        if index != root {
+            findings[index].caused_by = Some(CauseRef {
+                id: findings[root].id,
+                object: findings[root].object.clone(),
+            });
+        }
+    }
+
+    let mut ordered: Vec<_> = findings.drain(..).enumerate().collect();
+    ordered.compact_sort_by_key(|(index, _)| (roots[*index], *index != roots[*index], *index));
+    findings.extend(ordered.into_iter().map(|(_, finding)| finding));
+}
+
+/// Follows the direct causes, which the rules keep free of cycles.
+fn root(causes: &[Option<usize>], index: usize) -> usize {
+    let chain = std::iter::successors(Some(index), |index| causes[*index]);
+    chain.take(causes.len()).last().unwrap_or(index)
+}
+
+fn is_of_host(finding: &Finding) -> bool {
+    finding.id.section() == Section::Cause
+        || finding.id == Id::DataDirectoryMissing
+        || matches!(finding.detail, Detail::Service(_) | Detail::Disk(_))
+}
+
+/// The paragraph with the findings about hosts, and with all others that have consequences.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Causes(Vec<Finding>);
+
+impl Causes {
+    /// Selects from the result of [`group`]. The headline about etcd is not repeated.
+    pub(crate) fn of(findings: &[Finding]) -> Self {
+        let groups = findings
+            .chunk_by(|_, next| next.caused_by.is_some())
+            .filter(|group| {
+                is_of_host(&group[0]) || (group.len() > 1 && group[0].id.section() != Section::Datastore)
+            });
+        Self(groups.flatten().cloned().collect())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn has_error(&self) -> bool {
+        self.0.iter().any(Finding::is_error)
+    }
+
+    pub(crate) fn contains(&self, finding: &Finding) -> bool {
+        self.0
+            .iter()
+            .any(|own| own.id == finding.id && own.text == finding.text)
+    }
+}
+
+impl fmt::Display for Causes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if !self.is_empty() {
+            writeln!(f, "Causes:")?;
+        }
+
+        for finding in &self.0 {
+            match finding.caused_by {
+                None => write_line(f, "  ", finding, &finding.text)?,
+                // Only the remedy of the cause helps.
+                Some(_) => write_line(f, "    -> ", finding, finding.text_without_remedy())?,
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,166 @@
+//! Which finding about a host explains which other one.
+
+use std::collections::HashMap;
+
+use crate::catalogue::FindingId as Id;
+use crate::finding::{Detail, Finding, PullFault};
+use crate::host_health::{DiskUse, Failure};
+
+/// Returns the index of each finding's direct cause.
+pub(super) fn direct_causes(findings: &[Finding], local_server: Option<&str>) -> Vec<Option<usize>> {
+    let mut by_node: HashMap<&str, Vec<usize>> = HashMap::new();
+    for (index, finding) in findings.iter().enumerate() {
+        if let Some(node) = finding.node.as_deref().filter(|_| finding.is_error()) {
+            by_node.entry(node).or_default().push(index);
+        }
+    }
+
+    let direct_cause = |effect: &Finding| match effect.id {
+        // Without the API, all findings are about this host or etcd.
+        Id::ApiUnreachable => findings
+            .iter()
+            .position(|cause| stops_api(cause, effect, local_server.is_some())),
+        Id::EtcdQuorumLost | Id::DatastoreUnchecked => findings.iter().position(|cause| {
+            let mut failed = findings
+                .iter()
+                .filter(|finding| finding.id == Id::EtcdMemberFailed);
+            cause.id == Id::EtcdDown && failed.all(|member| member.node == cause.node)
+        }),
+        _ => {
+            // A server's own features, such as manifests, name no node.
+            let node = effect
+                .node
+                .as_deref()
+                .or(local_server.filter(|_| effect.id == Id::ManifestFailed))?;
+            let mut candidates = by_node.get(node)?.iter().copied();
+            candidates.find(|cause| explains(&findings[*cause], effect))
+        }
+    };
+    findings.iter().map(direct_cause).collect()
+}
+
+fn stops_api(cause: &Finding, effect: &Finding, is_on_server: bool) -> bool {
+    match cause.id {
+        Id::EtcdQuorumLost | Id::EtcdServerExcluded | Id::EtcdServerRestored => true,
+        // An agent's kubeconfig is in the directory.
+        Id::DataDirectoryMissing => true,
+        Id::DiskUnavailable => cause.is_disk_of(DiskUse::Data),
+        Id::AgentDown | Id::EtcdDown | Id::NodeAddressLost => is_on_server,
+        Id::RoleNotReady => is_on_server && mentions(cause, &["start: "]),
+        _ => is_on_server && fails_writes(cause, DiskUse::Data, effect),
+    }
+}
+
+/// Both findings are about the same node.
+fn explains(cause: &Finding, effect: &Finding) -> bool {
+    match (&effect.detail, effect.id) {
+        (Detail::Service(failure), _) => stops_service(cause, effect, *failure),
+        (Detail::Pulls(fault, _), _) => match fault {
+            PullFault::Lookup => cause.detail == Detail::HostResolvers,
+            PullFault::Disk => cause.is_disk_of(DiskUse::Pods),
+            PullFault::Runtime => cause.id == Id::ContainerdDown,
+            PullFault::CertificateDate => cause.id == Id::ClockWrong,
+            _ => false,
+        },
+        (_, Id::NodeNotReady) => matches!(
+            cause.id,
+            Id::KubeletDown
+                | Id::ContainerdDown
+                | Id::AgentDown
+                | Id::DataDirectoryMissing
+                | Id::NodeAddressLost
+        ),
+        // An agent's report lists its volumes.
+        (_, Id::AgentDown) => match cause.id {
+            Id::DiskUnavailable => cause.is_disk_of(DiskUse::Data) || cause.is_disk_of(DiskUse::Volumes),
+            id => matches!(id, Id::DataDirectoryMissing | Id::NodeAddressLost),
+        },
+        (_, Id::RoleNotReady) => match cause.id {
+            Id::DataDirectoryMissing | Id::NodeAddressLost | Id::AgentDown => true,
+            Id::EtcdDown => mentions(effect, &["etcd", "store"]),
+            _ => fails_writes(cause, DiskUse::Data, effect),
+        },
+        (_, Id::EtcdMemberFailed) => match cause.id {
+            Id::EtcdDown | Id::NodeAddressLost => true,
+            _ => cause.detail == Detail::SilentHost || fails_writes(cause, DiskUse::Data, effect),
+        },
+        (_, Id::NodePathBroken | Id::ProbeFailed) => cause.id == Id::NodeAddressLost,
+        (_, Id::AnnouncerNotReady) => cause.id == Id::NodeNotReady,
+        (_, Id::CacheUnavailable | Id::ManifestFailed) => fails_writes(cause, DiskUse::Data, effect),
+        (_, Id::SnapshotFailed) => cause.id != Id::DiskPressure && cause.is_disk_of(DiskUse::Snapshots),
+        (_, Id::ImageImportFailed) => match cause.id {
+            Id::ContainerdDown => mentions(effect, &["sandbox image", ".sock"]),
+            _ => fails_writes(cause, DiskUse::Pods, effect),
+        },
+        (_, Id::DiskNearlyFull) => {
+            cause.id == Id::DiskPressure
+                && effect.is_disk_of(DiskUse::Pods)
+                && mentions(cause, &["kubelet reports"])
+        }
+        (_, Id::VolumeDiskMissing) => fails_writes(cause, DiskUse::Volumes, effect),
+        // Its remedy is the message about the disk.
+        (_, Id::ClaimDirectoryMissing) => {
+            cause.id == Id::VolumeDiskMissing && cause.cause.ends_with(&effect.remedy)
+        }
+        _ => false,
+    }
+}
+
+fn stops_service(cause: &Finding, effect: &Finding, failure: Failure) -> bool {
+    let uses_pod_disk = matches!(effect.id, Id::KubeletDown | Id::ContainerdDown);
+    let is_its_disk = cause.is_disk_of(DiskUse::Data) || (uses_pod_disk && cause.is_disk_of(DiskUse::Pods));
+
+    match (failure, cause.id) {
+        // A service is ordered after the mount. No other repair starts a stopped one.
+        (_, Id::DataDirectoryMissing) => failure != Failure::Hung,
+        (Failure::Stopped, _) => false,
+        (_, Id::DiskUnavailable) => is_its_disk,
+        (Failure::Hung, _) => false,
+        // A full disk may have no room for the log either.
+        (_, Id::DiskFull | Id::DiskReadOnly) => {
+            is_its_disk && (reports_failed_write(effect) || !mentions(effect, &["last error"]))
+        }
+        (_, Id::ContainerdDown) => effect.id == Id::KubeletDown,
+        // `svcnet kubelet` waits for the agent.
+        (Failure::NotListening, Id::AgentDown) => effect.id == Id::KubeletDown,
+        (Failure::NotListening, Id::RoleNotReady) => {
+            effect.id == Id::KubeletDown && mentions(effect, &["agent"])
+        }
+        (_, Id::NodeAddressLost) => mentions(effect, &["address"]),
+        _ => rejects_settings(cause, effect),
+    }
+}
+
+fn rejects_settings(cause: &Finding, effect: &Finding) -> bool {
+    let Detail::Settings { file, has_fallback } = &cause.detail else {
+        return false;
+    };
+    let is_its_file = matches!(
+        (cause.id, effect.id),
+        (Id::ConfigInvalid, Id::AgentDown)
+            | (Id::KubeletSettingsInvalid, Id::KubeletDown)
+            | (Id::RegistriesInvalid, Id::ContainerdDown)
+    );
+
+    let prevents_start = is_its_file && effect.id == Id::AgentDown && !has_fallback;
+    // Every service reads config.yaml, and starts a list of several errors with this phrase.
+    let lists_errors = cause.id == Id::ConfigInvalid && mentions(effect, &["the configuration has"]);
+    let names_its_settings = is_its_file && mentions(effect, &["config", "feature gate"]);
+    prevents_start || effect.cause.contains(file) || lists_errors || names_its_settings
+}
+
+fn fails_writes(cause: &Finding, use_: DiskUse, effect: &Finding) -> bool {
+    cause.is_disk_of(use_) && reports_failed_write(effect)
+}
+
+fn reports_failed_write(finding: &Finding) -> bool {
+    mentions(
+        finding,
+        &["no space", "is full", "read-only", "input/output error"],
+    )
+}
+
+fn mentions(finding: &Finding, phrases: &[&str]) -> bool {
+    let text = finding.cause.to_lowercase();
+    phrases.iter().any(|phrase| text.contains(phrase))
+}

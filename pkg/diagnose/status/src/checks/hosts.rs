@@ -1,0 +1,143 @@
+//! The services, settings, resolvers and addresses of each host.
+
+use svcnet_why::Cluster;
+
+use super::{clocks, has_external_api_server, image_pulls, resources};
+use crate::abbreviated_list;
+use crate::catalogue::FindingId as Id;
+use crate::finding::{Detail, Finding, Remedy};
+use crate::host_health::{
+    DiskUse, Failure, Hosts, Installation, LostAddress, Program, ResolverFault, ServiceFault, SettingsFault,
+};
+
+/// Adds the findings about hosts. They replace those that report the same with less detail.
+pub(crate) fn add(findings: &mut Vec<Finding>, hosts: &Hosts<'_>, cluster: &Cluster) {
+    let mut found = clocks::check(hosts, cluster);
+
+    // As a guest, svcnet is not responsible for the kubelets. A server may run without a Node of its own.
+    let is_guest = has_external_api_server(cluster) && hosts.values().all(|host| host.ca_expiry.is_none());
+    if !is_guest {
+        found.extend(image_pulls::check(cluster));
+    }
+
+    for (node, host) in hosts {
+        if let Some(installation) = &host.installation {
+            let fails_lookups = found
+                .iter()
+                .any(|finding| finding.node.as_deref() == Some(*node) && image_pulls::is_lookup(finding));
+            found.extend(check(node, installation, fails_lookups));
+        }
+    }
+    if !is_guest {
+        resources::add_conditions(&mut found, hosts, cluster);
+    }
+
+    findings.retain(|known| !found.iter().any(|new| replaces(new, known)));
+    findings.extend(found);
+}
+
+fn replaces(new: &Finding, known: &Finding) -> bool {
+    let is_same_subject = match new.id {
+        Id::DiskFull => new.is_disk_of(DiskUse::Data),
+        id => matches!(id, Id::AgentDown | Id::DataDirectoryMissing),
+    };
+    is_same_subject && new.id == known.id && new.object == known.object
+}
+
+fn check(node: &str, host: &Installation, fails_lookups: bool) -> Vec<Finding> {
+    let mut found = resources::check(node, host);
+    found.extend(host.services.iter().map(|fault| service_finding(node, fault)));
+    found.extend(host.settings.iter().map(|fault| settings_finding(node, fault)));
+
+    if let Some(why) = &host.missing_data_dir {
+        found.push(Finding::of_node(Id::DataDirectoryMissing, node, why));
+    }
+    for fault in &host.resolvers {
+        if !fault.responds || (fault.is_of_host && fails_lookups) {
+            found.push(resolver_finding(node, fault));
+        }
+    }
+
+    for LostAddress { setting, address } in &host.lost_addresses {
+        let cause = format!("the setting {setting} is {address}, but no interface has this address");
+        let id = Id::NodeAddressLost;
+        found.push(Finding::of_node(id, node, cause).remedy(id.remedy()));
+    }
+
+    if !host.unchecked.is_empty() {
+        let cause = format!("not checked: {}", host.unchecked.join(", "));
+        found.push(Finding::of_node(Id::HostUnchecked, node, cause));
+    }
+    found
+}
+
+fn service_finding(node: &str, fault: &ServiceFault) -> Finding {
+    let id = match fault.program {
+        Program::Svcnet => Id::AgentDown,
+        Program::Etcd => Id::EtcdDown,
+        Program::Kubelet => Id::KubeletDown,
+        Program::Containerd => Id::ContainerdDown,
+    };
+    let (state, advice) = match fault.failure {
+        Failure::Stopped => ("is stopped", "start it"),
+        Failure::Crashing => ("is crashing", "see its log"),
+        Failure::Hung => ("is running, but does not respond", "restart it"),
+        Failure::NotListening => ("does not accept connections", "see its log"),
+        Failure::Unhealthy => ("fails its health check", "see its log"),
+    };
+
+    let mut cause = format!("{} {state}", fault.name);
+    if let Some(error) = &fault.last_error {
+        cause += &format!(" (last error: {error})");
+    }
+    Finding::of_node(id, node, cause)
+        .remedy(Remedy::with_command(advice, &fault.command))
+        .detail(Detail::Service(fault.failure))
+}
+
+fn settings_finding(node: &str, fault: &SettingsFault) -> Finding {
+    let SettingsFault {
+        program,
+        file,
+        reason,
+        has_fallback,
+    } = fault.clone();
+    let id = match program {
+        Program::Svcnet | Program::Etcd => Id::ConfigInvalid,
+        Program::Kubelet => Id::KubeletSettingsInvalid,
+        Program::Containerd => Id::RegistriesInvalid,
+    };
+
+    let mut cause = if reason.contains(&file) {
+        reason
+    } else {
+        format!("{file}: {reason}")
+    };
+    if has_fallback {
+        cause += " (the last working settings stay in effect)";
+    }
+    Finding::of_node(id, node, cause)
+        .remedy(id.remedy())
+        .detail(Detail::Settings { file, has_fallback })
+}
+
+fn resolver_finding(node: &str, fault: &ResolverFault) -> Finding {
+    let (source, detail) = if fault.is_of_host {
+        ("/etc/resolv.conf", Detail::HostResolvers)
+    } else {
+        ("--upstream-dns", Detail::None)
+    };
+    let verb = if fault.responds {
+        "resolves external names"
+    } else {
+        "responds"
+    };
+
+    let cause = format!(
+        "no resolver of {source} {verb}: {}",
+        abbreviated_list(&fault.servers)
+    );
+    Finding::of_node(Id::UpstreamDnsDown, node, cause)
+        .remedy(Id::UpstreamDnsDown.remedy())
+        .detail(detail)
+}
