@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 const KUBERNETES_VERSION: &str = "1.36.3";
 const CONTAINERD_VERSION: &str = "2.3.4";
 const RUNC_VERSION: &str = "1.4.3";
-/// The version in Kubernetes' `build/dependencies.yaml`. Raise it by at most one minor version in a release
-/// of svcnet, because etcd cannot skip one.
-const ETCD_VERSION: &str = "3.6.8";
+/// The latest patch of the minor version in Kubernetes' `build/dependencies.yaml`. Raise it by at most one
+/// minor version in a release of svcnet, because etcd cannot skip one.
+const ETCD_VERSION: &str = "3.6.14";
 
 /// Programs that are released and replaced together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
