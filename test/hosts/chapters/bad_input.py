@@ -32,7 +32,9 @@ def tell(world: World) -> None:
         refused(actions.INSTALL, "kubelet", "checksum")
 
     with world.step("a truncated download"), internet.failing(internet.Fault.TRUNCATED):
-        refused(actions.INSTALL, "kubelet", "was cut off")
+        box.fails(actions.INSTALL, "kubelet", "was cut off", "continues with the files in /opt/svcnet/")
+        box.run(f"{DOWNLOADS}/svcnet uninstall")
+        recording.assert_unchanged(box, before)
 
     with world.step("no internet"):
         box.port.set_online(False)

@@ -21,19 +21,48 @@ field() {
   printf '%s' "${json%%\"*}"
 }
 
-# download PATH FILE: waits for up to ten minutes while the server is busy with other hosts.
+# request PATH FILE METER: gets what FILE lacks. Sets `status` to the HTTP status, and `code` to curl's.
+request() {
+  : >"$2.part"
+  code=0
+  status=$(printf 'Authorization: Bearer %s\n' "$JOIN_TOKEN" |
+    curl -q "$3" -Sk -H @- --noproxy '*' --pinnedpubkey "sha256//$JOIN_KEY" --connect-timeout 10 --speed-limit 1 \
+      --speed-time 60 --max-filesize 1073741824 -r "$(wc -c <"$2")-" -w '%{http_code}' -o "$2.part" "$JOIN_URL$1") ||
+    code=$?
+  case "$status" in
+  200) mv "$2.part" "$2" ;;
+  206) if [ -s "$2" ]; then cat "$2.part" >>"$2" || code=23; else mv "$2.part" "$2"; fi ;;
+  esac
+}
+
+# download PATH FILE METER: retries for a minute without progress, and for ten while the server is busy with other hosts.
 download() {
-  attempts=0
+  : >"$2"
+  polls=0 delay=1 reached=0
   while :; do
-    status=$(printf 'Authorization: Bearer %s\n' "$JOIN_TOKEN" |
-      curl -q -sSk -H @- --noproxy '*' --pinnedpubkey "sha256//$JOIN_KEY" --connect-timeout 10 --speed-limit 1 \
-        --speed-time 60 --max-filesize 1073741824 -w '%{http_code}' -o "$2" "$JOIN_URL$1") ||
-      fail "cannot download $JOIN_URL$1: check the network and the free space in ${directory%/*} (TMPDIR), and try again"
-    attempts=$((attempts + 1))
-    if [ "$status" != 429 ] || [ "$attempts" -ge 300 ]; then break; fi
-    sleep 2
+    request "$@"
+    size=$(wc -c <"$2")
+    if [ "$size" -gt "$reached" ]; then reached=$size delay=1; fi
+
+    case "$code:$status" in
+    0:200 | 0:206) return 0 ;;
+    0:429)
+      polls=$((polls + 1))
+      [ "$polls" -lt 300 ] || break
+      sleep 2
+      ;;
+    # These exit codes are failures of the network.
+    0:50[234] | [67]:* | 1[68]:* | 28:* | 35:* | 5[256]:* | 92:*)
+      [ "$delay" -le 32 ] || break
+      printf 'retrying in %s s\n' "$delay" >&2
+      sleep "$delay"
+      delay=$((delay * 2))
+      ;;
+    *) break ;;
+    esac
   done
-  [ "$status" = 200 ] || fail "the server answered $status: $(field message "$2")"
+  [ "$code" != 0 ] || fail "the server answered $status: $(field message "$2.part")"
+  fail "cannot download $JOIN_URL$1: check the network and the free space in ${directory%/*} (TMPDIR), and try again"
 }
 
 # Sets `directory` to a new private one in which programs can run. Hardened hosts mount /tmp with noexec.
@@ -66,9 +95,12 @@ make_directory
 trap 'rm -rf "$directory"' EXIT
 trap 'exit 1' HUP INT TERM
 
-download "binaries/$name" "$directory/offer"
+meter=--silent
+if [ -t 2 ]; then meter=--progress-bar; fi
+
+download "binaries/$name" "$directory/offer" --silent
 printf 'downloading %s %s\n' "$name" "$(field version "$directory/offer")" >&2
-download "binaries/$name/content" "$directory/svcnet"
+download "binaries/$name/content" "$directory/svcnet" "$meter"
 [ "$(sha256sum <"$directory/svcnet")" = "$(field sha256 "$directory/offer")  -" ] ||
   fail "$name does not match its checksum, so nothing was installed: try again"
 chmod 0755 "$directory/svcnet"

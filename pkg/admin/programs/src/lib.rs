@@ -22,6 +22,7 @@ mod server;
 mod shell;
 mod sink;
 mod sources;
+mod staging;
 #[cfg(test)]
 mod tests;
 mod transfer;

@@ -12,7 +12,8 @@ use crate::component::{Architecture, Component};
 use crate::directory::{Directory, Set, SetId};
 use crate::manifest::{self, Manifest, Release};
 use crate::server::Server;
-use crate::sink::{self, EXECUTABLE, StagingDir, set_mode, write_error};
+use crate::sink::{self, EXECUTABLE, set_mode, write_error};
+use crate::staging::StagingDir;
 use crate::upstream::Upstream;
 use crate::{bundle, probe};
 
@@ -97,17 +98,24 @@ impl Offer {
             .is_some_and(|part| !part.is_installed())
     }
 
+    /// Whether the component is upstream's release file.
+    pub fn downloads(&self, component: Component) -> bool {
+        matches!(self.parts.get(&component), Some(Part::Upstream(..)))
+    }
+
     /// Obtains and verifies all programs, checks that they run, and adds them to the directory as a set. The
-    /// current set stays in use. A failure leaves the directory as it was.
+    /// current set stays in use. A failure leaves the directory as it was, except that the next attempt
+    /// finds the downloads that the network has interrupted.
     pub async fn stage(&self, directory: &Directory) -> anyhow::Result<SetId> {
         if directory.set(&self.id).is_ok_and(|set| set.is_intact()) {
             return Ok(self.id.clone());
         }
 
         let target = directory.set_path(&self.id);
-        let staging = StagingDir::next_to(&target)?;
+        let mut staging = StagingDir::next_to(&target)?;
+        let fetched = self.fetch(staging.path()).await;
+        let releases = staging.finish_downloads(fetched)?;
         let staged = staging.path();
-        let releases = self.fetch(staged).await?;
 
         // Nothing is executable until everything is verified.
         let mut manifest = Manifest::new(self.architecture);
@@ -128,7 +136,7 @@ impl Offer {
         Ok(self.id.clone())
     }
 
-    /// Puts the verified programs into an empty directory.
+    /// Puts the verified programs into a staging directory.
     pub(crate) async fn fetch(&self, directory: &Path) -> anyhow::Result<BTreeMap<Component, Release>> {
         let mut releases = BTreeMap::new();
         // Each bundle is read once. The server's supplies etcd if the local one does not.
@@ -265,7 +273,7 @@ impl Origin {
         match self {
             Self::Installed(set) => {
                 for (name, expected) in programs {
-                    link_or_copy(&set.join(name), expected, &directory.join(name))?;
+                    share(&set.join(name), expected, &directory.join(name))?;
                 }
             }
             Self::Bundle(path) => bundle::extract(path, programs, directory)
@@ -297,11 +305,9 @@ impl Origin {
     }
 }
 
-/// Shares a program between two sets. Overlay file systems and a few others may refuse a hard link.
-fn link_or_copy(from: &Path, expected: &Fingerprint, to: &Path) -> anyhow::Result<()> {
-    if fs::hard_link(from, to).is_err() {
-        fs::copy(from, to).map_err(|error| write_error(to, &error))?;
-    }
+/// Shares a program between two sets.
+fn share(from: &Path, expected: &Fingerprint, to: &Path) -> anyhow::Result<()> {
+    sink::link_or_copy(from, to)?;
     ensure!(
         File::open(to).and_then(Fingerprint::read)? == *expected,
         "{} does not match its checksum; delete it, and try again",

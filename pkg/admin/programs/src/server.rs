@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use http::{Request, StatusCode, Uri};
+use http::{HeaderMap, Request, StatusCode, Uri};
 use http_body_util::BodyExt as _;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -18,8 +18,9 @@ use crate::checksum::Fingerprint;
 use crate::component::Architecture;
 use crate::protocol::{BinaryOffer, JoinOffer, RuntimeOffer, ServerOffer, ServerToken, binary_name};
 use crate::shell::{self, Role};
-use crate::sink::{EXECUTABLE, FILE_BYTES_MAX, Sink, StagingDir, set_mode, write_error};
-use crate::transfer::{self, Response, with_stall_timeout};
+use crate::sink::{EXECUTABLE, FILE_BYTES_MAX, set_mode, write_error};
+use crate::staging::StagingDir;
+use crate::transfer::{self, Contact, Download, Interruption, Response, Source, with_stall_timeout};
 
 /// A server that is busy with other hosts is polled for ten minutes.
 const BUSY_INTERVAL: Duration = Duration::from_secs(2);
@@ -29,6 +30,7 @@ const BUSY_ATTEMPTS_MAX: u32 = 300;
 #[derive(Clone)]
 pub struct Server {
     client: kube::Client,
+    contact: Contact,
 }
 
 /// The server has no such file.
@@ -73,30 +75,38 @@ impl Server {
         }
 
         let client = connect::pinned_client(&urls, ca_sha256, token.trim())?;
-        Ok(Self { client })
+        Ok(Self {
+            client,
+            contact: Contact::default(),
+        })
     }
 
     pub async fn with_kubeconfig(path: &Path) -> anyhow::Result<Self> {
         let client = connect::client(path).await?;
-        Ok(Self { client })
+        Ok(Self {
+            client,
+            contact: Contact::default(),
+        })
     }
 
     /// The binary of the server's version, for this host's architecture.
     pub async fn binary(&self, is_core: bool) -> anyhow::Result<BinaryOffer> {
         let architecture = Architecture::host()?;
         let name = binary_name(architecture, is_core);
-        self.get_json(&format!("binaries/{name}"))
+        self.get_offer(&format!("binaries/{name}"))
             .await
             .with_context(|| format!("cannot get {name} from the server"))
     }
 
     /// Downloads and verifies a binary, and then puts it at `to` with mode 0755.
     pub async fn download_binary(&self, offer: &BinaryOffer, to: &Path) -> anyhow::Result<()> {
-        let staging = StagingDir::next_to(to)?;
+        let mut staging = StagingDir::next_to(to)?;
         let temp_path = staging.path().join("svcnet");
         let path = format!("binaries/{}/content", offer.name);
-        self.download(&path, &offer.name, Some(&offer.file), &temp_path)
-            .await?;
+        let downloaded = self
+            .download(&path, &offer.name, Some(&offer.file), &temp_path)
+            .await;
+        staging.finish_downloads(downloaded)?;
 
         set_mode(&temp_path, EXECUTABLE)?;
         svcnet_files::rename(&temp_path, to).map_err(|error| write_error(to, &error))
@@ -132,14 +142,14 @@ impl Server {
 
     /// Whether the server rejects the caller's token. Other failures do not count.
     pub async fn rejects_token(&self) -> bool {
-        self.get("join")
+        self.request("join", &HeaderMap::new())
             .await
             .is_err_and(|error| error.is::<Unauthorized>())
     }
 
     /// `None` if the server is too old to offer programs.
     pub(crate) async fn runtime(&self, architecture: Architecture) -> anyhow::Result<Option<RuntimeOffer>> {
-        ignore_not_found(self.get_json(&format!("runtime/{architecture}")).await)
+        ignore_not_found(self.get_offer(&format!("runtime/{architecture}")).await)
             .context("cannot get the list of programs from the server")
     }
 
@@ -151,12 +161,14 @@ impl Server {
         expected: Option<&Fingerprint>,
         to: &Path,
     ) -> anyhow::Result<()> {
-        let sink = Sink::create(to, expected.map_or(FILE_BYTES_MAX, |file| file.size))?;
-        let saved = async {
-            let response = self.get(path).await?;
-            transfer::save(response, sink, name).await
+        let download = Download {
+            location: path,
+            name,
+            sha256: expected.map(|file| &file.sha256),
+            size_max: expected.map_or(FILE_BYTES_MAX, |file| file.size),
         };
-        let file = saved
+        let file = download
+            .save(self, to)
             .await
             .with_context(|| format!("cannot download {name} from the server"))?;
 
@@ -169,13 +181,34 @@ impl Server {
     }
 
     async fn get_json<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
-        let response = self.get(path).await?;
-        let body = transfer::read_small(response).await?;
-        serde_json::from_slice(&body).context("the response is not that of an svcnet server")
+        let response = self.request(path, &HeaderMap::new()).await?;
+        parse_json(&transfer::read_small(response).await?)
     }
 
-    async fn get(&self, path: &str) -> anyhow::Result<Response> {
-        let mut response = self.send(path).await?;
+    /// Gets the description of a download, with the same retries as the download.
+    async fn get_offer<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
+        parse_json(&transfer::fetch_small(self, path).await?)
+    }
+
+    async fn send(&self, path: &str, headers: &HeaderMap) -> anyhow::Result<Response> {
+        let mut request = Request::get(format!("{PATH}{path}")).body(kube::client::Body::empty())?;
+        request.headers_mut().extend(headers.clone());
+
+        let response = with_stall_timeout(self.client.send(request))
+            .await?
+            .map_err(|error| match svcnet_runtime::refused_certificate(&error) {
+                Some(reason) => anyhow!(reason),
+                None => self.contact.unreachable(svcnet_runtime::reason(&error)).into(),
+            })?;
+
+        self.contact.record();
+        Ok(response.map(|body| body.map_err(Into::into).boxed_unsync()))
+    }
+}
+
+impl Source for Server {
+    async fn request(&self, path: &str, headers: &HeaderMap) -> anyhow::Result<Response> {
+        let mut response = self.send(path, headers).await?;
         for attempt in 0..BUSY_ATTEMPTS_MAX {
             if response.status() != StatusCode::TOO_MANY_REQUESTS {
                 break;
@@ -184,7 +217,7 @@ impl Server {
                 eprintln!("waiting for the server, which is busy with other hosts");
             }
             tokio::time::sleep(BUSY_INTERVAL).await;
-            response = self.send(path).await?;
+            response = self.send(path, headers).await?;
         }
 
         let code = response.status();
@@ -194,20 +227,16 @@ impl Server {
 
         let body = transfer::read_small(response).await?;
         let status: Status = serde_json::from_slice(&body).unwrap_or_default();
+        let failure = format!("the server answered {code}: {}", status.message);
         match code {
             StatusCode::NOT_FOUND if status.details.name.is_some() => bail!(NotFound::File(status.message)),
             StatusCode::NOT_FOUND => bail!(NotFound::Endpoint),
             StatusCode::UNAUTHORIZED => bail!(Unauthorized),
-            _ => bail!("the server answered {code}: {}", status.message),
+            StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => {
+                bail!(Interruption::new(failure))
+            }
+            _ => bail!(failure),
         }
-    }
-
-    async fn send(&self, path: &str) -> anyhow::Result<Response> {
-        let request = Request::get(format!("{PATH}{path}")).body(kube::client::Body::empty())?;
-        let response = with_stall_timeout(self.client.send(request))
-            .await?
-            .map_err(|error| anyhow!(svcnet_runtime::reason(&error)))?;
-        Ok(response.map(|body| body.map_err(Into::into).boxed_unsync()))
     }
 }
 
@@ -222,6 +251,10 @@ impl fmt::Debug for Server {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Server")
     }
+}
+
+fn parse_json<T: DeserializeOwned>(body: &[u8]) -> anyhow::Result<T> {
+    serde_json::from_slice(body).context("the response is not that of an svcnet server")
 }
 
 fn ignore_not_found<T>(result: anyhow::Result<T>) -> anyhow::Result<Option<T>> {

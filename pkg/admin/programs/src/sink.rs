@@ -1,8 +1,8 @@
-//! Writes files that are not verified yet, and removes them after a failure.
+//! Writes files that are not verified yet.
 
-use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
-use std::io::{self, ErrorKind, Read, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::io::{self, ErrorKind, Read, Seek as _, Write as _};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, ensure};
@@ -24,13 +24,6 @@ pub(crate) struct Sink {
     size_max: u64,
 }
 
-/// A private directory that is removed when dropped, with the parent directories that were created for it.
-pub(crate) struct StagingDir {
-    path: PathBuf,
-    /// The innermost directory comes first.
-    created_parents: Vec<PathBuf>,
-}
-
 impl Sink {
     pub(crate) fn create(path: &Path, size_max: u64) -> anyhow::Result<Self> {
         let file = OpenOptions::new()
@@ -42,6 +35,22 @@ impl Sink {
         Ok(Self::new(file, path, size_max))
     }
 
+    /// Appends to the file, if it exists.
+    pub(crate) fn resume(path: &Path, size_max: u64) -> anyhow::Result<Self> {
+        let file = OpenOptions::new()
+            .read(true)
+            .append(true)
+            .create(true)
+            .mode(svcnet_files::PRIVATE)
+            .open(path)
+            .map_err(|error| write_error(path, &error))?;
+
+        let mut sink = Self::new(file, path, size_max);
+        sink.size = io::copy(&mut sink.file, &mut sink.hasher)
+            .with_context(|| format!("cannot read {}", path.display()))?;
+        Ok(sink)
+    }
+
     fn new(file: File, path: &Path, size_max: u64) -> Self {
         Self {
             file,
@@ -50,6 +59,24 @@ impl Sink {
             size: 0,
             size_max: size_max.min(FILE_BYTES_MAX),
         }
+    }
+
+    pub(crate) fn size(&self) -> u64 {
+        self.size
+    }
+
+    pub(crate) fn checksum(&self) -> Checksum {
+        Checksum::finish(self.hasher.clone())
+    }
+
+    /// Discards the content.
+    pub(crate) fn clear(&mut self) -> anyhow::Result<()> {
+        self.hasher.reset();
+        self.size = 0;
+        self.file
+            .set_len(0)
+            .and_then(|()| self.file.rewind())
+            .map_err(|error| write_error(&self.path, &error))
     }
 
     /// Fails if the file may not have this size.
@@ -94,53 +121,12 @@ impl Sink {
     }
 }
 
-impl StagingDir {
-    /// Creates a directory beside `target`, on the same file system. It replaces the one that an interrupted
-    /// process has left.
-    pub(crate) fn next_to(target: &Path) -> anyhow::Result<Self> {
-        let absolute = std::path::absolute(target)?;
-        let path = svcnet_files::temporary_path(&absolute);
-        let created_parents = path
-            .ancestors()
-            .skip(1)
-            .take_while(|parent| !parent.exists())
-            .map(Path::to_path_buf)
-            .collect();
-        let staging = Self {
-            path,
-            created_parents,
-        };
-
-        for parent in staging.created_parents.iter().rev() {
-            fs::create_dir(parent).map_err(|error| write_error(parent, &error))?;
-            set_mode(parent, EXECUTABLE)?;
-        }
-
-        remove(&staging.path)?;
-        DirBuilder::new()
-            .mode(0o700)
-            .create(&staging.path)
-            .map_err(|error| write_error(&staging.path, &error))?;
-        Ok(staging)
+/// Overlay file systems and a few others may refuse a hard link.
+pub(crate) fn link_or_copy(from: &Path, to: &Path) -> anyhow::Result<()> {
+    if fs::hard_link(from, to).is_err() {
+        fs::copy(from, to).map_err(|error| write_error(to, &error))?;
     }
-
-    pub(crate) fn path(&self) -> &Path {
-        &self.path
-    }
-}
-
-impl Drop for StagingDir {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "this process created the directory for downloads"
-    )]
-    fn drop(&mut self) {
-        _ = fs::remove_dir_all(&self.path);
-        for parent in &self.created_parents {
-            // This fails, as intended, once the directory contains the result.
-            _ = fs::remove_dir(parent);
-        }
-    }
+    Ok(())
 }
 
 /// Sets a mode durably, whatever the umask.

@@ -13,7 +13,8 @@ use crate::manifest::{Manifest, Release};
 use crate::offer::{Offer, Origin, Part};
 use crate::protocol::RuntimeOffer;
 use crate::server::Server;
-use crate::sink::{StagingDir, write_error};
+use crate::sink::write_error;
+use crate::staging::StagingDir;
 use crate::upstream::{Layout, Upstream};
 
 const OFFLINE_REMEDY: &str = "check the network and HTTPS_PROXY, or use --runtime-mirror or --bundle";
@@ -235,13 +236,15 @@ pub async fn write_bundle(
         path.display()
     );
 
-    let staging = StagingDir::next_to(path)?;
     let parts = upstream_parts(layout, &Component::KNOWN)
         .await
         .map_err(|error| anyhow!("{error:#}; check the network, HTTPS_PROXY and --runtime-mirror"))?;
 
+    let mut staging = StagingDir::next_to(path)?;
+    let fetched = Offer::new(architecture, parts).fetch(staging.path()).await;
+
     let mut manifest = Manifest::new(architecture);
-    for (component, release) in Offer::new(architecture, parts).fetch(staging.path()).await? {
+    for (component, release) in staging.finish_downloads(fetched)? {
         manifest.insert(component, release);
     }
 
@@ -348,7 +351,7 @@ async fn upstream_parts(
         return Ok(parts);
     }
 
-    let upstream = Upstream::new(layout);
+    let upstream = Upstream::new(layout)?;
     for &component in components {
         let checksum = upstream.checksum(component).await?;
         parts.insert(component, Part::Upstream(upstream.clone(), checksum));

@@ -11,7 +11,8 @@ use crate::checksum::Checksum;
 use crate::component::{Architecture, Component};
 use crate::download::{Downloader, parse_url};
 use crate::manifest::Release;
-use crate::sink::{self, FILE_BYTES_MAX, Sink};
+use crate::sink::{self, FILE_BYTES_MAX};
+use crate::transfer::Download;
 use crate::{archive, transfer};
 
 /// The locations of the release files for one architecture.
@@ -107,22 +108,18 @@ impl Layout {
 }
 
 impl Upstream {
-    pub(crate) fn new(layout: Layout) -> Self {
-        Self {
-            layout,
-            downloader: Downloader::of_host(),
-        }
+    pub(crate) fn new(layout: Layout) -> anyhow::Result<Self> {
+        let downloader = Downloader::of_host()?;
+        Ok(Self { layout, downloader })
     }
 
     /// Downloads the published checksum of a component's release file.
     pub(crate) async fn checksum(&self, component: Component) -> anyhow::Result<Checksum> {
         let location = self.layout.locate(component);
         let url = &location.checksum_url;
-        let list = async {
-            let response = self.downloader.get(url).await?;
-            transfer::read_small(response).await
-        };
-        let list = list.await.with_context(|| format!("cannot download {url}"))?;
+        let list = transfer::fetch_small(&self.downloader, url)
+            .await
+            .with_context(|| format!("cannot download {url}"))?;
 
         Checksum::from_list(&list, &location.name)
             .with_context(|| format!("{url} has no SHA-256 checksum for {}", location.name))
@@ -138,13 +135,17 @@ impl Upstream {
         let Location { name, url, .. } = self.layout.locate(component);
         let prefix = self.layout.archive_prefix(component);
         let path = directory.join(if prefix.is_some() { &name } else { component.name() });
-        let sink = Sink::create(&path, FILE_BYTES_MAX)?;
 
-        let saved = async {
-            let response = self.downloader.get(&url).await?;
-            transfer::save(response, sink, &name).await
+        let download = Download {
+            location: &url,
+            name: &name,
+            sha256: Some(expected),
+            size_max: FILE_BYTES_MAX,
         };
-        let file = saved.await.with_context(|| format!("cannot download {url}"))?;
+        let file = download
+            .save(&self.downloader, &path)
+            .await
+            .with_context(|| format!("cannot download {url}"))?;
         ensure!(
             file.sha256 == *expected,
             "{url} does not match its published checksum (expected {expected}, got {}): the file is damaged \

@@ -59,7 +59,7 @@ impl Publisher {
     pub(super) async fn server_token(&self, request: &Request) -> Result<Response, ApiError> {
         let etcd = self.managed_etcd(request, &[Privilege::Administrator])?;
         let path = etcd.token_file.clone();
-        let text = svcnet_runtime::task::spawn_blocking(move || std::fs::read_to_string(path))
+        let text = svcnet_runtime::task::spawn_blocking(move || svcnet_text::read(&path))
             .await
             .map_err(ApiError::internal)?
             .map_err(|error| {

@@ -91,12 +91,13 @@ impl Publisher {
 
         // The task owns the slot, because it continues if the client disconnects.
         let slot = self.slots.acquire(&request.user)?;
-        let lookup = svcnet_runtime::task::spawn_blocking(move || (self.look_up(&request.path), slot));
+        let path = request.path.clone();
+        let lookup = svcnet_runtime::task::spawn_blocking(move || (self.look_up(&path), slot));
         let (item, slot) = lookup.await.map_err(ApiError::internal)?;
         match item? {
             Item::Binary(offer) => json(&offer),
             Item::Runtime(offer) => json(&offer),
-            Item::File(file) => stream::respond(file, slot).map_err(ApiError::internal),
+            Item::File(file) => stream::respond(file, &request, slot).map_err(ApiError::internal),
         }
     }
 

@@ -1,15 +1,18 @@
 //! Sends files, to a bounded number of clients at a time.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Seek as _, SeekFrom};
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
-use http::header::CONTENT_LENGTH;
+use http::StatusCode;
+use http::header::{CONTENT_LENGTH, CONTENT_RANGE, ETAG};
 use svcnet_api::{ApiError, Reason};
+use svcnet_join::install::Request;
 use svcnet_sync::Mutex;
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::mpsc;
@@ -62,12 +65,17 @@ impl Drop for Slot {
 }
 
 /// Streams a file. The client detects an aborted transfer by the announced length.
-pub(super) fn respond(file: File, slot: Slot) -> io::Result<Response> {
-    let size = file.metadata()?.len();
+pub(super) fn respond(mut file: File, request: &Request, slot: Slot) -> io::Result<Response> {
+    let metadata = file.metadata()?;
+    let size = metadata.len();
+    let etag = format!("\"{size:x}-{:x}-{:x}\"", metadata.ctime(), metadata.ctime_nsec());
+    let start = range_start(request, &etag).filter(|start| *start < size);
+    let length = size - file.seek(SeekFrom::Start(start.unwrap_or(0)))?;
+
     let (sender, mut receiver) = mpsc::channel(1);
     // A separate task notices a stalled client, whose body is not polled at all.
     svcnet_runtime::task::spawn(async move {
-        send(tokio::fs::File::from_std(file).take(size), sender).await;
+        send(tokio::fs::File::from_std(file).take(length), sender).await;
         drop(slot);
     });
 
@@ -75,8 +83,27 @@ pub(super) fn respond(file: File, slot: Slot) -> io::Result<Response> {
         receiver.poll_recv(context)
     }));
     let mut response = response("application/octet-stream", body);
-    response.headers_mut().insert(CONTENT_LENGTH, size.into());
+    response.headers_mut().insert(CONTENT_LENGTH, length.into());
+    response
+        .headers_mut()
+        .insert(ETAG, etag.try_into().map_err(io::Error::other)?);
+    if let Some(start) = start {
+        let range = format!("bytes {start}-{}/{size}", size - 1);
+        response
+            .headers_mut()
+            .insert(CONTENT_RANGE, range.try_into().map_err(io::Error::other)?);
+        *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+    }
     Ok(response)
+}
+
+/// The start of the range `bytes=START-`. Other ranges get the whole file (RFC 9110, section 14.2).
+fn range_start(request: &Request, etag: &str) -> Option<u64> {
+    if request.if_range.as_ref().is_some_and(|expected| expected != etag) {
+        return None;
+    }
+    let range = request.range.as_ref()?.strip_prefix("bytes=")?;
+    range.strip_suffix('-')?.parse().ok()
 }
 
 async fn send(mut file: tokio::io::Take<tokio::fs::File>, sender: mpsc::Sender<io::Result<Bytes>>) {
@@ -114,7 +141,8 @@ mod tests {
         let slots = Slots::default();
         let file = tempfile::tempfile().unwrap();
         file.set_len(8 * CHUNK_BYTES as u64).unwrap();
-        let _unread = respond(file, slots.acquire("a").unwrap()).unwrap();
+        let request = Request::new("", "a", ([127, 0, 0, 1], 6443).into(), String::new());
+        let _unread = respond(file, &request, slots.acquire("a").unwrap()).unwrap();
         assert_eq!(slots.0.lock().len(), 1);
 
         tokio::time::sleep(STALL_TIMEOUT * 3).await;

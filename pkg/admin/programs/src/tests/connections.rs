@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use rustls::{RootCertStore, ServerConfig};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use svcnet_http_client::internet::Settings;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
@@ -13,8 +14,8 @@ use tokio_rustls::TlsAcceptor;
 use super::mock::{Mock, head, ok, read_head};
 use crate::Server;
 use crate::checksum::Checksum;
-use crate::download::{Downloader, Proxies};
-use crate::transfer::read_small;
+use crate::download::Downloader;
+use crate::transfer::fetch_small;
 
 /// An HTTPS server for `dl.test` and 127.0.0.1, which always sends the same response.
 struct TlsServer {
@@ -67,23 +68,16 @@ impl TlsServer {
     }
 }
 
-fn proxies(name: &str, value: &str) -> Proxies {
-    Proxies::read(|variable| {
-        if variable == name {
-            Some(value.to_string())
-        } else {
-            None
-        }
-    })
+fn proxies(name: &str, value: &str) -> Settings {
+    Settings::parse(&format!("{name}={value}")).unwrap()
 }
 
-async fn get(roots: RootCertStore, proxies: Proxies, url: &str) -> anyhow::Result<Bytes> {
-    let response = Downloader::new(roots, proxies).get(url).await?;
-    Ok(read_small(response).await.unwrap())
+async fn get(roots: RootCertStore, proxies: Settings, url: &str) -> anyhow::Result<Bytes> {
+    fetch_small(&Downloader::new(roots, proxies), url).await
 }
 
 /// The message of a request that must fail.
-async fn get_error(roots: RootCertStore, proxies: Proxies, url: &str) -> String {
+async fn get_error(roots: RootCertStore, proxies: Settings, url: &str) -> String {
     format!("{:#}", get(roots, proxies, url).await.unwrap_err())
 }
 
@@ -91,20 +85,20 @@ async fn get_error(roots: RootCertStore, proxies: Proxies, url: &str) -> String 
 async fn https_needs_a_trusted_ca_and_is_never_left() {
     let server = TlsServer::start([head(200, 2), b"ok".to_vec()].concat()).await;
     let url = format!("https://{}/file", server.address);
-    let body = get(server.roots(), Proxies::default(), &url).await.unwrap();
+    let body = get(server.roots(), Settings::default(), &url).await.unwrap();
     assert_eq!(body, "ok");
 
-    let error = get_error(RootCertStore::empty(), Proxies::default(), &url).await;
+    let error = get_error(RootCertStore::empty(), Settings::default(), &url).await;
     assert!(error.contains("install the package ca-certificates"), "{error}");
 
     let downgrade = b"HTTP/1.1 302 Found\r\nlocation: http://127.0.0.1:9/\r\ncontent-length: 0\r\n\r\n";
     let other = TlsServer::start(downgrade.to_vec()).await;
-    let error = get_error(other.roots(), Proxies::default(), &url).await;
+    let error = get_error(other.roots(), Settings::default(), &url).await;
     assert!(error.contains("invalid peer certificate"), "{error}");
     assert_eq!(server.requests.lock().unwrap().len(), 1);
 
     let url = format!("https://{}/", other.address);
-    let error = get_error(other.roots(), Proxies::default(), &url).await;
+    let error = get_error(other.roots(), Settings::default(), &url).await;
     assert!(error.contains("from https to http"), "{error}");
 }
 
@@ -141,7 +135,11 @@ async fn proxies_get_the_credentials_and_the_server_does_not() {
     assert_eq!(body.unwrap(), "plain");
 
     let error = get_error(server.roots(), proxies("HTTPS_PROXY", &plain.url), url).await;
-    assert!(error.contains("cannot use the proxy: it answered 404"), "{error}");
+    let expected = format!(
+        "cannot use the proxy {}: it answered 404",
+        plain.url.trim_start_matches("http://")
+    );
+    assert!(error.contains(&expected), "{error}");
 }
 
 #[tokio::test]

@@ -167,13 +167,11 @@ async fn a_bad_download_changes_and_executes_nothing() {
     let Location {
         url, checksum_url, ..
     } = mirror.locate(Kubectl);
-    let truncated = [head(200, 100), b"#!/bin".to_vec()].concat();
     for (reply, texts) in [
         (
             ok(marker_script.as_bytes()),
             ["does not match its published checksum", "try again"],
         ),
-        (Reply::Close(truncated), ["cut off after 6 bytes", "try again"]),
         (Reply::Close(head(200, 1 << 31)), ["larger than", &url]),
         (Reply::Close(head(403, 0)), ["403 Forbidden", &url]),
         (redirect("kubectl"), ["more than 10 redirects", &url]),
@@ -193,14 +191,11 @@ async fn a_bad_download_changes_and_executes_nothing() {
 
 #[tokio::test]
 async fn a_hanging_mirror_times_out() {
-    for sent in [Vec::new(), [head(200, 100), b"#!/bin".to_vec()].concat()] {
-        let mirror = Mock::mirror("1.2.3").await;
-        mirror.set(&mirror.locate(Runc).url, Reply::Hang(sent));
-        Host::new()
-            .assert_install_fails(&mirror.sources(), &["runc.", "has stalled", "try again"])
-            .await;
-        tokio::time::resume();
-    }
+    let mirror = Mock::mirror("1.2.3").await;
+    mirror.set(&mirror.locate(Kubelet).url, Reply::Hang(Vec::new()));
+    Host::new()
+        .assert_install_fails(&mirror.sources(), &["/kubelet", "has stalled", "try again"])
+        .await;
 }
 
 #[tokio::test]

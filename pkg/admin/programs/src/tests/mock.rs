@@ -2,10 +2,12 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tar::EntryType;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
+use tokio::time;
 
 use super::{archive, program};
 use crate::checksum::Checksum;
@@ -16,13 +18,30 @@ use crate::{Architecture, Component, Sources};
 pub(super) enum Reply {
     /// Sends these bytes, and closes the connection.
     Close(Vec<u8>),
-    /// Sends these bytes, and pauses tokio's clock so that the client times out.
+    /// Sends these bytes, and advances tokio's clock until the client times out.
     Hang(Vec<u8>),
+}
+
+#[derive(Default)]
+struct Resource {
+    /// The last reply is repeated.
+    replies: Vec<Reply>,
+    requests: Vec<String>,
+}
+
+impl Resource {
+    fn respond(&mut self, request: &str) -> Option<Reply> {
+        self.requests.push(request.to_string());
+        if self.replies.len() > 1 {
+            return Some(self.replies.remove(0));
+        }
+        self.replies.first().cloned()
+    }
 }
 
 pub(super) struct Mock {
     pub(super) url: String,
-    replies: Arc<Mutex<HashMap<String, Reply>>>,
+    replies: Arc<Mutex<HashMap<String, Resource>>>,
 }
 
 pub(super) fn head(status: u16, length: usize) -> Vec<u8> {
@@ -52,22 +71,32 @@ impl Mock {
     pub(super) async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let replies: Arc<Mutex<HashMap<String, Reply>>> = Arc::default();
+        let replies: Arc<Mutex<HashMap<String, Resource>>> = Arc::default();
 
         let shared = replies.clone();
         tokio::spawn(async move {
-            let mut hanging = Vec::new();
             while let Ok((mut stream, _)) = listener.accept().await {
                 let request = read_head(&mut stream).await;
                 let path = request.split(' ').nth(1).unwrap_or_default();
-                let reply = shared.lock().unwrap().get(path).cloned();
+                let reply = shared
+                    .lock()
+                    .unwrap()
+                    .entry(path.to_string())
+                    .or_default()
+                    .respond(&request);
 
                 match reply.unwrap_or(Reply::Close(head(404, 0))) {
                     Reply::Close(bytes) => _ = stream.write_all(&bytes).await,
                     Reply::Hang(bytes) => {
                         _ = stream.write_all(&bytes).await;
-                        hanging.push(stream);
-                        tokio::time::pause();
+                        while time::timeout(Duration::from_millis(10), stream.read_u8())
+                            .await
+                            .is_err()
+                        {
+                            time::pause();
+                            time::advance(Duration::from_secs(10)).await;
+                            time::resume();
+                        }
                     }
                 }
             }
@@ -106,7 +135,25 @@ impl Mock {
 
     pub(super) fn set(&self, url: &str, reply: Reply) {
         let path = url.trim_start_matches(&self.url).to_string();
-        self.replies.lock().unwrap().insert(path, reply);
+        self.replies.lock().unwrap().entry(path).or_default().replies = vec![reply];
+    }
+
+    /// Sends each of these replies once, before the one that is set.
+    pub(super) fn prepend(&self, url: &str, replies: Vec<Reply>) {
+        let path = url.trim_start_matches(&self.url).to_string();
+        self.replies
+            .lock()
+            .unwrap()
+            .entry(path)
+            .or_default()
+            .replies
+            .splice(..0, replies);
+    }
+
+    pub(super) fn requests(&self, url: &str) -> Vec<String> {
+        self.replies.lock().unwrap()[url.trim_start_matches(&self.url)]
+            .requests
+            .clone()
     }
 
     /// The URLs of a component's file and of its checksum.

@@ -3,6 +3,7 @@
 mod bundles;
 mod connections;
 mod etcd;
+mod interruptions;
 mod mirror;
 mod mock;
 mod servers;

@@ -49,6 +49,10 @@ async fn respond(
 ) -> Result<Response, http::Error> {
     let mut request = request(received.uri().path().trim_start_matches(PATH));
     request.privilege = privilege;
+    request.range = received
+        .headers()
+        .get("range")
+        .map(|range| range.to_str().unwrap().to_string());
     publisher.respond(request).await.or_else(|error| {
         http::Response::builder()
             .status(error.reason.code())
