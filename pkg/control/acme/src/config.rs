@@ -77,8 +77,9 @@ fn parse_domains(text: &str) -> anyhow::Result<Vec<Domain>> {
 }
 
 fn read_roots(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
-    let roots = CertificateDer::pem_file_iter(path)
-        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
+    let pem = svcnet_text::read(path).map_err(|error| anyhow!("{}: {error}", path.display()))?;
+    let roots = CertificateDer::pem_slice_iter(pem.as_bytes())
+        .collect::<Result<Vec<_>, _>>()
         .map_err(|error| anyhow!("{}: {error}", path.display()))?;
     ensure!(
         !roots.is_empty(),

@@ -7,15 +7,16 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use bytes::Bytes;
 use futures::FutureExt as _;
-use http::header::{HOST, RETRY_AFTER, USER_AGENT};
+use http::header::{RETRY_AFTER, USER_AGENT};
 use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::Full;
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient};
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
-use rustls::ClientConfig;
-use rustls_pki_types::{CertificateDer, ServerName};
-use svcnet_http_client::{Body, Stream, connect, http1, start_tls};
+use rustls::RootCertStore;
+use rustls_pki_types::CertificateDer;
+use svcnet_http_client::internet::{self, Settings};
+use svcnet_http_client::{Body, http1};
 use svcnet_sync::Mutex;
 use tokio::time::timeout;
 
@@ -32,14 +33,14 @@ pub(crate) struct LastResponse {
 
 #[derive(Clone)]
 pub(crate) struct Https {
-    tls: Arc<ClientConfig>,
+    roots: Arc<RootCertStore>,
     last: Arc<Mutex<Option<LastResponse>>>,
 }
 
 impl Https {
     /// Creates a client that trusts the host's CAs and the `additional` ones.
     pub(crate) fn new(additional: &[CertificateDer<'static>]) -> anyhow::Result<Self> {
-        let mut roots = svcnet_tls::system_roots();
+        let mut roots = internet::trusted_roots();
         roots.add_parsable_certificates(additional.iter().cloned());
         ensure!(
             !roots.is_empty(),
@@ -47,7 +48,7 @@ impl Https {
         );
 
         Ok(Self {
-            tls: Arc::new(svcnet_tls::client_config(roots, None)),
+            roots: Arc::new(roots),
             last: Arc::default(),
         })
     }
@@ -80,26 +81,11 @@ impl Https {
     }
 
     async fn send(&self, mut request: Request<Body>) -> anyhow::Result<Response<Bytes>> {
-        let uri = request.uri().clone();
-        let Some(authority) = uri.authority() else {
-            bail!("the URL has no host");
-        };
-        let host = authority.host().trim_matches(['[', ']']);
-
-        let stream: Box<dyn Stream> = if uri.scheme_str() == Some("http") {
-            Box::new(connect(host, authority.port_u16().unwrap_or(80)).await?)
-        } else {
-            let stream = connect(host, authority.port_u16().unwrap_or(443)).await?;
-            let name = ServerName::try_from(host.to_string())?;
-            start_tls(Box::new(stream), self.tls.clone(), name).await?
-        };
-
-        let headers = request.headers_mut();
-        headers.insert(HOST, authority.as_str().parse()?);
-        headers
+        let stream = internet::open(&mut request, &Settings::current()?, &self.roots).await?;
+        request
+            .headers_mut()
             .entry(USER_AGENT)
             .or_insert(HeaderValue::from_static("svcnet"));
-        *request.uri_mut() = uri.path_and_query().map_or("/", |path| path.as_str()).parse()?;
         http1::fetch(stream, request, BODY_BYTES_MAX).await
     }
 }

@@ -122,9 +122,12 @@ impl Secret {
             .unwrap_or_default()
     }
 
-    /// Decodes an entry as text, without the line break that `--from-file` leaves at its end.
+    /// Decodes an entry as text, without the byte-order mark and the line break that `--from-file` keeps.
     pub(crate) fn text(&self, key: &str) -> String {
-        String::from_utf8_lossy(&self.data(key)).trim().to_string()
+        let bytes = self.data(key);
+        let text =
+            svcnet_text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
+        text.trim().to_string()
     }
 
     pub(crate) fn keys(&self) -> impl Iterator<Item = &str> {

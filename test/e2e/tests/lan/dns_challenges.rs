@@ -175,6 +175,13 @@ fn namespaces_order_only_their_domains_and_cnames_are_followed() {
 }
 
 #[test]
+fn slow_cloudflare_may_refuse_to_look_up_a_name_that_is_no_zone() {
+    let mut home = home("--acme-wildcard=apps.home.example.com");
+    home.set_secret(SECRET, CLOUDFLARE);
+    home.await_certificate("kube-system", "svcnet-wildcard-tls");
+}
+
+#[test]
 fn slow_cloudflare_may_reject_the_token_and_limit_the_rate() {
     let mut home = home(WILDCARD);
     home.set_secret(SECRET, "provider=cloudflare api-token=expired");

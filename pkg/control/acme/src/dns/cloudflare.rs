@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use http::{HeaderValue, Method, Response, StatusCode};
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use serde_json::json;
 use svcnet_sync::Mutex;
 
@@ -42,19 +42,24 @@ struct ZoneLookup {
 #[serde(default)]
 struct Envelope {
     success: bool,
+    #[serde(deserialize_with = "null_as_default")]
     errors: Vec<ApiError>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct ApiError {
+    #[serde(deserialize_with = "null_as_default")]
     code: i64,
+    #[serde(deserialize_with = "null_as_default")]
     message: String,
+    #[serde(deserialize_with = "null_as_default")]
     error_chain: Vec<ApiError>,
 }
 
 #[derive(Deserialize)]
 struct Page {
+    #[serde(deserialize_with = "null_as_default")]
     result: Vec<Item>,
     result_info: Option<PageInfo>,
 }
@@ -146,11 +151,17 @@ impl Cloudflare {
     /// Finds the closest active zone that contains the name.
     async fn zone_id(&self, name: &str) -> Result<String, Error> {
         let mut candidate = name;
+        let mut refusal = None;
         while let Some((label, parent)) = candidate.split_once('.') {
-            if !label.starts_with('_')
-                && let Some(id) = self.look_up_zone(candidate).await?
-            {
-                return Ok(id);
+            if !label.starts_with('_') {
+                match self.look_up_zone(candidate).await {
+                    Ok(Some(id)) => return Ok(id),
+                    Ok(None) => {}
+                    // A token for single zones may get 403 for any other name. That is not cached, because
+                    // it cannot be told from a refusal of the token.
+                    Err(error) if error.cause == Cause::DnsRefused => refusal = Some(error),
+                    Err(error) => return Err(error),
+                }
             }
             candidate = parent;
         }
@@ -158,7 +169,7 @@ impl Cloudflare {
         // The administrator may add the zone before the next attempt.
         self.zones.lock().retain(|_, lookup| lookup.id.is_some());
         let reason = format!("the API token has access to no active zone that contains {name}");
-        Err(Error::new(Cause::DnsRefused, reason))
+        Err(refusal.unwrap_or_else(|| Error::new(Cause::DnsRefused, reason)))
     }
 
     /// Returns the ID of the active zone with this apex, if there is one.
@@ -212,6 +223,13 @@ impl Envelope {
     }
 }
 
+/// The API writes some empty lists as `null`.
+fn null_as_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    value: D,
+) -> Result<T, D::Error> {
+    Ok(Option::deserialize(value)?.unwrap_or_default())
+}
+
 fn check(response: &Response<Bytes>) -> Result<(), Error> {
     let envelope = Envelope::of(response);
     if response.status().is_success() {
@@ -257,6 +275,7 @@ mod tests {
             "error_chain": [{"code": 9300, "message": "quota"}]}]}"#;
 
         assert_eq!(checked(200, r#"{"success": true, "errors": []}"#), Ok(()));
+        assert_eq!(checked(200, r#"{"success": true, "errors": null}"#), Ok(()));
         assert_eq!(
             checked(400, refusal).unwrap_err().reason,
             "the DNS provider refuses the request: 400 Bad Request: invalid (code 1004), quota (code 9300)"
@@ -264,6 +283,11 @@ mod tests {
 
         for (status, body, expected) in [
             (200, refusal, Cause::DnsRefused),
+            (
+                200,
+                r#"{"errors": [{"code": 1, "error_chain": null}]}"#,
+                Cause::DnsRefused,
+            ),
             (200, "<html>", Cause::DnsUnavailable),
             (502, "<html>", Cause::DnsUnavailable),
             (429, "", Cause::DnsRateLimited),

@@ -173,6 +173,18 @@ mod tests {
     }
 
     #[test]
+    fn entries_may_be_files_from_windows() {
+        let entries = "provider=rfc2136 server=ns.test tsig-key-name=a tsig-secret=";
+        let expected = parse(&format!("{entries}YWJj")).unwrap();
+        for value in ["\u{feff}YWJj\r\n", "Y\0W\0J\0j\0\r\0\n\0"] {
+            assert!(
+                parse(&format!("{entries}{value}")).unwrap() == expected,
+                "{value:?}"
+            );
+        }
+    }
+
+    #[test]
     fn all_unknown_keys_are_reported_at_once() {
         let error = parse("provider=rfc2136 nameserver=a tsigKeyName=b")
             .err()

@@ -37,8 +37,8 @@ impl Api {
             "{key} must be a URL without a user or a query, such as https://dns.example.com/api"
         );
 
-        let pem = secret.data("ca.crt");
-        let roots: Vec<_> = CertificateDer::pem_slice_iter(&pem).flatten().collect();
+        let pem = secret.text("ca.crt");
+        let roots: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
         ensure!(
             pem.is_empty() || !roots.is_empty(),
             "ca.crt has no certificate in PEM format"
