@@ -47,7 +47,7 @@ fn parse_upstreams(text: &str) -> anyhow::Result<List<Resolver>> {
 }
 
 fn read_ca(path: &str) -> anyhow::Result<Pem> {
-    let text = std::fs::read_to_string(path).map_err(|error| anyhow!("cannot read {path}: {error}"))?;
+    let text = svcnet_text::read(path.as_ref()).map_err(|error| anyhow!("cannot read {path}: {error}"))?;
     Resolver::check_ca(&text)?;
     Ok(Pem(text))
 }

@@ -46,6 +46,7 @@ impl PrivateKey {
             text => text.with_context(|| format!("read {}", path.display()))?,
         };
 
+        let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text);
         let secret = STANDARD
             .decode(text.trim_ascii())
             .ok()

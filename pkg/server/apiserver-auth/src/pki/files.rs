@@ -22,11 +22,13 @@ pub(crate) fn update_private(path: &Path, text: &str) -> anyhow::Result<()> {
     write_private(path, text)
 }
 
-/// The text of a file, or `None` if it does not exist.
+/// The text of a file without a byte-order mark, or `None` if it does not exist.
 pub(crate) fn read(path: &Path) -> anyhow::Result<Option<String>> {
     match std::fs::read_to_string(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        text => text.map(Some).with_context(|| error_context(path)),
+        text => text
+            .map(|text| Some(text.trim_start_matches('\u{feff}').to_string()))
+            .with_context(|| error_context(path)),
     }
 }
 
