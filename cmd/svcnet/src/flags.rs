@@ -337,6 +337,12 @@ impl Cluster {
         }
     }
 
+    /// The ranges and the domain, as a value of `NO_PROXY`.
+    pub(crate) fn no_proxy(&self) -> String {
+        let services = &self.service_cluster_ip_range;
+        format!("{},{services},{}", self.cluster_cidr, self.cluster_domain)
+    }
+
     pub(crate) fn ranges(&self) -> Ranges {
         Ranges {
             pods: self.cluster_cidr.clone(),

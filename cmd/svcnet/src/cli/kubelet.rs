@@ -209,6 +209,7 @@ async fn prepare(args: &Args, sources: &SettingSources) -> anyhow::Result<Comman
     let mut kubelet = Command::new(&installation.program);
     kubelet.args(containerd::cadvisor_flag(&installation.program, &installation.runtime).await);
     kubelet.args(settings.flags(&files));
+    svcnet_host_kubelet::proxy::configure_kubelet(&mut kubelet);
     for warning in launch.record() {
         eprintln!("svcnet: warning: {warning}");
     }

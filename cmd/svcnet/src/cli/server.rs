@@ -217,7 +217,10 @@ async fn start(
         api_address::start(process, address, server, &ctx);
     }
 
-    if !args.disable_agent {
+    if args.disable_agent {
+        let recorder = svcnet_host_kubelet::proxy::record(ctx.clone(), args.cluster.no_proxy());
+        process.spawn("http-proxy", recorder);
+    } else {
         let mut cluster = args.cluster.clone();
         cluster.is_cidr_verified = true;
         let agent = Agent {

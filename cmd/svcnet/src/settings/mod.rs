@@ -10,11 +10,13 @@
 //! | `sources` | the settings of roles, and of other commands with `--config` |
 //! | `installed` | the settings of this host, for the remaining commands |
 //! | `other_cluster` | keeps them away from a cluster in another data directory |
+//! | `no_proxy` | exempts their addresses from the HTTP proxy |
 //!
 //! `svcnet_check::settings` describes each setting.
 
 mod file;
 mod installed;
+mod no_proxy;
 mod other_cluster;
 mod sources;
 
@@ -43,14 +45,22 @@ pub(crate) const ROLES: [&str; 9] = [
 
 /// Parses the command line of any command, with the settings that apply to it.
 pub(crate) fn load(args: &[OsString], command: Command) -> anyhow::Result<(ArgMatches, SettingSources)> {
-    let sources = if is_service(args, &command) {
+    let is_service = is_service(args, &command);
+    let sources = if is_service {
         // A service reads the file that its unit names, whatever an interrupted installation has recorded.
         let file = File::find(args, FileRequirement::MustExist, || Ok(DEFAULT_FILE.into()))?;
         SettingSources::new(args, Some(file))
     } else {
         SettingSources::read(args, &command, FileRequirement::MustExist)?
     };
-    resolve(args, command, sources, Installed::load)
+    let (matches, sources) = resolve(args, command, sources, Installed::load)?;
+
+    if is_service {
+        no_proxy::register_for_service(&matches, &sources);
+    } else {
+        no_proxy::register_for_command();
+    }
+    Ok((matches, sources))
 }
 
 fn resolve(

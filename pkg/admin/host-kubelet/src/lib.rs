@@ -16,6 +16,7 @@
 //! | [`host_programs`] | finds the programs and the runtime's socket |
 //! | [`containerd`] | configures svcnet's own containerd, and reads the settings of another one |
 //! | [`cni_cache`] | repairs the runtime's CNI results after a power failure |
+//! | [`proxy`] | passes the HTTP proxy to containerd, and exempts the cluster |
 //! | `registries` | registries.yaml |
 //! | [`images`] | imports the [`sandbox_image`] and the images folder |
 
@@ -42,6 +43,7 @@ pub mod launch;
 mod probe;
 mod process;
 mod program;
+pub mod proxy;
 mod registries;
 pub mod requirements;
 pub mod sandbox_image;

@@ -9,6 +9,7 @@ use svcnet_programs::Server;
 use crate::host::record::Lock;
 use crate::host::services::Init;
 use crate::host::{Build, Environment, Host, Role, disk, etcd, is_packaged, print_line, require_root};
+use crate::install::UPGRADE_VARIABLE;
 
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
@@ -115,6 +116,7 @@ fn install(
     command.arg("--binary").arg(path);
     command.arg("--bin-dir").arg(&host.paths.bin_dir);
     command.args(&request.install_flags);
+    command.env(UPGRADE_VARIABLE, "1");
     if environment.dry_run {
         command.arg("--dry-run");
     }

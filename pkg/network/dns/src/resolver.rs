@@ -213,7 +213,7 @@ fn host_roots() -> Arc<RootCertStore> {
         return roots.clone();
     }
 
-    let roots = Arc::new(svcnet_tls::system_roots());
+    let roots = Arc::new(svcnet_http_client::internet::trusted_roots());
     if !roots.is_empty() {
         _ = HOST_ROOTS.set(roots.clone());
     }

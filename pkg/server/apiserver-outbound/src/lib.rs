@@ -1,7 +1,8 @@
 //! HTTPS calls to servers that extend the API: admission webhooks, conversion webhooks and APIServices.
 //!
 //! A Service is resolved from the store for every call, and its endpoints are dialed from this host. Calls
-//! therefore depend on neither cluster DNS nor the service proxy.
+//! therefore depend on neither cluster DNS nor the service proxy. Only URLs and ExternalName Services may use
+//! an HTTP proxy.
 
 pub mod dial;
 pub mod document;
@@ -28,13 +29,12 @@ use hyper_util::rt::TokioIo;
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::ServerName;
 use svcnet_apiserver_budget::Budget;
+use svcnet_http_client::internet::{Settings, Variable};
+use svcnet_http_client::{Stream, start_tls};
 use svcnet_join::extensions::WebhookCaller;
 use svcnet_runtime::{reason, resolve};
 use svcnet_store::Store;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 
 use self::dial::DialError;
 use self::endpoints::Route;
@@ -202,10 +202,29 @@ impl Outbound {
         target: &Target,
         route: &Route,
         identity: Option<Arc<CertifiedKey>>,
-    ) -> Result<(SocketAddr, TlsStream<TcpStream>), Error> {
+    ) -> Result<(Option<SocketAddr>, Box<dyn Stream>), Error> {
         let config = target.trust.client_config(identity)?;
         let name = ServerName::try_from(target.server_name.clone())
             .map_err(|_| Error(format!("{:?} is not a valid server name", target.server_name)))?;
+
+        let (peer, stream) = self.dial(target, route).await?;
+        let stream = start_tls(stream, config, name)
+            .await
+            .map_err(|error| Error(trust::describe(&error)))?;
+        Ok((peer, stream))
+    }
+
+    /// Returns the connection, and the server's address unless a proxy has chosen it.
+    async fn dial(
+        &self,
+        target: &Target,
+        route: &Route,
+    ) -> Result<(Option<SocketAddr>, Box<dyn Stream>), Error> {
+        if let Route::Host(host, port) = route
+            && let Some(stream) = tunnel(host, *port).await?
+        {
+            return Ok((None, stream));
+        }
 
         let addresses = match route {
             Route::Endpoints(addresses) => addresses.clone(),
@@ -222,11 +241,7 @@ impl Outbound {
                 DialError::NoAddress => Error::new("dial tcp: the host has no address"),
             })?;
 
-        let tls_stream = TlsConnector::from(config)
-            .connect(name, stream)
-            .await
-            .map_err(|error| Error(trust::describe(&error)))?;
-        Ok((peer, tls_stream))
+        Ok((Some(peer), Box::new(stream)))
     }
 
     fn with_hint(&self, target: &Target, mut message: String) -> String {
@@ -245,6 +260,17 @@ fn post(target: &Target, path: &str, body: &Bytes) -> Result<Request<Body>, Erro
         .header(CONTENT_TYPE, "application/json")
         .body(Body::from(body.clone()))
         .map_err(|error| Error(error.to_string()))
+}
+
+/// Connects through this host's HTTP proxy, if one applies.
+async fn tunnel(host: &str, port: u16) -> Result<Option<Box<dyn Stream>>, Error> {
+    let settings = Settings::current().map_err(|error| Error(error.to_string()))?;
+    let stream = match settings.proxy_for(Variable::HttpsProxy, host, port) {
+        Ok(Some(proxy)) => proxy.tunnel(&settings, host, port).await.map(Some),
+        Ok(None) => Ok(None),
+        Err(error) => Err(error),
+    };
+    stream.map_err(|error| Error(error.to_string()))
 }
 
 /// Avoids the C library's resolver, whose thread would delay shutdown while a name server is unresponsive.

@@ -26,7 +26,8 @@ pub(super) struct Connection {
     trust: Trust,
     /// The name that was resolved to `peer`. `None` for an endpoint.
     host: Option<String>,
-    peer: SocketAddr,
+    /// `None` behind a proxy.
+    peer: Option<SocketAddr>,
 }
 
 #[derive(Debug, Default)]
@@ -47,7 +48,12 @@ struct Idle {
 }
 
 impl Connection {
-    pub(super) fn new(target: &Target, route: &Route, peer: SocketAddr, sender: SendRequest<Body>) -> Self {
+    pub(super) fn new(
+        target: &Target,
+        route: &Route,
+        peer: Option<SocketAddr>,
+        sender: SendRequest<Body>,
+    ) -> Self {
         Self {
             sender,
             authority: target.authority.clone(),
@@ -62,7 +68,7 @@ impl Connection {
 
     fn serves(&self, target: &Target, route: &Route) -> bool {
         let is_current = match route {
-            Route::Endpoints(ready) => ready.contains(&self.peer),
+            Route::Endpoints(ready) => self.peer.is_some_and(|peer| ready.contains(&peer)),
             Route::Host(host, _) => self.host.as_ref() == Some(host),
         };
         is_current && self.authority == target.authority && self.trust == target.trust

@@ -10,10 +10,11 @@ use rustls::{CertificateError, ClientConfig, Error, RootCertStore};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use svcnet_apiserver_auth::pki::common_name;
-use svcnet_tls::{Unverified, client_config, system_roots, verify_chain};
+use svcnet_http_client::internet::trusted_roots;
+use svcnet_tls::{Unverified, client_config, verify_chain};
 
 /// The host's CAs, loaded by the first connection that needs them.
-static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| Arc::new(system_roots()));
+static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| Arc::new(trusted_roots()));
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Trust {

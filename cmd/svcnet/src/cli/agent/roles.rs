@@ -110,6 +110,8 @@ impl Agent<'_> {
         process.spawn("host-addresses", HostAddresses::new(ctx, cluster.dns()).run());
         if self.joined_kubeconfig.is_some() || self.range_source == RangeSource::ThisServer {
             process.spawn("servers", discover_servers(ctx, self.kubeconfig));
+            let recorder = svcnet_host_kubelet::proxy::record(ctx.clone(), cluster.no_proxy());
+            process.spawn("http-proxy", recorder);
         }
 
         if flags.runs(AgentRole::Overlay) {

@@ -21,7 +21,7 @@ use crate::inputs::Inputs;
 use crate::probe::{self, Probe};
 use crate::process::ProcessState;
 use crate::program::{Program, Snapshot, Start};
-use crate::{Files, fallback, files};
+use crate::{Files, fallback, files, proxy};
 
 const PERIOD: Duration = Duration::from_secs(5);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -92,7 +92,7 @@ impl Supervisor {
             Some(_) => Standing::Working,
         };
         let (settings, inputs) = self.desired(start, addresses);
-        let changed = changed_names(start, &settings, &inputs);
+        let changed = changed_names(&self.program, start, &settings, &inputs);
         let observed = Observation {
             process: start.process,
             condition: self.condition(start, standing),
@@ -209,7 +209,7 @@ impl Supervisor {
     }
 }
 
-fn changed_names(start: &Start, settings: &Snapshot, inputs: &Inputs) -> String {
+fn changed_names(program: &Program, start: &Start, settings: &Snapshot, inputs: &Inputs) -> String {
     let mut names = Vec::new();
     if *settings != start.settings {
         names.push(start.settings_file.display().to_string());
@@ -219,6 +219,9 @@ fn changed_names(start: &Start, settings: &Snapshot, inputs: &Inputs) -> String 
         if start.inputs.get(name).is_some_and(|old| old != digest) {
             names.push(name.clone());
         }
+    }
+    if program.unit == Unit::Containerd && proxy::is_outdated(&program.data_dir) {
+        names.push("HTTP proxy".to_string());
     }
     names.join(", ")
 }

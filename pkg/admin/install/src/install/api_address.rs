@@ -1,6 +1,5 @@
 //! Waits until a server of this cluster responds at `--api-address`.
 
-use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -51,7 +50,7 @@ async fn check(address: SocketAddr, data_dir: &Path) -> anyhow::Result<()> {
 /// A client that trusts only the cluster's CA. That of a kubeconfig would fail over to other addresses.
 fn client(address: SocketAddr, data_dir: &Path) -> anyhow::Result<kube::Client> {
     let path = data_dir.join("token");
-    let token = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
+    let token = svcnet_text::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
 
     let hash = token.parse::<JoinToken>()?.ca_hash();
     let mut ca_sha256 = [0; 32];
@@ -74,7 +73,7 @@ mod tests {
     async fn another_device_at_the_address_does_not_count() {
         let dir = tempfile::tempdir().unwrap();
         let token = format!("K10{}::server:secret\n", "a".repeat(64));
-        fs::write(dir.path().join("token"), token).unwrap();
+        std::fs::write(dir.path().join("token"), token).unwrap();
 
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

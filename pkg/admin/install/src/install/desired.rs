@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use svcnet_check::settings::Property;
 use svcnet_programs::{Component, SetId};
 
-use super::InstallRequest;
 use super::etcd::Goal;
 use super::runtime::Selection;
 use super::settings_draft::SettingsDraft;
+use super::{InstallRequest, proxy};
 use crate::host::disk::DesiredFile;
 use crate::host::services::{Init, Unit};
 use crate::host::settings::Settings;
@@ -24,6 +24,8 @@ pub(super) struct Desired {
     pub(super) settings_file: DesiredFile,
     /// The keys that differ from the current settings.
     pub(super) changed_keys: Vec<String>,
+    /// New settings for the proxy and the CAs.
+    pub(super) proxy: Option<proxy::Update>,
     /// The files of the services. There are none without a service manager.
     pub(super) unit_files: Vec<DesiredFile>,
     /// Files that svcnet works without.
@@ -57,6 +59,7 @@ pub(super) fn desired(
     with_kubelet: bool,
     etcd: Option<Goal>,
     selection: &Selection,
+    proxy: Option<proxy::Update>,
 ) -> Desired {
     let has_init = host.init != Init::None;
     let mut units = Vec::new();
@@ -113,6 +116,7 @@ pub(super) fn desired(
         units,
         binary: host.paths.binary(),
         changed_keys,
+        proxy,
         settings: draft.settings,
         settings_file: draft.file,
         optional_files,

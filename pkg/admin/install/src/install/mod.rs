@@ -8,6 +8,7 @@ mod etcd;
 mod observed;
 mod plan;
 mod preflight;
+mod proxy;
 mod rollback;
 mod runtime;
 mod settings_draft;
@@ -25,6 +26,7 @@ use self::etcd::{Etcd, Goal};
 use self::observed::Observed;
 use self::plan::Plan;
 use self::preflight::RangeSource;
+pub(crate) use self::proxy::UPGRADE_VARIABLE;
 use self::settings_draft::SettingsDraft;
 use crate::host::binary::Binary;
 use crate::host::record::Lock;
@@ -198,6 +200,7 @@ async fn prepare(
 ) -> anyhow::Result<PreparedInstall> {
     preflight::check_installation(host, request, binary)?;
 
+    let proxy = proxy::Draft::new(host, request).context("nothing was changed")?;
     let with_kubelet = request.with_kubelet || host.init.is_installed(Unit::Kubelet);
     let draft = SettingsDraft::new(host, request, binary, with_kubelet).await?;
     preflight::check_data_dir(request, &draft).context("nothing was changed")?;
@@ -237,7 +240,19 @@ async fn prepare(
     }
 
     let goal = etcd.as_ref().map(|etcd| etcd.goal);
-    let desired = desired::desired(host, request, draft, with_kubelet, goal, &selection);
+    let desired = desired::desired(
+        host,
+        request,
+        draft,
+        with_kubelet,
+        goal,
+        &selection,
+        proxy.update(),
+    );
+    if with_kubelet && !desired.units.contains(&Unit::Containerd) {
+        proxy.warn_about_own_runtime();
+    }
+
     let observed = Observed::read(host, request, &desired)?;
     let plan = plan::plan(&desired, &observed);
 

@@ -75,6 +75,7 @@ impl Observed {
         }
 
         let mut files = vec![&desired.settings_file];
+        files.extend(desired.proxy.iter().map(|update| &update.file));
         files.extend(&desired.unit_files);
         files.extend(&desired.optional_files);
         if let Some(kubeconfig) = &desired.kubeconfig {

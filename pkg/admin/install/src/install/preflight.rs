@@ -4,6 +4,7 @@ use std::env;
 use std::path::Path;
 
 use anyhow::{Context as _, bail};
+use svcnet_apiserver::KubeconfigAccess;
 use svcnet_check::data_dir;
 use svcnet_model::types::CidrList;
 use svcnet_model::wellknown::{DEFAULT_CLUSTER_CIDR, DEFAULT_SERVICE_CIDR};
@@ -123,6 +124,12 @@ pub(super) fn check_host(
     with_kubelet: bool,
     with_etcd: bool,
 ) -> anyhow::Result<()> {
+    // The server only warns about it.
+    let group = settings.get("write-kubeconfig-group").map(String::from);
+    KubeconfigAccess::new(None, group)
+        .group_id()
+        .context("nothing was changed")?;
+
     let binary = host.own_binary();
     let mut command = binary.command(&["check", "--quiet"]);
     if with_kubelet {

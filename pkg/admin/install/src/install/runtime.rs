@@ -1,6 +1,7 @@
 //! Selects the programs that svcnet provides to a host with a kubelet or etcd, and their source.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use anyhow::bail;
 use svcnet_host_kubelet::host_programs;
@@ -66,6 +67,15 @@ pub(super) async fn select(
     }
 
     match sources.choose(&components, current.as_ref()).await {
+        // A mirror, a bundle or a server may have another build.
+        Ok(Choice::Fetch(offer))
+            if offer.downloads(Component::Kubelet) && mirror(host, request).is_none() && !has_glibc() =>
+        {
+            bail!(
+                "nothing was changed: Kubernetes' build of the kubelet needs glibc, which this host lacks. \
+                 Install your distribution's kubelet first (Alpine: apk add kubelet)"
+            )
+        }
         Ok(Choice::Fetch(offer)) => Ok(Selection {
             components,
             set: Some(offer.id().clone()),
@@ -87,6 +97,11 @@ pub(super) async fn select(
         }
         Err(error) => Err(error.context("nothing was changed")),
     }
+}
+
+fn has_glibc() -> bool {
+    let loaders = ["/lib64/ld-linux-x86-64.so.2", "/lib/ld-linux-aarch64.so.1"];
+    loaders.iter().any(|loader| Path::new(loader).exists())
 }
 
 fn with_etcd(sources: Sources, etcd: &Etcd) -> Sources {

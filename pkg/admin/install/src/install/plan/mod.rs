@@ -126,6 +126,12 @@ fn changes(desired: &Desired, observed: &Observed) -> Vec<FileOperation> {
             keys: desired.changed_keys.clone(),
         });
     }
+    if let Some(update) = &desired.proxy {
+        operations.push(FileOperation::WriteSettings {
+            file: update.file.clone(),
+            keys: update.changes.clone(),
+        });
+    }
 
     if let Some(set) = &desired.runtime
         && observed.runtime.as_ref() != Some(set)

@@ -16,6 +16,7 @@ fn server_with_kubelet() -> Desired {
         settings: Settings::default(),
         settings_file: file("/config", "a: b"),
         changed_keys: vec!["a".to_string()],
+        proxy: None,
         unit_files: vec![file("/unit", "unit")],
         optional_files: vec![file("/completion", "source")],
         kubeconfig: Some(Kubeconfig {
