@@ -426,7 +426,9 @@ fn advertisement(
 fn password_of(secret: &DynamicObject) -> Option<String> {
     let secret: PasswordSecret = serde_json::from_value(secret.data.clone()).ok()?;
     let ByteString(bytes) = secret.data.password;
-    String::from_utf8(bytes).ok().filter(|text| !text.is_empty())
+    // `kubectl create secret --from-file` keeps a byte-order mark.
+    let text = str::from_utf8(&bytes).ok()?.trim_start_matches('\u{feff}');
+    (!text.is_empty()).then(|| text.to_string())
 }
 
 fn deadline_after(timeout: Option<Duration>) -> Option<Instant> {
