@@ -1,5 +1,7 @@
 //! `svcnet check`: finds missing prerequisites and conflicting software on this host.
 
+mod rules;
+
 use std::io::{self, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -21,6 +23,7 @@ use svcnet_runtime::{Status, ops, reported};
 use svcnet_text::terminal;
 use svcnet_why::gather::{LocalNode, block_on};
 
+use super::agent::AgentRole;
 use super::kubelet::HostFlags;
 use super::local_agent::Output;
 use super::{build, exit_code};
@@ -85,6 +88,18 @@ pub(crate) struct Args {
     /// it, otherwise vxlan]
     #[arg(long, value_name = "MODE", conflicts_with = "lab")]
     overlay: Option<Mode>,
+    /// Roles whose nftables rules are not checked, comma-separated
+    #[arg(long, value_name = "ROLES", default_value = "", hide_default_value = true,
+          value_parser = AgentRole::parse_list)]
+    disable: List<AgentRole>,
+    /// Check no nftables rules, for a server that is not a node
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true,
+          default_value = "false", default_missing_value = "true", hide_default_value = true,
+          value_parser = str::parse::<bool>, action = clap::ArgAction::Set)]
+    disable_agent: bool,
+    /// Service implementation to check: nftables, ipvs or userspace
+    #[arg(long, value_name = "MODE", default_value_t)]
+    proxy_mode: svcnet_proxy::Mode,
     /// WireGuard UDP port [default: the local agent's, otherwise 51820]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=65533))]
     wireguard_port: Option<u16>,
@@ -128,7 +143,13 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<ExitC
         svcnet_check::host_at(&locations, &settings, &status, mode, wireguard_port)
     };
 
-    if !args.lab {
+    if args.lab {
+        let pods = DEFAULT_CLUSTER_CIDR.parse()?;
+        findings.extend(rules::samples(&[], svcnet_proxy::Mode::default(), &pods).load());
+    } else {
+        if !args.disable_agent {
+            findings.extend(rules::samples(&args.disable, args.proxy_mode, &ranges.pods).load());
+        }
         if !args.unknown_ranges {
             findings.extend(svcnet_check::ranges_at(&locations, &ranges));
         }

@@ -51,10 +51,10 @@ mod trust;
 mod view;
 mod watches;
 
-pub use bgp::NFT_TABLE as BGP_NFT_TABLE;
 pub use bgp::departure_file;
 #[cfg(any(test, fuzzing))]
 pub use bgp::fuzzing;
+pub use bgp::{NFT_TABLE as BGP_NFT_TABLE, sample_bgp_ruleset};
 pub use compat::*;
 pub use config::{
     Config, DEFAULT_EXCLUDED, DEFAULT_HEARTBEAT_PORT, DEFAULT_INTERVAL, DEFAULT_TIMEOUT, LinkPattern,
@@ -62,7 +62,7 @@ pub use config::{
 };
 pub use desired::NotAnnounced;
 pub use resume::holdings_file;
-pub use rules::TABLE as NFT_TABLE;
+pub use rules::{TABLE as NFT_TABLE, ruleset};
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

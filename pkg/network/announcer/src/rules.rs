@@ -301,7 +301,8 @@ fn element(address: IpAddr) -> (Table, Concat) {
     (Table::new(Family::of(address), TABLE), Concat::new().ip(address))
 }
 
-fn ruleset(family: Family) -> Ruleset {
+/// The table for the announced addresses of a family.
+pub fn ruleset(family: Family) -> Ruleset {
     let (key, with_link): (&'static [DataType], &'static [DataType]) = match family {
         Family::Ip => (&[DataType::Ipv4], &[DataType::Ipv4, DataType::IfName]),
         Family::Ip6 => (&[DataType::Ipv6], &[DataType::Ipv6, DataType::IfName]),

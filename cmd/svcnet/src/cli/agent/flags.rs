@@ -54,6 +54,15 @@ impl AgentRole {
         Self::Ingress,
     ];
 
+    pub(crate) fn parse_list(text: &str) -> anyhow::Result<List<Self>> {
+        parse_list_with(text, parse_role)
+    }
+
+    pub(crate) fn is_enabled(self, disabled: &[Self]) -> bool {
+        let is_implied = self == Self::Announcer && disabled.contains(&Self::LoadBalancer);
+        !(is_implied || disabled.contains(&self))
+    }
+
     /// For a role of [`Self::ON_NODES`], this is also the name of its health component.
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -77,7 +86,7 @@ pub(crate) struct AgentFlags {
     /// Roles to disable, comma-separated: overlay, policy, cni, proxy, dns, announcer, ingress; loadbalancer
     /// to run MetalLB, local-storage to run local-path-provisioner
     #[arg(long, value_name = "ROLES", default_value = "", hide_default_value = true,
-          value_parser = |text: &str| parse_list_with(text, parse_role))]
+          value_parser = AgentRole::parse_list)]
     disable: List<AgentRole>,
     /// How long the local volume of a deleted claim stays in this node's trash; 0 deletes it at once
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = crate::duration::parse)]
@@ -148,8 +157,7 @@ impl AgentFlags {
     }
 
     pub(crate) fn runs(&self, role: AgentRole) -> bool {
-        let is_implied = role == AgentRole::Announcer && self.disable.contains(&AgentRole::LoadBalancer);
-        !(is_implied || self.disable.contains(&role))
+        role.is_enabled(&self.disable)
     }
 
     /// The names of the disabled roles.

@@ -39,7 +39,7 @@ use self::desired::{Address, Desired};
 use self::message::COMMUNITIES_MAX;
 use self::passwords::CachedPasswords;
 use self::reason::NotAdvertised;
-pub use self::rules::TABLE as NFT_TABLE;
+pub use self::rules::{TABLE as NFT_TABLE, sample_bgp_ruleset};
 use self::session::Session;
 use self::stale::StaleKeys;
 pub(crate) use self::tables::{DesiredTable, SharedTable};

@@ -257,6 +257,11 @@ fn ruleset(family: Family, exits: &BTreeSet<String>) -> Ruleset {
     ruleset
 }
 
+/// A table with every kind of rule, for `svcnet check`.
+pub fn sample_bgp_ruleset(family: Family) -> Ruleset {
+    ruleset(family, &["eth0".to_string()].into())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
