@@ -19,6 +19,7 @@ CACHE = Path(os.environ.get("SVCNET_HOSTS_CACHE", REPOSITORY / "target/hosts")).
 RUN_SECONDS_MAX = 2 * 3600
 DEBIAN_RELEASE = "bookworm"
 DEBIAN_PACKAGES = ("systemd", "systemd-sysv", "curl")
+OPENRC_PACKAGES = "openrc sysvinit-core"
 # The programs that the suite runs on this machine, with their Debian packages.
 TOOLS = {
     "busybox": "busybox-static",
@@ -108,9 +109,10 @@ def debian() -> Path:
 
 
 def package_files(name: str) -> list[Path]:
-    """A Debian package, and those of its dependencies that a host lacks."""
+    """Debian packages, separated by spaces, and those of their dependencies that a host lacks."""
     installed = (debian() / "var/lib/dpkg/status").read_text()
-    folder = cached(f"package-{name}", lambda scratch: packages.download(scratch, {name}, installed))
+    names = name.split()
+    folder = cached(f"package-{'-'.join(names)}", lambda scratch: packages.download(scratch, set(names), installed))
     return sorted(folder.glob("debs/*.deb"))
 
 

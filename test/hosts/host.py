@@ -32,6 +32,8 @@ COMMAND_TIMEOUT_SECONDS = 900
 WAIT_SECONDS = float(os.environ.get("SVCNET_HOSTS_TIMEOUT", "300"))
 # systemd powers off when it receives this signal.
 POWER_OFF = signal.SIGRTMIN + 4
+# Debian's other scripts would change what a host shares with this machine, such as /sys, controllers and swap.
+INIT_SCRIPTS = ("halt", "hostname.sh", "rc", "rcS")
 
 
 class Host:
@@ -153,7 +155,10 @@ class Host:
         until(f"{self.name} has booted", self._has_booted, 120, log.read_text)
 
     def shut_down(self) -> None:
-        os.kill(self._pid(), POWER_OFF)
+        if self.runs_openrc:
+            self.attempt("telinit 0")
+        else:
+            os.kill(self._pid(), POWER_OFF)
         self._release()
 
     def cut_power(self) -> None:
@@ -172,6 +177,23 @@ class Host:
             self.cut_power()
         self.install_system()
         self.power_on()
+
+    @property
+    def runs_openrc(self) -> bool:
+        return Path(f"/proc/{self._pid()}/root/run/openrc/softlevel").exists()
+
+    def switch_to_openrc(self) -> None:
+        """Replaces systemd with sysvinit and OpenRC, until the next wipe."""
+        self.run("dpkg --remove systemd-sysv")
+        self.install_package(downloads.OPENRC_PACKAGES)
+        for script in (*self.root.glob("etc/init.d/*"), *self.root.glob("etc/runlevels/*/*")):
+            if script.name not in INIT_SCRIPTS:
+                script.unlink()
+        self.run("sed -i /getty/d /etc/inittab")
+        self.reboot()
+        self.run("dpkg --remove systemd")
+        # The first shutdown creates files of its own.
+        self.reboot()
 
     def disk(self) -> loop_disk.Disk:
         return loop_disk.Disk((self.directory / "disk").resolve(), self.root)
@@ -196,6 +218,9 @@ class Host:
         disk.unmount()
 
     def _has_booted(self) -> bool:
+        if self.runs_openrc:
+            state_dir = Path(f"/proc/{self._pid()}/root/run/openrc")
+            return (state_dir / "softlevel").read_text() == "default" and not (state_dir / "rc.starting").exists()
         if not Path(f"/proc/{self._pid()}/root/run/systemd/private").exists():
             return False
         state = subprocess.run(

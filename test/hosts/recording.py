@@ -31,6 +31,13 @@ ON_HOST = {
     "process": "grep -l '^PPid:.1$' /proc/[0-9]*/status | xargs -r sed -n 's/^Name:.//p'",
     "parameter": "cd /proc/sys && grep -H '' vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops",
 }
+WITH_OPENRC = {
+    "unit file": "rc-update show --verbose | tr -s ' '",
+    "unit": "ls /run/openrc/started",
+    # An idle sysvinit has no children.
+    "process": "grep -lE '^P?Pid:.1$' /proc/[0-9]*/status | xargs -r sed -n 's/^Name:.//p'",
+    "runtime file": "find /run /dev/shm -xdev -path /run/openrc -prune -o -print",
+}
 IN_NETWORK = {
     "link": "ip -oneline link | sed -E 's/^[0-9]+: //; s/@if[0-9]+//; s/ link-netns.*//'",
     "address": "ip -brief address | sed -E 's/@if[0-9]+//' | tr -s ' '",
@@ -48,7 +55,7 @@ def of(host: Host) -> set[str]:
     host.until(HAS_SETTLED_ADDRESS)
 
     lines = set(files(host))
-    for kind, script in ON_HOST.items():
+    for kind, script in (ON_HOST | WITH_OPENRC if host.runs_openrc else ON_HOST).items():
         lines |= {
             f"{kind} {line}"
             for line in command(*host.command("bash", "-e", "-o", "pipefail", "-c", script)).splitlines()

@@ -10,6 +10,9 @@ CHAPTERS = (
     "bad_input",
     "bundle",
     "runtime",
+    "supervision",
+    "shutdown",
+    "openrc",
     "docker",
     "guides",
     "servers",
@@ -17,4 +20,4 @@ CHAPTERS = (
 # These run only when they are named.
 LONG_CHAPTERS = ("mishaps_one", "mishaps_agent", "mishaps_three")
 # The chapters that download etcd.
-WITH_ETCD = frozenset({"bundle", "guides", "servers", "mishaps_three"})
+WITH_ETCD = frozenset({"bundle", "guides", "openrc", "servers", "mishaps_three"})

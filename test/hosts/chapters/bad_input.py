@@ -36,6 +36,10 @@ def tell(world: World) -> None:
         box.run(f"{DOWNLOADS}/svcnet uninstall")
         recording.assert_unchanged(box, before)
 
+    with world.step("no glibc"):
+        install = f"{DOWNLOADS}/svcnet install server --with-kubelet"
+        refused(f"unshare --mount sh -c 'mount --no-mtab -t tmpfs tmpfs /lib64 && {install}'", "needs glibc")
+
     with world.step("no internet"):
         box.port.set_online(False)
         refused(actions.INSTALL, "dl.k8s.io", "bundle")

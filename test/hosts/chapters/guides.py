@@ -76,6 +76,10 @@ def three_servers(world: World, router: Shell, laptop: Shell) -> None:
     shells: dict[str, Shell] = {host.name: partial(on_host, host) for host in servers}
     follow("guide-three-servers.md", shells | {"router": router, "laptop": laptop})
 
+    # Without this NOTIFICATION, the router drops the stopped server only after the time for a graceful restart.
+    session = router("birdc show protocols all s1")
+    assert "Received: Administrative shutdown" in session, session
+
 
 def follow(page: str, machines: dict[str, Shell]) -> None:
     checked = 0
