@@ -11,6 +11,7 @@ CHAPTERS = (
     "bundle",
     "runtime",
     "supervision",
+    "causes",
     "shutdown",
     "openrc",
     "docker",
@@ -20,4 +21,4 @@ CHAPTERS = (
 # These run only when they are named.
 LONG_CHAPTERS = ("mishaps_one", "mishaps_agent", "mishaps_three")
 # The chapters that download etcd.
-WITH_ETCD = frozenset({"bundle", "guides", "openrc", "servers", "mishaps_three"})
+WITH_ETCD = frozenset({"bundle", "causes", "guides", "openrc", "servers", "mishaps_three"})

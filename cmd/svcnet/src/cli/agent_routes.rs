@@ -25,6 +25,7 @@ pub(super) fn serve(
     let routes = &process.routes;
     process.findings.enable(ctx);
     svcnet_status::serve_host_inspection(routes, ctx, cluster_cidrs.clone());
+    super::status::host_inspector::new(&ctx.data_dir).serve(routes);
     routes.add(answers::RULESET, answers::ruleset);
 
     if let Some(proxy) = &proxy {

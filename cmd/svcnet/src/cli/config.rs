@@ -50,6 +50,15 @@ pub(crate) fn run(command: &Command) -> anyhow::Result<()> {
     }
 }
 
+/// Fails if a setting is invalid by itself. Otherwise, returns whether the role would start.
+pub(super) fn check(role: &str, flags: &[OsString]) -> anyhow::Result<Result<(), ConfigError>> {
+    let args = Args {
+        role: role.to_string(),
+        flags: flags.to_vec(),
+    };
+    Ok(parse(&args, FileRequirement::MustExist)?.start_check)
+}
+
 fn set(args: &Args) -> anyhow::Result<()> {
     let settings = parse(args, FileRequirement::MayBeMissing)?;
 

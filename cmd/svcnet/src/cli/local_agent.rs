@@ -34,12 +34,20 @@ pub(super) struct InspectFlags {
     /// Kubeconfig of the API server [default: the first that exists of /etc/svcnet/kubeconfig.yaml, the local
     /// agent's, and ~/.kube/config]
     #[arg(long, value_name = "FILE", env = "KUBECONFIG")]
-    kubeconfig: Option<PathBuf>,
+    pub(super) kubeconfig: Option<PathBuf>,
     #[arg(skip = Installed::load())]
     installed: Installed,
 }
 
 impl InspectFlags {
+    /// See [`Installed::salvage`].
+    pub(super) fn with_salvaged_settings(&self) -> Self {
+        Self {
+            installed: self.installed.clone().salvage(),
+            ..self.clone()
+        }
+    }
+
     /// The configured data directory. A running agent reports its own.
     pub(super) fn data_dir(&self) -> PathBuf {
         self.installed.data_dir()

@@ -1,14 +1,17 @@
 //! `svcnet status`: the health of this host and its cluster.
 
+pub(super) mod host_inspector;
+
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use svcnet_status::{ClusterStatus, HostStatus};
+use svcnet_status::{ClusterStatus, HostStatus, LocalHost};
 use svcnet_text::terminal;
 
 use super::local_agent::{InspectFlags, Output};
 use super::{build, exit_code};
+use crate::settings::Installed;
 
 /// Show the health of this host's roles and of the cluster's nodes, Services and routes
 ///
@@ -34,48 +37,56 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
-    let data_dir = args.data_dir.clone().unwrap_or_else(|| args.inspect.data_dir());
+    let inspect = args.inspect.with_salvaged_settings();
+    let data_dir = args.data_dir.clone().unwrap_or_else(|| inspect.data_dir());
     if args.watch {
-        return build::watch_status(&args.inspect, args.output, &data_dir).map(|()| ExitCode::SUCCESS);
+        return build::watch_status(&inspect, args.output, &data_dir).map(|()| ExitCode::SUCCESS);
     }
-    if args.data_dir.is_none() && svcnet_check::data_dir::require_present(&data_dir).is_ok() {
-        args.inspect.require_cluster()?;
+
+    let host = HostStatus::read(inspect.metrics_bind_address);
+    let local = match args.node {
+        Some(_) => LocalHost::default(),
+        None => host_inspector::new(&data_dir).read(&host, inspect.kubeconfig.as_deref()),
+    };
+    if !local.is_installed() {
+        // On an installed host, this is a finding. Other users usually may not read the file.
+        if let Some(problem) = Installed::load().problem()
+            && nix::unistd::geteuid().is_root()
+        {
+            eprintln!("svcnet: warning: ignoring invalid settings: {problem}");
+        }
+        if args.data_dir.is_none() && svcnet_check::data_dir::require_present(&data_dir).is_ok() {
+            inspect.require_cluster()?;
+        }
     }
 
     // A closed standard output does not change the exit status.
     let mut out = terminal::stdout();
-    let host = HostStatus::read(args.inspect.metrics_bind_address);
 
-    // The host's status is printed without waiting for the other nodes' agents. Only the headline about a
-    // lost quorum precedes it.
-    let prints_host_first = args.output == Output::Text && args.node.is_none() && host.has_answered();
-    let mut has_headline = false;
-    let cluster = ClusterStatus::read_with_headline(
+    // Unless the host has a fault, its status is printed without waiting for the other nodes' agents. Only
+    // the headline about a lost quorum precedes it.
+    let prints_host_first =
+        args.output == Output::Text && args.node.is_none() && host.has_answered() && !local.has_faults();
+    let cluster = ClusterStatus::read_with_host(
         &host,
+        &local,
         args.node.as_deref(),
         &data_dir,
-        |data_dir| args.inspect.kubeconfig(data_dir),
+        |data_dir| inspect.kubeconfig(data_dir),
         |headline| {
-            has_headline = !headline.is_empty();
-            if args.output == Output::Text {
-                _ = write!(out, "{headline}");
-            }
             if prints_host_first {
-                _ = write!(out, "{}", host_text(&host, has_headline));
+                _ = write!(out, "{headline}{}", host_text(&host, !headline.is_empty()));
             }
         },
     );
 
-    let selected_host = cluster.host(&host);
-    _ = match (args.output, selected_host) {
-        (Output::Json, _) => writeln!(out, "{}", svcnet_status::json(&host, &cluster)?),
-        (Output::Text, Some(selected_host)) if !prints_host_first => {
-            write!(out, "{}{cluster}", host_text(selected_host, has_headline))
-        }
-        (Output::Text, Some(_)) => write!(out, "{cluster}"),
-        (Output::Text, None) => write!(out, "{}", cluster.to_string().trim_start()),
+    _ = match args.output {
+        Output::Json => writeln!(out, "{}", svcnet_status::json(&host, &cluster)?),
+        Output::Text if prints_host_first => write!(out, "{cluster}"),
+        Output::Text => write!(out, "{}", cluster.text(&host)),
     };
 
+    let selected_host = cluster.host(&host);
     Ok(exit_code(
         selected_host.is_none_or(HostStatus::is_healthy) && cluster.is_healthy(),
     ))

@@ -58,13 +58,26 @@ impl File {
         requirement: FileRequirement,
         default_path: fn() -> Result<PathBuf, ConfigError>,
     ) -> Result<Self, ConfigError> {
-        let name = find_config_path(args).or_else(|| std::env::var_os("SVCNET_CONFIG").map(PathBuf::from));
-        match name {
+        match named_path(args) {
             Some(path) => Ok(Self {
                 is_named: true,
                 ..Self::read(path, requirement)?
             }),
             None => Self::read(default_path()?, FileRequirement::MayBeMissing),
+        }
+    }
+
+    /// Reads those lines of this host's file that are valid by themselves.
+    pub(super) fn salvage(args: &[OsString]) -> Self {
+        let path = named_path(args)
+            .or_else(|| installed_path().ok())
+            .unwrap_or_else(|| DEFAULT_FILE.into());
+        let text = svcnet_text::read_lossy(&path).unwrap_or_default();
+        let lines = text.lines().filter_map(|line| Self::parse(&path, line).ok());
+        Self {
+            values: lines.flat_map(|line| line.values).collect(),
+            path,
+            is_named: false,
         }
     }
 
@@ -119,6 +132,10 @@ impl File {
             Err(ConfigError(problems))
         }
     }
+}
+
+fn named_path(args: &[OsString]) -> Option<PathBuf> {
+    find_config_path(args).or_else(|| std::env::var_os("SVCNET_CONFIG").map(PathBuf::from))
 }
 
 /// The file that this host's services read, which `svcnet install --config` may have chosen.

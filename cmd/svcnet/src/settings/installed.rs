@@ -15,6 +15,7 @@ use svcnet_api::wellknown::{DEFAULT_DATA_DIR, DEFAULT_KUBECONFIG, DEFAULT_RUN_DI
 use svcnet_apiserver::admin_kubeconfig;
 use svcnet_check::settings::{self, Property};
 use svcnet_host_kubelet::launch::DEFAULT_SETTINGS_FILE;
+use svcnet_status::HostSettings;
 
 use super::file::{ConfigError, File, FileRequirement, installed_path};
 use super::other_cluster::{data_dir_of, is_data_dir_of, remove_cluster_state};
@@ -43,6 +44,26 @@ impl Installed {
                 ..Self::default()
             },
         }
+    }
+
+    /// Uses the valid lines of an invalid file, so that `svcnet status` finds the data directory and the agent.
+    pub(crate) fn salvage(self) -> Self {
+        if self.problems.is_empty() {
+            return self;
+        }
+        Self::new(Ok(File::salvage(&Vec::from_iter(env::args_os()))))
+    }
+
+    pub(crate) fn for_status(&self) -> HostSettings {
+        let mut found = HostSettings::default();
+        found.file.clone_from(&self.file.path);
+        found.data_dir = self.data_dir();
+        found.run_dir = self.run_dir();
+        found.values = settings::names()
+            .filter(|key| !Property::Secret.applies_to(key))
+            .filter_map(|key| Some((key.to_string(), self.value(key)?.into_string().ok()?)))
+            .collect();
+        found
     }
 
     /// The reason why built-in defaults stand in for settings.
@@ -134,6 +155,9 @@ pub(super) fn set_defaults(
     }
 
     let mut installed = load();
+    if path == ["status"] {
+        installed = installed.salvage();
+    }
     let file = &mut installed.file;
     if let Some(dir) = data_dir
         && !is_data_dir_of(file, dir)
