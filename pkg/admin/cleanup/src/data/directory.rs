@@ -17,7 +17,7 @@ use crate::names::{is_managed, state_file};
 const USER_FOLDERS: [&str; 3] = ["images", "manifests", "releases"];
 const CONTAINERD: &str = "containerd";
 const CONTAINERD_DATABASE: &str = "io.containerd.metadata.v1.bolt";
-const CONTAINERD_FILES: [&str; 2] = ["config.toml", "registries.yaml"];
+const CONTAINERD_FILES: [&str; 3] = ["config.toml", "registries.yaml", "working-settings.json"];
 const ETCD: &str = "etcd";
 
 pub(super) fn plan(data: &Data, plan: &mut DataPlan) -> anyhow::Result<()> {

@@ -90,7 +90,8 @@ fn nothing_of_svcnet_remains() {
     host.add_volume("volumes/pvc-1_a_b");
     host.write(
         "data/store.before-1/db data/.token.tmp data/before-upgrade-svcnet-1-2.snapshot data/etcd/service \
-         data/etcd/data/db data/containerd/root/a data/containerd/config.toml data/kubelet/serving.pem",
+         data/etcd/data/db data/containerd/root/a data/containerd/config.toml data/kubelet/serving.pem \
+         data/containerd/working-settings.json data/kubelet/working-settings.json",
     );
     for folder in ["data/images", "data/manifests", "data/snapshots"] {
         fs::create_dir(host.path(folder)).unwrap();
