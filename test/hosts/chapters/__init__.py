@@ -14,6 +14,7 @@ CHAPTERS = (
     "causes",
     "shutdown",
     "openrc",
+    "proxy",
     "docker",
     "guides",
     "servers",
