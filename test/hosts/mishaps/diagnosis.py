@@ -41,6 +41,11 @@ def named_causes(node: Node) -> list[Object]:
         findings = json.loads(output)["findings"]
     except ValueError as error:
         raise RuntimeError(f"status prints no JSON: {node.host.attempt('svcnet status').stdout}") from error
+
+    for finding in findings:
+        # The name of the node may be on a missing disk.
+        if finding.get("node") == "this host":
+            finding["node"] = node.node
     return [
         finding
         for finding in findings

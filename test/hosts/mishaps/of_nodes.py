@@ -190,15 +190,15 @@ class Hung(Stopped):
 
 
 class Edit(OfNode):
-    """A settings file gets a bad line. Only the kubelet itself can tell that the `gate` does not exist."""
+    """A settings file gets a bad line. Only the kubelet itself can tell that the `reserve` exceeds the disk."""
 
     KIND = "edit"
-    VARIANTS: ClassVar[dict[str, float]] = {"config": 4, "kubelet": 4, "gate": 1, "registries": 4, "proxy": 2}
+    VARIANTS: ClassVar[dict[str, float]] = {"config": 4, "kubelet": 4, "reserve": 1, "registries": 4, "proxy": 2}
     # The file, the line and the finding.
     SLIPS: ClassVar = {
         "config": ("config.yaml", "tls-san: [unclosed", "ConfigInvalid"),
         "kubelet": ("kubelet.yaml", "evictionHard: {memory.available: 200MB}", "KubeletSettingsInvalid"),
-        "gate": ("kubelet.yaml", "featureGates: {NoSuchGate: true}", "KubeletSettingsInvalid"),
+        "reserve": ("kubelet.yaml", "systemReserved: {ephemeral-storage: 9Pi}", "KubeletSettingsInvalid"),
         "registries": ("registries.yaml", "mirror: {docker.io: {endpoint: [localhost]}}", "RegistriesInvalid"),
         "proxy": ("proxy.env", "HTTPS_PROXY proxy.example.com", "ConfigInvalid"),
     }

@@ -44,7 +44,7 @@ class Key(OfObjects):
             if self.cluster.has_etcd:
                 self.server.run("svcnet token revoke server")
             for server in self.cluster.servers:
-                server.restart_kubelet()
+                server.wait_for_kubelet()
         if self.variant != "encryption":
             return
 

@@ -13,7 +13,7 @@ from mishaps.node import Node
 
 # Some of the user's files have names like svcnet's own.
 IN_DATA = ["notes.txt", "store-plans/2024.txt", "manifests/README.txt", "images/README.md", "snapshots/beach.jpg"]
-IN_VOLUMES = ["photos/cat.jpg", "pvc-00000000-0000-4000-8000-000000000000_shop_old/table"]
+IN_VOLUMES = ["photos/cat.jpg", "pvc-00000000-0000-4000-8000-000000000000_shop_old-{server}/table"]
 IN_SNAPSHOTS = ["taxes.pdf", "scheduled-s1-20200101T000000Z.snapshot.kept"]
 TRIAL = "/opt/trial"
 ON_SYSTEM = ["etc/svcnet/notes.txt", "opt/trial/notes.txt", "opt/trial/manifests/README.txt"]
@@ -26,7 +26,7 @@ class Server(Node):
         self.application = Application(self.host, self.api)
 
         self.data = Drive(self.host, "data", "svcnet", IN_DATA)
-        self.volumes = Drive(self.host, "volumes", "", IN_VOLUMES)
+        self.volumes = Drive(self.host, "volumes", "", [file.format(server=name) for file in IN_VOLUMES])
         self.snapshots = Drive(self.host, "snapshots", "svcnet", IN_SNAPSHOTS)
         self.drives = {drive.name: drive for drive in (self.data, self.volumes, self.snapshots)}
         self.user_files = UserFiles(self.host.root, ON_SYSTEM)
@@ -86,9 +86,8 @@ class Server(Node):
     def start(self) -> None:
         self.run("systemctl start svcnet-containerd svcnet-server svcnet-kubelet")
 
-    def restart_kubelet(self) -> None:
+    def wait_for_kubelet(self) -> None:
         """Pods outlive a kubelet that is locked out, so this checks that it and the API trust each other."""
-        self.run("systemctl try-restart svcnet-kubelet")
         request = f"kubectl get --raw /api/v1/nodes/{self.node}/proxy/healthz"
         wait_until(f"the kubelet of {self.name} answers", lambda: self.run(request), interval=1)
 
