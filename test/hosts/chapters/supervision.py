@@ -81,6 +81,15 @@ def tell(world: World) -> None:
         box.run(f"systemctl start {KUBELET}")
         wait_for_max_pods(box, 70)
 
+    with world.step("postpone a restart while config.yaml is invalid"):
+        kubelet = process(box, KUBELET)
+        box.run("echo 'no-such-key: 1' >>/etc/svcnet/config.yaml")
+        box.write(SETTINGS, "maxPods: 75\n")
+        box.until("journalctl --unit svcnet-server", "but could not start")
+        assert process(box, KUBELET) == kubelet
+        box.run("sed -i /no-such-key/d /etc/svcnet/config.yaml")
+        wait_for_max_pods(box, 75)
+
     with world.step("start with new settings on a full disk"):
         box.run(f"systemctl stop {KUBELET} {CONTAINERD}")
         box.write(SETTINGS, "maxPods: 80\n")

@@ -190,9 +190,6 @@ impl<'a> Check<'a> {
         if self.get("enableSystemLogQuery") == true && self.get("enableSystemLogHandler") == false {
             self.add("enableSystemLogQuery needs enableSystemLogHandler: true");
         }
-        if self.text("tlsCertFile").is_some() != self.text("tlsPrivateKeyFile").is_some() {
-            self.add("tlsCertFile and tlsPrivateKeyFile must be set together");
-        }
     }
 
     fn eviction(&mut self) {

@@ -26,10 +26,14 @@ use crate::{Files, fallback, files, proxy};
 const PERIOD: Duration = Duration::from_secs(5);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// Fails if config.yaml is invalid, in which case the launchers would exit.
+type ConfigCheck = fn() -> anyhow::Result<()>;
+
 /// Supervises both programs until shutdown. `addresses` returns the node's current addresses.
 pub fn run(
     ctx: &Context,
     addresses: fn(&Health) -> Vec<IpAddr>,
+    check_config: ConfigCheck,
 ) -> impl Future<Output = Result<(), Infallible>> + use<> {
     let kubelet = Program::new(Unit::Kubelet, &ctx.data_dir, &ctx.run_dir);
     let containerd = Program::new(Unit::Containerd, &ctx.data_dir, Path::new(STATE_DIR));
@@ -39,8 +43,8 @@ pub fn run(
     async move {
         let both = async {
             tokio::join!(
-                supervise(kubelet, &health, addresses),
-                supervise(containerd, &health, |_| Vec::new())
+                supervise(kubelet, &health, addresses, check_config),
+                supervise(containerd, &health, |_| Vec::new(), check_config)
             )
         };
         shutdown.run_until_cancelled(both).await;
@@ -48,8 +52,13 @@ pub fn run(
     }
 }
 
-async fn supervise(program: Program, health: &Health, addresses: fn(&Health) -> Vec<IpAddr>) {
-    let mut supervisor = Supervisor::new(program.clone());
+async fn supervise(
+    program: Program,
+    health: &Health,
+    addresses: fn(&Health) -> Vec<IpAddr>,
+    check_config: ConfigCheck,
+) {
+    let mut supervisor = Supervisor::new(program.clone(), check_config);
     let mut ticks = ticks::every(PERIOD);
     loop {
         ticks.tick().await;
@@ -62,12 +71,15 @@ async fn supervise(program: Program, health: &Health, addresses: fn(&Health) -> 
             supervisor.step(&start, &addresses);
             supervisor
         });
-        supervisor = step.await.unwrap_or_else(|_| Supervisor::new(program.clone()));
+        supervisor = step
+            .await
+            .unwrap_or_else(|_| Supervisor::new(program.clone(), check_config));
     }
 }
 
 struct Supervisor {
     program: Program,
+    check_config: ConfigCheck,
     history: History,
     /// The last messages, which are not logged again.
     input_error: Option<String>,
@@ -75,9 +87,10 @@ struct Supervisor {
 }
 
 impl Supervisor {
-    fn new(program: Program) -> Self {
+    fn new(program: Program, check_config: ConfigCheck) -> Self {
         Self {
             program,
+            check_config,
             history: History::default(),
             input_error: None,
             action_error: None,
@@ -200,6 +213,8 @@ impl Supervisor {
         let service = self.program.unit;
         // A suspended process would not handle SIGTERM.
         start.process.resume();
+        (self.check_config)()
+            .with_context(|| format!("it needs a restart ({reason}), but could not start"))?;
         ensure!(
             Init::detect().try_restart(service)?,
             "it needs a restart ({reason}), but does not run as a service"
