@@ -78,7 +78,12 @@ fn mount(spec: &mut Value) {
 
     let mut is_used = false;
     for list in ["containers", "initContainers"] {
-        for container in spec[list].as_array_mut().into_iter().flatten() {
+        for container in spec
+            .get_mut(list)
+            .and_then(Value::as_array_mut)
+            .into_iter()
+            .flatten()
+        {
             if container
                 .list("volumeMounts")
                 .iter()
@@ -124,6 +129,13 @@ fn push(object: &mut Value, field: &str, item: Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_missing_list_does_not_become_null() {
+        let mut spec = json!({"containers": [{"name": "c"}]});
+        mount(&mut spec);
+        assert_eq!(spec.get("initContainers"), None);
+    }
 
     #[test]
     fn containers_get_the_token_unless_they_have_another_volume_there() {
