@@ -21,7 +21,7 @@ def container(file: str, word: str = "term", before: str = ":", seconds: int = 0
     script = f"trap 'sleep {seconds}; echo {word} >>{FOLDER}/{file}; exit 0' TERM; {before}; sleep 9999 & wait"
     return {
         "name": word,
-        "image": "busybox",
+        "image": "nginx",
         "imagePullPolicy": "IfNotPresent",
         "command": ["sh", "-c", script],
         "volumeMounts": [{"name": "records", "mountPath": FOLDER}],

@@ -54,13 +54,13 @@ impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Pods(_, pods, _) => {
-                let names: Vec<String> = pods
-                    .iter()
-                    .take(PODS_SHOWN_MAX)
-                    .map(ToString::to_string)
-                    .collect();
+                let mut names: Vec<String> = pods.iter().map(ToString::to_string).collect();
+                // After a reboot, a pod also has its previous sandbox.
+                names.dedup();
+                let count = names.len();
+                names.truncate(PODS_SHOWN_MAX);
                 write!(f, "stop pods {}", names.join(", "))?;
-                match pods.len() - names.len() {
+                match count - names.len() {
                     0 => Ok(()),
                     more => write!(f, " and {more} more"),
                 }

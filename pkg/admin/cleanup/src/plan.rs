@@ -418,6 +418,11 @@ fn run_files(run_dirs: &BTreeSet<PathBuf>) -> Vec<PathBuf> {
     files.extend(run_dirs.iter().map(|dir| svcnet_announcer::holdings_file(dir)));
     files.extend(run_dirs.iter().map(|dir| svcnet_announcer::departure_file(dir)));
     files.extend(run_dirs.iter().map(|dir| svcnet_ports::fallback_file(dir)));
+    files.extend(
+        run_dirs
+            .iter()
+            .flat_map(|dir| svcnet_host_kubelet::launch::run_files(dir)),
+    );
     files.retain(|file| file.exists());
 
     files.extend(run_dirs.iter().flat_map(|dir| role_files(dir)));

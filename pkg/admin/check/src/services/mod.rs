@@ -247,7 +247,10 @@ impl Init {
     pub fn reload(self) -> anyhow::Result<()> {
         match self {
             Self::Systemd => run("systemctl", &["daemon-reload"]),
-            Self::OpenRc | Self::None => Ok(()),
+            // OpenRC notices a script only if it is newer than its cache, which fails with a wrong clock. It
+            // would then not stop the service at shutdown.
+            Self::OpenRc => run("rc-update", &["--update"]),
+            Self::None => Ok(()),
         }
     }
 }

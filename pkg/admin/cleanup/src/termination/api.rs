@@ -28,7 +28,8 @@ struct Object {
 pub(super) struct Spec {
     priority: i32,
     restart_policy: Option<RestartPolicy>,
-    init_containers: Vec<InitContainer>,
+    /// Earlier releases stored null here.
+    init_containers: Option<Vec<InitContainer>>,
 }
 
 #[derive(Deserialize)]
@@ -55,7 +56,7 @@ impl Spec {
     }
 
     pub(super) fn sidecar_position(&self, name: &str) -> Option<usize> {
-        self.init_containers.iter().position(|container| {
+        self.init_containers.iter().flatten().position(|container| {
             container.name == name && container.restart_policy == Some(RestartPolicy::Always)
         })
     }

@@ -346,6 +346,22 @@ fn report(host: &Host, request: &InstallRequest, prepared: &PreparedInstall) {
     if desired.etcd.is_some() {
         print_line("  svcnet token create --role server               # prints the line that adds a server");
     }
+
+    let settings = &desired.settings;
+    if settings
+        .text("write-kubeconfig-group")
+        .or(settings.text("write-kubeconfig-mode"))
+        .is_none()
+    {
+        print_line(
+            "Only root has access. For other users: svcnet install server --write-kubeconfig-group GROUP",
+        );
+    } else {
+        print_line(format_args!(
+            "Without root: export KUBECONFIG={}",
+            settings.admin_kubeconfig().display()
+        ));
+    }
 }
 
 /// Installs only the binary and its completion, for labs.

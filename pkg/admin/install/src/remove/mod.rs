@@ -164,6 +164,7 @@ fn settings_files(host: &Host) -> Vec<PathBuf> {
         svcnet_files::temporary_path(Path::new(DEFAULT_KUBECONFIG)),
         svcnet_files::temporary_path(config),
         config.clone(),
+        svcnet_http_client::internet::SETTINGS_FILE.into(),
     ];
     files.retain(|path| disk::exists(path));
     files
