@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use nix::errno::Errno;
 use svcnet_netlink::netns::NetNs;
 use svcnet_netlink::nft::{self, Batch, Ruleset, Socket};
 
@@ -74,9 +75,13 @@ impl Samples {
 
 /// Explains why the kernel has rejected a batch.
 pub(crate) fn explain(socket: &mut Socket, batch: Batch, error: &nft::Error) -> String {
+    if error.errno() == Some(Errno::EPERM) {
+        return format!("{error}; svcnet needs CAP_NET_ADMIN, and for some rules a privileged container");
+    }
+
     let missing = socket.missing_options(batch);
     if missing.is_empty() {
-        format!("{error}; svcnet needs CAP_NET_ADMIN and a supported kernel (docs/requirements.md)")
+        format!("{error}; svcnet needs a supported kernel (docs/requirements.md)")
     } else {
         Kernel::read().explain_missing(&missing)
     }

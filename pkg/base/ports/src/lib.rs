@@ -10,6 +10,7 @@
 //! | `claim`, `ledger` | the requests, and the state |
 //! | `decide` | assigns the ports to claims (pure) |
 //! | `sockets`, `scanner` | the host's listeners, and which of them belong to programs |
+//! | `loopback` | whether the kernel allows serving ports on `::1` |
 //! | `storage` | the ledger's file |
 //! | `arbiter` | applies the rules whenever a claim or a listener changes |
 //! | `events`, `admin` | Events of waiting objects; `svcnet ports` |
@@ -20,6 +21,7 @@ mod claim;
 mod decide;
 mod events;
 mod ledger;
+pub mod loopback;
 mod scanner;
 mod sockets;
 mod storage;

@@ -111,3 +111,22 @@ fn a_gateway_in_the_service_range_stays_reachable() {
         !rules.ok
     });
 }
+
+/// As in an unprivileged LXC container, where recent kernels refuse some rules.
+#[test]
+fn the_required_rules_load_in_a_user_namespace() {
+    let output = std::process::Command::new("unshare")
+        .args(["--map-root-user", "--net"])
+        .arg(svcnet_e2e::binary())
+        .args(["check", "--cluster-cidr=10.244.0.0/16,fd00:10:244::/56"])
+        .output()
+        .unwrap();
+
+    let text = String::from_utf8_lossy(&output.stdout);
+    let findings: Vec<&str> = text
+        .lines()
+        .filter(|line| line.contains("nftables rules  "))
+        .collect();
+    assert!(!findings.is_empty(), "{output:?}");
+    assert!(!findings.iter().any(|line| line.starts_with("MISSING")), "{text}");
+}

@@ -5,6 +5,7 @@ use svcnet_api::types::CidrList;
 use svcnet_check::rules::Need::{IfSupported, Optional, Required};
 use svcnet_check::rules::Samples;
 use svcnet_netlink::nft::Family;
+use svcnet_ports::loopback::can_rewrite_addresses;
 use svcnet_proxy::{Mode, ipvs, nftables, uplinks};
 
 use crate::cli::agent::AgentRole;
@@ -69,9 +70,16 @@ fn add_proxy(samples: &mut Samples, mode: Mode, pods: &[IpNet]) {
 
         // Mode ipvs falls back to nftables, and a ConfigMap can select either at any time.
         samples.add(feature, need, nftables::sample_rules(family, pods));
-        samples.add_ruleset(feature, need, &ipvs::sample_ruleset(family, pods));
+        // IPVS is unavailable in a user namespace anyway.
+        if can_rewrite_addresses() {
+            samples.add_ruleset(feature, need, &ipvs::sample_ruleset(family, pods));
+        }
         if is_used {
-            samples.add_ruleset(feature, need, &uplinks::sample_ruleset(family));
+            samples.add_ruleset(
+                "several uplinks and ports on ::1",
+                Optional,
+                &uplinks::sample_ruleset(family),
+            );
             samples.add(
                 "source hashing and IPv6 session affinity",
                 Optional,

@@ -24,6 +24,7 @@ use svcnet_netlink::nft::{
     Chain, ChainKind, Concat, Contents, DataType, ElementKey, Family, Field, Fields, Hook, MapOf,
     PRIORITY_DSTNAT, PRIORITY_RAW, PRIORITY_SRCNAT, Rule, Ruleset, Set, Table, Value, Verdict,
 };
+use svcnet_ports::loopback::can_rewrite_addresses;
 
 use super::{Frontend, Ports, Target};
 
@@ -187,6 +188,7 @@ fn add_loopback_rules(ruleset: Ruleset, family: Family) -> Ruleset {
                 .rule(guard.comment("no access to loopback from containers"))
         }
 
+        Family::Ip6 if !can_rewrite_addresses() => ruleset,
         Family::Ip6 => {
             let local = IpNet::from(IpAddr::from(Ipv6Addr::LOCALHOST));
             let source = IpNet::from(IpAddr::from(LOOPBACK_SOURCE));

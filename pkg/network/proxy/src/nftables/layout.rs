@@ -28,6 +28,7 @@ use svcnet_netlink::nft::DataType::ClassId;
 use svcnet_netlink::nft::{
     Chain, ChainKind, Family, Field, Hook, MapOf, PRIORITY_DSTNAT, PRIORITY_SRCNAT, Rule, Ruleset, Set, Table,
 };
+use svcnet_ports::loopback::can_rewrite_addresses;
 
 use super::elements::{FrontendKind, List, SetId};
 use super::shared_chain::{Pool, clear, policy_removed_rule, to_endpoint};
@@ -53,6 +54,8 @@ pub(crate) struct Networks {
     pub(crate) node_ports: Option<Vec<IpNet>>,
     /// This node's pod CIDRs. The links of the overlay have the first address of each.
     pub(crate) own_pods: Vec<IpNet>,
+    /// Whether the kernel refuses the rules for `::1`.
+    pub(crate) omits_ipv6_loopback: bool,
 }
 
 impl Networks {
@@ -63,6 +66,7 @@ impl Networks {
             services: pods.to_vec(),
             node_ports: None,
             own_pods: pods.to_vec(),
+            omits_ipv6_loopback: !can_rewrite_addresses(),
         }
     }
 
@@ -76,6 +80,10 @@ impl Networks {
 
     /// Whether node ports are served on `::1`.
     pub(crate) fn serves_ipv6_loopback(&self) -> bool {
+        if self.omits_ipv6_loopback {
+            return false;
+        }
+
         let loopback = IpAddr::from(Ipv6Addr::LOCALHOST);
         self.node_ports
             .as_ref()

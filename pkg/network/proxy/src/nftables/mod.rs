@@ -34,6 +34,7 @@ use nix::errno::Errno;
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::local::LocalFor;
 use svcnet_netlink::nft::{Batch, Error, Event, Family, Fields, Listing, Socket, Table, Watch};
+use svcnet_ports::loopback::can_rewrite_addresses;
 
 pub use crate::compat::nftables::*;
 pub use affinity::KnownClient;
@@ -104,6 +105,7 @@ impl Nftables {
             networks: Networks {
                 pods: pod_networks.to_vec(),
                 services: service_networks.to_vec(),
+                omits_ipv6_loopback: !can_rewrite_addresses(),
                 ..Networks::default()
             },
             state: State::default(),
