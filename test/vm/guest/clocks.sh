@@ -15,6 +15,7 @@ export XDG_RUNTIME_DIR=/run
 step() { date -s "@$(($(date +%s) + $1))" >/dev/null; }
 # start ROLE ARGUMENT…
 start() {
+  rm -f /tmp/svcnet.log
   svcnet "$@" --node-name="m$number" --node-ip="172.30.0.1$number" --disable=ingress >/tmp/svcnet.log 2>&1 &
   process=$!
 }
@@ -38,13 +39,14 @@ skew() { m2 date -s "@$(($(date +%s) + $1))" >/dev/null; }
 agent() { m2 start agent --server https://172.30.0.11:6443 "$@"; }
 agent_logs() { sleep 1; m2 cat /tmp/svcnet.log | grep "$1"; }
 join() {
-  agent --lab-pods=clocks --token "$(svcnet token create --role join --node m2 | grep -o "K10[^ ]*" | head -n 1)"
+  agent --lab-pods=clocks --token "$(svcnet token create --role join --node m2 2>/dev/null | grep -o "K10[^ ]*" | head -n 1)"
   until_true "m2 has joined" agent_logs "joined the cluster"
 }
 answers() { timeout 10 wget -qO- http://10.96.0.80 | grep "Version: $1"; }
 findings() { sleep 2; svcnet status >/tmp/status.log 2>&1 || true; cat /tmp/status.log; }
-reports_skew() { findings | grep ClockSkew | grep m2 | grep "$1"; }
-reports_no_clock() { findings | grep m2 && ! grep Clock /tmp/status.log; }
+reports_skew() { findings | grep "m2: its clock is about .* $1"; }
+# Clocks that count instructions drift apart.
+reports_no_clock() { skew 0; findings | grep m2 && ! grep -iw clock /tmp/status.log; }
 
 # roll_out VERSION
 roll_out() {
@@ -82,7 +84,7 @@ roll_out v1
 kubectl logs deployment/shop >/dev/null 2>/tmp/kubectl.log
 until_true "status reports that m2 is behind" reports_skew behind
 say "$(cat /tmp/until)"
-lacks "the status" "$(cat /tmp/status.log)" NodeNotReady
+lacks "the status" "$(svcnet status -o json)" NodeNotReady
 
 m2 stop
 skew $DAY
@@ -114,9 +116,11 @@ lacks "the log of m2" "$(m2 cat /tmp/svcnet.log)" "token create"
 m2 stop
 agent
 until_true "status reports that m2 is ahead" reports_skew ahead
-until_true "m2 is ready" agent_logs "ready"
+until_true "m2 runs its roles" agent_logs "peer is up"
 sleep 10
 lacks "the log of m2" "$(m2 cat /tmp/svcnet.log)" "renewed the"
+cached_until=$(m2 svcnet kubelet-credentials /var/lib/svcnet/agent/kubeconfig.yaml | sed 's/.*"expirationTimestamp":"\([^T]*\).*/\1/')
+[ "$(date -d "$cached_until" +%s)" -le $(($(date +%s) + 365 * DAY)) ] || fail "a kubelet would cache its certificate until $cached_until"
 
 stop
 lacks "the status of m2 without a server" "$(m2 svcnet status)" "token create"
