@@ -8,7 +8,11 @@ from mishaps.diagnosis import Cause
 from mishaps.node import Node
 from mishaps.server import Server
 
-MISSING_DISK = {"data": "DataDirectoryMissing", "volumes": "VolumeDiskMissing", "snapshots": "SnapshotFailed"}
+MISSING_DISK = {
+    "data": ("DataDirectoryMissing",),
+    "volumes": ("VolumeDiskMissing",),
+    "snapshots": ("DiskUnavailable", "SnapshotFailed"),
+}
 
 
 class Layer(enum.IntEnum):
@@ -89,7 +93,7 @@ class Mishap:
         return Cause(self.node, ("NodeNotReady", "AgentDown"), witness=self.cluster.peer(self.server))
 
     def loss_of(self, drive: str) -> Cause:
-        return Cause(self.node, (MISSING_DISK[drive],))
+        return Cause(self.node, MISSING_DISK[drive])
 
     def recover(self) -> None:
         """Does what the manual or a message of svcnet says."""
