@@ -73,10 +73,12 @@ fn install_tools(host: &Host) {
         "curl",
         "id",
         "mktemp",
+        "mv",
         "rm",
         "sh",
         "sha256sum",
         "sleep",
+        "wc",
     ] {
         let found = host.run("which", &[tool]);
         symlink(found.text(), bin.join(tool)).unwrap();
