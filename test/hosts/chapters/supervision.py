@@ -81,13 +81,15 @@ def tell(world: World) -> None:
         box.run(f"systemctl start {KUBELET}")
         wait_for_max_pods(box, 70)
 
-    with world.step("postpone a restart while config.yaml is invalid"):
+    with world.step("postpone a restart while config.yaml is invalid or not applied"):
         kubelet = process(box, KUBELET)
         box.run("echo 'no-such-key: 1' >>/etc/svcnet/config.yaml")
         box.write(SETTINGS, "maxPods: 75\n")
-        box.until("journalctl --unit svcnet-server", "but could not start")
+        box.until("journalctl --unit svcnet-server", "is postponed")
+        box.run("sed -i 's|no-such-key: 1|run-dir: /run/other|' /etc/svcnet/config.yaml")
+        box.until("journalctl --unit svcnet-server", "run-dir has changed")
         assert process(box, KUBELET) == kubelet
-        box.run("sed -i /no-such-key/d /etc/svcnet/config.yaml")
+        box.run("sed -i /^run-dir/d /etc/svcnet/config.yaml")
         wait_for_max_pods(box, 75)
 
     with world.step("start with new settings on a full disk"):
@@ -101,6 +103,11 @@ def tell(world: World) -> None:
         wait_for_max_pods(box, 80)
         actions.check_web(box)
 
+    with world.step("uninstall beside a container with the kubelet's arguments"):
+        box.run(f"systemd-run unshare --pid --fork sh -c 'sleep 900; true' --config={CONFIGURATION}")
+        box.run("svcnet uninstall --yes")
+        box.run("test ! -e /run/svcnet && test ! -e /var/lib/svcnet/containerd")
+
 
 def process(box: Host, unit: str) -> str:
     return box.run(f"systemctl show --value --property MainPID {unit}")
@@ -111,5 +118,5 @@ def wait_for_max_pods(box: Host, count: int) -> None:
 
 
 def wait_for_fallback(box: Host) -> None:
-    box.until(STATUS, "exits with these settings")
+    box.until(STATUS, "fails with these settings")
     wait_for_max_pods(box, 50)

@@ -101,7 +101,7 @@ impl Installed {
         self.value(key).map_or_else(|| default.into(), PathBuf::from)
     }
 
-    fn value(&self, key: &str) -> Option<OsString> {
+    pub(crate) fn value(&self, key: &str) -> Option<OsString> {
         env::var_os(env_var_name(key))
             .filter(|value| !value.is_empty())
             .or_else(|| self.file.values.get(key).map(OsString::from))

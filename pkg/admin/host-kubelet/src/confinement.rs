@@ -1,8 +1,9 @@
 //! Lets a kubelet run in a system container, such as one of LXC.
 //!
-//! A kubelet exits if it cannot read the kernel's log, or cannot set some kernel parameters. Both belong to the
-//! container's host. The feature gate `KubeletInUserNamespace` ignores these errors, but not in a privileged
-//! container. So the kubelet gets substitutes, in a mount namespace that shares all other mounts with the host.
+//! A kubelet exits if it cannot read the kernel's log, or cannot set some kernel parameters. Both belong to
+//! the container's host. The feature gate `KubeletInUserNamespace` ignores these errors, but not in a
+//! privileged container. So the kubelet gets substitutes, in a mount namespace that shares all other mounts
+//! with the host.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::ErrorKind;

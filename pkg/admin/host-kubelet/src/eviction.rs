@@ -64,7 +64,8 @@ pub(crate) fn quantity(text: &str) -> Option<f64> {
     Some(nano_quantity(text).ok()? as f64 / 1e9)
 }
 
-/// The hard thresholds of a configuration. As in Kubernetes, its own replace all defaults unless it merges them.
+/// The hard thresholds of a configuration. As in Kubernetes, its own replace all defaults unless it merges
+/// them.
 pub(crate) fn hard<'a>(
     configuration: &'a Value,
     defaults: &[(&'a str, &'a str)],

@@ -27,7 +27,7 @@ pub(crate) fn select(program: &Program, file: &Path) -> Selection {
         (Ok(settings), Some(rejection))
             if rejection.settings == settings && rejection.modified == modified(file) =>
         {
-            format!("{} exits with these settings: {}", program.unit, rejection.reason)
+            format!("{} fails with these settings: {}", program.unit, rejection.reason)
         }
         (Ok(settings), _) => {
             return Selection {

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
@@ -105,12 +106,12 @@ impl Files {
             .ok()?
             .flatten()
             .filter_map(|process| process.file_name().to_str()?.parse().ok())
-            .find(|pid| has_argument(*pid, |word| word == flag))
+            .find(|pid| has_argument(*pid, |word| word == flag) && is_host_process(*pid))
     }
 }
 
-/// Writes a file that is generated at each start. This must work on a full disk, because only a running kubelet
-/// and runtime remove images.
+/// Writes a file that is generated at each start. This must work on a full disk, because only a running
+/// kubelet and runtime remove images.
 pub(crate) fn write_generated(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     if fs::read(path).is_ok_and(|old| old == content) {
         return Ok(());
@@ -127,7 +128,15 @@ pub(crate) fn write_generated(path: &Path, content: &[u8], mode: u32) -> io::Res
 
 /// Fails if [`write_generated`] could not change the file, as on a read-only disk.
 pub(crate) fn require_writable(path: &Path) -> io::Result<()> {
-    svcnet_files::if_found(fs::read(path))?.map_or(Ok(()), |content| overwrite(path, &content))
+    let Some(file) = svcnet_files::if_found(fs::OpenOptions::new().read(true).write(true).open(path))? else {
+        return Ok(());
+    };
+
+    // The first byte is the same in every version of the file, so a concurrent writer is not affected.
+    let mut first = [0];
+    let length = file.read_at(&mut first, 0)?;
+    file.write_all_at(&first[..length], 0)?;
+    file.sync_all()
 }
 
 /// Reuses the file's blocks, unless the file system copies on write.
@@ -148,6 +157,21 @@ pub(crate) fn is_own_kubelet(pid: u32) -> bool {
     has_argument(pid, |word| {
         word.starts_with("--config=") && word.ends_with(&suffix)
     })
+}
+
+/// Any pod or user can imitate the kubelet's arguments, but not its user and its PID namespace.
+fn is_host_process(pid: u32) -> bool {
+    let namespace_depth = |dir: &str| {
+        let status = fs::read(format!("{dir}/status")).ok()?;
+        let status = String::from_utf8_lossy(&status);
+        let ids = status.lines().find_map(|line| line.strip_prefix("NSpid:"))?;
+        Some(ids.split_whitespace().count())
+    };
+
+    let dir = format!("/proc/{pid}");
+    let users = [0, nix::unistd::geteuid().as_raw()];
+    fs::metadata(&dir).is_ok_and(|process| users.contains(&process.uid()))
+        && namespace_depth(&dir) == namespace_depth("/proc/self")
 }
 
 fn has_argument(pid: u32, matches: impl Fn(&str) -> bool) -> bool {
@@ -216,5 +240,6 @@ mod tests {
         files.write(&json!({"maxPods": 1}), &json!({}), b"CA").unwrap();
         assert_eq!(files.configuration(), Some(json!({"maxPods": 1})));
         assert_eq!(files.running_kubelet(), None);
+        assert!(is_host_process(std::process::id()));
     }
 }

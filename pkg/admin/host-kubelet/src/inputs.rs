@@ -1,5 +1,5 @@
-//! The inputs that a program reads only at its start. Its launcher and the supervisor compute them with the same
-//! function from the same sources, so a restart always removes a difference.
+//! The inputs that a program reads only at its start. Its launcher and the supervisor compute them with the
+//! same function from the same sources, so a restart always removes a difference.
 
 use std::collections::BTreeMap;
 use std::fs;

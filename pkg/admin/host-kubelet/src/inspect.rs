@@ -36,13 +36,9 @@ pub struct SettingsError {
 /// A limit below which the kubelet evicts pods.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Threshold {
-    /// The kubelet's name for the resource, such as `nodefs.available`.
-    pub signal: String,
     pub resource: Resource,
     /// A directory on the file system; `None` for memory.
     pub path: Option<PathBuf>,
-    /// Whether eviction begins without a grace period.
-    pub is_hard: bool,
     limit: Limit,
 }
 
@@ -95,7 +91,7 @@ impl NodeRuntime {
         self.files.runtime_socket().unwrap_or_else(|| SOCKET.into())
     }
 
-    /// The thresholds with which the kubelet last started.
+    /// The hard and soft thresholds with which the kubelet last started.
     pub fn thresholds(&self) -> Vec<Threshold> {
         let Some(configuration) = self.files.configuration() else {
             return Vec::new();
@@ -104,12 +100,12 @@ impl NodeRuntime {
         let hard = eviction::hard(&configuration, &eviction::KUBERNETES_DEFAULTS);
         let soft = eviction::entries(&configuration["evictionSoft"]);
         hard.into_iter()
-            .filter_map(|(signal, limit)| self.threshold(signal, limit, true))
-            .chain(soft.filter_map(|(signal, limit)| self.threshold(signal, limit, false)))
+            .chain(soft)
+            .filter_map(|(signal, limit)| self.threshold(signal, limit))
             .collect()
     }
 
-    fn threshold(&self, signal: &str, limit: &str, is_hard: bool) -> Option<Threshold> {
+    fn threshold(&self, signal: &str, limit: &str) -> Option<Threshold> {
         let (resource, path) = match signal {
             "memory.available" => (Resource::Memory, None),
             "nodefs.available" => (Resource::DiskBytes, Some(ROOT_DIR.into())),
@@ -119,10 +115,8 @@ impl NodeRuntime {
             _ => return None,
         };
         Some(Threshold {
-            signal: signal.to_string(),
             resource,
             path,
-            is_hard,
             limit: Limit::parse(limit).filter(|limit| *limit != Limit::Disabled)?,
         })
     }
@@ -188,11 +182,8 @@ mod tests {
         let thresholds = NodeRuntime::find(dir.path(), dir.path()).unwrap().thresholds();
         let found: Vec<_> = thresholds
             .iter()
-            .map(|found| (found.resource, found.is_hard, found.free_min(2000)))
+            .map(|found| (found.resource, found.free_min(2000)))
             .collect();
-        assert_eq!(
-            found,
-            [(Resource::Memory, true, 1024), (Resource::DiskBytes, false, 150)]
-        );
+        assert_eq!(found, [(Resource::Memory, 1024), (Resource::DiskBytes, 150)]);
     }
 }

@@ -21,6 +21,7 @@ mod start;
 pub mod test_pod;
 mod upgrade;
 
+pub use host::record::is_in_progress;
 pub use host::{Build, Environment, Role, SettingsReader, installed_config_file};
 pub use install::{InstallRequest, install, install_binary};
 pub use remove::{RemoveRequest, stop, uninstall};

@@ -2,6 +2,7 @@
 
 mod flags;
 mod ports;
+mod restart_guard;
 mod roles;
 
 use std::io::ErrorKind;

@@ -38,7 +38,7 @@ use crate::cli::isolation::PolicyIsolation;
 use crate::cli::{agent_routes, announcer, build, dns, overlay, proxy};
 use crate::flags::Cluster;
 use crate::process::Process;
-use crate::settings::{FileRequirement, Installed, SettingSources};
+use crate::settings::Installed;
 
 /// An agent that is about to start.
 pub(crate) struct Agent<'a> {
@@ -323,7 +323,10 @@ impl Agent<'_> {
                 "images",
                 Importer::new(&ctx.node_name, &ctx.data_dir, socket).run(ctx),
             );
-            process.spawn("node-runtime", supervisor::run(ctx, node_addresses, check_config));
+            process.spawn(
+                "node-runtime",
+                supervisor::run(ctx, node_addresses, super::restart_guard::new()),
+            );
         }
 
         Ok(())
@@ -464,18 +467,4 @@ impl Agent<'_> {
 fn node_addresses(health: &Health) -> Vec<IpAddr> {
     let facts: Option<svcnet_node::Facts> = reported(&health.components(), component::NODE);
     facts.unwrap_or_default().addresses
-}
-
-/// Parses this process's settings again, with the current configuration file.
-fn check_config() -> anyhow::Result<()> {
-    // The parser needs the stack of a main thread.
-    let parser = std::thread::Builder::new().stack_size(8 << 20).spawn(|| {
-        let args: Vec<_> = std::env::args_os().collect();
-        let command = crate::cli::command();
-        SettingSources::read(&args, &command, FileRequirement::MustExist)?.parse(command, &args)?;
-        anyhow::Ok(())
-    })?;
-    parser
-        .join()
-        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

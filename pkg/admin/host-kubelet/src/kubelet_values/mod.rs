@@ -1,8 +1,8 @@
 //! Finds the values of a KubeletConfiguration with which a kubelet exits on any host.
 //!
 //! The rules are those of Kubernetes 1.36 (`pkg/kubelet/apis/config/validation`, `pkg/kubelet/eviction` and
-//! `cmd/kubelet/app`). Rules that depend on the default of a feature gate, and so on the version, are omitted.
-//! The kubelet replaces most zeros and empty strings with defaults.
+//! `cmd/kubelet/app`). Rules that depend on the default of a feature gate, and so on the version, are
+//! omitted. The kubelet replaces most zeros and empty strings with defaults.
 
 use std::net::IpAddr;
 

@@ -1,5 +1,5 @@
-//! Decides what to do about a program. Time is counted in observations, so neither the clock nor a pause of the
-//! agent itself can cause a restart.
+//! Decides what to do about a program. Time is counted in observations, so neither the clock nor a pause of
+//! the agent itself can cause a restart.
 
 use crate::inputs::Inputs;
 use crate::process::Process;
@@ -59,6 +59,8 @@ pub(super) enum Action {
     ClearRejection,
     RestartChanged,
     RestartHung,
+    /// Reject the settings, and restart.
+    RejectHung,
 }
 
 #[derive(Default)]
@@ -106,10 +108,18 @@ impl History {
             Condition::Silent if self.streak >= SILENT_UNTIL_RESTART << self.silent_restarts => {
                 self.streak = 0;
                 self.silent_restarts = DOUBLINGS_MAX.min(self.silent_restarts + 1);
-                Some(Action::RestartHung)
+                match self.has_crashed(observed.standing) {
+                    Some(Action::Reject) => Some(Action::RejectHung),
+                    _ => Some(Action::RestartHung),
+                }
             }
             _ => None,
         }
+    }
+
+    /// Notes that the restart for a change has not happened, so it does not lengthen the pause.
+    pub(super) fn postpone(&mut self) {
+        self.doublings = self.doublings.saturating_sub(1);
     }
 
     fn works(&mut self, standing: Standing) -> Option<Action> {
@@ -216,6 +226,15 @@ mod tests {
             })
             .is_empty()
         );
+    }
+
+    #[test]
+    fn new_settings_that_hang_twice_are_rejected() {
+        let mut history = History::default();
+        let actions: Vec<Action> = (0..72)
+            .filter_map(|_| history.decide(observation(1, Condition::Silent, Standing::OnTrial)))
+            .collect();
+        assert_eq!(actions, [Action::RestartHung, Action::RejectHung]);
     }
 
     #[test]

@@ -9,6 +9,7 @@ mod decide;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -26,14 +27,14 @@ use crate::{Files, fallback, files, proxy};
 const PERIOD: Duration = Duration::from_secs(5);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Fails if config.yaml is invalid, in which case the launchers would exit.
-type ConfigCheck = fn() -> anyhow::Result<()>;
+/// Fails while a restart would do harm, such as with a config.yaml that stops the launchers.
+pub type RestartGuard = Arc<dyn Fn() -> anyhow::Result<()> + Send + Sync>;
 
 /// Supervises both programs until shutdown. `addresses` returns the node's current addresses.
 pub fn run(
     ctx: &Context,
     addresses: fn(&Health) -> Vec<IpAddr>,
-    check_config: ConfigCheck,
+    guard: RestartGuard,
 ) -> impl Future<Output = Result<(), Infallible>> + use<> {
     let kubelet = Program::new(Unit::Kubelet, &ctx.data_dir, &ctx.run_dir);
     let containerd = Program::new(Unit::Containerd, &ctx.data_dir, Path::new(STATE_DIR));
@@ -43,8 +44,8 @@ pub fn run(
     async move {
         let both = async {
             tokio::join!(
-                supervise(kubelet, &health, addresses, check_config),
-                supervise(containerd, &health, |_| Vec::new(), check_config)
+                supervise(kubelet, &health, addresses, guard.clone()),
+                supervise(containerd, &health, |_| Vec::new(), guard.clone())
             )
         };
         shutdown.run_until_cancelled(both).await;
@@ -56,9 +57,9 @@ async fn supervise(
     program: Program,
     health: &Health,
     addresses: fn(&Health) -> Vec<IpAddr>,
-    check_config: ConfigCheck,
+    guard: RestartGuard,
 ) {
-    let mut supervisor = Supervisor::new(program.clone(), check_config);
+    let mut supervisor = Supervisor::new(program.clone(), guard.clone());
     let mut ticks = ticks::every(PERIOD);
     loop {
         ticks.tick().await;
@@ -73,13 +74,13 @@ async fn supervise(
         });
         supervisor = step
             .await
-            .unwrap_or_else(|_| Supervisor::new(program.clone(), check_config));
+            .unwrap_or_else(|_| Supervisor::new(program.clone(), guard.clone()));
     }
 }
 
 struct Supervisor {
     program: Program,
-    check_config: ConfigCheck,
+    guard: RestartGuard,
     history: History,
     /// The last messages, which are not logged again.
     input_error: Option<String>,
@@ -87,10 +88,10 @@ struct Supervisor {
 }
 
 impl Supervisor {
-    fn new(program: Program, check_config: ConfigCheck) -> Self {
+    fn new(program: Program, guard: RestartGuard) -> Self {
         Self {
             program,
-            check_config,
+            guard,
             history: History::default(),
             input_error: None,
             action_error: None,
@@ -168,8 +169,8 @@ impl Supervisor {
         if unit == Unit::Containerd {
             return match probe::runtime(Path::new(SOCKET), PROBE_TIMEOUT) {
                 Probe::Healthy => Condition::Healthy,
-                Probe::Refused | Probe::TimedOut => Condition::Silent,
-                Probe::Unhealthy(_) | Probe::Unknown(_) => Condition::Starting,
+                Probe::Refused | Probe::TimedOut | Probe::Unhealthy(_) => Condition::Silent,
+                Probe::Unknown(_) => Condition::Starting,
             };
         }
 
@@ -181,7 +182,7 @@ impl Supervisor {
         }
     }
 
-    fn apply(&self, action: Action, start: &Start, changed: &str) -> anyhow::Result<()> {
+    fn apply(&mut self, action: Action, start: &Start, changed: &str) -> anyhow::Result<()> {
         let program = &self.program;
         match action {
             Action::RecordWorking => {
@@ -199,22 +200,37 @@ impl Supervisor {
             }
             Action::ClearRejection => program.clear_rejection(),
             Action::RestartChanged => {
-                // An outdated program is better than one that cannot start.
-                svcnet_check::data_dir::require_present(&program.data_dir)?;
-                let path = program.configuration_path();
-                files::require_writable(&path).with_context(|| format!("write {}", path.display()))?;
-                self.restart(start, &format!("changed: {changed}"))
+                let reason = format!("changed: {changed}");
+                self.require_startable()
+                    .inspect_err(|_| self.history.postpone())
+                    .with_context(|| format!("its restart ({reason}) is postponed"))?;
+                self.restart(start, &reason)
             }
-            Action::RestartHung => self.restart(start, "it does not respond"),
+            Action::RestartHung | Action::RejectHung => {
+                const REASON: &str = "it does not respond";
+                if action == Action::RejectHung {
+                    program.reject(&start.settings_file, start.settings.clone(), REASON.to_string())?;
+                }
+                (self.guard)()
+                    .inspect_err(|_| start.process.resume())
+                    .with_context(|| format!("its restart ({REASON}) is postponed"))?;
+                self.restart(start, REASON)
+            }
         }
+    }
+
+    /// An outdated program is better than one that cannot start.
+    fn require_startable(&self) -> anyhow::Result<()> {
+        (self.guard)()?;
+        svcnet_check::data_dir::require_present(&self.program.data_dir)?;
+        let path = self.program.configuration_path();
+        files::require_writable(&path).with_context(|| format!("write {}", path.display()))
     }
 
     fn restart(&self, start: &Start, reason: &str) -> anyhow::Result<()> {
         let service = self.program.unit;
         // A suspended process would not handle SIGTERM.
         start.process.resume();
-        (self.check_config)()
-            .with_context(|| format!("it needs a restart ({reason}), but could not start"))?;
         ensure!(
             Init::detect().try_restart(service)?,
             "it needs a restart ({reason}), but does not run as a service"

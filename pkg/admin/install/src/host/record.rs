@@ -138,6 +138,11 @@ impl Lock {
     }
 }
 
+/// Whether an installation, upgrade, stop or removal is running.
+pub fn is_in_progress() -> bool {
+    fs::File::open(LOCK).is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
+}
+
 impl Drop for Lock {
     fn drop(&mut self) {
         _ = fs::remove_file(LOCK);
