@@ -387,7 +387,10 @@ async fn request(api: &ApiArgs, method: Method, path: &str, body: &Value) -> any
 
     client.request(request).await.map_err(|error| match error {
         kube::Error::Api(status) => anyhow!("the server refused: {}", status.message),
-        error => anyhow!(error).context("query the API server"),
+        error => match svcnet_runtime::refused_certificate(&error) {
+            Some(reason) => anyhow!(reason),
+            None => anyhow!(error).context("query the API server"),
+        },
     })
 }
 

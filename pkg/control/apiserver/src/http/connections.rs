@@ -224,11 +224,18 @@ async fn serve_connection(
     }
 
     // The handshake is boxed, because the task would otherwise keep room for several copies of the TLS state.
-    let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, Box::pin(acceptor.accept(stream)));
+    let handshake = tokio::time::timeout(
+        HANDSHAKE_TIMEOUT,
+        Box::pin(acceptor.accept(stream).into_fallible()),
+    );
     let mut stream = match connection.abort.run_until_cancelled(handshake).await {
         Some(Ok(Ok(stream))) => Box::new(stream),
-        Some(Ok(Err(error))) => {
+        Some(Ok(Err((error, stream)))) => {
             tracing::debug!(src.addr = %from, reason = %error, "TLS handshake failed");
+            let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+            if matches!(cause, Some(rustls::Error::InvalidCertificate(_))) {
+                connection.abort.run_until_cancelled(linger(stream)).await;
+            }
             return;
         }
         Some(Err(_)) | None => return,
@@ -255,6 +262,16 @@ async fn serve_connection(
     if matches!(first, Ok(Ok([_, ..]))) {
         serve_requests(frontend, stream, connection).await;
     }
+}
+
+/// Lets a client read why its certificate was refused. With TLS 1.3 it is already sending its request, so
+/// closing at once would reset the connection, and it would get a broken pipe instead of the alert.
+async fn linger(stream: impl AsyncRead + Unpin) {
+    const TIMEOUT: Duration = Duration::from_secs(2);
+    const BYTES_MAX: u64 = 64 << 10;
+
+    let mut request = tokio::io::AsyncReadExt::take(stream, BYTES_MAX);
+    _ = tokio::time::timeout(TIMEOUT, tokio::io::copy(&mut request, &mut tokio::io::sink())).await;
 }
 
 /// Returns when a client certificate expires. The connection is then closed, and the client reconnects with
