@@ -107,7 +107,9 @@ until_true "status reports no clock" reports_no_clock
 # By the clock of m2, all of its certificates have expired. It now pretends to have a real kubelet.
 m2 stop
 skew $((400 * DAY))
-kubectl patch node m2 --subresource=status -p '{"status": {"nodeInfo": {"kubeletVersion": "v1.36.0"}}}' >/dev/null
+# Debian 12's kubectl has no --subresource.
+kubectl get --raw /api/v1/nodes/m2 | sed 's/"kubeletVersion":"[^"]*"/"kubeletVersion":"v1.36.0"/; s/"resourceVersion":"[^"]*"/"resourceVersion":""/' |
+  kubectl replace --validate=false --raw /api/v1/nodes/m2/status -f - >/dev/null
 m2 "mkdir -p /var/lib/svcnet/kubelet; touch /var/lib/svcnet/kubelet/serving.pem"
 agent
 until_true "the kubelet of m2 has a certificate" agent_logs "renewed the kubelet's serving certificate"

@@ -27,7 +27,8 @@ pub fn of_agent(path: &Path) -> anyhow::Result<Value> {
     let identity = client_identity(&config)
         .with_context(|| format!("{} contains no client certificate", path.display()))?;
 
-    // If a clock that is far ahead is corrected, the cache must not outlast the certificate.
+    // If a clock that is far ahead is corrected, the cache must not outlast the certificate. Until then, the
+    // kubelet runs this plugin for every request.
     let expiry = match renew::expired_at(path) {
         Some(expiry) => expiry,
         None => Timestamp::now().checked_add(CACHE_TTL)?,
