@@ -1,4 +1,4 @@
-//! Passes the HTTP proxy and the trusted CAs to containerd, and keeps the cluster's traffic away from the proxy.
+//! Passes the HTTP proxy and the trusted CAs to containerd, and exempts the cluster from the proxy.
 //!
 //! containerd starts before the API is up, so the agent [records](record) the cluster's addresses in the data
 //! directory. containerd reads its environment once, so it is restarted when its `NO_PROXY` no longer covers

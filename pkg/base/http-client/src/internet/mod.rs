@@ -1,6 +1,6 @@
 //! Requests that may leave the cluster: their proxy, and the CAs that they trust.
 //!
-//! [`Settings`] has the variables `HTTPS_PROXY`, `HTTP_PROXY`, `NO_PROXY`, `SSL_CERT_FILE` and `SSL_CERT_DIR`.
+//! [`Settings`] has `HTTPS_PROXY`, `HTTP_PROXY`, `NO_PROXY`, `SSL_CERT_FILE` and `SSL_CERT_DIR`.
 //! They mean what they mean to Go, so that svcnet and containerd agree. Clients of the API, of etcd and of
 //! agents do not use this module, and thus never use a proxy.
 //!
