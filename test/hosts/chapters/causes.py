@@ -31,9 +31,13 @@ def tell(world: World) -> None:
             step(box)
             expect(box)
 
-    with world.step("report a stopped etcd, and do not advise a reset"):
+    with world.step("report a hung or stopped etcd, and do not advise a reset"):
         actions.install(box, f"{actions.INSTALL} --cluster-init")
-        box.run("systemctl stop svcnet-etcd")
+        box.run("systemctl kill --signal=STOP svcnet-etcd")
+        expect(box, "EtcdDown", text="svcnet-etcd is running, but does not respond")
+        assert "etcd reset" not in box.attempt("svcnet status").stdout
+
+        box.run("systemctl kill --signal=CONT svcnet-etcd && systemctl stop svcnet-etcd")
         expect(box, "EtcdDown", text="svcnet-etcd is stopped")
         assert "etcd reset" not in box.attempt("svcnet status").stdout
 
@@ -97,6 +101,7 @@ def disks(box: Host) -> None:
 def resolver(box: Host) -> None:
     box.write("/etc/resolv.conf", "nameserver 127.0.0.9\n")
     expect(box, "UpstreamDnsDown")
+    box.until("svcnet status")
     box.run("kubectl create deployment late --image=registry.example.org/late && kubectl expose deploy late --port=80")
     expect(box, "UpstreamDnsDown", effects=("ImagePullFailed", "ServiceNoEndpoints"))
 
@@ -121,6 +126,11 @@ def services(box: Host) -> None:
     box.run("svcnet lab up --nodes 1")
     expect(box, prefix="svcnet lab exec n1")
     box.run("svcnet lab down && systemctl start svcnet-containerd")
+    expect(box)
+
+    box.run("systemctl disable --now svcnet-kubelet")
+    assert "KubeletDown" not in box.attempt("svcnet status").stdout
+    box.run("systemctl enable --now svcnet-kubelet")
     expect(box)
 
     box.run("systemctl stop svcnet-server")

@@ -46,7 +46,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let host = HostStatus::read(inspect.metrics_bind_address);
     let local = match args.node {
         Some(_) => LocalHost::default(),
-        None => host_inspector::new(&data_dir).read(&host, inspect.kubeconfig.as_deref()),
+        None => host.inspect(&host_inspector::new(&data_dir), inspect.kubeconfig.as_deref()),
     };
     if !local.is_installed() {
         // On an installed host, this is a finding. Other users usually may not read the file.
@@ -63,10 +63,10 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     // A closed standard output does not change the exit status.
     let mut out = terminal::stdout();
 
-    // Unless the host has a fault, its status is printed without waiting for the other nodes' agents. Only
-    // the headline about a lost quorum precedes it.
-    let prints_host_first =
-        args.output == Output::Text && args.node.is_none() && host.has_answered() && !local.has_faults();
+    // Causes on an installed host, and a lost quorum, must come first. Otherwise, the host's status is printed
+    // without waiting for the other nodes' agents.
+    let mut prints_host_first =
+        args.output == Output::Text && args.node.is_none() && host.has_answered() && !local.is_installed();
     let cluster = ClusterStatus::read_with_host(
         &host,
         &local,
@@ -74,8 +74,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         &data_dir,
         |data_dir| inspect.kubeconfig(data_dir),
         |headline| {
+            prints_host_first &= headline.is_empty();
             if prints_host_first {
-                _ = write!(out, "{headline}{}", host_text(&host, !headline.is_empty()));
+                _ = write!(out, "{host}");
             }
         },
     );
@@ -90,12 +91,4 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     Ok(exit_code(
         selected_host.is_none_or(HostStatus::is_healthy) && cluster.is_healthy(),
     ))
-}
-
-fn host_text(host: &HostStatus, has_headline: bool) -> String {
-    if has_headline {
-        format!("{host:#}")
-    } else {
-        host.to_string()
-    }
 }

@@ -265,7 +265,7 @@ catalogue! {
     NeighbourWrong: Error, Node, "Permanent neighbor entry is wrong", "delete the entry";
     ApiAccessDenied: Error, Host, "Access to the API is denied",
         "use a kubeconfig of this cluster whose credentials are valid, and may list Services, \
-         EndpointSlices and Nodes";
+         EndpointSlices and Nodes; that of a host needs root";
 
     EtcdQuorumLost: Error, Datastore, "etcd has no quorum",
         "start the failed servers, or run `svcnet etcd reset`";

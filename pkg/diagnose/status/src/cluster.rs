@@ -243,8 +243,14 @@ impl ClusterStatus {
 
     /// `objects` is `None` without the API. Otherwise, the cluster's findings already include this host's.
     fn group_findings(&mut self, inspected: &LocalHost, name: &str, objects: Option<&Cluster>) {
-        if objects.is_none() {
-            inspected.add_findings(&mut self.findings, name);
+        if objects.is_none()
+            && let Some(health) = &inspected.health
+        {
+            hosts::add(&mut self.findings, &[(name, health)].into(), &Cluster::default());
+        }
+        if let Some(host) = inspected.installation() {
+            let hung_etcd = hosts::hung_etcd(&self.findings, name, host);
+            self.findings.extend(hung_etcd);
         }
 
         let is_server = inspected.installation().is_some_and(|host| host.is_server);
@@ -325,23 +331,6 @@ impl ClusterStatus {
 
     pub fn is_healthy(&self) -> bool {
         !self.findings.iter().any(Finding::is_error)
-    }
-}
-
-impl LocalHost {
-    /// Whether the host has a fault, which must precede all other output.
-    pub fn has_faults(&self) -> bool {
-        let mut findings = Vec::new();
-        self.add_findings(&mut findings, THIS_HOST);
-        findings
-            .iter()
-            .any(|finding| finding.id != FindingId::HostUnchecked)
-    }
-
-    fn add_findings(&self, findings: &mut Vec<Finding>, name: &str) {
-        if let Some(health) = &self.health {
-            hosts::add(findings, &[(name, health)].into(), &Cluster::default());
-        }
     }
 }
 

@@ -191,7 +191,7 @@ impl fmt::Display for ClusterFindings {
 
 impl ClusterFindings {
     /// Writes the sections, without the findings that the caller has written as `causes`.
-    pub(crate) fn write(&self, f: &mut fmt::Formatter<'_>, causes: &Causes) -> fmt::Result {
+    pub(crate) fn write(&self, f: &mut fmt::Formatter<'_>, causes: &Causes<'_>) -> fmt::Result {
         let remaining = |section| self.section(section).filter(|finding| !causes.contains(finding));
         write_lines(f, remaining(Section::Datastore))?;
 

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::catalogue::FindingId as Id;
 use crate::cluster_findings::write_lines;
-use crate::finding::{self, Finding, ObjectRef, Remedy};
+use crate::finding::{self, Detail, Finding, ObjectRef, Remedy};
 use crate::inventory::FORBIDDEN_RETRY_INTERVAL;
 
 /// The server waits a few seconds for members that do not respond.
@@ -233,7 +233,16 @@ fn problem_finding(problem: &Problem, report: &Report) -> Finding {
         Some(name) => ObjectRef::new("EtcdMember", name),
         None => ObjectRef::cluster(),
     };
+    let detail = match problem {
+        Problem::MemberFailed { name, reason }
+            if *name == report.reporter && reason.contains("no response within") =>
+        {
+            Detail::HungMember
+        }
+        _ => Detail::None,
+    };
     let finding = Finding {
+        detail,
         node: problem.member().map(str::to_string),
         ..Finding::new(id, object, problem.message())
     };

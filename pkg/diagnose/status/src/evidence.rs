@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use futures::{FutureExt as _, StreamExt as _, stream};
+use jiff::Timestamp;
 use svcnet_agent_api::{Agents, NoParameters, QueryError};
 use svcnet_announcer::inspect::{self as announcer, STATE};
 use svcnet_model::read::{endpoint_slice, node, service};
@@ -24,6 +25,8 @@ pub(crate) const AGENT_TIMEOUT: Duration = Duration::from_secs(10);
 const FORWARDING_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long the inspection of a host waits for the report, which hangs if a disk does.
 const HEALTH_DELAY_MAX: Duration = Duration::from_millis(500);
+/// How long a live view uses the inspection of a host, which starts processes and may take seconds.
+const HEALTH_TTL: Duration = Duration::from_secs(30);
 /// The maximum number of concurrent agent queries.
 const CONCURRENCY: usize = 16;
 /// The number of endpoints per EndpointSlice whose sockets are read. The pods of a Service are usually alike.
@@ -36,6 +39,8 @@ pub struct AgentQuery {
     host: HostQuery,
     has_addresses: bool,
     has_routes: bool,
+    /// An inspection that need not be repeated yet.
+    recent_health: Option<HostHealth>,
 }
 
 /// An agent's observations besides its [`NodeReport`]. A part is missing if the agent lacks its role or is
@@ -65,6 +70,7 @@ impl AgentQuery {
                 host: HostQuery::default(),
                 has_addresses,
                 has_routes,
+                recent_health: None,
             };
             queries.insert(found.metadata.name.clone().unwrap_or_default(), query);
         }
@@ -84,6 +90,13 @@ impl AgentQuery {
             }
         }
         queries
+    }
+
+    /// Skips the expensive parts that are still recent in the previous response.
+    pub fn reuse(&mut self, previous: &Evidence) {
+        let health = previous.health.clone().and_then(Result::ok);
+        self.recent_health = health
+            .filter(|health| Timestamp::now().duration_since(health.received_at).unsigned_abs() < HEALTH_TTL);
     }
 
     /// Queries the agent of a node. Returns within 12 seconds.
@@ -117,6 +130,7 @@ impl AgentQuery {
         let health = async {
             match timeout(HEALTH_DELAY_MAX, report.clone()).await {
                 Ok(Err(_)) => None,
+                _ if self.recent_health.is_some() => self.recent_health.clone().map(Ok),
                 _ => query_health(agents, node, deadline).await,
             }
         };

@@ -81,6 +81,8 @@ pub(crate) enum Detail {
     Pulls(PullFault, BTreeSet<ObjectKey>),
     /// Nothing is known of the node's host, which may be off.
     SilentHost,
+    /// A member of etcd accepts connections from its own host, but does not respond.
+    HungMember,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,6 +90,7 @@ pub(crate) enum PullFault {
     Disk,
     Runtime,
     Lookup,
+    Proxy,
     UnknownHost,
     CertificateDate,
     Certificate,

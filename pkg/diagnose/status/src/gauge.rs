@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::api_failure::ApiFailure;
-use crate::catalogue::FindingId;
+use crate::catalogue::{FindingId, Severity};
 use crate::cluster_findings::ClusterFindings;
 use crate::cluster_view::ClusterView;
 use crate::etcd::EtcdReader;
@@ -218,9 +218,9 @@ async fn read_cluster(agents: Agents, node: String, health: Health) -> Result<Cl
 }
 
 fn render_gauge<'a>(name: &str, help: &str, findings: impl Iterator<Item = &'a Finding>) -> String {
-    let mut counts: BTreeMap<FindingId, BTreeMap<String, usize>> = BTreeMap::new();
+    let mut counts: BTreeMap<(FindingId, Severity), BTreeMap<String, usize>> = BTreeMap::new();
     for finding in findings {
-        let objects = counts.entry(finding.id).or_default();
+        let objects = counts.entry((finding.id, finding.severity)).or_default();
         let mut object = finding.object.to_string();
         if objects.len() >= OBJECTS_MAX && !objects.contains_key(&object) {
             object = "other".to_string();
@@ -229,13 +229,13 @@ fn render_gauge<'a>(name: &str, help: &str, findings: impl Iterator<Item = &'a F
     }
 
     let mut text = format!("# HELP {name} {help}\n# TYPE {name} gauge\n");
-    for (id, objects) in counts {
+    for ((id, severity), objects) in counts {
         for (object, count) in objects {
             let object = object
                 .replace('\\', "\\\\")
                 .replace('"', "\\\"")
                 .replace('\n', "\\n");
-            let severity = id.severity().as_str();
+            let severity = severity.as_str();
             _ = writeln!(
                 text,
                 "{name}{{id=\"{id}\",severity=\"{severity}\",object=\"{object}\"}} {count}"

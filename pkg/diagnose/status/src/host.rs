@@ -5,6 +5,7 @@ pub(crate) mod findings;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 
 use jiff::Timestamp;
 use svcnet_join::LeftoverToken;
@@ -19,7 +20,7 @@ use self::findings::{fault_text, role_findings, unresponsive_peers};
 use crate::catalogue::FindingId;
 use crate::count;
 use crate::finding::Finding;
-use crate::host_health::Liveness;
+use crate::host_health::{HostInspector, Liveness, LocalHost};
 
 #[derive(Debug)]
 pub struct HostStatus {
@@ -81,7 +82,12 @@ impl HostStatus {
         !self.roles.is_empty()
     }
 
-    pub(crate) fn liveness(&self) -> Liveness {
+    /// Inspects the rest of this host. `kubeconfig` is one that the user has specified.
+    pub fn inspect(&self, inspector: &HostInspector, kubeconfig: Option<&Path>) -> LocalHost {
+        inspector.read(self.liveness(), kubeconfig)
+    }
+
+    fn liveness(&self) -> Liveness {
         match self.error {
             None if self.problem.is_none() => Liveness::Healthy,
             None => Liveness::NotReady,

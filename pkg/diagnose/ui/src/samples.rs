@@ -194,7 +194,11 @@ impl Sampler {
 
     async fn fetch_report(&self) {
         let query = self.state.lock().nodes.get(&self.node).cloned();
-        let (report, evidence) = query.unwrap_or_default().ask(&self.agents, &self.node).await;
+        let mut query = query.unwrap_or_default();
+        if let Some(previous) = self.state.lock().evidence.get(&self.node) {
+            query.reuse(previous);
+        }
+        let (report, evidence) = query.ask(&self.agents, &self.node).await;
 
         let mut state = self.state.lock();
         state.evidence.insert(self.node.clone(), evidence);

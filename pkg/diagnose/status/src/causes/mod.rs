@@ -6,7 +6,7 @@
 mod pods;
 mod rules;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 
 use svcnet_sort::CompactSort as _;
@@ -68,48 +68,67 @@ fn is_of_host(finding: &Finding) -> bool {
 }
 
 /// The paragraph with the findings about hosts, and with all others that have consequences.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Causes(Vec<Finding>);
+pub(crate) struct Causes<'a> {
+    findings: Vec<&'a Finding>,
+    keys: HashSet<(Id, &'a str)>,
+}
 
-impl Causes {
+impl<'a> Causes<'a> {
     /// Selects from the result of [`group`]. The headline about etcd is not repeated.
-    pub(crate) fn of(findings: &[Finding]) -> Self {
+    pub(crate) fn of(findings: &'a [Finding]) -> Self {
         let groups = findings
             .chunk_by(|_, next| next.caused_by.is_some())
             .filter(|group| {
                 is_of_host(&group[0]) || (group.len() > 1 && group[0].id.section() != Section::Datastore)
             });
-        Self(groups.flatten().cloned().collect())
+        let findings: Vec<&Finding> = groups.flatten().collect();
+        Self {
+            keys: findings
+                .iter()
+                .map(|finding| (finding.id, finding.text.as_str()))
+                .collect(),
+            findings,
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.findings.is_empty()
     }
 
     pub(crate) fn has_error(&self) -> bool {
-        self.0.iter().any(Finding::is_error)
+        self.findings.iter().copied().any(Finding::is_error)
     }
 
     pub(crate) fn contains(&self, finding: &Finding) -> bool {
-        self.0
-            .iter()
-            .any(|own| own.id == finding.id && own.text == finding.text)
+        self.keys.contains(&(finding.id, finding.text.as_str()))
     }
 }
 
-impl fmt::Display for Causes {
+impl fmt::Display for Causes<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.is_empty() {
             writeln!(f, "Causes:")?;
         }
 
-        for finding in &self.0 {
-            match finding.caused_by {
+        for finding in &self.findings {
+            match &finding.caused_by {
                 None => write_line(f, "  ", finding, &finding.text)?,
-                // Only the remedy of the cause helps.
+                Some(cause) if has_own_remedy(finding.id, cause.id) => {
+                    write_line(f, "    -> ", finding, &finding.text)?
+                }
                 Some(_) => write_line(f, "    -> ", finding, finding.text_without_remedy())?,
             }
         }
         Ok(())
     }
+}
+
+/// Usually only the remedy of the cause helps. But the member of a host that is gone must be removed, and the
+/// finding of a Service has the command that corrects its image.
+fn has_own_remedy(effect: Id, cause: Id) -> bool {
+    matches!(
+        (effect, cause),
+        (Id::EtcdMemberFailed, Id::NodeNotReady | Id::AgentDown)
+            | (Id::ServiceNoEndpoints, Id::ImagePullFailed)
+    )
 }

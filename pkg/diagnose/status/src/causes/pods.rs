@@ -13,6 +13,9 @@ use crate::finding::{Detail, Finding};
 use crate::host_health::DiskUse;
 use crate::{abbreviated_list, count};
 
+/// A kubelet evicts first, and reports the pressure with its next status.
+const CONDITION_DELAY_SECONDS_MAX: i64 = 60;
+
 /// Why a node runs no pods.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum NodeFault {
@@ -62,7 +65,7 @@ impl<'f, 'c> PodCauses<'f, 'c> {
         pods.filter_map(|pod| Some((pod, self.node_cause(pod)?)))
     }
 
-    /// Sets the direct causes of Services without endpoints, and of their routes and addresses.
+    /// Sets the direct causes of Services without endpoints, and of what depends on them.
     pub(super) fn explain_services(&self, causes: &mut [Option<usize>]) {
         if self.nodes.is_empty() && self.pulls.is_empty() && self.claims.is_empty() {
             return;
@@ -76,17 +79,13 @@ impl<'f, 'c> PodCauses<'f, 'c> {
                 && (self.findings[cause].is_error() || causes[cause].is_some())
             {
                 causes[index] = Some(cause);
-                services.insert(&finding.object.name, index);
+                services.insert(finding.object.name.as_str(), index);
             }
         }
 
         for (index, finding) in self.findings.iter().enumerate() {
-            if matches!(finding.id, Id::RouteNoEndpoints | Id::AddressUnanswered) {
-                causes[index] = finding
-                    .service
-                    .as_ref()
-                    .and_then(|name| services.get(name))
-                    .copied();
+            if let Some(cause) = awaited_service(finding).and_then(|name| services.get(name)) {
+                causes[index] = Some(*cause);
             }
         }
     }
@@ -134,12 +133,32 @@ impl<'f, 'c> PodCauses<'f, 'c> {
                 &[NodeFault::Disk, NodeFault::Memory, NodeFault::Pids]
             }
             None if pod::has_finished(pod) || has_failing_container(pod) => &[],
-            None if pod::phase(pod) == "Pending" => &[NodeFault::NotReady, NodeFault::Runtime],
+            None if pod::phase(pod) == "Pending" => {
+                &[NodeFault::NotReady, NodeFault::Runtime, NodeFault::Disk]
+            }
             None => &[NodeFault::NotReady],
         };
         faults
             .iter()
+            .filter(|fault| self.finished_before(pod, node, **fault) != Some(true))
             .find_map(|fault| self.nodes.get(&(node, *fault)).copied())
+    }
+
+    /// Whether a pod was evicted or rejected before the node's pressure last changed. Such pods are kept.
+    fn finished_before(&self, pod: &Pod, node: &str, fault: NodeFault) -> Option<bool> {
+        let pressure = match fault {
+            _ if !pod::has_finished(pod) => return None,
+            NodeFault::Disk => "DiskPressure",
+            NodeFault::Memory => "MemoryPressure",
+            NodeFault::Pids => "PIDPressure",
+            NodeFault::NotReady | NodeFault::Runtime => return None,
+        };
+        let changed = &node::condition(self.cluster.node(node)?, pressure)?.last_transition_time;
+        let finished = match pod::condition(pod, "DisruptionTarget") {
+            Some(eviction) => &eviction.last_transition_time,
+            None => &pod.metadata.creation_timestamp,
+        };
+        Some(changed.as_ref()?.0.duration_since(finished.as_ref()?.0).as_secs() > CONDITION_DELAY_SECONDS_MAX)
     }
 
     fn scheduling_cause(&self, pod: &Pod) -> Option<usize> {
@@ -180,6 +199,18 @@ impl<'f, 'c> PodCauses<'f, 'c> {
             cause = Some(*self.nodes.get(&(name, fault))?);
         }
         cause
+    }
+}
+
+/// The Service whose lack of endpoints a finding about a route, an address or a webhook reports.
+fn awaited_service(finding: &Finding) -> Option<&str> {
+    match finding.id {
+        Id::RouteNoEndpoints | Id::AddressUnanswered => finding.service.as_deref(),
+        Id::RouteDegraded | Id::WebhookDown | Id::WebhookBypassed | Id::ConversionWebhookDown => {
+            let (subject, _) = finding.cause.split_once(" has no ready endpoint")?;
+            subject.rsplit(' ').next()
+        }
+        _ => None,
     }
 }
 

@@ -85,6 +85,10 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
             _ => cause.detail == Detail::SilentHost || fails_writes(cause, DiskUse::Data, effect),
         },
         (_, Id::NodePathBroken | Id::ProbeFailed) => cause.id == Id::NodeAddressLost,
+        (_, Id::HostUnchecked) => {
+            let hides_files = matches!(cause.id, Id::DataDirectoryMissing | Id::DiskUnavailable);
+            hides_files && mentions(effect, &["its files cannot be read"])
+        }
         (_, Id::AnnouncerNotReady) => cause.id == Id::NodeNotReady,
         (_, Id::CacheUnavailable | Id::ManifestFailed) => fails_writes(cause, DiskUse::Data, effect),
         (_, Id::SnapshotFailed) => cause.id != Id::DiskPressure && cause.is_disk_of(DiskUse::Snapshots),

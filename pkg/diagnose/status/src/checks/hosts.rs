@@ -1,10 +1,11 @@
 //! The services, settings, resolvers and addresses of each host.
 
+use svcnet_check::services::Unit;
 use svcnet_why::Cluster;
 
 use super::{clocks, has_external_api_server, image_pulls, resources};
 use crate::abbreviated_list;
-use crate::catalogue::FindingId as Id;
+use crate::catalogue::{FindingId as Id, Severity};
 use crate::finding::{Detail, Finding, Remedy};
 use crate::host_health::{
     DiskUse, Failure, Hosts, Installation, LostAddress, Program, ResolverFault, ServiceFault, SettingsFault,
@@ -36,6 +37,21 @@ pub(crate) fn add(findings: &mut Vec<Finding>, hosts: &Hosts<'_>, cluster: &Clus
     findings.extend(found);
 }
 
+/// The finding about a host's own etcd, if that runs, but the query for its state has timed out.
+pub(crate) fn hung_etcd(findings: &[Finding], node: &str, host: &Installation) -> Option<Finding> {
+    let fault = ServiceFault {
+        program: Program::Etcd,
+        name: Unit::Etcd.to_string(),
+        failure: Failure::Hung,
+        last_error: None,
+        command: host.etcd_restart.clone()?,
+    };
+    let has_timed_out = findings
+        .iter()
+        .any(|finding| finding.detail == Detail::HungMember && finding.node.as_deref() == Some(node));
+    has_timed_out.then(|| service_finding(node, &fault))
+}
+
 fn replaces(new: &Finding, known: &Finding) -> bool {
     let is_same_subject = match new.id {
         Id::DiskFull => new.is_disk_of(DiskUse::Data),
@@ -54,7 +70,12 @@ fn check(node: &str, host: &Installation, fails_lookups: bool) -> Vec<Finding> {
     }
     for fault in &host.resolvers {
         if !fault.responds || (fault.is_of_host && fails_lookups) {
-            found.push(resolver_finding(node, fault));
+            let mut finding = resolver_finding(node, fault);
+            // A host that is offline or behind a proxy may not need the resolver that DHCP gives it.
+            if fault.is_of_host && !fails_lookups {
+                finding.severity = Severity::Warning;
+            }
+            found.push(finding);
         }
     }
 

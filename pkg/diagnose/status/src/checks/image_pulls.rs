@@ -24,7 +24,7 @@ const PHRASES: [(&str, PullFault); 18] = [
     ("expired or is not yet valid", PullFault::CertificateDate),
     ("x509: ", PullFault::Certificate),
     ("too many requests", PullFault::RateLimit),
-    ("proxyconnect ", PullFault::Connection),
+    ("proxy authentication", PullFault::Proxy),
     ("access denied", PullFault::Access),
     ("401 unauthorized", PullFault::Access),
     ("403 forbidden", PullFault::Access),
@@ -108,7 +108,11 @@ fn failed_pull(container: &ContainerStatus) -> Option<(&str, &str)> {
 fn classify(message: &str) -> PullFault {
     let message = message.to_lowercase();
     let known = PHRASES.into_iter().find(|(phrase, _)| message.contains(phrase));
-    known.map_or(PullFault::Other, |(_, fault)| fault)
+    match known.map_or(PullFault::Other, |(_, fault)| fault) {
+        // A dead resolver also fails the lookup of a proxy.
+        fault if fault != PullFault::Lookup && message.contains("proxyconnect ") => PullFault::Proxy,
+        fault => fault,
+    }
 }
 
 /// Whether the cause may be on the node, so that each node needs a finding of its own.
@@ -124,6 +128,7 @@ fn finding(registry: &str, fault: PullFault, group: Group<'_>) -> Finding {
         PullFault::Disk => "check the node's disk",
         PullFault::Runtime => "check the node's container runtime",
         PullFault::Lookup => "check the node's resolver",
+        PullFault::Proxy => "check the proxy, and its address and password in /etc/svcnet/proxy.env",
         PullFault::UnknownHost => "correct the registry's name, or add it to DNS",
         PullFault::CertificateDate => "check the node's clock and the registry's certificate",
         PullFault::Certificate => "correct the registry's certificate, or add its CA to registries.yaml",

@@ -79,7 +79,7 @@ impl ClusterStatus {
         Ok(())
     }
 
-    fn write_cluster(&self, f: &mut fmt::Formatter<'_>, causes: &Causes) -> fmt::Result {
+    fn write_cluster(&self, f: &mut fmt::Formatter<'_>, causes: &Causes<'_>) -> fmt::Result {
         match &self.cluster {
             Ok(cluster) => cluster.write(f, causes)?,
             Err(error) => self.write_without_api(f, error, causes)?,
@@ -111,7 +111,7 @@ impl ClusterStatus {
         &self,
         f: &mut fmt::Formatter<'_>,
         error: &anyhow::Error,
-        causes: &Causes,
+        causes: &Causes<'_>,
     ) -> fmt::Result {
         let not_yet_shown = self.findings.iter().filter(|finding| {
             finding.id.section() == Section::Node

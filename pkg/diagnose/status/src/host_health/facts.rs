@@ -28,6 +28,8 @@ pub(crate) struct HostHealth {
 pub(crate) struct Installation {
     pub(crate) is_server: bool,
     pub(crate) services: Vec<ServiceFault>,
+    /// The command that restarts etcd, if its service is running.
+    pub(crate) etcd_restart: Option<String>,
     pub(crate) settings: Vec<SettingsFault>,
     /// Why the data directory counts as missing.
     pub(crate) missing_data_dir: Option<String>,

@@ -17,7 +17,7 @@ use std::{env, fs};
 
 use jiff::Timestamp;
 use svcnet_agent_api::{NoParameters, Routes};
-use svcnet_check::services::{Init, Unit};
+use svcnet_check::services::{Init, State, Unit, Verb};
 use svcnet_host_kubelet::inspect::NodeRuntime;
 use svcnet_runtime::clock::AUTHORITY_NAME;
 use svcnet_runtime::{kubeconfig, node_of};
@@ -26,7 +26,6 @@ use x509_parser::pem::Pem;
 
 pub(crate) use self::facts::*;
 use self::step::Step;
-use crate::host::HostStatus;
 
 /// Returns a [`HostHealth`].
 pub(crate) const HEALTH: &str = "/inspect/health";
@@ -119,11 +118,11 @@ impl HostInspector {
 
     /// Inspects the host for a command, unless the data directory or an explicit `kubeconfig` belongs to
     /// another cluster, such as a lab.
-    pub fn read(&self, process: &HostStatus, kubeconfig: Option<&Path>) -> LocalHost {
+    pub(crate) fn read(&self, main: Liveness, kubeconfig: Option<&Path>) -> LocalHost {
         if !shares_init_network() || (self.read_settings)().data_dir != self.data_dir {
             return LocalHost::default();
         }
-        let Some(installation) = self.installation(process.liveness()) else {
+        let Some(installation) = self.installation(main) else {
             return LocalHost::default();
         };
 
@@ -162,7 +161,14 @@ impl HostInspector {
     /// Returns `None` unless svcnet is a service of this host. `main` is the state of its server or agent.
     fn installation(&self, main: Liveness) -> Option<Installation> {
         let init = Init::detect();
-        let units = init.services();
+        let mut units = init.services();
+        // A host stops using its kubelet by disabling the service.
+        units.retain(|service| {
+            service.is_enabled
+                || service.state != State::Stopped
+                || !matches!(service.unit, Unit::Kubelet | Unit::Containerd)
+        });
+
         let role = units
             .iter()
             .map(|service| service.unit)
@@ -171,8 +177,12 @@ impl HostInspector {
             data_dir: self.data_dir.clone(),
             ..(self.read_settings)()
         });
+        let runs_etcd = units
+            .iter()
+            .any(|service| service.unit == Unit::Etcd && service.state == State::Running);
         let mut found = Installation {
             is_server: role == Unit::Server,
+            etcd_restart: runs_etcd.then(|| init.command_line(Verb::Restart, Unit::Etcd)),
             ..Installation::default()
         };
 

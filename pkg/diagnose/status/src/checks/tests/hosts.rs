@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::world::{NODES, NOW, World, metadata};
+use super::world::{MINUTES_AGO, NODES, NOW, World, metadata};
 use crate::cluster_findings::ClusterFindings;
 
 const GIB: u64 = 1 << 30;
@@ -108,6 +108,19 @@ fn a_kubelet_that_crashes_without_containerd_is_a_consequence() {
 }
 
 #[test]
+fn a_webhook_follows_its_service() {
+    let rule = json!({"apiGroups": ["*"], "operations": ["*"], "resources": ["pods"]});
+    let webhook = json!({"name": "check.test", "rules": [rule], "clientConfig": {"service": metadata("default", "web")}});
+    let world = installed()
+        .with("/configuration", json!({"webhooks": [webhook]}))
+        .with_n2_not_ready();
+    assert_eq!(
+        world.groups(),
+        format!("NodeNotReady < {SERVICE_DOWN} < WebhookDown")
+    );
+}
+
+#[test]
 fn unrelated_findings_stay_on_their_own() {
     let idle = json!({"metadata": metadata("default", "idle"), "spec": {"selector": {"app": "idle"}}});
     let world = installed()
@@ -198,6 +211,32 @@ fn pressure_explains_only_pods_that_could_run_on_the_node() {
 }
 
 #[test]
+fn pressure_does_not_explain_earlier_evictions() {
+    for (time, expected) in [
+        (NOW, "MemoryPressure < PodsDisrupted"),
+        (MINUTES_AGO, "MemoryPressure"),
+    ] {
+        let message = "The node was low on resource: memory.";
+        let evicted = json!({"type": "DisruptionTarget", "message": message, "lastTransitionTime": time});
+        let world = installed()
+            .with_condition("MemoryPressure")
+            .with("/nodes/1/status/conditions/1/lastTransitionTime", json!(NOW))
+            .with(
+                "/pods/0/status",
+                json!({"phase": "Failed", "conditions": [evicted]}),
+            );
+        assert_eq!(world.groups(), expected);
+    }
+}
+
+#[test]
+fn an_unknown_proxy_is_not_an_unknown_registry() {
+    let message = "proxyconnect tcp: dial tcp: lookup proxy.test: no such host";
+    let text = installed().with_waiting_pod("ErrImagePull", message).text();
+    assert!(text.contains("proxy.env"), "{text}");
+}
+
+#[test]
 fn a_resolver_explains_only_pulls_whose_lookups_fail() {
     let with_resolver = |responds| {
         let fault = json!({"servers": ["192.0.2.1:53"], "isOfHost": true, "responds": responds});
@@ -215,7 +254,7 @@ fn a_resolver_explains_only_pulls_whose_lookups_fail() {
     let world = with_resolver(false).with_waiting_pod("ErrImagePull", r#"resolve "nginx": nginx: not found"#);
     assert_eq!(
         world.groups(),
-        format!("UpstreamDnsDown, ImagePullFailed < {SERVICE_DOWN}")
+        format!("ImagePullFailed < {SERVICE_DOWN}, UpstreamDnsDown")
     );
     assert!(
         world
