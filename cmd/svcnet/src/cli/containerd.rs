@@ -55,6 +55,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
 
     let containerd = args.images.containerd(&args.dirs.data_dir);
     let mut prepared = block_on(containerd.prepare(&args.cni_conf_dir, &args.cni_bin_dir))?;
+    svcnet_host_kubelet::proxy::configure_containerd(&mut prepared.command, &mut prepared.warnings);
 
     for warning in &prepared.warnings {
         eprintln!("svcnet: warning: {warning}");

@@ -137,7 +137,6 @@ impl Containerd {
 
         let mut command = Command::new(program);
         command.arg("--config").arg(file).env("PATH", path);
-        crate::proxy::configure_containerd(&mut command, &mut warnings);
         Ok(Prepared { command, warnings })
     }
 

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde::{Deserialize, Serialize};
-use svcnet_http_client::internet::{self, NoProxy, Settings};
+use svcnet_http_client::internet::{self, NoProxy, Settings, Variable};
 
 pub use self::addresses::add_known_addresses;
 pub use self::recorder::record;
@@ -38,10 +38,15 @@ pub fn configure_kubelet(command: &mut Command) {
     configure(command, &Settings::default().with_environment());
 }
 
-pub(crate) fn configure_containerd(command: &mut Command, warnings: &mut Vec<String>) {
+/// Sets containerd's environment, and records it for the supervisor.
+pub fn configure_containerd(command: &mut Command, warnings: &mut Vec<String>) {
     let saved = Settings::saved()
         .inspect_err(|error| warnings.push(format!("{error:#}; the last valid settings stay in effect")));
     let settings = Settings::current().unwrap_or_else(|_| Settings::default().with_environment());
+    let inherited = Settings::default().with_environment();
+    if let Some(variable) = unused_ca_variable(&settings, &inherited) {
+        command.env(variable.name(), "/dev/null");
+    }
 
     let applied = Applied {
         saved: saved.ok().as_ref().map(Settings::render),
@@ -52,6 +57,17 @@ pub(crate) fn configure_containerd(command: &mut Command, warnings: &mut Vec<Str
             "a change of the proxy will not restart containerd: {error}"
         ));
     }
+}
+
+/// The variable whose default Go would trust besides the saved CAs, unlike svcnet. Variables of containerd's
+/// own service keep their meaning.
+fn unused_ca_variable(settings: &Settings, inherited: &Settings) -> Option<Variable> {
+    let (used, unused) = match (settings.get(Variable::CertFile), settings.get(Variable::CertDir)) {
+        (Some(_), None) => (Variable::CertFile, Variable::CertDir),
+        (None, Some(_)) => (Variable::CertDir, Variable::CertFile),
+        _ => return None,
+    };
+    inherited.get(used).is_none().then_some(unused)
 }
 
 /// Returns the exemptions, if there is a proxy.
@@ -102,6 +118,15 @@ impl Applied {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn saved_cas_replace_those_of_the_host_and_a_drop_in_adds_to_them() {
+        let none = Settings::default();
+        let file = Settings::parse("SSL_CERT_FILE=/ca.pem").unwrap();
+        assert_eq!(unused_ca_variable(&file, &none), Some(Variable::CertDir));
+        assert_eq!(unused_ca_variable(&file, &file), None);
+        assert_eq!(unused_ca_variable(&none, &none), None);
+    }
 
     #[test]
     fn only_new_settings_or_an_uncovered_address_restart_containerd() {

@@ -1,5 +1,6 @@
 //! The task that keeps the last valid settings and the cluster's addresses in the data directory.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::path::Path;
 use std::time::Duration;
@@ -17,6 +18,10 @@ use super::addresses::Record;
 use super::{Applied, fallback_file};
 
 const PERIOD: Duration = Duration::from_secs(5);
+/// One for each IP family. A node can report any number.
+const ADDRESSES_PER_NODE_MAX: usize = 2;
+/// Half of Linux's limit for one variable, beyond which containerd could not be executed.
+const HOSTS_BYTES_MAX: usize = 64 << 10;
 
 /// Runs until shutdown. `ranges` has the ranges of pods and Services, and the cluster's domain, in the syntax
 /// of `NO_PROXY`. Objects are watched only once the host has a proxy.
@@ -62,7 +67,7 @@ pub async fn record(ctx: Context, ranges: String) -> Result<(), Infallible> {
                 .chain([&ranges])
                 .cloned()
                 .collect(),
-            hosts: nodes.iter().flat_map(|(_, hosts)| hosts).cloned().collect(),
+            hosts: limit(nodes.iter().flat_map(|(_, hosts)| hosts)),
         });
         let data_dir = ctx.data_dir.clone();
         let written = task::spawn_blocking(move || write(&data_dir, record, saved)).await;
@@ -92,8 +97,19 @@ fn has_proxy() -> bool {
 }
 
 fn hosts_of(node: &Node) -> Vec<String> {
-    let addresses = node::addresses(node).map(|address| address.to_string());
+    let addresses = node::internal_ips(node)
+        .take(ADDRESSES_PER_NODE_MAX)
+        .map(|address| address.to_string());
     addresses.chain(node.metadata.name.clone()).collect()
+}
+
+fn limit<'a>(hosts: impl Iterator<Item = &'a String>) -> BTreeSet<String> {
+    let mut bytes = 0;
+    let fitting = hosts.take_while(|host| {
+        bytes += host.len() + "/128,".len();
+        bytes <= HOSTS_BYTES_MAX
+    });
+    fitting.cloned().collect()
 }
 
 fn write(data_dir: &Path, record: Option<Record>, saved: anyhow::Result<Settings>) -> anyhow::Result<()> {

@@ -1,7 +1,7 @@
 //! Requests that may leave the cluster: their proxy, and the CAs that they trust.
 //!
 //! [`Settings`] has `HTTPS_PROXY`, `HTTP_PROXY`, `NO_PROXY`, `SSL_CERT_FILE` and `SSL_CERT_DIR`.
-//! They mean what they mean to Go, so that svcnet and containerd agree. Clients of the API, of etcd and of
+//! Proxies are chosen as in Go, so that svcnet and containerd agree. Clients of the API, of etcd and of
 //! agents do not use this module, and thus never use a proxy.
 //!
 //! A proxy's URL may contain a password, so no error and no `Debug` output quotes it.

@@ -1,5 +1,4 @@
-//! The trusted CAs. As in Go's crypto/x509, they are those of one bundle and of a list of directories, and
-//! each variable replaces only its own part. A proxy's CA in `SSL_CERT_FILE` thus adds to the public ones.
+//! The trusted CAs: those of the host, or only those in `SSL_CERT_FILE` and `SSL_CERT_DIR` if either is set.
 
 use std::path::Path;
 
@@ -7,18 +6,6 @@ use rustls::RootCertStore;
 use rustls_native_certs::load_certs_from_paths;
 
 use super::{Settings, Variable};
-
-/// The bundles of Linux distributions. The first one that exists counts.
-const BUNDLES: [&str; 7] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/pki/tls/cacert.pem",
-    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-    "/opt/etc/ssl/certs/ca-certificates.crt",
-];
-const DIRECTORIES: &str = "/etc/ssl/certs:/etc/pki/tls/certs";
 
 /// Reads the CAs of the current settings, or of the environment alone if the settings file is invalid.
 pub fn trusted_roots() -> RootCertStore {
@@ -30,13 +17,14 @@ pub fn trusted_roots() -> RootCertStore {
 impl Settings {
     /// Reads the CAs from the disk. The result is empty if there are none.
     pub fn roots(&self) -> RootCertStore {
-        let bundle = match self.get(Variable::CertFile) {
-            Some(file) => Some(Path::new(file)),
-            None => BUNDLES.into_iter().map(Path::new).find(|path| path.exists()),
-        };
+        let bundle = self.get(Variable::CertFile).map(Path::new);
+        let directories = self.get(Variable::CertDir);
+        if bundle.is_none() && directories.is_none() {
+            return svcnet_tls::system_roots();
+        }
 
         let mut certificates = load_certs_from_paths(bundle, None).certs;
-        for directory in self.get(Variable::CertDir).unwrap_or(DIRECTORIES).split(':') {
+        for directory in directories.into_iter().flat_map(|list| list.split(':')) {
             certificates.extend(load_certs_from_paths(None, Some(Path::new(directory))).certs);
         }
         certificates.sort_unstable_by(|a, b| a[..].cmp(&b[..]));
@@ -54,5 +42,17 @@ impl Settings {
                 .certs
                 .is_empty()
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn either_variable_excludes_the_cas_of_the_host() {
+        for text in ["SSL_CERT_FILE=/dev/null", "SSL_CERT_DIR=/nonexistent"] {
+            assert!(Settings::parse(text).unwrap().roots().is_empty(), "{text}");
+        }
     }
 }

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
-use kube::config::KubeConfigOptions;
 use rcgen::{CertificateParams, KeyPair};
 use serde::Deserialize;
 use serde_json::json;
@@ -252,7 +251,7 @@ impl Renewer {
     /// The certificate of the cluster's CA, in DER.
     async fn authority(&self) -> anyhow::Result<Vec<u8>> {
         let file = kubeconfig::read(&self.kubeconfig)?;
-        let config = kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
+        let config = svcnet_runtime::connect::direct_config(file).await?;
         let first = config.root_cert.into_iter().flatten().next();
         first.with_context(|| format!("{} contains no CA", self.kubeconfig.display()))
     }
