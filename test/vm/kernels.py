@@ -13,8 +13,10 @@ NAMES = ("oldest", "raspberry-pi")
 OLDEST_SUITE = "bullseye"
 # The network modules of Debian 12 that bcm2711_defconfig or bcm2712_defconfig does not build. Compared with
 # arch/arm64/configs of github.com/raspberrypi/linux, at the commits 00353b293d3c and 007137ab87d1.
+# nft_meta_bridge stays: a kernel that builds it as a module insists on it (nft_meta_select_ops), whereas a Pi's
+# kernel uses the generic expression.
 NOT_ON_RASPBERRY_PI = """
-    udp_diag raw_diag nft_meta_bridge nf_conntrack_bridge nfnetlink_cthelper nfnetlink_cttimeout
+    udp_diag raw_diag nf_conntrack_bridge nfnetlink_cthelper nfnetlink_cttimeout
     ip_vs_fo ip_vs_mh ip_vs_ovf esp4_offload xfrm_interface cls_flower cls_matchall em_ipt
     act_bpf act_connmark act_ct act_ctinfo act_gate act_ife act_ipt act_meta_* act_mpls act_sample act_skbmod
     act_tunnel_key act_vlan sch_cbs sch_etf sch_ets sch_fq_pie sch_skbprio sch_taprio
