@@ -18,6 +18,18 @@ TIMEOUT_SECONDS = max(WAIT_SECONDS / 3, 70)
 ALWAYS_TRUE = ("ClaimDirectoryOrphaned", "EtcdDiskSlow")
 # These say what `status` could not examine, and blame nothing.
 UNCHECKED = ("AgentUnchecked", "DatastoreUnchecked", "HostUnchecked", "RoutesUnchecked")
+# These may precede the right answer, as they do after every boot. Any other finding is wrong at once.
+SYMPTOMS = (
+    *("ApiUnreachable", "RoleNotReady", "NodeNotReady", "PodNetworkNotReady", "NodePathBroken", "ProbeFailed"),
+    *("ServiceNoEndpoints", "ServiceNotListening", "ServicePortClosed", "RouteNoEndpoints", "PodNetworkLost"),
+    *("AddressUnanswered", "AnnouncerNotReady"),
+)
+UNITS = {
+    "AgentDown": "svcnet-server svcnet-agent",
+    "ContainerdDown": "svcnet-containerd",
+    "KubeletDown": "svcnet-kubelet",
+} | dict.fromkeys(("EtcdDown", "EtcdMemberFailed", "EtcdQuorumLost"), "svcnet-etcd")
+START_SECONDS = 45
 
 
 @dataclass(frozen=True)
@@ -53,6 +65,13 @@ def named_causes(node: Node) -> list[Object]:
     ]
 
 
+def is_starting(node: Node, units: str) -> bool:
+    if not node.host.is_on:
+        return False
+    microseconds = node.run(f"systemctl show --value --property ExecMainStartTimestampMonotonic {units}").split()
+    return time.monotonic() - max(map(int, microseconds)) / 1e6 < START_SECONDS
+
+
 def describe(findings: list[Object]) -> str:
     return "".join(f"\n  [{finding['id']}] {finding['text']}" for finding in findings)
 
@@ -68,6 +87,7 @@ def wait_until_clear(node: Node) -> None:
 
 @dataclass
 class Score:
+    nodes: list[Node]
     right: list[str] = field(default_factory=list)
     missed: list[str] = field(default_factory=list)
     wrong: list[str] = field(default_factory=list)
@@ -77,29 +97,40 @@ class Score:
     unscored: Counter[str] = field(default_factory=Counter)
 
     def judge(self, step: str, cause: Cause, facts: list[Cause]) -> None:
-        """Repeats `status` until it names the cause, and nothing but other `facts`. The last answer counts."""
+        """Repeats `status` until it names the cause and only other `facts`, and the next answer adds nothing."""
         deadline = time.monotonic() + TIMEOUT_SECONDS
         passing: set[str] = set()
+        was_right = False
         while True:
             try:
                 named = named_causes(cause.witness or cause.node)
                 answer = describe(named) or "nothing"
             except RuntimeError as error:
-                named, answer = [], str(error)
+                named, answer, was_right = [], str(error), False
 
             others = [finding for finding in named if not any(fact.matches(finding) for fact in (cause, *facts))]
-            if not others and any(map(cause.matches, named)):
+            # svcnet may have removed the cause since the previous answer.
+            if was_right and not others:
                 self.right.append(step)
                 self.passing.update(passing)
                 return
-            if time.monotonic() > deadline:
+
+            was_right = not others and any(map(cause.matches, named))
+            if not all(map(self._may_pass, others)) or (not was_right and time.monotonic() > deadline):
                 break
             passing.update(finding["id"] for finding in others)
-            time.sleep(2)
+            time.sleep(3)
 
         (self.wrong if others else self.missed).append(step)
         verdict = "WRONG" if others else "MISSED"
         print(f"{verdict}: {step} is {' or '.join(cause.ids)}, but status names {answer}", file=sys.stderr)
+
+    def _may_pass(self, finding: Object) -> bool:
+        """Whether the finding is a symptom, or concerns a service that is really just starting."""
+        if units := UNITS.get(finding["id"]):
+            blamed = [node for node in self.nodes if Cause(node, (finding["id"],)).matches(finding)]
+            return any(is_starting(node, units) for node in blamed)
+        return finding["id"] in SYMPTOMS
 
     def scored(self) -> int:
         return len(self.right) + len(self.missed) + len(self.wrong)
@@ -112,7 +143,8 @@ class Score:
             f"{self.unscored.total()} steps had no observable cause: {counts(self.unscored)}"
         )
 
-    def check(self) -> None:
+    def check(self, scored_min: int) -> None:
+        assert self.scored() >= scored_min, f"only {self.scored()} of {scored_min} steps with a cause were scored"
         assert not self.wrong, f"status named a wrong cause of {', '.join(self.wrong)}"
         assert 100 * len(self.right) >= RIGHT_PERCENT_MIN * self.scored(), f"status missed {', '.join(self.missed)}"
 

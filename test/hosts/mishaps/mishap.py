@@ -47,6 +47,11 @@ class Mishap:
         """The steps that replace a server's data or keys do not join agents again."""
         return not cluster.agents
 
+    @classmethod
+    def has_cause(cls, variant: str, cluster: Cluster) -> bool:
+        """Whether the step is always scored, whatever happens beside it."""
+        return False
+
     @property
     def server(self) -> Server:
         assert isinstance(self.node, Server)

@@ -3,6 +3,7 @@
 from typing import ClassVar
 
 from mishaps.api import wait_until
+from mishaps.cluster import Cluster
 from mishaps.diagnosis import Cause
 from mishaps.drive import Drive
 from mishaps.mishap import Layer, Mishap
@@ -27,6 +28,10 @@ class Power(Mishap):
 
 
 class OfDisk(Mishap):
+    @classmethod
+    def has_cause(cls, variant: str, cluster: Cluster) -> bool:
+        return True
+
     @property
     def drive(self) -> Drive:
         return self.server.drives[self.variant]
@@ -87,6 +92,10 @@ class Moved(OfDisk):
 
     KIND = "moved"
     VARIANTS: ClassVar = {"data": 1, "volumes": 2, "snapshots": 1}
+
+    @classmethod
+    def has_cause(cls, variant: str, cluster: Cluster) -> bool:
+        return variant != "volumes"
 
     def layer(self) -> Layer:
         return Layer.HOST

@@ -9,7 +9,7 @@ import loop_disk
 
 from mishaps import application
 from mishaps.api import Api, eventually, wait_until
-from mishaps.cluster import SNAPSHOT_FLAGS, Moment
+from mishaps.cluster import SNAPSHOT_FLAGS, Cluster, Moment
 from mishaps.diagnosis import Cause
 from mishaps.drive import Drive
 from mishaps.mishap import Mishap
@@ -24,6 +24,10 @@ class Reinstall(Mishap):
 
     KIND = "reinstall"
     VARIANTS: ClassVar = {"system": 0.2, "data": 1, "both": 0.2, "uninstall": 0.2}
+
+    @classmethod
+    def has_cause(cls, variant: str, cluster: Cluster) -> bool:
+        return variant == "data" or (cluster.has_etcd and variant != "uninstall")
 
     def needs(self) -> set[object]:
         if self.variant == "system":
@@ -166,7 +170,15 @@ class Rollback(FromCopy):
         return [Cause(self.node, ("EtcdDown", "EtcdMemberFailed", "EtcdServerExcluded"))]
 
     def cause(self) -> Cause | None:
-        return self.facts()[0] if self.must_rejoin() else None
+        def is_crashing() -> bool:
+            restarts = self.server.run("systemctl show --value --property NRestarts svcnet-etcd svcnet-server")
+            if max(map(int, restarts.split())) > 1:
+                return True
+            return not self.cluster.has_all_members(self.cluster.peer(self.server))
+
+        if self.cluster.has_etcd and eventually(f"{self.server.name} is healthy, or crashes", is_crashing):
+            return self.facts()[0]
+        return None
 
     def recover(self) -> None:
         if self.must_rejoin():
@@ -182,6 +194,10 @@ class Restore(FromCopy):
 
     KIND = "restore"
     VARIANTS: ClassVar = {"host": 0.2, "data": 1, "volumes": 1, "snapshot": 2}
+
+    @classmethod
+    def has_cause(cls, variant: str, cluster: Cluster) -> bool:
+        return variant in ("data", "volumes") or (cluster.has_etcd and variant == "host")
 
     def needs(self) -> set[object]:
         if self.variant == "snapshot":

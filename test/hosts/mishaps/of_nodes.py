@@ -9,6 +9,7 @@ from typing import ClassVar
 
 import lan
 
+from mishaps import rest
 from mishaps.api import wait_until
 from mishaps.cluster import Cluster
 from mishaps.diagnosis import Cause
@@ -20,6 +21,10 @@ from mishaps.server import Server
 class OfNode(Mishap):
     @classmethod
     def can_strike(cls, variant: str, cluster: Cluster, node: Node) -> bool:
+        return True
+
+    @classmethod
+    def has_cause(cls, variant: str, cluster: Cluster) -> bool:
         return True
 
     def loses_power(self) -> list[Server]:
@@ -111,6 +116,10 @@ class Address(OfNode):
     VARIANTS: ClassVar[dict[str, float]] = {"live": 2, "gap": 1, "boot": 2}
     GAP_SECONDS = 15
 
+    @classmethod
+    def has_cause(cls, variant: str, cluster: Cluster) -> bool:
+        return False
+
     def begin(self) -> None:
         port = self.node.host.port
         first = f"192.168.1.{port.number}"
@@ -144,6 +153,10 @@ class Subnet(Address):
     def can_strike(cls, variant: str, cluster: Cluster, node: Node) -> bool:
         return cluster.servers == [node]
 
+    @classmethod
+    def has_cause(cls, variant: str, cluster: Cluster) -> bool:
+        return not cluster.agents
+
     def begin(self) -> None:
         self.home = self.node.host.address
         lan.add_other_subnet()
@@ -170,6 +183,9 @@ class Stopped(OfNode):
     def begin(self) -> None:
         self.node.run(f"systemctl stop svcnet-{self.variant}")
         self.wait_for_condition("Ready", holds=False)
+        # A kubelet without its runtime keeps recording Events.
+        if self.variant == "kubelet":
+            rest.wait(self.cluster.api, self.cluster.nodes, rest.SHORT_SECONDS)
 
     def cause(self) -> Cause:
         return Cause(self.node, (f"{self.variant.capitalize()}Down",))
@@ -193,7 +209,7 @@ class Edit(OfNode):
     """A settings file gets a bad line. Only the kubelet itself can tell that the `reserve` exceeds the disk."""
 
     KIND = "edit"
-    VARIANTS: ClassVar[dict[str, float]] = {"config": 4, "kubelet": 4, "reserve": 1, "registries": 4, "proxy": 2}
+    VARIANTS: ClassVar[dict[str, float]] = {"config": 2, "kubelet": 2, "reserve": 1, "registries": 2, "proxy": 1}
     # The file, the line and the finding.
     SLIPS: ClassVar = {
         "config": ("config.yaml", "tls-san: [unclosed", "ConfigInvalid"),
@@ -262,6 +278,10 @@ class Dead(OfNode):
 class Reboot(OfNode):
     KIND = "reboot"
     VARIANTS: ClassVar = {"host": 3, "site": 1}
+
+    @classmethod
+    def has_cause(cls, variant: str, cluster: Cluster) -> bool:
+        return False
 
     @classmethod
     def can_strike(cls, variant: str, cluster: Cluster, node: Node) -> bool:

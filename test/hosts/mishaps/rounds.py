@@ -25,6 +25,7 @@ from mishaps.server import Server
 
 DATA_KINDS = (Late, Absent, Moved, Power, Reinstall, Rename, Rollback, Restore, Key, Manifest, Claim, Trial)
 NODE_KINDS = (Full, Low, Address, Subnet, Stopped, Hung, Edit, EditAndBoot, Dead, Reboot)
+STEPS_PER_LONG_REST = 20
 SHARE_OF_PAIRS = 0.8
 # How many rounds before its use a backup or an image is made, at most.
 COPY_AGE_MAX = 6
@@ -49,7 +50,7 @@ def run(world: World, names: list[str], agents: Sequence[str] = ()) -> None:
     cluster = Cluster(world, names, agents)
     variants = select(os.environ.get("SVCNET_MISHAP_KINDS", "").replace(",", " ").split(), cluster)
     rounds = draw(random.Random(seed), variants, steps, cluster)
-    score = Score()
+    score = Score(cluster.nodes)
     stop = threading.Event()
     try:
         with world.step("install"):
@@ -79,7 +80,7 @@ def run(world: World, names: list[str], agents: Sequence[str] = ()) -> None:
     for ledger in (cluster.secrets, *(server.application.ledger for server in cluster.servers)):
         kept = len(ledger.owed())
         print(f"{ledger.name}: {kept} found, {ledger.acknowledged - kept} erased by steps", file=sys.stderr)
-    score.check()
+    score.check(sum(mishap.has_cause(mishap.variant, cluster) for mishaps in rounds for mishap in mishaps))
 
 
 def select(words: list[str], cluster: Cluster) -> list[Variant]:
@@ -93,6 +94,8 @@ def select(words: list[str], cluster: Cluster) -> list[Variant]:
     selected: list[Variant] = []
     for word in words or known:
         found = [variant for name, variant in known.items() if word in (name, variant.kind.KIND)]
+        if word == "scored":
+            found = [variant for variant in known.values() if variant.kind.has_cause(variant.name, cluster)]
         if not found:
             raise RuntimeError(f"SVCNET_MISHAP_KINDS: {word!r} is none of {', '.join(known)}")
         selected += found
@@ -177,7 +180,8 @@ def play(cluster: Cluster, mishaps: list[Mishap], coming: list[Mishap], score: S
         judge(mishap, mishap.remaining_cause(), [])
 
     score.unscored.update(f"{mishap.KIND}:{mishap.variant}" for mishap in unscored)
-    settle(cluster, list({mishap.node for mishap in mishaps}))
+    is_long = any(mishap.number % STEPS_PER_LONG_REST == 0 for mishap in mishaps)
+    settle(cluster, list({mishap.node for mishap in mishaps}), rest.LONG_SECONDS if is_long else rest.SHORT_SECONDS)
 
 
 def facts(cluster: Cluster, scored: Mishap, unrepaired: list[Mishap]) -> list[Cause]:

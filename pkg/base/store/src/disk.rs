@@ -247,7 +247,7 @@ impl Disk {
     }
 
     /// Tests whether the disk takes a new file, and as much data as opening the store needs. The free space
-    /// alone shows neither quotas nor I/O errors.
+    /// alone shows neither quotas nor a lack of inodes.
     pub(crate) fn probe(&self) -> io::Result<()> {
         self.check_space(0).map_err(io::Error::other)?;
 

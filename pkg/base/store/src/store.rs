@@ -389,8 +389,8 @@ impl Store {
             .or_else(|| self.shared.disk_full())
     }
 
-    /// Completes once the store has failed and its disk accepts writes again. Only a store that is opened
-    /// again can use it, because the failed write may be partly in its files.
+    /// Completes once a write has failed for lack of space, and the disk accepts writes again. The store must
+    /// then be opened again, because that write may be partly in its files.
     pub fn needs_reopening(&self) -> impl Future<Output = ()> + Send + use<> {
         self.shared.disk_recovered.clone().cancelled_owned()
     }

@@ -423,10 +423,16 @@ impl Writer {
 
     fn fail(&mut self, error: &io::Error) -> Arc<str> {
         tracing::error!(reason = %error, "a write to the disk failed: the store refuses writes until \
-            the disk works again; reads still work");
+            it is reopened; reads still work");
         let why: Arc<str> = error.to_string().into();
         self.failed = Some(why.clone());
-        self.next_probe = Some(Instant::now() + PROBE_INTERVAL);
+        // After any other error, the store might not open again, and the reads would be lost too.
+        if matches!(
+            error.kind(),
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+        ) {
+            self.next_probe = Some(Instant::now() + PROBE_INTERVAL);
+        }
         self.shared.set_failed(&why);
         why
     }
