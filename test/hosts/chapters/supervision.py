@@ -104,7 +104,9 @@ def tell(world: World) -> None:
         actions.check_web(box)
 
     with world.step("uninstall beside a container with the kubelet's arguments"):
-        box.run(f"systemd-run unshare --pid --fork sh -c 'sleep 900; true' --config={CONFIGURATION}")
+        box.write("/root/imitate", f"exec sh -c 'touch /root/started; sleep 900; true' --config={CONFIGURATION}\n")
+        box.run("systemd-run unshare --pid --fork sh /root/imitate")
+        box.until("test -e /root/started")
         box.run("svcnet uninstall --yes")
         box.run("test ! -e /run/svcnet && test ! -e /var/lib/svcnet/containerd")
 
