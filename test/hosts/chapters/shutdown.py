@@ -50,6 +50,8 @@ def tell(world: World) -> None:
         actions.install(box)
         termination.create(box)
         box.run("systemctl stop svcnet-kubelet")
+        # The next kubelet fails the pods that do not tolerate this taint.
+        box.until("kubectl get node box --output 'jsonpath={.spec.taints}'", "NoExecute")
         reboot(box)
 
     with world.step("stop and start with the host's containerd"):
@@ -58,6 +60,7 @@ def tell(world: World) -> None:
 
 def share_kubeconfig(box: Host) -> None:
     box.fails(f"{AS_USER} svcnet token list", "sudo")
+    box.fails("svcnet install server --write-kubeconfig-mode 666", "all users write")
     box.fails("svcnet install server --write-kubeconfig-group nobodies", 'no group "nobodies"')
     actions.install(box, "svcnet install server --write-kubeconfig-group users")
     assert box.run(f"stat -c '%a %G' {KUBECONFIG}") == "640 users"

@@ -10,6 +10,7 @@ pub(crate) mod compaction;
 mod conversion;
 mod create;
 mod default_class;
+mod default_tolerations;
 pub(crate) mod definitions;
 mod delete;
 pub(crate) mod garbage_collector;

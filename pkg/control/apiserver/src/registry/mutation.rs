@@ -9,8 +9,8 @@ use super::catalog::CustomKind;
 use super::interception::Chain;
 use super::update::{bump_generation, changes_generation, prepare, set_namespace};
 use super::{
-    Registry, WriteRequest, certificates, default_class, limit_range, namespace, priority, replaced, rules,
-    runtime_class, service_account, storage, topology_labels,
+    Registry, WriteRequest, certificates, default_class, default_tolerations, limit_range, namespace,
+    priority, replaced, rules, runtime_class, service_account, storage, topology_labels,
 };
 use crate::budget::{WRITE_COPIES, too_many_requests};
 use crate::object::{self, Subresource, managed, meta_text, scale, size};
@@ -165,6 +165,9 @@ impl Registry {
             return Ok(());
         }
 
+        if request.kind.is_pod() && request.subresource == Subresource::None {
+            default_tolerations::set(new);
+        }
         if old.is_none() {
             default_class::set(self, request.kind, new);
             service_account::set(self, request, new)?;

@@ -201,7 +201,13 @@ async fn a_runtime_class_completes_or_rejects_its_pods() {
     let created = server.post(PODS, &pod("p", spec)).await.body;
     assert_eq!(created["spec"]["overhead"], json!({"cpu": "50m"}), "{created}");
     assert_eq!(created["spec"]["nodeSelector"], json!({"a": "b", "box": "yes"}));
-    assert_eq!(created["spec"]["tolerations"], json!([other, wide]));
+    let [not_ready, unreachable] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"].map(
+        |key| json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300}),
+    );
+    assert_eq!(
+        created["spec"]["tolerations"],
+        json!([other, not_ready, unreachable, wide])
+    );
 
     for (spec, reason) in [
         (
