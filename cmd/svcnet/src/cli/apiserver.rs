@@ -106,11 +106,12 @@ fn parse_positive(text: &str) -> anyhow::Result<usize> {
 }
 
 fn parse_mode(text: &str) -> anyhow::Result<u32> {
-    // YAML turns 0640 into 640.0, and 0o640 into 416, which would let everyone write.
+    // YAML turns 0640 into 640.0, and 0o640 into 416. Whoever can write the file can make root's kubectl
+    // run a program.
     u32::from_str_radix(text.strip_suffix(".0").unwrap_or(text), 8)
         .ok()
-        .filter(|mode| matches!(mode, 0o400 | 0o440 | 0o444 | 0o600..=0o777))
-        .context("must be an octal mode such as 640 or 644; in a file, put it in quotes")
+        .filter(|mode| matches!(mode, 0o400 | 0o440 | 0o444 | 0o600..=0o777) && mode & 0o002 == 0)
+        .context("must be an octal mode such as 640 or 644 that does not let all users write")
 }
 
 fn parse_request_timeout(text: &str) -> anyhow::Result<Duration> {

@@ -169,11 +169,11 @@ fn depart(args: &Args, scope: &CleanupScope) -> ExitCode {
         return refuse(format_args!("{reason}, or use --force"));
     }
 
-    svcnet_cleanup::announce_departure(&args.dirs.run_dir);
     // The cleanup that follows tries again.
     if let Err(error) = svcnet_cleanup::terminate_pods() {
         eprintln!("svcnet: warning: {error:#}");
     }
+    svcnet_cleanup::announce_departure(&args.dirs.run_dir);
     ExitCode::SUCCESS
 }
 

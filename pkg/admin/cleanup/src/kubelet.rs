@@ -20,6 +20,7 @@ use crate::host_record::HostRecord;
 use crate::kubelet_record::KubeletRecord;
 use crate::pods::{self, Plugin};
 use crate::replaced_programs::{self, Program};
+use crate::termination::{self, once_initialized};
 use crate::{mounts, readable_entries};
 
 const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
@@ -31,8 +32,6 @@ const CGROUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The exit status of `systemctl stop` for a unit that does not exist.
 const UNIT_NOT_LOADED: i32 = 5;
 const CGROUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
-const RUNTIME_START_TIMEOUT: Duration = Duration::from_secs(30);
-const RUNTIME_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of pods that an operation's description lists.
 const PODS_SHOWN_MAX: usize = 10;
 
@@ -77,7 +76,7 @@ impl fmt::Display for Operation {
 /// A kubelet that svcnet has configured on this host.
 pub(crate) struct Kubelet {
     pub(crate) files: Files,
-    pub(crate) data_dir: PathBuf,
+    data_dir: PathBuf,
     configuration: Configuration,
     record: Option<KubeletRecord>,
 }
@@ -123,7 +122,7 @@ impl Kubelet {
         settings.shutdown_grace_period.is_some() || settings.shutdown_grace_period_by_pod_priority.is_some()
     }
 
-    pub(crate) fn runtime(&self) -> Runtime {
+    fn runtime(&self) -> Runtime {
         let endpoint = &self.configuration.container_runtime_endpoint;
         Runtime::new(endpoint.trim_start_matches("unix://"))
     }
@@ -167,6 +166,23 @@ impl Kubelet {
 pub(crate) fn is_replaced(files: &Files) -> bool {
     let socket = Path::new(ROOT_DIR).join("pod-resources/kubelet.sock");
     UnixStream::connect(socket).is_ok() && files.running_kubelet().is_none()
+}
+
+/// Terminates the pods of svcnet's kubelet, which must have stopped. The agent should still run, because hooks
+/// may need DNS. It reads no settings, so that it works while they are invalid.
+pub fn terminate_pods() -> anyhow::Result<()> {
+    let data_dirs: BTreeSet<PathBuf> = KubeletRecord::read()
+        .into_iter()
+        .map(|record| record.data_dir)
+        .collect();
+    for kubelet in Kubelet::all(&data_dirs) {
+        if let Some(pid) = kubelet.files.running_kubelet() {
+            bail!("the kubelet (pid {pid}) is running and would restart its pods");
+        }
+        let kubeconfig = kubelet.data_dir.join("agent/kubeconfig.yaml");
+        block_on(termination::terminate_with_api(&kubelet.runtime(), &kubeconfig))??;
+    }
+    Ok(())
 }
 
 /// Plans the removal of the pods, and then of their mounts and control groups.
@@ -238,22 +254,6 @@ pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
         .build()
         .context("start the runtime")?;
     Ok(runtime.block_on(work))
-}
-
-/// Retries a call while containerd starts: it listens before it has recovered its containers. Only the message
-/// identifies that state.
-async fn once_initialized<T>(mut call: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Error> {
-    let deadline = Instant::now() + RUNTIME_START_TIMEOUT;
-    loop {
-        match call().await {
-            Err(Error::Refused { message, .. })
-                if message.contains("not initialized") && Instant::now() < deadline =>
-            {
-                tokio::time::sleep(RUNTIME_POLL_INTERVAL).await;
-            }
-            result => return result,
-        }
-    }
 }
 
 /// Whether a table exists and has no effect: it has only iptables' built-in chains, which accept everything.
@@ -339,21 +339,6 @@ fn remove_cgroup_tree(cgroup: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[tokio::test]
-    async fn only_a_runtime_that_is_starting_is_called_again() {
-        for (message, is_retried) in [("server is not initialized yet", true), ("disk is full", false)] {
-            let mut refusal = Some(Error::Refused {
-                method: "ListPodSandbox".to_string(),
-                status: 2,
-                message: message.to_string(),
-            });
-
-            let result = once_initialized(async || refusal.take().map_or(Ok(()), Err)).await;
-
-            assert_eq!(result.is_ok(), is_retried, "{message}");
-        }
-    }
 
     #[test]
     fn a_host_without_a_kubelet_of_svcnet_keeps_its_pods() {

@@ -35,9 +35,9 @@ pub use data::prompt::confirm_deletion;
 pub use data::{Data, DataPlan};
 pub use host_record::{HostRecord, other_data_dirs};
 pub use in_use::{in_use, in_use_by_pods};
+pub use kubelet::terminate_pods;
 pub use kubelet_record::record_kubelet;
 pub use plan::{CleanupScope, Operation, Plan, kept_data, plan};
-pub use termination::terminate_pods;
 
 /// The exit status of `svcnet cleanup` if it has refused to start, and so has changed nothing.
 pub const STATUS_REFUSED: u8 = 3;

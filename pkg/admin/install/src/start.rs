@@ -17,7 +17,14 @@ pub fn start(environment: &Environment, ready_timeout: Duration) -> anyhow::Resu
     require_root()?;
     let lock = Lock::acquire()?;
     let host = Host::observe(environment)?;
-    let services = host.init.services();
+    let mut services = host.init.services();
+    // A disabled kubelet is no longer wanted, unless nothing starts at boot.
+    if services
+        .iter()
+        .any(|service| service.unit.is_main() && service.is_enabled)
+    {
+        services.retain(|service| service.is_enabled);
+    }
     let Some(main) = services
         .iter()
         .map(|service| service.unit)

@@ -50,6 +50,18 @@ impl KubeconfigAccess {
         })
     }
 
+    /// A mode from earlier settings stays, because it cannot be told from one that the user has set.
+    pub(crate) fn warn_if_unintended(&self, path: &Path) {
+        let is_shared =
+            fs::metadata(path).is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o044 != 0);
+        if is_shared && self.mode.is_none() {
+            tracing::warn!(
+                "other users can read {}: set --write-kubeconfig-mode to confirm or change that",
+                path.display()
+            );
+        }
+    }
+
     pub(crate) fn apply(&self, path: &Path) -> anyhow::Result<()> {
         let Some(mode) = self.mode else {
             return Ok(());

@@ -348,6 +348,7 @@ impl ApiServer {
     /// Lets other users read the administrator's kubeconfig, now and after each renewal.
     #[must_use]
     pub fn with_kubeconfig_access(mut self, access: KubeconfigAccess) -> Self {
+        access.warn_if_unintended(&self.kubeconfigs.admin);
         self.kubeconfigs.access = access;
         self.kubeconfigs.share_admin();
         self

@@ -156,11 +156,6 @@ impl Init {
         Path::new(&link).is_symlink()
     }
 
-    /// A service that waits for its next restart counts as running, and so does one whose state is unknown.
-    pub fn is_running(self, unit: Unit) -> bool {
-        self.state(unit) != State::Stopped
-    }
-
     /// Restarts a service unless it is stopped or the host is shutting down, and returns whether it did. The
     /// restart may complete later. Pods keep running.
     pub fn try_restart(self, unit: Unit) -> anyhow::Result<bool> {

@@ -105,6 +105,12 @@ impl Init {
         self.observe(&service.to_string()).state
     }
 
+    /// Whether the service has a process, or may get one by itself. One that is stopping may be restarting.
+    pub fn is_running(self, unit: Unit) -> bool {
+        let observed = self.observe(&unit.to_string());
+        observed.state != State::Stopped || observed.uptime.is_some()
+    }
+
     fn observe(self, name: &str) -> Observed {
         match self {
             Self::Systemd => {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use prost::Message;
@@ -14,6 +14,8 @@ use svcnet_host_kubelet::container_runtime;
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The time between the stop signal and SIGKILL that the kubelet always grants.
 const GRACE_PERIOD_MIN: Duration = Duration::from_secs(2);
+const RUNTIME_START_TIMEOUT: Duration = Duration::from_secs(30);
+const RUNTIME_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const CONTAINER_RUNNING: i32 = 1;
 
 #[derive(Clone, PartialEq, Message)]
@@ -86,6 +88,18 @@ struct PodSandboxNetworkStatus {
     ip: String,
 }
 
+#[derive(Clone, PartialEq, Message)]
+struct ContainerStatusResponse {
+    #[prost(message, optional, tag = "1")]
+    status: Option<ContainerStatus>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ContainerStatus {
+    #[prost(int32, tag = "7")]
+    exit_code: i32,
+}
+
 impl Container {
     fn label(&self, key: &str) -> &str {
         self.labels.get(key).map_or("", String::as_str)
@@ -134,6 +148,22 @@ impl fmt::Display for Container {
             self.namespace(),
             self.pod_name()
         )
+    }
+}
+
+/// Retries a call while containerd starts: it listens before it has recovered its containers. Only the message
+/// identifies that state.
+pub(crate) async fn once_initialized<T>(mut call: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Error> {
+    let deadline = Instant::now() + RUNTIME_START_TIMEOUT;
+    loop {
+        match call().await {
+            Err(Error::Refused { message, .. })
+                if message.contains("not initialized") && Instant::now() < deadline =>
+            {
+                tokio::time::sleep(RUNTIME_POLL_INTERVAL).await;
+            }
+            result => return result,
+        }
     }
 }
 
@@ -188,7 +218,16 @@ pub(super) async fn stop(
         .map(drop)
 }
 
-pub(super) async fn remove(runtime: &Runtime, container: &Container) -> Result<(), Error> {
+pub(super) async fn remove_if_succeeded(runtime: &Runtime, container: &Container) -> Result<(), Error> {
+    let request = Id {
+        id: container.id.clone(),
+    };
+    let response: ContainerStatusResponse = runtime
+        .call_within(TIMEOUT, "RuntimeService/ContainerStatus", &request)
+        .await?;
+    if response.status.is_some_and(|status| status.exit_code != 0) {
+        return Ok(());
+    }
     call_with_id(runtime, "RuntimeService/RemoveContainer", &container.id).await
 }
 
@@ -205,4 +244,24 @@ async fn call_with_id(runtime: &Runtime, method: &str, id: &str) -> Result<(), E
         .call_within::<Empty>(TIMEOUT, method, &Id { id: id.into() })
         .await
         .map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_runtime_that_is_starting_is_called_again() {
+        for (message, is_retried) in [("server is not initialized yet", true), ("disk is full", false)] {
+            let mut refusal = Some(Error::Refused {
+                method: "ListPodSandbox".to_string(),
+                status: 2,
+                message: message.to_string(),
+            });
+
+            let result = once_initialized(async || refusal.take().map_or(Ok(()), Err)).await;
+
+            assert_eq!(result.is_ok(), is_retried, "{message}");
+        }
+    }
 }

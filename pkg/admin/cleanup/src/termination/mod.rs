@@ -10,22 +10,21 @@ mod api;
 mod cri;
 mod hook;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use futures::future::{join, join_all};
-use svcnet_cni::cri::{Error, Runtime};
+use svcnet_cni::cri::Runtime;
 use svcnet_text::terminal;
 use tokio::time::{Instant, timeout_at};
 
 use self::api::Spec;
 use self::cri::Container;
-use crate::kubelet::{Kubelet, block_on};
-use crate::kubelet_record::KubeletRecord;
+pub(crate) use self::cri::once_initialized;
 
 /// The limit of all grace periods. The services' stop timeout must leave 30 seconds more.
 const GRACE_PERIOD_MAX: Duration = Duration::from_secs(90);
@@ -38,37 +37,20 @@ struct Pod {
     spec: Spec,
 }
 
-/// Terminates the pods of svcnet's kubelet, which must have stopped. The agent should still run, because hooks
-/// may need DNS. It reads no settings, so that it works while they are invalid.
-pub fn terminate_pods() -> anyhow::Result<()> {
-    let data_dirs: BTreeSet<PathBuf> = KubeletRecord::read()
-        .into_iter()
-        .map(|record| record.data_dir)
-        .collect();
-    for kubelet in Kubelet::all(&data_dirs) {
-        if let Some(pid) = kubelet.files.running_kubelet() {
-            bail!("the kubelet (pid {pid}) is running and would restart its pods");
-        }
-        block_on(terminate_with_api(&kubelet))??;
-    }
-    Ok(())
-}
-
-async fn terminate_with_api(kubelet: &Kubelet) -> anyhow::Result<()> {
-    let runtime = kubelet.runtime();
-    let mut pods = running_pods(&runtime).await?;
+/// Terminates all pods and their sandboxes. `kubeconfig` is that of the node.
+pub(crate) async fn terminate_with_api(runtime: &Runtime, kubeconfig: &Path) -> anyhow::Result<()> {
+    let mut pods = running_pods(runtime).await?;
     if !pods.is_empty() {
-        if let Err(error) = api::withdraw(&kubelet.data_dir.join("agent/kubeconfig.yaml"), &mut pods).await {
+        if let Err(error) = api::withdraw(kubeconfig, &mut pods).await {
             warn(format_args!("terminating pods without the API: {error:#}"));
         }
-        terminate_all(&runtime, &pods).await;
+        terminate_all(runtime, &pods).await;
     }
 
     // The shim of a running sandbox ignores SIGTERM, which would delay the shutdown.
-    match cri::stop_sandboxes(&runtime).await {
-        Err(Error::Connect { .. }) => Ok(()),
-        result => result.context("stop the sandboxes of pods"),
-    }
+    cri::stop_sandboxes(runtime)
+        .await
+        .context("stop the sandboxes of pods")
 }
 
 /// Terminates the containers that are still running after the agent has stopped.
@@ -78,10 +60,9 @@ pub(crate) async fn terminate_remaining(runtime: &Runtime) -> anyhow::Result<()>
 }
 
 async fn running_pods(runtime: &Runtime) -> anyhow::Result<Vec<Pod>> {
-    let containers = match cri::running_containers(runtime).await {
-        Err(Error::Connect { .. }) => Vec::new(),
-        result => result.context("list the containers of this host")?,
-    };
+    let containers = once_initialized(async || cri::running_containers(runtime).await)
+        .await
+        .context("cannot terminate pods")?;
 
     let mut by_sandbox: BTreeMap<String, Vec<Container>> = BTreeMap::new();
     for container in containers {
@@ -175,7 +156,7 @@ async fn stop(runtime: &Runtime, container: &Container, spec: &Spec, deadline: I
     // Many programs exit with status 0 on SIGTERM, and the next kubelet would report their Job as complete.
     // It treats a missing container as a failed one.
     if result.is_ok() && !spec.always_restarts() {
-        result = cri::remove(runtime, container).await;
+        result = cri::remove_if_succeeded(runtime, container).await;
     }
 
     if let Err(error) = result {

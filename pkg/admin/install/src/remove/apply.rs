@@ -151,7 +151,8 @@ fn run_cleanup(
     if status.success() {
         return Ok(());
     }
-    if status.code() != Some(i32::from(svcnet_cleanup::STATUS_REFUSED)) {
+    let is_agent_running = plan.contains(&Operation::Depart) && !stopped.iter().any(|unit| unit.is_main());
+    if !is_agent_running && status.code() != Some(i32::from(svcnet_cleanup::STATUS_REFUSED)) {
         bail!("not everything was removed; svcnet is stopped. Fix the cause above, and run this again");
     }
 
