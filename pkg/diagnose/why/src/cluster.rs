@@ -321,15 +321,16 @@ impl Cluster {
             .iter()
             .find(|lease| name_of(&lease.metadata) == name)?;
         let spec = lease.spec.as_ref()?;
-        // The node's clock may be behind. The managed fields have the API server's.
-        let writes = lease.metadata.managed_fields.iter().flatten();
-        let renewed = writes
-            .filter_map(|entry| Some(entry.time.as_ref()?.0))
-            .fold(spec.renew_time.as_ref()?.0, Ord::max);
+        let renewed = renewal_time(lease)?;
 
-        let age = self.now.duration_since(renewed).as_secs();
+        // The reader's clock may be ahead, so the latest renewal stands in for the API server's clock.
+        let latest = self.leases.iter().filter_map(renewal_time).max()?;
+        let is_alone = self.leases.len() == 1;
+        let now = if is_alone { self.now } else { self.now.min(latest) };
+
+        let age = now.duration_since(renewed).as_secs();
         let duration = i64::from(spec.lease_duration_seconds.unwrap_or(LEASE_SECONDS));
-        if age <= duration + LEASE_GRACE_SECONDS || age > LEASE_AGE_SECONDS_MAX {
+        if age <= duration + LEASE_GRACE_SECONDS || (is_alone && age > LEASE_AGE_SECONDS_MAX) {
             return None;
         }
 
@@ -337,6 +338,13 @@ impl Cluster {
             "its agent last renewed the node's Lease {age} s ago, and the Lease duration is {duration} s"
         ))
     }
+}
+
+/// The node's clock may be behind. The managed fields have the API server's.
+fn renewal_time(lease: &Lease) -> Option<Timestamp> {
+    let writes = lease.metadata.managed_fields.iter().flatten();
+    let written = writes.filter_map(|entry| Some(entry.time.as_ref()?.0)).max();
+    written.max(Some(lease.spec.as_ref()?.renew_time.as_ref()?.0))
 }
 
 /// Whether the node is up, and its pod network is the only reason that it is not ready.
@@ -373,5 +381,39 @@ fn has_kind(object: &ObjectReference, qualified: &str) -> bool {
     match object.api_version.as_deref() {
         None | Some("") => kind == bare_kind(qualified),
         Some(version) => qualified_kind(group_of(version), kind) == qualified,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_wrong_clock_does_not_expire_a_lease() {
+        let lease = |name: &str, written: &str| {
+            json!({
+                "metadata": {"name": name, "managedFields": [{"time": written}]},
+                "spec": {"renewTime": "1970-01-01T00:00:00.000000Z"},
+            })
+        };
+        let leases = json!([
+            lease("up", "2026-01-01T12:00:00Z"),
+            lease("down", "2026-01-01T11:00:00Z")
+        ]);
+        let cluster = Cluster {
+            leases: serde_json::from_value(leases).unwrap(),
+            now: "2026-01-01T12:02:00Z".parse().unwrap(),
+            ..Cluster::default()
+        };
+
+        assert_eq!(cluster.lease_expiry_reason("up"), None);
+        assert!(
+            cluster
+                .lease_expiry_reason("down")
+                .unwrap()
+                .contains("3600 s ago")
+        );
     }
 }
