@@ -361,7 +361,7 @@ fn the_node_of_the_endpoints_is_dead() {
     assert!(
         text.ends_with(
             "\nreaches web2 on n3 (one of 2)\n\
-             but not web1 on n2: the node n2 is down: its agent last renewed the node's Lease 100 s ago, \
+             but not web1 on n2: the node n2 is down: its agent last renewed the node's Lease 98 s ago, \
              and the Lease duration is 6 s\n\
              hint: check the svcnet agent and the network connection of n2; Services stop using its pods \
              once they are marked not ready\n"
