@@ -234,9 +234,7 @@ fn problem_finding(problem: &Problem, report: &Report) -> Finding {
         None => ObjectRef::cluster(),
     };
     let detail = match problem {
-        Problem::MemberFailed { name, reason }
-            if *name == report.reporter && reason.contains("no response within") =>
-        {
+        Problem::MemberFailed { name, reason } if *name == report.reporter && is_timeout(reason) => {
             Detail::HungMember
         }
         _ => Detail::None,
@@ -256,6 +254,11 @@ fn problem_finding(problem: &Problem, report: &Report) -> Finding {
         text: remedy.unwrap_or_else(|| problem.remedy()),
         command: command.map(str::to_string),
     })
+}
+
+/// The timeouts of the handshake and of the request are equal, so either may expire first.
+fn is_timeout(reason: &str) -> bool {
+    reason.contains("no response within") || reason.contains("no connection within")
 }
 
 fn unchecked(why: &str) -> Finding {
