@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use nix::errno::Errno;
+use svcnet_netlink::kernel_option::KernelOption;
 use svcnet_netlink::netns::NetNs;
 use svcnet_netlink::nft::{self, Batch, Ruleset, Socket};
 
@@ -79,7 +80,14 @@ pub(crate) fn explain(socket: &mut Socket, batch: Batch, error: &nft::Error) -> 
         return format!("{error}; svcnet needs CAP_NET_ADMIN, and for some rules a privileged container");
     }
 
-    let missing = socket.missing_options(batch);
+    let mut missing = socket.missing_options(batch);
+    // If this is built as a module, every `meta` expression in a bridge's table needs it.
+    if missing.is_empty()
+        && matches!(error, nft::Error::Refused { what, errno: Errno::ENOENT, .. } if what.contains("rule to bridge"))
+    {
+        missing.push(KernelOption::with_module("NFT_BRIDGE_META", "nft_meta_bridge"));
+    }
+
     if missing.is_empty() {
         format!("{error}; svcnet needs a supported kernel (docs/requirements.md)")
     } else {
