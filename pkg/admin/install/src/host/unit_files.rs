@@ -23,6 +23,21 @@ pub(crate) fn unit_file(init: Init, unit: Unit, paths: &Paths, data_paths: &[&Pa
     Some(DesiredFile::new(path, systemd(unit, paths, data_paths), READABLE))
 }
 
+/// Drop-ins for the scopes of all containers. systemd may stop the pods' slices as soon as a shutdown begins,
+/// and would then signal the containers before their preStop hooks have run.
+pub(crate) fn scope_files() -> [DesiredFile; 2] {
+    let text = "[Unit]\n\
+        # At shutdown, svcnet terminates the pods before systemd stops their containers.\n\
+        Before=svcnet-kubelet.service svcnet-server.service svcnet-agent.service\n";
+    ["cri-containerd", "crio"].map(|prefix| {
+        DesiredFile::new(
+            format!("/etc/systemd/system/{prefix}-.scope.d/svcnet.conf"),
+            text,
+            READABLE,
+        )
+    })
+}
+
 /// Limits the size of the log of an OpenRC service.
 pub(crate) fn logrotate_file(unit: Unit) -> DesiredFile {
     let log = unit.log_file();

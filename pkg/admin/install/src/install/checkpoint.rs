@@ -10,10 +10,10 @@ use super::DEFAULT_READY_TIMEOUT;
 use super::desired::Desired;
 use super::observed::{InstalledBinary, Observed};
 use super::plan::{FileOperation, Plan};
-use crate::host::Host;
 use crate::host::disk::{self, DesiredFile};
 use crate::host::record::{Checkpoint, SavedBinary, SavedFile, boot_id};
 use crate::host::services::{Unit, Verb};
+use crate::host::{Host, unit_files};
 
 /// After this time, a rollback would probably undo changes that the user has made since.
 const CHECKPOINT_AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
@@ -121,6 +121,12 @@ pub(super) fn restore_files(host: &Host, checkpoint: &Checkpoint) -> anyhow::Res
             Some(content) if disk::read(&saved.path)?.as_ref() == Some(content) => {}
             Some(content) => DesiredFile::new(&saved.path, content.clone(), saved.mode).write()?,
         }
+    }
+    for dir in unit_files::scope_files()
+        .iter()
+        .filter_map(|file| file.path.parent())
+    {
+        disk::remove_empty_directories(dir);
     }
 
     host.init.reload()

@@ -106,13 +106,17 @@ pub(super) fn desired(
 
     let data_dir = draft.settings.data_dir();
     let data_paths = [data_dir, &draft.resolved_data_dir];
+    let mut unit_files: Vec<DesiredFile> = units
+        .iter()
+        .filter_map(|unit| unit_files::unit_file(host.init, *unit, &host.paths, &data_paths))
+        .collect();
+    if with_kubelet && host.init == Init::Systemd {
+        unit_files.extend(unit_files::scope_files());
+    }
 
     Desired {
         role: request.role,
-        unit_files: units
-            .iter()
-            .filter_map(|unit| unit_files::unit_file(host.init, *unit, &host.paths, &data_paths))
-            .collect(),
+        unit_files,
         units,
         binary: host.paths.binary(),
         changed_keys,

@@ -25,7 +25,8 @@ use crate::host::record::{self, Lock};
 use crate::host::services::Unit;
 use crate::host::settings::Settings;
 use crate::host::{
-    CONFIG_DIR, Environment, Host, Paths, disk, etcd, is_packaged, print_line, require_root, user_files,
+    CONFIG_DIR, Environment, Host, Paths, disk, etcd, is_packaged, print_line, require_root, unit_files,
+    user_files,
 };
 
 const RUNTIME_ROOT: &str = "/opt/svcnet";
@@ -260,6 +261,12 @@ fn observe(host: &Host, settings: &Settings, scope: Scope) -> anyhow::Result<Obs
     }
 
     if scope != Scope::Stop {
+        for file in unit_files::scope_files() {
+            let dir = file.path.parent().filter(|dir| dir.exists());
+            observed.empty_directories.extend(dir.map(Path::to_path_buf));
+            files.extend([svcnet_files::temporary_path(&file.path), file.path]);
+        }
+
         // These come last, so that an interrupted run can be repeated.
         files.push(record::DIRECTORY.into());
         files.push(host.paths.binary());
