@@ -133,6 +133,10 @@ impl NodeState {
         if is_same { None } else { Some(desired) }
     }
 
+    pub(super) fn has_failed_kubelet(&self) -> bool {
+        self.has_kubelet && self.health.has_failed
+    }
+
     pub(super) fn no_execute_taints(&self) -> impl Iterator<Item = &Taint> {
         self.taints.iter().filter(|taint| is_no_execute(taint))
     }
@@ -166,6 +170,18 @@ pub(super) fn tolerated_for<'a>(
     taints: impl Iterator<Item = &'a Taint>,
 ) -> Option<Duration> {
     taints.filter_map(|taint| time_limit(tolerations, taint)).min()
+}
+
+/// Whether the NoExecute taints of a failed node are tolerated, for however long.
+pub(super) fn tolerates_failure(tolerations: &[Toleration]) -> bool {
+    [NOT_READY, UNREACHABLE].into_iter().all(|key| {
+        let taint = Taint {
+            key: key.to_string(),
+            effect: TaintEffect::NoExecute.as_str().to_string(),
+            ..Taint::default()
+        };
+        tolerations.iter().any(|toleration| tolerates(toleration, &taint))
+    })
 }
 
 fn time_limit(tolerations: &[Toleration], taint: &Taint) -> Option<Duration> {

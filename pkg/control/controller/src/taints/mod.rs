@@ -37,6 +37,9 @@ pub(crate) enum Plan {
         version: Version,
         taints: Vec<Taint>,
     },
+    AddDefaultTolerations {
+        pod: ObjectKey,
+    },
     Evict {
         pod: ObjectKey,
         uid: String,
@@ -51,6 +54,7 @@ impl fmt::Display for Plan {
                 let keys: Vec<String> = taints.iter().map(|t| format!("{}:{}", t.key, t.effect)).collect();
                 write!(f, "taint node {node} [{}]", keys.join(", "))
             }
+            Self::AddDefaultTolerations { pod } => write!(f, "add the default tolerations to pod {pod}"),
             Self::Evict { pod, node, .. } => write!(f, "evict pod {pod} from node {node}"),
         }
     }
@@ -114,6 +118,36 @@ impl TaintController {
             .no_execute_taints()
             .filter(|taint| failure_evicts || !desired::is_managed(taint));
         desired::tolerated_for(&pod.tolerations, taints)
+    }
+
+    fn plan_eviction(&mut self, key: &ObjectKey) -> Option<Plan> {
+        let pod = self.pods.get(key)?;
+        // The taint may have been removed since the last tick.
+        let Some(limit) = self.tolerated_for(pod) else {
+            self.timers.remove(&pod.uid);
+            return None;
+        };
+
+        let timer = self.timers.get_mut(&pod.uid)?;
+        timer.is_due = timer.since.elapsed() >= limit;
+        if !timer.is_due {
+            return None;
+        }
+
+        Some(Plan::Evict {
+            pod: key.clone(),
+            uid: pod.uid.clone(),
+            node: pod.node.to_value(),
+        })
+    }
+
+    /// Pods that were stored before 0.3.0 lack the default tolerations. A kubelet that starts while its node
+    /// is tainted as failed would reject them.
+    fn needs_default_tolerations(&self, pod: &EvictablePod) -> bool {
+        self.nodes
+            .get(&pod.node)
+            .is_some_and(NodeState::has_failed_kubelet)
+            && !desired::tolerates_failure(&pod.tolerations)
     }
 
     fn update_limiter(&mut self, now: Instant, mark: Mark<'_, Key>) {
@@ -186,11 +220,34 @@ impl Controller for TaintController {
         match event {
             Event::Node(change) => {
                 for update in self.nodes.take(change, |node| Some(NodeState::of(node))) {
+                    let had_failed = update.old.is_some_and(|old| old.has_failed_kubelet());
+                    if !had_failed
+                        && self
+                            .nodes
+                            .get(&update.key)
+                            .is_some_and(NodeState::has_failed_kubelet)
+                    {
+                        for (key, _) in self
+                            .pods
+                            .iter()
+                            .filter(|(_, pod)| self.needs_default_tolerations(pod))
+                        {
+                            mark(Key::Pod(key.clone()));
+                        }
+                    }
                     mark(Key::Node(update.key));
                 }
             }
             Event::Pod(change) => {
-                self.pods.take(change, EvictablePod::of);
+                for update in self.pods.take(change, EvictablePod::of) {
+                    if self
+                        .pods
+                        .get(&update.key)
+                        .is_some_and(|pod| self.needs_default_tolerations(pod))
+                    {
+                        mark(Key::Pod(update.key));
+                    }
+                }
             }
         }
     }
@@ -212,26 +269,10 @@ impl Controller for TaintController {
                     taints,
                 })
             }
-            Key::Pod(key) => {
-                let pod = self.pods.get(key)?;
-                // The taint may have been removed since the last tick.
-                let Some(limit) = self.tolerated_for(pod) else {
-                    self.timers.remove(&pod.uid);
-                    return None;
-                };
-
-                let timer = self.timers.get_mut(&pod.uid)?;
-                timer.is_due = timer.since.elapsed() >= limit;
-                if !timer.is_due {
-                    return None;
-                }
-
-                Some(Plan::Evict {
-                    pod: key.clone(),
-                    uid: pod.uid.clone(),
-                    node: pod.node.to_value(),
-                })
-            }
+            Key::Pod(key) => self.plan_eviction(key).or_else(|| {
+                self.needs_default_tolerations(self.pods.get(key)?)
+                    .then(|| Plan::AddDefaultTolerations { pod: key.clone() })
+            }),
         }
     }
 
@@ -247,6 +288,11 @@ impl Controller for TaintController {
                 // from.
                 let patch = version.conditional(json!({"spec": {"taints": taints}}));
                 ignore_not_found(merge::<Node>(&Api::all(client), &node.name, patch).await)
+            }
+            // Admission adds them to any update.
+            Plan::AddDefaultTolerations { pod } => {
+                let pods: Api<Pod> = Api::namespaced(client, &pod.namespace);
+                ignore_not_found(merge(&pods, &pod.name, json!({})).await)
             }
             Plan::Evict { pod, uid, node } => {
                 tracing::info!(

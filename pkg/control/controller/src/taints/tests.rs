@@ -13,6 +13,7 @@ struct Cluster {
     nodes: BTreeMap<String, Value>,
     marked: Vec<Key>,
     evicted: Vec<String>,
+    defaulted: Vec<String>,
 }
 
 impl Cluster {
@@ -69,6 +70,7 @@ impl Cluster {
                         self.edit_node(&node.name, "spec", json!({"taints": taints}))
                     }
                     Some(Plan::Evict { pod, .. }) => self.evicted.push(pod.name),
+                    Some(Plan::AddDefaultTolerations { pod }) => self.defaulted.push(pod.name),
                     None => {}
                 }
             }
@@ -145,4 +147,20 @@ async fn nothing_is_evicted_while_no_node_is_ready() {
     cluster.set_ready("n2", "True");
     assert_eq!(cluster.run(290).await, [""; 0]);
     assert_eq!(cluster.run(20).await, ["a"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pods_of_earlier_releases_get_the_default_tolerations_when_their_node_fails() {
+    let mut cluster = Cluster::new(2);
+    cluster.add_pod("old", "n1", None, json!({}));
+    cluster.add_pod("new", "n1", Some(300), json!({}));
+    cluster.add_pod("elsewhere", "n2", None, json!({}));
+    cluster.run(2).await;
+    assert_eq!(cluster.defaulted, [""; 0]);
+
+    cluster.set_ready("n1", "Unknown");
+    cluster.run(20).await;
+    cluster.add_pod("listed-later", "n1", None, json!({}));
+    cluster.run(1).await;
+    assert_eq!(cluster.defaulted, ["old", "listed-later"]);
 }
