@@ -116,7 +116,8 @@ class Score:
                 return
 
             was_right = not others and any(map(cause.matches, named))
-            if not all(map(self._may_pass, others)) or (not was_right and time.monotonic() > deadline):
+            is_wrong = not all(self._may_pass(finding, cause) for finding in others)
+            if is_wrong or (not was_right and time.monotonic() > deadline):
                 break
             passing.update(finding["id"] for finding in others)
             time.sleep(3)
@@ -125,8 +126,11 @@ class Score:
         verdict = "WRONG" if others else "MISSED"
         print(f"{verdict}: {step} is {' or '.join(cause.ids)}, but status names {answer}", file=sys.stderr)
 
-    def _may_pass(self, finding: Object) -> bool:
+    def _may_pass(self, finding: Object, cause: Cause) -> bool:
         """Whether the finding is a symptom, or concerns a service that is really just starting."""
+        # A peer notices that the member of a dead host has failed before its node has.
+        if cause.witness and Cause(cause.node, ("EtcdMemberFailed",)).matches(finding):
+            return True
         if units := UNITS.get(finding["id"]):
             blamed = [node for node in self.nodes if Cause(node, (finding["id"],)).matches(finding)]
             return any(is_starting(node, units) for node in blamed)
