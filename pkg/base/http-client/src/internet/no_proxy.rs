@@ -1,4 +1,6 @@
 //! The destinations that are reached without a proxy, with the rules of golang.org/x/net/http/httpproxy.
+//!
+//! As in curl, a leading dot has no meaning. It is removed, so that Go programs agree with svcnet.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -15,7 +17,7 @@ enum Entry {
     All,
     Network(IpNet),
     Socket(SocketAddr),
-    /// A domain and its subdomains, or with a leading dot, only the subdomains.
+    /// A domain and its subdomains.
     Domain {
         name: String,
         port: Option<u16>,
@@ -96,7 +98,7 @@ impl Entry {
             Some((name, port)) => (name, Some(port.parse().ok()?)),
             None => (text, None),
         };
-        let name = name.trim_start_matches('*').to_lowercase();
+        let name = name.trim_start_matches(['*', '.']).to_lowercase();
         (!name.is_empty()).then_some(Self::Domain { name, port })
     }
 }
@@ -108,7 +110,7 @@ fn parse_address(text: &str) -> Option<IpAddr> {
 
 fn is_in_domain(host: &str, domain: &str) -> bool {
     host.strip_suffix(domain)
-        .is_some_and(|rest| domain.starts_with('.') || rest.is_empty() || rest.ends_with('.'))
+        .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
 impl fmt::Display for NoProxy {
@@ -150,8 +152,8 @@ mod tests {
             ("a.test, .EXAMPLE", "DL.example", true),
             ("a.test example", "dl.example", true),
             ("dl.example", "dl.example", true),
-            (".dl.example", "dl.example", false),
-            ("*.dl.example", "dl.example", false),
+            (".dl.example", "dl.example", true),
+            ("*.dl.example", "dl.example", true),
             ("*.dl.example", "a.dl.example", true),
             ("l.example", "dl.example", false),
             ("dl.example:443", "dl.example", true),
