@@ -228,8 +228,7 @@ impl Command {
         )
     }
 
-    /// Whether SIGPIPE terminates the command, as it does other filters. Commands with long-lived connections
-    /// must survive a socket that its peer has closed.
+    /// Whether a closed output terminates the command, as it does other filters.
     fn exits_on_broken_pipe(&self) -> bool {
         match self {
             Self::Check(_)
