@@ -1,4 +1,4 @@
-//! Withdraws pods from their Services, and reads the fields that the runtime does not know.
+//! Reports a termination to the API, in place of the stopped kubelet.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,99 +7,101 @@ use anyhow::Context as _;
 use futures::future::join_all;
 use http::Request;
 use http::header::CONTENT_TYPE;
-use serde::Deserialize;
-use serde_json::json;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use svcnet_model::wellknown::NAMESPACE_NODE_LEASE;
 use svcnet_runtime::connect;
 
 use super::Pod;
+use super::cri::Container;
+use super::object::{ExitCodes, Object};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The priority of the class `system-cluster-critical`.
-const CRITICAL_PRIORITY: i32 = 2_000_000_000;
+/// The kubelet's interval, for a Lease of 40 s.
+const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 
-#[derive(Deserialize)]
-struct Object {
-    spec: Spec,
-}
+pub(super) struct Api(kube::Client);
 
-/// The default stands for a pod that could not be read.
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub(super) struct Spec {
-    priority: i32,
-    restart_policy: Option<RestartPolicy>,
-    /// Earlier releases stored null here.
-    init_containers: Option<Vec<InitContainer>>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct InitContainer {
-    name: String,
-    restart_policy: Option<RestartPolicy>,
-}
-
-#[derive(PartialEq, Deserialize)]
-enum RestartPolicy {
-    Always,
-    #[serde(other)]
-    Other,
-}
-
-impl Spec {
-    pub(super) fn is_critical(&self) -> bool {
-        self.priority >= CRITICAL_PRIORITY
+impl Api {
+    pub(super) async fn connect(kubeconfig: &Path) -> anyhow::Result<Self> {
+        with_timeout(async { Ok(Self(connect::client(kubeconfig).await?)) }).await
     }
 
-    pub(super) fn always_restarts(&self) -> bool {
-        self.restart_policy == Some(RestartPolicy::Always)
+    /// Reads the pods' objects, and announces their termination.
+    pub(super) async fn announce(&self, pods: &mut [Pod]) -> anyhow::Result<()> {
+        let requests = pods.iter_mut().map(|pod| with_timeout(self.announce_one(pod)));
+        join_all(requests).await.into_iter().collect()
     }
 
-    pub(super) fn sidecar_position(&self, name: &str) -> Option<usize> {
-        self.init_containers.iter().flatten().position(|container| {
-            container.name == name && container.restart_policy == Some(RestartPolicy::Always)
-        })
+    async fn announce_one(&self, pod: &mut Pod) -> anyhow::Result<()> {
+        let Some(container) = pod.containers.first() else {
+            return Ok(());
+        };
+        let path = format!(
+            "/api/v1/namespaces/{}/pods/{}",
+            container.namespace(),
+            container.pod_name()
+        );
+        let Some(text) = self.send(Request::get(path).body(Vec::new())?).await? else {
+            return Ok(());
+        };
+        let object: Object = serde_json::from_str(&text)?;
+        if !object.represents(container.pod_uid()) {
+            return Ok(());
+        }
+
+        let object = pod.object.insert(object);
+        let running: Vec<&str> = pod.containers.iter().map(Container::name).collect();
+        match object.terminating_patch(&running, Timestamp::now()) {
+            Some(patch) => self.patch(object.status_path(), &patch).await,
+            None => Ok(()),
+        }
+    }
+
+    pub(super) async fn report_stopped(&self, pod: &Pod, exit_codes: &ExitCodes<'_>) -> anyhow::Result<()> {
+        let Some(object) = &pod.object else {
+            return Ok(());
+        };
+        let patch = object.stopped_patch(exit_codes, Timestamp::now());
+        with_timeout(self.patch(object.status_path(), &patch)).await
+    }
+
+    /// Never returns. Grace periods can outlast the node's Lease, whose expiry would make all pods not ready.
+    pub(super) async fn renew_lease(&self, pods: &[Pod]) {
+        // Without a ready pod, the Lease may have expired already, and the node must not attract traffic again.
+        let mut objects = pods.iter().filter_map(|pod| pod.object.as_ref());
+        let Some(node) = objects.find(|object| object.is_ready()).map(Object::node) else {
+            return std::future::pending().await;
+        };
+
+        let path = format!("/apis/coordination.k8s.io/v1/namespaces/{NAMESPACE_NODE_LEASE}/leases/{node}");
+        loop {
+            tokio::time::sleep(RENEW_INTERVAL).await;
+            let patch = json!({"spec": {"renewTime": format!("{:.6}", Timestamp::now())}});
+            // The reports of the pods warn of an API that stays down.
+            _ = with_timeout(self.patch(path.clone(), &patch)).await;
+        }
+    }
+
+    async fn patch(&self, path: String, patch: &Value) -> anyhow::Result<()> {
+        let request = Request::patch(path)
+            .header(CONTENT_TYPE, "application/strategic-merge-patch+json")
+            .body(serde_json::to_vec(patch)?)?;
+        self.send(request).await.map(drop)
+    }
+
+    /// Returns `None` if the object was deleted or replaced.
+    async fn send(&self, request: Request<Vec<u8>>) -> anyhow::Result<Option<String>> {
+        match self.0.request_text(request).await {
+            Ok(text) => Ok(Some(text)),
+            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(None),
+            Err(error) => anyhow::bail!(svcnet_runtime::reason(&error)),
+        }
     }
 }
 
-/// Marks the pods as not ready until the next kubelet reports them, and sets their `spec`.
-pub(super) async fn withdraw(kubeconfig: &Path, pods: &mut [Pod]) -> anyhow::Result<()> {
-    let requests = async {
-        let client = connect::client(kubeconfig).await?;
-        let results = join_all(pods.iter_mut().map(|pod| withdraw_one(&client, pod))).await;
-        results.into_iter().collect::<anyhow::Result<()>>()
-    };
-    tokio::time::timeout(TIMEOUT, requests)
+async fn with_timeout<T>(request: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    tokio::time::timeout(TIMEOUT, request)
         .await
-        .context("it does not respond")?
-}
-
-async fn withdraw_one(client: &kube::Client, pod: &mut Pod) -> anyhow::Result<()> {
-    let Some(container) = pod.containers.first() else {
-        return Ok(());
-    };
-
-    let condition = json!({
-        "type": "Ready",
-        "status": "False",
-        "reason": "NodeShutdown",
-        "lastTransitionTime": format!("{:.0}", jiff::Timestamp::now()),
-    });
-    let patch = json!({"metadata": {"uid": container.pod_uid()}, "status": {"conditions": [condition]}});
-    let path = format!(
-        "/api/v1/namespaces/{}/pods/{}/status",
-        container.namespace(),
-        container.pod_name()
-    );
-    let request = Request::patch(path)
-        .header(CONTENT_TYPE, "application/strategic-merge-patch+json")
-        .body(serde_json::to_vec(&patch)?)?;
-
-    match client.request_text(request).await {
-        Ok(text) => pod.spec = serde_json::from_str::<Object>(&text)?.spec,
-        // The pod is deleted, or the API has another one of this name, such as the mirror of a static pod.
-        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409 | 422) => {}
-        Err(error) => anyhow::bail!(svcnet_runtime::reason(&error)),
-    }
-    Ok(())
+        .context("the server does not respond")?
 }

@@ -218,16 +218,17 @@ pub(super) async fn stop(
         .map(drop)
 }
 
-pub(super) async fn remove_if_succeeded(runtime: &Runtime, container: &Container) -> Result<(), Error> {
+pub(super) async fn exit_code(runtime: &Runtime, container: &Container) -> Result<i32, Error> {
     let request = Id {
         id: container.id.clone(),
     };
     let response: ContainerStatusResponse = runtime
         .call_within(TIMEOUT, "RuntimeService/ContainerStatus", &request)
         .await?;
-    if response.status.is_some_and(|status| status.exit_code != 0) {
-        return Ok(());
-    }
+    Ok(response.status.unwrap_or_default().exit_code)
+}
+
+pub(super) async fn remove(runtime: &Runtime, container: &Container) -> Result<(), Error> {
     call_with_id(runtime, "RuntimeService/RemoveContainer", &container.id).await
 }
 

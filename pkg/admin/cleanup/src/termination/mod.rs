@@ -9,22 +9,27 @@
 mod api;
 mod cri;
 mod hook;
+mod object;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::Write as _;
 use std::path::Path;
+use std::sync::Once;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use futures::StreamExt as _;
+use futures::channel::mpsc;
 use futures::future::{join, join_all};
 use svcnet_cni::cri::Runtime;
 use svcnet_text::terminal;
 use tokio::time::{Instant, timeout_at};
 
-use self::api::Spec;
+use self::api::Api;
 use self::cri::Container;
 pub(crate) use self::cri::once_initialized;
+use self::object::{ExitCodes, Object};
 
 /// The limit of all grace periods. The services' stop timeout must leave 30 seconds more.
 const GRACE_PERIOD_MAX: Duration = Duration::from_secs(90);
@@ -34,17 +39,27 @@ const CRITICAL_PERIOD: Duration = Duration::from_secs(15);
 /// The running containers of a pod.
 struct Pod {
     containers: Vec<Container>,
-    spec: Spec,
+    /// `None` if the API is down, or does not have the pod.
+    object: Option<Object>,
+}
+
+impl Pod {
+    fn sidecar_position(&self, container: &Container) -> Option<usize> {
+        self.object.as_ref()?.sidecar_position(container.name())
+    }
 }
 
 /// Terminates all pods and their sandboxes. `kubeconfig` is that of the node.
 pub(crate) async fn terminate_with_api(runtime: &Runtime, kubeconfig: &Path) -> anyhow::Result<()> {
     let mut pods = running_pods(runtime).await?;
     if !pods.is_empty() {
-        if let Err(error) = api::withdraw(kubeconfig, &mut pods).await {
-            warn(format_args!("terminating pods without the API: {error:#}"));
+        match Api::connect(kubeconfig).await {
+            Ok(api) => terminate_and_report(runtime, &api, &mut pods).await,
+            Err(error) => {
+                warn(format_args!("terminating pods without the API: {error:#}"));
+                terminate_all(runtime, &pods, |_, _| {}).await;
+            }
         }
-        terminate_all(runtime, &pods).await;
     }
 
     // The shim of a running sandbox ignores SIGTERM, which would delay the shutdown.
@@ -53,9 +68,33 @@ pub(crate) async fn terminate_with_api(runtime: &Runtime, kubeconfig: &Path) -> 
         .context("stop the sandboxes of pods")
 }
 
+async fn terminate_and_report(runtime: &Runtime, api: &Api, pods: &mut [Pod]) {
+    let warning = Once::new();
+    let warn_once = |result: anyhow::Result<()>| {
+        if let Err(error) = result {
+            warning.call_once(|| warn(format_args!("terminating pods without the API: {error:#}")));
+        }
+    };
+    warn_once(api.announce(pods).await);
+
+    // Reports are queued, one for each pod, so that a slow API takes no time from the critical pods.
+    let pods = &*pods;
+    let (sender, stopped) = mpsc::unbounded();
+    let termination = terminate_all(runtime, pods, move |pod, exit_codes| {
+        _ = sender.unbounded_send((pod, exit_codes));
+    });
+    let reports = stopped.for_each_concurrent(None, |(pod, exit_codes)| async move {
+        warn_once(api.report_stopped(pod, &exit_codes).await);
+    });
+    tokio::select! {
+        _ = join(termination, reports) => {}
+        () = api.renew_lease(pods) => {}
+    }
+}
+
 /// Terminates the containers that are still running after the agent has stopped.
 pub(crate) async fn terminate_remaining(runtime: &Runtime) -> anyhow::Result<()> {
-    terminate_all(runtime, &running_pods(runtime).await?).await;
+    terminate_all(runtime, &running_pods(runtime).await?, |_, _| {}).await;
     Ok(())
 }
 
@@ -75,28 +114,34 @@ async fn running_pods(runtime: &Runtime) -> anyhow::Result<Vec<Pod>> {
         .into_values()
         .map(|containers| Pod {
             containers,
-            spec: Spec::default(),
+            object: None,
         })
         .collect())
 }
 
 /// Critical pods are last, because they may provide the volumes of others.
-async fn terminate_all(runtime: &Runtime, pods: &[Pod]) {
+async fn terminate_all<'a>(runtime: &Runtime, pods: &'a [Pod], on_stopped: impl Fn(&'a Pod, ExitCodes<'a>)) {
     let deadline = Instant::now() + GRACE_PERIOD_MAX;
-    let (critical, regular): (Vec<&Pod>, Vec<&Pod>) = pods.iter().partition(|pod| pod.spec.is_critical());
+    let (critical, regular): (Vec<&Pod>, Vec<&Pod>) = pods
+        .iter()
+        .partition(|pod| pod.object.as_ref().is_some_and(Object::is_critical));
     let reserved = if critical.is_empty() {
         Duration::ZERO
     } else {
         CRITICAL_PERIOD
     };
 
+    let on_stopped = &on_stopped;
     for (group, deadline) in [(regular, deadline - reserved), (critical, deadline)] {
-        join_all(group.into_iter().map(|pod| terminate(runtime, pod, deadline))).await;
+        let terminations = group.into_iter().map(|pod| async move {
+            on_stopped(pod, terminate(runtime, pod, deadline).await);
+        });
+        join_all(terminations).await;
     }
 }
 
 /// All hooks start at once. Sidecars get their signal after the other containers have exited, in reverse order.
-async fn terminate(runtime: &Runtime, pod: &Pod, deadline: Instant) {
+async fn terminate<'a>(runtime: &Runtime, pod: &'a Pod, deadline: Instant) -> ExitCodes<'a> {
     let grace_period = pod
         .containers
         .iter()
@@ -107,29 +152,28 @@ async fn terminate(runtime: &Runtime, pod: &Pod, deadline: Instant) {
     let (mut sidecars, others): (Vec<&Container>, Vec<&Container>) = pod
         .containers
         .iter()
-        .partition(|container| pod.spec.sidecar_position(container.name()).is_some());
-    sidecars.sort_by_key(|container| pod.spec.sidecar_position(container.name()));
+        .partition(|container| pod.sidecar_position(container).is_some());
+    sidecars.sort_by_key(|container| pod.sidecar_position(container));
 
     let others = others.into_iter().map(|container| async move {
         run_hook(runtime, container, deadline).await;
-        stop(runtime, container, &pod.spec, deadline).await;
+        stop(runtime, container, pod, deadline).await
     });
     let sidecar_hooks = sidecars
         .iter()
         .map(|container| run_hook(runtime, container, deadline));
-    join(join_all(others), join_all(sidecar_hooks)).await;
+    let (mut exit_codes, _) = join(join_all(others), join_all(sidecar_hooks)).await;
 
     while Instant::now() < deadline
         && let Some(container) = sidecars.pop()
     {
-        stop(runtime, container, &pod.spec, deadline).await;
+        exit_codes.push(stop(runtime, container, pod, deadline).await);
     }
-    join_all(
-        sidecars
-            .iter()
-            .map(|container| stop(runtime, container, &pod.spec, deadline)),
-    )
-    .await;
+    let late = sidecars
+        .into_iter()
+        .map(|container| stop(runtime, container, pod, deadline));
+    exit_codes.extend(join_all(late).await);
+    exit_codes.into_iter().collect()
 }
 
 async fn run_hook(runtime: &Runtime, container: &Container, deadline: Instant) {
@@ -146,22 +190,30 @@ async fn run_hook(runtime: &Runtime, container: &Container, deadline: Instant) {
     }
 }
 
-async fn stop(runtime: &Runtime, container: &Container, spec: &Spec, deadline: Instant) {
-    let mut result = cri::stop(
-        runtime,
-        container,
-        deadline.saturating_duration_since(Instant::now()),
-    )
-    .await;
-    // Many programs exit with status 0 on SIGTERM, and the next kubelet would report their Job as complete.
-    // It treats a missing container as a failed one.
-    if result.is_ok() && !spec.always_restarts() {
-        result = cri::remove_if_succeeded(runtime, container).await;
-    }
+/// Returns the container's entry of [`ExitCodes`].
+async fn stop<'a>(
+    runtime: &Runtime,
+    container: &'a Container,
+    pod: &Pod,
+    deadline: Instant,
+) -> (&'a str, Option<i32>) {
+    let stopped = async {
+        let grace_period = deadline.saturating_duration_since(Instant::now());
+        cri::stop(runtime, container, grace_period).await?;
+        let exit_code = cri::exit_code(runtime, container).await?;
+        // Many programs exit with status 0 on SIGTERM, and the next kubelet would report their Job as complete.
+        // It treats a missing container as a failed one.
+        if exit_code == 0 && !pod.object.as_ref().is_some_and(Object::always_restarts) {
+            cri::remove(runtime, container).await?;
+        }
+        anyhow::Ok(exit_code)
+    };
 
-    if let Err(error) = result {
+    let result = stopped.await;
+    if let Err(error) = &result {
         warn(format_args!("cannot stop {container}: {error}"));
     }
+    (container.name(), result.ok())
 }
 
 fn warn(line: impl Display) {

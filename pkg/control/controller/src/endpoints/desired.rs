@@ -213,9 +213,21 @@ fn ports_on(service: &Service, pod: &Pod) -> Vec<Port> {
         .collect()
 }
 
+/// Pairs each pod with the condition `terminating` of its endpoint.
+///
+/// Pods on a node that shuts down are drained only if another pod can take over. Otherwise they stay ready,
+/// because their clients may need them to terminate, and DNS does not fall back to terminating endpoints.
+fn with_terminating<'a>(pods: &[&'a Pod]) -> impl Iterator<Item = (&'a Pod, bool)> {
+    let can_drain = pods
+        .iter()
+        .any(|pod| pod.ready && !pod.terminating && !pod.departing);
+    pods.iter()
+        .map(move |&pod| (pod, pod.terminating || (pod.departing && can_drain)))
+}
+
 /// The condition `ready` of a pod's endpoint.
-fn is_ready_endpoint(service: &Service, pod: &Pod) -> bool {
-    service.publish_not_ready || (pod.ready && !pod.terminating)
+fn is_ready_endpoint(service: &Service, pod: &Pod, terminating: bool) -> bool {
+    service.publish_not_ready || (pod.ready && !terminating)
 }
 
 fn groups_of<'a>(
@@ -225,7 +237,7 @@ fn groups_of<'a>(
     zone_of: &impl Fn(&str) -> Option<&'a str>,
 ) -> Vec<Group> {
     let mut groups: BTreeMap<Vec<Port>, Group> = BTreeMap::new();
-    for pod in pods {
+    for (pod, terminating) in with_terminating(pods) {
         let Some(address) = pod.address(family) else {
             continue;
         };
@@ -237,13 +249,13 @@ fn groups_of<'a>(
             endpoints: Vec::new(),
         });
 
-        let ready = is_ready_endpoint(service, pod);
+        let ready = is_ready_endpoint(service, pod, terminating);
         let zone = pod.node.as_deref().and_then(zone_of);
         group.endpoints.push(Endpoint {
             address,
             ready,
             serving: Some(pod.ready),
-            terminating: Some(pod.terminating),
+            terminating: Some(terminating),
             hostname: pod.hostname_in(service),
             node: pod.node.clone(),
             zone: zone.map(ToString::to_string),
@@ -260,8 +272,8 @@ fn subsets_of(service: &Service, pods: &[&Pod]) -> Vec<Subset> {
     let family = service.families.first().copied().unwrap_or(Family::V4);
     let mut entries = Vec::new();
 
-    for pod in pods {
-        if pod.terminating && !service.publish_not_ready {
+    for (pod, terminating) in with_terminating(pods) {
+        if terminating && !service.publish_not_ready {
             continue;
         }
         let Some(ip) = pod.address(family) else { continue };
@@ -272,7 +284,7 @@ fn subsets_of(service: &Service, pods: &[&Pod]) -> Vec<Subset> {
             node: pod.node.clone(),
             target: Some(pod.target.clone()),
         };
-        let ready = is_ready_endpoint(service, pod);
+        let ready = is_ready_endpoint(service, pod, terminating);
 
         if service.headless && service.ports.is_empty() {
             entries.push(SubsetEntry {

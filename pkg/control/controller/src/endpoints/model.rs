@@ -29,6 +29,9 @@ const ANNOTATION_TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
 /// Deprecated alias of the annotation.
 const ANNOTATION_TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hints";
 
+/// The reason of a pod's Ready condition from the start of its node's shutdown (`svcnet_cleanup::terminate_pods`).
+const REASON_NODE_SHUTDOWN: &str = "NodeShutdown";
+
 pub(super) type Labels = BTreeMap<String, String>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -148,6 +151,8 @@ pub(super) struct Pod {
     /// When `ready` last changed.
     pub(super) ready_since: Option<Timestamp>,
     pub(super) terminating: bool,
+    /// Whether it is still ready, but its node is shutting down.
+    pub(super) departing: bool,
     /// Boxed, because few pods have one.
     pub(super) dns_name: Option<Box<DnsName>>,
     ports: Interned<PodPorts>,
@@ -378,6 +383,8 @@ impl Pod {
                 .and_then(|condition| condition.last_transition_time.as_ref())
                 .map(|time| time.0),
             terminating: meta.deletion_timestamp.is_some(),
+            departing: pod::is_ready(object)
+                && ready.is_some_and(|ready| ready.reason.as_deref() == Some(REASON_NODE_SHUTDOWN)),
             dns_name,
             ports: Interned::of(&PodPorts(ports.collect())),
         }

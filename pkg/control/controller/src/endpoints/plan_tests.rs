@@ -298,6 +298,35 @@ fn pods_that_name_their_port_differently_get_slices_of_their_own() {
 }
 
 #[test]
+fn a_shutdown_drains_a_pod_only_if_another_one_takes_over() {
+    for (ready, departing, terminating, is_drained) in [
+        (true, false, false, true),
+        (false, false, false, false),
+        (true, true, false, false),
+        (true, false, true, false),
+    ] {
+        let mut own = pod("a", "10.244.1.5", true, 80);
+        own.departing = true;
+        let address = own.addresses[0];
+        let mut other = pod("b", "10.244.2.5", ready, 80);
+        other.departing = departing;
+        other.terminating = terminating;
+
+        let mut server = FakeServer::default();
+        server.converge(&desired(&service(json!({})), &[own, other]));
+
+        let endpoints = &server.slice().endpoints;
+        let endpoint = endpoints.iter().find(|e| e.address == address).unwrap();
+        assert_eq!(
+            (endpoint.ready, endpoint.serving, endpoint.terminating),
+            (!is_drained, Some(true), Some(is_drained))
+        );
+        let listed = &server.stored_endpoints().subsets[0].ready;
+        assert_eq!(listed.iter().any(|a| a.ip == address), !is_drained);
+    }
+}
+
+#[test]
 fn publishing_not_ready_addresses_makes_them_ready() {
     let mut server = FakeServer::default();
     let mut unready = pod("a", "10.244.1.5", false, 80);
