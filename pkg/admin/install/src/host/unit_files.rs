@@ -26,9 +26,8 @@ pub(crate) fn unit_file(init: Init, unit: Unit, paths: &Paths, data_paths: &[&Pa
 /// Drop-ins for the scopes of all containers. systemd may stop the pods' slices as soon as a shutdown begins,
 /// and would then signal the containers before their preStop hooks have run.
 pub(crate) fn scope_files() -> [DesiredFile; 2] {
-    let text = "[Unit]\n\
-        # At shutdown, svcnet terminates the pods before systemd stops their containers.\n\
-        Before=svcnet-kubelet.service svcnet-server.service svcnet-agent.service\n";
+    // release/build puts the same file into the packages.
+    let text = include_str!("scope.conf");
     ["cri-containerd", "crio"].map(|prefix| {
         DesiredFile::new(
             format!("/etc/systemd/system/{prefix}-.scope.d/svcnet.conf"),
