@@ -11,7 +11,7 @@ use svcnet_api::types::CidrList;
 use svcnet_api::wellknown::{DEFAULT_CLUSTER_DNS, DEFAULT_KUBECONFIG, DEFAULT_SERVICE_CIDR};
 use svcnet_cleanup::replaced_programs::{self, Program};
 use svcnet_cleanup::running_processes::running_processes;
-use svcnet_cleanup::{CleanupScope, Data, DataPlan, HostRecord, Plan, STATUS_REFUSED, etcd};
+use svcnet_cleanup::{CleanupScope, Data, DataPlan, HostRecord, Operation, Plan, STATUS_REFUSED, etcd};
 use svcnet_text::terminal;
 
 use super::block_on;
@@ -79,6 +79,9 @@ pub(crate) struct Args {
     /// Only terminate the kubelet's pods, unless others need the network; for `svcnet stop`
     #[arg(long, hide = true, conflicts_with_all = ["foreign", "dry_run", "only_check", "data"])]
     only_depart: bool,
+    /// Of the kernel state, list only what is kept or cannot be removed; for `svcnet stop`
+    #[arg(long, hide = true)]
+    brief: bool,
 }
 
 /// Stops the keepers, the processes that hold sockets during a restart. Their sockets would prevent other
@@ -155,7 +158,7 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<ExitC
         }
     }
 
-    remove_network(&scope, &plan)?;
+    remove_network(&scope, &plan, args.brief)?;
     if let Some(data) = data {
         remove_data(data.plan()?)?;
     }
@@ -194,9 +197,15 @@ fn remove_data(plan: DataPlan) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn remove_network(scope: &CleanupScope, plan: &Plan) -> anyhow::Result<()> {
+fn remove_network(scope: &CleanupScope, plan: &Plan, is_brief: bool) -> anyhow::Result<()> {
+    let mut report = |operation: &Operation, result: anyhow::Result<()>| {
+        if !is_brief || result.is_err() || matches!(operation, Operation::KeepForwarding { .. }) {
+            print_result(operation, result);
+        }
+    };
+
     let run_dirs = Vec::from_iter(scope.record.run_dirs.clone());
-    svcnet_cleanup::apply(&plan.pods(), &mut print_result)?;
+    svcnet_cleanup::apply(&plan.pods(), &mut report)?;
     stop_keepers(&run_dirs);
     for etcd in etcd::running(scope) {
         etcd.stop()?;
@@ -204,8 +213,10 @@ fn remove_network(scope: &CleanupScope, plan: &Plan) -> anyhow::Result<()> {
     }
 
     let plan = svcnet_cleanup::plan(scope)?;
-    plan.filter_removal().iter().for_each(print_line);
-    svcnet_cleanup::apply(&plan, &mut print_result)?;
+    if !is_brief {
+        plan.filter_removal().iter().for_each(print_line);
+    }
+    svcnet_cleanup::apply(&plan, &mut report)?;
 
     let remaining = svcnet_cleanup::plan(scope)?;
     if remaining.is_empty() {

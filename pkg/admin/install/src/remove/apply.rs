@@ -10,7 +10,7 @@ use anyhow::{Context as _, bail};
 use svcnet_cleanup::{Data, DataPlan};
 use svcnet_host_kubelet::containerd;
 
-use super::plan::Operation;
+use super::plan::{Operation, Scope};
 use super::{is_runtime_tree, leftovers, remove_own};
 use crate::host::services::{Unit, Verb};
 use crate::host::{Host, disk, etcd, print_line, warn};
@@ -54,6 +54,7 @@ pub(super) fn apply(
     data_dir: &Path,
     data: Option<&Data>,
     plan: &[Operation],
+    scope: Scope,
     force: bool,
 ) -> anyhow::Result<Vec<String>> {
     let mut kept = Vec::new();
@@ -99,7 +100,13 @@ pub(super) fn apply(
                 command.arg("--only-check");
                 run_cleanup(host, command, force, plan, &stopped)?;
             }
-            Operation::CleanUp => run_cleanup(host, cleanup_command(host), force, plan, &stopped)?,
+            Operation::CleanUp => {
+                let mut command = cleanup_command(host);
+                if scope == Scope::Stop {
+                    command.arg("--brief");
+                }
+                run_cleanup(host, command, force, plan, &stopped)?;
+            }
             Operation::ReleaseRuntime(directories) => leftovers::kill_and_unmount(directories)?,
             Operation::RemoveData => kept.extend(data_plan(data)?.apply(&mut |step| print_line(step))?),
             Operation::RemoveService(unit, file) => {

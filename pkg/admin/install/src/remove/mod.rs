@@ -112,7 +112,7 @@ fn run(environment: &Environment, request: RemoveRequest, scope: Scope) -> anyho
         data.confirm(&settings_files(&host))?;
     }
 
-    let mut kept = apply::apply(&host, data_dir, data.as_ref(), &plan, request.force)?;
+    let mut kept = apply::apply(&host, data_dir, data.as_ref(), &plan, scope, request.force)?;
     if scope == Scope::Everything && disk::readable_entries(Path::new(CONFIG_DIR)).next().is_some() {
         let names: BTreeSet<String> = disk::readable_entries(Path::new(CONFIG_DIR))
             .map(|entry| terminal::printable(&entry.file_name().to_string_lossy()).to_string())
