@@ -121,6 +121,47 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<ExitC
         build::require_full("`svcnet lab`")?;
     }
 
+    // Other users cannot read the settings, or tell svcnet's own sockets from those of other programs.
+    let (mut findings, is_checked) = match svcnet_check::missing_root() {
+        Some(finding) => (vec![finding], false),
+        None => (all_findings(args, sources)?, true),
+    };
+
+    if args.before_install {
+        findings.retain(|finding| finding.what != svcnet_check::KUBECTL);
+    }
+    if args.quiet {
+        findings.retain(|finding| finding.verdict != Verdict::Fine);
+    }
+
+    let missing_count = findings
+        .iter()
+        .filter(|finding| finding.verdict == Verdict::Missing)
+        .count();
+    let mut out = terminal::stdout();
+    if args.output == Output::Json {
+        let report = json!({"ok": missing_count == 0, "findings": findings});
+        writeln!(out, "{report:#}")?;
+        return Ok(exit_code(missing_count == 0));
+    }
+
+    for finding in &findings {
+        // A closed standard output does not change the result.
+        _ = print_finding(&mut out, finding);
+    }
+    _ = match missing_count {
+        _ if !is_checked => writeln!(out, "nothing else was checked: run this command with sudo"),
+        0 => writeln!(out, "svcnet can run on this host"),
+        _ => writeln!(
+            out,
+            "svcnet cannot run here; problems marked MISSING: {missing_count}"
+        ),
+    };
+
+    Ok(exit_code(missing_count == 0))
+}
+
+fn all_findings(args: &Args, sources: &SettingSources) -> anyhow::Result<Vec<Finding>> {
     let mut locations = Locations::default();
     locations.data_dir.clone_from(&args.dirs.data_dir);
     locations.run_dir.clone_from(&args.dirs.run_dir);
@@ -154,6 +195,7 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<ExitC
             findings.extend(svcnet_check::ranges_at(&locations, &ranges));
         }
         findings.extend(etcd_findings(args));
+        findings.extend(proxy_finding());
         findings.extend(svcnet_check::pod_network(&status));
         findings.extend(svcnet_check::features(&status));
     }
@@ -162,37 +204,16 @@ pub(crate) fn run(args: &Args, sources: &SettingSources) -> anyhow::Result<ExitC
         findings.extend(kubelet_findings(args)?);
     }
 
-    if args.before_install {
-        findings.retain(|finding| finding.what != svcnet_check::KUBECTL);
-    }
-    if args.quiet {
-        findings.retain(|finding| finding.verdict != Verdict::Fine);
-    }
+    Ok(findings)
+}
 
-    let missing_count = findings
-        .iter()
-        .filter(|finding| finding.verdict == Verdict::Missing)
-        .count();
-    let mut out = terminal::stdout();
-    if args.output == Output::Json {
-        let report = json!({"ok": missing_count == 0, "findings": findings});
-        writeln!(out, "{report:#}")?;
-        return Ok(exit_code(missing_count == 0));
-    }
-
-    for finding in &findings {
-        // A closed standard output does not change the result.
-        _ = print_finding(&mut out, finding);
-    }
-    _ = match missing_count {
-        0 => writeln!(out, "svcnet can run on this host"),
-        _ => writeln!(
-            out,
-            "svcnet cannot run here; problems marked MISSING: {missing_count}"
-        ),
-    };
-
-    Ok(exit_code(missing_count == 0))
+fn proxy_finding() -> Option<Finding> {
+    let error = svcnet_http_client::internet::Settings::saved().err()?;
+    Some(Finding {
+        what: "proxy settings".to_string(),
+        verdict: Verdict::Missing,
+        detail: format!("{error:#}; remedy: correct the file"),
+    })
 }
 
 /// Checks the ports of etcd on request, and on a member.
@@ -213,7 +234,7 @@ fn etcd_findings(args: &Args) -> Vec<Finding> {
 
 fn kubelet_findings(args: &Args) -> anyhow::Result<Vec<Finding>> {
     let data_dir = &args.dirs.data_dir;
-    let mut findings = block_on(async { Ok(args.kubelet.findings(data_dir, args.before_install).await) })?;
+    let mut findings = block_on(async { Ok(args.kubelet.findings(&args.dirs, args.before_install).await) })?;
     findings.extend(crate::k3s::misplaced_files(data_dir));
 
     if let Some(error) = Installed::load().problem() {

@@ -14,7 +14,8 @@ use svcnet_cni::conflist::PLUGIN;
 use svcnet_host_kubelet::launch::{ApiAccess, DEFAULT_SETTINGS_FILE, Launch};
 use svcnet_host_kubelet::requirements::{KubeletInstallation, Requirements};
 use svcnet_host_kubelet::{
-    Files, Settings, cni_cache, confinement, containerd, credentials, files, host_programs, images, settings,
+    Files, Settings, cni_cache, confinement, containerd, credentials, files, host_programs, images,
+    node_check, settings,
 };
 use svcnet_runtime::{Status, kubeconfig, node_of, ops, reported};
 use svcnet_why::gather::block_on;
@@ -80,7 +81,8 @@ impl HostFlags {
     }
 
     /// Returns all findings for `svcnet check`, including those that do not stop the kubelet.
-    pub(super) async fn findings(&self, data_dir: &Path, is_before_install: bool) -> Vec<Finding> {
+    pub(super) async fn findings(&self, dirs: &Directories, is_before_install: bool) -> Vec<Finding> {
+        let data_dir = &dirs.data_dir;
         let mut findings = Vec::new();
         let user_settings = files::own_settings(&self.kubelet_config).unwrap_or_else(|error| {
             findings.push(Finding {
@@ -103,6 +105,16 @@ impl HostFlags {
         findings.extend(required);
         findings.extend(requirements.further_findings().await);
         findings.extend(self.images.containerd(data_dir).check(socket.as_deref()));
+
+        for mut finding in
+            node_check::findings(data_dir, &dirs.run_dir, &self.kubelet_config, socket.as_deref())
+        {
+            // The kubelet starts despite these, so they must not block an upgrade.
+            if is_before_install {
+                finding.verdict = Verdict::Optional;
+            }
+            findings.push(finding);
+        }
         findings
     }
 }

@@ -86,10 +86,15 @@ pub fn host_at(
     })
 }
 
+/// Returns a finding unless the caller is root, which the checks require.
+pub fn missing_root() -> Option<Finding> {
+    let detail = "svcnet creates interfaces and nftables rules: run it (and this check) as root";
+    (!nix::unistd::geteuid().is_root()).then(|| Finding::new("root", Verdict::Missing, detail))
+}
+
 fn run_checks(locations: &Locations, mode: Mode, network: impl FnOnce() -> Vec<Finding>) -> Vec<Finding> {
-    if !nix::unistd::geteuid().is_root() {
-        let detail = "svcnet creates interfaces and nftables rules: run it (and this check) as root";
-        return vec![Finding::new("root", Verdict::Missing, detail)];
+    if let Some(finding) = missing_root() {
+        return vec![finding];
     }
 
     let mut findings = vec![Finding::ok("root", "to create interfaces and nftables rules")];

@@ -1,7 +1,7 @@
 //! Queries a container runtime, and terminates the pods of this host's kubelet (`runtime.v1` of
 //! `k8s.io/cri-api`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,6 +17,7 @@ use crate::cri_config::{CniConfig, CriConfig};
 
 /// The gRPC status of a call that the runtime does not implement.
 const UNIMPLEMENTED: u32 = 12;
+const SANDBOX_READY: i32 = 0;
 /// The label of a sandbox that a kubelet has created.
 const POD_UID: &str = "io.kubernetes.pod.uid";
 /// The annotation of a container with its pod's `terminationGracePeriodSeconds`.
@@ -90,6 +91,8 @@ struct PodSandbox {
     id: String,
     #[prost(message, optional, tag = "2")]
     metadata: Option<PodSandboxMetadata>,
+    #[prost(int32, tag = "3")]
+    state: i32,
     #[prost(btree_map = "string, string", tag = "5")]
     labels: BTreeMap<String, String>,
 }
@@ -263,6 +266,15 @@ pub async fn pods(runtime: &Runtime) -> Result<Vec<Pod>, Error> {
 
     pods.compact_sort();
     Ok(pods)
+}
+
+pub(crate) async fn running_pod_uids(runtime: &Runtime) -> Result<BTreeSet<String>, Error> {
+    let response: ListPodSandboxResponse = runtime.call("RuntimeService/ListPodSandbox", &Empty {}).await?;
+    let ready = response
+        .items
+        .into_iter()
+        .filter(|pod| pod.state == SANDBOX_READY);
+    Ok(ready.filter_map(|mut pod| pod.labels.remove(POD_UID)).collect())
 }
 
 /// Stops the containers of these pods concurrently and with their grace periods, as the kubelet does. Then

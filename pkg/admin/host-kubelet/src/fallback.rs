@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use svcnet_check::services::Unit;
 
 use crate::program::{Program, Snapshot, modified};
-use crate::{files, kubelet_check, registries};
+use crate::{disruption, files, findings, kubelet_check, registries};
 
 pub(crate) struct Selection {
     /// `None` if the file is unusable, and no settings have ever worked.
@@ -23,6 +23,17 @@ pub(crate) fn select(program: &Program, file: &Path) -> Selection {
         _ => read_registries(file),
     };
 
+    // A bad edit must not replace the running settings, even if those are too new to count as working.
+    let previous = program
+        .last_start()
+        .map(|start| start.settings)
+        .filter(|settings| {
+            rejection
+                .as_ref()
+                .is_none_or(|rejection| rejection.settings != *settings)
+        })
+        .or_else(|| program.working());
+
     let error = match (content, &rejection) {
         (Ok(settings), Some(rejection))
             if rejection.settings == settings && rejection.modified == modified(file) =>
@@ -30,22 +41,33 @@ pub(crate) fn select(program: &Program, file: &Path) -> Selection {
             format!("{} fails with these settings: {}", program.unit, rejection.reason)
         }
         (Ok(settings), _) => {
-            return Selection {
-                settings: Some(settings),
-                error: None,
-            };
+            let problems = disruptions(program, previous.as_ref(), &settings);
+            if problems.is_empty() {
+                return Selection {
+                    settings: Some(settings),
+                    error: None,
+                };
+            }
+            problems.join("; ")
         }
         (Err(error), _) => error,
     };
 
-    // A bad edit must not replace the running settings, even if those are too new to count as working.
-    let running = program
-        .last_start()
-        .map(|start| start.settings)
-        .filter(|settings| rejection.is_none_or(|rejection| rejection.settings != *settings));
     Selection {
-        settings: running.or_else(|| program.working()),
+        settings: previous,
         error: Some(error),
+    }
+}
+
+/// Without previous settings, as after an upgrade from a release that recorded none, the file is no edit.
+fn disruptions(program: &Program, previous: Option<&Snapshot>, settings: &Snapshot) -> Vec<String> {
+    match previous {
+        Some(previous) if program.unit == Unit::Kubelet && previous != settings => disruption::problems(
+            &program.data_dir,
+            &kubelet_fields(previous),
+            &kubelet_fields(settings),
+        ),
+        _ => Vec::new(),
     }
 }
 
@@ -55,7 +77,7 @@ pub(crate) fn kubelet_fields(settings: &Snapshot) -> Value {
 }
 
 /// The snapshot is JSON, so that editing a comment restarts nothing.
-fn read_kubelet_settings(file: &Path) -> Result<Snapshot, String> {
+pub(crate) fn read_kubelet_settings(file: &Path) -> Result<Snapshot, String> {
     let fields = files::read_fields(file).map_err(|error| error.to_string())?;
     if fields == json!({}) {
         return Ok(Snapshot::default());
@@ -77,7 +99,7 @@ fn read_kubelet_settings(file: &Path) -> Result<Snapshot, String> {
 }
 
 fn read_registries(file: &Path) -> Result<Snapshot, String> {
-    let file = registries::read(file).map_err(|invalid| invalid.problems.join("; "))?;
+    let file = registries::read(file).map_err(|invalid| findings::join(&invalid.problems))?;
     Ok(Snapshot {
         files: file.registries.usable_files(),
         text: file.text,

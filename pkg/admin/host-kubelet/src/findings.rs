@@ -2,6 +2,13 @@
 
 use svcnet_check::{Finding, Verdict};
 
+pub(crate) const SETTINGS: &str = "kubelet settings";
+
+/// Joins messages in one line. A question needs no further separator.
+pub(crate) fn join(messages: &[String]) -> String {
+    messages.join("; ").replace("?; ", "? ")
+}
+
 pub(crate) fn ok(what: &str, detail: impl ToString) -> Finding {
     finding(what, Verdict::Fine, detail.to_string())
 }

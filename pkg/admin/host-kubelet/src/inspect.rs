@@ -13,7 +13,7 @@ use crate::eviction::{self, Limit};
 use crate::launch::DEFAULT_SETTINGS_FILE;
 pub use crate::probe::Probe;
 use crate::program::Program;
-use crate::{Files, ROOT_DIR, fallback, kubelet_check, probe};
+use crate::{Files, ROOT_DIR, fallback, findings, kubelet_check, probe, supply};
 
 #[derive(Debug, Clone)]
 pub struct NodeRuntime {
@@ -121,17 +121,8 @@ impl NodeRuntime {
         })
     }
 
-    /// Knows only the default directory of a runtime that svcnet did not install.
     fn image_dir(&self) -> Option<PathBuf> {
-        let socket = self.runtime_socket();
-        let dir = if socket == Path::new(SOCKET) {
-            self.containerd.data_dir.join("containerd")
-        } else if socket.ends_with("crio.sock") {
-            "/var/lib/containers".into()
-        } else {
-            "/var/lib/containerd".into()
-        };
-        dir.exists().then_some(dir)
+        supply::image_dir(&self.containerd.data_dir, &self.runtime_socket())
     }
 }
 
@@ -147,9 +138,9 @@ fn settings_error(program: &Program, default_file: &str) -> Option<SettingsError
     let has_fallback = selection.error.is_some() && selection.settings.is_some();
     let reason = match (selection.error, &selection.settings) {
         (Some(error), _) => error,
-        (None, Some(settings)) if program.unit == Unit::Kubelet => {
-            kubelet_check::unknown_fields(&fallback::kubelet_fields(settings)).join("; ")
-        }
+        (None, Some(settings)) if program.unit == Unit::Kubelet => findings::join(
+            &kubelet_check::unknown_fields(&fallback::kubelet_fields(settings)),
+        ),
         (None, _) => return None,
     };
     (!reason.is_empty()).then_some(SettingsError {

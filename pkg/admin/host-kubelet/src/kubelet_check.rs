@@ -9,11 +9,10 @@ use serde_json::Value;
 use svcnet_netlink::listening_process::listening_processes;
 use tokio::process::Command;
 
-use crate::eviction::{self, Limit};
 use crate::kubelet_fields::KUBELET_CONFIGURATION;
 use crate::kubelet_values::{self, field, reserved};
-use crate::schema::Kind;
-use crate::{cgroups, confinement, files, subprocess};
+use crate::schema::{Kind, duration_seconds};
+use crate::{ROOT_DIR, cgroups, confinement, files, subprocess, supply};
 
 const FILE_FIELDS: [&str; 4] = [
     "authentication.x509.clientCAFile",
@@ -82,18 +81,27 @@ fn host_conflicts(settings: &Value) -> Vec<String> {
         }
     }
 
-    if let Some(capacity) = memory_bytes() {
-        let thresholds = eviction::hard(settings, &eviction::DEFAULTS);
-        let limit = thresholds
-            .get("memory.available")
-            .and_then(|text| Limit::parse(text));
-        let withheld = reserved(settings, "memory") + limit.map_or(0, |limit| limit.of(capacity)) as f64;
-        if withheld > capacity as f64 {
-            problems.push(format!(
-                "the memory in kubeReserved, systemReserved and evictionHard exceeds this host's {}Mi",
-                capacity >> 20
-            ));
-        }
+    if let Some(memory) = supply::memory()
+        && reserved(settings, "memory") + memory.withheld(settings) as f64 > memory.capacity as f64
+    {
+        problems.push(format!(
+            "the memory in kubeReserved, systemReserved and evictionHard exceeds this host's {}Mi",
+            memory.capacity >> 20
+        ));
+    }
+
+    let storage = reserved(settings, "ephemeral-storage");
+    if (storage > 0.0 || !settings["evictionHard"]["nodefs.available"].is_null())
+        && settings["localStorageCapacityIsolation"] != false
+        && let Some([disk, _]) = supply::node_disk()
+        && disk.capacity > 0
+        && storage + disk.withheld(settings) as f64 > disk.capacity as f64
+    {
+        problems.push(format!(
+            "evictionHard.nodefs.available and the ephemeral-storage in kubeReserved and systemReserved \
+             exceed the {}Mi of the disk with {ROOT_DIR}",
+            disk.capacity >> 20
+        ));
     }
 
     let cpus = reserved(settings, "cpu");
@@ -109,13 +117,17 @@ fn host_conflicts(settings: &Value) -> Vec<String> {
     problems
 }
 
-fn memory_bytes() -> Option<u64> {
-    let meminfo = fs::read_to_string("/proc/meminfo").ok()?;
-    let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    Some(total.trim().strip_suffix(" kB")?.parse::<u64>().ok()? * 1024)
+/// The field that enables the kubelet's own handling of a shutdown.
+pub(crate) fn shutdown_field(settings: &Value) -> Option<&'static str> {
+    const PERIOD: &str = "shutdownGracePeriod";
+    const BY_PRIORITY: &str = "shutdownGracePeriodByPodPriority";
+    if settings[PERIOD].as_str().and_then(duration_seconds) > Some(0.0) {
+        return Some(PERIOD);
+    }
+    settings[BY_PRIORITY].get(0).map(|_| BY_PRIORITY)
 }
 
-fn cpu_count() -> Option<usize> {
+pub(crate) fn cpu_count() -> Option<usize> {
     let stat = fs::read_to_string("/proc/stat").ok()?;
     // The first line is the sum.
     stat.lines()
@@ -200,9 +212,19 @@ mod tests {
                 "the memory",
             ),
             (json!({"systemReserved": {"cpu": "500M"}}), "the cpu"),
+            (json!({"evictionHard": {"nodefs.available": "9Pi"}}), "the disk"),
+            (json!({"kubeReserved": {"ephemeral-storage": "9Pi"}}), "the disk"),
         ] {
             assert!(problems(&settings).concat().contains(expected), "{settings}");
         }
+    }
+
+    #[test]
+    fn only_a_grace_period_enables_the_kubelets_shutdown() {
+        let off = json!({"shutdownGracePeriod": "0s", "shutdownGracePeriodByPodPriority": []});
+        assert_eq!(shutdown_field(&off), None);
+        assert!(shutdown_field(&json!({"shutdownGracePeriod": "30s"})).is_some());
+        assert!(shutdown_field(&json!({"shutdownGracePeriodByPodPriority": [{}]})).is_some());
     }
 
     #[test]

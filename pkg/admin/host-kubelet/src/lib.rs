@@ -9,6 +9,8 @@
 //! | [`files`] | the directory with these files, and the user's own settings |
 //! | [`requirements`] | checks the host's prerequisites for a kubelet |
 //! | `kubelet_fields`, `kubelet_values`, `kubelet_check` | check kubelet.yaml: types, values, and the host |
+//! | `disruption` | finds the edits of kubelet.yaml that would stop pods |
+//! | [`node_check`], `supply` | report such edits and full disks; measure disks and memory |
 //! | [`confinement`] | substitutes what an LXC container denies the kubelet |
 //! | [`launch`], `fallback`, `inputs`, `program` | select and record what a program starts with |
 //! | [`supervisor`] | restarts a program that is outdated or hangs, and judges new settings |
@@ -27,6 +29,7 @@ pub mod container_runtime;
 pub mod containerd;
 pub mod credentials;
 mod cri_config;
+mod disruption;
 mod eviction;
 mod fallback;
 pub mod files;
@@ -40,6 +43,7 @@ mod kubelet_check;
 mod kubelet_fields;
 mod kubelet_values;
 pub mod launch;
+pub mod node_check;
 mod probe;
 mod process;
 mod program;
@@ -52,6 +56,7 @@ mod search;
 pub mod settings;
 mod subprocess;
 pub mod supervisor;
+mod supply;
 mod toml;
 
 pub use files::Files;
@@ -59,5 +64,7 @@ pub use settings::Settings;
 
 /// The directory in which kubelets keep the volumes of pods.
 pub const ROOT_DIR: &str = "/var/lib/kubelet";
+/// The socket of svcnet's own containerd.
+const CONTAINERD_SOCKET: &str = "/run/svcnet-containerd/containerd.sock";
 /// The port of kubelets, which `kubectl exec` and `logs` use.
 pub(crate) const PORT: u16 = 10250;

@@ -51,20 +51,20 @@ pub(crate) fn runtime(socket: &Path, timeout: Duration) -> Probe {
         }
     };
 
-    // The caller's thread may already run an executor.
+    block_on(call).unwrap_or_else(|error| Probe::Unknown(error.to_string()))
+}
+
+/// Uses a new thread, because the caller's may already run an executor.
+pub(crate) fn block_on<T: Send + 'static>(call: impl Future<Output = T> + Send + 'static) -> io::Result<T> {
     let thread = std::thread::Builder::new().spawn(move || {
         let executor = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
         Ok(executor.block_on(call))
-    });
+    })?;
     thread
-        .and_then(|thread| {
-            thread
-                .join()
-                .map_err(|_| io::Error::other("the probe panicked"))?
-        })
-        .unwrap_or_else(|error| Probe::Unknown(error.to_string()))
+        .join()
+        .map_err(|_| io::Error::other("the probe panicked"))?
 }
 
 fn healthz(address: SocketAddr, timeout: Duration) -> io::Result<Probe> {

@@ -15,7 +15,7 @@ use svcnet_programs::Component;
 
 use crate::container_runtime::{self, RuntimeInfo, lacks_cri};
 use crate::containerd::{SOCKET, foreign};
-use crate::findings::{finding, missing, ok};
+use crate::findings::{SETTINGS, finding, missing, ok};
 use crate::kubelet_check::{self, has_swap};
 use crate::search::{find, host_program};
 use crate::{PORT, cgroups, confinement, files, host_programs};
@@ -24,7 +24,6 @@ use crate::{PORT, cgroups, confinement, files, host_programs};
 const KUBEADM_KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
 const INSTALL: &str = "svcnet install server --with-kubelet (or agent)";
 const RUNTIME: &str = "container runtime";
-const SETTINGS: &str = "kubelet settings";
 /// Where Go programs look for CA certificates, on Debian, Fedora, openSUSE and Alpine.
 const CA_BUNDLES: [&str; 5] = [
     "/etc/ssl/certs/ca-certificates.crt",
@@ -129,6 +128,14 @@ impl Requirements<'_> {
             && let Some(conflict) = kubelet_check::port_conflict("healthzPort", address)
         {
             findings.push(finding("kubelet health", Verdict::Optional, conflict));
+        }
+        if let Some(name) = kubelet_check::shutdown_field(own) {
+            let detail = format!(
+                "{}: {name} makes all pods fail at a shutdown; remedy: remove it, because svcnet terminates \
+                 pods gracefully itself",
+                self.own.0.display()
+            );
+            findings.push(finding(SETTINGS, Verdict::Optional, detail));
         }
         if !own["registerWithTaints"][0].is_null() {
             let detail = "registerWithTaints applies to a new Node; for an existing one, use kubectl taint";

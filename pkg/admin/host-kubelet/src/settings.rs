@@ -63,6 +63,10 @@ impl Settings {
             "resolvConf": self.resolv_conf,
         });
         json_patch::merge(&mut configuration, own);
+        // Such a runtime starts no sandbox with another driver. The reverse mismatch can work.
+        if self.cgroup_driver == CgroupDriver::Systemd {
+            configuration["cgroupDriver"] = self.cgroup_driver.name().into();
+        }
         configuration["evictionHard"] = json!(eviction::hard(own, &eviction::DEFAULTS));
         configuration
     }
@@ -172,6 +176,7 @@ mod tests {
         let files = Files::below(Path::new("/var/lib/svcnet"));
         let own = json!({
             "maxPods": 200,
+            "cgroupDriver": "cgroupfs",
             "authentication": {"anonymous": {"enabled": true}},
             "clusterDNS": ["10.9.9.9"],
         });

@@ -38,7 +38,7 @@ use crate::{fallback, sandbox_image, search, subprocess};
 /// The state of svcnet's containerd that does not survive a reboot.
 pub const STATE_DIR: &str = "/run/svcnet-containerd";
 /// The socket of svcnet's containerd.
-pub const SOCKET: &str = "/run/svcnet-containerd/containerd.sock";
+pub const SOCKET: &str = crate::CONTAINERD_SOCKET;
 const HOSTS_DIR: &str = "/run/svcnet-containerd/certs.d";
 const HELP_TIMEOUT: Duration = Duration::from_secs(30);
 pub const DEFAULT_REGISTRIES_FILE: &str = "/etc/svcnet/registries.yaml";
