@@ -13,6 +13,7 @@ CONFIGURATION = "/var/lib/svcnet/kubelet/config.json"
 KUBELET = "svcnet-kubelet"
 CONTAINERD = "svcnet-containerd"
 HEALTH = "curl -fsS --max-time 5 127.0.0.1:10248/healthz"
+CHECK = "svcnet check --with-kubelet"
 STATUS = "svcnet status || true"
 CONTAINERS = "kubectl get pods --selector app=web --output 'jsonpath={..containerID}'"
 
@@ -64,8 +65,9 @@ def tell(world: World) -> None:
 
     with world.step("revert settings that only the kubelet rejects, also after a reboot"):
         # The kubelet exits only after it has begun to report its health.
-        box.write(SETTINGS, "maxPods: 60\nsystemReserved: {ephemeral-storage: 9Pi}\n")
+        box.write(SETTINGS, "enforceNodeAllocatable: [pods, system-reserved]\nsystemReservedCgroup: /none\n")
         wait_for_fallback(box)
+        box.fails(CHECK, "MISSING.*fails with these settings")
         assert box.run(CONTAINERS) == containers
         box.reboot()
         wait_for_fallback(box)
@@ -81,6 +83,9 @@ def tell(world: World) -> None:
         box.run(f"systemctl start {KUBELET}")
         wait_for_max_pods(box, 70)
 
+    check_host(world, box)
+    hold_edits(world, box)
+
     with world.step("postpone a restart while config.yaml is invalid or not applied"):
         kubelet = process(box, KUBELET)
         box.run("echo 'no-such-key: 1' >>/etc/svcnet/config.yaml")
@@ -93,10 +98,11 @@ def tell(world: World) -> None:
         wait_for_max_pods(box, 75)
 
     with world.step("start with new settings on a full disk"):
-        box.run(f"systemctl stop {KUBELET} {CONTAINERD}")
+        box.run(f"systemctl stop {KUBELET}")
         box.write(SETTINGS, "maxPods: 80\n")
         box.fails("fallocate -l 1T /root/large; cat /dev/zero >/root/rest", "No space left")
-        box.run(f"systemctl start {CONTAINERD} {KUBELET}")
+        box.fails(CHECK, "MISSING +disk space .*evicts pods below")
+        box.run(f"systemctl start {KUBELET}")
         box.until(f"cat {CONFIGURATION}", '"maxPods": 80')
         box.until(HEALTH, "ok")
         box.run("rm -f /root/large /root/rest")
@@ -109,6 +115,58 @@ def tell(world: World) -> None:
         box.until("test -e /root/started")
         box.run("svcnet uninstall --yes")
         box.run("test ! -e /run/svcnet && test ! -e /var/lib/svcnet/containerd")
+
+
+def check_host(world: World, box: Host) -> None:
+    with world.step("check without root, and with mistakes in the settings"):
+        box.run(CHECK)
+        assert box.run("kubectl get --raw /api/v1/nodes/box/proxy/healthz/syncloop") == "ok"
+        unprivileged = box.attempt(f"setpriv --reuid 65534 --regid 65534 --clear-groups {CHECK}")
+        assert unprivileged.returncode == 1, unprivileged
+        assert "nothing else was checked" in unprivileged.stdout, unprivileged
+        assert "remedy" not in unprivileged.stdout, unprivileged
+
+        box.write("/etc/svcnet/proxy.env", "HTTPS_PROXY http://proxy.example.com\n")
+        box.fails("svcnet check", "MISSING +proxy settings .*line 1")
+        box.run("rm /etc/svcnet/proxy.env")
+
+        check_draft = f"{CHECK} --kubelet-config /root/draft.yaml"
+        box.write("/root/draft.yaml", "shutdownGracePeriod: 30s\n")
+        assert "makes all pods fail" in box.run(check_draft)
+        box.write("/root/draft.yaml", "evictionHard: {nodefs.available: 10Ti}\n")
+        box.fails(check_draft, "MISSING.*nodefs.available.* exceed")
+
+
+def hold_edits(world: World, box: Host) -> None:
+    with world.step("hold edits that would stop pods"):
+        box.until("cat /var/lib/svcnet/kubelet/working-settings.json", ":70")
+        kubelet = process(box, KUBELET)
+        containers = box.run(CONTAINERS)
+        for line, reason in [
+            ("cgroupDriver: cgroupfs", "the container runtime uses systemd"),
+            ("cgroupRoot: /pods", "would restart all pods"),
+            ("evictionHard: {nodefs.available: 99%}", "would evict pods now"),
+            ("maxPods: 1", "only 1 of this node's 2 pods"),
+        ]:
+            box.write(SETTINGS, line)
+            box.fails(CHECK, f"MISSING.*{reason}")
+            assert reason in box.run(f"{CHECK} --before-install")
+            box.until(STATUS, reason)
+            box.until("journalctl --unit svcnet-server", reason)
+        assert process(box, KUBELET) == kubelet
+        assert box.run(CONTAINERS) == containers
+
+    with world.step("keep a pod limit waiting, also after a stop and a reboot, until the pods fit"):
+        box.run("svcnet stop")
+        box.reboot()
+        box.run("svcnet start")
+        wait_for_max_pods(box, 70)
+        actions.check_web(box)
+        box.run("kubectl run done --image=nginx --restart=Never --command -- /none")
+        box.until("kubectl get pod done --output 'jsonpath={.status.phase}'", "Failed")
+        box.run("kubectl delete service,deployment mirrored")
+        wait_for_max_pods(box, 1)
+        actions.check_web(box)
 
 
 def process(box: Host, unit: str) -> str:

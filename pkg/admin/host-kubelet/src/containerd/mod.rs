@@ -11,6 +11,7 @@
 mod config;
 pub(crate) mod foreign;
 mod host;
+pub(crate) mod recovery;
 pub(crate) mod version;
 
 use std::fs;
@@ -85,6 +86,8 @@ impl Containerd {
 
         let dir = std::path::absolute(&self.dir)?;
         svcnet_files::private_directory(&dir).with_context(|| format!("create {}", dir.display()))?;
+
+        recovery::require_space(&self.program.data_dir, Path::new(STATE_DIR))?;
 
         let root = dir.join("root");
         let mut warnings = Vec::new();

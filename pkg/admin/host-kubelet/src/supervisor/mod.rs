@@ -17,7 +17,7 @@ use svcnet_check::services::{Init, State, Unit};
 use svcnet_runtime::{Context, Health, task, ticks};
 
 use self::decide::{Action, Condition, History, Observation, Standing};
-use crate::containerd::{SOCKET, STATE_DIR};
+use crate::containerd::{SOCKET, STATE_DIR, recovery};
 use crate::inputs::Inputs;
 use crate::probe::{self, Probe};
 use crate::process::ProcessState;
@@ -223,6 +223,9 @@ impl Supervisor {
     fn require_startable(&self) -> anyhow::Result<()> {
         (self.guard)()?;
         svcnet_check::data_dir::require_present(&self.program.data_dir)?;
+        if self.program.unit == Unit::Containerd {
+            recovery::require_space(&self.program.data_dir, Path::new(STATE_DIR))?;
+        }
         let path = self.program.configuration_path();
         files::require_writable(&path).with_context(|| format!("write {}", path.display()))
     }

@@ -1,0 +1,64 @@
+//! Keeps containerd from forgetting running containers.
+//!
+//! At its start, containerd rewrites the status file of each container, and omits the container from the CRI
+//! if that fails (internal/cri/server/restart.go). The kubelet then starts a second copy beside the running
+//! one, with the same ports and volumes.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::Path;
+
+use anyhow::Context as _;
+
+/// Below the state directory. It has an entry for each running container.
+const TASKS_DIR: &str = "io.containerd.runtime.v2.task/k8s.io";
+/// A block for each of 256 status files, which are written concurrently.
+const PROBE_BYTES: usize = 1 << 20;
+
+/// Fails if containers are running, and the disk has no room for their status. Without any, as after a boot,
+/// containerd must start, so that the kubelet can free space.
+pub(crate) fn require_space(data_dir: &Path, state_dir: &Path) -> anyhow::Result<()> {
+    if !fs::read_dir(state_dir.join(TASKS_DIR)).is_ok_and(|mut tasks| tasks.next().is_some()) {
+        return Ok(());
+    }
+
+    // statvfs counts blocks that even root cannot use, and ignores quotas.
+    let root = data_dir.join("containerd/root");
+    let probe = root.join(".svcnet-probe");
+    let written = svcnet_files::if_found(write(&probe));
+    _ = fs::remove_file(&probe);
+    written.map(drop).with_context(|| {
+        format!(
+            "containerd needs 1 MiB in {} to keep its running containers",
+            root.display()
+        )
+    })
+}
+
+fn write(path: &Path) -> io::Result<()> {
+    File::create(path)?.write_all(&vec![0; PROBE_BYTES])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_disk_prevents_the_start_only_beside_running_containers() {
+        let scratch = tempfile::tempdir().unwrap();
+        let dir = scratch.path();
+        let root = dir.join("containerd/root");
+        fs::create_dir_all(&root).unwrap();
+        fs::create_dir_all(dir.join(TASKS_DIR)).unwrap();
+        std::os::unix::fs::symlink("/dev/full", root.join(".svcnet-probe")).unwrap();
+        require_space(dir, dir).unwrap();
+
+        fs::create_dir(dir.join(TASKS_DIR).join("abc")).unwrap();
+        let error = require_space(dir, dir).unwrap_err();
+        assert!(format!("{error:#}").contains("No space left"), "{error:#}");
+
+        // The link is gone, so the disk has room.
+        require_space(dir, dir).unwrap();
+        assert_eq!(fs::read_dir(root).unwrap().count(), 0);
+    }
+}
