@@ -11,7 +11,8 @@ use crate::harness::{Reply, TestServer};
 const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
 const MERGE: &str = "application/merge-patch+json";
 
-/// Stores Ingresses without a status, and NetworkPolicies without a pod selector, as earlier releases did.
+/// Stores Ingresses without a status, NetworkPolicies without a pod selector, and Pods without tolerations,
+/// as earlier releases did.
 struct EarlierRelease;
 
 impl Admission for EarlierRelease {
@@ -26,6 +27,9 @@ impl Admission for EarlierRelease {
             }
             ("NetworkPolicy", Some(policy)) => {
                 policy["spec"].as_object_mut().unwrap().remove("podSelector");
+            }
+            ("Pod", Some(pod)) => {
+                pod["spec"].as_object_mut().unwrap().remove("tolerations");
             }
             _ => {}
         }
@@ -69,6 +73,34 @@ async fn an_ingress_has_a_status_once_it_is_written() {
     let mut labelled = stored;
     labelled["metadata"]["labels"] = json!({"app": "web"});
     assert_eq!(server.put(&path, &labelled).await.body["status"], status);
+
+    server.stop().await;
+}
+
+/// The taint controller relies on this.
+#[tokio::test]
+async fn an_empty_patch_adds_the_default_tolerations_once() {
+    let server = TestServer::start_with(
+        Arc::new(tempfile::tempdir().unwrap()),
+        vec![Arc::new(EarlierRelease)],
+    )
+    .await;
+    let pods = "/api/v1/namespaces/default/pods";
+    let pod = json!({"metadata": {"name": "old"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    let stored = server.post(pods, &pod).await.assert_code(201);
+    assert_eq!(stored["spec"].get("tolerations"), None);
+
+    let server = TestServer::start_with(server.stop().await, Vec::new()).await;
+    let path = format!("{pods}/old");
+    let patched = server
+        .http(Method::PATCH, &path, MERGE, "{}")
+        .await
+        .assert_code(200);
+    let expected = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"].map(
+        |key| json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300}),
+    );
+    assert_eq!(patched["spec"]["tolerations"], json!(expected));
+    assert_eq!(server.http(Method::PATCH, &path, MERGE, "{}").await.body, patched);
 
     server.stop().await;
 }
