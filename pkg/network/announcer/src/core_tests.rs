@@ -7,6 +7,7 @@ use proptest::prelude::*;
 
 use super::simulation::*;
 use super::*;
+use crate::inspect::{Inspections, Query};
 use crate::view::NodeFault;
 
 /// Addresses stay with their holders.
@@ -301,6 +302,26 @@ fn the_address_of_a_foreign_host_is_reported_and_not_claimed() {
     segment.foreign = None;
     segment.run(Duration::from_secs(4));
     assert_eq!(segment.owner(all[0]), 0);
+}
+
+#[test]
+fn a_node_is_no_foreign_device_after_its_first_heartbeat() {
+    let all = addresses(1);
+    for (mac, is_foreign) in [(mac(1), false), (CLIENT_MAC, true)] {
+        let mut segment = Segment::new(2, &all);
+        let mut inspections = Inspections::default();
+        let kind = FrameKind::Claim(all[0]);
+        inspections.handle_frame(
+            &segment.hosts[0].core,
+            segment.now,
+            ETH0,
+            ReceivedFrame { mac, kind },
+        );
+
+        segment.run(TIMING.interval);
+        let state = inspections.state(&segment.hosts[0].core, segment.now, &Query::default());
+        assert_eq!(state.addresses[&all[0]].foreign.is_some(), is_foreign);
+    }
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 mod report;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -232,16 +232,33 @@ impl EventLoop {
     async fn send(&self, messages: &[(IpAddr, Message)]) {
         let Some(socket) = &self.socket else { return };
 
+        let moves = self.moves();
         for (address, message) in messages {
             let message = self.engine.trust.borrow().sign(message.clone());
             let data = message.encode(&self.engine.config.key);
-            if let Err(error) = socket.send(&data, *address) {
-                tracing::trace!(peer = %address, %error, "cannot send a heartbeat");
+            for address in std::iter::once(address).chain(moves.get(address)) {
+                if let Err(error) = socket.send(&data, *address) {
+                    tracing::trace!(peer = %address, %error, "cannot send a heartbeat");
+                }
             }
         }
 
         // Lets the link readers run even if there is always another heartbeat to send.
         tokio::task::yield_now().await;
+    }
+
+    /// The sources of the heartbeats of live peers that have moved, by their addresses in the API. Without
+    /// heartbeats at its new address, such a peer takes this node for a foreign device. The listed address
+    /// still gets them, because the source of a datagram is not signed.
+    fn moves(&self) -> BTreeMap<IpAddr, IpAddr> {
+        let mut moves = BTreeMap::new();
+        for (node, (_, source)) in self.engine.moved.borrow().iter() {
+            if !self.core.is_from(node, *source) && self.core.membership().alive().any(|peer| peer == &**node)
+            {
+                moves.extend(self.core.addresses(node).iter().map(|listed| (*listed, *source)));
+            }
+        }
+        moves
     }
 
     /// Stops without releasing addresses or sending a leave message: this node still forwards client traffic,

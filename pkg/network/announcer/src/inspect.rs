@@ -277,9 +277,11 @@ impl Inspections {
 
     /// The MAC address of a device outside the cluster that answers for the address on the link.
     fn foreign_mac(&self, core: &Core, slot: Slot) -> Option<Mac> {
+        // A node's frame can arrive before its first heartbeat, which tells its MAC addresses.
+        let is_foreign = |mac: &Mac| core.membership().host_with(*mac) == Host::Foreign;
         match core.slot_status(slot) {
-            Err(NotAnnounced::AddressInUse { mac, node: None }) => Some(mac),
-            _ => self.foreign.get(&slot).map(|claim| claim.mac),
+            Err(NotAnnounced::AddressInUse { mac, node: None }) if is_foreign(&mac) => Some(mac),
+            _ => self.foreign.get(&slot).map(|claim| claim.mac).filter(is_foreign),
         }
     }
 }

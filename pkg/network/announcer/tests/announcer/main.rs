@@ -269,6 +269,17 @@ fn a_cut_node_is_replaced_and_takes_part_again_when_healed() {
 }
 
 #[test]
+fn a_node_gets_heartbeats_at_an_address_that_the_api_does_not_list_yet() {
+    let mut segment = Segment::new(2, &service_addresses(1));
+    segment.key = vec![7; 32];
+    segment.objects["nodes"][0]["status"]["addresses"][0]["address"] = json!(address(21));
+    segment.publish();
+
+    let _nodes = [segment.start(1), segment.start(2)];
+    segment.await_heartbeats(1);
+}
+
+#[test]
 fn an_address_that_a_stranger_has_is_left_alone_until_it_is_free() {
     let all = service_addresses(1);
     let mut segment = Segment::new(1, &all);

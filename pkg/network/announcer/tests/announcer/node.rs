@@ -28,6 +28,7 @@ struct Setup {
     events: PathBuf,
     data_dir: PathBuf,
     timeout: Duration,
+    key: Vec<u8>,
 }
 
 /// A running node, killed on drop.
@@ -44,6 +45,7 @@ impl Node {
         objects: &Path,
         directory: &Path,
         timeout: Duration,
+        key: &[u8],
     ) -> Self {
         let setup = Setup {
             name: name.to_string(),
@@ -52,6 +54,7 @@ impl Node {
             events: events(directory, name),
             data_dir: directory.join(name),
             timeout,
+            key: key.to_vec(),
         };
 
         let mut command = Command::new(std::env::current_exe().unwrap());
@@ -127,6 +130,7 @@ pub(crate) fn main() {
         let config = Config {
             node_ips: vec![setup.address],
             timeout: setup.timeout,
+            key: setup.key,
             ..Config::default()
         };
         let announcer = Announcer::new(config, &context).unwrap();

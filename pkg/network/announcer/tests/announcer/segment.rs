@@ -32,6 +32,8 @@ pub(crate) struct Segment {
     pub(crate) objects: Value,
     /// The failure timeout of nodes that start later.
     pub(crate) timeout: Duration,
+    /// The key with which those nodes authenticate heartbeats, if any.
+    pub(crate) key: Vec<u8>,
     directory: TempDir,
 }
 
@@ -59,6 +61,7 @@ impl Segment {
             members: BTreeMap::new(),
             objects: objects(nodes, addresses),
             timeout: svcnet_announcer::DEFAULT_TIMEOUT,
+            key: Vec::new(),
             directory,
         };
 
@@ -130,6 +133,7 @@ impl Segment {
             &self.objects_file(),
             self.directory.path(),
             self.timeout,
+            &self.key,
         )
     }
 
