@@ -24,12 +24,16 @@ def tell(world: World) -> None:
         actions.install(box, f"{actions.INSTALL} --snapshot-schedule '0 0 29 2 *' --snapshot-dir {SNAPSHOTS}")
         actions.run_web(box)
         expect(box)
-        expect(box, "ApiAccessDenied", "HostUnchecked", prefix=AS_NOBODY)
+        expect(box, "ApiAccessDenied", "HostUnchecked", text="--write-kubeconfig-group", prefix=AS_NOBODY)
 
-    for name, step in (("settings", settings), ("disks", disks), ("the resolver", resolver), ("services", services)):
+    steps = {"pods": pods, "settings": settings, "disks": disks, "the resolver": resolver, "services": services}
+    for name, step in steps.items():
         with world.step(f"report faults of {name}"):
             step(box)
             expect(box)
+
+    with world.step("report one cause after `svcnet stop`, and no false one after `svcnet start`"):
+        stop_and_start(box, world.fresh_host("two", is_online=True))
 
     with world.step("report a hung or stopped etcd, and do not advise a reset"):
         actions.install(box, f"{actions.INSTALL} --cluster-init")
@@ -56,6 +60,30 @@ def expect(host: Host, *causes: str, effects: tuple[str, ...] = (), text: str = 
 
     until(f"{host.name}: the causes are {causes}", holds, WAIT_SECONDS, interval=2)
     host.until(f"{prefix} svcnet status || true", text)
+
+
+def pods(box: Host) -> None:
+    # The kubelet forbids the first parameter, and the kernel refuses the value of the second.
+    for sysctl, cause in (("kernel.msgmax", "PodsRejected"), ("net.ipv4.ip_local_port_range", "PodSandboxFailed")):
+        overrides = json.dumps({"spec": {"securityContext": {"sysctls": [{"name": sysctl, "value": "0"}]}}})
+        box.run(f"kubectl run odd --image=nginx --overrides='{overrides}' && kubectl expose pod odd --port=80")
+        expect(box, cause, effects=("ServiceNoEndpoints",), text=sysctl.rpartition(".")[2])
+        box.until("curl -fsS 127.0.0.1:10249/metrics/findings | grep ^svcnet_finding_causes", cause)
+        box.run("kubectl delete pod,service odd")
+
+
+def stop_and_start(box: Host, two: Host) -> None:
+    two.run(actions.line_to_paste(box))
+    two.run("svcnet stop")
+    expect(two, "AgentDown", effects=("KubeletDown", "ContainerdDown"))
+
+    box.until("svcnet status || true", "two does not respond to pings")
+    report = two.run("svcnet start && { svcnet status || true; }")
+    assert "NodePathBroken" not in report, report
+
+    two.shut_down()
+    box.run("kubectl delete node two")
+    expect(box)
 
 
 def settings(box: Host) -> None:

@@ -3,8 +3,9 @@
 pub(super) mod host_inspector;
 
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::{Duration, Instant};
 
 use svcnet_status::{ClusterStatus, HostStatus, LocalHost};
 use svcnet_text::terminal;
@@ -12,6 +13,10 @@ use svcnet_text::terminal;
 use super::local_agent::{InspectFlags, Output};
 use super::{build, exit_code};
 use crate::settings::Installed;
+
+/// How long to wait for agents to repeat outdated pings, which they do every 4 seconds.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
+const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Show the health of this host's roles and of the cluster's nodes, Services and routes
 ///
@@ -43,7 +48,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         return build::watch_status(&inspect, args.output, &data_dir).map(|()| ExitCode::SUCCESS);
     }
 
-    let host = HostStatus::read(inspect.metrics_bind_address);
+    let mut host = HostStatus::read(inspect.metrics_bind_address);
     let local = match args.node {
         Some(_) => LocalHost::default(),
         None => host.inspect(&host_inspector::new(&data_dir), inspect.kubeconfig.as_deref()),
@@ -67,19 +72,21 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     // without waiting for the other nodes' agents.
     let mut prints_host_first =
         args.output == Output::Text && args.node.is_none() && host.has_answered() && !local.is_installed();
-    let cluster = ClusterStatus::read_with_host(
-        &host,
-        &local,
-        args.node.as_deref(),
-        &data_dir,
-        |data_dir| inspect.kubeconfig(data_dir),
-        |headline| {
-            prints_host_first &= headline.is_empty();
-            if prints_host_first {
-                _ = write!(out, "{host}");
-            }
-        },
-    );
+    let node = args.node.as_deref();
+    let kubeconfig = |data_dir: &Path| inspect.kubeconfig(data_dir);
+    let mut cluster = ClusterStatus::read_with_host(&host, &local, node, &data_dir, kubeconfig, |headline| {
+        prints_host_first &= headline.is_empty();
+        if prints_host_first {
+            _ = write!(out, "{host}");
+        }
+    });
+
+    let deadline = Instant::now() + CONFIRMATION_TIMEOUT;
+    while cluster.may_be_outdated() && !prints_host_first && Instant::now() < deadline {
+        std::thread::sleep(CONFIRMATION_INTERVAL);
+        host = HostStatus::read(inspect.metrics_bind_address);
+        cluster = ClusterStatus::read_with_host(&host, &local, node, &data_dir, kubeconfig, |_| {});
+    }
 
     _ = match args.output {
         Output::Json => writeln!(out, "{}", svcnet_status::json(&host, &cluster)?),

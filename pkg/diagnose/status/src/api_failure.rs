@@ -1,6 +1,7 @@
 //! Classifies a failure to read the cluster.
 
 use std::io::ErrorKind;
+use std::path::Path;
 
 use svcnet_join::AccessRefused;
 use svcnet_runtime::connect::ConnectError;
@@ -9,6 +10,7 @@ use svcnet_why::gather::RequestFailed;
 
 use crate::catalogue::FindingId;
 use crate::finding::{Finding, ObjectRef};
+use crate::host_health::NODE_KUBECONFIG;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ApiFailure {
@@ -22,7 +24,7 @@ pub(crate) enum ApiFailure {
 impl ApiFailure {
     /// Classifies an error of [`svcnet_why::gather::run_requests`].
     pub(crate) fn of(error: &anyhow::Error) -> Self {
-        if error.is::<AccessRefused>() || is_kubeconfig_private(error) {
+        if error.is::<AccessRefused>() || private_kubeconfig(error).is_some() {
             return Self::AccessDenied;
         }
 
@@ -56,11 +58,21 @@ impl ApiFailure {
     }
 }
 
-fn is_kubeconfig_private(error: &anyhow::Error) -> bool {
-    let Some(ConnectError::Read { source, .. }) = error.downcast_ref() else {
-        return false;
+/// The remedy for a kubeconfig that this user may not read.
+pub(crate) fn access_remedy(error: &anyhow::Error) -> Option<&'static str> {
+    Some(if private_kubeconfig(error)?.ends_with(NODE_KUBECONFIG) {
+        "run the command with sudo, or pass your own --kubeconfig"
+    } else {
+        "run the command with sudo, or give the server --write-kubeconfig-group GROUP"
+    })
+}
+
+fn private_kubeconfig(error: &anyhow::Error) -> Option<&Path> {
+    let Some(ConnectError::Read { path, source }) = error.downcast_ref() else {
+        return None;
     };
     matches!(&**source, kubeconfig::Error::File(error) if error.kind() == ErrorKind::PermissionDenied)
+        .then_some(path.as_path())
 }
 
 /// What failed and why, on one line.

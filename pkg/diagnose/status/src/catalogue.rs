@@ -335,6 +335,10 @@ catalogue! {
         "repair the resolver or the path to it, or configure another";
     ImagePullFailed: Error, Cause, "Images cannot be pulled",
         "check that the registry works, and that the node or its proxy reaches it";
+    PodSandboxFailed: Error, Cause, "Pod sandboxes cannot be created",
+        "check kubelet.yaml, the container runtime's log, and the pods' settings";
+    PodsRejected: Error, Cause, "Kubelet rejects pods",
+        "correct the pods or kubelet.yaml, then recreate those without a controller";
     PodsDisrupted: Warning, Cause, "Pods do not run", "repair the cause";
     HostUnchecked: Warning, Cause, "Host was not fully checked", "run the command as root, on that host";
 }
@@ -363,7 +367,11 @@ impl FindingId {
             // Everything else depends on the datastore.
             _ if self.section() == Section::Datastore => return 0,
             Self::DataDirectoryMissing => return 0,
-            Self::ImagePullFailed | Self::PodsDisrupted | Self::HostUnchecked => Self::PodLinkDown,
+            Self::ImagePullFailed
+            | Self::PodSandboxFailed
+            | Self::PodsRejected
+            | Self::PodsDisrupted
+            | Self::HostUnchecked => Self::PodLinkDown,
             _ if self.section() == Section::Cause => return 0,
             Self::ApiAccessDenied => Self::ApiUnreachable,
             Self::NeighbourWrong => Self::HostRouteConflict,

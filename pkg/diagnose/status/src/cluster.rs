@@ -13,7 +13,7 @@ use svcnet_runtime::{connect, reported};
 use svcnet_why::Cluster;
 use svcnet_why::gather::{block_on, node_of_this_host, run_requests};
 
-use crate::api_failure::{ApiFailure, api_error_text};
+use crate::api_failure::{ApiFailure, access_remedy, api_error_text};
 use crate::catalogue::FindingId;
 use crate::causes;
 use crate::checks::{hosts, paths};
@@ -47,6 +47,8 @@ pub struct ClusterStatus {
     etcd: EtcdStatus,
     /// Whether the text starts with the [`Headline`], because the caller has not received it.
     includes_headline: bool,
+    /// Whether the agent of any node has just started.
+    has_new_agent: bool,
 }
 
 /// The host that is described before the cluster.
@@ -160,12 +162,16 @@ impl ClusterStatus {
             _ => HostSection::ThisHost,
         };
 
+        let has_new_agent = view
+            .as_ref()
+            .is_ok_and(|view| view.reports.keys().any(|node| view.has_just_started(node)));
         let (cluster, objects) = match view {
             Ok(view) => (Ok(ClusterFindings::of(&view)), Some(view.objects.cluster)),
             Err(error) => (Err(error), None),
         };
         let mut status = Self {
             has_joined,
+            has_new_agent,
             etcd,
             ..Self::new(displayed_host, cluster)
         };
@@ -227,7 +233,10 @@ impl ClusterStatus {
     fn new(displayed_host: HostSection, cluster: anyhow::Result<ClusterFindings>) -> Self {
         let findings = match &cluster {
             Ok(cluster) => cluster.findings.clone(),
-            Err(error) => vec![ApiFailure::of(error).finding(api_error_text(error))],
+            Err(error) => {
+                let finding = ApiFailure::of(error).finding(api_error_text(error));
+                vec![finding.maybe_remedy(access_remedy(error))]
+            }
         };
         Self {
             displayed_host,
@@ -238,6 +247,7 @@ impl ClusterStatus {
             has_joined: false,
             etcd: EtcdStatus::default(),
             includes_headline: false,
+            has_new_agent: false,
         }
     }
 
@@ -246,7 +256,7 @@ impl ClusterStatus {
         if objects.is_none()
             && let Some(health) = &inspected.health
         {
-            hosts::add(&mut self.findings, &[(name, health)].into(), &Cluster::default());
+            hosts::add_without_api(&mut self.findings, name, health);
         }
         if let Some(host) = inspected.installation() {
             let hung_etcd = hosts::hung_etcd(&self.findings, name, host);
@@ -327,6 +337,16 @@ impl ClusterStatus {
             HostSection::Node(node) => Some(node),
             HostSection::Omitted => None,
         }
+    }
+
+    /// Whether failed pings may predate the start of an agent. Agents repeat them within seconds, so a caller
+    /// that reports only once should read the status again.
+    pub fn may_be_outdated(&self) -> bool {
+        self.has_new_agent
+            && self
+                .findings
+                .iter()
+                .any(|finding| finding.id == FindingId::NodePathBroken)
     }
 
     pub fn is_healthy(&self) -> bool {

@@ -133,6 +133,11 @@ impl ClusterView {
         self.evidence.get(node)?.health.as_ref()?.as_ref().ok()
     }
 
+    pub(crate) fn has_just_started(&self, node: &str) -> bool {
+        let installation = self.health(node).and_then(|health| health.installation.as_ref());
+        installation.is_some_and(|host| host.has_just_started)
+    }
+
     pub(crate) fn hosts(&self) -> Hosts<'_> {
         let nodes = self.evidence.keys();
         nodes

@@ -79,6 +79,8 @@ pub(crate) enum Detail {
     HostResolvers,
     /// Why these pods get no image.
     Pulls(PullFault, BTreeSet<ObjectKey>),
+    /// The pods that do not start.
+    Pods(BTreeSet<ObjectKey>),
     /// Nothing is known of the node's host, which may be off.
     SilentHost,
     /// A member of etcd accepts connections from its own host, but does not respond.

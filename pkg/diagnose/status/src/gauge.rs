@@ -32,6 +32,7 @@ use crate::etcd::EtcdReader;
 use crate::evidence::{query_all, query_health};
 use crate::finding::Finding;
 use crate::host::HostStatus;
+use crate::inventory::InventoryReader;
 use crate::{causes, checks};
 
 const PATH: &str = "/metrics/findings";
@@ -196,11 +197,7 @@ async fn read_cluster(agents: Agents, node: String, health: Health) -> Result<Cl
         Err(failure) => {
             let mut findings = HostStatus::of_node(&node, Ok(health.components())).findings(&node);
             if let Some(Ok(host)) = query_health(&agents, &node, Instant::now() + AGENT_TIMEOUT).await {
-                checks::hosts::add(
-                    &mut findings,
-                    &[(node.as_str(), &host)].into(),
-                    &Cluster::default(),
-                );
+                checks::hosts::add_without_api(&mut findings, &node, &host);
             }
             findings.push(failure.finding(String::new()));
             return Err(findings);
@@ -209,11 +206,21 @@ async fn read_cluster(agents: Agents, node: String, health: Health) -> Result<Cl
 
     // Under another Kubernetes an agent may not query the others, so each one reports its own node.
     let mut queries = view.agent_queries();
-    if checks::has_external_api_server(&view.objects.cluster) {
+    let is_guest = checks::has_external_api_server(&view.objects.cluster);
+    if is_guest {
         queries.retain(|name, _| *name == node);
     }
 
-    view.add(query_all(&agents, queries, AGENT_TIMEOUT).await);
+    let warnings = async {
+        if is_guest {
+            return None;
+        }
+        let reader = InventoryReader::new(agents.client().clone());
+        timeout(API_TIMEOUT, reader.pod_warnings()).await.ok()
+    };
+    let (responses, warnings) = tokio::join!(query_all(&agents, queries, AGENT_TIMEOUT), warnings);
+    view.inventory.pod_warnings = warnings.unwrap_or_default();
+    view.add(responses);
     Ok(view)
 }
 

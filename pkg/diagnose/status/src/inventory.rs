@@ -16,6 +16,7 @@ use svcnet_runtime::WholeObject;
 use svcnet_sync::Mutex;
 
 use crate::extensions::{Conversion, Definition, Extensions, UnavailableApi, Webhook};
+use crate::pod_warnings::{self, PodWarnings};
 use crate::waiting_claims::WaitingClaim;
 
 /// Only svcnet's API server has this endpoint.
@@ -35,6 +36,7 @@ pub struct Inventory {
     /// The CSI drivers that each node's kubelet has registered, by node.
     pub(crate) csi_drivers: BTreeMap<String, Vec<String>>,
     pub(crate) waiting_claims: Vec<WaitingClaim>,
+    pub(crate) pod_warnings: PodWarnings,
     pub(crate) extensions: Extensions,
     /// The ClusterNetworkPolicies, which are read with the other policies.
     pub(crate) tiers: Tiers,
@@ -78,12 +80,13 @@ impl InventoryReader {
 
     pub async fn read(&self) -> Inventory {
         let read_at = Timestamp::now();
-        let (tokens, volumes, attachments, csi_nodes, claims, extensions) = tokio::join!(
+        let (tokens, volumes, attachments, csi_nodes, claims, pod_warnings, extensions) = tokio::join!(
             self.list::<Token>(svcnet_join::tokens::PATH),
             self.list::<WholeObject>("/api/v1/persistentvolumes"),
             self.list::<WholeObject>("/apis/storage.k8s.io/v1/volumeattachments"),
             self.list::<WholeObject>("/apis/storage.k8s.io/v1/csinodes"),
             self.list::<WholeObject>("/api/v1/persistentvolumeclaims"),
+            self.pod_warnings(),
             self.extensions(),
         );
 
@@ -106,10 +109,16 @@ impl InventoryReader {
                 .collect(),
             csi_drivers: csi_nodes.iter().flatten().map(registered_drivers).collect(),
             waiting_claims: claims.iter().flatten().filter_map(WaitingClaim::of).collect(),
+            pod_warnings,
             extensions,
             tiers: Tiers::default(),
             read_at,
         }
+    }
+
+    pub(crate) async fn pod_warnings(&self) -> PodWarnings {
+        let events = self.list(pod_warnings::PATH).await;
+        PodWarnings::new(events.unwrap_or_default(), Timestamp::now())
     }
 
     async fn extensions(&self) -> Extensions {
@@ -203,7 +212,7 @@ mod tests {
             let inventory = reader.read().await;
             assert_eq!(inventory.server_token_nodes, ["n2"]);
             assert!(inventory.extensions.definitions.is_none());
-            assert_eq!(refusals.load(Ordering::Relaxed), 9);
+            assert_eq!(refusals.load(Ordering::Relaxed), 10);
         }
     }
 }

@@ -49,6 +49,7 @@ mod inventory;
 mod json;
 mod missing_resources;
 mod node_report;
+mod pod_warnings;
 mod problems;
 mod refused_udp_clients;
 mod replaced_programs;

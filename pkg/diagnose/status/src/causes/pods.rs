@@ -32,7 +32,8 @@ pub(super) struct PodCauses<'f, 'c> {
     findings: &'f [Finding],
     cluster: &'c Cluster,
     nodes: HashMap<(&'f str, NodeFault), usize>,
-    pulls: HashMap<&'f ObjectKey, usize>,
+    /// The pods that a finding lists itself.
+    pods: HashMap<&'f ObjectKey, usize>,
     /// The claims without a directory, by `namespace/name`.
     claims: HashMap<&'f str, usize>,
 }
@@ -43,13 +44,13 @@ impl<'f, 'c> PodCauses<'f, 'c> {
             findings,
             cluster,
             nodes: HashMap::new(),
-            pulls: HashMap::new(),
+            pods: HashMap::new(),
             claims: HashMap::new(),
         };
 
         for (index, finding) in findings.iter().enumerate() {
-            if let Detail::Pulls(_, pods) = &finding.detail {
-                causes.pulls.extend(pods.iter().map(|pod| (pod, index)));
+            if let Detail::Pulls(_, pods) | Detail::Pods(pods) = &finding.detail {
+                causes.pods.extend(pods.iter().map(|pod| (pod, index)));
             } else if finding.id == Id::ClaimDirectoryMissing {
                 causes.claims.insert(&finding.object.name, index);
             } else if let Some(key) = finding.node.as_deref().zip(node_fault(finding)) {
@@ -59,15 +60,16 @@ impl<'f, 'c> PodCauses<'f, 'c> {
         causes
     }
 
-    /// The pods that a fault of a node affects. A finding about pulls already counts its own.
+    /// The pods that a fault of a node affects, unless a finding already counts them.
     pub(super) fn disrupted(&self) -> impl Iterator<Item = (&'c Pod, usize)> {
         let pods = self.cluster.pods.iter();
         pods.filter_map(|pod| Some((pod, self.node_cause(pod)?)))
+            .filter(|(pod, _)| self.listed_cause(pod).is_none())
     }
 
     /// Sets the direct causes of Services without endpoints, and of what depends on them.
     pub(super) fn explain_services(&self, causes: &mut [Option<usize>]) {
-        if self.nodes.is_empty() && self.pulls.is_empty() && self.claims.is_empty() {
+        if self.nodes.is_empty() && self.pods.is_empty() && self.claims.is_empty() {
             return;
         }
 
@@ -98,18 +100,24 @@ impl<'f, 'c> PodCauses<'f, 'c> {
             .into_iter()
             .partition(|pod| pod::has_finished(pod) || pod.metadata.deletion_timestamp.is_some());
         if current.is_empty() {
-            return former.into_iter().find_map(|pod| self.node_cause(pod));
+            return former
+                .into_iter()
+                .find_map(|pod| self.listed_cause(pod).or_else(|| self.node_cause(pod)));
         }
 
         let causes: Option<Vec<usize>> = current.into_iter().map(|pod| self.cause(pod)).collect();
         causes?.into_iter().min()
     }
 
+    fn listed_cause(&self, pod: &Pod) -> Option<usize> {
+        self.pods.get(&ObjectKey::of(&pod.metadata)).copied()
+    }
+
     fn cause(&self, pod: &Pod) -> Option<usize> {
         let key = ObjectKey::of(&pod.metadata);
         let claim =
             || pod::claims(pod).find_map(|name| self.claims.get(&*format!("{}/{name}", key.namespace)));
-        self.pulls
+        self.pods
             .get(&key)
             .or_else(claim)
             .copied()

@@ -62,6 +62,7 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
             PullFault::CertificateDate => cause.id == Id::ClockWrong,
             _ => false,
         },
+        (_, Id::PodSandboxFailed) => fails_sandboxes(cause, effect),
         (_, Id::NodeNotReady) => matches!(
             cause.id,
             Id::KubeletDown
@@ -110,11 +111,31 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
     }
 }
 
+fn fails_sandboxes(cause: &Finding, effect: &Finding) -> bool {
+    match cause.id {
+        // Without either, there is no further attempt.
+        Id::ContainerdDown | Id::KubeletDown => true,
+        Id::AgentDown | Id::RoleNotReady | Id::DataDirectoryMissing | Id::PodAddressesExhausted => {
+            mentions(effect, &["setup network", "pod network"]) && !reports_failed_write(effect)
+        }
+        Id::DiskUnavailable => cause.is_disk_of(DiskUse::Pods),
+        Id::ImageImportFailed => mentions(cause, &["sandbox image"]) && mentions(effect, &["sandbox image"]),
+        Id::UpstreamDnsDown => cause.detail == Detail::HostResolvers && mentions(effect, &[": lookup "]),
+        Id::MemoryPressure => mentions(effect, &["cannot allocate memory"]),
+        Id::PidPressure => mentions(effect, &["resource temporarily unavailable"]),
+        _ => fails_writes(cause, DiskUse::Pods, effect) || fails_writes(cause, DiskUse::Data, effect),
+    }
+}
+
 fn stops_service(cause: &Finding, effect: &Finding, failure: Failure) -> bool {
     let uses_pod_disk = matches!(effect.id, Id::KubeletDown | Id::ContainerdDown);
     let is_its_disk = cause.is_disk_of(DiskUse::Data) || (uses_pod_disk && cause.is_disk_of(DiskUse::Pods));
 
     match (failure, cause.id) {
+        // `svcnet stop` stops all of svcnet's services, and one command starts them.
+        (Failure::Stopped, Id::AgentDown) => {
+            effect.id != Id::AgentDown && cause.detail == effect.detail && cause.command == effect.command
+        }
         // A service is ordered after the mount. No other repair starts a stopped one.
         (_, Id::DataDirectoryMissing) => failure != Failure::Hung,
         (Failure::Stopped, _) => false,

@@ -3,22 +3,35 @@
 use svcnet_check::services::Unit;
 use svcnet_why::Cluster;
 
-use super::{clocks, has_external_api_server, image_pulls, resources};
+use super::{clocks, has_external_api_server, image_pulls, pod_starts, resources};
 use crate::abbreviated_list;
 use crate::catalogue::{FindingId as Id, Severity};
 use crate::finding::{Detail, Finding, Remedy};
 use crate::host_health::{
-    DiskUse, Failure, Hosts, Installation, LostAddress, Program, ResolverFault, ServiceFault, SettingsFault,
+    DiskUse, Failure, HostHealth, Hosts, Installation, LostAddress, Program, ResolverFault, ServiceFault,
+    SettingsFault,
 };
+use crate::pod_warnings::PodWarnings;
+
+/// Like [`add`], for a host that cannot read the API.
+pub(crate) fn add_without_api(findings: &mut Vec<Finding>, node: &str, health: &HostHealth) {
+    add(
+        findings,
+        &[(node, health)].into(),
+        &Cluster::default(),
+        &PodWarnings::default(),
+    );
+}
 
 /// Adds the findings about hosts. They replace those that report the same with less detail.
-pub(crate) fn add(findings: &mut Vec<Finding>, hosts: &Hosts<'_>, cluster: &Cluster) {
+pub(crate) fn add(findings: &mut Vec<Finding>, hosts: &Hosts<'_>, cluster: &Cluster, warnings: &PodWarnings) {
     let mut found = clocks::check(hosts, cluster);
 
     // As a guest, svcnet is not responsible for the kubelets. A server may run without a Node of its own.
     let is_guest = has_external_api_server(cluster) && hosts.values().all(|host| host.ca_expiry.is_none());
     if !is_guest {
         found.extend(image_pulls::check(cluster));
+        found.extend(pod_starts::check(cluster, hosts, warnings));
     }
 
     for (node, host) in hosts {
@@ -137,8 +150,10 @@ fn settings_finding(node: &str, fault: &SettingsFault) -> Finding {
     if has_fallback {
         cause += " (the last working settings stay in effect)";
     }
+    // A suggestion, as in `did you mean tls-san?`, is the remedy.
+    let remedy = (!cause.ends_with('?')).then_some(id.remedy());
     Finding::of_node(id, node, cause)
-        .remedy(id.remedy())
+        .maybe_remedy(remedy)
         .detail(Detail::Settings { file, has_fallback })
 }
 

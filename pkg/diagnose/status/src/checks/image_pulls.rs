@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use svcnet_host_kubelet::images::ImageName;
-use svcnet_model::read::{node, pod};
+use svcnet_model::read::pod;
 use svcnet_model::types::ObjectKey;
 use svcnet_model::types::pod::ContainerStatus;
 use svcnet_why::{Cluster, findings};
 
+use super::nodes::ready_kubelets;
 use crate::catalogue::FindingId as Id;
 use crate::finding::{Detail, Finding, ObjectRef, PullFault};
 use crate::{abbreviated_list, count};
@@ -46,17 +47,7 @@ struct Group<'a> {
 }
 
 pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
-    // The pods of other nodes have an outdated status, or are those of a lab.
-    let nodes: BTreeSet<&str> = cluster
-        .nodes
-        .iter()
-        .filter(|node| node::is_ready(node))
-        .filter(|node| {
-            node::system_info(node).is_none_or(|info| !info.container_runtime_version.starts_with("svcnet"))
-        })
-        .filter_map(|node| node.metadata.name.as_deref())
-        .collect();
-
+    let nodes = ready_kubelets(cluster);
     let mut groups: BTreeMap<(String, PullFault, Option<&str>), Group<'_>> = BTreeMap::new();
     for pod in &cluster.pods {
         let Some(node) = pod::node_name(pod).filter(|node| nodes.contains(node)) else {
@@ -88,9 +79,10 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
         .collect()
 }
 
-/// Whether a finding is about pulls whose DNS queries fail.
+/// Whether a finding is about pulls whose DNS queries fail. A sandbox needs an image too.
 pub(super) fn is_lookup(finding: &Finding) -> bool {
     matches!(finding.detail, Detail::Pulls(PullFault::Lookup, _))
+        || (finding.id == Id::PodSandboxFailed && classify(&finding.cause) == PullFault::Lookup)
 }
 
 /// The image and the kubelet's message.

@@ -19,6 +19,7 @@ pub(crate) mod hosts;
 mod image_pulls;
 mod nodes;
 pub(crate) mod paths;
+mod pod_starts;
 pub(crate) mod policies;
 mod ports;
 mod resources;
@@ -73,7 +74,7 @@ pub(crate) fn all(view: &ClusterView, split_claims: &[SplitClaim]) -> Vec<Findin
     #[cfg(feature = "ingress")]
     certificates::explain(view, &mut found);
 
-    hosts::add(&mut found, &view.hosts(), cluster);
+    hosts::add(&mut found, &view.hosts(), cluster, &view.inventory.pod_warnings);
     causes::group(&mut found, cluster, None);
     found
 }

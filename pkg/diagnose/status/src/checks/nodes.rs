@@ -1,6 +1,6 @@
 //! Checks the conditions of Nodes, and the reports of their agents.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Node;
 use svcnet_agent_api::QueryError;
@@ -187,6 +187,19 @@ pub(crate) fn has_external_api_server(cluster: &Cluster) -> bool {
         .nodes
         .iter()
         .all(|node| node::has_kubelet(node) && !has_role(node, ROLE_SERVER))
+}
+
+/// The ready nodes that run containers. The pods of others have an outdated status, or are those of a lab.
+pub(super) fn ready_kubelets(cluster: &Cluster) -> BTreeSet<&str> {
+    cluster
+        .nodes
+        .iter()
+        .filter(|node| node::is_ready(node))
+        .filter(|node| {
+            node::system_info(node).is_none_or(|info| !info.container_runtime_version.starts_with("svcnet"))
+        })
+        .filter_map(|node| node.metadata.name.as_deref())
+        .collect()
 }
 
 fn roles(node: &Node) -> Option<&String> {

@@ -229,7 +229,10 @@ fn broken_path_finding(view: &ClusterView, node: &str, peers: &[String]) -> Find
         _ => "VXLAN (UDP, --vxlan-port)".to_string(),
     };
 
-    let remedy =
+    let mut remedy =
         format!("check that switches, firewalls and security groups between these hosts allow {traffic}");
+    if let Some(name) = nodes.clone().find(|name| view.has_just_started(name)) {
+        remedy = format!("svcnet has just started on {name}; if this lasts, {remedy}");
+    }
     Finding::of_node(Id::NodePathBroken, node, cause).remedy(remedy)
 }

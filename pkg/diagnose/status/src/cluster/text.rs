@@ -9,7 +9,7 @@ use svcnet_proxy::inspect::Facts;
 
 use super::{ClusterStatus, DATA_DIR_PREFIX, ProxyStatus};
 use crate::agent_messages::MissingResource;
-use crate::api_failure::{ApiFailure, api_error_text};
+use crate::api_failure::{ApiFailure, access_remedy, api_error_text};
 use crate::catalogue::{FindingId, Section};
 use crate::causes::Causes;
 use crate::cluster_findings::write_lines;
@@ -120,6 +120,10 @@ impl ClusterStatus {
         write_lines(f, not_yet_shown)?;
 
         writeln!(f, "\nAPI: {}", api_error_text(error))?;
+        if let Some(remedy) = access_remedy(error) {
+            writeln!(f, "  To get access, {remedy}")?;
+        }
+
         let failure = ApiFailure::of(error);
         let is_unexplained = failure == ApiFailure::NoResponse
             && self.etcd.outage().is_none()

@@ -26,6 +26,8 @@ pub(crate) struct HostHealth {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Installation {
+    /// Whether the agent is so new that failed pings may stem from the time before it ran.
+    pub(crate) has_just_started: bool,
     pub(crate) is_server: bool,
     pub(crate) services: Vec<ServiceFault>,
     /// The command that restarts etcd, if its service is running.

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use std::{env, fs};
 
 use jiff::Timestamp;
@@ -29,7 +29,9 @@ use self::step::Step;
 
 /// Returns a [`HostHealth`].
 pub(crate) const HEALTH: &str = "/inspect/health";
-const NODE_KUBECONFIG: &str = "agent/kubeconfig.yaml";
+pub(crate) const NODE_KUBECONFIG: &str = "agent/kubeconfig.yaml";
+/// How long an agent may need to replace its cached Nodes, and its peers to ping it again.
+const START_PERIOD: Duration = Duration::from_secs(30);
 
 /// The settings of this host's installation, which only the command line can parse.
 #[derive(Debug, Clone, Default)]
@@ -98,6 +100,7 @@ impl HostInspector {
         // The settings may name another directory later, without a restart.
         let is_service = shares_init_network() && (self.read_settings)().data_dir == self.data_dir;
         let latest: Mutex<Option<(Instant, HostHealth)>> = Mutex::default();
+        let started_at = Instant::now();
 
         routes.add(HEALTH, move |NoParameters {}| {
             let requested_at = Instant::now();
@@ -109,7 +112,10 @@ impl HostInspector {
                 return Ok(health.clone());
             }
 
-            let installation = is_service.then(|| self.installation(Liveness::Healthy)).flatten();
+            let mut installation = is_service.then(|| self.installation(Liveness::Healthy)).flatten();
+            if let Some(installation) = &mut installation {
+                installation.has_just_started = started_at.elapsed() < START_PERIOD;
+            }
             let health = self.health(installation);
             *latest = Some((Instant::now(), health.clone()));
             Ok(health)
@@ -244,7 +250,7 @@ fn add_config_problems(found: &mut Installation, file: &Path, problems: &[String
 
     // Further lines quote the file, which may contain a token, and other nodes may query this one.
     let lines: Vec<&str> = problems.iter().filter_map(|text| text.lines().next()).collect();
-    let reason = lines.join("; ");
+    let reason = lines.join("; ").replace("?; ", "? ");
     if !nix::unistd::geteuid().is_root() && reason.contains(nix::errno::Errno::EACCES.desc()) {
         found.unchecked.push(format!("the settings ({reason})"));
         return;

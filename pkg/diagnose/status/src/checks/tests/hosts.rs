@@ -1,5 +1,7 @@
 //! Faults of hosts, and their consequences.
 
+mod pod_starts;
+
 use serde_json::{Value, json};
 
 use super::world::{MINUTES_AGO, NODES, NOW, World, metadata};
@@ -105,6 +107,39 @@ fn a_kubelet_that_crashes_without_containerd_is_a_consequence() {
         findings[4]["causedBy"],
         json!({"id": "ContainerdDown", "object": {"kind": "Node", "name": "n2"}})
     );
+}
+
+#[test]
+fn a_stopped_installation_is_one_cause() {
+    let services = ["Svcnet", "Etcd", "Containerd", "Kubelet"].map(|name| service(name, "Stopped", ""));
+    let world = installed().on_n2("services", json!(services));
+    assert_eq!(
+        world.groups(),
+        "AgentDown < EtcdDown < ContainerdDown < KubeletDown"
+    );
+
+    let foreign = world
+        .clone()
+        .on_n2("services/2/command", json!("systemctl start containerd"));
+    assert_eq!(
+        foreign.groups(),
+        "ContainerdDown, AgentDown < EtcdDown < KubeletDown"
+    );
+    let crashing = world.on_n2("services/0/failure", json!("Crashing"));
+    assert_eq!(
+        crashing.groups(),
+        "EtcdDown, ContainerdDown, KubeletDown, AgentDown"
+    );
+}
+
+#[test]
+fn failed_pings_mention_an_agent_that_has_just_started() {
+    let world = installed().on_n2("hasJustStarted", json!(true));
+    for (peer, is_mentioned) in [("n2", true), ("n3", false)] {
+        let world = world.clone().with_failed_pings("n1", &[peer]);
+        assert_eq!(world.groups(), "NodePathBroken");
+        assert_eq!(world.text().contains("has just started on n2"), is_mentioned);
+    }
 }
 
 #[test]

@@ -19,6 +19,7 @@ use crate::cluster_findings::ClusterFindings;
 use crate::cluster_view::ClusterView;
 use crate::extensions::Webhook;
 use crate::inventory::registered_drivers;
+use crate::pod_warnings::PodWarnings;
 use crate::waiting_claims::WaitingClaim;
 use crate::{Evidence, Finding, Reports, RoutingObjects};
 
@@ -122,6 +123,7 @@ impl World {
             "attachments": [],
             "csiNodes": [],
             "claims": [],
+            "events": [],
         });
         for node in NODES {
             world[node] = json!({
@@ -286,6 +288,7 @@ impl World {
             Webhook::all("ValidatingWebhookConfiguration", &world["configuration"]);
 
         view.inventory.read_at = NOW.parse().unwrap();
+        view.inventory.pod_warnings = PodWarnings::new(parse(&world["events"]), view.inventory.read_at);
         for object in parse::<Vec<WholeObject>>(&world["volumes"]) {
             view.inventory
                 .volumes
