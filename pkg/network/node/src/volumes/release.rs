@@ -125,11 +125,13 @@ pub(super) fn apply(
             && volume.path.as_deref() == path.to_str()
             && volume.provisioned_on.as_ref() == record.nodes.last()
     });
+    // A node may not read the volumes of its former names, so it cannot tell whether they still exist.
+    let may_be_needed = is_retained || (observed.is_none() && record.nodes.len() > 1);
     let description = match parent.has(path)? {
         true if parent.absence(&record)?.is_some() => return Ok(Action::Leave),
         true => Some(parent.description(path)?),
         // Backups and `svcnet status` must still notice that its disk is missing.
-        false if is_retained && parent.absence(&record)?.is_some() => return Ok(Action::Leave),
+        false if may_be_needed && parent.absence(&record)?.is_some() => return Ok(Action::Leave),
         false => None,
     };
 

@@ -173,6 +173,20 @@ fn a_retained_volume_without_a_claim_is_missing_while_its_disk_is() {
 }
 
 #[test]
+fn a_renamed_node_does_not_forget_the_volumes_of_a_missing_disk() {
+    let node = Node::new();
+    let volume = node.volume(1);
+    node.unmount();
+    Record::identify(&node.data_dir, "a", "n2").unwrap();
+
+    release::apply(&node.data_dir, &volume, None, &|| false).unwrap();
+    assert_eq!(Inventory::read(&node.data_dir).unwrap().missing.len(), 1);
+
+    start_empty(&node.data_dir, &node.parent).unwrap();
+    assert_eq!(Inventory::read(&node.data_dir).unwrap().missing, []);
+}
+
+#[test]
 fn an_upgrade_marks_the_parent_only_once_its_disk_is_there() {
     let node = Node::new();
     let volume = node.parent.join("pvc-1_shop_db");
