@@ -112,7 +112,8 @@ impl AgentQuery {
     ) -> (Result<NodeReport, QueryError>, Evidence) {
         let deadline = Instant::now() + duration;
         let report = async {
-            match timeout(duration, agents.post(node, REPORT, &self.report)).await {
+            let request = confirm_silence(|| agents.post(node, REPORT, &self.report));
+            match timeout(duration, request).await {
                 Ok(report) => report,
                 Err(_) => Err(cause_of_timeout(agents, node).await),
             }
@@ -190,6 +191,18 @@ pub(crate) async fn query_health(
     }
 }
 
+/// Repeats a request once before the agent is blamed. The connection also breaks if the API server exits, or
+/// if its address moves to another server.
+async fn confirm_silence<T, F>(mut request: impl FnMut() -> F) -> Result<T, QueryError>
+where
+    F: Future<Output = Result<T, QueryError>>,
+{
+    match request().await {
+        Err(error @ QueryError::Silent { .. }) if !error.is_undecodable() => request().await,
+        response => response,
+    }
+}
+
 /// Finds out whether the agent or the API server caused a timeout. A query passes the API server and its
 /// admission webhooks, which may hang too.
 async fn cause_of_timeout(agents: &Agents, node: &str) -> QueryError {
@@ -240,4 +253,27 @@ pub(crate) async fn query_all(
     }
 
     responses
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn outcome(responses: &[Result<(), QueryError>]) -> Result<(), QueryError> {
+        let mut responses = responses.iter().cloned();
+        confirm_silence(|| std::future::ready(responses.next().expect("no further request"))).await
+    }
+
+    #[tokio::test]
+    async fn one_broken_connection_is_not_blamed_on_the_agent() {
+        let reset = Err(QueryError::Silent {
+            node: "n1".to_string(),
+            why: "Connection reset by peer".to_string(),
+        });
+        assert_eq!(outcome(&[reset.clone(), Ok(())]).await, Ok(()));
+        assert_eq!(outcome(&[reset.clone(), reset.clone()]).await, reset);
+
+        let denied = [Err(QueryError::Forbidden)];
+        assert_eq!(outcome(&denied).await, denied[0]);
+    }
 }

@@ -212,7 +212,8 @@ impl Balancing {
 
 /// The first address of a Service whose advertisements select no node.
 fn address_without_node(coverage: &Coverage<'_>, nodes: &[Node], found: &Service) -> Option<IpAddr> {
-    if service::load_balancer_class(found).is_some() {
+    // Without any node, the selectors are not at fault.
+    if nodes.is_empty() || service::load_balancer_class(found).is_some() {
         return None;
     }
 

@@ -57,6 +57,13 @@ fn addresses_that_clients_cannot_reach_are_errors() {
 }
 
 #[test]
+fn node_selectors_are_not_blamed_before_a_node_has_registered() {
+    let objects = World::healthy().view().objects;
+    let services = objects.cluster.services.iter().map(AsRef::as_ref);
+    assert!(objects.balancing.omissions(&[], services).is_empty());
+}
+
+#[test]
 fn the_reason_of_the_elected_node_comes_first() {
     let lost = json!({"notAnnounced": {"name": "lost_election", "text": "n3 is elected"}});
     let elected = json!({"notAnnounced": {"name": "no_link", "text": "no link"}});
