@@ -1,6 +1,7 @@
 """A shutdown and `svcnet stop` terminate pods gracefully, and the pods return. Restarts leave them running."""
 
 import actions
+import draining
 import termination
 from host import Host
 from world import World
@@ -30,6 +31,7 @@ def tell(world: World) -> None:
         box.until("kubectl wait --for=condition=Ready pod once")
         reboot(box)
         box.until("kubectl get pod once --output 'jsonpath={.status.phase}'", "Failed")
+        draining.await_output(box, "pods", f"{{.items[*]{draining.DISRUPTION}}}", "TerminationByKubelet")
 
     with world.step("reboot with invalid settings and without the API, and correct them"):
         settings = box.path(CONFIG).read_text()
@@ -42,6 +44,20 @@ def tell(world: World) -> None:
 
     with world.step("stop and start"):
         stop_and_start(box)
+
+    two = world.fresh_host("two", is_online=True)
+    with world.step("Services and Jobs while an agent stops"):
+        actions.install(two, actions.line_to_paste(box))
+        draining.create(box, two)
+        draining.assert_drains(box, two, lambda: two.run("svcnet stop"), draining.BEYOND_LEASE_SECONDS)
+        two.run("svcnet start")
+        draining.assert_returned(box, two)
+
+    with world.step("Services and Jobs while an agent shuts down"):
+        draining.assert_drains(box, two, two.shut_down)
+        two.power_on()
+        draining.assert_returned(box, two)
+        two.cut_power()
 
     box = world.fresh_host("box", is_online=True)
     with world.step("with the host's containerd, reboot while the kubelet is stopped"):
@@ -77,6 +93,7 @@ def reboot(box: Host) -> None:
 def stop_and_start(box: Host) -> None:
     said = box.run("svcnet stop 2>&1")
     assert said.count("warning") == 1 and "default/hung exceeded the grace period" in said, said
+    assert "control group" not in said and "nftables" not in said, said
     termination.assert_terminated(box)
     box.run("svcnet start")
     box.run("curl -fsS http://127.0.0.1:10248/healthz")
