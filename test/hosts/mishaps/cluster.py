@@ -115,12 +115,12 @@ class Cluster:
             objects.append({"kind": "ConfigMap", "metadata": metadata, "data": {"edition": str(edition)}})
 
         for server in self.servers:
-            draft = server.data.path / "manifests/.site.yaml"
+            draft = server.manifest.with_name(".draft.yaml")
             with draft.open("w") as file:
                 file.writelines(f"---\n{json.dumps({'apiVersion': 'v1', **item})}\n" for item in objects)
                 file.flush()
                 os.fsync(file)
-            draft.replace(draft.with_name("site.yaml"))
+            draft.replace(server.manifest)
 
         def page_uid() -> str | None:
             found = self.config_maps()

@@ -9,6 +9,8 @@ from dataclasses import dataclass, field
 from host import WAIT_SECONDS
 
 from mishaps.api import Object, wait_until
+from mishaps.application import NAMESPACE
+from mishaps.cluster import Cluster
 from mishaps.node import Node
 
 RIGHT_PERCENT_MIN = 95
@@ -46,7 +48,7 @@ class Cause:
         return finding["id"] in self.ids and finding.get("node", self.node.name).split("-")[0] == self.node.name
 
 
-def named_causes(node: Node) -> list[Object]:
+def named_causes(cluster: Cluster, node: Node) -> list[Object]:
     """The errors and warnings that are not listed as the consequence of another."""
     output = node.run("timeout 60 svcnet status -o json || [ $? = 1 ]")
     try:
@@ -61,8 +63,19 @@ def named_causes(node: Node) -> list[Object]:
     return [
         finding
         for finding in findings
-        if finding["severity"] != "note" and "causedBy" not in finding and finding["id"] not in ALWAYS_TRUE + UNCHECKED
+        if finding["severity"] != "note"
+        and "causedBy" not in finding
+        and finding["id"] not in ALWAYS_TRUE + UNCHECKED
+        and not reports_kept_namespace(cluster, finding)
     ]
+
+
+def reports_kept_namespace(cluster: Cluster, finding: Object) -> bool:
+    """The edit of `manifest:namespace` outlasts its step. The warning is true for as long as a file has that edit."""
+    if finding["id"] != "ManifestWarning" or f"Namespace {NAMESPACE} is kept" not in finding["text"]:
+        return False
+    files = [server.manifest for server in cluster.servers]
+    return any(file.exists() and '"kind": "Namespace"' not in file.read_text() for file in files)
 
 
 def is_starting(node: Node, units: str) -> bool:
@@ -76,9 +89,9 @@ def describe(findings: list[Object]) -> str:
     return "".join(f"\n  [{finding['id']}] {finding['text']}" for finding in findings)
 
 
-def wait_until_clear(node: Node) -> None:
+def wait_until_clear(cluster: Cluster, node: Node) -> None:
     def is_clear() -> bool:
-        if left := named_causes(node):
+        if left := named_causes(cluster, node):
             raise RuntimeError(describe(left))
         return True
 
@@ -87,7 +100,7 @@ def wait_until_clear(node: Node) -> None:
 
 @dataclass
 class Score:
-    nodes: list[Node]
+    cluster: Cluster
     right: list[str] = field(default_factory=list)
     missed: list[str] = field(default_factory=list)
     wrong: list[str] = field(default_factory=list)
@@ -103,7 +116,7 @@ class Score:
         was_right = False
         while True:
             try:
-                named = named_causes(cause.witness or cause.node)
+                named = named_causes(self.cluster, cause.witness or cause.node)
                 answer = describe(named) or "nothing"
             except RuntimeError as error:
                 named, answer, was_right = [], str(error), False
@@ -132,7 +145,7 @@ class Score:
         if cause.witness and Cause(cause.node, ("EtcdMemberFailed",)).matches(finding):
             return True
         if units := UNITS.get(finding["id"]):
-            blamed = [node for node in self.nodes if Cause(node, (finding["id"],)).matches(finding)]
+            blamed = [node for node in self.cluster.nodes if Cause(node, (finding["id"],)).matches(finding)]
             return any(is_starting(node, units) for node in blamed)
         return finding["id"] in SYMPTOMS
 

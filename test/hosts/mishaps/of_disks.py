@@ -59,12 +59,19 @@ class Late(OfDisk):
         self.wait_until_missed()
         self.drive.connect()
 
+    def is_unused(self) -> bool:
+        """svcnet does not miss a disk whose last claim is deleted. The score still counts that against it."""
+        return self.drive is self.server.volumes and not self.server.application.volume()
+
     def wait_until_missed(self) -> None:
         def is_missed() -> bool:
             # If svcnet continues without the disk, so does the run, and its checks show the damage.
-            if self.drive.misplaced_files():
+            if self.drive.misplaced_files() or self.is_unused():
                 return self.server.api.is_ready()
             lines = self.server.log().splitlines()
+            # A missing volume is logged only when a pod needs it.
+            if self.drive is self.server.volumes and self.server.application.is_detached:
+                lines += self.server.host.attempt("svcnet status").stdout.splitlines()
             return any(self.drive.mount_point in line and "svcnet start-empty" in line for line in lines)
 
         wait_until(f"{self.server.name} reports that {self.drive.mount_point} is missing", is_missed, interval=1)
@@ -79,7 +86,8 @@ class Absent(Late):
     def recover(self) -> None:
         self.wait_until_missed()
         folder = self.drive.mount_point if self.drive is self.server.snapshots else "/root"
-        self.server.host.fails(f"svcnet backup {folder}/nightly.backup --volumes", self.drive.mount_point)
+        if not self.is_unused():
+            self.server.host.fails(f"svcnet backup {folder}/nightly.backup --volumes", self.drive.mount_point)
 
         self.server.sync_images()
         self.server.cut_power()

@@ -17,6 +17,8 @@ from mishaps.mishap import Mishap
 from mishaps.node import Node
 from mishaps.server import Server
 
+CTR = "/opt/svcnet/runtime/current/ctr --address /run/svcnet-containerd/containerd.sock --namespace k8s.io"
+
 
 class OfNode(Mishap):
     @classmethod
@@ -70,10 +72,10 @@ class Low(OfNode):
 
 
 class Full(Low):
-    """No block is left. With `boot`, the host also reboots while the disk of its data directory is full."""
+    """No block is left. While the data directory's disk is full, the host may `boot`, or containerd `crash`."""
 
     KIND = "full"
-    VARIANTS: ClassVar = {"data": 1, "system": 1, "boot": 1}
+    VARIANTS: ClassVar = {"data": 1, "system": 1, "boot": 1, "crash": 1}
     # Longer than the kubelet's and svcnet's intervals, so that each of them meets the full disk.
     SECONDS = 15
 
@@ -81,6 +83,8 @@ class Full(Low):
         self.fill()
         if self.variant == "boot":
             self.node.reboot()
+        elif self.variant == "crash":
+            self.node.run("systemctl kill --kill-whom=main --signal=KILL svcnet-containerd")
 
         deadline = time.monotonic() + self.SECONDS
         while time.monotonic() < deadline:
@@ -101,6 +105,25 @@ class Full(Low):
     def cause(self) -> Cause:
         self.fill()
         return Cause(self.node, ("DiskFull",))
+
+    def recover(self) -> None:
+        super().recover()
+        if self.variant == "crash":
+            # Until the kubelet has started a pod, the status of the others may be stale.
+            self.cluster.check_service()
+            wait_until("the kubelet knows each running container", self.has_only_known_containers, interval=2)
+
+    def has_only_known_containers(self) -> bool:
+        """A container that containerd has forgotten would still serve, and run beside its replacement."""
+        running = set(self.node.run(f"{CTR} tasks list --quiet").split())
+        sandboxes = self.node.run(f"""{CTR} containers list --quiet 'labels."io.cri-containerd.kind"==sandbox'""")
+        known = {
+            status["containerID"].removeprefix("containerd://")
+            for pod in self.cluster.api.items("/api/v1/pods").values()
+            for status in pod["status"].get("containerStatuses", [])
+            if "running" in status["state"] and "containerID" in status
+        }
+        return running <= known | set(sandboxes.split())
 
 
 def grow(path: Path, size_bytes: int) -> None:
@@ -206,7 +229,7 @@ class Hung(Stopped):
 
 
 class Edit(OfNode):
-    """A settings file gets a bad line. Only the kubelet itself can tell that the `reserve` exceeds the disk."""
+    """A settings file gets a bad line. Only the kubelet itself can tell that the `reserve` has no cgroup."""
 
     KIND = "edit"
     VARIANTS: ClassVar[dict[str, float]] = {"config": 2, "kubelet": 2, "reserve": 1, "registries": 2, "proxy": 1}
@@ -214,7 +237,11 @@ class Edit(OfNode):
     SLIPS: ClassVar = {
         "config": ("config.yaml", "tls-san: [unclosed", "ConfigInvalid"),
         "kubelet": ("kubelet.yaml", "evictionHard: {memory.available: 200MB}", "KubeletSettingsInvalid"),
-        "reserve": ("kubelet.yaml", "systemReserved: {ephemeral-storage: 9Pi}", "KubeletSettingsInvalid"),
+        "reserve": (
+            "kubelet.yaml",
+            "{enforceNodeAllocatable: [pods, system-reserved], systemReservedCgroup: /none}",
+            "KubeletSettingsInvalid",
+        ),
         "registries": ("registries.yaml", "mirror: {docker.io: {endpoint: [localhost]}}", "RegistriesInvalid"),
         "proxy": ("proxy.env", "HTTPS_PROXY proxy.example.com", "ConfigInvalid"),
     }

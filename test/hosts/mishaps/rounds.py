@@ -50,7 +50,7 @@ def run(world: World, names: list[str], agents: Sequence[str] = ()) -> None:
     cluster = Cluster(world, names, agents)
     variants = select(os.environ.get("SVCNET_MISHAP_KINDS", "").replace(",", " ").split(), cluster)
     rounds = draw(random.Random(seed), variants, steps, cluster)
-    score = Score(cluster.nodes)
+    score = Score(cluster)
     stop = threading.Event()
     try:
         with world.step("install"):
@@ -200,7 +200,7 @@ def settle(cluster: Cluster, witnesses: list[Node], window_seconds: float = rest
     cluster.check()
     cluster.check_service()
     for node in witnesses:
-        diagnosis.wait_until_clear(node)
+        diagnosis.wait_until_clear(cluster, node)
     rest.wait(cluster.api, cluster.nodes, window_seconds)
 
 

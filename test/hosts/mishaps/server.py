@@ -44,6 +44,10 @@ class Server(Node):
     def data_disk(self) -> Path:
         return self.data.root
 
+    @property
+    def manifest(self) -> Path:
+        return self.data.path / "manifests/site.yaml"
+
     # The machine
 
     def cut_power(self) -> None:
