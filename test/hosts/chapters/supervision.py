@@ -109,6 +109,19 @@ def tell(world: World) -> None:
         wait_for_max_pods(box, 80)
         actions.check_web(box)
 
+    with world.step("containerd returns from a crash on a full disk"):
+        reserve = "/var/lib/svcnet/containerd/root/.svcnet-reserve"
+        box.until(f"test -s {reserve}")
+        # The kubelet would free space first.
+        box.run(f"systemctl stop {KUBELET}")
+        box.fails("fallocate -l 1T /root/large; cat /dev/zero >/root/rest", "No space left")
+        box.run("systemctl kill --kill-whom=main --signal=KILL svcnet-containerd")
+        box.until(f"test ! -e {reserve}")
+        box.until(f"({CHECK} || true) | grep -E '^ *ok +container runtime'")
+        box.run(f"rm /root/large /root/rest && systemctl start {KUBELET}")
+        box.until(f"test -s {reserve}")
+        actions.check_web(box)
+
     with world.step("uninstall beside a container with the kubelet's arguments"):
         box.write("/root/imitate", f"exec sh -c 'touch /root/started; sleep 900; true' --config={CONFIGURATION}\n")
         box.run("systemd-run unshare --pid --fork sh /root/imitate")

@@ -87,7 +87,7 @@ impl Containerd {
         let dir = std::path::absolute(&self.dir)?;
         svcnet_files::private_directory(&dir).with_context(|| format!("create {}", dir.display()))?;
 
-        recovery::require_space(&self.program.data_dir, Path::new(STATE_DIR))?;
+        recovery::require_space_or_release(&self.program.data_dir, Path::new(STATE_DIR))?;
 
         let root = dir.join("root");
         let mut warnings = Vec::new();

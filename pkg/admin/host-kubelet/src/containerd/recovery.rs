@@ -3,17 +3,44 @@
 //! At its start, containerd rewrites the status file of each container, and omits the container from the CRI
 //! if that fails (internal/cri/server/restart.go). The kubelet then starts a second copy beside the running
 //! one, with the same ports and volumes.
+//!
+//! The kubelet needs containerd to free space, so a file reserves enough for one start.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
 
 use anyhow::Context as _;
+use nix::fcntl::posix_fallocate;
+use nix::sys::statvfs::statvfs;
 
 /// Below the state directory. It has an entry for each running container.
 const TASKS_DIR: &str = "io.containerd.runtime.v2.task/k8s.io";
 /// A block for each of 256 status files, which are written concurrently.
 const PROBE_BYTES: usize = 1 << 20;
+/// Below the data directory.
+const RESERVE_FILE: &str = "containerd/root/.svcnet-reserve";
+const RESERVE_BYTES: u32 = 8 << 20;
+
+/// Creates the reserve if it is missing, unless that would take back the space that it has just given.
+pub(crate) fn keep_reserve(data_dir: &Path) -> io::Result<()> {
+    let path = data_dir.join(RESERVE_FILE);
+    if path.exists() {
+        return Ok(());
+    }
+
+    let disk = statvfs(&data_dir.join("containerd/root"))?;
+    if disk.blocks_available() * disk.fragment_size() >= 8 * u64::from(RESERVE_BYTES) {
+        posix_fallocate(File::create_new(path)?, 0, RESERVE_BYTES.into())?;
+    }
+    Ok(())
+}
+
+/// Like [`require_space`], but a failure also releases the reserve. Only the next attempt may use it: a program
+/// that is still filling the disk would take the space while containerd starts.
+pub(crate) fn require_space_or_release(data_dir: &Path, state_dir: &Path) -> anyhow::Result<()> {
+    require_space(data_dir, state_dir).inspect_err(|_| _ = fs::remove_file(data_dir.join(RESERVE_FILE)))
+}
 
 /// Fails if containers are running, and the disk has no room for their status. Without any, as after a boot,
 /// containerd must start, so that the kubelet can free space.
@@ -54,7 +81,9 @@ mod tests {
         require_space(dir, dir).unwrap();
 
         fs::create_dir(dir.join(TASKS_DIR).join("abc")).unwrap();
-        let error = require_space(dir, dir).unwrap_err();
+        keep_reserve(dir).unwrap();
+        assert_eq!(fs::metadata(dir.join(RESERVE_FILE)).unwrap().len(), 8 << 20);
+        let error = require_space_or_release(dir, dir).unwrap_err();
         assert!(format!("{error:#}").contains("No space left"), "{error:#}");
 
         // The link is gone, so the disk has room.

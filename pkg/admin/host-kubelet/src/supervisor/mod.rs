@@ -115,6 +115,13 @@ impl Supervisor {
             change: (!changed.is_empty()).then_some((settings, inputs)),
         };
 
+        if self.program.unit == Unit::Containerd
+            && observed.condition == Condition::Healthy
+            && let Err(error) = recovery::keep_reserve(&self.program.data_dir)
+        {
+            tracing::debug!(%error, "cannot reserve disk space for containerd");
+        }
+
         let Some(action) = self.history.decide(observed) else {
             return;
         };
