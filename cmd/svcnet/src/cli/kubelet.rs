@@ -156,13 +156,16 @@ async fn prepare(args: &Args, sources: &SettingSources) -> anyhow::Result<Comman
         .next()
         .and_then(|range| nth_host(range, 1));
     let api = ApiAccess::new(&agent, service, status.contains_key(component::PROXY))?;
-    let launch = Launch::begin(
-        data_dir,
-        run_dir,
-        &args.host.kubelet_config,
-        api.clone(),
-        &addresses,
-    )?;
+    let begin = || {
+        Launch::begin(
+            data_dir,
+            run_dir,
+            &args.host.kubelet_config,
+            api.clone(),
+            &addresses,
+        )
+    };
+    let launch = begin()?;
     let user_settings = launch.fields();
 
     let (installation, findings) = args.host.requirements(&user_settings).check().await;
@@ -174,6 +177,11 @@ async fn prepare(args: &Args, sources: &SettingSources) -> anyhow::Result<Comman
             .collect();
         bail!(lines.join("\n"));
     };
+
+    // Some edits apply only once the runtime reports that no pod runs, and it may just have started.
+    if begin()?.fields() != user_settings {
+        bail!("its settings have just changed");
+    }
 
     let plugins = &installation.about.cni_bin_dirs;
     if let [first, ..] = &plugins[..]
