@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PodCondition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Map, Value, json};
 use svcnet_model::wellknown::ANNOTATION_MIRROR;
 
@@ -45,6 +46,20 @@ struct Spec {
 struct Container {
     name: String,
     restart_policy: Option<RestartPolicy>,
+    restart_policy_rules: Option<Vec<IgnoredAny>>,
+}
+
+impl Container {
+    /// Whether its own policy or rules may restart it, whatever the pod's policy is.
+    fn may_restart(&self) -> bool {
+        self.restart_policy
+            .as_ref()
+            .is_some_and(|policy| *policy != RestartPolicy::Never)
+            || self
+                .restart_policy_rules
+                .as_ref()
+                .is_some_and(|rules| !rules.is_empty())
+    }
 }
 
 #[derive(PartialEq, Deserialize)]
@@ -113,6 +128,19 @@ impl Object {
             && !matches!(self.status.phase.as_deref(), Some("Succeeded" | "Failed"))
             && containers.any(|container| container.name == name)
             && self.sidecar_position(name).is_none()
+            && !self.has_container_that_may_restart()
+    }
+
+    /// The next kubelet decides about such a pod.
+    fn has_container_that_may_restart(&self) -> bool {
+        let mut containers = self
+            .spec
+            .init_containers
+            .iter()
+            .flatten()
+            .chain(&self.spec.containers);
+        containers
+            .any(|container| container.may_restart() && self.sidecar_position(&container.name).is_none())
     }
 
     pub(super) fn terminating_patch(&self, running: &[&str], now: Timestamp) -> Option<Value> {
@@ -239,6 +267,22 @@ mod tests {
             for patch in [before, after] {
                 assert_eq!(patch.to_string().contains("DisruptionTarget"), fails, "{patch}");
             }
+        }
+    }
+
+    #[test]
+    fn a_container_can_override_the_policy_of_its_pod() {
+        for (policy, rules, fails) in [
+            ("Always", json!(null), false),
+            ("OnFailure", json!(null), false),
+            ("Never", json!([{"action": "Restart"}]), false),
+            ("Never", json!([]), true),
+        ] {
+            let container = json!({"name": "main", "restartPolicy": policy, "restartPolicyRules": rules});
+            let mut pod = object("Never");
+            pod.spec.containers = vec![serde_json::from_value(container).unwrap()];
+
+            assert_eq!(pod.fails_with("main"), fails, "{policy} {rules}");
         }
     }
 
