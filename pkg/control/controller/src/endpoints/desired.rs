@@ -1,7 +1,7 @@
 //! Determines the desired endpoints of a Service: from the pods that it selects, or from the Endpoints that a
 //! user wrote.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -215,12 +215,17 @@ fn ports_on(service: &Service, pod: &Pod) -> Vec<Port> {
 
 /// Pairs each pod with the condition `terminating` of its endpoint.
 ///
-/// Pods on a node that shuts down are drained only if another pod can take over. Otherwise they stay ready,
+/// Pods on a node that shuts down are drained only if another node can take over. Otherwise they stay ready,
 /// because their clients may need them to terminate, and DNS does not fall back to terminating endpoints.
 fn with_terminating<'a>(pods: &[&'a Pod]) -> impl Iterator<Item = (&'a Pod, bool)> {
+    let departing: BTreeSet<_> = pods
+        .iter()
+        .filter(|pod| pod.departing)
+        .map(|pod| pod.node.as_deref())
+        .collect();
     let can_drain = pods
         .iter()
-        .any(|pod| pod.ready && !pod.terminating && !pod.departing);
+        .any(|pod| pod.ready && !pod.terminating && !departing.contains(&pod.node.as_deref()));
     pods.iter()
         .map(move |&pod| (pod, pod.terminating || (pod.departing && can_drain)))
 }

@@ -299,16 +299,18 @@ fn pods_that_name_their_port_differently_get_slices_of_their_own() {
 
 #[test]
 fn a_shutdown_drains_a_pod_only_if_another_one_takes_over() {
-    for (ready, departing, terminating, is_drained) in [
-        (true, false, false, true),
-        (false, false, false, false),
-        (true, true, false, false),
-        (true, false, true, false),
+    for (node, ready, departing, terminating, is_drained) in [
+        ("n2", true, false, false, true),
+        ("n1", true, false, false, false),
+        ("n2", false, false, false, false),
+        ("n2", true, true, false, false),
+        ("n2", true, false, true, false),
     ] {
         let mut own = pod("a", "10.244.1.5", true, 80);
         own.departing = true;
         let address = own.addresses[0];
         let mut other = pod("b", "10.244.2.5", ready, 80);
+        other.node = Some(node.into());
         other.departing = departing;
         other.terminating = terminating;
 
