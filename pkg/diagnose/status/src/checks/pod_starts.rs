@@ -98,7 +98,7 @@ pub(super) fn check(cluster: &Cluster, hosts: &Hosts<'_>, warnings: &PodWarnings
                     continue;
                 }
             }
-            (Id::PodsRejected, rejection.reason.clone(), rejection)
+            (Id::PodsRejected, kind_of(rejection).to_string(), rejection)
         } else {
             continue;
         };
@@ -150,12 +150,20 @@ fn sandbox_failure<'a>(pod: &Pod, warnings: &'a [PodWarning], node_time: i64) ->
 }
 
 fn rejection<'a>(pod: &Pod, warnings: &'a [PodWarning]) -> Option<&'a PodWarning> {
-    if !pod::has_finished(pod) {
+    if pod::phase(pod) != "Failed" {
         return None;
     }
     warnings.iter().find(|warning| {
         warning.reason.starts_with(SHORTAGE_PREFIX) || REJECTIONS.contains(&warning.reason.as_str())
     })
+}
+
+/// Tenants choose the names of extended resources, so those share one finding.
+fn kind_of(rejection: &PodWarning) -> &str {
+    match rejection.reason.strip_prefix(SHORTAGE_PREFIX) {
+        None | Some("pods" | "cpu" | "memory" | "ephemeral-storage") => &rejection.reason,
+        Some(_) => SHORTAGE_PREFIX,
+    }
 }
 
 /// The UID of the pod's controller.
@@ -209,7 +217,7 @@ fn finding(id: Id, node: &str, mut group: Group<'_>) -> Finding {
     );
     let PodWarning { reason, message, .. } = group.example;
     let cause = if id == Id::PodsRejected {
-        format!("the kubelet has rejected {pods}: {reason}: {message:.400}")
+        format!("the kubelet has rejected {pods}: {reason:.100}: {message:.400}")
     } else {
         format!(
             "creating a sandbox keeps failing for {pods}: {:.1000}",
