@@ -96,6 +96,7 @@ impl Importer {
         let kubelet_socket = self.files.runtime_socket();
         if let Some(socket) = &kubelet_socket
             && let Err(error) = self.ensure_sandbox_image(socket).await
+            && !is_runtime_starting(&error)
         {
             let cause = format!("{} cannot import the sandbox image: {error:#}", self.node);
             feature
@@ -103,7 +104,9 @@ impl Importer {
                 .push(self.problem(cause, "run `svcnet check --with-kubelet` on the node"));
         }
 
-        if let Err(error) = self.ensure_archives(kubelet_socket, &mut feature).await {
+        if let Err(error) = self.ensure_archives(kubelet_socket, &mut feature).await
+            && !is_runtime_starting(&error)
+        {
             let cause = format!("{} cannot import {}: {error:#}", self.node, self.dir.display());
             feature
                 .problems
@@ -290,5 +293,28 @@ impl Importer {
 
         feature.report(health, "images");
         self.reported = feature;
+    }
+}
+
+/// containerd listens before it has loaded its containers, and refuses all calls until then. Its versions
+/// differ in the status code.
+fn is_runtime_starting(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(Error::Refused { message, .. }) if message.contains("not initialized"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_runtime_that_is_starting_is_no_failed_import() {
+        for (message, is_starting) in [("server is not initialized yet", true), ("disk is full", false)] {
+            let refusal = Error::Refused {
+                method: "ImageService/ListImages".to_string(),
+                status: 14,
+                message: message.to_string(),
+            };
+            assert_eq!(is_runtime_starting(&refusal.into()), is_starting, "{message}");
+        }
     }
 }
