@@ -4,7 +4,7 @@ from typing import ClassVar
 
 from mishaps.api import wait_until
 from mishaps.cluster import Cluster
-from mishaps.diagnosis import Cause
+from mishaps.diagnosis import Cause, named_causes
 from mishaps.drive import Drive
 from mishaps.mishap import Layer, Mishap
 from mishaps.server import Server
@@ -58,6 +58,10 @@ class Late(OfDisk):
     def recover(self) -> None:
         self.wait_until_missed()
         self.drive.connect()
+        # svcnet looks for this disk every 5 seconds. The round's other step is scored as if it were repaired.
+        if self.drive is self.server.snapshots:
+            loss = self.loss_of(self.variant)
+            wait_until("snapshots resume", lambda: not any(map(loss.matches, named_causes(self.cluster, self.node))))
 
     def is_unused(self) -> bool:
         """svcnet does not miss a disk whose last claim is deleted. The score still counts that against it."""
