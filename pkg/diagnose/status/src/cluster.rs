@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::anyhow;
 use svcnet_agent_api::{Agents, QueryError, query_local};
 use svcnet_model::wellknown::{DEFAULT_DATA_DIR, component};
+use svcnet_netlink::Rtnl;
 use svcnet_proxy::inspect::Facts;
 use svcnet_runtime::{connect, reported};
 use svcnet_why::Cluster;
@@ -150,6 +151,10 @@ impl ClusterStatus {
             if let Some(health) = &inspected.health {
                 view.add_health(name.as_deref().unwrap_or(THIS_HOST), health);
             }
+        } else if name.is_none() {
+            // Without its data directory and the Nodes, a server learns its name only from etcd's report.
+            let own = Rtnl::open().and_then(|mut rtnl| rtnl.addresses(None));
+            name = etcd.member_at(own.iter().flatten().map(|address| address.net.addr()));
         }
 
         let displayed_host = match (&name, &response) {

@@ -1,7 +1,9 @@
 //! The findings about managed etcd. They are read apart from the objects of the API, which are unavailable
 //! without a quorum.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -29,6 +31,7 @@ pub struct EtcdStatus {
     request_failure: Option<String>,
     /// The finding about a member that crashes at every start. Its server may be ready nevertheless.
     crash: Option<Finding>,
+    member_names: BTreeMap<IpAddr, String>,
 }
 
 /// Reads the [`EtcdStatus`], and does not repeat a refused request at once.
@@ -159,6 +162,19 @@ impl EtcdStatus {
             }
             self.findings.push(finding);
         }
+
+        for member in &report.members {
+            if let Some(address) = member.address.filter(|address| !address.is_loopback()) {
+                self.member_names.insert(address, member.name.clone());
+            }
+        }
+    }
+
+    /// The name of the member that has one of these addresses.
+    pub(crate) fn member_at(&self, addresses: impl IntoIterator<Item = IpAddr>) -> Option<String> {
+        addresses
+            .into_iter()
+            .find_map(|address| self.member_names.get(&address).cloned())
     }
 
     /// The finding with the remedy that comes first. A crash explains a lost quorum.

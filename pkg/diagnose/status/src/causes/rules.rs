@@ -15,6 +15,9 @@ pub(super) fn direct_causes(findings: &[Finding], local_server: Option<&str>) ->
         }
     }
 
+    let lost_quorum = findings
+        .iter()
+        .position(|finding| finding.id == Id::EtcdQuorumLost);
     let direct_cause = |effect: &Finding| match effect.id {
         // Without the API, all findings are about this host or etcd.
         Id::ApiUnreachable => findings
@@ -33,7 +36,13 @@ pub(super) fn direct_causes(findings: &[Finding], local_server: Option<&str>) ->
                 .as_deref()
                 .or(local_server.filter(|_| effect.id == Id::ManifestFailed))?;
             let mut candidates = by_node.get(node)?.iter().copied();
-            candidates.find(|cause| explains(&findings[*cause], effect))
+            candidates
+                .find(|cause| explains(&findings[*cause], effect))
+                .or_else(|| {
+                    // Agents reconnect some seconds after the quorum has returned.
+                    let is_disconnected = effect.id == Id::AgentDown && effect.detail == Detail::SilentHost;
+                    lost_quorum.filter(|_| is_disconnected)
+                })
         }
     };
     findings.iter().map(direct_cause).collect()
@@ -82,7 +91,7 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
             _ => fails_writes(cause, DiskUse::Data, effect),
         },
         (_, Id::EtcdMemberFailed) => match cause.id {
-            Id::EtcdDown | Id::NodeAddressLost => true,
+            Id::EtcdDown | Id::NodeAddressLost | Id::DataDirectoryMissing => true,
             _ => cause.detail == Detail::SilentHost || fails_writes(cause, DiskUse::Data, effect),
         },
         (_, Id::NodePathBroken | Id::ProbeFailed) => cause.id == Id::NodeAddressLost,

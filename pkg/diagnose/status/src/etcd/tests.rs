@@ -69,6 +69,35 @@ fn the_inspection_replaces_a_missing_report() {
 }
 
 #[test]
+fn a_missing_disk_explains_its_member_and_a_lost_quorum_explains_silent_agents() {
+    let mut report = report_json(&[Leaderless, Unreachable, Unreachable]);
+    report["members"][1]["address"] = json!("192.0.2.2");
+    let status = reported(report);
+    assert_eq!(status.member_at([IpAddr::from([192, 0, 2, 9])]), None);
+    let name = status.member_at([IpAddr::from([192, 0, 2, 2])]).unwrap();
+
+    let mut findings = status.findings(true);
+    findings.push(Finding::of_node(Id::DataDirectoryMissing, &name, "no disk"));
+    findings.push(Finding::of_node(Id::AgentDown, "s1", "no agent").detail(Detail::SilentHost));
+    crate::causes::group(&mut findings, &svcnet_why::Cluster::default(), Some(&name));
+
+    for (id, node, cause) in [
+        (Id::AgentDown, "s1", Some(Id::EtcdQuorumLost)),
+        (Id::EtcdMemberFailed, "s2", Some(Id::DataDirectoryMissing)),
+        (Id::EtcdMemberFailed, "s3", None),
+    ] {
+        let finding = findings
+            .iter()
+            .find(|finding| finding.id == id && finding.node.as_deref() == Some(node));
+        assert_eq!(
+            finding.unwrap().caused_by.as_ref().map(|cause| cause.id),
+            cause,
+            "{node}"
+        );
+    }
+}
+
+#[test]
 fn an_excluded_host_is_reported_although_another_server_responds() {
     let others = Response::Report(parse(report_json(&[Healthy; 2])));
     let own = parse(json!({"reporter": "s3", "exclusion": "its member was removed"}));
