@@ -118,7 +118,7 @@ def tell(world: World) -> None:
         box.run("systemctl kill --kill-whom=main --signal=KILL svcnet-containerd")
         box.until(f"test ! -e {reserve}")
         box.until(f"({CHECK} || true) | grep -E '^ *ok +container runtime'")
-        box.run(f"rm /root/large /root/rest && systemctl start {KUBELET}")
+        box.run(f"rm -f /root/large /root/rest && systemctl start {KUBELET}")
         box.until(f"test -s {reserve}")
         actions.check_web(box)
 
