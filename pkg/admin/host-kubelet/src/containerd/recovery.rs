@@ -22,16 +22,16 @@ const PROBE_BYTES: usize = 1 << 20;
 const RESERVE_FILE: &str = "containerd/root/.svcnet-reserve";
 const RESERVE_BYTES: u32 = 8 << 20;
 
-/// Creates the reserve if it is missing, unless that would take back the space that it has just given.
+/// Creates or completes the reserve, unless that would take back the space that it has just given.
 pub(crate) fn keep_reserve(data_dir: &Path) -> io::Result<()> {
     let path = data_dir.join(RESERVE_FILE);
-    if path.exists() {
+    if fs::metadata(&path).is_ok_and(|reserve| reserve.len() >= u64::from(RESERVE_BYTES)) {
         return Ok(());
     }
 
     let disk = statvfs(&data_dir.join("containerd/root"))?;
     if disk.blocks_available() * disk.fragment_size() >= 8 * u64::from(RESERVE_BYTES) {
-        posix_fallocate(File::create_new(path)?, 0, RESERVE_BYTES.into())?;
+        posix_fallocate(File::create(path)?, 0, RESERVE_BYTES.into())?;
     }
     Ok(())
 }
@@ -45,7 +45,11 @@ pub(crate) fn require_space_or_release(data_dir: &Path, state_dir: &Path) -> any
 /// Fails if containers are running, and the disk has no room for their status. Without any, as after a boot,
 /// containerd must start, so that the kubelet can free space.
 pub(crate) fn require_space(data_dir: &Path, state_dir: &Path) -> anyhow::Result<()> {
-    if !fs::read_dir(state_dir.join(TASKS_DIR)).is_ok_and(|mut tasks| tasks.next().is_some()) {
+    let is_idle = match fs::read_dir(state_dir.join(TASKS_DIR)) {
+        Ok(mut tasks) => tasks.next().is_none(),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    };
+    if is_idle {
         return Ok(());
     }
 
@@ -69,6 +73,28 @@ fn write(path: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_incomplete_reserve_is_allocated_again() {
+        let scratch = tempfile::tempdir().unwrap();
+        let reserve = scratch.path().join(RESERVE_FILE);
+        fs::create_dir_all(reserve.parent().unwrap()).unwrap();
+        fs::write(&reserve, "").unwrap();
+
+        keep_reserve(scratch.path()).unwrap();
+        assert_eq!(fs::metadata(reserve).unwrap().len(), 8 << 20);
+    }
+
+    #[test]
+    fn containers_may_run_if_their_directory_is_unreadable() {
+        let scratch = tempfile::tempdir().unwrap();
+        let dir = scratch.path();
+        fs::create_dir_all(dir.join("containerd/root")).unwrap();
+        std::os::unix::fs::symlink("/dev/full", dir.join("containerd/root/.svcnet-probe")).unwrap();
+
+        require_space(dir, &dir.join("missing")).unwrap();
+        require_space(dir, Path::new("/dev/null")).unwrap_err();
+    }
 
     #[test]
     fn a_full_disk_prevents_the_start_only_beside_running_containers() {
