@@ -4,13 +4,13 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use svcnet_cni::cri::{Error, Runtime, SOCKETS};
+use svcnet_cni::cri::{Error, Runtime};
 use svcnet_files::search_path::is_program;
 use svcnet_programs::Component;
 
 use crate::container_runtime::{self, lacks_cri};
 use crate::containerd::{SOCKET, foreign};
-use crate::search::{host_program, managed_program, service_program};
+use crate::search::{default_socket, host_program, service_program, standard_socket};
 
 /// The state of the container runtime that svcnet did not install.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,13 +24,7 @@ enum HostRuntime {
 /// The socket of the runtime that runs this host's pods: `explicit`, else that of svcnet's containerd if that
 /// is installed, else the first standard socket that exists.
 pub fn cri_socket(explicit: Option<&Path>) -> Option<PathBuf> {
-    if let Some(socket) = explicit {
-        return Some(socket.to_path_buf());
-    }
-    if managed_program("containerd").is_some() {
-        return Some(SOCKET.into());
-    }
-    standard_socket()
+    explicit.map(Path::to_path_buf).or_else(default_socket)
 }
 
 /// The components that the host lacks, ignoring those that svcnet has installed.
@@ -120,11 +114,4 @@ async fn host_runtime() -> anyhow::Result<HostRuntime> {
     } else {
         Ok(HostRuntime::Absent)
     }
-}
-
-fn standard_socket() -> Option<PathBuf> {
-    SOCKETS
-        .into_iter()
-        .map(PathBuf::from)
-        .find(|socket| socket.exists())
 }

@@ -1,9 +1,10 @@
-//! Searches for programs, among those that svcnet has installed and on the host.
+//! Searches for programs and their sockets, among those that svcnet has installed and on the host.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use svcnet_cni::cri::SOCKETS;
 use svcnet_files::search_path::{is_program, with_fallbacks};
 use svcnet_programs::Directory;
 
@@ -68,6 +69,21 @@ fn find_in(directories: &[PathBuf], program: &str, ignored: &Path) -> Option<Pat
         .iter()
         .map(|dir| dir.join(program))
         .find(|file| is_program(file) && fs::canonicalize(file).is_ok_and(|real| !real.starts_with(&ignored)))
+}
+
+/// The socket of the runtime that the kubelet uses unless a setting names another.
+pub(crate) fn default_socket() -> Option<PathBuf> {
+    if managed_program("containerd").is_some() {
+        return Some(crate::CONTAINERD_SOCKET.into());
+    }
+    standard_socket()
+}
+
+pub(crate) fn standard_socket() -> Option<PathBuf> {
+    SOCKETS
+        .into_iter()
+        .map(PathBuf::from)
+        .find(|socket| socket.exists())
 }
 
 #[cfg(test)]

@@ -12,6 +12,8 @@ const DEFAULT_MAX_PODS: u64 = 110;
 pub(super) struct Node {
     /// The configuration with which the kubelet last started.
     pub(super) configuration: Value,
+    /// Whether the kubelet would use the same runtime without `containerRuntimeEndpoint`.
+    pub(super) has_default_runtime: bool,
     /// The runtime's driver, if it is known.
     pub(super) cgroup_driver: Option<CgroupDriver>,
     /// `None` if the runtime does not respond.
@@ -98,8 +100,11 @@ fn restarting_fields(old: &Value, new: &Value, node: &Node) -> Vec<&'static str>
     if (old["cgroupsPerQOS"] == false) != (new["cgroupsPerQOS"] == false) {
         names.push("cgroupsPerQOS");
     }
+    let returns_to_default = !node.has_default_runtime
+        && text(old, "containerRuntimeEndpoint").is_some()
+        && text(new, "containerRuntimeEndpoint").is_none();
     // It must be possible to leave a runtime that no longer exists.
-    if node.running_pods.is_some() && replaces("containerRuntimeEndpoint") {
+    if node.running_pods.is_some() && (replaces("containerRuntimeEndpoint") || returns_to_default) {
         names.push("containerRuntimeEndpoint");
     }
     names
@@ -131,6 +136,7 @@ mod tests {
     fn node() -> Node {
         Node {
             configuration: json!({"cgroupDriver": "systemd", "containerRuntimeEndpoint": "unix:///a"}),
+            has_default_runtime: true,
             cgroup_driver: Some(CgroupDriver::Systemd),
             running_pods: Some(4),
             pods: 4,
@@ -187,6 +193,18 @@ mod tests {
         ] {
             assert_eq!(edit(&node(), old, new), "", "{new}");
         }
+    }
+
+    #[test]
+    fn removing_the_endpoint_waits_if_that_selects_another_runtime() {
+        let old = "containerRuntimeEndpoint: 'unix:///a'";
+        assert_eq!(edit(&node(), old, ""), "");
+
+        let node = Node {
+            has_default_runtime: false,
+            ..node()
+        };
+        assert!(edit(&node, old, "").contains("another containerRuntimeEndpoint"));
     }
 
     #[test]

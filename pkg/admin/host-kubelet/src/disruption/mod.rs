@@ -14,7 +14,7 @@ use svcnet_cni::cri::Runtime;
 use self::decide::Node;
 pub(crate) use self::decide::driver_mismatch;
 use crate::container_runtime::{self, CgroupDriver};
-use crate::{Files, ROOT_DIR, kubelet_check, probe, supply};
+use crate::{Files, ROOT_DIR, kubelet_check, probe, search, supply};
 
 const RUNTIME_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -32,6 +32,7 @@ pub(crate) fn problems(data_dir: &Path, old: &Value, new: &Value) -> Vec<String>
 
     let node = Node {
         configuration: files.configuration().unwrap_or_default(),
+        has_default_runtime: search::default_socket().as_ref() == Some(&socket),
         cgroup_driver: cgroup_driver.flatten(),
         running_pods,
         pods: pods.len(),
