@@ -67,6 +67,9 @@ pub const ANNOTATION_HOST: &str = "svcnet.io/host";
 /// Annotation of a Node: the host ports on which it serves Ingresses, as in `80,443`, and its
 /// [forwarded ports](crate::forwarded_port).
 pub const ANNOTATION_INGRESS_PORTS: &str = "svcnet.io/ingress-ports";
+/// Annotation of a Node: the Gateway for which its ingress listens on each port, as `8080=NAMESPACE/SERVICE`,
+/// separated by commas.
+pub const ANNOTATION_GATEWAY_PORTS: &str = "svcnet.io/gateway-ports";
 /// Annotation of a mirror Pod, which a kubelet did not get from the API. Kubelets never start such a Pod, and
 /// `kubectl drain` skips it.
 pub const ANNOTATION_MIRROR: &str = "kubernetes.io/config.mirror";

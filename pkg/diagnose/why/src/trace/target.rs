@@ -9,6 +9,7 @@ use kube::ResourceExt as _;
 use svcnet_model::forwarded_port::APP_PROTOCOL;
 use svcnet_model::ingress_names::service_name;
 use svcnet_model::read::{pod, service};
+use svcnet_model::wellknown::ANNOTATION_GATEWAY_PORTS;
 
 use super::service::{AddressedBy, port_of};
 use super::{DnsExpected, Origin, TraceError, TraceResult, Tracer};
@@ -17,9 +18,6 @@ use crate::check::{Check, Stage};
 use crate::cluster::{Cluster, key_of, name_of, namespace_of};
 use crate::names;
 use crate::reason::{Reason, reason, suggest};
-
-/// Each ingress lists its Gateways' ports on its Node, as `8080=NAMESPACE/SERVICE`, separated by commas.
-const ANNOTATION_GATEWAY_PORTS: &str = "svcnet.io/gateway-ports";
 
 impl Tracer<'_> {
     pub(super) fn trace_target(

@@ -20,7 +20,7 @@ use serde_json::json;
 use svcnet_model::forwarded_port::ForwardedPort;
 use svcnet_model::ingress_node::{ANNOTATION_LISTENERS, Listeners, format_listeners};
 use svcnet_model::types::{self, ObjectKey, Protocol};
-use svcnet_model::wellknown::ANNOTATION_INGRESS_PORTS;
+use svcnet_model::wellknown::{ANNOTATION_GATEWAY_PORTS, ANNOTATION_INGRESS_PORTS};
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::{Change, Context, NodePart, Scope, await_or_pending, foreign, one_node, reason};
 use tokio::sync::{mpsc, watch};
@@ -32,9 +32,7 @@ use crate::status::pod::{NamedPort, Pod, PodChange, name};
 
 /// The capacity of the queue of observed Pod states.
 const QUEUE_LENGTH: usize = 16;
-/// The Gateway for which the ingress listens on each port, as `8080=NAMESPACE/SERVICE`, separated by commas.
-const ANNOTATION_GATEWAY_PORTS: &str = "svcnet.io/gateway-ports";
-/// Bounds the length of that annotation.
+/// Bounds the length of [`ANNOTATION_GATEWAY_PORTS`].
 const HOLDERS_MAX: usize = 500;
 /// Bounds how long a hanging webhook delays the routes.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
