@@ -62,7 +62,7 @@ fn ready(pod: &Value) -> String {
     } else {
         statuses
             .iter()
-            .chain(started_sidecars(pod))
+            .chain(sidecar_statuses(pod).filter(|status| status.flag("started")))
             .filter(|status| status.flag("ready"))
             .count()
     };
@@ -77,16 +77,35 @@ fn sidecars(pod: &Value) -> impl Iterator<Item = &Value> + Clone {
         .filter(|container| is_sidecar(container))
 }
 
-/// The statuses of the running sidecars.
-fn started_sidecars(pod: &Value) -> impl Iterator<Item = &Value> + Clone {
-    pod["status"]
-        .list("initContainerStatuses")
-        .iter()
-        .filter(|status| is_started_sidecar(pod, status))
+/// The statuses of the init containers, up to and including the one that blocks the startup.
+fn reached_init_statuses(pod: &Value) -> &[Value] {
+    let statuses = pod["status"].list("initContainerStatuses");
+    match blocking_init_container(pod) {
+        Some((index, _)) => &statuses[..=index],
+        None => statuses,
+    }
 }
 
-fn is_started_sidecar(pod: &Value, status: &Value) -> bool {
-    status.flag("started") && sidecars(pod).any(|container| container["name"] == status["name"])
+fn sidecar_statuses(pod: &Value) -> impl Iterator<Item = &Value> {
+    reached_init_statuses(pod)
+        .iter()
+        .filter(|status| is_sidecar_status(pod, status))
+}
+
+fn is_sidecar_status(pod: &Value, status: &Value) -> bool {
+    sidecars(pod).any(|container| container["name"] == status["name"])
+}
+
+/// A sidecar that exits after the pod was initialized does not make it initialize again.
+fn is_initializing(pod: &Value) -> bool {
+    condition(pod, "Initialized") != Some("True") && blocking_init_container(pod).is_some()
+}
+
+fn is_gated(pod: &Value) -> bool {
+    pod["status"]
+        .list("conditions")
+        .iter()
+        .any(|c| c.text("type") == "PodScheduled" && c.text("reason") == "SchedulingGated")
 }
 
 fn condition<'a>(pod: &'a Value, type_: &str) -> Option<&'a str> {
@@ -101,13 +120,15 @@ fn condition<'a>(pod: &'a Value, type_: &str) -> Option<&'a str> {
 fn status(pod: &Value) -> String {
     let status = &pod["status"];
     let mut text = match status.text("reason") {
+        _ if is_gated(pod) => "SchedulingGated".to_string(),
         "" => status.text("phase").to_string(),
         reason => reason.to_string(),
     };
 
     if let Some(init) = init_status(pod) {
         text = init;
-    } else {
+    }
+    if !is_initializing(pod) {
         let mut running = false;
         for container in status.list("containerStatuses").iter().rev() {
             match container_reason(container) {
@@ -133,8 +154,11 @@ fn status(pod: &Value) -> String {
     }
 
     if pod["metadata"].has("deletionTimestamp") {
-        let is_node_lost = status.text("reason") == "NodeLost";
-        text = if is_node_lost { "Unknown" } else { "Terminating" }.to_string();
+        if status.text("reason") == "NodeLost" {
+            text = "Unknown".to_string();
+        } else if !matches!(status.text("phase"), "Succeeded" | "Failed") {
+            text = "Terminating".to_string();
+        }
     }
 
     text
@@ -145,7 +169,8 @@ fn blocking_init_container(pod: &Value) -> Option<(usize, &Value)> {
     let statuses = pod["status"].list("initContainerStatuses");
     statuses.iter().enumerate().find(|(_, c)| {
         let terminated = &c["state"]["terminated"];
-        (terminated.is_null() || terminated.number("exitCode") != 0) && !is_started_sidecar(pod, c)
+        let is_started_sidecar = c.flag("started") && is_sidecar_status(pod, c);
+        (terminated.is_null() || terminated.number("exitCode") != 0) && !is_started_sidecar
     })
 }
 
@@ -182,18 +207,11 @@ fn container_reason(container: &Value) -> Option<String> {
 }
 
 fn restarts(pod: &Value, now: i64) -> String {
-    let status = &pod["status"];
-    let containers: Vec<&Value> = match blocking_init_container(pod) {
-        Some((index, _)) if condition(pod, "Initialized") != Some("True") => status
-            .list("initContainerStatuses")
-            .iter()
-            .take(index + 1)
-            .collect(),
-        _ => status
-            .list("containerStatuses")
-            .iter()
-            .chain(started_sidecars(pod))
-            .collect(),
+    let containers: Vec<&Value> = if is_initializing(pod) {
+        reached_init_statuses(pod).iter().collect()
+    } else {
+        let statuses = pod["status"].list("containerStatuses");
+        statuses.iter().chain(sidecar_statuses(pod)).collect()
     };
 
     let count: i64 = containers.iter().map(|c| c.number("restartCount")).sum();
@@ -365,5 +383,35 @@ mod tests {
             },
         });
         assert_eq!(status(&pod), "Error");
+    }
+
+    #[test]
+    fn a_finished_pod_shows_its_result_however_its_sidecar_exited() {
+        let mut sidecar = terminated("Error", 143);
+        sidecar["name"] = json!("s");
+        sidecar["restartCount"] = json!(2);
+        let mut pod = json!({
+            "spec": {"containers": [{}], "initContainers": [{"name": "s", "restartPolicy": "Always"}]},
+            "status": {
+                "phase": "Succeeded",
+                "conditions": [{"type": "Initialized", "status": "True"}],
+                "initContainerStatuses": [sidecar],
+                "containerStatuses": [terminated("Completed", 0)],
+            },
+        });
+        assert_eq!(cells(&pod)[1..4], ["0/2", "Completed", "2"]);
+
+        pod["metadata"]["deletionTimestamp"] = json!("1970-01-01T00:00:10Z");
+        assert_eq!(status(&pod), "Completed");
+
+        pod["status"]["conditions"][0]["status"] = json!("False");
+        assert_eq!(status(&pod), "Init:Error");
+    }
+
+    #[test]
+    fn a_gated_pod_shows_why_it_is_pending() {
+        let gated = json!({"type": "PodScheduled", "status": "False", "reason": "SchedulingGated"});
+        let pod = json!({"status": {"phase": "Pending", "conditions": [gated]}});
+        assert_eq!(status(&pod), "SchedulingGated");
     }
 }
