@@ -7,6 +7,7 @@
 mod containers;
 mod environment;
 mod ephemeral;
+mod gates;
 mod network;
 mod os;
 mod pod_resources;
@@ -44,6 +45,7 @@ pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             if !ephemeral.is_empty() {
                 errors.push(ephemeral.forbidden("cannot be set on create"));
             }
+            errors.extend(gates::validate_node_name(&spec));
         }
         Some(old) if old["spec"] != new["spec"] => {
             // Earlier versions set fewer defaults. On update, the spec's defaults depend only on the spec.
@@ -54,6 +56,7 @@ pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             errors.extend(without_preexisting(validate_spec(&spec), || {
                 validate_spec(&Field::of(&defaulted, "spec"))
             }));
+            errors.extend(gates::validate_change(&spec, &defaulted["spec"]));
             errors.extend(validate_change(&spec, &defaulted["spec"]));
             errors.extend(ephemeral::validate(&spec, &defaulted["spec"]));
         }
@@ -118,6 +121,7 @@ pub(super) fn validate_spec(spec: &Field<'_>) -> Vec<FieldError> {
     errors.extend(security::validate_pod(spec));
     errors.extend(os::validate(spec));
     errors.extend(scheduling::validate(spec));
+    errors.extend(gates::validate(spec));
     errors.extend(spec.get("priorityClassName").check_optional(names::dns_subdomain));
     let preemption = spec.get("preemptionPolicy");
     if preemption.is_set() {
@@ -214,6 +218,9 @@ fn immutable_fields(spec: &Value, old: &Value) -> Value {
         fields.retain(|name, value| !(mutable.contains(&name.as_str()) || value.is_null()));
         if old.text("nodeName").is_empty() {
             fields.remove("nodeName");
+        }
+        if gates::is_gated(old) {
+            gates::remove_node_constraints(fields);
         }
     }
 

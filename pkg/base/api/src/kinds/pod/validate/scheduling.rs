@@ -4,7 +4,7 @@ use crate::field::FieldError;
 use crate::names;
 use crate::rules::{Checks as _, Field, Fields};
 
-const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+pub(super) const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
 pub(super) fn validate(spec: &Field<'_>) -> Vec<FieldError> {
     let affinity = spec.get("affinity");
