@@ -5,14 +5,17 @@ use serde_json::{Map, Value, json};
 
 use super::{app_armor, disabled, generations, resources, volumes};
 use crate::rules::{Fields, ensure_object, objects, set_default};
+use crate::wellknown::ANNOTATION_MIRROR;
 
 pub(super) fn default(new: &mut Value, old: Option<&Value>) {
+    let is_mirror = new["metadata"]["annotations"].has(ANNOTATION_MIRROR);
     let spec = ensure_object(new, "spec");
     default_spec(spec);
     set_default(spec, "enableServiceLinks", true);
 
     match old {
         // As the admission plugin ServiceAccount does.
+        None if is_mirror => {}
         None => set_default(spec, "serviceAccountName", "default"),
         Some(old) => {
             if let Some(name) = old["spec"].get("serviceAccountName") {
@@ -303,5 +306,18 @@ mod tests {
 
         assert_eq!(generations, [1, 3, 0]);
         assert_eq!(new["status"]["observedGeneration"], 2);
+    }
+
+    #[test]
+    fn a_mirror_pod_has_an_account_only_if_an_earlier_release_stored_one() {
+        let mut pod = json!({"metadata": {"annotations": {ANNOTATION_MIRROR: "hash"}}});
+        default(&mut pod, None);
+        assert!(!pod["spec"].has("serviceAccountName"));
+
+        default(
+            &mut pod,
+            Some(&json!({"spec": {"serviceAccountName": "default"}})),
+        );
+        assert_eq!(pod["spec"]["serviceAccountName"], "default");
     }
 }
