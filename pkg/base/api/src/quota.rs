@@ -1,6 +1,6 @@
 //! Computes the ResourceQuota usage of objects, by the rules of Kubernetes (pkg/quota/v1/evaluator/core).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
@@ -134,10 +134,14 @@ fn is_pod_in_scope(pod: &Value, scope: &str, operator: Operator, values: &[Value
     }
 }
 
+/// As in the QoS class, the overhead and amounts of zero do not count.
 fn is_best_effort(pod: &Value) -> bool {
     ["requests", "limits"].into_iter().all(|part| {
-        let usage = charged_resources(pod, part);
-        !usage.contains_key("cpu") && !usage.contains_key("memory")
+        let amounts = declared(&pod["spec"], part);
+        ["cpu", "memory"]
+            .into_iter()
+            .filter_map(|name| amounts.get(name))
+            .all(|amount| !amount.exceeds(Total::default()))
     })
 }
 
@@ -168,7 +172,7 @@ pub fn missing_resources(quota: &Value, pod: &Value) -> Option<String> {
         }
 
         let (part, resource) = name.split_once('.').unwrap_or(("requests", name));
-        let containers: Vec<&str> = spec
+        let containers: BTreeSet<&str> = spec
             .list("initContainers")
             .iter()
             .chain(spec.list("containers"))
@@ -176,7 +180,7 @@ pub fn missing_resources(quota: &Value, pod: &Value) -> Option<String> {
             .map(|container| container.text("name"))
             .collect();
         if !containers.is_empty() {
-            missing.push(format!("{name} for: {}", containers.join(",")));
+            missing.push(format!("{name} for: {}", Vec::from_iter(containers).join(",")));
         }
     }
 
@@ -336,6 +340,12 @@ mod tests {
             ],
         );
 
+        let mut without_allocation = service;
+        without_allocation["spec"]["allocateLoadBalancerNodePorts"] = json!(false);
+        without_allocation["spec"]["ports"][0]["nodePort"] = json!(30080);
+        let used = usage(by_kind("v1", "Service").unwrap(), &without_allocation);
+        assert_eq!(used["services.nodeports"], Total::count(1));
+
         let claim =
             json!({"spec": {"storageClassName": "fast", "resources": {"requests": {"storage": "2Gi"}}}});
         assert_usage(
@@ -366,6 +376,10 @@ mod tests {
         assert!(has_scope("NotBestEffort", &plain));
         assert!(!has_scope("BestEffort", &plain));
         assert!(has_scope("BestEffort", &empty));
+
+        let idle = json!({"resources": {"requests": {"cpu": "0"}}});
+        let sandboxed = json!({"spec": {"containers": [idle], "overhead": {"cpu": "50m"}}});
+        assert!(has_scope("BestEffort", &sandboxed));
 
         let terminating = pod(json!({"activeDeadlineSeconds": 5}));
         assert!(has_scope("Terminating", &terminating));
@@ -425,7 +439,7 @@ mod tests {
         let quota = json!({"spec": {"hard": {"limits.cpu": "1", "requests.memory": "1Gi", "pods": "3"}}});
         assert_eq!(
             missing_resources(&quota, &pod(json!({}))).unwrap(),
-            "must specify limits.cpu for: c,c"
+            "must specify limits.cpu for: c"
         );
         assert_eq!(
             missing_resources(&json!({"spec": {"hard": {"pods": "1"}}}), &pod(json!({}))),

@@ -1,6 +1,8 @@
 //! ResourceQuota: aggregate limits for a namespace. Messages are those of kube-apiserver
 //! (pkg/apis/core/validation, ValidateResourceQuota).
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 use svcnet_sort::CompactSort as _;
 
@@ -36,6 +38,16 @@ const COUNT_RESOURCES: [&str; 10] = [
 ];
 /// The standard quota resources that sum quantities.
 const QUANTITY_RESOURCES: [&str; 4] = ["cpu", "ephemeral-storage", "memory", "storage"];
+/// The standard quota resources that the scopes of pods apply to.
+const POD_RESOURCES: [&str; 7] = [
+    "cpu",
+    "limits.cpu",
+    "limits.memory",
+    "memory",
+    "pods",
+    "requests.cpu",
+    "requests.memory",
+];
 
 pub(crate) const KIND: Kind = Kind {
     kind: "ResourceQuota",
@@ -97,32 +109,106 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         .collect();
 
     let scopes = spec.get("scopes");
-    let names: Vec<&str> = scopes.items().map(|scope| scope.text()).collect();
+    let names = scope_names(new);
     if names.iter().any(|scope| !SCOPES.contains(scope)) {
         errors.push(scopes.invalid_json("unsupported scope"));
     }
-
-    let has_conflict = CONFLICTS
-        .iter()
-        .any(|pair| pair.iter().all(|scope| names.contains(scope)));
-    if has_conflict {
+    if !scopes_fit_resources(&names, spec.value) {
+        errors.push(scopes.invalid_json("unsupported scope applied to resource"));
+    }
+    if has_conflict(&names) {
         errors.push(scopes.invalid_json("conflicting scopes"));
     }
 
-    let only_pods = spec.value.entries("hard").all(|(name, _)| name == "pods");
-    let only_claims = spec.value.entries("hard").all(|(name, _)| {
-        !is_standard(name) || matches!(name.as_str(), "persistentvolumeclaims" | "requests.storage")
-    });
-    let needs_pods = names.contains(&"BestEffort");
-    let needs_claims = names.contains(&"VolumeAttributesClass");
-    if (needs_pods && !only_pods) || (needs_claims && !only_claims) {
-        errors.push(scopes.invalid_json("unsupported scope applied to resource"));
-    }
-
-    if old.is_some_and(|old| old["spec"].list("scopes") != spec.value.list("scopes")) {
+    errors.extend(validate_selector(&spec));
+    if old.is_some_and(|old| scope_names(old) != names) {
         errors.push(scopes.invalid_json("field is immutable"));
     }
 
+    errors
+}
+
+fn scope_names(quota: &Value) -> BTreeSet<&str> {
+    let scopes = quota["spec"].list("scopes");
+    scopes
+        .iter()
+        .map(|scope| scope.as_str().unwrap_or_default())
+        .collect()
+}
+
+fn has_conflict(scopes: &BTreeSet<&str>) -> bool {
+    CONFLICTS
+        .iter()
+        .any(|pair| pair.iter().all(|scope| scopes.contains(scope)))
+}
+
+/// Whether each known scope applies to each standard resource of the quota. Other resources fit any scope.
+fn scopes_fit_resources(scopes: &BTreeSet<&str>, spec: &Value) -> bool {
+    SCOPES
+        .into_iter()
+        .filter(|scope| scopes.contains(scope))
+        .all(|scope| {
+            let supported: &[&str] = match scope {
+                "BestEffort" => &["pods"],
+                "VolumeAttributesClass" => &["persistentvolumeclaims", "requests.storage"],
+                _ => &POD_RESOURCES,
+            };
+            spec.entries("hard")
+                .all(|(name, _)| !is_standard(name) || supported.contains(&name.as_str()))
+        })
+}
+
+/// kube-apiserver reports these errors without the index of the term.
+fn validate_selector(spec: &Field<'_>) -> Vec<FieldError> {
+    let selector = spec.get("scopeSelector");
+    let terms = selector.get("matchExpressions");
+    let mut errors = Vec::new();
+    let mut names = BTreeSet::new();
+    for term in terms.items() {
+        names.insert(term.get("scopeName").text());
+        errors.extend(validate_term(&Field::new(terms.path.clone(), term.value)));
+    }
+
+    if !scopes_fit_resources(&names, spec.value) {
+        let selector = Field::new(terms.path.clone(), selector.value);
+        errors.push(selector.invalid_json("unsupported scope applied to resource"));
+    }
+    if has_conflict(&names) {
+        let scopes = Field::new(terms.path.clone(), &spec.value["scopes"]);
+        errors.push(scopes.invalid_json("conflicting scopes"));
+    }
+    errors
+}
+
+fn validate_term(term: &Field<'_>) -> Vec<FieldError> {
+    let scope = term.get("scopeName");
+    let operator = term.get("operator");
+    let values = term.get("values");
+
+    let mut errors = Vec::new();
+    let selects_classes = matches!(scope.text(), "PriorityClass" | "VolumeAttributesClass");
+    if !SCOPES.contains(&scope.text()) {
+        errors.push(scope.invalid_text("unsupported scope"));
+    } else if !selects_classes && operator.text() != "Exists" {
+        errors.push(operator.invalid_text(
+            "must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, \
+             ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort \
+             or ResourceQuotaScopeCrossNamespacePodAffinity",
+        ));
+    }
+
+    match operator.text() {
+        "In" | "NotIn" if values.is_empty() => {
+            let detail = "must be at least one value when `operator` is 'In' or 'NotIn' for scope selector";
+            errors.push(values.required(detail));
+        }
+        "Exists" | "DoesNotExist" if !values.is_empty() => {
+            let detail = "must be no value when `operator` is 'Exist' or 'DoesNotExist' for scope selector";
+            errors.push(values.invalid_json(detail));
+        }
+        "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
+        _ => errors.push(operator.invalid_text("not a valid selector operator")),
+    }
     errors
 }
 
@@ -160,4 +246,80 @@ fn validate_amount(hard: &Field<'_>, name: &str, amount: &str) -> Vec<FieldError
     }
 
     errors
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn quota(spec: Value) -> Value {
+        json!({"metadata": {"name": "q", "namespace": "default"}, "spec": spec})
+    }
+
+    #[test]
+    fn scopes_must_fit_the_standard_resources() {
+        for (scope, resource, fits) in [
+            ("BestEffort", "pods", true),
+            ("BestEffort", "count/pods", true),
+            ("BestEffort", "cpu", false),
+            ("NotBestEffort", "limits.cpu", true),
+            ("Terminating", "services", false),
+            ("PriorityClass", "requests.example.com/gpu", true),
+            ("PriorityClass", "requests.storage", false),
+            ("VolumeAttributesClass", "requests.storage", true),
+            ("VolumeAttributesClass", "pods", false),
+        ] {
+            let selector = json!({"matchExpressions": [{"scopeName": scope, "operator": "Exists"}]});
+            for (field, value) in [("scopes", json!([scope])), ("scopeSelector", selector)] {
+                let new = quota(json!({"hard": {resource: "1"}, field: value}));
+                assert_eq!(KIND.messages(&new, None).is_empty(), fits, "{new}");
+
+                let mut raised = new.clone();
+                raised["spec"]["hard"][resource] = json!("2");
+                assert_eq!(
+                    KIND.messages(&raised, Some(&new)),
+                    [""; 0],
+                    "stored earlier: {new}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn the_terms_of_a_selector_are_validated() {
+        let term = |scope: &str, operator: &str| json!({"scopeName": scope, "operator": operator});
+        for (terms, expected) in [
+            (json!([term("Other", "Exists")]), "unsupported scope"),
+            (json!([term("BestEffort", "DoesNotExist")]), "must be 'Exists'"),
+            (json!([term("PriorityClass", "In")]), "at least one value"),
+            (
+                json!([term("PriorityClass", "Gt")]),
+                "not a valid selector operator",
+            ),
+            (
+                json!([{"scopeName": "PriorityClass", "operator": "Exists", "values": ["a"]}]),
+                "must be no value",
+            ),
+            (
+                json!([term("BestEffort", "Exists"), term("NotBestEffort", "Exists")]),
+                "conflicting scopes",
+            ),
+        ] {
+            let errors = KIND.messages(
+                &quota(json!({"scopeSelector": {"matchExpressions": terms}})),
+                None,
+            );
+            assert!(errors.len() == 1 && errors[0].contains(expected), "{errors:?}");
+        }
+    }
+
+    #[test]
+    fn scopes_can_only_be_reordered() {
+        let old = quota(json!({"scopes": ["BestEffort", "Terminating"]}));
+        let reordered = quota(json!({"scopes": ["Terminating", "BestEffort"]}));
+        assert_eq!(KIND.messages(&reordered, Some(&old)), [""; 0]);
+
+        let errors = KIND.messages(&quota(json!({"scopes": ["BestEffort"]})), Some(&old));
+        assert!(errors[0].ends_with("field is immutable"), "{errors:?}");
+    }
 }

@@ -46,8 +46,12 @@ fn usage(service: &Value) -> Usage {
         usage.insert("services.loadbalancers".to_string(), Total::count(1));
     }
 
-    let ports = spec.list("ports").len();
-    if allocates_node_ports(spec) && ports > 0 {
+    let ports = spec
+        .list("ports")
+        .iter()
+        .filter(|port| allocates_node_ports(spec) || port.number("nodePort") != 0)
+        .count();
+    if ports > 0 {
         usage.insert("services.nodeports".to_string(), Total::count(ports));
     }
 
