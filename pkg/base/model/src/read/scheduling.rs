@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::fields::Fields as _;
-use crate::selector::LabelSelector;
+use crate::selector::{LabelSelector, Operator, Requirement};
 use crate::types::pod::PodSpec;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,7 +73,24 @@ impl<'a> AffinityTerm<'a> {
 
     /// `labels` are those of the pod that has the term. `None` selects nothing.
     pub fn selector(self, labels: &BTreeMap<String, String>) -> Option<LabelSelector> {
-        pod_selector(self.json, labels)
+        let mut requirements = selector_requirements(self.json)?;
+
+        // The API server merges the keys into the selector when it creates a pod, and those values outlast a
+        // change of its labels. Earlier releases have stored pods without that merge.
+        let mut unmerged = label_key_requirements(self.json.list("matchLabelKeys"), Operator::In, labels);
+        unmerged.extend(label_key_requirements(
+            self.json.list("mismatchLabelKeys"),
+            Operator::NotIn,
+            labels,
+        ));
+        unmerged.retain(|new| {
+            !requirements
+                .iter()
+                .any(|old| old.key() == new.key() && old.operator() == new.operator())
+        });
+
+        requirements.extend(unmerged);
+        Some(requirements.into_iter().collect())
     }
 }
 
@@ -92,7 +109,23 @@ impl<'a> TopologySpread<'a> {
 
     /// `labels` are those of the pod that has the constraint. `None` selects nothing.
     pub fn selector(self, labels: &BTreeMap<String, String>) -> Option<LabelSelector> {
-        pod_selector(self.json, labels)
+        let mut requirements = selector_requirements(self.json)?;
+        requirements.extend(label_key_requirements(
+            self.json.list("matchLabelKeys"),
+            Operator::In,
+            labels,
+        ));
+        Some(requirements.into_iter().collect())
+    }
+
+    /// Whether only the nodes that match the pod's node selector and affinity count. That is the default.
+    pub fn honors_node_affinity(self) -> bool {
+        self.json.text("nodeAffinityPolicy") != "Ignore"
+    }
+
+    /// Whether only the nodes whose taints the pod tolerates count.
+    pub fn honors_node_taints(self) -> bool {
+        self.json.text("nodeTaintsPolicy") == "Honor"
     }
 
     fn count(self, field: &str) -> Option<usize> {
@@ -100,18 +133,22 @@ impl<'a> TopologySpread<'a> {
     }
 }
 
-/// Combines `labelSelector` with `matchLabelKeys`: labels whose values other pods must share with this one,
-/// such as the template hash.
-fn pod_selector(term: &Value, labels: &BTreeMap<String, String>) -> Option<LabelSelector> {
-    let mut selector = term.get("labelSelector")?.as_object()?.clone();
+/// The requirements of `labelSelector`. `None` if it is missing or invalid.
+fn selector_requirements(term: &Value) -> Option<Vec<Requirement>> {
+    let json = term.get("labelSelector").filter(|json| json.is_object())?;
+    let selector = LabelSelector::from_json(json).ok()?;
+    Some(selector.requirements().to_vec())
+}
 
-    for key in term.list("matchLabelKeys").iter().filter_map(Value::as_str) {
-        let Some(value) = labels.get(key) else { continue };
-        match selector.get_mut("matchLabels") {
-            Some(Value::Object(required)) => required.insert(key.to_string(), json!(value)),
-            _ => selector.insert("matchLabels".to_string(), json!({key: value})),
-        };
-    }
-
-    LabelSelector::from_json(&Value::Object(selector)).ok()
+/// Compares labels of other pods with this pod's own values, such as the template hash. Keys that the pod
+/// lacks are ignored.
+fn label_key_requirements(
+    keys: &[Value],
+    operator: Operator,
+    labels: &BTreeMap<String, String>,
+) -> Vec<Requirement> {
+    keys.iter()
+        .filter_map(Value::as_str)
+        .filter_map(|key| Requirement::new(key, operator, std::slice::from_ref(labels.get(key)?)).ok())
+        .collect()
 }

@@ -19,8 +19,14 @@ pub struct NodeSelector {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Term {
     labels: LabelSelector,
-    /// The only field is `metadata.name`.
-    fields: LabelSelector,
+    names: Vec<NameRequirement>,
+}
+
+/// An entry of `matchFields`, whose only field is `metadata.name`. A name can be longer than a label value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum NameRequirement {
+    In(Vec<String>),
+    NotIn(Vec<String>),
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -76,16 +82,28 @@ impl Term {
 
         Some(Self {
             labels: selector(&raw.match_expressions)?,
-            fields: selector(&raw.match_fields)?,
+            names: raw
+                .match_fields
+                .iter()
+                .map(name_requirement)
+                .collect::<Option<_>>()?,
         })
     }
 
     fn matches(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
         self.labels.matches_labels(Some(labels))
-            && self.fields.matches(|field| match field {
-                "metadata.name" => Some(name),
-                _ => None,
+            && self.names.iter().all(|requirement| match requirement {
+                NameRequirement::In(names) => names.iter().any(|listed| listed == name),
+                NameRequirement::NotIn(names) => names.iter().all(|listed| listed != name),
             })
+    }
+}
+
+fn name_requirement(expression: &Expression) -> Option<NameRequirement> {
+    match (expression.key.as_str(), expression.operator.as_str()) {
+        ("metadata.name", "In") => Some(NameRequirement::In(expression.values.clone())),
+        ("metadata.name", "NotIn") => Some(NameRequirement::NotIn(expression.values.clone())),
+        _ => None,
     }
 }
 

@@ -1,6 +1,6 @@
 //! Selects the requests and limits that count during an in-place resize (k8s.io/component-helpers/resource).
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
 
@@ -9,7 +9,8 @@ use crate::fields::Fields as _;
 /// The resources of a pod and its containers, as reported by the kubelet.
 pub struct ResizeStatus<'a> {
     pod: &'a Value,
-    /// The container statuses that report resources, by name.
+    /// The statuses of containers and sidecars that report resources, by name. For other init containers,
+    /// only the spec counts.
     statuses: HashMap<&'a str, &'a Value>,
     /// Whether the kubelet has rejected the desired resources.
     is_infeasible: bool,
@@ -18,10 +19,21 @@ pub struct ResizeStatus<'a> {
 impl<'a> ResizeStatus<'a> {
     pub fn of(pod: &'a Value) -> Self {
         let status = &pod["status"];
+        let sidecars: HashSet<&str> = pod["spec"]
+            .list("initContainers")
+            .iter()
+            .filter(|container| container.text("restartPolicy") == "Always")
+            .map(|container| container.text("name"))
+            .collect();
+        let sidecar_statuses = status
+            .list("initContainerStatuses")
+            .iter()
+            .filter(|status| sidecars.contains(status.text("name")));
+
         let statuses = status
             .list("containerStatuses")
             .iter()
-            .chain(status.list("initContainerStatuses"))
+            .chain(sidecar_statuses)
             .filter(|status| status["resources"].is_object())
             .filter_map(|status| {
                 let name = status["name"].as_str()?;

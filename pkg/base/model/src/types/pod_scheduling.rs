@@ -18,16 +18,20 @@ pub struct SchedulingFields {
 pub struct InlineDisk {
     type_: DiskType,
     id: String,
+    /// The Ceph pool of an `rbd` image.
+    pool: String,
+    /// The monitors that identify the Ceph cluster of an `rbd` image.
+    monitors: Vec<String>,
     is_read_only: bool,
 }
 
-/// The volume sources whose disks pods cannot share on a node. `rbd` is missing, because kubelets no longer
-/// mount it.
+/// The volume sources whose disks pods cannot share on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum DiskType {
     AwsElasticBlockStore,
     GcePersistentDisk,
     Iscsi,
+    Rbd,
 }
 
 impl SchedulingFields {
@@ -56,6 +60,13 @@ impl InlineDisk {
         Some(Self {
             type_,
             id: source.text(type_.id_field()).to_string(),
+            pool: source["pool"].as_str().unwrap_or("rbd").to_string(),
+            monitors: source
+                .list("monitors")
+                .iter()
+                .filter_map(Value::as_str)
+                .map(str::to_string)
+                .collect(),
             is_read_only: source.flag("readOnly"),
         })
     }
@@ -64,12 +75,30 @@ impl InlineDisk {
     pub fn conflicts(&self, other: &Self) -> bool {
         let is_shareable =
             self.is_read_only && other.is_read_only && self.type_ != DiskType::AwsElasticBlockStore;
-        self.type_ == other.type_ && self.id == other.id && !is_shareable
+        self.is_same_disk(other) && !is_shareable
+    }
+
+    fn is_same_disk(&self, other: &Self) -> bool {
+        if self.type_ != other.type_ || self.id != other.id {
+            return false;
+        }
+
+        self.type_ != DiskType::Rbd
+            || (self.pool == other.pool
+                && self
+                    .monitors
+                    .iter()
+                    .any(|monitor| other.monitors.contains(monitor)))
     }
 }
 
 impl DiskType {
-    const ALL: [Self; 3] = [Self::AwsElasticBlockStore, Self::GcePersistentDisk, Self::Iscsi];
+    const ALL: [Self; 4] = [
+        Self::AwsElasticBlockStore,
+        Self::GcePersistentDisk,
+        Self::Iscsi,
+        Self::Rbd,
+    ];
 
     /// The field of a volume that holds the source.
     fn source_field(self) -> &'static str {
@@ -77,6 +106,7 @@ impl DiskType {
             Self::AwsElasticBlockStore => "awsElasticBlockStore",
             Self::GcePersistentDisk => "gcePersistentDisk",
             Self::Iscsi => "iscsi",
+            Self::Rbd => "rbd",
         }
     }
 
@@ -86,6 +116,7 @@ impl DiskType {
             Self::AwsElasticBlockStore => "volumeID",
             Self::GcePersistentDisk => "pdName",
             Self::Iscsi => "iqn",
+            Self::Rbd => "image",
         }
     }
 }
