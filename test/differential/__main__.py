@@ -20,19 +20,20 @@ from .parts.custom import Custom
 from .parts.dns import Dns
 from .parts.endpoints import Endpoints
 from .parts.entries import Entries
+from .parts.life import Life
 from .parts.loadbalancer import LoadBalancer
 from .parts.policy import Policy
 from .parts.proxy import Proxy
 from .parts.rules import Rules
 from .parts.webhooks import Webhooks
 from .parts.workloads import Workloads
-from .programs import Failure, Programs
+from .programs import Failure, Programs, claim
 
 PARTS: dict[str, Callable[[Both], Part]] = {
     part.name: part
     for part in (
         *(Api, Apply, Authorization, Custom, Cel, Rules, Admission, Webhooks),
-        *(Endpoints, Workloads, LoadBalancer, Dns, Entries, Proxy, Policy),
+        *(Endpoints, Workloads, Life, LoadBalancer, Dns, Entries, Proxy, Policy),
     )
 }
 
@@ -54,7 +55,7 @@ def main() -> int:
     seed = random.randrange(10**6) if given.seed is None else given.seed
     names = [name for name in options.PARTS if name in (given.parts or PARTS)]
     kubernetes, svcnet = Path(os.environ["KUBERNETES_BIN"]), Path(os.environ["SVCNET_BIN"])
-    logs = Path(os.environ["DIFFERENTIAL_LOGS"])
+    logs = claim(Path(os.environ["DIFFERENTIAL_LOGS"]))
     version = subprocess.check_output((kubernetes / "kube-apiserver", "--version"), text=True).strip()
     print(f"{svcnet} beside {version}, seed {seed}, logs in {logs}", flush=True)
     table = intended.Table()

@@ -47,6 +47,14 @@ class Part(Protocol):
 
 
 @runtime_checkable
+class Concurrent(Protocol):
+    """A part whose cases mostly wait, and can be played from several threads."""
+
+    width: int
+    """The number of cases at a time."""
+
+
+@runtime_checkable
 class Closing(Protocol):
     """A part whose last case could affect the next part."""
 

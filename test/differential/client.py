@@ -5,6 +5,7 @@ import http.client
 import json
 import ssl
 import tempfile
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -66,6 +67,17 @@ class Client:
             # Servers close idle connections.
             self.connection.close()
             return self.once(method, path, data, headers)
+
+    def watch(self, path: str, version: str) -> Iterator[dict[str, Any]]:
+        """The events after that version. The watch occupies the connection."""
+        self.connection.close()
+        with inside(self.namespace):
+            self.connection.connect()
+        self.connection.sock.settimeout(None)
+        self.connection.request("GET", f"{path}?watch=true&resourceVersion={version}", headers=self.headers)
+        response = self.connection.getresponse()
+        if response.status == 200:
+            yield from (json.loads(line) for line in response if line.endswith(b"\n"))
 
     def once(self, method: str, path: str, data: str | None, headers: dict[str, str]) -> Answer:
         if self.connection.sock is None:

@@ -2,12 +2,13 @@
 
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from contextlib import closing
 from dataclasses import dataclass, field
-from itertools import count
+from itertools import count, islice, takewhile
 
-from .case import Case, Part
+from .case import Case, Concurrent, Part
 from .difference import Difference
 from .intended import Table
 from .shrink import shrink
@@ -46,12 +47,11 @@ def run(part: Part, seconds: float, seed: int, only: Sequence[int] | None, table
     """Plays cases 0, 1, 2, … until the time is over, or `only` those, however long they take."""
     result = Result(part.name)
     begin, explained = time.monotonic(), table.times
-    for number in count() if only is None else only:
-        if only is None and time.monotonic() > begin + seconds:
-            break
-        case = part.case(f"{seed} {part.name} {number}")
+    numbers = takewhile(lambda _: time.monotonic() <= begin + seconds, count()) if only is None else only
+    for number, case, differences, counts in played(part, seed, numbers, table):
+        result.counts.update(counts)
         known: dict[int, Finding] = {}
-        for difference in new(part, case, table, result.counts):
+        for difference in differences:
             finding = result.findings.get(difference.sort)
             # A difference that did not repeat must not hide a later one of its sort that does.
             if finding and (finding.repeats or id(finding) in known):
@@ -71,6 +71,29 @@ def run(part: Part, seconds: float, seed: int, only: Sequence[int] | None, table
             result.unrepeated += 1
     result.seconds, result.intended = time.monotonic() - begin, table.times - explained
     return result
+
+
+Played = tuple[int, Case, list[Difference], Counter[str]]
+
+
+def played(part: Part, seed: int, numbers: Iterable[int], table: Table) -> Iterator[Played]:
+    """The cases with their numbers, differences and counts, as they finish."""
+
+    def play(number: int) -> Played:
+        case = part.case(f"{seed} {part.name} {number}")
+        counts: Counter[str] = Counter()
+        return number, case, new(part, case, table, counts), counts
+
+    if not isinstance(part, Concurrent):
+        yield from map(play, numbers)
+        return
+
+    waiting = iter(numbers)
+    running: set[Future[Played]] = set()
+    with ThreadPoolExecutor(part.width) as pool:
+        while running := running | {pool.submit(play, number) for number in islice(waiting, part.width - len(running))}:
+            done, running = wait(running, return_when=FIRST_COMPLETED)
+            yield from (future.result() for future in done)
 
 
 def new(part: Part, case: Case, table: Table, counts: Counter[str]) -> list[Difference]:

@@ -117,6 +117,17 @@ class Kubernetes:
         program = self.programs.kubernetes / "kube-controller-manager"
         self.programs.start("kube-controller-manager-aggregation", NAMESPACE, program, f"--kubeconfig={self.kubeconfig}", *flags)
 
+    def start_node_controllers(self, grace_period: int) -> str:
+        """Starts the controllers that react to failed nodes, and returns the name of their process."""
+        name = "kube-controller-manager-nodes"
+        flags = (
+            "--controllers=node-lifecycle-controller,taint-eviction-controller,pod-garbage-collector-controller",
+            *(f"--node-monitor-grace-period={grace_period}s", "--node-monitor-period=1s", FEATURE_GATES),
+            *(f"--kubeconfig={self.kubeconfig}", "--leader-elect=false", "--secure-port=0", "--kube-api-qps=500"),
+        )
+        self.programs.start(name, NAMESPACE, self.programs.kubernetes / "kube-controller-manager", *flags)
+        return name
+
     def start_proxy(self) -> None:
         config = self.files / "kube-proxy.yaml"
         config.write_text(KUBE_PROXY.replace("KUBECONFIG", str(self.kubeconfig)))

@@ -6,7 +6,7 @@ import argparse
 # The proxies come last because they refuse what the other parts need.
 PARTS = (
     *("api", "apply", "authorization", "custom", "cel", "rules", "admission", "webhooks"),
-    *("endpoints", "workloads", "loadbalancer", "dns", "entries", "proxy", "policy"),
+    *("endpoints", "workloads", "nodes", "loadbalancer", "dns", "entries", "proxy", "policy"),
 )
 # The parts of `test/run`, with their seconds. The lab tests contain much of `policy`, and `workloads` needs minutes.
 SHORT_SECONDS = {
@@ -19,6 +19,7 @@ SHORT_SECONDS = {
     "admission": 4,
     "webhooks": 3,
     "endpoints": 10,
+    "nodes": 40,
     "loadbalancer": 10,
     "dns": 10,
     "entries": 6,
@@ -32,6 +33,7 @@ SHORT_CASES = {
     "rules": range(3),
     "admission": (2, 3, 13, 16),
     "webhooks": range(5),
+    "nodes": range(4),
 }
 
 

@@ -1,5 +1,6 @@
 """Starts the programs under comparison. They end with this process, because `run` gives it a process namespace of its own."""
 
+import fcntl
 import os
 import subprocess
 import time
@@ -26,6 +27,11 @@ class Programs:
         with (self.logs / f"{name}.log").open("wb") as log:
             words = ("nsenter", f"--net=/run/netns/{namespace}", str(program), *flags)
             self.running[name] = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+    def stop(self, name: str) -> None:
+        process = self.running.pop(name)
+        process.kill()
+        process.wait()
 
     def check(self) -> None:
         """Fails if a program has ended: what follows would compare nothing."""
@@ -55,6 +61,21 @@ def listening(namespace: str, port: int) -> bool:
     """Whether a program listens on the TCP port."""
     words = ("nsenter", f"--net=/run/netns/{namespace}", "ss", "-Hltn", f"sport = :{port}")
     return bool(subprocess.run(words, check=True, capture_output=True).stdout)
+
+
+def claim(folder: Path) -> Path:
+    """The first of FOLDER, FOLDER-2, … that no other run uses. It stays locked until this process exits."""
+    candidate, number = folder, 1
+    while True:
+        candidate.mkdir(parents=True, exist_ok=True)
+        descriptor = os.open(candidate, os.O_RDONLY)
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            return candidate
+        except BlockingIOError:
+            os.close(descriptor)
+        number += 1
+        candidate = folder.with_name(f"{folder.name}-{number}")
 
 
 def scratch(name: str) -> Path:

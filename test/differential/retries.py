@@ -4,6 +4,7 @@ Its controllers often fail on a stale cache, and then back off. Only their log s
 """
 
 import re
+import threading
 import time
 from collections import Counter
 from pathlib import Path
@@ -16,6 +17,7 @@ FIRST_BACKOFF = 1.0
 class Retries:
     def __init__(self, log: Path) -> None:
         self.log = log
+        self.lock = threading.Lock()
         self.offset = 0
         self.failures: Counter[tuple[str, ...]] = Counter()
         self.deadlines: dict[str, float] = {}
@@ -25,6 +27,11 @@ class Retries:
 
         It errs on the late side: a success, which resets the backoff, is not logged.
         """
+        with self.lock:
+            self.read()
+            return self.deadlines.get(namespace, 0.0)
+
+    def read(self) -> None:
         with self.log.open("rb") as file:
             file.seek(self.offset)
             complete, newline, _ = file.read().rpartition(b"\n")
@@ -34,4 +41,3 @@ class Retries:
             due = time.monotonic() + FIRST_BACKOFF * 2 ** self.failures[retry.groups()]
             self.failures[retry.groups()] += 1
             self.deadlines[retry["namespace"]] = max(due, self.deadlines.get(retry["namespace"], 0.0))
-        return self.deadlines.get(namespace, 0.0)

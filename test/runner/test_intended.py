@@ -166,6 +166,16 @@ def controlled_objects():
     yield differs("Job", "status.completionTime", "(a time)", ...)
 
 
+def failed_nodes():
+    yield from controlled_objects()
+    for kind, statuses in itertools.product(("Node", "Pod"), itertools.permutations(("True", "False", "Unknown"), 2)):
+        yield differs(kind, "condition Ready.status", *statuses)
+    yield differs("Node", "condition Ready.reason", "NodeStatusUnknown", "KubeletReady")
+    yield differs("Node", "taints", "node.kubernetes.io/unreachable:NoExecute", "")
+    yield differs("Pod", "condition Ready.reason", "PodFailed", "NodeNotReady")
+    yield differs("Pod", "deletionGracePeriodSeconds", None, 30)
+
+
 def addresses():
     for why in ("it is in no pool", "another Service has it", "its pool excludes the namespace"):
         what = "has an address that it may not have"
@@ -220,6 +230,7 @@ WRONG = {
     "webhooks": intercepted_requests,
     "endpoints": controlled_objects,
     "workloads": controlled_objects,
+    "nodes": failed_nodes,
     "loadbalancer": addresses,
     "dns": dns_answers,
     "entries": dns_answers,

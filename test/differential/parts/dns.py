@@ -9,7 +9,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from .. import facts, nodes, svcnet
+from .. import facts, svcnet
 from ..both import Both
 from ..case import COMPARE, Case, Comparisons, Step
 from ..cluster import Namespace
@@ -39,7 +39,6 @@ class Dns:
         both.need("controllers")
         start_servers(both)
         self.resolvers = (Resolver("kubernetes-node", "127.0.0.1", 5353), Resolver("svcnet-node", svcnet.DNS, 53))
-        self.heartbeats = nodes.Heartbeats(both)
         self.namespaces = count()
 
     def case(self, seed: str) -> Case:
@@ -56,7 +55,6 @@ class Dns:
         namespace = Namespace(self.both, f"dns-{next(self.namespaces)}")
         try:
             for step in (*case, COMPARE):
-                self.heartbeats.renew()
                 if step == COMPARE:
                     yield self.compare(namespace, counts)
                 else:

@@ -4,7 +4,6 @@ from collections import Counter
 from itertools import count
 from random import Random
 
-from .. import nodes
 from ..both import Both
 from ..case import COMPARE, Case, Comparisons
 from ..cluster import Namespace
@@ -18,7 +17,6 @@ class Endpoints:
     def __init__(self, both: Both) -> None:
         self.both = both
         both.need("controllers")
-        self.heartbeats = nodes.Heartbeats(both)
         self.namespaces = count()
 
     def case(self, seed: str) -> Case:
@@ -35,7 +33,6 @@ class Endpoints:
         namespace = Namespace(self.both, f"endpoints-{next(self.namespaces)}")
         try:
             for step in (*case, COMPARE):
-                self.heartbeats.renew()
                 if step == COMPARE:
                     counts["states of slices"] += 1
                     yield settle(self.both, namespace)

@@ -6,7 +6,7 @@ from itertools import count
 from random import Random
 from typing import Any
 
-from .. import facts, nodes
+from .. import facts
 from ..both import Both
 from ..case import COMPARE, Case, Comparisons, Step
 from ..client import MERGE
@@ -27,7 +27,6 @@ class Workloads:
     def __init__(self, both: Both) -> None:
         self.both = both
         both.need("controllers")
-        self.heartbeats = nodes.Heartbeats(both)
         self.namespaces = count()
 
     def case(self, seed: str) -> Case:
@@ -46,7 +45,6 @@ class Workloads:
         kubelets = [Kubelet(side, name) for side in self.both.sides]
         try:
             for step in (*case, COMPARE):
-                self.heartbeats.renew()
                 if step == COMPARE:
                     counts["states of workloads"] += 1
                     yield self.settle(name, kubelets)

@@ -1,0 +1,1 @@
+"""The life of nodes: what the part `nodes` consists of."""
