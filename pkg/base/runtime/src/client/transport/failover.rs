@@ -6,6 +6,9 @@
 //!
 //! A node's Lease lasts 6 s and is renewed every 2 s. If the server hangs right after a renewal, the next one
 //! is reported as slow at 2.5 s, the client switches at about 3.5 s, and the renewal at 4 s succeeds.
+//!
+//! A switch aborts all requests, and does not help if the servers share a slow datastore. So a hold-down
+//! period follows it, in which the client leaves a server that hangs or fails, but not one that is only slow.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -15,7 +18,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use http::{Request, Uri};
+use http::{Request, StatusCode, Uri};
 use http_body_util::BodyExt as _;
 use hyper::body::Bytes;
 use hyper_rustls::FixedServerNameResolver;
@@ -39,6 +42,8 @@ const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(200);
 const QUARANTINE: Duration = Duration::from_secs(60);
 /// Delay of the check of a quarantined server, so that any other ready one wins, including the current one.
 const QUARANTINE_CHECK_DELAY: Duration = Duration::from_millis(300);
+/// The hold-down period. It starts again whenever the server is slow.
+const HOLD_DOWN: Duration = Duration::from_secs(60);
 /// Interval of checks without heartbeats. A server without its datastore keeps watches open, but sends no
 /// changes.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -50,6 +55,8 @@ const DISCOVERY_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) enum CheckReason {
     /// A request has failed or is slow, which may be due to the request.
     Request,
+    /// The renewal of a node's Lease is slow. Counts as `Request` during a hold-down, else as `Heartbeat`.
+    SlowHeartbeat,
     /// A node's Lease cannot be renewed in time. Any other ready server is better, even if this one reports
     /// ready.
     Heartbeat,
@@ -80,6 +87,7 @@ struct State {
     /// The last successful heartbeat or round of checks.
     verified_at: Instant,
     abandoned_at: HashMap<Uri, Instant>,
+    hold_down_until: Instant,
 }
 
 impl Failover {
@@ -96,6 +104,7 @@ impl Failover {
                 has_alternatives: false,
                 verified_at: Instant::now(),
                 abandoned_at: HashMap::new(),
+                hold_down_until: Instant::now(),
             }),
             configured,
             discovered,
@@ -207,9 +216,19 @@ impl Failover {
             return None;
         }
 
+        let is_held_down = Instant::now() < self.state.lock().hold_down_until;
+        let leaves_ready_server = match check_reason {
+            CheckReason::Request => false,
+            CheckReason::SlowHeartbeat => !is_held_down,
+            CheckReason::Heartbeat => true,
+        };
+        if is_held_down && self.is_working(&current, check_reason).await {
+            return None;
+        }
+
         let mut current_check = pin!(check(&current));
         let mut current_readiness = None;
-        if check_reason == CheckReason::Request {
+        if !leaves_ready_server {
             current_readiness = timeout(HEDGE_DELAY, &mut current_check).await.ok();
         }
 
@@ -220,7 +239,7 @@ impl Failover {
             .collect();
 
         let mut not_ready = None;
-        while current_readiness != Some(Readiness::Ready) || check_reason == CheckReason::Heartbeat {
+        while current_readiness != Some(Readiness::Ready) || leaves_ready_server {
             tokio::select! {
                 biased;
                 readiness = &mut current_check, if current_readiness.is_none() => {
@@ -243,6 +262,31 @@ impl Failover {
         } else {
             None
         }
+    }
+
+    /// Whether the current server works, even if slowly. A slow one extends the hold-down period.
+    async fn is_working(&self, current: &Session, check_reason: CheckReason) -> bool {
+        let started_at = Instant::now();
+        // `/livez` does not wait for the datastore, so it tells a hung server from a slow one.
+        if timeout(HEDGE_DELAY, get_status(current, "/livez")).await.is_err() {
+            return false;
+        }
+        let is_ready = check(current).await == Readiness::Ready;
+        let is_slow = started_at.elapsed() > HEDGE_DELAY;
+
+        let mut state = self.state.lock();
+        if is_slow || check_reason == CheckReason::SlowHeartbeat {
+            state.hold_down_until = Instant::now() + HOLD_DOWN;
+        }
+
+        let has_renewed = state.verified_at > started_at;
+        if has_renewed {
+            // This also settles what the heartbeat has reported during the check.
+            state.check_reason = state.check_reason.min(Some(CheckReason::Request));
+            // A slow datastore occasionally exceeds the timeout of `/readyz`.
+            return is_ready || is_slow;
+        }
+        is_ready && check_reason != CheckReason::Heartbeat
     }
 
     async fn check_alternative(&self, target: &Target) -> (Readiness, Session) {
@@ -270,6 +314,7 @@ impl Failover {
         metrics::counter!("svcnet_api_server_switches_total").increment(1);
 
         state.check_reason = None;
+        state.hold_down_until = Instant::now() + HOLD_DOWN;
         state.abandoned_at.retain(|_, at| at.elapsed() < QUARANTINE);
         state.abandoned_at.insert(previous.url.clone(), Instant::now());
         previous.abandoned.cancel();
@@ -278,23 +323,23 @@ impl Failover {
 
 /// Requests `/readyz`. A refusal such as 401 counts as ready: all servers would refuse alike.
 async fn check(session: &Session) -> Readiness {
-    let status = async {
-        let mut url = session.url.clone().into_parts();
-        url.path_and_query = Some(http::uri::PathAndQuery::from_static("/readyz"));
-        let url = Uri::from_parts(url).ok()?;
-
-        let request = Request::get(url).body(Bytes::new()).ok()?;
-        let (response, _) = session.send(&request).await.ok()?;
-
-        let (head, mut body) = response.into_parts();
-        // A connection is reused only after the whole body has been read.
-        while let Some(Ok(_)) = body.frame().await {}
-        Some(head.status)
-    };
-
-    match timeout(CHECK_TIMEOUT, status).await {
+    match timeout(CHECK_TIMEOUT, get_status(session, "/readyz")).await {
         Ok(Some(status)) if is_server_failure(status) => Readiness::NotReady,
         Ok(Some(_)) => Readiness::Ready,
         Ok(None) | Err(_) => Readiness::Unreachable,
     }
+}
+
+async fn get_status(session: &Session, path: &'static str) -> Option<StatusCode> {
+    let mut url = session.url.clone().into_parts();
+    url.path_and_query = Some(http::uri::PathAndQuery::from_static(path));
+    let url = Uri::from_parts(url).ok()?;
+
+    let request = Request::get(url).body(Bytes::new()).ok()?;
+    let (response, _) = session.send(&request).await.ok()?;
+
+    let (head, mut body) = response.into_parts();
+    // A connection is reused only after the whole body has been read.
+    while let Some(Ok(_)) = body.frame().await {}
+    Some(head.status)
 }

@@ -34,6 +34,8 @@ enum Fault {
     Status(u16),
     /// `/readyz` passes, and other requests hang.
     Slow,
+    /// Everything succeeds, but only `/livez` does so at once.
+    SlowDatastore,
 }
 
 #[derive(Default)]
@@ -114,7 +116,13 @@ async fn respond(
             let idle_body = stream::pending::<Result<Vec<u8>, Infallible>>();
             return Ok(Response::new(axum::body::Body::from_stream(idle_body)));
         }
-        (Fault::None, _) | (Fault::Status(_) | Fault::Slow, "/readyz") => 200,
+        (Fault::None, _) | (Fault::Status(_) | Fault::Slow, "/readyz" | "/livez") => 200,
+        (Fault::SlowDatastore, path) => {
+            if path != "/livez" {
+                sleep(Duration::from_millis(1600)).await;
+            }
+            200
+        }
         (Fault::Hung | Fault::Slow, _) => std::future::pending().await,
         (Fault::NoDatastore, _) => 503,
         (Fault::Status(status), _) => status,
@@ -225,6 +233,41 @@ async fn a_fault_of_all_servers_causes_no_flapping() {
     // The abandoned server is still better than one that is not ready.
     two.inject(Fault::NoDatastore);
     assert_eq!(client.send(Method::GET, LEASE).await.unwrap(), "one");
+}
+
+/// Returns the second of three servers, to which the client has just switched, and the healthy other two.
+async fn cluster_after_a_switch() -> (Server, [Server; 2], Client) {
+    let one = Server::start("one").await;
+    let two = Server::start("two").await;
+    let three = Server::start("three").await;
+    let client = Client::new(&[one.address, two.address, three.address]).await;
+
+    one.inject(Fault::NoDatastore);
+    three.inject(Fault::NoDatastore);
+    assert_eq!(client.send(Method::GET, LEASE).await.unwrap(), "two");
+    one.inject(Fault::None);
+    three.inject(Fault::None);
+    (two, [one, three], client)
+}
+
+#[tokio::test]
+async fn a_slow_datastore_causes_no_second_switch() {
+    let (two, _others, client) = cluster_after_a_switch().await;
+    two.inject(Fault::SlowDatastore);
+    for _ in 0..2 {
+        assert_eq!(client.send(Method::PATCH, LEASE).await.unwrap(), "two");
+    }
+}
+
+#[tokio::test]
+async fn a_failure_causes_a_second_switch() {
+    let faults = [Fault::Hung, Fault::NoDatastore, Fault::Status(500), Fault::Slow];
+    let cases = faults.map(async |fault| {
+        let (two, _others, client) = cluster_after_a_switch().await;
+        two.inject(fault);
+        assert_ne!(client.send(Method::GET, LEASE).await.unwrap(), "two", "{fault:?}");
+    });
+    futures::future::join_all(cases).await;
 }
 
 #[tokio::test]

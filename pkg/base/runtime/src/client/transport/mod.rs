@@ -28,7 +28,7 @@ use hyper_util::client::legacy;
 use kube::client::Body;
 use rustls::ClientConfig;
 use svcnet_model::wellknown::NAMESPACE_NODE_LEASE;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 use tower::BoxError;
 
@@ -42,6 +42,8 @@ use crate::client::nesting::NestingLimit;
 const SLOW_REQUEST_THRESHOLD: Duration = Duration::from_millis(500);
 /// A heartbeat without a response after this time endangers the node's Lease.
 const SLOW_HEARTBEAT_THRESHOLD: Duration = Duration::from_millis(1500);
+/// A heartbeat without a response after this time counts as failed. Its sender gives up after 4 s.
+const FAILED_HEARTBEAT_THRESHOLD: Duration = Duration::from_millis(3500);
 /// The maximum number of servers to which one request is sent.
 const ATTEMPTS_MAX: usize = 3;
 
@@ -151,17 +153,18 @@ impl Transport {
         request: &Request<Bytes>,
         check_reason: CheckReason,
     ) -> Result<Reply, BoxError> {
+        let sent_at = Instant::now();
         let mut response = pin!(session.send(request));
-        if let Ok(result) = timeout(SLOW_REQUEST_THRESHOLD, &mut response).await {
-            return result;
+        for (threshold, reason_max) in [
+            (SLOW_REQUEST_THRESHOLD, CheckReason::Request),
+            (SLOW_HEARTBEAT_THRESHOLD, CheckReason::SlowHeartbeat),
+            (FAILED_HEARTBEAT_THRESHOLD, CheckReason::Heartbeat),
+        ] {
+            if let Ok(result) = timeout_at(sent_at + threshold, &mut response).await {
+                return result;
+            }
+            self.failover.request_check(session, check_reason.min(reason_max));
         }
-        self.failover.request_check(session, CheckReason::Request);
-
-        let remaining = SLOW_HEARTBEAT_THRESHOLD.saturating_sub(SLOW_REQUEST_THRESHOLD);
-        if let Ok(result) = timeout(remaining, &mut response).await {
-            return result;
-        }
-        self.failover.request_check(session, check_reason);
         response.await
     }
 }
