@@ -6,13 +6,22 @@ use serde_json::{Value, json};
 
 use crate::fields::Fields as _;
 
-/// Appends a toleration, unless an identical one exists.
+/// Appends a toleration, or replaces those that differ from it only in `tolerationSeconds`.
 pub fn add_toleration(spec: &mut Value, toleration: &Toleration) {
     let toleration = json!(toleration);
-    match &mut spec["tolerations"] {
-        Value::Array(tolerations) if tolerations.contains(&toleration) => {}
-        Value::Array(tolerations) => tolerations.push(toleration),
-        other => *other = json!([toleration]),
+    let Value::Array(tolerations) = &mut spec["tolerations"] else {
+        spec["tolerations"] = json!([toleration]);
+        return;
+    };
+
+    for existing in tolerations.iter_mut() {
+        let fields = ["key", "operator", "value", "effect"];
+        if fields.into_iter().all(|name| existing[name] == toleration[name]) {
+            existing.clone_from(&toleration);
+        }
+    }
+    if !tolerations.contains(&toleration) {
+        tolerations.push(toleration);
     }
 }
 
