@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 from host import Host
 
 FOLDER = "/srv/draining"
-# A kubelet's Lease lasts 40 seconds.
-BEYOND_LEASE_SECONDS = 45
+# A node is marked as down 50 seconds after its kubelet's last heartbeat.
+BEYOND_LEASE_SECONDS = 55
 IMAGE = {"name": "main", "image": "nginx", "imagePullPolicy": "IfNotPresent"}
 # The client calls the store on the test's signal, and the store serves until it is done.
 CLIENT_HOOK = f"""cd {FOLDER}; until [ -e call ]; do sleep 1; done

@@ -65,6 +65,8 @@ def tell(world: World) -> None:
         world.download(box)
         actions.install(box)
         termination.create(box)
+        # Otherwise, the failure of the only node suspends evictions.
+        box.run("kubectl label node box node.kubernetes.io/exclude-disruption=")
         box.run("systemctl stop svcnet-kubelet")
         # The next kubelet fails the pods that do not tolerate this taint.
         box.until("kubectl get node box --output 'jsonpath={.spec.taints}'", "NoExecute")

@@ -26,6 +26,18 @@ pub(crate) fn condition(
     })
 }
 
+/// The condition of a pod that a controller is about to delete.
+pub(crate) fn disruption_target(reason: &str, message: &str, generation: Option<i64>) -> Value {
+    let mut target = condition(
+        "DisruptionTarget",
+        ConditionStatus::True,
+        Some(reason),
+        Some(message),
+    );
+    target["observedGeneration"] = json!(generation);
+    target
+}
+
 pub(crate) async fn patch_status<K: Watched>(
     api: &Api<K>,
     name: &str,
@@ -89,4 +101,18 @@ pub(crate) fn ignore_not_found<T>(response: Result<T, kube::Error>) -> Result<()
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
         response => response.map(drop),
     }
+}
+
+/// Ignores the refusal to create an object in a namespace that is being deleted.
+pub(crate) fn ignore_terminating_namespace(response: Result<(), kube::Error>) -> Result<(), kube::Error> {
+    if let Err(kube::Error::Api(status)) = &response
+        && let Some(details) = &status.details
+        && details
+            .causes
+            .iter()
+            .any(|cause| cause.reason == "NamespaceTerminating")
+    {
+        return Ok(());
+    }
+    response
 }

@@ -1,7 +1,9 @@
 //! Writes Ready conditions.
 
+use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::Api;
 use kube::api::{DeleteParams, DynamicObject, ListParams};
 use kube::core::{ApiResource, GroupVersionKind};
@@ -13,11 +15,14 @@ use svcnet_model::wellknown::{LABEL_L2_STATUS_NODE, NAMESPACE_METALLB, NAMESPACE
 use svcnet_runtime::controller::Writer;
 use svcnet_runtime::events::reference;
 
-use super::liveness::{LeaseStatus, Renewal};
-use super::{Event, Plan, REASON_NEVER_UPDATED, REASON_NODE_NOT_READY, REASON_READY, REASON_UNKNOWN};
+use super::liveness::Renewal;
+use super::view::{ExpiringConditions, REASON_NEVER_UPDATED, REASON_NODE_NOT_READY, REASON_UNKNOWN};
+use super::{Event, Plan};
 use crate::pods::node_key;
 use crate::requests::{condition, patch_status};
 use crate::versioned_index::Version;
+
+const REASON_READY: &str = "KubeletReady";
 
 pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
     match plan {
@@ -26,6 +31,7 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
             version,
             renewal,
             lease_status,
+            conditions,
         } => {
             // The watch may lag behind, especially after the server was down.
             let leases: Api<Lease> = Api::namespaced(writer.client.clone(), NAMESPACE_NODE_LEASE);
@@ -36,12 +42,8 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
                 return Ok(());
             }
 
-            let (reason, message) = match lease_status {
-                LeaseStatus::NeverRenewed => (REASON_NEVER_UPDATED, "Kubelet never posted node status."),
-                _ => (REASON_UNKNOWN, "Kubelet stopped posting node status."),
-            };
-            patch_node(writer, &node, &version, ConditionStatus::Unknown, reason, message).await?;
-            tracing::warn!(node, reason, "the node is not ready: its Lease has expired");
+            patch_node(writer, &node, &version, &unknown_conditions(&conditions)).await?;
+            tracing::warn!(node, reason = ?lease_status, "the node is not ready: its Lease has expired");
 
             delete_announcements(writer.client.clone(), &node).await;
             let object_ref = reference::<Node>(&node_key(&node), version.uid);
@@ -50,29 +52,31 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
         }
         Plan::NodeReady { node, version } => {
             let message = "the node's Lease is renewed again";
-            patch_node(
-                writer,
-                &node,
-                &version,
-                ConditionStatus::True,
-                REASON_READY,
-                message,
-            )
-            .await?;
+            let ready = condition("Ready", ConditionStatus::True, Some(REASON_READY), Some(message));
+            patch_node(writer, &node, &version, &[ready]).await?;
             tracing::info!(node, "the node is up again");
 
             let object_ref = reference::<Node>(&node_key(&node), version.uid);
             let message = format!("Node {node} status is now: NodeReady");
             writer.recorder.normal(object_ref, "NodeReady", message);
         }
-        Plan::PodNotReady { pod, version } => {
-            let message = "the node is not responding";
-            let condition = condition(
-                "Ready",
-                ConditionStatus::False,
-                Some(REASON_NODE_NOT_READY),
-                Some(message),
-            );
+        Plan::PodNotReady {
+            pod,
+            version,
+            is_restorable,
+        } => {
+            let condition = if is_restorable {
+                let message = "the node is not responding";
+                condition(
+                    "Ready",
+                    ConditionStatus::False,
+                    Some(REASON_NODE_NOT_READY),
+                    Some(message),
+                )
+            } else {
+                // Kubernetes sets no reason. With one, a leader of an earlier release would restore the pod.
+                json!({"type": "Ready", "status": "False", "lastTransitionTime": Time(Timestamp::now())})
+            };
 
             let object_ref = reference::<Pod>(&pod, version.uid.as_str());
             writer
@@ -94,18 +98,35 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
     Ok(())
 }
 
+fn unknown_conditions(expiring: &ExpiringConditions) -> Vec<Value> {
+    let unknown =
+        |type_, reason, message| condition(type_, ConditionStatus::Unknown, Some(reason), Some(message));
+
+    let mut conditions = Vec::new();
+    for &type_ in &expiring.reported {
+        conditions.push(unknown(
+            type_,
+            REASON_UNKNOWN,
+            "Kubelet stopped posting node status.",
+        ));
+    }
+    for &type_ in &expiring.missing {
+        let mut added = unknown(type_, REASON_NEVER_UPDATED, "Kubelet never posted node status.");
+        added["lastHeartbeatTime"] = json!(expiring.created.map(Time));
+        conditions.push(added);
+    }
+    conditions
+}
+
 async fn patch_node(
     writer: &mut Writer<Event>,
     node: &str,
     version: &Version,
-    status: ConditionStatus,
-    reason: &str,
-    message: &str,
+    conditions: &[Value],
 ) -> Result<(), kube::Error> {
     let nodes: Api<Node> = Api::all(writer.client.clone());
-    let condition = condition("Ready", status, Some(reason), Some(message));
     // A delayed write, for example from a paused server, must not undo a later leader's decision.
-    let patch = version.conditional(json!({"status": {"conditions": [condition]}}));
+    let patch = version.conditional(json!({"status": {"conditions": conditions}}));
 
     let stored = patch_status(&nodes, node, patch).await?;
     writer.stored(Event::Node, stored);

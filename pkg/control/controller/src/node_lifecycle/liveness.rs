@@ -1,4 +1,4 @@
-//! Tracks which nodes are up, based on their Lease renewals.
+//! Tracks which nodes are up, based on their Lease renewals and the status updates of kubelets.
 //!
 //! Only the local clock is used, from the moment a renewal is observed: node clocks may be wrong, and watches
 //! lag. A node's deadline is extended by the time in which its renewals could not have been observed:
@@ -16,12 +16,17 @@ use k8s_openapi::api::coordination::v1::Lease;
 use tokio::time::Instant;
 
 use super::reception::PartitionDetector;
+use crate::pods::Reporter;
 
-/// How long a node is considered up without a renewal if its Lease has no duration.
+/// How long an agent is considered up without a renewal if its Lease has no duration.
 const LEASE_DURATION: Duration = Duration::from_secs(6);
-/// How long a node may take to create its first Lease. Leases exist only in memory, so every agent recreates
-/// its own after a server restart.
+/// How long an agent may take to create its first Lease. Leases exist only in memory, so every agent
+/// recreates its own after a server restart.
 const FIRST_LEASE_TIMEOUT: Duration = Duration::from_secs(20);
+/// `--node-monitor-grace-period` of kube-controller-manager.
+const KUBELET_TIMEOUT: Duration = Duration::from_secs(50);
+/// `--node-startup-grace-period`
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long nodes may take to renew their Leases once the server recovers. They retry every two seconds, with
 /// a timeout of four.
 const RENEWAL_GRACE_PERIOD: Duration = Duration::from_secs(6);
@@ -79,6 +84,8 @@ pub(super) struct Liveness {
 
 #[derive(Debug)]
 struct Record {
+    reporter: Reporter,
+    /// The last heartbeat, or when the node was first seen.
     since: Instant,
     last: Option<ObservedRenewal>,
     /// The time since the last renewal in which this process and the store worked.
@@ -89,15 +96,25 @@ struct Record {
 impl Record {
     /// How long the node may take for its next renewal.
     fn duration(&self) -> Duration {
-        match &self.last {
-            Some(last) => last.renewal.duration.unwrap_or(LEASE_DURATION),
-            None => FIRST_LEASE_TIMEOUT,
+        let lease_duration = self.last.as_ref().and_then(|last| last.renewal.duration);
+        match (self.reporter, lease_duration) {
+            (Reporter::Agent, _) if self.last.is_none() => FIRST_LEASE_TIMEOUT,
+            (Reporter::Agent, duration) => duration.unwrap_or(LEASE_DURATION),
+            // Five of a kubelet's renewal intervals, which is `KUBELET_TIMEOUT` for its default Lease.
+            (_, Some(duration)) => duration * 5 / 4,
+            (Reporter::Kubelet, None) => KUBELET_TIMEOUT,
+            (Reporter::Nobody, None) => STARTUP_TIMEOUT,
         }
+    }
+
+    fn record_heartbeat(&mut self, now: Instant) {
+        self.since = now;
+        self.silence = Duration::ZERO;
     }
 
     fn extend_deadline(&mut self, now: Instant) {
         // A kubelet renews its Lease of 40 s every 10 s.
-        let lease_grace = if self.last.is_some() {
+        let lease_grace = if self.last.is_some() || self.reporter != Reporter::Agent {
             self.duration() / 2
         } else {
             Duration::ZERO
@@ -109,7 +126,6 @@ impl Record {
 #[derive(Debug)]
 struct ObservedRenewal {
     renewal: Renewal,
-    at: Instant,
     /// Whether the renewal was observed, rather than found in a list.
     is_observed: bool,
 }
@@ -122,12 +138,18 @@ impl Liveness {
         }
     }
 
-    pub(super) fn observe_node(&mut self, node: &str, now: Instant) {
-        self.record(node, now);
+    pub(super) fn observe_node(&mut self, node: &str, reporter: Reporter, now: Instant) {
+        self.record(node, now).reporter = reporter;
+    }
+
+    /// Records a kubelet's status update, which counts like a renewal.
+    pub(super) fn observe_status(&mut self, node: &str, now: Instant) {
+        self.record(node, now).record_heartbeat(now);
     }
 
     fn record(&mut self, node: &str, now: Instant) -> &mut Record {
         self.nodes.entry(node.to_string()).or_insert(Record {
+            reporter: Reporter::Agent,
             since: now,
             last: None,
             silence: Duration::ZERO,
@@ -146,12 +168,8 @@ impl Liveness {
             Some(seen) if seen.renewal.time == renewal.time => seen.renewal = renewal,
             last => {
                 let is_observed = last.is_some() || is_new;
-                *last = Some(ObservedRenewal {
-                    renewal,
-                    at: now,
-                    is_observed,
-                });
-                record.silence = Duration::ZERO;
+                *last = Some(ObservedRenewal { renewal, is_observed });
+                record.record_heartbeat(now);
             }
         }
     }
@@ -167,8 +185,7 @@ impl Liveness {
         let Some(record) = self.nodes.get(node) else {
             return LeaseStatus::Undecided;
         };
-        let since = record.last.as_ref().map_or(record.since, |last| last.at);
-        let is_overdue = now.saturating_duration_since(since) > record.duration();
+        let is_overdue = now.saturating_duration_since(record.since) > record.duration();
         let has_expired = is_overdue && record.extended_deadline.is_none_or(|until| now > until);
 
         match &record.last {
@@ -255,7 +272,7 @@ mod tests {
     fn a_node_without_renewals_is_dead() {
         let mut liveness = Liveness::default();
         let start = Instant::now();
-        liveness.observe_node("n1", start);
+        liveness.observe_node("n1", Reporter::Agent, start);
         assert_eq!(liveness.lease_status("n1", false, start), LeaseStatus::Undecided);
 
         liveness.observe_lease("n1", renewal(1), false, start + SECOND);
@@ -288,7 +305,7 @@ mod tests {
         let mut liveness = Liveness::default();
         let start = Instant::now();
         liveness.observe_lease("n1", renewal(1), false, start);
-        liveness.observe_node("n1", start);
+        liveness.observe_node("n1", Reporter::Agent, start);
 
         assert_eq!(liveness.lease_status("n1", true, start), LeaseStatus::Undecided);
         assert_eq!(liveness.lease_status("n1", false, start), LeaseStatus::Alive);
@@ -304,7 +321,7 @@ mod tests {
     fn the_first_lease_may_take_a_while() {
         let mut liveness = Liveness::default();
         let start = Instant::now();
-        liveness.observe_node("n1", start);
+        liveness.observe_node("n1", Reporter::Agent, start);
 
         assert_eq!(
             liveness.lease_status("n1", false, start + 20 * SECOND),

@@ -1,9 +1,15 @@
-//! Marks a node as unknown when its Lease expires, and its pods as not ready, so that Services stop using
-//! them. When the Lease is renewed again, the controller restores only the conditions that it has changed.
+//! Marks a node as unknown when its heartbeats stop, and its pods as not ready, so that Services stop using
+//! them.
+//!
+//! Who reverts that depends on the node's [`Reporter`]. As in Kubernetes, only a kubelet makes its Node and
+//! its pods ready again: it renews its Lease before it knows whether they have survived, and compares their
+//! conditions with its own every 10 s. An agent does not rewrite them, so this controller restores the
+//! conditions that it has changed when the agent renews its Lease.
 
 mod apply;
 mod liveness;
 mod reception;
+mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,8 +17,6 @@ use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
-use svcnet_model::read::condition::ConditionStatus;
-use svcnet_model::read::{node, pod};
 use svcnet_model::types::{ObjectKey, Pod};
 use svcnet_model::wellknown::NAMESPACE_NODE_LEASE;
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
@@ -22,20 +26,13 @@ use tokio::time::Instant;
 
 use crate::multimap::remove_member;
 use crate::packed_version::PackedVersion;
-use crate::pods::{Key, node_key, node_of};
+use crate::pods::{Key, Reporter, node_key};
 use crate::versioned_index::{Version, VersionedIndex};
 
 use liveness::{LeaseStatus, Liveness, Renewal};
 use reception::PartitionDetector;
+use view::{ExpiringConditions, NodeState, PodState, Readiness};
 
-/// Reason of the Ready condition of a pod on a node that is down. Only pods with this reason are marked as
-/// ready again.
-const REASON_NODE_NOT_READY: &str = "NodeNotReady";
-/// Reason of the Ready condition of a node whose Lease has expired.
-const REASON_UNKNOWN: &str = "NodeStatusUnknown";
-/// Reason of the Ready condition of a node that never had a Lease.
-const REASON_NEVER_UPDATED: &str = "NodeStatusNeverUpdated";
-const REASON_READY: &str = "KubeletReady";
 /// How long the agent of a deleted Node may take to register it again before its pods are marked as not
 /// ready. A running agent does so immediately, and its pods keep serving.
 const REREGISTRATION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,19 +43,10 @@ pub(crate) enum Event {
     Pod(Change<Pod>),
 }
 
-/// The state of a Ready condition.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Readiness {
-    Ready,
-    NotReady,
-    /// Not ready, set by this controller.
-    Revoked,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct PodState {
-    node: SharedKey,
-    ready: Readiness,
+#[derive(Debug, Clone, Copy)]
+struct DeletedNode {
+    since: Instant,
+    reporter: Reporter,
 }
 
 /// One change of a Ready condition.
@@ -70,6 +58,7 @@ pub(crate) enum Plan {
         /// The last known renewal. The Lease is read again first, because the watch may lag behind.
         renewal: Option<Renewal>,
         lease_status: LeaseStatus,
+        conditions: ExpiringConditions,
     },
     NodeReady {
         node: String,
@@ -78,6 +67,8 @@ pub(crate) enum Plan {
     PodNotReady {
         pod: ObjectKey,
         version: Version,
+        /// See [`PodState::is_restorable`].
+        is_restorable: bool,
     },
     PodReady {
         pod: ObjectKey,
@@ -105,9 +96,9 @@ pub(crate) struct NodeLifecycleController {
     /// The renewals of the controllers' Lease.
     own_renewals: Option<watch::Receiver<Option<Instant>>>,
     liveness: Liveness,
-    nodes: VersionedIndex<Readiness>,
-    /// When nodes with pods were deleted.
-    deleted: BTreeMap<ObjectKey, Instant>,
+    nodes: VersionedIndex<NodeState>,
+    /// The deleted nodes that still have pods.
+    deleted: BTreeMap<ObjectKey, DeletedNode>,
     leases_listed: bool,
     pods: VersionedIndex<PodState, PackedVersion>,
     pods_on: BTreeMap<ObjectKey, BTreeSet<SharedKey>>,
@@ -128,37 +119,41 @@ impl NodeLifecycleController {
         self.liveness.last_store_write = self.own_renewals.as_ref().and_then(|renewals| *renewals.borrow());
         self.liveness.check(Instant::now(), |name| {
             let node = self.nodes.get(&node_key(name));
-            name != self.own_node && node.is_some_and(|(_, ready)| *ready != Readiness::Revoked)
+            name != self.own_node && node.is_some_and(|(_, node)| node.ready != Readiness::Revoked)
         });
     }
 
-    fn lease_status(&self, node: &ObjectKey, now: Instant) -> Option<(LeaseStatus, Readiness)> {
-        let (_, ready) = self.nodes.get(node)?;
+    fn lease_status(&self, key: &ObjectKey, now: Instant) -> Option<(LeaseStatus, &NodeState)> {
+        let (_, node) = self.nodes.get(key)?;
         let lease_status = self
             .liveness
-            .lease_status(&node.name, *ready == Readiness::Revoked, now);
-        Some((lease_status, *ready))
+            .lease_status(&key.name, node.ready == Readiness::Revoked, now);
+        Some((lease_status, node))
     }
 
     /// Whether a node was deleted and its agent did not register it again.
     fn is_deleted(&self, node: &ObjectKey, now: Instant) -> bool {
-        let since = self.deleted.get(node);
-        since.is_some_and(|since| now.saturating_duration_since(*since) >= REREGISTRATION_TIMEOUT)
+        let deleted = self.deleted.get(node);
+        deleted.is_some_and(|node| now.saturating_duration_since(node.since) >= REREGISTRATION_TIMEOUT)
     }
 
     fn observe_nodes(&mut self, change: Change<Node>, mark: Mark<'_, Key>) {
         let now = Instant::now();
-        for Update { key, old } in self.nodes.take(change, |node| Some(Readiness::of_node(node))) {
-            let Some((_, ready)) = self.nodes.get(&key) else {
+        for Update { key, old } in self.nodes.take(change, |node| Some(NodeState::of(node))) {
+            let Some((_, node)) = self.nodes.get(&key) else {
                 self.liveness.remove_node(&key.name);
-                self.deleted.insert(key, now);
+                let reporter = old.map_or(Reporter::Nobody, |old| old.reporter);
+                self.deleted.insert(key, DeletedNode { since: now, reporter });
                 continue;
             };
 
             self.deleted.remove(&key);
-            self.liveness.observe_node(&key.name, now);
+            self.liveness.observe_node(&key.name, node.reporter, now);
+            if old.as_ref().is_some_and(|old| node.has_heartbeat_since(old)) {
+                self.liveness.observe_status(&key.name, now);
+            }
 
-            if old != Some(*ready) {
+            if old.map(|old| old.ready) != Some(node.ready) {
                 for pod in self.pods_on.get(&key).into_iter().flatten() {
                     mark(Key::Pod(pod.to_value()));
                 }
@@ -188,12 +183,12 @@ impl NodeLifecycleController {
     }
 
     fn plan_node(&self, node: &ObjectKey) -> Option<Plan> {
-        let (lease_status, ready) = self.lease_status(node, Instant::now())?;
+        let (lease_status, state) = self.lease_status(node, Instant::now())?;
         let (version, _) = self.nodes.get(node)?;
         let node = node.name.clone();
         let version = version.clone();
 
-        match (lease_status, ready) {
+        match (lease_status, state.ready) {
             (
                 LeaseStatus::LeaseExpired | LeaseStatus::NeverRenewed,
                 Readiness::Ready | Readiness::NotReady,
@@ -202,8 +197,11 @@ impl NodeLifecycleController {
                 node,
                 version,
                 lease_status,
+                conditions: state.expiring.clone(),
             }),
-            (LeaseStatus::Alive, Readiness::Revoked) => Some(Plan::NodeReady { node, version }),
+            (LeaseStatus::Alive, Readiness::Revoked) if state.reporter == Reporter::Agent => {
+                Some(Plan::NodeReady { node, version })
+            }
             _ => None,
         }
     }
@@ -211,29 +209,31 @@ impl NodeLifecycleController {
     fn plan_pod(&self, key: &ObjectKey) -> Option<Plan> {
         let now = Instant::now();
         let (version, state) = self.pods.get(key)?;
-        let pod = key.clone();
 
-        match (self.lease_status(&state.node, now), state.ready) {
-            (None, Readiness::Ready) if self.is_deleted(&state.node, now) => Some(Plan::PodNotReady {
-                pod,
+        let (reporter, is_down, is_up) = match self.lease_status(&state.node, now) {
+            // A node that is marked as down but alive again is neither: it is about to report on its pods.
+            Some((lease_status, node)) => {
+                let is_alive = lease_status == LeaseStatus::Alive;
+                let is_marked = node.ready == Readiness::Revoked;
+                (node.reporter, is_marked && !is_alive, is_alive && !is_marked)
+            }
+            None => {
+                let node = self.deleted.get(&*state.node)?;
+                (node.reporter, self.is_deleted(&state.node, now), false)
+            }
+        };
+
+        let is_restorable = state.is_restorable(reporter);
+        match state.ready {
+            Readiness::Ready if is_down => Some(Plan::PodNotReady {
+                pod: key.clone(),
+                version: version.unpack(),
+                is_restorable,
+            }),
+            Readiness::Revoked if is_up && is_restorable => Some(Plan::PodReady {
+                pod: key.clone(),
                 version: version.unpack(),
             }),
-            // Skip a node that is alive again: it will soon be ready, and its runtime then determines the
-            // state of its pods.
-            (Some((lease_status, Readiness::Revoked)), Readiness::Ready)
-                if lease_status != LeaseStatus::Alive =>
-            {
-                Some(Plan::PodNotReady {
-                    pod,
-                    version: version.unpack(),
-                })
-            }
-            (Some((LeaseStatus::Alive, Readiness::Ready | Readiness::NotReady)), Readiness::Revoked) => {
-                Some(Plan::PodReady {
-                    pod,
-                    version: version.unpack(),
-                })
-            }
             _ => None,
         }
     }
@@ -299,9 +299,17 @@ impl Controller for NodeLifecycleController {
 
     fn tick(&mut self, now: Instant, mark: Mark<'_, Key>) {
         self.check_liveness();
-        for (node, _) in self.nodes.iter() {
-            if self.plan_node(node).is_some() {
-                mark(Key::Node(node.clone()));
+        for (key, node) in self.nodes.iter() {
+            if self.plan_node(key).is_some() {
+                mark(Key::Node(key.clone()));
+            }
+
+            // A kubelet can report pods as ready, and fail again before it has updated its Node.
+            if node.ready == Readiness::Revoked {
+                let pods = self.pods_on.get(key).into_iter().flatten();
+                for pod in pods.filter(|pod| self.plan_pod(pod).is_some()) {
+                    mark(Key::Pod(pod.to_value()));
+                }
             }
         }
 
@@ -318,37 +326,6 @@ impl Controller for NodeLifecycleController {
                 mark(Key::Pod(key.clone()));
             }
         }
-    }
-}
-
-impl Readiness {
-    fn of_node(node: &Node) -> Self {
-        let Some(condition) = node::ready(node) else {
-            return Self::NotReady;
-        };
-        let status = ConditionStatus::from_name(&condition.status);
-        match (status, condition.reason.as_deref()) {
-            (Some(ConditionStatus::True), _) => Self::Ready,
-            (Some(ConditionStatus::Unknown), Some(REASON_UNKNOWN | REASON_NEVER_UPDATED)) => Self::Revoked,
-            _ => Self::NotReady,
-        }
-    }
-}
-
-impl PodState {
-    fn of(pod: &Pod) -> Option<Self> {
-        let ready = match pod::ready(pod) {
-            Some(condition) if ConditionStatus::True.matches(&condition.status) => Readiness::Ready,
-            Some(condition) if condition.reason.as_deref() == Some(REASON_NODE_NOT_READY) => {
-                Readiness::Revoked
-            }
-            _ => Readiness::NotReady,
-        };
-
-        Some(Self {
-            node: node_of(pod)?,
-            ready,
-        })
     }
 }
 

@@ -11,12 +11,18 @@ use svcnet_model::read::node;
 use svcnet_model::read::taint::TaintEffect;
 use svcnet_model::selector::tolerates;
 use svcnet_model::types::Pod;
-use svcnet_model::wellknown::{ANNOTATION_MIRROR, ANNOTATION_NOT_FOR_KUBELETS, LABEL_CREATED_BY};
+use svcnet_model::wellknown::{ANNOTATION_MIRROR, LABEL_ZONE};
 
 use super::limiter::{NodeHealth, ZoneKey};
+use crate::pods::{Reporter, is_started_elsewhere};
 use crate::versioned_index::Version;
 
-const LABEL_REGION: &str = "topology.kubernetes.io/region";
+/// The deprecated labels take precedence, as in Kubernetes (`GetZoneKey`).
+const LABELS_REGION: [&str; 2] = [
+    "failure-domain.beta.kubernetes.io/region",
+    "topology.kubernetes.io/region",
+];
+const LABELS_ZONE: [&str; 2] = ["failure-domain.beta.kubernetes.io/zone", LABEL_ZONE];
 const LABEL_EXCLUDE_DISRUPTION: &str = "node.kubernetes.io/exclude-disruption";
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
@@ -83,12 +89,14 @@ impl NodeState {
             .collect();
 
         let labels = node.labels();
+        let [region, zone] = [LABELS_REGION, LABELS_ZONE].map(|keys| {
+            let value = keys.into_iter().find_map(|key| labels.get(key));
+            value.cloned().unwrap_or_default()
+        });
         let taints = node::taints(node);
         let health = NodeHealth {
-            zone: ZoneKey {
-                region: labels.get(LABEL_REGION).cloned().unwrap_or_default(),
-                zone: node::zone(node).unwrap_or_default().to_string(),
-            },
+            zone: ZoneKey { region, zone },
+            reporter: Reporter::of(node),
             is_ready: node::is_ready(node),
             has_failed: failure.is_some(),
             is_tainted: taints
@@ -146,20 +154,14 @@ impl NodeState {
 /// `svcnet pod run`, or a container that a runtime started. Deleting that Pod would stop nothing.
 pub(super) fn is_evictable(pod: &Pod) -> bool {
     let meta = &pod.metadata;
-    let is_annotated = meta.annotations.as_ref().is_some_and(|all| {
-        all.contains_key(ANNOTATION_MIRROR) || all.contains_key(ANNOTATION_NOT_FOR_KUBELETS)
-    });
-    let creator = meta
-        .labels
-        .as_ref()
-        .and_then(|labels| labels.get(LABEL_CREATED_BY));
     let is_owned_by_node = meta
         .owner_references
         .iter()
         .flatten()
         .any(|owner| owner.controller == Some(true) && owner.api_version == "v1" && owner.kind == "Node");
 
-    let is_mirror = is_annotated || creator.is_some_and(|creator| creator == "cni") || is_owned_by_node;
+    let is_mirror =
+        pod.annotations().contains_key(ANNOTATION_MIRROR) || is_started_elsewhere(pod) || is_owned_by_node;
     meta.deletion_timestamp.is_none() && !is_mirror
 }
 
@@ -286,6 +288,19 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn the_deprecated_zone_labels_take_precedence() {
+        let object = json!({"metadata": {"labels": {
+            "failure-domain.beta.kubernetes.io/zone": "old",
+            "topology.kubernetes.io/zone": "new",
+            "topology.kubernetes.io/region": "west",
+        }}});
+        let key = NodeState::of(&serde_json::from_value(object).unwrap())
+            .health
+            .zone;
+        assert_eq!([key.region, key.zone], ["west", "old"]);
     }
 
     /// How long a pod with these tolerations stays on a node with NoExecute taints of these keys.

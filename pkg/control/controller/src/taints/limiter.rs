@@ -9,6 +9,8 @@ use std::time::Duration;
 use svcnet_model::types::ObjectKey;
 use tokio::time::Instant;
 
+use crate::pods::Reporter;
+
 /// `--unhealthy-zone-threshold`, which applies from `FAILED_MIN` failed nodes on.
 const FAILED_PERCENT: usize = 55;
 const FAILED_MIN: usize = 3;
@@ -32,6 +34,7 @@ pub(super) struct ZoneKey {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct NodeHealth {
     pub(super) zone: ZoneKey,
+    pub(super) reporter: Reporter,
     pub(super) is_ready: bool,
     /// Whether its condition `Ready` is `False` or `Unknown`, rather than missing.
     pub(super) has_failed: bool,
@@ -115,6 +118,12 @@ impl EvictionLimiter {
 
             let mut waiting = Vec::new();
             for (key, health) in zone.failed {
+                // Kubernetes taints no node then, however few there are. A kubelet that starts would reject
+                // the pods that do not tolerate the taint.
+                if self.is_total_outage && health.reporter != Reporter::Agent {
+                    continue;
+                }
+
                 if self.allows(key, health) {
                     evicting.insert(key.clone());
                 } else {
@@ -179,6 +188,7 @@ mod tests {
                         region: String::new(),
                         zone: zone.to_string(),
                     },
+                    reporter: Reporter::Kubelet,
                     is_ready: index >= *failed,
                     has_failed: index < *failed,
                     is_tainted: false,
@@ -207,6 +217,8 @@ mod tests {
             (&[(10, 10)], 30, 3),
             (&[(20, 30)], 600, 0),
             (&[(20, 31)], 300, 3),
+            (&[(0, 1)], 600, 0),
+            (&[(0, 2)], 600, 0),
             (&[(0, 60)], 600, 0),
             (&[(0, 2), (0, 2)], 600, 0),
             (&[(0, 4), (1, 0)], 60, 4),

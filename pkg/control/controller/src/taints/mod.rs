@@ -16,7 +16,6 @@ use k8s_openapi::api::core::v1::{Node, Taint, Toleration};
 use kube::Api;
 use kube::api::DeleteParams;
 use serde_json::json;
-use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::read::pod;
 use svcnet_model::types::{ObjectKey, Pod};
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer};
@@ -27,7 +26,7 @@ use tokio::time::Instant;
 use self::desired::NodeState;
 use self::limiter::EvictionLimiter;
 use crate::pods::{self, Event, Key, node_of};
-use crate::requests::{condition, delete, ignore_not_found, merge, patch_status};
+use crate::requests::{delete, disruption_target, ignore_not_found, merge, patch_status};
 use crate::versioned_index::Version;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -43,6 +42,7 @@ pub(crate) enum Plan {
     Evict {
         pod: ObjectKey,
         uid: String,
+        generation: Option<i64>,
         node: ObjectKey,
     },
 }
@@ -63,6 +63,7 @@ impl fmt::Display for Plan {
 #[derive(Debug, PartialEq)]
 struct EvictablePod {
     uid: String,
+    generation: Option<i64>,
     node: SharedKey,
     tolerations: Vec<Toleration>,
     has_controller: bool,
@@ -92,6 +93,7 @@ impl EvictablePod {
 
         Some(Self {
             uid: pod.metadata.uid.clone()?,
+            generation: pod.metadata.generation,
             node: node_of(pod)?,
             tolerations: pod::tolerations(pod).to_vec(),
             has_controller: pod
@@ -137,6 +139,7 @@ impl TaintController {
         Some(Plan::Evict {
             pod: key.clone(),
             uid: pod.uid.clone(),
+            generation: pod.generation,
             node: pod.node.to_value(),
         })
     }
@@ -294,7 +297,12 @@ impl Controller for TaintController {
                 let pods: Api<Pod> = Api::namespaced(client, &pod.namespace);
                 ignore_not_found(merge(&pods, &pod.name, json!({})).await)
             }
-            Plan::Evict { pod, uid, node } => {
+            Plan::Evict {
+                pod,
+                uid,
+                generation,
+                node,
+            } => {
                 tracing::info!(
                     object.kind = "Pod",
                     object.ns = pod.namespace,
@@ -305,12 +313,7 @@ impl Controller for TaintController {
 
                 let pods: Api<Pod> = Api::namespaced(client, &pod.namespace);
                 let message = "Taint manager: deleting due to NoExecute taint";
-                let condition = condition(
-                    "DisruptionTarget",
-                    ConditionStatus::True,
-                    Some("DeletionByTaintManager"),
-                    Some(message),
-                );
+                let condition = disruption_target("DeletionByTaintManager", message, generation);
                 let patch = json!({"metadata": {"uid": uid}, "status": {"conditions": [condition]}});
                 ignore_not_found(patch_status(&pods, &pod.name, patch).await)?;
                 delete(&pods, &pod.name, &uid, DeleteParams::default()).await?;

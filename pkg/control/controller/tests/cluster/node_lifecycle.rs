@@ -124,6 +124,66 @@ async fn a_node_dies_with_its_lease_and_comes_back_with_it() {
     assert_eq!(pod_ready(&cluster, "down").await, readiness("False", None));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn only_its_kubelet_makes_a_node_and_its_pods_ready_again() {
+    let cluster = Cluster::start().await;
+    let nodes: Api<Node> = Api::all(cluster.client.clone());
+    let status = json!({
+        "nodeInfo": {"kubeletVersion": "v1.36.0"},
+        "conditions": [{"type": "Ready", "status": "True"}, {"type": "DiskPressure", "status": "True"}],
+    });
+    let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "server"}, "status": status});
+    let node = cluster.create(node).await;
+
+    cluster.pod("container", "web", "server", "10.244.0.5").await;
+    let process = json!({
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {"name": "process", "annotations": {"svcnet.io/not-for-kubelets": "true"}},
+        "spec": {"nodeName": "server", "containers": [{"name": "c", "image": "none"}]},
+    });
+    cluster.create(process).await;
+    cluster.pod_ready("process", Some("10.244.0.6"), true).await;
+
+    let lease = json!({
+        "apiVersion": "coordination.k8s.io/v1",
+        "kind": "Lease",
+        "metadata": {"name": "server", "namespace": "kube-node-lease"},
+        "spec": {"leaseDurationSeconds": 1},
+    });
+    let lease = cluster.create(lease).await;
+    for (name, reason) in [("container", None), ("process", Some("NodeNotReady"))] {
+        wait_for_value(readiness("False", reason), async || {
+            pod_ready(&cluster, name).await
+        })
+        .await;
+    }
+    let unreachable = vec!["node.kubernetes.io/unreachable:NoSchedule".to_string()];
+    wait_for_value(unreachable, async || node_taints(&nodes).await).await;
+
+    let renewal = json!({"leaseDurationSeconds": 3600, "renewTime": "2026-01-01T00:00:00.000000Z"});
+    cluster.merge(&lease, json!({"spec": renewal})).await;
+    let stored = nodes.get("server").await.unwrap();
+    for (type_, reason) in [
+        ("Ready", "NodeStatusUnknown"),
+        ("DiskPressure", "NodeStatusUnknown"),
+        ("MemoryPressure", "NodeStatusNeverUpdated"),
+        ("PIDPressure", "NodeStatusNeverUpdated"),
+    ] {
+        let condition = svcnet_model::read::node::condition(&stored, type_).unwrap();
+        assert_eq!(condition.status, "Unknown", "{type_}");
+        assert_eq!(condition.reason.as_deref(), Some(reason), "{type_}");
+    }
+
+    let ready = json!({"type": "Ready", "status": "True", "lastHeartbeatTime": "2026-01-01T00:00:00Z"});
+    cluster.merge_status(&node, json!({"conditions": [ready]})).await;
+    wait_for_value(readiness("True", None), async || {
+        pod_ready(&cluster, "process").await
+    })
+    .await;
+    assert_eq!(pod_ready(&cluster, "container").await, readiness("False", None));
+}
+
 async fn node_addresses(nodes: &Api<Node>) -> Vec<String> {
     let status = nodes.get("server").await.unwrap().status.unwrap();
     let addresses = status.addresses.unwrap_or_default();

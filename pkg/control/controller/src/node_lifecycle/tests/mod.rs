@@ -4,10 +4,18 @@ use serde_json::json;
 
 use super::*;
 
+mod kubelets;
+
+const AGENT: &str = "v1.36.0+svcnet";
+
 struct Fixture {
     controller: NodeLifecycleController,
     marked: Vec<Key>,
     revision: u64,
+    /// These apply to the Nodes and Leases that follow.
+    kubelet_version: &'static str,
+    heartbeat_second: i64,
+    lease_seconds: u32,
 }
 
 impl Fixture {
@@ -16,6 +24,9 @@ impl Fixture {
             controller: NodeLifecycleController::default(),
             marked: Vec::new(),
             revision: 0,
+            kubelet_version: AGENT,
+            heartbeat_second: 0,
+            lease_seconds: 6,
         }
     }
 
@@ -41,9 +52,13 @@ impl Fixture {
     fn named_node(&mut self, name: &str, status: &str, reason: &str) {
         let mut metadata = self.meta(name);
         metadata["namespace"].take();
+        let time = jiff::Timestamp::from_second(self.heartbeat_second).unwrap();
         let object = json!({
             "metadata": metadata,
-            "status": {"conditions": [{"type": "Ready", "status": status, "reason": reason}]},
+            "status": {
+                "nodeInfo": {"kubeletVersion": self.kubelet_version},
+                "conditions": [{"type": "Ready", "status": status, "reason": reason, "lastHeartbeatTime": time}],
+            },
         });
         self.observe(Event::Node(Change::Apply(Arc::new(
             serde_json::from_value(object).unwrap(),
@@ -51,8 +66,14 @@ impl Fixture {
     }
 
     fn pod(&mut self, name: &str, status: &str, reason: &str) {
+        self.annotated_pod(name, status, reason, json!({}));
+    }
+
+    fn annotated_pod(&mut self, name: &str, status: &str, reason: &str, annotations: serde_json::Value) {
+        let mut metadata = self.meta(name);
+        metadata["annotations"] = annotations;
         let object = json!({
-            "metadata": self.meta(name),
+            "metadata": metadata,
             "spec": {"nodeName": "n1", "containers": []},
             "status": {"conditions": [{"type": "Ready", "status": status, "reason": reason}]},
         });
@@ -69,7 +90,7 @@ impl Fixture {
         let time = jiff::Timestamp::from_second(second).unwrap();
         let object = json!({
             "metadata": self.meta(node),
-            "spec": {"leaseDurationSeconds": 6, "renewTime": time},
+            "spec": {"leaseDurationSeconds": self.lease_seconds, "renewTime": time},
         });
         self.observe(Event::Lease(Change::Apply(Arc::new(
             serde_json::from_value(object).unwrap(),
@@ -166,7 +187,10 @@ async fn pods_of_a_deleted_node_are_not_ready_unless_it_registers_again() {
 
     let recreated = json!({
         "metadata": {"name": "n1", "uid": "another", "resourceVersion": "91"},
-        "status": {"conditions": [{"type": "Ready", "status": "True", "reason": "KubeletReady"}]},
+        "status": {
+            "nodeInfo": {"kubeletVersion": AGENT},
+            "conditions": [{"type": "Ready", "status": "True", "reason": "KubeletReady"}],
+        },
     });
     let recreated = Arc::new(serde_json::from_value(recreated).unwrap());
     fixture.observe(Event::Node(Change::Apply(recreated)));
