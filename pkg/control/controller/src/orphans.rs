@@ -2,8 +2,11 @@
 //! (pkg/controller/podgc): pods whose Node no longer exists, and terminating pods that have no node or an
 //! out-of-service one. A Node that registers again in time keeps its pods, and so does one that is merely
 //! unreachable: they may still be running.
+//!
+//! It also limits the number of finished pods, because nothing else deletes those that a kubelet has evicted
+//! or rejected.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -11,19 +14,21 @@ use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use kube::api::DeleteParams;
 use serde_json::json;
-use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::read::{node, pod};
 use svcnet_model::types::{ObjectKey, Pod};
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer};
 use svcnet_runtime::lenient::Lenient as _;
 use svcnet_runtime::{Index, Informers, SharedKey};
+use svcnet_sort::CompactSort as _;
 use tokio::time::Instant;
 
 use crate::pods::{self, Event, node_of};
-use crate::requests::{condition, delete, ignore_not_found, patch_status};
+use crate::requests::{delete, disruption_target, ignore_not_found, patch_status};
 
 /// How long a Node may be missing before its pods are deleted (`quarantineTime`).
 const QUARANTINE: Duration = Duration::from_secs(40);
+/// `--terminated-pod-gc-threshold` of kube-controller-manager.
+const FINISHED_MAX: usize = 12_500;
 /// With this taint, an administrator asserts that a node is powered off.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
@@ -31,7 +36,11 @@ const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 struct PodState {
     uid: String,
     node: Option<SharedKey>,
+    generation: Option<i64>,
+    created_second: i64,
     finished: bool,
+    /// Whether its kubelet has terminated it, for example to free resources.
+    is_evicted: bool,
     is_terminating: bool,
 }
 
@@ -47,6 +56,7 @@ enum Cause {
     NodeDeleted,
     NodeOutOfService,
     NeverScheduled,
+    TooManyFinished,
 }
 
 /// Deletes a pod, unless the cause no longer holds.
@@ -65,6 +75,7 @@ impl fmt::Display for Plan {
             Cause::NodeDeleted => write!(f, "delete pod {key}: its node {node} no longer exists"),
             Cause::NodeOutOfService => write!(f, "delete pod {key}: its node {node} is out of service"),
             Cause::NeverScheduled => write!(f, "delete pod {key}: it is terminating without a node"),
+            Cause::TooManyFinished => write!(f, "delete pod {key}: over {FINISHED_MAX} pods have finished"),
         }
     }
 }
@@ -75,6 +86,8 @@ pub(crate) struct OrphanController {
     pods: Index<PodState>,
     /// Missing nodes that pods are bound to, with the time when each was first found missing.
     missing: BTreeMap<ObjectKey, Instant>,
+    /// The uids of the finished pods beyond [`FINISHED_MAX`] at the last tick.
+    surplus: BTreeSet<String>,
 }
 
 impl PodState {
@@ -85,10 +98,15 @@ impl PodState {
             return None;
         }
 
+        let created = pod.metadata.creation_timestamp.as_ref();
+        let disruption = pod::condition(pod, "DisruptionTarget").and_then(|target| target.reason.as_deref());
         Some(Self {
             uid: pod.metadata.uid.clone()?,
             node: node_of(pod),
+            generation: pod.metadata.generation,
+            created_second: created.map_or(0, |time| time.0.as_second()),
             finished,
+            is_evicted: disruption == Some("TerminationByKubelet"),
             is_terminating: pod.metadata.deletion_timestamp.is_some(),
         })
     }
@@ -116,7 +134,27 @@ impl OrphanController {
             .is_some_and(|since| since.elapsed() >= QUARANTINE)
     }
 
+    /// Selects the finished pods to delete: evicted ones first, then the oldest.
+    fn select_surplus(&mut self, mark: Mark<'_, ObjectKey>) {
+        self.surplus.clear();
+        let mut finished: Vec<_> = self.pods.iter().filter(|(_, pod)| pod.finished).collect();
+        let count = finished.len().saturating_sub(FINISHED_MAX);
+        if count == 0 {
+            return;
+        }
+
+        finished.compact_sort_by_key(|&(key, pod)| (!pod.is_evicted, pod.created_second, &key.name));
+        for (key, pod) in finished.into_iter().take(count) {
+            self.surplus.insert(pod.uid.clone());
+            mark(key.clone());
+        }
+    }
+
     fn cause(&self, pod: &PodState) -> Option<Cause> {
+        if pod.finished && self.surplus.contains(&pod.uid) {
+            return Some(Cause::TooManyFinished);
+        }
+
         let Some(node) = pod.node.as_deref() else {
             return if pod.is_terminating {
                 Some(Cause::NeverScheduled)
@@ -187,12 +225,11 @@ impl Controller for OrphanController {
     /// Marks the pod as failed first, because no agent is left to report its termination.
     async fn apply(Plan { key, pod, cause }: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
         // Read the node again, because the watch may lag behind.
-        if let Some(node) = &pod.node {
+        if let Some(node) = &pod.node
+            && cause != Cause::TooManyFinished
+        {
             let nodes: Api<Node> = Api::all(writer.client.clone());
-            let expected = match cause {
-                Cause::NodeOutOfService => Some(NodeState::OutOfService),
-                Cause::NodeDeleted | Cause::NeverScheduled => None,
-            };
+            let expected = (cause == Cause::NodeOutOfService).then_some(NodeState::OutOfService);
 
             let stored = nodes.get_leniently(&node.name).await?;
             if stored.as_ref().map(NodeState::of) != expected {
@@ -202,18 +239,11 @@ impl Controller for OrphanController {
 
         let pods: Api<Pod> = Api::namespaced(writer.client.clone(), &key.namespace);
         if !pod.finished {
-            let status = if cause == Cause::NodeDeleted {
+            let mut status = json!({"phase": "Failed", "observedGeneration": pod.generation});
+            if cause == Cause::NodeDeleted {
                 let message = "PodGC: node no longer exists";
-                let condition = condition(
-                    "DisruptionTarget",
-                    ConditionStatus::True,
-                    Some("DeletionByPodGC"),
-                    Some(message),
-                );
-                json!({"phase": "Failed", "conditions": [condition]})
-            } else {
-                json!({"phase": "Failed"})
-            };
+                status["conditions"] = json!([disruption_target("DeletionByPodGC", message, pod.generation)]);
+            }
             let patch = json!({"metadata": {"uid": pod.uid}, "status": status});
 
             ignore_not_found(patch_status(&pods, &key.name, patch).await)?;
@@ -236,6 +266,8 @@ impl Controller for OrphanController {
         if !self.is_synced() {
             return;
         }
+
+        self.select_surplus(mark);
 
         let mut missing = BTreeMap::new();
         for (key, pod) in self.pods.iter() {
@@ -342,6 +374,45 @@ mod tests {
 
     fn observe(controller: &mut OrphanController, event: Event) {
         controller.observe(event, &mut |_| {});
+    }
+
+    fn pod_with_status(name: &str, year: u16, status: serde_json::Value) -> Arc<Pod> {
+        let created = format!("{year}-01-01T00:00:00Z");
+        let object = json!({
+            "metadata": {"name": name, "namespace": "ns", "uid": name, "creationTimestamp": created},
+            "spec": {"nodeName": "n1"},
+            "status": status,
+        });
+        Arc::new(serde_json::from_value(object).unwrap())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn beyond_the_limit_evicted_pods_are_deleted_first_and_then_the_oldest_finished_ones() {
+        let succeeded = json!({"phase": "Succeeded"});
+        let mut pods: Vec<_> = (1..FINISHED_MAX)
+            .map(|index| pod_with_status(&format!("job-{index}"), 2022, succeeded.clone()))
+            .collect();
+        pods.push(pod_with_status("running", 2020, json!({"phase": "Running"})));
+        pods.push(pod_with_status("oldest", 2021, succeeded.clone()));
+
+        let mut controller = OrphanController::default();
+        observe(&mut controller, Event::Node(Change::Reset(vec![node("n1", "a")])));
+        observe(&mut controller, Event::Pod(Change::Reset(pods)));
+        assert!(plans_after(&mut controller, 20).await.is_empty());
+
+        let target = json!({"type": "DisruptionTarget", "status": "True", "reason": "TerminationByKubelet"});
+        let evicted = pod_with_status(
+            "evicted",
+            2023,
+            json!({"phase": "Failed", "conditions": [target]}),
+        );
+        for pod in [evicted, pod_with_status("newest", 2024, succeeded)] {
+            observe(&mut controller, Event::Pod(Change::Apply(pod)));
+        }
+        assert_eq!(
+            plans_after(&mut controller, 20).await,
+            ["evicted", "oldest"].map(|name| format!("delete pod ns/{name}: over 12500 pods have finished"))
+        );
     }
 
     #[tokio::test(start_paused = true)]
