@@ -30,6 +30,7 @@ use svcnet_runtime::{Change, Index, Informers, Scope, Update};
 use crate::multimap::remove_member;
 use crate::packed_version::PackedVersion;
 use crate::pods::node_key;
+use crate::requests::ignore_terminating_namespace;
 use crate::versioned_index::VersionedIndex;
 
 use desired::Desired;
@@ -423,7 +424,7 @@ impl Controller for EndpointsController {
     }
 
     async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
-        apply::apply(plan, writer).await
+        ignore_terminating_namespace(apply::apply(plan, writer).await)
     }
 }
 

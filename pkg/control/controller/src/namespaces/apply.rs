@@ -18,7 +18,14 @@ use super::{FINALIZER, Plan};
 use crate::requests::{ignore_not_found, merge_status};
 use crate::versioned_index::Version;
 
-pub(super) async fn apply(client: &Client, plan: &Plan) -> Result<(), kube::Error> {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Progress {
+    Done,
+    /// Grace periods or finalizers keep some objects.
+    Waiting,
+}
+
+pub(super) async fn apply(client: &Client, plan: &Plan) -> Result<Progress, kube::Error> {
     let discovery = discover(client).await?;
     let mut remaining = RemainingContent {
         undiscovered: discovery.stale,
@@ -38,14 +45,15 @@ pub(super) async fn apply(client: &Client, plan: &Plan) -> Result<(), kube::Erro
 
     let namespaces: Api<Namespace> = Api::all(client.clone());
     let Some(namespace) = namespaces.get_opt(&plan.namespace).await? else {
-        return Ok(());
+        return Ok(Progress::Done);
     };
     if namespace.metadata.uid.as_ref() != Some(&plan.uid) {
-        return Ok(());
+        return Ok(Progress::Done);
     }
 
     if remaining.is_empty() {
-        return finalize(&namespaces, namespace).await;
+        finalize(&namespaces, namespace).await?;
+        return Ok(Progress::Done);
     }
 
     let status = namespace.status.unwrap_or_default();
@@ -57,9 +65,12 @@ pub(super) async fn apply(client: &Client, plan: &Plan) -> Result<(), kube::Erro
         merge_status(&namespaces, &plan.namespace, patch).await?;
     }
 
-    // Return an error so that the queue retries: the remaining objects have finalizers.
+    if remaining.failures.is_empty() && remaining.undiscovered.is_empty() {
+        return Ok(Progress::Waiting);
+    }
+
     let message = format!(
-        "namespace {} still has content, see its conditions",
+        "cannot delete the content of namespace {}, see its conditions",
         plan.namespace
     );
     Err(kube::Error::Api(

@@ -16,11 +16,22 @@ use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
 use svcnet_runtime::{Change, Index, Informers, Scope};
 use tokio::time::Instant;
 
+use self::apply::Progress;
+
 /// Blocks the removal of a namespace until its content is deleted.
 const FINALIZER: &str = "kubernetes";
 /// The delay before a namespace is emptied. `kubectl delete -f` deletes a manifest's namespace first, and
 /// fails for each further object that is already gone. Kubernetes waits 5 s.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
+/// The delay between the checks for remaining objects doubles, up to Kubernetes' interval for finalizers.
+const RECHECK_FIRST: Duration = Duration::from_millis(100);
+const RECHECK_MAX: Duration = Duration::from_secs(8);
+
+pub(crate) enum Event {
+    Namespace(Change<Namespace>),
+    /// An attempt has left objects that are being deleted.
+    ContentRemains(ObjectKey),
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Plan {
@@ -38,8 +49,9 @@ impl fmt::Display for Plan {
 pub(crate) struct NamespaceController {
     /// The uids of namespaces that are being deleted.
     terminating: Index<String>,
-    /// The deadlines of the grace periods of these namespaces.
-    grace_deadlines: BTreeMap<ObjectKey, Instant>,
+    /// The next attempts for these namespaces. The queue retries failed ones.
+    deadlines: BTreeMap<ObjectKey, Instant>,
+    recheck_delays: BTreeMap<ObjectKey, Duration>,
 }
 
 fn terminating_uid(namespace: &Namespace) -> Option<String> {
@@ -53,25 +65,35 @@ fn terminating_uid(namespace: &Namespace) -> Option<String> {
 
 impl Controller for NamespaceController {
     type Key = ObjectKey;
-    type Event = Change<Namespace>;
+    type Event = Event;
     type Plan = Plan;
 
     const NAME: &'static str = "namespaces";
     const PERIOD: Duration = Duration::from_secs(10);
 
-    fn watch(informers: &Informers) -> Events<Change<Namespace>> {
-        Events::from_iter([changes(informers, Scope::default(), |change| change)])
+    fn watch(informers: &Informers) -> Events<Event> {
+        Events::from_iter([changes(informers, Scope::default(), Event::Namespace)])
     }
 
-    fn observe(&mut self, change: Change<Namespace>, mark: Mark<'_, ObjectKey>) {
-        for update in self.terminating.take(change, terminating_uid) {
-            if self.terminating.get(&update.key).is_some() {
-                self.grace_deadlines
-                    .insert(update.key, Instant::now() + GRACE_PERIOD);
-            } else {
-                // Planning the key once more clears its back-off.
-                mark(update.key);
+    fn observe(&mut self, event: Event, mark: Mark<'_, ObjectKey>) {
+        match event {
+            Event::Namespace(change) => {
+                for update in self.terminating.take(change, terminating_uid) {
+                    self.recheck_delays.remove(&update.key);
+                    if self.terminating.get(&update.key).is_some() {
+                        self.deadlines.insert(update.key, Instant::now() + GRACE_PERIOD);
+                    } else {
+                        // Planning the key once more clears its back-off.
+                        mark(update.key);
+                    }
+                }
             }
+            Event::ContentRemains(key) if self.terminating.get(&key).is_some() => {
+                let delay = self.recheck_delays.entry(key.clone()).or_insert(RECHECK_FIRST);
+                self.deadlines.insert(key, Instant::now() + *delay);
+                *delay = RECHECK_MAX.min(*delay * 2);
+            }
+            Event::ContentRemains(_) => {}
         }
     }
 
@@ -86,23 +108,22 @@ impl Controller for NamespaceController {
         })
     }
 
-    async fn apply(plan: Plan, writer: &mut Writer<Change<Namespace>>) -> Result<(), kube::Error> {
-        apply::apply(&writer.client, &plan).await
+    async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
+        if apply::apply(&writer.client, &plan).await? == Progress::Waiting {
+            let key = ObjectKey::new("", plan.namespace);
+            writer.stored.push(Event::ContentRemains(key));
+        }
+        Ok(())
     }
 
-    /// Requeues the namespaces whose grace period has passed, because objects with finalizers may remain.
     fn tick(&mut self, now: Instant, mark: Mark<'_, ObjectKey>) {
-        self.grace_deadlines.retain(|_, end| *end > now);
-
-        for (key, _) in self.terminating.iter() {
-            if !self.grace_deadlines.contains_key(key) {
-                mark(key.clone());
-            }
+        for (key, _) in self.deadlines.extract_if(.., |_, deadline| *deadline <= now) {
+            mark(key);
         }
     }
 
     fn next_tick(&self) -> Option<Instant> {
-        self.grace_deadlines.values().min().copied()
+        self.deadlines.values().min().copied()
     }
 }
 
@@ -113,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_namespace_is_emptied_after_the_grace_period() {
+    fn a_namespace_is_emptied_after_the_grace_period_and_checked_while_content_remains() {
         let namespace = serde_json::json!({
             "metadata": {"name": "a", "uid": "u", "deletionTimestamp": "2026-01-01T00:00:00Z"},
             "spec": {"finalizers": [FINALIZER]},
@@ -123,12 +144,20 @@ mod tests {
         let mut marked = Vec::new();
         let before = Instant::now();
 
-        controller.observe(change, &mut |key| marked.push(key.name));
+        controller.observe(Event::Namespace(change), &mut |key| marked.push(key.name));
         controller.tick(before, &mut |key| marked.push(key.name));
         assert!(marked.is_empty());
 
         controller.tick(controller.next_tick().unwrap(), &mut |key| marked.push(key.name));
         assert_eq!(marked, ["a"]);
         assert_eq!(controller.next_tick(), None);
+
+        for attempts in 2..100 {
+            controller.observe(Event::ContentRemains(ObjectKey::new("", "a")), &mut |key| {
+                marked.push(key.name)
+            });
+            controller.tick(Instant::now() + RECHECK_MAX, &mut |key| marked.push(key.name));
+            assert_eq!(marked.len(), attempts);
+        }
     }
 }
