@@ -25,6 +25,7 @@ from .parts.loadbalancer import LoadBalancer
 from .parts.policy import Policy
 from .parts.proxy import Proxy
 from .parts.rules import Rules
+from .parts.scheduler import Scheduler
 from .parts.webhooks import Webhooks
 from .parts.workloads import Workloads
 from .programs import Failure, Programs, claim
@@ -33,7 +34,7 @@ PARTS: dict[str, Callable[[Both], Part]] = {
     part.name: part
     for part in (
         *(Api, Apply, Authorization, Custom, Cel, Rules, Admission, Webhooks),
-        *(Endpoints, Workloads, Life, LoadBalancer, Dns, Entries, Proxy, Policy),
+        *(Scheduler, Endpoints, Workloads, Life, LoadBalancer, Dns, Entries, Proxy, Policy),
     )
 }
 

@@ -6,7 +6,7 @@ import argparse
 # The proxies come last because they refuse what the other parts need.
 PARTS = (
     *("api", "apply", "authorization", "custom", "cel", "rules", "admission", "webhooks"),
-    *("endpoints", "workloads", "nodes", "loadbalancer", "dns", "entries", "proxy", "policy"),
+    *("scheduler", "endpoints", "workloads", "nodes", "loadbalancer", "dns", "entries", "proxy", "policy"),
 )
 # The parts of `test/run`, with their seconds. The lab tests contain much of `policy`, and `workloads` needs minutes.
 SHORT_SECONDS = {
@@ -18,6 +18,7 @@ SHORT_SECONDS = {
     "rules": 3,
     "admission": 4,
     "webhooks": 3,
+    "scheduler": 20,
     "endpoints": 10,
     "nodes": 40,
     "loadbalancer": 10,
@@ -33,6 +34,7 @@ SHORT_CASES = {
     "rules": range(3),
     "admission": (2, 3, 13, 16),
     "webhooks": range(5),
+    "scheduler": range(2),
     "nodes": range(4),
 }
 

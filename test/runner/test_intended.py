@@ -213,6 +213,12 @@ def connections():
         yield differs(subject, "answers", "no answer", "10.1.0.10")
 
 
+def placements():
+    yield only("node", "", "is feasible in svcnet only", "1 feasible<a>", "bound to b")
+    yield only("node", "", "is feasible in Kubernetes only", "1 feasible<a>", "on a: 1 Too many pods")
+    yield only("pending pod", "", "is not placed after a change", "1 feasible<a>", "pending")
+
+
 def policy_verdicts():
     yield only("connection", "", ALLOWED, "denied", "a to b, TCP 80")
     yield only("connection", "", "is denied by svcnet only", "allowed", "a to b, TCP 80")
@@ -228,6 +234,7 @@ WRONG = {
     "rules": rules,
     "admission": intercepted_requests,
     "webhooks": intercepted_requests,
+    "scheduler": placements,
     "endpoints": controlled_objects,
     "workloads": controlled_objects,
     "nodes": failed_nodes,

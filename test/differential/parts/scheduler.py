@@ -1,0 +1,168 @@
+"""The feasible nodes of random pods in random clusters: kube-scheduler beside svcnet's scheduler."""
+
+import time
+from collections import Counter
+
+from .. import nodes
+from ..both import Both
+from ..case import COMPARE, Case, Comparisons, Json, Step
+from ..client import Answer
+from ..difference import Difference, acceptance
+from ..pace import slowness
+from ..scheduling import cases
+from ..scheduling.draw import NAMESPACES, NODES
+from ..scheduling.pods import GATES
+from ..scheduling.probes import Probes, markers
+from ..scheduling.reference import Reference, feasible, rejections
+from ..scheduling.store import CLAIMS, VOLUMES, Refused, Store, polls, target_of
+
+ACCEPTED = Answer(200, {})
+# Seconds for svcnet to react to a change. Its periodic retry comes much later.
+REACTION = 10.0
+
+
+class Scheduler:
+    name = "scheduler"
+
+    def __init__(self, both: Both) -> None:
+        self.both = both
+        self.stores = [Store(side.client) for side in both.sides]
+        for side in both.sides:
+            store = Store(side.client)
+            # The common nodes, and what earlier parts have left.
+            for resource in ("pods", "nodes", CLAIMS, VOLUMES, "csinodes", "csistoragecapacities", "volumeattachments"):
+                for item in store.get(resource)["items"]:
+                    store.remove(resource, target_of(item["metadata"]))
+            for name in NAMESPACES:
+                store.create("namespaces", name, {})
+
+        self.reference = Reference(both.kubernetes)
+        self.probes = Probes(both.svcnet)
+
+    def close(self) -> None:
+        self.reference.close()
+        self.probes.close()
+        nodes.create(self.both)
+
+    def case(self, seed: str) -> Case:
+        return cases.case(seed)
+
+    def play(self, case: Case, counts: Counter[str]) -> Comparisons:
+        pods = []
+        try:
+            for step in (*case, COMPARE):
+                if step.action == cases.SCHEDULE:
+                    pods.append(step)
+                elif step == COMPARE:
+                    yield self.compare(pods, counts)
+                else:
+                    answers = [perform(store, step) for store in self.stores]
+                    counts["changes" if answers[0].accepted else "changes that Kubernetes refused"] += 1
+                    yield acceptance(step.action, *answers)
+        finally:
+            self.probes.clear()
+            for store in self.stores:
+                store.clear()
+
+    def compare(self, pods: list[Step], counts: Counter[str]) -> list[Difference]:
+        messages = self.reference.messages(pods)
+        for pod in pods:
+            message = messages.get(pod.target)
+            counts["pods that Kubernetes refused" if message is None else "sets of nodes"] += 1
+            counts["feasible nodes"] += len(feasible(message or ""))
+            counts.update(rejections(message or ""))
+
+        if missed := self.missed_change(messages, counts):
+            return missed
+        if not self.probe(pods, messages):
+            return []
+
+        # Both schedulers watch each kind separately, so they may have seen a pod before the last change.
+        counts["second attempts"] += 1
+        time.sleep(slowness())
+        return self.probe(pods, self.reference.messages(pods))
+
+    def probe(self, pods: list[Step], messages: dict[str, str]) -> list[Difference]:
+        """The first difference. Leaves the probes for infeasible nodes pending."""
+        expected = [(pod, feasible(messages[pod.target])) for pod in pods if pod.target in messages]
+
+        def differs(pod: Step, what: str, text: str) -> list[Difference]:
+            return [Difference("node", "", what, f"{pod.target}: {messages[pod.target]}", text)]
+
+        self.probes.clear()
+        try:
+            # One at a time, because a placed pod changes the cluster.
+            for pod, names in expected:
+                for name in sorted(names):
+                    outcome = self.probes.wait(self.probes.start(pod, frozenset([name])))
+                    self.probes.clear()
+                    if not outcome.is_placed:
+                        return differs(pod, "is feasible in Kubernetes only", f"on {name}: {outcome.text}")
+
+            # All at once, because svcnet reports an unschedulable pod only after some seconds.
+            for pod, names in expected:
+                if others := frozenset(NODES) - names:
+                    self.probes.start(pod, others)
+        except Refused as refused:
+            return acceptance("pending pod", ACCEPTED, refused.answer)
+
+        # The report for the last pod shows that the scheduler has also seen those that it must ignore.
+        outcomes = [(probe, self.probes.wait(probe)) for probe in reversed(self.probes.active)]
+        for probe, outcome in reversed(outcomes):
+            if outcome.is_placed:
+                return differs(probe.pod, "is feasible in svcnet only", outcome.text)
+        return []
+
+    def missed_change(self, messages: dict[str, str], counts: Counter[str]) -> list[Difference]:
+        """If pending probes of the last comparison fit now, svcnet must place one. That may block the others."""
+        unblocked = [probe for probe in self.probes.active if probe.nodes & feasible(messages[probe.pod.target])]
+        if not unblocked:
+            return []
+
+        counts["retries after a change"] += 1
+        for _ in polls(REACTION * slowness()):
+            outcomes = map(self.probes.outcome, self.probes.active)
+            if any(outcome and outcome.is_placed for outcome in outcomes):
+                return []
+
+        target = unblocked[0].pod.target
+        return [
+            Difference("pending pod", "", "is not placed after a change", f"{target}: {messages[target]}", "pending")
+        ]
+
+
+def perform(store: Store, step: Step) -> Answer:
+    try:
+        match step.action.split():
+            case ["create", "nodes"]:
+                create_node(store, step.target, step.body)
+            case ["create", "pods"]:
+                # A gate keeps both schedulers away from a nominated pod.
+                spec = step.body.get("spec", {})
+                gates = {} if "nodeName" in spec else {"schedulingGates": GATES}
+                store.create_pod(step.target, step.body | {"spec": spec | gates})
+            case ["create", resource]:
+                store.create(resource, step.target, step.body)
+            case ["patch", resource]:
+                store.patch(resource, step.target, step.body)
+            case ["report", resource]:
+                store.report(resource, step.target, step.body)
+            case ["terminate", resource]:
+                store.terminate(resource, step.target)
+            case ["remove", resource]:
+                store.remove(resource, step.target)
+            case _:
+                raise ValueError(step.action)
+    except Refused as refused:
+        return refused.answer
+    return ACCEPTED
+
+
+def create_node(store: Store, name: str, body: Json) -> None:
+    """Creates a ready node with a kubelet, however much of the body the shrinking has dropped."""
+    allocatable = nodes.CAPACITY | {"ephemeral-storage": "1Gi"} | body.get("status", {}).get("allocatable", {})
+    ready = {"type": "Ready", "status": "True"}
+    status = {"allocatable": allocatable | markers(name), "nodeInfo": nodes.INFO, "conditions": [ready]}
+    store.create("nodes", name, body | {"status": status})
+    # Admission has added the taint `not-ready`.
+    store.patch("nodes", name, {"spec": {"taints": body.get("spec", {}).get("taints")}})
