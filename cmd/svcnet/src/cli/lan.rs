@@ -43,7 +43,7 @@ pub(crate) struct ControllerFlags {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value = "false",
           default_missing_value = "true", hide_default_value = true, value_parser = str::parse::<bool>,
           action = clap::ArgAction::Set)]
-    disable_scheduler: bool,
+    pub(super) disable_scheduler: bool,
     /// Leave HorizontalPodAutoscalers to kube-controller-manager; set it on all servers
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value = "false",
           default_missing_value = "true", hide_default_value = true, value_parser = str::parse::<bool>,

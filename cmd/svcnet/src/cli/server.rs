@@ -188,6 +188,9 @@ async fn start(
     if args.features.disable_autoscaler {
         disabled.push("autoscaler");
     }
+    if args.features.disable_scheduler {
+        disabled.push("scheduler");
+    }
     let server = server.with_disabled(&disabled);
     let server = super::publisher::attach_to_server(server, &dirs.data_dir, &args.agent, sources)?;
 

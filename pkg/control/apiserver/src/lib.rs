@@ -320,7 +320,7 @@ impl ApiServer {
     }
 
     /// Lets upstream implementations run instead of these built-in components: `autoscaler`, `ingress`,
-    /// `loadbalancer` and `local-storage`. Other names are ignored.
+    /// `loadbalancer`, `local-storage` and `scheduler`. Other names are ignored.
     #[must_use]
     pub fn with_disabled(self, components: &[&str]) -> Self {
         let names = components.iter().map(ToString::to_string).collect();

@@ -440,7 +440,12 @@ impl Call {
         ) {
             let kind = info.kind.stored();
             if !self.server.registry.is_left_to_upstream(kind) {
-                warnings.extend(warnings::of(
+                let warnings_of = if self.server.registry.is_disabled("scheduler") {
+                    warnings::with_external_scheduler
+                } else {
+                    warnings::of
+                };
+                warnings.extend(warnings_of(
                     kind,
                     &info.subresource,
                     result.before.as_ref(),

@@ -234,6 +234,25 @@ spec:
 }
 
 #[tokio::test]
+async fn preemption_gets_no_warning_if_the_scheduler_is_disabled() {
+    const PRIORITY_CLASS: &str = "
+apiVersion: scheduling.k8s.io/v1
+kind: PriorityClass
+metadata: {name: high}
+value: 1000
+";
+    let create = ["create", "--dry-run=server", "-f-"];
+
+    let server = with_disabled(TestServer::start().await, &["scheduler"], async |server| {
+        assert_eq!(kubectl_warnings(server, &create, PRIORITY_CLASS).await, "");
+    })
+    .await;
+
+    let warnings = kubectl_warnings(&server, &create, PRIORITY_CLASS).await;
+    assert!(warnings.contains("does not preempt"), "{warnings}");
+}
+
+#[tokio::test]
 async fn the_storage_class_keeps_its_provisioner_and_returns_after_a_deletion() {
     let server = TestServer::start().await;
     assert_eq!(create_class(&server).await, 201);

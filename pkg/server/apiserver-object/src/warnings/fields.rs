@@ -1,50 +1,26 @@
 //! Warnings about single fields: a table with one row for each field.
 //!
-//! The warnings about addresses and networks are Kubernetes' own. Rows with `NoEffect` list the fields that
-//! svcnet stores and does not act on; `coverage.txt` points to the code for all others.
-
-use std::cell::LazyCell;
+//! The warnings about addresses and networks are Kubernetes' own. The other rows list the fields that svcnet
+//! stores and does not act on; `coverage.txt` points to the code for all others.
 
 use serde_json::Value;
-use svcnet_api::{FieldPath, Fields as _, Kind};
+use svcnet_api::ingress_class::{CONTROLLER_ENTRANCE, CONTROLLER_NGINX, CONTROLLER_SVCNET};
+use svcnet_api::read::volume::BUILT_IN_PROVISIONER;
+use svcnet_api::{Fields as _, Kind};
 
-use super::address::{of_address, of_network};
+use super::row::{Row, Rule, Subject, is_empty};
+use super::scheduling;
 use crate::Subresource;
-
-/// When a field gets a warning.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Rule {
-    /// An IP address in a form that Kubernetes will refuse.
-    Address,
-    /// Like `Address`, for the `ip` of an entry. As in Kubernetes, the warning refers to the entry.
-    EntryAddress,
-    /// A network in a form that Kubernetes will refuse, or with host bits.
-    Network,
-    /// Any non-empty value.
-    NoEffect(&'static str),
-}
-
-#[derive(Debug)]
-pub(super) struct Row {
-    pub(super) kind: &'static str,
-    /// `[]` after a name selects every item of the list.
-    pub(super) path: &'static str,
-    pub(super) rule: Rule,
-}
-
-impl Row {
-    const fn new(kind: &'static str, path: &'static str, rule: Rule) -> Self {
-        Self { kind, path, rule }
-    }
-
-    fn is_in_status(&self) -> bool {
-        self.path.starts_with("status.")
-    }
-}
 
 const NO_ELECTIONS: &str = "svcnet does not coordinate leader elections; this field has no effect";
 const NO_METRICS: &str =
     "svcnet does not scale by metrics; this field needs the autoscaler of kube-controller-manager";
+const NO_PREFERENCES: &str =
+    "svcnet's scheduler ignores this preference: make it a requirement, or run kube-scheduler";
+const NOT_ATTACHED: &str =
+    "svcnet attaches only CSI volumes, so a kubelet does not mount this one: use a CSI driver";
+const PLAIN_DIRECTORIES: &str = "the provisioner svcnet.io/local-path ignores this field";
+const NO_TLS_OPTIONS: &str = "svcnet does not support TLS options";
 pub(super) const REMOVED_IN_1_16: &str = "deprecated in v1.11, non-functional in v1.16+";
 pub(super) const REMOVED_IN_1_22: &str = "deprecated in v1.16, non-functional in v1.22+";
 pub(super) const REMOVED_IN_1_25: &str = "deprecated in v1.22, non-functional in v1.25+";
@@ -61,6 +37,14 @@ pub(super) static ROWS: &[Row] = &[
         "BGPPeer",
         "spec.disableMP",
         Rule::NoEffect("deprecated: only dualStackAddressFamily decides the address families"),
+    ),
+    Row::new(
+        "BGPPeer",
+        "spec.ebgpMultiHop",
+        Rule::NoEffectIf(
+            |_, value| *value == false,
+            "false has no effect: sessions can always cross routers",
+        ),
     ),
     Row::new("Service", "spec.clusterIPs[]", Rule::Address),
     Row::new("Service", "spec.externalIPs[]", Rule::Address),
@@ -129,10 +113,117 @@ pub(super) static ROWS: &[Row] = &[
              plugin",
         ),
     ),
+    Row::new(
+        "Pod",
+        "spec.volumes[].awsElasticBlockStore",
+        Rule::NoEffect(NOT_ATTACHED),
+    ),
+    Row::new("Pod", "spec.volumes[].azureDisk", Rule::NoEffect(NOT_ATTACHED)),
+    Row::new("Pod", "spec.volumes[].cinder", Rule::NoEffect(NOT_ATTACHED)),
+    Row::new("Pod", "spec.volumes[].fc", Rule::NoEffect(NOT_ATTACHED)),
+    Row::new(
+        "Pod",
+        "spec.volumes[].gcePersistentDisk",
+        Rule::NoEffect(NOT_ATTACHED),
+    ),
+    Row::new("Pod", "spec.volumes[].iscsi", Rule::NoEffect(NOT_ATTACHED)),
+    Row::new(
+        "Pod",
+        "spec.volumes[].vsphereVolume",
+        Rule::NoEffect(NOT_ATTACHED),
+    ),
+    Row::new(
+        "Pod",
+        "spec.volumes[].projected.sources[].clusterTrustBundle",
+        Rule::NoEffect("svcnet does not serve ClusterTrustBundles: use a ConfigMap"),
+    ),
+    Row::new(
+        "Pod",
+        "spec.affinity.nodeAffinity.preferredDuringSchedulingIgnoredDuringExecution[]",
+        Rule::NeedsKubeScheduler(scheduling::ignores_affinity, NO_PREFERENCES),
+    ),
+    Row::new(
+        "Pod",
+        "spec.affinity.podAffinity.preferredDuringSchedulingIgnoredDuringExecution[]",
+        Rule::NeedsKubeScheduler(scheduling::ignores_affinity, NO_PREFERENCES),
+    ),
+    Row::new(
+        "Pod",
+        "spec.affinity.podAntiAffinity.preferredDuringSchedulingIgnoredDuringExecution[]",
+        Rule::NeedsKubeScheduler(scheduling::ignores_anti_affinity, NO_PREFERENCES),
+    ),
+    Row::new(
+        "Pod",
+        "spec.topologySpreadConstraints[]",
+        Rule::NeedsKubeScheduler(scheduling::ignores_spread, NO_PREFERENCES),
+    ),
+    Row::new(
+        "Pod",
+        "spec.volumes[].ephemeral.volumeClaimTemplate.spec.storageClassName",
+        Rule::NoEffectIf(
+            is_empty_in_workload,
+            "in a workload, svcnet treats an empty name as the default class: name a class",
+        ),
+    ),
     Row::new("Pod", "spec.dnsConfig.nameservers[]", Rule::Address),
     Row::new("Pod", "spec.hostAliases[].ip", Rule::Address),
     Row::new("Pod", "status.podIPs[].ip", Rule::Address),
     Row::new("Pod", "status.hostIPs[].ip", Rule::Address),
+    Row::new(
+        "PriorityClass",
+        "preemptionPolicy",
+        Rule::NeedsKubeScheduler(
+            scheduling::expects_preemption,
+            "svcnet's scheduler does not preempt pods: that needs kube-scheduler",
+        ),
+    ),
+    Row::new(
+        "PersistentVolume",
+        "spec.awsElasticBlockStore",
+        Rule::NoEffect(NOT_ATTACHED),
+    ),
+    Row::new("PersistentVolume", "spec.azureDisk", Rule::NoEffect(NOT_ATTACHED)),
+    Row::new("PersistentVolume", "spec.cinder", Rule::NoEffect(NOT_ATTACHED)),
+    Row::new("PersistentVolume", "spec.fc", Rule::NoEffect(NOT_ATTACHED)),
+    Row::new(
+        "PersistentVolume",
+        "spec.gcePersistentDisk",
+        Rule::NoEffect(NOT_ATTACHED),
+    ),
+    Row::new("PersistentVolume", "spec.iscsi", Rule::NoEffect(NOT_ATTACHED)),
+    Row::new(
+        "PersistentVolume",
+        "spec.vsphereVolume",
+        Rule::NoEffect(NOT_ATTACHED),
+    ),
+    Row::new(
+        "PersistentVolume",
+        "spec.flocker",
+        Rule::NoEffect(REMOVED_IN_1_25),
+    ),
+    Row::new(
+        "PersistentVolume",
+        "spec.quobyte",
+        Rule::NoEffect(REMOVED_IN_1_25),
+    ),
+    Row::new(
+        "StorageClass",
+        "mountOptions",
+        Rule::NoEffectIf(is_for_built_in_provisioner, PLAIN_DIRECTORIES),
+    ),
+    Row::new(
+        "StorageClass",
+        "parameters",
+        Rule::NoEffectIf(is_for_built_in_provisioner, PLAIN_DIRECTORIES),
+    ),
+    Row::new(
+        "IngressClass",
+        "spec.parameters",
+        Rule::NoEffectIf(
+            is_for_built_in_ingress,
+            "the built-in ingress has no class parameters",
+        ),
+    ),
     Row::new("Lease", "spec.strategy", Rule::NoEffect(NO_ELECTIONS)),
     Row::new("Lease", "spec.preferredHolder", Rule::NoEffect(NO_ELECTIONS)),
     Row::new(
@@ -153,22 +244,22 @@ pub(super) static ROWS: &[Row] = &[
     Row::new(
         "ListenerSet",
         "spec.listeners[].tls.options",
-        Rule::NoEffect("svcnet does not support TLS options"),
+        Rule::NoEffect(NO_TLS_OPTIONS),
     ),
     Row::new(
         "Gateway",
         "spec.listeners[].tls.options",
-        Rule::NoEffect("svcnet does not support TLS options"),
+        Rule::NoEffect(NO_TLS_OPTIONS),
     ),
+    Row::new("BackendTLSPolicy", "spec.options", Rule::NoEffect(NO_TLS_OPTIONS)),
 ];
 
 /// The rows for a write of an object or subresource. A write of the object leaves its status alone.
 pub(super) fn rows(kind: &Kind, subresource: &Subresource) -> impl Iterator<Item = &'static Row> {
-    let name = kind.kind;
     let is_status_write = *subresource == Subresource::Status;
     let applies = is_status_write || subresource.is_none();
     ROWS.iter()
-        .filter(move |row| applies && row.kind == name && row.is_in_status() == is_status_write)
+        .filter(move |row| applies && row.is_in_status() == is_status_write && row.applies_to(kind))
 }
 
 /// The paths that the rows about a status read, each up to its first list.
@@ -178,87 +269,18 @@ pub(super) fn status_paths() -> impl Iterator<Item = &'static str> {
         .filter_map(|row| row.path.split("[]").next())
 }
 
-/// Whether a write can cause a row's warning. For fields without effect, only the write that sets the field
-/// does.
-pub(super) fn is_triggered(
-    Row { path, rule, .. }: &Row,
-    old: &LazyCell<Option<Value>, impl FnOnce() -> Option<Value>>,
-    new: &Value,
-) -> bool {
-    if !matches!(rule, Rule::NoEffect(_)) {
-        return true;
-    }
-
-    let new = values_at(new, path);
-    !new.is_empty() && old.as_ref().is_none_or(|old| values_at(old, path) != new)
+/// Controllers remove empty strings from templates. Keeping one would replace the pods of stored workloads.
+fn is_empty_in_workload(pod: Subject<'_>, value: &Value) -> bool {
+    value.as_str() == Some("") && !matches!(pod.kind.kind, "Pod" | "PodTemplate")
 }
 
-fn values_at(object: &Value, path: &str) -> Vec<Value> {
-    let mut values = Vec::new();
-    visit(object, path, &FieldPath::default(), &mut |_, value| {
-        values.push(value.clone());
-    });
-    values
+fn is_for_built_in_provisioner(class: Subject<'_>, value: &Value) -> bool {
+    !is_empty(value) && class.object.text("provisioner") == BUILT_IN_PROVISIONER
 }
 
-/// The warnings of one row about an object.
-pub(super) fn warnings(Row { path, rule, .. }: &Row, object: &Value) -> Vec<String> {
-    let mut found = Vec::new();
-    visit(object, path, &FieldPath::default(), &mut |field_path, value| {
-        let text = value.as_str().unwrap_or_default();
-        let warning = match rule {
-            Rule::Address => of_address(field_path, text),
-            Rule::EntryAddress => of_address(field_path, value.text("ip")),
-            Rule::Network => {
-                // kube-apiserver accepts white space around source ranges (pkg/apis/core/validation).
-                found.extend(of_network(field_path, text.trim()));
-                return;
-            }
-            // There is one warning, however many items have the field.
-            Rule::NoEffect(message) if found.is_empty() && !is_empty(value) => {
-                Some(format!("{field_path}: {message}"))
-            }
-            Rule::NoEffect(_) => None,
-        };
-
-        if let Some(warning) = warning {
-            found.push(warning);
-        }
-    });
-    found
-}
-
-/// Whether a value is what Go clients send for an unset field.
-fn is_empty(value: &Value) -> bool {
-    match value {
-        Value::Null | Value::Bool(false) => true,
-        Value::Bool(true) => false,
-        Value::Number(number) => number.as_f64() == Some(0.0),
-        Value::String(text) => text.is_empty(),
-        Value::Array(items) => items.is_empty(),
-        Value::Object(fields) => fields.is_empty(),
-    }
-}
-
-/// Calls `visitor` with the path and value of each field at `path`.
-fn visit(value: &Value, path: &str, field_path: &FieldPath, visitor: &mut dyn FnMut(&FieldPath, &Value)) {
-    if path.is_empty() {
-        visitor(field_path, value);
-        return;
-    }
-
-    let (name, rest) = path.split_once('.').unwrap_or((path, ""));
-    let (name, is_list) = name.strip_suffix("[]").map_or((name, false), |name| (name, true));
-    let Some(value) = value.get(name) else { return };
-    let field_path = field_path.child(name);
-
-    if is_list {
-        for (index, item) in value.as_array().into_iter().flatten().enumerate() {
-            visit(item, rest, &field_path.index(index), visitor);
-        }
-    } else {
-        visit(value, rest, &field_path, visitor);
-    }
+fn is_for_built_in_ingress(class: Subject<'_>, value: &Value) -> bool {
+    let controller = class.object["spec"].text("controller");
+    !is_empty(value) && [CONTROLLER_ENTRANCE, CONTROLLER_NGINX, CONTROLLER_SVCNET].contains(&controller)
 }
 
 #[cfg(test)]
@@ -269,8 +291,10 @@ mod tests {
     use super::*;
 
     fn warnings_of(version: &str, kind: &str, object: &Value) -> Vec<String> {
-        let rows = rows(registry::by_kind(version, kind).unwrap(), &Subresource::None);
-        rows.flat_map(|row| warnings(row, object)).collect()
+        let kind = registry::by_kind(version, kind).unwrap();
+        rows(kind, &Subresource::None)
+            .flat_map(|row| row.warnings(kind, || None, object))
+            .collect()
     }
 
     fn flocker_volume(name: &str) -> Value {
@@ -290,6 +314,38 @@ mod tests {
             warnings_of("coordination.k8s.io/v1", "Lease", &lease),
             [format!("spec.strategy: {NO_ELECTIONS}")]
         );
+    }
+
+    #[test]
+    fn classes_get_warnings_only_if_svcnet_implements_them() {
+        let mut class =
+            json!({"provisioner": BUILT_IN_PROVISIONER, "parameters": {"a": "b"}, "mountOptions": []});
+        assert_eq!(
+            warnings_of("storage.k8s.io/v1", "StorageClass", &class),
+            [format!("parameters: {PLAIN_DIRECTORIES}")]
+        );
+        class["provisioner"] = json!("csi.example.com");
+        assert!(warnings_of("storage.k8s.io/v1", "StorageClass", &class).is_empty());
+
+        for (controller, count) in [(CONTROLLER_NGINX, 1), ("example.com/ingress", 0)] {
+            let class = json!({"spec": {"controller": controller, "parameters": {"name": "a"}}});
+            assert_eq!(
+                warnings_of("networking.k8s.io/v1", "IngressClass", &class).len(),
+                count
+            );
+        }
+    }
+
+    #[test]
+    fn an_empty_class_name_gets_a_warning_only_in_workloads() {
+        for (name, count) in [("", 1), ("fast", 0)] {
+            let claim = json!({"spec": {"storageClassName": name}});
+            let pod = json!({"spec": {"volumes": [{"ephemeral": {"volumeClaimTemplate": claim}}]}});
+            let job = json!({"spec": {"template": pod}});
+
+            assert!(warnings_of("v1", "Pod", &pod).is_empty());
+            assert_eq!(warnings_of("batch/v1", "Job", &job).len(), count);
+        }
     }
 
     #[test]

@@ -42,11 +42,13 @@ impl Registry {
     /// Whether svcnet's controller for a kind is disabled, so that warnings about its limits do not apply.
     pub(crate) fn is_left_to_upstream(&self, kind: &Kind) -> bool {
         let is_autoscaler = kind.group == "autoscaling" && kind.plural == "horizontalpodautoscalers";
-        is_autoscaler
-            && self
-                .disabled
-                .get()
-                .is_some_and(|disabled| disabled.iter().any(|name| name == "autoscaler"))
+        is_autoscaler && self.is_disabled("autoscaler")
+    }
+
+    pub(crate) fn is_disabled(&self, component: &str) -> bool {
+        self.disabled
+            .get()
+            .is_some_and(|disabled| disabled.iter().any(|name| name == component))
     }
 }
 
