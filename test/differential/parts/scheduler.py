@@ -1,4 +1,8 @@
-"""The feasible nodes of random pods in random clusters: kube-scheduler beside svcnet's scheduler."""
+"""The feasible nodes of random pods in random clusters: kube-scheduler beside svcnet's scheduler.
+
+Both watch kube-apiserver. There svcnet's scheduler can run without its other controllers, which would evict pods, and
+bind and detach volumes.
+"""
 
 import time
 from collections import Counter
@@ -9,12 +13,12 @@ from ..case import COMPARE, Case, Comparisons, Json, Step
 from ..client import Answer
 from ..difference import Difference, acceptance
 from ..pace import slowness
-from ..scheduling import cases
+from ..scheduling import admitted, cases
 from ..scheduling.draw import NAMESPACES, NODES
 from ..scheduling.pods import GATES
 from ..scheduling.probes import Probes, markers
-from ..scheduling.reference import Reference, feasible, rejections
-from ..scheduling.store import CLAIMS, VOLUMES, Refused, Store, polls, target_of
+from ..scheduling.reference import Reference, feasible, for_kube_scheduler, rejections
+from ..scheduling.store import CLAIMS, VOLUMES, Refused, Store, path, polls, target_of
 
 ACCEPTED = Answer(200, {})
 # Seconds for svcnet to react to a change. Its periodic retry comes much later.
@@ -26,18 +30,17 @@ class Scheduler:
 
     def __init__(self, both: Both) -> None:
         self.both = both
-        self.stores = [Store(side.client) for side in both.sides]
-        for side in both.sides:
-            store = Store(side.client)
-            # The common nodes, and what earlier parts have left.
-            for resource in ("pods", "nodes", CLAIMS, VOLUMES, "csinodes", "csistoragecapacities", "volumeattachments"):
-                for item in store.get(resource)["items"]:
-                    store.remove(resource, target_of(item["metadata"]))
-            for name in NAMESPACES:
-                store.create("namespaces", name, {})
+        self.store = Store(both.kubernetes.client)
+        self.svcnet_store = Store(both.svcnet.client)
+        # The common nodes, and what earlier parts have left.
+        for resource in ("pods", "nodes", CLAIMS, VOLUMES, "csinodes", "csistoragecapacities", "volumeattachments"):
+            for item in self.store.get(resource)["items"]:
+                self.store.remove(resource, target_of(item["metadata"]))
+        for name in NAMESPACES:
+            both.ask("POST", path("namespaces"), {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})
 
         self.reference = Reference(both.kubernetes)
-        self.probes = Probes(both.svcnet)
+        self.probes = Probes(both.kubernetes)
 
     def close(self) -> None:
         self.reference.close()
@@ -56,29 +59,41 @@ class Scheduler:
                 elif step == COMPARE:
                     yield self.compare(pods, counts)
                 else:
-                    answers = [perform(store, step) for store in self.stores]
-                    counts["changes" if answers[0].accepted else "changes that Kubernetes refused"] += 1
-                    yield acceptance(step.action, *answers)
+                    answer = perform(self.store, step)
+                    counts["changes" if answer.accepted else "changes that Kubernetes refused"] += 1
+                    if step.action.endswith(admitted.CLASSES):
+                        yield acceptance(step.action, answer, perform(self.svcnet_store, step))
+
+            for pod in pods:
+                yield admitted.compare(self.both, pod)
         finally:
             self.probes.clear()
-            for store in self.stores:
-                store.clear()
+            self.store.clear()
+            self.svcnet_store.clear()
 
     def compare(self, pods: list[Step], counts: Counter[str]) -> list[Difference]:
         messages = self.reference.messages(pods)
+        if missed := self.missed_change(messages):
+            return missed
+
+        has_retried = self.probes.is_any_placed()
+        self.probes.clear()
+        if has_retried:
+            counts["placements after a change"] += 1
+            messages = self.reference.messages(pods)
+
         for pod in pods:
             message = messages.get(pod.target)
             counts["pods that Kubernetes refused" if message is None else "sets of nodes"] += 1
             counts["feasible nodes"] += len(feasible(message or ""))
             counts.update(rejections(message or ""))
 
-        if missed := self.missed_change(messages, counts):
-            return missed
         if not self.probe(pods, messages):
             return []
 
         # Both schedulers watch each kind separately, so they may have seen a pod before the last change.
         counts["second attempts"] += 1
+        self.probes.clear()
         time.sleep(slowness())
         return self.probe(pods, self.reference.messages(pods))
 
@@ -89,22 +104,18 @@ class Scheduler:
         def differs(pod: Step, what: str, text: str) -> list[Difference]:
             return [Difference("node", "", what, f"{pod.target}: {messages[pod.target]}", text)]
 
-        self.probes.clear()
-        try:
-            # One at a time, because a placed pod changes the cluster.
-            for pod, names in expected:
-                for name in sorted(names):
-                    outcome = self.probes.wait(self.probes.start(pod, frozenset([name])))
-                    self.probes.clear()
-                    if not outcome.is_placed:
-                        return differs(pod, "is feasible in Kubernetes only", f"on {name}: {outcome.text}")
+        # One at a time, because a placed pod changes the cluster.
+        for pod, names in expected:
+            for name in sorted(names):
+                outcome = self.probes.wait(self.probes.start(pod, frozenset([name])))
+                self.probes.clear()
+                if not outcome.is_placed:
+                    return differs(pod, "is feasible in Kubernetes only", f"on {name}: {outcome.text}")
 
-            # All at once, because svcnet reports an unschedulable pod only after some seconds.
-            for pod, names in expected:
-                if others := frozenset(NODES) - names:
-                    self.probes.start(pod, others)
-        except Refused as refused:
-            return acceptance("pending pod", ACCEPTED, refused.answer)
+        # All at once, because svcnet reports an unschedulable pod only after some seconds.
+        for pod, names in expected:
+            if others := frozenset(NODES) - names:
+                self.probes.start(pod, others)
 
         # The report for the last pod shows that the scheduler has also seen those that it must ignore.
         outcomes = [(probe, self.probes.wait(probe)) for probe in reversed(self.probes.active)]
@@ -113,16 +124,14 @@ class Scheduler:
                 return differs(probe.pod, "is feasible in svcnet only", outcome.text)
         return []
 
-    def missed_change(self, messages: dict[str, str], counts: Counter[str]) -> list[Difference]:
+    def missed_change(self, messages: dict[str, str]) -> list[Difference]:
         """If pending probes of the last comparison fit now, svcnet must place one. That may block the others."""
         unblocked = [probe for probe in self.probes.active if probe.nodes & feasible(messages[probe.pod.target])]
         if not unblocked:
             return []
 
-        counts["retries after a change"] += 1
         for _ in polls(REACTION * slowness()):
-            outcomes = map(self.probes.outcome, self.probes.active)
-            if any(outcome and outcome.is_placed for outcome in outcomes):
+            if self.probes.is_any_placed():
                 return []
 
         target = unblocked[0].pod.target
@@ -137,10 +146,10 @@ def perform(store: Store, step: Step) -> Answer:
             case ["create", "nodes"]:
                 create_node(store, step.target, step.body)
             case ["create", "pods"]:
-                # A gate keeps both schedulers away from a nominated pod.
+                # Without a gate, kube-scheduler would try a nominated pod and withdraw its nomination.
                 spec = step.body.get("spec", {})
                 gates = {} if "nodeName" in spec else {"schedulingGates": GATES}
-                store.create_pod(step.target, step.body | {"spec": spec | gates})
+                store.create_pod(step.target, for_kube_scheduler(step.body | {"spec": spec | gates}))
             case ["create", resource]:
                 store.create(resource, step.target, step.body)
             case ["patch", resource]:

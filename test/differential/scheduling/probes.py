@@ -10,11 +10,12 @@ from dataclasses import dataclass
 from itertools import combinations, count
 
 from ..case import Step
+from ..kubernetes import NAMESPACE, Kubernetes
 from ..programs import Failure
-from ..svcnet import NAMESPACE, RANGES, Svcnet
+from ..svcnet import RANGES
 from .draw import NODES, hostname
 from .storage import SELECTED_NODE
-from .store import CLAIMS, VOLUMES, Store, is_ignored, polls, scheduled_condition, target_of
+from .store import CLAIMS, DEFAULT_SCHEDULER, VOLUMES, Store, is_ignored, polls, scheduled_condition, target_of
 
 PROGRAM = "svcnet-scheduler"
 
@@ -43,24 +44,21 @@ class Outcome:
 
 
 class Probes:
-    def __init__(self, svcnet: Svcnet) -> None:
-        self.programs = svcnet.programs
-        self.store = Store(svcnet.client)
+    def __init__(self, kubernetes: Kubernetes) -> None:
+        self.programs = kubernetes.programs
+        self.store = Store(kubernetes.client)
         self.numbers = count()
         self.active: list[Probe] = []
 
-        files = svcnet.files / "scheduler"
+        files = kubernetes.files / PROGRAM
         flags = (
-            *("--only", "scheduler", "--kubeconfig", str(svcnet.kubeconfig), "--config", "/dev/null", *RANGES),
+            *("--only", "scheduler", "--kubeconfig", str(kubernetes.kubeconfig), "--config", "/dev/null", *RANGES),
             *("--data-dir", f"{files}/data", "--run-dir", f"{files}/run", "--metrics-bind-address", "127.0.0.1:7304"),
         )
         self.programs.start(PROGRAM, NAMESPACE, self.programs.svcnet, "controller", *flags)
 
     def close(self) -> None:
-        # After SIGTERM it releases its Lease, for which the controllers of the next part would wait.
-        process = self.programs.running.pop(PROGRAM)
-        process.terminate()
-        process.wait()
+        self.programs.stop(PROGRAM)
 
     def start(self, pod: Step, nodes: frozenset[str]) -> Probe:
         probe = Probe(f"{pod.target}-probe-{next(self.numbers)}", pod, nodes)
@@ -78,6 +76,9 @@ class Probes:
                 return outcome
         raise Failure(f"{PROGRAM} has not decided on {probe.pod}:\n{self.programs.tail(PROGRAM)}")
 
+    def is_any_placed(self) -> bool:
+        return any(outcome and outcome.is_placed for outcome in map(self.outcome, self.active))
+
     def outcome(self, probe: Probe) -> Outcome | None:
         pod = self.store.get("pods", probe.target)
         if node := pod["spec"].get("nodeName"):
@@ -93,7 +94,7 @@ class Probes:
                 return Outcome(True, f"reserved {volume}")
 
         condition = scheduled_condition(pod)
-        if is_ignored(pod) or condition.get("reason") == "Unschedulable":
+        if is_ignored(pod, DEFAULT_SCHEDULER) or condition.get("reason") == "Unschedulable":
             return Outcome(False, condition.get("message", "ignored"))
         return None
 

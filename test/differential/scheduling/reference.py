@@ -1,4 +1,4 @@
-"""The nodes that kube-scheduler finds feasible for an unchanged pod.
+"""The nodes that kube-scheduler finds feasible for a pod.
 
 kube-scheduler passes the nodes that are left after all filters to an extender. This one rejects each with its name as
 the reason. So the pod's condition lists them, and no pod is ever bound.
@@ -15,7 +15,7 @@ from ..case import Json, Step
 from ..kubernetes import NAMESPACE, Kubernetes
 from ..namespaces import inside
 from ..programs import Failure
-from .store import Refused, Store, is_ignored, polls, scheduled_condition
+from .store import DEFAULT_SCHEDULER, Refused, Store, is_ignored, polls, scheduled_condition
 
 PROGRAM = "kube-scheduler"
 FEASIBLE = re.compile(r"feasible<(.+?)>")
@@ -55,7 +55,9 @@ def configuration(kubeconfig: str, port: int) -> Json:
         "leaderElection": {"leaderElect": False},
         "podMaxBackoffSeconds": 1,
         # Preemption would delete the existing pods.
-        "profiles": [{"plugins": {"multiPoint": {"disabled": [{"name": "DefaultPreemption"}]}}}],
+        "profiles": [
+            {"schedulerName": PROGRAM, "plugins": {"multiPoint": {"disabled": [{"name": "DefaultPreemption"}]}}}
+        ],
         "extenders": [
             {
                 "urlPrefix": f"http://127.0.0.1:{port}",
@@ -65,6 +67,14 @@ def configuration(kubeconfig: str, port: int) -> Json:
             }
         ],
     }
+
+
+def for_kube_scheduler(pod: Json) -> Json:
+    """Hands a pod of the default scheduler, which is svcnet's, to kube-scheduler."""
+    spec = pod.get("spec", {})
+    if spec.get("schedulerName", DEFAULT_SCHEDULER) != DEFAULT_SCHEDULER:
+        return pod
+    return pod | {"spec": spec | {"schedulerName": PROGRAM}}
 
 
 def feasible(message: str) -> frozenset[str]:
@@ -99,7 +109,7 @@ class Reference:
         created = []
         for pod in pods:
             try:
-                self.store.create_pod(pod.target + suffix, pod.body)
+                self.store.create_pod(pod.target + suffix, for_kube_scheduler(pod.body))
             except Refused:
                 continue
             created.append(pod.target)
@@ -116,6 +126,6 @@ class Reference:
             message: str = condition.get("message", "")
             # The pod's own claims are created after it.
             lacks_claim = f"{pod['metadata']['name']}-own" in message
-            if is_ignored(pod) or (condition.get("reason") == "Unschedulable" and not lacks_claim):
+            if is_ignored(pod, PROGRAM) or (condition.get("reason") == "Unschedulable" and not lacks_claim):
                 return message
         raise Failure(f"{PROGRAM} has not decided on {target}: {condition}\n{self.programs.tail(PROGRAM)}")

@@ -8,6 +8,7 @@ from ..case import Json
 from ..client import MERGE, Answer, Client
 from ..programs import TIMEOUT
 
+DEFAULT_SCHEDULER = "default-scheduler"
 STORAGE = "storage.k8s.io/v1"
 CLAIMS = "persistentvolumeclaims"
 VOLUMES = "persistentvolumes"
@@ -64,9 +65,9 @@ def scheduled_condition(pod: Json) -> Json:
     return next((condition for condition in conditions if condition["type"] == "PodScheduled"), {})
 
 
-def is_ignored(pod: Json) -> bool:
-    """Whether the default scheduler must not touch this stored pod."""
-    return bool(pod["spec"].get("schedulingGates")) or pod["spec"]["schedulerName"] != "default-scheduler"
+def is_ignored(pod: Json, scheduler: str) -> bool:
+    """Whether a scheduler must not touch this stored pod."""
+    return bool(pod["spec"].get("schedulingGates")) or pod["spec"]["schedulerName"] != scheduler
 
 
 class Store:
