@@ -46,6 +46,12 @@ impl<'a> Node<'a> {
         !self.0.properties.is_empty()
     }
 
+    /// Whether `required` or `minProperties` rules out an empty object.
+    pub fn requires_entries(self) -> bool {
+        let min = self.0.constraints().properties.min;
+        !self.0.required.is_empty() || min.is_some_and(|min| min > 0)
+    }
+
     /// The values of a map.
     pub fn additional_properties(self) -> Option<Self> {
         self.0.values().map(Self)

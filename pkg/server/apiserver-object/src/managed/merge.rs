@@ -4,11 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde_json::{Map, Value};
-use svcnet_api::schema::Type;
 
 use super::path::PathElement;
 use super::set::Set;
-use super::shape::{ListType, Shape};
+use super::shape::Shape;
 use super::walk::{MergeType, element_of, entries, index_items, items, merge_type};
 
 /// The difference between two objects. Each field is in at most one set.
@@ -347,36 +346,5 @@ pub(crate) fn remove(object: &Value, removed: &Set, schema: Option<Shape>) -> Va
                 Value::Array(kept)
             }
         }
-    }
-}
-
-/// Restores the maps and lists of a custom resource that are still applied, but that [`remove`] has replaced
-/// by an invalid null. Kubernetes rejects such an object (structured-merge-diff, issue 305).
-pub(crate) fn restore_emptied(pruned: &mut Value, applied: &Value, schema: Option<Shape>) {
-    let Some(shape @ Shape::Custom { node, .. }) = schema else {
-        return;
-    };
-    let rejects_null = shape.type_() != Type::Any && !node.is_nullable() && node.default_value().is_none();
-
-    match (&mut *pruned, applied) {
-        (Value::Null, Value::Object(_) | Value::Array(_)) if rejects_null => *pruned = applied.clone(),
-        (Value::Object(fields), Value::Object(applied)) => {
-            for (name, applied) in applied {
-                if let Some(field) = fields.get_mut(name) {
-                    restore_emptied(field, applied, shape.child(name));
-                }
-            }
-        }
-        (Value::Array(list), Value::Array(applied)) if shape.list_type() == ListType::Map => {
-            let applied = index_items(schema, applied);
-            for item in list {
-                if let Ok(element) = element_of(schema, item)
-                    && let Some([applied]) = applied.get(&element).map(Vec::as_slice)
-                {
-                    restore_emptied(item, applied, shape.items());
-                }
-            }
-        }
-        _ => {}
     }
 }

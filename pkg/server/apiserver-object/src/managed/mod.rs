@@ -15,6 +15,7 @@
 
 mod children;
 mod conflicts;
+mod emptied;
 mod last_applied;
 mod merge;
 mod mutation;

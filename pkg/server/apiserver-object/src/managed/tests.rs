@@ -30,7 +30,7 @@ impl Owner {
 }
 
 impl Object {
-    fn new(api_version: &str, kind: &str) -> Self {
+    pub(super) fn new(api_version: &str, kind: &str) -> Self {
         Self {
             kind: by_kind(api_version, kind).unwrap(),
             stored: None,

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::merge::{Comparison, compare, merge, remove, restore_emptied};
+use super::emptied::{restore_applied, restore_owned};
+use super::merge::{Comparison, compare, merge, remove};
 use super::owners::{Conflict, ManagedFieldsEntry, Manager, Owners};
 use super::set::Set;
 use super::shape::Shape;
@@ -109,7 +110,10 @@ impl Updater<'_> {
         let new = match last {
             Some(last) if !last.fields.is_empty() => {
                 let mut pruned = self.prune(merged, &owners, &last);
-                restore_emptied(&mut pruned, applied, self.schema);
+                restore_applied(&mut pruned, applied, self.schema);
+                for (other, entry) in owners.entries.iter().filter(|(other, _)| *other != manager) {
+                    restore_owned(&mut pruned, live, &entry.fields, other.operation, self.schema);
+                }
                 pruned
             }
             _ => merged,
