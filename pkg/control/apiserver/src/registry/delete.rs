@@ -40,7 +40,7 @@ static NODE_FIELDS: LazyLock<Projection> =
 #[derive(Debug, Clone, Default)]
 pub(crate) struct DeleteOptions {
     pub(crate) grace_period_seconds: Option<i64>,
-    pub(crate) propagation: Propagation,
+    pub(crate) propagation: Option<Propagation>,
     /// Preconditions; empty if there are none.
     pub(crate) uid: String,
     pub(crate) revision: String,
@@ -278,22 +278,23 @@ impl Registry {
             now,
         );
 
-        // These only add finalizers, so an object that is removed below is still as it was stored.
+        // The first deletion sets the timestamp, so only a later one can leave the object unchanged.
         let is_first = !object::is_terminating(&stored.object);
+        let old = (!is_first).then(|| stored.object.clone());
+
+        // A later deletion can change the policy, and so end a foreground deletion that is stuck.
+        if let Some(propagation) = options.propagation
+            && grace != GracePeriod::Pending
+        {
+            propagation.mark(&mut stored.object);
+        }
         if is_first {
-            options.propagation.mark(&mut stored.object);
             rules::add_cleanup_finalizer(kind, &mut stored.object);
         }
         if grace == GracePeriod::Elapsed && !object::has_finalizers(&stored.object, kind.finalize) {
             return self.remove(request, attempt, stored).await;
         }
 
-        // The first deletion sets the timestamp, so only a later one can leave the object unchanged.
-        let old = if is_first {
-            None
-        } else {
-            Some(stored.object.clone())
-        };
         let new = mark_for_deletion(stored.object, kind, &grace, now);
         let object = if request.dry_run || old.is_some_and(|old| old == new) {
             new.to_string().into()

@@ -333,3 +333,45 @@ async fn duplicate_owners_cause_a_warning() {
 
     server.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_later_deletion_ends_a_foreground_deletion_that_is_stuck() {
+    let server = TestServer::start().await;
+    for (name, policy) in [("a", "Background"), ("b", "Orphan")] {
+        let uid = create_config_map(&server, name, &[], &[]).await;
+        let dependent = format!("of-{name}");
+        create_config_map(
+            &server,
+            &dependent,
+            &[owner(name, &uid, true)],
+            &["example.com/hold"],
+        )
+        .await;
+        delete(&server, name, "Foreground").await;
+
+        server.delete(&format!("{MAPS}/{name}")).await;
+        assert!(is_terminating(&server, name).await);
+
+        delete(&server, name, policy).await;
+        wait_until(policy, async || get(&server, name).await.is_none()).await;
+    }
+
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_orphan_finalizer_protects_dependents_from_every_policy() {
+    let server = TestServer::start().await;
+    for (name, policy) in [("a", "Background"), ("b", "Foreground")] {
+        let uid = create_config_map(&server, name, &[], &["orphan"]).await;
+        let dependent = format!("of-{name}");
+        create_config_map(&server, &dependent, &[owner(name, &uid, true)], &[]).await;
+
+        delete(&server, name, policy).await;
+        wait_until(policy, async || get(&server, name).await.is_none()).await;
+        let orphan = get(&server, &dependent).await.unwrap();
+        assert_eq!(orphan["metadata"].get("ownerReferences"), None, "{orphan}");
+    }
+
+    server.stop().await;
+}

@@ -8,7 +8,6 @@ use svcnet_api::{ApiError, Kind, Reason};
 use super::aggregated::AggregatedKind;
 use super::index::{Id, Resource};
 use super::plan::{MissingOwner, Operation, Plan};
-use super::propagation::Propagation;
 use crate::object::{self, Verb, meta_text};
 use crate::registry::{DeleteOptions, Registry, WriteRequest};
 
@@ -66,7 +65,7 @@ async fn apply_stored(
     let Operation::Delete {
         uid,
         revision,
-        in_foreground,
+        propagation,
     } = operation
     else {
         let request = WriteRequest::internal(Verb::Patch, kind, &key.namespace, &key.name);
@@ -77,11 +76,7 @@ async fn apply_stored(
     };
 
     let options = DeleteOptions {
-        propagation: if *in_foreground {
-            Propagation::Foreground
-        } else {
-            Propagation::Background
-        },
+        propagation: Some(*propagation),
         uid: uid.clone(),
         revision: revision.clone(),
         ..DeleteOptions::default()
@@ -106,13 +101,13 @@ async fn apply_aggregated(
     if let Operation::Delete {
         uid,
         revision,
-        in_foreground,
+        propagation,
     } = operation
     {
         let options = json!({
             "apiVersion": "v1",
             "kind": "DeleteOptions",
-            "propagationPolicy": if *in_foreground { "Foreground" } else { "Background" },
+            "propagationPolicy": propagation,
             "preconditions": {"uid": uid, "resourceVersion": revision},
         });
         kind.backend

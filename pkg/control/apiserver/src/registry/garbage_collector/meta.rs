@@ -74,7 +74,11 @@ impl Meta {
 
     /// Whether the object is being deleted and has this finalizer.
     pub(super) fn is_finalizing(&self, finalizer: &str) -> bool {
-        self.terminating && self.finalizers.iter().any(|f| f == finalizer)
+        self.terminating && self.has_finalizer(finalizer)
+    }
+
+    pub(super) fn has_finalizer(&self, finalizer: &str) -> bool {
+        self.finalizers.iter().any(|f| f == finalizer)
     }
 
     /// Whether the object is being deleted and has a finalizer of the garbage collector.

@@ -8,6 +8,7 @@ use svcnet_api::types::ObjectKey;
 use super::aggregated::AggregatedKind;
 use super::index::{Id, Index, Resource};
 use super::meta::{FOREGROUND, Meta, ORPHAN, Reference};
+use super::propagation::Propagation;
 use crate::object;
 use crate::registry::Registry;
 
@@ -24,7 +25,7 @@ pub(super) enum Operation {
     Delete {
         uid: String,
         revision: String,
-        in_foreground: bool,
+        propagation: Propagation,
     },
     /// Removes the references to the owners with these uids.
     RemoveOwners(Vec<String>),
@@ -109,10 +110,17 @@ fn plan_dependent(registry: &Registry, index: &Index, meta: Meta) -> Option<Plan
         Operation::RemoveOwners(dangling)
     } else {
         let in_foreground = is_awaited && index.dependents(&meta.uid).next().is_some();
+        let propagation = if meta.has_finalizer(ORPHAN) {
+            Propagation::Orphan
+        } else if in_foreground || meta.has_finalizer(FOREGROUND) {
+            Propagation::Foreground
+        } else {
+            Propagation::Background
+        };
         Operation::Delete {
             uid: meta.uid,
             revision: meta.revision,
-            in_foreground,
+            propagation,
         }
     };
     Some(Plan { operation, missing })

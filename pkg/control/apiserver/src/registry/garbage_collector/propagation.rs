@@ -1,23 +1,23 @@
 //! The `propagationPolicy` of a deletion.
 
-use serde_json::{Value, json};
-use svcnet_api::{ApiError, FieldError, FieldPath};
+use serde::Serialize;
+use serde_json::Value;
+use svcnet_api::{ApiError, FieldError, FieldPath, Fields as _};
 
 use super::meta::{FOREGROUND, ORPHAN};
 use crate::object;
 
 /// What a deletion does to the object's dependents.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub(crate) enum Propagation {
-    #[default]
     Background,
     Foreground,
     Orphan,
 }
 
 impl Propagation {
-    /// Reads the policy out of `metav1.DeleteOptions`.
-    pub(crate) fn of(options: &Value) -> Result<Self, ApiError> {
+    /// Reads the policy out of `metav1.DeleteOptions`. Without one, the object's finalizers decide.
+    pub(crate) fn of(options: &Value) -> Result<Option<Self>, ApiError> {
         let orphans = options["orphanDependents"].as_bool();
         let policy = options["propagationPolicy"].as_str();
 
@@ -27,9 +27,10 @@ impl Propagation {
                 let error = FieldError::invalid(FieldPath::new("propagationPolicy"), policy, detail);
                 Err(object::invalid_options("DeleteOptions", &[error]))
             }
-            (None, Some(true)) | (Some("Orphan"), _) => Ok(Self::Orphan),
-            (None, _) | (Some("Background"), _) => Ok(Self::Background),
-            (Some("Foreground"), _) => Ok(Self::Foreground),
+            (None, Some(true)) | (Some("Orphan"), _) => Ok(Some(Self::Orphan)),
+            (None, None) => Ok(None),
+            (None, Some(false)) | (Some("Background"), _) => Ok(Some(Self::Background)),
+            (Some("Foreground"), _) => Ok(Some(Self::Foreground)),
             (Some(other), _) => {
                 let supported = ["Foreground", "Background", "Orphan", "nil"];
                 let path = FieldPath::new("propagationPolicy");
@@ -39,19 +40,26 @@ impl Propagation {
         }
     }
 
-    /// Adds the policy's finalizer to an object that is about to be deleted.
+    /// Gives an object that is being deleted the policy's finalizer, in place of an earlier policy's. Unlike in
+    /// Kubernetes, `orphan` is never replaced: kubectl sends `Background` by default, which would delete the
+    /// dependents that the finalizer protects.
     pub(crate) fn mark(self, object: &mut Value) {
-        let finalizer = match self {
-            Self::Background => return,
-            Self::Foreground => FOREGROUND,
-            Self::Orphan => ORPHAN,
+        let desired = match self {
+            Self::Background => None,
+            Self::Foreground => Some(FOREGROUND),
+            Self::Orphan => Some(ORPHAN),
         };
 
-        let list = &mut object["metadata"]["finalizers"];
-        match list.as_array_mut() {
-            Some(list) if list.iter().any(|f| f == finalizer) => {}
-            Some(list) => list.push(finalizer.into()),
-            None => *list = json!([finalizer]),
+        let mut finalizers = object["metadata"].list("finalizers").to_vec();
+        let observed = [ORPHAN, FOREGROUND]
+            .into_iter()
+            .find(|name| finalizers.iter().any(|finalizer| finalizer == name));
+        if observed == desired || observed == Some(ORPHAN) {
+            return;
         }
+
+        finalizers.retain(|finalizer| finalizer != FOREGROUND);
+        finalizers.extend(desired.map(Value::from));
+        object["metadata"]["finalizers"] = finalizers.into();
     }
 }
