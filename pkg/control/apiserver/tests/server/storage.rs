@@ -279,10 +279,11 @@ async fn lowering_a_request_does_not_free_the_quota_that_an_expansion_has_alloca
     assert_eq!(patch(&server, &path, request("6Gi")).await.code, 403);
     assert_eq!(patch(&server, &path, request("5Gi")).await.code, 200);
 
-    for (size, expected) in [("6Gi", 403), ("5Gi", 200)] {
+    // As in Kubernetes 1.36, a status may exceed the quota.
+    for size in ["6Gi", "5Gi"] {
         let allocated = json!({"status": {"allocatedResources": {"storage": size}}});
         let code = patch(&server, &format!("{path}/status"), allocated).await.code;
-        assert_eq!(code, expected, "{size}");
+        assert_eq!(code, 200, "{size}");
     }
 
     assert_eq!(patch(&server, &path, request("2Gi")).await.code, 200);

@@ -89,7 +89,10 @@ impl Registry {
                 let why = format!("failed quota: {}: {why}", meta_text(quota, "name"));
                 return Err(ApiError::forbidden(kind, &request.name, &why));
             }
-            if let Some(why) = describe_excess(quota, &increase.requested, &used) {
+            // A status reports what a driver has done already, so it is charged but never refused.
+            if request.subresource != Subresource::Status
+                && let Some(why) = describe_excess(quota, &increase.requested, &used)
+            {
                 return Err(ApiError::forbidden(kind, &request.name, &why));
             }
 
