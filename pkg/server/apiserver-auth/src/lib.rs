@@ -28,7 +28,7 @@ pub use identity::{
     Account, CONTROLLER_USER, CertificateSubject, GROUP_CONTROLLERS, Issue, NODE_PREFIX, Role, TokenInfo,
     User, account_user, from_certificate, is_reserved_group,
 };
-pub use node::{IngressSecrets, has_identity};
+pub use node::{IngressSecrets, has_identity, refers_to_secrets};
 pub use revoked::Revocation;
 pub use signing_key::SigningKey;
 pub use token_subjects::TokenSubjects;

@@ -10,7 +10,8 @@ use super::interception::Chain;
 use super::update::{bump_generation, changes_generation, prepare, set_namespace};
 use super::{
     Registry, WriteRequest, certificates, default_class, default_tolerations, limit_range, namespace,
-    priority, replaced, rules, runtime_class, service_account, storage, topology_labels,
+    node_taint, pod_scheduling, priority, replaced, rules, runtime_class, service_account, storage,
+    topology_labels,
 };
 use crate::budget::{WRITE_COPIES, too_many_requests};
 use crate::object::{self, Subresource, managed, meta_text, scale, size};
@@ -107,6 +108,12 @@ impl Registry {
         if old.is_none() {
             namespace::add_finalizer(request.kind, &mut new);
         }
+        if old.is_none() && request.kind.is_pod() {
+            pod_scheduling::report_gates(&mut new);
+            if pod_scheduling::merge_label_keys(&mut new) {
+                self.check_growth(request.kind, old, &new)?;
+            }
+        }
 
         if is_edited && old.is_some_and(|old| changes_generation(request, old, &new)) {
             bump_generation(&mut new);
@@ -170,6 +177,7 @@ impl Registry {
         }
         if old.is_none() {
             default_class::set(self, request.kind, new);
+            node_taint::set(request.kind, new);
             service_account::set(self, request, new)?;
             runtime_class::set(self, request, new)?;
         }

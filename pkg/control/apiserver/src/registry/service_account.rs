@@ -1,13 +1,16 @@
 //! The ServiceAccount of a new Pod, whose token the kubelet puts into the containers (kube-apiserver's
 //! admission plugin `ServiceAccount`).
 
+use anyhow::ensure;
 use serde_json::{Value, json};
 use svcnet_api::registry::by_resource;
 use svcnet_api::wellknown::{ANNOTATION_MIRROR, ANNOTATION_NOT_FOR_KUBELETS};
 use svcnet_api::{ApiError, Fields as _};
 
+use super::mountable_secrets::MountableSecrets;
 use super::{Registry, WriteRequest};
-use crate::object::{self, generated_name};
+use crate::auth::refers_to_secrets;
+use crate::object::{self, Subresource, generated_name};
 
 /// The account that every namespace has.
 pub(crate) const DEFAULT: &str = "default";
@@ -22,9 +25,6 @@ pub(super) fn set(registry: &Registry, request: &WriteRequest, new: &mut Value) 
     if !request.kind.is_pod() {
         return Ok(());
     }
-    let Some(accounts) = by_resource("", "v1", "serviceaccounts") else {
-        return Ok(());
-    };
 
     let annotations = &new["metadata"]["annotations"];
     let is_already_running = request.user.node().is_some()
@@ -34,20 +34,8 @@ pub(super) fn set(registry: &Registry, request: &WriteRequest, new: &mut Value) 
         return Ok(());
     }
 
-    let namespace = &request.namespace;
     let name = new["spec"].text("serviceAccountName").to_string();
-
-    let account = match registry.get(accounts, namespace, &name) {
-        Some(entry) => object::parse(&entry)?,
-        // The default account is created shortly after its namespace.
-        None if name == DEFAULT => Value::Null,
-        None => {
-            let why = format!(
-                "error looking up service account {namespace}/{name}: serviceaccount \"{name}\" not found"
-            );
-            return Err(ApiError::forbidden(request.kind, &request.name, &why));
-        }
-    };
+    let account = find(registry, request, &name)?;
 
     let spec = &mut new["spec"];
     // The deprecated name of the field. It also records this admission, without which the pod gets no token
@@ -64,6 +52,73 @@ pub(super) fn set(registry: &Registry, request: &WriteRequest, new: &mut Value) 
         mount(spec);
     }
     Ok(())
+}
+
+/// Checks the Secrets and the account that a new Pod or its ephemeral containers refer to.
+pub(super) fn check(
+    registry: &Registry,
+    request: &WriteRequest,
+    old: Option<&Value>,
+    new: &Value,
+) -> Result<(), ApiError> {
+    let adds_containers = old.is_none() || request.subresource == Subresource::EphemeralContainers;
+    // NodeRestriction allows a node's pods no references. One that a policy adds must not stop the ingress.
+    if !request.kind.is_pod() || !adds_containers || request.user.node().is_some() {
+        return Ok(());
+    }
+
+    let spec = &new["spec"];
+    let forbidden = |why: anyhow::Error| ApiError::forbidden(request.kind, &request.name, &why.to_string());
+    if old.is_none() && new["metadata"]["annotations"].has(ANNOTATION_MIRROR) {
+        return check_mirror(spec).map_err(forbidden);
+    }
+
+    // A pod that is not for kubelets is checked too, because its annotation can be removed later.
+    let name = match spec.text("serviceAccountName") {
+        "" => DEFAULT,
+        name => name,
+    };
+    let account = find(registry, request, name)?;
+    match (MountableSecrets::of(&account), old) {
+        (Some(secrets), None) => secrets.check_new(spec).map_err(forbidden),
+        (Some(secrets), Some(_)) => secrets.check_ephemeral(spec).map_err(forbidden),
+        (None, _) => Ok(()),
+    }
+}
+
+fn check_mirror(spec: &Value) -> anyhow::Result<()> {
+    ensure!(
+        spec.text("serviceAccountName").is_empty(),
+        "a mirror pod may not reference service accounts"
+    );
+    ensure!(!refers_to_secrets(spec), "a mirror pod may not reference secrets");
+
+    let has_token = spec
+        .list("volumes")
+        .iter()
+        .flat_map(|volume| volume["projected"].list("sources"))
+        .any(|source| source.has("serviceAccountToken"));
+    ensure!(
+        !has_token,
+        "a mirror pod may not use ServiceAccountToken volume projections"
+    );
+    Ok(())
+}
+
+/// The account of a pod. Null stands for the default account, which is created shortly after its namespace.
+fn find(registry: &Registry, request: &WriteRequest, name: &str) -> Result<Value, ApiError> {
+    let namespace = &request.namespace;
+    let accounts = by_resource("", "v1", "serviceaccounts");
+    match accounts.and_then(|kind| registry.get(kind, namespace, name)) {
+        Some(entry) => object::parse(&entry),
+        None if name == DEFAULT => Ok(Value::Null),
+        None => {
+            let why = format!(
+                "error looking up service account {namespace}/{name}: serviceaccount \"{name}\" not found"
+            );
+            Err(ApiError::forbidden(request.kind, &request.name, &why))
+        }
+    }
 }
 
 /// Mounts the token into all containers that mount nothing else there.

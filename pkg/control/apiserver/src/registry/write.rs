@@ -12,7 +12,7 @@ use super::mutation::NameSource;
 use super::update::prepare;
 use super::{
     Outcome, Registry, WriteRequest, WriteResult, certificates, delete, interception, limit_range,
-    pod_security, priority, resize, runtime_class, storage,
+    pod_security, priority, resize, runtime_class, service_account, storage,
 };
 use crate::object::{self, Subresource, managed, scale, size};
 
@@ -232,6 +232,7 @@ impl Registry {
             return Ok(());
         }
 
+        service_account::check(self, request, old, new)?;
         runtime_class::check(self, request, old, new)?;
         limit_range::check(self, request, old, new)?;
         resize::check(self, request, old, new)?;

@@ -1,4 +1,4 @@
-//! The built-in admission plugins: Pod Security, RuntimeClass and DefaultStorageClass.
+//! The built-in admission plugins: Pod Security, RuntimeClass, DefaultStorageClass and TaintNodesByCondition.
 
 use std::sync::Arc;
 
@@ -268,6 +268,63 @@ async fn a_claim_without_a_class_gets_the_default_class() {
         assert_eq!(class_of_claim(&server, json!("")).await, "");
         server.delete(&format!("{classes}/{name}")).await;
     }
+
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_new_node_is_tainted_unless_an_agent_registers_it() {
+    let server = TestServer::start().await;
+    let own = json!({"key": "edge", "effect": "NoSchedule"});
+    let not_ready = json!({"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"});
+
+    for (name, version, given, expected) in [
+        ("kubelet", "v1.36.0", &own, json!([own, not_ready])),
+        ("tainted", "", &not_ready, json!([not_ready])),
+        ("agent", "v1.36.0+svcnet", &own, json!([own])),
+    ] {
+        let node = json!({
+            "metadata": {"name": name},
+            "spec": {"taints": [given]},
+            "status": {"nodeInfo": {"kubeletVersion": version}},
+        });
+        let created = server.post("/api/v1/nodes", &node).await.assert_code(201);
+        assert_eq!(created["spec"]["taints"], expected, "{name}");
+    }
+
+    let patch = json!({"spec": {"taints": [own]}});
+    let patched = send(&server, Method::PATCH, "/api/v1/nodes/kubelet", patch).await;
+    assert_eq!(patched.body["spec"]["taints"], json!([own]));
+
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_new_pod_reports_its_gates_and_has_its_label_keys_merged() {
+    let server = TestServer::start().await;
+    let spread = json!({
+        "maxSkew": 1,
+        "topologyKey": "zone",
+        "whenUnsatisfiable": "DoNotSchedule",
+        "labelSelector": {},
+        "matchLabelKeys": ["hash"],
+    });
+    let spec = json!({"schedulingGates": [{"name": "queue"}], "topologySpreadConstraints": [spread]});
+    let mut gated = pod("p", spec);
+    gated["metadata"]["labels"] = json!({"hash": "1"});
+    let pods = "/api/v1/namespaces/default/pods";
+    let created = server.post(pods, &gated).await.assert_code(201);
+    assert_eq!(created["status"]["conditions"][0]["reason"], "SchedulingGated");
+
+    let patch = json!({"metadata": {"labels": {"hash": "2"}}, "spec": {"nodeSelector": {"zone": "a"}}});
+    let patched = send(&server, Method::PATCH, &format!("{pods}/p"), patch)
+        .await
+        .body;
+    assert_eq!(
+        patched["spec"]["topologySpreadConstraints"][0]["labelSelector"],
+        json!({"matchExpressions": [{"key": "hash", "operator": "In", "values": ["1"]}]}),
+        "{patched}"
+    );
 
     server.stop().await;
 }

@@ -8,6 +8,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests remove their own directories")]
 
 mod access;
+mod account_secrets;
 mod actor;
 mod admission;
 mod agents;

@@ -269,7 +269,9 @@ fn node(cidr: &str, ready: &str) -> Value {
 
 async fn create_cluster_objects(cluster: &Cluster) {
     create(cluster, "Node", "bare", json!({})).await;
-    create(cluster, "Node", "silent", node("10.244.1.0/24", "True")).await;
+    // The controllers cannot remove the taint of a new Node, because their writes are refused.
+    let silent = create(cluster, "Node", "silent", node("10.244.1.0/24", "True")).await;
+    send(cluster, Method::PATCH, &silent, json!({"spec": {"taints": null}})).await;
 
     let mut down = node("10.244.2.0/24", "Unknown");
     down["status"]["conditions"][0]["reason"] = json!("NodeStatusUnknown");

@@ -27,7 +27,7 @@ use svcnet_apiserver_object::{Subresource, Verb};
 use svcnet_store::{Entry, Key, Range, Store};
 
 pub(crate) use self::pod::MARKERS;
-pub use self::pod::has_identity;
+pub use self::pod::{has_identity, refers_to_secrets};
 pub(super) use self::restriction::restrict;
 pub(super) use self::token::restrict_token;
 use self::used::UsedObjects;

@@ -34,6 +34,11 @@ pub fn has_identity(pod: &Value) -> bool {
         && !MARKERS.iter().any(|marker| annotations(pod).has(marker))
 }
 
+/// Whether the spec of a pod names a Secret in any of its fields.
+pub fn refers_to_secrets(spec: &Value) -> bool {
+    !references::secrets(spec).is_empty() || !references::volume_secrets(spec).is_empty()
+}
+
 fn annotations(pod: &Value) -> &Value {
     &pod["metadata"]["annotations"]
 }
@@ -106,7 +111,7 @@ fn referenced_resource(spec: &Value) -> Option<&'static str> {
     if !spec.text("serviceAccountName").is_empty() || !spec.text("serviceAccount").is_empty() {
         return Some("serviceaccounts");
     }
-    if !references::secrets(spec).is_empty() || !references::volume_secrets(spec).is_empty() {
+    if refers_to_secrets(spec) {
         return Some("secrets");
     }
     if !references::config_maps(spec).is_empty() {
