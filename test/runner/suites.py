@@ -39,6 +39,16 @@ SUITES = (
     tests("conformance", "test/conformance/run", 90, "SVCNET_CONFORMANCE_"),
     tests("runtimes", "test/runtimes/run", 45),
     script("differential", f"test/differential/run {DIFFERENTIAL_MINUTES}", 60, settings=("SVCNET_DIFFERENTIAL_",)),
+    # Their cases are slow, so a share of that run covers too few.
+    *(
+        script(
+            f"differential-{part}",
+            f"test/differential/run {DIFFERENTIAL_MINUTES} {part}",
+            60,
+            settings=("SVCNET_DIFFERENTIAL_",),
+        )
+        for part in ("scheduler", "nodes")
+    ),
     *(
         script(f"kubernetes-{family}", f"test/kubernetes/run --family {family}", 60, "containerd", "runc")
         for family in ("ipv4", "ipv6", "dual")

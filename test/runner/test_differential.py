@@ -3,6 +3,7 @@
 import os
 import subprocess
 import tempfile
+import threading
 import unittest
 from pathlib import Path
 from unittest import mock
@@ -11,6 +12,7 @@ from differential import budget, engine
 from differential.case import Step
 from differential.difference import Difference
 from differential.intended import Table
+from differential.programs import claim
 from differential.retries import Retries
 
 ROOT = Path(__file__).resolve().parent.parent.parent
@@ -58,6 +60,33 @@ class Budget(unittest.TestCase):
 
     def test_a_stall_does_not_hide_a_later_difference_of_its_sort(self):
         self.assertRegex(failures(Fake(racy=[1], wrong=[5]))[0], "fake: svcnet differs")
+
+
+class Paired(Fake):
+    """A case finishes only while another one is running."""
+
+    width = 2
+    barrier = threading.Barrier(width, timeout=60)
+
+    def play(self, case, counts):
+        self.barrier.wait()
+        counts[case[0].target] += 1
+        yield []
+
+
+class Concurrency(unittest.TestCase):
+    def test_cases_overlap_and_each_is_played_once(self):
+        result = engine.run(Paired(), 60, 1, range(6), Table())
+        self.assertEqual(result.counts, dict.fromkeys("012345", 1))
+
+    def test_a_difference_in_a_concurrent_case_fails_the_run(self):
+        part = Fake(wrong=[9])
+        part.width = 4
+        self.assertRegex(failures(part)[0], "fake: svcnet differs")
+
+    def test_each_run_has_its_own_logs(self):
+        logs = Path(self.enterContext(tempfile.TemporaryDirectory()), "logs")
+        self.assertEqual([claim(logs).name for _ in range(3)], ["logs", "logs-2", "logs-3"])
 
 
 class PendingRetries(unittest.TestCase):

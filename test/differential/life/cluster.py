@@ -3,7 +3,7 @@
 import time
 from collections import Counter
 from collections.abc import Sequence
-from itertools import count
+from dataclasses import replace
 
 from .. import nodes
 from ..case import Json
@@ -13,6 +13,9 @@ from . import taints, view
 from .cache import CASE, KINDS, Cache, Objects, path
 from .kubelet import GRACE_PERIOD, HEARTBEAT, Kubelet
 from .stories import FAILING, STEADY, WORKLOADS
+
+# A Job's further pods run on the steady node. Each failure doubles its back-off, which is 40 s after the third.
+JOB_FAILURES_MAX = 3
 
 
 class Stall(Exception):
@@ -27,7 +30,8 @@ class Cluster:
         self.caches = caches
         self.clients = [cache.connect() for cache in caches]
         self.kubelets = {node: Kubelet(f"{name}-{node}", name) for node in (*FAILING, STEADY)}
-        self.numbers = count(1)
+        self.bound: Counter[str] = Counter()
+        """The number of pods that each workload has had."""
         self.differences: list[Difference] = []
         """Between the answers to requests."""
         self.written: list[dict[tuple[str, str], int]] = [{}, {}]
@@ -55,10 +59,10 @@ class Cluster:
         self.differences += acceptance(subject, *answers)
         return answers
 
-    def ask_pod(self, pods: Sequence[Json], method: str, suffix: str, body: Json) -> None:
+    def ask_pod(self, pods: Sequence[Json], method: str, suffix: str, bodies: Sequence[Json]) -> None:
         """Sends the request for a pod, which has another name on each side."""
         answers = []
-        for side, pod in enumerate(pods):
+        for side, (pod, body) in enumerate(zip(pods, bodies, strict=True)):
             name = pod["metadata"]["name"]
             named = body and body | {"metadata": body.get("metadata", {}) | {"name": name}}
             answers.append(self.send(side, method, f"{path('Pod', self.name)}/{name}{suffix}", named))
@@ -121,17 +125,24 @@ class Cluster:
             return False
 
         node = min(feasible, key=lambda name: (load[app, name], name))
+        if app == "job" and self.bound[app] >= JOB_FAILURES_MAX:
+            node = self.kubelets[STEADY].name
+        self.bound[app] += 1
         load[app, node] += 1
-        metadata = {"annotations": {view.NUMBER: str(next(self.numbers))}}
+        metadata = {"annotations": {view.NUMBER: str(self.bound.total())}}
         binding = {"apiVersion": "v1", "kind": "Binding", "metadata": metadata, "target": {"name": node}}
-        self.ask_pod(pods, "POST", "/binding", binding)
+        self.ask_pod(pods, "POST", "/binding", [binding] * 2)
         return True
 
     def sync(self, pods: Sequence[Json], kubelet: Kubelet) -> bool:
         if status := kubelet.pod_status(pods[0]):
-            self.ask_pod(pods, "PATCH", "/status", {"status": status})
+            reference = status
+            if status["phase"] == "Failed" and kubelet.clock_offset > 0:
+                # Kubernetes would add the offset to a Job's back-off. svcnet must act as if the clock were right.
+                reference = replace(kubelet, clock_offset=0).pod_status(pods[0])
+            self.ask_pod(pods, "PATCH", "/status", [{"status": reference}, {"status": status}])
         elif pods[0]["metadata"].get("deletionGracePeriodSeconds"):
-            self.ask_pod(pods, "DELETE", "?gracePeriodSeconds=0", None)
+            self.ask_pod(pods, "DELETE", "?gracePeriodSeconds=0", [None] * 2)
         else:
             return False
         return True

@@ -1,4 +1,4 @@
-"""What the kubelet of one node would write. Both sides get the same values, dated by the node's own clock."""
+"""What the kubelet of one node would write, dated by the node's own clock."""
 
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
@@ -12,6 +12,8 @@ from .cache import CASE
 HEARTBEAT = 2
 LEASE_DURATION = 8
 GRACE_PERIOD = 10
+
+HEALTHY = {"Ready": "True"} | dict.fromkeys(taints.PROBLEMS, "False")
 
 
 @dataclass
@@ -84,6 +86,3 @@ class Kubelet:
         container = {"name": "c", "image": "i", "imageID": "", "ready": is_ready, "restartCount": 0, "state": state}
         conditions = [condition | {"type": name} for name in ("ContainersReady", "Ready")]
         return {"conditions": conditions, "containerStatuses": [container]}
-
-
-HEALTHY = {"Ready": "True"} | dict.fromkeys(taints.PROBLEMS, "False")

@@ -27,6 +27,8 @@ def pending(objects: Objects, kubelets: Iterable[Kubelet]) -> Iterator[str]:
                 yield f"the deletion of pod {name}"
         elif not is_observed(kind, item):
             yield f"the status of {kind} {name}"
+        elif kind == "Job" and is_backing_off(item):
+            yield f"a replacement pod of Job {name}"
 
 
 def has_current_taints(node: Json) -> bool:
@@ -54,3 +56,9 @@ def is_observed(kind: str, item: Json) -> bool:
     if kind == "Job":
         return "startTime" in status and not status.get("uncountedTerminatedPods")
     return status.get("observedGeneration") == item["metadata"]["generation"]
+
+
+def is_backing_off(job: Json) -> bool:
+    spec, status = job["spec"], job["status"]
+    awaited = status.get("terminating", 0) if spec["podReplacementPolicy"] == "Failed" else 0
+    return not status.get("conditions") and status.get("active", 0) + awaited < spec["parallelism"]

@@ -110,7 +110,8 @@ def evict(cluster: Cluster, node: str) -> None:
     for name, pod in reference.items():
         is_drained = pod["spec"].get("nodeName") == node and not view.pinned_node(pod)
         if is_drained and not view.is_terminating(pod) and name in svcnet:
-            cluster.ask_pod((pod, svcnet[name]), "POST", "/eviction", {"apiVersion": "policy/v1", "kind": "Eviction"})
+            eviction = {"apiVersion": "policy/v1", "kind": "Eviction"}
+            cluster.ask_pod((pod, svcnet[name]), "POST", "/eviction", [eviction] * 2)
             return
 
 

@@ -92,10 +92,10 @@ def workload(random: Random, kind: str) -> Json:
             spec["podManagementPolicy"] = random.choice(("OrderedReady", "Parallel"))
         case "DaemonSet":
             # With a lower limit, Kubernetes chooses the nodes in the order of a Go map.
-            spec["updateStrategy"] = {"rollingUpdate": {"maxUnavailable": "100%"}}
+            spec["updateStrategy"] = {"rollingUpdate": {"maxUnavailable": len(FAILING) + 1}}
             pod["hostNetwork"] = random.random() < 0.3
         case "Job":
-            spec |= {"parallelism": 2, "completions": 2, "backoffLimit": random.choice((0, 6))}
+            spec |= {"parallelism": 2, "completions": 2, "backoffLimit": random.choice((0, 1, 6))}
             spec["completionMode"] = random.choice(("Indexed", "NonIndexed"))
             ignore = {"rules": [{"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget"}]}]}
             spec |= random.choice(({}, {"podReplacementPolicy": "Failed"}, {"podFailurePolicy": ignore}))
@@ -114,10 +114,11 @@ def on_a(*actions: str) -> list[Step]:
     return [Step(action, "a") for action in actions]
 
 
+DISK_FULL = Step("report", "a", {"DiskPressure": "True"})
 # The first cases of every seed. Each waits for at most one grace period, so that they suit a short run.
 BASIC = (
     basic(("Deployment", "DaemonSet"), [], *on_a("power off", "renew the Lease of", "reboot", "recover")),
-    basic(("StatefulSet", "ReplicaSet"), tolerating(0), *on_a("disconnect", "recover")),
+    basic(("StatefulSet", "ReplicaSet"), tolerating(0), DISK_FULL, *on_a("disconnect", "recover")),
     basic(("ReplicationController",), [], *on_a("post only the status of", "cordon", "evict a pod of", "uncordon")),
-    basic(("Job", "Pod"), [], Step("report", "a", {"DiskPressure": "True"}), *on_a("power off", "recover")),
+    basic(("Job", "Pod"), [], *on_a("reboot", "recover")),
 )
