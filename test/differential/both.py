@@ -35,6 +35,8 @@ class Both:
         self.started: set[str] = set()
         programs.until("kube-apiserver", "kube-apiserver is ready", self.kubernetes.is_ready)
         programs.until("svcnet-apiserver", "svcnet's API server is ready", self.svcnet.is_ready)
+        for name in ("default", "kube-node-lease"):
+            self.create_namespace(name)
 
     def ask(self, method: str, path: str, body: Any = None, content_type: str = JSON) -> tuple[Answer, Answer]:
         """The answers of kube-apiserver and of svcnet."""
@@ -42,6 +44,10 @@ class Both:
             self.kubernetes.client.ask(method, path, body, content_type),
             self.svcnet.client.ask(method, path, body, content_type),
         )
+
+    def create_namespace(self, name: str) -> None:
+        for side in self.sides:
+            create_namespace(side.client, name)
 
     def need(self, *roles: str) -> None:
         """Starts `controllers`, `proxy` or `dns` on both sides unless they run."""
@@ -63,6 +69,13 @@ class Both:
         for side, program in zip(self.sides, ("kube-controller-manager", "svcnet-controller"), strict=True):
             self.programs.until(program, f"{program} writes slices", partial(has_items, side.client, slices))
         self.ask("DELETE", f"{services}/{name}")
+
+
+def create_namespace(client: Client, name: str) -> None:
+    """Also creates the account that pods need, because Kubernetes' controller for it does not run."""
+    client.ask("POST", "/api/v1/namespaces", {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})
+    account = {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}}
+    client.ask("POST", f"/api/v1/namespaces/{name}/serviceaccounts", account)
 
 
 def has_items(client: Client, path: str) -> bool:

@@ -18,7 +18,7 @@ class Namespace:
         self.name = name
         self.path = f"/api/v1/namespaces/{name}"
         self.slices = f"/apis/discovery.k8s.io/v1/namespaces/{name}/endpointslices"
-        both.ask("POST", "/api/v1/namespaces", {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})
+        both.create_namespace(name)
 
     def do(self, step: Step, counts: Counter[str]) -> list[Difference]:
         """A difference if only one side accepts the step."""

@@ -88,7 +88,6 @@ class Kubernetes:
             "--service-account-issuer=https://kubernetes.default.svc",
             f"--service-account-key-file={public}",
             f"--service-account-signing-key-file={key}",
-            "--disable-admission-plugins=ServiceAccount",
             "--allow-privileged=true",
             FEATURE_GATES,
         )

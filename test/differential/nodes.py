@@ -33,7 +33,7 @@ def create(both: Both) -> None:
         ready = {"type": "Ready", "status": "True", "reason": "Test", "message": ""}
         status = {"allocatable": CAPACITY, "capacity": CAPACITY, "conditions": [ready], "addresses": addresses, "nodeInfo": INFO}
         both.ask("PATCH", f"/api/v1/nodes/{name}/status", {"status": status}, MERGE)
-    both.ask("POST", "/api/v1/namespaces", {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "kube-node-lease"}})
+
     now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
     for name in NAMES:
         both.ask("POST", LEASES, lease(name, LEASE_DURATION, now))

@@ -83,12 +83,8 @@ def cluster(random: Random, catalog: Catalog) -> list[Step]:
     def create(key: str, name: str, content: dict[str, Json]) -> Step:
         return catalog[key].write(ADMIN, "create", NAMESPACE, name, merged(CONTENTS[key], content))
 
-    # kube-apiserver would add this taint, and svcnet would not.
-    taints = [{"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"}]
     labels = {"labels": {random.choice(NODE_LABELS): "a"}}
-    steps = [
-        create("nodes", name, {"metadata": labels, "spec": {"taints": taints}}) for name in (OWN, OTHER) if random.random() < 0.9
-    ]
+    steps = [create("nodes", name, {"metadata": labels}) for name in (OWN, OTHER) if random.random() < 0.9]
     steps += [create(key, NAMES[0], {}) for key in ("secrets", "configmaps")]
 
     claim = random.choice(NAMES)

@@ -1,6 +1,7 @@
 """Carries out the steps of `stories`."""
 
 from .. import nodes
+from ..both import create_namespace
 from ..case import Json, Step
 from ..difference import fields
 from ..programs import Failure
@@ -15,8 +16,8 @@ HOLD = {"post only the status of": GRACE_PERIOD + HEARTBEAT, "renew the Lease of
 
 
 def set_up(cluster: Cluster) -> None:
-    namespace = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": cluster.name}}
-    cluster.ask("Namespace, create", "POST", "/api/v1/namespaces", namespace)
+    for client in cluster.clients:
+        create_namespace(client, cluster.name)
     create(cluster, "Service", {"spec": {"selector": {CASE: cluster.name}, "ports": [{"port": 80}]}})
     for kubelet in cluster.kubelets.values():
         register(cluster, kubelet)

@@ -40,7 +40,7 @@ class Proxy:
     def __init__(self, both: Both) -> None:
         self.both = both
         both.need("proxy")
-        both.ask("POST", "/api/v1/namespaces", {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "proxy"}})
+        both.create_namespace("proxy")
         served = {"pods": node.PODS, "client": (node.CLIENT,), "node": (node.NODE_IPS,)}
         for side in both.sides:
             for place, addresses in served.items():

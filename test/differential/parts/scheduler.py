@@ -18,7 +18,7 @@ from ..scheduling.draw import NAMESPACES, NODES
 from ..scheduling.pods import GATES
 from ..scheduling.probes import Probes, markers
 from ..scheduling.reference import Reference, feasible, for_kube_scheduler, rejections
-from ..scheduling.store import CLAIMS, VOLUMES, Refused, Store, path, polls, target_of
+from ..scheduling.store import CLAIMS, VOLUMES, Refused, Store, polls, target_of
 
 ACCEPTED = Answer(200, {})
 # Seconds for svcnet to react to a change. Its periodic retry comes much later.
@@ -37,7 +37,7 @@ class Scheduler:
             for item in self.store.get(resource)["items"]:
                 self.store.remove(resource, target_of(item["metadata"]))
         for name in NAMESPACES:
-            both.ask("POST", path("namespaces"), {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})
+            both.create_namespace(name)
 
         self.reference = Reference(both.kubernetes)
         self.probes = Probes(both.kubernetes)

@@ -40,8 +40,7 @@ class Workloads:
 
     def play(self, case: Case, counts: Counter[str]) -> Comparisons:
         name = f"workloads-{next(self.namespaces)}"
-        namespace = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}
-        self.both.ask("POST", "/api/v1/namespaces", namespace)
+        self.both.create_namespace(name)
         kubelets = [Kubelet(side, name) for side in self.both.sides]
         try:
             for step in (*case, COMPARE):
