@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Service;
 use svcnet_model::types::ObjectKey;
 use svcnet_runtime::controller::{self, Controller};
-use svcnet_runtime::events::{Recorder, reference};
+use svcnet_runtime::events::{Notices, Recorder, reference};
 use svcnet_runtime::{Component, Context, Informers};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -26,7 +26,7 @@ use crate::namespaces::NamespaceController;
 use crate::node_lifecycle::NodeLifecycleController;
 use crate::nodes::NodeNetworkController;
 use crate::orphans::OrphanController;
-use crate::scheduler::SchedulerController;
+use crate::scheduler::{DEFAULT_SCHEDULER, SchedulerController};
 use crate::selection::Selection;
 use crate::taints::TaintController;
 
@@ -63,7 +63,6 @@ impl Controllers {
         context: &Context,
         renewals: Option<watch::Receiver<Option<Instant>>>,
     ) -> anyhow::Result<Self> {
-        let shutdown = context.shutdown.clone();
         let (recorder, event_writer) = Recorder::new(COMPONENT);
         let node_networks = NodeNetworkController::new(&config.cluster_cidr).context(CLUSTER_CIDR_CONTEXT)?;
         let (synced_sender, synced) = mpsc::channel(8);
@@ -73,7 +72,7 @@ impl Controllers {
             informers: context.informers.clone(),
             client: context.client.clone(),
             recorder: recorder.clone(),
-            shutdown: shutdown.clone(),
+            shutdown: context.shutdown.clone(),
             health: context.health.component("controller"),
             controllers: Vec::new(),
             tasks: JoinSet::new(),
@@ -82,9 +81,7 @@ impl Controllers {
             synced,
         };
 
-        let writer = event_writer.write(all.client.clone(), None);
-        all.tasks
-            .spawn(async move { _ = shutdown.run_until_cancelled(writer).await });
+        all.write_events(event_writer);
 
         let warnings = config.allocator.as_ref().map(ServiceAllocator::take_warnings);
         for restored in warnings.unwrap_or_default() {
@@ -103,8 +100,11 @@ impl Controllers {
         all.add(NodeLifecycleController::new(&context.node_name, renewals));
         all.add(OrphanController::default());
         all.add(TaintController::default());
-        if !options.disable_scheduler {
-            all.add(SchedulerController::default());
+        if !options.disable_scheduler && all.selection.runs(SchedulerController::NAME) {
+            // Clients select the scheduler's Events by this source.
+            let (recorder, notices) = Recorder::new(DEFAULT_SCHEDULER);
+            all.write_events(notices);
+            all.add_with_recorder(SchedulerController::default(), recorder);
         }
 
         let class = config.load_balancer_class;
@@ -136,8 +136,19 @@ impl Controllers {
         crate::nodes::check(&config.cluster_cidr).context(CLUSTER_CIDR_CONTEXT)
     }
 
+    fn write_events(&mut self, notices: Notices) {
+        let writer = notices.write(self.client.clone(), None);
+        let shutdown = self.shutdown.clone();
+        self.tasks
+            .spawn(async move { _ = shutdown.run_until_cancelled(writer).await });
+    }
+
     /// Adds a controller, if it is selected.
     fn add<C: Controller>(&mut self, controller: C) {
+        self.add_with_recorder(controller, self.recorder.clone());
+    }
+
+    fn add_with_recorder<C: Controller>(&mut self, controller: C, recorder: Recorder) {
         if !self.selection.runs(C::NAME) {
             return;
         }
@@ -146,7 +157,7 @@ impl Controllers {
         self.controllers.push(Box::pin(controller::run(
             controller,
             C::watch(&self.informers),
-            (self.client.clone(), self.recorder.clone()),
+            (self.client.clone(), recorder),
             self.synced_sender.clone(),
             self.shutdown.clone(),
         )));

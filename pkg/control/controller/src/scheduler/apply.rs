@@ -39,7 +39,10 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
             reason,
             message,
         } => {
-            set_not_scheduled(&writer.client, &pod, &uid, reason, &message).await?;
+            if let Err(error) = set_not_scheduled(&writer.client, &pod, &uid, reason, &message).await {
+                writer.stored.push(Event::ReportFailed(pod));
+                return Err(error);
+            }
             writer
                 .recorder
                 .warning(reference::<Pod>(&pod, uid), FAILED, message);

@@ -69,7 +69,11 @@ pub(super) fn choose<'a>(
                     .copied()
                     .unwrap_or_default(),
                 is_new_choice: request.assumed_node != Some(name),
-                soft_taints: node.soft_taints,
+                soft_taints: node
+                    .soft_taints
+                    .iter()
+                    .filter(|taint| !request.constraints.tolerates(taint))
+                    .count(),
                 siblings: siblings.get(name).copied().unwrap_or_default(),
                 pods: usage.pods,
                 name,
@@ -115,7 +119,21 @@ fn unfit_reasons(
         return conflicts.into_iter().map(UnfitReason::Volume).collect();
     }
 
-    topology.unfit_reason(node_info.node).into_iter().collect()
+    if let Some(reason) = topology.unfit_reason(node_info.node) {
+        return vec![reason];
+    }
+
+    let declared = &node_info.node.declared_features;
+    let has_features = request
+        .constraints
+        .features
+        .iter()
+        .all(|feature| declared.iter().any(|name| name == feature));
+    if has_features {
+        Vec::new()
+    } else {
+        vec![UnfitReason::Features]
+    }
 }
 
 /// As in kube-scheduler, a pod must fit both with and without the pods that are nominated for a node: they
@@ -163,20 +181,12 @@ fn node_unfit_reasons(
         return vec![UnfitReason::Unschedulable];
     }
 
-    if !node.taints.iter().all(|taint| constraints.tolerates(taint)) {
+    if !constraints.tolerates_all(&node.taints) {
         return vec![UnfitReason::Taint];
     }
 
     if !constraints.selector.matches(name, &node.labels) {
         return vec![UnfitReason::Selector];
-    }
-
-    let has_features = constraints
-        .features
-        .iter()
-        .all(|feature| node.declared_features.iter().any(|declared| declared == feature));
-    if !has_features {
-        return vec![UnfitReason::Features];
     }
 
     let has_port_conflict = pod

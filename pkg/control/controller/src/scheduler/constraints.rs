@@ -12,7 +12,7 @@ use svcnet_model::types::pod::PodSpec;
 use svcnet_model::types::{InlineDisk, ObjectKey, Pod, PodWithRequests, ResourceAmounts};
 use svcnet_runtime::{Index, SharedLabels};
 
-const DEFAULT_SCHEDULER: &str = "default-scheduler";
+pub(crate) const DEFAULT_SCHEDULER: &str = "default-scheduler";
 
 pub(super) type Labels = BTreeMap<String, String>;
 
@@ -30,6 +30,7 @@ pub(super) struct PodInfo {
     pub(super) host_ports: Vec<HostPort>,
     /// The pod's required anti-affinity terms.
     pub(super) anti_affinity: Vec<PodTerm>,
+    pub(super) is_terminating: bool,
 }
 
 /// The [`PodInfo`] of the most recently observed pods. The pods of a workload have equal values and are
@@ -95,6 +96,8 @@ pub(super) struct SpreadConstraint {
     pub(super) topology_key: String,
     pub(super) skew_max: usize,
     pub(super) domains_min: usize,
+    pub(super) honors_node_affinity: bool,
+    pub(super) honors_node_taints: bool,
     selector: Option<LabelSelector>,
 }
 
@@ -103,11 +106,16 @@ impl HostPort {
     pub(super) fn conflicts(&self, other: &Self) -> bool {
         self.port == other.port
             && self.protocol == other.protocol
-            && (self.address == other.address || self.is_wildcard() || other.is_wildcard())
+            && (self.covers(&other.address) || other.covers(&self.address))
     }
 
-    fn is_wildcard(&self) -> bool {
-        matches!(self.address.as_str(), "" | "0.0.0.0" | "::")
+    fn covers(&self, address: &str) -> bool {
+        match self.address.as_str() {
+            "" | "0.0.0.0" => true,
+            // kube-scheduler treats this as one address, but the node forwards all IPv6 addresses.
+            "::" => address.contains(':'),
+            own => own == address,
+        }
     }
 }
 
@@ -144,9 +152,13 @@ impl PodTerm {
 }
 
 impl SpreadConstraint {
-    /// Whether the constraint of a pod in `namespace` counts another pod.
+    /// Whether the constraint of a pod in `namespace` counts another pod. A terminating pod is about to leave
+    /// its domain. As in kube-scheduler, an empty selector counts no pod.
     pub(super) fn counts(&self, namespace: &str, pod: &PodInfo) -> bool {
-        pod.namespace == namespace && selects(self.selector.as_ref(), &pod.labels)
+        pod.namespace == namespace
+            && !pod.is_terminating
+            && !self.selector.as_ref().is_some_and(LabelSelector::is_everything)
+            && selects(self.selector.as_ref(), &pod.labels)
     }
 }
 
@@ -178,6 +190,7 @@ impl PodInfo {
             disks: watched.scheduling.disks.clone(),
             host_ports: host_ports(&spec),
             anti_affinity,
+            is_terminating: pod.metadata.deletion_timestamp.is_some(),
             namespace,
             labels,
         }
@@ -201,6 +214,22 @@ impl PodInfo {
             || !other.anti_affinity.is_empty()
             || !constraints.affinity_terms.is_empty()
             || !constraints.spread_constraints.is_empty()
+    }
+
+    /// Whether this pod's arrival on a node can make a node feasible for a pending pod. It may satisfy an
+    /// affinity, raise the minimum of a spread constraint, or bring a volume that then needs no further slot.
+    pub(super) fn may_unblock(
+        &self,
+        pending: &Self,
+        constraints: &Constraints,
+        namespaces: &Index<Labels>,
+    ) -> bool {
+        constraints.has_affinity_to(self, namespaces)
+            || constraints
+                .spread_constraints
+                .iter()
+                .any(|rule| rule.counts(&pending.namespace, self))
+            || (self.namespace == pending.namespace && !self.claims.is_disjoint(&pending.claims))
     }
 }
 
@@ -230,6 +259,19 @@ impl Constraints {
             ephemeral_claims: ephemeral_claims(&watched.pod).collect(),
             priority: watched.scheduling.priority,
         }
+    }
+
+    /// As in kube-scheduler, a pod counts for the affinity only if it matches all terms.
+    pub(super) fn has_affinity_to(&self, pod: &PodInfo, namespaces: &Index<Labels>) -> bool {
+        !self.affinity_terms.is_empty()
+            && self
+                .affinity_terms
+                .iter()
+                .all(|term| term.matches(pod, namespaces))
+    }
+
+    pub(super) fn tolerates_all(&self, taints: &[Taint]) -> bool {
+        taints.iter().all(|taint| self.tolerates(taint))
     }
 
     pub(super) fn tolerates(&self, taint: &Taint) -> bool {
@@ -266,6 +308,8 @@ fn spread_constraints(spec: &PodSpec, labels: &Labels) -> Vec<SpreadConstraint> 
             topology_key: spread.topology_key().to_string(),
             skew_max: spread.skew_max(),
             domains_min: spread.domains_min(),
+            honors_node_affinity: spread.honors_node_affinity(),
+            honors_node_taints: spread.honors_node_taints(),
             selector: spread.selector(labels),
         })
         .collect()
@@ -311,6 +355,11 @@ mod tests {
         assert!(any[0].conflicts(&one[0]));
         assert!(one[0].conflicts(&any[0]));
         assert!(!one[0].conflicts(&other[0]));
+
+        let any_v6 = host_ports_on("::");
+        assert!(any_v6[0].conflicts(&any[0]));
+        assert!(any_v6[0].conflicts(&host_ports_on("2001:db8::1")[0]));
+        assert!(!any_v6[0].conflicts(&one[0]));
     }
 
     fn term(more: Value) -> PodTerm {
@@ -320,6 +369,27 @@ mod tests {
             .extend(more.as_object().unwrap().clone());
         let spec = json!({"containers": [], "affinity": {"podAntiAffinity": {REQUIRED: [term]}}});
         pod_info(spec).anti_affinity.remove(0)
+    }
+
+    #[test]
+    fn label_keys_narrow_the_selector_unless_they_are_merged_into_it() {
+        let peer = pod_info(json!({"containers": []}));
+        let selects_peer = |more: Value| term(more).matches(&peer, &Index::default());
+
+        assert!(selects_peer(json!({"matchLabelKeys": ["hash", "absent"]})));
+        assert!(selects_peer(json!({"mismatchLabelKeys": ["absent"]})));
+        assert!(!selects_peer(json!({"mismatchLabelKeys": ["hash"]})));
+
+        let other_hash = json!({"matchLabels": {"hash": "2"}});
+        assert!(!selects_peer(
+            json!({"labelSelector": other_hash, "matchLabelKeys": ["hash"]})
+        ));
+
+        // The pod was created with another hash.
+        let merged = json!({"matchExpressions": [{"key": "hash", "operator": "NotIn", "values": ["2"]}]});
+        assert!(selects_peer(
+            json!({"labelSelector": merged, "mismatchLabelKeys": ["hash"]})
+        ));
     }
 
     fn team(name: &str) -> Value {

@@ -26,6 +26,7 @@ use svcnet_runtime::controller::{Controller, Events, Mark, Writer, changes};
 use svcnet_runtime::{Change, Informers, Scope, WholeObject};
 use tokio::time::Instant;
 
+pub(crate) use self::constraints::DEFAULT_SCHEDULER;
 use self::constraints::PodInfo;
 use self::node::Candidate;
 use self::pending::PendingPod;
@@ -50,6 +51,8 @@ pub(crate) enum Event {
         uid: String,
         node: String,
     },
+    /// The condition of an unschedulable pod was not stored.
+    ReportFailed(ObjectKey),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -95,8 +98,16 @@ pub(crate) struct SchedulerController {
 
 impl SchedulerController {
     fn observe_pods(&mut self, change: Change<PodWithRequests>, mark: Mark<'_, ObjectKey>) {
+        let mut arrivals = Vec::new();
         for key in self.view.observe_pods(change) {
-            let placement = self.view.pods.get(&key).map(|state| &state.placement);
+            let state = self.view.pods.get(&key);
+            if let Some(state) = state
+                && matches!(state.placement, Placement::Bound(_))
+            {
+                arrivals.push(state.pod_info.clone());
+            }
+
+            let placement = state.map(|state| &state.placement);
             let Some(Placement::Pending { uid, .. }) = placement else {
                 self.pending.remove(&key);
                 continue;
@@ -113,6 +124,12 @@ impl SchedulerController {
 
         if self.view.take_freed_capacity() {
             self.mark_pending(mark);
+        } else if !arrivals.is_empty() {
+            for pod in self.pending.keys() {
+                if self.view.may_fit_after(pod, &arrivals) {
+                    mark(pod.clone());
+                }
+            }
         }
     }
 
@@ -304,6 +321,11 @@ impl Controller for SchedulerController {
             Event::Pod(change) => self.observe_pods(change, mark),
             Event::Storage(kind, change) => self.observe_storage(kind, change, mark),
             Event::Bound { pod, uid, node } => self.observe_binding(&pod, &uid, &node),
+            Event::ReportFailed(pod) => {
+                if let Some(pending) = self.pending.get_mut(&pod) {
+                    pending.record_report_failure();
+                }
+            }
             Event::Lease(change) => self.observe_lease(change),
         }
     }
@@ -320,6 +342,7 @@ impl Controller for SchedulerController {
         let now = Instant::now();
         let is_left_to_kube_scheduler = self.is_kube_scheduler_active(now);
         let pending = self.pending.get_mut(pod)?;
+        pending.record_attempt(now);
         let PodState { pod_info, placement } = self.view.pods.get(pod)?.clone();
         let Placement::Pending { uid, constraints } = placement else {
             return None;

@@ -20,8 +20,8 @@ pub(super) struct Candidate {
     pub(super) labels: BTreeMap<String, String>,
     /// The taints that prevent scheduling.
     pub(super) taints: Vec<Taint>,
-    /// The number of `PreferNoSchedule` taints.
-    pub(super) soft_taints: usize,
+    /// The `PreferNoSchedule` taints.
+    pub(super) soft_taints: Vec<Taint>,
     pub(super) is_unschedulable: bool,
     pub(super) declared_features: Vec<String>,
     allocatable: ResourceAmounts,
@@ -44,7 +44,7 @@ impl Candidate {
             return None;
         }
 
-        let (soft, mut taints): (Vec<Taint>, Vec<Taint>) = node::taints(node)
+        let (soft_taints, mut taints): (Vec<Taint>, Vec<Taint>) = node::taints(node)
             .iter()
             .cloned()
             .partition(|taint| TaintEffect::of(taint) == Some(TaintEffect::PreferNoSchedule));
@@ -62,7 +62,7 @@ impl Candidate {
         Some(Self {
             labels: node.metadata.labels.clone().unwrap_or_default(),
             taints,
-            soft_taints: soft.len(),
+            soft_taints,
             is_unschedulable: node::is_cordoned(node),
             declared_features: node::declared_features(node).to_vec(),
             allocatable: ResourceAmounts::of(

@@ -18,6 +18,9 @@ pub(super) const BINDING_TIMEOUT: Duration = Duration::from_secs(600);
 /// kube-scheduler's queue.
 const BACKOFF_FIRST: Duration = Duration::from_secs(1);
 pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// The longest time between two attempts, in case no event has announced that the pod fits (kube-scheduler's
+/// `DefaultPodMaxInUnschedulablePodsDuration`).
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(300);
 
 #[derive(Debug)]
 pub(super) struct PendingPod {
@@ -25,6 +28,7 @@ pub(super) struct PendingPod {
     /// The number of failed provisionings on each node.
     pub(super) provisioning_failures: BTreeMap<String, u32>,
     since: Instant,
+    last_attempt: Instant,
     /// Since when the pod has waited for volumes whose node is selected.
     binding_since: Option<Instant>,
     backoff: Option<Backoff>,
@@ -45,6 +49,7 @@ impl PendingPod {
             uid: uid.to_string(),
             provisioning_failures: BTreeMap::new(),
             since: now,
+            last_attempt: now,
             binding_since: None,
             backoff: None,
             next_backoff: BACKOFF_FIRST,
@@ -56,6 +61,14 @@ impl PendingPod {
     pub(super) fn reset(&mut self) {
         self.binding_since = None;
         self.backoff = None;
+        self.reported = None;
+    }
+
+    pub(super) fn record_attempt(&mut self, now: Instant) {
+        self.last_attempt = now;
+    }
+
+    pub(super) fn record_report_failure(&mut self) {
         self.reported = None;
     }
 
@@ -90,9 +103,10 @@ impl PendingPod {
             .is_some_and(|since| now >= since + BINDING_TIMEOUT)
     }
 
-    /// Whether the pod's plan may have changed although the cluster has not.
+    /// Whether to try the pod again although no event has marked it.
     pub(super) fn is_due(&self, has_node: bool, now: Instant) -> bool {
         self.reported.is_none()
+            || now >= self.last_attempt + RETRY_INTERVAL
             || self
                 .backoff
                 .as_ref()

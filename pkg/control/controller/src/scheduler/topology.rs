@@ -18,9 +18,8 @@ pub(super) struct Topology<'a> {
     anti_affinity_domains: BTreeSet<Domain<'a>>,
     /// The domains that the anti-affinity of existing pods excludes.
     existing_anti_affinity_domains: BTreeSet<Domain<'a>>,
-    /// For each affinity term, the domains with matching pods. `None` if there are none yet, and the pod
-    /// itself matches.
-    affinity_domains: Vec<Option<BTreeSet<Domain<'a>>>>,
+    /// The domains with a pod that this pod has an affinity to. `None` allows every domain.
+    affinity_domains: Option<BTreeSet<Domain<'a>>>,
     /// One entry for each spread constraint.
     spread: Vec<SpreadCounts<'a>>,
 }
@@ -28,7 +27,7 @@ pub(super) struct Topology<'a> {
 /// The numbers of pods that match a topology spread constraint.
 struct SpreadCounts<'a> {
     by_domain: BTreeMap<&'a str, usize>,
-    /// The minimum among the domains that the pod could run in.
+    /// The minimum among the domains of the eligible nodes.
     min: usize,
 }
 
@@ -56,23 +55,12 @@ impl<'a> Topology<'a> {
             }
         }
 
-        let mut affinity_domains = Vec::new();
-        for term in &constraints.affinity_terms {
-            let domains = matching_domains(term, cluster, &nodes);
-            // The first pod of a group with affinity to itself can run anywhere.
-            if domains.is_empty() && term.matches(pod, cluster.namespaces) {
-                affinity_domains.push(None);
-            } else {
-                affinity_domains.push(Some(domains));
-            }
-        }
-
         Self {
             constraints,
             pod,
             anti_affinity_domains,
             existing_anti_affinity_domains,
-            affinity_domains,
+            affinity_domains: affinity_domains(pod, constraints, cluster, &nodes),
             spread: constraints
                 .spread_constraints
                 .iter()
@@ -96,11 +84,15 @@ impl<'a> Topology<'a> {
             }
         }
 
-        for (term, domains) in self.constraints.affinity_terms.iter().zip(&self.affinity_domains) {
-            let is_met = match domains {
-                Some(domains) => is_in(node, domains),
-                None => node.labels.contains_key(&term.topology_key),
+        for term in &self.constraints.affinity_terms {
+            let Some(value) = node.labels.get(&term.topology_key) else {
+                return Some(UnfitReason::Affinity);
             };
+            let domain = (term.topology_key.as_str(), value.as_str());
+            let is_met = self
+                .affinity_domains
+                .as_ref()
+                .is_none_or(|domains| domains.contains(&domain));
             if !is_met {
                 return Some(UnfitReason::Affinity);
             }
@@ -135,10 +127,45 @@ fn matching_domains<'a>(
         .collect()
 }
 
+fn affinity_domains<'a>(
+    pod: &PodInfo,
+    constraints: &'a Constraints,
+    cluster: &Cluster<'a>,
+    nodes: &BTreeMap<&str, &'a Candidate>,
+) -> Option<BTreeSet<Domain<'a>>> {
+    let mut domains = BTreeSet::new();
+    for (node, other) in &cluster.pods {
+        if constraints.has_affinity_to(other, cluster.namespaces) {
+            for term in &constraints.affinity_terms {
+                domains.extend(domain_of(node, term, nodes));
+            }
+        }
+    }
+
+    // The first pod of a group with affinity to itself can run anywhere.
+    if domains.is_empty() && constraints.has_affinity_to(pod, cluster.namespaces) {
+        return None;
+    }
+    Some(domains)
+}
+
 fn is_in(node: &Candidate, domains: &BTreeSet<Domain<'_>>) -> bool {
     domains
         .iter()
         .any(|(key, value)| node.labels.get(*key).is_some_and(|label| label == value))
+}
+
+/// Whether a node and its pods count for a spread constraint. The node needs the topology keys of the pod's
+/// other constraints too.
+fn is_eligible(name: &str, node: &Candidate, rule: &SpreadConstraint, constraints: &Constraints) -> bool {
+    let has_all_keys = constraints
+        .spread_constraints
+        .iter()
+        .all(|other| node.labels.contains_key(&other.topology_key));
+
+    has_all_keys
+        && (!rule.honors_node_affinity || constraints.selector.matches(name, &node.labels))
+        && (!rule.honors_node_taints || constraints.tolerates_all(&node.taints))
 }
 
 fn spread<'a>(
@@ -151,7 +178,7 @@ fn spread<'a>(
     let mut domains: BTreeMap<&str, &str> = BTreeMap::new();
     for NodeInfo { name, node, .. } in &cluster.nodes {
         if let Some(domain) = node.labels.get(&rule.topology_key)
-            && constraints.selector.matches(name, &node.labels)
+            && is_eligible(name, node, rule, constraints)
         {
             domains.insert(name, domain);
             counts.entry(domain).or_default();

@@ -169,6 +169,21 @@ impl View {
         std::mem::take(&mut self.has_freed_capacity)
     }
 
+    /// Whether a pending pod may fit now that these pods have arrived on nodes.
+    pub(super) fn may_fit_after(&self, pod: &ObjectKey, arrivals: &[Arc<PodInfo>]) -> bool {
+        let Some(PodState {
+            pod_info,
+            placement: Placement::Pending { constraints, .. },
+        }) = self.pods.get(pod)
+        else {
+            return false;
+        };
+
+        arrivals
+            .iter()
+            .any(|arrival| arrival.may_unblock(pod_info, constraints, &self.namespaces))
+    }
+
     /// `provisioning_failures` are those of the pod's claims, by node.
     pub(super) fn decide(
         &self,

@@ -13,7 +13,7 @@ use crate::scheduler::node::{Candidate, Usage};
 use crate::scheduler::reason::UnschedulableReason;
 use crate::scheduler::volumes::PodVolumes;
 
-fn node(name: &str, more: Value) -> Candidate {
+pub(super) fn node(name: &str, more: Value) -> Candidate {
     let node_info = json!({
         "architecture": "",
         "bootID": "",
@@ -51,6 +51,7 @@ fn pod(spec: Value) -> (PodInfo, Constraints) {
             "name": "p",
             "namespace": "default",
             "labels": {"app": spec["app"].as_str().unwrap_or("web")},
+            "deletionTimestamp": spec["deletionTimestamp"],
         },
         "spec": spec,
     });
@@ -79,12 +80,16 @@ fn restarting_all_containers_needs_a_node_that_declares_it() {
     assert_eq!(schedule(spec, &nodes, &[]), "b");
 }
 
-fn schedule(spec: Value, nodes: &[(&str, Candidate)], others: &[(&str, Value)]) -> String {
+pub(super) fn schedule(spec: Value, nodes: &[(&str, Candidate)], others: &[(&str, Value)]) -> String {
     try_schedule(spec, nodes, others).unwrap()
 }
 
 /// Returns the message that users get.
-fn why_unschedulable(spec: Value, nodes: &[(&str, Candidate)], others: &[(&str, Value)]) -> String {
+pub(super) fn why_unschedulable(
+    spec: Value,
+    nodes: &[(&str, Candidate)],
+    others: &[(&str, Value)],
+) -> String {
     try_schedule(spec, nodes, others).unwrap_err().to_string()
 }
 
@@ -136,7 +141,7 @@ fn try_schedule(
     choose(&request, &cluster).map(str::to_string)
 }
 
-fn three_nodes() -> Vec<(&'static str, Candidate)> {
+pub(super) fn three_nodes() -> Vec<(&'static str, Candidate)> {
     ["a", "b", "c"].map(|name| (name, node(name, json!({})))).into()
 }
 
@@ -253,6 +258,53 @@ fn taints_keep_pods_away() {
         ("b", node("b", json!({}))),
     ];
     assert_eq!(schedule(json!({}), &nodes, &[("b", json!({}))]), "b");
+
+    let tolerant = json!({"tolerations": [{"key": "slow"}]});
+    assert_eq!(schedule(tolerant, &nodes, &[("b", json!({}))]), "a");
+}
+
+#[test]
+fn a_selected_node_name_can_be_longer_than_a_label_value() {
+    let name = "n".repeat(64);
+    let nodes = [("a", node("a", json!({}))), (name.as_str(), node("b", json!({})))];
+
+    for (operator, expected) in [("In", name.as_str()), ("NotIn", "a")] {
+        let term = json!({"matchFields": [{"key": "metadata.name", "operator": operator, "values": [name]}]});
+        let terms = json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}});
+        assert_eq!(
+            schedule(json!({"affinity": {"nodeAffinity": terms}}), &nodes, &[]),
+            expected
+        );
+    }
+}
+
+fn rbd(pool: &str, monitors: &[&str]) -> Value {
+    json!({"volumes": [{"name": "v", "rbd": {"image": "i", "pool": pool, "monitors": monitors}}]})
+}
+
+#[test]
+fn ceph_images_conflict_within_a_pool_and_a_cluster() {
+    let nodes = &three_nodes()[..1];
+    let others = [("a", rbd("p", &["m1", "m2"]))];
+
+    assert_eq!(schedule(rbd("q", &["m1"]), nodes, &others), "a");
+    assert_eq!(schedule(rbd("p", &["m3"]), nodes, &others), "a");
+    assert!(why_unschedulable(rbd("p", &["m2", "m3"]), nodes, &others).ends_with("no available disk."));
+}
+
+#[test]
+fn the_status_of_an_init_container_counts_only_for_a_sidecar() {
+    let container = |cpu: &str| json!({"name": "i", "resources": {"requests": {"cpu": cpu}}});
+    for (policy, expected) in [(None, 1000), (Some("Always"), 2000)] {
+        let mut pod = json!({
+            "spec": {"initContainers": [container("1")]},
+            "status": {"initContainerStatuses": [container("2")]},
+        });
+        pod["spec"]["initContainers"][0]["restartPolicy"] = json!(policy);
+
+        let pod_info = PodInfo::of(&serde_json::from_value(pod).unwrap());
+        assert_eq!(pod_info.requests.get("cpu"), Some(expected));
+    }
 }
 
 fn term(key: &str, app: &str) -> Value {
@@ -268,7 +320,7 @@ fn anti_affinity(key: &str, app: &str) -> Value {
     json!({"affinity": {"podAntiAffinity": term(key, app)}})
 }
 
-fn affinity(key: &str, app: &str) -> Value {
+pub(super) fn affinity(key: &str, app: &str) -> Value {
     json!({"affinity": {"podAffinity": term(key, app)}})
 }
 
@@ -301,7 +353,7 @@ fn pods_join_and_avoid_others() {
     );
 }
 
-fn spread_over(key: &str) -> Value {
+pub(super) fn spread_over(key: &str) -> Value {
     json!({
         "topologySpreadConstraints": [{
             "maxSkew": 1,

@@ -238,7 +238,12 @@ async fn a_pod_keeps_its_room_until_the_binding_times_out() {
     assert!(report.ends_with("2 node(s) exceed max volume count."), "{report}");
     assert!(marked_by_tick(&mut controller).is_empty());
 
-    tokio::time::advance(BINDING_TIMEOUT).await;
+    // The periodic retries change nothing before the timeout.
+    tokio::time::advance(BINDING_TIMEOUT.saturating_sub(2 * BINDING_REPORT_DELAY)).await;
+    assert_eq!(plan(&mut controller, "a"), None);
+    assert_eq!(plan(&mut controller, "b"), None);
+
+    tokio::time::advance(BINDING_REPORT_DELAY).await;
     assert_eq!(marked_by_tick(&mut controller), ["a"]);
     assert_eq!(plan(&mut controller, "a"), None);
     assert!(controller.view.take_freed_capacity());

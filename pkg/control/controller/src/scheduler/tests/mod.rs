@@ -8,6 +8,8 @@ use super::*;
 mod choice;
 mod csi;
 mod nominations;
+mod retries;
+mod topology;
 mod volumes;
 
 fn pod(name: &str, node: &str, phase: &str) -> Arc<PodWithRequests> {

@@ -1,3 +1,4 @@
+use super::volumes::{bound_claim, bound_volume, consumer, store};
 use super::*;
 
 fn pending(name: &str, scheduler: &str, priority: i32, nominated_node: &str) -> Value {
@@ -82,4 +83,23 @@ async fn a_nominated_pod_repels_others_but_attracts_none() {
         let report = plan(&mut controller, "a").unwrap();
         assert!(report.ends_with(expected), "{report}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_nominated_pod_keeps_its_exclusive_claim_on_its_node() {
+    let mut nominee = pending("nominee", "other", 10, "n1");
+    nominee["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
+    let mut controller = controller(
+        &[node("n1", "v1.34.3")],
+        &[watched(nominee), consumer("a", "", &["data"])],
+    );
+
+    let mut claim = bound_claim("data");
+    claim["spec"]["accessModes"] = json!(["ReadWriteOncePod"]);
+    store(&mut controller, StorageKind::Claim, claim);
+    store(&mut controller, StorageKind::Volume, bound_volume("data", "n1"));
+    tokio::time::advance(REPORT_DELAY).await;
+
+    let report = plan(&mut controller, "a").unwrap();
+    assert!(report.ends_with("already in-use by another pod."), "{report}");
 }

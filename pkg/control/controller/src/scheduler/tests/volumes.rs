@@ -279,6 +279,10 @@ fn the_smallest_claim_of_a_pod_gets_the_smallest_volume() {
 
         let mut volume = volume(name, "n1");
         volume["spec"]["capacity"] = json!({"storage": offered});
+        // The binder would prefer the volume with fewer access modes.
+        if name == "small" {
+            volume["spec"]["accessModes"] = json!(["ReadWriteOnce", "ReadWriteMany"]);
+        }
         store(&mut controller, StorageKind::Volume, volume);
     }
 

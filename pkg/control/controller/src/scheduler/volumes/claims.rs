@@ -31,8 +31,9 @@ impl Storage {
         }
 
         for &(version, claim) in &claims {
-            if claim.storage.is_exclusive() && is_used_by_others(&claim.key) {
-                volumes.is_in_exclusive_use = true;
+            if claim.storage.is_exclusive() {
+                volumes.exclusive_claims.push(&claim.key);
+                volumes.is_in_exclusive_use |= is_used_by_others(&claim.key);
             }
             let is_bound = claim.phase == Phase::Bound && !claim.volume_name.is_empty();
             if !is_bound && volumes.awaited_claim.is_none() {

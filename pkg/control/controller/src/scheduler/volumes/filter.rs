@@ -3,6 +3,7 @@
 use serde_json::json;
 use svcnet_model::read::csi::StorageCapacity;
 use svcnet_model::read::volume::{Claim, Class, Volume};
+use svcnet_model::types::ObjectKey;
 use svcnet_model::wellknown::ANNOTATION_SELECTED_NODE;
 
 use super::limits::LimitCheck;
@@ -24,7 +25,9 @@ pub(in crate::scheduler) struct PodVolumes<'a> {
     pub(super) awaited_claim: Option<&'a str>,
     /// The node of reservations that may already be stored.
     pub(super) reserved_on: Option<&'a str>,
-    /// Whether another pod uses one of the claims, and its access mode is `ReadWriteOncePod`.
+    /// The claims with the access mode `ReadWriteOncePod`.
+    pub(super) exclusive_claims: Vec<&'a ObjectKey>,
+    /// Whether a bound or assumed pod uses one of those.
     pub(super) is_in_exclusive_use: bool,
     /// `None` if no claim has a CSI driver.
     pub(super) limits: Option<LimitCheck<'a>>,
@@ -52,7 +55,12 @@ impl PodVolumes<'_> {
         &self,
         NodeInfo { name, node, usage }: NodeInfo<'_>,
     ) -> Vec<VolumeConflict> {
-        if self.is_in_exclusive_use {
+        // A nominated pod counts only in the usage of its node.
+        let is_used_on_node = self
+            .exclusive_claims
+            .iter()
+            .any(|claim| usage.claims.contains_key(*claim));
+        if self.is_in_exclusive_use || is_used_on_node {
             return vec![VolumeConflict::InExclusiveUse];
         }
         if let Some(limits) = &self.limits
@@ -111,20 +119,16 @@ fn is_reserved(volume: &str, reservations: &[Reservation]) -> bool {
 }
 
 impl UnboundClaim<'_> {
-    /// `taken` are the reservations for the pod's other claims.
+    /// `taken` are the reservations for the pod's other claims. Unlike the binder, kube-scheduler chooses by
+    /// size alone.
     fn static_volume(&self, node: &str, labels: &Labels, taken: &[Reservation]) -> Option<Reservation> {
-        let volumes = self
+        let (version, best) = self
             .candidates
             .iter()
-            .map(|(_, volume)| volume)
-            .filter(|volume| volume.is_reachable_from(node, labels) && volume.shares_zone_with(labels))
-            .filter(|volume| !is_reserved(&volume.name, taken));
-        let best = self.claim.best_match(volumes)?;
+            .filter(|(_, volume)| volume.is_reachable_from(node, labels) && volume.shares_zone_with(labels))
+            .filter(|(_, volume)| !is_reserved(&volume.name, taken))
+            .min_by_key(|(_, volume)| (volume.storage.size_nano(), volume.storage.access_modes.len()))?;
 
-        let (version, _) = self
-            .candidates
-            .iter()
-            .find(|(_, volume)| volume.name == best.name)?;
         Some(Reservation {
             kind: StorageKind::Volume,
             key: cluster_key(&best.name),
