@@ -18,7 +18,7 @@ const NO_METRICS: &str =
 const NO_PREFERENCES: &str =
     "svcnet's scheduler ignores this preference: make it a requirement, or run kube-scheduler";
 const NOT_ATTACHED: &str =
-    "svcnet attaches only CSI volumes, so a kubelet does not mount this one: use a CSI driver";
+    "svcnet attaches only CSI volumes, so by default no kubelet mounts this one: use a CSI driver";
 const PLAIN_DIRECTORIES: &str = "the provisioner svcnet.io/local-path ignores this field";
 const NO_TLS_OPTIONS: &str = "svcnet does not support TLS options";
 pub(super) const REMOVED_IN_1_16: &str = "deprecated in v1.11, non-functional in v1.16+";
@@ -43,7 +43,7 @@ pub(super) static ROWS: &[Row] = &[
         "spec.ebgpMultiHop",
         Rule::NoEffectIf(
             |_, value| *value == false,
-            "false has no effect: sessions can always cross routers",
+            "false has no effect, as sessions can always cross routers: remove the field",
         ),
     ),
     Row::new("Service", "spec.clusterIPs[]", Rule::Address),

@@ -40,9 +40,8 @@ pub(super) fn fields() -> Vec<Field> {
         let schemas = document["components"]["schemas"].as_object().unwrap();
         for schema in schemas.values() {
             let gvk = &schema["x-kubernetes-group-version-kind"][0];
-            let [group, version, kind] =
-                ["group", "version", "kind"].map(|part| gvk[part].as_str().unwrap_or_default());
-            let stored = registry::by_kind(format!("{group}/{version}").trim_start_matches('/'), kind);
+            let [group, kind] = ["group", "kind"].map(|part| gvk[part].as_str().unwrap_or_default());
+            let stored = registry::stored_kinds().find(|stored| stored.group == group && stored.kind == kind);
             let is_read_only = stored.is_some_and(|kind| kind.always_empty.is_some());
             let has_metadata = schema["properties"]["metadata"]
                 .to_string()
