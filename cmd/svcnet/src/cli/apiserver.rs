@@ -361,6 +361,7 @@ pub(super) async fn start(
         api.write_kubeconfig_mode,
         api.write_kubeconfig_group.clone(),
     ));
+    let server = server.with_memory(svcnet_apiserver::memory_limit().unwrap_or_default());
     let mut server = server.with_object_memory_max(security.max_object_memory.saturating_mul(1 << 20));
     if let Some(etcd) = &etcd {
         etcd.retire_embedded_store()?;

@@ -59,7 +59,7 @@ pub use svcnet_apiserver_auth::IngressSecrets;
 pub use svcnet_apiserver_auth::pki::DEFAULT_CERTIFICATE_LIFETIME;
 use svcnet_apiserver_auth::{self as auth, pki};
 use svcnet_apiserver_budget as budget;
-pub use svcnet_apiserver_budget::Limits;
+pub use svcnet_apiserver_budget::{Limits, memory_limit};
 use svcnet_apiserver_object::{self as object, records};
 use svcnet_apiserver_outbound as outbound;
 use svcnet_runtime::task::spawn;
@@ -342,6 +342,15 @@ impl ApiServer {
     #[must_use]
     pub fn with_object_memory_max(self, bytes: usize) -> Self {
         self.server.registry.budget.set_weight_max(bytes);
+        self
+    }
+
+    /// Sizes the budget of requests for a process that may use `bytes` of memory, such as [`memory_limit`].
+    /// The default and the minimum is 256 MiB.
+    #[must_use]
+    pub fn with_memory(self, bytes: u64) -> Self {
+        tracing::info!(memory_mib = bytes >> 20, "sized the request budget");
+        self.server.registry.budget.set_memory(bytes);
         self
     }
 

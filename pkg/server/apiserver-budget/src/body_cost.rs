@@ -75,7 +75,7 @@ async fn weigh(job: &Job, media: &str, body: &[u8], max: usize) -> Result<usize,
     } else {
         body.len() * YAML_PARSER_FACTOR
     };
-    job.reserve(parser_bytes).await?;
+    job.reserve_for_parser(parser_bytes).await?;
 
     Ok(weight::of_yaml(body, max).max(json_weight))
 }

@@ -10,16 +10,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use svcnet_api::ApiError;
+use svcnet_store::{Collection, Entry, Store};
 use svcnet_sync::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::memory::{Grant, Memory, Reservation};
+use super::pins::{PinnedList, Pins};
 use super::pool::{Capacity, Pool};
 use super::{Allowance, ClientClass};
 
 /// The maximum number of response bytes that a connection buffers.
 const BUFFER_BYTES: usize = 512 << 10;
+/// The number of pinned lists that fill a client's share. It bounds their buffers.
+const PINNED_LISTS_MAX: usize = 8;
 
 /// The memory budget for responses, and the downloads that currently use it.
 #[derive(Debug)]
@@ -30,6 +34,7 @@ pub(super) struct Downloads {
     next_id: AtomicU64,
     /// The downloads that hold memory, oldest first.
     active: Mutex<BTreeMap<u64, ActiveDownload>>,
+    pins: Pins,
 }
 
 #[derive(Debug)]
@@ -46,6 +51,7 @@ pub struct Download {
     reservation: Reservation,
     /// This download's key in [`Downloads::active`], or `None` if it holds no reservation.
     id: Option<u64>,
+    pinned: Option<Arc<PinnedList>>,
 }
 
 /// A chunk of a response body. It keeps the reservation alive until the connection has written the chunk.
@@ -55,12 +61,13 @@ struct Chunk {
 }
 
 impl Downloads {
-    pub(super) fn new(bytes: usize, age_max: Duration) -> Self {
+    pub(super) fn new(capacity: Capacity, age_max: Duration) -> Self {
         Self {
-            memory: Memory::new(bytes, Pool::new(Capacity::Slots(1))),
+            memory: Memory::new(capacity, Pool::new(Capacity::Slots(1))),
             age_max,
             next_id: AtomicU64::new(0),
             active: Mutex::default(),
+            pins: Pins::default(),
         }
     }
 
@@ -88,6 +95,7 @@ impl Download {
             allowance,
             reservation: Reservation::default(),
             id: None,
+            pinned: None,
         }
     }
 
@@ -105,6 +113,29 @@ impl Download {
         }
     }
 
+    /// Like [`Self::cost_of_stored`], for a list that takes `overhead_bytes` besides its objects. A large
+    /// list is charged in full only while slow readers keep many replaced objects in memory.
+    pub fn pin_list(
+        &mut self,
+        store: &Store,
+        collection: Collection,
+        entries: &[Entry],
+        overhead_bytes: usize,
+    ) -> usize {
+        let bytes: usize = entries.iter().map(|entry| entry.value.len()).sum();
+        let full_cost = self.cost_of_stored(bytes + overhead_bytes);
+
+        let Downloads { memory, pins, .. } = &self.allowance.level.downloads;
+        let share = memory.pool.amount_max();
+        let pinned_cost = share / PINNED_LISTS_MAX + overhead_bytes;
+        if full_cost <= pinned_cost || pins.replaced_bytes(store) > share {
+            return full_cost;
+        }
+
+        self.pinned = Some(pins.pin(collection, entries));
+        pinned_cost
+    }
+
     /// Tries to reserve a total of `bytes` without waiting. On failure, the previous reservation is released.
     pub fn try_reserve(&mut self, bytes: usize) -> bool {
         if self.reservation.missing(bytes) == 0 {
@@ -114,6 +145,7 @@ impl Download {
         self.release();
         let memory = &self.allowance.level.downloads.memory;
         let Some(grant) = memory.try_acquire(&self.allowance.client, 0, bytes) else {
+            self.pinned = None;
             return false;
         };
 

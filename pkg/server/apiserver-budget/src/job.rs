@@ -62,6 +62,8 @@ struct State {
     prepared_revision: Option<u64>,
     /// The largest weight of stored objects that the job has prepared to read at once.
     heaviest_read: usize,
+    /// The largest total that the job has requested, except for parsing its body.
+    needed: usize,
     reservation: Reservation,
 }
 
@@ -166,8 +168,10 @@ impl Job {
         let State {
             reservation,
             is_committed,
+            needed,
             ..
         } = &mut *self.inner.state.lock();
+        *needed = bytes.max(*needed);
         let missing = reservation.missing(bytes);
         if missing == 0 {
             return true;
@@ -181,6 +185,30 @@ impl Job {
         };
         reservation.add(grant);
         true
+    }
+
+    /// Like [`Self::reserve`], for memory that is free again once the request's body is decoded.
+    pub(super) async fn reserve_for_parser(&self, bytes: usize) -> Result<(), ApiError> {
+        let needed = self.inner.state.lock().needed;
+        self.reserve(bytes).await?;
+        self.inner.state.lock().needed = needed;
+        Ok(())
+    }
+
+    /// Call before waiting for a webhook. Releases the parser's memory, and also the overflow slot unless the
+    /// decoded objects do not fit into the pool.
+    pub fn prepare_wait(&self) {
+        let Inner { level, client, state } = &*self.inner;
+        let mut state = state.lock();
+        let needed = state.needed;
+        let had_overflow_slot = state.reservation.has_overflow_slot();
+        state.reservation.shrink(needed, &level.jobs.pool, client);
+        let must_trim = had_overflow_slot && state.is_offloaded;
+        drop(state);
+
+        if must_trim {
+            svcnet_netlink::memory::trim_heap();
+        }
     }
 
     /// Records that the job's write has been committed. Later reservations always succeed, because a client
@@ -290,6 +318,7 @@ impl Job {
         let reservation = std::mem::take(&mut state.reservation);
         let is_offloaded = state.is_offloaded;
         state.prepared_revision = None;
+        state.needed = 0;
         drop(state);
 
         // The next large job may allocate in another arena of the C library.

@@ -5,21 +5,26 @@
 //!
 //! | memory | for | when exhausted |
 //! |---|---|---|
-//! | [upload](Allowance::upload) | its headers and its body | 429 at once |
+//! | [request](Allowance::request) | its headers | 429 at once |
+//! | [upload](Allowance::reserve_upload) | its body | waits if the queue has room, then 429 |
 //! | [`Download`] | its response, until the client has read it | waits, then 429 |
 //! | [`Job`] | the decoded objects, by their [weight](svcnet_apiserver_object::weight) | waits, then 429 |
 //!
-//! An upload never waits, because an unread body would block the other streams of an HTTP/2 connection.
+//! The pools [grow with the memory](Budget::set_memory) of the process. While a request waits for a webhook
+//! or for its reader, it keeps only a part of its own client's share, unless it does not fit into a pool.
 //!
 //! There are two priority levels, each with its own pools: one for nodes and controllers, and one for all
 //! other clients. They share only the overflow slot of jobs, which admits one job that exceeds its pool.
 
 pub mod body_cost;
 mod download;
+mod host;
 mod job;
 mod limits;
 mod memory;
+mod pins;
 mod pool;
+mod sizes;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -29,35 +34,42 @@ use serde_json::json;
 use svcnet_api::{ApiError, Reason};
 use svcnet_apiserver_auth::{Role, User};
 use svcnet_apiserver_object::size::OBJECT_MEMORY_MAX;
+use svcnet_sync::RwLock;
 use tokio_util::sync::CancellationToken;
 
 pub use self::download::Download;
 use self::download::Downloads;
+pub use self::host::memory_limit;
 pub use self::job::{Job, WRITE_COPIES};
 pub use self::limits::Limits;
 use self::memory::Memory;
 pub use self::pool::Share;
 use self::pool::{Capacity, Pool};
+use self::sizes::{MEMORY_BYTES_MIN, Sizes};
 
-/// One client may send two bodies of the maximum size at a time.
-const UPLOAD_BYTES: usize = 24 << 20;
-const DOWNLOAD_BYTES: usize = 24 << 20;
-const JOB_BYTES: usize = 24 << 20;
+/// The flow-control window of an HTTP/2 stream: what a client can send of a body that waits for memory.
+pub const STREAM_WINDOW_BYTES: u32 = 64 << 10;
+/// The part of a connection's window that waiting bodies leave to its other streams.
+const FREE_WINDOW_BYTES: usize = 2 << 20;
 /// The number of offloaded jobs of a priority level that may compute at the same time.
 const CPU_PERMITS: usize = 2;
 /// The memory of a request or watch without its headers: its task and its stream.
 const REQUEST_BYTES: usize = 4 << 10;
-/// One client can get at most the size of a pool divided by this number.
-const CLIENT_SHARE_DIVISOR: usize = 4;
 /// Upstream's controllers, which may run beside svcnet's.
 const UPSTREAM_CONTROLLERS: [&str; 2] = ["system:kube-controller-manager", "system:kube-scheduler"];
 
 #[derive(Debug)]
 pub struct Budget {
-    system: Arc<PriorityLevel>,
-    ordinary: Arc<PriorityLevel>,
+    limits: Limits,
+    levels: RwLock<Levels>,
     /// The maximum weight of a body or an object.
     weight_max: AtomicUsize,
+}
+
+#[derive(Debug)]
+struct Levels {
+    system: Arc<PriorityLevel>,
+    ordinary: Arc<PriorityLevel>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,6 +84,8 @@ enum ClientClass {
 struct PriorityLevel {
     class: ClientClass,
     uploads: Pool,
+    /// What connections buffer of the bodies that wait for `uploads`.
+    upload_queue: Pool,
     watches: Pool,
     downloads: Downloads,
     jobs: Memory,
@@ -88,13 +102,26 @@ pub struct Allowance {
 }
 
 impl Budget {
+    /// The budget of the smallest server, which has 256 MiB.
     pub fn new(limits: Limits) -> Self {
-        let overflow = Pool::new(Capacity::Slots(1));
         Self {
-            system: Arc::new(PriorityLevel::new(ClientClass::System, limits, overflow.clone())),
-            ordinary: Arc::new(PriorityLevel::new(ClientClass::Ordinary, limits, overflow)),
+            limits,
+            levels: RwLock::new(Levels::new(limits, MEMORY_BYTES_MIN)),
             weight_max: AtomicUsize::new(OBJECT_MEMORY_MAX),
         }
+    }
+
+    /// Sizes the budget for a process that may use this much memory. Call it before serving: requests in
+    /// flight do not count against the new pools.
+    pub fn set_memory(&self, bytes: u64) {
+        *self.levels.write() = Levels::new(self.limits, bytes);
+    }
+
+    /// The flow-control window of an HTTP/2 connection. It exceeds a client's share of the upload queue, so
+    /// that waiting bodies cannot block the connection.
+    pub fn connection_window_bytes(&self) -> u32 {
+        let bytes = self.levels.read().ordinary.upload_queue.amount_max() + FREE_WINDOW_BYTES;
+        u32::try_from(bytes).unwrap_or(u32::MAX)
     }
 
     pub fn weight_max(&self) -> usize {
@@ -108,7 +135,12 @@ impl Budget {
     pub fn allowance(&self, user: &User, peer: Option<IpAddr>, abort: CancellationToken) -> Allowance {
         let is_system = matches!(user.role, Role::Node(_) | Role::Controller)
             || UPSTREAM_CONTROLLERS.contains(&user.name.as_str());
-        let level = if is_system { &self.system } else { &self.ordinary };
+        let levels = self.levels.read();
+        let level = if is_system {
+            &levels.system
+        } else {
+            &levels.ordinary
+        };
 
         let client = match peer {
             Some(address) if user.is_anonymous() => address.to_string().into(),
@@ -124,7 +156,8 @@ impl Budget {
 
     /// The job that is running in this task, or else a new one of the server itself.
     pub fn job(&self) -> Job {
-        Job::current().unwrap_or_else(|| Job::new(self.system.clone(), "system:apiserver".into()))
+        Job::current()
+            .unwrap_or_else(|| Job::new(self.levels.read().system.clone(), "system:apiserver".into()))
     }
 }
 
@@ -136,27 +169,27 @@ fn client_name(user: &str) -> &str {
     }
 }
 
-/// The size of a pool in which one client has room for this many requests with ordinary headers.
-fn bytes_for_requests(count: usize) -> usize {
-    count.saturating_mul(2 * REQUEST_BYTES * CLIENT_SHARE_DIVISOR)
+impl Levels {
+    fn new(limits: Limits, memory_bytes: u64) -> Self {
+        let overflow = Pool::new(Capacity::Slots(1));
+        let level = |class| Arc::new(PriorityLevel::new(class, limits, memory_bytes, overflow.clone()));
+        Self {
+            system: level(ClientClass::System),
+            ordinary: level(ClientClass::Ordinary),
+        }
+    }
 }
 
 impl PriorityLevel {
-    fn new(class: ClientClass, limits: Limits, overflow: Pool) -> Self {
-        let uploads = UPLOAD_BYTES.max(bytes_for_requests(limits.requests_max));
-        // The watches of nodes grow with the cluster.
-        let watches = if class == ClientClass::System {
-            usize::MAX
-        } else {
-            UPLOAD_BYTES.max(bytes_for_requests(limits.watches_max))
-        };
-
+    fn new(class: ClientClass, limits: Limits, memory_bytes: u64, overflow: Pool) -> Self {
+        let sizes = Sizes::new(class, limits, memory_bytes);
         Self {
             class,
-            uploads: Pool::new(Capacity::Bytes(uploads)),
-            watches: Pool::new(Capacity::Bytes(watches)),
-            downloads: Downloads::new(DOWNLOAD_BYTES, limits.request_max),
-            jobs: Memory::new(JOB_BYTES, overflow),
+            uploads: Pool::new(sizes.uploads),
+            upload_queue: Pool::new(sizes.upload_queue),
+            watches: Pool::new(sizes.watches),
+            downloads: Downloads::new(sizes.downloads, limits.request_max),
+            jobs: Memory::new(sizes.jobs, overflow),
             cpu_permits: Pool::new(Capacity::Slots(CPU_PERMITS)),
         }
     }
@@ -174,7 +207,12 @@ impl Allowance {
 
     /// Counts a request whose URL and headers take `head_bytes`.
     pub fn request(&self, head_bytes: usize) -> Result<Share, ApiError> {
-        self.upload(REQUEST_BYTES + head_bytes)
+        // Headers have their own share, so that a request is not refused while its client's bodies queue.
+        let client = format!("{}\0headers", self.client).into();
+        self.level
+            .uploads
+            .try_acquire(&client, REQUEST_BYTES + head_bytes)
+            .ok_or_else(too_many_requests)
     }
 
     /// Like [`Self::request`], for a request that may last for hours.
@@ -185,12 +223,29 @@ impl Allowance {
             .ok_or_else(too_many_requests)
     }
 
-    /// Counts the bytes of a request's body.
+    /// Counts the bytes of a request's body, if that is possible without waiting.
     pub fn upload(&self, bytes: usize) -> Result<Share, ApiError> {
         self.level
             .uploads
             .try_acquire(&self.client, bytes)
             .ok_or_else(too_many_requests)
+    }
+
+    /// Waits for the memory of a request's body.
+    pub async fn reserve_upload(&self, bytes: usize) -> Result<Share, ApiError> {
+        let PriorityLevel {
+            uploads,
+            upload_queue,
+            ..
+        } = &*self.level;
+        if let Some(share) = uploads.try_acquire(&self.client, bytes) {
+            return Ok(share);
+        }
+
+        let _buffered = upload_queue
+            .try_acquire(&self.client, bytes.min(STREAM_WINDOW_BYTES as usize))
+            .ok_or_else(too_many_requests)?;
+        memory::wait(uploads.acquire(&self.client, bytes)).await
     }
 
     /// A download that holds nothing yet.

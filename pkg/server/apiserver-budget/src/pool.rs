@@ -11,7 +11,7 @@ use svcnet_sync::Mutex;
 use tokio::sync::oneshot;
 
 /// A client may hold a third of what remains free (the dynamic threshold of Choudhury and Hahne). One client
-/// therefore gets at most a quarter of a pool, and a new client gets a share even if many clients are at
+/// therefore gets a quarter of a pool's base, and a new client gets a share even if many clients are at
 /// their limit.
 const FREE_TO_ALLOCATED_RATIO: usize = 3;
 /// Amounts up to this many bytes are counted separately, so that a client's large requests do not hold up its
@@ -20,7 +20,8 @@ const SMALL_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Capacity {
-    Bytes(usize),
+    /// One client may hold about half of `extra`. Once that is used up, the pool behaves like one without it.
+    Bytes { base: usize, extra: usize },
     /// One client may hold all of them.
     Slots(usize),
 }
@@ -80,12 +81,18 @@ struct QueueEntry<'a> {
 }
 
 impl Capacity {
+    pub(super) fn bytes(base: usize) -> Self {
+        Self::Bytes { base, extra: 0 }
+    }
+
     fn admits(self, used: usize, allocated: usize, amount: usize) -> bool {
         let used = used.saturating_add(amount);
         match self {
             Self::Slots(slots) => used <= slots,
-            Self::Bytes(bytes) => {
-                allocated.saturating_add(amount) <= bytes.saturating_sub(used) / FREE_TO_ALLOCATED_RATIO
+            Self::Bytes { base, extra } => {
+                let free = base.saturating_add(extra).saturating_sub(used);
+                let threshold = free.min(base) / FREE_TO_ALLOCATED_RATIO + free.saturating_sub(base);
+                allocated.saturating_add(amount) <= threshold
             }
         }
     }
@@ -97,6 +104,12 @@ impl Holder {
             client: client.clone(),
             is_small: amount <= SMALL_BYTES_MAX,
         }
+    }
+}
+
+impl State {
+    fn allocated(&self, holder: &Holder) -> usize {
+        self.holders.get(holder).map_or(0, |usage| usage.allocated)
     }
 }
 
@@ -117,7 +130,11 @@ impl Pool {
     /// The most that one client can get.
     pub(super) fn amount_max(&self) -> usize {
         match self.capacity {
-            Capacity::Bytes(bytes) => bytes / (FREE_TO_ALLOCATED_RATIO + 1),
+            // The amount that equals the threshold, if it leaves less or more than the base free.
+            Capacity::Bytes { base, extra } => usize::max(
+                base.saturating_add(extra) / (FREE_TO_ALLOCATED_RATIO + 1),
+                usize::midpoint(base / FREE_TO_ALLOCATED_RATIO, extra),
+            ),
             Capacity::Slots(slots) => slots,
         }
     }
@@ -131,6 +148,28 @@ impl Pool {
         }
 
         Some(self.grant(&mut state, holder, amount))
+    }
+
+    /// Like [`Self::try_acquire`], for a request that has a share already. The client's queue is waiting for
+    /// that request to finish, so it passes the queue, and only half of what the client holds counts.
+    pub(super) fn try_grow(&self, client: &Arc<str>, amount: usize) -> Option<Share> {
+        let holder = Holder::new(client, amount);
+        let mut state = self.state.lock();
+        if !self
+            .capacity
+            .admits(state.used, state.allocated(&holder) / 2, amount)
+        {
+            return None;
+        }
+
+        Some(self.grant(&mut state, holder, amount))
+    }
+
+    /// Whether an amount will fit once the client's earlier requests have finished.
+    pub(super) fn fits_in_turn(&self, client: &Arc<str>, amount: usize) -> bool {
+        let state = self.state.lock();
+        let own = state.allocated(&Holder::new(client, amount));
+        self.capacity.admits(state.used - own, 0, amount)
     }
 
     /// Waits for a share. Never returns for more than [`Self::amount_max`].
@@ -267,6 +306,22 @@ impl Pool {
     }
 }
 
+impl Share {
+    pub fn amount(&self) -> usize {
+        self.amount
+    }
+
+    /// Returns all but `amount` to the pool.
+    pub fn truncate(&mut self, amount: usize) {
+        if amount < self.amount {
+            let kept = self
+                .pool
+                .grant(&mut self.pool.state.lock(), self.holder.clone(), amount);
+            *self = kept;
+        }
+    }
+}
+
 impl Drop for Share {
     fn drop(&mut self) {
         self.pool.release(self);
@@ -312,7 +367,7 @@ mod tests {
 
     #[test]
     fn a_client_gets_a_quarter_and_others_still_find_room() {
-        let pool = Pool::new(Capacity::Bytes(32 * MIB));
+        let pool = Pool::new(Capacity::bytes(32 * MIB));
         let first = fill(&pool, "first");
         assert_eq!(pool.state.lock().used, 8 * MIB);
         assert!(
@@ -371,7 +426,7 @@ mod tests {
 
     #[test]
     fn a_debt_delays_its_client_until_it_is_paid() {
-        let pool = Pool::new(Capacity::Bytes(32 * MIB));
+        let pool = Pool::new(Capacity::bytes(32 * MIB));
         let charge = pool.charge(&"a".into(), 9 * MIB);
         let request = enqueue(&pool, "a", MIB);
         assert!(pool.try_acquire(&"b".into(), MIB).is_some());
@@ -382,7 +437,7 @@ mod tests {
 
     #[test]
     fn a_request_that_gives_up_lets_the_next_one_pass() {
-        let pool = Pool::new(Capacity::Bytes(32 * MIB));
+        let pool = Pool::new(Capacity::bytes(32 * MIB));
         let _share = pool.try_acquire(&"a".into(), 4 * MIB).unwrap();
         let first = enqueue(&pool, "a", 6 * MIB);
         let second = enqueue(&pool, "a", MIB);
@@ -425,10 +480,20 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn an_empty_pool_admits_exactly_its_maximum(base in MIB..64 * MIB, extra in 0..64 * MIB) {
+            let pool = Pool::new(Capacity::Bytes { base, extra });
+            prop_assert!(pool.try_acquire(&"a".into(), pool.amount_max()).is_some());
+            prop_assert!(pool.try_acquire(&"a".into(), pool.amount_max() + 1).is_none());
+        }
+
         /// Requests are made, abandoned and finished in any order.
         #[test]
-        fn the_capacity_holds_and_every_waiter_is_served(steps in prop::collection::vec(step(), 0..200)) {
-            let pool = Pool::new(Capacity::Bytes(32 * MIB));
+        fn the_capacity_holds_and_every_waiter_is_served(
+            steps in prop::collection::vec(step(), 0..200),
+            extra in prop_oneof![Just(0), 0..64 * MIB],
+        ) {
+            let pool = Pool::new(Capacity::Bytes { base: 32 * MIB, extra });
             let mut shares = Vec::new();
             let mut requests: Vec<BoxFuture<'static, Share>> = Vec::new();
 
@@ -451,7 +516,7 @@ mod tests {
                     None => true,
                 });
 
-                prop_assert!(pool.state.lock().used <= 32 * MIB);
+                prop_assert!(pool.state.lock().used <= 32 * MIB + extra);
             }
 
             shares.clear();

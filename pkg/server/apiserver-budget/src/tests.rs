@@ -119,6 +119,88 @@ fn heartbeats_and_committed_writes_pass_a_full_allowance() {
     assert!(committed.try_reserve(64 << 10));
 }
 
+#[tokio::test(start_paused = true)]
+async fn uploads_are_refused_only_by_a_full_queue_or_after_waiting() {
+    check_upload_queue(256, 96).await;
+    check_upload_queue(1024, 448).await;
+}
+
+async fn check_upload_queue(memory_mib: u64, length: usize) {
+    let budget = Budget::new(Limits::default());
+    budget.set_memory(memory_mib << 20);
+    let helm = allowance(&budget, "helm");
+    let bytes = 200_000;
+    let mut admitted: Vec<_> = std::iter::from_fn(|| helm.upload(bytes).ok()).collect();
+
+    let mut queue = Vec::new();
+    let refusal = loop {
+        let mut upload = Box::pin(helm.reserve_upload(bytes));
+        match upload.as_mut().now_or_never() {
+            Some(result) => break result.unwrap_err(),
+            None => queue.push(upload),
+        }
+    };
+    assert_eq!(refusal.reason, Reason::TooManyRequests);
+    assert_eq!(queue.len(), length);
+    assert!(queue.len() < (budget.connection_window_bytes() / STREAM_WINDOW_BYTES) as usize);
+
+    assert!(helm.request(1000).is_ok());
+    assert!(allowance(&budget, "other").upload(bytes).is_ok());
+
+    admitted.pop();
+    let _first = queue.remove(0).await.unwrap();
+    assert_eq!(queue.remove(0).await.unwrap_err().reason, Reason::TooManyRequests);
+}
+
+fn is_overflow_slot_free(budget: &Budget) -> bool {
+    allowance(budget, "other").job().try_reserve(usize::MAX)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_neither_takes_the_overflow_slot_nor_stops_its_running_jobs() {
+    let budget = Budget::new(Limits::default());
+    let [first, second, third] = [(); 3].map(|()| allowance(&budget, "helm").job());
+    assert!(first.try_reserve(3 * MIB));
+    assert!(second.try_reserve(3 * MIB));
+
+    let mut waiting = pin!(third.reserve(3 * MIB));
+    assert!(waiting.as_mut().now_or_never().is_none());
+    assert!(first.try_reserve(4 * MIB));
+    assert!(is_overflow_slot_free(&budget));
+
+    drop(first);
+    waiting.await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_keeps_only_its_objects_while_it_waits_for_a_webhook() {
+    for parser_bytes in [5 * MIB, 64 * MIB] {
+        let budget = Budget::new(Limits::default());
+        let helm = allowance(&budget, "helm");
+        let job = helm.job();
+        job.reserve_for_parser(parser_bytes).await.unwrap();
+        job.reserve(MIB).await.unwrap();
+
+        job.prepare_wait();
+        assert!(is_overflow_slot_free(&budget));
+        assert!(helm.job().try_reserve(5 * MIB));
+        assert!(!helm.job().try_reserve(5 * MIB + 1));
+    }
+}
+
+#[test]
+fn the_heaviest_write_needs_the_overflow_slot_only_on_a_small_server() {
+    for (memory_mib, is_free) in [(256, false), (768, true)] {
+        let budget = Budget::new(Limits::default());
+        budget.set_memory(memory_mib << 20);
+        let job = allowance(&budget, "helm").job();
+        assert!(job.try_reserve(OBJECT_MEMORY_MAX * WRITE_COPIES));
+
+        job.prepare_wait();
+        assert_eq!(is_overflow_slot_free(&budget), is_free);
+    }
+}
+
 /// Spawns an offloaded job that sends its client's name to `started`, and then blocks its thread until the
 /// returned sender is dropped.
 fn spawn_blocked_job(

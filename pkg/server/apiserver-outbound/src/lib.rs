@@ -105,6 +105,7 @@ impl Outbound {
             target.path,
             call_timeout.as_millis().div_ceil(1000)
         );
+        budget.job().prepare_wait();
         let mut is_connected = false;
         let exchange = self.send(budget, target, &path, body.into(), &mut is_connected);
 

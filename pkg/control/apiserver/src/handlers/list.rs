@@ -140,19 +140,25 @@ impl Lister<'_> {
     pub(super) async fn page(&self, window: &Window) -> Result<(Page, Download), ApiError> {
         let job = self.registry.budget.job();
         let mut download = self.allowance.download();
-        let page = self.select(&job, window).await?;
-        let cost = self.cost(&download, &page);
-        if download.try_reserve(cost) {
-            return Ok((page, download));
-        }
+        let mut reserved = 0;
+        loop {
+            let page = self.select(&job, window).await?;
+            let cost = self.cost(&mut download, &page);
+            // A list that has grown a little while it waited does not queue again.
+            if cost <= 2 * reserved {
+                download.resize(cost);
+                return Ok((page, download));
+            }
+            if download.try_reserve(cost) {
+                return Ok((page, download));
+            }
 
-        // A request that waits must not keep objects alive.
-        drop(page);
-        job.release();
-        download.reserve(cost).await?;
-        let page = self.select(&job, window).await?;
-        download.resize(self.cost(&download, &page));
-        Ok((page, download))
+            // A request that waits must not keep objects alive.
+            drop(page);
+            job.release();
+            download.reserve(cost).await?;
+            reserved = cost;
+        }
     }
 
     /// Converts the objects of a page to the requested version.
@@ -163,16 +169,20 @@ impl Lister<'_> {
         self.registry.serve(self.custom, &mut page.entries).await
     }
 
-    fn cost(&self, download: &Download, page: &Page) -> usize {
+    fn cost(&self, download: &mut Download, page: &Page) -> usize {
         let entries = &page.entries;
         let text: usize = entries.iter().map(|entry| entry.value.len()).sum();
-        let bytes = text + (entries.len() + 1) * ITEM_BYTES;
+        let overhead = (entries.len() + 1) * ITEM_BYTES;
+        let bytes = text + overhead;
         let is_converted = self
             .custom
             .is_some_and(|custom| !entries.iter().all(|entry| custom.is_current(entry)));
 
         match self.output {
-            Output::Stored if !is_converted => download.cost_of_stored(bytes),
+            Output::Stored if !is_converted => {
+                let collection = self.registry.collection(self.info.kind);
+                download.pin_list(&self.registry.store, collection, entries, overhead)
+            }
             Output::Stored | Output::Rendered => bytes,
             Output::Yaml => bytes * yaml::GROWTH_MAX,
         }

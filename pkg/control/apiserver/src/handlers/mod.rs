@@ -62,6 +62,7 @@ pub(crate) fn frontend(server: &Arc<Server>) -> Frontend {
         tokens: server.tokens.clone(),
         serving: server.serving.clone(),
         unread_max: server.config.limits.unread_max,
+        connection_window_bytes: server.registry.budget.connection_window_bytes(),
         shutdown: server.shutdown.clone(),
         virtual_connections: server.virtual_connections.get().cloned(),
     }

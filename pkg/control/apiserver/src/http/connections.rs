@@ -28,6 +28,7 @@ use super::request_body::RequestBody;
 use super::request_info;
 use super::write_timeout::WriteTimeout;
 use crate::auth::{self, Tokens, User};
+use crate::budget::STREAM_WINDOW_BYTES;
 use crate::pki::{Authority, Serving};
 
 /// Timeout for the TLS handshake.
@@ -56,6 +57,7 @@ pub(crate) struct Frontend {
     pub(crate) tokens: Arc<Tokens>,
     pub(crate) serving: Arc<Serving>,
     pub(crate) unread_max: Duration,
+    pub(crate) connection_window_bytes: u32,
     pub(crate) shutdown: CancellationToken,
     pub(crate) virtual_connections: Option<Arc<VirtualConnections>>,
 }
@@ -304,6 +306,8 @@ where
         .http2()
         .timer(TokioTimer::new())
         .keep_alive_interval(PING_INTERVAL)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(frontend.connection_window_bytes)
         .max_send_buf_size(SEND_BUFFER_MAX)
         .max_header_list_size(HEADERS_MAX)
         .max_concurrent_streams(1000);

@@ -17,6 +17,9 @@ use crate::budget::{Allowance, Share};
 
 /// kube-apiserver's limit for JSON, in bytes.
 const BODY_MAX: usize = 3 << 20;
+/// The first reservation for a body of unknown length. The second is for the maximum: bodies that grew in
+/// steps could use up their client's share, and then wait for each other.
+const UNDECLARED_BYTES: usize = 16 << 10;
 /// Timeout for receiving a body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How much of an unread body is drained before the client is disconnected.
@@ -27,8 +30,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(crate) struct Upload {
     bytes: Vec<u8>,
-    shares: Vec<Share>,
-    reserved: usize,
+    share: Option<Share>,
 }
 
 /// Reads a whole body, up to the limits.
@@ -42,38 +44,51 @@ impl Upload {
     async fn read(mut body: Body, allowance: &Allowance) -> Result<Self, ApiError> {
         let mut upload = Self {
             bytes: Vec::new(),
-            shares: Vec::new(),
-            reserved: 0,
+            share: None,
         };
         // Reserve for the `Content-Length` first, so that an oversized body is rejected without being read.
         let declared = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-        upload.reserve(declared, allowance)?;
+        upload.reserve(declared, declared, allowance).await?;
 
         while let Some(frame) = body.frame().await {
             let frame = frame
                 .map_err(|error| ApiError::bad_request(format!("cannot read the request body: {error}")))?;
             let data = frame.into_data().unwrap_or_default();
-            upload.reserve(upload.bytes.len() + data.len(), allowance)?;
+            let length = upload.bytes.len() + data.len();
+            let capacity = if length <= UNDECLARED_BYTES {
+                UNDECLARED_BYTES
+            } else {
+                BODY_MAX
+            };
+            upload.reserve(length, capacity, allowance).await?;
             upload.bytes.extend_from_slice(&data);
+        }
+
+        upload.bytes.shrink_to_fit();
+        if let Some(share) = &mut upload.share {
+            share.truncate(upload.bytes.len());
         }
         Ok(upload)
     }
 
-    fn reserve(&mut self, length: usize, allowance: &Allowance) -> Result<(), ApiError> {
+    /// Waits for `capacity` bytes, unless `length` fits already.
+    async fn reserve(
+        &mut self,
+        length: usize,
+        capacity: usize,
+        allowance: &Allowance,
+    ) -> Result<(), ApiError> {
         if length > BODY_MAX {
             return Err(ApiError::new(
                 Reason::RequestEntityTooLarge,
                 format!("Request entity too large: limit is {BODY_MAX}"),
             ));
         }
-        if length <= self.reserved {
+        if length <= self.share.as_ref().map_or(0, Share::amount) {
             return Ok(());
         }
 
-        let capacity = length.max(2 * self.reserved).min(BODY_MAX);
-        let share = allowance.upload(capacity - self.reserved)?;
-        self.shares.push(share);
-        self.reserved = capacity;
+        self.share = Some(allowance.reserve_upload(capacity).await?);
         self.bytes.reserve_exact(capacity - self.bytes.len());
         Ok(())
     }

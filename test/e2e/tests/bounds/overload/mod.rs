@@ -194,6 +194,10 @@ fn slow_expensive_requests_do_not_exhaust_a_small_server() {
     failures.extend(observations.failures);
 
     let log = trial.server.log();
+    if !log.contains(&format!("memory_mib={}", trial.settings.memory_bytes_max >> 20)) {
+        failures.push("the server has not sized its budget for its cgroup".to_string());
+    }
+
     let symptoms = ["panicked", "lost the controllers' Lease"];
     let lines = log
         .lines()

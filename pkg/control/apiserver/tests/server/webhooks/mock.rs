@@ -20,6 +20,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Barrier;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
 
 pub struct Mock {
     pub port: u16,
@@ -42,6 +43,7 @@ struct State {
     /// The `response` of `/reply`, without its uid.
     reply: Mutex<Value>,
     pair: Barrier,
+    released: CancellationToken,
 }
 
 fn certificate_params() -> CertificateParams {
@@ -89,6 +91,7 @@ impl Mock {
             connections: AtomicUsize::new(0),
             reply: Mutex::default(),
             pair: Barrier::new(2),
+            released: CancellationToken::new(),
         });
         Self {
             port: listener.local_addr().unwrap().port(),
@@ -120,6 +123,11 @@ impl Mock {
 
     pub fn reply(&self, response: Value) {
         *self.state.reply.lock().unwrap() = response;
+    }
+
+    /// Lets `/held` respond.
+    pub fn release(&self) {
+        self.state.released.cancel();
     }
 
     pub fn reply_with_patch(&self, operations: &Value) {
@@ -186,6 +194,10 @@ async fn respond(request: Request<Incoming>, state: Arc<State>) -> io::Result<Re
         ("set", key) => patched(&json!([{"op": "add", "path": format!("/data/{key}"), "value": "set"}])),
         ("pair", _) => {
             state.pair.wait().await;
+            json!({"allowed": true})
+        }
+        ("held", _) => {
+            state.released.cancelled().await;
             json!({"allowed": true})
         }
         ("convert", _) => converted(&review["request"]),

@@ -1,7 +1,8 @@
 //! The limits of objects, and the memory budget of requests and responses.
 
+mod queueing;
+
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use http::Method;
 use serde_json::{Value, json};
@@ -235,16 +236,20 @@ async fn stalled_uploads_use_up_only_their_own_clients_allowance() {
 
     // Eight fill the allowance.
     let mut stalled = Vec::new();
-    while client.send(Method::POST, &path, &alice, &large).await.code != 429 {
-        assert!(stalled.len() < 100, "never refused");
-
+    for _ in 0..8 {
         let mut stream = client.stream("127.0.0.1").await.unwrap();
         stream.write_all(head.as_bytes()).await.unwrap();
-        // The server asks for the body once it has reserved room. Otherwise the next probe could take that.
+        // The server asks for the body once it has reserved room.
         let reply = tokio::time::timeout(TIMEOUT, stream.read_u8()).await;
         reply.unwrap().unwrap();
         stalled.push(stream);
     }
+
+    let impatient = format!("{path}&timeout=1s");
+    assert_eq!(
+        client.send(Method::POST, &impatient, &alice, &large).await.code,
+        504
+    );
 
     client
         .send(Method::POST, &path, &alice, &config_map_of_size(10))
@@ -253,11 +258,7 @@ async fn stalled_uploads_use_up_only_their_own_clients_allowance() {
     assert_eq!(client.send(Method::POST, &path, &bob, &large).await.code, 201);
 
     drop(stalled);
-    let start = Instant::now();
-    while client.send(Method::POST, &path, &alice, &large).await.code != 201 {
-        assert!(start.elapsed() < TIMEOUT, "the uploads that ended still count");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    assert_eq!(client.send(Method::POST, &path, &alice, &large).await.code, 201);
 }
 
 /// The watches hold more than the client's allowance, so they have to wait for each other.
